@@ -59,7 +59,7 @@ impl RoleFactory for NodeRoleFactory {
         let shards = genesis.map.clone();
         let me = Address { node, group, role: RoleKind::Coordinator };
         let txn = || TxnConfig::new(me, Routes::new(groups.clone()), shards.clone(), seed());
-        let known_version = config.storage.supported_format;
+        let supported_format = config.storage.supported_format;
         let first = config.first_groups.iter().find(|first| first.group == group);
         let start_wait = config.timers.start_wait.unwrap_or(drachma_config::Timers::START_WAIT);
 
@@ -74,7 +74,7 @@ impl RoleFactory for NodeRoleFactory {
             restart_wait: start_wait.max(LeaderConfig::restart_wait(config.timers.leader_timeout)),
             promise: recovered.promise,
             capacity: self.1,
-            supported_format: known_version,
+            supported_format,
             initial_format: fact.format_version,
             seed: seed(),
         });
@@ -91,7 +91,7 @@ impl RoleFactory for NodeRoleFactory {
             genesis,
             snapshot_every,
             parts,
-            supported_format: known_version,
+            supported_format,
             seed,
         };
         let replica = match ledger {

@@ -4,6 +4,9 @@
 //! messages. [`GatewayActor`] routes them: all requests of a turn for one role become one message, and all responses of
 //! a turn to one client one write. It responds itself to requests that concern the node (maps, counters, latencies). It
 //! denies calls for which the user lacks the role, and passes the user's grant on with all others.
+//!
+//! A *turn* covers the messages that are in the actor's mailbox when it handles the first of them. It ends with an
+//! `EndOfTurn` that the actor sends to itself.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -134,7 +137,7 @@ const MAX_POLL_WAITERS: usize = 16;
 enum InternalRequest {
     /// Transfer leadership to another node.
     TransferAllLeaders,
-    /// The same for a node that keeps running, and does not need the result.
+    /// Transfer leadership while the node keeps running. The result is ignored.
     HandOver,
     /// Return the status of a group, for the poll with this number.
     GroupStatus(GroupId, u64),
@@ -297,7 +300,7 @@ impl GatewayActor {
         registry: MailboxRegistry,
         clients: Clients,
         gauge: Arc<MailboxGauge>,
-        own: Addr<GatewayActor>,
+        address: Addr<GatewayActor>,
         log: Arc<dyn NodeStorage>,
     ) -> GatewayActor {
         let recorder = LatencyRecorder::new(context.clock.now());
@@ -306,7 +309,7 @@ impl GatewayActor {
             registry,
             clients,
             gauge,
-            address: own,
+            address,
             recorder,
             routed: Vec::new(),
             answered: Vec::new(),
@@ -340,7 +343,7 @@ impl GatewayActor {
         }
     }
 
-    /// Begins a turn without a counted message.
+    /// Begins a turn for an event that the mailbox gauge has not counted, such as a timer.
     fn begin_internal_turn(&mut self) {
         self.gauge.sent(0);
         self.begin_turn();
@@ -481,7 +484,7 @@ impl GatewayActor {
 
     /// The map for clients, with the locations of those `accounts` that have moved.
     fn map(&self, accounts: &[AccountId]) -> Response {
-        let NodeContext { shards, account_locations: locations, view, name, .. } = &self.context;
+        let NodeContext { shards, account_locations, view, name, .. } = &self.context;
         let has_coordinator = |group| self.registry.with(group, RoleKind::Coordinator, |mailbox| mailbox.is_some());
         if !accounts.is_empty()
             && shards.moved_account_count() > 0
@@ -489,7 +492,7 @@ impl GatewayActor {
         {
             return Response::refused(RefusalReason::WrongNode);
         }
-        Response::Map(MapDone { located: locations.locate(accounts), ..view.for_clients(shards, name) }.into())
+        Response::Map(MapDone { located: account_locations.locate(accounts), ..view.for_clients(shards, name) }.into())
     }
 
     fn bootstrap(&self, origin: Origin) -> BootstrapInfo {
@@ -544,7 +547,7 @@ impl GatewayActor {
     fn on_internal_response(&mut self, correlation: u64, response: &Response) {
         match self.internal_requests.remove(&correlation) {
             Some(InternalRequest::TransferAllLeaders) => self.on_leader_transferred(response),
-            Some(InternalRequest::GroupStatus(group, poll_status)) => self.on_role_status(group, poll_status, response),
+            Some(InternalRequest::GroupStatus(group, poll)) => self.on_role_status(group, poll, response),
             Some(InternalRequest::HandOver) | None => {}
         }
     }
@@ -572,11 +575,13 @@ impl GatewayActor {
         let number = self.last_internal_request;
         use OperatorCall::{InDoubt, LeaderStatus, Moves, ReplicaStatus, Shards};
         let mut calls = [LeaderStatus, ReplicaStatus, InDoubt, Shards, Moves].map(|call| call(NoArguments {})).to_vec();
-        // There is no configuration 0, so none is copied.
+        // Ask for configuration 0, which does not exist, so that the response carries only the status.
         calls.push(OperatorCall::Placement(PlacementCall { number: Some(0) }));
         calls.push(OperatorCall::Events(EventsCall { ended: 0 }));
         let reports = std::mem::take(&mut self.reporter.waiting);
-        calls.extend(reports.first().map(|_| OperatorCall::Measure(NoArguments {})));
+        if !reports.is_empty() {
+            calls.push(OperatorCall::Measure(NoArguments {}));
+        }
 
         let of_group = |group| calls.iter().map(move |call| (group, call.clone()));
         let mut requests: Vec<_> = self.registry.groups().into_iter().flat_map(of_group).collect();
@@ -595,7 +600,7 @@ impl GatewayActor {
 
         // A role that hangs must not block the poll: its silence is reported as a problem.
         ctx.run_later(STATUS_POLL_TIMEOUT, move |gateway, _| {
-            if gateway.status_poll.as_ref().is_some_and(|poll_status| poll_status.number == number) {
+            if gateway.status_poll.as_ref().is_some_and(|poll| poll.number == number) {
                 gateway.internal_requests.retain(|_, request| !matches!(request, InternalRequest::GroupStatus(..)));
                 gateway.begin_internal_turn();
                 gateway.end_status_poll();
@@ -659,8 +664,8 @@ impl GatewayActor {
     fn erase(&mut self, views: &BTreeMap<GroupId, GroupView>) {
         let now = self.context.clock.date();
         let last = self.erasure.take();
-        let own = self.context.memory.settings().retention();
-        let Some(period) = erasure::period(own, views) else { return };
+        let retention = self.context.memory.settings().retention();
+        let Some(period) = erasure::period(retention, views) else { return };
         let age = self.log.erase(now, period, last.as_ref().is_some_and(|last| erasure::is_urgent(last, now, period)));
         self.erasure = age.map(|age| erasure::progress((now, period), age, views, last.as_ref()));
     }
@@ -681,10 +686,11 @@ impl GatewayActor {
 
         // The placer's requests for a load report.
         if !poll.reports.is_empty() {
-            let own = (Span(now.0), health.space, self.context.supported_format, self.problems.is_disk_failing(now));
-            let report = self
-                .reporter
-                .report(own, &mut poll.views, &self.registry, |account| self.context.account_locations.host(account));
+            let node_state =
+                (Span(now.0), health.space, self.context.supported_format, self.problems.is_disk_failing(now));
+            let report = self.reporter.report(node_state, &mut poll.views, &self.registry, |account| {
+                self.context.account_locations.host(account)
+            });
             let response = Response::Operator(OperatorAnswer::Load(report));
             for origin in poll.reports.iter() {
                 self.answer(*origin, &response);
@@ -694,9 +700,9 @@ impl GatewayActor {
         // The operators' requests for problems.
         let problems = self.problems.current();
         let is_cut_off = metrics::is_cut_off(node, &map, &health.links, &self.problems.lasting());
-        let is_closed = self.context.security.as_ref().is_some_and(|security| !security.admits_users())
+        let refuses_users = self.context.security.as_ref().is_some_and(|security| !security.admits_users())
             || self.is_access_outdated();
-        self.context.is_cut_off.store(is_cut_off || is_closed && health.access_lag.is_some(), Ordering::Relaxed);
+        self.context.is_cut_off.store(is_cut_off || (refuses_users && health.access_lag.is_some()), Ordering::Relaxed);
         for origin in std::mem::take(&mut self.problem_requests) {
             let page = ProblemsPage { problems: problems.clone() };
             self.answer(origin, &Response::Operator(OperatorAnswer::Problems(page)));
@@ -707,7 +713,7 @@ impl GatewayActor {
             self.scrapes.drain(..).partition(|scrape| scrape.0 == MonitoringPage::Metrics);
         if !ready.is_empty() {
             let readiness = match metrics::readiness(node, &map, &poll.views, &problems) {
-                Ok(()) if is_closed => Err("not ready: waiting for the access list\n".to_owned()),
+                Ok(()) if refuses_users => Err("not ready: waiting for the access list\n".to_owned()),
                 Ok(()) if is_cut_off => Err("not ready: no group's majority is reachable\n".to_owned()),
                 readiness => readiness.map(|()| "ready\n".to_owned()),
             };
@@ -745,7 +751,7 @@ impl GatewayActor {
     fn on_leader_transferred(&mut self, response: &Response) {
         tracing::debug!(node = %self.context.node, ?response, "leader transfer at shutdown");
         match self.leader_transfers.take() {
-            Some((open, done)) if open > 1 => self.leader_transfers = Some((open - 1, done)),
+            Some((remaining, done)) if remaining > 1 => self.leader_transfers = Some((remaining - 1, done)),
             // The caller may have timed out.
             Some((_, done)) => drop(done.send(())),
             None => {}
@@ -817,7 +823,7 @@ impl Handler<RequestBatch> for GatewayActor {
             } else {
                 AuditLog::admitted(&by, &request);
                 self.note_unreadable(origin, &request.call, &by);
-                if let Some(request) = self.intercept_access((origin, request), &by, ctx) {
+                if let Some(request) = self.intercept_access(origin, request, &by, ctx) {
                     self.route(origin, request, &by);
                 }
             }

@@ -5,8 +5,9 @@
 //! are only deleted if its group's log has confirmed that it is no longer needed, and, if the group has closed, its own
 //! state has no shard.
 //!
-//! The only data group of a node runs on the main thread, and shares its links. So does the placement group, which has
-//! little to do. Any further data group has its own thread, unless the node has too few cores for that.
+//! If a node hosts a single data group, that group runs on the main thread and shares its links. So does the placement
+//! group, which has little to do. A data group that starts beside another one gets its own thread, unless the node has
+//! too few cores for that.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -211,7 +212,7 @@ impl GroupHost {
         let LastState { owns_shards, is_forked, .. } = self.stop(group).await;
         // A forked replica, or one that still owns shards of a closed group, may hold the only copy of some writes.
         let is_confirmed = self.map_sync.with(|map_sync, _| map_sync.take_confirmation(group))
-            && !(is_forked || is_closed && owns_shards);
+            && !(is_forked || (is_closed && owns_shards));
         let kept = blocking(&log, move |log| log.move_aside(group, is_confirmed)).await?;
         blocking(&log, move |log| log.delete_replica(group)).await?;
         self.map_sync.hosted.borrow_mut().remove(&group);
@@ -256,12 +257,12 @@ impl GroupHost {
     async fn start(&mut self, groups: Vec<RoleInit>) {
         let map = self.environment.identity.view.map();
         let all = self.running.keys().copied().chain(groups.iter().map(|init| init.group));
-        let alone = all.filter(|group| !map.is_placement(*group)).count() == 1;
+        let has_one_data_group = all.filter(|group| !map.is_placement(*group)).count() == 1;
         let mut started = Vec::new();
         let mut quarantines = Vec::new();
         for init in groups {
             let group = init.group;
-            let (parts, thread) = if alone || !self.has_thread_per_group || map.is_placement(group) {
+            let (parts, thread) = if has_one_data_group || !self.has_thread_per_group || map.is_placement(group) {
                 (group::start(&self.environment, init, Some(self.links.clone())), None)
             } else {
                 start_on_own_thread(self.environment.clone(), init).await
@@ -271,10 +272,10 @@ impl GroupHost {
             started.push((group, parts, thread));
         }
 
-        let mut begins = Vec::new();
+        let mut start_signals = Vec::new();
         for (group, StartedGroup { mailboxes, halts, begin }, thread) in started {
             self.environment.registry.insert(group, mailboxes);
-            begins.push((group, thread.is_none(), begin));
+            start_signals.push((group, thread.is_none(), begin));
             self.running.insert(group, RunningGroup { halts, thread });
         }
         self.share_links();
@@ -282,7 +283,7 @@ impl GroupHost {
             self.environment.registry.quarantine(group, Some(slot));
         }
 
-        for (group, is_on_main_thread, begin) in begins {
+        for (group, is_on_main_thread, begin) in start_signals {
             self.announce(group);
             if is_on_main_thread {
                 self.observer.groups.borrow_mut().insert(group);
@@ -306,7 +307,9 @@ impl GroupHost {
                 // A panic on that thread would have ended the process.
                 let _ = tokio::task::spawn_blocking(move || thread.join()).await;
             }
-            None => drop(self.observer.groups.borrow_mut().remove(&group)),
+            None => {
+                self.observer.groups.borrow_mut().remove(&group);
+            }
         }
         self.share_links();
         last

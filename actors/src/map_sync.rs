@@ -1,5 +1,8 @@
 //! Runs the node's [`ClusterMapSync`]: writes its cluster map and access list to disk, publishes them, and sends its
 //! messages. Everything here runs on the main thread, except for the writing.
+//!
+//! The map consists of *facts*, each a versioned statement about one node or group. An *order* is an operator's request
+//! to change it. The *draft* is the newest map in memory, which may not be on disk yet.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeSet;
@@ -44,7 +47,7 @@ pub(crate) struct MapSyncDriver {
     // The map to write next, and the signal that there is one.
     unsaved_map: Cell<Option<Arc<ClusterMap>>>,
     wake: Notify,
-    // The same for the access list.
+    // The access list that waits to be saved, and the signal that wakes its writer.
     unsaved_access: (Cell<Option<Arc<AccessList>>>, Notify),
     // The orders that wait for the disk, each with the number of writes that it still needs.
     orders: RefCell<Vec<(u64, Origin, ClusterResult)>>,
@@ -52,7 +55,7 @@ pub(crate) struct MapSyncDriver {
     links: Rc<Links>,
     registry: MailboxRegistry,
     counters: Arc<Counters>,
-    // Each is logged once, although peers keep sending it.
+    // The conflicts that were logged. Each is logged once, although peers keep sending it.
     conflicts: RefCell<BTreeSet<String>>,
 }
 

@@ -162,7 +162,7 @@ fn load_snapshots(
     let load = |group: GroupId, slot: Slot| {
         let genesis = &Genesis { group, ..config.genesis.clone() };
         let name = SnapshotName { cluster: config.cluster, group, slot };
-        let alone = !map.group(group).is_some_and(has_copy);
+        let is_only_copy = !map.group(group).is_some_and(has_copy);
         match storage::load(
             &config.data,
             name,
@@ -173,7 +173,7 @@ fn load_snapshots(
                 tracing::info!(%group, %slot, millis = begun.elapsed().as_millis() as u64, "snapshot loaded");
                 Ok(Some((group, Box::new(ledger))))
             }
-            Err(error) if error.is_lost_snapshot() && !alone => {
+            Err(error) if error.is_lost_snapshot() && !is_only_copy => {
                 tracing::warn!(%group, %slot, %error, "requesting its contents from other replicas");
                 Ok(None)
             }
@@ -384,7 +384,7 @@ async fn assemble(
         config.has_thread_per_group(cores()),
     );
     host.begin(disk.groups, disk.ledgers).await;
-    // Only now may the map change: the snapshots were loaded for the one on disk.
+    // Only now may the map change, because the snapshots were loaded for the map on disk.
     tasks.spawn(map_sync.clone().run(log.clone()));
     // No client or seed may get a map with the node's previous address.
     let mut view = identity.view.clone();
@@ -474,9 +474,9 @@ impl Node {
 // Tests simulate a full disk by limiting the size of files. Writing beyond the limit must return an error instead of
 // ending the process, so handle the signal.
 fn allow_faults() -> Arc<Faults> {
-    let beyond = SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw());
-    match signal(beyond) {
-        Ok(mut beyond) => drop(actix_rt::spawn(async move { while beyond.recv().await.is_some() {} })),
+    let file_too_large = SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw());
+    match signal(file_too_large) {
+        Ok(mut file_too_large) => drop(actix_rt::spawn(async move { while file_too_large.recv().await.is_some() {} })),
         Err(error) => tracing::warn!(%error, "cannot simulate a full disk"),
     }
     tracing::warn!("fault injection is enabled: any client can inject faults; see [chaos] in the configuration");

@@ -25,7 +25,7 @@ impl LoadReporter {
     /// The report from a poll that has asked for the groups' load. `host` locates accounts that have moved.
     pub(crate) fn report(
         &mut self,
-        (uptime, space, known_version, is_disk_failing): (Span, Option<DiskSpace>, u8, bool),
+        (uptime, space, supported_format, is_disk_failing): (Span, Option<DiskSpace>, u8, bool),
         views: &mut BTreeMap<GroupId, GroupView>,
         registry: &MailboxRegistry,
         host: impl Fn(AccountId) -> Option<ShardId>,
@@ -42,6 +42,6 @@ impl LoadReporter {
         // The replicas count their entries, but not the rest of the log's segments.
         let own = |log: u64| self.bytes.values().copied().fold(0, u64::saturating_add).max(log);
         let disk = space.map(|DiskSpace { free, log, .. }| DiskUse { free, total: free.saturating_add(own(log)) });
-        NodeReport { uptime, disk, groups, supported_format: known_version, is_disk_failing }
+        NodeReport { uptime, disk, groups, supported_format, is_disk_failing }
     }
 }

@@ -15,7 +15,7 @@
 //! | `RoleActor<Placer>` | events and settings | the gateway |
 //! | | responses to its calls | the gateways of all nodes |
 //!
-//! Only the replica persists anything, so only it depends on the log's credit (see [`crate::driver`]).
+//! Only the replica persists anything, so only it depends on the log's credit (see [`crate::role_driver`]).
 //!
 //! **Turns.** After the first message of a turn, the actor sends itself [`EndOfTurn`], which arrives after everything
 //! that is already waiting. This creates batches without timers. If a role requests another turn

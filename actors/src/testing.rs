@@ -245,7 +245,7 @@ impl TestNode {
         TestNode::start_in(&[1], config, limits, factory)
     }
 
-    /// The same in these groups.
+    /// Starts a node in these groups.
     pub(crate) fn start_in(
         groups: &[u16],
         config: NodeConfig,
@@ -256,7 +256,7 @@ impl TestNode {
         TestNode::start_with(map(&nodes, groups), config, limits, factory)
     }
 
-    /// The same with this map.
+    /// Starts a node with this cluster map.
     pub(crate) fn start_with(
         map: ClusterMap,
         config: NodeConfig,
@@ -282,7 +282,7 @@ impl TestNode {
         TestNode { address, stop: Some(stop), thread: Some(thread) }
     }
 
-    /// A node with the roles of [`parrot`].
+    /// A node with the roles of [`echo_roles`].
     pub(crate) fn echo(limits: NodeLimits) -> TestNode {
         TestNode::start(config(1, &[(1, "127.0.0.1:0".to_owned())]), limits, echo_roles())
     }

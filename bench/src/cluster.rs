@@ -54,7 +54,7 @@ struct Detached(PathBuf);
 
 impl Drop for Detached {
     fn drop(&mut self) {
-        // It fails if no node was started.
+        // This fails if no node was started, which is fine.
         let _ = LocalCluster::started_in(self.0.clone()).and_then(|mut local| local.stop_all());
     }
 }

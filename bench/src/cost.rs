@@ -65,7 +65,7 @@ pub(crate) struct ProcessCost {
     user_us: f64,
     system_us: f64,
     context_switches: f64,
-    /// Of the whole run.
+    /// The peak memory use of the whole run.
     peak_memory_mib: u64,
 }
 
@@ -213,7 +213,7 @@ pub(crate) fn process_usage(process: &str) -> Option<ProcessUsage> {
 pub(crate) struct Thread {
     pub(crate) id: u32,
     pub(crate) name: String,
-    /// Its time on a core so far.
+    /// The CPU time used so far.
     pub(crate) cpu: Duration,
 }
 
@@ -243,10 +243,10 @@ mod tests {
     #[test]
     fn this_process_has_used_something_and_is_no_node() {
         let before = process_usage("self").expect("it runs");
-        let begun = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         let mut after = before;
         while after.since(&before).user + after.since(&before).system == 0 {
-            assert!(begun.elapsed() < Duration::from_secs(60), "no processor time is counted: {after:?}");
+            assert!(started_at.elapsed() < Duration::from_secs(60), "no processor time is counted: {after:?}");
             after = process_usage("self").expect("it runs");
         }
         assert!(after.memory > 1 << 20);

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 /// The ledger that [`HttpEndpoints::open_accounts`] defines. It has two digits after the point.
 pub const LEDGER: &str = "EUR";
-/// Its number.
+/// The number of that ledger.
 pub const LEDGER_NUMBER: u32 = 978;
 /// How long a report may take.
 const REPORT_SECONDS: u64 = 900;
@@ -26,9 +26,9 @@ pub struct HttpEndpoints {
 /// A response.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Response {
-    /// Its status, such as 201.
+    /// The status code, such as 201.
     pub status: u16,
-    /// Its body.
+    /// The response body.
     pub body: String,
 }
 

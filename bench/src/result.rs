@@ -126,7 +126,7 @@ pub(crate) struct Latencies {
 /// The results of a second.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct ResultPoint {
-    /// Its end, relative to the start of the measurement.
+    /// The end of the interval, relative to the start of the measurement.
     pub(crate) at_s: f64,
     pub(crate) per_s: f64,
     pub(crate) unknown_per_s: f64,

@@ -110,7 +110,7 @@ pub(crate) async fn preload(client: &Client, options: &Options, seed: u64) -> Re
     let settings = Settings { accounts: options.accounts, ..Settings::default() };
     // A different stream than that of any client.
     let mut transfers = Transfers::new(settings, client.map().map, !seed);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut done = 0;
     let mut progress = Progress::new(Duration::from_millis(options.preload));
     let mut running = tokio::task::JoinSet::new();
@@ -129,7 +129,7 @@ pub(crate) async fn preload(client: &Client, options: &Options, seed: u64) -> Re
         }
         done += size;
         progress.draw(Duration::from_millis(done), |_| {
-            let rate = done as f64 / begun.elapsed().as_secs_f64();
+            let rate = done as f64 / started_at.elapsed().as_secs_f64();
             format!("{done} of {} ids stored, {rate:.0}/s", options.preload)
         });
     }

@@ -15,9 +15,9 @@ const SAMPLE_SIZE: usize = 100_000;
 /// The results of a short period.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Point {
-    /// Its end, relative to the start of the measurement.
+    /// The end of the interval, relative to the start of the measurement.
     pub(crate) at: Duration,
-    /// Its length.
+    /// The length of the interval.
     pub(crate) length: Duration,
     pub(crate) counts: OutcomeCounts,
     /// In microseconds.
@@ -30,7 +30,7 @@ pub(crate) struct Point {
 pub(crate) struct Stats {
     began: Option<Instant>,
     ended: Option<Instant>,
-    /// Of requests, by kind and number of groups involved.
+    /// Request latencies, by kind and number of groups involved.
     pub(crate) latencies: BTreeMap<(OperationKind, usize), Histogram<u64>>,
     pub(crate) counts: OutcomeCounts,
     pub(crate) points: Vec<Point>,

@@ -4,7 +4,7 @@ package drachma
 
 import "time"
 
-// An account. With `at`, it has only the `balance` of that date, and neither the other amounts nor the terms.
+// An account. With `at`, it has only the `balance` of that date, and neither the other amounts nor the controls.
 type Account struct {
 	// The date that was asked for.
 	At time.Time `json:"at,omitzero"`
@@ -145,7 +145,7 @@ type AmountsRequest struct {
 	Reference string `json:"reference,omitzero"`
 	// The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing.
 	Transfers []NewTransfer `json:"transfers,omitzero"`
-	// Changes to accounts, which `create` may make. `transfers` are judged by the terms from before. Needs the role
+	// Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the role
 	// `manager`.
 	Update []AccountUpdate `json:"update,omitzero"`
 	// Changes to keys, which commit with the transfers.
@@ -171,7 +171,7 @@ type BatchItem struct {
 	Reference string `json:"reference,omitzero"`
 	// The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing.
 	Transfers []NewTransfer `json:"transfers,omitzero"`
-	// Changes to accounts, which `create` may make. `transfers` are judged by the terms from before. Needs the role
+	// Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the role
 	// `manager`.
 	Update []AccountUpdate `json:"update,omitzero"`
 	// Changes to keys, which commit with the transfers.
@@ -1184,7 +1184,7 @@ type TransactionRequest struct {
 	Reference string `json:"reference,omitzero"`
 	// The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing.
 	Transfers []NewTransfer `json:"transfers,omitzero"`
-	// Changes to accounts, which `create` may make. `transfers` are judged by the terms from before. Needs the role
+	// Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the role
 	// `manager`.
 	Update []AccountUpdate `json:"update,omitzero"`
 	// Changes to keys, which commit with the transfers.
@@ -1237,7 +1237,7 @@ type UpdatePage struct {
 	Next string `json:"next"`
 }
 
-// An account that a transaction has updated, with the terms that it has set. Metadata is not recorded.
+// An account that a transaction has updated, with the controls that it has set. Metadata is not recorded.
 type UpdatedAccount struct {
 	Frozen Freeze `json:"frozen,omitzero"`
 	// The name of a ledger, or its number. Responses have the number only for a ledger that was never defined.

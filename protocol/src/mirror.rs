@@ -37,9 +37,9 @@ pub const MAP: MirrorFormat = MirrorFormat { title: b"Drachma cluster map\n", ve
 /// The reason why a copy is unusable.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CopyError {
-    /// It is missing or damaged, in this way.
+    /// The file is missing or damaged, as the text describes.
     Damaged(&'static str),
-    /// It is intact, but of this unknown version.
+    /// The file is intact, but has this unknown version.
     Version(u16),
 }
 
@@ -113,12 +113,12 @@ impl MirrorFormat {
             [Ok(only), _] | [_, Ok(only)] => only,
         };
         let (counter, contents) = newest;
-        let is_bad = decoded.map(|copy| counter > 0 && copy != Ok(newest));
+        let needs_rewrite = decoded.map(|copy| counter > 0 && copy != Ok(newest));
         let mirror_counter = if copies[1].is_none() { Some(0) } else { decoded[1].ok().map(|mirror| mirror.0) };
         Ok(NewestCopy {
             counter,
             contents,
-            needs_rewrite: is_bad,
+            needs_rewrite,
             is_interrupted: counter > 0 && mirror_counter == Some(counter - 1),
         })
     }
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn the_intact_copy_with_the_higher_counter_wins() {
         let [single, old, new] = [(0, b"zero"), (1, b"old!"), (2, b"new!")].map(|(n, text)| FORMAT.encode(n, text));
-        let found = |is_bad| Ok((2, b"new!".to_vec(), is_bad));
+        let found = |needs_rewrite| Ok((2, b"new!".to_vec(), needs_rewrite));
         assert_eq!(newest(Some(&new), Some(&new)), found([false, false]));
         assert_eq!(newest(Some(&single), None), Ok((0, b"zero".to_vec(), [false, false])));
         let is_interrupted = |first, mirror| FORMAT.newest([Some(first), mirror], |_| Ok(())).unwrap().is_interrupted;

@@ -20,7 +20,7 @@ pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove],
     let mut review = PlanReview::take(admin, plan).await?;
     let in_place = review.arrived;
     if options.dry_run {
-        report(context.format, ("would_move", review.movable()), in_place, &review.stays)?;
+        report(context.format, "would_move", review.movable(), in_place, &review.stays)?;
         return Ok(Exit::Done);
     }
     while let Some(request) = review.event(name, plan) {
@@ -53,7 +53,7 @@ pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove],
             review.give_up(&event);
         }
     }
-    report(context.format, ("moved", review.arrived.saturating_sub(in_place)), in_place, &review.stays)?;
+    report(context.format, "moved", review.arrived.saturating_sub(in_place), in_place, &review.stays)?;
     if review.stays.iter().any(|(_, stay)| *stay == StayReason::Skipped(AccountSkipReason::Moving)) {
         output::remark(
             "hint: repeat the command when the other moves have ended. `drachma reshard cancel` ends all moves of \
@@ -69,13 +69,14 @@ fn report_start(format: Format, event: &ClusterEvent, in_place: usize, review: &
     if count < review.movable() {
         output::remark("The plan is too large for one event; repeat the command when this one has ended");
     }
-    report(format, ("moving", count), in_place, &review.stays)
+    report(format, "moving", count, in_place, &review.stays)
 }
 
 /// Prints the skipped accounts and a summary, such as "3 accounts moved" for a `count` of 3 and the `verb` "moved".
 fn report(
     format: Format,
-    (verb, count): (&str, usize),
+    verb: &str,
+    count: usize,
     in_place: usize,
     stays: &[(PlannedMove, StayReason)],
 ) -> std::io::Result<()> {

@@ -145,7 +145,7 @@ fn hint(error: &Error) -> Option<String> {
              members or shards without it, add --direct. If it is lost for good, run `drachma cluster placement reset`"
         }
         Error::NoPlacementGroup => {
-            "`drachma cluster placement reset` founds one; until then, add --direct to make a change"
+            "`drachma cluster placement reset` creates one; until then, add --direct to make a change"
         }
         Error::NotAdmin => RIGHTS_HINT,
         Error::AccessListsDiffer(_) => {
@@ -247,8 +247,8 @@ pub(crate) fn print_hints<'a>(advice: impl Iterator<Item = &'a str>) {
 }
 
 /// The hint for a cluster in which a node knows a newer format version than one of the groups uses.
-pub(crate) fn unfinished_upgrade(level: u8) -> String {
+pub(crate) fn unfinished_upgrade(version: u8) -> String {
     format!(
-        "hint: the upgrade to format level {level} is unfinished; once all nodes have the new version, run `drachma cluster upgrade finish`"
+        "hint: the upgrade to format version {version} is unfinished; once all nodes have the new version, run `drachma cluster upgrade finish`"
     )
 }

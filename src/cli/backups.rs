@@ -94,7 +94,7 @@ impl From<Error> for Failure {
                 Failure::failed("denied: a backup needs a user who may read everything")
                     .hint("`drachma access whoami` shows your rights")
             }
-            Error::Object { flaw: BackupCorruption::FormatVersion(_), .. } => Failure::usage(error),
+            Error::Object { corruption: BackupCorruption::FormatVersion(_), .. } => Failure::usage(error),
             Error::Missing(_) | Error::Object { .. } | Error::Books { .. } | Error::Changes(_) => {
                 Failure::failed(error)
             }

@@ -51,7 +51,7 @@ impl Context {
     /// A context for an existing connection to the cluster of these settings.
     pub fn new(client: Client, settings: Settings, format: Format, timeout: Duration) -> Context {
         let books = Books::new(client.clone());
-        let is_filled = AtomicBool::new(!settings.is_restored());
+        let has_data = AtomicBool::new(!settings.is_restored());
         Context {
             client,
             books,
@@ -60,7 +60,7 @@ impl Context {
             format,
             timeout,
             default_consistency: LevelArgs::default(),
-            has_data: is_filled,
+            has_data,
         }
     }
 

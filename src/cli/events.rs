@@ -1,4 +1,5 @@
-//! Submits the event of a command, follows it, and describes its steps.
+//! Submits a command's event (a change of groups, members or shard owners that the placement group executes), follows
+//! it, and describes its steps.
 
 use std::io;
 
@@ -42,36 +43,37 @@ fn reason(text: &str) -> Result<String, String> {
 pub(crate) async fn run(
     context: &Context,
     request: EventRequest,
-    (options, detach): (&EventOptions, bool),
+    options: &EventOptions,
+    detach: bool,
     report: impl FnOnce(&ClusterEvent) -> io::Result<()>,
 ) -> Outcome {
     let request = EventRequest { reason: options.reason.clone().unwrap_or_default(), force: options.force, ..request };
     let admin = &context.admin();
     let mut submitted = None;
-    let outcome = StatusLine::new(1).run(async |watch| {
-        let following = submitted.insert(if options.direct {
+    let outcome = StatusLine::new(1).run(async |status_line| {
+        let watcher = submitted.insert(if options.direct {
             EventWatcher::direct(admin, request).await?
         } else {
             EventWatcher::submit(admin, request).await?
         });
-        if following.is_repeated() {
-            output::remark(format!("Following event {}, which is already open", following.event().number));
+        if watcher.is_repeated() {
+            output::remark(format!("Following event {}, which is already open", watcher.event().number));
         }
-        let mut reported: Vec<_> = following.event().steps.iter().map(|step| step.stage.has_ended()).collect();
-        following
+        let mut reported: Vec<_> = watcher.event().steps.iter().map(|step| step.stage.has_ended()).collect();
+        watcher
             .follow(admin, if detach { FollowUntil::Started } else { FollowUntil::Ended }, |current| {
-                show(current, &mut reported, watch)
+                show(current, &mut reported, status_line)
             })
             .await
     });
     let outcome = outcome.await;
-    if let Some(following) = &submitted {
-        report(following.event())?;
+    if let Some(watcher) = &submitted {
+        report(watcher.event())?;
     }
     let open = submitted
         .as_ref()
-        .filter(|following| !following.event().state.has_ended())
-        .and_then(|following| Some((following.number()?, following.event())));
+        .filter(|watcher| !watcher.event().state.has_ended())
+        .and_then(|watcher| Some((watcher.number()?, watcher.event())));
     match (&outcome, open) {
         (Ok(exit), Some((number, event))) => {
             let state = match (event.waits_for, event.state) {
@@ -93,15 +95,15 @@ pub(crate) async fn run(
 }
 
 /// Prints the moves that have ended since the last call, and updates the status line.
-fn show(following: &EventWatcher, reported: &mut [bool], watch: &mut StatusLine) {
-    let event = following.event();
+fn show(watcher: &EventWatcher, reported: &mut [bool], status_line: &mut StatusLine) {
+    let event = watcher.event();
     let several = event.steps.len() > 1;
     for ((goal, step), is_reported) in event.goals().zip(reported) {
         if let (Goal::Move(MoveGoal { shard, from, to }), StepStage::Done(_)) = (goal, &step.stage)
             && !std::mem::replace(is_reported, true)
             && several
         {
-            watch.event(&format!("{shard} moved from {from} to {to}"));
+            status_line.event(&format!("{shard} moved from {from} to {to}"));
         }
     }
     if event.state.has_ended() {
@@ -111,14 +113,14 @@ fn show(following: &EventWatcher, reported: &mut [bool], watch: &mut StatusLine)
         several.then(|| format!("{} done", progress(event.done(), event.steps.len()))).into_iter().collect();
     parts.extend((event.state == EventState::Paused).then(|| "paused".to_owned()));
     parts.extend(Some(detail(event, None)).filter(|text| !text.is_empty()));
-    if following.is_stale() {
+    if watcher.is_stale() {
         parts.push("the placement group has no leader, so new steps wait".to_owned())
     } else {
-        parts.extend(following.waits().iter().take(SHOWN_STEPS).map(describe_wait))
+        parts.extend(watcher.waits().iter().take(SHOWN_STEPS).map(describe_wait))
     }
     parts.dedup();
-    let name = following.number().map_or_else(String::new, |number| format!("event {number}: "));
-    watch.status(format!("{name}{}", output::printable(&parts.join("; "))));
+    let name = watcher.number().map_or_else(String::new, |number| format!("event {number}: "));
+    status_line.status(format!("{name}{}", output::printable(&parts.join("; "))));
 }
 
 /// What a step waits for, with the progress of a move.

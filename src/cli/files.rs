@@ -24,7 +24,7 @@ pub(crate) fn location(url: &str) -> Result<String, String> {
 pub(crate) fn create_private(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     if file.metadata()?.is_file() {
-        // For a file that existed. Some file systems have no modes.
+        // The mode above only applies to a new file. Errors are ignored, because some file systems have no modes.
         let _ = file.set_permissions(Permissions::from_mode(0o600));
     }
     Ok(file)

@@ -47,7 +47,7 @@ impl RightsArgs {
                 "`--names {name}` allows only names such as `{name}:order-1`; `--names all` allows every name"
             )));
         }
-        // No error, because a cluster gets its users before it changes over to TLS.
+        // This is only a warning, because a cluster gets its users before it changes over to TLS.
         let settings = settings_without_warnings(globals)?;
         if !roles.is_empty() && settings.tls_mode() != TlsMode::Required {
             output::remark(format!(

@@ -149,7 +149,8 @@ impl<'a> RequestSender<'a> {
         Optional((self.level == Level::All || !met).then_some(met))
     }
 
-    /// The exit status of a request whose own status is `exit`; also reports what is missing.
+    /// The command's exit status: the request's own `exit`, unless the consistency level was not `met`, which this also
+    /// reports.
     pub(crate) fn exit(&self, exit: Exit, met: bool) -> Exit {
         if met || exit == Exit::Unavailable {
             return exit;

@@ -67,13 +67,13 @@ pub(crate) async fn execute(context: &Context, plan: MembershipPlan, options: &C
         output::remark("Dry run: nothing has changed; bytes and seconds are estimates");
         return Ok(Exit::Done);
     }
-    events::run(context, request, (&options.event, options.detach), |event| {
+    events::run(context, request, &options.event, options.detach, |event| {
         let row = |(goal, step): (&Goal, _)| {
             let Goal::Members(goal) = goal else { return None };
             let result = events::result(step, ["changing", "changed"]);
             Some(change(goal).chain([Cell::text(result), events::duration_cell(step)]).collect())
         };
-        let rows: Vec<_> = event.goals().filter_map(row).into_iter().collect();
+        let rows: Vec<_> = event.goals().filter_map(row).collect();
         if events::has_begun(event) {
             output::print(context.format, &["group", "add", "remove", "result", "ms"], &rows)
         } else {

@@ -71,17 +71,13 @@ pub(crate) async fn run(
     options: &MoveOptions,
     report: impl FnOnce(&ClusterEvent) -> io::Result<()>,
 ) -> Outcome {
-    events::run(
-        context,
-        EventRequest { pace: options.pace.into(), ..request },
-        (&options.event, options.detach),
-        report,
-    )
-    .await
+    events::run(context, EventRequest { pace: options.pace.into(), ..request }, &options.event, options.detach, report)
+        .await
 }
 
 /// Prints a row for each move of an event, if it has begun.
 pub(crate) fn report(context: &Context, event: &ClusterEvent, options: &MoveOptions) -> io::Result<()> {
+    // A detached command has no figures yet, so its table ends with the column `result`.
     let columns = if options.detach { 4 } else { MOVE_COLUMNS.len() };
     let mut rows = Vec::new();
     for (goal, step) in event.goals() {

@@ -87,7 +87,7 @@ fn invalid_cursor() -> Failure {
 fn first_page<K, T>(rows: Vec<(K, T)>, limit: u32) -> (Vec<T>, Option<K>) {
     let has_more = rows.len() > limit as usize;
     let (mut keys, rows): (Vec<K>, Vec<T>) = rows.into_iter().take(limit as usize).unzip();
-    (rows, keys.pop().filter(|_| has_more))
+    (rows, if has_more { keys.pop() } else { None })
 }
 
 /// Up to `limit` rows of a list of the named API, after a cursor, and the cursor after them.

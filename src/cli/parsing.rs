@@ -58,7 +58,7 @@ pub fn command_line<P: Parser>(example: Option<String>) -> Result<P, ExitCode> {
         if error.use_stderr() && format == Format::Json {
             return Failure::from(error).report(format).into();
         }
-        // The parser would echo them unescaped, and a script may pass on a customer's text.
+        // clap would echo unprintable arguments unescaped, and a script may pass on a customer's text.
         if error.use_stderr()
             && !std::env::args_os().all(|argument| argument.to_string_lossy().chars().all(output::is_printable))
         {

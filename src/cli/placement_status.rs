@@ -55,7 +55,7 @@ pub(crate) fn object(status: &PlacementStatus) -> Value {
         "obstacle": status.obstacle,
         "dead": status.dead.iter().map(node).collect::<Vec<_>>(),
         "failing": status.failing.iter().map(node).collect::<Vec<_>>(),
-        "zone_majorities": crowded.into_iter().collect::<Vec<_>>(),
+        "zone_majorities": crowded.collect::<Vec<_>>(),
     })
 }
 

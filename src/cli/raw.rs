@@ -90,7 +90,8 @@ pub(crate) async fn execute(
 pub(crate) async fn report_transaction(
     context: &Context,
     requests: &RequestSender<'_>,
-    (transaction, response): (&Transaction, &WithLevel<TransactionAnswer>),
+    transaction: &Transaction,
+    response: &WithLevel<TransactionAnswer>,
     reply: Option<&Reply>,
 ) -> Result<Exit, Failure> {
     let done = &response.answer;

@@ -45,7 +45,7 @@ impl ClusterSurvey {
             .first()
             .ok_or_else(|| Failure::unavailable(format!("no node has sent its cluster map: {last_error}")))?;
         match call_node(client, first, OperatorCall::Bootstrap(NoArguments {}), timeout).await? {
-            OperatorAnswer::Bootstrap(founding) => Ok(ClusterSurvey { map, bootstrap: founding, responded, first }),
+            OperatorAnswer::Bootstrap(bootstrap) => Ok(ClusterSurvey { map, bootstrap, responded, first }),
             other => Err(unexpected(&other)),
         }
     }

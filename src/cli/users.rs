@@ -361,7 +361,7 @@ pub(crate) async fn revoke(
     let stale = coverage.stale();
     if let Ok(direct) = access::deny(admin, &stale, denial.to_string()).await {
         for node in stale.iter().filter(|node| !direct.lacking.contains_key(node)) {
-            output::remark(format!("{node} lacks the new list, and was told directly"));
+            output::remark(format!("{node} lacks the new list, and was notified directly"));
             coverage.lacking.remove(node);
         }
     }

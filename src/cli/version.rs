@@ -16,7 +16,8 @@ pub fn is_debug_build() -> bool {
 /// The newest format version that this program supports. Debug builds can be made to support the next one, for tests of
 /// upgrades.
 pub(crate) fn supported_format() -> u8 {
-    let wants_next = cfg!(debug_assertions) && std::env::var_os("DRACHMA_NEXT_LEVEL").is_some_and(|value| value == "1");
+    let wants_next =
+        cfg!(debug_assertions) && std::env::var_os("DRACHMA_NEXT_FORMAT").is_some_and(|value| value == "1");
     if wants_next { NEXT } else { FORMAT }
 }
 
@@ -24,7 +25,7 @@ pub(crate) fn supported_format() -> u8 {
 pub(crate) fn description() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
         let protocol = format!("protocol {} to {}", VERSIONS.start(), VERSIONS.end());
-        let formats = format!("format levels {OLDEST} to {}", supported_format());
+        let formats = format!("format versions {OLDEST} to {}", supported_format());
         format!("{} ({protocol}, {formats}, {BUILD} build)", env!("CARGO_PKG_VERSION"))
     });
     &TEXT

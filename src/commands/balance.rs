@@ -73,7 +73,7 @@ async fn by_number(context: &Context, args: &BalanceArgs) -> Outcome {
         args.accounts.iter().map(|word| account_number(word)).collect::<Result<_, _>>().map_err(Failure::usage)?;
     let requests = RequestSender::open(context, &args.level)?;
     let reads: Vec<Operation> = ids.iter().map(|id| Operation::Read(*id)).collect();
-    let read = requests.query(&reads).await.map_err(|unread| match unread {
+    let read = requests.query(&reads).await.map_err(|error| match error {
         ReadFailure::Status(status) => read_failure(&ids, status),
         ReadFailure::Failure(failure) => failure,
     })?;

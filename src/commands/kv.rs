@@ -406,5 +406,5 @@ async fn write(context: &Context, command: &KeyCommand, request: &WriteArgs) -> 
     let requests = RequestSender::open(context, &request.consistency)?;
     let done = raw::execute(&requests, &transaction).await?;
     let reply = done.answer.replies.as_deref().and_then(<[Reply]>::first);
-    raw::report_transaction(context, &requests, (&transaction, &done), reply).await
+    raw::report_transaction(context, &requests, &transaction, &done, reply).await
 }

@@ -181,7 +181,10 @@ fn growth_hint(placement: &SurveyedGroup, up: impl Iterator<Item = NodeId>) -> O
     let missing = 3_usize.saturating_sub(members.voters.len());
     let new: Vec<String> = up.filter(|node| members.voter(*node).is_none()).map(|node| node.to_string()).collect();
     let group = placement.id;
-    let new = new.get(..missing).filter(|_| missing > 0)?.join(",");
+    if missing == 0 {
+        return None;
+    }
+    let new = new.get(..missing)?.join(",");
     Some(format!(
         "hint: the placement group {group} survives no failure of a voter; run `drachma group member add {group} {new}`"
     ))
@@ -220,8 +223,8 @@ fn replica_row(
         row.push(if remarks.is_empty() { Cell::None } else { Cell::Text(remarks.join("; ")) });
         return row;
     };
-    let leader = leader.as_ref();
     let may_lead = matches!(member_state, MemberState::Member(Role::Voter) | MemberState::Leaving(Role::Voter));
+    let leader = if may_lead { leader.as_ref() } else { None };
     let remark = if remarks.is_empty() { Cell::None } else { Cell::Text(remarks.join("; ")) };
     let state = if may_lead {
         Cell::text(leader.map_or("unknown", |leader| phase(leader.phase)))
@@ -232,11 +235,11 @@ fn replica_row(
         Cell::text(group),
         Cell::text(node),
         state,
-        Cell::text(leader.filter(|_| may_lead).map_or(replica.promise, |leader| leader.ballot)),
+        Cell::text(leader.map_or(replica.promise, |leader| leader.ballot)),
         Cell::number(replica.length),
         Cell::number(replica.chosen),
         if replica.witness { Cell::None } else { Cell::number(replica.applied) },
-        leader.filter(|_| may_lead).map_or(Cell::None, |leader| Cell::number(leader.waiting)),
+        leader.map_or(Cell::None, |leader| Cell::number(leader.waiting)),
         remark,
     ]
 }

@@ -371,8 +371,10 @@ fn announce(
     }
     let nodes = count(settings.nodes().len(), "node");
     let groups = count(settings.groups().len(), "group");
-    for warning in settings.layout_warnings().iter().filter(|_| !matches!(old, OldData::Kept)) {
-        output::remark(format!("warning: {}: {warning}", settings.origin()));
+    if !matches!(old, OldData::Kept) {
+        for warning in settings.layout_warnings() {
+            output::remark(format!("warning: {}: {warning}", settings.origin()));
+        }
     }
     output::line(old.describe(cluster.data()))?;
     output::line(format!("up: {nodes}, {groups}, every group has a leader ({} ms)", took.as_millis()))?;

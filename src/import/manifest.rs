@@ -56,7 +56,7 @@ impl ManifestEntry {
     /// The name or id under which it is sent.
     pub(crate) fn name(&self, run_id: &str) -> String {
         match &self.explicit_id {
-            Some(own) => own.to_string(),
+            Some(explicit_id) => explicit_id.to_string(),
             None if self.is_named => format!("{run_id}:{:032x}", self.fingerprint),
             None => TransferId(self.fingerprint).to_string(),
         }
@@ -69,12 +69,12 @@ impl ManifestEntry {
 
     fn decode(text: &str) -> Option<ManifestEntry> {
         let words: Vec<&str> = text.splitn(4, ' ').collect();
-        let [fingerprint, line, kind @ ("name" | "id"), own] = words[..] else { return None };
+        let [fingerprint, line, kind @ ("name" | "id"), explicit_id] = words[..] else { return None };
         Some(ManifestEntry {
             fingerprint: u128::from_str_radix(fingerprint, 16).ok()?,
             line: line.parse().ok()?,
             is_named: kind == "name",
-            explicit_id: (!own.is_empty()).then(|| own.into()),
+            explicit_id: (!explicit_id.is_empty()).then(|| explicit_id.into()),
         })
     }
 }

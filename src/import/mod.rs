@@ -44,8 +44,8 @@ pub(crate) fn row_id(run_id: &str, content: &str, equal_before: u32) -> u128 {
 }
 
 /// The fingerprint of a row that has a name or an id of its own.
-pub(crate) fn explicit_fingerprint(own: &str, content: &str) -> u128 {
-    xxh3_128(&[b"\0", own.as_bytes(), b"\0", content.as_bytes()].concat())
+pub(crate) fn explicit_fingerprint(explicit_id: &str, content: &str) -> u128 {
+    xxh3_128(&[b"\0", explicit_id.as_bytes(), b"\0", content.as_bytes()].concat())
 }
 
 /// Counts equal rows.

@@ -1,5 +1,8 @@
 //! The file operations of bootstrapping a cluster: formatting a founder's directory, and recording the cluster's id.
 //! The decisions are made in `drachma_protocol::bootstrap`.
+//!
+//! A *founder* is a node of the initial cluster. Its *shape* is a summary of its configuration, which must be the same
+//! on all founders.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -109,15 +112,15 @@ impl<'a> Founder<'a> {
                 self.unbound = unbound(node)?;
                 directory.bind(binding).map_err(LocalError::data)
             }
-            Some(FounderAction::Create(charter)) => self.create(directory, charter),
+            Some(FounderAction::Create(spec)) => self.create(directory, spec),
             None => Ok(()),
         }
     }
 
-    fn create(&self, directory: VacantDirectory, charter: ClusterSpec) -> Result<(), LocalError> {
-        let settings = self.settings.clone().rebootstrapped(charter.cluster);
+    fn create(&self, directory: VacantDirectory, spec: ClusterSpec) -> Result<(), LocalError> {
+        let settings = self.settings.clone().rebootstrapped(spec.cluster);
         let identity = data::identity(&settings, self.unbound.node);
-        directory.format(&identity, settings.cluster_map(), charter.users, None).map_err(LocalError::data)
+        directory.format(&identity, settings.cluster_map(), spec.users, None).map_err(LocalError::data)
     }
 
     fn answer(&self) -> Result<(NodeId, FounderState), LocalError> {
@@ -164,24 +167,24 @@ impl LocalCluster {
             }
         }
         let users = tls::initial_users(&self.settings, &self.tls()).map_err(LocalError::data)?;
-        let record = self.id_file();
+        let id_file = self.id_file();
         let founders = nodes.iter().map(|node| Founder::new(&self.settings, &self.data, *node));
         let mut founders = founders.collect::<Result<Vec<_>, _>>()?;
-        let mut init = Init::new(nodes, self.settings.shape(), users).with_record(record.read(&self.settings)?, None);
+        let mut init = Init::new(nodes, self.settings.shape(), users).with_record(id_file.read(&self.settings)?, None);
         let id = loop {
             match init.step(founders.iter().map(Founder::answer).collect::<Result<BTreeMap<_, _>, _>>()?) {
                 InitStep::Send(orders) => execute_all(&mut founders, orders)?,
-                InitStep::Create(charter, orders) => {
+                InitStep::Create(spec, orders) => {
                     // Record the id before any directory is formatted, so that no cluster exists without its record.
-                    record.write(charter.cluster)?;
-                    if let Some(users) = &charter.users {
+                    id_file.write(spec.cluster)?;
+                    if let Some(users) = &spec.users {
                         self.tls().save_first_list(users);
                     }
                     execute_all(&mut founders, orders)?;
                 }
                 InitStep::Done(id) => break id,
                 InitStep::Refuse(refusal) => {
-                    let reason = explain(&refusal, &self.settings, &record.0);
+                    let reason = explain(&refusal, &self.settings, &id_file.0);
                     return Err(LocalError::Data(format!("{reason}; `drachma up --fresh` starts over")));
                 }
                 InitStep::Wait(_) => unreachable!("a configuration has nodes, and each directory has answered"),

@@ -46,7 +46,11 @@ pub fn inspect(settings: &Settings, data: &Path) -> Result<Inventory, LocalError
     let mut inventory = Inventory::default();
     for node in settings.nodes() {
         let empty = is_empty(&directory(data, node.id))?;
-        if empty { &mut inventory.empty } else { &mut inventory.non_empty }.push(node.id);
+        if empty {
+            inventory.empty.push(node.id);
+        } else {
+            inventory.non_empty.push(node.id);
+        }
     }
     let is_other = |node: &NodeId| {
         settings.node_address(*node).is_none()
@@ -76,8 +80,8 @@ pub fn is_remote(settings: &Settings, data: &Path, node: NodeId) -> bool {
     !is_expected && matches!(read(&directory(data, node)), Ok(None))
 }
 
-/// Whether a node runs on this machine: it has replicas and has not joined elsewhere, or has a directory here with
-/// which it is a node of the cluster.
+/// Whether a node runs on this machine. If it has a directory here, the map in that directory must list it. If it has
+/// none, it must be a voter of some group, and must not have joined on another machine.
 pub fn is_local(settings: &Settings, data: &Path, node: NodeId) -> bool {
     let directory = directory(data, node);
     match read(&directory) {

@@ -107,7 +107,8 @@ impl LocalCluster {
         }
     }
 
-    /// The port that follows from a node's id as with `base_port`; else a free one.
+    /// An address with the port that `base_port` would give this node, or else with a free port. A cluster on reserved
+    /// ports always uses a free one.
     fn new_address(&mut self, node: NodeId) -> Result<String, LocalError> {
         let derived = self.settings.nodes().first().filter(|_| self.ports.is_empty()).and_then(|first| {
             let address: SocketAddr = first.address.parse().ok()?;

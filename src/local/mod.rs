@@ -365,7 +365,7 @@ impl LocalCluster {
         let log_start = std::fs::metadata(process::log_file(&self.data, node)).map_or(0, |metadata| metadata.len());
         let http = self.http.get(&node.0).into_iter().flat_map(|address| ["--http".to_owned(), address.clone()]);
         let extra_args = &extra_args.iter().cloned().chain(http).collect::<Vec<_>>();
-        let start = SpawnOptions {
+        let options = SpawnOptions {
             executable: &self.executable,
             node,
             config: &self.config,
@@ -374,7 +374,7 @@ impl LocalCluster {
             nodes: self.settings.nodes().len(),
             extra_args,
         };
-        let process = Process::start(&start)?;
+        let process = Process::start(&options)?;
         if !self.owned {
             state::save_pid(&self.data, node, process.pid())?;
         }
@@ -399,8 +399,8 @@ impl LocalCluster {
     pub async fn wait_ready(&mut self, node: NodeId, timeout: Duration) -> Result<(), LocalError> {
         let failed = |message: String| Err(LocalError::NotStarted { node, message });
         let Some(process) = self.processes.get_mut(&node) else { return failed("it was not started".to_owned()) };
-        let mut progress = process.startup.clone();
-        let changed = progress.wait_for(|progress| *progress != StartupState::Starting);
+        let mut startup = process.startup.clone();
+        let changed = startup.wait_for(|startup| *startup != StartupState::Starting);
         // A closed channel means that the process was found and not started here, so it was ready before.
         let reached =
             tokio::time::timeout(timeout, changed).await.map(|seen| seen.map_or(StartupState::Ready, |seen| *seen));

@@ -84,6 +84,9 @@ impl ConfigOverrides {
     /// See [`Settings::single`] and [`Settings::at_port`].
     pub fn apply(self, settings: Settings) -> Result<Settings, SettingsError> {
         let settings = if self.single { settings.single()? } else { settings };
-        self.port.into_iter().try_fold(settings, Settings::at_port)
+        match self.port {
+            Some(port) => settings.at_port(port),
+            None => Ok(settings),
+        }
     }
 }

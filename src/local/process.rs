@@ -55,36 +55,40 @@ pub(super) fn log_file(data: &Path, node: NodeId) -> PathBuf {
 
 impl Process {
     /// Starts a node.
-    pub(super) fn start(start: &SpawnOptions<'_>) -> Result<Process, LocalError> {
-        let path = log_file(start.data, start.node);
+    pub(super) fn start(options: &SpawnOptions<'_>) -> Result<Process, LocalError> {
+        let path = log_file(options.data, options.node);
         let log = private::options().create(true).append(true).open(&path);
         let log = log.map_err(|error| LocalError::io(format!("cannot write {}", path.display()), error))?;
-        let mut command = Command::new(start.executable);
-        command.args(arguments(start.node, start.data)).arg("--config").arg(start.config).args(start.extra_args);
-        if start.owned {
+        let mut command = Command::new(options.executable);
+        command
+            .args(arguments(options.node, options.data))
+            .arg("--config")
+            .arg(options.config)
+            .args(options.extra_args);
+        if options.owned {
             command.arg("--die-with-parent").arg(std::process::id().to_string());
         }
         // The node must use its own identity, not the caller's.
         command.env_remove("DRACHMA_IDENTITY");
-        command.env(super::NODES_VARIABLE, start.nodes.to_string());
+        command.env(super::NODES_VARIABLE, options.nodes.to_string());
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
         // A Ctrl-C in the terminal is meant for the command, which shuts the nodes down gracefully.
         command.process_group(0);
         let mut child = command.spawn().map_err(|error| {
-            LocalError::io(format!("cannot start {} as {}", start.node, start.executable.display()), error)
+            LocalError::io(format!("cannot start {} as {}", options.node, options.executable.display()), error)
         })?;
-        let (sender, progress) = watch::channel(StartupState::Starting);
+        let (sender, startup) = watch::channel(StartupState::Starting);
         if let Some(output) = child.stdout.take() {
             std::thread::spawn(move || watch_output(output, is_ready_line, &sender));
         }
         let pid = child.id();
-        Ok(Process { node: start.node, data: start.data.to_owned(), pid, child: Some(child), startup: progress })
+        Ok(Process { node: options.node, data: options.data.to_owned(), pid, child: Some(child), startup })
     }
 
     /// The process named by a state file, if it is still that node.
     pub(super) fn find(node: NodeId, data: &Path, pid: u32) -> Option<Process> {
-        let (_, progress) = watch::channel(StartupState::Ready);
-        let process = Process { node, data: data.to_owned(), pid, child: None, startup: progress };
+        let (_, startup) = watch::channel(StartupState::Ready);
+        let process = Process { node, data: data.to_owned(), pid, child: None, startup };
         process.is_the_node().then_some(process)
     }
 
@@ -100,8 +104,9 @@ impl Process {
         found.len() > wanted.len() && found.iter().zip(&wanted).all(|(found, wanted)| *found == wanted.as_bytes())
     }
 
-    /// A killed process loses its memory, and its arguments with it, before it releases its port and its files: some
-    /// milliseconds before if it has much memory. Its main thread may be a zombie while another one still closes them.
+    /// Whether the process is exiting, but may still hold its port and files. A killed process loses its memory, and so
+    /// its command line, some milliseconds before it releases those. Its main thread may be a zombie while another
+    /// thread still closes them.
     fn is_ending(&self) -> bool {
         let has_lost_its_memory =
             std::fs::read(format!("/proc/{}/cmdline", self.pid)).is_ok_and(|line| line.is_empty());

@@ -82,7 +82,10 @@ impl LocalCluster {
         let read = |node| storage::stored_access(&data::directory(&self.data, node)).ok();
         let stored: Vec<StoredAccess> = data::nodes_with_suffix(&self.data, "").into_iter().filter_map(read).collect();
         let newest = stored.iter().filter_map(|node| node.list.as_ref()).max_by_key(|list| list.version.rank());
-        let Some(newest) = newest.filter(|_| file.exists()) else { return Ok(()) };
+        let Some(newest) = newest else { return Ok(()) };
+        if !file.exists() {
+            return Ok(());
+        }
         let denials = stored.iter().flat_map(|node| &node.denials).filter_map(|denial| denial.parse().ok());
         // If a node's list is missing, it may have been the newest one. The file may be as new, so prefer it.
         let mut users = if stored.iter().filter(|node| node.list.is_some()).count() < self.settings.nodes().len() {

@@ -97,13 +97,13 @@ mod tests {
         vec![clap::Command::new("exit")]
     }
 
-    fn parse(line: &str, usual: &Globals) -> Result<ParsedLine, clap::Error> {
+    fn parse(line: &str, defaults: &Globals) -> Result<ParsedLine, clap::Error> {
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        parse_line(&grammar(&own()), &words, usual)
+        parse_line(&grammar(&own()), &words, defaults)
     }
 
-    fn globals_of(line: &str, usual: &Globals) -> Globals {
-        match parse(line, usual).unwrap() {
+    fn globals_of(line: &str, defaults: &Globals) -> Globals {
+        match parse(line, defaults).unwrap() {
             ParsedLine::Command(parsed) => parsed.0,
             ParsedLine::Builtin(_) => panic!("a word of the shell's own"),
         }
@@ -111,32 +111,32 @@ mod tests {
 
     #[test]
     fn global_options_of_the_session_hold_and_a_line_overrides_them() {
-        let usual = Globals {
+        let defaults = Globals {
             endpoints: vec!["a:1".into(), "b:2".into()],
             output: Format::Json,
             timeout: Some(Duration::from_secs(5)),
             ..Globals::default()
         };
-        let kept = globals_of("balance 1", &usual);
-        assert_eq!((kept.output, kept.timeout), (Format::Json, usual.timeout));
-        assert!(kept.same_cluster(&usual));
+        let kept = globals_of("balance 1", &defaults);
+        assert_eq!((kept.output, kept.timeout), (Format::Json, defaults.timeout));
+        assert!(kept.same_cluster(&defaults));
         for line in ["balance 1 --output table --timeout 1s", "--output table --timeout 1s balance 1"] {
-            let other = globals_of(line, &usual);
+            let other = globals_of(line, &defaults);
             assert_eq!((other.output, other.timeout), (Format::Table, Some(Duration::from_secs(1))), "{line}");
-            assert!(other.same_cluster(&usual));
+            assert!(other.same_cluster(&defaults));
         }
-        assert!(!globals_of("balance 1 --endpoints c:3", &usual).same_cluster(&usual));
-        assert!(!globals_of("balance 1 --config x.toml", &usual).same_cluster(&usual));
+        assert!(!globals_of("balance 1 --endpoints c:3", &defaults).same_cluster(&defaults));
+        assert!(!globals_of("balance 1 --config x.toml", &defaults).same_cluster(&defaults));
     }
 
     #[test]
     fn every_command_is_known_and_some_words_more() {
-        let usual = Globals::default();
-        assert!(matches!(parse("exit", &usual), Ok(ParsedLine::Builtin(_))));
-        assert!(matches!(parse("node ping", &usual), Ok(ParsedLine::Command(_))));
-        assert_eq!(parse("frobnicate", &usual).unwrap_err().kind(), ErrorKind::InvalidSubcommand);
-        assert_eq!(parse("help transfer", &usual).unwrap_err().kind(), ErrorKind::DisplayHelp);
-        assert_eq!(parse("drachma status", &usual).unwrap_err().exit_code(), 2);
+        let defaults = Globals::default();
+        assert!(matches!(parse("exit", &defaults), Ok(ParsedLine::Builtin(_))));
+        assert!(matches!(parse("node ping", &defaults), Ok(ParsedLine::Command(_))));
+        assert_eq!(parse("frobnicate", &defaults).unwrap_err().kind(), ErrorKind::InvalidSubcommand);
+        assert_eq!(parse("help transfer", &defaults).unwrap_err().kind(), ErrorKind::DisplayHelp);
+        assert_eq!(parse("drachma status", &defaults).unwrap_err().exit_code(), 2);
     }
 
     #[test]

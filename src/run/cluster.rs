@@ -261,7 +261,9 @@ impl RunCluster {
 
     /// Stops an embedded cluster: gracefully if its data is kept, and otherwise by dropping it.
     pub(super) fn shut_down(mut self, embedded: bool) {
-        if let Some(local) = self.local.as_mut().filter(|_| embedded && self.keeps_data)
+        if embedded
+            && self.keeps_data
+            && let Some(local) = &mut self.local
             && let Err(error) = local.stop_all()
         {
             output::remark(format!("warning: {error}"));

@@ -238,14 +238,14 @@ impl<'a> Engine<'a> {
         loop {
             while tasks.len() < self.plan.clients && next < barrier {
                 let row = self.plan.scenario.row(next);
-                let Some(work) = self.plan.row_ids.operation(&row) else {
+                let Some(operation) = self.plan.row_ids.operation(&row) else {
                     barrier = next;
                     break;
                 };
                 self.in_flight.insert(next);
                 let RunConnection { client, session } = self.connection();
                 let deadline = if row.level == Level::All { level_all_deadline } else { default_deadline };
-                let request = RowRequest { index: row.index, level: row.level, operation: work, deadline };
+                let request = RowRequest { index: row.index, level: row.level, operation, deadline };
                 tasks.spawn(request.send(client.clone(), session.clone()));
                 next += 1;
             }
@@ -265,8 +265,8 @@ impl<'a> Engine<'a> {
         Ok(next)
     }
 
-    fn on_response(&mut self, answered: CompletedRow) {
-        let CompletedRow { index, reply, latency } = answered;
+    fn on_response(&mut self, completed: CompletedRow) {
+        let CompletedRow { index, reply, latency } = completed;
         let row = self.plan.scenario.row(index);
         let outcome = RowOutcome::from(&reply);
         self.in_flight.remove(&index);

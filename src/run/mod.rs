@@ -1,5 +1,9 @@
 //! `drachma run`: executes scenario files.
 //!
+//! A scenario is a list of *rows*: transfers, reads, and orders to kill or restart nodes. Rows are grouped into
+//! numbered *sets*, which run one after another. A transfer is *open* while its outcome is unknown. A *rehearsal* is a
+//! run on an embedded cluster, or one that stops nodes.
+//!
 //! [`plan`] checks everything that can be checked before anything is started, and [`row_ids`] derives the ids of rows;
 //! [`cluster`] has the nodes; [`engine`] sends the rows; [`settle`] ends a set with the audit; [`report`] prints.
 

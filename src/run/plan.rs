@@ -107,7 +107,7 @@ impl RunPlan {
                 format!("{random:032x}{GENERATED_SUFFIX}")
             }
         };
-        let identities = RowIds::new(&scenario, run_id).map_err(Failure::usage)?;
+        let row_ids = RowIds::new(&scenario, run_id).map_err(Failure::usage)?;
         Ok(RunPlan {
             scenario,
             reshard_options: reshard_options(args),
@@ -117,7 +117,7 @@ impl RunPlan {
             clients: args.clients,
             deadline: deadline(args, EMBEDDED_DEADLINE),
             outage_deadline: deadline(args, OUTAGE_DEADLINE),
-            row_ids: identities,
+            row_ids,
             may_be_rerun: args.run_id.is_some(),
             adopt: args.adopt,
             expectation,

@@ -132,9 +132,9 @@ impl RunReport {
         let format = plan.format;
         let rows = plan.scenario.len();
         let run_id = plan.row_ids.run_id.as_str();
-        let long = rows >= LONG_FILE_ROWS;
+        let is_long = rows >= LONG_FILE_ROWS;
         let has_sets = plan.scenario.sets().len() > 1;
-        let bar = if long && !plan.step && io::stderr().is_terminal() {
+        let bar = if is_long && !plan.step && io::stderr().is_terminal() {
             let style = ProgressStyle::with_template("{bar:40} {pos}/{len} rows, {per_sec}, {eta} left");
             ProgressBar::with_draw_target(Some(rows as u64), ProgressDrawTarget::stderr())
                 .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
@@ -147,7 +147,7 @@ impl RunReport {
             out,
             write_error: None,
             bar,
-            is_long: long,
+            is_long,
             has_sets,
             in_balances: false,
             needs_header: false,
@@ -156,7 +156,7 @@ impl RunReport {
             Format::Json => json(out, &RunLine { kind: "run", run_id }),
             Format::Table => {
                 writeln!(out, "{}", heading(plan))?;
-                if long {
+                if is_long {
                     writeln!(out, "{rows} rows; those that are committed or read are not listed")?;
                 }
                 writeln!(out)?;
@@ -173,11 +173,11 @@ impl RunReport {
         self.flush();
     }
 
-    /// A row was executed.
+    /// Prints a row that has been executed.
     pub(super) fn row(&mut self, row: &Row<'_>, line: &RowLine<'_>) {
         self.bar.inc(1);
         let format = self.format;
-        let long = self.is_long;
+        let is_long = self.is_long;
         let set = self.has_sets.then_some(line.set);
         self.end_balances();
         if std::mem::take(&mut self.needs_header) {
@@ -185,7 +185,7 @@ impl RunReport {
         }
         self.write(|out| match format {
             Format::Json => json(out, line),
-            Format::Table if long && matches!(line.outcome, Some("committed" | "ok")) => Ok(()),
+            Format::Table if is_long && matches!(line.outcome, Some("committed" | "ok")) => Ok(()),
             Format::Table => {
                 let groups: Vec<String> = line.groups.iter().flatten().map(|group| format!("g{group}")).collect();
                 table_row(out, line.index, set, &action(row), &groups.join(", "), &result(line))
@@ -193,7 +193,7 @@ impl RunReport {
         });
     }
 
-    /// Accounts with their balances on every replica.
+    /// Prints accounts with their balances on every replica.
     pub(super) fn balances(&mut self, lines: &[BalancesLine]) {
         for line in lines {
             self.balance(line);
@@ -216,7 +216,7 @@ impl RunReport {
         });
     }
 
-    /// The final outcome of an open transfer.
+    /// Prints the final outcome of a transfer whose outcome was not known at first.
     pub(super) fn settled(&mut self, index: usize, reason: Option<Reason>) {
         self.end_balances();
         let format = self.format;
@@ -230,7 +230,7 @@ impl RunReport {
         });
     }
 
-    /// The last line. If standard output was lost, it goes to standard error.
+    /// Prints the summary, on standard error if standard output has failed.
     ///
     /// # Errors
     /// If standard output failed for any reason except that it was closed.
@@ -317,13 +317,14 @@ fn action(row: &Row<'_>) -> String {
 
 /// The balance on which an account's running replicas agree, and their number. Otherwise the balance on each replica.
 fn agreement(replicas: &BTreeMap<String, ReplicaBalance>) -> (String, String) {
-    let amount = |held: &ReplicaBalance| match held {
+    let amount = |balance: &ReplicaBalance| match balance {
         ReplicaBalance::Amount(amount) => Some(amount.0.to_string()),
         ReplicaBalance::Down => None,
     };
     let up: Vec<String> = replicas.values().filter_map(amount).collect();
     let Some(agreed) = up.first().filter(|first| up.iter().all(|other| other == *first)) else {
-        let each = replicas.iter().map(|(node, held)| format!("{node} {}", amount(held).as_deref().unwrap_or("down")));
+        let each =
+            replicas.iter().map(|(node, balance)| format!("{node} {}", amount(balance).as_deref().unwrap_or("down")));
         return ("differs".to_owned(), each.collect::<Vec<_>>().join(", "));
     };
     let mut text = format!("{} {}", up.len(), if up.len() == 1 { "up" } else { "agree" });

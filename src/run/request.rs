@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use drachma_client::books;
 use drachma_client::{Answer, Client, Level, LevelError, ReadAnswer, ReadAtLevel, ReadError, Session, Status};
-use drachma_protocol::model::{Account, Operation, Reply as Found};
+use drachma_protocol::model::{Account, Operation, Reply};
 
 use super::report::Amount;
 use super::row_ids::RowOperation;
@@ -117,7 +117,7 @@ impl From<&RowReply> for RowOutcome {
             }
             RowReply::SessionRead(Ok(read)) => {
                 let account = match read.replies.first() {
-                    Some(Found::Account(account)) => Some(*account),
+                    Some(Reply::Account(account)) => Some(*account),
                     _ => None,
                 };
                 let age = read.age.map(|age| u64::try_from(age.as_micros()).unwrap_or(u64::MAX));

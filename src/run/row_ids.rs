@@ -32,12 +32,12 @@ impl RowIds {
     /// # Errors
     /// If two different transfers have the same id.
     pub(super) fn new(scenario: &Scenario, run_id: String) -> Result<RowIds, String> {
-        let mut before = vec![0; scenario.len()];
+        let mut equal_before = vec![0; scenario.len()];
         let mut equal_rows = EqualRows::default();
         let mut first_rows: HashMap<TransferId, usize> = HashMap::new();
         for row in (0..scenario.len()).map(|index| scenario.row(index)) {
             let Action::Transfer(transfer) = &row.action else { continue };
-            before[row.index] = equal_rows.add(&content::of_transfer(transfer));
+            equal_before[row.index] = equal_rows.add(&content::of_transfer(transfer));
             let Some(id) = row.id() else { continue };
             let first = *first_rows.entry(id).or_insert(row.index);
             if first != row.index && scenario.row(first).action != row.action {
@@ -48,7 +48,7 @@ impl RowIds {
                 ));
             }
         }
-        Ok(RowIds { run_id, equal_before: before })
+        Ok(RowIds { run_id, equal_before })
     }
 
     /// The request of a row; nothing if it stops or starts nodes.
@@ -73,12 +73,12 @@ impl RowIds {
         for (index, line) in scenario.lines().enumerate() {
             let row = scenario.row(index);
             let Some(transfer) = self.transfer(&row) else { continue };
-            let own = row.id().map(|id| id.to_string().into_boxed_str());
-            let fingerprint = match &own {
-                Some(own) => explicit_fingerprint(own, &content::of_transfer(&transfer)),
+            let explicit_id = row.id().map(|id| id.to_string().into_boxed_str());
+            let fingerprint = match &explicit_id {
+                Some(explicit_id) => explicit_fingerprint(explicit_id, &content::of_transfer(&transfer)),
                 None => transfer.id.0,
             };
-            rows.push((ManifestEntry { fingerprint, line, is_named: false, explicit_id: own }, TxnId::from(&transfer)));
+            rows.push((ManifestEntry { fingerprint, line, is_named: false, explicit_id }, TxnId::from(&transfer)));
         }
         rows
     }
@@ -95,8 +95,8 @@ mod tests {
         for (number, text) in (1..).zip(files) {
             scenario.add(&format!("{number}.csv"), (*text).to_owned()).expect("readable");
         }
-        let identities = RowIds::new(&scenario, "r".to_owned())?;
-        Ok((scenario, identities))
+        let row_ids = RowIds::new(&scenario, "r".to_owned())?;
+        Ok((scenario, row_ids))
     }
 
     /// The id of each row that writes, with the transfer.

@@ -67,16 +67,16 @@ impl Engine<'_> {
     /// Prints the accounts that these rows name and that have changed, on every replica.
     async fn print_balances(&mut self, set: u64, rows: Range<usize>) {
         self.wait_for_convergence().await;
-        let fetch = ReplicaReader::new(self.connection().client.clone(), self.at_least(RESPONSE_TIMEOUT));
+        let reader = ReplicaReader::new(self.connection().client.clone(), self.at_least(RESPONSE_TIMEOUT));
         let named = self.written_accounts(rows);
         let settings = self.cluster.settings();
         let opening = OpeningBalances { accounts: settings.accounts(), balance: settings.initial_balance() };
         let mut lines = Vec::new();
-        for group in &fetch.groups().await {
+        for group in &reader.groups().await {
             let mut replicas: BTreeMap<NodeId, Option<Vec<Account>>> = BTreeMap::new();
             for node in &group.nodes {
                 let running = self.cluster.is_running(*node);
-                let accounts = if running { fetch.changed_accounts(*node, group.id).await.ok() } else { None };
+                let accounts = if running { reader.changed_accounts(*node, group.id).await.ok() } else { None };
                 replicas.insert(*node, accounts);
             }
             let rows = side_by_side(opening, &replicas);
@@ -106,13 +106,13 @@ impl Engine<'_> {
 
     /// Waits briefly until the running replicas of each group have applied the same entries, and hold nothing in doubt.
     pub(super) async fn wait_for_convergence(&mut self) {
-        let fetch = ReplicaReader::new(self.connection().client.clone(), self.at_least(RESPONSE_TIMEOUT));
-        let mut groups = fetch.groups().await;
+        let reader = ReplicaReader::new(self.connection().client.clone(), self.at_least(RESPONSE_TIMEOUT));
+        let mut groups = reader.groups().await;
         for group in &mut groups {
             group.nodes.retain(|node| self.cluster.is_running(*node));
         }
         let end = Instant::now() + self.at_least(CONVERGENCE_TIMEOUT);
-        while !fetch.is_converged(&groups).await && Instant::now() < end {
+        while !reader.is_converged(&groups).await && Instant::now() < end {
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -139,7 +139,9 @@ impl Engine<'_> {
                 tasks.spawn(async move { (index, client.settle(txn, Some(CANCEL_TIMEOUT)).await.status) });
             }
             match tasks.join_next().await {
-                Some(Ok((index, status))) => drop(settled.insert(index, status)),
+                Some(Ok((index, status))) => {
+                    settled.insert(index, status);
+                }
                 Some(Err(error)) => {
                     return Err(Failure::failed(format!("cannot get the final outcome of a row: {error}")));
                 }
@@ -173,17 +175,21 @@ fn side_by_side(
     let mut rows: BTreeMap<AccountId, BTreeMap<String, ReplicaBalance>> = BTreeMap::new();
     for (node, accounts) in replicas {
         for account in accounts.iter().flatten() {
-            let held = ReplicaBalance::Amount(Amount(books::Amount::signed(account.balance(), 0)));
-            rows.entry(account.id).or_default().insert(node.to_string(), held);
+            let balance = ReplicaBalance::Amount(Amount(books::Amount::signed(account.balance(), 0)));
+            rows.entry(account.id).or_default().insert(node.to_string(), balance);
         }
     }
     for (account, row) in &mut rows {
-        let opened = ReplicaBalance::Amount(Amount(books::Amount::of(opening.balance, 0)));
-        let from_the_beginning = (1..=u128::from(opening.accounts)).contains(&account.0);
+        let opening_balance = ReplicaBalance::Amount(Amount(books::Amount::of(opening.balance, 0)));
+        let is_initial = (1..=u128::from(opening.accounts)).contains(&account.0);
         for (node, accounts) in replicas {
             match accounts {
-                None => drop(row.insert(node.to_string(), ReplicaBalance::Down)),
-                Some(_) if from_the_beginning => drop(row.entry(node.to_string()).or_insert(opened)),
+                None => {
+                    row.insert(node.to_string(), ReplicaBalance::Down);
+                }
+                Some(_) if is_initial => {
+                    row.entry(node.to_string()).or_insert(opening_balance);
+                }
                 Some(_) => {}
             }
         }

@@ -93,7 +93,9 @@ async fn pairs(context: &Context, scenario: Option<&Scenario>) -> Vec<Pair> {
     let mut unused: BTreeMap<GroupId, Vec<AccountId>> = BTreeMap::new();
     for id in (1..=last).step_by(last.div_ceil(CANDIDATES) as usize) {
         let account = AccountId(id.into());
-        if let Some(group) = context.client.group_of(account).filter(|_| !named.contains(&account)) {
+        if let Some(group) = context.client.group_of(account)
+            && !named.contains(&account)
+        {
             unused.entry(group).or_default().push(account);
         }
     }

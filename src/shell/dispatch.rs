@@ -68,7 +68,7 @@ impl Dispatcher {
                 return Ok(DispatchResult::Done(Exit::Done));
             }
         };
-        let run = run.filter(|_| globals.same_cluster(&self.globals));
+        let run = if globals.same_cluster(&self.globals) { run } else { None };
         let outcome = match (command, run) {
             (Command::Shell(_), _) => Err(Failure::usage("this is already a shell")),
             (Command::Reshard(args), Some(run)) if args.command.is_none() => {

@@ -137,7 +137,7 @@ fn reading_ahead_gives_the_same_rows(cluster: &TestCluster) {
         let mut changes = prepare(cluster.block_on(cluster.client.changes(start, ChangeFilter::LEDGER, None)).unwrap());
         changes.stop_at(Some(end.unwrap()));
         let windows = std::iter::from_fn(|| cluster.block_on(changes.next(Some(TIMEOUT))).unwrap());
-        windows.flat_map(|window| window.rows).into_iter().collect::<Vec<_>>()
+        windows.flat_map(|window| window.rows).collect::<Vec<_>>()
     };
     assert!(rows(|changes| changes.window_bytes(32 << 10).read_ahead()) == rows(|changes| changes));
 }

@@ -77,7 +77,7 @@ fn impatient(cluster: &TestCluster, sending: Transfer) -> (mpsc::Sender<()>, Joi
     let thread = std::thread::spawn(move || {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let client = runtime.block_on(Client::connect(options)).unwrap();
-        // It has found the leader before the others are paused.
+        // Let the client find the leader before the other nodes are paused.
         assert!(runtime.block_on(client.read(sending.debit, Some(TIMEOUT))).account.is_ok());
         ready.send(()).unwrap();
         gone.recv().unwrap();
@@ -104,9 +104,9 @@ fn a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_fo
         assert!(took < time_limit(Duration::from_secs(1)), "the client was told after {took:?}");
         let id = sending.id.to_string();
         let at = sending.debit.to_string();
-        let began = Instant::now();
+        let started_at = Instant::now();
         let settled = cluster.cli(&["txn", "cancel", "--id", &id, "--account", &at, "--timeout", "10s"]);
-        println!("{status:?} after {took:?}; settled within {:?}", began.elapsed());
+        println!("{status:?} after {took:?}; settled within {:?}", started_at.elapsed());
         assert!(text(&settled.stdout).contains("cancelled"), "{settled:?}");
         cancelled.push(sending);
     }

@@ -195,7 +195,7 @@ fn refuses_bad_input(cluster: &TestCluster, cursor: &str) {
     let left = || {
         let names =
             fs::read_dir(&cluster.scratch.0).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        names.filter(|name| name.starts_with("bad")).into_iter().collect::<Vec<_>>()
+        names.filter(|name| name.starts_with("bad")).collect::<Vec<_>>()
     };
     assert!(left().is_empty(), "a failed export leaves nothing: {:?}", left());
     let mut export = cluster.spawn(&format!("ledger export bad {unreached} --timeout 10m"));

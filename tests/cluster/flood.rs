@@ -93,11 +93,11 @@ fn while_serving(cluster: &TestCluster, pid: u32, flood: impl FnOnce() + Send) -
             while !over.load(Ordering::Acquire) {
                 // There and back, within g1 and across groups.
                 let (debit, credit) = [(11, 12), (12, 11), (13, 1013), (1013, 13)][seen.transfers as usize % 4];
-                let began = Instant::now();
+                let started_at = Instant::now();
                 let answer =
                     client.transfer(transfer(1 << 80 | u128::from(seen.transfers), debit, credit, 1), None).await;
                 assert_eq!(answer.status, Status::Committed, "{answer:?}");
-                seen.slowest = seen.slowest.max(began.elapsed());
+                seen.slowest = seen.slowest.max(started_at.elapsed());
                 seen.transfers += 1;
             }
         });
@@ -144,21 +144,21 @@ fn connections_that_never_read_cost_little_and_the_cluster_serves() {
     let (mut cluster, leader, pid) = start("connections");
     let before = resident(pid);
     let address = cluster.address(leader);
-    let mut lines = Vec::new();
+    let mut connections = Vec::new();
     let asked = requests(4, 0, &Call::Operator(OperatorCall::NodeStatus(NoArguments {})));
     let seen = while_serving(&cluster, pid, || {
         for _ in 0..count {
-            let mut line = RawConnection::open(&address);
-            line.hello();
-            line.send_bytes(&asked);
-            lines.push(line);
+            let mut connection = RawConnection::open(&address);
+            connection.hello();
+            connection.send_bytes(&asked);
+            connections.push(connection);
         }
         // They stay connected, send nothing more, and never read.
         std::thread::sleep(Duration::from_millis(500));
     });
     assert_bound(&format!("{count} connections"), before, &seen, 16 * MIB + count * PER_CONNECTION);
     assert!(cluster.counter(leader, "clients_open") >= count, "all of them are still connected");
-    drop(lines);
+    drop(connections);
     cluster.assert_unharmed();
 }
 
@@ -178,16 +178,16 @@ fn garbage_takes_no_memory_and_the_cluster_serves() {
         while sent < total {
             // One of three: garbage at once; garbage after Hello; and the header of the largest frame, so that the node
             // buffers the rest.
-            let mut line = RawConnection::open(&address);
+            let mut connection = RawConnection::open(&address);
             let kind = connections % 3;
             if kind != 0 {
-                line.hello();
+                connection.hello();
             }
             let announced = if kind == 2 { (4 * MIB - 8) as u32 } else { rng.next_u64() as u32 };
             garbage[..4].copy_from_slice(&announced.to_be_bytes());
             connections += 1;
             for piece in std::iter::repeat_n(&garbage, 4).flat_map(|garbage| garbage.chunks(64 << 10)) {
-                match line.stream().write(piece) {
+                match connection.stream().write(piece) {
                     Ok(count) => sent += count as u64,
                     Err(_) => break, // Refused, and closed.
                 }
@@ -231,18 +231,18 @@ fn pages_that_nobody_reads_are_bounded_and_the_cluster_serves() {
 fn ask_and_never_read(address: &str, asked: &[u8], count: usize) {
     let lines: Vec<RawConnection> = (0..count)
         .map(|_| {
-            let mut line = RawConnection::open(address);
-            line.hello();
-            line.stream().set_write_timeout(Some(Duration::from_millis(200))).expect("a timeout");
-            let _ = line.stream().write(asked);
-            line
+            let mut connection = RawConnection::open(address);
+            connection.hello();
+            connection.stream().set_write_timeout(Some(Duration::from_millis(200))).expect("a timeout");
+            let _ = connection.stream().write(asked);
+            connection
         })
         .collect();
     // They are disconnected after reading nothing for long enough, which is short here.
     std::thread::sleep(Duration::from_secs(1));
-    for line in &lines {
-        line.stream().set_read_timeout(Some(Duration::from_millis(1))).expect("a timeout");
-        let _ = line.stream().read(&mut [0; 16]);
+    for connection in &lines {
+        connection.stream().set_read_timeout(Some(Duration::from_millis(1))).expect("a timeout");
+        let _ = connection.stream().read(&mut [0; 16]);
     }
 }
 
@@ -279,18 +279,18 @@ fn silent_connections_keep_out_neither_a_restarted_node_nor_a_client() {
     let peer = Hello { cluster: cluster_id, caller: Caller::Peer, directory: Some(DirectoryId(1)), ..client_hello() };
     let mut silent: Vec<RawConnection> = (0..600).map(|_| RawConnection::open(&address)).collect();
     for node in followers.iter().cycle().take(600) {
-        let mut line = RawConnection::open(&address);
-        line.send_bytes(&hello_frame(&Hello { node: Some(*node), ..peer.clone() }));
-        silent.push(line);
+        let mut connection = RawConnection::open(&address);
+        connection.send_bytes(&hello_frame(&Hello { node: Some(*node), ..peer.clone() }));
+        silent.push(connection);
     }
     // The client that was there before has been idle for longer, so it is disconnected before the first of these.
     let first = cluster.raw_client(leader);
     first.stream().set_nonblocking(true).expect("a socket");
     while first.stream().peek(&mut [0]).is_err() {
-        let mut line = RawConnection::open(&address);
-        line.send_bytes(&hello_frame(&client_hello()));
-        if matches!(line.receive(), Received::Welcome) {
-            silent.push(line);
+        let mut connection = RawConnection::open(&address);
+        connection.send_bytes(&hello_frame(&client_hello()));
+        if matches!(connection.receive(), Received::Welcome) {
+            silent.push(connection);
         }
     }
 

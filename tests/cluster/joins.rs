@@ -140,10 +140,10 @@ fn a_node_joins_with_only_the_file_from_cert_join() {
     run(&cluster, "group member add g1 n10 --read-only");
     wait_until("n10 has a replica", || cluster.counter(N10, "replicas_created") == 1);
     wait_until("n10 has kept the zone of its join file", || cluster.map_of(N1).zone(N10) == Some("rack-7"));
-    let OperatorAnswer::Bootstrap(founding) = cluster.ask(N10, 0, OperatorCall::Bootstrap(NoArguments {})) else {
+    let OperatorAnswer::Bootstrap(bootstrap) = cluster.ask(N10, 0, OperatorCall::Bootstrap(NoArguments {})) else {
         panic!()
     };
-    assert_eq!(founding.access, "", "only nodes get the users");
+    assert_eq!(bootstrap.access, "", "only nodes get the users");
 
     run(&cluster, "group member remove g1 n10");
     run(&cluster, "node remove n10");

@@ -207,7 +207,7 @@ fn a_session_is_kept_in_a_file_and_is_its_own_clusters() {
     assert_eq!(token.cluster(), cluster.local.settings().cluster_id());
     let mut other = SessionToken::new(ClusterId(7));
     other.observe(GROUP, Slot(1));
-    for (content, says) in [(other.to_string(), "another cluster"), ("hello".to_owned(), "no session token")] {
+    for (content, says) in [(other.to_string(), "another cluster"), ("hello".to_owned(), "not a session token")] {
         std::fs::write(&file, &content).unwrap();
         let refused = cluster.cli(&["balance", "1", "--session", &path]);
         assert_eq!(refused.status.code(), Some(2), "{refused:?}");

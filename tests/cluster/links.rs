@@ -62,9 +62,9 @@ fn transfers_and_moves_go_around_a_broken_link_between_leaders() {
     cluster.quiescent_state();
 }
 
-fn ask_for_tunnel(mut line: RawConnection, node: NodeId) -> RawConnection {
-    line.send_bytes(&raw_frame(FrameKind::Tunnel as u16, 0, &to_vec(&node)));
-    line
+fn ask_for_tunnel(mut connection: RawConnection, node: NodeId) -> RawConnection {
+    connection.send_bytes(&raw_frame(FrameKind::Tunnel as u16, 0, &to_vec(&node)));
+    connection
 }
 
 #[test]

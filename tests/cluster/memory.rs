@@ -117,14 +117,14 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     let mut next = 1 << 20;
     let mut refused = 0;
     let mut most = 0;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut done = Vec::new();
     let mut is_warned = false;
     // A limit rejects finally, so each round ends before the next begins. Without memory, clients retry until their
     // deadline.
     let deadline = if reason.is_some() { TIMEOUT } else { Duration::from_secs(1) };
     while refused < REFUSED_ROUNDS {
-        assert!(began.elapsed() < 10 * TIMEOUT, "{what}: nothing is refused");
+        assert!(started_at.elapsed() < 10 * TIMEOUT, "{what}: nothing is refused");
         let ids = (next + SIZE + 1..).step_by(SIZE as usize + 1);
         let sent: Vec<_> = (0..UNDER_WAY)
             .map(|_| {

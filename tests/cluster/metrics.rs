@@ -91,7 +91,7 @@ fn documented() -> BTreeMap<String, String> {
     rows.map(row).collect()
 }
 
-/// The same for a scrape, by the names that Prometheus uses.
+/// The name and type of each metric in a scrape, by the names that Prometheus uses.
 fn exposed(scraped: &Scrape) -> BTreeMap<String, String> {
     let name = |(name, kind): (&String, &String)| match kind.as_str() {
         "counter" => (format!("{name}_total"), kind.clone()),

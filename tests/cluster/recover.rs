@@ -84,7 +84,7 @@ fn one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     cluster.assert_cli(2, &format!("{recover} --yes --backup other"), "other data or options");
     std::fs::rename(new.join("data"), new.join("moved")).unwrap();
     cluster.run_cli(0, &format!("{recover} --yes"));
-    std::fs::rename(new.join("moved"), new.join("data")).expect("no second cluster is founded");
+    std::fs::rename(new.join("moved"), new.join("data")).expect("no second cluster is created");
     assert!(content(&new) == done, "nothing is overwritten");
 
     let old = cluster.start_recovered(&new);

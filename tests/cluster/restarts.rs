@@ -13,7 +13,7 @@ use crate::support::{TestCluster, env_number, transfer};
 fn a_cluster_that_is_killed_whole_comes_back_with_all_it_acknowledged() {
     let mut cluster = TestCluster::by_range("a_cluster_that_is_killed_whole_comes_back_with_all_it_acknowledged");
     let rounds = env_number("DRACHMA_ROUNDS", 5);
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut sent = Vec::new();
     for round in 1..=rounds {
         let load = Load::start(&mut cluster, LoadPlan::default());
@@ -28,7 +28,7 @@ fn a_cluster_that_is_killed_whole_comes_back_with_all_it_acknowledged() {
             cluster.verify(&sent);
         }
     }
-    println!("{rounds} rounds took {:?}", began.elapsed());
+    println!("{rounds} rounds took {:?}", started_at.elapsed());
 }
 
 /// One node after the other, in random order, up to 20 ms apart. In every second round all at once.

@@ -137,10 +137,10 @@ fn a_group_with_one_replica_restarts_only_if_downtime_is_allowed() {
 }
 
 #[test]
-#[cfg_attr(not(debug_assertions), ignore = "only debug builds take the test level from the environment")]
+#[cfg_attr(not(debug_assertions), ignore = "only debug builds take the test format version from the environment")]
 fn a_program_that_is_too_old_for_the_data_stops_no_node_and_gets_no_replica() {
     let up = ForegroundCluster::start("rolling-old", 1, &[&[1], &[1]]);
-    let new = up.script("new", &format!("DRACHMA_NEXT_LEVEL=1 exec '{BINARY}' \"$@\""));
+    let new = up.script("new", &format!("DRACHMA_NEXT_FORMAT=1 exec '{BINARY}' \"$@\""));
     up.restart(&["--allow-downtime", "--binary", &new]);
     up.run(0, &["cluster", "upgrade", "finish"]);
     up.refused(2, &["--allow-downtime"], "this program is too old", &[]);

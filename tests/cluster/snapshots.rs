@@ -141,9 +141,9 @@ fn a_node_that_was_down_while_the_others_cut_their_logs_comes_back_by_a_snapshot
         cluster.wait_until("the log is cut", cut);
     }
     let load = Load::start(&mut cluster, LoadPlan::default());
-    let begun = Instant::now();
+    let started_at = Instant::now();
     cluster.start_node(down);
-    println!("{down} is back after {:?}", begun.elapsed());
+    println!("{down} is back after {:?}", started_at.elapsed());
     let reported = crate::support::read_log(cluster.local.data(), down);
     assert!(reported.contains("snapshot_installed"), "it came back without a snapshot: {reported}");
     load.wait_committed(200);
@@ -245,8 +245,8 @@ fn damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_
         let own = ["map", "identity"].map(|name| [directory.join(name), directory.join("twins").join(name)]);
         small.extend(own.clone());
         let of_snapshots = snapshots(&cluster, *node).into_iter().map(|(_, path)| [path.clone(), mirror_of(&path)]);
-        for [first, twin] in of_snapshots.chain(own) {
-            let path = if place == 1 { twin } else { first };
+        for [first, mirror] in of_snapshots.chain(own) {
+            let path = if place == 1 { mirror } else { first };
             // A node may have stopped between the two renames of a snapshot that its log does not need yet.
             let Ok(mut bytes) = std::fs::read(&path) else { continue };
             let at = cluster.rng.below(bytes.len() as u64) as usize;
@@ -264,7 +264,7 @@ fn damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_
     for node in &nodes {
         wait_until("a new snapshot replaces the damaged one", || cluster.replica(*node, 1).damage.repaired == 1);
     }
-    let are_equal = |[first, twin]: &[PathBuf; 2]| std::fs::read(first).unwrap() == std::fs::read(twin).unwrap();
+    let are_equal = |[first, mirror]: &[PathBuf; 2]| std::fs::read(first).unwrap() == std::fs::read(mirror).unwrap();
     wait_until("the small files are whole", || small.iter().all(are_equal));
 
     // Only the loss of all snapshots needs an operator.

@@ -151,10 +151,10 @@ pub(super) fn has_namespaces() -> bool {
 }
 
 #[test]
-#[cfg_attr(not(debug_assertions), ignore = "only debug builds read DRACHMA_NEXT_LEVEL")]
+#[cfg_attr(not(debug_assertions), ignore = "only debug builds read DRACHMA_NEXT_FORMAT")]
 fn versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_nothing() {
     let site = Deployment::new("levels", &[1, 2, 3], "");
-    let new = |node: &str| site.start(&format!("exec env DRACHMA_NEXT_LEVEL=1 drachma node --id {node}"));
+    let new = |node: &str| site.start(&format!("exec env DRACHMA_NEXT_FORMAT=1 drachma node --id {node}"));
     let says = |line: &str| {
         let output = site.script(&format!("drachma {line} --timeout 30s")).output().unwrap();
         (output.status.code(), text(&output.stderr))
@@ -170,7 +170,7 @@ fn versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_nothi
     let n3 = site.node("n3");
     site.pay(1, "");
     let (status, printed) = says("cluster upgrade finish");
-    assert!(status == Some(1) && printed.contains(&format!("format level {NEXT} is unknown to n3")), "{printed}");
+    assert!(status == Some(1) && printed.contains(&format!("format version {NEXT} is unknown to n3")), "{printed}");
     assert!(says("status").1.contains("`drachma cluster upgrade finish`"));
     assert_eq!(levels(), BTreeSet::from([FORMAT.into()]));
 
@@ -184,7 +184,10 @@ fn versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_nothi
     site.pay(3, "");
     for _ in 0..2 {
         let (status, printed) = says("cluster upgrade finish");
-        assert!(status == Some(0) && printed.contains(&format!("All groups are at format level {NEXT}")), "{printed}");
+        assert!(
+            status == Some(0) && printed.contains(&format!("All groups are at format version {NEXT}")),
+            "{printed}"
+        );
     }
     assert_eq!(levels(), BTreeSet::from([NEXT.into()]));
     assert!(!says("status").1.contains("upgrade"));
@@ -199,7 +202,7 @@ fn versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_nothi
     };
     let before = data();
     assert_ne!(site.spawn("exec drachma node --id n3").status(), Some(0));
-    let refusal = format!("written by a newer version of Drachma, at format level {NEXT}");
+    let refusal = format!("written by a newer version of Drachma, at format version {NEXT}");
     assert!(site.log().contains(&refusal), "{}", site.log());
     assert!(data() == before, "the old version has changed the directory");
     let _n3 = new("n3");

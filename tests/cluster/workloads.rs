@@ -41,15 +41,15 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
     let stop = Arc::new(AtomicBool::new(false));
     let mut clients = JoinSet::new();
     let mut progress = Vec::new();
-    let mut counter = || {
+    let mut new_progress_counter = || {
         progress.push(Arc::new(AtomicU64::new(0)));
         Arc::clone(&progress[progress.len() - 1])
     };
-    let on = cluster.runtime.handle().clone();
+    let runtime = cluster.runtime.handle().clone();
     for number in 0..CLIENTS {
         let mut start = |jobs: Box<dyn JobGenerator + Send>| {
             let client = cluster.connect(number as usize, None).recorded(&recorder);
-            clients.spawn_on(drive(client, jobs, |_| {}, (counter(), Arc::clone(&stop))), &on);
+            clients.spawn_on(drive(client, jobs, |_| {}, new_progress_counter(), Arc::clone(&stop)), &runtime);
         };
         start(Box::new(cycle::Cycle::new(ring.clone(), rng.next_u64())));
         start(Box::new(smallbank::Smallbank::new(bank.clone(), rng.next_u64())));
@@ -59,18 +59,23 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
     for table in &tables {
         let jobs = Box::new(ycsb::Ycsb::new(table.clone(), rng.next_u64()));
         let table = table.clone();
-        let whole = move |replies: &[Reply]| ycsb::check(&table, &replies[0]).unwrap();
-        clients.spawn_on(drive(cluster.client.clone(), jobs, whole, (counter(), Arc::clone(&stop))), &on);
+        let check_read = move |replies: &[Reply]| ycsb::check(&table, &replies[0]).unwrap();
+        clients.spawn_on(
+            drive(cluster.client.clone(), jobs, check_read, new_progress_counter(), Arc::clone(&stop)),
+            &runtime,
+        );
     }
-    let looks = (counter(), Arc::clone(&stop));
-    let watcher = on.spawn(watch(cluster.client.recorded(&recorder), ring.clone(), bank.clone(), looks));
+    let watching_client = cluster.client.recorded(&recorder);
+    let watcher =
+        runtime.spawn(watch(watching_client, ring.clone(), bank.clone(), new_progress_counter(), Arc::clone(&stop)));
 
-    let done = || progress.iter().map(|count| count.load(Ordering::SeqCst)).collect::<Vec<u64>>();
+    let read_progress = || progress.iter().map(|count| count.load(Ordering::SeqCst)).collect::<Vec<u64>>();
     for round in 0..env_number("DRACHMA_ROUNDS", 5) {
         // Every workload makes progress between two failures.
-        let before = done();
-        cluster
-            .wait_until("every client goes on", || done().iter().zip(&before).all(|(now, before)| *now >= before + 5));
+        let before = read_progress();
+        cluster.wait_until("every client goes on", || {
+            read_progress().iter().zip(&before).all(|(now, before)| *now >= before + 5)
+        });
         let group = cluster.groups()[round as usize % cluster.groups().len()];
         let killed = cluster.await_leader(group, None);
         cluster.local.kill(killed).unwrap();
@@ -78,12 +83,12 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
         cluster.start_node(killed);
     }
     stop.store(true, Ordering::SeqCst);
-    let ends = async { (clients.join_all().await, watcher.await) };
-    let ends = cluster.block_on(async { tokio::time::timeout(TIMEOUT, ends).await });
-    let (all, watched) = ends.expect("every operation has ended");
+    let joined = async { (clients.join_all().await, watcher.await) };
+    let joined = cluster.block_on(async { tokio::time::timeout(TIMEOUT, joined).await });
+    let (counts_by_client, watched) = joined.expect("every operation has ended");
     watched.expect("the watcher saw complete states");
-    for done in all.iter() {
-        println!("{done:?}");
+    for counts in &counts_by_client {
+        println!("{counts:?}");
     }
     cluster.block_on(async {
         look(&cluster.client, &ring, &bank).await;
@@ -96,11 +101,11 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
 }
 
 /// A command that must succeed without findings.
-fn good(cluster: &TestCluster, words: &[&str]) {
-    let done = cluster.cli(words);
-    let output = text(&done.stdout) + &text(&done.stderr);
+fn good(cluster: &TestCluster, arguments: &[&str]) {
+    let process = cluster.cli(arguments);
+    let output = text(&process.stdout) + &text(&process.stderr);
     println!("{output}");
-    assert_eq!(done.status.code(), Some(0), "{words:?}: {output}");
+    assert_eq!(process.status.code(), Some(0), "{arguments:?}: {output}");
 }
 
 /// The number of operations of a client.
@@ -117,15 +122,16 @@ async fn drive(
     client: Client,
     mut jobs: Box<dyn JobGenerator + Send>,
     check: impl Fn(&[Reply]) + Send,
-    (progress, stop): (Arc<AtomicU64>, Arc<AtomicBool>),
+    progress: Arc<AtomicU64>,
+    stop: Arc<AtomicBool>,
 ) -> OperationCounts {
-    let mut done = OperationCounts::default();
+    let mut counts = OperationCounts::default();
     while !stop.load(Ordering::SeqCst) {
-        let ended = match jobs.next().expect("the last one has ended") {
+        let result = match jobs.next().expect("the last one has ended") {
             Job::Query(reads) => {
                 let replies = client.query(&reads, None).await.unwrap();
                 check(&replies);
-                done.read += 1;
+                counts.read += 1;
                 progress.fetch_add(1, Ordering::SeqCst);
                 JobResult::Replies(replies)
             }
@@ -133,21 +139,21 @@ async fn drive(
                 let answer = client.transact(&transaction, None).await;
                 match answer.status {
                     Status::Committed => {
-                        done.committed += 1;
+                        counts.committed += 1;
                         progress.fetch_add(1, Ordering::SeqCst);
                         JobResult::Replies(answer.replies.unwrap_or_default())
                     }
                     Status::Rejected(reason) => {
-                        done.rejected += 1;
+                        counts.rejected += 1;
                         JobResult::Rejected(reason)
                     }
                     status => panic!("{status:?} of {transaction:?}"),
                 }
             }
         };
-        jobs.on_result(&ended);
+        jobs.on_result(&result);
     }
-    done
+    counts
 }
 
 /// Repeatedly reads the ring and the bank, each as one snapshot.
@@ -155,11 +161,12 @@ async fn watch(
     client: Client,
     ring: cycle::Settings,
     bank: smallbank::Settings,
-    (times, stop): (Arc<AtomicU64>, Arc<AtomicBool>),
+    progress: Arc<AtomicU64>,
+    stop: Arc<AtomicBool>,
 ) {
     while !stop.load(Ordering::SeqCst) {
         look(&client, &ring, &bank).await;
-        times.fetch_add(1, Ordering::SeqCst);
+        progress.fetch_add(1, Ordering::SeqCst);
     }
 }
 
@@ -202,11 +209,11 @@ async fn open(
     }
 }
 
-fn committed(status: Status, of: &impl Debug) {
-    assert_eq!(status, Status::Committed, "{of:?}");
+fn committed(status: Status, context: &impl Debug) {
+    assert_eq!(status, Status::Committed, "{context:?}");
 }
 
-/// All rows of the branches, page by page; there are no more writes.
+/// Adds up all rows of the TPC-B branches. The pages are not one snapshot, so all writes must have ended.
 async fn sums(client: &Client, branches: &tpcb::Settings) -> tpcb::Sums {
     let mut sums = tpcb::Sums::default();
     for branch in 0..branches.branches {

@@ -20,8 +20,8 @@ for n in {1..7} {11..13}; do machines+=("n$n=10.0.1.$n"); done
 old_binary=$(realpath "$1")
 create_hosts "$old_binary" "${machines[@]}"
 install -D "$old_binary" /run/old/drachma
-# The new version is the same program with the test level.
-printf '#!/bin/sh\nDRACHMA_NEXT_LEVEL=1 exec /run/old/drachma "$@"\n' >/run/new
+# The new version is the same program with the test format version.
+printf '#!/bin/sh\nDRACHMA_NEXT_FORMAT=1 exec /run/old/drachma "$@"\n' >/run/new
 # Node.js may be installed there.
 ssh app "umount /usr/local/bin && mkdir -p /var/shop/node_modules/drachma"
 tar -C "$client" -c package.json dist | ssh app "tar -C /var/shop/node_modules/drachma -x"

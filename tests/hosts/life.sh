@@ -3,7 +3,7 @@
 #
 #   tests/hosts/life.sh DRACHMA
 #
-# DRACHMA must obey DRACHMA_NEXT_LEVEL, for the upgrade. The script needs root, jq, Node.js and the built TypeScript client; without them
+# DRACHMA must obey DRACHMA_NEXT_FORMAT, for the upgrade. The script needs root, jq, Node.js and the built TypeScript client; without them
 # it ends with status 77. It leaves nothing behind, except for the logs if it fails.
 #
 # Read it as an operator's shell on the admin machine. `follow` runs the commands of a guide's section, straight from the page.
@@ -69,11 +69,11 @@ for host in n1 n2 n3; do
   ssh root@$host 'cd /usr/local/bin && chmod 755 drachma.new && cp -p drachma drachma.old && mv drachma.new drachma'
 done
 json cluster rolling-restart --command "$restart" | check "all nodes were restarted" 'length == 3 and all(.state == "restarted")'
-json cluster upgrade status | check "the nodes know level 3, but the groups keep level 2" 'all(.level == if .node then 3 else 2 end)'
+json cluster upgrade status | check "the nodes know format version 3, but the groups keep version 2" 'all(.level == if .node then 3 else 2 end)'
 mv drachma $repository/target/release/drachma
 drachma backup /mnt/backups/ledger --key backup.key
 drachma cluster upgrade finish
-json cluster upgrade status | check "all groups have level 3" 'any(.group == "g1") and all(.level == 3)'
+json cluster upgrade status | check "all groups have format version 3" 'any(.group == "g1") and all(.level == 3)'
 
 # docs/operations/deploy.md#add-or-retire-machines. The id n4 is left for the machine that replaces n3.
 phase "Grow" 3

@@ -200,7 +200,7 @@ fn version_and_completions_need_nothing() {
     let version = String::from_utf8(drachma(&scratch.0, "--version").stdout).unwrap();
     assert!(version.starts_with(concat!("drachma ", env!("CARGO_PKG_VERSION"), " (protocol ")), "{version}");
     let build = if cfg!(debug_assertions) { "debug build" } else { "release build" };
-    assert!(version.contains("format levels ") && version.contains(build), "{version}");
+    assert!(version.contains("format versions ") && version.contains(build), "{version}");
     let completions = drachma(&scratch.0, "completions bash");
     assert!(String::from_utf8(completions.stdout).unwrap().contains("_drachma"));
 }

@@ -38,7 +38,7 @@ impl Repository {
         }
     }
 
-    fn pages(&self) -> impl Iterator<Item = (&String, &String)> {
+    pub(crate) fn pages(&self) -> impl Iterator<Item = (&String, &String)> {
         self.0.iter().filter(|(path, _)| path.ends_with(".md"))
     }
 
@@ -129,15 +129,15 @@ impl Repository {
 
 /// The parts of a page.
 #[derive(Default)]
-struct Markdown {
+pub(crate) struct Markdown {
     headings: Vec<String>,
     prose: String,
-    /// The contents of fenced blocks and code spans.
-    code: String,
+    /// The contents of fenced blocks and code spans. Each span has its own line.
+    pub(crate) code: String,
 }
 
 impl Markdown {
-    fn split(text: &str) -> Self {
+    pub(crate) fn split(text: &str) -> Self {
         let mut parts = Self::default();
         let mut in_block = false;
         let mut in_span = false;
@@ -153,7 +153,10 @@ impl Markdown {
                 // A span may continue on the next line, but not in the next paragraph or table row.
                 in_span &= !line.is_empty() && !line.starts_with('|');
                 for (index, piece) in line.split('`').enumerate() {
-                    in_span ^= index > 0;
+                    if index > 0 {
+                        in_span = !in_span;
+                        parts.code.push('\n');
+                    }
                     let part = if in_span { &mut parts.code } else { &mut parts.prose };
                     part.extend([piece, " "]);
                 }
@@ -199,7 +202,7 @@ fn resolve(page: &str, link: &str) -> String {
 }
 
 #[track_caller]
-fn assert_none(problems: &[String]) {
+pub(crate) fn assert_none(problems: &[String]) {
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
 }
 

@@ -29,7 +29,7 @@ pub(crate) struct GroupState {
 
 impl TestCluster {
     /// Gets final outcomes for all transfers, audits all replicas, and compares every account with the sum of the
-    /// committed transfers. Any deviation fails the test.
+    /// committed transfers. Any deviation fails the test. The cluster must have nine replicas: three groups of three.
     pub(crate) fn verify(&mut self, sent: &[(Transfer, Status)]) {
         self.start_all();
         self.verify_replicas(sent, 9);
@@ -80,21 +80,22 @@ impl TestCluster {
             expected.entry(transfer.debit).or_insert((0, opening)).0 += transfer.amount;
             expected.entry(transfer.credit).or_insert((0, opening)).1 += transfer.amount;
         }
-        let present = self.block_on(self.client.current_map(None)).unwrap();
-        let located = self.block_on(reshard::present(&Admin::new(self.client.clone(), TIMEOUT))).unwrap();
-        for GroupSettings { id: group, nodes } in Topology::from(&present).groups {
-            let owner = |account: &AccountId| located.group_of(*account) == Some(group);
-            let expected: BTreeMap<_, _> = expected.iter().filter(|(id, _)| owner(id)).map(|(k, v)| (*k, *v)).collect();
+        let map = self.block_on(self.client.current_map(None)).unwrap();
+        let locations = self.block_on(reshard::present(&Admin::new(self.client.clone(), TIMEOUT))).unwrap();
+        for GroupSettings { id: group, nodes } in Topology::from(&map).groups {
+            let is_in_group = |account: &AccountId| locations.group_of(*account) == Some(group);
+            let expected: BTreeMap<_, _> =
+                expected.iter().filter(|(id, _)| is_in_group(id)).map(|(k, v)| (*k, *v)).collect();
             for node in nodes {
                 let found = self.changed_accounts(node, group);
                 let found: BTreeMap<_, _> = found.iter().map(|a| (a.id, (a.debits_posted, a.credits_posted))).collect();
-                let differ: Vec<_> = expected
+                let differences: Vec<_> = expected
                     .keys()
                     .chain(found.keys())
                     .filter(|id| expected.get(id) != found.get(id))
                     .map(|id| (id, expected.get(id), found.get(id)))
                     .collect();
-                assert!(differ.is_empty(), "{group} on {node}: account, expected, found: {differ:?}");
+                assert!(differences.is_empty(), "{group} on {node}: account, expected, found: {differences:?}");
             }
         }
     }
@@ -173,7 +174,7 @@ impl TestCluster {
         }
     }
 
-    /// Transfers within both groups and between them succeed.
+    /// Asserts that transfers within both groups and between them commit. Their ids are derived from `seed`.
     #[track_caller]
     pub(crate) fn assert_serves(&self, seed: u128) {
         for (n, (debit, credit)) in [(900, 901), (1900, 1901), (902, 1902), (1903, 903)].into_iter().enumerate() {

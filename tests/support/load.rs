@@ -128,7 +128,7 @@ async fn run(shared: Arc<Shared>, target: Target, plan: LoadPlan, seed: u64) {
     for number in 0..plan.clients {
         let settings = Settings { accounts: plan.accounts, across_percent: plan.across_percent, ..Settings::default() };
         let transfers = Transfers::new(settings, target.map.clone(), seed.wrapping_add(number));
-        // The client's own deadline is very long: half of them do not give up.
+        // The other half use the client's default deadline, which is so long that they never give up.
         let deadline = (number % 2 == 1).then_some(plan.deadline);
         let map = target.map.clone();
         let is_wanted = move |&Transfer { debit, credit, .. }: &Transfer| {
@@ -154,10 +154,10 @@ async fn run_client(
         if !is_wanted(&transfer) {
             continue;
         }
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let status = client.transfer(transfer, deadline).await.status;
         let at = Instant::now();
-        shared.answers.lock().unwrap().push(TransferSample { transfer, status, at, took: at - begun });
+        shared.answers.lock().unwrap().push(TransferSample { transfer, status, at, took: at - started_at });
         shared.answer_added.notify_all();
     }
 }

@@ -91,7 +91,7 @@ pub(crate) fn env_number(name: &str, default: u64) -> u64 {
 
 /// The seed of a test's random choices, which is printed with the command that repeats them.
 ///
-/// It is the same in every run, unless `DRACHMA_SEED` is set, as in the gate.
+/// It is the same in every run, unless `DRACHMA_SEED` is set, as `check.sh` does.
 pub(crate) fn seed(test: &str) -> u64 {
     let seed = env_number("DRACHMA_SEED", 1);
     let target = env!("CARGO_CRATE_NAME");
@@ -194,22 +194,22 @@ impl TestCluster {
     fn new(executable: &Path, name: &str, settings: Settings, http: bool) -> TestCluster {
         let scratch = ScratchDir::new(name);
         let options = LocalOptions { executable: Some(executable.into()), ..LocalOptions::embedded() };
-        let mut cluster = LocalCluster::create(settings, scratch.0.join("data"), options).expect("a cluster");
+        let mut local = LocalCluster::create(settings, scratch.0.join("data"), options).expect("a cluster");
         if http {
-            cluster.enable_http().expect("free ports");
+            local.enable_http().expect("free ports");
         }
-        cluster.format_all().expect("formatted");
-        TestCluster::launch(name, scratch, cluster)
+        local.format_all().expect("formatted");
+        TestCluster::launch(name, scratch, local)
     }
 
     /// The cluster whose `cluster.toml` and `data` are in this directory already, with HTTP.
     pub(crate) fn resume(name: &str, scratch: ScratchDir) -> TestCluster {
         let settings = Settings::load(Some(&scratch.0.join("cluster.toml"))).expect("a valid configuration");
         let options = LocalOptions { executable: Some(BINARY.into()), ..LocalOptions::embedded() };
-        let mut cluster = LocalCluster::create(settings, scratch.0.join("data"), options).expect("a cluster");
-        cluster.adopt_stored_settings().expect("readable directories");
-        cluster.enable_http().expect("free ports");
-        TestCluster::launch(name, scratch, cluster)
+        let mut local = LocalCluster::create(settings, scratch.0.join("data"), options).expect("a cluster");
+        local.adopt_stored_settings().expect("readable directories");
+        local.enable_http().expect("free ports");
+        TestCluster::launch(name, scratch, local)
     }
 
     /// The cluster that `up --detach` creates.
@@ -221,14 +221,14 @@ impl TestCluster {
         assert!(output.status.success(), "{output:?}");
         let data = scratch.0.join("data");
         let settings = Settings::load(Some(&data.join("cluster.toml"))).expect("a valid configuration");
-        let cluster = LocalCluster::attach(settings, data).expect("a cluster");
+        let local = LocalCluster::attach(settings, data).expect("a cluster");
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let client = runtime.block_on(connect(&cluster, 0, Some(TIMEOUT)));
+        let client = runtime.block_on(connect(&local, 0, Some(TIMEOUT)));
         let rng = Rng::new(seed(name));
         let program = BINARY.into();
         TestCluster {
             client,
-            local: cluster,
+            local,
             _detached: Some(detached),
             runtime,
             rng,
@@ -238,15 +238,15 @@ impl TestCluster {
         }
     }
 
-    fn launch(name: &str, scratch: ScratchDir, mut cluster: LocalCluster) -> TestCluster {
+    fn launch(name: &str, scratch: ScratchDir, mut local: LocalCluster) -> TestCluster {
         let rng = Rng::new(seed(std::thread::current().name().unwrap_or(name))).fork();
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
-        runtime.block_on(bring_up(&mut cluster));
-        wait_until("the placement group is bootstrapped", || runtime.block_on(cluster.wait_placement(None, TIMEOUT)));
-        let client = runtime.block_on(connect(&cluster, 0, Some(TIMEOUT)));
+        runtime.block_on(bring_up(&mut local));
+        wait_until("the placement group is bootstrapped", || runtime.block_on(local.wait_placement(None, TIMEOUT)));
+        let client = runtime.block_on(connect(&local, 0, Some(TIMEOUT)));
         TestCluster {
             client,
-            local: cluster,
+            local,
             _detached: None,
             runtime,
             rng,
@@ -370,13 +370,13 @@ impl TestCluster {
         self.local.settings().group(group).unwrap().nodes.clone()
     }
 
-    /// The leader of the group, as soon as there is one other than `not`.
-    pub(crate) fn await_leader(&mut self, group: GroupId, not: Option<NodeId>) -> NodeId {
+    /// The leader of the group, as soon as there is one other than `excluded`.
+    pub(crate) fn await_leader(&mut self, group: GroupId, excluded: Option<NodeId>) -> NodeId {
         let end = Instant::now() + TIMEOUT;
         let found = self.runtime.block_on(async {
             loop {
                 match self.local.leader_of(group).await {
-                    Some(node) if Some(node) != not => return Some(node),
+                    Some(node) if Some(node) != excluded => return Some(node),
                     _ if Instant::now() >= end => return None,
                     _ => tokio::time::sleep(POLL_INTERVAL).await,
                 }
@@ -389,7 +389,7 @@ impl TestCluster {
                 println!("  {:?}", self.try_ask(node, group, OperatorCall::LeaderStatus(NoArguments {})));
                 println!("  {:?}", self.try_ask(node, group, OperatorCall::ReplicaStatus(NoArguments {})));
             }
-            panic!("{group} finds no leader other than {not:?}")
+            panic!("{group} finds no leader other than {excluded:?}")
         })
     }
 
@@ -471,9 +471,9 @@ impl TestCluster {
 
     /// A connection that has sent Hello as a client.
     pub(crate) fn raw_client(&self, node: NodeId) -> RawConnection {
-        let mut line = self.raw_connection(node);
-        line.hello();
-        line
+        let mut connection = self.raw_connection(node);
+        connection.hello();
+        connection
     }
 }
 

@@ -38,12 +38,13 @@ pub(crate) fn raw_frame(kind: u16, correlation: u64, body: &[u8]) -> Vec<u8> {
     }
     let mut out = Vec::new();
     frame::encode(&mut out, frame::NEWEST, FrameKind::Request, correlation, &Raw(body));
+    // Bytes 8 and 9 of the header are the frame's kind.
     out[8..10].copy_from_slice(&kind.to_be_bytes());
     seal(&mut out);
     out
 }
 
-/// Sets the valid checksum of a frame.
+/// Recomputes the checksum of a frame, which is in bytes 4 to 7 and covers everything after them.
 pub(crate) fn seal(frame: &mut [u8]) {
     let checksum = drachma_protocol::wire::checksum(&frame[8..]);
     frame[4..8].copy_from_slice(&checksum.to_be_bytes());
@@ -109,7 +110,7 @@ impl RawConnection {
         self.send_request(CORRELATION, group, call);
         loop {
             match self.receive() {
-                // It belongs to an earlier batch, which a busy node has answered in parts.
+                // A late result belongs to an earlier batch, which a busy node has answered in parts.
                 Received::Answer(CORRELATION, Response::Late(_)) => {}
                 Received::Answer(CORRELATION, response) => return response,
                 other => panic!("{other:?}"),

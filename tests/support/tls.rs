@@ -136,9 +136,9 @@ impl TestCluster {
 
     /// A user's connection that has sent Hello.
     pub(crate) fn raw_client_as(&self, user: &str, node: NodeId) -> RawConnection {
-        let mut line = self.raw_connection_as(user, node);
-        line.hello();
-        line
+        let mut connection = self.raw_connection_as(user, node);
+        connection.hello();
+        connection
     }
 }
 

@@ -1,6 +1,6 @@
-# Upgrades to the test level, which stands in for the next version.
+# Upgrades to the test format version, which stands in for the next version.
 
-# Builds $work/upgradable/drachma: a release build, except that it obeys DRACHMA_NEXT_LEVEL.
+# Builds $work/upgradable/drachma: a release build, except that it obeys DRACHMA_NEXT_FORMAT.
 build_upgradable() {
   [ ! -x "$work/upgradable/drachma" ] || return 0
   cargo build --release --workspace --bin drachma --quiet --config profile.release.package.drachma.debug-assertions=true
@@ -15,7 +15,7 @@ step_upgrade() {
   local drivers=$work/drivers old=$work/upgradable/drachma new=$work/upgradable/next
   build_upgradable
   build_optimised
-  printf '#!/usr/bin/env bash\nDRACHMA_NEXT_LEVEL=1 exec %q "$@"\n' "$(realpath "$old")" >"$new"
+  printf '#!/usr/bin/env bash\nDRACHMA_NEXT_FORMAT=1 exec %q "$@"\n' "$(realpath "$old")" >"$new"
   chmod +x "$new"
   "$target/release/drachma-bench" upgrade "$old" "$new"
   mkdir "$drivers"

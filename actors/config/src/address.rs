@@ -24,7 +24,7 @@ pub struct OwnAddresses {
 /// yet.
 ///
 /// # Errors
-/// What was expected.
+/// Returns a description of the expected form.
 pub fn address(text: &str) -> Result<String, String> {
     let checked = bindable(text)?;
     let Ok(socket) = checked.parse::<SocketAddr>() else { return Ok(checked) };
@@ -42,7 +42,7 @@ pub fn address(text: &str) -> Result<String, String> {
 /// Checks an address to listen on, which may be a wildcard.
 ///
 /// # Errors
-/// What was expected.
+/// Returns a description of the expected form.
 pub fn bindable(text: &str) -> Result<String, String> {
     if text.len() > ADDRESS_LIMIT {
         return Err(format!("an address must have at most {ADDRESS_LIMIT} bytes"));
@@ -73,7 +73,7 @@ fn is_name(host: &str) -> bool {
 /// Reads an IP address with an optional port.
 ///
 /// # Errors
-/// What was expected.
+/// Returns a description of the expected form.
 pub fn listen(text: &str) -> Result<(IpAddr, Option<u16>), String> {
     match (text.parse::<SocketAddr>(), text.trim_matches(['[', ']']).parse()) {
         (Ok(socket), _) if socket.port() > 0 => Ok((socket.ip(), Some(socket.port()))),

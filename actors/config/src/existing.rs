@@ -98,8 +98,8 @@ impl Settings {
 
     /// The same settings with the nodes and groups of this map.
     #[must_use]
-    pub fn with_map(self, present: ClusterMap) -> Settings {
-        Settings { current_map: present, ..self }.derived()
+    pub fn with_map(self, current_map: ClusterMap) -> Settings {
+        Settings { current_map, ..self }.derived()
     }
 
     /// The settings for a new cluster with this id, and this one's initial nodes and groups.

@@ -319,7 +319,7 @@ impl Settings {
         shape::shape(self)
     }
 
-    /// The same as a configuration, from which [`joined`](Settings::for_existing_cluster) restores it.
+    /// The settings that are fixed at bootstrap, as TOML, from which [`Settings::for_existing_cluster`] restores them.
     pub fn bootstrap_toml(&self) -> String {
         shape::bootstrap_toml(self)
     }

@@ -9,7 +9,7 @@ use super::Settings;
 /// Checks the name of a zone.
 ///
 /// # Errors
-/// What is allowed.
+/// Returns a description of the allowed names.
 pub fn zone(text: &str) -> Result<String, String> {
     if is_zone_name(text) {
         Ok(text.to_owned())

@@ -1,4 +1,7 @@
 //! The calls that read and change the access list.
+//!
+//! The list names the cluster's users and their rights, and the placement group replicates it. A *denial* revokes a
+//! credential on this node alone, without waiting for a new list.
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use drachma_protocol::ids::{GroupId, Origin};
@@ -20,11 +23,12 @@ impl GatewayActor {
     /// still has to be routed: any other call, or a change for the placer to log.
     pub(super) fn intercept_access(
         &mut self,
-        (origin, mut request): (Origin, Request),
-        by: &Grant,
+        origin: Origin,
+        mut request: Request,
+        grant: &Grant,
         ctx: &mut Context<Self>,
     ) -> Option<Request> {
-        // Operators and admins must get through to repair it.
+        // Operators and admins must get through, so that they can repair an outdated list.
         let is_for_data = |role| !matches!(role, UserRole::Operator | UserRole::Admin);
         if self.is_access_outdated() && request.call.role().is_some_and(is_for_data) {
             self.answer(origin, &Response::refused(RefusalReason::Lagging));
@@ -32,14 +36,14 @@ impl GatewayActor {
         }
         let answer = match &mut request.call {
             Call::Operator(OperatorCall::Access(call)) => {
-                Ok(OperatorAnswer::Access(self.access_page(call.with_text, by)))
+                Ok(OperatorAnswer::Access(self.access_page(call.with_text, grant)))
             }
             Call::Operator(OperatorCall::SetAccess(call)) => match self.check_list(origin, request.group, call) {
                 Ok(true) => return Some(request),
                 Ok(false) => Ok(OperatorAnswer::Catalog(CatalogDone { result: CatalogResult::Invalid(Nothing {}) })),
                 Err(why) => Err(why),
             },
-            Call::Operator(OperatorCall::Deny(call)) => match self.deny(origin, &call.denial, by, ctx) {
+            Call::Operator(OperatorCall::Deny(call)) => match self.deny(origin, &call.denial, grant, ctx) {
                 // The response follows once the denial is durable.
                 Ok(()) => return None,
                 Err(why) => Err(why),
@@ -68,7 +72,7 @@ impl GatewayActor {
         }
     }
 
-    fn access_page(&self, with_text: bool, by: &Grant) -> AccessPage {
+    fn access_page(&self, with_text: bool, grant: &Grant) -> AccessPage {
         // Report a list only once the saved map names it: only then does the node pass it on, and notice its loss.
         let list =
             self.context.map_sync.access_list().filter(|list| self.context.view.map().access == Some(list.version));
@@ -77,7 +81,7 @@ impl GatewayActor {
             version: list.as_ref().map(|list| list.version),
             ..AccessPage::default()
         };
-        if !by.reads_access_list() {
+        if !grant.reads_access_list() {
             return page;
         }
         let rules = self.context.security.as_ref().map(|security| security.rules());
@@ -91,8 +95,11 @@ impl GatewayActor {
         }
     }
 
-    /// Whether a change is based on the list that this node has authorized its caller with. Without this check, a
-    /// revoked admin could overwrite the list that revokes them by naming its number.
+    /// Validates a change of the list, and may advance `call.after` past a first list that was lost.
+    ///
+    /// Returns whether the change is based on the list that this node has authorized its caller with. Without this
+    /// check, a revoked admin could overwrite the list that revokes them by naming its number. An error is the reason
+    /// for a refusal, as the caller will see it.
     fn check_list(&self, origin: Origin, group: GroupId, call: &mut SetAccessCall) -> Result<bool, String> {
         // Without TLS every caller has all rights. That is how a cluster gets its list before it switches to TLS.
         if self.context.security.is_some() {
@@ -109,7 +116,8 @@ impl GatewayActor {
         if call.after != held.map_or(0, |version| version.number) {
             return Ok(false);
         }
-        // The first list is in no log. If the voters have lost it, a rescue user's list must not get its number again.
+        // The first list was installed at bootstrap, so it cannot be recovered from the placement group's log. If the
+        // voters have lost it, the list that replaces it must not reuse its number.
         if held.is_none() && group == AccessVersion::FIRST.group && self.context.map_sync.knows_of_access_list() {
             call.after = AccessVersion::FIRST.number;
         }
@@ -117,12 +125,12 @@ impl GatewayActor {
     }
 
     /// Puts a denial in force, and responds when it is on disk.
-    fn deny(&self, origin: Origin, denial: &str, by: &Grant, ctx: &mut Context<Self>) -> Result<(), String> {
+    fn deny(&self, origin: Origin, denial: &str, grant: &Grant, ctx: &mut Context<Self>) -> Result<(), String> {
         let denial: Denial = denial.parse().map_err(|form| format!("expected {form}"))?;
         self.check_change(origin, |rules, caller| rules.check_denial(&denial, caller))?;
         let log = self.log.clone();
         let text = denial.to_string();
-        let by = by.clone();
+        let grant = grant.clone();
         if let Some(security) = &self.context.security {
             security.deny([denial.clone()]);
         }
@@ -130,7 +138,7 @@ impl GatewayActor {
         ctx.spawn(saved.into_actor(self).map(move |saved, gateway, _| {
             if saved.is_ok() {
                 gateway.begin_internal_turn();
-                gateway.answer(origin, &Response::Operator(OperatorAnswer::Access(gateway.access_page(false, &by))));
+                gateway.answer(origin, &Response::Operator(OperatorAnswer::Access(gateway.access_page(false, &grant))));
             }
         }));
         Ok(())

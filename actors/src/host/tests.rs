@@ -102,22 +102,22 @@ fn groups_stop_and_start_with_the_map_and_waiting_requests_are_answered() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn roles_get_the_groups_when_they_start_and_after_each_change() {
-    let (tell, told) = mpsc::channel();
-    let tell = Mutex::new(tell);
+    let (sender, receiver) = mpsc::channel();
+    let sender = Mutex::new(sender);
     let factory = ClosureFactory(move |group| {
-        let tell = tell.lock().unwrap().clone();
+        let sender = sender.lock().unwrap().clone();
         let report = closure_role(move |_, input, _, _| {
             if let Input::Groups(groups) = input {
-                let _ = tell.send((group, groups.len()));
+                let _ = sender.send((group, groups.len()));
             }
         });
         roles_with(RoleKind::Mover, report)
     });
     let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), Arc::new(factory));
-    assert_eq!(told.recv().unwrap(), (GroupId(1), 1));
+    assert_eq!(receiver.recv().unwrap(), (GroupId(1), 1));
     let fact = GroupFact::bootstrap(GroupId(2), vec![NodeId(1)], Vec::new());
     assert!(matches!(order(&node, ClusterOrder::BootstrapGroup(fact)), ClusterResult::Done(_)));
-    let mut both = [told.recv().unwrap(), told.recv().unwrap()];
+    let mut both = [receiver.recv().unwrap(), receiver.recv().unwrap()];
     both.sort_unstable();
     assert_eq!(both, [(GroupId(1), 2), (GroupId(2), 2)]);
 }
@@ -125,12 +125,12 @@ fn roles_get_the_groups_when_they_start_and_after_each_change() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn coordinators_and_clients_get_announced_owners() {
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let factory = ClosureFactory(move |_| {
-        let tell = tell.clone();
+        let sender = sender.clone();
         let report = closure_role(move |_, input, _, _| {
             if let Input::Owners(owners) = input {
-                let _ = tell.send(owners);
+                let _ = sender.send(owners);
             }
         });
         roles_with(RoleKind::Coordinator, report)
@@ -144,7 +144,7 @@ fn coordinators_and_clients_get_announced_owners() {
     }];
     let mut peer = peer(&node, 2);
     peer.send_frame(FrameKind::Announcement, 0, &ClusterMap { owners: owners.clone(), ..ClusterMap::default() });
-    assert_eq!(told.recv().unwrap(), owners);
+    assert_eq!(receiver.recv().unwrap(), owners);
     let Response::Map(done) = ask(&node, Call::Map(MapCall::default())) else { panic!() };
     assert_eq!(done.map.moved(), owners);
 }
@@ -153,23 +153,23 @@ fn coordinators_and_clients_get_announced_owners() {
 #[ignore = "gate: starts whole nodes"]
 fn groups_share_the_main_thread_or_have_their_own() {
     for is_apart in [false, true] {
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let factory = ClosureFactory(move |_| {
-            let _ = tell.send(std::thread::current().id());
+            let _ = sender.send(std::thread::current().id());
             roles_with(RoleKind::Leader, idle())
         });
         let config = NodeConfig { thread_per_group: Some(is_apart), ..config(1, &nodes()) };
         let _node = TestNode::start_in(&[1, 2], config, NodeLimits::default(), Arc::new(factory));
-        assert_eq!(told.recv().unwrap() != told.recv().unwrap(), is_apart);
+        assert_eq!(receiver.recv().unwrap() != receiver.recv().unwrap(), is_apart);
     }
 }
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn the_placement_group_shares_the_main_thread_and_serves_only_operators() {
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let factory = ClosureFactory(move |_| {
-        let _ = tell.send(std::thread::current().id());
+        let _ = sender.send(std::thread::current().id());
         let answer = closure_role(|_, input, effects, _| {
             if let Input::Request { origin, .. } = input {
                 effects.reply(origin, sized(1));
@@ -180,7 +180,7 @@ fn the_placement_group_shares_the_main_thread_and_serves_only_operators() {
     let mut map = map(&nodes(), &[1]);
     map.learn_group(&GroupFact::bootstrap_placement(GroupId(7), vec![NodeId(1)]));
     let node = TestNode::start_with(map, config(1, &nodes()), NodeLimits::default(), Arc::new(factory));
-    assert_eq!(told.recv().unwrap(), told.recv().unwrap());
+    assert_eq!(receiver.recv().unwrap(), receiver.recv().unwrap());
     let mut client = node.client();
     let refused = Response::refused(RefusalReason::WrongNode);
     let [status, close] =

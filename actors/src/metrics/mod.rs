@@ -353,12 +353,12 @@ impl MetricsSnapshot {
     fn replicas(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         type Row = (&'static str, &'static str, fn(&ReplicaStatus) -> f64);
         const ROWS: [Row; 17] = [
-            ("format_level_known", "Highest format level that this node knows", |replica| {
+            ("format_level_known", "Highest format version that this node knows", |replica| {
                 f64::from(replica.supported_format)
             }),
             (
                 "format_level",
-                "Format level of the replica's data; below the known one until an upgrade is finished",
+                "Format version of the replica's data; below the known one until an upgrade is finalized",
                 |replica| f64::from(replica.snapshot_format),
             ),
             ("accounts", "Accounts of the group", |replica| replica.used.accounts as f64),

@@ -44,7 +44,7 @@ fn name(phase: MovePhase) -> &'static str {
 /// The shards that this node's replicas have.
 pub(super) fn shards(groups: &BTreeMap<GroupId, GroupView>, writer: &mut MetricsWriter<'_>) -> fmt::Result {
     const GAUGES: [Gauge<ShardStatus>; 4] = [
-        ("shard_term", "Term of a shard in this group: one more than the number of its moves", |shard| {
+        ("shard_term", "Generation of a shard in this group: one more than the number of its moves", |shard| {
             shard.generation.0 as f64
         }),
         ("shard_accounts", "Accounts in a shard", |shard| shard.accounts as f64),

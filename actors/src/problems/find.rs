@@ -233,7 +233,7 @@ fn check_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Fin
         let known = replica.supported_format;
         found.add(
             &kinds::LEVEL_UNKNOWN,
-            format!("the group has format level {version}, this version only knows {known}; not voting"),
+            format!("the group has format version {version}, but this build only supports {known}; not voting"),
         );
     } else if let Some(slot) = replica.quarantined {
         found.add(&kinds::QUARANTINED, format!("quarantined: the entry at slot {slot} panics, so it is not applied"));

@@ -49,15 +49,15 @@ fn add_claim(replica: &mut ReplicaStatus, is_confirmed: bool) {
 fn each_fault_is_one_problem() {
     let found = |change: fn(&mut NodeHealth, &mut LeaderStatus, &mut ReplicaStatus)| names(after(60, change).lasting());
     assert_eq!(found(|_, _, _| {}), "");
-    assert_eq!(found(|vitals, _, _| vitals.stalled = Span(SECOND)), "");
-    assert_eq!(found(|vitals, _, _| vitals.stalled = Span(2 * SECOND)), "disk_stalled");
+    assert_eq!(found(|health, _, _| health.stalled = Span(SECOND)), "");
+    assert_eq!(found(|health, _, _| health.stalled = Span(2 * SECOND)), "disk_stalled");
     const LOW: DiskSpace = DiskSpace { log: 1, free: 6, total: 24, reserve: 8 };
-    assert_eq!(found(|vitals, _, _| vitals.space = Some(LOW)), "disk_low");
-    assert_eq!(found(|vitals, _, _| vitals.space = Some(DiskSpace { free: 5, ..LOW })), "disk_full disk_low");
-    assert_eq!(found(|vitals, _, _| vitals.links = vec![(NodeId(2), false), (NodeId(3), true)]), "link_down");
-    assert_eq!(found(|vitals, _, _| vitals.certificate_expires = Some(0)), "certificate_expired");
-    assert_eq!(found(|vitals, _, _| vitals.certificate_due = Some(5)), "certificate_due");
-    assert_eq!(found(|vitals, _, _| vitals.has_lost_lines = true), "log_lines_lost");
+    assert_eq!(found(|health, _, _| health.space = Some(LOW)), "disk_low");
+    assert_eq!(found(|health, _, _| health.space = Some(DiskSpace { free: 5, ..LOW })), "disk_full disk_low");
+    assert_eq!(found(|health, _, _| health.links = vec![(NodeId(2), false), (NodeId(3), true)]), "link_down");
+    assert_eq!(found(|health, _, _| health.certificate_expires = Some(0)), "certificate_expired");
+    assert_eq!(found(|health, _, _| health.certificate_due = Some(5)), "certificate_due");
+    assert_eq!(found(|health, _, _| health.has_lost_lines = true), "log_lines_lost");
     assert_eq!(found(|_, leader, _| leader.leader = None), "no_leader");
     assert_eq!(found(|_, leader, _| (leader.leader, leader.no_quorum) = (None, true)), "no_quorum");
     assert_eq!(found(|_, leader, _| leader.differ.push(NodeId(2))), "writing_stopped");
@@ -65,9 +65,9 @@ fn each_fault_is_one_problem() {
     assert_eq!(found(|_, _, replica| add_claim(replica, false)), "");
     assert_eq!(found(|_, _, replica| add_claim(replica, true)), "writes_lost");
     assert_eq!(found(|_, _, replica| replica.lacks_space = 1), "no_room_for_copy");
-    assert_eq!(found(|vitals, _, _| vitals.unverified = vec![(GroupId(2), NodeId(9))]), "map_unverified");
-    assert_eq!(found(|vitals, _, _| vitals.has_kept_replica = true), "replica_kept");
-    assert_eq!(found(|vitals, _, _| vitals.erasure = Some(ErasureStatus::default())), "");
+    assert_eq!(found(|health, _, _| health.unverified = vec![(GroupId(2), NodeId(9))]), "map_unverified");
+    assert_eq!(found(|health, _, _| health.has_kept_replica = true), "replica_kept");
+    assert_eq!(found(|health, _, _| health.erasure = Some(ErasureStatus::default())), "");
     assert_eq!(
         found(|health, _, _| health.erasure = Some(ErasureStatus { is_late: true, ..ErasureStatus::default() })),
         "erasure_stalled"
@@ -82,10 +82,10 @@ fn each_fault_is_one_problem() {
     assert_eq!(found(|_, _, replica| (replica.used.accounts, replica.capacity.accounts) = (8, 10)), "near_limit");
     assert_eq!(found(|_, _, replica| replica.holds.open = 8), "", "0 means no limit");
     assert_eq!(found(|_, _, replica| (replica.holds.open, replica.holds.limit) = (8, 10)), "near_limit");
-    assert_eq!(found(|vitals, _, _| vitals.memory = Some(memory(799, 1_000, false))), "");
-    assert_eq!(found(|vitals, _, _| vitals.memory = Some(memory(800, 1_000, false))), "memory_low");
-    assert_eq!(found(|vitals, _, _| vitals.memory = Some(memory(1, 511, false))), "memory_low");
-    assert_eq!(found(|vitals, _, _| vitals.memory = Some(memory(950, 1_000, true))), "memory_full memory_low");
+    assert_eq!(found(|health, _, _| health.memory = Some(memory(799, 1_000, false))), "");
+    assert_eq!(found(|health, _, _| health.memory = Some(memory(800, 1_000, false))), "memory_low");
+    assert_eq!(found(|health, _, _| health.memory = Some(memory(1, 511, false))), "memory_low");
+    assert_eq!(found(|health, _, _| health.memory = Some(memory(950, 1_000, true))), "memory_full memory_low");
 }
 
 #[test]
@@ -215,10 +215,11 @@ fn the_placer_reports_dead_nodes_and_stuck_events_as_problems_and_metrics() {
     let groups = vec![GroupLoadStatus { group: GroupId(1), leader: NodeId(1), busy: 78, load: 9, of_mean: 160 }];
     let overloaded = Some(GroupId(1));
     let dead = vec![dead(2, Some("there is no spare")), dead(3, None)];
-    let outlook = PlacementStatus { groups, overloaded, dead, ..PlacementStatus::default() };
+    let placement_status = PlacementStatus { groups, overloaded, dead, ..PlacementStatus::default() };
     let (policy, marks) = Default::default();
-    let placement =
-        Some(PlacementPage { policy, marks, oldest: 1, newest: 43, configuration: None, status: outlook }.into());
+    let placement = Some(
+        PlacementPage { policy, marks, oldest: 1, newest: 43, configuration: None, status: placement_status }.into(),
+    );
     let event = |number, silence| EventSummary {
         number,
         kind: ClusterEventKind::Drain,

@@ -36,16 +36,16 @@ impl Handler<Inbound> for Probe {
             Input::Message { message: Message::Local(LocalMessage::Propose(commands)), .. } => commands.len(),
             _ => panic!("only proposals are sent to this role"),
         };
-        let told: Vec<usize> = inbound.inputs.iter().map(commands).collect();
-        self.1.lock().unwrap().push(format!("{} {told:?}", self.0));
+        let counts: Vec<usize> = inbound.inputs.iter().map(commands).collect();
+        self.1.lock().unwrap().push(format!("{} {counts:?}", self.0));
     }
 }
 
 impl Handler<Replies> for Probe {
     type Result = ();
     fn handle(&mut self, Replies(replies): Replies, _: &mut Context<Self>) {
-        let told: Vec<u64> = replies.iter().map(|(origin, _)| origin.correlation).collect();
-        self.1.lock().unwrap().push(format!("{} {told:?}", self.0));
+        let correlations: Vec<u64> = replies.iter().map(|(origin, _)| origin.correlation).collect();
+        self.1.lock().unwrap().push(format!("{} {correlations:?}", self.0));
     }
 }
 
@@ -123,9 +123,9 @@ fn one_handler_run_is_one_message_to_each_sibling_and_to_the_gateway_in_order() 
         assert!(seen.lock().unwrap().is_empty(), "messages are sent at the end");
         assert!(!driver.finish());
         run_task().await;
-        let mut told = seen.lock().unwrap().clone();
-        told.sort();
-        assert_eq!(told, ["gateway [1, 2, 3]", "leader [1, 2, 3]", "participant [11, 12, 13]"]);
+        let mut deliveries = seen.lock().unwrap().clone();
+        deliveries.sort();
+        assert_eq!(deliveries, ["gateway [1, 2, 3]", "leader [1, 2, 3]", "participant [11, 12, 13]"]);
     });
 }
 

@@ -118,7 +118,7 @@ impl Security {
         u64::try_from(first - drachma_tls::now()).unwrap_or(0)
     }
 
-    /// The same for the most urgent certificate that is due for renewal, if any.
+    /// The seconds left of the most urgent certificate that is due for renewal, if any.
     pub(crate) fn due(&self) -> Option<u64> {
         self.credentials().due().into_iter().chain(self.https().and_then(|https| https.due())).min()
     }

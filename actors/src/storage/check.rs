@@ -31,7 +31,7 @@ pub struct CheckReport {
 ///
 /// # Errors
 /// If it is not a data directory, is in use, has a newer format, or cannot be read for another reason than damage.
-pub fn check(data: &Path, known_version: u8) -> Result<CheckReport, StorageError> {
+pub fn check(data: &Path, supported_format: u8) -> Result<CheckReport, StorageError> {
     let layout = DataLayout::new(data);
     let mut report = CheckReport::default();
     let _lock = lock_shared(&layout)?;
@@ -39,14 +39,16 @@ pub fn check(data: &Path, known_version: u8) -> Result<CheckReport, StorageError
         Ok(Some(stored)) => stored.owner,
         Ok(None) if !layout.log().is_dir() => return Err(StorageError::NoDataDirectory { path: data.to_owned() }),
         Ok(None) | Err(StorageError::BadIdentity { .. }) => {
-            let what = "damaged or missing, and so is its twin; the other files cannot be checked without it";
+            let what = "damaged or missing, and so is its mirror; the other files cannot be checked without it";
             return Ok(CheckReport { bytes: 0, damaged: [(layout.identity(), what.to_owned())].into() });
         }
         Err(error) => return Err(error),
     };
-    // For the scrubber of a running node, a small file of a newer version is damage. Here it is not.
-    super::damaged_metadata_files(data, false, |path| std::fs::read(path).ok())?;
-    let log = ReadOnlyStore::open(FileDevice::new(layout.clone()), owner, None, known_version);
+    let is_running = false;
+    // Called only for its error: a metadata file of a newer format must fail the check. The scrub below, which reports
+    // the damaged ones, would take it for damage.
+    super::damaged_metadata_files(data, is_running, |path| std::fs::read(path).ok())?;
+    let log = ReadOnlyStore::open(FileDevice::new(layout.clone()), owner, None, supported_format);
     let inventory = match log.map_err(|error| open::storage_error(&layout, error)) {
         Ok(log) => {
             report.damaged = open::damaged_files(&layout, log.problems());
@@ -60,13 +62,17 @@ pub fn check(data: &Path, known_version: u8) -> Result<CheckReport, StorageError
     };
 
     // Without a readable log, neither the promises nor the last segment can be checked.
-    let unknown = inventory.replicas.iter().filter(|(_, (replica, _))| *replica == UNKNOWN_REPLICA);
-    let unknown: Vec<DataFile> = unknown.map(|(group, _)| DataFile::Promise(*group)).collect();
-    let last = (inventory.end.offset == 0).then_some(DataFile::Segment(inventory.end.segment));
-    let mut files = ScrubFiles::new(layout.clone(), || Some(inventory.clone()), false);
+    let unverifiable_promises = inventory.replicas.iter().filter(|(_, (replica, _))| *replica == UNKNOWN_REPLICA);
+    let unverifiable_promises: Vec<DataFile> =
+        unverifiable_promises.map(|(group, _)| DataFile::Promise(*group)).collect();
+    let unverifiable_segment = (inventory.end.offset == 0).then_some(DataFile::Segment(inventory.end.segment));
+    let mut files = ScrubFiles::new(layout.clone(), || Some(inventory.clone()), is_running);
     let result = scrub::check_all(&mut files, |file, bytes, corruption| {
         report.bytes += bytes;
-        let Some(corruption) = corruption.filter(|_| !unknown.contains(&file) && last != Some(file)) else { return };
+        let Some(corruption) = corruption else { return };
+        if unverifiable_promises.contains(&file) || unverifiable_segment == Some(file) {
+            return;
+        }
         let copies = match (file, &corruption) {
             (DataFile::Snapshot(group, slot, _), FileCorruption::Copies(verdict)) => {
                 let bad = SnapshotCopy::BOTH.into_iter().zip(verdict.is_bad).filter(|(_, is_bad)| *is_bad);
@@ -78,7 +84,11 @@ pub fn check(data: &Path, known_version: u8) -> Result<CheckReport, StorageError
             report.damaged.entry(path(&layout, file)).or_insert(corruption.to_string());
         }
     });
-    files.error.filter(|_| result.is_err()).map_or(Ok(report), Err)
+    // If the scrub was aborted, `files` holds the I/O error that caused it.
+    match files.error {
+        Some(error) if result.is_err() => Err(error),
+        _ => Ok(report),
+    }
 }
 
 /// Stands for the id of a replica whose log is unreadable. Its promises cannot be checked.

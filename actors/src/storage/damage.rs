@@ -35,10 +35,10 @@ impl NodeDamage {
 
     /// The counters, and a hole for each file that is still damaged.
     pub fn status(&self) -> DamageStatus {
-        let DamagedFiles { unrepaired: open, repaired } = &*self.files();
+        let DamagedFiles { unrepaired, repaired } = &*self.files();
         let mut status =
-            DamageStatus { found: repaired + open.len() as u64, repaired: *repaired, ..DamageStatus::default() };
-        for path in open.iter() {
+            DamageStatus { found: repaired + unrepaired.len() as u64, repaired: *repaired, ..DamageStatus::default() };
+        for path in unrepaired.iter() {
             status.add(Hole::covered(path.display().to_string()));
         }
         status

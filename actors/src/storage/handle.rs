@@ -1,4 +1,7 @@
-//! The roles' interface to the log thread.
+//! The interface through which the protocol roles use the log thread and the other storage threads.
+//!
+//! Appends are limited by *credit*, a budget of bytes: each append takes credit for its size, and the log thread
+//! returns it once the records are written.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -55,7 +58,7 @@ pub struct LogClosed;
 pub struct DiskSpace {
     /// The size of the log's segments.
     pub log: u64,
-    /// What is still available on their file system.
+    /// The space that is still available on their file system.
     pub free: u64,
     /// The size of that file system.
     pub total: u64,
@@ -119,11 +122,11 @@ impl LogHandle {
     /// # Errors
     /// If the log is closed.
     pub fn save_map(&self, map: &ClusterMap) -> Result<(), LogClosed> {
-        let OpenDirectory { metadata: own, lock, volume, .. } = &*self.directory;
+        let OpenDirectory { metadata, lock, volume, .. } = &*self.directory;
         let _lock = lock.upgrade().ok_or(LogClosed)?;
         *self.shared.placement() = map.placement_group().map(|fact| fact.group);
-        volume.retry_until_written(|| own.save_map(map)).unwrap_or_else(|error| fail(&error));
-        // If the log is closed, its next start does the same.
+        volume.retry_until_written(|| metadata.save_map(map)).unwrap_or_else(|error| fail(&error));
+        // The new map may allow the log to upgrade its format. If the log is closed, its next start checks that.
         let _ = self.queue.send(LogRequest::MapSaved);
         Ok(())
     }
@@ -134,8 +137,8 @@ impl LogHandle {
         let _ = self.queue.send(LogRequest::ReportDamage(file));
     }
 
-    /// Queues a [step of erasure](drachma_protocol::wal::store::Store::erase), which may cause `LogEvent::SnapshotDue`.
-    /// Returns the age of the log after the last completed one.
+    /// Queues a [step of erasure](drachma_protocol::wal::store::WalStore::erase), which may cause
+    /// `LogEvent::SnapshotDue`. Returns the age of the log after the last completed step.
     pub fn erase(&self, now: Date, period: Span, is_urgent: bool) -> Option<LogAge> {
         // If the log is closed, its next start continues.
         let _ = self.queue.send(LogRequest::Erase { now, period, is_urgent });
@@ -191,10 +194,10 @@ impl LogHandle {
     /// If the log is closed.
     pub fn create_replica(&self, group: GroupId, is_witness: bool) -> Result<RecoveredLog, LogClosed> {
         let incarnation = Incarnation::new(identity::random_id().unwrap_or_else(|error| fail(&error)), is_witness);
-        let (done, entered) = bounded(1);
+        let (done, created) = bounded(1);
         self.queue.send(LogRequest::CreateReplica(group, incarnation, done)).map_err(|_| LogClosed)?;
         self.snapshots.add_group(group);
-        entered.recv().map_err(|_| LogClosed)
+        created.recv().map_err(|_| LogClosed)
     }
 
     /// Links the files of a stopped replica into `aside`, and blocks until that is durable. Returns their directory if
@@ -253,9 +256,9 @@ impl LogHandle {
     /// If the log is closed.
     pub fn delete_replica(&self, group: GroupId) -> Result<(), LogClosed> {
         // The log first, because it must not begin at a deleted snapshot. After a crash, opening it deletes the rest.
-        let (done, left) = bounded(1);
+        let (done, deleted) = bounded(1);
         self.queue.send(LogRequest::DeleteReplica(group, done)).map_err(|_| LogClosed)?;
-        left.recv().map_err(|_| LogClosed)?;
+        deleted.recv().map_err(|_| LogClosed)?;
         self.snapshots.remove_group(group)
     }
 

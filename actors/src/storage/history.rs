@@ -49,12 +49,12 @@ impl HistoryFiles {
     pub(super) fn new(layout: DataLayout) -> HistoryFiles {
         let limit = getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files as usize);
         let open = LazyLock::force(&OPEN_FILES);
-        let most_open = NodeLimits::unsynced_files(limit);
+        let max_open = NodeLimits::unsynced_files(limit);
         HistoryFiles {
             layout,
             closed: Arc::default(),
             open,
-            max_open: most_open,
+            max_open,
             group: GroupId::NONE,
             is_full: false,
             allowance: None,

@@ -76,7 +76,7 @@ impl StoredIdentity {
                 match [&first, &mirror].map(|copy| (copy.owner.cluster, copy.owner.node) == (cluster, node)) {
                     [true, false] => Ok(Some(first)),
                     [false, true] => Ok(Some(mirror)),
-                    _ => Err(StorageError::BadIdentity { path: layout.identity(), what: "differs from its twin" }),
+                    _ => Err(StorageError::BadIdentity { path: layout.identity(), what: "differs from its mirror" }),
                 }
             }
             (Ok(Some(stored)), _) | (_, Ok(Some(stored))) => Ok(Some(stored)),

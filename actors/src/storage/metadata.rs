@@ -49,13 +49,13 @@ pub fn damaged_metadata_files(
     Ok(damaged)
 }
 
-/// The identity and the map of a locked directory.
+/// The identity, the cluster map and the access list of a locked directory.
 pub(super) struct MetadataFiles {
     layout: DataLayout,
     identity: StoredIdentity,
     /// The map that was written last. Locked while it is written.
     map: Mutex<ClusterMap>,
-    /// The same for the access list; `None` while there is no such file.
+    /// The stored access list and denials; `None` while there is no such file.
     access: Mutex<Option<StoredAccess>>,
     has_mirrors: AtomicBool,
     /// The copies as this process has left them. Locked while any of them is written.

@@ -96,8 +96,8 @@ impl MirroredFile {
     ) -> Result<Result<MirroredContents, &'static str>, StorageError> {
         let paths = self.paths();
         match self.format.newest(copies.each_ref().map(Option::as_deref), check) {
-            Ok(NewestCopy { counter, contents, needs_rewrite: is_bad, is_interrupted }) => {
-                let bad = paths.into_iter().zip(is_bad).find_map(|(path, is_bad)| is_bad.then_some(path));
+            Ok(NewestCopy { counter, contents, needs_rewrite, is_interrupted }) => {
+                let bad = paths.into_iter().zip(needs_rewrite).find_map(|(path, is_bad)| is_bad.then_some(path));
                 Ok(Ok(MirroredContents { bytes: contents.to_vec(), counter, bad, is_interrupted }))
             }
             Err(CopyError::Damaged(what)) => Ok(Err(what)),

@@ -40,7 +40,8 @@ pub struct LogFiles {
 /// Minimum size of a segment in bytes; smaller settings are raised to it.
 const MIN_SEGMENT: u32 = 64 << 10;
 
-/// Opens, locks and recovers a directory. On a full disk, it uses up the ballast, and then waits for space.
+/// Opens, locks and recovers a directory. On a full disk, it frees the ballast (a file that reserves space for this
+/// case), and then waits for space.
 ///
 /// # Errors
 /// If it is missing, empty, in use, damaged (with file and offset), of a newer version, or belongs to another
@@ -74,11 +75,13 @@ fn try_open(
     let map = metadata.map();
     check_boot(&layout)?;
 
-    // Directories of earlier builds do not have it.
+    // Data directories of earlier builds have no directory for snapshots.
     private::make_directory(&layout.snapshots()).map_err(StorageError::io(&layout.snapshots()))?;
-    // If these directories were deleted, the summary covers for their contents.
-    for path in [layout.log(), layout.promises()].iter().filter(|_| metadata.has_mirrors()) {
-        private::make_directory(path).map_err(StorageError::io(path))?;
+    // These directories may have been deleted. With a summary of the log, recovery can tell what they contained.
+    if metadata.has_mirrors() {
+        for path in &[layout.log(), layout.promises()] {
+            private::make_directory(path).map_err(StorageError::io(path))?;
+        }
     }
 
     // Delete the temporary files of the previous process.

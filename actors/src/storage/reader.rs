@@ -24,13 +24,13 @@ impl LogReader {
     /// Reads and checks the whole log. It takes no lock; if a node writes meanwhile, its log may look damaged.
     ///
     /// # Errors
-    /// If the directory is not a node's, or its log is above `known_version`, or damaged before it had a summary.
-    pub fn open(data: &Path, known_version: u8) -> Result<LogReader, StorageError> {
+    /// If the directory is not a node's, or its log is above `supported_format`, or damaged before it had a summary.
+    pub fn open(data: &Path, supported_format: u8) -> Result<LogReader, StorageError> {
         let layout = DataLayout::new(data);
         let stored =
             StoredIdentity::read(&layout)?.ok_or_else(|| StorageError::NoDataDirectory { path: data.to_owned() })?;
         let log =
-            ReadOnlyStore::open(FileDevice::new(layout.clone()), stored.owner, aside::end(&layout), known_version);
+            ReadOnlyStore::open(FileDevice::new(layout.clone()), stored.owner, aside::end(&layout), supported_format);
         Ok(LogReader { log: log.map_err(|error| open::storage_error(&layout, error))?, layout })
     }
 

@@ -36,7 +36,7 @@ pub(super) struct ScrubFiles<F> {
     is_running: bool,
     /// When it last began to check each group's snapshot.
     pub(super) begun: BTreeMap<GroupId, Instant>,
-    /// The reason for the last [`Busy`].
+    /// The cause of the last [`TransientError`].
     pub(super) error: Option<StorageError>,
 }
 
@@ -156,14 +156,14 @@ impl ScrubHandle {
         every: Span,
         sink: Arc<dyn Fn(LogEvent) + Send + Sync>,
     ) -> std::io::Result<ScrubHandle> {
-        let (orders, received) = unbounded();
+        let (requests, received) = unbounded();
         let clock = Clock::start();
         let cursor =
             fs::read(log.directory.layout.scrub_cursor()).ok().and_then(|bytes| ScrubCursor::from_bytes(&bytes));
         let now = clock.steady_date(clock.now());
         let scrubber = Scrubber::new(every, now, cursor);
         let status = Arc::new(Mutex::new((scrubber.status(now), now)));
-        let handle = ScrubHandle { requests: orders, status, clock, thread: Arc::default() };
+        let handle = ScrubHandle { requests, status, clock, thread: Arc::default() };
         let own = handle.clone();
         let directory_lock = log.directory.lock.upgrade();
         let thread = std::thread::Builder::new().name("scrub".into()).spawn(move || {
@@ -200,12 +200,12 @@ impl ScrubHandle {
         let _ = lock(&self.thread).take().map(JoinHandle::join);
     }
 
-    fn run(&self, mut scrubber: Scrubber, orders: &Receiver<ScrubRequest>, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
+    fn run(&self, mut scrubber: Scrubber, requests: &Receiver<ScrubRequest>, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
         let mut files = ScrubFiles::new(log.directory.layout.clone(), || log.inventory().ok(), true);
         let mut warned = Date(0);
         let mut logged = BTreeMap::new();
         loop {
-            match orders.recv_timeout(duration(scrubber.deadline().since(self.now()))) {
+            match requests.recv_timeout(duration(scrubber.deadline().since(self.now()))) {
                 Ok(ScrubRequest::ScrubNow) => scrubber.scrub_now(self.now()),
                 Ok(ScrubRequest::Stop) | Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {}
@@ -216,8 +216,7 @@ impl ScrubHandle {
                 if logged.len() < LOGGED_LIMIT && !logged.contains_key(&finding.file) {
                     logged.insert(finding.file, now);
                     let path = path(&files.layout, finding.file);
-                    let flaw = &finding.corruption;
-                    tracing::warn!(path = %path.display(), %flaw, "the scrubber has found damage");
+                    tracing::warn!(path = %path.display(), flaw = %finding.corruption, "the scrubber has found damage");
                 }
                 report(&finding, &files.begun, log, sink);
             }

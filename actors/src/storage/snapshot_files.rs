@@ -236,12 +236,12 @@ impl SnapshotDevice for SnapshotFiles {
 /// Loads a snapshot of a data directory. `tables` has the seed of the hash tables, and their number of parts.
 ///
 /// # Errors
-/// If it is damaged (with file and offset), belongs to another cluster, is above `known_version`, or cannot be read.
+/// If it is damaged (with file and offset), belongs to another cluster, is above `supported_format`, or cannot be read.
 pub(crate) fn load(
     data: &Path,
     name: SnapshotName,
     tables: (u64, &Genesis, usize),
-    known_version: u8,
+    supported_format: u8,
 ) -> Result<Ledger, StorageError> {
     let layout = DataLayout::new(data);
     let path = layout.snapshot(name.group, name.slot);
@@ -249,13 +249,14 @@ pub(crate) fn load(
     let linked = layout.linked_history(name.group, name.slot);
     let mut history = HistoryFiles::new(layout.clone());
     history.group = group;
-    let load = || match file::load(&mut SnapshotFiles::new(layout.clone()), &mut history, name, tables, known_version) {
-        Err(LoadError::Device(error)) => {
-            history.is_full = error.is_disk_full();
-            Err(error)
-        }
-        loaded => Ok(loaded),
-    };
+    let load =
+        || match file::load(&mut SnapshotFiles::new(layout.clone()), &mut history, name, tables, supported_format) {
+            Err(LoadError::Device(error)) => {
+                history.is_full = error.is_disk_full();
+                Err(error)
+            }
+            loaded => Ok(loaded),
+        };
     let loaded = Volume::new(layout.clone(), 0).retry_until_written(load)?;
     loaded.map_err(|error| match error {
         LoadError::Device(error) => error,

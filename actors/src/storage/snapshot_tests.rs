@@ -384,7 +384,7 @@ fn a_running_node_reports_a_damaged_mirror_and_deletes_both_files() {
         }
     };
     flip(&directory.snapshot(1), HEADER_BYTES + 30);
-    assert!(log.piece(1, HEADER_BYTES).is_some() && is_reported(&log), "a peer gets the twin's chunk");
+    assert!(log.piece(1, HEADER_BYTES).is_some() && is_reported(&log), "a peer gets the mirror's chunk");
     fs::remove_dir_all(directory.0.join("snapshots")).unwrap();
     log.handle.crash();
     let mut log = Log::start(directory.open().unwrap());

@@ -99,9 +99,9 @@ impl SnapshotHandle {
 
     /// Abandons the requests of a group and deletes its snapshots; returns when that is done.
     pub(super) fn remove_group(&self, group: GroupId) -> Result<(), LogClosed> {
-        let (done, left) = bounded(1);
+        let (done, removed) = bounded(1);
         self.send(SnapshotJob::RemoveGroup(group, done));
-        left.recv().map_err(|_| LogClosed)
+        removed.recv().map_err(|_| LogClosed)
     }
 
     /// The status of each group's snapshots.
@@ -208,7 +208,7 @@ struct SnapshotThread {
     reads: VecDeque<Read>,
     comparing: VecDeque<SnapshotChecker>,
     current: Option<SnapshotInProgress>,
-    /// When each group's last snapshot got its name.
+    /// When each group's last snapshot was completed and renamed into place.
     finished: BTreeMap<GroupId, Instant>,
     cleanup_at: Option<Instant>,
     volume: Arc<Volume>,
@@ -306,7 +306,8 @@ impl SnapshotThread {
     fn read(&mut self, read: &Read) -> Result<(), StorageError> {
         let Read { group, slot, offset } = *read;
         let piece = match file::read(&mut self.files, group, slot, offset) {
-            // Reading linked rows gives their file another name. The peer asks again, or asks another replica.
+            // Reading history rows creates a hard link to their file, which can fail. The peer asks again, or asks
+            // another replica.
             Err(error) if error.is_disk_full() || error.is_not_found() => None,
             piece => piece?,
         };
@@ -336,7 +337,7 @@ impl SnapshotThread {
         self.current = None;
         self.files.abandon(group)?;
         if self.states.lock().unwrap_or_else(PoisonError::into_inner).get(&group).is_some_and(|last| last.slot < slot) {
-            // One of its files may have its name already, and the log would never delete it.
+            // One of its files may already have been renamed into place, and the log would never delete it.
             self.files.layout.remove_snapshot(group, slot)?;
             self.volume.retry_until_written(|| self.files.layout.sync_snapshots())?;
         }

@@ -51,37 +51,29 @@ impl SurvivingDirectory {
     /// Locks a directory, and checks its log.
     ///
     /// # Errors
-    /// If it is not a data directory or is in use, has no intact identity or map, or is above `known_version`; if its
-    /// log is damaged and has no summary yet.
-    pub fn open(data: &Path, known_version: u8) -> Result<SurvivingDirectory, StorageError> {
+    /// If it is not a data directory or is in use, has no intact identity or map, or is above `supported_format`; if
+    /// its log is damaged and has no summary yet.
+    pub fn open(data: &Path, supported_format: u8) -> Result<SurvivingDirectory, StorageError> {
         let layout = DataLayout::new(data);
         let path = data.to_owned();
         let identity = super::identity(data)?.ok_or_else(|| StorageError::ForeignFiles { path: path.clone() })?;
         let lock = files::lock(&layout)?;
         let map = super::cluster_map(data, identity.cluster, identity.node)?;
-        let bootstrap_settings = Settings::adopted(&identity.bootstrap, "the founding")
-            .map_err(|_| StorageError::BadIdentity { path: layout.identity(), what: "its founding is invalid" })?;
+        let bootstrap_settings = Settings::adopted(&identity.bootstrap, "the bootstrap settings").map_err(|_| {
+            StorageError::BadIdentity { path: layout.identity(), what: "its bootstrap settings are invalid" }
+        })?;
         let has_lost_writes = match open::check_boot(&layout) {
             Err(StorageError::LostWrites { .. }) => true,
             checked => checked.map(|()| false)?,
         };
-        let log = LogReader::open(data, known_version)?;
+        let log = LogReader::open(data, supported_format)?;
         let replica = |group: GroupId| {
             let mut replica = ReplicaLog::new(group, identity.node, &log.groups().get(&group)?.recovered());
             replica.maybe_truncated |= has_lost_writes;
             Some(replica)
         };
         let replicas = map.data_groups().filter_map(|fact| replica(fact.group)).collect();
-        Ok(SurvivingDirectory {
-            path,
-            identity,
-            map,
-            bootstrap_settings,
-            replicas,
-            log,
-            supported_format: known_version,
-            _lock: lock,
-        })
+        Ok(SurvivingDirectory { path, identity, map, bootstrap_settings, replicas, log, supported_format, _lock: lock })
     }
 
     /// The state of its cluster before the first change.
@@ -92,7 +84,7 @@ impl SurvivingDirectory {
         StreamOrigin { layout: genesis.map.layout, accounts, initial_balance, ancestors: genesis.ancestors }
     }
 
-    /// What its replicas, including that of the placement group, know of the logs of all groups.
+    /// The log positions of all groups that this directory's replicas know of, including the placement group's replica.
     pub fn watermarks(&self) -> KnownLogMarks {
         let mut marks = KnownLogMarks::default();
         for (group, log) in self.log.groups() {

@@ -43,10 +43,10 @@ const BATCH_BYTES: usize = 1 << 20;
 const SUMMARY_EVERY: Duration = Duration::from_secs(1);
 
 impl LogFiles {
-    /// Starts the log thread, and those for snapshots and history. They call `sink` forevery event; it must not block.
-    /// After a disk error they log it and end the process.
+    /// Starts the log thread, and the threads for snapshots and history. They call `sink` for every event; it must not
+    /// block. After a disk error they log it and end the process.
     pub fn start(mut self, sink: Arc<dyn Fn(LogEvent) + Send + Sync>) -> LogHandle {
-        let (queue, work) = unbounded();
+        let (queue, requests) = unbounded();
         // Do not count what opening the directory did.
         let shared = Arc::<SharedLogState>::default();
         self.store.device_mut().shared = shared.clone();
@@ -71,7 +71,7 @@ impl LogFiles {
             volume: volume.clone(),
             damage: self.damage.clone(),
         });
-        let log = LogThread::new(self, work, (shared.clone(), snapshots.sizes()), volume.clone(), sink);
+        let log = LogThread::new(self, requests, shared.clone(), snapshots.sizes(), volume.clone(), sink);
         let thread = std::thread::Builder::new().name("log".into()).spawn(move || {
             let _guard = AbortOnPanic;
             log.run().unwrap_or_else(|error| fail(&error));
@@ -140,8 +140,9 @@ struct LogThread {
 impl LogThread {
     fn new(
         files: LogFiles,
-        work: Receiver<LogRequest>,
-        (shared, sizes): (Arc<SharedLogState>, SnapshotSizes),
+        requests: Receiver<LogRequest>,
+        shared: Arc<SharedLogState>,
+        sizes: SnapshotSizes,
         volume: Arc<Volume>,
         sink: Arc<dyn Fn(LogEvent) + Send + Sync>,
     ) -> LogThread {
@@ -152,7 +153,7 @@ impl LogThread {
             next_summary: Instant::now() + SUMMARY_EVERY,
             damaged: files.store.damaged_segments().clone(),
             files,
-            requests: work,
+            requests,
             shared,
             sizes,
             sink,
@@ -223,13 +224,13 @@ impl LogThread {
         if !store.report(file)? {
             return Ok(None);
         }
-        let (path, is_open) = match file {
+        let (path, is_still_damaged) = match file {
             DamagedFile::Segment(at) => (layout.segment(at.segment), store.damaged_segments().contains(&at.segment)),
             DamagedFile::Promises(group) => (layout.promise(group), false),
             DamagedFile::Summary => (layout.summary(), false),
         };
         damage.record_found(&path);
-        if !is_open {
+        if !is_still_damaged {
             damage.note_repaired(&path);
         }
         self.publish_damage();
@@ -262,14 +263,14 @@ impl LogThread {
     fn receive(&mut self) -> Result<(), StorageError> {
         if self.queued.is_empty() && self.fetches.is_empty() && self.shutdown.is_none() {
             match self.wait() {
-                Ok(work) => self.on_request(work)?,
+                Ok(request) => self.on_request(request)?,
                 Err(RecvTimeoutError::Timeout) => {}
                 // All handles are gone without closing the log.
                 Err(RecvTimeoutError::Disconnected) => self.shutdown = Some(Shutdown::Abrupt),
             }
         }
-        while let Ok(work) = self.requests.try_recv() {
-            self.on_request(work)?;
+        while let Ok(request) = self.requests.try_recv() {
+            self.on_request(request)?;
         }
         Ok(())
     }

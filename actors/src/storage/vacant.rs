@@ -1,7 +1,8 @@
 //! A data directory on which no node has run yet.
 //!
 //! The file `bootstrap` is written before all others, and deleted after the last one is durable. So a crash at any
-//! point leaves a directory that is either complete or still vacant. The file has the disk's binding, if there is one.
+//! point leaves a directory that is either complete or still vacant. The file stores the *binding*, if there is one:
+//! the cluster to which `drachma cluster init` has assigned this disk.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -18,7 +19,7 @@ use super::format::{BOOTSTRAP, format_with_users, sync_entry};
 use super::joining::settings_file;
 use super::{DirectoryIdentity, StorageError, identity, private};
 
-/// What an interrupted formatting can leave.
+/// The files that an interrupted formatting can leave behind.
 const LEFTOVERS: [&str; 10] =
     [BOOTSTRAP, "lock", "map", "access", "twins", "segments", "promises", "snapshots", "identity", "cluster.toml"];
 

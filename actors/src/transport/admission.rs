@@ -90,8 +90,8 @@ pub(crate) fn reauthorize_all(server: Rc<ServerState>, security: Arc<Security>) 
     let mut changes = security.changes();
     async move {
         while changes.changed().await.is_ok() {
-            for (slot, side) in server.slots.admitted() {
-                if let Err(reason) = reauthorize(&server, &security, &slot, side) {
+            for (slot, caller) in server.slots.admitted() {
+                if let Err(reason) = reauthorize(&server, &security, &slot, caller) {
                     security.audit.refused(slot.address, slot.audited().as_ref(), &reason.text);
                     server.counters.connections_revoked.increment();
                     slot.disconnect(&reason);
@@ -113,8 +113,8 @@ pub(crate) async fn disconnect_removed(server: Rc<ServerState>) {
         if std::mem::replace(&mut known, count) == count {
             continue;
         }
-        for (slot, side) in server.slots.admitted() {
-            match (side, certified_node(&server, &slot)) {
+        for (slot, caller) in server.slots.admitted() {
+            match (caller, certified_node(&server, &slot)) {
                 (AdmittedCaller::Peer(node), _) if view.is_removed(node) => slot.disconnect(&removed(node)),
                 (AdmittedCaller::Client, Some(node)) if view.is_removed(node) => {
                     slot.disconnect(&unauthorized(removed(node).text))
@@ -146,9 +146,9 @@ fn reauthorize(
     server: &ServerState,
     security: &Security,
     slot: &ConnectionSlot,
-    side: AdmittedCaller,
+    caller: AdmittedCaller,
 ) -> Result<(), Goodbye> {
-    let grant = grant(server, slot, identify(security, slot)?, side)?;
+    let grant = grant(server, slot, identify(security, slot)?, caller)?;
     if grant.user() != slot.grant.borrow().user() {
         return Err(unauthorized("the certificate or token now belongs to another user: reconnect".to_owned()));
     }

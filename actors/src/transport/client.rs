@@ -273,16 +273,16 @@ impl ConnectedClient {
 
     /// Sends a response under fault injection, which may drop it or trigger a failpoint.
     fn respond_with_faults(&self, faults: &Faults, correlation: u64, response: &Response) {
-        let trap = faults.take_failpoint(FailpointStep::Answer);
-        if let Some(trap) = trap.filter(|trap| trap.before) {
-            trigger_failpoint(trap);
+        let failpoint = faults.take_failpoint(FailpointStep::Answer);
+        if let Some(failpoint) = failpoint.filter(|failpoint| failpoint.before) {
+            trigger_failpoint(failpoint);
         }
         if !faults.lose_answers() {
             self.respond(correlation, response);
         }
-        if let Some(trap) = trap.filter(|trap| !trap.before) {
+        if let Some(failpoint) = failpoint.filter(|failpoint| !failpoint.before) {
             self.flush();
-            trigger_failpoint(trap);
+            trigger_failpoint(failpoint);
         }
     }
 

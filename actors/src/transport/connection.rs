@@ -48,7 +48,7 @@ enum CloseReason {
     Frame(FrameError),
     /// With a final message.
     Goodbye(Goodbye),
-    /// Without one.
+    /// Without a final message.
     Silent,
     /// It continues as a tunnel to this node.
     Tunnel(NodeId),
@@ -285,7 +285,8 @@ impl Connection {
             _ => (now, outbox.progress()),
         });
         if !should_read {
-            self.partial_since = self.partial_since.map(|_| now); // The frame could not be completed while reading was paused.
+            // A frame cannot be completed while reading is paused, so its timeout starts over.
+            self.partial_since = self.partial_since.map(|_| now);
         }
         let hello = matches!(self.session.remote, Remote::Unknown).then(|| self.since + limits.hello);
         let frame = self.partial_since.map(|since| since + self.frame_timeout());

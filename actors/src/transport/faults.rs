@@ -49,25 +49,25 @@ impl Faults {
 
     /// Takes the failpoint, if it is set for this step.
     pub(crate) fn take_failpoint(&self, step: FailpointStep) -> Option<Failpoint> {
-        let is_here = |call: &FaultsCall| call.trap.is_some_and(|trap| trap.step == step);
+        let is_here = |call: &FaultsCall| call.trap.is_some_and(|failpoint| failpoint.step == step);
         if !is_here(&self.0.borrow()) {
             return None;
         }
-        let mut trap = None;
+        let mut failpoint = None;
         // Another thread may be at the same step.
         self.0.send_if_modified(|call| {
-            trap = if is_here(call) { call.trap.take() } else { None };
-            trap.is_some()
+            failpoint = if is_here(call) { call.trap.take() } else { None };
+            failpoint.is_some()
         });
-        trap
+        failpoint
     }
 }
 
 /// Ends this process, or suspends it until it is resumed.
-pub(crate) fn trigger_failpoint(trap: Failpoint) {
-    tracing::warn!(?trap, "reached a failpoint");
+pub(crate) fn trigger_failpoint(failpoint: Failpoint) {
+    tracing::warn!(trap = ?failpoint, "reached a failpoint");
     crate::logging::flush();
-    if let Err(error) = kill_process(getpid(), if trap.pause { Signal::STOP } else { Signal::KILL }) {
+    if let Err(error) = kill_process(getpid(), if failpoint.pause { Signal::STOP } else { Signal::KILL }) {
         tracing::error!(%error, "the failpoint did not work");
     }
 }
@@ -96,13 +96,13 @@ impl FaultInjector {
             return false;
         }
         let mut rng = self.rng.borrow_mut();
-        let mut hits = |share: u32| rng.below(1_000) < u64::from(share);
-        if link.cut || hits(link.lost) {
+        let mut happens = |per_mille: u32| rng.below(1_000) < u64::from(per_mille);
+        if link.cut || happens(link.lost) {
             return true;
         }
-        let copies = 1 + u32::from(hits(link.doubled));
-        let corrupted = hits(link.corrupted);
-        let broken = hits(link.broken);
+        let copies = 1 + u32::from(happens(link.doubled));
+        let corrupted = happens(link.corrupted);
+        let broken = happens(link.broken);
         if corrupted {
             let index = rng.below(frame.len() as u64) as usize;
             frame[index] ^= 1 << rng.below(8);
@@ -118,26 +118,26 @@ impl FaultInjector {
                 put(outbox, &frame);
             } else if self.delayed_bytes.get() + frame.len() <= self.budget {
                 let delay = Duration::from_micros(rng.below(link.delay.0.saturating_mul(2).max(1)));
-                self.send_later((to, delay), outbox, frame.clone());
+                self.send_later(to, delay, outbox, frame.clone());
             }
         }
         true
     }
 
     /// Sends a frame after its delay, and not while frames are held.
-    fn send_later(&self, (to, delay): (NodeId, Duration), outbox: &Rc<Outbox>, frame: Vec<u8>) {
+    fn send_later(&self, to: NodeId, delay: Duration, outbox: &Rc<Outbox>, frame: Vec<u8>) {
         let outbox = outbox.clone();
-        let late = self.delayed_bytes.clone();
+        let delayed_bytes = self.delayed_bytes.clone();
         let mut calls = self.faults.0.subscribe();
-        late.set(late.get() + frame.len());
+        delayed_bytes.set(delayed_bytes.get() + frame.len());
         actix_rt::spawn(async move {
             tokio::time::sleep(delay).await;
-            let passes = |call: &FaultsCall| !call.links.iter().any(|link| link.to == to && link.held);
+            let is_released = |call: &FaultsCall| !call.links.iter().any(|link| link.to == to && link.held);
             // If the node stops, the frame is dropped.
-            if calls.wait_for(passes).await.is_ok() {
+            if calls.wait_for(is_released).await.is_ok() {
                 put(&outbox, &frame);
             }
-            late.set(late.get() - frame.len());
+            delayed_bytes.set(delayed_bytes.get() - frame.len());
         });
     }
 }

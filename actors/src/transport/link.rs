@@ -180,16 +180,16 @@ impl Links {
         match &self.injector {
             None => self.append(peer, from, to, message),
             Some(injector) => {
-                let trap = FailpointStep::of(message).and_then(|step| injector.faults.take_failpoint(step));
-                if let Some(trap) = trap.filter(|trap| trap.before) {
-                    trigger_failpoint(trap);
+                let failpoint = FailpointStep::of(message).and_then(|step| injector.faults.take_failpoint(step));
+                if let Some(failpoint) = failpoint.filter(|failpoint| failpoint.before) {
+                    trigger_failpoint(failpoint);
                 }
                 if !injector.intercept(to.node, &peer.outbox, |out| peer::encode(out, version, from, to, message)) {
                     self.append(peer, from, to, message);
                 }
-                if let Some(trap) = trap.filter(|trap| !trap.before) {
+                if let Some(failpoint) = failpoint.filter(|failpoint| !failpoint.before) {
                     self.flush();
-                    trigger_failpoint(trap);
+                    trigger_failpoint(failpoint);
                 }
             }
         }
@@ -261,12 +261,14 @@ impl Links {
     /// Queues a frame for a node without a link, and requests one. Returns false if the link is down instead, or the
     /// queue is full.
     fn queue_pending(&self, node: NodeId, encode: impl Fn(&mut Vec<u8>, u8)) -> bool {
-        let mut early = self.pending.borrow_mut();
+        let mut pending = self.pending.borrow_mut();
         if !self.peers.borrow().contains_key(&node) {
-            early.entry(node).or_default();
+            pending.entry(node).or_default();
             self.demand.notify_one();
         }
-        let Some(waiting) = early.get_mut(&node).filter(|waiting| waiting.bytes < self.budget()) else { return false };
+        let Some(waiting) = pending.get_mut(&node).filter(|waiting| waiting.bytes < self.budget()) else {
+            return false;
+        };
         for version in frame::VERSIONS {
             let mut frame = Vec::new();
             encode(&mut frame, version);
@@ -279,15 +281,15 @@ impl Links {
     /// Sends the frames that have waited for an attempt to connect, or drops them if it has failed.
     fn flush_pending(&self, node: NodeId) {
         let Some(PendingFrames { frames, .. }) = self.pending.borrow_mut().remove(&node) else { return };
-        let of =
+        let frames_for =
             |version: u8| frames.iter().filter(move |(encoded_for, _)| *encoded_for == version).map(|(_, frame)| frame);
         match self.peers.borrow().get(&node).filter(|peer| peer.outbox.is_attached()) {
             Some(peer) => {
-                for frame in of(peer.outbox.version()) {
+                for frame in frames_for(peer.outbox.version()) {
                     self.put(node, peer, |out| out.extend_from_slice(frame));
                 }
             }
-            None => self.counters.link_down_dropped.add(of(frame::NEWEST).count() as u64),
+            None => self.counters.link_down_dropped.add(frames_for(frame::NEWEST).count() as u64),
         }
     }
 
@@ -320,7 +322,7 @@ impl Links {
             idle_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 let mut addresses = view.addresses();
-                let permanent = observer.permanent_peers(&view.map(), identity.node);
+                let persistent = observer.permanent_peers(&view.map(), identity.node);
                 addresses.remove(&identity.node);
                 let closed = links.close_outdated(&addresses, &*observer);
 
@@ -333,7 +335,7 @@ impl Links {
                 addresses.retain(|node, _| !links.peers.borrow().contains_key(node));
                 for (node, address) in addresses {
                     // The observer considers a closed link down, so it must be notified when the new one is up.
-                    let is_watched = permanent.contains(&node) || closed.contains(&node);
+                    let is_watched = persistent.contains(&node) || closed.contains(&node);
                     if is_watched || wanted.contains(&node) {
                         links.open((node, address, is_watched), (&identity, &observer), rng.fork(), &spawner);
                     }
@@ -342,7 +344,7 @@ impl Links {
                 tokio::select! {
                     () = view.changed() => {}
                     () = links.demand.notified() => {}
-                    _ = idle_checks.tick() => links.close_idle(&permanent),
+                    _ = idle_checks.tick() => links.close_idle(&persistent),
                 }
             }
         });
@@ -660,7 +662,8 @@ impl Link {
         self.refusal = refusal;
         self.links.flush_pending(self.node);
         let before = self.up.replace(Some(up));
-        if before == Some(up) || up && before.is_none() && !self.is_watched {
+        // An on-demand link counts as up from the start, so its first connection is not reported.
+        if before == Some(up) || (up && before.is_none() && !self.is_watched) {
             return;
         }
         let node = self.identity.node;

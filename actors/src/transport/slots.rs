@@ -217,9 +217,9 @@ impl ConnectionSlots {
     ///
     /// # Errors
     /// The Goodbye, if there is none.
-    pub(crate) fn admit(&self, slot: &Rc<ConnectionSlot>, side: AdmittedCaller, now: Time) -> Result<(), Goodbye> {
+    pub(crate) fn admit(&self, slot: &Rc<ConnectionSlot>, caller: AdmittedCaller, now: Time) -> Result<(), Goodbye> {
         let mut taken = self.taken.borrow_mut();
-        match side {
+        match caller {
             AdmittedCaller::Peer(node) => {
                 let list = taken.peers.entry(node).or_default();
                 if list.0.len() >= view::slots_of(&self.view.map(), node)
@@ -243,9 +243,9 @@ impl ConnectionSlots {
             }
         }
         taken.remove(slot);
-        slot.caller.set(Some(side));
+        slot.caller.set(Some(caller));
         slot.touch(now, false);
-        taken.insert(slot.clone(), side, now);
+        taken.insert(slot.clone(), caller, now);
         Ok(())
     }
 
@@ -277,8 +277,8 @@ impl ConnectionSlots {
 }
 
 impl Occupancy {
-    fn insert(&mut self, slot: Rc<ConnectionSlot>, side: AdmittedCaller, now: Time) {
-        match side {
+    fn insert(&mut self, slot: Rc<ConnectionSlot>, caller: AdmittedCaller, now: Time) {
+        match caller {
             AdmittedCaller::Peer(node) => self.peers.entry(node).or_default().insert(slot, now),
             AdmittedCaller::Client => {
                 self.owners.entry(slot.owner()).or_default().0 += 1;
@@ -290,8 +290,14 @@ impl Occupancy {
     /// Frees a slot, unless its connection was replaced before.
     fn remove(&mut self, slot: &ConnectionSlot) {
         match slot.caller.get() {
-            None => drop(self.before_hello.remove(slot)),
-            Some(AdmittedCaller::Peer(node)) => drop(self.peers.get_mut(&node).map(|row| row.remove(slot))),
+            None => {
+                self.before_hello.remove(slot);
+            }
+            Some(AdmittedCaller::Peer(node)) => {
+                if let Some(slots) = self.peers.get_mut(&node) {
+                    slots.remove(slot);
+                }
+            }
             Some(AdmittedCaller::Client) => {
                 if self.clients.remove(slot)
                     && let Some((count, _)) = self.owners.get_mut(&slot.owner())
@@ -331,10 +337,15 @@ mod tests {
         slot
     }
 
-    /// Connects at a time that is also the connection's number. Returns whether it was accepted.
-    fn enter(slots: &ConnectionSlots, side: AdmittedCaller, address: [u8; 4], now: u64) -> Option<Rc<ConnectionSlot>> {
+    /// Connects at a time that is also the connection's number. Returns the slot if it was accepted.
+    fn enter(
+        slots: &ConnectionSlots,
+        caller: AdmittedCaller,
+        address: [u8; 4],
+        now: u64,
+    ) -> Option<Rc<ConnectionSlot>> {
         let slot = arrive(slots, now, address, now);
-        let admitted = slots.admit(&slot, side, Time(now)).is_ok();
+        let admitted = slots.admit(&slot, caller, Time(now)).is_ok();
         if !admitted {
             slots.remove(&slot);
         }

@@ -154,8 +154,8 @@ fn too_many_bytes_of_peers_frames_in_part_are_refused() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn what_peers_say_to_a_role_that_is_behind_is_dropped_beyond_the_limit_and_counted() {
-    let (tell, told) = mpsc::channel::<()>();
-    let wait = Arc::new(Mutex::new(told));
+    let (sender, receiver) = mpsc::channel::<()>();
+    let wait = Arc::new(Mutex::new(receiver));
     let factory = ClosureFactory(move |_| {
         let wait = Arc::clone(&wait);
         // A role that blocks at its first message until the test continues it.
@@ -180,7 +180,7 @@ fn what_peers_say_to_a_role_that_is_behind_is_dropped_beyond_the_limit_and_count
     assert_eq!(node.count("peer_messages_dropped"), 0);
     peer.send(&frame);
     node.await_count("peer_messages_dropped", 1);
-    drop(tell);
+    drop(sender);
     while node.status().actors.iter().any(|actor| actor.role == "replica" && actor.depth > 0) {}
     peer.send(&frame);
     node.await_count("peer_messages", most + 1);
@@ -374,13 +374,13 @@ fn connections_that_say_nothing_keep_out_no_node_and_no_client() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn a_connection_that_has_said_hello_does_not_give_way_to_those_that_arrive_with_it() {
-    let (tell, told) = mpsc::channel::<()>();
-    let told = Arc::new(Mutex::new(told));
+    let (sender, receiver) = mpsc::channel::<()>();
+    let receiver = Arc::new(Mutex::new(receiver));
     let factory = ClosureFactory(move |_| {
-        let told = Arc::clone(&told);
+        let receiver = Arc::clone(&receiver);
         let stands_still = closure_role(move |_, input, _, _| {
             if let Input::Request { .. } = input {
-                let _ = told.lock().unwrap().recv();
+                let _ = receiver.lock().unwrap().recv();
             }
         });
         roles_with(RoleKind::Leader, stands_still)
@@ -392,7 +392,7 @@ fn a_connection_that_has_said_hello_does_not_give_way_to_those_that_arrive_with_
     for caller in callers.iter_mut() {
         caller.hello(&client_hello());
     }
-    drop(tell);
+    drop(sender);
     for caller in &mut callers {
         assert!(matches!(caller.receive(), ConnectionEvent::Welcome));
     }
@@ -467,15 +467,15 @@ fn two_thousand_clients_that_never_read_do_not_disturb_another() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn a_client_with_too_much_unanswered_is_not_read() {
-    let (tell, told) = mpsc::channel();
-    let tell = Mutex::new(tell);
+    let (sender, receiver) = mpsc::channel();
+    let sender = Mutex::new(sender);
     let factory = ClosureFactory(move |_| {
-        let tell = tell.lock().unwrap().clone();
+        let sender = sender.lock().unwrap().clone();
         let mut held = Vec::new();
         // Responds to none of the first ten requests before it receives one for account 99.
         let patient = closure_role(move |_, input, effects, _| {
             let Input::Request { origin, request, .. } = input else { return };
-            tell.send(origin.correlation).unwrap();
+            sender.send(origin.correlation).unwrap();
             if request.call == read(99) {
                 for origin in held.drain(..).chain([origin]) {
                     effects.reply(origin, sized(1));
@@ -489,7 +489,7 @@ fn a_client_with_too_much_unanswered_is_not_read() {
     let limits = NodeLimits { requests_per_client: 10, ..NodeLimits::default() };
     let node = TestNode::start(config(1, &[(1, "127.0.0.1:0".to_owned())]), limits, Arc::new(factory));
     let mut client = node.client();
-    let hear = || told.recv_timeout(Duration::from_secs(20)).unwrap();
+    let hear = || receiver.recv_timeout(Duration::from_secs(20)).unwrap();
     for correlation in 0..10 {
         client.read(correlation, 1);
         assert_eq!(hear(), correlation);
@@ -499,7 +499,7 @@ fn a_client_with_too_much_unanswered_is_not_read() {
     for _ in 0..100 {
         other.status();
     }
-    assert!(told.try_recv().is_err(), "the eleventh request is not read");
+    assert!(receiver.try_recv().is_err(), "the eleventh request is not read");
     other.read(1000, 99);
     assert_eq!((hear(), hear()), (1000, 10), "until there is room again");
 }

@@ -24,7 +24,7 @@ pub enum OperationKind {
 }
 
 impl OperationKind {
-    /// Its name in reports.
+    /// The name of this kind in reports.
     pub const fn word(self) -> &'static str {
         match self {
             OperationKind::Create => "create",
@@ -74,13 +74,13 @@ impl OutcomeCounts {
 /// An operation of a client with its result.
 #[derive(Debug)]
 pub struct CompletedOperation {
-    /// Its kind.
+    /// The kind of operation.
     pub kind: OperationKind,
     /// The number of groups involved.
     pub groups: usize,
-    /// Its latency.
+    /// The latency of the operation.
     pub latency: Duration,
-    /// Its results.
+    /// The number of results with each outcome.
     pub counts: OutcomeCounts,
     /// The operation and its result, if it only concerned accounts.
     pub observed: Option<Observation>,

@@ -80,15 +80,15 @@ impl WorkloadDriver {
         let operation = generator.next()?;
         let kind = kind_of(&operation);
         let groups = self.groups_of(client, &operation);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let (answer, retries) = execute(client, &operation, timeout).await;
-        let took = begun.elapsed();
+        let latency = started_at.elapsed();
         let counts = OutcomeCounts { retries, ..counts_of(&operation, &answer) };
         let observed = Observation { operation, answer };
         generator.on_result(&observed);
         let is_snapshot = matches!(observed.answer, Answer::Snapshot(_));
         let violation = is_snapshot.then(|| self.workload.check_accounts(&observed.accounts()).err()).flatten();
-        Some(CompletedOperation { kind, groups, latency: took, counts, observed: Some(observed), violation })
+        Some(CompletedOperation { kind, groups, latency, counts, observed: Some(observed), violation })
     }
 
     async fn job(
@@ -98,7 +98,7 @@ impl WorkloadDriver {
         timeout: Option<Duration>,
     ) -> Option<CompletedOperation> {
         let job = generator.next()?;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut counts = OutcomeCounts::default();
         let mut violation = None;
         let (kind, groups, ended) = match &job {
@@ -138,10 +138,10 @@ impl WorkloadDriver {
                 (OperationKind::Transaction, groups, ended)
             }
         };
-        let took = begun.elapsed();
+        let latency = started_at.elapsed();
         counts.unknown = u64::from(ended == JobResult::Unknown);
         generator.on_result(&ended);
-        Some(CompletedOperation { kind, groups, latency: took, counts, observed: None, violation })
+        Some(CompletedOperation { kind, groups, latency, counts, observed: None, violation })
     }
 
     fn groups_of(&self, client: &Client, operation: &Operation) -> usize {

@@ -65,13 +65,13 @@ pub(crate) async fn measure(options: &LargeOptions) -> Outcome {
     let load = Rc::new(RefCell::new(Load::new([1..=accounts]).with_scattered_ids()));
     let directories = (1..=replicas).map(|node| cluster.directory(NodeId(node))).collect::<Result<Vec<_>, _>>()?;
     print_peak(&client, "at the start", accounts).await?;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     preload(&client, transfers, &load).await;
     while !directories.iter().any(|directory| has_snapshot(directory)) && !load.borrow().has_failed() {
         transfers += STEP;
         preload(&client, transfers, &load).await;
     }
-    line(format!("{transfers} transfers, {:.0} per s", transfers as f64 / begun.elapsed().as_secs_f64()))?;
+    line(format!("{transfers} transfers, {:.0} per s", transfers as f64 / started_at.elapsed().as_secs_f64()))?;
     print_peak(&client, "peak with snapshots", accounts).await?;
 
     let node = NodeId(replicas);

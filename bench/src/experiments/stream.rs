@@ -185,7 +185,7 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
         rate.get_or_insert(reached.div_ceil(2).max(1));
     }
     let load = bench.load(&options.load(rate)?).await?;
-    // Its beginning is enough: the rest puts the same load on the cluster.
+    // Measuring the start of the backup is enough: the rest puts the same load on the cluster.
     let child = bench.cluster.spawn("backup", &[&second])?;
     timeout(3 * options.duration, output("backup", child)).await.ok().transpose()?;
     finish("the same during another full backup", load).await?;
@@ -221,8 +221,8 @@ impl Bench<'_> {
             connections.push(self.cluster.connect().await?);
         }
         self.seed += 1;
-        let stage = Arc::new(WorkloadDriver::new(select_workload(options), &self.client));
-        let clients = Clients::start(options, self.seed, &stage, &connections);
+        let driver = Arc::new(WorkloadDriver::new(select_workload(options), &self.client));
+        let clients = Clients::start(options, self.seed, &driver, &connections);
         sleep(3 * options.ramp_up).await;
         clients.stats().begin();
         Ok(clients)
@@ -236,12 +236,12 @@ impl Bench<'_> {
         let mut changes = changes.map_err(Failure::failed)?.read_ahead();
         changes.stop_at(Some(now(&self.client).await?));
         let before = UsageSnapshot::now(&self.client).await;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut count = 0;
         while let Some(window) = changes.next(Some(RESPONSE_TIMEOUT)).await.map_err(Failure::failed)? {
             count += window.rows.len();
         }
-        let seconds = begun.elapsed().as_secs_f64();
+        let seconds = started_at.elapsed().as_secs_f64();
         let cpu = self.cpu_since(&before).await;
         let rate = count as f64 / seconds;
         line(format!("{name}: {count} changes in {seconds:.2} s, {rate:.0}/s; {cpu}"))?;
@@ -251,7 +251,7 @@ impl Bench<'_> {
     /// Runs a command, and shows its time and resources.
     async fn command(&mut self, words: &str, paths: &[&Path]) -> Result<(), Failure> {
         let before = UsageSnapshot::now(&self.client).await;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut last = ProcessUsage::default();
         let child = self.cluster.spawn(words, paths)?;
         let process = child.id().unwrap_or_default().to_string();
@@ -266,7 +266,7 @@ impl Bench<'_> {
             ended = output(words, child) => ended?,
             never = watch => never,
         };
-        let seconds = begun.elapsed().as_secs_f64();
+        let seconds = started_at.elapsed().as_secs_f64();
         let others = self.cpu_since(&before).await;
         let cpu = (last.user + last.system) as f64 / 1e6;
         let memory = last.memory >> 20;
@@ -319,9 +319,9 @@ fn age(date: Duration) -> Duration {
 async fn subscribe(client: &Client, duration: Duration) -> Result<Histogram<u64>, Failure> {
     let from = ChangeCursor::before(client.cluster(), now(client).await?);
     let mut changes = client.changes(from, ChangeFilter::LEDGER, None).await.map_err(Failure::failed)?;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut delays = histogram();
-    while begun.elapsed() < duration
+    while started_at.elapsed() < duration
         && let Some(window) = changes.next(Some(RESPONSE_TIMEOUT)).await.map_err(Failure::failed)?
     {
         for row in &window.rows {

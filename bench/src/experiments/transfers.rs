@@ -54,7 +54,7 @@ impl Transfers {
     }
 }
 
-/// What the clients share.
+/// The state shared by the clients.
 pub(crate) struct Load {
     transfers: Vec<Transfers>,
     /// The latencies in microseconds, by period and set. A request counts in the period in which it began.
@@ -147,12 +147,12 @@ pub(crate) async fn singles(client: Client, set: usize, load: SharedLoad) {
 async fn single(client: &Client, set: usize, load: &SharedLoad) {
     let transfer = load.borrow_mut().transfers[set].next();
     let period = load.borrow().latencies.len().checked_sub(1);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let status = client.transfer(transfer, None).await.status;
     let mut load = load.borrow_mut();
     load.record(transfer, status);
     if let Some(period) = period {
-        load.latencies[period][set].saturating_record(begun.elapsed().as_micros() as u64);
+        load.latencies[period][set].saturating_record(started_at.elapsed().as_micros() as u64);
     }
 }
 
@@ -160,11 +160,11 @@ async fn single(client: &Client, set: usize, load: &SharedLoad) {
 pub(crate) async fn payments(mut payer: Payer, set: usize, load: SharedLoad) {
     while !load.borrow().is_over {
         let period = load.borrow().latencies.len().checked_sub(1);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let sent = payer.send().await;
         let mut load = load.borrow_mut();
         if let Some(period) = period {
-            load.latencies[period][set].saturating_record(begun.elapsed().as_micros() as u64);
+            load.latencies[period][set].saturating_record(started_at.elapsed().as_micros() as u64);
         }
         if let Err(failure) = sent {
             remark(failure);

@@ -40,11 +40,11 @@ const KINDS: [(&str, PaymentKind, Option<bool>); 3] = [
 pub(crate) struct UpgradeOptions {
     /// The program that the nodes begin with
     old: PathBuf,
-    /// A program that knows a higher format level
+    /// A program that knows a higher format version
     new: PathBuf,
-    /// The new program has no higher level, so going back must also work after `cluster upgrade finish`
+    /// The new program has no newer format version, so going back must also work after `cluster upgrade finish`
     #[arg(long)]
-    same_level: bool,
+    same_format: bool,
     /// Clients for each kind of payment: within a group, across groups, and named
     #[arg(long, default_value_t = 8, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     clients: u64,
@@ -70,14 +70,14 @@ enum UpgradeStep {
 
 /// The caller says whether the format version changes. If the programs were asked, a build that lacks its new format
 /// would pass.
-fn steps(same_level: bool) -> [(&'static str, UpgradeStep); 7] {
+fn steps(same_format: bool) -> [(&'static str, UpgradeStep); 7] {
     [
         ("nothing", UpgradeStep::Nothing),
         ("upgrade", UpgradeStep::Upgrade),
         ("go back", UpgradeStep::Downgrade),
         ("upgrade again", UpgradeStep::Upgrade),
         ("finish", UpgradeStep::Finish),
-        if same_level {
+        if same_format {
             ("go back again", UpgradeStep::Downgrade)
         } else {
             ("go back too late", UpgradeStep::DowngradeTooLate)
@@ -112,7 +112,7 @@ async fn run(options: &UpgradeOptions) -> Outcome {
         }
     }
     sleep(SETTLE_TIME).await;
-    let steps = steps(options.same_level);
+    let steps = steps(options.same_format);
     let mut starts = Vec::new();
     for (name, step) in steps {
         remark(format!("step: {name}"));

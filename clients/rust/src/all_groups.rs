@@ -1,4 +1,5 @@
-//! Reads across all groups, which must detect concurrent moves of shards and accounts.
+//! Reads across all groups. One pass over the groups is called a *walk*; it is repeated if a shard or an account has
+//! moved meanwhile.
 
 use std::collections::BTreeSet;
 use std::future::Future;

@@ -8,7 +8,7 @@ use std::time::Duration;
 pub(crate) struct Backoff {
     min: Duration,
     max: Duration,
-    // Each pause is longer than the last by this fraction of it.
+    // Each pause is longer than the last by `1 / divisor` of it.
     divisor: u32,
     nominal: Duration,
 }

@@ -77,12 +77,12 @@ struct ChunkResult {
 pub(crate) async fn transfers(inner: &Arc<Inner>, transfers: &[Transfer], deadline: Option<Instant>) -> Vec<Answer> {
     // Boxed, because futures are moved, and the one for a separate transfer is large and rarely needed.
     let [transfer] = transfers else { return Box::pin(execute_batch(inner, transfers, deadline)).await };
-    let ([home, target], seen) = inner.router.groups_of([transfer.debit, transfer.credit]);
+    let ([home, target], routed_at) = inner.router.groups_of([transfer.debit, transfer.credit]);
     let lane = home.zip(target).and_then(|(home, target)| Lane::of(home, [target]));
     let Some(lane) = lane.filter(|lane| transfer.id != TransferId(0) && lane.is_open(inner)) else {
         return Box::pin(execute_batch(inner, transfers, deadline)).await;
     };
-    match execute_batched(inner, (lane, seen), *transfer, deadline).await {
+    match execute_batched(inner, lane, routed_at, *transfer, deadline).await {
         (Some(answer), _) => vec![answer],
         (None, sent) => {
             let mut answers = Box::pin(execute_batch(inner, transfers, deadline)).await;
@@ -112,8 +112,8 @@ impl Batchable for Transfer {
 
     fn results(response: Response, count: usize) -> Option<Vec<TransactionDone>> {
         let Response::Transfers(done) = response else { return None };
-        let of = |(result, replayed)| TransactionDone { result, replayed, replies: None, decision: None };
-        results(count, &done).map(|results| results.into_iter().map(of).collect())
+        let to_done = |(result, replayed)| TransactionDone { result, replayed, replies: None, decision: None };
+        results(count, &done).map(|results| results.into_iter().map(to_done).collect())
     }
 
     fn answer(TransactionDone { result, replayed, .. }: TransactionDone, attempts: u32) -> Option<Answer> {
@@ -133,33 +133,33 @@ async fn execute_batch(inner: &Inner, transfers: &[Transfer], deadline: Option<I
     let unknown = Answer { status: Status::Unknown, replayed: false, attempts: 0 };
     let mut answers = vec![unknown; transfers.len()];
     let item = |index| Item { index, credit: None, attempts: 0, unavailable: false };
-    let mut open: Vec<Item> = (0..transfers.len()).map(item).collect();
+    let mut unrouted: Vec<Item> = (0..transfers.len()).map(item).collect();
     let mut rerouter = Rerouter::new();
     let mut running = Vec::new();
     // Each chunk follows a move on its own, so that none waits for another one's group.
     loop {
-        let route = inner.router.route(accounts(transfers, &open));
-        let seen = route.routed.routed_at;
-        for chunk in split(&route, transfers, open, &mut answers) {
+        let route = inner.router.route(accounts(transfers, &unrouted));
+        let routed_at = route.routed.routed_at;
+        for chunk in split(&route, transfers, unrouted, &mut answers) {
             let mut rerouter = rerouter.clone();
             running.push(Box::pin(async move {
-                let report = execute_chunk(inner, transfers, chunk, deadline).await;
-                if !report.moved.is_empty() {
-                    let routed = RoutingContext { routed_at: seen, accounts: accounts(transfers, &report.moved) };
-                    rerouter.await_new_route(inner, &routed, report.node, deadline).await;
+                let chunk_result = execute_chunk(inner, transfers, chunk, deadline).await;
+                if !chunk_result.moved.is_empty() {
+                    let routed = RoutingContext { routed_at, accounts: accounts(transfers, &chunk_result.moved) };
+                    rerouter.await_new_route(inner, &routed, chunk_result.node, deadline).await;
                 }
-                (report, rerouter)
+                (chunk_result, rerouter)
             }));
         }
         if running.is_empty() {
             return answers;
         }
-        let report;
-        (report, rerouter) = first_completed(&mut running).await;
-        for (index, answer) in report.answers {
+        let chunk_result;
+        (chunk_result, rerouter) = first_completed(&mut running).await;
+        for (index, answer) in chunk_result.answers {
             answers[index] = answer;
         }
-        open = report.moved;
+        unrouted = chunk_result.moved;
     }
 }
 
@@ -225,9 +225,9 @@ async fn retry(
     deadline: Option<Instant>,
     is_large: bool,
 ) -> ChunkResult {
-    let Chunk { group, kind, seen, mut items } = chunk;
-    let routed = RoutingContext { routed_at: seen, accounts: accounts(transfers, &items) };
-    let epoch = seen.epoch;
+    let Chunk { group, kind, seen: routed_at, mut items } = chunk;
+    let routed = RoutingContext { routed_at, accounts: accounts(transfers, &items) };
+    let epoch = routed_at.epoch;
     let needed: BTreeSet<GroupId> = items.iter().filter_map(|item| item.credit).chain([group]).collect();
     let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(&routed);
     if is_large {

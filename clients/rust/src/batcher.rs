@@ -7,7 +7,7 @@
 //!
 //! No caller is delayed by another one's transfer: the results of those that have to wait follow separately. The
 //! command is sent once; transfers that end without an outcome continue separately. Requests across groups are
-//! collected for each set of groups, so a group that is down delays only those that need it.
+//! collected for each set of groups, called a *lane*, so a group that is down delays only those that need it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -55,7 +55,7 @@ impl LaneLoad {
 pub(crate) struct Lane {
     /// The group that gets the command.
     pub(crate) home: GroupId,
-    /// The other groups that they need, filled up with `home`.
+    /// The other groups that the requests need, padded with `home`.
     others: [GroupId; 2],
 }
 
@@ -93,7 +93,7 @@ pub(crate) trait Batchable: Encode + Clone + PartialEq + Send + Sync + 'static {
     /// The answer to the caller.
     type Answer: Send + 'static;
 
-    /// The kind of command that contains them, which is answered at once.
+    /// The kind of command for a batch in this lane. The node responds without waiting for blocked requests.
     fn kind(lane: Lane) -> CommandKind;
 
     /// The accounts of the request.
@@ -245,8 +245,8 @@ impl<T: Batchable> SendPermit<T> {
         // Probably as many will be collected until the next command.
         let mut rest = Vec::with_capacity(queue.waiting.len());
         rest.extend(queue.waiting.drain(count..));
-        let gathered = std::mem::replace(&mut queue.waiting, rest);
-        Some(SendPermit { inner: Arc::clone(inner), lane, count, requests: gathered })
+        let requests = std::mem::replace(&mut queue.waiting, rest);
+        Some(SendPermit { inner: Arc::clone(inner), lane, count, requests })
     }
 
     /// Executes the command in its own task, so that it continues if callers are dropped.
@@ -262,12 +262,15 @@ impl<T: Batchable> SendPermit<T> {
         let mut waiting = std::mem::take(&mut self.requests);
         let group = self.lane.home;
         let kind = T::kind(self.lane);
-        let Some(seen) = waiting.iter().map(|waiting| waiting.seen).min_by_key(|seen| seen.version) else { return };
+        let Some(routed_at) = waiting.iter().map(|waiting| waiting.seen).min_by_key(|routed_at| routed_at.version)
+        else {
+            return;
+        };
         let routed = RoutingContext {
-            routed_at: seen,
+            routed_at,
             accounts: waiting.iter().flat_map(|waiting| waiting.item.accounts()).collect(),
         };
-        let command = command(inner, kind, seen.epoch, waiting.iter().map(|waiting| &waiting.item));
+        let command = command(inner, kind, routed_at.epoch, waiting.iter().map(|waiting| &waiting.item));
         // The latest deadline of all callers.
         let latest_deadline =
             waiting.iter().map(|waiting| waiting.deadline).max_by_key(|deadline| (deadline.is_none(), *deadline));
@@ -277,14 +280,16 @@ impl<T: Batchable> SendPermit<T> {
         let attempt =
             retries.next_response(&|deadline| Call::Command(ClientCommand { deadline, ..command.clone() })).await;
 
-        let copies = Arc::new(retries.take_other_attempts());
+        let other_attempts = Arc::new(retries.take_other_attempts());
         let mut late = BTreeSet::new();
         if let AttemptResult::Answer(response) = &attempt {
             late.extend(response.waiting_indexes());
-            // The result of each request says whether that is true for it.
+            // Count this attempt as refused for now. `Attempts::reply` decides from each request's result whether it
+            // was.
             retries.count_refusal();
         }
-        let attempts = Attempts { count: retries.attempts(), copies, are_others_refused: retries.all_refused() };
+        let attempts =
+            Attempts { count: retries.attempts(), copies: other_attempts, are_others_refused: retries.all_refused() };
         let for_all = |result: TransferResult| vec![result.into(); waiting.len()];
         let results = match attempt {
             AttemptResult::Answer(response) => T::results(response, waiting.len()).unwrap_or_default(),
@@ -347,38 +352,39 @@ async fn forward_late_results<T: Batchable>(
 
 impl<T: Batchable> Drop for SendPermit<T> {
     fn drop(&mut self) {
-        if let Some(Queue { in_flight: under_way, .. }) = T::batcher(&self.inner).lanes().get_mut(&self.lane) {
-            under_way.commands -= 1;
-            under_way.requests -= self.count;
+        if let Some(Queue { in_flight, .. }) = T::batcher(&self.inner).lanes().get_mut(&self.lane) {
+            in_flight.commands -= 1;
+            in_flight.requests -= self.count;
         }
-        if let Some(turn) = SendPermit::<T>::take(&self.inner, self.lane) {
-            turn.spawn();
+        if let Some(permit) = SendPermit::<T>::take(&self.inner, self.lane) {
+            permit.spawn();
         }
     }
 }
 
-/// Executes a request together with others of its lane. `seen` identifies the map by which it was routed. If there is
-/// no outcome, the caller has to continue separately.
+/// Executes a request together with others of its lane. `routed_at` identifies the map by which it was routed. If there
+/// is no outcome, the caller has to continue separately.
 pub(crate) async fn execute_batched<T: Batchable>(
     inner: &Arc<Inner>,
-    (lane, seen): (Lane, RoutingVersion),
+    lane: Lane,
+    routed_at: RoutingVersion,
     item: T,
     deadline: Option<Instant>,
 ) -> (Option<T::Answer>, PriorAttempts) {
     let (caller, reply) = oneshot::channel();
-    let waiting = QueuedRequest { item: item.clone(), seen, deadline, caller };
+    let waiting = QueuedRequest { item: item.clone(), seen: routed_at, deadline, caller };
     T::batcher(inner).lanes().entry(lane).or_default().push(waiting);
     match SendPermit::<T>::take(inner, lane) {
         // A single request needs no task.
-        Some(mut turn) if turn.requests.len() == 1 && turn.requests[0].item == item => {
-            Box::pin(turn.execute()).await;
+        Some(mut permit) if permit.requests.len() == 1 && permit.requests[0].item == item => {
+            Box::pin(permit.execute()).await;
         }
-        Some(turn) => turn.spawn(),
+        Some(permit) => permit.spawn(),
         None => {}
     }
     match within(deadline, reply).await {
-        Some(Ok(BatchedAnswer { answer: Some((denial, Some(copies))), sent })) => {
-            let is_final = Box::pin(within(deadline, copies.have_no_effect())).await == Some(true);
+        Some(Ok(BatchedAnswer { answer: Some((denial, Some(other_attempts))), sent })) => {
+            let is_final = Box::pin(within(deadline, other_attempts.have_no_effect())).await == Some(true);
             (is_final.then_some(denial), sent)
         }
         Some(Ok(BatchedAnswer { answer, sent })) => (answer.map(|(answer, _)| answer), sent),

@@ -43,8 +43,8 @@ pub(crate) async fn explain(inner: &Inner, transfers: &[Transfer], answers: &mut
     }
 }
 
-/// Completes the status of a transaction if its id, or that of one of its transfers, belongs to another one. For a
-/// name, its record tells more.
+/// Completes the status of a transaction if its id, or that of one of its transfers, belongs to another one. Named
+/// transactions are skipped, because their stored record is more informative.
 pub(crate) async fn explain_transaction(
     inner: &Inner,
     transaction: &Transaction,

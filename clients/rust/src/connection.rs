@@ -139,7 +139,7 @@ pub(crate) enum SendError {
 
 impl Connection {
     fn new(version: u8) -> Connection {
-        let flight = InFlight {
+        let in_flight = InFlight {
             closed: false,
             next_correlation: 1,
             waiting: HashMap::new(),
@@ -149,7 +149,13 @@ impl Connection {
             responses: 0,
         };
         let budget = Arc::new(Semaphore::new(BUDGET));
-        Connection { version, in_flight: Mutex::new(flight), outbox: Notify::new(), abandoned: Notify::new(), budget }
+        Connection {
+            version,
+            in_flight: Mutex::new(in_flight),
+            outbox: Notify::new(),
+            abandoned: Notify::new(),
+            budget,
+        }
     }
 
     // No panic can leave the state inconsistent, so a poisoned lock is still usable.
@@ -178,27 +184,27 @@ impl Connection {
         permit: OwnedSemaphorePermit,
     ) -> Result<PendingResponse, SendError> {
         let (sender, receiver) = oneshot::channel();
-        let mut flight = self.in_flight();
-        if flight.closed {
+        let mut in_flight = self.in_flight();
+        if in_flight.closed {
             return Err(SendError::Closed);
         }
         // Answered or abandoned requests may still be in the outbox.
-        if flight.outbox.len() > BUDGET {
+        if in_flight.outbox.len() > BUDGET {
             return Err(SendError::Congested);
         }
-        let start = flight.outbox.len();
-        let correlation = flight.next_correlation;
+        let start = in_flight.outbox.len();
+        let correlation = in_flight.next_correlation;
         let sent = Instant::now();
-        frame::encode(&mut flight.outbox, self.version, FrameKind::Request, correlation, request);
-        if flight.outbox.len() - start > LIMIT_CLIENT {
-            flight.outbox.truncate(start);
+        frame::encode(&mut in_flight.outbox, self.version, FrameKind::Request, correlation, request);
+        if in_flight.outbox.len() - start > LIMIT_CLIENT {
+            in_flight.outbox.truncate(start);
             return Err(SendError::TooLarge);
         }
-        flight.waiting.insert(correlation, sender);
-        flight.silent_since.get_or_insert(sent);
-        flight.next_correlation += 1;
-        let responses = flight.responses;
-        drop(flight);
+        in_flight.waiting.insert(correlation, sender);
+        in_flight.silent_since.get_or_insert(sent);
+        in_flight.next_correlation += 1;
+        let responses = in_flight.responses;
+        drop(in_flight);
         self.outbox.notify_one();
         Ok(PendingResponse {
             connection: self,
@@ -215,15 +221,15 @@ impl Connection {
     /// Asks the node whether it is still working on a request. If it is not, the request ends as if the connection was
     /// lost. Returns the number of responses so far.
     fn ping(&self, request: u64) -> u64 {
-        let mut flight = self.in_flight();
-        if !flight.closed {
+        let mut in_flight = self.in_flight();
+        if !in_flight.closed {
             let ping = Request { group: GroupId::NONE, call: Call::Ping(PingCall { request }) };
-            let correlation = flight.next_correlation;
-            flight.next_correlation += 1;
-            frame::encode(&mut flight.outbox, self.version, FrameKind::Request, correlation, &ping);
+            let correlation = in_flight.next_correlation;
+            in_flight.next_correlation += 1;
+            frame::encode(&mut in_flight.outbox, self.version, FrameKind::Request, correlation, &ping);
             self.outbox.notify_one();
         }
-        flight.responses
+        in_flight.responses
     }
 
     /// How long requests have been waiting without any response.
@@ -244,26 +250,26 @@ impl Connection {
     }
 
     fn on_response(self: &Arc<Connection>, correlation: u64, response: Response) {
-        let mut flight = self.in_flight();
-        flight.silent_since = None;
-        flight.responses += 1;
-        let waiting = flight.waiting.remove(&correlation);
+        let mut in_flight = self.in_flight();
+        in_flight.silent_since = None;
+        in_flight.responses += 1;
+        let waiting = in_flight.waiting.remove(&correlation);
         match &response {
-            Response::Late(item) => flight.forward_late_result(correlation, item.clone()),
-            Response::Ping(PingDone { request, waiting: false }) => flight.end(*request),
-            Response::Refused(_) => flight.end(correlation),
+            Response::Late(item) => in_flight.forward_late_result(correlation, item.clone()),
+            Response::Ping(PingDone { request, waiting: false }) => in_flight.end(*request),
+            Response::Refused(_) => in_flight.end(correlation),
             _ => {}
         }
         let late = response.waiting_indexes().len();
         let late = (late > 0 && waiting.is_some()).then(|| {
             let (sender, receiver) = mpsc::unbounded_channel();
-            flight.late.insert(correlation, (late, sender));
+            in_flight.late.insert(correlation, (late, sender));
             LateResults { connection: Arc::clone(self), correlation, receiver }
         });
-        if !flight.waiting.is_empty() || !flight.late.is_empty() {
-            flight.silent_since = Some(Instant::now());
+        if !in_flight.waiting.is_empty() || !in_flight.late.is_empty() {
+            in_flight.silent_since = Some(Instant::now());
         }
-        drop(flight);
+        drop(in_flight);
         if let Some(waiting) = waiting {
             // If the request was abandoned, the response is ignored.
             let _ = waiting.send((response, late));
@@ -272,12 +278,12 @@ impl Connection {
 
     fn close(&self) {
         self.budget.close();
-        let mut flight = self.in_flight();
-        flight.closed = true;
+        let mut in_flight = self.in_flight();
+        in_flight.closed = true;
         // Dropping the senders informs the waiting requests.
-        flight.waiting = HashMap::new();
-        flight.late = HashMap::new();
-        flight.outbox = Vec::new();
+        in_flight.waiting = HashMap::new();
+        in_flight.late = HashMap::new();
+        in_flight.outbox = Vec::new();
     }
 }
 
@@ -407,8 +413,8 @@ pub(crate) struct ConnectionDriver {
 
 impl ConnectionDriver {
     /// Prepares a connection for requests.
-    pub(crate) fn new(greeted: EstablishedConnection) -> (Arc<Connection>, ConnectionDriver) {
-        let EstablishedConnection { welcome, frames, writer } = greeted;
+    pub(crate) fn new(established: EstablishedConnection) -> (Arc<Connection>, ConnectionDriver) {
+        let EstablishedConnection { welcome, frames, writer } = established;
         let connection = Arc::new(Connection::new(welcome.version));
         (Arc::clone(&connection), ConnectionDriver { frames, writer, connection })
     }

@@ -1,4 +1,5 @@
-//! Reads at a cut through all groups: trial balances, checks, and whether a period is complete.
+//! Reads at a *cut*, which is one timestamp for all groups: trial balances, state digests, and whether a period is
+//! complete.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

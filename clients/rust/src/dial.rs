@@ -30,7 +30,8 @@ use crate::race::race_ok;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the response to Hello. A node that takes longer is slow, not unreachable.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same with TLS. Handshakes queue up after a failover, and a client that gives up wastes the node's work.
+/// The longer timeout with TLS. Handshakes queue up after a failover, and a client that gives up wastes the node's
+/// work.
 const TLS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the response to a request for a tunnel. The node itself tries for a second.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -146,22 +147,22 @@ impl Dialer {
         writer: Writer,
         node: Option<NodeId>,
     ) -> Result<EstablishedConnection, ConnectionError> {
-        let greeted = match &self.identity {
+        let established = match &self.identity {
             Some(file) => {
                 let stream = join(HttpDetector { reader, is_checked: false }, writer);
                 timeout(TLS_TIMEOUT, Box::pin(self.greet_tls(stream, file, node))).await
             }
             None => timeout(HELLO_TIMEOUT, self.greet(reader, writer)).await,
         };
-        let greeted = greeted.map_err(|_| ConnectionError::Silent("no response to Hello".to_owned()))??;
-        let welcome = &greeted.welcome;
+        let established = established.map_err(|_| ConnectionError::Silent("no response to Hello".to_owned()))??;
+        let welcome = &established.welcome;
         if self.hello.cluster.is_some_and(|cluster| cluster != welcome.cluster) {
             return Err(ConnectionError::Protocol(format!("belongs to cluster {}", welcome.cluster)));
         }
         if node.is_some_and(|node| node != welcome.node) {
             return Err(ConnectionError::Protocol(format!("is {}", welcome.node)));
         }
-        Ok(greeted)
+        Ok(established)
     }
 
     async fn greet_tls(
@@ -175,12 +176,12 @@ impl Dialer {
         let connected = drachma_tls::connect(stream, &credentials, node, Purpose::Client).await;
         let (stream, proof) = connected.map_err(|error| handshake_error(error.into()))?;
         let (reader, writer) = tokio::io::split(stream);
-        let greeted = self.greet(Box::new(reader), Box::new(writer)).await?;
-        let claimed = greeted.welcome.node;
+        let established = self.greet(Box::new(reader), Box::new(writer)).await?;
+        let claimed = established.welcome.node;
         if !proof.names.contains(&credentials.domain().node(claimed)) {
             return Err(ConnectionError::Identity(format!("claims to be {claimed}, but has another certificate")));
         }
-        Ok(greeted)
+        Ok(established)
     }
 
     async fn greet(&self, reader: Reader, writer: Writer) -> Result<EstablishedConnection, ConnectionError> {

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Maximum number of entries that one attempt tries.
+/// Maximum number of entry points that one attempt tries.
 const TRIES: usize = 3;
 
 /// The endpoints, and every address at which a node has responded.
@@ -30,17 +30,17 @@ impl EntryPoints {
         if has_responded { addresses.insert(0, address.to_owned()) } else { addresses.extend(known) }
     }
 
-    /// The entries to try.
+    /// The entry points to try.
     pub(crate) fn best(&self, except: Option<&str>) -> Vec<String> {
         self.addresses().iter().filter(|address| Some(address.as_str()) != except).take(TRIES).cloned().collect()
     }
 
-    /// Records that a node was reached through an entry.
+    /// Records that a node was reached through an entry point.
     pub(crate) fn set_used(&self) {
         self.is_used.store(true, Ordering::Relaxed);
     }
 
-    /// Whether this has ever happened. Until then, a node that cannot be reached is most likely down.
+    /// Whether a tunnel has ever succeeded. Until then, a node that cannot be reached is most likely down.
     pub(crate) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Relaxed)
     }

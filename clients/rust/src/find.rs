@@ -97,7 +97,7 @@ fn left(until: Option<Instant>) -> Option<Duration> {
 async fn check_other_accounts(inner: &Inner, txn: TxnId, until: Option<Instant>) -> Result<(), LookupError> {
     let found = find(inner, txn.id, until).await?;
     if found.iter().any(|row| row.txn == txn) {
-        return Ok(()); // It has an outcome meanwhile.
+        return Ok(()); // The id has got an outcome under its own account meanwhile.
     }
     let other = found.iter().find(|row| row.outcome == Outcome::Committed);
     other.map_or(Ok(()), |row| Err(LookupError::OtherAccount(row.txn.first)))
@@ -110,13 +110,13 @@ async fn find(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<V
     // transaction without transfers.
     let map = inner.router.map().0;
     let is_moving = map.map.epoch != before || !map.map.has_each_account_once();
-    let is_bare = found.iter().any(|row| row.outcome == Outcome::Committed && row.transfer.is_none());
-    if !is_complete || !(is_moving || is_bare) {
+    let lacks_transfer = found.iter().any(|row| row.outcome == Outcome::Committed && row.transfer.is_none());
+    if !is_complete || !(is_moving || lacks_transfer) {
         return Ok(found);
     }
     match between_moves(inner, || until, || find_once(inner, id, until)).await {
         Ok(Ok((again, true))) => Ok(again),
-        // It must not look as if no money had moved.
+        // An empty result would wrongly suggest that no money has moved.
         _ if found.is_empty() => Err(Status::Unknown),
         _ => Ok(found),
     }
@@ -133,16 +133,16 @@ async fn find_once(inner: &Inner, id: TransferId, until: Option<Instant>) -> Res
         }
     };
     let mut found = Vec::new();
-    let mut silent = None;
+    let mut failure = None;
     for answer in answers {
         match answer {
             Ok(rows) => found.extend(rows),
-            Err(status) => silent = Some(status),
+            Err(status) => failure = Some(status),
         }
     }
-    match silent {
+    match failure {
         Some(status) if found.iter().all(|row| row.outcome != Outcome::Committed) => Err(status),
-        _ => Ok((merged(found), silent.is_none())),
+        _ => Ok((merged(found), failure.is_none())),
     }
 }
 

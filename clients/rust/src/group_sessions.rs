@@ -130,7 +130,7 @@ pub(crate) async fn create(inner: &Inner, accounts: &[NewAccount], deadline: Opt
     // A group's `Moved` is never final, however often it repeats: during a handover, no group has the shard.
     loop {
         let route = inner.router.route(ids(&open));
-        let seen = route.routed.routed_at;
+        let routed_at = route.routed.routed_at;
         for chunk in split(&route, open) {
             let mut rerouter = rerouter.clone();
             running.push(Box::pin(async move {
@@ -139,7 +139,7 @@ pub(crate) async fn create(inner: &Inner, accounts: &[NewAccount], deadline: Opt
                     rerouter
                         .await_new_route(
                             inner,
-                            &RoutingContext { routed_at: seen, accounts: ids(&report.moved) },
+                            &RoutingContext { routed_at, accounts: ids(&report.moved) },
                             report.node,
                             deadline,
                         )
@@ -185,9 +185,9 @@ fn split(route: &Route, items: Vec<(usize, NewAccount)>) -> Vec<Chunk> {
 
 /// Resends a chunk until there is a response, or the deadline passes.
 async fn execute_chunk(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> ChunkResult {
-    let Chunk { group, seen, items } = chunk;
-    let routed = RoutingContext { routed_at: seen, accounts: ids(&items) };
-    let epoch = seen.epoch;
+    let Chunk { group, seen: routed_at, items } = chunk;
+    let routed = RoutingContext { routed_at, accounts: ids(&items) };
+    let epoch = routed_at.epoch;
     let mut body = Vec::with_capacity(8 + items.len() * 16);
     encode_array_len(&mut body, items.len());
     for (_, account) in items.iter() {

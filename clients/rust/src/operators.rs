@@ -59,7 +59,7 @@ impl Client {
         let unknown = || ClientError::Protocol(format!("the cluster has no node {node}"));
         let router = &self.inner.router;
         if router.link(node).is_none() {
-            // It may have joined a moment ago.
+            // The node may have joined a moment ago.
             self.refresh_map(timeout).await;
         }
         let link = router.operator_link(node).ok_or_else(unknown)?;

@@ -12,7 +12,7 @@ use crate::connection::PendingResponse;
 
 /// The attempts of a request other than the one that was answered last.
 pub(crate) struct OtherAttempts {
-    /// Those without a response; `None` once one of them may have had an effect.
+    /// The attempts without a response; `None` once any attempt may have had an effect.
     open: Mutex<Option<Vec<PendingResponse>>>,
     until: Instant,
 }

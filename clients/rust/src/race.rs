@@ -79,12 +79,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_one_is_overtaken_and_a_failed_one_is_followed_at_once() {
-        let began = Instant::now();
+        let started_at = Instant::now();
         assert_eq!(race(vec![after(10_000, Some(1)), after(10, Some(2))], DELAY).await, Some(2));
-        assert_eq!(began.elapsed().as_millis(), 60);
-        let began = Instant::now();
+        assert_eq!(started_at.elapsed().as_millis(), 60);
+        let started_at = Instant::now();
         assert_eq!(race(vec![after(1, None), after(1, None), after(1, Some(3))], DELAY).await, Some(3));
-        assert_eq!(began.elapsed().as_millis(), 3);
+        assert_eq!(started_at.elapsed().as_millis(), 3);
         // When the second one fails, the first one is still awaited.
         assert_eq!(race(vec![after(60, Some(1)), after(1, None)], DELAY).await, Some(1));
         assert_eq!(race(vec![after(1, None), after(1, None)], DELAY).await, None);

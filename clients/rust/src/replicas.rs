@@ -139,7 +139,7 @@ async fn read_from_one(
                 return Ok(None);
             }
             _ if until.is_some_and(|until| until <= Instant::now()) => return Ok(None),
-            // It was replaced, so the read begins again with the new members.
+            // The replica was replaced, so the read begins again with the new members.
             _ if !inner.router.nodes(at.0).contains(&at.1) => return Err(GroupError::Moved(None)),
             answer => {
                 if answer.is_none() && inner.router.take_probe_turn() {

@@ -153,7 +153,7 @@ pub(crate) struct RetryLoop<'a> {
     election: SideTask<'a>,
     // The pauses after the result `Retry`.
     handover_backoff: Backoff,
-    // Its part in an outage, once a round has failed.
+    // This request's registration among those that wait for the same groups, once a round has failed.
     waiter: Option<Waiter>,
 }
 
@@ -344,7 +344,8 @@ impl<'a> RetryLoop<'a> {
         loop {
             self.set_answered(false);
             let event = self.next_event().await;
-            // Whatever ends this loop, other than the deadline, is news for the requests that wait with this one.
+            // If the loop ends for any reason but the deadline, the outage may be over for the other waiting requests,
+            // too.
             self.set_answered(!matches!(event, Event::DeadlinePassed));
             match event {
                 Event::DeadlinePassed => return AttemptResult::GaveUp,
@@ -486,7 +487,7 @@ impl<'a> RetryLoop<'a> {
     /// Whether another attempt may be made now, concurrently with those in progress. If not, postpones it.
     fn may_send(&mut self) -> bool {
         let now = Instant::now();
-        let silence = self.silence_limit();
+        let silence_limit = self.silence_limit();
         let Some(last) = self.outstanding.last_mut() else { return true };
         let ping_at = last.started_at + self.ping_interval;
         self.has_waited = true;
@@ -502,7 +503,7 @@ impl<'a> RetryLoop<'a> {
                 self.due = ping_at.min(now + self.hedge_delay);
             } else {
                 last.ping();
-                self.due = now + silence / 2;
+                self.due = now + silence_limit / 2;
             }
             return false;
         }
@@ -626,7 +627,7 @@ impl<'a> RetryLoop<'a> {
 
     /// Begins the next round after a pause of at least `retry_after`.
     fn end_round(&mut self, retry_after: Duration) {
-        // A node that asks for a pause serves the group.
+        // A node that asks for a pause still serves the group, so the request is stuck only if none has asked.
         self.is_stuck = retry_after.is_zero();
         self.wait_with_others();
         let probable_leader = self.tried.first().copied();
@@ -656,7 +657,9 @@ impl<'a> RetryLoop<'a> {
 
     /// Pauses for at least `retry_after`, and meanwhile finds out whether the data of a stuck request has moved.
     fn pause(&mut self, retry_after: Duration) {
-        if let Some(routed) = self.routed.filter(|_| self.is_stuck) {
+        if self.is_stuck
+            && let Some(routed) = self.routed
+        {
             self.router.queue_locate(routed);
         }
         if self.is_stuck && self.map_probe.is_none() && self.router.take_probe_turn() {
@@ -705,13 +708,13 @@ fn poll_side_task(task: &mut SideTask<'_>, context: &mut Context<'_>) -> Poll<()
 
 /// The first attempt that has ended, the latest being checked first.
 fn poll_attempts(
-    tries: &mut Vec<NodeAttempt>,
+    outstanding: &mut Vec<NodeAttempt>,
     attempts: &mut u32,
     context: &mut Context<'_>,
 ) -> Poll<(NodeAttempt, Option<Response>)> {
-    for index in (0..tries.len()).rev() {
-        if let Poll::Ready(response) = tries[index].poll(attempts, context) {
-            return Poll::Ready((tries.remove(index), response));
+    for index in (0..outstanding.len()).rev() {
+        if let Poll::Ready(response) = outstanding[index].poll(attempts, context) {
+            return Poll::Ready((outstanding.remove(index), response));
         }
     }
     Poll::Pending

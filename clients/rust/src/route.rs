@@ -26,7 +26,7 @@ pub(crate) struct RoutingVersion {
 #[derive(Clone, Debug)]
 pub(crate) struct RoutingContext {
     pub(crate) routed_at: RoutingVersion,
-    /// Its accounts; they may repeat.
+    /// The accounts of the request; they may repeat.
     pub(crate) accounts: Vec<AccountId>,
 }
 
@@ -48,7 +48,7 @@ impl Route {
         self.hosts.owner_of(self.shards(), account)
     }
 
-    /// The same for an account or key.
+    /// The group that owns an account or a key.
     pub(crate) fn owner(&self, subject: Subject<'_>) -> Option<GroupId> {
         subject.owner_with(self.shards(), &self.hosts)
     }

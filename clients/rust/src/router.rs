@@ -205,10 +205,10 @@ impl Router {
         self.state().has_moved_accounts
     }
 
-    /// Whether one of these groups is known to have lost a shard or an account since `seen`.
-    pub(crate) fn has_lost(&self, groups: &BTreeSet<GroupId>, seen: RoutingVersion) -> bool {
+    /// Whether one of these groups is known to have lost a shard or an account since `routed_at`.
+    pub(crate) fn has_lost(&self, groups: &BTreeSet<GroupId>, routed_at: RoutingVersion) -> bool {
         let state = self.state();
-        groups.iter().any(|group| state.losses.get(group).is_some_and(|lost| *lost > seen.version))
+        groups.iter().any(|group| state.losses.get(group).is_some_and(|lost| *lost > routed_at.version))
     }
 
     /// Queues the accounts of a request that gets no response, so that the next probe of the map locates them. They may
@@ -350,10 +350,10 @@ impl Router {
         Some(link)
     }
 
-    /// Records that `node` executed a request in `took`.
-    pub(crate) fn record_response(&self, node: NodeId, took: Duration) {
+    /// Records that `node` executed a request with this latency.
+    pub(crate) fn record_response(&self, node: NodeId, latency: Duration) {
         let mut state = self.state();
-        state.hedging.record_latency(took);
+        state.hedging.record_latency(latency);
         state.mark_responsive(node);
     }
 
@@ -362,10 +362,10 @@ impl Router {
         self.state().mark_responsive(node);
     }
 
-    /// Records that `node` responded as the leader of `group` after `took`.
-    pub(crate) fn confirm_leader(&self, group: GroupId, node: NodeId, took: Duration) {
+    /// Records that `node` responded as the leader of `group`, with this latency.
+    pub(crate) fn confirm_leader(&self, group: GroupId, node: NodeId, latency: Duration) {
         let mut state = self.state();
-        state.hedging.record_latency(took);
+        state.hedging.record_latency(latency);
         state.confirm_leader(group, node);
     }
 
@@ -380,7 +380,7 @@ impl Router {
         }
     }
 
-    /// Has the map refreshed in the background, from `node` if possible, because it seems outdated.
+    /// Requests a background refresh of the map, from `node` if possible, because the map seems outdated.
     pub(crate) fn request_refresh(&self, node: Option<NodeId>) {
         self.state().refresh_source = node;
         self.refresh_requested.notify_one();
@@ -459,16 +459,12 @@ impl Router {
 
     /// Refreshes the shard map and locates a request's accounts, at `first` if possible, unless another request does
     /// that meanwhile.
-    pub(crate) async fn refresh(
-        &self,
-        RoutingContext { routed_at: seen, accounts }: &RoutingContext,
-        first: Option<NodeId>,
-    ) {
+    pub(crate) async fn refresh(&self, RoutingContext { routed_at, accounts }: &RoutingContext, first: Option<NodeId>) {
         let question = self.state().to_locate.add(accounts);
         let mut refreshed = self.refreshed.lock().await;
         let is_done = match &*self.state() {
             state if state.has_moved_accounts && !accounts.is_empty() => state.to_locate.were_asked(accounts, question),
-            state => *refreshed > seen.refreshes || state.map.map.epoch > seen.epoch,
+            state => *refreshed > routed_at.refreshes || state.map.map.epoch > routed_at.epoch,
         };
         if is_done {
             return;
@@ -543,7 +539,7 @@ impl Router {
         fetched.map(|other| self.merge(other, accounts)).is_ok()
     }
 
-    /// Merges the newer facts of another map, and the locations that it reports for the accounts `asked`.
+    /// Merges whatever is newer in another map, and the locations that it reports for the accounts `asked`.
     fn merge(&self, other: MapDone, asked: &[AccountId]) {
         let mut state = self.state();
         let old = Arc::clone(&state.map);
@@ -674,12 +670,12 @@ mod tests {
         let router = Router::new(first.clone(), Dialer::new(hello(), None, &[]), NodeId(1), &[]);
         let after = |shard, owner| {
             let mut map = first.clone();
-            let guests = MovedAccountTally::default();
+            let moved_accounts = MovedAccountTally::default();
             map.map.learn([Ownership {
                 shard: ShardId(shard),
                 generation: ShardGeneration(2),
                 owner: GroupId(owner),
-                moved_accounts: guests,
+                moved_accounts,
             }]);
             map
         };

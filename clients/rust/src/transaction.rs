@@ -111,9 +111,9 @@ pub(crate) async fn transact(
     // A malformed one would invalidate the whole command.
     if body.len() <= SMALL_TRANSACTION_BYTES
         && transaction.validation_error().is_none()
-        && let Some((lane, RoutingContext { routed_at: seen, accounts })) = lane_of(inner, transaction)
+        && let Some((lane, RoutingContext { routed_at, accounts })) = lane_of(inner, transaction)
     {
-        match execute_batched(inner, (lane, seen), SmallTransaction(body.clone(), accounts), deadline).await {
+        match execute_batched(inner, lane, routed_at, SmallTransaction(body.clone(), accounts), deadline).await {
             (Some(done), _) => {
                 let replies = done.replies.or_else(|| default_replies(transaction, done.status));
                 return TransactionAnswer { replies, ..done };

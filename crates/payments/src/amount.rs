@@ -36,7 +36,7 @@ impl Amount {
         Amount { digits: units, places: scale, is_negative: false }
     }
 
-    /// The same with a sign.
+    /// A signed amount, given in smallest units.
     pub fn signed(units: Balance, scale: u8) -> Amount {
         Amount { digits: units.magnitude, places: scale, is_negative: units.negative && units.magnitude > 0 }
     }
@@ -54,7 +54,7 @@ impl Amount {
     /// The smallest units of a ledger with this scale.
     ///
     /// # Errors
-    /// What is wrong, if it is negative, does not fit the scale, or exceeds 128 bits.
+    /// If the amount is negative, does not fit the scale, or exceeds 128 bits.
     pub fn units(self, scale: u8) -> Result<u128, String> {
         if self.is_negative {
             Err(format!("{self} is negative; to pay the other way, swap the accounts"))
@@ -63,10 +63,10 @@ impl Amount {
         }
     }
 
-    /// The same for a number that may be negative.
+    /// The amount in smallest units, which may be negative.
     ///
     /// # Errors
-    /// What is wrong, if it does not fit the scale, or exceeds 128 bits.
+    /// If the amount does not fit the scale, or exceeds 128 bits.
     pub fn signed_units(self, scale: u8) -> Result<Balance, String> {
         if scale == 0 && self.places > 0 {
             return Err(format!("{self} has a point, but amounts in this ledger are whole numbers"));

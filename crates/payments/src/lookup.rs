@@ -48,7 +48,7 @@ impl Lookup {
         Lookup { name: name.clone(), accounts: Vec::new(), found: None }
     }
 
-    /// What it needs next. This stays the same until it gets an answer.
+    /// The next request for the driver. It stays the same until it is answered.
     pub fn question(&self) -> DriverRequest<'_> {
         let Some((found, phase)) = &self.found else { return DriverRequest::Record(&self.name) };
         match phase {

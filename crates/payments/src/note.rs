@@ -20,7 +20,8 @@ use crate::request::{AccountRef, Hold, LEGS_LIMIT};
 use crate::view::{Effect, ReceiptKind};
 
 const VERSION: u8 = 1;
-/// A reversal of a capture has that one's captured and further transfers, and its own.
+/// The longest note is that of a reversal of a capture: it lists the captured transfers, the capture's additional
+/// transfers, and its own.
 const STEPS_LIMIT: usize = 3 * LEGS_LIMIT;
 /// The slot in the capture or release of a transfer of zero, which has no pending transfer.
 pub(crate) const NOT_HELD: u32 = u32::MAX;
@@ -32,7 +33,7 @@ pub(crate) fn sha256(bytes: &[u8]) -> [u8; 32] {
     Sha256::digest(bytes).into()
 }
 
-/// Its first 128 bits.
+/// The first 128 bits of the SHA-256 of some bytes.
 pub(crate) fn hash128(bytes: &[u8]) -> u128 {
     u128::from_be_bytes(sha256(bytes).as_chunks().0[0])
 }

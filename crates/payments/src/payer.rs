@@ -1,4 +1,7 @@
-//! Takes a payment from its request to its receipt, one question at a time.
+//! Takes a payment from its request to its receipt.
+//!
+//! The state machine does no I/O. It hands its driver one *question* (a request for the cluster) at a time, and
+//! advances with the answer.
 
 use std::borrow::Cow;
 use std::mem;
@@ -100,7 +103,7 @@ impl<'a> Payer<'a> {
         Ok(Payer { stage: call.resolve()?, call })
     }
 
-    /// What it needs next. This stays the same until it gets an answer.
+    /// The next request for the driver. It stays the same until it is answered.
     pub fn question(&self) -> DriverRequest<'_> {
         match &self.stage {
             Stage::Ledger(wanted, _) | Stage::Planned(_, Phase::ExistingRecordLedger(wanted, _)) => {
@@ -290,7 +293,8 @@ impl Attempt {
         planted!(Bug::TakenSlotConflicts => Err(Error::Conflict(None)), else next)
     }
 
-    /// Whether the record of its name answers this request. That of a cancel answers every request.
+    /// Whether the record under the payment's name answers this request. The record of a cancellation answers every
+    /// request.
     fn is_own_record(&self, stored: &VerifiedRecord) -> bool {
         planted!(Bug::ReusedNameReplayed => true, else self.plan.is_answered_by(stored) || stored.is_cancelled())
     }

@@ -342,22 +342,22 @@ impl PaymentPlan {
         self.sweeps.iter().map(|index| self.note.steps[*index].from.id)
     }
 
-    /// The facts before anything is read.
+    /// The inputs before anything is read.
     pub(crate) fn facts(&self) -> PlanInputs {
         let slots = self.slots.clone();
         PlanInputs { swept: Vec::new(), slots, round: 0, slot: 0, bounds_pending_debits: false, guards_sweeps: false }
     }
 
     /// The transaction to send, and its note.
-    pub(crate) fn transaction(&self, facts: &PlanInputs) -> Result<(Transaction, Note), Error> {
+    pub(crate) fn transaction(&self, inputs: &PlanInputs) -> Result<(Transaction, Note), Error> {
         let mut note = self.note.clone();
         for step in note.steps.iter_mut().filter(|step| step.effect == Effect::Held) {
-            step.slot = facts.slot;
+            step.slot = inputs.slot;
         }
         let rejection = self
             .rejection
-            .or(self.reverse(&mut note.steps, &facts.slots))
-            .or(self.sweep(&mut note.steps, &facts.swept)?);
+            .or(self.reverse(&mut note.steps, &inputs.slots))
+            .or(self.sweep(&mut note.steps, &inputs.swept)?);
 
         // An impossible payment is still sent, so that its name gets a permanent outcome.
         let mut transaction = Transaction::default();
@@ -371,13 +371,13 @@ impl PaymentPlan {
             let rest = self.writes.iter().chain(&self.updates).cloned();
             transaction.operations = creations.chain(moves).chain(rest).collect();
             let to_send = |condition: &Condition| match condition.on_pending_debits() {
-                Some((_, exact)) if facts.bounds_pending_debits => exact,
+                Some((_, exact)) if inputs.bounds_pending_debits => exact,
                 _ => condition.clone(),
             };
             transaction.conditions = self.conditions.iter().map(to_send).collect();
             transaction.labels = self.labels.clone();
-            let guards = if planted!(Bug::SweepUnguarded => false, else facts.guards_sweeps) {
-                self.guards(&note, &facts.swept)
+            let guards = if planted!(Bug::SweepUnguarded => false, else inputs.guards_sweeps) {
+                self.guards(&note, &inputs.swept)
             } else {
                 Vec::new()
             };
@@ -435,11 +435,11 @@ impl PaymentPlan {
                 return Err(bad_amount(format!("/transfers/{own}/amount"))(detail));
             }
             // Holds that end here were not available before.
-            let takes = |step: &&NoteStep| {
+            let uses_funds = |step: &&NoteStep| {
                 step.from.id == from.id && !matches!(step.effect, Effect::Captured | Effect::Released)
             };
             let held = planted!(Bug::SweepIgnoresHolds => 0, else account.debits_pending);
-            let others = steps.iter().filter(takes).fold(held, |sum, step| sum.saturating_add(step.amount));
+            let others = steps.iter().filter(uses_funds).fold(held, |sum, step| sum.saturating_add(step.amount));
             steps[index].amount = account.credits_posted.saturating_sub(account.debits_posted).saturating_sub(others);
         }
         Ok(rejection)
@@ -468,9 +468,9 @@ impl PaymentPlan {
         let Some(other) = &stored.note else { return false };
         let is_same = |(index, (own, recorded)): (usize, (&NoteStep, &NoteStep))| {
             let is_swept = planted!(Bug::SweepReplayConflicts => false, else self.sweeps.contains(&index));
-            let is_free = is_swept || (self.is_full_reversal && own.is_derived());
+            let may_differ = is_swept || (self.is_full_reversal && own.is_derived());
             let identity = |step: &NoteStep| (step.effect, step.ledger, step.from.id, step.to.id, step.code, step.leg);
-            identity(own) == identity(recorded) && (is_free || own.amount == recorded.amount)
+            identity(own) == identity(recorded) && (may_differ || own.amount == recorded.amount)
         };
         let own = &self.note;
         let updates = self.updates.iter().filter_map(|operation| match operation {

@@ -56,7 +56,7 @@ pub enum DriverResponse {
     Titles(Titles),
     /// The result of the transaction.
     Transacted {
-        /// What became of it.
+        /// The status of the transaction.
         status: Status,
         /// Whether it had its outcome before the copy that was answered.
         replayed: bool,

@@ -89,7 +89,7 @@ impl ReportRequest {
         Ok(Grouping { by: self.by, pattern: self.pattern.clone(), chart, only })
     }
 
-    /// What it needs from the groups. It fails like [`ReportRequest::grouping`].
+    /// The request for the sums that the report needs from the groups. Fails like [`ReportRequest::grouping`].
     pub(crate) fn sums(&self, ledger: u32, chart: Option<&Chart>) -> Result<SumsRequest, Error> {
         let ReportRequest { since, until, dates: dated, balances, .. } = *self;
         Ok(SumsRequest { ledger, grouping: self.grouping(chart)?, since, until, dated, balances })

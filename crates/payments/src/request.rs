@@ -277,7 +277,7 @@ impl Leg {
         Ok(Leg { amount: Quantity::Exactly(amount.parse()?), ..Leg::sweep(ledger, from, to)? })
     }
 
-    /// The same for everything that `from` has available: see [`Quantity::Sweep`].
+    /// A transfer of everything that `from` has available: see [`Quantity::Sweep`].
     ///
     /// # Errors
     /// The expected form of a malformed argument.

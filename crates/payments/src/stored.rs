@@ -1,4 +1,11 @@
 //! Verifies stored records, and renders them as receipts.
+//!
+//! The engine keeps a *record* of every named transaction. A payment adds a [`Note`] to it, which lists its transfers
+//! as *steps*. A payment is *doomed* if the client found it impossible, and sent it without operations only to have the
+//! rejection recorded. A *sweep* is a transfer of an account's whole available balance.
+//!
+//! The engine reports the cause of a rejection in terms of the transaction. A receipt translates that into a
+//! [`Culprit`], which points into the caller's request.
 
 use std::collections::BTreeMap;
 
@@ -56,13 +63,15 @@ impl From<Record> for VerifiedRecord {
 }
 
 impl VerifiedRecord {
-    /// The numbers of its ledgers.
+    /// The numbers of the ledgers that the transaction touches.
     pub fn ledgers(&self) -> &[u32] {
         &self.record.ledgers
     }
 
-    /// The transfer at which a search for a reference lists it, if it has that reference: the first one that it posts
-    /// or holds. A transaction has rows in several groups and pages, and must appear only once. `txn` is its identity.
+    /// The id of the transaction's first posting or hold, if the transaction has this reference. `txn` is its id.
+    ///
+    /// A search by reference finds one row per transfer, possibly in several groups and pages. It lists the transaction
+    /// only at this transfer, so that it appears once.
     pub fn listed_at(&self, txn: TxnId, reference: &str) -> Option<TransferId> {
         let moves = |(_, operation): &&(u32, Operation)| {
             matches!(operation, Operation::Transfer(_) | Operation::Capture(_) | Operation::Hold(_))
@@ -107,7 +116,7 @@ impl VerifiedRecord {
         })
     }
 
-    /// The updates that its `update` has asked for.
+    /// The updates from the request's `update` list, without those that only force a transfer or close a period.
     fn changes(&self) -> impl Iterator<Item = &Update> {
         self.updates().filter(|update| !update.only_forces() && update.closed_before.is_none())
     }
@@ -116,7 +125,7 @@ impl VerifiedRecord {
         self.updates().filter(|update| update.forced).map(|update| update.account).collect()
     }
 
-    /// The step of the sweep that has found less than it had read, if that has rejected it.
+    /// The index of a sweep's step, if the payment was rejected because the balance fell after the client had read it.
     fn failed_sweep(&self) -> Option<usize> {
         let Decision {
             outcome: Outcome::Rejected(Reason::Condition),
@@ -127,7 +136,10 @@ impl VerifiedRecord {
             return None;
         };
         let note = self.note.as_ref().filter(|note| !note.is_doomed)?;
-        Some(note.own_steps().get(index.checked_sub(note.culprit?)? as usize)?.leg as usize)
+        // Unless the payment is doomed, `culprit` is the index of the first condition that guards a sweep.
+        let first_guard = note.culprit?;
+        let step = note.own_steps().get(index.checked_sub(first_guard)? as usize)?;
+        Some(step.leg as usize)
     }
 
     /// The ledger, the accounts and the code of each transfer and creation that its receipt shows.
@@ -150,17 +162,19 @@ impl VerifiedRecord {
             || self.subjects().any(|(ledger, accounts, code)| filter.has(Some(ledger), &accounts, Some(code)))
     }
 
-    /// Finds the names of accounts in its labels, each of which is hashed only once.
+    /// Returns a function that maps account ids to the names in the record's labels. Each label is hashed only once.
     fn names(&self) -> impl Fn(AccountId) -> AccountRef {
         let labels = self.record.labels.iter().flat_map(|label| label.accounts().map(move |id| (id, label)));
         let labels: BTreeMap<_, _> = labels.into_iter().collect();
         move |id| AccountRef::of(id, labels.get(&id).copied())
     }
 
-    /// Its receipt. `ledgers` should have those of [`VerifiedRecord::ledgers`]; any other appears as undefined.
+    /// Renders the receipt. A ledger of [`VerifiedRecord::ledgers`] that is missing from `ledgers` appears as
+    /// undefined.
     pub fn receipt(self, ledgers: &Ledgers, replayed: bool) -> Receipt {
         let decision = self.record.decision;
-        // The caller has asked for no condition, so it gets the reason of an account without a limit.
+        // The caller never asked for the condition that guards a sweep, so its failure is reported as insufficient
+        // funds.
         let outcome = self.failed_sweep().map_or(decision.outcome, |_| Outcome::Rejected(Reason::ExceedsCredits));
         let bare = Receipt {
             transfers: self.lines(ledgers),
@@ -224,8 +238,9 @@ impl VerifiedRecord {
                 .map(|step| line(step.effect, step.ledger, names(step), step.amount, step.code))
                 .collect();
         }
+        // Without a valid note, the lines come from the operations themselves.
         let name_of = self.names();
-        let foreign = |(_, operation): &(u32, Operation)| {
+        let operation_line = |(_, operation): &(u32, Operation)| {
             let (effect, moved) = match operation {
                 Operation::Transfer(transfer) => (Effect::Posted, transfer),
                 Operation::Hold(PlaceHold { transfer, .. }) => (Effect::Held, transfer),
@@ -239,51 +254,52 @@ impl VerifiedRecord {
                 moved.code,
             ))
         };
-        self.record.operations.iter().filter_map(foreign).collect()
+        self.record.operations.iter().filter_map(operation_line).collect()
     }
 
     /// Finds the part of the request that has caused a rejection. The engine only names an account, a condition or an
     /// operation.
     fn culprit(&self) -> Culprit {
         let Outcome::Rejected(reason) = self.record.decision.outcome else { return Culprit::default() };
-        let blame = self.record.decision.blame;
+        let cause = self.record.decision.blame;
         let name_of = self.names();
-        let account = if let Some(RejectionCause::Account(id)) = blame { Some(id) } else { None };
-        let unplaced = Culprit { account: account.map(&name_of), ..Culprit::default() };
-        let Some(note) = &self.note else { return unplaced };
-        let at = |list: &str, index: usize| Some(format!("/{list}/{index}"));
+        let account = if let Some(RejectionCause::Account(id)) = cause { Some(id) } else { None };
+        let without_field = Culprit { account: account.map(&name_of), ..Culprit::default() };
+        let Some(note) = &self.note else { return without_field };
+        let pointer = |list: &str, index: usize| Some(format!("/{list}/{index}"));
         let creation = |index: usize| {
             let account = self.creations().nth(index).map(|new| name_of(new.id));
-            Culprit { field: at("create", index), transfer: None, account }
+            Culprit { field: pointer("create", index), transfer: None, account }
         };
         let update = |id: AccountId| {
             let index = self.changes().position(|change| change.account == id)?;
-            Some(Culprit { field: at("update", index), transfer: None, account: Some(name_of(id)) })
+            Some(Culprit { field: pointer("update", index), transfer: None, account: Some(name_of(id)) })
         };
 
         // Find the step at fault, or return early if the cause is not a transfer. The transaction's operations are its
         // creations, its transfers, its writes and its updates, in this order.
-        let swept = self.failed_sweep();
-        let moving: Vec<usize> = note.operations(&self.record.name).into_iter().map(|(step, _)| step).collect();
-        let step = match blame {
+        let failed_sweep = self.failed_sweep();
+        let step_of_operation: Vec<usize> =
+            note.operations(&self.record.name).into_iter().map(|(step, _)| step).collect();
+        let step = match cause {
             _ if note.is_doomed => note.culprit.map(|step| step as usize),
-            _ if swept.is_some() => swept,
+            _ if failed_sweep.is_some() => failed_sweep,
             None => None,
             Some(RejectionCause::Condition(index)) => {
-                return Culprit { field: at("conditions", index as usize), ..unplaced };
+                return Culprit { field: pointer("conditions", index as usize), ..without_field };
             }
             Some(RejectionCause::Operation(index)) => match (index as usize).checked_sub(self.creations().count()) {
                 None => return creation(index as usize),
-                Some(index) if index < moving.len() => Some(moving[index]),
+                Some(index) if index < step_of_operation.len() => Some(step_of_operation[index]),
                 // The updates follow the writes. The record has the former, but not the keys of metadata.
                 Some(own) => match self.record.operations.iter().rfind(|(before, _)| *before <= index) {
                     Some((found, Operation::Update(change))) if *found == index => {
-                        return update(change.account).unwrap_or(unplaced);
+                        return update(change.account).unwrap_or(without_field);
                     }
                     Some((_, Operation::Update(_))) => {
-                        return Culprit { field: Some("/update".to_owned()), ..unplaced };
+                        return Culprit { field: Some("/update".to_owned()), ..without_field };
                     }
-                    _ => return Culprit { field: at("writes", own - moving.len()), ..unplaced },
+                    _ => return Culprit { field: pointer("writes", own - step_of_operation.len()), ..without_field },
                 },
             },
             Some(RejectionCause::Account(id)) => {
@@ -294,11 +310,12 @@ impl VerifiedRecord {
                     _ => step.from.id == id || step.to.id == id,
                 };
                 // Ending a hold never exceeds a limit, so the other transfers come first.
-                let takes = |index: &usize| !matches!(note.steps[*index].effect, Effect::Captured | Effect::Released);
+                let uses_funds =
+                    |index: &usize| !matches!(note.steps[*index].effect, Effect::Captured | Effect::Released);
                 // Every freeze rejects a debit, but only some reject a credit.
                 let may_pass = |index: &usize| reason == Reason::Frozen && note.steps[*index].from.id != id;
-                let steps = moving.iter().copied().filter(|index| is_at_fault(&note.steps[*index]));
-                let step = steps.min_by_key(|index| (!takes(index), may_pass(index)));
+                let steps = step_of_operation.iter().copied().filter(|index| is_at_fault(&note.steps[*index]));
+                let step = steps.min_by_key(|index| (!uses_funds(index), may_pass(index)));
                 match (step, self.creations().position(|new| new.id == id), update(id)) {
                     (None, Some(index), _) if reason != Reason::NoFloor => return creation(index),
                     (None, _, Some(culprit)) => return culprit,
@@ -308,13 +325,15 @@ impl VerifiedRecord {
         };
 
         // The request lists its own steps under `transfers`, and the derived ones under `amounts`.
-        let Some((index, step)) = step.and_then(|index| Some((index, note.steps.get(index)?))) else { return unplaced };
-        let field = match index.checked_sub(note.steps.len() - note.own_steps().len()) {
-            Some(own) => at("transfers", own),
-            None => at("amounts", index).filter(|_| step.effect != Effect::Released),
+        let Some((index, step)) = step.and_then(|index| Some((index, note.steps.get(index)?))) else {
+            return without_field;
         };
-        // The only account that a client blames itself is that of a sweep.
-        let is_sweep = swept.is_some() || (note.is_doomed && !step.is_derived());
+        let field = match index.checked_sub(note.steps.len() - note.own_steps().len()) {
+            Some(own) => pointer("transfers", own),
+            None => pointer("amounts", index).filter(|_| step.effect != Effect::Released),
+        };
+        // The engine names no account for a failed sweep, so the culprit is its paying account.
+        let is_sweep = failed_sweep.is_some() || (note.is_doomed && !step.is_derived());
         let party = [&step.from, &step.to].into_iter().find(|party| is_sweep || Some(party.id) == account);
         Culprit { field, transfer: Some(index), account: party.map(|party| party.name.clone()) }
     }

@@ -117,7 +117,8 @@ pub struct Account {
     pub frozen: Freeze,
     /// With [`Rule::NoOverdraft`]: how far `available` may fall below zero.
     pub overdraft_limit: Option<Amount>,
-    /// With that rule: `available` plus the limit, whatever the freeze. Negative if the debt exceeds the limit.
+    /// With [`Rule::NoOverdraft`]: `available` plus the limit, even if the account is frozen. Negative if the debt
+    /// exceeds the limit.
     pub spendable: Option<Amount>,
     /// Its number, code, flags and totals in smallest units.
     pub raw: model::Account,
@@ -194,7 +195,8 @@ impl ControlsChange {
 pub struct Metadata {
     /// Its pairs.
     pub pairs: BTreeMap<String, String>,
-    /// Whether it has more than one read returns. These are the first by key; deleting some shows the next.
+    /// Whether the account has more pairs than one read returns. `pairs` are the first by key; deleting some reveals
+    /// the next.
     pub is_truncated: bool,
 }
 
@@ -272,7 +274,7 @@ pub struct Receipt {
     /// Whether the outcome existed before the attempt that was answered. The first answer that a caller gets may be a
     /// replay.
     pub replayed: bool,
-    /// What it is.
+    /// The kind of transaction.
     pub kind: ReceiptKind,
     /// The transfers that it captures, releases or reverses, then its own.
     pub transfers: Vec<Line>,

@@ -39,7 +39,7 @@ pub struct Access {
     tokens: BTreeMap<TokenHash, (Grant, Range<usize>)>,
     // One set for all entries, so that a serial number under the wrong name is still revoked.
     revoked: BTreeSet<String>,
-    // Those that are written in the entry of a user.
+    // The revoked certificates that are listed in the entry of a user.
     revoked_of_users: Vec<(UserName, Serial)>,
     // The users that have a `max_amount`, even if it is `unlimited`.
     bounded: BTreeSet<UserName>,

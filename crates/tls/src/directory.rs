@@ -95,7 +95,7 @@ impl Directory {
         let _ = files::write(&self.last_list(), list);
     }
 
-    /// The same for a cluster's first list, which must not replace a later one when `cluster init` is repeated.
+    /// Saves a cluster's first list, which must not replace a later one when `cluster init` is repeated.
     pub fn save_first_list(&self, list: &str) {
         if !self.last_list().exists() {
             self.save_last_list(list);
@@ -143,7 +143,7 @@ impl Directory {
     /// Changes `access.toml`, unless `edit` fails.
     ///
     /// # Errors
-    /// Those of `edit`; or if the file is invalid, or a file operation fails.
+    /// If `edit` fails, the file is invalid, or a file operation fails.
     pub fn edit<T>(&self, edit: impl FnOnce(&mut AccessText) -> Result<T, FileError>) -> Result<T, FileError> {
         let _lock = self.lock()?;
         let mut access = self.read_access()?;

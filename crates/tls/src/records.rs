@@ -85,7 +85,7 @@ impl RecordLayer {
     /// Sends encrypted records with one write. Returns the number of bytes written.
     ///
     /// # Errors
-    /// Those of the socket.
+    /// If writing to the socket fails.
     pub fn send(&mut self, socket: &mut dyn Write) -> io::Result<usize> {
         let count = self.connection.write_tls(socket)?;
         if !self.connection.wants_write() {

@@ -15,12 +15,12 @@ use crate::error::FileError;
 use crate::text::AccessText;
 use crate::token::TokenHash;
 
-/// What errors call the cluster's list.
+/// The name of the cluster's list in error messages.
 pub const LIST: &str = "the access list";
 /// Maximum number of denials of one node.
 pub const DENIALS_LIMIT: usize = 10_000;
 
-/// A token or certificate that one node refuses, whatever the list says. As text: `token ID_BYTES` or
+/// A token or certificate that one node refuses, whatever the list says. As text: `token ID` or
 /// `certificate SERIAL`.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Denial {

@@ -217,17 +217,17 @@ async fn a_change_must_leave_its_caller_an_admin() {
     let other = USER.replace("poster", "admin").replace("pay", "other");
     let with_token = format!("{admin}tokens = ['{token}']\n");
     let now = rules("").with_list(with_token.clone()).unwrap();
-    let mut front = proof.clone();
-    front.names = vec!["n1.node.drachma".to_owned()];
+    let mut http_server = proof.clone();
+    http_server.names = vec!["n1.node.drachma".to_owned()];
     let padded = |bytes: usize| format!("{admin}{}", "#".repeat(bytes - admin.len()));
     for (list, caller, expected) in [
         (padded(ACCESS_LIMIT), (&proof, None), ""),
-        (with_token.clone(), (&front, Some(token)), ""),
+        (with_token.clone(), (&http_server, Some(token)), ""),
         (padded(ACCESS_LIMIT + 1), (&proof, None), "the limit"),
         (format!("{USER}{other}"), (&proof, None), "your own"),
         (format!("{admin}revoked = ['{}']", proof.serial), (&proof, None), "your own"),
-        (admin.clone(), (&front, Some(token)), "your own"),
-        (admin.clone(), (&front, None), "needs the role admin"),
+        (admin.clone(), (&http_server, Some(token)), "your own"),
+        (admin.clone(), (&http_server, None), "needs the role admin"),
         (USER.to_owned(), (&proof, None), "needs a user with the role admin"),
         (format!("{admin}rescue = true"), (&proof, None), "belongs in a node's access.toml"),
         (format!("{admin}ledger = 1"), (&proof, None), "the access list:4: unknown field"),
@@ -241,7 +241,7 @@ async fn a_change_must_leave_its_caller_an_admin() {
         [0, DENIALS_LIMIT].map(|number| full.check_denial(&denial(number), (&proof, None)).is_ok()),
         [true, false]
     );
-    assert!(now.check_denial(&Denial::Token(token.id()), (&front, Some(token))).is_err());
+    assert!(now.check_denial(&Denial::Token(token.id()), (&http_server, Some(token))).is_err());
 }
 
 #[tokio::test]

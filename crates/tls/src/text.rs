@@ -17,7 +17,7 @@ use crate::token::TokenHash;
 pub struct AccessText {
     text: String,
     access: Access,
-    // What errors call it.
+    // The name of this text in error messages.
     place: PathBuf,
 }
 

@@ -382,7 +382,9 @@ fn of_txn(message: &TxnMessage) -> Description {
         TxnMessage::LogPosition(m) => Description::new(format!("{} entries applied", m.applied)),
         TxnMessage::Call(m) => Description::new(format!("{:?}", m.call)),
         TxnMessage::Answer(m) => Description::new(format!("{:?}", m.response)),
-        TxnMessage::AskGuests(m) => Description::new(format!("who are the guests of {} shards?", m.shards.len())),
+        TxnMessage::AskGuests(m) => {
+            Description::new(format!("which accounts have moved into {} shards?", m.shards.len()))
+        }
         TxnMessage::Guests(list) => Description::new(moves::moved_accounts(std::slice::from_ref(list))),
         TxnMessage::Ping(m) => Description::new(if m.is_response { "the path works" } else { "does the path work?" }),
         TxnMessage::Relay(m) => {

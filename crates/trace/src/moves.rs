@@ -8,10 +8,10 @@ use drachma_types::placement::map::Ownership;
 
 pub(crate) fn command(command: &MoveCommand) -> String {
     match command {
-        MoveCommand::Order((_, MoveOrder { shard, generation: term, action })) => match action {
-            MoveAction::Start(to) => format!("move {shard} {term} to {}", to.target),
-            MoveAction::Pause(_) => format!("pause the move of {shard} {term}"),
-            MoveAction::Cancel(_) => format!("cancel the move of {shard} {term}"),
+        MoveCommand::Order((_, MoveOrder { shard, generation, action })) => match action {
+            MoveAction::Start(to) => format!("move {shard} {generation} to {}", to.target),
+            MoveAction::Pause(_) => format!("pause the move of {shard} {generation}"),
+            MoveAction::Cancel(_) => format!("cancel the move of {shard} {generation}"),
         },
         MoveCommand::OrderAccounts((_, AccountOrder { number, action, accounts })) => match action {
             MoveAction::Start(to) => format!("order {number}: move {} accounts to {}", accounts.len(), to.target),
@@ -50,7 +50,7 @@ pub(crate) fn output(output: &MoveOutput) -> String {
         MoveOutput::Forgotten(id) => format!("forgotten {id}"),
         MoveOutput::Progress(copy) => progress(copy),
         MoveOutput::Ended(id) => format!("ended {id}"),
-        MoveOutput::Upgraded(level) => format!("raised to level {level}"),
+        MoveOutput::Upgraded(level) => format!("upgraded to format version {level}"),
         MoveOutput::Closed(_, result) => format!("close: {result:?}"),
     }
 }
@@ -69,7 +69,7 @@ pub(crate) fn owners(owners: &[Ownership]) -> String {
 pub(crate) fn moved_accounts(lists: &[MovedAccountList]) -> String {
     let all: Vec<String> = lists
         .iter()
-        .map(|list| format!("{} guests in {} {}", list.accounts.len(), list.of.shard, list.of.generation))
+        .map(|list| format!("{} moved accounts in {} {}", list.accounts.len(), list.of.shard, list.of.generation))
         .collect();
     all.join(", ")
 }

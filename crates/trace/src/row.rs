@@ -85,10 +85,10 @@ impl Row {
 
     /// A line of the page's data: an array without its trailing empty fields.
     pub fn to_line(&self) -> String {
-        let Row { at, kind: sort, place, name, to, number, words, detail, request } = self;
+        let Row { at, kind, place, name, to, number, words, detail, request } = self;
         let txns: Vec<String> = words.txns.iter().map(|TransferId(id)| format!("{id:x}")).collect();
         let mut cells: Vec<Value> =
-            vec![json!(at), json!(sort.name()), json!(place), json!(name), json!(to), json!(number), json!(words.text)];
+            vec![json!(at), json!(kind.name()), json!(place), json!(name), json!(to), json!(number), json!(words.text)];
         cells.extend([json!(words.parts), json!(txns), json!(detail), json!(request)]);
         let is_empty = |cell: &Value| match cell {
             Value::String(text) => text.is_empty(),

@@ -92,7 +92,7 @@ bugs! {
         "A learner without a leader does not ask whether its admission is chosen.";
     FoundedAnew = "founded-anew", Safety: "Empty replicas found a group that has begun long ago.";
     FounderWithoutOrder = "founder-without-order", Safety:
-        "A new replica that the founding order does not name founds its group alone.";
+        "A new replica that the bootstrap order does not name bootstraps its group alone.";
     ReleasedUnreported = "released-unreported", Safety:
         "A removed replica is deleted before the new members have reported the change.";
     ReportedBeforeDisk = "reported-before-disk", Safety:
@@ -114,19 +114,19 @@ bugs! {
     NoRest = "no-rest", Safety: "Balancing moves a shard again at once.";
     DiskLimitIgnored = "disk-limit-ignored", Safety: "The placer begins a copy to a disk beyond `disk_limit`.";
     FullDiskTakesCopy = "full-disk-takes-copy", Safety:
-        "A group takes the copy of a shard although a disk has no room for it.";
+        "A group takes the copy of a shard although a disk has no space for it.";
     OwnMemoryRejects = "own-memory-rejects", Safety: "A replica rejects holds while its own node lacks memory.";
     FullGroupKeepsHolds = "full-group-keeps-holds", Safety: "A group beyond its limit of holds rejects releases, too.";
     DigestIgnored = "digest-ignored", Liveness: "Replicas tell digests of their states, and nobody compares them.";
     LogTimeBack = "log-time-back", Safety: "Log time is the entry's own, even if it goes back.";
     OwnClockTrusted = "own-clock-trusted", Safety: "A leader dates entries by its own wall clock alone.";
     DateFromLastEntry = "date-from-last-entry", Safety:
-        "The date goes on from the last entry: what passes while nobody leads is lost.";
+        "The date continues from the last entry, so time without a leader is lost.";
     LeadsAlone = "leads-alone", Liveness: "A leader without a quorum does not step down.";
     MissedNotAsked = "missed-not-asked", Liveness: "A follower does not say that it misses something.";
     CatchUpOnce = "catch-up-once", Liveness: "What a replica fetches from another is asked for once.";
     TransferWithoutPhaseOne = "transfer-without-phase-one", Safety:
-        "Who is told to take over leads at once, with the log that it has.";
+        "The target of a leadership transfer leads at once, with the log that it has.";
     ReadWhileHandingOver = "read-while-handing-over", Safety:
         "A leader that hands over proposes nothing, and so serves reads without a quorum round.";
     TransferWithoutEnd = "transfer-without-end", Liveness:
@@ -173,7 +173,7 @@ bugs! {
     DecisionsForgotten = "decisions-forgotten", Safety: "A new leader does not take over what was decided.";
     UndecidedForgotten = "undecided-forgotten", Liveness: "A new leader does not take over what is undecided.";
     ForgottenOnDecision = "forgotten-on-decision", Safety: "A record goes when it is decided.";
-    ForgottenOnSending = "forgotten-on-sending", Safety: "A decision is told once and forgotten.";
+    ForgottenOnSending = "forgotten-on-sending", Safety: "A decision is sent once and forgotten.";
     ResolvedOnReceipt = "resolved-on-receipt", Safety: "A decision is acknowledged before it is applied.";
     PreparedExpires = "prepared-expires", Safety: "What is prepared is let go after a while.";
     HoldsLostAtFailover = "holds-lost-at-failover", Safety: "What is prepared ends with its group's leader.";
@@ -205,7 +205,7 @@ bugs! {
     VotesForgotten = "votes-forgotten", Safety:
         "A target keeps no votes on a bundle that holds nothing there, and votes anew on a copy.";
     VotedAfterEnd = "voted-after-end", Safety:
-        "A target judges the transfers of a bundle anew, although it may have ended that bundle.";
+        "A target checks the transfers of a bundle again, although it may have ended that bundle.";
     OutcomeLeavesHeld = "outcome-leaves-held", Safety:
         "The outcome of a transfer in a bundle does not end an attempt that is held under its id.";
     // The ledger.
@@ -215,7 +215,7 @@ bugs! {
     GapsTooEarly = "gaps-too-early", Safety:
         "A repair takes the gaps of a replica that has applied more entries.";
     RepairInPlace = "repair-in-place", Safety: "A repair changes the file that the last snapshot links.";
-    ChunksMixed = "chunks-mixed", Safety: "A repair mixes the pages of two replicas in a swept chunk.";
+    ChunksMixed = "chunks-mixed", Safety: "A repair mixes the pages of two replicas in a garbage-collected chunk.";
     UnknownDatesEmpty = "unknown-dates-empty", Safety:
         "Rows whose attribute file cannot be opened match no period.";
     RebuildSkipsHoles = "rebuild-skips-holes", Safety: "A rebuilt run lacks the ids of unreadable rows.";
@@ -253,7 +253,7 @@ bugs! {
     BudgetWithoutEnd = "budget-without-end", Liveness: "A user's budget in an entry never runs out.";
     // Planning.
     JudgedOnOwnSample = "judged-on-own-sample", Safety:
-        "A reshard plan is judged on the transactions that it was made from.";
+        "A reshard plan is evaluated on the transactions that it was made from.";
     // Consistency levels.
     SessionBelowToken = "session-below-token", Safety:
         "A replica reads for a session before it has applied what the session knows.";
@@ -270,7 +270,7 @@ bugs! {
     ChainInPart = "chain-in-part", Safety: "Of a chain only the first transfer is posted.";
     ClosedForDebitsOnly = "closed-for-debits-only", Safety: "A closed account takes credits.";
     ExpiryNotTold = "expiry-not-told", Liveness:
-        "The coordinator is not told that the time of a pending transfer is over.";
+        "The coordinator is not notified that a hold has expired.";
     ExpiredOnOneSide = "expired-on-one-side", Safety:
         "The debit account's group ends a pending transfer whose time is over by itself.";
     SessionRevived = "session-revived", Safety: "An unknown session is registered again, silently.";
@@ -295,7 +295,7 @@ bugs! {
     AnyOutcomeCommits = "any-outcome-commits", Safety: "A name that was rejected counts as committed in a condition.";
     ReversalUnordered = "reversal-unordered", Safety:
         "A reversal takes effect although its payment has no outcome yet.";
-    RepeatRedated = "repeat-redated", Safety: "The repeat of a named transaction is told today's date.";
+    RepeatRedated = "repeat-redated", Safety: "The retry of a named transaction gets today's date.";
     BlameNotStored = "blame-not-stored", Safety: "The row of a rejection lacks its cause.";
     CancelWithoutRecord = "cancel-without-record", Safety: "A cancelled name gets no record.";
     AvailableIgnoresHolds = "available-ignores-holds", Safety:
@@ -349,14 +349,14 @@ bugs! {
     DepartedRowsCount = "departed-rows-count", Safety:
         "Lists include the rows that stayed behind when a shard left.";
     PassSkipsSlowExport = "pass-skips-slow-export", Safety:
-        "The shared pass over the history goes past a move that has no room for its rows.";
+        "The shared pass over the history goes past a move that has no space for its rows.";
     SweepDropsCredits = "sweep-drops-credits", Safety:
         "The clean-up removes a transfer whose debit account has left, although its credit account is here.";
     SumsNotCarried = "sums-not-carried", Safety:
         "The money in an arriving shard does not count as sent or received.";
     DepartedIsMissing = "departed-is-missing", Safety:
         "The birth shard takes an account that has left for one that does not exist.";
-    HostTermTooLow = "host-term-too-low", Safety: "A host's term need not exceed that of its guest's former shard.";
+    HostTermTooLow = "host-term-too-low", Safety: "The generation of an account's new shard need not exceed that of its former shard.";
     AccountOutcomesStay = "account-outcomes-stay", Safety:
         "Rejections and cancelled ids do not move with their account.";
     AccountRepliesStay = "account-replies-stay", Safety: "The replies of transactions do not move with their account.";
@@ -399,12 +399,12 @@ bugs! {
         "An arrival raises the timestamp to that of the copied rows, not to that of the commit.";
     KeyChangesStay = "key-changes-stay", Safety: "The recent changes of keys do not move with their shard.";
     DropNotReported = "drop-not-reported", Safety: "A shard drops changes of keys without remembering it.";
-    MarkPassesVote = "mark-passes-vote", Safety: "The mark ignores prepared transactions.";
-    MarkPassesBundle = "mark-passes-bundle", Safety: "The mark ignores open bundles.";
+    MarkPassesVote = "mark-passes-vote", Safety: "The watermark ignores prepared transactions.";
+    MarkPassesBundle = "mark-passes-bundle", Safety: "The watermark ignores open bundles.";
     MarkFromLeadersClock = "mark-from-leaders-clock", Safety:
-        "A leader takes its clock for the mark, without an entry.";
+        "A leader takes its clock for the watermark, without an entry.";
     NowFromMarks = "now-from-marks", Safety:
-        "The present cut is derived from the marks, not from the greatest timestamps.";
+        "The present cut is derived from the watermarks, not from the greatest timestamps.";
     CutByGroups = "cut-by-groups", Safety: "A reader asks each group once, not each shard.";
     CompleteInDoubt = "complete-in-doubt", Safety: "A period counts as complete while a transaction of it is in doubt.";
     // Reports.
@@ -415,10 +415,10 @@ bugs! {
     ReportBeforePeriodEnds = "report-before-period-ends", Safety:
         "A report calls a period complete that has not ended in every group.";
     // The change stream.
-    HoldingsIgnored = "holdings-ignored", Safety: "A reader takes marks that do not cover each shard once.";
-    RowsBeyondMark = "rows-beyond-mark", Safety: "A replica returns the rows of a window that its mark has not passed.";
+    HoldingsIgnored = "holdings-ignored", Safety: "A reader accepts watermarks that do not cover each shard once.";
+    RowsBeyondMark = "rows-beyond-mark", Safety: "A replica returns the rows of a window that its watermark has not passed.";
     RowsOfAnyEpoch = "rows-of-any-epoch", Safety:
-        "A replica returns rows although its shards are not those of the mark.";
+        "A replica returns rows although its shards are not those of the watermark.";
     DepartedRowsRead = "departed-rows-read", Safety: "The stream has the outcomes that a move has left behind.";
     TrimNotPassedOn = "trim-not-passed-on", Safety: "A page does not say that changes of keys are missing.";
     BookmarkSkips = "bookmark-skips", Safety: "A reader's bookmark passes rows that belong to a later window.";
@@ -426,22 +426,22 @@ bugs! {
         "A list takes the positions of records for their order, and stops at the first older one.";
     OutcomesUnfiltered = "outcomes-unfiltered", Safety:
         "The stream shows every reader all outcomes, because they have no ledger.";
-    NewerLevelRead = "newer-level-read", Safety: "A reader continues at a format level above its own.";
+    NewerLevelRead = "newer-level-read", Safety: "A reader continues at a format version above its own.";
     TwinRowsUnpaired = "twin-rows-unpaired", Safety: "A reader pairs the sides of postings by their ids alone.";
     DerivedIdTaken = "derived-id-taken", Safety:
         "An operation may have the id that its transaction derives for another one.";
     DateUnbounded = "date-unbounded", Safety: "Effective dates and expiries may be after 9998.";
     // Format versions.
     LeaderWritesOwnLevel = "leader-writes-own-level", Safety:
-        "A leader writes entries for the level of its build, not of its group.";
+        "A leader writes entries for the format version of its build, not of its group.";
     ApplyFollowsBuild = "apply-follows-build", Safety:
-        "A replica applies entries by the level of its build, not of its group.";
-    RaisedByMajority = "raised-by-majority", Safety: "A level is raised once a majority of the replicas knows it.";
+        "A replica applies entries by the format version of its build, not of its group.";
+    RaisedByMajority = "raised-by-majority", Safety: "An upgrade is finalized once a majority of the replicas supports it.";
     MessageOfOwnLevel = "message-of-own-level", Safety:
-        "A message to another group is written for the level of its sender.";
-    MoveAcrossLevels = "move-across-levels", Safety: "A group takes pieces that are written for another level.";
+        "A message to another group is written for the format version of its sender.";
+    MoveAcrossLevels = "move-across-levels", Safety: "A group takes pieces that are written for another format version.";
     // Backup and restore.
-    StaleScan = "stale-scan", Safety: "A replica returns a page of keys although its mark is below the backup's end.";
+    StaleScan = "stale-scan", Safety: "A replica returns a page of keys although its watermark is below the backup's end.";
     ScanKeepsOldKeys = "scan-keeps-old-keys", Safety: "A scan is added to the keys from before the gap.";
     CutInGap = "cut-in-gap", Safety: "A cut counts as restorable although its keys are not known.";
     OutcomesUnchecked = "outcomes-unchecked", Safety: "A check of a backup compares sums, but not outcomes.";

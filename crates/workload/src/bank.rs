@@ -150,7 +150,7 @@ impl Workload for Bank {
 /// Checks a read of all accounts made after the bank was funded.
 ///
 /// # Errors
-/// What is wrong: an account is missing or below zero, or the total has changed.
+/// If an account is missing or below zero, or the total has changed.
 pub fn check(settings: &Settings, accounts: &[(AccountId, Option<Account>)]) -> Result<(), String> {
     let mut total = 0u128;
     for id in &settings.accounts {

@@ -303,7 +303,7 @@ fn sum(balances: &[Balance]) -> i128 {
 /// Checks a read of all accounts of the bank at one moment: they add up to zero, and no savings are below it.
 ///
 /// # Errors
-/// What is wrong.
+/// Returns a description of the violation.
 pub fn check(settings: &Settings, accounts: impl IntoIterator<Item = Account>) -> Result<(), String> {
     let mut total = 0i128;
     for account in accounts {

@@ -207,7 +207,7 @@ impl WorkloadSpec {
     /// Checks the replies of a query, made at any time.
     ///
     /// # Errors
-    /// What is wrong.
+    /// Returns a description of the violation.
     pub fn check_read(&self, replies: &[Reply]) -> Result<(), String> {
         match self {
             WorkloadSpec::Ycsb(table) => replies.iter().try_for_each(|reply| ycsb::check(table, reply)),
@@ -218,7 +218,7 @@ impl WorkloadSpec {
     /// Checks accounts that were read together.
     ///
     /// # Errors
-    /// What is wrong.
+    /// Returns a description of the violation.
     pub fn check_accounts(&self, accounts: &[(AccountId, Option<Account>)]) -> Result<(), String> {
         match self {
             // Clients read all accounts of the bank only once they have seen it funded.
@@ -247,7 +247,7 @@ impl WorkloadSpec {
     /// Checks the data after all writes have ended.
     ///
     /// # Errors
-    /// What is wrong.
+    /// Returns a description of the violation.
     pub fn check_end(&self, data: &FinalData) -> Result<(), String> {
         match self {
             WorkloadSpec::Transfer(_) | WorkloadSpec::Ycsb(_) => Ok(()), // Covered by the ledger's own sums and the checks of each read.

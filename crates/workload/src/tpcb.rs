@@ -95,13 +95,13 @@ impl JobGenerator for Tpcb {
 /// The sums over accounts, tellers, branches and history.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Sums {
-    /// Of all accounts.
+    /// The sum over all accounts.
     pub accounts: i128,
-    /// Of all tellers.
+    /// The sum over all tellers.
     pub tellers: i128,
-    /// Of all branches.
+    /// The sum over all branches.
     pub branches: i128,
-    /// Of the history.
+    /// The sum over the history.
     pub history: i128,
 }
 

@@ -198,7 +198,7 @@ impl JobGenerator for Ycsb {
 /// Checks the reply to a read of existing records: whole records, and each field with its own value.
 ///
 /// # Errors
-/// What is wrong.
+/// Returns a description of the violation.
 pub fn check(settings: &Settings, reply: &Reply) -> Result<(), String> {
     let Reply::Rows(ScanRows { rows, .. }) = reply else {
         return Err(format!("unexpected response to a scan: {reply:?}"));

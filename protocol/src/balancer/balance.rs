@@ -79,8 +79,8 @@ pub(super) fn propose(
         Ok((moves, gain)) => {
             Some(BalancerProposal { action: BalancerAction::MoveShards(moves), reason: format!("{skew}; {gain}") })
         }
-        Err(why) => {
-            status.obstacle = Some(why);
+        Err(reason) => {
+            status.obstacle = Some(reason);
             None
         }
     }
@@ -172,8 +172,8 @@ fn move_shards(
         SHARD_LIMITS.into_iter().map(within).find(gains_enough)
     };
     let movable: Vec<ShardSize> = state.shards.iter().copied().filter(has_cooled_down).collect();
-    if let Some(RebalancePlan { moves, peak_load: highest, bytes }) = search(&movable, &has_space) {
-        let busy = state.period.mean(|slice| slice.busy) * highest / before;
+    if let Some(RebalancePlan { moves, peak_load, bytes }) = search(&movable, &has_space) {
+        let busy = state.period.mean(|slice| slice.busy) * peak_load / before;
         return Ok((moves, format!("busiest afterwards {busy:.0} %; copies {}", format_size(bytes))));
     }
 

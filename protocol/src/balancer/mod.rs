@@ -62,7 +62,7 @@ pub struct BalancerInput<'a> {
 /// An event that the placer submits itself.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct BalancerProposal {
-    /// What to do.
+    /// The proposed change.
     pub action: BalancerAction,
     /// The explanation for operators.
     pub reason: String,

@@ -21,7 +21,7 @@ pub(super) struct LoadSlice {
     pub(super) busy: f64,
     /// Operations per second.
     pub(super) rate: f64,
-    /// The same, weighted by their cost.
+    /// The operations, weighted by their cost.
     pub(super) load: f64,
     /// The largest sample among its reports.
     pub(super) pairs: Vec<(ShardId, ShardId)>,

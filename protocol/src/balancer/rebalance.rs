@@ -41,11 +41,11 @@ pub(super) struct RebalancePlan {
 #[derive(Clone, Debug)]
 struct Candidate {
     size: ShardSize,
-    /// Those within the shard.
+    /// The operations within the shard.
     within: f64,
-    /// Those with any other shard.
+    /// The operations with any other shard.
     outside: f64,
-    /// Of these, with shards that are in the source.
+    /// The part of `outside` that involves shards that are in the source.
     with_source: f64,
     /// With the shards of each target.
     with_target: [f64; TARGETS],
@@ -149,14 +149,14 @@ fn candidates(
     for size in busiest.into_iter().take(CANDIDATES) {
         index[usize::from(size.shard.0)] = Some(all.len());
         let with_target = [0.0; TARGETS];
-        let with = [0.0; CANDIDATES];
+        let with_candidate = [0.0; CANDIDATES];
         all.push(Candidate {
             size,
             within: 0.0,
             outside: 0.0,
             with_source: 0.0,
             with_target,
-            with_candidate: with,
+            with_candidate,
             has_moved: false,
         });
     }
@@ -237,8 +237,8 @@ impl Search {
         let (Target { load, .. }, bytes) = self.targets[target];
         let target_load = load + within + (with_source + with_others) * SIDE_COST - with_target * (SIDE_COST - 1.0);
         let bytes = all().map(|shard| shard.size.bytes).fold(bytes.unwrap_or_default(), u64::saturating_add);
-        let worth = (self.load - source_load.max(target_load)) / members.len() as f64;
-        SearchStep { members: Vec::new(), target, source_load, target_load, bytes, gain_per_shard: worth }
+        let gain_per_shard = (self.load - source_load.max(target_load)) / members.len() as f64;
+        SearchStep { members: Vec::new(), target, source_load, target_load, bytes, gain_per_shard }
     }
 
     fn apply(&mut self, step: &SearchStep) {

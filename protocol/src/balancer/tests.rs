@@ -195,7 +195,7 @@ impl Cluster {
 
     fn with<T>(&mut self, work: impl FnOnce(&mut LoadObserver, &BalancerInput<'_>) -> T) -> T {
         let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<_>>();
-        let situation = BalancerInput {
+        let input = BalancerInput {
             now: Time(self.seconds * SECOND),
             date: Date(self.seconds * SECOND),
             policy: &self.policy,
@@ -209,7 +209,7 @@ impl Cluster {
             unfinished: self.unfinished.clone(),
             replaced: self.replaced.iter().map(|node| (*node, false)).collect(),
         };
-        work(&mut self.observer, &situation)
+        work(&mut self.observer, &input)
     }
 
     /// Lets time pass. Returns the actions of that time.
@@ -218,14 +218,14 @@ impl Cluster {
         let before = self.done.len();
         while self.seconds < end {
             self.seconds += self.policy.get(Setting::ReportEvery) / SECOND;
-            for node in self.with(|observer, situation| observer.poll(situation)) {
+            for node in self.with(|observer, input| observer.poll(input)) {
                 if !self.down.contains(&node) && !self.cut_from_placer.contains(&node) {
                     let report = self.report(node);
-                    self.with(|observer, situation| observer.on_report(node, &report, situation));
+                    self.with(|observer, input| observer.on_report(node, &report, input));
                 }
             }
             let proposal;
-            (self.outlook, proposal) = self.with(|observer, situation| assess(observer, situation));
+            (self.outlook, proposal) = self.with(|observer, input| assess(observer, input));
             if let Some(proposal) = proposal {
                 self.execute(proposal);
             }

@@ -7,7 +7,7 @@ use crate::ids::{ClusterId, NodeId};
 use crate::planted::{Bug, planted};
 use crate::wire::checksum;
 
-/// What a founder says about itself.
+/// The state that a founder, a node of the initial cluster, reports.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum FounderState {
     /// It has no data.
@@ -16,7 +16,7 @@ pub enum FounderState {
     Member(ClusterId),
 }
 
-/// What `init` does next. Unless that ends it, it then asks all founders again.
+/// The next step of `init`. After any step but the last, `init` asks all founders again.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum InitStep {
     /// Pause, because these founders have not answered.

@@ -5,7 +5,7 @@ use crate::placement::cluster::ClusterMap;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::wire_struct;
 
-/// What all founders must agree on.
+/// The settings on which all founders, the nodes of the initial cluster, must agree.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ClusterSpec {
     /// The id of the new cluster.
@@ -78,7 +78,7 @@ pub enum FounderAction {
 pub enum JoinMode {
     /// Its disk is bound to this cluster, and has only missed the order to create it.
     Founder(ClusterSpec),
-    /// It has lost its disk. Its new replicas have no vote until their groups admit them.
+    /// The node has lost its disk. Its new replicas have no vote until their groups admit them.
     WithoutVote,
     /// The cluster does not know it, so it asks to join.
     NewNode,

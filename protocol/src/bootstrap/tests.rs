@@ -34,9 +34,9 @@ impl InitFixture {
             let Some(FounderState::Empty(founder)) = self.answers.get_mut(&node) else { continue };
             match founder.on_order(order) {
                 Some(FounderAction::Store(binding)) => founder.binding = binding,
-                Some(FounderAction::Create(charter)) => {
-                    self.answers.insert(node, FounderState::Member(charter.cluster));
-                    self.created.push(charter);
+                Some(FounderAction::Create(spec)) => {
+                    self.answers.insert(node, FounderState::Member(spec.cluster));
+                    self.created.push(spec);
                 }
                 None => {}
             }
@@ -56,59 +56,63 @@ impl InitFixture {
 fn a_run_that_stalls_at_any_step_agrees_with_another_on_id_and_users() {
     for first in 0..8 {
         for second in 0..8 {
-            let mut site = InitFixture::new(7);
-            let late = site.run(init("a"), first);
-            let later = site.run(init("b"), second);
-            site.deliver(late);
-            site.deliver(later);
-            let end = site.run(init("c"), 10);
-            assert_eq!(site.created, vec![site.created[0].clone(); 3]);
-            assert_eq!(end, InitStep::Done(site.created[0].cluster));
+            let mut fixture = InitFixture::new(7);
+            let late = fixture.run(init("a"), first);
+            let later = fixture.run(init("b"), second);
+            fixture.deliver(late);
+            fixture.deliver(later);
+            let end = fixture.run(init("c"), 10);
+            assert_eq!(fixture.created, vec![fixture.created[0].clone(); 3]);
+            assert_eq!(end, InitStep::Done(fixture.created[0].cluster));
         }
     }
 }
 
 #[test]
 fn nothing_is_bound_until_all_founders_answer_alike_twice() {
-    let mut site = InitFixture::new(7);
-    assert_eq!(site.run(init("a"), 0), InitStep::Send(Vec::new()));
-    site.answers.remove(&NODES[2]);
-    assert_eq!(site.run(init("a"), 10), InitStep::Wait(vec![NODES[2]]));
-    site.answers.insert(NODES[2], FounderState::Empty(EmptyNode { shape: "other".to_owned(), ..empty(NODES[2], 7) }));
-    assert_eq!(site.run(init("a"), 10), InitStep::Refuse(InitRefusal::OtherShape(NODES[2], "other".to_owned())));
-    assert_eq!(site.answers[&NODES[0]], FounderState::Empty(empty(NODES[0], 7)));
+    let mut fixture = InitFixture::new(7);
+    assert_eq!(fixture.run(init("a"), 0), InitStep::Send(Vec::new()));
+    fixture.answers.remove(&NODES[2]);
+    assert_eq!(fixture.run(init("a"), 10), InitStep::Wait(vec![NODES[2]]));
+    fixture
+        .answers
+        .insert(NODES[2], FounderState::Empty(EmptyNode { shape: "other".to_owned(), ..empty(NODES[2], 7) }));
+    assert_eq!(fixture.run(init("a"), 10), InitStep::Refuse(InitRefusal::OtherShape(NODES[2], "other".to_owned())));
+    assert_eq!(fixture.answers[&NODES[0]], FounderState::Empty(empty(NODES[0], 7)));
 }
 
 #[test]
 fn a_record_allows_only_its_own_cluster_until_that_is_replaced() {
-    let mut site = InitFixture::new(7);
-    let InitStep::Create(ClusterSpec { cluster: old, .. }, _) = site.run(init("a"), 5) else { panic!("all are bound") };
+    let mut fixture = InitFixture::new(7);
+    let InitStep::Create(ClusterSpec { cluster: old, .. }, _) = fixture.run(init("a"), 5) else {
+        panic!("all are bound")
+    };
     let again = |replaces| init("a").with_record(Some(old), replaces);
-    assert_eq!(site.run(again(None), 10), InitStep::Done(old));
-    assert_eq!(site.run(again(Some(old)), 10), InitStep::Refuse(InitRefusal::NotEmpty(NODES[0], old)));
+    assert_eq!(fixture.run(again(None), 10), InitStep::Done(old));
+    assert_eq!(fixture.run(again(Some(old)), 10), InitStep::Refuse(InitRefusal::NotEmpty(NODES[0], old)));
 
-    let mut site = InitFixture::new(8);
+    let mut fixture = InitFixture::new(8);
     for replaces in [None, Some(ClusterId(1))] {
-        assert_eq!(site.run(again(replaces), 10), InitStep::Refuse(InitRefusal::Recorded(old)));
+        assert_eq!(fixture.run(again(replaces), 10), InitStep::Refuse(InitRefusal::Recorded(old)));
     }
-    let InitStep::Done(found) = site.run(again(Some(old)), 10) else { panic!("it was told to") };
+    let InitStep::Done(found) = fixture.run(again(Some(old)), 10) else { panic!("it was told to") };
     assert_eq!(
-        site.run(again(None), 0),
+        fixture.run(again(None), 0),
         InitStep::Refuse(InitRefusal::OtherCluster { node: NODES[0], found, expected: old })
     );
 }
 
 #[test]
 fn a_founder_that_was_emptied_or_reconfigured_creates_nothing() {
-    let mut site = InitFixture::new(7);
-    let create = site.run(init("a"), 5);
-    site.answers.insert(NODES[1], FounderState::Empty(empty(NODES[1], 8)));
-    let Some(FounderState::Empty(edited)) = site.answers.get_mut(&NODES[2]) else { panic!("it is only bound") };
+    let mut fixture = InitFixture::new(7);
+    let create = fixture.run(init("a"), 5);
+    fixture.answers.insert(NODES[1], FounderState::Empty(empty(NODES[1], 8)));
+    let Some(FounderState::Empty(edited)) = fixture.answers.get_mut(&NODES[2]) else { panic!("it is only bound") };
     edited.shape.push('!');
     assert_eq!(edited.on_order(InitOrder { seen: edited.clone(), bind: None }), None);
-    site.deliver(create);
-    assert!(matches!(site.run(init("a"), 10), InitStep::Done(_)));
-    assert_eq!(site.created.len(), 1);
+    fixture.deliver(create);
+    assert!(matches!(fixture.run(init("a"), 10), InitStep::Done(_)));
+    assert_eq!(fixture.created.len(), 1);
 }
 
 #[test]
@@ -116,14 +120,14 @@ fn only_a_bound_disk_enters_as_a_first_member() {
     let fact = GroupFact::bootstrap(GroupId(1), vec![NODES[1], NODES[0]], vec![NODES[0]]);
     let mut map = ClusterMap::bootstrap(NODES.map(|node| (node, node.to_string())), [fact.clone()]);
     let cluster = ClusterId(5);
-    let charter = ClusterSpec { cluster, shape: String::new(), users: None };
+    let spec = ClusterSpec { cluster, shape: String::new(), users: None };
     let mut bound = empty(NODES[0], 7);
     assert_eq!(bound.binding.replica(cluster, fact.group, true), None);
-    bound.binding.spec = Some(charter.clone());
+    bound.binding.spec = Some(spec.clone());
     let member = first_members(cluster, &fact)[0];
     assert_eq!((member.node, member.replica), (NODES[0], ReplicaId(2)));
     assert_eq!(bound.binding.replica(cluster, fact.group, true), Some(member.incarnation));
-    assert_eq!(bound.on_cluster(cluster, &map), JoinMode::Founder(charter));
+    assert_eq!(bound.on_cluster(cluster, &map), JoinMode::Founder(spec));
     assert_eq!(bound.binding.replica(ClusterId(6), fact.group, true), None);
     assert_eq!(bound.on_cluster(ClusterId(6), &map), JoinMode::WithoutVote);
 

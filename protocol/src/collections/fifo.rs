@@ -50,7 +50,7 @@ impl<T: Clone> Fifo<T> {
         })
     }
 
-    /// The same, for changing it.
+    /// A mutable reference to the item with this number.
     pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut T> {
         if !self.numbers.contains(&number) {
             return None;

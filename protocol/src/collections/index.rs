@@ -76,7 +76,7 @@ impl<const BITS: u32> HashIndex<BITS> {
         self.peek_hash(self.hasher.hash_one(key))
     }
 
-    /// The same for a key's hash, which all indexes with one seed share: that of [`FixedState`].
+    /// Like `peek`, but takes the key's hash, which all indexes with one seed share: that of [`FixedState`].
     pub(crate) fn peek_hash(&self, hash: u64) -> u64 {
         let (part, upper) = self.locate(hash);
         let part = &self.parts[part];
@@ -88,7 +88,7 @@ impl<const BITS: u32> HashIndex<BITS> {
         self.find_hash(self.hasher.hash_one(key), has_key)
     }
 
-    /// The same for a key's [hash](HashIndex::peek_hash).
+    /// Like `find`, but takes the key's [hash](HashIndex::peek_hash).
     pub(crate) fn find_hash(&self, hash: u64, mut has_key: impl FnMut(u64) -> bool) -> Option<u64> {
         let (part, upper) = self.locate(hash);
         let part = &self.parts[part];
@@ -117,7 +117,7 @@ impl<const BITS: u32> HashIndex<BITS> {
         self.insert_hash(self.hasher.hash_one(key), number);
     }
 
-    /// The same for a key's [hash](HashIndex::peek_hash).
+    /// Like `insert`, but takes the key's [hash](HashIndex::peek_hash).
     pub(crate) fn insert_hash(&mut self, hash: u64, number: u64) {
         assert!(number < (1 << BITS) - 1, "{number} does not fit {BITS} bits");
         let (part, upper) = self.locate(hash);

@@ -4,6 +4,9 @@
 //! Approach", 1990). All replicas of a group apply the same log entries in the same order, so they have the same state
 //! after each entry and produce the same [`ApplyOutput`]s. Only the leader's node acts on the outputs.
 //!
+//! The word *ledger* has two meanings here. The type [`Ledger`] is a group's state machine. An account's ledger is a
+//! number that identifies its currency or asset; a transfer stays within one such ledger.
+//!
 //! **Invariants.**
 //!
 //! - The state and the outputs depend on the log alone, so votes and responses survive a failover. Where behaviour
@@ -13,8 +16,8 @@
 //! - A transaction id takes effect at most once. A retry gets the stored outcome.
 //! - A transaction that has voted yes can always be applied, however the other in-doubt transactions end
 //!   ([`admission`]).
-//! - Money is conserved: in each ledger, debits minus credits equal the amount sent to other groups minus the amount
-//!   received from them. Debits and credits are equal only across the whole cluster.
+//! - Money is conserved: for each ledger number, debits minus credits equal the amount sent to other groups minus the
+//!   amount received from them. Debits and credits are equal only across the whole cluster.
 //!
 //! **Applying an entry** always takes these steps in this order:
 //!
@@ -413,6 +416,7 @@ impl Ledger {
 /// Changes the result of the last entry, like a build that ignores the group's format version.
 #[cfg(any(feature = "planted", debug_assertions))]
 pub(crate) fn end_entry_differently(ledger: &mut Ledger) {
+    // Any replicated value would do. This counter is part of the state's digest, and moves no money.
     ledger.state.clock.ages = ledger.state.clock.ages.saturating_add(1);
 }
 

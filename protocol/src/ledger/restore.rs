@@ -161,14 +161,14 @@ impl Restore {
     fn add_posting(&mut self, &Posting { transfer, sides, kind }: &Posting, stamp: Stamp) {
         let transaction = (kind == PostingKind::Within).then_some(stamp.txn);
         let whole = PostedTransfer { transfer, sides, posted_at: stamp.date, transaction };
-        let named = kind == PostingKind::Alone;
+        let is_outcome = kind == PostingKind::Alone;
         let lead = stamp.moment().lead();
         for shard in self.shards_of([transfer.debit, transfer.credit]) {
             let Some(posted) = with_sides(whole, self.is_in(shard)) else { continue };
             self.push(
                 shard,
                 stamp.by,
-                &ShardRow::Posted(PostedRow { posted, is_outcome: named, by: stamp.by, period: 0, lead }),
+                &ShardRow::Posted(PostedRow { posted, is_outcome, by: stamp.by, period: 0, lead }),
             );
         }
     }
@@ -285,7 +285,9 @@ impl Restore {
 
     fn push(&mut self, shard: ShardId, by: UserNumber, row: &ShardRow) {
         let stream = &mut self.streams[usize::from(shard.0)];
-        if let Some(name) = self.users.name(by).filter(|_| stream.users.insert(by)) {
+        if let Some(name) = self.users.name(by)
+            && stream.users.insert(by)
+        {
             ShardRow::User((by, name.clone())).encode(&mut stream.rows);
         }
         row.encode(&mut stream.rows);
@@ -354,7 +356,7 @@ fn balance_rows<'a>(
     let is_separate =
         |change: &Change| matches!(&change.what, ChangeContent::Posted(posting) if posting.kind != PostingKind::Within);
     let mut legs = Vec::new();
-    let within = Some(stamp.txn).filter(|_| !transaction.iter().any(is_separate));
+    let within = if transaction.iter().any(is_separate) { None } else { Some(stamp.txn) };
     for (transfer, [reserved, released, posted]) in movements(transaction) {
         for (account, is_debit) in [(transfer.debit, true), (transfer.credit, false)] {
             let Some(account) = after(account).filter(|account| account.flags.has(Flags::HISTORY)) else { continue };

@@ -153,7 +153,7 @@ fn committed(record: &CoordinatedTxn) -> SalvagedAttempt {
 /// Adjacent rows of a history that cannot be read.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct LostRows {
-    /// What they are, such as `postings`.
+    /// The kind of rows, such as `postings`.
     pub what: String,
     /// Their number.
     pub count: u64,
@@ -250,7 +250,7 @@ impl<'a> StateSalvager<'a> {
     /// `from`.
     ///
     /// # Errors
-    /// Those of `each`.
+    /// If `each` fails.
     pub(crate) fn rows<E>(
         self,
         from: HistoryCursor,
@@ -274,8 +274,8 @@ impl<'a> StateSalvager<'a> {
             from.outcomes,
             &mut each,
             |position, (id, row)| {
-                // A participant's pinned commit proves the commit. A pinned rejection proves nothing: the id may have had
-                // another outcome at its home.
+                // A participant's pinned commit proves the commit. A pinned rejection proves nothing: the id may have
+                // had another outcome at its home.
                 let is_proof = !row.is_pinned || row.outcome == Outcome::Committed;
                 // An id outside all ranges is not in the stream either: it can never commit, and any group may have
                 // rejected it.

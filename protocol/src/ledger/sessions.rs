@@ -47,9 +47,8 @@ struct SessionRow {
 impl SessionRow {
     fn digest(&self, sum: &mut DigestSum) {
         // The responses have their own sum.
-        let SessionRow { session, owner, last_used: used, waiting, highest_sequence: highest, answers: _, results: _ } =
-            self;
-        sum.row(b's', &[session, owner, used, waiting, highest]);
+        let SessionRow { session, owner, last_used, waiting, highest_sequence, answers: _, results: _ } = self;
+        sum.row(b's', &[session, owner, last_used, waiting, highest_sequence]);
     }
 }
 
@@ -298,20 +297,13 @@ impl SectionRows for SessionsSnapshot {
     }
 
     fn encode(&self, _part: usize, row: usize, out: &mut Vec<u8>) {
-        let Some(SessionRow {
-            session,
-            owner,
-            last_used: used,
-            waiting,
-            highest_sequence: highest,
-            answers,
-            results: _,
-        }) = self.0.at(row)
+        let Some(SessionRow { session, owner, last_used, waiting, highest_sequence, answers, results: _ }) =
+            self.0.at(row)
         else {
             return None::<u8>.encode(out);
         };
         encode_array_len(out, 6);
-        let head: [&dyn Encode; 5] = [session, owner, used, waiting, highest];
+        let head: [&dyn Encode; 5] = [session, owner, last_used, waiting, highest_sequence];
         for field in head.iter() {
             field.encode(out);
         }
@@ -333,17 +325,17 @@ impl Decode for SessionRow {
         reader.array_of(6)?;
         let session = Session::decode(reader)?;
         let owner = UserNumber::decode(reader)?;
-        let used = LogTime::decode(reader)?;
+        let last_used = LogTime::decode(reader)?;
         let waiting = u32::decode(reader)?;
-        let highest = u64::decode(reader)?;
+        let highest_sequence = u64::decode(reader)?;
         let answers: Vec<(u64, Vec<CreateResult>)> = Vec::decode(reader)?;
         let results = answers.iter().map(|(_, results)| results.len()).sum();
         Ok(SessionRow {
             session,
             owner,
-            last_used: used,
+            last_used,
             waiting,
-            highest_sequence: highest,
+            highest_sequence,
             answers: Arc::new(answers.into_iter().collect()),
             results,
         })

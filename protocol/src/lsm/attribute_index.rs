@@ -63,7 +63,7 @@ pub(crate) trait Indexed {
     /// Bits per id in the filters of runs; 12 give 0.3 % false positives, 6 give 10 %.
     const FILTER_BITS: usize = 12;
 
-    /// What rows can be found by.
+    /// A value by which rows are indexed.
     type Attribute: Eq + Hash;
 
     /// The row's attributes.
@@ -92,7 +92,7 @@ pub(crate) trait Indexed {
         None
     }
 
-    /// The id of an encoded row. Flushing calls this forevery row, so implementations should avoid decoding all of it.
+    /// The id of an encoded row. Flushing calls this for every row, so implementations should avoid decoding all of it.
     fn id_in(row: &[u8]) -> Option<TxnId>
     where
         Self: Decode,
@@ -406,17 +406,17 @@ impl AttributeIndex {
     /// accordingly. `row` returns the row at a position; `None` for a gap.
     pub(crate) fn find<T: Indexed>(
         &self,
-        wanted: RowQuery<T::Attribute>,
+        query: RowQuery<T::Attribute>,
         budget: &mut usize,
         row: impl Fn(u64) -> Option<T>,
     ) -> RowMatches<T> {
-        self.find_where(wanted, budget, row, |_| true)
+        self.find_where(query, budget, row, |_| true)
     }
 
     /// Finds the first row, and examines no further one. If the budget ends before, returns where to continue.
     pub(crate) fn first<T: Indexed>(
         &self,
-        wanted: RowQuery<T::Attribute>,
+        query: RowQuery<T::Attribute>,
         budget: &mut usize,
         row: impl Fn(u64) -> Option<T>,
     ) -> Result<Option<T>, u64> {
@@ -426,7 +426,7 @@ impl AttributeIndex {
             is_found.set(true);
             true
         };
-        match self.find_where(RowQuery { limit: 0, ..wanted }, budget, &row, note).next {
+        match self.find_where(RowQuery { limit: 0, ..query }, budget, &row, note).next {
             Some(position) if !is_found.get() => Err(position),
             found => Ok(found.and_then(row)),
         }
@@ -435,21 +435,21 @@ impl AttributeIndex {
     /// Like [`AttributeIndex::find`], but only the rows that satisfy `is_wanted`.
     pub(crate) fn find_where<T: Indexed>(
         &self,
-        wanted: RowQuery<T::Attribute>,
+        query: RowQuery<T::Attribute>,
         budget: &mut usize,
         row: impl Fn(u64) -> Option<T>,
         is_wanted: impl Fn(&T) -> bool,
     ) -> RowMatches<T> {
-        let RowQuery { attribute: of, ledgers, mut positions, dates, dated, newest_first: newest, limit } = wanted;
+        let RowQuery { attribute: of, ledgers, mut positions, dates, dated, newest_first, limit } = query;
         let entries = entries(self.hash(&of), ledgers.as_deref());
         let is_in_ledgers = |row: &T| ledgers.as_ref().is_none_or(|ledgers| ledgers.contains(&row.ledger()));
         let mut rows = Vec::new();
         while !positions.is_empty() {
-            let edge = if newest { positions.end - 1 } else { positions.start };
+            let edge = if newest_first { positions.end - 1 } else { positions.start };
             let first = edge - edge % self.rows_per_run as u64;
             if !self.dates[edge as usize / self.rows_per_run].overlap(&dates, dated) {
                 // Free of charge: skipping a billion rows takes less time than reading a page.
-                if newest {
+                if newest_first {
                     positions.end = first;
                 } else {
                     positions.start = first + self.rows_per_run as u64;
@@ -463,7 +463,7 @@ impl AttributeIndex {
                 return RowMatches { rows, next: Some(edge) };
             };
             *budget = budget.saturating_sub(entries.len() / LEDGERS_PER_UNIT);
-            if newest {
+            if newest_first {
                 candidates.reverse();
             }
             for position in
@@ -485,7 +485,7 @@ impl AttributeIndex {
                 }
                 rows.push(found);
             }
-            if newest {
+            if newest_first {
                 positions.end = first;
             } else {
                 positions.start = first + self.rows_per_run as u64;
@@ -658,7 +658,7 @@ mod tests {
         index
     }
 
-    fn pages(index: &AttributeIndex, rows: Range<u64>, newest: bool, limit: usize, budget: usize) -> Vec<u64> {
+    fn pages(index: &AttributeIndex, rows: Range<u64>, newest_first: bool, limit: usize, budget: usize) -> Vec<u64> {
         pages_of(
             index,
             RowQuery {
@@ -667,26 +667,26 @@ mod tests {
                 dated: DateBasis::Posted,
                 positions: rows,
                 dates: ALL,
-                newest_first: newest,
+                newest_first,
                 limit,
             },
             budget,
         )
     }
 
-    fn pages_of(index: &AttributeIndex, wanted: RowQuery<u64>, budget: usize) -> Vec<u64> {
-        let newest = wanted.newest_first;
-        let limit = wanted.limit;
+    fn pages_of(index: &AttributeIndex, query: RowQuery<u64>, budget: usize) -> Vec<u64> {
+        let newest_first = query.newest_first;
+        let limit = query.limit;
         let mut found = Vec::new();
-        let mut left = wanted.positions.clone();
+        let mut left = query.positions.clone();
         loop {
             let mut allowed = budget;
-            let page = index.find(RowQuery { positions: left.clone(), ..wanted.clone() }, &mut allowed, row);
+            let page = index.find(RowQuery { positions: left.clone(), ..query.clone() }, &mut allowed, row);
             assert!(page.rows.len() <= limit && allowed <= budget);
             found.extend(page.rows.into_iter().map(|Row(position)| position));
             match page.next {
                 None => return found,
-                Some(next) if newest => left.end = next + 1,
+                Some(next) if newest_first => left.end = next + 1,
                 Some(next) => left.start = next,
             }
         }
@@ -696,13 +696,13 @@ mod tests {
     fn pages_have_every_row_once_in_both_directions_over_full_runs_and_the_open_one() {
         let index = index();
         for rows in [0..ROWS, 0..1, 7..8, RUN - 3..RUN + 9, 2 * RUN..3 * RUN, ROWS - 1..ROWS, 5..5] {
-            let mut wanted: Vec<u64> = rows.clone().filter(|row| row % 7 == 3 || row % 7 == 2).collect();
+            let mut expected_rows: Vec<u64> = rows.clone().filter(|row| row % 7 == 3 || row % 7 == 2).collect();
             for (limit, budget) in [(1, 2), (100, 2), (1024, 3), (usize::MAX, SEARCH_BUDGET)] {
-                assert_eq!(pages(&index, rows.clone(), false, limit, budget), wanted, "{rows:?}");
+                assert_eq!(pages(&index, rows.clone(), false, limit, budget), expected_rows, "{rows:?}");
             }
-            wanted.reverse();
+            expected_rows.reverse();
             for (limit, budget) in [(1, 2), (100, 2), (1024, 3), (usize::MAX, SEARCH_BUDGET)] {
-                assert_eq!(pages(&index, rows.clone(), true, limit, budget), wanted, "{rows:?}");
+                assert_eq!(pages(&index, rows.clone(), true, limit, budget), expected_rows, "{rows:?}");
             }
         }
     }
@@ -711,22 +711,22 @@ mod tests {
     fn dates_that_do_not_grow_with_the_position_are_all_found_and_other_runs_are_not_looked_at() {
         let index = index();
         for dates in [Date(0)..=Date(99), Date(100)..=Date(100), Date(150)..=Date(170), Date(160)..=Date(1000)] {
-            for newest in [false, true] {
+            for newest_first in [false, true] {
                 let is_in = |row: &u64| (row % 7 == 3 || row % 7 == 2) && dates.contains(&Row(*row).date());
                 let mut expected: Vec<u64> = (0..ROWS).filter(is_in).collect();
-                if newest {
+                if newest_first {
                     expected.reverse();
                 }
-                let wanted = RowQuery {
+                let query = RowQuery {
                     attribute: 3,
                     ledgers: None,
                     dated: DateBasis::Posted,
                     positions: 0..ROWS,
                     dates: dates.clone(),
-                    newest_first: newest,
+                    newest_first,
                     limit: 3,
                 };
-                assert_eq!(pages_of(&index, wanted, SEARCH_BUDGET), expected, "{dates:?}");
+                assert_eq!(pages_of(&index, query, SEARCH_BUDGET), expected, "{dates:?}");
             }
         }
         let mut budget = SEARCH_BUDGET;
@@ -750,13 +750,13 @@ mod tests {
     #[test]
     fn a_search_stops_when_it_has_looked_at_enough() {
         let index = index();
-        let absent = |newest| RowQuery {
+        let absent = |newest_first| RowQuery {
             attribute: 7,
             ledgers: None,
             dated: DateBasis::Posted,
             positions: 0..ROWS,
             dates: ALL,
-            newest_first: newest,
+            newest_first,
             limit: 10,
         };
         let mut budget = 2;

@@ -50,7 +50,7 @@ impl PositionSet {
 pub(crate) struct GcCost {
     /// Read and written.
     pub(crate) transferred: u64,
-    /// Of files and chunks that were replaced. They take disk space until the next snapshot.
+    /// The bytes of files and chunks that were replaced. They take disk space until the next snapshot.
     pub(crate) replaced: u64,
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct GcCost {
 pub(crate) enum GcStep {
     /// This task has to run.
     Run(StorageTask),
-    /// It waits for a task that is running.
+    /// Wait for a task that is running.
     Wait,
     /// A step has ended.
     Ended(GcCost),
@@ -443,7 +443,7 @@ mod tests {
                 assert!(log.rows(0..end / 64 * 64).all(|(position, _)| !is_removed(position)), "seed {seed}");
                 let positions = 0..log.len();
                 let dates = Date(0)..=Date(u64::MAX);
-                let wanted = RowQuery {
+                let query = RowQuery {
                     attribute: 2,
                     ledgers: None,
                     dated: DateBasis::Posted,
@@ -452,7 +452,7 @@ mod tests {
                     newest_first: false,
                     limit: usize::MAX,
                 };
-                let found = log.index().find(wanted, &mut usize::MAX.clone(), |at| log.at(at));
+                let found = log.index().find(query, &mut usize::MAX.clone(), |at| log.at(at));
                 assert!(log.rows(0..u64::MAX).map(|(_, row)| row).filter(|row| row.position % 5 == 2).eq(found.rows));
                 for known in [0, 1, 66, 131, end - 1] {
                     assert_eq!(fetched(&log, known).sums(), log.sums(), "seed {seed}, {known} rows known");

@@ -330,7 +330,7 @@ impl IdIndex {
         self.forget_absent();
     }
 
-    /// What a new run needs for its filter.
+    /// The parameters for a new run's Bloom filter.
     pub(super) fn filters(&self) -> &FilterParams {
         &self.filters
     }

@@ -1,6 +1,6 @@
 //! Fills the holes in a file of rows with the pages of other replicas.
 //!
-//! A position has the same row on every replica, or a gap that [garbage collection](super::sweep) has left. One gap of
+//! A position has the same row on every replica, or a gap that [garbage collection](super::gc) has left. One gap of
 //! a chunk carries the sums of all its removed rows, so the pages of different replicas only fit together if none of
 //! them has a gap. Otherwise the chunk must come whole from one replica.
 //!
@@ -145,7 +145,7 @@ impl FileRepair {
         }
 
         let is_valid = |(page, (own, gapless)): (&Bytes, (&Option<Bytes>, &Option<Bytes>))| {
-            page.is_empty() || is_page(page, self.is_row) && own.iter().chain(gapless).all(|known| agree(known, page))
+            page.is_empty() || (is_page(page, self.is_row) && own.iter().chain(gapless).all(|known| agree(known, page)))
         };
         if copy.len() > own.len() || !copy.iter().zip(own.iter().zip(&*gapless)).all(is_valid) {
             return Some(CopyOutcome::Invalid);

@@ -239,7 +239,7 @@ impl<'a, T: Clone + Decode> RowScanner<'a, T> {
         self.last.insert((position, row)).1.clone()
     }
 
-    /// The same without keeping a copy.
+    /// Reads the row at a position without keeping a copy.
     pub(crate) fn once(&mut self, position: u64) -> Option<T> {
         let at = position as usize;
         let batch = self.rows.rows_per_chunk * CHUNKS_PER_BATCH;
@@ -488,7 +488,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// Whether the files belong to a log with the same parameters.
     pub(crate) fn fits(&self, links: &LinkedFiles) -> bool {
         let batch = (self.stored.rows_per_chunk * CHUNKS_PER_BATCH) as u64;
-        links.rows() == 0 || links.batch == batch && links.rows().is_multiple_of(self.ids.rows_per_table() as u64)
+        links.rows() == 0 || (links.batch == batch && links.rows().is_multiple_of(self.ids.rows_per_table() as u64))
     }
 
     pub(crate) fn len(&self) -> u64 {
@@ -848,24 +848,24 @@ mod tests {
     /// Checks that every row can be read, however many are flushed.
     fn check(log: &RowLog<Row>, rows: u64) {
         assert!(log.rows(0..u64::MAX).map(|(_, row)| row).eq((0..rows).map(row)), "{rows} rows");
-        for newest in [false, true] {
+        for newest_first in [false, true] {
             let of = 3;
             let dates = Date(0)..=Date(rows);
-            let wanted = RowQuery {
+            let query = RowQuery {
                 attribute: of,
                 ledgers: None,
                 dated: DateBasis::Posted,
                 positions: 1..rows,
                 dates,
-                newest_first: newest,
+                newest_first,
                 limit: usize::MAX,
             };
-            let found = log.index().find(wanted, &mut SEARCH_BUDGET.clone(), |at| log.at(at));
-            let mut wanted: Vec<Row> = (1..rows).filter(|row| row % 7 == 3).map(row).collect();
-            if newest {
-                wanted.reverse();
+            let found = log.index().find(query, &mut SEARCH_BUDGET.clone(), |at| log.at(at));
+            let mut expected_rows: Vec<Row> = (1..rows).filter(|row| row % 7 == 3).map(row).collect();
+            if newest_first {
+                expected_rows.reverse();
             }
-            assert_eq!((found.rows, found.next), (wanted, None), "{rows} rows, newest first: {newest}");
+            assert_eq!((found.rows, found.next), (expected_rows, None), "{rows} rows, newest first: {newest_first}");
         }
         let mut bytes = Vec::new();
         let snapshot = log.snapshot();

@@ -224,10 +224,10 @@ fn can_apply(peer: NodeId, entries: &[Bytes], known: u8, effects: &mut Effects) 
     }
     match entry::unsupported_version(entries, known) {
         Some(version) => {
-            let detail = format!("{peer} sends an entry written by a newer version, at format level {version}");
+            let detail = format!("{peer} sends an entry written by a newer version, at format version {version}");
             effects.notice(Event::IgnoreNewer, detail);
         }
-        None => effects.notice(Event::IgnoreMalformed, format!("{peer} sends bytes that are no entry")),
+        None => effects.notice(Event::IgnoreMalformed, format!("{peer} sends bytes that are not a valid entry")),
     }
     false
 }

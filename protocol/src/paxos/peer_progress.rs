@@ -100,41 +100,41 @@ mod tests {
 
     #[test]
     fn only_less_than_was_acknowledged_before_the_promise_is_suspicious() {
-        let mut memory = PeerProgress::default();
+        let mut progress = PeerProgress::default();
         let replica = ReplicaId(2);
         let own = (ballot(3), Slot(20));
-        memory.record(replica, (ballot(3), Slot(10)));
-        memory.record(replica, (ballot(3), Slot(9)));
-        let contradicts = |promised, reached| memory.contradicts(replica, ballot(promised), reached, own);
+        progress.record(replica, (ballot(3), Slot(10)));
+        progress.record(replica, (ballot(3), Slot(9)));
+        let contradicts = |promised, reached| progress.contradicts(replica, ballot(promised), reached, own);
         assert!(contradicts(4, (ballot(3), Slot(9))), "a shorter log");
         assert!(contradicts(4, (ballot(2), Slot(99))), "an older ballot, however long the log");
         assert!(!contradicts(4, (ballot(3), Slot(10))) && !contradicts(5, (ballot(4), Slot(1))));
         assert!(!contradicts(3, (ballot(3), Slot(9))), "it may have promised before it accepted");
-        assert!(!memory.contradicts(ReplicaId(3), ballot(4), (ballot(0), Slot(0)), own), "nothing is known of it");
+        assert!(!progress.contradicts(ReplicaId(3), ballot(4), (ballot(0), Slot(0)), own), "nothing is known of it");
     }
 
     #[test]
     fn replicas_are_forgotten_that_were_replaced_and_not_those_that_came_later() {
-        let mut memory = PeerProgress::default();
+        let mut progress = PeerProgress::default();
         for replica in 1..=5 {
-            memory.record(ReplicaId(replica), (ballot(3), Slot(10)));
+            progress.record(ReplicaId(replica), (ballot(3), Slot(10)));
         }
         let member = |replica| Member { replica: ReplicaId(replica), node: NodeId(1), incarnation: Incarnation(1) };
-        memory.retain_members(&Members {
+        progress.retain_members(&Members {
             last: ReplicaId(4),
             voters: vec![member(1), member(2), member(4)],
             ..Members::default()
         });
-        let left: Vec<u32> = memory.rows().iter().map(|row| row.replica.0).collect();
+        let left: Vec<u32> = progress.rows().iter().map(|row| row.replica.0).collect();
         assert_eq!(left, [1, 2, 4, 5]);
     }
 
     #[test]
     fn a_replica_that_has_as_much_as_this_one_is_never_suspected() {
-        let mut memory = PeerProgress::default();
-        memory.record(ReplicaId(2), (ballot(u64::MAX - 1), Slot(u64::MAX)));
+        let mut progress = PeerProgress::default();
+        progress.record(ReplicaId(2), (ballot(u64::MAX - 1), Slot(u64::MAX)));
         let last = ballot(u64::MAX);
-        assert!(!memory.contradicts(ReplicaId(2), last, (ballot(3), Slot(10)), (ballot(3), Slot(10))));
-        assert!(memory.contradicts(ReplicaId(2), last, (ballot(3), Slot(9)), (ballot(3), Slot(10))));
+        assert!(!progress.contradicts(ReplicaId(2), last, (ballot(3), Slot(10)), (ballot(3), Slot(10))));
+        assert!(progress.contradicts(ReplicaId(2), last, (ballot(3), Slot(9)), (ballot(3), Slot(10))));
     }
 }

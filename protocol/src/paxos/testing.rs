@@ -328,7 +328,7 @@ impl TestGroup {
         self.submit_as(node, role, call, Grant::UNRESTRICTED);
     }
 
-    /// The same for a user.
+    /// Submits a call with a user's rights.
     pub(super) fn submit_as(&mut self, node: NodeId, role: RoleKind, call: Call, by: Grant) {
         self.requests += 1;
         let origin = Origin { connection: 1, correlation: self.requests };
@@ -592,7 +592,7 @@ fn boot(
     disk.starts += 1;
     let seed = u64::from(node.0) + 100 * disk.starts;
     let promise = recovered.promise;
-    let known_level = if disk.is_upgraded { NEXT } else { FORMAT };
+    let supported_format = if disk.is_upgraded { NEXT } else { FORMAT };
     let ledger = if disk.snapshots.contains_key(&recovered.start) {
         disk.load(recovered.start, seed)
     } else {
@@ -607,7 +607,7 @@ fn boot(
         genesis: genesis(),
         snapshot_every,
         parts: 16,
-        supported_format: known_level,
+        supported_format,
         seed,
     };
     let leader = LeaderConfig {
@@ -620,7 +620,7 @@ fn boot(
         restart_wait: LeaderConfig::restart_wait(Span::from_millis(250)).max(Span::from_millis(disk.start_wait)),
         promise,
         capacity: Capacity::default(),
-        supported_format: known_level,
+        supported_format,
         initial_format: FORMAT,
         first_members,
         seed,

@@ -122,7 +122,7 @@ impl EventDriver {
             .open()
             .any(|event| (event.request.kind, event.state) == (ClusterEventKind::Replace, EventState::Running));
         let cluster = ClusterView { map: &self.map, shards: &self.shards, dead_after, is_repairing, veto };
-        let mut work = DriverOutput::default();
+        let mut output = DriverOutput::default();
 
         self.progress.retain(|number, _| catalog.event(*number).is_some_and(|event| !event.state.has_ended()));
         for event in catalog.open() {
@@ -140,14 +140,14 @@ impl EventDriver {
             reports.silences = next.silent.iter().map(|step| (*step, silence(*step))).collect();
 
             reports.track_only(next.requests, now, &mut self.last_request);
-            reports.send(now, &self.routes, &mut work.calls);
+            reports.send(now, &self.routes, &mut output.calls);
             next.waits.truncate(WAITS_LIMIT);
             *waits = next.waits;
             if !next.stages.is_empty() {
-                work.advances.push(EventAdvance { event: event.number, version: event.version, stages: next.stages });
+                output.advances.push(EventAdvance { event: event.number, version: event.version, stages: next.stages });
             }
         }
-        work
+        output
     }
 
     /// When to run again if nothing happens.

@@ -13,8 +13,8 @@
 //! ```
 //!
 //! The role runs beside the placement group's leader. It makes the same calls as an operator, so the data groups have
-//! no code for it, and no client request depends on it. [`next_steps`] makes all decisions, and a [`EventDriver`] turns
-//! them into calls. The [`balancer`](crate::balancer) submits events of its own.
+//! no code for it, and no client request depends on it. [`next_steps`] makes all decisions, and an [`EventDriver`]
+//! turns them into calls. The [`balancer`](crate::balancer) submits events of its own.
 //!
 //! # Why it is safe
 //!
@@ -148,7 +148,7 @@ impl Placer {
         vec![("phase", "serves".to_owned()), ("events", lines.collect::<Vec<_>>().join("\n"))]
     }
 
-    /// What it knows of a node's disk, for checkers.
+    /// The last known usage of a node's disk, for checkers.
     pub fn disk(&self, node: NodeId) -> Option<DiskUse> {
         self.serving.as_ref()?.policies.observer.disk(node)
     }

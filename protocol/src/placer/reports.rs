@@ -38,7 +38,7 @@ pub struct OutgoingCall {
     pub call: OperatorCall,
 }
 
-/// The state of an [`StepRequest`].
+/// The state of a [`StepRequest`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum RequestState {
     /// Its first call is on its way.
@@ -77,8 +77,11 @@ pub struct RequestTracker {
 
 impl RequestTracker {
     /// The state of a request.
-    pub fn get(&self, ask: &StepRequest) -> &RequestState {
-        self.entries.iter().find(|entry| entry.request == *ask).map_or(&RequestState::Pending, |entry| &entry.report)
+    pub fn get(&self, request: &StepRequest) -> &RequestState {
+        self.entries
+            .iter()
+            .find(|entry| entry.request == *request)
+            .map_or(&RequestState::Pending, |entry| &entry.report)
     }
 
     /// Discards the answers to queries, because the event has changed. The answers to orders remain valid.
@@ -87,15 +90,15 @@ impl RequestTracker {
     }
 
     /// Keeps exactly these requests. New ones take their numbers from `number`.
-    pub(super) fn track_only(&mut self, asks: Vec<StepRequest>, now: Time, number: &mut u64) {
-        self.entries.retain(|entry| asks.contains(&entry.request));
-        for ask in asks {
-            if self.entries.iter().all(|entry| entry.request != ask) {
+    pub(super) fn track_only(&mut self, requests: Vec<StepRequest>, now: Time, number: &mut u64) {
+        self.entries.retain(|entry| requests.contains(&entry.request));
+        for request in requests {
+            if self.entries.iter().all(|entry| entry.request != request) {
                 *number = number.wrapping_add(1);
                 let number = *number;
                 let report = RequestState::Pending;
                 self.entries.push(TrackedRequest {
-                    request: ask,
+                    request,
                     number,
                     report,
                     since: now,

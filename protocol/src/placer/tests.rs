@@ -66,10 +66,10 @@ fn replace(group: GroupId, old: u16, new: u16) -> Goal {
     Goal::Members(MembersGoal { group, roles, even: false })
 }
 
-fn copying(shard: ShardId, term: ShardGeneration, target: GroupId) -> MoveStatus {
+fn copying(shard: ShardId, generation: ShardGeneration, target: GroupId) -> MoveStatus {
     MoveStatus {
         shard,
-        generation: term,
+        generation,
         target,
         phase: MovePhase::Copying,
         bytes: 5,
@@ -93,7 +93,7 @@ impl PlacerFixture {
         let facts = groups.clone().map(|(group, nodes)| GroupFact::bootstrap(group, nodes, Vec::new()));
         let map = ClusterMap::bootstrap((1..=6).map(|node| (NodeId(node), format!("host:{node}"))), facts);
         let shards = ShardMap::new(Layout::hash(100), vec![G1; 100]);
-        let mut world = PlacerFixture {
+        let mut fixture = PlacerFixture {
             now: Time(0),
             placer: Placer::new(ME, Arc::default(), shards.clone(), 0),
             catalog: Catalog::default(),
@@ -109,9 +109,9 @@ impl PlacerFixture {
             orders: Vec::new(),
             answer: None,
         };
-        world.fail_over();
-        world.order(CatalogOrder::Set(vec![(Setting::DeadAfter, DEAD_AFTER * 1000)]));
-        world
+        fixture.fail_over();
+        fixture.order(CatalogOrder::Set(vec![(Setting::DeadAfter, DEAD_AFTER * 1000)]));
+        fixture
     }
 
     /// A new placer begins to serve.
@@ -247,8 +247,8 @@ impl PlacerFixture {
         }
     }
 
-    fn move_order(&mut self, MoveOrder { shard, generation: term, action }: MoveOrder) -> OrderResult {
-        if self.shards.ownership(shard).is_none_or(|current| (current.generation, current.owner) != (term, G1)) {
+    fn move_order(&mut self, MoveOrder { shard, generation, action }: MoveOrder) -> OrderResult {
+        if self.shards.ownership(shard).is_none_or(|current| (current.generation, current.owner) != (generation, G1)) {
             return OrderResult::Outdated;
         }
         let open = self.moves.iter_mut().find(|status| status.shard == shard && status.phase != MovePhase::Cancelled);
@@ -262,7 +262,7 @@ impl PlacerFixture {
             }
             (MoveAction::Start(to), None) => {
                 self.moves.retain(|status| status.shard != shard);
-                self.moves.push(copying(shard, term, to.target));
+                self.moves.push(copying(shard, generation, to.target));
             }
             (_, None) => return OrderResult::NotMoving,
         }
@@ -330,228 +330,240 @@ impl PlacerFixture {
 
 #[test]
 fn a_step_is_logged_before_it_is_ordered_and_the_next_placer_continues_it() {
-    let mut world = PlacerFixture::new();
-    world.down.insert(NodeId(2));
-    world.submit(ClusterEventKind::Move, vec![shard(0)]);
-    world.stalled = Some(Vec::new());
-    world.down = BTreeSet::new();
-    world.run(3_000);
-    let proposals = world.stalled.take().unwrap();
-    assert_eq!((proposals.len(), world.orders.len()), (1, 0));
+    let mut fixture = PlacerFixture::new();
+    fixture.down.insert(NodeId(2));
+    fixture.submit(ClusterEventKind::Move, vec![shard(0)]);
+    fixture.stalled = Some(Vec::new());
+    fixture.down = BTreeSet::new();
+    fixture.run(3_000);
+    let proposals = fixture.stalled.take().unwrap();
+    assert_eq!((proposals.len(), fixture.orders.len()), (1, 0));
 
-    world.stalled = Some(Vec::new());
-    world.apply(proposals);
-    world.run(100);
-    assert_eq!(world.phases(), [MovePhase::Copying]);
+    fixture.stalled = Some(Vec::new());
+    fixture.apply(proposals);
+    fixture.run(100);
+    assert_eq!(fixture.phases(), [MovePhase::Copying]);
     // The placer is lost before it has logged that the order was accepted, and the move ends without one.
-    world.complete_moves();
-    world.stalled = None;
-    world.moves = Vec::new();
-    world.fail_over();
-    world.run(1_000);
-    world.expect(1, EventState::Done, "");
-    assert_eq!((world.catalog.event(1).unwrap().configuration, world.moves.len()), (2, 0));
-    assert_eq!(world.catalog.configurations.newest().owners[0].owner, G2);
+    fixture.complete_moves();
+    fixture.stalled = None;
+    fixture.moves = Vec::new();
+    fixture.fail_over();
+    fixture.run(1_000);
+    fixture.expect(1, EventState::Done, "");
+    assert_eq!((fixture.catalog.event(1).unwrap().configuration, fixture.moves.len()), (2, 0));
+    assert_eq!(fixture.catalog.configurations.newest().owners[0].owner, G2);
 }
 
 #[test]
 fn moves_out_of_a_group_run_in_waves() {
-    let mut world = PlacerFixture::new();
-    world.submit(ClusterEventKind::Move, (0..MOVES_LIMIT as u16 + 2).map(shard).collect());
-    assert_eq!(world.moves.len(), MOVES_LIMIT);
-    world.moves[0].phase = MovePhase::Draining;
-    world.complete_moves();
-    assert_eq!(world.moves.len(), MOVES_LIMIT);
-    world.moves[0].phase = MovePhase::Copying;
+    let mut fixture = PlacerFixture::new();
+    fixture.submit(ClusterEventKind::Move, (0..MOVES_LIMIT as u16 + 2).map(shard).collect());
+    assert_eq!(fixture.moves.len(), MOVES_LIMIT);
+    fixture.moves[0].phase = MovePhase::Draining;
+    fixture.complete_moves();
+    assert_eq!(fixture.moves.len(), MOVES_LIMIT);
+    fixture.moves[0].phase = MovePhase::Copying;
     for _ in 0..2 {
-        world.complete_moves();
+        fixture.complete_moves();
     }
-    world.expect(1, EventState::Done, "");
+    fixture.expect(1, EventState::Done, "");
 }
 
 #[test]
 fn a_repair_pauses_moves_and_they_resume_after_it() {
-    let mut world = PlacerFixture::new();
-    world.submit(ClusterEventKind::Move, vec![shard(0), shard(1)]);
-    world.moves[1].phase = MovePhase::Paused;
-    world.submit(ClusterEventKind::Replace, vec![replace(G1, 3, 5)]);
-    world.expect(1, EventState::Waiting, "waits for event 2");
-    world.expect(2, EventState::Running, "g1: adding n5, removing n3; n5 is 7 entries behind");
-    assert_eq!(world.phases(), [MovePhase::Paused; 2]);
+    let mut fixture = PlacerFixture::new();
+    fixture.submit(ClusterEventKind::Move, vec![shard(0), shard(1)]);
+    fixture.moves[1].phase = MovePhase::Paused;
+    fixture.submit(ClusterEventKind::Replace, vec![replace(G1, 3, 5)]);
+    fixture.expect(1, EventState::Waiting, "waits for event 2");
+    fixture.expect(2, EventState::Running, "g1: adding n5, removing n3; n5 is 7 entries behind");
+    assert_eq!(fixture.phases(), [MovePhase::Paused; 2]);
 
-    let members = world.members[&G1].admit(NodeId(5), Incarnation(2)).retire(NodeId(3));
-    world.members.insert(G1, Members { retired: Vec::new(), ..members });
-    world.run(1_000);
-    world.expect(2, EventState::Done, "");
-    assert_eq!(world.phases(), [MovePhase::Copying, MovePhase::Paused], "an operator has paused the second");
-    world.order(CatalogOrder::Resume(1));
-    assert_eq!(world.phases(), [MovePhase::Copying; 2]);
-    world.order(CatalogOrder::Pause(1));
-    world.order(CatalogOrder::Cancel(1));
-    assert_eq!((world.phases(), world.event(1).0), (vec![MovePhase::Cancelled; 2], EventState::Cancelled));
+    let members = fixture.members[&G1].admit(NodeId(5), Incarnation(2)).retire(NodeId(3));
+    fixture.members.insert(G1, Members { retired: Vec::new(), ..members });
+    fixture.run(1_000);
+    fixture.expect(2, EventState::Done, "");
+    assert_eq!(fixture.phases(), [MovePhase::Copying, MovePhase::Paused], "an operator has paused the second");
+    fixture.order(CatalogOrder::Resume(1));
+    assert_eq!(fixture.phases(), [MovePhase::Copying; 2]);
+    fixture.order(CatalogOrder::Pause(1));
+    fixture.order(CatalogOrder::Cancel(1));
+    assert_eq!((fixture.phases(), fixture.event(1).0), (vec![MovePhase::Cancelled; 2], EventState::Cancelled));
 }
 
 #[test]
 fn a_resumed_event_does_not_wait_for_ever_for_the_moves_of_one_that_has_overtaken_it() {
-    let mut world = PlacerFixture::new();
-    world.submit(ClusterEventKind::Move, vec![shard(0)]);
-    world.order(CatalogOrder::Pause(1));
-    world.submit(ClusterEventKind::Move, vec![shard(1)]);
-    assert_eq!(world.phases(), [MovePhase::Paused, MovePhase::Copying]);
-    world.order(CatalogOrder::Resume(1));
-    world.expect(2, EventState::Waiting, "waits for event 1");
-    assert_eq!(world.phases(), [MovePhase::Copying; 2]);
+    let mut fixture = PlacerFixture::new();
+    fixture.submit(ClusterEventKind::Move, vec![shard(0)]);
+    fixture.order(CatalogOrder::Pause(1));
+    fixture.submit(ClusterEventKind::Move, vec![shard(1)]);
+    assert_eq!(fixture.phases(), [MovePhase::Paused, MovePhase::Copying]);
+    fixture.order(CatalogOrder::Resume(1));
+    fixture.expect(2, EventState::Waiting, "waits for event 1");
+    assert_eq!(fixture.phases(), [MovePhase::Copying; 2]);
 }
 
 #[test]
 fn a_copy_is_refused_at_the_disk_limit_and_cancelled_beyond_it() {
-    let mut world = PlacerFixture::new();
-    world.disks = [(NodeId(4), 81), (NodeId(5), 81)].into();
-    world.fail_over();
-    world.submit(ClusterEventKind::Move, vec![shard(0)]);
-    world.expect(1, EventState::Failed, "the disk of n4 would be 81 % full; disk_limit is 80 %; --force ignores that");
-    world.submit(ClusterEventKind::Replace, vec![replace(G1, 3, 5)]);
-    assert_eq!((world.event(2).0, world.orders.len()), (EventState::Failed, 0));
-    world.order(CatalogOrder::Set(vec![(Setting::DiskLimit, 85)]));
-    world.submit(ClusterEventKind::Move, vec![shard(0)]);
+    let mut fixture = PlacerFixture::new();
+    fixture.disks = [(NodeId(4), 81), (NodeId(5), 81)].into();
+    fixture.fail_over();
+    fixture.submit(ClusterEventKind::Move, vec![shard(0)]);
+    fixture.expect(
+        1,
+        EventState::Failed,
+        "the disk of n4 would be 81 % full; disk_limit is 80 %; --force ignores that",
+    );
+    fixture.submit(ClusterEventKind::Replace, vec![replace(G1, 3, 5)]);
+    assert_eq!((fixture.event(2).0, fixture.orders.len()), (EventState::Failed, 0));
+    fixture.order(CatalogOrder::Set(vec![(Setting::DiskLimit, 85)]));
+    fixture.submit(ClusterEventKind::Move, vec![shard(0)]);
     for (used, phase) in [(90, MovePhase::Copying), (91, MovePhase::Cancelled)] {
-        world.disks.insert(NodeId(4), used);
-        world.run(6_000);
-        assert_eq!(world.phases(), [phase]);
+        fixture.disks.insert(NodeId(4), used);
+        fixture.run(6_000);
+        assert_eq!(fixture.phases(), [phase]);
     }
-    world.expect(3, EventState::Failed, "the disk of n4 is 91 % full; disk_cancel is 90 %");
+    fixture.expect(3, EventState::Failed, "the disk of n4 is 91 % full; disk_cancel is 90 %");
     let forced =
         EventRequest { force: true, ..EventRequest::new(1, ClusterEventKind::Move, String::new(), vec![shard(0)]) };
-    world.order(CatalogOrder::Submit(forced.into()));
-    assert_eq!(world.phases(), [MovePhase::Copying]);
+    fixture.order(CatalogOrder::Submit(forced.into()));
+    assert_eq!(fixture.phases(), [MovePhase::Copying]);
 }
 
 #[test]
 fn a_new_replica_needs_space_for_its_whole_group_but_an_account_does_not() {
-    let mut world = PlacerFixture::new();
+    let mut fixture = PlacerFixture::new();
     let shards =
         (0..100).map(|shard| ShardSize { shard: ShardId(shard), generation: ShardGeneration(1), bytes: 1 }).collect();
     let load = GroupLoad { shards, ..GroupLoad::default() };
-    world.reported = vec![GroupReport { group: G1, load, ..GroupReport::default() }];
-    world.fail_over();
-    world.submit(ClusterEventKind::Replace, vec![replace(G1, 3, 5)]);
-    world.expect(1, EventState::Failed, "the disk of n5 would be 100 % full; disk_limit is 80 %; --force ignores that");
+    fixture.reported = vec![GroupReport { group: G1, load, ..GroupReport::default() }];
+    fixture.fail_over();
+    fixture.submit(ClusterEventKind::Replace, vec![replace(G1, 3, 5)]);
+    fixture.expect(
+        1,
+        EventState::Failed,
+        "the disk of n5 would be 100 % full; disk_limit is 80 %; --force ignores that",
+    );
     let accounts = vec![AccountMove { account: AccountId(7), from: ShardId(0), host: ShardId(1) }];
-    world.submit(ClusterEventKind::Reshard, vec![Goal::Accounts(AccountsGoal { from: G1, to: G2, accounts })]);
-    assert_eq!((world.event(2).0, world.accounts.len()), (EventState::Running, 1));
+    fixture.submit(ClusterEventKind::Reshard, vec![Goal::Accounts(AccountsGoal { from: G1, to: G2, accounts })]);
+    assert_eq!((fixture.event(2).0, fixture.accounts.len()), (EventState::Running, 1));
 }
 
 #[test]
 fn only_a_forced_event_puts_a_majority_into_one_zone() {
-    let mut world = PlacerFixture::new();
-    for (fact, zone) in world.map.nodes.iter_mut().zip("abcdaa".chars()) {
+    let mut fixture = PlacerFixture::new();
+    for (fact, zone) in fixture.map.nodes.iter_mut().zip("abcdaa".chars()) {
         fact.zone = Some(zone.into());
     }
-    world.fail_over();
+    fixture.fail_over();
     let found = Goal::Bootstrap(GroupFact::bootstrap(GroupId(3), nodes(&[4, 5, 6]), Vec::new()).into());
-    world.submit(ClusterEventKind::ScaleUp, vec![found]);
-    world.expect(1, EventState::Failed, "a majority of g3 would be in zone a; --force allows that");
+    fixture.submit(ClusterEventKind::ScaleUp, vec![found]);
+    fixture.expect(1, EventState::Failed, "a majority of g3 would be in zone a; --force allows that");
     let request = EventRequest::new(1, ClusterEventKind::Replace, String::new(), vec![replace(G1, 3, 5)]);
-    world.order(CatalogOrder::Submit(request.clone().into()));
-    assert_eq!((world.event(2).0, world.orders.len()), (EventState::Failed, 0));
-    world.order(CatalogOrder::Submit(EventRequest { id: 2, force: true, ..request }.into()));
-    assert_eq!(world.members[&G1].change.add, [NodeId(5)]);
+    fixture.order(CatalogOrder::Submit(request.clone().into()));
+    assert_eq!((fixture.event(2).0, fixture.orders.len()), (EventState::Failed, 0));
+    fixture.order(CatalogOrder::Submit(EventRequest { id: 2, force: true, ..request }.into()));
+    assert_eq!(fixture.members[&G1].change.add, [NodeId(5)]);
 }
 
 #[test]
 fn other_moves_are_left_alone() {
-    let mut world = PlacerFixture::new();
-    world.submit(ClusterEventKind::Move, vec![shard(0)]);
-    world.moves[0].target = GroupId(3);
-    world.order(CatalogOrder::Cancel(1));
-    world.submit(ClusterEventKind::Move, vec![shard(0)]);
-    world.expect(2, EventState::Failed, "s0 is already moving to g3");
-    assert_eq!((world.phases(), world.orders.len()), (vec![MovePhase::Copying], 1));
+    let mut fixture = PlacerFixture::new();
+    fixture.submit(ClusterEventKind::Move, vec![shard(0)]);
+    fixture.moves[0].target = GroupId(3);
+    fixture.order(CatalogOrder::Cancel(1));
+    fixture.submit(ClusterEventKind::Move, vec![shard(0)]);
+    fixture.expect(2, EventState::Failed, "s0 is already moving to g3");
+    assert_eq!((fixture.phases(), fixture.orders.len()), (vec![MovePhase::Copying], 1));
 }
 
 #[test]
 fn a_move_that_was_cancelled_elsewhere_is_not_started_again() {
-    let mut world = PlacerFixture::new();
-    world.submit(ClusterEventKind::ScaleDown, vec![shard(0), Goal::Close(G1)]);
+    let mut fixture = PlacerFixture::new();
+    fixture.submit(ClusterEventKind::ScaleDown, vec![shard(0), Goal::Close(G1)]);
     // A new leader of the source knows nothing of it.
-    world.moves.clear();
-    world.run(1_000);
-    world.expect(1, EventState::Failed, "the move of s0 to g2 was cancelled; it stays in g1");
-    assert_eq!(world.moves, []);
+    fixture.moves.clear();
+    fixture.run(1_000);
+    fixture.expect(1, EventState::Failed, "the move of s0 to g2 was cancelled; it stays in g1");
+    assert_eq!(fixture.moves, []);
 }
 
 #[test]
 fn a_step_whose_target_dies_is_cancelled_and_a_new_or_stalled_placer_counts_afresh() {
-    let mut world = PlacerFixture::new();
-    world.submit(ClusterEventKind::Move, vec![shard(0)]);
-    world.moves[0].phase = MovePhase::Waiting;
-    world.moves[0].waits_for = Some(G2);
-    world.run(DEAD_AFTER - 1_000);
-    world.fail_over();
-    world.run(DEAD_AFTER - 2_000);
-    world.now = world.now + Span::from_millis(10 * DEAD_AFTER);
-    world.run(100);
-    world.expect(1, EventState::Running, "no response from g2, the target of s0");
-    world.run(2_000);
-    world.expect(1, EventState::Failed, "gave up: no response from g2, the target of s0");
-    assert_eq!(world.phases(), [MovePhase::Cancelled]);
+    let mut fixture = PlacerFixture::new();
+    fixture.submit(ClusterEventKind::Move, vec![shard(0)]);
+    fixture.moves[0].phase = MovePhase::Waiting;
+    fixture.moves[0].waits_for = Some(G2);
+    fixture.run(DEAD_AFTER - 1_000);
+    fixture.fail_over();
+    fixture.run(DEAD_AFTER - 2_000);
+    fixture.now = fixture.now + Span::from_millis(10 * DEAD_AFTER);
+    fixture.run(100);
+    fixture.expect(1, EventState::Running, "no response from g2, the target of s0");
+    fixture.run(2_000);
+    fixture.expect(1, EventState::Failed, "gave up: no response from g2, the target of s0");
+    assert_eq!(fixture.phases(), [MovePhase::Cancelled]);
 }
 
 #[test]
 fn a_drain_names_what_it_waits_for_and_what_it_has_skipped() {
-    let mut world = PlacerFixture::new();
-    world.down.extend(nodes(&[4, 5]));
-    world.submit(ClusterEventKind::Drain, vec![replace(G2, 4, 6), replace(G1, 3, 5)]);
-    world.expect(1, EventState::Running, "g2 has no leader");
-    world.run(DEAD_AFTER + 1_000);
-    world.expect(1, EventState::Running, "gave up: g2 has no leader; g1: adding n5, removing n3; no response from n5");
-    world.run(DEAD_AFTER);
-    world.expect(1, EventState::Failed, "gave up: g2 has no leader");
-    let last = world.catalog.event(1).unwrap().steps[1].stage.skip().unwrap();
-    assert!(last.text.ends_with("no response from n5") && world.members[&G1].is_settled(), "{last:?}");
+    let mut fixture = PlacerFixture::new();
+    fixture.down.extend(nodes(&[4, 5]));
+    fixture.submit(ClusterEventKind::Drain, vec![replace(G2, 4, 6), replace(G1, 3, 5)]);
+    fixture.expect(1, EventState::Running, "g2 has no leader");
+    fixture.run(DEAD_AFTER + 1_000);
+    fixture.expect(
+        1,
+        EventState::Running,
+        "gave up: g2 has no leader; g1: adding n5, removing n3; no response from n5",
+    );
+    fixture.run(DEAD_AFTER);
+    fixture.expect(1, EventState::Failed, "gave up: g2 has no leader");
+    let last = fixture.catalog.event(1).unwrap().steps[1].stage.skip().unwrap();
+    assert!(last.text.ends_with("no response from n5") && fixture.members[&G1].is_settled(), "{last:?}");
 
-    world.down.clear();
-    world.submit(ClusterEventKind::ScaleDown, vec![Goal::Close(G1)]);
-    world.expect(2, EventState::Failed, "g1 has got s0 meanwhile; repeat the command to move it away");
+    fixture.down.clear();
+    fixture.submit(ClusterEventKind::ScaleDown, vec![Goal::Close(G1)]);
+    fixture.expect(2, EventState::Failed, "g1 has got s0 meanwhile; repeat the command to move it away");
 }
 
 #[test]
 fn a_repair_does_not_wait_for_ever_behind_a_direct_change_whose_learner_is_dead() {
-    let mut world = PlacerFixture::new();
-    world.members.get_mut(&G1).unwrap().change.add = nodes(&[6]);
-    world.submit(ClusterEventKind::Replace, vec![replace(G1, 3, 5)]);
-    world.run(2 * DEAD_AFTER);
-    world.expect(1, EventState::Running, "g1 is already adding n6");
-    world.down.insert(NodeId(6));
-    world.run(2 * DEAD_AFTER);
-    world.expect(1, EventState::Failed, "gave up: g1 is already adding n6; no response from n6");
+    let mut fixture = PlacerFixture::new();
+    fixture.members.get_mut(&G1).unwrap().change.add = nodes(&[6]);
+    fixture.submit(ClusterEventKind::Replace, vec![replace(G1, 3, 5)]);
+    fixture.run(2 * DEAD_AFTER);
+    fixture.expect(1, EventState::Running, "g1 is already adding n6");
+    fixture.down.insert(NodeId(6));
+    fixture.run(2 * DEAD_AFTER);
+    fixture.expect(1, EventState::Failed, "gave up: g1 is already adding n6; no response from n6");
 }
 
 #[test]
 fn a_group_is_bootstrapped_only_when_a_majority_has_reserved_its_id() {
-    let mut world = PlacerFixture::new();
+    let mut fixture = PlacerFixture::new();
     let found = |node| Goal::Bootstrap(GroupFact::bootstrap(GroupId(3), nodes(&[node]), Vec::new()).into());
-    world.down.extend(nodes(&[1, 2, 3]));
-    world.submit(ClusterEventKind::ScaleUp, vec![found(5)]);
-    world.expect(1, EventState::Running, "only 3 of 6 nodes have agreed to create g3");
-    assert_eq!(world.map.open_groups().count(), 2);
-    world.down.remove(&NodeId(1));
-    world.run(1_000);
-    world.step(Input::Map(Arc::new(world.map.clone())));
-    world.run(1_000);
-    world.expect(1, EventState::Done, "");
-    world.submit(ClusterEventKind::ScaleUp, vec![found(6)]);
-    world.expect(2, EventState::Failed, "another order has reserved g3 for other nodes; choose another id");
+    fixture.down.extend(nodes(&[1, 2, 3]));
+    fixture.submit(ClusterEventKind::ScaleUp, vec![found(5)]);
+    fixture.expect(1, EventState::Running, "only 3 of 6 nodes have agreed to create g3");
+    assert_eq!(fixture.map.open_groups().count(), 2);
+    fixture.down.remove(&NodeId(1));
+    fixture.run(1_000);
+    fixture.step(Input::Map(Arc::new(fixture.map.clone())));
+    fixture.run(1_000);
+    fixture.expect(1, EventState::Done, "");
+    fixture.submit(ClusterEventKind::ScaleUp, vec![found(6)]);
+    fixture.expect(2, EventState::Failed, "another order has reserved g3 for other nodes; choose another id");
 }
 
 #[test]
 fn a_deposed_placer_refuses_operators_and_sends_nothing() {
-    let mut world = PlacerFixture::new();
-    world.submit(ClusterEventKind::Move, vec![shard(0)]);
-    world.stalled = Some(Vec::new());
-    assert_eq!(world.call(OperatorCall::Catalog(CatalogCall { order: CatalogOrder::Pause(1) })), None);
+    let mut fixture = PlacerFixture::new();
+    fixture.submit(ClusterEventKind::Move, vec![shard(0)]);
+    fixture.stalled = Some(Vec::new());
+    assert_eq!(fixture.call(OperatorCall::Catalog(CatalogCall { order: CatalogOrder::Pause(1) })), None);
     let follow = Follow { leader: Some(NodeId(3)), no_quorum: false };
-    world.step(Input::Message { from: ME, message: Message::Local(LocalMessage::Follow(follow)) });
+    fixture.step(Input::Message { from: ME, message: Message::Local(LocalMessage::Follow(follow)) });
     let refusal = Response::Refused(Refused { why: RefusalReason::NotLeader, leader: follow.leader, after: Span(0) });
-    assert_eq!((world.answer.take(), world.placer.deadline()), (Some(refusal), None));
+    assert_eq!((fixture.answer.take(), fixture.placer.deadline()), (Some(refusal), None));
 }

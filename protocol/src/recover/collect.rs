@@ -45,7 +45,7 @@ pub struct Salvage {
     pub replica: Option<ReplicaLog>,
     /// `None` for a witness, or if the state cannot be loaded. The replica's log still counts as a vote.
     pub contents: Option<SalvagedState>,
-    /// What its node or backup knows of the logs of all groups.
+    /// The log positions that its node or backup knows each group to have reached.
     pub marks: KnownLogMarks,
 }
 wire_struct!(Salvage { cluster, origin, replica, contents, marks });
@@ -55,7 +55,7 @@ wire_struct!(Salvage { cluster, origin, replica, contents, marks });
 pub struct KnownLogMarks {
     /// Entries that were seen chosen.
     pub seen: Vec<(GroupId, LogMark)>,
-    /// Those that an operator has declared false.
+    /// The marks that an operator has declared false.
     pub dismissed: Vec<(GroupId, LogMark)>,
 }
 wire_struct!(KnownLogMarks { seen, dismissed });
@@ -284,7 +284,7 @@ pub struct ApplyStep {
     pub done: u64,
 }
 
-/// What a collector keeps of the state before the tail.
+/// The parts of the state before the tail that go into the salvage.
 struct BeforeTail {
     stage: StateSummary,
     end: HistoryCursor,
@@ -293,8 +293,8 @@ struct BeforeTail {
 
 impl BeforeTail {
     fn of(ledger: &Ledger) -> BeforeTail {
-        let remains = StateSalvager::of(ledger);
-        BeforeTail { stage: remains.summary(), end: ledger.timeline().end(), keys: remains.keys(|_, _| true) }
+        let salvager = StateSalvager::of(ledger);
+        BeforeTail { stage: salvager.summary(), end: ledger.timeline().end(), keys: salvager.keys(|_, _| true) }
     }
 }
 
@@ -454,13 +454,13 @@ impl Collector {
     /// Those of `emit`.
     pub fn finish<E>(self, mut emit: impl FnMut(&SalvageBlock) -> Result<(), E>) -> Result<SalvagedState, E> {
         let BeforeTail { stage, end, keys } = self.before.unwrap_or_else(|| BeforeTail::of(&self.ledger));
-        let remains = StateSalvager::of(&self.ledger);
+        let salvager = StateSalvager::of(&self.ledger);
         let mut writer = BlockWriter::default();
         writer.contents.chosen = stage;
-        writer.contents.accepted = remains.summary();
+        writer.contents.accepted = salvager.summary();
         writer.contents.stopped = self.has_stopped.then_some(self.step.slot);
 
-        let mut lost = remains.rows(end, |row, period, is_tail| writer.write_row(row, period, is_tail, &mut emit))?;
+        let mut lost = salvager.rows(end, |row, period, is_tail| writer.write_row(row, period, is_tail, &mut emit))?;
         // The index of the lost rows may be lost too, but they cannot be newer than the files that held them.
         for rows in lost.iter_mut() {
             rows.to = rows.to.min(Timestamp(self.files_end.0.saturating_sub(1)));
@@ -472,7 +472,7 @@ impl Collector {
             writer.write_row(change.into(), 0, true, &mut emit)?;
         }
 
-        let mut accounts = remains.accounts().peekable();
+        let mut accounts = salvager.accounts().peekable();
         while accounts.peek().is_some() {
             let block = SalvageBlock::Accounts(accounts.by_ref().take(PAGE_BYTES / size_of::<Account>()).collect());
             let number = writer.write_block(&block, &mut emit)?;
@@ -482,7 +482,7 @@ impl Collector {
         // Write a second copy of a shard's keys only if the tail has changed them.
         let versions: BTreeMap<_, _> = keys.iter().map(|table| (table.shard, table.version)).collect();
         writer.write_keys(keys, false, &mut emit)?;
-        writer.write_keys(remains.keys(|shard, version| versions.get(&shard) != Some(&version)), true, &mut emit)?;
+        writer.write_keys(salvager.keys(|shard, version| versions.get(&shard) != Some(&version)), true, &mut emit)?;
         writer.finish(&mut emit)
     }
 }

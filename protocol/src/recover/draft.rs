@@ -1,7 +1,8 @@
 //! Joins the copies of a transaction's rows, and derives the rows that no survivor has.
 //!
-//! Nothing is invented: a derived row follows from a surviving row or from the transaction's own operations. The rows
-//! of a draft stay in the order of the change stream.
+//! The result is a *draft*: a transaction that the merge has yet to keep or leave out. Nothing is invented: a derived
+//! row follows from a surviving row or from the transaction's own operations. The rows of a draft stay in the order of
+//! the change stream.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -155,7 +156,7 @@ impl DraftTransaction {
     }
 
     pub(super) fn is_from(&self, source: usize) -> bool {
-        self.origins.iter().any(|holder| holder.source == source)
+        self.origins.iter().any(|origin| origin.source == source)
     }
 
     pub(super) fn verdict(&self) -> Option<(Outcome, Option<ContentDigest>)> {
@@ -372,7 +373,9 @@ impl DraftTransaction {
             Some(Transition::Switched(switch)) => {
                 let is_closed = books.account(switch.account).map(|account| account.flags.has(Flags::CLOSED));
                 let is_change = is_closed != Some(switch.is_closed);
-                self.unchanged.extend((!is_change).then_some(switch.account));
+                if !is_change {
+                    self.unchanged.push(switch.account);
+                }
                 is_change
             }
             _ => true,

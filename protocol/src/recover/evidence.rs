@@ -59,7 +59,7 @@ struct Vote {
 /// The votes and conflicting rows that can refute an unproven transaction.
 #[derive(Default)]
 pub(super) struct Evidence<'a> {
-    /// What the sources have prepared or just committed.
+    /// The attempts that the sources have prepared or just committed, each with the index of its source.
     doubts: BTreeMap<TxnId, Vec<(usize, &'a SalvagedAttempt)>>,
     votes: BTreeMap<TxnId, Vec<Vote>>,
     /// The exclusive actions of unproven rows, each with whether a proven row performs it too.
@@ -72,13 +72,13 @@ impl<'a> Evidence<'a> {
     pub(super) fn new(sources: &[SalvageSource<'a>]) -> Evidence<'a> {
         let mut evidence = Evidence::default();
         for (source, salvaged) in sources.iter().enumerate() {
-            for stage in salvaged.summaries() {
-                for doubt in &stage.attempts {
-                    evidence.doubts.entry(doubt.txn).or_default().push((source, doubt));
-                    let vote = doubt.since.map(|since| Vote { source, at: since.timestamp, digest: doubt.digest });
-                    evidence.votes.entry(doubt.txn).or_default().extend(vote);
+            for summary in salvaged.summaries() {
+                for attempt in &summary.attempts {
+                    evidence.doubts.entry(attempt.txn).or_default().push((source, attempt));
+                    let vote = attempt.since.map(|since| Vote { source, at: since.timestamp, digest: attempt.digest });
+                    evidence.votes.entry(attempt.txn).or_default().extend(vote);
                 }
-                for (bundle, vote) in &stage.bundles {
+                for (bundle, vote) in &summary.bundles {
                     for transfer in transfers_of(bundle) {
                         let vote = Vote { source, at: vote.at.timestamp, digest: transfer.digest() };
                         evidence.votes.entry(TxnId::from(&transfer)).or_default().push(vote);
@@ -91,19 +91,19 @@ impl<'a> Evidence<'a> {
 
     /// The prepared attempts that match a committed transaction, each with its source.
     pub(super) fn doubts_of(&self, draft: &DraftTransaction) -> Vec<(usize, &'a SalvagedAttempt)> {
-        let mut doubts = self.doubts.get(&draft.txn).cloned().unwrap_or_default();
+        let mut attempts = self.doubts.get(&draft.txn).cloned().unwrap_or_default();
         // A participant may vote without knowing that the home has committed the id long ago.
-        doubts.retain(|(_, doubt)| {
-            doubt.since.is_none_or(|since| since.timestamp <= draft.at.timestamp)
-                && draft.verdict() == Some((Outcome::Committed, Some(doubt.digest)))
+        attempts.retain(|(_, attempt)| {
+            attempt.since.is_none_or(|since| since.timestamp <= draft.at.timestamp)
+                && draft.verdict() == Some((Outcome::Committed, Some(attempt.digest)))
         });
-        doubts
+        attempts
     }
 
     /// The records that the attempts under an id would leave with a commit, apart from their dates.
     pub(super) fn prepared_records(&self, id: TxnId) -> impl Iterator<Item = Record> {
-        let doubts = self.doubts.get(&id).into_iter().flatten();
-        doubts.filter_map(|(_, doubt)| Record::of(doubt.transaction.as_ref()?, Decision::of(None, Date(0))))
+        let attempts = self.doubts.get(&id).into_iter().flatten();
+        attempts.filter_map(|(_, attempt)| Record::of(attempt.transaction.as_ref()?, Decision::of(None, Date(0))))
     }
 
     /// Whether a source still waits for the decision on a transaction. A later vote is for another attempt.
@@ -124,11 +124,11 @@ impl<'a> Evidence<'a> {
     pub(super) fn record(&mut self, proof: RowProof, row: &Change) {
         let own = exclusive_action(&row.what);
         if proof != RowProof::Chosen {
-            self.contested.extend(own.map(|claim| (claim, false)));
+            self.contested.extend(own.map(|action| (action, false)));
             return;
         }
 
-        let own = own.filter(|claim| self.contested.contains_key(claim) && !has_derived_id(row.txn, &row.what));
+        let own = own.filter(|action| self.contested.contains_key(action) && !has_derived_id(row.txn, &row.what));
         let mut taken: Vec<ExclusiveAction> = own.into_iter().collect();
         if row.what.hold().is_none_or(|hold| hold.state != PendingState::Expired) {
             taken.push(ExclusiveAction::Decide(row.txn));
@@ -144,8 +144,8 @@ impl<'a> Evidence<'a> {
                 }
             }
         }
-        for claim in taken {
-            self.contested.entry(claim).and_modify(|is_taken| *is_taken = true);
+        for action in taken {
+            self.contested.entry(action).and_modify(|is_taken| *is_taken = true);
         }
     }
 
@@ -157,9 +157,9 @@ impl<'a> Evidence<'a> {
         transaction: Option<&Transaction>,
         owners: &SourceOwners<'_>,
     ) -> bool {
-        let is_deposed = |holder: &RowSource| self.refuted_tails.contains(&holder.source);
+        let is_refuted = |origin: &RowSource| self.refuted_tails.contains(&origin.source);
         let is_taken = |row: &ChangeContent| {
-            exclusive_action(row).is_some_and(|claim| self.contested.get(&claim) == Some(&true))
+            exclusive_action(row).is_some_and(|action| self.contested.get(&action) == Some(&true))
                 && !has_derived_id(draft.txn, row)
         };
         let accounts = draft.accounts().chain(draft.decided_ids().map(|id| id.first)).map(Subject::Account);
@@ -167,7 +167,7 @@ impl<'a> Evidence<'a> {
         let subjects = accounts.chain(keys).chain(transaction.into_iter().flat_map(Transaction::subjects));
 
         // Chosen entries are a prefix of the log, so nothing after a refuted entry of the same tail was chosen.
-        let follows_refuted_entry = draft.proof == RowProof::Accepted && draft.origins.iter().any(is_deposed);
+        let follows_refuted_entry = draft.proof == RowProof::Accepted && draft.origins.iter().any(is_refuted);
         if follows_refuted_entry || draft.rows.iter().any(is_taken) {
             return true;
         }
@@ -178,7 +178,7 @@ impl<'a> Evidence<'a> {
 
     /// Records that a transaction never happened, which shows that the tails that contain it were not chosen.
     pub(super) fn refute_tails(&mut self, draft: &DraftTransaction) {
-        self.refuted_tails.extend(draft.origins.iter().filter(|holder| holder.is_tail).map(|holder| holder.source));
+        self.refuted_tails.extend(draft.origins.iter().filter(|origin| origin.is_tail).map(|origin| origin.source));
     }
 }
 
@@ -195,8 +195,8 @@ pub(super) fn decided_bundle_rows(sources: &[SalvageSource<'_>]) -> Vec<RowCopy>
     let mut bundles = BTreeMap::<_, (&Bundle, [Option<((RowProof, usize), &BundleVote)>; 2])>::new();
     for (index, source) in sources.iter().enumerate() {
         let of_tail = if source.is_tail_chosen { RowProof::Votes } else { RowProof::Accepted };
-        for (stage, proof) in source.summaries().zip([RowProof::Votes, of_tail]) {
-            for (bundle, vote) in &stage.bundles {
+        for (summary, proof) in source.summaries().zip([RowProof::Votes, of_tail]) {
+            for (bundle, vote) in &summary.bundles {
                 let (_, votes) = bundles.entry(bundle.id).or_insert((bundle, [None; 2]));
                 votes[usize::from(source.group != Some(bundle.id.home))].get_or_insert(((proof, index), vote));
             }
@@ -209,13 +209,13 @@ pub(super) fn decided_bundle_rows(sources: &[SalvageSource<'_>]) -> Vec<RowCopy>
         // The outcome is only as certain as the weaker of the two votes.
         let (proof, source) = home_proof.max(target_proof);
         // A vote may be chosen although its bundle never took effect, so these rows never refute a tail.
-        let holder = RowSource { source, is_tail: false };
+        let origin = RowSource { source, is_tail: false };
         let verdicts: BTreeMap<_, _> = bundle_verdicts(bundle, &home.refused, &target.refused).into_iter().collect();
         for (index, transfer) in (0..).zip(transfers_of(bundle)) {
             if let Some(what) = row_for_verdict(transfer, verdicts.get(&index).copied().unwrap_or(Verdict::Commit)) {
                 let by = bundle.by.of(index).user().cloned();
                 let change = Change { at: home.at.latest(target.at), txn: TxnId::from(&transfer), by, what };
-                rows.push(RowCopy { proof, origin: holder, row: change.into() });
+                rows.push(RowCopy { proof, origin, row: change.into() });
             }
         }
     }

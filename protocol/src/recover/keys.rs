@@ -4,6 +4,9 @@
 //! with it. The writes that the base lacks are added, and those of transactions that are left out are undone. A write
 //! is *hidden* if the base reflects it but no longer has its change. Only the transaction's footprint then reveals it.
 //!
+//! A *footprint* is stored with a transaction's outcome, and counts its effects. The *cut* is the timestamp below which
+//! nothing is lost.
+//!
 //! # Invariant
 //!
 //! A key never keeps a value that a transaction which is left out has written, or one that was computed from such a
@@ -46,18 +49,18 @@ impl BaseCopy<'_> {
     }
 
     fn has(&self, write: &KeyWrite) -> bool {
-        write.origins.iter().any(|holder| holder.source == self.source && (self.copy.is_tail || !holder.is_tail))
+        write.origins.iter().any(|origin| origin.source == self.source && (self.copy.is_tail || !origin.is_tail))
     }
 }
 
 /// The last known writes of a key. A timestamp of 0 means none.
 #[derive(Clone, Default)]
 struct LastWrites {
-    /// The last one that is kept, its value, and whether it follows all writes in the base.
+    /// The last write that is kept, its value, and whether it follows all writes in the base.
     kept: Timestamp,
     value: Option<Value>,
     is_after_base: bool,
-    /// The last one that is left out, and the last of those that the base has.
+    /// The last write that is left out, and the last such write that the base reflects.
     left_out: Timestamp,
     left_out_in_base: Timestamp,
 }
@@ -97,7 +100,7 @@ impl<'a> KeyRecovery<'a> {
         let mut bases = BTreeMap::<ShardId, BaseCopy<'a>>::new();
         let mut backups = BTreeMap::new();
         let mut replaced = BTreeMap::new();
-        let mut steady = BTreeMap::new();
+        let mut unmoved = BTreeMap::new();
         for (index, source) in sources.iter().enumerate() {
             let contents = source.contents;
             if source.rolled_back
@@ -108,7 +111,7 @@ impl<'a> KeyRecovery<'a> {
             }
             if !source.rolled_back && contents.accepted.moved < cut {
                 let owned = contents.accepted.shards.iter().filter(|holding| holding.arrival.is_none());
-                steady.insert(index, owned.map(|holding| holding.shard).collect());
+                unmoved.insert(index, owned.map(|holding| holding.shard).collect());
             }
             // The writes of an uncertain tail are added one by one, so that they need not be undone. Those of a move
             // cannot be.
@@ -138,7 +141,7 @@ impl<'a> KeyRecovery<'a> {
             bases,
             backups,
             replaced,
-            unmoved: steady,
+            unmoved,
             writes: BTreeMap::new(),
             hidden: BTreeMap::new(),
             left_out_parts: BTreeSet::new(),
@@ -211,8 +214,8 @@ impl<'a> KeyRecovery<'a> {
     pub(super) fn has_seen_other_values(&self, draft: &DraftTransaction) -> bool {
         let is_of_other_branch = |key: &Key, write: &KeyWrite| {
             let base = self.base(key).map(|base| base.source);
-            write.origins.iter().all(|holder| Some(holder.source) != base)
-                && write.origins.iter().any(|holder| self.sources[holder.source].rolled_back)
+            write.origins.iter().all(|origin| Some(origin.source) != base)
+                && write.origins.iter().any(|origin| self.sources[origin.source].rolled_back)
         };
         let is_left_out = |part: Option<u32>| match part {
             Some(_) => self.left_out_parts.contains(&part) || self.left_out_parts.contains(&None),
@@ -233,17 +236,18 @@ impl<'a> KeyRecovery<'a> {
         &self,
         draft: &mut DraftTransaction,
         transaction: &Transaction,
-        doubts: &[(usize, &SalvagedAttempt)],
+        attempts: &[(usize, &SalvagedAttempt)],
     ) {
         // Collect the values that the participants computed, read and locked when they voted.
         let mut derived = BTreeMap::new();
         let mut before = BTreeMap::new();
         let mut locked = BTreeMap::new();
-        for (source, doubt) in doubts {
-            let is_valid = |key: &Key| doubt.since.is_none_or(|since| self.is_as_voted(key, *source, since.timestamp));
-            derived.extend(doubt.writes.iter().filter(|(key, _)| is_valid(key)).cloned());
-            for (key, value) in doubt.before.iter().filter(|(key, _)| is_valid(key)) {
-                if doubt.since.is_some() {
+        for (source, attempt) in attempts {
+            let is_valid =
+                |key: &Key| attempt.since.is_none_or(|since| self.is_as_voted(key, *source, since.timestamp));
+            derived.extend(attempt.writes.iter().filter(|(key, _)| is_valid(key)).cloned());
+            for (key, value) in attempt.before.iter().filter(|(key, _)| is_valid(key)) {
+                if attempt.since.is_some() {
                     locked.insert(key, value);
                     before.entry(key).or_insert(value);
                 } else {
@@ -285,7 +289,7 @@ impl<'a> KeyRecovery<'a> {
     pub(super) fn keep(&mut self, draft: &DraftTransaction) {
         for (key, write) in &draft.writes {
             let is_in_tail_of = |base: BaseCopy<'_>| {
-                !base.has(write) && write.origins.iter().any(|holder| holder.source == base.source)
+                !base.has(write) && write.origins.iter().any(|origin| origin.source == base.source)
             };
             let is_after_base = write.origins.is_empty()
                 || self.is_base_before(key, draft.at.timestamp)
@@ -307,7 +311,7 @@ impl<'a> KeyRecovery<'a> {
             let is_applied = draft.proof == RowProof::Chosen && !write.origins.is_empty();
             if self
                 .base(key)
-                .is_some_and(|base| base.has(write) || is_applied && draft.at.timestamp <= base.dropped_until(key))
+                .is_some_and(|base| base.has(write) || (is_applied && draft.at.timestamp <= base.dropped_until(key)))
             {
                 self.writes_mut(key).left_out_in_base = draft.at.timestamp;
             }

@@ -1,5 +1,8 @@
 //! Goes through the transactions of all salvages in the order of their timestamps, and keeps each one or leaves it out.
 //!
+//! The *cut* is the timestamp below which nothing is lost. A *draft* is a transaction reassembled from its surviving
+//! rows, and the *books* are the accounts and holds that result from the transactions kept so far.
+//!
 //! A block is only read when the merge reaches its first row. So memory grows with the accounts, the open holds, the
 //! recent changes of keys, and the ids that damaged shards have decided since the first loss.
 //!
@@ -73,7 +76,7 @@ pub struct Merge<'a> {
     cluster: ClusterId,
     origin: &'a StreamOrigin,
     plan: RecoveryPlan,
-    /// Everything below it is kept.
+    /// Every transaction below this timestamp is kept.
     cut: Timestamp,
     sources: Vec<SalvageSource<'a>>,
     /// The owners of shards among the healthy sources.
@@ -207,8 +210,9 @@ impl<'a> Merge<'a> {
 
     /// A moment after all rows and votes of the sources.
     fn end(&self) -> Moment {
-        let stages = self.sources.iter().flat_map(|source| source.summaries());
-        stages.fold(Moment { timestamp: FIRST_TIMESTAMP, ..Moment::default() }, |end, stage| end.latest(stage.next))
+        let summaries = self.sources.iter().flat_map(|source| source.summaries());
+        summaries
+            .fold(Moment { timestamp: FIRST_TIMESTAMP, ..Moment::default() }, |end, summary| end.latest(summary.next))
     }
 
     /// Merges. `read` returns a block, given the index of its salvage and its number. Returns the date before which
@@ -278,10 +282,10 @@ impl<'a> Merge<'a> {
         let salvage = self.sources[source].salvage;
         let span = block.span.0.max(FIRST_TIMESTAMP)..=block.span.1;
         let proof = self.proof(source, block);
-        let holder = RowSource { source, is_tail: block.is_tail };
+        let origin = RowSource { source, is_tail: block.is_tail };
         match read(salvage, block.number)? {
             SalvageBlock::Rows(rows) if rows.iter().all(|row| span.contains(&row.change.at.timestamp)) => {
-                Ok(rows.into_iter().map(|row| RowCopy { proof, origin: holder, row }).collect())
+                Ok(rows.into_iter().map(|row| RowCopy { proof, origin, row }).collect())
             }
             _ => Err(MergeError::Invalid(salvage).into()),
         }
@@ -320,8 +324,8 @@ impl<'a> Merge<'a> {
         }
 
         let Some(mut draft) = DraftTransaction::join(copies) else { return Ok(()) };
-        let doubts = self.evidence.doubts_of(&draft);
-        if is_planted(Bug::RecoverPresumesAbort) && doubts.iter().any(|(_, doubt)| doubt.since.is_some()) {
+        let attempts = self.evidence.doubts_of(&draft);
+        if is_planted(Bug::RecoverPresumesAbort) && attempts.iter().any(|(_, attempt)| attempt.since.is_some()) {
             return Ok(());
         }
         for row in &draft.rows {
@@ -334,7 +338,7 @@ impl<'a> Merge<'a> {
         if draft.proof == RowProof::Chosen {
             self.check_owners(&draft)?;
         }
-        let transaction = doubts.iter().find_map(|(_, doubt)| doubt.transaction.as_ref());
+        let transaction = attempts.iter().find_map(|(_, attempt)| attempt.transaction.as_ref());
         if self.is_refuted(&draft, transaction) {
             self.evidence.refute_tails(&draft);
             self.leave_out(&draft, OmissionCause::Undecided);
@@ -343,7 +347,7 @@ impl<'a> Merge<'a> {
 
         // Below the cut nothing is lost, so a proven transaction must fit, or the input is corrupt. Any other
         // transaction may depend on a lost one, and is checked before it is kept.
-        let completed = self.complete(&mut draft, transaction, &doubts);
+        let completed = self.complete(&mut draft, transaction, &attempts);
         if draft.proof == RowProof::Chosen && draft.at.timestamp < self.cut {
             if completed.is_err() {
                 let fault = "an account or a hold that it needs is missing".to_owned();
@@ -383,7 +387,7 @@ impl<'a> Merge<'a> {
         // only in an uncertain tail, or only on a fork that the backup did not follow, is not part of it.
         match draft.proof {
             RowProof::Chosen => {
-                draft.origins.iter().all(|holder| self.sources[holder.source].rolled_back)
+                draft.origins.iter().all(|origin| self.sources[origin.source].rolled_back)
                     && at < end_of_backup(&self.sources)
             }
             _ if is_planted(Bug::RecoverTrustsTail) => false,
@@ -397,13 +401,13 @@ impl<'a> Merge<'a> {
         &self,
         draft: &mut DraftTransaction,
         transaction: Option<&Transaction>,
-        doubts: &[(usize, &SalvagedAttempt)],
+        attempts: &[(usize, &SalvagedAttempt)],
     ) -> Result<(), OmissionCause> {
         let may_lack_effects = draft.at.timestamp >= self.cut && !draft.is_single_row();
         let mut has_operations = true;
         if let Some(transaction) = transaction {
             draft.add_record(transaction);
-            self.keys.complete(draft, transaction, doubts);
+            self.keys.complete(draft, transaction, attempts);
             draft.execute((0..).zip(&transaction.operations), &transaction.labels, &self.books)?;
         } else if may_lack_effects
             && !is_planted(Bug::RecoverIgnoresRecords)
@@ -516,7 +520,8 @@ impl<'a> Merge<'a> {
             at >= self.cut || self.sources.iter().any(|source| source.rolled_back && at >= source.watermark.timestamp);
         for id in draft.decided_ids() {
             self.progress.undecided.remove(&id);
-            let may_repeat = self.evidence.is_open(id) || is_after_loss && self.is_damaged(Subject::Account(id.first));
+            let may_repeat =
+                self.evidence.is_open(id) || (is_after_loss && self.is_damaged(Subject::Account(id.first)));
             if may_repeat || self.progress.required_slots.contains(&id) {
                 self.progress.decided.insert(id);
             }
@@ -581,9 +586,8 @@ impl<'a> Merge<'a> {
         read: &mut impl FnMut(usize, u64) -> Result<SalvageBlock, E>,
     ) -> Result<(), E> {
         let state = |account: &Account| {
-            let Account { debits_posted, credits_posted, debits_pending, credits_pending, controls: terms, .. } =
-                *account;
-            ([debits_posted, credits_posted, debits_pending, credits_pending], terms)
+            let Account { debits_posted, credits_posted, debits_pending, credits_pending, controls, .. } = *account;
+            ([debits_posted, credits_posted, debits_pending, credits_pending], controls)
         };
         for source in self.sources.iter().filter(|source| source.is_healthy) {
             for number in &source.contents.accounts {
@@ -676,12 +680,12 @@ fn end_of_backup(sources: &[SalvageSource<'_>]) -> Timestamp {
 /// The transactions on which a source has voted yes.
 fn in_doubt(sources: &[SalvageSource<'_>]) -> BTreeMap<TxnId, OmittedTransaction> {
     let mut votes = Vec::new();
-    for stage in sources.iter().flat_map(|source| source.summaries()) {
-        for doubt in &stage.attempts {
-            let name = doubt.transaction.as_ref().and_then(Transaction::name).cloned();
-            votes.extend(doubt.since.map(|since| (since, doubt.txn, name)));
+    for summary in sources.iter().flat_map(|source| source.summaries()) {
+        for attempt in &summary.attempts {
+            let name = attempt.transaction.as_ref().and_then(Transaction::name).cloned();
+            votes.extend(attempt.since.map(|since| (since, attempt.txn, name)));
         }
-        for (bundle, vote) in &stage.bundles {
+        for (bundle, vote) in &summary.bundles {
             for (index, transfer) in (0..).zip(transfers_of(bundle)) {
                 if vote.refused.binary_search_by_key(&index, |(index, _)| *index).is_err() {
                     votes.push((vote.at, TxnId::from(&transfer), None));

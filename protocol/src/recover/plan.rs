@@ -20,15 +20,15 @@ use crate::quorum::Quorum;
 use crate::time::{Date, Moment};
 use crate::wal::lineage::{Leadership, LogMark};
 
-/// What a merge will use, and what it cannot vouch for.
+/// The sources that a merge will use, and the data that may be lost.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RecoveryPlan {
     /// The groups of which something was collected.
     pub groups: Vec<GroupPlan>,
     /// The shards that no healthy group has.
     pub damaged: Vec<ShardId>,
-    /// Those of them that no replica has, or from which an account has moved to such a place. All that is left of them
-    /// is in the backup, in the rows of other groups, and in copies of unknown age.
+    /// The damaged shards that no collected replica has, or that have moved an account to such a shard. Their data
+    /// survives only in the backup, in the rows of other groups, and in copies of unknown age.
     pub missing: Vec<ShardId>,
     /// The groups that have left neither a majority nor a shard, but which a healthy group needs to end a bundle or a
     /// swap. A closed group looks like a lost one, so it may be among them.
@@ -40,7 +40,7 @@ pub struct RecoveryPlan {
     pub ignores_backup: bool,
 }
 
-/// What is left of a group.
+/// The surviving replicas of a group, and the one that represents it.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct GroupPlan {
     /// The group.
@@ -104,7 +104,7 @@ impl<'a> SalvageSource<'a> {
     }
 
     fn salvaged_shards(self) -> impl Iterator<Item = &'a SalvagedShard> {
-        self.summaries().flat_map(|stage| &stage.shards)
+        self.summaries().flat_map(|summary| &summary.shards)
     }
 }
 
@@ -167,7 +167,7 @@ impl<'a> Candidate<'a> {
         }
         let other = lost.leadership;
         let may_be_shared = |own: &Leadership| {
-            *own == other || own.slot < other.slot && own.ballot.round < other.ballot.round && own.date <= other.date
+            *own == other || (own.slot < other.slot && own.ballot.round < other.ballot.round && own.date <= other.date)
         };
         self.watermark_before(self.contents.chosen.lineage.all().iter().find(|own| !may_be_shared(own))?.slot)
     }
@@ -316,10 +316,10 @@ fn uncovered(
 /// The groups from which a state needs something that does not move with their shards, and since when. A client may
 /// have its answer already: from the refusal of a bundle's target, or from the home of a swap, whose record has the
 /// values that are still to be written.
-fn needed_groups(stage: &StateSummary) -> impl Iterator<Item = (GroupId, Moment)> {
-    let swaps = stage.attempts.iter().filter(|doubt| !doubt.before.is_empty());
+fn needed_groups(summary: &StateSummary) -> impl Iterator<Item = (GroupId, Moment)> {
+    let swaps = summary.attempts.iter().filter(|attempt| !attempt.before.is_empty());
     let homes = swaps.filter_map(|swap| Some((swap.attempt.home, swap.since?)));
-    stage.bundles.iter().map(|(bundle, vote)| (bundle.id.target, vote.at)).chain(homes)
+    summary.bundles.iter().map(|(bundle, vote)| (bundle.id.target, vote.at)).chain(homes)
 }
 
 /// Whether a backup has followed a group after that group was rolled back.
@@ -358,7 +358,7 @@ pub(super) fn plan<'a>(
     // state, wherever they have moved since.
     let stale = sources
         .iter()
-        .filter(|source| source.rolled_back || !source.is_healthy && source.salvaged_shards().count() > 0);
+        .filter(|source| source.rolled_back || (!source.is_healthy && source.salvaged_shards().count() > 0));
     let watermarks = stale.clone().map(|source| source.watermark).chain((!missing.is_empty()).then(Moment::default));
     let healthy = sources.iter().filter(|source| source.is_healthy);
     let covered: BTreeSet<GroupId> = healthy.clone().chain(stale).filter_map(|source| source.group).collect();

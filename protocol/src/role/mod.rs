@@ -36,7 +36,7 @@ pub const CLOCK_INTERVAL: Span = Span::from_millis(100);
 pub struct FreeSpace {
     /// The total free space, including the reserve.
     pub free: u64,
-    /// What the node's replicas need for their next segments and snapshots.
+    /// The bytes that the node's replicas need for their next segments and snapshots.
     pub reserve: u64,
 }
 
@@ -184,7 +184,7 @@ pub trait Role {
         true
     }
 
-    /// What the shell needs to know when it stops this role.
+    /// The state that the role's driver needs when it stops this role.
     fn last_state(&self) -> LastState {
         LastState::default()
     }

@@ -21,7 +21,7 @@ const STEP_BYTES: usize = 1 << 20;
 pub struct ScrubFinding {
     /// The file.
     pub file: DataFile,
-    /// What is wrong with it.
+    /// The damage that was found.
     pub corruption: FileCorruption,
 }
 
@@ -45,17 +45,17 @@ impl ScrubFinding {
 /// What is wrong with a file.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum FileCorruption {
-    /// It does not exist.
+    /// The file does not exist.
     Missing,
-    /// It is a small file, and damaged, missing or older than its mirror.
+    /// A metadata file is damaged, missing or older than its mirror.
     Contents,
-    /// It is damaged, cut off or unreadable at this offset or soon after it. The rest was not checked.
+    /// The file is damaged, truncated or unreadable at this offset or soon after it. The rest was not checked.
     At(u64),
-    /// It is a snapshot, and one of its files is damaged or missing, or both are.
+    /// One or both files of a snapshot are damaged or missing.
     Copies(SnapshotHealth),
-    /// It is a history file with a damaged index, so none of its pages can be found.
+    /// A history file has a damaged index, so none of its pages can be found.
     Index,
-    /// It is a history file with these damaged pages, in ascending order.
+    /// A history file has these damaged pages, in ascending order.
     Pages(Vec<usize>),
 }
 
@@ -133,11 +133,11 @@ impl<'a, D: ScrubDevice> Reader<'a, D> {
     fn read_snapshot(
         &mut self,
         name: SnapshotName,
-        side: SnapshotCopy,
+        copy: SnapshotCopy,
         offset: u64,
         into: &mut [u8],
     ) -> Result<usize, TransientError> {
-        self.file = DataFile::Snapshot(name.group, name.slot, side);
+        self.file = DataFile::Snapshot(name.group, name.slot, copy);
         let bytes = match self.read(offset, into.len()) {
             Ok(bytes) => bytes,
             Err(CheckEnd::Busy) => return Err(TransientError),
@@ -163,12 +163,12 @@ pub(super) struct FileCheck {
     file: DataFile,
     /// Everything before this offset is checked.
     offset: u64,
-    /// Of a segment: the sequence number and the chain that the next record must have.
+    /// For a segment: the sequence number and the chain that the next record must have.
     link: (u64, u32),
     seed: ChecksumSeed,
-    /// Of a segment: whether its records are checked, and only zeros may follow.
+    /// For a segment: whether its records are checked, and only zeros may follow.
     is_past_records: bool,
-    /// Of a history file: where its pages end, once its index is read.
+    /// For a history file: where its pages end, once its index is read.
     ends: Option<Vec<u64>>,
     bad_pages: Vec<usize>,
     snapshot: Option<SnapshotChecker>,
@@ -309,7 +309,7 @@ impl FileCheck {
 
     fn snapshot(&mut self, name: SnapshotName, reader: &mut Reader<'_, impl ScrubDevice>) -> Result<(), CheckEnd> {
         let checker = self.snapshot.get_or_insert_with(|| SnapshotChecker::new(name));
-        match checker.step(&mut |side, offset, into| reader.read_snapshot(name, side, offset, into)) {
+        match checker.step(&mut |copy, offset, into| reader.read_snapshot(name, copy, offset, into)) {
             Ok(None) => Ok(()),
             Ok(Some(verdict)) => Err(if verdict.is_damaged() {
                 CheckEnd::Corrupt(FileCorruption::Copies(verdict))
@@ -400,7 +400,7 @@ pub(super) fn history_files(
         let name = SnapshotName { cluster: inventory.owner.cluster, group, slot };
         let mut reader = Reader::new(device, DataFile::Snapshot(group, slot, SnapshotCopy::Primary));
         let numbers =
-            mirror::linked_files(&mut |side, offset, into| reader.read_snapshot(name, side, offset, into), name)?;
+            mirror::linked_files(&mut |copy, offset, into| reader.read_snapshot(name, copy, offset, into), name)?;
         is_complete &= numbers.is_some();
         files.extend(numbers.into_iter().flatten().map(|number| DataFile::History(group, slot, number)));
     }

@@ -13,7 +13,8 @@ use crate::wal::store::{LogOutline, ReadOnlyStore, WalStore};
 /// A file of a data directory.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum DataFile {
-    /// A file that the device checks itself, by its path in the directory, such as `twins/map`.
+    /// A small metadata file that the device checks itself, identified by its path. For example, `twins/map` is the
+    /// mirror of the cluster map.
     Small(&'static str),
     /// The second copy of a group's promise.
     Promise(GroupId),
@@ -52,13 +53,13 @@ pub struct FileInventory {
 }
 
 impl FileInventory {
-    /// The inventory of an open log whose records are all written, without small files.
+    /// The inventory of an open log whose records are all written, without metadata files.
     pub fn of<D: Device>(store: &WalStore<D>, owner: LogOwner) -> FileInventory {
         let end = store.position();
         FileInventory::new(owner, store.groups(), end.segment + 1 - store.segments(), end, store.outline())
     }
 
-    /// The same for the log of a stopped node.
+    /// The inventory of a stopped node's log, without metadata files.
     pub fn of_stopped<D: Device>(log: &ReadOnlyStore<D>, owner: LogOwner) -> FileInventory {
         let end = log.position();
         let needed = log.groups().values().filter_map(GroupLog::oldest).min();
@@ -82,7 +83,7 @@ impl FileInventory {
         full.map(|(group, (_, start))| (*group, *start))
     }
 
-    /// The files that a start reads.
+    /// The files that a node reads at startup.
     pub(super) fn start_files(&self) -> Vec<DataFile> {
         (self.small_files.iter().copied().map(DataFile::Small))
             .chain(self.replicas.keys().copied().map(DataFile::Promise))
@@ -117,7 +118,7 @@ pub enum ReadError {
     Missing,
     /// The disk cannot read some of the bytes.
     Unreadable,
-    /// See [`Busy`].
+    /// The read may succeed later; see [`TransientError`].
     Busy,
 }
 
@@ -136,7 +137,7 @@ pub trait ScrubDevice {
     /// See [`ReadError`].
     fn read(&mut self, file: DataFile, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64, ReadError>;
 
-    /// Whether a [small file](DataFile::Small) is intact, and as new as its mirror.
+    /// Whether a [metadata file](DataFile::Small) is intact, and as new as its mirror.
     ///
     /// # Errors
     /// If that is not known at the moment.

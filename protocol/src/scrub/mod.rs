@@ -72,9 +72,9 @@ impl ScrubCursor {
 /// The progress of both kinds of passes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ScrubStatus {
-    /// Those over the log, and all other files that a start needs.
+    /// The passes over the log, and all other files that a start needs.
     pub log: PassStatus,
-    /// Those over the history.
+    /// The passes over the history.
     pub history: PassStatus,
 }
 
@@ -194,7 +194,7 @@ struct PassState {
     is_partial: bool,
     /// The number of passes, including the current one, that run at full speed.
     fast_passes: u8,
-    /// What the node had when the files were listed; `None` if they must be listed.
+    /// The node's inventory at the time when the files were listed; `None` if they must be listed.
     inventory: Option<FileInventory>,
     /// Whether the previous file was missing.
     was_missing: bool,

@@ -32,7 +32,7 @@ pub(super) struct AccountLocations {
 struct MissingLists {
     /// The next ones to ask for.
     shards: Vec<(ShardId, ShardGeneration)>,
-    /// Those of the last request.
+    /// The shards and generations in the last request.
     asked: Vec<(ShardId, ShardGeneration)>,
     due: Time,
     tries: u32,

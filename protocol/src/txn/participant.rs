@@ -89,10 +89,9 @@ struct OpenAttempt {
 impl ServingParticipant {
     // Takes over an attempt from the previous leader. A yes vote is repeated from applied state on request.
     fn recover(&mut self, record: InDoubt, counter: u64, cx: &Context<'_>) {
-        let InDoubt { txn, attempt, since, waiting, has_values: yields } = record;
+        let InDoubt { txn, attempt, since, waiting, has_values } = record;
         let vote = (!waiting).then_some((VoteKind::Yes, counter, since));
-        let before =
-            self.insert((txn, attempt), OpenAttempt { vote, has_values: yields, ..OpenAttempt::new(None, cx) });
+        let before = self.insert((txn, attempt), OpenAttempt { vote, has_values, ..OpenAttempt::new(None, cx) });
         assert!(before.is_none(), "an attempt is in doubt only once");
     }
 

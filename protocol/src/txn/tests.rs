@@ -3,8 +3,8 @@
 //!
 //! Groups g1 to g3 own the accounts 1 to 100, 101 to 200 and 201 to 300; g1 has the nodes n1 to n3, and so on. A script
 //! begins with `coordinator` (of g1, on n1) or `participant` (of g2, on n4). A turn follows each command, except for
-//! `at` (which sets the clock) and commands marked `+`. Notation: a transfer is `ID_BYTES:DEBIT->CREDIT:AMOUNT`, a
-//! transaction `ID_BYTES@DEBIT`, an attempt `BALLOT#NUMBER`.
+//! `at` (which sets the clock) and commands marked `+`. Notation: a transfer is `ID:DEBIT->CREDIT:AMOUNT`, a
+//! transaction `ID@DEBIT`, an attempt `BALLOT#NUMBER`.
 
 mod bundles;
 mod memory;

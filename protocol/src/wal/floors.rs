@@ -92,7 +92,7 @@ impl ChosenEntryFinder {
     fn push_chosen(&mut self, slot: Slot, position: RecordPosition) {
         // Within a run, positions rise with slots. A learned entry may have been written after the next one.
         let is_earlier = |last: &EntryIndex| last.get(Slot(slot.0.saturating_sub(1))) > Some(position);
-        if self.chosen.last().is_none_or(|last| slot > last.len() || slot == last.len() && is_earlier(last)) {
+        if self.chosen.last().is_none_or(|last| slot > last.len() || (slot == last.len() && is_earlier(last))) {
             self.chosen.push(EntryIndex::starting_at(slot));
         }
         if let Some(last) = self.chosen.last_mut().filter(|last| slot == last.len()) {
@@ -133,7 +133,7 @@ impl Floors {
 
     pub(super) fn add_group(&mut self, id: GroupId, incarnation: Incarnation) -> Result<(), Corruption> {
         let group = Group { log: Some(GroupLog::new(incarnation)), ..Group::default() };
-        // A break may hide that it has left.
+        // The group may be known already if a break hides the record with which it left.
         match self.groups.insert(id, group) {
             Some(old) if old.salvage.is_none() => Err(InvalidRecord("a group enters that is there already").into()),
             _ => Ok(()),
@@ -187,7 +187,7 @@ impl Floors {
     /// Marks all logs as possibly truncated.
     pub(super) fn mark_truncated(&mut self) {
         for log in self.groups.values_mut().filter_map(|group| group.log.as_mut()) {
-            log.mark_truncated(false);
+            log.mark_maybe_truncated();
         }
     }
 

@@ -61,8 +61,8 @@
 //! Once a node knows that its cluster is bootstrapped, segments have version 2, and the log has a [`summary`]. The
 //! checksums of records, and their field with the segment's number, then depend on the directory's id
 //! ([`segment::ChecksumSeed`]). Recovery skips damage to the next intact record, also past a bad header or a missing
-//! segment. Each group takes its *floor*, which is its newest intact base in a segment or in the summary, and the
-//! unbroken records after it. Then the first matching row decides:
+//! segment. Each group takes its *floor*, which is its newest intact base (a record of its whole voting state) in a
+//! segment or in the summary, and the unbroken records after it. Then the first matching row decides:
 //!
 //! | found | the replica |
 //! |---|---|

@@ -36,7 +36,7 @@ pub struct WalDamage {
     pub segment: u32,
     /// Offset in the segment, in bytes.
     pub offset: u64,
-    /// What is wrong there.
+    /// The kind of damage at that position.
     pub corruption: Corruption,
 }
 
@@ -61,7 +61,7 @@ pub enum Corruption {
     #[error("version {0} of the format, which this build does not know")]
     Version(u16),
     /// An entry is intact, and has a format version that the node does not know.
-    #[error("written by a newer version, at format level {0}")]
+    #[error("written by a newer version, at format version {0}")]
     FormatVersion(u8),
     /// The log belongs to another cluster, node or directory.
     #[error("the segment belongs to {} of cluster {}, directory {}", .0.node, .0.cluster, .0.directory)]
@@ -70,7 +70,7 @@ pub enum Corruption {
     #[error("the segment does not continue the one before")]
     Gap,
     /// A synced record is invalid.
-    #[error("a record is damaged or lost; what stands behind it shows that it was synced")]
+    #[error("a record is damaged or lost; the data after it shows that it was synced")]
     Record,
     /// There is no record at all. A new log has some before it is used.
     #[error("all records are lost")]
@@ -523,7 +523,7 @@ impl Recoverer {
         let kind = RecordKind::ALL.into_iter().find(|kind| *kind as u8 == head.kind);
         let kind = kind.ok_or(Corruption::Kind(head.kind))?;
         if kind != RecordKind::Continued && size - offset - head.length < segment::RECORD_HEAD_BYTES {
-            return Err(InvalidRecord("a record leaves no room for the one that ends the segment").into());
+            return Err(InvalidRecord("a record leaves no space for the one that ends the segment").into());
         }
         match kind {
             RecordKind::Data => self.apply(head.group, &codec::from_slice(body)?)?,
@@ -631,14 +631,14 @@ impl Recoverer {
         let mut groups = floors.into_logs();
         if let Some(gap) = self.gap {
             // Everything is needed, except for the entries that a base says are in a snapshot.
-            let lacks = |log: &GroupLog| !log.holes().is_empty() || log.recovered().lost_tail && !broken.is_empty();
+            let lacks = |log: &GroupLog| !log.holes().is_empty() || (log.recovered().lost_tail && !broken.is_empty());
             let is_cause = damage.is_empty() && (!self.knows_groups || groups.values().any(lacks));
             let is_among_needed = groups.values().filter_map(GroupLog::oldest).any(|oldest| oldest <= gap);
             if gap == cursor.segment || is_cause || is_among_needed {
                 damage.push(self::damage(gap, 0, Corruption::Missing));
             }
         }
-        if cursor.sequence == 0 || !is_second && !damage.is_empty() {
+        if cursor.sequence == 0 || (!is_second && !damage.is_empty()) {
             return Err(damage.into_iter().next().unwrap_or(self::damage(
                 cursor.segment,
                 SEGMENT_HEADER_BYTES,

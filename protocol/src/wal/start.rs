@@ -1,5 +1,8 @@
 //! Decides at startup how far each replica can be trusted, by comparing the log, the summary, the promise files and the
 //! names of the snapshots. It writes nothing: the store makes its conclusions durable.
+//!
+//! Each group's promise file has two *promise slots*, which are unrelated to the slots of the log. A group's *floor* is
+//! the newest intact record of its whole voting state (see `floors`).
 
 use std::collections::BTreeMap;
 
@@ -32,7 +35,7 @@ pub struct LogProblems {
 }
 
 impl LogProblems {
-    /// Whether it includes anything that no crash can cause.
+    /// Whether any of the problems is one that a crash cannot cause.
     pub fn is_damaged(&self) -> bool {
         !self.damage.is_empty() || self.is_summary_damaged || self.is_older_than_promises || !self.lost.is_empty()
     }
@@ -43,11 +46,11 @@ impl LogProblems {
 pub(super) struct StartupCheck {
     pub(super) recovery: Recovery,
     pub(super) problems: LogProblems,
-    /// The slots of each group.
+    /// The contents of each group's promise file.
     pub(super) promises: BTreeMap<GroupId, PromiseSlots>,
-    /// The promises in them that the log lacks.
+    /// The promises in those files that are newer than the log's.
     pub(super) newer: BTreeMap<GroupId, Ballot>,
-    /// The snapshots at which logs must begin instead.
+    /// The groups whose logs must begin at a newer snapshot than they have recorded, each with that snapshot's slot.
     pub(super) snapshots: BTreeMap<GroupId, Slot>,
 }
 
@@ -62,36 +65,41 @@ impl StartupCheck {
     ) -> Result<StartupCheck, StoreError<D::Error>> {
         let mut recovery = recover(device, owner, end, supported_format)?;
         let files = device.snapshots().map_err(StoreError::Device)?;
-        for (group, _) in files.iter().filter(|_| recovery.may_lack_groups) {
-            // It has no floor, and is lost. But its snapshot is moved aside, and not deleted as one that nothing refers
-            // to.
-            recovery.appender.groups.entry(*group).or_insert_with(|| {
-                let mut log = GroupLog::default();
-                log.mark_truncated(true);
-                log
-            });
+        if recovery.may_lack_groups {
+            // A group that has a snapshot but no floor is lost. Give it an empty log, so that its snapshot is moved
+            // aside instead of being deleted as unreferenced.
+            for (group, _) in &files {
+                recovery.appender.groups.entry(*group).or_insert_with(|| {
+                    let mut log = GroupLog::default();
+                    log.mark_tail_lost();
+                    log
+                });
+            }
         }
 
         let groups = recovery.appender.groups();
         let mut promises = BTreeMap::new();
-        for (group, log) in groups.iter().filter(|_| end.is_none()) {
-            let content = device.read_promise(*group).map_err(StoreError::Device)?;
-            if let Some(version) = promise::other_version(&content) {
-                return Err(StoreError::PromiseVersion(*group, version));
+        if end.is_none() {
+            for (group, log) in groups {
+                let content = device.read_promise(*group).map_err(StoreError::Device)?;
+                if let Some(version) = promise::other_version(&content) {
+                    return Err(StoreError::PromiseVersion(*group, version));
+                }
+                promises.insert(*group, PromiseSlots::decode(log.incarnation(), *group, &content));
             }
-            promises.insert(*group, PromiseSlots::decode(log.incarnation(), *group, &content));
         }
 
-        // A slot is written after the log is synced. So a newer promise proves that the log has lost synced records.
+        // A promise file is written after the log is synced. So a newer promise in it proves that the log has lost
+        // synced records.
         let newer = promises.iter().filter_map(|(group, slots)| Some((*group, slots.promise()?)));
         let newer: BTreeMap<_, _> = newer.filter(|(group, promise)| *promise > groups[group].promise()).collect();
 
-        // For the same reason, no crash tears both. But if a slot is damaged and the log has just lost its end, both
-        // copies of a promise may be gone. An older truncation is harmless, because the start that found it has
-        // rewritten both slots.
+        // Because of that order, a crash cannot tear both the log and the promise file. But if a promise slot is
+        // damaged and the log has just lost its end, both copies of a promise may be gone. An older truncation is
+        // harmless, because the startup that found it rewrote both promise slots.
         let is_lost = |group: &GroupId, slots: &PromiseSlots| {
             let is_broken = recovery.broken.contains(group) || !newer.is_empty();
-            is_broken && !slots.is_intact() || groups[group].is_maybe_truncated() && slots.promise().is_none()
+            (is_broken && !slots.is_intact()) || (groups[group].is_maybe_truncated() && slots.promise().is_none())
         };
         let problems = LogProblems {
             maybe_truncated: recovery.maybe_truncated,
@@ -102,9 +110,9 @@ impl StartupCheck {
             lost: promises.iter().filter(|(group, slots)| is_lost(group, slots)).map(|(group, _)| *group).collect(),
         };
         if problems.is_summary_damaged {
-            // Without it, the end of the log may have vanished without a trace.
+            // Without the summary, the end of the log may have vanished without a trace.
             for log in recovery.appender.groups.values_mut() {
-                log.mark_truncated(false);
+                log.mark_maybe_truncated();
             }
         }
 

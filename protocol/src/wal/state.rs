@@ -210,6 +210,16 @@ impl GroupLog {
         self.lost_tail |= lost_tail;
     }
 
+    /// Marks the log as possibly truncated, until the next synchronisation.
+    pub(super) fn mark_maybe_truncated(&mut self) {
+        self.mark_truncated(false);
+    }
+
+    /// Marks the log as provably truncated, until the next synchronisation.
+    pub(super) fn mark_tail_lost(&mut self) {
+        self.mark_truncated(true);
+    }
+
     /// Whether the log may be truncated.
     pub fn is_maybe_truncated(&self) -> bool {
         self.maybe_truncated

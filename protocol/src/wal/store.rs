@@ -103,7 +103,7 @@ pub enum DamagedFile {
     Summary,
 }
 
-/// What a check of a log's files must know, beyond their contents.
+/// The information that is needed to check a log's files, beyond their contents.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct LogOutline {
     /// Whether the log has a summary.

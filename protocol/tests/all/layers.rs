@@ -24,7 +24,7 @@ const ENGINE: &[&[&str]] = &[
     &["ids", "time", "quorum", "durable", "format"],
     &["model", "lsm", "wal"],
     &["placement", "message", "stream"],
-    &["ledger", "balancer", "twin", "bootstrap"],
+    &["ledger", "balancer", "mirror", "bootstrap"],
     &["role"],
     &["paxos", "txn", "placer", "scrub"],
     &["recover"],
@@ -105,7 +105,7 @@ fn may_use(layers: &[&[&str]], user: &str, used: &str) -> bool {
     let (Some(user_at), Some(used_at)) = (layer(user), layer(used)) else {
         panic!("`{user}` or `{used}` has no layer: give it one");
     };
-    user == used || used_at < user_at || used_at == user_at && used_at < 2
+    user == used || used_at < user_at || (used_at == user_at && used_at < 2)
 }
 
 /// The imports in the sources at `folder` that break the `layers`, as `file -> module`.

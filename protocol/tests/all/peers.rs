@@ -92,13 +92,8 @@ fn of_maps() -> [Sample; 8] {
         GroupFact::bootstrap(GroupId(1), nodes.to_vec(), vec![NodeId(3)]),
     ];
     let mut map = ClusterMap::bootstrap(nodes.map(|node| (node, format!("{node}:7101"))), groups);
-    let guests = MovedAccountTally { count: 6, crossings: 7 };
-    map.owners.push(Ownership {
-        shard: ShardId(4),
-        generation: ShardGeneration(5),
-        owner: GroupId(1),
-        moved_accounts: guests,
-    });
+    let moved_accounts = MovedAccountTally { count: 6, crossings: 7 };
+    map.owners.push(Ownership { shard: ShardId(4), generation: ShardGeneration(5), owner: GroupId(1), moved_accounts });
     let map = Arc::new(map);
     let version = AccessVersion { group: GroupId(0), number: 8 };
     let messages = [

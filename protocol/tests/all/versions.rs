@@ -35,7 +35,7 @@ struct NewerNodeStatus {
     actors: Vec<NewerActorStatus>,
     counters: Vec<Counter>,
     version: String,
-    known_level: u8,
+    supported_format: u8,
     memory: Box<drachma_protocol::message::memory::MemoryStatus>,
     erasure: Option<Box<drachma_protocol::message::erasure::ErasureStatus>>,
     #[serde(default)]
@@ -105,7 +105,7 @@ fn node_status() -> NodeStatus {
 }
 
 fn newer_node_status(busy: bool, zone: Option<&str>, load: Vec<(GroupId, i64)>) -> NewerNodeStatus {
-    let NodeStatus { node, process, uptime, actors, counters, version, supported_format: known_level, memory, erasure } =
+    let NodeStatus { node, process, uptime, actors, counters, version, supported_format, memory, erasure } =
         node_status();
     let newer = |ActorStatus { group, role, depth, handled }| NewerActorStatus { group, role, depth, handled, busy };
     let actors = actors.into_iter().map(newer).collect();
@@ -116,7 +116,7 @@ fn newer_node_status(busy: bool, zone: Option<&str>, load: Vec<(GroupId, i64)>) 
         actors,
         counters,
         version,
-        known_level,
+        supported_format,
         memory,
         erasure,
         zone: zone.map(str::to_owned),

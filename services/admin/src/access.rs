@@ -1,6 +1,6 @@
 //! Reads and replaces the cluster's access list, and finds out where it is in force. Changes need the role `admin`.
 //!
-//! The list is the text of an `access.toml`. To change it, take a [`AccessSurvey`], edit its
+//! The list is the text of an `access.toml`. To change it, take an [`AccessSurvey`], edit its
 //! [current](AccessSurvey::current) list, [`submit`] that, and wait until it is [in force](wait_in_force).
 
 use std::collections::BTreeMap;
@@ -121,8 +121,8 @@ fn up_to_date(pages: &BTreeMap<NodeId, Option<AccessPage>>) -> Vec<NodeId> {
     let rank = |page: &Option<AccessPage>| page.as_ref().and_then(|page| page.version).map(AccessVersion::rank);
     let mut ranks: Vec<_> = pages.values().map(rank).collect();
     ranks.sort_unstable();
-    let floor = ranks.get(ranks.len().saturating_sub(1) / 2).copied().flatten();
-    pages.iter().filter(|(_, page)| rank(page) >= floor).map(|(node, _)| *node).collect()
+    let median = ranks.get(ranks.len().saturating_sub(1) / 2).copied().flatten();
+    pages.iter().filter(|(_, page)| rank(page) >= median).map(|(node, _)| *node).collect()
 }
 
 /// Replaces the list with the number `after`, which is 0 if the placement group has none. Returns the new version, or
@@ -135,7 +135,7 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
     let end = Instant::now() + 2 * admin.timeout;
     let mut leader = None;
     let mut may_be_proposed = false;
-    // An admin need not be an operator, who could ask for the leader.
+    // Try the voters in turn: asking for the leader needs the role `operator`, which an admin may lack.
     let mut turn = 0;
     loop {
         turn += 1;
@@ -171,7 +171,7 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
 pub struct Coverage {
     /// The number of all nodes.
     pub nodes: usize,
-    /// The nodes where it is not known to be, each with the reason.
+    /// The nodes that have not confirmed the change, each with the reason.
     pub lacking: BTreeMap<NodeId, String>,
 }
 
@@ -217,7 +217,7 @@ pub async fn wait_in_force(admin: &Admin, version: AccessVersion) -> Coverage {
     }
 }
 
-/// Makes these nodes refuse `token ID_BYTES` or `certificate SERIAL` for ever. It needs no placement group.
+/// Makes these nodes refuse `token ID` or `certificate SERIAL` for ever. It needs no placement group.
 ///
 /// # Errors
 /// If a node refuses it, and none has taken it.

@@ -14,7 +14,8 @@ use crate::Error;
 /// For each of a replica's shards, the list of the accounts that have moved into it.
 pub(crate) async fn lists(
     client: &Client,
-    (node, group): (NodeId, GroupId),
+    node: NodeId,
+    group: GroupId,
     timeout: Duration,
 ) -> Result<Vec<MovedAccountList>, Error> {
     let mut lists = Vec::new();

@@ -111,7 +111,7 @@ pub struct FullReplicas {
 }
 
 impl FullReplicas {
-    /// Those of every open group, by id.
+    /// The full replicas of every open group, ordered by group id.
     pub fn of(map: &MapDone) -> Vec<FullReplicas> {
         let full = |group: &GroupNodes| {
             let voters = group.nodes.iter().filter(|node| !group.witnesses.contains(node));

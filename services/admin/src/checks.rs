@@ -8,7 +8,7 @@ use drachma_protocol::quorum::Quorum;
 
 use crate::{Admin, Error, node};
 
-/// The group must be open.
+/// Returns the group's record in the cluster map (its *fact*). Fails unless the group is open.
 pub(crate) fn group(map: &ClusterMap, group: GroupId) -> Result<&GroupFact, Error> {
     let groups = map.data_groups().map(|fact| fact.group).collect();
     match map.group(group) {
@@ -44,7 +44,7 @@ pub(crate) fn hosted(map: &ClusterMap, node: NodeId) -> impl Iterator<Item = Gro
     map.data_groups().filter(move |fact| fact.has(node)).map(|fact| fact.group)
 }
 
-/// Those of these nodes that respond.
+/// The subset of `nodes` that responds.
 pub(crate) async fn responding(admin: &Admin, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     node::statuses_of(admin, nodes.iter().copied().collect()).await.into_keys().collect()
 }
@@ -54,7 +54,7 @@ pub(crate) fn highest_format_version(map: &ClusterMap) -> u8 {
     map.open_groups().map(|fact| fact.format_version).max().unwrap_or_default()
 }
 
-/// Those of these nodes that respond, and are not too old for any group.
+/// The subset of `nodes` that responds and supports the format version of every group.
 pub(crate) async fn eligible(admin: &Admin, map: &ClusterMap, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let statuses = node::statuses_of(admin, nodes.iter().copied().collect()).await;
     let version = highest_format_version(map);
@@ -62,11 +62,11 @@ pub(crate) async fn eligible(admin: &Admin, map: &ClusterMap, nodes: &BTreeSet<N
 }
 
 /// Checks that those of these nodes that respond support the format version.
-pub(crate) async fn upgraded(admin: &Admin, nodes: &[NodeId], level: u8) -> Result<(), Error> {
+pub(crate) async fn upgraded(admin: &Admin, nodes: &[NodeId], version: u8) -> Result<(), Error> {
     let statuses = node::statuses_of(admin, nodes.to_vec()).await.into_iter();
     let nodes: Vec<NodeId> =
-        statuses.filter(|(_, status)| status.supported_format < level).map(|(node, _)| node).collect();
-    if nodes.is_empty() { Ok(()) } else { Err(Error::NotUpgraded { nodes, level }) }
+        statuses.filter(|(_, status)| status.supported_format < version).map(|(node, _)| node).collect();
+    if nodes.is_empty() { Ok(()) } else { Err(Error::NotUpgraded { nodes, version }) }
 }
 
 /// The nodes that respond, which must be a majority to create a group.
@@ -92,10 +92,10 @@ pub(crate) async fn can_host(admin: &Admin, map: &ClusterMap, new: &[(NodeId, u8
     if let Some(node) = nodes.iter().find(|node| !statuses.contains_key(node)) {
         return Err(Error::NewMemberSilent(*node));
     }
-    let old: BTreeMap<NodeId, u8> =
-        new.iter().copied().filter(|(node, level)| statuses[node].supported_format < *level).collect();
-    match old.values().copied().max() {
-        Some(level) => Err(Error::NotUpgraded { nodes: old.into_keys().collect(), level }),
+    let outdated: BTreeMap<NodeId, u8> =
+        new.iter().copied().filter(|(node, version)| statuses[node].supported_format < *version).collect();
+    match outdated.values().copied().max() {
+        Some(version) => Err(Error::NotUpgraded { nodes: outdated.into_keys().collect(), version }),
         None => Ok(()),
     }
 }

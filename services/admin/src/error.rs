@@ -227,25 +227,25 @@ pub enum Error {
     NotBack { node: NodeId, why: String },
 
     /// A log entry cannot be decoded.
-    #[error("slot {slot} is no entry: {reason}")]
+    #[error("slot {slot} is not a valid entry: {reason}")]
     InvalidEntry { slot: Slot, reason: String },
     /// A replica's log cannot be replayed beyond the entry that panics.
     #[error("{group} is quarantined on {node}: the entry at slot {slot} panics, so it and later ones are not shown")]
     Quarantined { node: NodeId, group: GroupId, slot: Slot },
     /// A log entry has a format version that this program does not know.
-    #[error("slot {slot} was written by a newer version, at format level {level}")]
-    NewerEntry { slot: Slot, level: u8 },
+    #[error("slot {slot} was written by a newer version, at format version {version}")]
+    NewerEntry { slot: Slot, version: u8 },
     /// These nodes are too old to finish an upgrade, or to get a replica after one.
-    #[error("format level {level} is unknown to {}", list(.nodes))]
-    NotUpgraded { nodes: Vec<NodeId>, level: u8 },
+    #[error("format version {version} is unknown to {}", list(.nodes))]
+    NotUpgraded { nodes: Vec<NodeId>, version: u8 },
     /// An upgrade cannot be finished without this node.
     #[error("{0} does not respond, so it may still run the old version")]
     UpgradeNeedsNode(NodeId),
     /// A group's upgrade cannot be finalized now.
-    #[error("{0} is changing its members, so its format level cannot be raised")]
+    #[error("{0} is changing its members, so its upgrade cannot be finalized")]
     FinalizeBusy(GroupId),
     /// A replica still has data of an earlier format version.
-    #[error("{node} has not reported a snapshot of {group} since its format level was raised")]
+    #[error("{node} has not reported a snapshot of {group} since its upgrade was finalized")]
     NoSnapshotSinceUpgrade { node: NodeId, group: GroupId },
 }
 

@@ -240,7 +240,7 @@ impl HealthFinding {
 
 /// The kind of the finding for a group that does not serve.
 const UNAVAILABLE: &str = "unavailable";
-/// The same for the placement group. Nodes report it, too.
+/// The kind of the finding for a placement group that does not serve. Nodes report it, too.
 const PLACEMENT_DOWN: &str = "placement_down";
 /// The problems that a healthy replica has while its group is down.
 const LEADERLESS: [&str; 2] = ["no_quorum", "no_leader"];

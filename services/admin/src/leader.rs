@@ -71,7 +71,7 @@ async fn order(
     deadline: Instant,
 ) -> Result<(NodeId, LeaderTransferDone), Error> {
     let mut from = node;
-    let mut last = Error::NoLeader(group);
+    let mut last_error = Error::NoLeader(group);
     while Instant::now() < deadline {
         if let Some((leader, _)) = admin.leader(group).await {
             // If the successor is slow, the leader steps down without a result, and the retry goes to the successor.
@@ -82,10 +82,10 @@ async fn order(
             match admin.ask(leader, group, call).await {
                 Ok(OperatorAnswer::LeaderTransfer(done)) => return Ok((from, done)),
                 Ok(other) => return Err(Error::unexpected(&other)),
-                Err(error) => last = Error::Client(error),
+                Err(error) => last_error = Error::Client(error),
             }
         }
         sleep(PAUSE).await;
     }
-    Err(last)
+    Err(last_error)
 }

@@ -105,7 +105,7 @@ pub async fn remove(admin: &Admin, nodes: &[NodeId]) -> Result<(), Error> {
     checks::nodes(&map, &left)?;
     for view in replicas::groups_of(admin, &map, &left).await? {
         if map.is_placement(view.group) {
-            // It comes last, so the nodes have nothing else.
+            // The placement group is listed last, so the nodes are in no data group.
             if let Some(request) = MembershipPlan::drain(admin, &left, &[]).await?.event() {
                 EventWatcher::submit(admin, request).await?.follow(admin, FollowUntil::Ended, |_| {}).await?;
             }

@@ -1,4 +1,5 @@
-//! The placement group: its settings, its marks of nodes, its configurations, and its replacement if it is lost.
+//! Manages the placement group: its settings, the marks that operators put on nodes (such as "spare"), its numbered
+//! configurations, and its replacement if it is lost.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +24,7 @@ use crate::{Admin, Error, access, checks};
 
 /// A leader transfer works without the placement group, and must not wait long for it.
 const KEEP_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time within which a node learns a fact of the cluster map from its peers.
+/// The time within which a node learns of a change to the cluster map from its peers.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Successors take their ids from here on, and leave the small ones to data groups.
 const FIRST_SUCCESSOR: u16 = 1000;
@@ -60,9 +61,10 @@ impl PlacementOverview {
         let group = admin.client.map().placement?.group;
         let (leader, _) = admin.leader(group).await?;
         let ask = |call| admin.ask(leader, group, call);
-        let calls =
-            (OperatorCall::Placement(PlacementCall { number: Some(0) }), OperatorCall::Events(EventsCall { ended: 0 }));
-        match tokio::join!(ask(calls.0), ask(calls.1)) {
+        // Configurations are numbered from 1, so 0 asks for none.
+        let placement = OperatorCall::Placement(PlacementCall { number: Some(0) });
+        let events = OperatorCall::Events(EventsCall { ended: 0 });
+        match tokio::join!(ask(placement), ask(events)) {
             (Ok(OperatorAnswer::Placement(page)), Ok(OperatorAnswer::Events(open))) => {
                 Some(PlacementOverview { page: *page, events: open.events })
             }

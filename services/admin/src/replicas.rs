@@ -138,7 +138,7 @@ pub async fn of_all_groups(admin: &Admin) -> Vec<SurveyedGroup> {
     survey_until_clear(admin, false).await
 }
 
-/// The same, followed by the placement group.
+/// Surveys the replicas of all data groups, followed by those of the placement group.
 pub async fn with_placement_group(admin: &Admin) -> Vec<SurveyedGroup> {
     survey_until_clear(admin, true).await
 }
@@ -161,7 +161,9 @@ async fn survey(admin: &Admin, has_placement: bool) -> Vec<SurveyedGroup> {
     let map = admin.client.map();
     let mut groups: Vec<SurveyedGroup> = map.groups.iter().map(|known| SurveyedGroup::of(known, false)).collect();
     groups.sort_by_key(|group| group.id);
-    groups.extend(map.placement.filter(|_| has_placement).map(|known| SurveyedGroup::of(&known, true)));
+    if has_placement && let Some(known) = map.placement {
+        groups.push(SurveyedGroup::of(&known, true));
+    }
     let known = groups.iter().flat_map(|group| group.replicas.iter().map(|replica| (replica.node, group.id))).collect();
     ask(admin, &mut groups, known).await;
     let mut further = Vec::new();

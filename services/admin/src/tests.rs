@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// Calls every operation.
-async fn everything(admin: Admin, place: group::GroupSpec, mut reader: replay::ReplicaLogReader) -> Result<(), Error> {
+async fn everything(admin: Admin, spec: group::GroupSpec, mut reader: replay::ReplicaLogReader) -> Result<(), Error> {
     let admin = &admin;
     let node = NodeId(1);
     let group = GroupId(1);
@@ -58,10 +58,10 @@ async fn everything(admin: Admin, place: group::GroupSpec, mut reader: replay::R
     member::disk::groups(admin, node).await?;
     member::disk::admit(admin, group, node, Instant::now()).await?;
 
-    group::relocate(admin, &place).await?;
+    group::relocate(admin, &spec).await?;
     group::resume(admin, group, |_| {}).await?;
     group::dismiss(admin, group, &[], "", false).await?;
-    group::AdditionPlan::plan(admin, &place, false).await?;
+    group::AdditionPlan::plan(admin, &spec, false).await?;
     if let group::RemovalPlan::Working { rebalance, .. } = group::RemovalPlan::plan(admin, group).await? {
         rebalance.forecast(admin, pace).await?;
     }

@@ -81,11 +81,11 @@ impl FormatSurvey {
     /// # Errors
     /// The nodes that are in the way.
     pub fn check_nodes(&self) -> Result<(), Error> {
-        let level = self.target();
-        let is_old = |status: &&NodeStatus| status.supported_format < level;
+        let version = self.target();
+        let is_old = |status: &&NodeStatus| status.supported_format < version;
         let nodes: Vec<NodeId> = self.nodes.values().flatten().filter(is_old).map(|status| status.node).collect();
         if !nodes.is_empty() {
-            return Err(Error::NotUpgraded { nodes, level });
+            return Err(Error::NotUpgraded { nodes, version });
         }
         let silent = self.nodes.iter().find(|(_, status)| status.is_none());
         silent.map_or(Ok(()), |(node, _)| Err(Error::UpgradeNeedsNode(*node)))
@@ -139,15 +139,17 @@ pub async fn finalize(admin: &Admin, mut finalized: impl FnMut(GroupId, u8)) -> 
 }
 
 /// Orders one group to finalize its upgrade; returns its format version afterwards.
-async fn finalize_group(admin: &Admin, group: GroupId, level: u8) -> Result<u8, Error> {
+async fn finalize_group(admin: &Admin, group: GroupId, version: u8) -> Result<u8, Error> {
     let (leader, _) = admin.await_leader(group).await.ok_or(Error::NoLeader(group))?;
-    match admin.ask(leader, group, OperatorCall::FinalizeUpgrade(FinalizeUpgradeCall { format_version: level })).await?
+    match admin
+        .ask(leader, group, OperatorCall::FinalizeUpgrade(FinalizeUpgradeCall { format_version: version }))
+        .await?
     {
         OperatorAnswer::FinalizeUpgrade(FinalizeUpgradeDone { result, format_version: present, node }) => {
             match (result, node) {
                 (FinalizeUpgradeResult::Finalized, _) => Ok(present),
                 (FinalizeUpgradeResult::Down, Some(node)) => Err(Error::UpgradeNeedsNode(node)),
-                (FinalizeUpgradeResult::OldBuild, Some(node)) => Err(Error::NotUpgraded { nodes: vec![node], level }),
+                (FinalizeUpgradeResult::OldBuild, Some(node)) => Err(Error::NotUpgraded { nodes: vec![node], version }),
                 (FinalizeUpgradeResult::NoSnapshot, Some(node)) => Err(Error::NoSnapshotSinceUpgrade { node, group }),
                 _ => Err(Error::FinalizeBusy(group)),
             }

@@ -132,8 +132,8 @@ enum Source<'a> {
 }
 
 impl Source<'_> {
-    /// `None` leaves the choice to the machine's role. A profile that names another identity must never end up with
-    /// that one.
+    /// Returns `None` if the profile has no credentials, so that the machine's role is used. An unsupported kind of
+    /// identity is an error, because it must not silently fall back to that role.
     fn of(profile: &Settings) -> Result<Option<Source<'_>>, String> {
         let get = |name: &str| profile.get(name).cloned();
         let unsupported = ["role_arn", "sso_session", "sso_start_url", "login_session"];

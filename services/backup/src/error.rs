@@ -25,12 +25,12 @@ pub enum Error {
     #[error("{0} is missing; put it back from a copy, or start a new backup in another location")]
     Missing(String),
     /// An object cannot be used.
-    #[error("{object} {flaw}; {}", advice(flaw))]
+    #[error("{object} {corruption}; {}", advice(corruption))]
     Object {
         /// The object.
         object: String,
         /// What is wrong with it.
-        flaw: BackupCorruption,
+        corruption: BackupCorruption,
     },
     /// The objects are intact, but their changes break a rule or differ from a check.
     #[error("the books are wrong in {place}: {cause}; do not restore beyond it, and run `drachma cluster audit`")]
@@ -101,7 +101,7 @@ pub enum Error {
 
 /// The approximate date of a timestamp, for people.
 pub fn moment(timestamp: Timestamp) -> String {
-    if timestamp <= FIRST_TIMESTAMP { "the founding".to_owned() } else { date::show(timestamp.0 / 1000) }
+    if timestamp <= FIRST_TIMESTAMP { "the cluster's creation".to_owned() } else { date::show(timestamp.0 / 1000) }
 }
 
 fn advice(corruption: &BackupCorruption) -> &'static str {

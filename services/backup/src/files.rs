@@ -129,7 +129,7 @@ mod tests {
         for (writer, rounds) in (0..).zip(seen) {
             for (round, (created, found)) in rounds.unwrap().into_iter().enumerate() {
                 let last = fs::read(path(round)).unwrap();
-                assert!(created == Some(false) || created == Some(true) && last == [writer], "{created:?}");
+                assert!(created == Some(false) || (created == Some(true) && last == [writer]), "{created:?}");
                 assert_eq!(found, Some(last));
             }
         }

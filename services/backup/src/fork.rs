@@ -58,7 +58,7 @@ impl Backup {
         Ok(own.last.map(|(timestamp, _)| timestamp))
     }
 
-    /// The cursor at its end, which proves its last transaction.
+    /// The cursor at the end of the backup. It names the last transaction, so that a reader can detect a rollback.
     pub fn cursor(&self) -> ChangeCursor {
         match self.last.tip.newest {
             Timestamp(0) => ChangeCursor::before(self.cluster(), self.end()),
@@ -66,8 +66,8 @@ impl Backup {
         }
     }
 
-    /// Whether it has the transaction before a cursor. It lacks it if one of the two is from disks that were later set
-    /// back.
+    /// Whether the backup contains the transaction just before a cursor. It does not if the backup and the cursor come
+    /// from different histories, because the cluster's disks were rolled back.
     ///
     /// # Errors
     /// If an object is missing or damaged, or the store fails.

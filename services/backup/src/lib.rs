@@ -2,6 +2,10 @@
 //!
 //! [`Backup`] writes, reads and verifies one. The format is in [`drachma_types::stream::chain`].
 //! [`export`] computes the books of any moment from a backup, or from the change stream of a cluster.
+//!
+//! A backup is a hash chain of numbered *objects* (files). Object 0 is the *bootstrap object*, which identifies the
+//! cluster. Every later one holds *parts*: batches of changes, pages of keys, and *checks*, which summarize the
+//! cluster's state at one timestamp so that a replay can be compared with it. The *tip* says how far the chain reaches.
 
 mod bucket;
 mod error;

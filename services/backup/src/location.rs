@@ -53,7 +53,7 @@ pub fn check_local(path: &str) -> Result<(), String> {
         Err("the shell has not expanded `~`; write the full path".to_owned())
     } else if is_share || path.starts_with(r"\\") {
         Err("it looks like a network share; mount it, and name the mount point".to_owned())
-    } else if is_bucket || first.contains(':') && !has_time_of_day(first) {
+    } else if is_bucket || (first.contains(':') && !has_time_of_day(first)) {
         Err(format!("it looks like a remote location, but would be a local path; if you mean that, write ./{path}"))
     } else {
         Ok(())

@@ -1,5 +1,6 @@
-//! Detects groups that have lost acknowledged writes. The backup stores a mark of each group's log position. If a
-//! group's log no longer includes that mark, the writer notifies the group, which then stops.
+//! Detects groups that have lost acknowledged writes. For each group, the backup stores a *mark*: a position that the
+//! group's log has reached. If the log no longer includes that mark, the writer reports this to the group (a *claim*),
+//! which then stops.
 //!
 //! A mark is only replaced by that of a log which includes it, or after an operator has dismissed it. So a cluster that
 //! runs on old disks cannot erase the evidence in its backup.
@@ -62,8 +63,8 @@ impl LogMarks {
         for ((node, group, _), answer) in calls.into_iter().zip(answers) {
             let Ok(OperatorAnswer::ReplicaStatus(status)) = answer else { continue };
             reached.push((node, group));
-            // A dismissed mark may come from a voter that has lied. The stream then decides whether the backup
-            // continues.
+            // Ignore a mark that an operator has dismissed, since a voter may have forged it. Whether the backup can
+            // continue then depends only on the comparison of the change stream.
             let dismissed = status.claims.dismissed_marks();
             let known =
                 self.lock().get(&group).copied().filter(|known| !dismissed.iter().any(|mark| mark.includes(*known)));

@@ -75,7 +75,7 @@ impl Backup {
         while number > backup.last.number {
             match backup.position_after(number).await {
                 Ok(after) => backup.last = after,
-                Err(error @ Error::Object { flaw: BackupCorruption::FormatVersion(_), .. }) => {
+                Err(error @ Error::Object { corruption: BackupCorruption::FormatVersion(_), .. }) => {
                     beyond = number;
                     newer = Some(error);
                 }
@@ -88,16 +88,17 @@ impl Backup {
 
     /// A backup that consists of only this bootstrap object.
     pub(crate) fn from_header(mut store: BackupStore, bytes: &Bytes) -> Result<Backup, Error> {
-        let bootstrap: BackupHeader = store.unseal(0, bytes)?;
-        if !bootstrap.origin.is_valid() {
+        let header: BackupHeader = store.unseal(0, bytes)?;
+        if !header.origin.is_valid() {
             return Err(store.corrupt(0, BackupCorruption::Invalid("its shards or opening accounts are impossible")));
         }
         let first =
             ChainPosition { number: 0, hash: hash_of(bytes), tip: BackupTip::EMPTY, users_at: None, marks: Vec::new() };
         store.enable_retries();
-        Ok(Backup { store, header: bootstrap, last: first.clone(), first, next_marks: LogMarks::default() })
+        Ok(Backup { store, header, last: first.clone(), first, next_marks: LogMarks::default() })
     }
 
+    /// Moves the end of the backup to the object numbered `last`, if one is given.
     pub(crate) async fn up_to(mut self, last: Option<&u64>) -> Result<Backup, Error> {
         if let Some(&last) = last {
             self.last = self.position_after(last).await?;
@@ -274,13 +275,13 @@ pub(crate) struct PartReader<'a> {
 
 impl PartReader<'_> {
     pub(crate) async fn next(&mut self) -> Result<Option<BackupPart>, Error> {
-        let Backup { store, header: bootstrap, last, .. } = self.backup;
+        let Backup { store, header, last, .. } = self.backup;
         loop {
             let number = self.object.number;
             if let Some(packed) = self.packed.next() {
                 let part = store.unpack(number, &packed)?;
                 self.tip
-                    .advance(&part, bootstrap.origin.layout.shards())
+                    .advance(&part, header.origin.layout.shards())
                     .map_err(|corruption| store.corrupt(number, corruption))?;
                 let rows = if let BackupPart::Changes(batch) = &part { batch.rows.len() } else { 0 };
                 store.activity.send_modify(|activity| {

@@ -51,7 +51,7 @@ pub struct BackupActivity {
     /// The store has every change that was acknowledged before this time. `None` until a writer has stored or found
     /// any.
     pub current_at: Option<SystemTime>,
-    /// What it is waiting for.
+    /// The reason why the command is waiting, if it is.
     pub waiting: Option<String>,
     /// The number of the last object that a writer has stored or found.
     pub last: u64,
@@ -160,8 +160,8 @@ impl BackupStore {
         format!("{}/{}", self.url, object_name(number))
     }
 
-    pub(crate) fn corrupt(&self, number: u64, flaw: impl Into<BackupCorruption>) -> Error {
-        Error::Object { object: self.object_url(number), flaw: flaw.into() }
+    pub(crate) fn corrupt(&self, number: u64, corruption: impl Into<BackupCorruption>) -> Error {
+        Error::Object { object: self.object_url(number), corruption: corruption.into() }
     }
 
     /// Checks that this machine can decode a part of this size. The rows of one timestamp cannot be divided, and grow
@@ -291,7 +291,12 @@ impl BackupStore {
                 let path = directory.join(object_name(number).as_ref());
                 let bytes = bytes.clone();
                 let created = tokio::task::spawn_blocking(move || {
-                    path.parent().filter(|_| number == 1).map_or(Ok(()), files::create_directory)?;
+                    // The first object after the bootstrap object creates the `changes` directory.
+                    if number == 1
+                        && let Some(parent) = path.parent()
+                    {
+                        files::create_directory(parent)?;
+                    }
                     files::create_file(&path, &bytes)
                 });
                 return created
@@ -322,7 +327,7 @@ impl BackupStore {
     /// Decrypts and decodes an object. A wrong key is a usage error for the bootstrap object, and a corruption for any
     /// other.
     pub(crate) fn unseal<T: Decode>(&self, number: u64, bytes: &Bytes) -> Result<T, Error> {
-        let Envelope { format_version: level, is_encrypted, content } =
+        let Envelope { format_version, is_encrypted, content } =
             Envelope::open(bytes).map_err(|corruption| self.corrupt(number, corruption))?;
         let refused = |text: &str| match number {
             0 => Error::Usage(format!("the backup in {} {text}", self.url)),
@@ -336,7 +341,8 @@ impl BackupStore {
                 let wrong = || refused("was encrypted with another key; pass the right file with --key");
                 let (sealed, nonce) = content.split_last_chunk::<NONCE_LEN>().ok_or_else(wrong)?;
                 let mut sealed = sealed.to_vec();
-                let plain = key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from([level]), &mut sealed);
+                let plain =
+                    key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from([format_version]), &mut sealed);
                 from_slice(plain.map_err(|_| wrong())?)
             }
         };

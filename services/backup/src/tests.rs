@@ -149,33 +149,33 @@ async fn the_scan_reports_a_missing_object_until_it_is_back_and_checks_a_page_pe
     let (directory, backup) = written(&three()).await;
     let (other, _) = written(&[]).await;
     let last = 2 * PAGE + 9;
-    let founding = directory.path().join("founding");
+    let bootstrap = directory.path().join("founding");
     let aside = directory.path().join("aside");
     for number in 4..=last {
         fs::hard_link(object(&directory, 1), object(&directory, number)).unwrap();
     }
-    let mut patrol = MissingObjectScan::new(&backup);
+    let mut scan = MissingObjectScan::new(&backup);
     // Both ends are missed at once, wherever the pages are.
     for (path, rounds) in [
         (object(&directory, PAGE + 7), 1),
         (object(&directory, 1), 0),
         (object(&directory, last), 0),
-        (founding.clone(), 0),
+        (bootstrap.clone(), 0),
         (object(&directory, 2), 1),
     ] {
         fs::rename(&path, &aside).unwrap();
         for _ in 0..rounds {
-            patrol.round(last).await.unwrap();
+            scan.round(last).await.unwrap();
         }
         for _ in 0..2 {
-            assert!(matches!(patrol.round(last).await, Err(Error::Missing(place)) if place == url(&path)), "{path:?}");
+            assert!(matches!(scan.round(last).await, Err(Error::Missing(place)) if place == url(&path)), "{path:?}");
         }
         assert!(matches!(MissingObjectScan::new(&backup).scan_all(last).await, Err(Error::Missing(_))), "{path:?}");
         fs::rename(&aside, &path).unwrap();
-        patrol.round(last).await.unwrap();
+        scan.round(last).await.unwrap();
     }
-    fs::copy(other.path().join("founding"), founding).unwrap();
-    assert!(matches!(patrol.run().await, Err(Error::Object { flaw: BackupCorruption::Foreign, .. })));
+    fs::copy(other.path().join("founding"), bootstrap).unwrap();
+    assert!(matches!(scan.run().await, Err(Error::Object { corruption: BackupCorruption::Foreign, .. })));
 }
 
 #[tokio::test]
@@ -188,7 +188,7 @@ async fn a_forged_bootstrap_object_does_not_exhaust_the_memory() {
     for (accounts, balance) in [(u64::MAX, 0), (2, u128::MAX)] {
         assert!(matches!(
             founded(accounts, balance).await,
-            Err(Error::Object { flaw: BackupCorruption::Invalid(_), .. })
+            Err(Error::Object { corruption: BackupCorruption::Invalid(_), .. })
         ));
     }
     let largest = founded(StreamOrigin::ACCOUNTS_LIMIT, 1).await.unwrap();
@@ -203,7 +203,10 @@ async fn a_newer_format_version_is_neither_read_nor_continued() {
     let envelope = Envelope::open(&fs::read(object(&directory, 3)).unwrap().into()).unwrap();
     fs::write(object(&directory, 3), Envelope { format_version: FORMAT + 1, ..envelope }.seal()).unwrap();
     assert!(verify_error(&directory).await.contains("use a newer release"));
-    assert!(matches!(writer(&directory).await, Err(Error::Object { flaw: BackupCorruption::FormatVersion(_), .. })));
+    assert!(matches!(
+        writer(&directory).await,
+        Err(Error::Object { corruption: BackupCorruption::FormatVersion(_), .. })
+    ));
 }
 
 #[tokio::test]
@@ -215,7 +218,7 @@ async fn the_part_before_a_newer_format_version_can_be_restored() {
         let envelope = Envelope::open(&fs::read(object(&directory, number)).unwrap().into()).unwrap();
         fs::write(object(&directory, number), Envelope { format_version: FORMAT + 1, ..envelope }.seal()).unwrap();
         let (backup, newer) = open().await;
-        assert!(newer.unwrap().to_string().contains(&format!("{number:012} has format level")));
+        assert!(newer.unwrap().to_string().contains(&format!("{number:012} has format version")));
         assert_eq!((backup.end(), backup.verify().await.unwrap().transactions), (end, number - 1));
         backup.replay::<Error>(end, false, async |_, _| Ok(())).await.unwrap();
     }
@@ -237,8 +240,8 @@ async fn intact_objects_with_wrong_books_are_refused() {
         (vec![changes(5, vec![leg, row(2, 1, ChangeContent::Outcome(decided.into()))])], "lacks a posting"),
         (vec![changes(5, Vec::new()), check], "the books are wrong"),
     ] {
-        let said = verify_error(&written(&parts).await.0).await;
-        assert!(said.contains(text), "{said}");
+        let message = verify_error(&written(&parts).await.0).await;
+        assert!(message.contains(text), "{message}");
     }
 }
 
@@ -301,7 +304,7 @@ async fn ledger_rows_of_one_timestamp_may_exceed_a_part_on_a_machine_with_the_me
         backup.store.memory = gib << 30;
         let refused = backup.windows(FIRST_TIMESTAMP).next().await.err();
         assert!(
-            matches!(refused, Some(Error::Object { flaw: BackupCorruption::TooLarge(gib), .. }) if gib == needed),
+            matches!(refused, Some(Error::Object { corruption: BackupCorruption::TooLarge(gib), .. }) if gib == needed),
             "{refused:?}"
         );
     }

@@ -102,7 +102,7 @@ struct DuplicateFinder {
 /// Sorted ids in the file.
 struct Run {
     unread: Range<u64>,
-    /// The next ids, the first one last.
+    /// The buffered ids in reverse order, so that `pop` returns the next one.
     read: Vec<TxnId>,
 }
 

@@ -52,7 +52,8 @@ const SAMPLE_OBJECTS: usize = 32;
 const SAMPLE_BYTES: usize = 32 << 20;
 /// A run gives up the keys after this number of scans.
 const MAX_KEY_SCANS: u32 = 10;
-/// Only a reader of everything may ask this. Another user's origin would silently lack the opening accounts.
+/// A request that succeeds only if the user may read everything. For any other user, the stream's origin would silently
+/// lack the opening accounts.
 const PROBE: KeysRequest = KeysRequest { shard: ShardId(0), from: None, watermark: Timestamp(0) };
 
 impl Backup {
@@ -74,8 +75,8 @@ impl Backup {
     ) -> Result<Backup, Error> {
         let numbers = store.list_numbers().await?;
         if numbers.is_empty() && store.get(0).await?.is_none() {
-            let bootstrap = BackupHeader { id: u128::from_le_bytes(random()?), cluster, origin };
-            store.create(0, &store.seal(&bootstrap)?).await?;
+            let header = BackupHeader { id: u128::from_le_bytes(random()?), cluster, origin };
+            store.create(0, &store.seal(&header)?).await?;
         }
         let bytes = store.get(0).await?.ok_or_else(|| Error::Missing(store.object_url(0)))?;
         let backup = Backup::from_header(store, &bytes)?;
@@ -284,7 +285,7 @@ enum WriterOutcome {
     Overtaken,
 }
 
-/// The parts of the next object.
+/// The next object, while its parts are collected in memory.
 #[derive(Default)]
 struct Draft {
     parts: PackedParts,
@@ -315,6 +316,7 @@ struct WriterRun<'a> {
     recent_cut: (SystemTime, Timestamp),
     /// The number of timeouts since the last window.
     timeouts: u32,
+    /// The number of scans of all keys that this run has begun.
     scans: u32,
 }
 
@@ -362,10 +364,10 @@ impl<'a> WriterRun<'a> {
     async fn run(&mut self) -> Result<WriterOutcome, Error> {
         let mut check = None::<StateCheck>;
         let mut next_check = Instant::now();
-        let mut stored = Instant::now();
+        let mut stored_at = Instant::now();
         loop {
             // Read on, but not past the cut of a pending check, which belongs exactly there in the chain.
-            let has_time = match &check {
+            let is_quiet = match &check {
                 Some(check) if check.cut <= self.tip.end => false,
                 _ => self.read().await?,
             };
@@ -376,8 +378,8 @@ impl<'a> WriterRun<'a> {
                 self.changes.stop_at(None);
             }
 
-            if is_checked || self.draft.parts.bytes >= OBJECT_BYTES || stored.elapsed() >= OBJECT_PERIOD {
-                stored = Instant::now();
+            if is_checked || self.draft.parts.bytes >= OBJECT_BYTES || stored_at.elapsed() >= OBJECT_PERIOD {
+                stored_at = Instant::now();
                 if !self.store().await? {
                     return Ok(WriterOutcome::Overtaken);
                 }
@@ -398,9 +400,9 @@ impl<'a> WriterRun<'a> {
             let has_keys = matches!(self.tip.keys, KeyState::Valid(_));
             if (has_keys || self.scans >= MAX_KEY_SCANS) && Instant::now() >= next_check {
                 check = self.check().await?;
-            } else if has_time && has_keys {
+            } else if is_quiet && has_keys {
                 tokio::time::sleep(IDLE_PAUSE).await;
-            } else if has_time {
+            } else if is_quiet {
                 self.scan_keys().await?;
             }
         }
@@ -434,7 +436,7 @@ impl<'a> WriterRun<'a> {
             return Ok(false);
         };
         let is_small = window.rows.iter().map(Change::bytes).sum::<usize>() < WINDOW_BYTES / 4;
-        let has_time = window.is_current || is_small;
+        let is_quiet = window.is_current || is_small;
         self.first = self.first.or(window.rows.first().map(|row| row.at.timestamp));
         self.draft.changes += window.rows.len() as u64;
         self.add(window.into())?;
@@ -456,17 +458,17 @@ impl<'a> WriterRun<'a> {
             activity.position = self.tip.end;
             activity.done = done;
         });
-        Ok(has_time)
+        Ok(is_quiet)
     }
 
     /// Adds pages of keys for the length of one pause. The stream must be read in between, or the cluster drops more
     /// changes of keys, which leaves another gap.
     async fn scan_keys(&mut self) -> Result<(), Error> {
         let began = Instant::now();
-        while let Some(question) = self.tip.next_scan()
+        while let Some(request) = self.tip.next_scan()
             && began.elapsed() < IDLE_PAUSE
             && self.draft.parts.bytes < OBJECT_BYTES
-            && let Some(page) = self.backup.stream_result(self.client.shard_keys(question, TIMEOUT).await)?
+            && let Some(page) = self.backup.stream_result(self.client.shard_keys(request, TIMEOUT).await)?
         {
             self.scans += u32::from(matches!(self.tip.keys, KeyState::Missing(_)));
             self.add(BackupPart::Keys(page))?;

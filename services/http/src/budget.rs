@@ -62,7 +62,7 @@ pub(crate) struct Share {
     used: AtomicUsize,
     /// The user's reports wait for each other here. Those of different users take turns in the groups.
     pub(crate) report: Semaphore,
-    /// The same for its trial balances, which should not wait for a long report.
+    /// The user's trial balances wait for each other here, so that they need not wait for a long report.
     pub(crate) trial_balance: Arc<Semaphore>,
 }
 

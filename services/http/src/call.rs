@@ -26,14 +26,15 @@ use crate::{ServiceState, strict};
 
 /// Maximum size of a body in bytes.
 const BODY_LIMIT: usize = 1 << 20;
-/// The same for `POST /v1/batch`.
+/// Maximum size of the body of `POST /v1/batch` in bytes.
 const BATCH_LIMIT: usize = 4 << 20;
 /// The time in which a whole body must arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An estimate of a request's memory apart from its body.
 const REQUEST_MEMORY: usize = 16 << 10;
-/// The same for each byte of its body: parsed, as a transaction, in a frame, and in the result.
+/// An estimate of a request's memory for each byte of its body: parsed, as a transaction, in a frame, and in the
+/// result.
 const MEMORY_PER_BYTE: usize = 16;
 /// An estimate of a large record.
 const RECORD_MEMORY: usize = 64 << 10;
@@ -69,7 +70,7 @@ impl<P: DeserializeOwned> FromRequest<Arc<ServiceState>> for CallWith<P> {
     }
 }
 
-/// The same for a handler that parses its parameters itself.
+/// Extracts a [`Call`] and its raw parameters, for a handler that parses them itself.
 pub(crate) struct WithPairs(pub(crate) Call, pub(crate) Vec<(String, String)>);
 
 impl FromRequest<Arc<ServiceState>> for WithPairs {
@@ -116,7 +117,8 @@ impl Call {
         Ok((Call { shared: Arc::clone(shared), session, grant, headers: parts.headers, body, until, charge }, pairs))
     }
 
-    /// Charges the request for this much more, which it is about to read.
+    /// Charges the request for `bytes` that it is about to read, on top of its body. This replaces any earlier
+    /// reservation.
     pub(crate) fn reserve(&mut self, bytes: usize) -> Result<(), Problem> {
         if self.charge.resize(REQUEST_MEMORY + MEMORY_PER_BYTE * self.body.len() + bytes) {
             Ok(())
@@ -125,12 +127,12 @@ impl Call {
         }
     }
 
-    /// The same for the records of this many transactions.
+    /// Reserves memory for the records of `count` transactions.
     pub(crate) fn reserve_records(&mut self, count: u32) -> Result<(), Problem> {
         self.reserve(memory_of_records(count))
     }
 
-    /// What the requests of the caller's token share.
+    /// The state that all requests with the caller's token share.
     pub(crate) fn session(&self) -> Arc<Session> {
         Arc::clone(&self.session)
     }

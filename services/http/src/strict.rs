@@ -35,11 +35,11 @@ pub fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
         let problem = kinds::MALFORMED_JSON.because(error.to_string());
         return Err(if pointer.is_empty() { problem } else { problem.at(&pointer) });
     }
-    let is_amount = ["/amount", "/at_least", "/at_most", "/overdraft_limit"].iter().any(|end| pointer.ends_with(end))
-        && !pointer.contains("/metadata/")
-        || pointer.starts_with("/amounts/");
+    let has_amount_name =
+        ["/amount", "/at_least", "/at_most", "/overdraft_limit"].iter().any(|end| pointer.ends_with(end));
+    let is_amount = (has_amount_name && !pointer.contains("/metadata/")) || pointer.starts_with("/amounts/");
     let text = error.to_string();
-    // No other way to write the amount would help a member that is unknown.
+    // An unknown member is not an invalid amount, even if it has the name of one.
     let is_unknown = text.starts_with("unknown field");
     let kind = if is_amount && !is_unknown { &kinds::INVALID_AMOUNT } else { &kinds::INVALID_REQUEST };
     Err(kind.because(text.rsplit_once(" at line ").map_or(&*text, |(text, _)| text)).at(&pointer))

@@ -105,7 +105,8 @@ impl Tail {
     pub(crate) async fn wait(
         self: &Arc<Tail>,
         client: &Client,
-        (filter, source): (&ChangeFilter, &ChangeFilter),
+        filter: &ChangeFilter,
+        source: &ChangeFilter,
         position: PollPosition,
         until: Instant,
     ) -> (PollPosition, WakeReason) {
@@ -218,7 +219,7 @@ impl Poll {
     }
 }
 
-/// The narrowest filter that selects all that two do.
+/// The narrowest filter that selects every row that either of two filters selects.
 fn union(one: &ChangeFilter, other: &ChangeFilter) -> ChangeFilter {
     let keys = match (&one.keys, &other.keys) {
         (Some(one), Some(other)) => {
@@ -259,50 +260,50 @@ impl<'a> WindowIndex<'a> {
         let mut index = WindowIndex::default();
         for row in rows {
             let at = (row.at.timestamp, Some(row.txn));
-            let mut note = |topic| _ = index.topics.insert(topic, at);
+            let mut add_topic = |topic| _ = index.topics.insert(topic, at);
             match &row.what {
                 ChangeContent::Key((key, _)) => {
                     index.keys.insert(key.as_bytes(), at);
                     continue;
                 }
                 ChangeContent::Transition(transition) if let Transition::Created((new, _)) = &**transition => {
-                    note(Topic::Code(new.code))
+                    add_topic(Topic::Code(new.code))
                 }
                 ChangeContent::Outcome(decided) if is_filtered => {
                     if decided.outcome != Outcome::Committed {
-                        note(Topic::Account(decided.id.first));
+                        add_topic(Topic::Account(decided.id.first));
                     }
                     if let Some(record) = decided.decode_record() {
                         let subjects =
                             record.operations.iter().flat_map(|(_, operation)| operation.subjects()).flatten();
                         for account in subjects.filter_map(|subject| subject.account()) {
-                            note(Topic::Account(account));
+                            add_topic(Topic::Account(account));
                         }
                         for ledger in record.ledgers.iter().copied() {
-                            note(Topic::Ledger(ledger));
+                            add_topic(Topic::Ledger(ledger));
                         }
                         for (_, [from, to], code) in EventBatch::subjects(record) {
-                            note(Topic::Account(from));
-                            note(Topic::Account(to));
-                            note(Topic::Code(code));
+                            add_topic(Topic::Account(from));
+                            add_topic(Topic::Account(to));
+                            add_topic(Topic::Code(code));
                         }
                     }
                 }
                 _ => {}
             }
             if let ChangeContent::Transition(transition) = &row.what {
-                note(Topic::Ledger(transition.ledger()));
+                add_topic(Topic::Ledger(transition.ledger()));
                 for account in transition.accounts() {
-                    note(Topic::Account(account));
+                    add_topic(Topic::Account(account));
                 }
             }
             if let Some((transfer, _)) = row.what.transfer_and_sides() {
-                note(Topic::Account(transfer.debit));
-                note(Topic::Account(transfer.credit));
-                note(Topic::Ledger(transfer.ledger));
-                note(Topic::Code(transfer.code));
+                add_topic(Topic::Account(transfer.debit));
+                add_topic(Topic::Account(transfer.credit));
+                add_topic(Topic::Ledger(transfer.ledger));
+                add_topic(Topic::Code(transfer.code));
             }
-            note(Topic::Any);
+            add_topic(Topic::Any);
         }
         index
     }

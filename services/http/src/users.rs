@@ -127,7 +127,7 @@ impl Users {
         let is_first = Sha256::digest(given)[..] == code[..] && Instant::now() < *expires && token.set(new).is_ok();
         let wrong =
             || kinds::UNAUTHENTICATED.because("the code is wrong, used up or expired: run `drachma console` again");
-        token.get().filter(|_| is_first).ok_or_else(wrong)
+        if is_first { token.get().ok_or_else(wrong) } else { Err(wrong()) }
     }
 }
 

@@ -213,15 +213,14 @@ fn show(files: &[PathBuf], format: Format) -> Outcome {
         let path = all.first().filter(|own| !own.is_authority).map(|own| own.path(all[1..].iter()));
         for certificate in &all {
             let is_used = path.as_ref().is_none_or(|path| path.iter().any(|link| std::ptr::eq(*link, certificate)));
-            let Certificate { names, title, serial, not_before: begins, expires, is_authority, .. } =
-                certificate.clone();
+            let Certificate { names, title, serial, not_before, expires, is_authority, .. } = certificate.clone();
             // Every file contains the CA.
             if is_authority && !seen.insert((title.clone(), serial.clone(), is_used)) {
                 continue;
             }
             let problem = match drachma_tls::now() {
                 _ if !is_used => Some("only trusted; not an issuer of this file's certificate".to_owned()),
-                now if now < begins => Some("is not valid yet".to_owned()),
+                now if now < not_before => Some("is not valid yet".to_owned()),
                 now => (certificate.renewal_due_at() <= now)
                     .then(|| expiry_warning(u64::try_from(expires - now).unwrap_or(0))),
             };

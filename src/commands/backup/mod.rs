@@ -228,7 +228,7 @@ fn print(backup: &Backup, verified: &VerificationReport, saved: &KnownUsers, for
     lines.extend(periods.iter().map(|(from, to)| format!("restorable  from {} to {}", moment(*from), moment(*to))));
     if *periods != [(FIRST_TIMESTAMP, end)] {
         lines.push(format!(
-            "restorable  from the founding to {}, with --without-lost-keys or --without-keys",
+            "restorable  from the cluster's creation to {}, with --without-lost-keys or --without-keys",
             moment(end)
         ));
     }

@@ -1,4 +1,5 @@
-//! `drachma backup restore`: fills a new cluster from a backup. It acts as the source of one move for each shard.
+//! `drachma backup restore`: fills a new cluster from a backup, up to a timestamp (the *cut*). It reuses the protocol
+//! for shard moves, and acts as the source of one move for each shard.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -39,6 +40,8 @@ const MIN_TIMEOUT: Duration = Duration::from_secs(5);
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// A replay that is shorter than this shows no progress.
 const PROGRESS_DELAY: Duration = Duration::from_secs(1);
+/// A replay updates its progress and yields to other tasks once per this many transactions.
+const YIELD_EVERY: u64 = 256;
 
 const START_OVER_HINT: &str =
     "repeat the first run's options, or delete the new cluster's data directories and start again";
@@ -123,7 +126,7 @@ async fn open(args: &RestoreArgs) -> Result<(Backup, bool), Failure> {
         return Err(Failure::from(newer).hint(hint));
     }
     output::remark(format!(
-        "warning: this version reads the backup only up to {end}; all later changes have a newer format level, and are ignored"
+        "warning: this version reads the backup only up to {end}; all later changes have a newer format version, and are ignored"
     ));
     Ok((backup, false))
 }
@@ -212,7 +215,9 @@ async fn replay(
     let verb = if args.prepare.is_some() { "checked" } else { "restored" };
     let each = async |transaction: &[Change], books: &Replay| {
         count += 1;
-        if let Some(row) = transaction.first().filter(|_| count % 256 == 1) {
+        if count % YIELD_EVERY == 1
+            && let Some(row) = transaction.first()
+        {
             let now = row.at.timestamp.0;
             let (bar, start) = progress.get_or_insert_with(|| (Progress::new(Duration::from_secs(1)), now));
             let share = now.saturating_sub(*start) as f64 / cut.0.saturating_sub(*start).max(1) as f64;
@@ -265,11 +270,11 @@ async fn prepare(
     if file.exists() {
         return Err(unwritable(&"the file exists; name another one"));
     }
-    let shape = settings(globals)?;
-    let mut text = shape.for_restore((backup.cluster(), cut), backup.origin(), crate::id::random()?);
-    if let Some(users) = users::choose(saved, args.access.as_deref(), &shape)? {
+    let template = settings(globals)?;
+    let mut text = template.for_restore((backup.cluster(), cut), backup.origin(), crate::id::random()?);
+    if let Some(users) = users::choose(saved, args.access.as_deref(), &template)? {
         if !users.is_override {
-            users::warn_of_later_revocations(&users, &tls::directory(&shape, &data_dir(globals, &shape)))?;
+            users::warn_of_later_revocations(&users, &tls::directory(&template, &data_dir(globals, &template)))?;
         }
         text = users.add_to(&text);
     }
@@ -291,7 +296,7 @@ async fn prepare(
          Then start the new cluster on empty data directories, and fill it:\n  \
          drachma --config {file} up --detach\n  drachma --config {file} backup restore {url}{key}{keys}"
     ));
-    if shape.tls_mode() != TlsMode::Off {
+    if template.tls_mode() != TlsMode::Off {
         output::remark(
             "That needs a user with the roles admin, operator and manager, such as owner. If the list has none, first add a \
              rescue user to the nodes' access.toml; see docs/operations/backup.md#restore-a-backup",
@@ -328,7 +333,7 @@ async fn bootstrap_cut(
 }
 
 async fn load(args: &RestoreArgs, backup: &Backup, cut: Timestamp, prepared: &Settings, context: &Context) -> Outcome {
-    // First, so that a cluster that already serves never gets the advice to begin again.
+    // Open the sender first, so that the check of the users never advises deleting a cluster that already serves.
     let sender = RestoreSender::open(&args.url, context).await?;
     users::check_unchanged(backup, prepared).await?;
     let replayed = copy(args, backup, cut, sender).await?;
@@ -511,10 +516,14 @@ impl RestoreSender {
                     ));
                 }
                 Ok(Response::Refused(refused)) => {
-                    drop(failed.insert(index, format!("{node} refuses: {:?}", refused.why)))
+                    failed.insert(index, format!("{node} refuses: {:?}", refused.why));
                 }
-                Ok(_) => drop(failed.insert(index, format!("unexpected response from {node}"))),
-                Err(error) => drop(failed.insert(index, error.to_string())),
+                Ok(_) => {
+                    failed.insert(index, format!("unexpected response from {node}"));
+                }
+                Err(error) => {
+                    failed.insert(index, error.to_string());
+                }
             }
         }
         Ok(failed.into_iter().map(|(index, reason)| (messages[index].clone(), reason)).collect())
@@ -522,8 +531,8 @@ impl RestoreSender {
 }
 
 /// Why the copies cannot be completed.
-fn copy_failure(obstacle: RestoreBlocker) -> Failure {
-    let copy = match obstacle {
+fn copy_failure(blocker: RestoreBlocker) -> Failure {
+    let copy = match blocker {
         RestoreBlocker::Copy(copy) => copy,
         RestoreBlocker::OtherRows(shard) => {
             return Failure::failed(format!("an earlier run has copied other rows into shard {shard}"))
@@ -542,7 +551,7 @@ fn copy_failure(obstacle: RestoreBlocker) -> Failure {
             ("the backup has dates in its future", "correct its nodes' clocks or wait, and run the command again")
         }
         CopyState::LevelsDiffer => (
-            "it has another format level than a new cluster of this version",
+            "its format version differs from that of a new cluster of this build",
             "restore with the version that created this cluster, or create the cluster again with this version",
         ),
         _ => ("its copy differs from the backup", START_OVER_HINT),

@@ -155,10 +155,10 @@ pub(super) fn from_file(file: &Path, settings: &Settings) -> Result<RestoredUser
 pub(super) fn choose(
     saved: &KnownUsers,
     file: Option<&Path>,
-    shape: &Settings,
+    template: &Settings,
 ) -> Result<Option<RestoredUsers>, Failure> {
     if let Some(file) = file {
-        let users = from_file(file, shape)?;
+        let users = from_file(file, template)?;
         output::remark(format!(
             "The new cluster gets the users of {}; the backup has {}",
             file.display(),
@@ -167,8 +167,8 @@ pub(super) fn choose(
         warn_of_direct_revocations(&users.text, saved.denials.iter().cloned());
         return Ok(Some(users));
     }
-    let has_tls = shape.tls_mode() != TlsMode::Off;
-    let Some((text, revoked)) = effective(saved, shape).map_err(|failure| failure.hint(NAME_A_FILE))? else {
+    let has_tls = template.tls_mode() != TlsMode::Off;
+    let Some((text, revoked)) = effective(saved, template).map_err(|failure| failure.hint(NAME_A_FILE))? else {
         let lacking = Failure::usage("the new cluster has TLS, but the backup has no usable access list");
         return if has_tls { Err(lacking.hint(NAME_A_FILE)) } else { Ok(None) };
     };

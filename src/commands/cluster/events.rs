@@ -94,9 +94,9 @@ fn print(context: &Context, events: &[EventSummary]) -> Outcome {
 }
 
 /// Prints the event's row, and then one for each step.
-fn show(context: &Context, following: &EventWatcher) -> Outcome {
-    let event = following.event();
-    let waits = following.waits();
+fn show(context: &Context, watcher: &EventWatcher) -> Outcome {
+    let event = watcher.event();
+    let waits = watcher.waits();
     print(context, &[summary(event, waits.first())])?;
     let row = |(index, (goal, step)): (u32, (_, &EventStep))| {
         let wait = waits.iter().find(|wait| wait.step == index).map(describe_wait);

@@ -78,7 +78,7 @@ pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
         source.clone_from(&copy.0);
     }
 
-    let mut run = InitDriver {
+    let mut driver = InitDriver {
         addresses: if globals.endpoints.is_empty() { settings.endpoints() } else { globals.endpoints.clone() },
         credentials: identity.file().map(|file| Credentials::load(&file)).transpose()?,
         identity,
@@ -93,12 +93,12 @@ pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
         has_created: false,
     };
     let id = block_on(async {
-        let id = run.create(args.replace).await?;
-        run.wait_for_groups(id).await?;
+        let id = driver.create(args.replace).await?;
+        driver.wait_for_groups(id).await?;
         Ok(id)
     })?;
-    let state = if run.has_created { "created" } else { "exists" };
-    let row = vec![Cell::text(id), Cell::text(state), Cell::text(run.record.0.display())];
+    let state = if driver.has_created { "created" } else { "exists" };
+    let row = vec![Cell::text(id), Cell::text(state), Cell::text(driver.record.0.display())];
     output::print(globals.output, &["cluster", "state", "record"], &[row])?;
     Ok(Exit::Done)
 }
@@ -149,10 +149,10 @@ impl InitDriver {
                     );
                 }
                 InitStep::Send(orders) => orders,
-                InitStep::Create(charter, orders) => {
+                InitStep::Create(spec, orders) => {
                     // Record the id before any node is formatted, so that no cluster exists without its record.
-                    self.write_record(charter.cluster)?;
-                    if let Some(users) = &charter.users {
+                    self.write_record(spec.cluster)?;
+                    if let Some(users) = &spec.users {
                         self.tls.save_first_list(users);
                         crate::cli::users::warn_of_inherited_users(&self.settings, &self.tls);
                     }
@@ -160,7 +160,7 @@ impl InitDriver {
                     orders
                 }
             };
-            // A new cluster does need its users, so fail before any node is bound to a charter without them.
+            // A new cluster does need its users, so fail before any node is bound to a cluster without them.
             if orders.iter().any(|order| order.bind.is_some()) {
                 users.clone()?;
             }
@@ -261,7 +261,8 @@ impl InitDriver {
 
     fn refused(&self, refusal: InitRefusal) -> Failure {
         let refusal = match (refusal, self.settings.known_id()) {
-            // Nodes with this configuration report its id as a part of their shape.
+            // Nodes with this configuration include its id in their shape, the summary of the configuration that all
+            // founders must share.
             (InitRefusal::OtherShape(..), Some(id)) => InitRefusal::Recorded(id),
             (InitRefusal::OtherShape(node, shape), None) => match shape.split_once(CONFIGURED_ID) {
                 Some((_, id)) => {

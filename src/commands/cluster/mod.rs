@@ -37,7 +37,7 @@ pub(crate) enum ClusterCommand {
     Config(ConfigCommand),
     /// Restart nodes one at a time, while the cluster serves
     RollingRestart(rolling_restart::RollingRestartArgs),
-    /// Show versions and format levels, or finish an upgrade
+    /// Show versions and format versions, or finish an upgrade
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
 }

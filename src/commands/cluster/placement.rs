@@ -77,7 +77,7 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
     let configuration = page.configuration.clone().unwrap_or_default();
     let open = configuration.groups.iter().filter(|fact| fact.stage == GroupStage::Open);
     let mut columns = GROUP_COLUMNS.to_vec();
-    let mut rows: Vec<_> = open.clone().map(|fact| group_row(fact, &configuration)).into_iter().collect();
+    let mut rows: Vec<_> = open.clone().map(|fact| group_row(fact, &configuration)).collect();
     // The load is only known for the current configuration.
     let is_newest = configuration.number == page.newest;
     if is_newest {
@@ -96,8 +96,7 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
         let object = |headers: &[&str], row: &[Cell]| serde_json::from_str(&output::object(headers, row)).ok();
         let groups: Vec<Option<serde_json::Value>> = rows.iter().map(|row| object(&columns, row)).collect();
         let date: Option<serde_json::Value> = object(&["date"], &[Cell::moment(configuration.date)]);
-        let settings: BTreeMap<_, _> =
-            settings().map(|name| (name.name(), value(name, &page.policy))).into_iter().collect();
+        let settings: BTreeMap<_, _> = settings().map(|name| (name.name(), value(name, &page.policy))).collect();
         output::json_line(&json!({
             "configuration": configuration.number,
             "date": date.map(|object| object["date"].clone()),
@@ -181,8 +180,7 @@ async fn set(context: &Context, values: &[(Setting, u64)]) -> Outcome {
         let [now, default] = [&policy, &Policy::default()].map(|policy| Cell::Text(value(name, policy)));
         vec![Cell::text(name.name()), now, default]
     };
-    let rows: Vec<_> =
-        settings().filter(|name| values.is_empty() || last(*name).is_some()).map(row).into_iter().collect();
+    let rows: Vec<_> = settings().filter(|name| values.is_empty() || last(*name).is_some()).map(row).collect();
     output::print(context.format, &["setting", "value", "default"], &rows)?;
     Ok(Exit::Done)
 }

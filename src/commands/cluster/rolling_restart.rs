@@ -141,7 +141,7 @@ async fn check_own_format_version(admin: &Admin) -> Result<(), Failure> {
         return Ok(());
     };
     let failure =
-        Failure::usage(format!("this program is too old for {id}, which has format level {}", group.format_version));
+        Failure::usage(format!("this program is too old for {id}, which has format version {}", group.format_version));
     Err(failure.hint("call the new program, or name it with --binary"))
 }
 
@@ -164,7 +164,7 @@ fn commands(
         // A command that names only the host may also restart another node there, which has not been prepared for that.
         let is_by_host = template.contains("{host}") && !template.contains("{node}");
         let neighbour = all.iter().find(|(other, at)| other != node && split(at).0.eq_ignore_ascii_case(host));
-        if let Some((other, _)) = neighbour.filter(|_| is_by_host) {
+        if is_by_host && let Some((other, _)) = neighbour {
             let failure = Failure::usage(format!("{node} and {other} share a host, so the command may restart both"));
             return Err(failure.hint("restart only one process, and name it with {node}"));
         }
@@ -211,7 +211,7 @@ async fn run(
     let mut outcome = Ok(Exit::Done);
     for (done, step) in steps.iter().enumerate() {
         let begun = Instant::now();
-        match restart_node(admin, (step, &nodes[..done]), restarter, wait, &mut report).await {
+        match restart_node(admin, step, &nodes[..done], restarter, wait, &mut report).await {
             Ok(transferred) => rows.push(vec![
                 Cell::text(step.node),
                 Cell::text("restarted"),
@@ -237,7 +237,8 @@ async fn run(
 /// Returns the groups whose leadership was transferred.
 async fn restart_node(
     admin: &Admin,
-    (step, restarted): (&RestartStep, &[NodeId]),
+    step: &RestartStep,
+    restarted: &[NodeId],
     restarter: &mut Restarter,
     wait: Duration,
     report: &mut RestartProgress,

@@ -12,7 +12,7 @@ use crate::cli::version::supported_format;
 /// `drachma cluster upgrade`.
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub(crate) enum UpgradeCommand {
-    /// Show each node's version, and each group's format level
+    /// Show each node's version, and each group's format version
     Status,
     /// Switch all groups to the new version's formats; this cannot be undone
     #[command(
@@ -45,9 +45,11 @@ pub(crate) async fn upgrade(context: &Context, command: UpgradeCommand) -> Outco
         UpgradeCommand::Finish => {
             // A restore needs the format version with which the cluster was created.
             context.require_restored().await?;
-            let report = |group, version| output::remark(format!("Raised {group} to format level {version}"));
+            let report = |group, version| {
+                output::remark(format!("Finalized the upgrade of {group} to format version {version}"))
+            };
             let version = upgrade::finalize(admin, report).await?;
-            output::remark(format!("All groups are at format level {version}"));
+            output::remark(format!("All groups are at format version {version}"));
             if version < supported_format() {
                 output::remark(
                     "hint: the nodes are older than this program; `drachma cluster rolling-restart` comes first",
@@ -77,7 +79,7 @@ fn rows(survey: &FormatSurvey) -> Vec<Vec<Cell>> {
         let remark = if group.behind.is_empty() {
             Cell::None
         } else {
-            Cell::text(format!("no snapshot of this level reported by {}", output::list(&group.behind)))
+            Cell::text(format!("no snapshot in this format reported by {}", output::list(&group.behind)))
         };
         vec![Cell::None, Cell::text(id), Cell::None, Cell::number(group.format_version), remark]
     });

@@ -157,10 +157,10 @@ async fn list(context: &Context) -> Outcome {
     member::require_leaders(&groups)
 }
 
-async fn add(context: &Context, place: &GroupNodesArgs, is_empty: bool, options: MoveOptions) -> Outcome {
+async fn add(context: &Context, group_nodes: &GroupNodesArgs, is_empty: bool, options: MoveOptions) -> Outcome {
     let admin = &context.admin();
-    let group = place.group;
-    let addition = AdditionPlan::plan(admin, &place.into(), is_empty).await?;
+    let group = group_nodes.group;
+    let addition = AdditionPlan::plan(admin, &group_nodes.into(), is_empty).await?;
     if let Some(rebalance) = &addition.rebalance {
         forecast::show(context, rebalance, &options).await?;
     }

@@ -96,7 +96,9 @@ pub(crate) async fn log(context: &Context, args: &LogArgs) -> Outcome {
         for ((reader, printed), last) in readers.iter_mut().zip(&mut counts).zip(&mut failures) {
             let failure = print_new_records(context, args, reader, printed, several).await.err();
             let before = std::mem::replace(last, failure.as_ref().map(|failure| failure.message.clone()));
-            if let Some(failure) = failure.filter(|_| before != *last) {
+            if before != *last
+                && let Some(failure) = failure
+            {
                 exit = failure.report(context.format);
             }
         }

@@ -121,19 +121,19 @@ impl JoiningNode<'_> {
         let version = map.bootstrap_format_version();
         if version > supported_format() {
             output::remark(format!(
-                "warning: the cluster has format level {version}, so {node} can take no replica until it is upgraded"
+                "warning: the cluster has format version {version}, so {node} can take no replica until it is upgraded"
             ));
         }
         Ok(())
     }
 
     /// Formats the directory of a node that the cluster knows. Only a founder has the first `users`.
-    pub(super) fn format(&self, found: &DiscoveredCluster, users: Option<String>) -> Result<(), Failure> {
-        self.install_tls(&found.settings, &found.survey.bootstrap)?;
-        let identity = data::identity(&found.settings, self.node);
-        let adopted = (!self.is_configured()).then(|| found.settings.to_toml());
+    pub(super) fn format(&self, discovered: &DiscoveredCluster, users: Option<String>) -> Result<(), Failure> {
+        self.install_tls(&discovered.settings, &discovered.survey.bootstrap)?;
+        let identity = data::identity(&discovered.settings, self.node);
+        let adopted = (!self.is_configured()).then(|| discovered.settings.to_toml());
         let directory = data::lock_vacant(self.root, self.node)?;
-        directory.format(&identity, &found.survey.map, users, adopted.as_deref()).map_err(Failure::usage)
+        directory.format(&identity, &discovered.survey.map, users, adopted.as_deref()).map_err(Failure::usage)
     }
 
     /// The node's address, if its command line or configuration has one.

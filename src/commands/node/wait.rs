@@ -48,7 +48,7 @@ impl JoiningNode<'_> {
         match entry {
             None => Ok(()),
             Some((found, JoinMode::NewNode)) => self.join(found, joining).await,
-            Some((found, JoinMode::Founder(charter))) => self.format(&found, charter.users),
+            Some((found, JoinMode::Founder(spec))) => self.format(&found, spec.users),
             // The cluster knows this id, and no other process answers for it, so the node has lost its disk. It has
             // forgotten its promises, and must not vote until it is admitted again.
             Some((found, JoinMode::WithoutVote)) if !found.survey.responded.contains(&self.node) => {
@@ -73,7 +73,10 @@ impl JoiningNode<'_> {
     /// Serves the calls of `cluster init` until the directory has data. It never returns if the node has no configured
     /// address.
     async fn answer_init(&self, founder: &RefCell<Founder<'_>>) -> Result<(), Failure> {
-        let Some(address) = self.address().filter(|_| self.is_configured()) else { return pending().await };
+        if !self.is_configured() {
+            return pending().await;
+        }
+        let Some(address) = self.address() else { return pending().await };
         let Some(config) = self.config_at(self.settings.clone(), address)? else { return pending().await };
         wait_for_name(&config.listen, self.globals.timeout)?;
         let (sender, mut calls) = mpsc::channel(1);
@@ -114,10 +117,11 @@ impl JoiningNode<'_> {
                 (_, None) if !is_joining => return Ok(None),
                 (Ok(found), None) => return Ok(Some((found, JoinMode::NewNode))),
                 (Ok(found), Some(state)) => {
-                    let admission = state.on_cluster(found.client.cluster(), &found.survey.map);
-                    return Ok(Some((found, admission)));
+                    let mode = state.on_cluster(found.client.cluster(), &found.survey.map);
+                    return Ok(Some((found, mode)));
                 }
-                // A peer's mistake must not end a founder, which `init` has to reach.
+                // A founder keeps waiting after any error from a peer, because `cluster init` must still be able to
+                // reach it.
                 (Err(failure), _) if failure.exit == Exit::Unavailable || self.is_founder() => {
                     if failure.exit != Exit::Unavailable || !self.is_founder() {
                         detail = format!(". Its last attempt: {}", failure.message);

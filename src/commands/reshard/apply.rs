@@ -32,8 +32,8 @@ pub(super) async fn apply(context: &Context, ApplyArgs { plan, options }: &Apply
         file.fill_groups(&reshard::present(&context.admin()).await?)?;
     }
     let map = context.client.cluster_map(context.timeout).await.map(|_| context.client.map())?;
-    reshard::check(&map, file.moves()).map_err(|InvalidMove { index, part, message }| {
-        let column = match part {
+    reshard::check(&map, file.moves()).map_err(|InvalidMove { index, part: field, message }| {
+        let column = match field {
             MoveField::Account => Column::Account,
             MoveField::From => Column::From,
             MoveField::To => Column::To,

@@ -77,16 +77,16 @@ async fn propose(context: &Context, traffic: Traffic, limit: usize) -> Result<(u
     let admin = &context.admin();
     let planner = if matches!(traffic, Traffic::Since(_)) { from_history } else { for_workload };
     let mut planned = None;
-    let exit = StatusLine::new(1).run(async |watch| {
+    let exit = StatusLine::new(1).run(async |status_line| {
         let present = reshard::present(admin).await?;
         let sample = match traffic {
             Traffic::Since(date) => {
-                reshard::sample(admin, date, |count| watch.status(format!("read {count} transactions"))).await?
+                reshard::sample(admin, date, |count| status_line.status(format!("read {count} transactions"))).await?
             }
             Traffic::Exactly(sample) => sample,
         };
         let sampled = sample.len();
-        watch.status(format!("planning for {sampled} transactions"));
+        status_line.status(format!("planning for {sampled} transactions"));
         // On its own thread, so that Ctrl-C works.
         let proposal = tokio::task::spawn_blocking(move || planner(&sample, &present, limit)).await;
         planned = Some((sampled, proposal.expect("the planner takes any sample")));
@@ -158,7 +158,7 @@ pub(super) async fn plan(context: &Context, args: &PlanArgs) -> Outcome {
     crate::cli::files::create_private(&args.plan)
         .and_then(|mut file| file.write_all(plan_file::write(&effect, &proposal.moves).as_bytes()))
         .map_err(|error| Failure::usage(format!("cannot write {name}: {error}")))?;
-    report(context.format, (&name, &effect), sampled, &proposal)
+    report(context.format, &name, &effect, sampled, &proposal)
 }
 
 /// Keeps a slip such as `reshard plan payments.csv` from destroying the payments.
@@ -193,7 +193,8 @@ async fn sample_files(context: &Context, args: &PlanArgs) -> Result<TrafficSampl
     if has_names { sample_payments(context, &payments).await } else { Ok(sample_scenario(&scenario)) }
 }
 
-/// Of more than [`SAMPLE_LIMIT`] rows, about that many are drawn.
+/// Decides at random whether to sample a row, so that about [`SAMPLE_LIMIT`] of `rows` are sampled, or all if there are
+/// fewer.
 fn is_drawn(rng: &mut Rng, rows: usize) -> bool {
     rng.below(rows as u64) < SAMPLE_LIMIT as u64
 }
@@ -255,7 +256,8 @@ fn describe(ReshardProposal { moves, effect }: &ReshardProposal, is_history: boo
 
 fn report(
     format: Format,
-    (plan, sentence): (&str, &str),
+    plan: &str,
+    sentence: &str,
     sampled: usize,
     ReshardProposal { moves, effect }: &ReshardProposal,
 ) -> Outcome {

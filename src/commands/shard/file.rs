@@ -31,7 +31,7 @@ pub(super) fn targets(
     for (number, line) in (1..).zip(text.lines()) {
         let invalid = |message| ShardFileError { line: Some(number), message };
         let Some((range, group)) = shards_row(line).filter(|((first, last), _)| first <= last) else {
-            if line.trim().is_empty() || number == 1 && line.trim().to_ascii_lowercase().starts_with("shard") {
+            if line.trim().is_empty() || (number == 1 && line.trim().to_ascii_lowercase().starts_with("shard")) {
                 continue;
             }
             return Err(invalid(

@@ -81,11 +81,15 @@ async fn list(context: &Context, moving: bool) -> Outcome {
         row.push(Cell::maybe(status.map(|status| status.target)));
         row.push(Cell::maybe(status.map(|status| shard::describe::phase(status.phase))));
         row.push(Cell::maybe(status.and_then(shard::describe::detail)));
-        row.extend(status.filter(|_| is_json).into_iter().flat_map(progress));
+        if is_json && let Some(status) = status {
+            row.extend(progress(status));
+        }
         rows.push(row);
     }
     let mut headers = SHARD_COLUMNS.to_vec();
-    headers.extend(PROGRESS_FIELDS.iter().filter(|_| is_json));
+    if is_json {
+        headers.extend(PROGRESS_FIELDS);
+    }
     if !is_json && matches!(survey.map().layout, Layout::Hash(_)) {
         const RANGE_COLUMN: usize = 3;
         headers.remove(RANGE_COLUMN);

@@ -65,11 +65,11 @@ fn every_call(deadline: Span) -> Vec<Call> {
 fn every_call_to_every_group_with_every_deadline_is_answered() {
     let mut cluster = TestCluster::small("calls");
     for node in cluster.nodes() {
-        let mut line = cluster.raw_client(node);
+        let mut connection = cluster.raw_client(node);
         for group in [0, 1, 2, 3, u16::MAX] {
             for deadline in [0, 1, 5_000_000, u64::MAX] {
                 for call in every_call(Span(deadline)) {
-                    let response = line.call(group, call.clone());
+                    let response = connection.call(group, call.clone());
                     // The placement group serves only operators.
                     let here = matches!((group, &call), (1 | 2, _) | (0, Call::Operator(_)));
                     let own = matches!(
@@ -97,13 +97,13 @@ fn every_call_to_every_group_with_every_deadline_is_answered() {
 fn a_deadline_of_zero_is_over_at_once() {
     let mut cluster = TestCluster::small("deadline");
     let leader = cluster.leader(1);
-    let mut line = cluster.raw_client(leader);
+    let mut connection = cluster.raw_client(leader);
     let command = |kind, body| Call::Command(ClientCommand { deadline: Span(0), ..raw_command(kind, 1, body) });
     let local = to_vec(&vec![transfer(1, 1, 2, 1)]);
     let across = to_vec(&vec![transfer(2, 1, 1001, 1)]);
     let before = cluster.quiescent_state();
-    assert_eq!(line.refused(1, command(CommandKind::Transfers, local)), RefusalReason::Expired);
-    let Response::Transfers(done) = line.call(1, command(CommandKind::TransfersAcross, across)) else {
+    assert_eq!(connection.refused(1, command(CommandKind::Transfers, local)), RefusalReason::Expired);
+    let Response::Transfers(done) = connection.call(1, command(CommandKind::TransfersAcross, across)) else {
         panic!("no batch")
     };
     assert_eq!(done.items.iter().map(|item| item.result).collect::<Vec<_>>(), [TransferResult::Unknown]);
@@ -124,9 +124,9 @@ fn a_request_that_is_cut_off_or_has_a_rest_or_an_unknown_tag_is_malformed() {
     let before = cluster.quiescent_state();
     let leader = cluster.leader(1);
     let refused = |what: &str, body: &[u8]| {
-        let mut line = cluster.raw_client(leader);
-        line.send_bytes(&raw_frame(FrameKind::Request as u16, 9, body));
-        assert_eq!(line.refusal(), ConnectionRefusal::Malformed, "{what}");
+        let mut connection = cluster.raw_client(leader);
+        connection.send_bytes(&raw_frame(FrameKind::Request as u16, 9, body));
+        assert_eq!(connection.refusal(), ConnectionRefusal::Malformed, "{what}");
     };
     for call in every_call(Span(1)) {
         let body = to_vec(&Request { group: G1, call: call.clone() });
@@ -188,9 +188,9 @@ fn bad_bodies(item: &[u8]) -> Vec<(&'static str, u32, Vec<u8>)> {
     bodies
 }
 
-fn session(line: &mut RawConnection) -> Session {
+fn session(connection: &mut RawConnection) -> Session {
     let body = to_vec(&SessionId(0xabcd));
-    match line.call(1, Call::Command(raw_command(CommandKind::Register, 1, body))) {
+    match connection.call(1, Call::Command(raw_command(CommandKind::Register, 1, body))) {
         Response::Registered(session) => session,
         other => panic!("{other:?}"),
     }
@@ -201,8 +201,8 @@ fn a_command_whose_body_is_not_what_the_envelope_says_is_refused_by_all_replicas
     let mut cluster = TestCluster::small("commands");
     let before = cluster.quiescent_state();
     let leader = cluster.leader(1);
-    let mut line = cluster.raw_client(leader);
-    let session = session(&mut line);
+    let mut connection = cluster.raw_client(leader);
+    let session = session(&mut connection);
     let local = to_vec(&transfer(1, 1, 2, 1));
     let across = to_vec(&transfer(1, 1, 1001, 1));
     let new =
@@ -222,7 +222,7 @@ fn a_command_whose_body_is_not_what_the_envelope_says_is_refused_by_all_replicas
             let command = raw_command(kind, count, body);
             let session = (kind == CommandKind::CreateAccounts).then_some(session);
             let call = Call::Command(ClientCommand { session, sequence: n as u64 + 1, ..command });
-            assert_eq!(line.refused(1, call), RefusalReason::Malformed, "{kind:?}: {what}");
+            assert_eq!(connection.refused(1, call), RefusalReason::Malformed, "{kind:?}: {what}");
         }
     }
     for (what, body) in [
@@ -232,7 +232,7 @@ fn a_command_whose_body_is_not_what_the_envelope_says_is_refused_by_all_replicas
         ("a longer form", vec![0xcc, 7]),
         ("cut off", vec![0xcf, 1, 2]),
     ] {
-        let why = line.refused(1, Call::Command(raw_command(CommandKind::Register, 1, body)));
+        let why = connection.refused(1, Call::Command(raw_command(CommandKind::Register, 1, body)));
         assert_eq!(why, RefusalReason::Malformed, "Register: {what}");
     }
     assert_eq!(cluster.quiescent_state(), before);
@@ -247,8 +247,8 @@ fn whatever_bytes_a_command_has_it_is_answered_and_the_replicas_agree() {
     println!("seed {seed}");
     let mut rng = Rng::new(seed);
     let leader = cluster.leader(1);
-    let mut line = cluster.raw_client(leader);
-    let session = session(&mut line);
+    let mut connection = cluster.raw_client(leader);
+    let session = session(&mut connection);
     let new = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, flags: Flags::NONE, ..NewAccount::default() };
     let good = [
         (CommandKind::Transfers, to_vec(&vec![transfer(1 << 70, 3, 4, 1), transfer(2, 5, 6, 1)])),
@@ -274,7 +274,7 @@ fn whatever_bytes_a_command_has_it_is_answered_and_the_replicas_agree() {
         let command = raw_command(*kind, count, body);
         // Short, so that a transfer waiting for one in doubt gives up soon.
         let deadline = Span::from_millis(5_000);
-        line.send_request(
+        connection.send_request(
             correlation,
             1,
             Call::Command(ClientCommand { session, sequence: correlation + 1, deadline, ..command }),
@@ -284,7 +284,7 @@ fn whatever_bytes_a_command_has_it_is_answered_and_the_replicas_agree() {
     let mut done = 0;
     let mut malformed = 0;
     while !open.is_empty() {
-        match line.receive() {
+        match connection.receive() {
             Received::Answer(correlation, response) => {
                 assert!(open.remove(&correlation), "{correlation} is answered twice");
                 match refusal_reason(&response) {

@@ -41,28 +41,28 @@ fn a_frame_at_each_limit_passes_and_one_byte_more_is_too_large() {
     for (total, refusal) in
         [(LIMIT_HELLO, ConnectionRefusal::Malformed), (LIMIT_HELLO + 1, ConnectionRefusal::TooLarge)]
     {
-        let mut line = cluster.raw_connection(leader);
-        line.send_bytes(&raw_frame(FrameKind::Hello as u16, 0, &vec![0; total - frame::HEADER]));
-        assert_eq!(line.refusal(), refusal, "{total}");
+        let mut connection = cluster.raw_connection(leader);
+        connection.send_bytes(&raw_frame(FrameKind::Hello as u16, 0, &vec![0; total - frame::HEADER]));
+        assert_eq!(connection.refusal(), refusal, "{total}");
     }
     // The largest request goes through the log of every replica: chosen, applied, and rejected by all of them in the
     // same way.
-    let mut line = cluster.raw_client(leader);
-    line.send_bytes(&request_of(LIMIT_CLIENT));
-    match line.receive() {
+    let mut connection = cluster.raw_client(leader);
+    connection.send_bytes(&request_of(LIMIT_CLIENT));
+    match connection.receive() {
         Received::Answer(5, Response::Refused(refused)) => assert_eq!(refused.why, RefusalReason::Malformed),
         other => panic!("{other:?}"),
     }
     // Refused as soon as its length has arrived: before the rest, and before memory is allocated.
-    line.send_bytes(&request_of(LIMIT_CLIENT + 1)[..8]);
-    assert_eq!(line.refusal(), ConnectionRefusal::TooLarge);
+    connection.send_bytes(&request_of(LIMIT_CLIENT + 1)[..8]);
+    assert_eq!(connection.refusal(), ConnectionRefusal::TooLarge);
     assert_eq!(cluster.counter(leader, "frames_too_large"), 2);
     for announced in [0u32, 11, u32::MAX] {
-        let mut line = cluster.raw_client(leader);
+        let mut connection = cluster.raw_client(leader);
         let mut bytes = announced.to_be_bytes().to_vec();
         bytes.resize(64, 0);
-        line.send_bytes(&bytes);
-        let refusal = line.refusal();
+        connection.send_bytes(&bytes);
+        let refusal = connection.refusal();
         assert_eq!(
             refusal,
             if announced == u32::MAX { ConnectionRefusal::TooLarge } else { ConnectionRefusal::Malformed }
@@ -80,11 +80,11 @@ fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_ar
     let good = raw_frame(FrameKind::Request as u16, 1, &map);
     // Flips every bit of the checksum and of the bytes it covers, one at a time. The length has a separate check.
     for bit in 32..good.len() * 8 {
-        let mut line = cluster.raw_client(N1);
+        let mut connection = cluster.raw_client(N1);
         let mut bad = good.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
-        line.send_bytes(&bad);
-        assert_eq!(line.refusal(), ConnectionRefusal::Malformed, "bit {bit}");
+        connection.send_bytes(&bad);
+        assert_eq!(connection.refusal(), ConnectionRefusal::Malformed, "bit {bit}");
     }
     assert_eq!(cluster.counter(N1, "frames_bad_checksum"), (good.len() * 8 - 32) as u64);
     let version = |version, flags| {
@@ -110,29 +110,29 @@ fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_ar
         raw_frame(FrameKind::Request as u16, 1, &[]),
     ];
     for (n, bytes) in unexpected.iter().enumerate() {
-        let mut line = cluster.raw_client(N1);
-        line.send_bytes(bytes);
-        assert_eq!(line.refusal(), ConnectionRefusal::Malformed, "{n}");
+        let mut connection = cluster.raw_client(N1);
+        connection.send_bytes(bytes);
+        assert_eq!(connection.refusal(), ConnectionRefusal::Malformed, "{n}");
     }
     // The same before Hello, when only Hello is accepted.
     for bytes in unexpected.iter().filter(|bytes| !bytes.starts_with(&hello_frame(&client_hello())[..8])).chain([&good])
     {
-        let mut line = cluster.raw_connection(N1);
-        line.send_bytes(bytes);
-        assert_eq!(line.refusal(), ConnectionRefusal::Malformed);
+        let mut connection = cluster.raw_connection(N1);
+        connection.send_bytes(bytes);
+        assert_eq!(connection.refusal(), ConnectionRefusal::Malformed);
     }
     // Two requests with the same correlation id: the second cannot be distinguished from the first.
-    let mut line = cluster.raw_client(N1);
-    let read = |line: &mut RawConnection| {
+    let mut connection = cluster.raw_client(N1);
+    let read = |connection: &mut RawConnection| {
         let body = to_vec(&vec![transfer(1, 199_999, 199_998, 1)]);
-        line.send_request(3, 1, Call::Command(raw_command(CommandKind::Transfers, 1, body)));
+        connection.send_request(3, 1, Call::Command(raw_command(CommandKind::Transfers, 1, body)));
     };
     let leader = cluster.leader(1);
     if leader == N1 {
-        read(&mut line);
-        read(&mut line);
+        read(&mut connection);
+        read(&mut connection);
         loop {
-            match line.receive() {
+            match connection.receive() {
                 Received::Answer(3, _) => {}
                 Received::Goodbye(goodbye) => break assert_eq!(goodbye.refusal, ConnectionRefusal::Malformed),
                 other => panic!("{other:?}"),
@@ -162,14 +162,14 @@ fn garbage_on_the_port_is_refused_before_and_after_hello() {
     texts.extend((0..60).map(|_| (0..rng.below(9_000) + 24).map(|_| rng.next_u64() as u8).collect()));
     for (n, text) in texts.iter().enumerate() {
         for node in cluster.nodes() {
-            let mut line = cluster.raw_connection(node);
+            let mut connection = cluster.raw_connection(node);
             if n % 2 == 1 {
-                line.hello();
+                connection.hello();
             }
-            line.send_bytes(text);
+            connection.send_bytes(text);
             // So that the node does not wait for the rest of a possible frame.
-            line.stream().shutdown(std::net::Shutdown::Write).ok();
-            match line.receive() {
+            connection.stream().shutdown(std::net::Shutdown::Write).ok();
+            match connection.receive() {
                 Received::Closed => {}
                 Received::Goodbye(word) => {
                     assert!(
@@ -214,20 +214,20 @@ fn a_non_member_is_refused_as_a_peer_and_another_cluster_as_anything() {
         (Hello { lowest: 2, highest: 1, ..client_hello() }, ConnectionRefusal::Version),
     ];
     for (hello, refusal) in &cases {
-        let mut line = cluster.raw_connection(N1);
-        line.send_bytes(&hello_frame(hello));
-        assert_eq!(line.refusal(), *refusal, "{hello:?}");
+        let mut connection = cluster.raw_connection(N1);
+        connection.send_bytes(&hello_frame(hello));
+        assert_eq!(connection.refusal(), *refusal, "{hello:?}");
     }
     assert_eq!(cluster.counter(N1, "hello_refused"), cases.len() as u64);
     // A connection accepted as a peer may neither send client requests nor anything that is not a message.
     for bytes in
         [request_of(100_000), raw_frame(FrameKind::Paxos as u16, 0, &[0xc1]), raw_frame(FrameKind::Txn as u16, 0, b"x")]
     {
-        let mut line = cluster.raw_connection(N1);
-        line.send_bytes(&hello_frame(&Hello { node: Some(NodeId(2)), ..peer.clone() }));
-        assert!(matches!(line.receive(), Received::Welcome));
-        line.send_bytes(&bytes);
-        assert_eq!(line.refusal(), ConnectionRefusal::Malformed);
+        let mut connection = cluster.raw_connection(N1);
+        connection.send_bytes(&hello_frame(&Hello { node: Some(NodeId(2)), ..peer.clone() }));
+        assert!(matches!(connection.receive(), Received::Welcome));
+        connection.send_bytes(&bytes);
+        assert_eq!(connection.refusal(), ConnectionRefusal::Malformed);
     }
     cluster.assert_unharmed();
 }
@@ -270,7 +270,7 @@ fn a_node_that_comes_back_with_another_directory_is_no_voter() {
 fn a_client_that_never_reads_is_cut_off_and_nobody_else_notices() {
     let mut cluster = TestCluster::small("unread");
     let leader = cluster.leader(1);
-    let line = cluster.raw_client(leader);
+    let connection = cluster.raw_client(leader);
     let mut frames = Vec::new();
     for correlation in 0..1_000 {
         let call = Call::Operator(OperatorCall::NodeStatus(NoArguments {}));
@@ -283,7 +283,7 @@ fn a_client_that_never_reads_is_cut_off_and_nobody_else_notices() {
         );
     }
     // The node continues to read until too many responses are waiting; then it closes the connection.
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut output = 0u64;
     let one = frames.len() / 1_000;
     loop {
@@ -292,11 +292,11 @@ fn a_client_that_never_reads_is_cut_off_and_nobody_else_notices() {
             at[12..20].copy_from_slice(&correlation.to_be_bytes());
             seal(at);
         }
-        if line.stream().write_all(&frames).is_err() {
+        if connection.stream().write_all(&frames).is_err() {
             break;
         }
         output += 1_000;
-        assert!(began.elapsed() < TIMEOUT, "after {output} requests it is still listened to");
+        assert!(started_at.elapsed() < TIMEOUT, "after {output} requests it is still listened to");
         if output.is_multiple_of(10_000) {
             cluster.assert_serves(u128::from(output));
         }

@@ -148,15 +148,15 @@ fn as_many_operations_as_the_limit_are_carried_out_and_one_more_is_refused() {
     let add = || Operation::Add(Add { key: key("counter"), delta: 1 });
     let replies = cluster.commits(&of(1, vec![add(); OPERATIONS_LIMIT]));
     assert_eq!(replies.last(), Some(&Reply::Number(OPERATIONS_LIMIT as i64)));
-    let (mut line, group) = cluster.line_to("counter");
+    let (mut connection, group) = cluster.line_to("counter");
     let over = of(2, vec![add(); OPERATIONS_LIMIT + 1]);
-    assert_eq!(line.refused(group, raw(to_vec(&over))), RefusalReason::Malformed);
+    assert_eq!(connection.refused(group, raw(to_vec(&over))), RefusalReason::Malformed);
     assert_eq!(cluster.transact(&over).status, Status::Unknown, "the library only knows that it is malformed");
     let exists = || Condition::IsNot(KeyCondition { key: key("counter"), value: None });
     let full = when(3, vec![exists(); OPERATIONS_LIMIT - 1], vec![add()]);
     cluster.commits(&full);
     let over = when(4, vec![exists(); OPERATIONS_LIMIT], vec![add()]);
-    assert_eq!(line.refused(group, raw(to_vec(&over))), RefusalReason::Malformed, "conditions count, too");
+    assert_eq!(connection.refused(group, raw(to_vec(&over))), RefusalReason::Malformed, "conditions count, too");
     // Across both groups.
     let here = cluster.name_of(1);
     let there = cluster.name_of(2);
@@ -171,10 +171,10 @@ fn as_many_operations_as_the_limit_are_carried_out_and_one_more_is_refused() {
         let deadline = Span(TIMEOUT.as_micros() as u64);
         Call::Query(QueryCall { operations, confirmed: true, deadline, epoch: Epoch(1) })
     };
-    let answer = line.call(group, query(vec![get("counter"); OPERATIONS_LIMIT]));
+    let answer = connection.call(group, query(vec![get("counter"); OPERATIONS_LIMIT]));
     assert!(matches!(answer, Response::Queried(_)), "{answer:?}");
-    assert_eq!(line.refused(group, query(vec![get("counter"); OPERATIONS_LIMIT + 1])), RefusalReason::Malformed);
-    assert_eq!(line.refused(group, query(vec![add()])), RefusalReason::Malformed, "a query only reads");
+    assert_eq!(connection.refused(group, query(vec![get("counter"); OPERATIONS_LIMIT + 1])), RefusalReason::Malformed);
+    assert_eq!(connection.refused(group, query(vec![add()])), RefusalReason::Malformed, "a query only reads");
     cluster.holds("counter", Some("1025"));
 
     let mget = |count: usize| cluster.cli(&[vec!["kv", "mget"], vec!["counter"; count]].concat());
@@ -190,7 +190,7 @@ fn as_many_operations_as_the_limit_are_carried_out_and_one_more_is_refused() {
 fn small_transactions_across_groups_are_refused_together_beyond_their_limits() {
     let mut cluster = TestCluster::small("small-transactions");
     let leader = cluster.leader(1);
-    let mut line = cluster.raw_client(leader);
+    let mut connection = cluster.raw_client(leader);
     let call =
         |count: usize, body| Call::Command(raw_command(CommandKind::TransactionsAcrossAtOnce, count as u32, body));
     let whole = |all: Vec<Transaction>| call(all.len(), to_vec(&all));
@@ -211,16 +211,16 @@ fn small_transactions_across_groups_are_refused_together_beyond_their_limits() {
         call(2, [&two[..], &[0]].concat()),
     ];
     for (index, call) in malformed.into_iter().enumerate() {
-        assert_eq!(line.refused(1, call), RefusalReason::Malformed, "{index}");
+        assert_eq!(connection.refused(1, call), RefusalReason::Malformed, "{index}");
     }
     // None is listed as a replay, so nothing of the above took effect.
     for valid in [payments(SMALL_TRANSACTIONS_LIMIT), vec![of(2, sized(fits))]] {
-        let response = line.call(1, whole(valid));
+        let response = connection.call(1, whole(valid));
         // On a busy machine, some results follow later.
         let late = response.waiting_indexes().len();
         assert!(matches!(&response, Response::Transactions(done) if done.items.len() == late), "{response:?}");
         for _ in 0..late {
-            let received = line.receive();
+            let received = connection.receive();
             let Received::Answer(_, Response::Late(item)) = received else { panic!("{received:?}") };
             assert_eq!((item.done.result, item.done.replayed), (TransferResult::Done(Outcome::Committed), false));
         }

@@ -105,9 +105,9 @@ fn forged_messages_of_a_node_reach_no_role_without_its_certificate() {
             (cluster.raw_connection_as("owner", victim), Some("has the certificate of a user")),
             (cluster.raw_connection_as(&other.to_string(), victim), Some("has the certificate of n")),
         ];
-        for (mut line, expected) in callers {
-            line.send_bytes(&attack(&cluster.hello_of(leader), leader, victim, message));
-            match (line.receive(), expected) {
+        for (mut connection, expected) in callers {
+            connection.send_bytes(&attack(&cluster.hello_of(leader), leader, victim, message));
+            match (connection.receive(), expected) {
                 (Received::Goodbye(word), Some(text))
                     if word.refusal == ConnectionRefusal::Stranger && word.text.contains(text) => {}
                 (Received::Closed, None) => {}

@@ -208,7 +208,7 @@ fn a_payment_with_the_id_0_is_refused_by_clients_and_nodes() {
     let before = cluster.quiescent_state();
     let refused = TransferResult::Done(Outcome::Rejected(Reason::ZeroId));
     let leader = cluster.leader(1);
-    let mut line = cluster.raw_client(leader);
+    let mut connection = cluster.raw_client(leader);
     // Within g1, and from g1 to g2.
     for (kind, credit) in [(CommandKind::Transfers, 2), (CommandKind::TransfersAcross, 1001)] {
         let payment = transfer(0, 1, credit, 1);
@@ -217,15 +217,15 @@ fn a_payment_with_the_id_0_is_refused_by_clients_and_nodes() {
         let session = cluster.client.session();
         let answer = cluster.block_on(session.transfer(payment, Level::Session, Some(TIMEOUT))).unwrap().answer;
         assert_eq!((answer.status, answer.attempts), (Status::Rejected(Reason::ZeroId), 0));
-        let Response::Transfers(done) = line.call(1, batch(kind, &[payment, payment])) else { panic!("a batch") };
+        let Response::Transfers(done) = connection.call(1, batch(kind, &[payment, payment])) else { panic!("a batch") };
         assert_eq!(done.items.iter().map(|item| item.result).collect::<Vec<_>>(), [refused; 2], "{kind:?}");
     }
     assert_eq!(cluster.quiescent_state(), before);
     cluster.assert_unharmed();
 }
 
-fn register(line: &mut RawConnection, group: u16) -> Session {
-    match line.call(group, Call::Command(raw_command(CommandKind::Register, 1, to_vec(&SessionId(0x5e55))))) {
+fn register(connection: &mut RawConnection, group: u16) -> Session {
+    match connection.call(group, Call::Command(raw_command(CommandKind::Register, 1, to_vec(&SessionId(0x5e55))))) {
         Response::Registered(session) => session,
         other => panic!("{other:?}"),
     }
@@ -236,7 +236,7 @@ fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
     assert_eq!(BATCH_LIMIT, 8190);
     let mut cluster = TestCluster::small("batch");
     let leader = cluster.leader(1);
-    let mut line = cluster.raw_client(leader);
+    let mut connection = cluster.raw_client(leader);
     // The largest transfers possible.
     let large = |n: u128, debit, credit| Transfer {
         id: TransferId(u128::MAX - n),
@@ -253,9 +253,9 @@ fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
     for (kind, credit, start) in [(CommandKind::Transfers, 2, 0), (CommandKind::TransfersAcross, 1002, 10_000)] {
         let transfers: Vec<Transfer> = (0..=BATCH_LIMIT as u128).map(|n| large(start + n, 1, credit)).collect();
         let before = cluster.quiescent_state();
-        assert_eq!(line.refused(1, batch(kind, &transfers)), RefusalReason::Malformed, "{kind:?}");
+        assert_eq!(connection.refused(1, batch(kind, &transfers)), RefusalReason::Malformed, "{kind:?}");
         assert_eq!(cluster.quiescent_state(), before, "{kind:?}");
-        let Response::Transfers(done) = line.call(1, batch(kind, &transfers[..BATCH_LIMIT])) else {
+        let Response::Transfers(done) = connection.call(1, batch(kind, &transfers[..BATCH_LIMIT])) else {
             panic!("a batch at the limit is answered");
         };
         assert_eq!(done.items.len(), BATCH_LIMIT, "{kind:?}: all of another ledger, so all rejected");
@@ -266,22 +266,22 @@ fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
             reasons.take(5).collect::<Vec<_>>()
         );
     }
-    let session = register(&mut line, 1);
+    let session = register(&mut connection, 1);
     let new: Vec<NewAccount> = (0..=BATCH_LIMIT as u128).map(|n| new_account(110_000 + n, 1, Flags::NONE)).collect();
     let create = |new: &[NewAccount], sequence| {
         let command = raw_command(CommandKind::CreateAccounts, new.len() as u32, to_vec(&new.to_vec()));
         let session = Some(session);
         Call::Command(drachma_protocol::message::command::ClientCommand { session, sequence, ..command })
     };
-    assert_eq!(line.refused(1, create(&new, 1)), RefusalReason::Malformed);
-    let Response::Created(done) = line.call(1, create(&new[..BATCH_LIMIT], 2)) else { panic!("created") };
+    assert_eq!(connection.refused(1, create(&new, 1)), RefusalReason::Malformed);
+    let Response::Created(done) = connection.call(1, create(&new[..BATCH_LIMIT], 2)) else { panic!("created") };
     assert_eq!(done.results, vec![CreateResult::Created; BATCH_LIMIT]);
     let outcomes = |count: usize| {
         let txn = |n| TxnId { id: TransferId(n as u128), first: AccountId(1) };
         Call::Operator(OperatorCall::Outcomes(OutcomesCall { ids: (0..count).map(txn).collect() }))
     };
-    assert_eq!(line.refused(1, outcomes(BATCH_LIMIT + 1)), RefusalReason::Malformed);
-    let Response::Operator(OperatorAnswer::Outcomes(page)) = line.call(1, outcomes(BATCH_LIMIT)) else {
+    assert_eq!(connection.refused(1, outcomes(BATCH_LIMIT + 1)), RefusalReason::Malformed);
+    let Response::Operator(OperatorAnswer::Outcomes(page)) = connection.call(1, outcomes(BATCH_LIMIT)) else {
         panic!("outcomes");
     };
     assert_eq!(page.outcomes.len(), BATCH_LIMIT);
@@ -293,8 +293,8 @@ fn sessions_that_are_unknown_or_overtaxed_are_refused() {
     let mut cluster = TestCluster::small("sessions");
     let before = cluster.quiescent_state();
     let leader = cluster.leader(1);
-    let mut line = cluster.raw_client(leader);
-    let session = register(&mut line, 1);
+    let mut connection = cluster.raw_client(leader);
+    let session = register(&mut connection, 1);
     let create = |session, sequence| {
         let command = raw_command(CommandKind::CreateAccounts, 1, to_vec(&vec![new_account(1, 1, Flags::NONE)]));
         Call::Command(drachma_protocol::message::command::ClientCommand { session, sequence, ..command })
@@ -302,12 +302,12 @@ fn sessions_that_are_unknown_or_overtaxed_are_refused() {
     let stranger = Session { id: SessionId(1), ..session };
     let earlier = Session { registered: drachma_protocol::ids::Slot(0), ..session };
     for unknown in [None, Some(stranger), Some(earlier)] {
-        assert_eq!(line.refused(1, create(unknown, 1)), RefusalReason::UnknownSession, "{unknown:?}");
+        assert_eq!(connection.refused(1, create(unknown, 1)), RefusalReason::UnknownSession, "{unknown:?}");
     }
     // The window: a sequence number 1,024 below the highest is refused, the next one is not.
-    assert!(matches!(line.call(1, create(Some(session), 5_000)), Response::Created(_)));
-    assert_eq!(line.refused(1, create(Some(session), 5_000 - 1024)), RefusalReason::SessionWindow);
-    assert!(matches!(line.call(1, create(Some(session), 5_000 - 1023)), Response::Created(_)));
+    assert!(matches!(connection.call(1, create(Some(session), 5_000)), Response::Created(_)));
+    assert_eq!(connection.refused(1, create(Some(session), 5_000 - 1024)), RefusalReason::SessionWindow);
+    assert!(matches!(connection.call(1, create(Some(session), 5_000 - 1023)), Response::Created(_)));
     assert_eq!(cluster.quiescent_state()[&G2], before[&G2]);
     let moved = Epoch(u64::MAX);
     let read = |account| {
@@ -317,6 +317,6 @@ fn sessions_that_are_unknown_or_overtaxed_are_refused() {
             epoch: moved,
         })
     };
-    assert_eq!(line.refused(1, read(1001)), RefusalReason::Moved, "an account of g2");
+    assert_eq!(connection.refused(1, read(1001)), RefusalReason::Moved, "an account of g2");
     cluster.assert_unharmed();
 }

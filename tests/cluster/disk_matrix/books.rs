@@ -19,7 +19,7 @@ fn parties(number: usize) -> [usize; 2] {
 fn payment(number: usize) -> Value {
     let [from, to] = parties(number).map(|account| format!("a{account}"));
     let mut rng = Rng::new(number as u64);
-    // It does not shrink much in a packed page.
+    // Random text, so that it does not compress well.
     let note = [(); 8].map(|()| format!("{:032x}", rng.next_u128())).concat();
     let transfer = json!({"ledger": "PTS", "from": from, "to": to, "amount": (number + 1).to_string()});
     json!({"id": format!("pay:{number}"), "transfers": [transfer], "metadata": {"note": note}})

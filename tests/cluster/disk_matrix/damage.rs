@@ -17,8 +17,7 @@ const BLOCK: usize = 4096;
 /// The files below a directory, in order. A running node may delete some meanwhile.
 fn files(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
-    let mut all: Vec<_> =
-        entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).into_iter().collect();
+    let mut all: Vec<_> = entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect();
     all.sort();
     all
 }
@@ -59,8 +58,8 @@ pub(super) fn snapshot_bytes(directory: &Path) -> Vec<u8> {
     fs::read(snapshot(directory, "snapshots")).unwrap()
 }
 
-/// What a history file has, and for rows the position of the first. Its pages may be compressed, so only its index
-/// tells.
+/// The kind of content of a history file, and for rows the position of the first. Both come from the file's index,
+/// because its pages may be compressed.
 fn classify(path: &Path) -> (TargetFile, u64) {
     let bytes = fs::read(path).unwrap();
     let index = u64::from_be_bytes(*bytes.last_chunk().unwrap()) as usize;

@@ -179,14 +179,11 @@ pub(super) fn all(rng: &mut Rng, random: u64) -> Vec<Fault> {
         (&[Older], &[Tail], &[1, 2], Late),
     ];
     let mut faults = Vec::new();
-    let mut add = |harms: Vec<(DamageKind, TargetFile)>, state| {
+    let mut add = |damage: Vec<(DamageKind, TargetFile)>, state| {
         // Different entries on each node; and in a file of promises, different slots.
-        let harms = harms.into_iter().zip([330, 670, 480]).map(|((kind, file), place)| NodeDamage {
-            kind,
-            file,
-            position: place,
-        });
-        faults.push(Fault { damage: harms.collect(), state, accident: None, is_random: false });
+        let damage =
+            damage.into_iter().zip([330, 670, 480]).map(|((kind, file), position)| NodeDamage { kind, file, position });
+        faults.push(Fault { damage: damage.collect(), state, accident: None, is_random: false });
     };
     add(Vec::new(), Stopped);
     for (kinds, files, counts, state) in blocks {
@@ -215,9 +212,9 @@ pub(super) fn all(rng: &mut Rng, random: u64) -> Vec<Fault> {
                 position: rng.below(950) as usize,
             }
         };
-        let harms = files[..3].iter().map(harm).collect();
+        let damage = files[..3].iter().map(harm).collect();
         faults.push(Fault {
-            damage: harms,
+            damage,
             state: [Stopped, Running, Cold][rng.below(3) as usize],
             accident: None,
             is_random: true,

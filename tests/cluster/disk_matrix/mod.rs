@@ -332,10 +332,10 @@ fn every_fault_of_the_matrix_heals() {
     let next = || left.lock().unwrap().next();
     let work = || {
         while let Some(fault) = next() {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             let (end, evidence) = try_fault(&base, fault).err().unwrap_or((TrialOutcome::Healed, String::new()));
             let name = fault.to_string();
-            let seconds = begun.elapsed().as_secs();
+            let seconds = started_at.elapsed().as_secs();
             println!("{}", format!("{name:<40} {seconds:>3} s  {} {evidence}", OUTCOMES[end as usize].1).trim_end());
             ends.lock().unwrap().push(end);
         }

@@ -11,7 +11,7 @@ use rustix::fs::{Advice, fadvise};
 use super::run;
 use crate::support::ScratchDir;
 
-/// It is sparse. Nodes leave a reserve of some hundred megabytes.
+/// The size of the sparse disk image. Nodes keep a few hundred megabytes in reserve.
 const SIZE: u64 = 4 << 30;
 /// A marker begins at a multiple of its size, in its file and so in the image.
 const MARKER_BYTES: usize = size_of::<u128>();

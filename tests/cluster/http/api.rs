@@ -259,7 +259,7 @@ impl Reply {
         self
     }
 
-    /// It has the same status and the same bytes as an earlier reply, and is marked as a replay.
+    /// Asserts that this reply has the same status and bytes as an earlier one, and is marked as a replay.
     #[track_caller]
     pub(crate) fn assert_replays(&self, first: &Reply) {
         assert_eq!((self.status, &self.text, self.header("idempotent-replayed")), (first.status, &first.text, "true"));

@@ -203,7 +203,7 @@ fn record_cluster(release: &Release) {
     let unsaved: Vec<_> = unsaved.into_iter().map(|step| step.recorded(&cluster, &api)).collect();
 
     let mut hold = first_payment("JPY", "shop");
-    let begun = Instant::now();
+    let started_at = Instant::now();
     hold["hold"] = json!({"seconds": LAST_HOLD.as_secs()});
     api.pay(OVERDUE, &hold).assert_status(201);
     let backups = ScratchDir::new("backups");
@@ -212,7 +212,7 @@ fn record_cluster(release: &Release) {
     cluster.run_cli(0, &format!("backup {} --key {key}", backups.path("encrypted")));
     write(release, DATA_ONLY, unfinished::stop_halfway(&mut cluster, &api).into_iter().chain(unsaved));
     cluster.local.stop_all().unwrap();
-    assert!(begun.elapsed() < LAST_HOLD, "the last hold has expired too early; try again on an idle machine");
+    assert!(started_at.elapsed() < LAST_HOLD, "the last hold has expired too early; try again on an idle machine");
     for (group, end) in ends {
         let has_log = |node| slots(&cluster, node, group, "snapshot").iter().all(|slot| *slot <= end);
         assert!(cluster.nodes().into_iter().any(has_log), "no log of {group} has the second round; try again");
@@ -235,8 +235,8 @@ fn record() {
     let target = if is_release { Release::of(VERSION) } else { Release::development() };
     assert!(!is_release || !target.0.exists(), "{} exists, and a release is never recorded again", target.0.display());
     assert!(
-        std::env::var_os("DRACHMA_NEXT_LEVEL").is_none(),
-        "no release has the test level; unset DRACHMA_NEXT_LEVEL"
+        std::env::var_os("DRACHMA_NEXT_FORMAT").is_none(),
+        "no release has the test format version; unset DRACHMA_NEXT_FORMAT"
     );
 
     // The folder appears only if it passes the tests.

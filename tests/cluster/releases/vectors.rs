@@ -68,11 +68,12 @@ fn lost(old: &Value, new: &Value) -> Vec<String> {
 }
 
 /// A node accepts the release's handshake, and answers its first request; or says that its protocol is too old.
-pub(super) fn a_client_connects(release: &Release, mut line: RawConnection) {
+pub(super) fn a_client_connects(release: &Release, mut connection: RawConnection) {
     let [old, _] = release.then_and_now(VECTORS);
     let mut send = |name: &str| {
-        line.send_bytes(&bytes(old["frames"].as_array().unwrap().iter().find(|frame| frame["name"] == name).unwrap()));
-        line.receive()
+        connection
+            .send_bytes(&bytes(old["frames"].as_array().unwrap().iter().find(|frame| frame["name"] == name).unwrap()));
+        connection.receive()
     };
     let received = send("a client that does not know the cluster");
     if old["version"].as_u64().unwrap() < u64::from(*frame::VERSIONS.start()) {

@@ -221,9 +221,9 @@ fn a_waiting_node_answers_probes_and_survives_hostile_callers() {
         (hello_frame(&client_hello()), ConnectionRefusal::Waiting),
         (hello_frame(&Hello { lowest: 99, highest: 99, ..init.clone() }), ConnectionRefusal::Version),
     ] {
-        let mut line = RawConnection::open(&address);
-        line.send_bytes(&bytes);
-        assert_eq!(line.refusal(), refusal);
+        let mut connection = RawConnection::open(&address);
+        connection.send_bytes(&bytes);
+        assert_eq!(connection.refusal(), refusal);
         let mut socket = TcpStream::connect(&address).unwrap();
         socket.write_all(&[hello_frame(&init), bytes].concat()).unwrap();
         std::io::copy(&mut socket, &mut std::io::sink()).unwrap();

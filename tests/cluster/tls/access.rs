@@ -114,9 +114,9 @@ fn a_rescuer_replaces_a_first_list_that_all_nodes_have_lost() {
 fn changes_are_in_force_when_the_command_ends(cluster: &TestCluster, in_file: &str) {
     let file = fs::read_to_string(cluster.local.tls().access()).unwrap();
     assert_eq!([in_file, &new_token(cluster, "shop")].map(|token| statuses(cluster, token)), [[200; 5]; 2]);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     cluster.assert_cli(0, &format!("access token revoke {in_file}"), EVERYWHERE);
-    println!("the revocation took {:?}", begun.elapsed());
+    println!("the revocation took {:?}", started_at.elapsed());
     assert_eq!(statuses(cluster, in_file), [401; 5]);
 
     cluster.assert_cli(0, "access cert user till --role poster", EVERYWHERE);
@@ -199,7 +199,7 @@ fn a_node_without_its_list_admits_only_a_rescuer(cluster: &mut TestCluster, [in_
     for path in copies(N1).iter() {
         fs::remove_file(path).unwrap();
     }
-    let [damaged, twin] = copies(N2);
+    let [damaged, mirror] = copies(N2);
     fs::write(&damaged, "garbage").unwrap();
     let file = cluster.local.tls().access();
     let users = fs::read_to_string(&file).unwrap();
@@ -219,10 +219,10 @@ fn a_node_without_its_list_admits_only_a_rescuer(cluster: &mut TestCluster, [in_
     }
     assert_eq!([in_file, kept].map(|token| status(cluster, N1, token)), [503; 2]);
     assert_eq!([in_file, denied, kept].map(|token| status(cluster, N2, token)), [401, 401, 200]);
-    assert_eq!(fs::read(damaged).unwrap(), fs::read(twin).unwrap());
-    let mut line = cluster.raw_connection_as("owner", N1);
-    line.send_bytes(&hello_frame(&client_hello()));
-    assert_eq!(line.refusal(), ConnectionRefusal::Overloaded, "so that its client tries another node");
+    assert_eq!(fs::read(damaged).unwrap(), fs::read(mirror).unwrap());
+    let mut connection = cluster.raw_connection_as("owner", N1);
+    connection.send_bytes(&hello_frame(&client_hello()));
+    assert_eq!(connection.refusal(), ConnectionRefusal::Overloaded, "so that its client tries another node");
     cluster.raw_client_as("rescue", N1);
 
     start(cluster, VOTERS[0]);

@@ -44,12 +44,12 @@ fn a_revoked_or_removed_user_loses_open_connections_and_others_notice_nothing() 
     cluster.edit_access(|list| {
         format!("{}revoked = [\"{}\"]\n", list.replace("gone", "other"), serial(&cluster, "stolen"))
     });
-    assert_eq!(lines.map(|mut line| line.refusal()), [ConnectionRefusal::Stranger; 2]);
+    assert_eq!(lines.map(|mut connection| connection.refusal()), [ConnectionRefusal::Stranger; 2]);
     assert_refused(cluster.connect_with(&cluster.identity("stolen")), "is revoked");
     assert_eq!(cluster.cli_as("gone", &["balance", "1"]).status.code(), Some(2));
-    let begun = Instant::now();
+    let started_at = Instant::now();
     assert_eq!(pay(2), Status::Unavailable);
-    assert!(begun.elapsed() < TIMEOUT && client.refusal().unwrap().contains("is revoked"));
+    assert!(started_at.elapsed() < TIMEOUT && client.refusal().unwrap().contains("is revoked"));
 
     cluster.add_users(&["stolen"]);
     wait_until("the same client uses its renewed file", || pay(2) == Status::Committed);
@@ -62,14 +62,14 @@ fn a_revoked_node_neither_sends_nor_receives() {
     // Each thread has its own links, and all of them must close.
     let text = configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + "[limits]\nthread_per_group = true\n";
     let cluster = TestCluster::start("revoked-node", &text);
-    let mut line = cluster.raw_connection_as("n3", N1);
-    line.send_bytes(&hello_frame(&cluster.hello_of(NodeId(3))));
-    assert!(matches!(line.receive(), Received::Welcome));
+    let mut connection = cluster.raw_connection_as("n3", N1);
+    connection.send_bytes(&hello_frame(&cluster.hello_of(NodeId(3))));
+    assert!(matches!(connection.receive(), Received::Welcome));
     wait_until("n1 has all its links", || cluster.counter(N1, "links_made") >= 4);
     // n3 may be cut off before it gets that list, so the exit status can be 3.
     let revoked = cluster.cli(&["access", "cert", "revoke", "n3", "--timeout", "10s"]);
     assert!(matches!(revoked.status.code(), Some(0 | 3)), "{revoked:?}");
-    assert_eq!(line.refusal(), ConnectionRefusal::Stranger);
+    assert_eq!(connection.refusal(), ConnectionRefusal::Stranger);
     wait_until("n1 closes its links to n3", || cluster.counter(N1, "links_lost") >= 2);
     cluster.assert_serves(1);
 }
@@ -82,12 +82,12 @@ fn the_ca_is_replaced_without_a_restart_or_a_failed_request() {
     let new = Authority::generate().unwrap();
     // This client would resume a TLS session if it could.
     let left_behind = unchecked(&old, Some(&read_to_string(cluster.identity("owner")).unwrap()));
-    let [_, mut line] = [(); 2].map(|()| {
-        let mut line = RawConnection::open(&cluster.address(N1)).with_tls(left_behind.clone());
-        line.hello();
-        line
+    let [_, mut connection] = [(); 2].map(|()| {
+        let mut connection = RawConnection::open(&cluster.address(N1)).with_tls(left_behind.clone());
+        connection.hello();
+        connection
     });
-    assert_eq!(line.tls().handshake_kind(), Some(rustls::HandshakeKind::Full));
+    assert_eq!(connection.tls().handshake_kind(), Some(rustls::HandshakeKind::Full));
 
     cluster.edit_identities(|_, text| text + new.certificates());
     cluster.edit_identities(|name, _| match name.parse() {
@@ -96,7 +96,7 @@ fn the_ca_is_replaced_without_a_restart_or_a_failed_request() {
     });
     assert_eq!(cluster.counter(N1, "connections_revoked"), 0);
     cluster.edit_identities(|_, text| text.replace(&old, ""));
-    assert_eq!(line.refusal(), ConnectionRefusal::Stranger);
+    assert_eq!(connection.refusal(), ConnectionRefusal::Stranger);
     payer.stop();
     cluster.assert_unharmed();
 

@@ -60,13 +60,13 @@ fn connect_as_node(address: &str, identity: &Path, runs: &mpsc::Receiver<()>) ->
     let config = Arc::new(config);
     let mut slowest = Duration::ZERO;
     while runs.recv_timeout(Duration::from_millis(100)) == Err(mpsc::RecvTimeoutError::Timeout) {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         // Until its first message arrives, a node looks like the clients of its address, and may be displaced.
         assert!((0..3).any(|_| {
-            let mut line = RawConnection::open(address).with_tls(config.clone());
-            line.send_bytes(&hello_frame(&client_hello())) && matches!(line.receive(), Received::Welcome)
+            let mut connection = RawConnection::open(address).with_tls(config.clone());
+            connection.send_bytes(&hello_frame(&client_hello())) && matches!(connection.receive(), Received::Welcome)
         }));
-        slowest = slowest.max(begun.elapsed());
+        slowest = slowest.max(started_at.elapsed());
     }
     slowest
 }
@@ -86,7 +86,7 @@ fn clients_that_reconnect_at_once_cause_no_election() {
     let elections = || cluster.nodes().into_iter().map(elections).sum::<u64>();
     let before = elections();
     let memory = resident(cluster.pid(leader));
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let credentials = Arc::new(Credentials::load(&cluster.identity("owner")).unwrap());
     let turn = Arc::new(Mutex::new(()));
     let (running, runs) = mpsc::channel();
@@ -100,7 +100,7 @@ fn clients_that_reconnect_at_once_cause_no_election() {
         timeout(4 * TIMEOUT, clients.join_all()).await.expect("all clients get in")
     });
     let grown = resident(cluster.pid(leader)).saturating_sub(memory);
-    println!("{count} clients in {:?}; the leader has grown by {} bytes for each", begun.elapsed(), grown / count);
+    println!("{count} clients in {:?}; the leader has grown by {} bytes for each", started_at.elapsed(), grown / count);
     drop(running);
     println!("the slowest handshake of a node took {:?}", node.join().expect("a node always gets in"));
     payer.stop();
@@ -118,9 +118,9 @@ fn strangers_and_a_crowd_of_one_user_keep_out_neither_nodes_nor_other_users() {
     let leader = cluster.leader(1);
     let mut crowd = Vec::new();
     wait_until("one user has taken all places", || {
-        crowd.extend((0..30).map(|_| cluster.raw_connection_as("greedy", leader)).filter_map(|mut line| {
-            line.send_bytes(&hello_frame(&client_hello()));
-            matches!(line.receive(), Received::Welcome).then_some(line)
+        crowd.extend((0..30).map(|_| cluster.raw_connection_as("greedy", leader)).filter_map(|mut connection| {
+            connection.send_bytes(&hello_frame(&client_hello()));
+            matches!(connection.receive(), Received::Welcome).then_some(connection)
         }));
         cluster.counter(leader, "connections_refused") + cluster.counter(leader, "clients_gave_way") > 0
     });
@@ -129,9 +129,9 @@ fn strangers_and_a_crowd_of_one_user_keep_out_neither_nodes_nor_other_users() {
     // Strangers that say nothing, half of their first message, or all of it.
     let first = cluster.raw_connection(leader).sealed(&[]);
     for length in [0, 100, first.len()].repeat(100) {
-        let line = RawConnection::open(&cluster.address(leader));
-        let _ = line.stream().write(&first[..length]);
-        crowd.push(line);
+        let connection = RawConnection::open(&cluster.address(leader));
+        let _ = connection.stream().write(&first[..length]);
+        crowd.push(connection);
     }
     let followers: Vec<NodeId> = cluster.nodes().into_iter().filter(|node| *node != leader).collect();
     cluster.local.kill_all(&followers).unwrap();
@@ -147,8 +147,8 @@ fn unfinished_frames_of_one_user_leave_room_for_those_of_others() {
     let frame = raw_frame(FrameKind::Request as u16, 1, &vec![0; 4 * MIB - 100]);
     let before = cluster.counter(N1, "clients_open");
     let mut crowd: Vec<RawConnection> = (0..40).map(|_| cluster.raw_client_as("greedy", N1)).collect();
-    for line in &mut crowd {
-        line.send_bytes(&frame[..3 * MIB]);
+    for connection in &mut crowd {
+        connection.send_bytes(&frame[..3 * MIB]);
     }
     wait_until("the user has at most half of 128 MiB", || cluster.counter(N1, "clients_open") <= before + 64 / 3);
     let mut other = cluster.raw_client_as("owner", N1);

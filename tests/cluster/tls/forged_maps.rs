@@ -29,16 +29,17 @@ fn join(node: u16, directory: u128) -> Call {
 }
 
 fn as_peer(cluster: &TestCluster, node: NodeId) -> RawConnection {
-    let mut line = cluster.raw_connection_as(&node.to_string(), N1);
-    line.send_bytes(&hello_frame(&cluster.hello_of(node)));
-    assert!(matches!(line.receive(), Received::Welcome));
-    line
+    let mut connection = cluster.raw_connection_as(&node.to_string(), N1);
+    connection.send_bytes(&hello_frame(&cluster.hello_of(node)));
+    assert!(matches!(connection.receive(), Received::Welcome));
+    connection
 }
 
 /// Sends a map, and waits until n1 has handled it: the node ends the connection at the frame after it.
-fn send_frame(mut line: RawConnection, kind: FrameKind, map: &ClusterMap) {
-    line.send_bytes(&[raw_frame(kind as u16, 0, &to_vec(map)), raw_frame(FrameKind::Welcome as u16, 0, &[])].concat());
-    line.refusal();
+fn send_frame(mut connection: RawConnection, kind: FrameKind, map: &ClusterMap) {
+    connection
+        .send_bytes(&[raw_frame(kind as u16, 0, &to_vec(map)), raw_frame(FrameKind::Welcome as u16, 0, &[])].concat());
+    connection.refusal();
 }
 
 /// The map of n1, with everything that it has accepted so far: an order is answered after the next write.
@@ -106,8 +107,8 @@ fn a_node_that_is_no_member_is_not_believed() {
     let at = |node| Address { node, group: GroupId(1), role: RoleKind::Replica };
     let mut out = Vec::new();
     peer::encode(&mut out, frame::NEWEST, at(N9), at(N1), &Message::Paxos(PaxosMessage::ChosenEntries(entries)));
-    let mut line = as_peer(&cluster, N9);
-    line.send_bytes(&out);
+    let mut connection = as_peer(&cluster, N9);
+    connection.send_bytes(&out);
     wait_until("the entry is dropped", || cluster.counter(N1, "peer_messages_not_member") == 1);
     assert_eq!(cluster.replica(N1, 1).chosen, start);
     cluster.assert_unharmed();

@@ -25,12 +25,12 @@ fn ping(correlation: u64) -> Vec<u8> {
 }
 
 /// Sends bytes without encrypting them, ends the connection, and returns the node's response.
-fn send_last(line: &RawConnection, bytes: &[u8]) -> Vec<u8> {
-    line.stream().write_all(bytes).unwrap();
+fn send_last(connection: &RawConnection, bytes: &[u8]) -> Vec<u8> {
+    connection.stream().write_all(bytes).unwrap();
     // The node may have reset the connection.
-    let _ = line.stream().shutdown(Shutdown::Write);
+    let _ = connection.stream().shutdown(Shutdown::Write);
     let mut response = Vec::new();
-    let _ = line.stream().read_to_end(&mut response);
+    let _ = connection.stream().read_to_end(&mut response);
     response
 }
 
@@ -41,14 +41,14 @@ fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
     cluster.edit_identities(|_, text| text + company.root());
     let authority = std::fs::read_to_string(cluster.identity("ca")).unwrap();
     let greet = |identity: &str| {
-        let mut line = RawConnection::open(&cluster.address(N1)).with_tls(unchecked(&authority, Some(identity)));
-        line.send_bytes(&hello_frame(&client_hello()));
-        line.receive()
+        let mut connection = RawConnection::open(&cluster.address(N1)).with_tls(unchecked(&authority, Some(identity)));
+        connection.send_bytes(&hello_frame(&client_hello()));
+        connection.receive()
     };
     let owner = |change: fn(&mut CertificateParams)| company.issue_with(&["owner.user.drachma"], change);
     assert!(matches!(greet(&owner(|_| {})), Received::Welcome));
     let expired = owner(|params| params.not_after = date_time_ymd(2001, 1, 1));
-    for (what, identity) in [
+    for (case, identity) in [
         ("expired", expired.clone()),
         ("not valid yet", owner(|params| params.not_before = date_time_ymd(3001, 1, 1))),
         ("only for servers", owner(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth])),
@@ -58,11 +58,12 @@ fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
                 params.custom_extensions = vec![CustomExtension::from_oid_content(&[2, 9], vec![0; 65_536])]
             }),
         ),
+        // An identity already contains three certificates: its own, the intermediate and the root.
         ("a chain of 20", owner(|_| {}) + &company.root().repeat(17)),
         ("another key", rcgen::KeyPair::generate().unwrap().serialize_pem() + &owner(|_| {})),
         ("another CA of the same name", CompanyCa::new().issue(&["owner.user.drachma"])),
     ] {
-        assert!(matches!(greet(&identity), Received::Closed), "{what}");
+        assert!(matches!(greet(&identity), Received::Closed), "{case}");
     }
     for identity in [
         company.issue(&["*.user.drachma"]),
@@ -70,23 +71,28 @@ fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
         company.issue(&["owner.user.drachma", "n1.node.drachma"]),
         company.issue_with(&[], |params| params.distinguished_name.push(DnType::CommonName, "owner.user.drachma")),
     ] {
-        assert!(matches!(greet(&identity), Received::Goodbye(word) if word.refusal == ConnectionRefusal::Stranger));
+        assert!(
+            matches!(greet(&identity), Received::Goodbye(goodbye) if goodbye.refusal == ConnectionRefusal::Stranger)
+        );
     }
-    let of_node = |name, days: i64| {
-        let since = Duration::from_secs((drachma_tls::now() - days * drachma_tls::DAY).cast_unsigned());
+    // A node that has not joined yet is accepted only while its certificate is recent: at 3 days, but not at 5.
+    let greet_as_node = |name, age_days: i64| {
+        let since = Duration::from_secs((drachma_tls::now() - age_days * drachma_tls::DAY).cast_unsigned());
         greet(&company.issue_with(&[name], |params| params.not_before = date_time_ymd(1970, 1, 1) + since))
     };
-    assert!(matches!(of_node("n7.node.drachma", 3), Received::Welcome), "a new node may ask to join");
-    assert!(matches!(of_node("n7.node.drachma", 5), Received::Goodbye(word) if word.text.contains("n7 has expired")));
-    assert!(matches!(of_node("n1.node.drachma", 5), Received::Welcome), "it has joined");
+    assert!(matches!(greet_as_node("n7.node.drachma", 3), Received::Welcome), "a new node may ask to join");
+    assert!(
+        matches!(greet_as_node("n7.node.drachma", 5), Received::Goodbye(goodbye) if goodbye.text.contains("n7 has expired"))
+    );
+    assert!(matches!(greet_as_node("n1.node.drachma", 5), Received::Welcome), "it has joined");
     let unknown = drachma_tls::Authority::generate().unwrap().user(&Default::default(), "owner.user.drachma", 1);
-    for (identity, why) in [
+    for (identity, message) in [
         (expired, "has expired"),
         (company.issue(&["mallory.user.drachma"]), "mallory.user.drachma is not in the access list"),
         (unknown.unwrap(), "not from a CA that the node trusts"),
     ] {
         files::write(&cluster.identity("other"), &(identity + &authority)).unwrap();
-        assert_refused(cluster.connect_with(&cluster.identity("other")), why);
+        assert_refused(cluster.connect_with(&cluster.identity("other")), message);
     }
     cluster.assert_unharmed();
 }
@@ -95,44 +101,47 @@ fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
 fn a_handshake_that_is_cut_slow_or_too_old_leaves_nothing_behind() {
     let mut cluster = TestCluster::start("handshakes", &one_node());
     let mut slow = cluster.raw_connection(N1);
-    let first = slow.sealed(&[]);
+    let first_flight = slow.sealed(&[]);
     slow.stream().set_read_timeout(Some(Duration::from_secs(1))).unwrap();
     std::thread::scope(|scope| {
         // A byte each second, until the node closes the connection.
         let is_open = |byte: &&u8| slow.stream().write(&[**byte]).is_ok() && slow.stream().read(&mut [0]).is_err();
         let sent = scope.spawn({
-            let first = &first;
-            move || first.iter().take(30).take_while(is_open).count()
+            let first_flight = &first_flight;
+            move || first_flight.iter().take(30).take_while(is_open).count()
         });
-        for length in 0..=first.len() {
-            send_last(&RawConnection::open(&cluster.address(N1)), &first[..length]);
+        for length in 0..=first_flight.len() {
+            send_last(&RawConnection::open(&cluster.address(N1)), &first_flight[..length]);
         }
         assert!(sent.join().unwrap() < 30);
     });
-    // The completed ones are not counted here, because the test's own clients connect to refresh their maps.
+    // Only failed handshakes are counted, because the test's own clients complete some to refresh their maps.
     let failed = cluster.counter(N1, "handshakes_failed");
     let cuts = (1..500).step_by(23);
     for missing in cuts.clone() {
-        let mut line = cluster.raw_connection(N1);
-        let mut socket = line.stream().try_clone().unwrap();
-        socket.write_all(&line.sealed(&[])).unwrap();
-        while line.tls().is_handshaking() {
-            assert!(line.tls().read_tls(&mut socket).unwrap() > 0);
-            line.tls().process_new_packets().unwrap();
+        let mut connection = cluster.raw_connection(N1);
+        let mut socket = connection.stream().try_clone().unwrap();
+        socket.write_all(&connection.sealed(&[])).unwrap();
+        while connection.tls().is_handshaking() {
+            assert!(connection.tls().read_tls(&mut socket).unwrap() > 0);
+            connection.tls().process_new_packets().unwrap();
         }
-        let second = line.sealed(&[]);
-        send_last(&line, &second[..second.len() - missing]);
+        let second_flight = connection.sealed(&[]);
+        send_last(&connection, &second_flight[..second_flight.len() - missing]);
     }
     // The extension `supported_versions`, changed from TLS 1.3 to 1.2.
-    let mut old = first.clone();
-    old[first.windows(7).position(|bytes| bytes == [0, 43, 0, 3, 2, 3, 4]).unwrap() + 6] = 3;
+    let mut tls12_hello = first_flight.clone();
+    tls12_hello[first_flight.windows(7).position(|bytes| bytes == [0, 43, 0, 3, 2, 3, 4]).unwrap() + 6] = 3;
     assert_eq!(
-        send_last(&RawConnection::open(&cluster.address(N1)), &old),
+        send_last(&RawConnection::open(&cluster.address(N1)), &tls12_hello),
         [21, 3, 3, 0, 2, 2, 70],
         "the alert protocol_version"
     );
     assert_eq!(cluster.counter(N1, "handshakes_failed"), failed + cuts.len() as u64 + 1);
-    assert!(cluster.log(N1).matches("refused a connection").count() < first.len() / 2, "the log is rate-limited");
+    assert!(
+        cluster.log(N1).matches("refused a connection").count() < first_flight.len() / 2,
+        "the log is rate-limited"
+    );
     cluster.assert_unharmed();
 }
 
@@ -143,8 +152,8 @@ fn damaged_records_end_the_connection_and_are_never_executed() {
     let mut observer = cluster.raw_client(N1);
     for at in 0..cluster.raw_client(N1).sealed(&ping(1)).len() {
         for is_cut in [false, true] {
-            let mut line = cluster.raw_client(N1);
-            let mut record = line.sealed(&ping(1));
+            let mut connection = cluster.raw_client(N1);
+            let mut record = connection.sealed(&ping(1));
             match at {
                 _ if is_cut => record.truncate(at),
                 // The type and version in the header are relics that TLS 1.3 does not use.
@@ -152,42 +161,42 @@ fn damaged_records_end_the_connection_and_are_never_executed() {
                 _ => record[at] ^= 1 << (at % 8),
             }
             let before = observer.counter("requests");
-            send_last(&line, &record);
+            send_last(&connection, &record);
             assert_eq!(observer.counter("requests"), before + 1, "byte {at}: only the request for this counter");
         }
     }
-    let mut line = cluster.raw_client(N1);
-    let record = line.sealed(&ping(1));
-    line.stream().write_all(&record).unwrap();
-    assert!(matches!(line.receive(), Received::Answer(1, _)));
-    line.stream().write_all(&record).unwrap();
-    assert!(matches!(line.receive(), Received::Closed), "a replay");
+    let mut connection = cluster.raw_client(N1);
+    let record = connection.sealed(&ping(1));
+    connection.stream().write_all(&record).unwrap();
+    assert!(matches!(connection.receive(), Received::Answer(1, _)));
+    connection.stream().write_all(&record).unwrap();
+    assert!(matches!(connection.receive(), Received::Closed), "a replay");
 
-    let mut line = cluster.raw_client(N1);
-    line.tls().refresh_traffic_keys().unwrap();
-    line.send_bytes(&ping(1));
-    assert!(matches!(line.receive(), Received::Answer(1, _)), "one key update is normal");
+    let mut connection = cluster.raw_client(N1);
+    connection.tls().refresh_traffic_keys().unwrap();
+    connection.send_bytes(&ping(1));
+    assert!(matches!(connection.receive(), Received::Answer(1, _)), "one key update is normal");
     for _ in 0..1_000 {
-        line.tls().refresh_traffic_keys().unwrap();
+        connection.tls().refresh_traffic_keys().unwrap();
     }
-    line.send_bytes(&ping(2));
-    assert!(matches!(line.receive(), Received::Closed), "a flood of key updates");
+    connection.send_bytes(&ping(2));
+    assert!(matches!(connection.receive(), Received::Closed), "a flood of key updates");
     cluster.assert_unharmed();
 }
 
 #[test]
 fn frames_are_independent_of_records() {
     let mut cluster = TestCluster::secure("frames-in-records", &[]);
-    let mut line = cluster.raw_client(N1);
+    let mut connection = cluster.raw_client(N1);
     for byte in ping(7).iter() {
-        assert!(line.send_bytes(&[*byte]));
+        assert!(connection.send_bytes(&[*byte]));
     }
-    assert!(matches!(line.receive(), Received::Answer(7, _)));
+    assert!(matches!(connection.receive(), Received::Answer(7, _)));
     // Enough to fill the socket before the responses are read.
     const PINGS: u64 = 200_000;
-    line.send_bytes(&(0..PINGS).flat_map(ping).collect::<Vec<u8>>());
+    connection.send_bytes(&(0..PINGS).flat_map(ping).collect::<Vec<u8>>());
     wait_until("all are answered", || cluster.counter(N1, "responses") > PINGS);
-    assert!((0..PINGS).all(|sent| matches!(line.receive(), Received::Answer(answered, _) if answered == sent)));
+    assert!((0..PINGS).all(|sent| matches!(connection.receive(), Received::Answer(answered, _) if answered == sent)));
     let batch: Vec<_> = (1..=8_000).map(|n| transfer(n, 20 + n % 2, 21 - n % 2, 1)).collect();
     assert!(cluster.block_on(cluster.client.transfers(&batch, None)).iter().all(|answer| answer.status.is_final()));
     cluster.assert_unharmed();

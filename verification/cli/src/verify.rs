@@ -71,20 +71,20 @@ impl History {
         }
     }
 
-    fn check(&self, is_over: ShouldStop<'_>) -> Verdict {
+    fn check(&self, should_stop: ShouldStop<'_>) -> Verdict {
         match self {
-            History::Jepsen(registers) => check(registers, is_over),
-            History::Clients(recorded) => recorded.check(is_over),
+            History::Jepsen(registers) => check(registers, should_stop),
+            History::Clients(recorded) => recorded.check(should_stop),
         }
     }
 
-    /// What was left out, with the number of occurrences.
+    /// The kinds of operation that the check ignores, each with its number of occurrences.
     fn left_out(&self) -> impl Iterator<Item = (&'static str, usize)> {
         let left_out = match self {
             History::Jepsen(registers) => &registers.left_out,
             History::Clients(recorded) => recorded.left_out(),
         };
-        left_out.iter().map(|(what, count)| (*what, *count))
+        left_out.iter().map(|(kind, count)| (*kind, *count))
     }
 }
 
@@ -96,21 +96,22 @@ pub(crate) fn verify(args: &VerifyArgs, globals: &Globals) -> Outcome {
     let path = args.file.display();
     let text = text_file::read_large(&args.file).map_err(Failure::usage)?;
     let history = History::read(&text, args.initial.as_deref())
-        .map_err(|(line, what)| Failure::usage(format!("{path}:{line}: {what}")))?;
+        .map_err(|(line, description)| Failure::usage(format!("{path}:{line}: {description}")))?;
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
-    let begun = Instant::now();
-    let verdict = history.check(&|| begun.elapsed() > timeout);
-    if let Verdict::Unclear(what) = &verdict {
-        return Err(Failure::usage(format!("{path}: {what}")));
+    let started = Instant::now();
+    let verdict = history.check(&|| started.elapsed() > timeout);
+    if let Verdict::Unclear(description) = &verdict {
+        return Err(Failure::usage(format!("{path}: {description}")));
     }
-    let size = history.size();
     match globals.output {
-        Format::Json => output::line(as_json(&verdict, size, &history))?,
+        Format::Json => output::line(as_json(&verdict, &history))?,
         Format::Table => {
-            let (operations, keys, accounts) = size;
+            let (operations, keys, accounts) = history.size();
             let accounts = if accounts > 0 { format!(", {}", count(accounts, "account")) } else { String::new() };
             output::line(format!("{} on {}{accounts}", count(operations, "operation"), count(keys, "key")))?;
-            history.left_out().try_for_each(|(what, count)| output::line(format!("not checked: {count} {what}")))?;
+            history
+                .left_out()
+                .try_for_each(|(description, count)| output::line(format!("not checked: {count} {description}")))?;
             as_text(&verdict, timeout).into_iter().try_for_each(output::line)?;
         }
     }
@@ -162,7 +163,8 @@ fn shortened(text: &str) -> String {
     format!("{first} ... {} characters ... {last}", count - 2 * ENDS)
 }
 
-fn as_json(verdict: &Verdict, (operations, keys, accounts): (usize, usize, usize), history: &History) -> String {
+fn as_json(verdict: &Verdict, history: &History) -> String {
+    let (operations, keys, accounts) = history.size();
     let source = |operation: &SourceOperation| {
         json!({
             "call_line": operation.call,

@@ -185,12 +185,12 @@ impl FuzzInput<'_> {
 
     /// The owner of a shard in a node's map.
     pub(crate) fn ownership(&mut self) -> Ownership {
-        let guests = MovedAccountTally { count: self.below(3).into(), crossings: self.number() };
+        let moved_accounts = MovedAccountTally { count: self.below(3).into(), crossings: self.number() };
         Ownership {
             shard: self.shard(),
             generation: ShardGeneration(self.number()),
             owner: self.group(),
-            moved_accounts: guests,
+            moved_accounts,
         }
     }
 

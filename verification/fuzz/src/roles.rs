@@ -215,13 +215,13 @@ fn paxos_message(world: &World, draw: &mut FuzzInput<'_>, node: NodeId, to: Role
         (true, 4) => {
             let digest = draw.once_in(2).then(|| StateDigest { slot: start, digest: draw.below(3).into() });
             let round = draw.number();
-            let life = draw.below(3).into();
+            let process_nonce = draw.below(3).into();
             let clock = Date(draw.number());
             PaxosMessage::HeartbeatAck(HeartbeatAck {
                 ballot,
                 round,
                 chosen,
-                process_nonce: life,
+                process_nonce,
                 clock,
                 digest,
                 members: accepted.replica,

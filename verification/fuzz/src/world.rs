@@ -258,9 +258,9 @@ impl World {
         let node = |id: &NodeId| {
             let ledger = Ledger::with_parts(u64::from(id.0), &genesis(), PARTS);
             let (replica, others) = roles(*id, &members, (RecoveredLog::default(), ledger), u64::from(id.0));
-            let mail = BTreeMap::new();
+            let mailboxes = BTreeMap::new();
             let disk = Disk::default();
-            Node { id: *id, replica, others, mailboxes: mail, disk, boots: 1, booted: Time(0) }
+            Node { id: *id, replica, others, mailboxes, disk, boots: 1, booted: Time(0) }
         };
         World {
             nodes: members.iter().map(node).collect(),

@@ -78,7 +78,7 @@ pub(crate) struct BootstrapSimulation {
 impl BootstrapSimulation {
     /// Empty founders of a cluster with the map `first`.
     pub(crate) fn new(first: ClusterMap, mut rng: Rng) -> BootstrapSimulation {
-        let mut site = BootstrapSimulation {
+        let mut simulation = BootstrapSimulation {
             nodes: first.nodes.iter().map(|fact| fact.node).collect(),
             loss: pick(&mut rng, &[0, 2, 10]),
             rng,
@@ -92,8 +92,8 @@ impl BootstrapSimulation {
             pending_formats: BTreeMap::new(),
             initial_map: first,
         };
-        site.wipe_all();
-        site
+        simulation.wipe_all();
+        simulation
     }
 
     /// The charter of the cluster, once a founder has created it.
@@ -156,12 +156,12 @@ impl BootstrapSimulation {
     pub(crate) fn finish(&mut self) -> CheckResult {
         self.silent.clear();
         let is_done = |founder: &Founder| founder.cluster.is_some() || founder.state.binding.spec.is_none();
-        self.run_undisturbed(1, |site| site.founders.values().all(is_done))
+        self.run_undisturbed(1, |simulation| simulation.founders.values().all(is_done))
     }
 
     /// Whether a cluster exists with all of its disks. The operator gives up one that has already lost some.
     fn keep_or_start_over(&mut self) -> bool {
-        if self.spec().is_some_and(|charter| self.has_lost_disks(charter.cluster)) {
+        if self.spec().is_some_and(|spec| self.has_lost_disks(spec.cluster)) {
             self.wipe_all();
         }
         self.spec().is_some()
@@ -194,7 +194,7 @@ impl BootstrapSimulation {
     fn run_undisturbed(&mut self, attempts: usize, is_done: impl Fn(&mut BootstrapSimulation) -> bool) -> CheckResult {
         let loss = std::mem::take(&mut self.loss);
         for _ in 0..attempts {
-            let existing = self.spec().map(|charter| charter.cluster);
+            let existing = self.spec().map(|spec| spec.cluster);
             self.begin(0, self.records[0].filter(|old| Some(*old) != existing && self.has_lost_disks(*old)));
             for _ in 0..self.orders.len() + ROUNDS * (2 * self.nodes.len() + 1) {
                 if self.orders.is_empty() { self.advance(0) } else { self.deliver() }?;
@@ -237,11 +237,11 @@ impl BootstrapSimulation {
                 self.runs[operator] = None;
                 return Ok(());
             }
-            InitStep::Create(charter, orders) => {
+            InitStep::Create(spec, orders) => {
                 let disks = orders.iter().map(|order| order.seen.binding.disk).collect();
-                self.clusters.entry(charter.cluster).or_insert(disks);
+                self.clusters.entry(spec.cluster).or_insert(disks);
                 self.orders.extend(orders);
-                charter.cluster
+                spec.cluster
             }
             InitStep::Done(cluster) => {
                 self.runs[operator] = None;
@@ -269,9 +269,9 @@ impl BootstrapSimulation {
         }
         match founder.state.on_order(order) {
             Some(FounderAction::Store(binding)) => founder.state.binding = binding,
-            Some(FounderAction::Create(charter)) => {
-                self.format(node, charter.cluster, self.initial_map.clone());
-                self.give_vote(node, charter)?;
+            Some(FounderAction::Create(spec)) => {
+                self.format(node, spec.cluster, self.initial_map.clone());
+                self.give_vote(node, spec)?;
             }
             None => {}
         }
@@ -285,7 +285,7 @@ impl BootstrapSimulation {
             return Ok(());
         }
         match founder.state.on_cluster(cluster, &map) {
-            JoinMode::Founder(charter) => self.give_vote(node, charter)?,
+            JoinMode::Founder(spec) => self.give_vote(node, spec)?,
             JoinMode::WithoutVote => {}
             JoinMode::Removed => return Ok(()),
             JoinMode::NewNode => return Err(violation(format!("the founder {node} is treated as a new node"))),
@@ -300,16 +300,16 @@ impl BootstrapSimulation {
         self.pending_formats.insert(node, PendingFormat { binding: founder.state.binding.clone(), map });
     }
 
-    fn give_vote(&mut self, node: NodeId, charter: ClusterSpec) -> CheckResult {
-        let cluster = charter.cluster;
-        if let Some(other) = self.spec().filter(|other| **other != charter) {
-            return Err(violation(format!("two clusters: {node} creates {charter:?} beside {other:?}")));
+    fn give_vote(&mut self, node: NodeId, spec: ClusterSpec) -> CheckResult {
+        let cluster = spec.cluster;
+        if let Some(other) = self.spec().filter(|other| **other != spec) {
+            return Err(violation(format!("two clusters: {node} creates {spec:?} beside {other:?}")));
         }
         let founder = self.founders.get_mut(&node).expect("it is a founder");
         if !self.clusters.get(&cluster).is_some_and(|disks| disks.contains(&founder.state.binding.disk)) {
             return Err(violation(format!("{node} votes in {cluster}, which was not recorded with its disk")));
         }
-        founder.vote = Some(charter);
+        founder.vote = Some(spec);
         Ok(())
     }
 }
@@ -332,11 +332,11 @@ mod tests {
     fn every_seed_ends_with_one_cluster() {
         for seed in 0..100 {
             let shape = ClusterShape::draw(&mut Rng::new(seed), 1 + seed as u16 % 3);
-            let mut site = BootstrapSimulation::new(shape.cluster(), Rng::new(seed));
-            assert_eq!(site.create(), Ok(()), "seed {seed}");
-            assert_eq!(site.pending_formats.len(), 1, "the others are left to the world");
-            assert_eq!(site.finish(), Ok(()), "seed {seed}");
-            assert!(site.founders.values().all(|founder| founder.vote.is_some()), "seed {seed}");
+            let mut simulation = BootstrapSimulation::new(shape.cluster(), Rng::new(seed));
+            assert_eq!(simulation.create(), Ok(()), "seed {seed}");
+            assert_eq!(simulation.pending_formats.len(), 1, "the others are left to the world");
+            assert_eq!(simulation.finish(), Ok(()), "seed {seed}");
+            assert!(simulation.founders.values().all(|founder| founder.vote.is_some()), "seed {seed}");
         }
     }
 }

@@ -145,7 +145,7 @@ const GROWTH: &[&str] = &[
     "replica created",
     "witness created",
     "replica deleted",
-    "group founded",
+    "group created",
     "group closed",
     "founder late",
     "founder emptied",
@@ -166,14 +166,14 @@ const GROWTH: &[&str] = &[
     "deposed placer orders",
     "placement group replaced",
     "access list stored",
-    "move blocked by a level",
+    "move blocked by a format version",
     "erasure checked",
     "erasure had no deadline",
     "accounts moved",
     "node upgraded",
     "node downgraded",
     "downgraded too late",
-    "level raised",
+    "upgrade finalized",
 ];
 
 /// The steps of backups and restores.

@@ -367,8 +367,8 @@ mod tests {
     fn messages_are_lost_and_doubled_at_their_rates() {
         let mut network = network(NetworkOptions { loss: 100, duplicate: 200, ..calm() });
         let fates: Vec<Delivery> = (0..1000).map(|_| network.send(0, A, B)).collect();
-        let lost = fates.iter().filter(|fate| fate.first.is_none()).count();
-        let doubled = fates.iter().filter(|fate| fate.second.is_some()).count();
+        let lost = fates.iter().filter(|delivery| delivery.first.is_none()).count();
+        let doubled = fates.iter().filter(|delivery| delivery.second.is_some()).count();
         assert!((50..150).contains(&lost), "{lost}");
         assert!((130..230).contains(&doubled), "{doubled}");
     }
@@ -428,7 +428,7 @@ mod tests {
     #[test]
     fn a_connection_that_breaks_takes_with_it_what_is_under_way_in_its_direction() {
         let mut network = network(calm());
-        let life = |fate: Delivery| fate.first.and_then(|arrival| arrival.connection).unwrap();
+        let life = |delivery: Delivery| delivery.first.and_then(|arrival| arrival.connection).unwrap();
         let there = life(network.send(0, A, B));
         let back = life(network.send(0, B, A));
         network.disconnect(5, (A, B));

@@ -1,4 +1,7 @@
 //! A simulated node: its roles with their mailboxes, its clock and its disk.
+//!
+//! Throughout the simulator, `node: usize` is an index into the list of nodes, and `host` is the [`Node`] at that
+//! index. A *role slot* is a position in a node's list of roles, and is unrelated to the slots of a log.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -26,6 +29,9 @@ use crate::clock::{Clock, NOMINAL};
 use crate::disk::faults::{DiskFault, FaultTarget, PossibleLoss};
 use crate::disk::{Disk, DiskError, rows};
 use crate::shape::ClusterShape;
+
+/// One node in this many has a nearly full disk.
+const LOW_SPACE_ONE_IN: u64 = 24;
 
 /// A role that the simulator runs.
 pub trait SimulatedRole: Role {
@@ -139,7 +145,7 @@ pub struct RoleSlot {
     pub mailbox: VecDeque<Input>,
     /// The effects of its last step. Empty between two steps; kept to reuse the memory.
     pub effects: Effects,
-    /// It needs another step.
+    /// Whether the role needs another step, even if its mailbox is empty.
     pub needs_turn: bool,
     /// When it next gets readings of the node's wall clock, disk space and memory.
     pub clock_at: Time,
@@ -157,7 +163,7 @@ pub struct RoleSlot {
 pub struct Node {
     /// Its id.
     pub id: NodeId,
-    /// The number of its starts. Events of an earlier one are ignored.
+    /// How often the node has started. Events that were scheduled during an earlier boot are ignored.
     pub boot: u32,
     /// The highest format version that its program knows. Changes only while it is down.
     pub supported_format: u8,
@@ -171,13 +177,14 @@ pub struct Node {
     pub busy: bool,
     /// Its roles; none while it is down.
     pub role_slots: Vec<RoleSlot>,
-    /// Its process runs.
+    /// Whether the process is running.
     up: bool,
-    /// Its cluster map in memory. It acts only on the one on its disk.
+    /// The cluster map in memory, which may not be durable yet. Replicas are created and deleted only according to the
+    /// map on disk.
     pub map_sync: ClusterMapSync,
     /// The creation or deletion of a replica that the current sync completes.
     pub reconciling: Option<ReconcileAction>,
-    /// It is paused.
+    /// Whether the process is paused.
     pub paused: bool,
     /// Its data was damaged or wiped in this run, so chosen entries may be missing.
     pub damaged: bool,
@@ -202,7 +209,8 @@ pub struct Node {
     pub old_disk: bool,
     /// An old copy of its disk.
     pub copy: Option<Disk>,
-    /// It runs on such a copy: the groups that must notice, with its replica id in the copy.
+    /// If the node runs on an old copy of its disk: the groups that must detect the rollback, each with the node's
+    /// replica id in that copy.
     pub outdated: BTreeMap<GroupId, ReplicaId>,
     /// The groups whose log was possibly truncated at some start from that old copy.
     pub outdated_in_doubt: Vec<GroupId>,
@@ -210,12 +218,14 @@ pub struct Node {
     pub is_low_on_space: bool,
     /// A sync is in progress.
     pub syncing: bool,
-    /// What the current sync makes durable: role slot and token.
+    /// The writes that the current sync makes durable, each with the role slot to notify.
     pub in_sync: Vec<(usize, PersistToken)>,
-    /// What the next sync will make durable.
+    /// The writes that wait for the next sync.
     pub unsynced: Vec<(usize, PersistToken)>,
-    /// The number of syncs started and completed since the process started.
-    pub syncs: (u64, u64),
+    /// The number of syncs started during this boot.
+    pub syncs_started: u64,
+    /// The number of syncs completed during this boot.
+    pub syncs_completed: u64,
     /// Reads from the disk that roles have requested, each after this many completed syncs.
     pub fetches: VecDeque<(u64, PendingFetch)>,
     /// Its own random stream.
@@ -265,11 +275,12 @@ impl Node {
             copy: None,
             outdated: BTreeMap::new(),
             outdated_in_doubt: Vec::new(),
-            is_low_on_space: rng.clone().fork().below(24) == 0,
+            is_low_on_space: rng.clone().fork().below(LOW_SPACE_ONE_IN) == 0,
             syncing: false,
             in_sync: Vec::new(),
             unsynced: Vec::new(),
-            syncs: (0, 0),
+            syncs_started: 0,
+            syncs_completed: 0,
             fetches: VecDeque::new(),
             rng,
         }
@@ -304,7 +315,7 @@ impl Node {
     /// The history files of a group that its ledger uses or a snapshot links, by their numbers.
     pub fn history_files(&self, group: GroupId) -> BTreeMap<u64, rows::File> {
         let files = self.disk.history();
-        let ledgers = self.ledgers().filter(|(of, _)| *of == group);
+        let ledgers = self.ledgers().filter(|(owner, _)| *owner == group);
         let used =
             ledgers.flat_map(|(_, ledger)| ledger.files().layout()).filter_map(|(_, file)| files.get(file.number));
         let start = self.disk.acknowledged(group).map_or(Slot(0), |state| state.start);
@@ -315,15 +326,15 @@ impl Node {
 
     /// The disk faults that have not been durably repaired.
     pub fn disk_faults(&self) -> Vec<(FaultTarget, DiskFault)> {
-        let mut wounds = self.disk.faults();
+        let mut faults = self.disk.faults();
         let mut used = None;
         let numbers =
             || self.disk.hosted().keys().flat_map(|group| self.history_files(*group).into_keys()).collect::<Vec<_>>();
-        wounds.retain(|(spot, _)| match spot {
+        faults.retain(|(location, _)| match location {
             FaultTarget::History(number) => used.get_or_insert_with(numbers).contains(number),
             FaultTarget::File(_) => true,
         });
-        wounds
+        faults
     }
 
     fn has_lost_state(&self, group: GroupId) -> bool {
@@ -335,34 +346,36 @@ impl Node {
         self.clocks.now(now)
     }
 
-    /// Starts the process; its roles recover from the disk. Returns what they have found.
+    /// Starts the process; its roles recover from the disk. Returns the recovered log of each group.
     ///
     /// # Errors
     /// If the data on the disk does not allow it to start.
     pub fn start(
         &mut self,
         now: u64,
-        assembly: &dyn SimulatedRoleFactory,
+        role_factory: &dyn SimulatedRoleFactory,
     ) -> Result<Vec<(GroupId, RecoveredLog)>, DiskError> {
-        assert!(!self.is_up(), "the node is down");
-        let known_level = self.supported_format;
-        self.disk.supported_format = known_level;
-        let mut found: Vec<(GroupId, RecoveredLog)> = self.disk.start()?.into_iter().collect();
-        let duties = self.reconcile_actions();
-        found.retain(|(group, _)| !duties.contains(&ReconcileAction::DeleteReplica(*group)));
+        assert!(!self.is_up(), "cannot start a node that is already up");
+        let supported_format = self.supported_format;
+        self.disk.supported_format = supported_format;
+        let mut logs: Vec<(GroupId, RecoveredLog)> = self.disk.start()?.into_iter().collect();
+        let actions = self.reconcile_actions();
+        logs.retain(|(group, _)| !actions.contains(&ReconcileAction::DeleteReplica(*group)));
+
+        // Load all snapshots first, so that the node stays down if one fails.
         let mut inits = Vec::new();
-        for (group, recovered) in found.clone() {
+        for (group, recovered) in logs.clone() {
             let seed = self.rng.next_u64();
             let has_snapshot = recovered.start > Slot(0) && !recovered.incarnation.is_witness();
-            let genesis = assembly.genesis(group).filter(|_| has_snapshot);
-            let ledger = match genesis.map(|genesis| self.disk.load(recovered.start, seed, &genesis, assembly.parts()))
-            {
-                Some(Ok(ledger)) => Some(Box::new(ledger)),
-                None => None,
-                // The other nodes have what is lost here. But a disk that works correctly must never lose a snapshot.
-                Some(Err(DiskError::Unusable(_))) if self.damaged || self.has_lost_state(group) => None,
-                Some(Err(refusal)) => return Err(refusal),
-            };
+            let genesis = role_factory.genesis(group).filter(|_| has_snapshot);
+            let ledger =
+                match genesis.map(|genesis| self.disk.load(recovered.start, seed, &genesis, role_factory.parts())) {
+                    Some(Ok(ledger)) => Some(Box::new(ledger)),
+                    None => None,
+                    // The other nodes have what is lost here. But a disk that works correctly must never lose a snapshot.
+                    Some(Err(DiskError::Unusable(_))) if self.damaged || self.has_lost_state(group) => None,
+                    Some(Err(error)) => return Err(error),
+                };
             inits.push(RoleInit {
                 cluster: self.disk.cluster(),
                 node: self.id,
@@ -370,7 +383,7 @@ impl Node {
                 map: self.disk.map.clone(),
                 recovered,
                 ledger,
-                supported_format: known_level,
+                supported_format,
                 seed,
             });
         }
@@ -380,9 +393,9 @@ impl Node {
         self.last_step_time = Time(0);
         self.map_sync = ClusterMapSync::new(self.id, Arc::new(self.disk.map.clone()), self.rng.clone().next_u64());
         for init in inits {
-            self.add_roles(init, assembly);
+            self.add_roles(init, role_factory);
         }
-        Ok(found)
+        Ok(logs)
     }
 
     /// Passes the damage that its log has found to the replicas.
@@ -395,30 +408,21 @@ impl Node {
     }
 
     /// Starts the roles of a new replica.
-    pub fn start_group(&mut self, group: GroupId, recovered: RecoveredLog, assembly: &dyn SimulatedRoleFactory) {
+    pub fn start_group(&mut self, group: GroupId, recovered: RecoveredLog, role_factory: &dyn SimulatedRoleFactory) {
         let map = self.disk.map.clone();
-        let known_level = self.supported_format;
+        let supported_format = self.supported_format;
         let seed = self.rng.next_u64();
         let cluster = self.disk.cluster();
-        let init = RoleInit {
-            cluster,
-            node: self.id,
-            group,
-            map,
-            recovered,
-            ledger: None,
-            supported_format: known_level,
-            seed,
-        };
-        self.add_roles(init, assembly);
+        let init = RoleInit { cluster, node: self.id, group, map, recovered, ledger: None, supported_format, seed };
+        self.add_roles(init, role_factory);
     }
 
-    fn add_roles(&mut self, init: RoleInit, assembly: &dyn SimulatedRoleFactory) {
+    fn add_roles(&mut self, init: RoleInit, role_factory: &dyn SimulatedRoleFactory) {
         let group = init.group;
         let first = self.role_slots.len();
         let loaded = init.ledger.as_ref().map(|ledger| ledger.applied());
         let damaged = loaded.filter(|slot| self.disk.is_snapshot_damaged(group, *slot));
-        for (role, hosted) in assembly.start(init) {
+        for (role, hosted) in role_factory.start(init) {
             let address = Address { node: self.id, group, role };
             self.role_slots.push(RoleSlot {
                 address,
@@ -458,9 +462,12 @@ impl Node {
         }
     }
 
-    /// Gives owners to its coordinators, from the role slot `first` on.
+    /// Reports the owners of shards to the node's coordinators, from the role slot `first` on.
     pub fn notify_owners(&mut self, first: usize, owners: &[Ownership]) {
-        for role_slot in self.role_slots[first..].iter_mut().filter(|_| !owners.is_empty()) {
+        if owners.is_empty() {
+            return;
+        }
+        for role_slot in &mut self.role_slots[first..] {
             if role_slot.address.role == RoleKind::Coordinator {
                 role_slot.mailbox.push_back(Input::Owners(owners.to_vec()));
             }
@@ -497,7 +504,8 @@ impl Node {
         self.syncing = false;
         self.paused = false;
         self.busy = false;
-        self.syncs = (0, 0);
+        self.syncs_started = 0;
+        self.syncs_completed = 0;
     }
 
     /// The slot of a role.
@@ -519,7 +527,9 @@ impl Node {
         match &input {
             Input::Message { from, message: Message::Paxos(_) }
                 if !self.map_sync.draft().is_member(address.group, from.node) => {}
-            _ => drop(self.put(address, input)),
+            _ => {
+                self.put(address, input);
+            }
         }
     }
 
@@ -527,7 +537,7 @@ impl Node {
     /// and sockets are read in any order, often until they are empty.
     pub fn shuffle_mailboxes(&mut self) {
         let Node { id, role_slots, rng, .. } = self;
-        let whole = rng.chance(50);
+        let drains_socket = rng.chance(50);
         for role_slot in role_slots {
             let mut sockets: BTreeMap<(u64, NodeId), VecDeque<Input>> = BTreeMap::new();
             for input in role_slot.mailbox.drain(..) {
@@ -541,7 +551,7 @@ impl Node {
             let mut sockets: Vec<VecDeque<Input>> = sockets.into_values().collect();
             while !sockets.is_empty() {
                 let socket = rng.below(sockets.len() as u64) as usize;
-                let count = if whole { sockets[socket].len() } else { 1 };
+                let count = if drains_socket { sockets[socket].len() } else { 1 };
                 role_slot.mailbox.extend(sockets[socket].drain(..count));
                 sockets.retain(|socket| !socket.is_empty());
             }
@@ -553,26 +563,26 @@ impl Node {
     pub fn take_unread(&mut self) -> Vec<(Address, Input)> {
         let Node { id, role_slots, rng, .. } = self;
         let mut taken: Vec<(Address, VecDeque<Input>)> = Vec::new();
-        let mut left: usize = 0;
+        let mut total: usize = 0;
         for role_slot in role_slots {
-            let is_sent = |input: &Input| match input {
+            let is_remote = |input: &Input| match input {
                 Input::Message { from, .. } => from.node != *id,
                 Input::Request { .. } => true,
                 _ => false,
             };
-            let (sent, kept): (VecDeque<Input>, VecDeque<Input>) = role_slot.mailbox.drain(..).partition(is_sent);
+            let (remote, kept): (VecDeque<Input>, VecDeque<Input>) = role_slot.mailbox.drain(..).partition(is_remote);
             role_slot.mailbox = kept;
-            left += sent.len();
-            taken.push((role_slot.address, sent));
+            total += remote.len();
+            taken.push((role_slot.address, remote));
         }
-        let mut order = Vec::with_capacity(left);
-        let whole = rng.chance(50);
-        while order.len() < left {
-            taken.retain(|(_, sent)| !sent.is_empty());
+        let mut order = Vec::with_capacity(total);
+        let drains_mailbox = rng.chance(50);
+        while order.len() < total {
+            taken.retain(|(_, remote)| !remote.is_empty());
             let next = rng.below(taken.len() as u64) as usize;
-            let (to, sent) = &mut taken[next];
-            let count = if whole { sent.len() } else { 1 };
-            order.extend(sent.drain(..count).map(|input| (*to, input)));
+            let (to, remote) = &mut taken[next];
+            let count = if drains_mailbox { remote.len() } else { 1 };
+            order.extend(remote.drain(..count).map(|input| (*to, input)));
         }
         order
     }

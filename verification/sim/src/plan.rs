@@ -134,13 +134,13 @@ fn replicas(swarm: &Swarm) -> u64 {
     swarm.shape.groups.iter().map(|(_, nodes)| nodes.len()).max().unwrap_or(1) as u64
 }
 
-const fn knob(name: &'static str, most: u64, get: fn(&Swarm) -> u64, set: fn(&mut Swarm, u64)) -> Knob {
-    Knob { name, min: 0, max: most, get, set }
+const fn knob(name: &'static str, max: u64, get: fn(&Swarm) -> u64, set: fn(&mut Swarm, u64)) -> Knob {
+    Knob { name, min: 0, max, get, set }
 }
 
 impl Knob {
-    const fn at_least(mut self, least: u64) -> Knob {
-        self.min = least;
+    const fn at_least(mut self, min: u64) -> Knob {
+        self.min = min;
         self
     }
 }
@@ -248,7 +248,7 @@ gap=N (microseconds between two faults); safety=DURATION (of faults and load) li
 to rest: too short, and a sound run fails); \
 loss=N duplicate=N straggler=N (of 1000 messages) echoes=N (of 1000 proposals, which come again later) \
 slow=N (of 1000 syncs) torn=N (of 1000 power losses); \
-damage=N (microseconds between two strikes that damage any replicas of a group; 0 for none) \
+damage=N (microseconds between two faults that damage any replicas of a group; 0 for none) \
 damage-in=PLACE+PLACE damage-by=MANNER+MANNER destroy=N (1 to destroy every copy of a unit) \
 last-copy=N (1 to leave only a copy of an entry that is not known to be chosen) \
 scrub=N (microseconds in which a scrubber reads everything) pages=N (in a file of rows; a power of two) \
@@ -270,13 +270,13 @@ payments=N (microseconds between two customers of a shop that pays, captures, sw
 controls=N (microseconds between two freezes, limits or forced postings of that shop, and between two closings; 0 for none) \
 flurries=N (percent of operations that are several payments or holds at once) \
 hostile=N (percent of operations that aim at derived ids and at the extremes of every field) \
-handed-tokens=N (percent of a session's reads of a guest after which a client that knows no guests takes over) \
+handed-tokens=N (percent of a session's reads of a moved account after which a client that knows no account locations takes over) \
 members=N (microseconds between two orders to change members or groups; 0 for none) \
-witnesses=N (in each group at first; 0 for none at any time) new-groups=N (at most; 0 to found and close none) \
-placement=N (1 to found a placement group; 0 for none) \
+witnesses=N (in each group at first; 0 for none at any time) new-groups=N (at most; 0 to create and close none) \
+placement=N (1 to create a placement group; 0 for none) \
 policies=N (microseconds between two load reports; 0 for no balancing and repair) zones=N (0 for none) \
 repairs=N (microseconds between two looks at the disks, lost ones of which are replaced; 0 for none) \
-upgrade=N (microseconds between two restarts with another version, or orders to raise a format level; 0 for none) \
+upgrade=N (microseconds between two restarts with another version, or orders to finalize an upgrade; 0 for none) \
 late-founders=N (microseconds between two steps of the cluster's creation, in runs with faults; 0 for all at once) \
 holds=N (the least limit of open holds; 0 for none) lacks-memory=N (percent of the time, on each node) \
 erasure=N (seconds after which old values of keys are erased; 0 for never) \
@@ -388,7 +388,9 @@ impl fmt::Display for Overrides {
             None => {}
         }
         parts.extend(self.places.iter().map(|places| format!("damage-in={}", join(places.iter().map(kind_name)))));
-        parts.extend(self.manners.iter().map(|manners| format!("damage-by={}", join(manners.iter().map(kind_name)))));
+        parts.extend(
+            self.manners.iter().map(|damage_kinds| format!("damage-by={}", join(damage_kinds.iter().map(kind_name)))),
+        );
         if !self.skip.is_empty() {
             parts.push(format!("skip={}", join(self.skip.iter().map(u64::to_string))));
         }
@@ -420,7 +422,7 @@ impl FromStr for Overrides {
                     ..with
                 },
                 "damage-by" => Overrides {
-                    manners: Some(parse_list(value, "manner", &DamageKind::ALL.map(|(kind, _)| kind))?),
+                    manners: Some(parse_list(value, "kind of damage", &DamageKind::ALL.map(|(kind, _)| kind))?),
                     ..with
                 },
                 "skip" => value.split('+').try_fold(with, |with, one| Ok::<_, String>(with.without(number(one)?)))?,

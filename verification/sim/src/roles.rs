@@ -85,7 +85,7 @@ macro_rules! hosted {
     ($($role:ident),+) => {$(
         impl SimulatedRole for $role {
             fn state_summary(&self) -> RoleSummary {
-                $role::state_summary(self)
+                $role::summary(self)
             }
         }
     )+};
@@ -146,7 +146,7 @@ impl RealRoles {
 
 impl SimulatedRoleFactory for RealRoles {
     fn start(&self, init: RoleInit) -> Vec<(RoleKind, Box<dyn SimulatedRole>)> {
-        let RoleInit { cluster, node, group, map, recovered, ledger, supported_format: known_level, seed } = init;
+        let RoleInit { cluster, node, group, map, recovered, ledger, supported_format, seed } = init;
         let fact = map.group(group).expect("a node saves its map before it creates a replica");
         let founders = fact.founders.clone();
         let incarnation = recovered.incarnation;
@@ -170,7 +170,7 @@ impl SimulatedRoleFactory for RealRoles {
                 key_change_seconds: self.shape.erasure,
                 ..Capacity::default()
             },
-            supported_format: known_level,
+            supported_format,
             initial_format: fact.format_version,
             seed,
         });
@@ -185,7 +185,7 @@ impl SimulatedRoleFactory for RealRoles {
             genesis,
             snapshot_every,
             parts: self.shape.parts,
-            supported_format: known_level,
+            supported_format,
             seed,
         };
         let replica = match ledger {

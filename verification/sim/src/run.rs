@@ -141,11 +141,11 @@ impl Simulation<'_> {
     }
 
     /// Runs a plan and keeps this part of its trace. Stops without a result after `max_events`.
-    pub fn run_plan(&self, plan: &Plan, keep: TraceRetention, max_events: u64) -> RunOutcome {
+    pub fn run_plan(&self, plan: &Plan, retention: TraceRetention, max_events: u64) -> RunOutcome {
         let (swarm, mut rng) = plan.draw();
-        let assembly = (self.assembly)(&swarm);
-        let world = World::new(&swarm, assembly.as_ref(), (self.checkers)(), &mut rng, 0);
-        world.keep(keep).with_event_limit(max_events).run()
+        let role_factory = (self.assembly)(&swarm);
+        let world = World::new(&swarm, role_factory.as_ref(), (self.checkers)(), &mut rng, 0);
+        world.keep(retention).with_event_limit(max_events).run()
     }
 
     /// Prepares the report of a failed run: shrinks it if requested, then runs it again with its trace.

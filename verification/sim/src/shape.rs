@@ -130,7 +130,7 @@ impl ClusterShape {
 
     /// The cluster map with which all nodes begin.
     pub fn cluster(&self) -> ClusterMap {
-        let founding = |(group, nodes): &(GroupId, Vec<NodeId>)| {
+        let bootstrap_fact = |(group, nodes): &(GroupId, Vec<NodeId>)| {
             let full = nodes.len() - self.witnesses.min(nodes.len().saturating_sub(1) / 2);
             GroupFact::bootstrap(*group, nodes.clone(), nodes[full..].to_vec())
         };
@@ -139,7 +139,7 @@ impl ClusterShape {
                 .into_iter()
                 .filter(|node| Some(node) != self.spares.last())
                 .map(|node| (node, node.to_string())),
-            self.groups.iter().map(founding),
+            self.groups.iter().map(bootstrap_fact),
         );
         for fact in map.nodes.iter_mut() {
             fact.zone = self.zone(fact.node);

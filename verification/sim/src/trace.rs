@@ -78,10 +78,10 @@ struct Line {
 
 impl Trace {
     /// A trace that keeps this part of its end.
-    pub fn new(keep: TraceRetention) -> Trace {
+    pub fn new(retention: TraceRetention) -> Trace {
         let states = BTreeMap::new();
         let before = BTreeMap::new();
-        Trace { hash: 0, events: 0, keep, lines: VecDeque::new(), bytes: 0, left_out: 0, states, before }
+        Trace { hash: 0, events: 0, keep: retention, lines: VecDeque::new(), bytes: 0, left_out: 0, states, before }
     }
 
     /// Records an event at `now` microseconds. `hashed` contains everything that must be equal in two runs of a seed.

@@ -15,7 +15,7 @@ const WORLD: &str = "faults";
 impl TraceEvent<'_> {
     /// Its row. Arrivals are shown with the row of their sending.
     pub fn row(&self, at: u64) -> Row {
-        let row = |sort, column: &dyn ToString, name: &str| Row::new(at, sort, column.to_string(), name);
+        let row = |kind, column: &dyn ToString, name: &str| Row::new(at, kind, column.to_string(), name);
         match self {
             TraceEvent::Sent(passing, _) => passing.row(at, RowKind::Sent),
             TraceEvent::Lost(passing) => passing.row(at, RowKind::Lost),
@@ -40,13 +40,13 @@ impl TraceEvent<'_> {
                 Row { number: (*number).into(), words: Description::new(label), ..row }
             }
             TraceEvent::Node(node, label, detail) => {
-                let sort = match *label {
+                let kind = match *label {
                     "is down" => RowKind::Down,
                     "starts" => RowKind::Up,
                     "synced" | "writes a snapshot" | "reaches" | "has lost" => RowKind::Event,
                     _ => RowKind::Fault,
                 };
-                Row { words: Description::new(detail), ..row(sort, node, label) }
+                Row { words: Description::new(detail), ..row(kind, node, label) }
             }
             TraceEvent::World(label, detail) => {
                 Row { words: Description::new(detail), ..row(RowKind::Fault, &WORLD, label) }
@@ -56,9 +56,9 @@ impl TraceEvent<'_> {
 }
 
 impl TracedMessage<'_> {
-    fn row(&self, at: u64, sort: RowKind) -> Row {
+    fn row(&self, at: u64, kind: RowKind) -> Row {
         let TracedMessage { from, to, number, content } = self;
-        let (words, detail) = match content {
+        let (description, detail) = match content {
             TracedContent::Message(message) => (Description::of_message(message), inner(message)),
             TracedContent::Request(_, request) => (Description::of_request(request), format!("{:?}", request.call)),
             TracedContent::Response(_, response) => (Description::of_response(response), format!("{response:?}")),
@@ -68,8 +68,8 @@ impl TracedMessage<'_> {
             TracedContent::Request(correlation, _) => format!("{from} {correlation:x}"),
             TracedContent::Response(correlation, _) => format!("{to} {correlation:x}"),
         };
-        let row = Row::new(at, sort, from, content.kind());
-        Row { to: to.to_string(), number: (*number).into(), words, detail, request, ..row }
+        let row = Row::new(at, kind, from, content.kind());
+        Row { to: to.to_string(), number: (*number).into(), words: description, detail, request, ..row }
     }
 }
 

@@ -15,6 +15,8 @@
 //! A run has two phases. In the first, faults are injected and only safety is checked. The *healing* ends the faults
 //! for at least a quorum of each group, and in the second phase the cluster must finish all its work within a time
 //! limit.
+//!
+//! A *turn* is a scheduled event at which one part acts. An *order* is an operator's request, such as to move a shard.
 
 mod checks;
 mod clients;
@@ -135,14 +137,14 @@ impl<'a> World<'a> {
     /// Creates a world that keeps the last `lines` lines of its trace.
     pub fn new(
         swarm: &'a Swarm,
-        assembly: &'a dyn SimulatedRoleFactory,
+        role_factory: &'a dyn SimulatedRoleFactory,
         checkers: Checkers,
         rng: &mut Rng,
         lines: usize,
     ) -> Self {
         let mut streams = RandomStreams::new(rng);
         let clients = Clients::new(swarm, &mut streams);
-        let mut ctx = Context::new(swarm, assembly, checkers, streams.shared, TraceRetention::lines(lines));
+        let mut ctx = Context::new(swarm, role_factory, checkers, streams.shared, TraceRetention::lines(lines));
         let mut cluster = Cluster::new(swarm, streams.nodes, streams.network.clone());
 
         let mut creation = Creation::new(&swarm.shape, side_stream(&streams.base, b"init"));
@@ -182,8 +184,8 @@ impl<'a> World<'a> {
     }
 
     /// Keeps this part of the trace.
-    pub fn keep(mut self, keep: TraceRetention) -> Self {
-        self.ctx.trace = Trace::new(keep);
+    pub fn keep(mut self, retention: TraceRetention) -> Self {
+        self.ctx.trace = Trace::new(retention);
         self
     }
 
@@ -258,13 +260,13 @@ impl<'a> World<'a> {
     fn outcome(self) -> RunOutcome {
         let recovered_at = self.divergence.corrupted.as_ref().map_or(self.ctx.now, |replica| replica.recovered_at);
         let recovered_at = self.erasure.deadline.as_ref().map_or(recovered_at, |deadline| deadline.recovered_at);
-        let rest = recovered_at.saturating_sub(self.ctx.heals_at());
+        let recovery_time = recovered_at.saturating_sub(self.ctx.heals_at());
         RunOutcome {
             ending: self.ctx.ending,
             hash: self.ctx.trace.hash(),
             events: self.ctx.trace.events(),
             length: self.ctx.now,
-            recovery_time: rest,
+            recovery_time,
             bound: self.ctx.swarm.recovery_bound(),
             coverage: self.ctx.coverage,
             history: self.ctx.history,

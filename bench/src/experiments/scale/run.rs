@@ -48,7 +48,7 @@ const SATURATED: f64 = 80.0;
 pub(super) struct ScaleMeasurement {
     /// Payments per second.
     pub(super) rate: f64,
-    /// The same in the slower half of the measurement.
+    /// The rate in the slower half of the measurement.
     pub(super) slower_half_rate: f64,
     /// The CPU time of all nodes per payment.
     pub(super) nodes_cpu_us: f64,
@@ -94,7 +94,7 @@ impl ScaleMeasurement {
     }
 }
 
-/// What the clients share.
+/// The state shared by the clients.
 #[derive(Default)]
 struct Progress {
     committed: Cell<u64>,

@@ -235,7 +235,7 @@ impl Books {
             let asked: Vec<Operation> = reads.iter().filter(is_asked).cloned().collect();
             let replies = match self.client.query(&asked, until.left()).await {
                 Ok(replies) => replies,
-                // It was read under locks, which need every account.
+                // The query fell back to reading under locks, which fails if any account is missing.
                 Err(Status::Rejected(Reason::NoSuchAccount)) => {
                     let accounts =
                         reads.iter().filter_map(|read| if let Operation::Read(id) = read { Some(*id) } else { None });
@@ -248,13 +248,13 @@ impl Books {
                 Err(status) => return Err(status.into()),
             };
             // Accounts are never deleted, so one that is still missing was missing in the snapshot.
-            let still = self.missing(missing.clone(), until).await?;
-            if still.len() == missing.len() {
+            let still_missing = self.missing(missing.clone(), until).await?;
+            if still_missing.len() == missing.len() {
                 let mut replies = replies.into_iter();
                 let reply = |read| is_asked(&read).then(|| replies.next()).flatten().unwrap_or(Reply::Done(Nothing {}));
                 return Ok(reads.iter().map(reply).collect());
             }
-            missing = still;
+            missing = still_missing;
         }
     }
 

@@ -99,12 +99,12 @@ impl Events {
                 empty.insert((batch, EventPage { events: Vec::new(), cursor, is_current, until: window.until }))
             }
         };
-        let needs = batch.lookups();
+        let lookups = batch.lookups();
         let known = self
             .books
-            .look_up_all(&needs, until.left())
+            .look_up_all(&lookups, until.left())
             .await
-            .map_err(|error| self.books.stream_error(&needs, &error))?;
+            .map_err(|error| self.books.stream_error(&lookups, &error))?;
         let page = self.held.take().map(|(batch, page)| EventPage { events: batch.finish(&known), ..page });
         self.cursor = self.changes.cursor();
         Ok(page)

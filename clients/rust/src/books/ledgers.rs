@@ -20,13 +20,13 @@ const CACHE_CAPACITY: usize = 4096;
 const UNDEFINED_LEDGER_TTL: Duration = Duration::from_secs(1);
 /// How long an unknown name's error may wait for a suggestion, which may need another group.
 const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it waits for the user's rights, if the call has no deadline.
+/// Timeout for fetching the user's rights, if the call has no deadline.
 pub(super) const GRANT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The numbers that [`Books::define_ledger`] chooses from. They fit a signed 32-bit integer, and are far from those
 /// that people choose, which a user's rights or a program may contain before their ledger has any account.
 const CHOSEN_NUMBERS: Range<u32> = 1_000_000_000..2_000_000_000;
-/// How many of them it tries for one name.
+/// The number of ledger numbers that are tried for one name.
 const CANDIDATES: u32 = 16;
 
 /// The numbers to try for a ledger. They follow from its name, so it normally gets the same one in every cluster.

@@ -1,4 +1,7 @@
-//! Drives a [`StreamReader`] or a [`Lister`] over the network, and looks for single timestamps.
+//! Drives a [`StreamReader`] or a [`Lister`] over the network, and searches the change stream for single timestamps.
+//!
+//! A *window* contains the changes of all groups in a range of timestamps. A *cut* is a timestamp at which all groups
+//! can be read consistently.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -49,8 +52,8 @@ pub(super) struct ReaderState {
     /// The client's count of disconnections when the reader learned its watermarks; `None` if disconnections do not
     /// matter.
     disconnections: Option<u64>,
-    /// The questions at which the last call was interrupted. With a narrow filter, a window may take longer than any
-    /// deadline.
+    /// The requests during which the last call was interrupted. The next call resumes with them, because with a narrow
+    /// filter a window may take longer than any deadline.
     unanswered: Option<Vec<(GroupId, StreamRequest)>>,
     poll_at: Instant,
 }
@@ -104,21 +107,21 @@ impl Fetcher {
     pub(super) async fn read(&mut self, reading: &mut ReaderState) -> Result<Option<ChangeWindow>, ChangesError> {
         let client = self.client.clone();
         let mut backoff = Backoff::for_moves();
-        let mut rounds = 0;
+        let mut leader_rounds = 0;
         sleep_until(reading.poll_at).await;
         let poll_at = Instant::now() + POLL_EVERY;
         let groups = data_groups(&client.inner);
         let mut step = match reading.unanswered.take() {
-            Some(questions) if questions.iter().all(|(group, _)| groups.contains(group)) => ReaderStep::Ask(questions),
+            Some(requests) if requests.iter().all(|(group, _)| groups.contains(group)) => ReaderStep::Ask(requests),
             _ => reading.reader.begin(&groups),
         };
         loop {
             step = match step {
-                ReaderStep::Ask(questions) => {
-                    reading.unanswered = Some(questions.clone());
-                    rounds += u32::from(matches!(questions.first(), Some((_, StreamRequest::Leader(_)))));
-                    // A follower that stays behind its leader, or behind a move, may be cut off.
-                    let answers = self.ask_all(&questions, rounds > 1).await?;
+                ReaderStep::Ask(requests) => {
+                    reading.unanswered = Some(requests.clone());
+                    leader_rounds += u32::from(matches!(requests.first(), Some((_, StreamRequest::Leader(_)))));
+                    // A follower that is still behind after one round may be partitioned, so ask the leaders then.
+                    let answers = self.ask_all(&requests, leader_rounds > 1).await?;
                     reading.unanswered = None;
                     if reading.is_disconnected(&client) {
                         return Ok(None);
@@ -139,7 +142,7 @@ impl Fetcher {
                     return Ok(Some(reading.reader.empty_window()));
                 }
                 ReaderStep::Remap => {
-                    rounds += 1;
+                    leader_rounds += 1;
                     single::pause(&mut backoff, None).await;
                     client.inner.router.learn_from_all().await;
                     reading.reader.begin(&data_groups(&client.inner))
@@ -153,8 +156,8 @@ impl Fetcher {
         let mut step = reader.begin(&data_groups(&self.client.inner));
         loop {
             let answers = match step {
-                ReaderStep::Ask(questions) if matches!(questions.first(), Some((_, StreamRequest::Replica(_)))) => {
-                    self.ask_all(&questions, false).await.ok()?
+                ReaderStep::Ask(requests) if matches!(requests.first(), Some((_, StreamRequest::Replica(_)))) => {
+                    self.ask_all(&requests, false).await.ok()?
                 }
                 ReaderStep::Deliver(window) => return Some((reader, window)),
                 ReaderStep::Ask(_) | ReaderStep::Wait | ReaderStep::Remap => return None,
@@ -177,17 +180,18 @@ impl Fetcher {
     pub(super) async fn list(&mut self, lister: &mut Lister) -> Result<Listing, ChangesError> {
         let client = self.client.clone();
         let mut backoff = Backoff::for_moves();
-        let mut rounds = 0;
+        let mut leader_rounds = 0;
         let mut step = lister.begin(&data_groups(&client.inner));
         loop {
             step = match step {
-                ListStep::Ask(questions) => {
-                    rounds += u32::from(matches!(questions.first(), Some((_, StreamRequest::Leader(_)))));
-                    // After the cut and one advance, a follower that is still behind may be cut off.
-                    lister.on_answers(self.ask_all(&questions, rounds > 2).await?)?
+                ListStep::Ask(requests) => {
+                    leader_rounds += u32::from(matches!(requests.first(), Some((_, StreamRequest::Leader(_)))));
+                    // After the cut and one advance, a follower that is still behind may be partitioned: ask the
+                    // leaders.
+                    lister.on_answers(self.ask_all(&requests, leader_rounds > 2).await?)?
                 }
                 ListStep::Remap => {
-                    rounds += 1;
+                    leader_rounds += 1;
                     single::pause(&mut backoff, None).await;
                     client.inner.router.learn_from_all().await;
                     lister.begin(&data_groups(&client.inner))
@@ -199,20 +203,20 @@ impl Fetcher {
 
     async fn ask_all(
         &mut self,
-        questions: &[(GroupId, StreamRequest)],
+        requests: &[(GroupId, StreamRequest)],
         prefers_leaders: bool,
     ) -> Result<Vec<Option<Response>>, ChangesError> {
-        self.awaited = questions.iter().map(|(group, _)| *group).collect();
+        self.awaited = requests.iter().map(|(group, _)| *group).collect();
         let inner = &*self.client.inner;
         let awaited = std::sync::Mutex::new(&mut self.awaited);
-        let requests = questions.iter().map(|(group, question)| async {
-            let answer = ask(inner, *group, question, prefers_leaders).await;
+        let pending = requests.iter().map(|(group, request)| async {
+            let answer = ask(inner, *group, request, prefers_leaders).await;
             if let (Ok(Some(_)), Ok(mut awaited)) = (&answer, awaited.lock()) {
                 awaited.retain(|other| *other != *group);
             }
             answer
         });
-        join_all(requests).await.into_iter().collect()
+        join_all(pending).await.into_iter().collect()
     }
 
     /// A cut above everything that was acknowledged before `oldest`.
@@ -227,11 +231,11 @@ impl Fetcher {
                 return Ok(cut);
             }
             let requested_at = Instant::now();
-            let question = StreamRequest::Leader(CutRequest::Reach(Moment::default()));
-            let questions: Vec<_> =
-                data_groups(&client.inner).into_iter().map(|group| (group, question.clone())).collect();
+            let request = StreamRequest::Leader(CutRequest::Reach(Moment::default()));
+            let requests: Vec<_> =
+                data_groups(&client.inner).into_iter().map(|group| (group, request.clone())).collect();
             let now = |answer| if let Some(Response::Cut(CutAnswer::Now(now))) = answer { Some(now) } else { None };
-            let positions: Vec<_> = self.ask_all(&questions, true).await?.into_iter().filter_map(now).collect();
+            let positions: Vec<_> = self.ask_all(&requests, true).await?.into_iter().filter_map(now).collect();
             if let Some(cut) = cut_after(positions.iter(), client.inner.router.map().0.map.owners.len()) {
                 *cached = Some((requested_at, cut));
                 return Ok(cut);
@@ -256,7 +260,7 @@ impl Fetcher {
             return Ok(());
         }
         let at = cursor.timestamp;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let lost = ChangesError::Cursor(CursorError::Lost);
         let through = ChangeCursor::through(cursor.cluster, at);
         let is_exact =
@@ -273,7 +277,7 @@ impl Fetcher {
                 return if cursor.is_proved_by(&window) { Ok(()) } else { Err(lost) };
             }
             // The replicas have not got that far. Only the leaders can tell whether they lag.
-            match self.cut(begun).await? {
+            match self.cut(started_at).await? {
                 cut if cut <= at => return Err(lost),
                 cut => reading.reader.expect(cut),
             }
@@ -314,7 +318,7 @@ async fn report(client: &Client, error: StreamError) -> ChangesError {
     let call = ChangesCall::Rows(RowsRequest::report_unreadable(row.at.timestamp));
     if let Some(group) = data_groups(inner).first() {
         // The consumer learns of the row whether a node does or not.
-        let _ = ask_any_replica(inner, *group, (&call, false), Some(Instant::now() + REPORT_TIMEOUT)).await;
+        let _ = ask_any_replica(inner, *group, &call, false, Some(Instant::now() + REPORT_TIMEOUT)).await;
     }
     ChangesError::Unreadable { after: ChangeCursor::after(client.cluster(), &row), row }
 }
@@ -328,17 +332,17 @@ pub(super) fn data_groups(inner: &Inner) -> Vec<GroupId> {
 async fn ask(
     inner: &Inner,
     group: GroupId,
-    question: &StreamRequest,
+    request: &StreamRequest,
     prefers_leader: bool,
 ) -> Result<Option<Response>, ChangesError> {
     let until = Some(Instant::now() + GROUP_TIMEOUT);
-    match question {
+    match request {
         StreamRequest::Replica(call) => {
             let prefers_leader = prefers_leader && matches!(call, ChangesCall::Watermark(_));
-            Ok(ask_any_replica(inner, group, (call, prefers_leader), until).await?.map(Response::Changes))
+            Ok(ask_any_replica(inner, group, call, prefers_leader, until).await?.map(Response::Changes))
         }
-        StreamRequest::Leader(question) => {
-            match cut::ask(inner, &inner.router.route([]), group, question.clone(), Some, until).await {
+        StreamRequest::Leader(request) => {
+            match cut::ask(inner, &inner.router.route([]), group, request.clone(), Some, until).await {
                 Ok(answer) => {
                     sleep(FOLLOWER_DELAY).await;
                     Ok(Some(Response::Cut(answer)))
@@ -354,7 +358,8 @@ async fn ask(
 async fn ask_any_replica(
     inner: &Inner,
     group: GroupId,
-    (call, prefers_leader): (&ChangesCall, bool),
+    call: &ChangesCall,
+    prefers_leader: bool,
     until: Option<Instant>,
 ) -> Result<Option<ChangesAnswer>, ChangesError> {
     let mut backoff = Backoff::for_requests();
@@ -398,7 +403,7 @@ pub(super) async fn ask_until_deadline(
         let group = group(inner);
         let soon = Instant::now() + GROUP_TIMEOUT;
         if let Some(answer) =
-            ask_any_replica(inner, group, (call, false), Some(until.map_or(soon, |until| until.min(soon)))).await?
+            ask_any_replica(inner, group, call, false, Some(until.map_or(soon, |until| until.min(soon)))).await?
         {
             return Ok(answer);
         }

@@ -18,7 +18,7 @@ const PREFETCH_WINDOWS: usize = 2;
 
 /// A window that is being fetched.
 struct Fetch {
-    /// Its timestamps, unless it turns out too large.
+    /// The timestamps that the window covers, unless it turns out too large and ends earlier.
     span: Range<Timestamp>,
     task: AbortOnDropHandle<Option<(StreamReader, ChangeWindow)>>,
 }

@@ -19,12 +19,12 @@ use tokio::sync::Notify;
 async fn a_batch_is_split_by_group_and_kind_and_put_together_again() {
     let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |received| {
         let rejected = TransferResult::Done(Outcome::Rejected(Reason::ExceedsCredits));
         // In each command, ids that end in 5 are rejected; everything else is not listed.
-        let fives = (0..).zip(question.transfers()).filter(|(_, transfer)| transfer.id.0 % 10 == 5);
+        let fives = (0..).zip(received.transfers()).filter(|(_, transfer)| transfer.id.0 % 10 == 5);
         let items: Vec<ItemResult> = fives.map(|(index, _)| item(index, rejected)).collect();
-        asked.lock().unwrap().push(question);
+        asked.lock().unwrap().push(received);
         Reply::Answer(done(items))
     })
     .await;
@@ -44,9 +44,9 @@ async fn a_batch_is_split_by_group_and_kind_and_put_together_again() {
         assert_eq!((answer.status, answer.attempts), expected, "{transfer:?}");
     }
     let mut commands: Vec<(u16, u16, CommandKind, u32)> = Vec::new();
-    for question in seen.lock().unwrap().iter() {
-        let command = question.command();
-        commands.push((question.request.group.0, question.node, command.kind, command.count));
+    for received in seen.lock().unwrap().iter() {
+        let command = received.command();
+        commands.push((received.request.group.0, received.node, command.kind, command.count));
     }
     commands.sort_by_key(|command| (command.0, command.2 as u8, command.3));
     // The debit account's ledger rejects transfers to accounts that do not exist.
@@ -65,8 +65,8 @@ async fn a_batch_is_split_by_group_and_kind_and_put_together_again() {
 async fn a_large_batch_becomes_several_commands() {
     let counts: Arc<Mutex<Vec<u32>>> = Arc::default();
     let seen = Arc::clone(&counts);
-    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
-        seen.lock().unwrap().push(question.command().count);
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
+        seen.lock().unwrap().push(received.command().count);
         committed()
     })
     .await;
@@ -85,9 +85,9 @@ async fn a_large_batch_becomes_several_commands() {
 async fn items_without_an_answer_are_sent_again_alone() {
     let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
         let mut asked = asked.lock().unwrap();
-        asked.push(question);
+        asked.push(received);
         if asked.len() > 1 {
             return committed();
         }
@@ -110,10 +110,10 @@ async fn items_without_an_answer_are_sent_again_alone() {
 
 #[tokio::test(start_paused = true)]
 async fn the_coordinators_last_word_counts_at_the_deadline() {
-    let fake = FakeCluster::start(&[&[1], &[2]], &[], |question| {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], |received| {
         let results = [TransferResult::Unavailable, TransferResult::Unknown, TransferResult::Retry];
         let items =
-            (0..).zip(question.transfers()).map(|(index, transfer)| item(index, results[transfer.id.0 as usize - 1]));
+            (0..).zip(received.transfers()).map(|(index, transfer)| item(index, results[transfer.id.0 as usize - 1]));
         Reply::Answer(done(items.collect()))
     })
     .await;
@@ -145,10 +145,10 @@ async fn an_answer_that_does_not_fit_the_question_is_not_believed() {
 async fn moved_fetches_the_map_and_asks_the_new_owner() {
     let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| {
-        let group = question.request.group;
-        let epoch = question.command().epoch;
-        asked.lock().unwrap().push(question);
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |received| {
+        let group = received.request.group;
+        let epoch = received.command().epoch;
+        asked.lock().unwrap().push(received);
         match (group, epoch) {
             (GroupId(1), Epoch(1)) => refused(RefusalReason::Moved, None),
             (GroupId(2), Epoch(2)) => committed(),
@@ -166,12 +166,12 @@ async fn moved_fetches_the_map_and_asks_the_new_owner() {
 
 #[tokio::test(start_paused = true)]
 async fn moved_items_are_split_anew() {
-    let fake = FakeCluster::start(&[&[1], &[2]], &[], |question| {
-        if question.request.group == GroupId(1) && question.command().epoch == Epoch(1) {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], |received| {
+        if received.request.group == GroupId(1) && received.command().epoch == Epoch(1) {
             return Reply::Answer(done(vec![item(1, TransferResult::Moved)]));
         }
-        assert_eq!((question.request.group, question.command().kind), (GroupId(2), CommandKind::TransfersAcross));
-        assert_eq!(question.transfers(), [transfer(2, 2, 60)]);
+        assert_eq!((received.request.group, received.command().kind), (GroupId(2), CommandKind::TransfersAcross));
+        assert_eq!(received.transfers(), [transfer(2, 2, 60)]);
         committed()
     })
     .await;
@@ -190,19 +190,19 @@ async fn a_transfer_that_waits(is_lost: bool) -> (Answer, Answer) {
     let waiting: Mutex<Option<u64>> = Mutex::default();
     let has_arrived = Arc::new(Notify::new());
     let arrived = Arc::clone(&has_arrived);
-    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
         let mut waiting = waiting.lock().unwrap();
-        let is_first = question.transfers()[0].id.0 == 7 && question.command().kind == CommandKind::TransfersAtOnce;
+        let is_first = received.transfers()[0].id.0 == 7 && received.command().kind == CommandKind::TransfersAtOnce;
         match waiting.take() {
             _ if is_first => {
-                *waiting = Some(question.correlation);
+                *waiting = Some(received.correlation);
                 arrived.notify_one();
                 Reply::Answer(done(vec![item(0, TransferResult::Waiting)]))
             }
             Some(_) if is_lost => Reply::HangUp,
             Some(correlation) => {
                 let late = TransactionItem { index: 0, done: TransferResult::Done(Outcome::Committed).into() };
-                Reply::Answers(vec![(question.correlation, done(Vec::new())), (correlation, Response::Late(late))])
+                Reply::Answers(vec![(received.correlation, done(Vec::new())), (correlation, Response::Late(late))])
             }
             None => committed(),
         }
@@ -236,8 +236,8 @@ async fn a_transfer_that_waits_is_sent_again_if_the_connection_is_lost() {
 async fn a_transfer_without_a_place_in_the_queue_goes_on_alone() {
     let kinds: Arc<Mutex<Vec<CommandKind>>> = Arc::default();
     let seen = Arc::clone(&kinds);
-    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
-        let kind = question.command().kind;
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
+        let kind = received.command().kind;
         seen.lock().unwrap().push(kind);
         let retry = vec![item(0, TransferResult::Retry)];
         if kind == CommandKind::TransfersAtOnce { Reply::Answer(done(retry)) } else { committed() }
@@ -264,10 +264,10 @@ async fn a_transfer_whose_time_is_over_before_it_is_sent_says_so() {
 async fn callers_that_give_up_hold_nobody_up() {
     let asked = Arc::new(tokio::sync::Semaphore::new(0));
     let seen = Arc::clone(&asked);
-    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
         seen.add_permits(1);
-        assert!(question.transfers().iter().all(|sent| sent.id.0 != 6), "the request of a dropped caller is not sent");
-        if question.transfers()[0].id.0 < 5 { Reply::Working } else { committed() }
+        assert!(received.transfers().iter().all(|sent| sent.id.0 != 6), "the request of a dropped caller is not sent");
+        if received.transfers()[0].id.0 < 5 { Reply::Working } else { committed() }
     })
     .await;
     let client = fake.client().await;
@@ -295,8 +295,8 @@ async fn callers_that_give_up_hold_nobody_up() {
 async fn batches_heard_of(answer: fn() -> Reply) -> usize {
     let heard: Arc<Mutex<BTreeSet<u128>>> = Arc::default();
     let hears = Arc::clone(&heard);
-    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
-        hears.lock().unwrap().insert(question.transfers()[0].id.0 >> 120);
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
+        hears.lock().unwrap().insert(received.transfers()[0].id.0 >> 120);
         answer()
     })
     .await;
@@ -330,9 +330,9 @@ async fn a_node_that_is_overloaded_is_not_sent_everything_in_turn() {
 async fn single_transfers_across_groups_are_combined_for_each_target() {
     let commands = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&commands);
-    let fake = FakeCluster::start(&[&[1], &[2], &[3]], &[], move |question| {
-        assert_eq!((question.request.group, question.command().kind), (GroupId(1), CommandKind::TransfersAcrossAtOnce));
-        let credits: Vec<u128> = question.transfers().iter().map(|transfer| transfer.credit.0).collect();
+    let fake = FakeCluster::start(&[&[1], &[2], &[3]], &[], move |received| {
+        assert_eq!((received.request.group, received.command().kind), (GroupId(1), CommandKind::TransfersAcrossAtOnce));
+        let credits: Vec<u128> = received.transfers().iter().map(|transfer| transfer.credit.0).collect();
         assert!(credits.iter().all(|credit| *credit == credits[0]), "{credits:?}");
         seen.lock().unwrap().push(credits.len());
         // g3 is lost, so its transfers get no response.

@@ -52,16 +52,16 @@ async fn a_thousand_transfers_share_one_connection() {
     let counted = Arc::clone(&commands);
     let connections: Arc<Mutex<BTreeSet<u64>>> = Arc::default();
     let seen = Arc::clone(&connections);
-    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
-        seen.lock().unwrap().insert(question.connection);
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
+        seen.lock().unwrap().insert(received.connection);
         let reason = TransferResult::Done(Outcome::Rejected(Reason::Closed));
-        let transfers = question.transfers();
+        let transfers = received.transfers();
         let odd = (0..).zip(&transfers).filter(|(_, transfer)| transfer.id.0 % 2 == 1);
         let items = odd.map(|(index, _)| item(index, reason)).collect();
         counted.fetch_add(1, Ordering::SeqCst);
         let (arrived, held) = &mut *held.lock().unwrap();
         *arrived += transfers.len();
-        held.push((question.correlation, done(items)));
+        held.push((received.correlation, done(items)));
         if *arrived < 500 && held.len() < 2 {
             return Reply::Silence;
         }
@@ -99,9 +99,9 @@ async fn a_thousand_transfers_share_one_connection_on_two_threads() {
 async fn a_leader_hint_is_followed_and_remembered() {
     let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |question| {
-        let node = question.node;
-        asked.lock().unwrap().push(question);
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |received| {
+        let node = received.node;
+        asked.lock().unwrap().push(received);
         if node == 3 { committed() } else { refused(RefusalReason::NotLeader, Some(3)) }
     })
     .await;
@@ -110,7 +110,7 @@ async fn a_leader_hint_is_followed_and_remembered() {
     assert_eq!((first.status, first.attempts), (Status::Committed, 2));
     let second = client.transfer(transfer(2, 1, 2), None).await;
     assert_eq!((second.status, second.attempts), (Status::Committed, 1));
-    let nodes: Vec<u16> = seen.lock().unwrap().iter().map(|question| question.node).collect();
+    let nodes: Vec<u16> = seen.lock().unwrap().iter().map(|received| received.node).collect();
     assert_eq!(nodes, [1, 3, 3]);
 }
 
@@ -124,7 +124,7 @@ async fn nodes_that_all_deny_a_quorum_are_unavailable() {
 
 #[tokio::test(start_paused = true)]
 async fn one_node_without_a_quorum_is_unknown_not_unavailable() {
-    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], |question| match question.node {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], |received| match received.node {
         1 => refused(RefusalReason::NoQuorum, None),
         _ => refused(RefusalReason::NotLeader, None),
     })
@@ -179,7 +179,7 @@ async fn a_majority_that_refuses_connections_is_unavailable() {
 
 #[tokio::test(start_paused = true)]
 async fn a_minority_that_refuses_connections_is_passed_over() {
-    let fake = FakeCluster::start(&[&[1, 2, 3]], &[1], |question| match question.node {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[1], |received| match received.node {
         3 => committed(),
         // Hints to unreachable nodes are ignored.
         _ => refused(RefusalReason::NotLeader, Some(1)),
@@ -193,9 +193,9 @@ async fn a_minority_that_refuses_connections_is_passed_over() {
 async fn a_lost_connection_is_followed_by_the_same_id_and_body() {
     let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
         let mut asked = asked.lock().unwrap();
-        asked.push(question);
+        asked.push(received);
         if asked.len() == 1 {
             return Reply::HangUp;
         }
@@ -218,9 +218,9 @@ async fn a_lost_connection_is_followed_by_the_same_id_and_body() {
 async fn a_frame_over_the_limit_closes_the_connection_before_memory_is_taken() {
     let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
         let mut asked = asked.lock().unwrap();
-        asked.push(question);
+        asked.push(received);
         match asked.len() {
             // Announces a frame that never arrives. A client that trusted the length would wait forever.
             1 => Reply::Raw(u32::try_from(LIMIT_PEER + 1 - 8).unwrap().to_be_bytes().to_vec()),
@@ -231,18 +231,18 @@ async fn a_frame_over_the_limit_closes_the_connection_before_memory_is_taken() {
     .await;
     let answer = fake.client().await.transfer(transfer(1, 1, 2), None).await;
     assert_eq!((answer.status, answer.attempts), (Status::Committed, 3));
-    let connections: BTreeSet<u64> = seen.lock().unwrap().iter().map(|question| question.connection).collect();
+    let connections: BTreeSet<u64> = seen.lock().unwrap().iter().map(|received| received.connection).collect();
     assert_eq!(connections.len(), 3);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_wrong_checksum_or_an_answer_to_nobody_does_no_harm() {
     let tries = AtomicU32::new(0);
-    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
         let mut bytes = Vec::new();
         match tries.fetch_add(1, Ordering::SeqCst) {
             0 => {
-                frame::encode(&mut bytes, frame::NEWEST, FrameKind::Response, question.correlation, &done(Vec::new()));
+                frame::encode(&mut bytes, frame::NEWEST, FrameKind::Response, received.correlation, &done(Vec::new()));
                 bytes[21] ^= 1;
             }
             _ => {
@@ -253,7 +253,7 @@ async fn a_wrong_checksum_or_an_answer_to_nobody_does_no_harm() {
                     999_999,
                     &done(vec![item(0, TransferResult::Retry)]),
                 );
-                frame::encode(&mut bytes, frame::NEWEST, FrameKind::Response, question.correlation, &done(Vec::new()));
+                frame::encode(&mut bytes, frame::NEWEST, FrameKind::Response, received.correlation, &done(Vec::new()));
             }
         }
         Reply::Raw(bytes)
@@ -266,7 +266,7 @@ async fn a_wrong_checksum_or_an_answer_to_nobody_does_no_harm() {
 #[tokio::test(start_paused = true)]
 async fn the_answer_to_an_earlier_try_is_taken() {
     // The first node responds after the second one was asked, too.
-    let fake = FakeCluster::start(&[&[1, 2]], &[], |question| match question.node {
+    let fake = FakeCluster::start(&[&[1, 2]], &[], |received| match received.node {
         1 => Reply::Later(Duration::from_millis(200), done(Vec::new())),
         _ => Reply::Silence,
     })
@@ -281,8 +281,8 @@ async fn a_session_is_registered_once_and_anew_when_it_is_lost() {
     let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
     let registered = Arc::clone(&registrations);
-    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
-        let command = question.command();
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
+        let command = received.command();
         if command.kind == CommandKind::Register {
             let id: SessionId = from_slice(&command.body).unwrap();
             let slot = registered.fetch_add(1, Ordering::SeqCst) + 1;
@@ -290,7 +290,7 @@ async fn a_session_is_registered_once_and_anew_when_it_is_lost() {
         }
         let accounts: Vec<NewAccount> = from_slice(&command.body).unwrap();
         let mut asked = asked.lock().unwrap();
-        asked.push(question);
+        asked.push(received);
         if asked.len() == 1 {
             return refused(RefusalReason::UnknownSession, None);
         }
@@ -319,8 +319,8 @@ async fn a_session_is_registered_once_and_anew_when_it_is_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn reads_cancels_and_lookups() {
-    let fake = FakeCluster::start(&[&[1], &[2]], &[], |question| {
-        Reply::Answer(match &question.request.call {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], |received| {
+        Reply::Answer(match &received.request.call {
             Call::Read(call) => {
                 let account = Account { id: call.account, credits_posted: 5, ..Account::default() };
                 Response::Read(ReadDone { account: Some(account).filter(|account| account.id.0 != 3), slot: Slot(9) })
@@ -364,8 +364,8 @@ async fn no_cancel_denies_what_has_committed_under_another_account() {
             Vec::new()
         }
     };
-    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| {
-        Reply::Answer(match &question.request.call {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |received| {
+        Reply::Answer(match &received.request.call {
             Call::Lookup(_) => Response::Outcome(OutcomeDone { outcome: None }),
             Call::Cancel(call) if call.txn.id.0 == 3 => {
                 Response::Outcome(OutcomeDone { outcome: Some(Outcome::Rejected(Reason::Cancelled)) })
@@ -374,7 +374,7 @@ async fn no_cancel_denies_what_has_committed_under_another_account() {
                 let [Operation::List(List { of: ListOf::Id(id), .. })] = call.operations[..] else {
                     panic!("{call:?}")
                 };
-                let rows = if question.request.group == GroupId(2) { paid(id) } else { Vec::new() };
+                let rows = if received.request.group == GroupId(2) { paid(id) } else { Vec::new() };
                 let reply =
                     model::Reply::Listed(ListPage { rows: ListedRows::Recorded(rows), next: None, by: Vec::new() });
                 Response::Queried(QueryDone {
@@ -414,8 +414,8 @@ async fn an_operator_call_goes_to_one_node_once() {
     };
     let answer = OperatorAnswer::LeaderStatus(status);
     let told = answer.clone();
-    let fake = FakeCluster::start(&[&[1, 2, 3]], &[3], move |question| {
-        if question.node == 1 {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[3], move |received| {
+        if received.node == 1 {
             refused(RefusalReason::WrongNode, None)
         } else {
             Reply::Answer(Response::Operator(told.clone()))
@@ -441,8 +441,8 @@ async fn a_request_that_is_found_malformed_is_not_repeated() {
 #[tokio::test(start_paused = true)]
 async fn an_overloaded_node_is_asked_again() {
     let tries = AtomicU32::new(0);
-    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |question| {
-        assert_eq!(question.node, 1, "the others would only redirect to it");
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |received| {
+        assert_eq!(received.node, 1, "the others would only redirect to it");
         match tries.fetch_add(1, Ordering::SeqCst) {
             0 => refused(RefusalReason::Overloaded, None),
             1 => refused(RefusalReason::Expired, None),
@@ -491,9 +491,9 @@ async fn a_deadline_beyond_all_clocks_is_none() {
 #[tokio::test(start_paused = true)]
 async fn a_connection_that_stays_silent_is_given_up() {
     let silent = Mutex::new(None);
-    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
-        let first = *silent.lock().unwrap().get_or_insert(question.connection);
-        if question.connection == first { Reply::Silence } else { committed() }
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
+        let first = *silent.lock().unwrap().get_or_insert(received.connection);
+        if received.connection == first { Reply::Silence } else { committed() }
     })
     .await;
     let minute = Some(Duration::from_secs(60));
@@ -512,8 +512,8 @@ async fn a_request_without_a_deadline_outlives_a_node_that_was_away() {
         async move { client.transfer(transfer(1, 101, 102), None).await }
     });
     let (told, mut deadlines) = tokio::sync::mpsc::unbounded_channel();
-    fake.revive(2, move |question| {
-        told.send(question.command().deadline).unwrap();
+    fake.revive(2, move |received| {
+        told.send(received.command().deadline).unwrap();
         committed()
     });
     assert_eq!(asking.await.unwrap().status, Status::Committed);
@@ -523,9 +523,9 @@ async fn a_request_without_a_deadline_outlives_a_node_that_was_away() {
 #[tokio::test(start_paused = true)]
 async fn a_refused_or_moved_creation_is_no_answer_and_a_reserved_id_is_one() {
     let tries = AtomicU32::new(0);
-    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
-        if question.command().kind == CommandKind::Register {
-            let id: SessionId = from_slice(&question.command().body).unwrap();
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
+        if received.command().kind == CommandKind::Register {
+            let id: SessionId = from_slice(&received.command().body).unwrap();
             return Reply::Answer(Response::Registered(Session { id, registered: Slot(1) }));
         }
         match tries.fetch_add(1, Ordering::SeqCst) {
@@ -544,7 +544,7 @@ async fn a_refused_or_moved_creation_is_no_answer_and_a_reserved_id_is_one() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_takes_its_time_is_not_asked_without_a_pause() {
-    let fake = FakeCluster::start(&[&[1, 2, 3]], &[3], |question| match question.node {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[3], |received| match received.node {
         1 => Reply::Silence,
         _ => refused(RefusalReason::NotLeader, Some(1)),
     })

@@ -17,13 +17,13 @@ use crate::fake::{FakeCluster, ReceivedRequest, Reply, item, refused, transfer};
 const CONFLICT: TransferResult = TransferResult::Done(Outcome::Rejected(Reason::IdConflict));
 
 /// Transfer 1 committed, 2 was rejected, and others have no outcome. All ids belong to other content.
-fn taken(question: ReceivedRequest) -> Reply {
-    let done = |question: &ReceivedRequest| {
-        let items = (0..question.command().count).map(|index| item(index, CONFLICT)).collect();
+fn taken(received: ReceivedRequest) -> Reply {
+    let done = |received: &ReceivedRequest| {
+        let items = (0..received.command().count).map(|index| item(index, CONFLICT)).collect();
         TransfersDone { items }
     };
     let transaction = TransactionDone { result: CONFLICT, replayed: false, replies: None, decision: None };
-    Reply::Answer(match &question.request.call {
+    Reply::Answer(match &received.request.call {
         Call::Lookup(call) => {
             let outcome = match call.txn.id.0 {
                 1 => Some(Outcome::Committed),
@@ -38,16 +38,16 @@ fn taken(question: ReceivedRequest) -> Reply {
             Response::Written(WriteDone { result: told, slot: Default::default(), level_met: true })
         }
         _ if matches!(
-            question.command().kind,
+            received.command().kind,
             CommandKind::TransactionsAtOnce | CommandKind::TransactionsAcrossAtOnce
         ) =>
         {
-            return question.transacted(&transaction);
+            return received.transacted(&transaction);
         }
-        _ if matches!(question.command().kind, CommandKind::Transaction | CommandKind::TransactionAcross) => {
+        _ if matches!(received.command().kind, CommandKind::Transaction | CommandKind::TransactionAcross) => {
             Response::Transaction(transaction)
         }
-        _ => Response::Transfers(done(&question)),
+        _ => Response::Transfers(done(&received)),
     })
 }
 
@@ -109,13 +109,13 @@ async fn a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid() {
     for (first, expected) in cases {
         let start = async || {
             let is_first = AtomicBool::new(true);
-            let deny = move |question: ReceivedRequest| {
+            let deny = move |received: ReceivedRequest| {
                 if is_first.swap(false, Ordering::Relaxed) {
                     first()
-                } else if matches!(question.request.call, Call::Cancel(_)) {
+                } else if matches!(received.request.call, Call::Cancel(_)) {
                     refused(RefusalReason::Denied, None)
                 } else {
-                    question.transacted(&TransferResult::Denied.into())
+                    received.transacted(&TransferResult::Denied.into())
                 }
             };
             FakeCluster::start(&[&[1]], &[], deny).await
@@ -135,15 +135,15 @@ async fn a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid() {
 async fn an_attempt_whose_data_has_moved_leaves_no_doubt() {
     type Moved = fn(&ReceivedRequest) -> Reply;
     let forms: [Moved; 2] =
-        [|question| question.transacted(&TransferResult::Moved.into()), |_| refused(RefusalReason::Moved, None)];
+        [|received| received.transacted(&TransferResult::Moved.into()), |_| refused(RefusalReason::Moved, None)];
     // The large one gets a command of its own.
     for (moved, count) in forms.into_iter().flat_map(|moved| [(moved, 1), (moved, 400)]) {
         for (lost, expected) in [(0, Status::Denied), (1, Status::Unknown)] {
             let asked = AtomicU32::new(0);
-            let deny = move |question: ReceivedRequest| match asked.fetch_add(1, Ordering::Relaxed) {
+            let deny = move |received: ReceivedRequest| match asked.fetch_add(1, Ordering::Relaxed) {
                 number if number < lost => Reply::HangUp,
-                number if number == lost => moved(&question),
-                _ => question.transacted(&TransferResult::Denied.into()),
+                number if number == lost => moved(&received),
+                _ => received.transacted(&TransferResult::Denied.into()),
             };
             let fake = FakeCluster::start(&[&[1]], &[], deny).await;
             let closing = Transaction::new(TransferId(1), Vec::new(), vec![Operation::Close(AccountId(1)); count]);
@@ -162,8 +162,8 @@ async fn a_denial_waits_for_the_copy_that_another_node_got() {
         // The large one gets a command of its own.
         for count in [1, 400] {
             let asked = AtomicU32::new(0);
-            let deny_slowly = move |question: ReceivedRequest| {
-                let denial = question.transacted(&TransferResult::Denied.into());
+            let deny_slowly = move |received: ReceivedRequest| {
+                let denial = received.transacted(&TransferResult::Denied.into());
                 match asked.fetch_add(1, Ordering::Relaxed) {
                     0 => after(350, denial),
                     1 => after(400, refused(why, None)),

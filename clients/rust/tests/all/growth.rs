@@ -77,7 +77,7 @@ async fn every_request_follows_a_group_to_other_nodes() {
 #[tokio::test(start_paused = true)]
 async fn every_request_follows_a_group_whose_nodes_are_all_gone() {
     for kind in 0..KINDS {
-        let fake = FakeCluster::start(&[&[1, 2], &[3]], &[1, 2], |question| serve(&question)).await;
+        let fake = FakeCluster::start(&[&[1, 2], &[3]], &[1, 2], |received| serve(&received)).await;
         let client = fake.client().await;
         relocate(&fake);
         assert!(succeeds(&client, kind).await, "request {kind}");
@@ -155,10 +155,10 @@ async fn an_id_is_found_in_a_group_that_the_client_did_not_know() {
 async fn reads_use_read_only_members_and_nothing_goes_to_a_witness() {
     let asked = Arc::new(Mutex::new(BTreeSet::new()));
     let log = Arc::clone(&asked);
-    let fake = FakeCluster::start(&[&[1, 2, 3, 4]], &[], move |question| {
-        let is_read = matches!(question.request.call, Call::ReplicaRead(_));
-        log.lock().unwrap().insert((question.node, is_read));
-        if is_read || question.node == 3 { serve(&question) } else { refused(RefusalReason::NotLeader, None) }
+    let fake = FakeCluster::start(&[&[1, 2, 3, 4]], &[], move |received| {
+        let is_read = matches!(received.request.call, Call::ReplicaRead(_));
+        log.lock().unwrap().insert((received.node, is_read));
+        if is_read || received.node == 3 { serve(&received) } else { refused(RefusalReason::NotLeader, None) }
     })
     .await;
     let client = fake.client().await;

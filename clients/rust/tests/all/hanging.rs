@@ -35,11 +35,11 @@ async fn cluster(groups: &[&[u16]], hanging: &[u16], hang: Hang) -> FakeCluster 
     let leaders: Vec<u16> =
         groups.iter().map(|nodes| *nodes.iter().find(|node| !hanging.contains(node)).unwrap()).collect();
     let down = if hang == Hang::Mute { &[] } else { hanging };
-    let mut fake = FakeCluster::start(groups, down, move |question| {
-        let leader = leaders[usize::from(question.request.group.0) - 1];
-        match question.node {
+    let mut fake = FakeCluster::start(groups, down, move |received| {
+        let leader = leaders[usize::from(received.request.group.0) - 1];
+        match received.node {
             node if mute.contains(&node) => Reply::Silence,
-            node if node == leader => answer(&question),
+            node if node == leader => answer(&received),
             _ => refused(RefusalReason::NotLeader, Some(leader)),
         }
     })
@@ -54,8 +54,8 @@ async fn cluster(groups: &[&[u16]], hanging: &[u16], hang: Hang) -> FakeCluster 
     fake
 }
 
-fn answer(question: &ReceivedRequest) -> Reply {
-    match &question.request.call {
+fn answer(received: &ReceivedRequest) -> Reply {
+    match &received.request.call {
         Call::Read(call) => {
             let account = Account { id: call.account, ..Account::default() };
             Reply::Answer(Response::Read(ReadDone { account: Some(account), slot: Slot(1) }))
@@ -70,9 +70,9 @@ async fn connect(fake: &FakeCluster, nodes: &[u16]) -> Client {
 }
 
 async fn millis<T>(future: impl Future<Output = T>) -> (T, u128) {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let value = future.await;
-    (value, began.elapsed().as_millis())
+    (value, started_at.elapsed().as_millis())
 }
 
 #[tokio::test(start_paused = true)]
@@ -126,13 +126,13 @@ async fn who_was_silent_is_asked_last_in_all_groups() {
 #[tokio::test(start_paused = true)]
 async fn the_next_leader_is_found_soon_after_its_election() {
     // The followers redirect to the hanging node until they have elected another one.
-    let began = Instant::now();
-    let is_elected = move || began.elapsed() >= Duration::from_millis(400);
+    let started_at = Instant::now();
+    let is_elected = move || started_at.elapsed() >= Duration::from_millis(400);
     let asked = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&asked);
-    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |received| {
         counted.fetch_add(1, Ordering::SeqCst);
-        match question.node {
+        match received.node {
             1 => Reply::Silence,
             3 if is_elected() => committed(),
             _ => refused(RefusalReason::NotLeader, Some(if is_elected() { 3 } else { 1 })),
@@ -151,14 +151,14 @@ async fn the_next_leader_is_found_soon_after_its_election() {
 /// asked.
 async fn with_election(millis: u64, watches: Arc<AtomicU32>) -> FakeCluster {
     let elected = Instant::now() + Duration::from_millis(millis);
-    FakeCluster::watched(&[&[1, 2, 3]], &[], move |question| match (question.node, &question.request.call) {
-        (1, Call::Read(call)) if call.account.0 == 1 => answer(&question),
+    FakeCluster::watched(&[&[1, 2, 3]], &[], move |received| match (received.node, &received.request.call) {
+        (1, Call::Read(call)) if call.account.0 == 1 => answer(&received),
         (1, _) | (3, Call::Leader(_)) => Reply::Silence,
         (_, Call::Leader(_)) => {
             watches.fetch_add(1, Ordering::SeqCst);
             Reply::Later(elected - Instant::now(), Response::Leader(LeaderDone { leader: Some(NodeId(3)) }))
         }
-        (3, _) if Instant::now() >= elected => answer(&question),
+        (3, _) if Instant::now() >= elected => answer(&received),
         _ => refused(RefusalReason::NotLeader, Some(1)),
     })
     .await
@@ -166,7 +166,7 @@ async fn with_election(millis: u64, watches: Arc<AtomicU32>) -> FakeCluster {
 
 #[tokio::test(start_paused = true)]
 async fn all_requests_reach_the_successor_as_soon_as_it_is_named() {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let watches = Arc::new(AtomicU32::new(0));
     let fake = with_election(330, Arc::clone(&watches)).await;
     let client = connect(&fake, &[1]).await;
@@ -179,18 +179,18 @@ async fn all_requests_reach_the_successor_as_soon_as_it_is_named() {
     let batch: Vec<_> = (1..=1000).map(|id| transfer(id, 1, 2)).collect();
     assert!(client.transfers(&batch, None).await.iter().all(|answer| answer.status == Status::Committed));
     assert!(reads.join_all().await.into_iter().all(|is_read| is_read));
-    assert!((330..=340).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
+    assert!((330..=340).contains(&started_at.elapsed().as_millis()), "{:?}", started_at.elapsed());
     assert_eq!(watches.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_hangs_after_it_has_answered_a_later_request_is_left_as_soon() {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let fake = with_election(230, Arc::default()).await;
     let client = connect(&fake, &[1]).await;
     let (waiting, later) = tokio::join!(client.read(AccountId(2), None), client.read(AccountId(1), None));
     assert!(waiting.account.is_ok() && later.account.is_ok());
-    assert!((230..=240).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
+    assert!((230..=240).contains(&started_at.elapsed().as_millis()), "{:?}", started_at.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -210,9 +210,9 @@ async fn an_overloaded_cluster_is_not_asked_twice_as_often() {
     // Each response takes a second, without any other bytes on the connection.
     let asked: Arc<Mutex<[u32; 4]>> = Arc::default();
     let counted = Arc::clone(&asked);
-    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |question| {
-        counted.lock().unwrap()[usize::from(question.node)] += 1;
-        match question.node {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |received| {
+        counted.lock().unwrap()[usize::from(received.node)] += 1;
+        match received.node {
             1 => Reply::Later(Duration::from_secs(1), done(Vec::new())),
             _ => refused(RefusalReason::NotLeader, Some(1)),
         }
@@ -232,10 +232,10 @@ async fn an_overloaded_cluster_is_not_asked_twice_as_often() {
 #[tokio::test(start_paused = true)]
 async fn a_request_that_waits_at_a_living_node_is_not_sent_to_others() {
     // Reads of account 7 wait; all others get a response.
-    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], |question| match &question.request.call {
-        _ if question.node != 1 => panic!("node {} does not lead", question.node),
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], |received| match &received.request.call {
+        _ if received.node != 1 => panic!("node {} does not lead", received.node),
         Call::Read(call) if call.account.0 == 7 => Reply::Silence,
-        _ => answer(&question),
+        _ => answer(&received),
     })
     .await;
     let client = connect(&fake, &[1]).await;
@@ -255,8 +255,8 @@ async fn a_request_that_waits_at_a_living_node_is_not_sent_to_others() {
 async fn a_node_that_works_on_a_request_gets_no_copy_and_neither_do_the_others() {
     let asked = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&asked);
-    let fake = FakeCluster::start(&[&[1, 2, 3], &[4]], &[], move |question| {
-        assert_eq!(question.node, 1, "the others do not lead");
+    let fake = FakeCluster::start(&[&[1, 2, 3], &[4]], &[], move |received| {
+        assert_eq!(received.node, 1, "the others do not lead");
         counted.fetch_add(1, Ordering::SeqCst);
         Reply::Working
     })
@@ -291,9 +291,9 @@ async fn a_replica_that_hangs_does_not_hold_up_reads_of_a_session() {
     for hang in HANGS {
         let mute = move |node| hang == Hang::Mute && node == 1;
         let down: &[u16] = if hang == Hang::Mute { &[] } else { &[1] };
-        let mut fake = FakeCluster::start(&[&[1, 2, 3]], down, move |question| {
-            let Call::ReplicaRead(_) = &question.request.call else { panic!("another question") };
-            if mute(question.node) {
+        let mut fake = FakeCluster::start(&[&[1, 2, 3]], down, move |received| {
+            let Call::ReplicaRead(_) = &received.request.call else { panic!("another question") };
+            if mute(received.node) {
                 return Reply::Silence;
             }
             let found = vec![VersionedReply { reply: Value::Account(Account::default()), version: Slot(1) }];
@@ -322,8 +322,8 @@ async fn a_replica_that_hangs_does_not_hold_up_reads_of_a_session() {
 async fn a_node_that_hangs_does_not_hold_up_the_command_line() {
     for hang in HANGS {
         let down: &[u16] = if hang == Hang::Mute { &[] } else { &[1] };
-        let mut fake = FakeCluster::start(&[&[1, 2, 3]], down, |question| {
-            let leads = question.node == 3;
+        let mut fake = FakeCluster::start(&[&[1, 2, 3]], down, |received| {
+            let leads = received.node == 3;
             let status = LeaderStatus {
                 phase: if leads { LeaderPhase::Serving } else { LeaderPhase::Following },
                 ballot: Ballot::default(),
@@ -339,7 +339,7 @@ async fn a_node_that_hangs_does_not_hold_up_the_command_line() {
                 followers: Vec::new(),
                 members: None,
             };
-            match question.node {
+            match received.node {
                 1 => Reply::Silence,
                 _ => Reply::Answer(Response::Operator(OperatorAnswer::LeaderStatus(status))),
             }

@@ -39,8 +39,8 @@ fn position(slot: u64, everywhere: bool) -> Reply {
     Reply::Answer(Response::Position(PositionDone { slot: Slot(slot), everywhere }))
 }
 
-fn confirmed(question: &ReceivedRequest, slot: u64) -> Option<Reply> {
-    let Call::Query(query) = &question.request.call else { return None };
+fn confirmed(received: &ReceivedRequest, slot: u64) -> Option<Reply> {
+    let Call::Query(query) = &received.request.call else { return None };
     let one = |_: &Operation| VersionedReply { reply: number(7), version: Slot(3) };
     let found = Some(query.operations.iter().map(one).collect());
     Some(Reply::Answer(Response::Queried(QueryDone { slot: Slot(slot), found })))
@@ -50,14 +50,14 @@ fn confirmed(question: &ReceivedRequest, slot: u64) -> Option<Reply> {
 async fn a_session_says_how_far_it_is_and_moves_on_from_replicas_that_lag() {
     let asked: Arc<Mutex<Vec<(u16, Slot, bool)>>> = Arc::default();
     let seen = Arc::clone(&asked);
-    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |question| match &question.request.call {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |received| match &received.request.call {
         Call::Write(write) => {
             assert_eq!(write.level, Level::Session);
             written(40)
         }
         Call::ReplicaRead(call) => {
-            seen.lock().unwrap().push((question.node, call.after, call.settled));
-            if question.node == 3 { replica_reply(call, 45, 9, None) } else { refused(RefusalReason::Lagging, Some(1)) }
+            seen.lock().unwrap().push((received.node, call.after, call.settled));
+            if received.node == 3 { replica_reply(call, 45, 9, None) } else { refused(RefusalReason::Lagging, Some(1)) }
         }
         other => panic!("{other:?}"),
     })
@@ -75,10 +75,10 @@ async fn a_session_says_how_far_it_is_and_moves_on_from_replicas_that_lag() {
 
 #[tokio::test(start_paused = true)]
 async fn what_no_replica_answers_for_a_session_is_asked_of_the_leader() {
-    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], |question| match &question.request.call {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], |received| match &received.request.call {
         Call::ReplicaRead(_) => refused(RefusalReason::Lagging, Some(1)),
         Call::Position(_) => position(50, false),
-        _ => confirmed(&question, 49).unwrap(),
+        _ => confirmed(&received, 49).unwrap(),
     })
     .await;
     let session = fake.client().await.session();
@@ -89,9 +89,9 @@ async fn what_no_replica_answers_for_a_session_is_asked_of_the_leader() {
 /// Otherwise a session could miss its own transfer in another group.
 #[tokio::test(start_paused = true)]
 async fn after_a_write_over_groups_each_group_tells_how_far_it_is() {
-    let fake = FakeCluster::start(&[&[1], &[2]], &[], |question| match &question.request.call {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], |received| match &received.request.call {
         Call::Command(_) => committed(),
-        Call::Position(call) => position(u64::from(question.node) * 10, call.everywhere && question.node == 1),
+        Call::Position(call) => position(u64::from(received.node) * 10, call.everywhere && received.node == 1),
         other => panic!("{other:?}"),
     })
     .await;
@@ -121,7 +121,7 @@ async fn a_write_without_an_outcome_meets_no_level() {
 
 #[tokio::test(start_paused = true)]
 async fn level_any_tells_the_age_and_that_a_write_is_only_accepted() {
-    let fake = FakeCluster::start(&[&[1, 2]], &[], |question| match &question.request.call {
+    let fake = FakeCluster::start(&[&[1, 2]], &[], |received| match &received.request.call {
         Call::Write(_) => {
             let result = WriteResult::Accepted(Nothing {});
             Reply::Answer(Response::Written(WriteDone { result, slot: Slot(0), level_met: true }))
@@ -148,14 +148,14 @@ async fn level_any_tells_the_age_and_that_a_write_is_only_accepted() {
 #[tokio::test(start_paused = true)]
 async fn level_all_asks_every_replica_and_compares_what_has_the_same_version() {
     let start = async |bad: Option<u16>, down: Option<u16>| {
-        FakeCluster::start(&[&[1, 2, 3]], &[], move |question| match &question.request.call {
-            Call::ReplicaRead(call) if down == Some(question.node) => {
+        FakeCluster::start(&[&[1, 2, 3]], &[], move |received| match &received.request.call {
+            Call::ReplicaRead(call) if down == Some(received.node) => {
                 assert_eq!(call.after, Slot(50));
                 refused(RefusalReason::Lagging, None)
             }
-            Call::ReplicaRead(call) => replica_reply(call, 51, if bad == Some(question.node) { 8 } else { 7 }, None),
+            Call::ReplicaRead(call) => replica_reply(call, 51, if bad == Some(received.node) { 8 } else { 7 }, None),
             Call::Position(_) => position(50, false),
-            _ => confirmed(&question, 49).unwrap(),
+            _ => confirmed(&received, 49).unwrap(),
         })
         .await
     };
@@ -197,7 +197,7 @@ impl Write for SharedBuffer {
 
 #[tokio::test(start_paused = true)]
 async fn a_recorded_client_writes_the_beginning_and_the_end_of_each_operation() {
-    let fake = FakeCluster::start(&[&[1]], &[], |question| match &question.request.call {
+    let fake = FakeCluster::start(&[&[1]], &[], |received| match &received.request.call {
         Call::Command(command) if command.sequence == 1 => committed(),
         Call::Command(_) => Reply::Silence,
         _ => {
@@ -243,10 +243,10 @@ async fn batches_with_chains_are_recorded_as_they_are_sent() {
 
 #[tokio::test(start_paused = true)]
 async fn a_chain_does_not_wait_for_what_stands_beside_it() {
-    let fake = FakeCluster::start(&[&[1]], &[], |question| match &question.request.call {
+    let fake = FakeCluster::start(&[&[1]], &[], |received| match &received.request.call {
         Call::Command(command) if command.kind == CommandKind::TransactionsAtOnce => {
             let result = TransferResult::Done(Outcome::Committed);
-            question.transacted(&TransactionDone { result, replayed: false, replies: Some(Vec::new()), decision: None })
+            received.transacted(&TransactionDone { result, replayed: false, replies: Some(Vec::new()), decision: None })
         }
         _ => Reply::Silence,
     })

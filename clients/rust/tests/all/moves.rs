@@ -20,10 +20,10 @@ const LIST: List =
     List { of: ListOf::Account(AccountId(1)), newest: false, since: None, until: None, from: None, limit: 1 };
 
 /// The responses of a group that has every shard, at slot 70.
-pub(crate) fn serve(question: &ReceivedRequest) -> Reply {
+pub(crate) fn serve(received: &ReceivedRequest) -> Reply {
     let slot = Slot(70);
     let found = |reply| Some(vec![VersionedReply { reply, version: Slot(1) }]);
-    Reply::Answer(match &question.request.call {
+    Reply::Answer(match &received.request.call {
         Call::Command(command) if command.kind == CommandKind::Register => {
             let id: SessionId = from_slice(&command.body).unwrap();
             Response::Registered(Session { id, registered: Slot(1) })
@@ -46,7 +46,7 @@ pub(crate) fn serve(question: &ReceivedRequest) -> Reply {
 /// Each kind of request, from a client that does not know yet that shard s0 has left g1.
 async fn every_request_follows(down: &[u16], old_owner: fn() -> Reply) {
     for kind in 0..KINDS {
-        let handler = move |question: ReceivedRequest| if question.node == 1 { old_owner() } else { serve(&question) };
+        let handler = move |received: ReceivedRequest| if received.node == 1 { old_owner() } else { serve(&received) };
         let fake = FakeCluster::start(&[&[1], &[2]], down, handler).await;
         let client = fake.client().await;
         fake.move_shard(0, 2);
@@ -94,7 +94,7 @@ async fn every_request_follows_a_move_if_the_old_owner_hangs() {
 
 #[tokio::test(start_paused = true)]
 async fn a_moved_transfer_does_not_wait_for_the_rest_of_its_batch() {
-    let fake = FakeCluster::start(&[&[1], &[2], &[3]], &[], |question| match question.node {
+    let fake = FakeCluster::start(&[&[1], &[2], &[3]], &[], |received| match received.node {
         1 => Reply::Answer(Response::Transfers(TransfersDone { items: vec![item(0, TransferResult::Moved)] })),
         2 => committed(),
         _ => Reply::Working,
@@ -110,10 +110,10 @@ async fn a_moved_transfer_does_not_wait_for_the_rest_of_its_batch() {
 async fn a_session_gets_the_position_of_the_new_owner_once() {
     let asked = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&asked);
-    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| {
-        let after = if let Call::ReplicaRead(read) = &question.request.call { Some(read.after) } else { None };
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |received| {
+        let after = if let Call::ReplicaRead(read) = &received.request.call { Some(read.after) } else { None };
         log.lock().unwrap().push(after);
-        serve(&question)
+        serve(&received)
     })
     .await;
     let client = fake.client().await;
@@ -132,7 +132,7 @@ async fn a_session_gets_the_position_of_the_new_owner_once() {
 /// Each kind of request, from a client that does not know yet that accounts 1 and 2 have left g1 for shard s1.
 async fn every_request_follows_its_accounts(down: &[u16], old_owner: fn() -> Reply) {
     for kind in 0..KINDS {
-        let handler = move |question: ReceivedRequest| if question.node == 1 { old_owner() } else { serve(&question) };
+        let handler = move |received: ReceivedRequest| if received.node == 1 { old_owner() } else { serve(&received) };
         let fake = FakeCluster::start(&[&[1], &[2]], down, handler).await;
         let client = fake.client().await;
         fake.move_accounts(&[1, 2], 0, 1);
@@ -154,8 +154,8 @@ async fn every_request_follows_its_accounts_if_the_old_owner_is_down_or_hangs() 
 
 #[tokio::test(start_paused = true)]
 async fn a_token_names_a_moved_account_by_its_original_shard() {
-    let handler = |question: ReceivedRequest| {
-        if question.node == 1 { refused(RefusalReason::Moved, None) } else { serve(&question) }
+    let handler = |received: ReceivedRequest| {
+        if received.node == 1 { refused(RefusalReason::Moved, None) } else { serve(&received) }
     };
     let fake = FakeCluster::start(&[&[1], &[2], &[3]], &[], handler).await;
     let session = fake.client().await.session();
@@ -168,9 +168,9 @@ async fn a_token_names_a_moved_account_by_its_original_shard() {
 
 #[tokio::test(start_paused = true)]
 async fn a_read_of_all_groups_waits_while_accounts_are_between_two_groups() {
-    let handler = |question: ReceivedRequest| match question.request.call {
+    let handler = |received: ReceivedRequest| match received.request.call {
         Call::Read(_) => Reply::Answer(Response::Read(ReadDone { account: None, slot: Slot(70) })),
-        _ => serve(&question),
+        _ => serve(&received),
     };
     let fake = FakeCluster::start(&[&[1], &[2]], &[], handler).await;
     let client = fake.client().await;

@@ -25,14 +25,14 @@ const MOST_ATTEMPTS: usize = 1000;
 
 /// Two groups. During the outage, `during` responds to the requests that need the second one.
 async fn cluster(during: fn(&ReceivedRequest) -> Reply) -> (FakeCluster, Arc<AtomicUsize>) {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let attempts = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&attempts);
-    let fake = FakeCluster::start(&[&[1, 2, 3], &[4, 5, 6]], &[], move |question| {
-        let is_read = matches!(question.request.call, Call::Read(_));
-        if began.elapsed() < OUTAGE && (question.request.group == GroupId(2) || !is_read) {
-            counted.fetch_add(usize::from(began.elapsed() >= SETTLED), Ordering::SeqCst);
-            during(&question)
+    let fake = FakeCluster::start(&[&[1, 2, 3], &[4, 5, 6]], &[], move |received| {
+        let is_read = matches!(received.request.call, Call::Read(_));
+        if started_at.elapsed() < OUTAGE && (received.request.group == GroupId(2) || !is_read) {
+            counted.fetch_add(usize::from(started_at.elapsed() >= SETTLED), Ordering::SeqCst);
+            during(&received)
         } else if is_read {
             Reply::Answer(Response::Read(ReadDone { account: None, slot: Slot(1) }))
         } else {
@@ -47,7 +47,7 @@ async fn wait_through<F>(during: fn(&ReceivedRequest) -> Reply, request: fn(Clie
 where
     F: Future<Output = bool> + Send + 'static,
 {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let (fake, attempts) = cluster(during).await;
     let client = fake.client().await;
     // The first ones, which get the first retries, are dropped or give up.
@@ -63,7 +63,7 @@ where
 
     assert!(!patient.join_all().await.contains(&false));
     // One pause until a request is answered, and one until all have noticed.
-    assert!(began.elapsed() <= OUTAGE + Duration::from_millis(500), "{:?}", began.elapsed());
+    assert!(started_at.elapsed() <= OUTAGE + Duration::from_millis(500), "{:?}", started_at.elapsed());
     let attempts = attempts.load(Ordering::SeqCst);
     assert!((1..=MOST_ATTEMPTS).contains(&attempts), "{attempts} attempts");
 }
@@ -76,8 +76,8 @@ async fn pay_across(client: Client, id: u128, deadline: Option<Duration>) -> boo
     client.transfer(transfer(id, 1, 101), deadline).await.status == Status::Committed
 }
 
-fn all(question: &ReceivedRequest, result: TransferResult) -> Reply {
-    Reply::Answer(done((0..question.command().count).map(|index| item(index, result)).collect()))
+fn all(received: &ReceivedRequest, result: TransferResult) -> Reply {
+    Reply::Answer(done((0..received.command().count).map(|index| item(index, result)).collect()))
 }
 
 #[tokio::test(start_paused = true)]
@@ -92,12 +92,12 @@ async fn requests_for_an_overloaded_group_share_their_retries() {
 
 #[tokio::test(start_paused = true)]
 async fn transfers_to_a_group_that_is_down_do_not_flood_their_coordinator() {
-    wait_through(|question| all(question, TransferResult::Unavailable), pay_across).await;
+    wait_through(|received| all(received, TransferResult::Unavailable), pay_across).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn transfers_to_a_group_that_hangs_do_not_flood_their_coordinator() {
-    wait_through(|question| all(question, TransferResult::Retry), pay_across).await;
+    wait_through(|received| all(received, TransferResult::Retry), pay_across).await;
 }
 
 const ELECTION: Duration = Duration::from_millis(350);
@@ -105,17 +105,17 @@ const ELECTION: Duration = Duration::from_millis(350);
 /// Sends a large batch to a group whose only node serves after [`ELECTION`], and gives this response when it is asked
 /// for the next leader. Returns how often the batch was sent, and how long it took.
 async fn batch_during_election(next_leader: fn(Duration) -> Reply) -> (u32, Duration) {
-    let began = Instant::now();
-    let fake = FakeCluster::watched(&[&[1]], &[], move |question| match question.request.call {
-        Call::Leader(_) => next_leader(ELECTION.saturating_sub(began.elapsed())),
-        _ if began.elapsed() < ELECTION => refused(RefusalReason::NoQuorum, None),
+    let started_at = Instant::now();
+    let fake = FakeCluster::watched(&[&[1]], &[], move |received| match received.request.call {
+        Call::Leader(_) => next_leader(ELECTION.saturating_sub(started_at.elapsed())),
+        _ if started_at.elapsed() < ELECTION => refused(RefusalReason::NoQuorum, None),
         _ => committed(),
     })
     .await;
     let batch: Vec<_> = (1..=4000).map(|id| transfer(id, 1, 2)).collect();
     let answers = fake.client().await.transfers(&batch, None).await;
     assert!(answers.iter().all(|answer| answer.status == Status::Committed));
-    (answers[0].attempts, began.elapsed())
+    (answers[0].attempts, started_at.elapsed())
 }
 
 fn n1_leads() -> Response {

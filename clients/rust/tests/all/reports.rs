@@ -19,10 +19,10 @@ use drachma_types::wire::codec::Nothing;
 async fn a_report_begins_on_a_read_only_member_and_continues_on_any_replica_with_memory() {
     let asked = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&asked);
-    let fake = FakeCluster::start(&[&[1, 2, 3, 4]], &[], move |question| {
-        let page = match &question.request.call {
+    let fake = FakeCluster::start(&[&[1, 2, 3, 4]], &[], move |received| {
+        let page = match &received.request.call {
             Call::Report(ReportCall::Page(page)) => page,
-            _ if question.node != 1 => return refused(RefusalReason::NotLeader, Some(1)),
+            _ if received.node != 1 => return refused(RefusalReason::NotLeader, Some(1)),
             _ => {
                 let shard = Ownership {
                     shard: ShardId(0),
@@ -35,8 +35,8 @@ async fn a_report_begins_on_a_read_only_member_and_continues_on_any_replica_with
                 return Reply::Answer(Response::Cut(CutAnswer::Now(now)));
             }
         };
-        log.lock().unwrap().push(question.node);
-        let answer = match (question.node, page.ledger, &page.pass) {
+        log.lock().unwrap().push(received.node);
+        let answer = match (received.node, page.ledger, &page.pass) {
             (4, 1, _) if page.from == 2 => return Reply::HangUp,
             (3 | 4, 1, ReportPass::Accounts(_)) => {
                 let all = Turnover { debits: 1.into(), credits: 1.into() };

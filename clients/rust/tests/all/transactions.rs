@@ -36,12 +36,12 @@ fn of(operations: Vec<Operation>) -> Transaction {
 
 const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
 
-fn done(question: &ReceivedRequest, result: TransferResult, replies: Option<Vec<Yielded>>) -> Reply {
-    question.transacted(&TransactionDone { result, replayed: false, replies, decision: None })
+fn done(received: &ReceivedRequest, result: TransferResult, replies: Option<Vec<Yielded>>) -> Reply {
+    received.transacted(&TransactionDone { result, replayed: false, replies, decision: None })
 }
 
-fn query(question: &ReceivedRequest) -> Option<&QueryCall> {
-    match &question.request.call {
+fn query(received: &ReceivedRequest) -> Option<&QueryCall> {
+    match &received.request.call {
         Call::Query(query) => Some(query),
         _ => None,
     }
@@ -61,10 +61,10 @@ fn found(query: &QueryCall, version: u64) -> Reply {
 async fn a_transaction_goes_to_the_group_of_what_it_names_first() {
     let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| {
-        let operations = question.transactions()[0].operations.len();
-        let answer = done(&question, COMMITTED, Some(vec![Yielded::Done(Nothing {}); operations]));
-        asked.lock().unwrap().push(question);
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |received| {
+        let operations = received.transactions()[0].operations.len();
+        let answer = done(&received, COMMITTED, Some(vec![Yielded::Done(Nothing {}); operations]));
+        asked.lock().unwrap().push(received);
         answer
     })
     .await;
@@ -80,8 +80,8 @@ async fn a_transaction_goes_to_the_group_of_what_it_names_first() {
         let answer = client.transact(&of(operations), None).await;
         assert_eq!((answer.status, answer.attempts), (Status::Committed, 1));
         assert_eq!(answer.replies.map(|replies| replies.len()), Some(count));
-        let question = seen.lock().unwrap().pop().unwrap();
-        assert_eq!((question.request.group.0, question.command().kind), expected);
+        let received = seen.lock().unwrap().pop().unwrap();
+        assert_eq!((received.request.group.0, received.command().kind), expected);
     }
     let outside = client.transact(&of(vec![Operation::Read(AccountId(999)), put(key(1, 0))]), None).await;
     assert_eq!((outside.status, outside.attempts), (Status::Rejected(Reason::NoSuchAccount), 0));
@@ -96,15 +96,15 @@ async fn a_transaction_goes_to_the_group_of_what_it_names_first() {
 async fn what_is_no_answer_is_sent_again_as_it_was() {
     let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
         let mut asked = asked.lock().unwrap();
         let answer = match asked.len() {
-            0 => done(&question, TransferResult::Retry, None),
+            0 => done(&received, TransferResult::Retry, None),
             1 => Reply::Answer(Response::refused(RefusalReason::Overloaded)),
             2 => Reply::HangUp,
-            _ => done(&question, TransferResult::Done(Outcome::Rejected(Reason::Condition)), None),
+            _ => done(&received, TransferResult::Done(Outcome::Rejected(Reason::Condition)), None),
         };
-        asked.push(question);
+        asked.push(received);
         answer
     })
     .await;
@@ -112,15 +112,15 @@ async fn what_is_no_answer_is_sent_again_as_it_was() {
     let answer = client.transact(&of(vec![put(key(1, 0))]), None).await;
     assert_eq!((answer.status, answer.attempts, answer.replies), (Status::Rejected(Reason::Condition), 4, None));
     let seen = seen.lock().unwrap();
-    assert!(seen.iter().all(|question| question.transactions() == seen[0].transactions()), "under the same id");
-    let kinds: Vec<CommandKind> = seen.iter().map(|question| question.command().kind).collect();
+    assert!(seen.iter().all(|received| received.transactions() == seen[0].transactions()), "under the same id");
+    let kinds: Vec<CommandKind> = seen.iter().map(|received| received.command().kind).collect();
     let alone = CommandKind::Transaction;
     assert_eq!(kinds, [CommandKind::TransactionsAtOnce, alone, alone, alone], "waiting transactions delay no others");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_repeated_commit_that_yields_nothing_but_that_it_is_done_says_so() {
-    let fake = FakeCluster::start(&[&[1]], &[], |question| done(&question, COMMITTED, None)).await;
+    let fake = FakeCluster::start(&[&[1]], &[], |received| done(&received, COMMITTED, None)).await;
     let client = fake.client().await;
     let answer = client.transact(&of(vec![put(key(1, 0)), Operation::Delete(key(1, 0))]), None).await;
     assert_eq!((answer.status, answer.replies), (Status::Committed, Some(vec![Yielded::Done(Nothing {}); 2])));
@@ -142,8 +142,8 @@ async fn a_transaction_without_an_answer_is_unknown_at_its_deadline_and_a_malfor
 async fn transactions_of_many_callers_go_out_together_and_each_is_told_its_own() {
     let counts: Arc<Mutex<Vec<u32>>> = Arc::default();
     let seen = Arc::clone(&counts);
-    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
-        seen.lock().unwrap().push(question.command().count);
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
+        seen.lock().unwrap().push(received.command().count);
         let number = |transaction: &Transaction| transaction.id.0 as i64;
         let item = |(index, transaction): (u32, &Transaction)| {
             let replies = Some(vec![Yielded::Number(number(transaction))]);
@@ -152,7 +152,7 @@ async fn transactions_of_many_callers_go_out_together_and_each_is_told_its_own()
                 done: TransactionDone { result: COMMITTED, replayed: false, replies, decision: None },
             }
         };
-        let items = (0..).zip(&question.transactions()).map(item).collect();
+        let items = (0..).zip(&received.transactions()).map(item).collect();
         Reply::Answer(Response::Transactions(TransactionsDone { items }))
     })
     .await;
@@ -181,12 +181,12 @@ fn payment(id: u128, credits: &[u128]) -> Transaction {
 async fn small_transactions_across_groups_are_combined_for_each_set_of_groups() {
     let counts: Arc<Mutex<Vec<usize>>> = Arc::default();
     let seen = Arc::clone(&counts);
-    let fake = FakeCluster::start(&[&[1], &[2], &[3]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1], &[2], &[3]], &[], move |received| {
         assert_eq!(
-            (question.request.group, question.command().kind),
+            (received.request.group, received.command().kind),
             (GroupId(1), CommandKind::TransactionsAcrossAtOnce)
         );
-        let needs_g3: Vec<_> = question.transactions().iter().map(|transaction| transaction.id.0 <= 100).collect();
+        let needs_g3: Vec<_> = received.transactions().iter().map(|transaction| transaction.id.0 <= 100).collect();
         assert!(needs_g3.iter().all(|needs| *needs == needs_g3[0]), "{needs_g3:?}");
         if needs_g3[0] {
             return Reply::Working; // It is lost.
@@ -213,21 +213,21 @@ async fn small_transactions_across_groups_are_combined_for_each_set_of_groups() 
 async fn a_transaction_across_groups_goes_alone_if_it_is_large_or_has_to_be_retried() {
     let kinds: Arc<Mutex<Vec<CommandKind>>> = Arc::default();
     let seen = Arc::clone(&kinds);
-    let fake = FakeCluster::start(&[&[1], &[2], &[3], &[4]], &[], move |question| {
-        let kind = question.command().kind;
+    let fake = FakeCluster::start(&[&[1], &[2], &[3], &[4]], &[], move |received| {
+        let kind = received.command().kind;
         seen.lock().unwrap().push(kind);
         let late = |result: TransferResult| {
             let item = |result: TransferResult| TransactionItem { index: 0, done: result.into() };
             let first = Response::Transactions(TransactionsDone { items: vec![item(TransferResult::Waiting)] });
             Reply::Answers(
-                [first, Response::Late(item(result))].map(|response| (question.correlation, response)).into(),
+                [first, Response::Late(item(result))].map(|response| (received.correlation, response)).into(),
             )
         };
-        match (kind, question.transactions()[0].id.0) {
+        match (kind, received.transactions()[0].id.0) {
             (CommandKind::TransactionsAcrossAtOnce, 1) => late(COMMITTED),
             (CommandKind::TransactionsAcrossAtOnce, 2) => late(TransferResult::Retry),
             (CommandKind::TransactionsAcrossAtOnce, 6) => late(TransferResult::Denied),
-            _ => done(&question, COMMITTED, None),
+            _ => done(&received, COMMITTED, None),
         }
     })
     .await;
@@ -254,9 +254,9 @@ async fn a_transaction_across_groups_goes_alone_if_it_is_large_or_has_to_be_retr
 async fn one_group_is_read_once_and_confirmed() {
     let reads = Arc::new(AtomicU32::new(0));
     let counter = Arc::clone(&reads);
-    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |received| {
         counter.fetch_add(1, Ordering::SeqCst);
-        let query = query(&question).unwrap();
+        let query = query(&received).unwrap();
         assert!(query.confirmed);
         found(query, 5)
     })
@@ -276,20 +276,20 @@ async fn several_groups_are_read_until_nothing_has_changed_between_two_reads() {
     let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
     // The second group changes between its first and its second read.
-    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |received| {
         let mut asked = asked.lock().unwrap();
-        let group = question.request.group;
+        let group = received.request.group;
         let before = asked.iter().filter(|known: &&ReceivedRequest| known.request.group == group).count();
         let version = if group == GroupId(2) && before > 0 { 2 } else { 1 };
-        let answer = found(query(&question).unwrap(), version);
-        asked.push(question);
+        let answer = found(query(&received).unwrap(), version);
+        asked.push(received);
         answer
     })
     .await;
     let gets = [key(2, 0), key(1, 0)].map(Operation::Get);
     let value = |number: i64| Yielded::Value(Some(Value::from(number)));
     assert_eq!(fake.client().await.query(&gets, None).await, Ok(vec![value(2), value(1)]));
-    let confirmed: Vec<bool> = seen.lock().unwrap().iter().map(|question| query(question).unwrap().confirmed).collect();
+    let confirmed: Vec<bool> = seen.lock().unwrap().iter().map(|received| query(received).unwrap().confirmed).collect();
     assert_eq!(confirmed, [false, false, true, true, true, true], "each pair began after the last one had ended");
 }
 
@@ -297,14 +297,14 @@ async fn several_groups_are_read_until_nothing_has_changed_between_two_reads() {
 async fn what_is_in_doubt_or_does_not_come_to_rest_is_read_under_locks() {
     for in_doubt in [true, false] {
         let version = AtomicU32::new(0);
-        let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| match query(&question) {
+        let fake = FakeCluster::start(&[&[1], &[2]], &[], move |received| match query(&received) {
             Some(_) if in_doubt => Reply::Answer(Response::Queried(QueryDone { slot: Slot(1), found: None })),
             Some(query) => found(query, u64::from(version.fetch_add(1, Ordering::SeqCst))),
             None => {
-                assert_eq!(question.command().kind, CommandKind::TransactionAcross);
-                let transaction: Transaction = from_slice(&question.command().body).unwrap();
+                assert_eq!(received.command().kind, CommandKind::TransactionAcross);
+                let transaction: Transaction = from_slice(&received.command().body).unwrap();
                 assert!(!transaction.writes() && transaction.operations.len() == 2);
-                done(&question, COMMITTED, Some(vec![Yielded::Value(None), Yielded::Value(Some(Value::from(9)))]))
+                done(&received, COMMITTED, Some(vec![Yielded::Value(None), Yielded::Value(Some(Value::from(9)))]))
             }
         })
         .await;

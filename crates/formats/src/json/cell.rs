@@ -117,7 +117,7 @@ impl<N: JsonInteger> JsonInteger for &N {
 /// Like [`Cell::wide`], for `serde`.
 ///
 /// # Errors
-/// Those of the serializer.
+/// If the serializer fails.
 pub fn wide<S: Serializer>(value: &impl Display, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_str(value)
 }

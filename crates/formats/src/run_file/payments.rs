@@ -11,7 +11,7 @@ use super::columns::{Column, Layout, Mapping, is_header, separator};
 use super::csv::{Brackets, ParseError, record};
 use super::{FileError, Source};
 
-/// What the user says about payment files.
+/// The user's options for reading payment files.
 #[derive(Clone, Debug, Default)]
 pub struct PaymentOptions {
     /// The ledger of rows that name none.

@@ -82,10 +82,10 @@ fn nodes_find_what_a_note_says_and_the_reader_only_believes_a_true_one() {
 fn answer(records: &[ListedRecord], (group, question): (GroupId, stream::StreamRequest)) -> Response {
     let map = ShardMap::new(Layout::hash(2), GROUPS.to_vec());
     let shards: Vec<_> = map.ownership(ShardId(u16::from(group == GROUPS[1]))).into_iter().collect();
-    let mark = Moment { timestamp: NOW.next(), date: Date(0) };
+    let watermark = Moment { timestamp: NOW.next(), date: Date(0) };
     let (since, until, position) = match question {
         stream::StreamRequest::Leader(CutRequest::Reach(wanted)) => {
-            assert!(wanted.timestamp <= mark.timestamp, "a list advances no group beyond the cut");
+            assert!(wanted.timestamp <= watermark.timestamp, "a list advances no group beyond the cut");
             let bookmark = model::ListCursor::new(&[0]).unwrap();
             return Response::Cut(CutAnswer::Now(GroupPosition { last: NOW, shards, bookmark }));
         }
@@ -93,14 +93,14 @@ fn answer(records: &[ListedRecord], (group, question): (GroupId, stream::StreamR
             (since, until, position)
         }
         _ => {
-            let mark = ReplicaWatermark {
+            let watermark = ReplicaWatermark {
                 format_version: 2,
                 epoch: Epoch(1),
                 ownership_checksum: ownership_checksum(shards),
-                watermark: mark,
+                watermark,
                 last: NOW,
             };
-            return Response::Changes(ChangesAnswer::Watermark(mark));
+            return Response::Changes(ChangesAnswer::Watermark(watermark));
         }
     };
     let mut own: Vec<_> = records.iter().skip(usize::from(group == GROUPS[1])).step_by(2).rev().collect();

@@ -24,19 +24,19 @@ const OCTOBER: PeriodFence = PeriodFence { ledger: 978, before: Date(50) };
 const COMMITTED: PeriodAnswer = PeriodAnswer::Transacted(Status::Committed);
 
 fn closed(before: u64) -> PeriodAnswer {
-    let terms = AccountControls { closed_before: Date(before), ..AccountControls::default() };
-    PeriodAnswer::Account(Some(Account { controls: terms, ..Account::default() }))
+    let controls = AccountControls { closed_before: Date(before), ..AccountControls::default() };
+    PeriodAnswer::Account(Some(Account { controls, ..Account::default() }))
 }
 
 /// The answers of groups with one shard each, and these timestamps.
 fn leaders(lasts: &[u64]) -> PeriodAnswer {
     let now = |(shard, last): (u16, &u64)| {
-        let guests = MovedAccountTally { count: 0, crossings: 0 };
+        let tally = MovedAccountTally { count: 0, crossings: 0 };
         let shards = vec![Ownership {
             shard: ShardId(shard),
             generation: ShardGeneration(1),
             owner: GroupId(shard + 1),
-            moved_accounts: guests,
+            moved_accounts: tally,
         }];
         CutAnswer::Now(GroupPosition { last: Timestamp(*last), shards, bookmark: ListCursor::new(&[0]).unwrap() })
     };

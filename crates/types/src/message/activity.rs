@@ -10,7 +10,7 @@ use crate::wire::tolerant::{strict, tolerant};
 
 tolerant!(ActivityCall, ActivityPage);
 
-/// The length of a [`ActivityInterval`].
+/// The length of an [`ActivityInterval`].
 pub const PERIOD: Span = Span::from_millis(2_000);
 /// The number of complete periods that a node keeps: ten minutes.
 pub const PERIODS_LIMIT: u32 = 300;
@@ -38,7 +38,7 @@ pub struct ActivityInterval {
     pub number: u64,
     /// The transfers and transactions that committed, without replays.
     pub committed: u64,
-    /// Those that were rejected.
+    /// The transfers and transactions that were rejected.
     pub rejected: u64,
     /// A histogram of the requests' latencies: each bucket that is not empty with its count, sorted. Bucket `8 e + m`
     /// ends before `2^e (9 + m) / 8` microseconds.

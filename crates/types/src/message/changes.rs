@@ -93,7 +93,7 @@ wire_struct!(ReplicaWatermark { format_version, epoch, ownership_checksum, water
 /// its number as two big-endian bytes.
 ///
 /// Groups answer at different times, so a reader could miss data that is moving, or see it twice. It has each shard and
-/// each account exactly once if their checksums add up to [that of the layout](all_holdings).
+/// each account exactly once if their checksums add up to [that of the layout](full_ownership_checksum).
 pub fn ownership_checksum(shards: impl IntoIterator<Item = Ownership>) -> u64 {
     shards
         .into_iter()
@@ -212,8 +212,8 @@ wire_struct!(RecordsRequest { epoch, since, until, filter, limit, position });
 /// Some of the records that a [`RecordsRequest`] asks for.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RecordsPage {
-    /// Those that are [listed for the user](crate::model::Record::is_listed_for), in no particular order. Some may be
-    /// below `searched`, and one may come twice.
+    /// The records that are [listed for the user](crate::model::Record::is_listed_for), in no particular order. Some
+    /// may be below `searched`, and one may come twice.
     pub rows: Vec<ListedRecord>,
     /// This page and the earlier ones have all records from this timestamp on.
     pub searched: Timestamp,

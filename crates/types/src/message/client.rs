@@ -27,7 +27,7 @@ use super::report::{ReportAnswer, ReportCall};
 /// retries.
 pub const DEADLINE_LIMIT: Span = Span::from_millis(60_000);
 
-/// The same for a transaction across groups, which holds its locks while it waits for another group.
+/// The longest deadline of a cross-group transaction, which holds its locks while it waits for another group.
 pub const LOCKING_DEADLINE_LIMIT: Span = Span::from_millis(10_000);
 
 /// Maximum number of lists in a query, because each may be compared with all transactions in doubt.

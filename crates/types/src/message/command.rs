@@ -99,7 +99,7 @@ impl Entry {
             // The entry that finalizes an upgrade has the new version itself, so only nodes that support it accept it.
             MEMBERS_TAG => match Members::decode(reader)? {
                 members if members.format_version == version => members.check(),
-                _ => Err(DecodeError::Expected("members at the level of their entry")),
+                _ => Err(DecodeError::Expected("members at the format version of their entry")),
             },
             // Decode one at a time: an entry is large, a single command usually is not.
             COMMANDS_TAG => (0..reader.array_len()?).try_for_each(|_| Command::decode(reader).map(drop)),

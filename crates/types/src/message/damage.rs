@@ -14,9 +14,9 @@ pub const HOLES_LIMIT: usize = 32;
 pub struct DamageStatus {
     /// The files that were found damaged or missing. A file counts once, however many of its pages are bad.
     pub found: u64,
-    /// Those that were repaired, or are no longer needed.
+    /// The damaged files that were repaired, or are no longer needed.
     pub repaired: u64,
-    /// Those of the damaged files that an earlier repair had written.
+    /// The damaged files that an earlier repair had written.
     pub relapses: u64,
     /// The number of open holes.
     pub open: u64,

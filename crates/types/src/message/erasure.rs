@@ -7,24 +7,24 @@ use crate::time::{Date, Span};
 /// The oldest data of a replica that may contain an overwritten or deleted value.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct RetentionStatus {
-    /// The `key_change_seconds` in force in its group, in microseconds.
+    /// The retention period in force in the replica's group, which the setting `key_change_seconds` configures.
     pub period: Option<Span>,
-    /// The date of its state.
+    /// The date of the replica's state.
     pub date: Date,
-    /// Its state and its snapshot have no value that was replaced before this date. `None` if they have no replaced
-    /// value at all.
+    /// All old values in the replica's state and snapshot were replaced on or after this date. `None` if there are
+    /// none. It is an upper bound for the node's [`ErasureStatus::before`].
     pub since: Option<Date>,
-    /// What has that date, such as `a change of a key`.
+    /// The data that determines `since`, such as `a change of a key`.
     pub cause: String,
 }
 
 /// How far a node has erased.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ErasureStatus {
-    /// Its files have no value that was overwritten or deleted before this date. 0 if that cannot be said of any date.
+    /// The node's files contain no value that was overwritten or deleted before this date. 0 if no such date is known.
     pub before: Date,
-    /// Whether that date is earlier than `key_change_seconds` allows.
+    /// Whether `before` is earlier than `key_change_seconds` allows.
     pub is_late: bool,
-    /// What keeps it from advancing; empty if nothing does.
+    /// The reason why `before` does not advance; empty if there is none.
     pub cause: String,
 }

@@ -12,7 +12,7 @@ tolerant!(ProblemsPage);
 /// The current problems of a node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ProblemsPage {
-    /// Those of the whole node first, then by group.
+    /// The problems of the whole node, followed by those of each group.
     pub problems: Vec<Problem>,
 }
 

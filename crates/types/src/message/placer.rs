@@ -58,21 +58,21 @@ pub struct EventsPage {
 pub struct EventSummary {
     /// Its number.
     pub number: u64,
-    /// What it is for.
+    /// The purpose of the event.
     pub kind: ClusterEventKind,
     /// Its state.
     pub state: EventState,
     /// Who submitted it.
     pub by: EventAuthor,
-    /// What it concerns.
+    /// The subject of the event, such as `n3 with n10`.
     pub subject: String,
     /// Why it was submitted.
     pub reason: String,
     /// The number of its steps.
     pub steps: u32,
-    /// Those that have reached their goals.
+    /// The number of steps that have reached their goals.
     pub done: u32,
-    /// Those that were skipped.
+    /// The number of skipped steps.
     pub skipped: u32,
     /// What it waits for, or why it has skipped steps.
     pub detail: String,

@@ -53,7 +53,7 @@ pub struct GroupSlot {
 
 /// The text is not a valid token.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("it is no session token, which is `{HEAD}` and hexadecimal digits")]
+#[error("it is not a session token, which is `{HEAD}` and hexadecimal digits")]
 pub struct InvalidSessionToken;
 
 impl SessionToken {

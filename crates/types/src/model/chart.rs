@@ -300,7 +300,7 @@ pub enum LineKey<S = String> {
 }
 
 impl LineKey<&str> {
-    /// The same with a copy of its name.
+    /// This key with an owned copy of its name.
     pub fn owned(self) -> LineKey {
         match self {
             LineKey::Chart(index) => LineKey::Chart(index),

@@ -17,11 +17,11 @@ use crate::wire::codec::{Encode, to_vec, wire_struct};
 /// The digests of everything but keys.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Checksums {
-    /// Of all accounts, with their rules and totals.
+    /// The digest of all accounts, with their rules and totals.
     pub accounts: u128,
-    /// Of the open holds.
+    /// The digest of the open holds.
     pub holds: u128,
-    /// Of all outcomes and records so far.
+    /// The digest of all outcomes and records so far.
     pub outcomes: u128,
 }
 wire_struct!(Checksums { accounts, holds, outcomes });

@@ -20,7 +20,8 @@ impl ContentDigest {
         ContentDigest::of_encoded(&to_vec(content))
     }
 
-    /// The same from received bytes, which is correct because each value has only one valid encoding.
+    /// The digest of content that is already encoded. Equal content has equal digests, because each value has only one
+    /// valid encoding.
     pub fn of_encoded(bytes: &[u8]) -> ContentDigest {
         ContentDigest(Sha256::digest(bytes).into())
     }

@@ -265,7 +265,7 @@ pub struct StatementEntry {
     pub code: u16,
     /// The debits before the period, and in it up to this entry.
     pub debits_posted: u128,
-    /// The same for the credits.
+    /// The credits before the period, and in it up to this entry.
     pub credits_posted: u128,
 }
 wire_struct!(StatementEntry {

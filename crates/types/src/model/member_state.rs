@@ -75,7 +75,7 @@ impl MemberState {
         }
     }
 
-    /// What is about to happen to it.
+    /// Describes the member's upcoming change, if any.
     pub fn describe_change(self) -> Option<String> {
         match self {
             MemberState::Member(_) => None,

@@ -200,7 +200,7 @@ impl fmt::Display for Members {
         for (name, nodes) in lists.into_iter().filter(|(_, nodes)| !nodes.is_empty()) {
             write!(f, "; {name} {}", nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))?;
         }
-        if self.format_version == OLDEST { Ok(()) } else { write!(f, "; level {}", self.format_version) }
+        if self.format_version == OLDEST { Ok(()) } else { write!(f, "; format version {}", self.format_version) }
     }
 }
 

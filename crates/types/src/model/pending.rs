@@ -88,7 +88,7 @@ wire_struct!(PendingTransfer {
 });
 
 impl PendingTransfer {
-    /// The same with only these sides. The debit side alone expires.
+    /// This hold with only the given sides. Only the debit side stores the expiry.
     #[must_use]
     #[inline]
     pub fn with_sides(self, sides: Sides) -> PendingTransfer {

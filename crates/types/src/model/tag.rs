@@ -68,7 +68,7 @@ pub struct RecordIndexKeys {
 impl RecordIndexKeys {
     /// A note with more steps gives no tags. That bounds the work of applying an entry.
     pub const STEPS_LIMIT: usize = 300;
-    /// The same for entries of metadata.
+    /// The corresponding limit on the number of metadata entries.
     pub const METADATA_LIMIT: usize = 128;
 
     /// Derives the index keys of a record.

@@ -4,6 +4,8 @@
 //! the node has stored, so versions spread like other facts. But a peer's version never enters the map: it only makes
 //! the node ask for the list.
 //!
+//! A peer's *claim* is its statement that a newer list exists. A *round* is one periodic step of the cluster map sync.
+//!
 //! The founders store the first list when the cluster is created, so no node ever admits users by a file of its own.
 //!
 //! A node accepts a list only under these conditions:
@@ -35,7 +37,8 @@ pub const ACCESS_LIMIT: usize = 1_000_000;
 const FORGET_ROUNDS: u32 = 10;
 /// The number of rounds in which a node must fetch a newer list, or stop serving users.
 const FETCH_ROUNDS: u32 = 2;
-/// The same for storing it. The list is in force while it is written, unless the node cannot read it.
+/// The number of rounds in which a node must store a fetched list. The list is in force while it is written, unless the
+/// node cannot read it.
 const STORE_ROUNDS: u32 = 10;
 
 /// Identifies an access list.
@@ -110,7 +113,8 @@ pub enum AccessLag {
     Missing,
     /// The given peer has the given newer list.
     Behind(NodeId, AccessVersion),
-    /// The same, and fetching it has failed. It may revoke any user, so the node serves none.
+    /// The given peer has the given newer list, and fetching it has failed. That list may revoke any user, so the node
+    /// serves none.
     Outdated(NodeId, AccessVersion),
     /// The list's placement group was replaced by this one, which has no list yet.
     Orphaned(GroupId),
@@ -131,7 +135,7 @@ impl ClusterMap {
             && held.is_none_or(|held| version.replaces(held))
     }
 
-    /// The same, or the list is of a group that the node does not know, as if it had missed a
+    /// Like `prefers`, but also true for a list of a group that the node does not know, as after a missed
     /// `cluster placement reset`.
     fn may_prefer(&self, version: AccessVersion, held: Option<AccessVersion>) -> bool {
         self.prefers(version, held) || self.group(version.group).is_none_or(|fact| fact.stage == GroupStage::Reserved)
@@ -154,7 +158,7 @@ struct VersionClaim {
 }
 
 /// The part of [`ClusterMapSync`](super::map_sync::ClusterMapSync) that keeps the access list up to date. Each `map`
-/// parameter is its draft.
+/// parameter is the node's newest map, which may not be on disk yet.
 #[derive(Clone, Debug, Default)]
 pub struct AccessListSync {
     node: NodeId,
@@ -169,7 +173,7 @@ pub struct AccessListSync {
     has_asked: bool,
     // The voters that have reported their versions to this process.
     heard: BTreeSet<NodeId>,
-    // Those that have named no newer list in this round.
+    // The voters that have reported no newer list in this round.
     heard_lately: BTreeSet<NodeId>,
     // The number of successive rounds that have ended with a claim which the voters have not contradicted.
     rounds_behind: u32,
@@ -301,8 +305,8 @@ impl AccessListSync {
     /// Whether to store a list from a peer, or from the node's own replica.
     pub(super) fn accept(&mut self, map: &ClusterMap, from: NodeId, list: &AccessList) -> bool {
         let is_source = map.access_sources().contains(&from);
-        let is_believed = planted!(Bug::AccessHearsayTaken => true, else is_source || from == self.node);
-        if !is_believed || !map.prefers(list.version, self.taken) || map.has_stored_newer(list.version) {
+        let is_trusted = planted!(Bug::AccessHearsayTaken => true, else is_source || from == self.node);
+        if !is_trusted || !map.prefers(list.version, self.taken) || map.has_stored_newer(list.version) {
             return false;
         }
         self.heard.extend(is_source.then_some(from));
@@ -343,7 +347,7 @@ impl AccessListSync {
         self.heard_lately.clear();
         self.claim.take_if(|claim| {
             claim.silence = claim.silence.saturating_add(1);
-            !map.may_prefer(claim.version, held) || is_contradicted && claim.silence > FORGET_ROUNDS
+            !map.may_prefer(claim.version, held) || (is_contradicted && claim.silence > FORGET_ROUNDS)
         });
         let is_behind = self.claim.is_some() && !is_contradicted;
         self.rounds_behind = if is_behind { self.rounds_behind.saturating_add(1) } else { 0 };

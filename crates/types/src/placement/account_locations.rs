@@ -108,10 +108,10 @@ impl AccountDirectory {
     /// Merges a list, unless a later one of its shard is known, or it is invalid for the cluster of `map`. Returns
     /// whether it was taken.
     pub fn learn(&mut self, map: &ShardMap, list: MovedAccountList) -> bool {
-        let Ownership { shard, generation: term, .. } = list.of;
+        let Ownership { shard, generation, .. } = list.of;
         if map.ownership(shard).is_none()
             || list.accounts.len() > MOVED_PER_SHARD_LIMIT
-            || term <= self.generation(shard)
+            || generation <= self.generation(shard)
         {
             return false;
         }
@@ -122,7 +122,7 @@ impl AccountDirectory {
             }
         }
         for account in accounts.iter() {
-            if self.host(*account).is_none_or(|other| self.generation(other) < term) {
+            if self.host(*account).is_none_or(|other| self.generation(other) < generation) {
                 self.hosts.insert(*account, shard);
             }
         }
@@ -206,7 +206,7 @@ impl ClientLocationCache {
                 (None, new) => new.is_some(),
                 (Some((_, old)), Some((_, new))) if new > old => true,
                 // A departure raises the host's generation. Only a node that knows of that can contradict.
-                (Some((host, term)), _) => map.ownership(host).is_none_or(|now| now.generation > term),
+                (Some((host, generation)), _) => map.ownership(host).is_none_or(|now| now.generation > generation),
             };
             if is_later {
                 has_changed |= old.map(|(shard, _)| shard) != new.map(|(shard, _)| shard);
@@ -234,13 +234,13 @@ mod tests {
 
     const A: AccountId = AccountId(7);
 
-    fn of(shard: u16, term: u64, count: usize) -> Ownership {
-        let guests = MovedAccountTally { count: count as u32, crossings: 0 };
+    fn of(shard: u16, generation: u64, count: usize) -> Ownership {
+        let moved_accounts = MovedAccountTally { count: count as u32, crossings: 0 };
         Ownership {
             shard: ShardId(shard),
-            generation: ShardGeneration(term),
+            generation: ShardGeneration(generation),
             owner: GroupId(shard),
-            moved_accounts: guests,
+            moved_accounts,
         }
     }
 
@@ -250,12 +250,12 @@ mod tests {
         map
     }
 
-    fn list(shard: u16, term: u64, accounts: &[AccountId]) -> MovedAccountList {
-        MovedAccountList { of: of(shard, term, accounts.len()), accounts: Arc::new(accounts.to_vec()) }
+    fn list(shard: u16, generation: u64, accounts: &[AccountId]) -> MovedAccountList {
+        MovedAccountList { of: of(shard, generation, accounts.len()), accounts: Arc::new(accounts.to_vec()) }
     }
 
-    fn at(shard: u16, term: u64) -> [Location; 1] {
-        [Location { account: A, shard: ShardId(shard), generation: ShardGeneration(term) }]
+    fn at(shard: u16, generation: u64) -> [Location; 1] {
+        [Location { account: A, shard: ShardId(shard), generation: ShardGeneration(generation) }]
     }
 
     #[test]
@@ -302,7 +302,7 @@ mod tests {
         assert_eq!(cache.owner_of(&map(&[]), A), Some(GroupId(2)));
         assert!(cache.learn(&[A], &map(&[of(2, 6, 0)]), &[]));
         assert_eq!(cache.shard_of(&map(&[]), A), map(&[]).shard_of(A));
-        assert!(cache.learn(&[A], &map(&[]), &at(2, 5)), "a return is remembered under no term");
+        assert!(cache.learn(&[A], &map(&[]), &at(2, 5)), "a return is recorded without a generation");
     }
 
     #[test]

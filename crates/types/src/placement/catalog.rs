@@ -84,7 +84,7 @@ impl CatalogOrder {
 pub struct EventAdvance {
     /// The event.
     pub event: u64,
-    /// The [`Event::version`] for which they were decided. They have no effect on any other.
+    /// The [`ClusterEvent::version`] for which the stages were decided. They have no effect on any other version.
     pub version: u64,
     /// The index of each step, with its stage.
     pub stages: Vec<(u32, StepStage)>,
@@ -257,13 +257,13 @@ impl Catalog {
     /// Whether the placer may submit an event of its own. This is checked again here, because the placer decided on an
     /// earlier state, and by its own clock.
     fn allows(&self, request: &EventRequest, date: Date) -> bool {
-        let has_rested = |goal: &Goal| {
+        let has_cooled_down = |goal: &Goal| {
             let Goal::Move(goal) = goal else { return true };
-            self.configurations.cooldowns.get(&goal.shard).is_none_or(|rest| date >= rest.end(&self.policy))
+            self.configurations.cooldowns.get(&goal.shard).is_none_or(|cooldown| date >= cooldown.end(&self.policy))
         };
         match request.kind {
             ClusterEventKind::Replace => self.policy.repairs(),
-            _ => self.policy.balance() == BalanceMode::On && request.goals.iter().all(has_rested),
+            _ => self.policy.balance() == BalanceMode::On && request.goals.iter().all(has_cooled_down),
         }
     }
 
@@ -288,7 +288,7 @@ impl Catalog {
             let has_name = (event.request.kind, &event.request.subject) == (request.kind, &request.subject);
             // A second event for a plan would find its accounts in the moves of the first.
             let is_alive = event.first_skip().is_none() || request.kind == ClusterEventKind::Reshard;
-            *shared == wanted.len() || is_named && has_name && is_alive
+            *shared == wanted.len() || (is_named && has_name && is_alive)
         };
         let same = overlaps.iter().find(is_same).map(|(event, _)| event.number);
         let paced = overlaps.iter().filter(|(_, shared)| *shared > 0).map(|(event, _)| event.number);
@@ -300,7 +300,8 @@ impl Catalog {
         if same.is_none() && (self.open.len() >= limit || bytes > OPEN_BYTES) {
             return CatalogResult::Full(Nothing {});
         }
-        // Otherwise a request for a faster pace would wait behind the slow moves that it is about.
+        // Apply the new pace to all overlapping events. Otherwise a request for a faster pace would wait behind the
+        // slow moves that it is meant to speed up.
         for number in paced {
             let Some(event) = self.event_mut(number, date) else { continue };
             event.request.pace = request.pace;
@@ -420,9 +421,9 @@ impl Catalog {
             if let Goal::Move(goal) = goal
                 && usize::from(goal.shard.0) < SHARDS_LIMIT
             {
-                let rests = Arc::make_mut(&mut self.configurations.cooldowns);
-                let last = rests.get(&goal.shard).copied();
-                rests.insert(goal.shard, Cooldown::after(last, (goal.from, goal.to), event.changed, &self.policy));
+                let cooldowns = Arc::make_mut(&mut self.configurations.cooldowns);
+                let last = cooldowns.get(&goal.shard).copied();
+                cooldowns.insert(goal.shard, Cooldown::after(last, (goal.from, goal.to), event.changed, &self.policy));
             }
         }
     }
@@ -446,8 +447,10 @@ impl Catalog {
         for event in repairs.into_iter().chain(others) {
             let earlier =
                 event.request.groups().into_iter().filter_map(|group| users.insert(group, event.number)).max();
-            let waits_for = repair.filter(|_| event.request.kind != ClusterEventKind::Replace).or(earlier);
-            changes.extend((waits_for != event.waits_for).then_some((event.number, waits_for)));
+            let waits_for = if event.request.kind == ClusterEventKind::Replace { earlier } else { repair.or(earlier) };
+            if waits_for != event.waits_for {
+                changes.push((event.number, waits_for));
+            }
         }
         for (number, waits_for) in changes {
             let Some(event) = self.event_mut(number, date) else { continue };
@@ -500,7 +503,7 @@ impl Catalog {
     /// Adds a row of a snapshot.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If the row is invalid.
     pub fn load(&mut self, row: CatalogRow) -> Result<(), &'static str> {
         let is_sound = match row {
             CatalogRow::Policy(policy) => {
@@ -533,7 +536,7 @@ impl Catalog {
     }
 }
 
-/// The same bytes for goals with the same result.
+/// A key that is equal for goals with the same result.
 fn goal_key(goal: &Goal) -> Vec<u8> {
     match goal {
         Goal::Move(goal) => to_vec(&(goal.shard, goal.to, Nothing {})),

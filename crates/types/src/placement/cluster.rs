@@ -1,8 +1,9 @@
 //! The cluster map: one node's view of the nodes, groups and shard owners.
 //!
-//! Each fact has one source and a version that only grows: a node's address comes from the node, a group's members from
-//! the group's log, a shard's owner from the logs of its owners. Two maps are merged fact by fact, so none overrules
-//! another as a whole. No vote and no applied entry depends on a map.
+//! The map consists of *facts*, each of which describes one node, group or shard. Each fact has one source and a
+//! version that only grows: a node's address comes from the node, a group's members from the group's log, a shard's
+//! owner from the logs of its owners. Two maps are merged fact by fact, so none overrules another as a whole. No vote
+//! and no applied entry depends on a map.
 //!
 //! A node creates and deletes replicas only because its map says so ([`ClusterMap::reconcile_actions`]), after the map
 //! is on its disk. So a map never falls behind what its node has done, and a crash at any step only repeats the step.
@@ -36,7 +37,7 @@ pub fn is_zone_name(name: &str) -> bool {
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
-/// What is known about a node.
+/// A node's entry in the cluster map.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct NodeFact {
     /// The node.
@@ -77,7 +78,7 @@ pub enum GroupStage {
 }
 wire_tags!(GroupStage { 1 => Reserved, 2 => Open, 3 => Closed });
 
-/// What is known about a group.
+/// A group's entry in the cluster map.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GroupFact {
     /// The group.
@@ -98,7 +99,7 @@ pub struct GroupFact {
     pub read_only: Vec<NodeId>,
     /// See [`Members::retired`].
     pub retired: Vec<NodeId>,
-    /// What it is for.
+    /// Whether it is a data group or a placement group.
     pub kind: GroupKind,
     /// [`Members::format_version`]; until the group has chosen its first entry, the version at which it shall begin.
     pub format_version: u8,
@@ -135,7 +136,7 @@ impl GroupFact {
         }
     }
 
-    /// The same for a placement group.
+    /// Like [`GroupFact::bootstrap`], for a placement group.
     pub fn bootstrap_placement(group: GroupId, founders: Vec<NodeId>) -> GroupFact {
         GroupFact { kind: GroupKind::Placement, ..GroupFact::bootstrap(group, founders, Vec::new()) }
     }
@@ -310,7 +311,7 @@ impl ClusterMap {
     /// Checks a map received from elsewhere.
     ///
     /// # Errors
-    /// What is wrong. It must not be used or merged then.
+    /// If the map is invalid. It must then be neither used nor merged.
     pub fn check(&self) -> Result<(), &'static str> {
         let is_sorted = self.nodes.is_sorted_by(|one, two| one.node < two.node)
             && self.groups.is_sorted_by(|one, two| one.group < two.group)
@@ -331,12 +332,12 @@ impl ClusterMap {
         }
     }
 
-    /// What is known about a node, even a removed one.
+    /// The entry of a node, even a removed one.
     pub fn node(&self, node: NodeId) -> Option<&NodeFact> {
         self.nodes.binary_search_by_key(&node, |fact| fact.node).ok().map(|at| &self.nodes[at])
     }
 
-    /// What is known about a group, at any stage.
+    /// The entry of a group, at any stage.
     pub fn group(&self, group: GroupId) -> Option<&GroupFact> {
         self.groups.binary_search_by_key(&group, |fact| fact.group).ok().map(|at| &self.groups[at])
     }
@@ -471,7 +472,7 @@ impl ClusterMap {
             Ok(at) => {
                 let known = &mut self.groups[at];
                 if !known.is_same_group(fact) && known.stage.min(fact.stage) > GroupStage::Reserved {
-                    return merged.conflicts.push(format!("two groups were founded as {}", fact.group));
+                    return merged.conflicts.push(format!("two groups were created as {}", fact.group));
                 }
                 if (fact.stage, fact.version) <= (known.stage, known.version) {
                     return;
@@ -689,7 +690,7 @@ mod tests {
     fn a_node_creates_and_deletes_replicas_as_its_map_says() {
         let full = Incarnation::new(7, false);
         let witness = Incarnation::new(7, true);
-        let duties = |fact: GroupFact, hosted: Option<Incarnation>| {
+        let actions = |fact: GroupFact, hosted: Option<Incarnation>| {
             let mut map = initial_map();
             map.learn_group(&fact);
             map.reconcile_actions(NodeId(4), hosted.map(|incarnation| (G1, incarnation)))
@@ -699,15 +700,18 @@ mod tests {
         let n4 = nodes(&[4]);
         let joining = GroupFact { joining: n4.clone(), ..without.clone() };
         let retired = GroupFact { retired: n4.clone(), ..without.clone() };
-        assert_eq!((duties(joining.clone(), None), duties(joining.clone(), Some(full))), (vec![enter(false)], vec![]));
-        assert_eq!((duties(retired.clone(), None), duties(retired, Some(full))), (vec![], vec![]));
-        assert_eq!(duties(without, Some(witness)), [ReconcileAction::DeleteReplica(G1)]);
         assert_eq!(
-            duties(GroupFact { witnesses: n4, ..joining }, Some(full)),
+            (actions(joining.clone(), None), actions(joining.clone(), Some(full))),
+            (vec![enter(false)], vec![])
+        );
+        assert_eq!((actions(retired.clone(), None), actions(retired, Some(full))), (vec![], vec![]));
+        assert_eq!(actions(without, Some(witness)), [ReconcileAction::DeleteReplica(G1)]);
+        assert_eq!(
+            actions(GroupFact { witnesses: n4, ..joining }, Some(full)),
             [ReconcileAction::DeleteReplica(G1), enter(true)]
         );
         assert_eq!(
-            duties(GroupFact { stage: GroupStage::Closed, ..at(9, &[4]) }, Some(full)),
+            actions(GroupFact { stage: GroupStage::Closed, ..at(9, &[4]) }, Some(full)),
             [ReconcileAction::DeleteReplica(G1)]
         );
         let hosted = [(G1, full), (GroupId(9), full)];
@@ -720,10 +724,10 @@ mod tests {
             let witnesses = if is_witness { nodes(&[3]) } else { Vec::new() };
             let mut map = initial_map();
             map.learn_group(&GroupFact { witnesses, ..at(9, &[1, 2, 3]) });
-            let duties = |kind| map.reconcile_actions(NodeId(3), [(G1, Incarnation::new(7, kind))]);
-            assert_eq!(duties(is_witness), []);
+            let actions = |kind| map.reconcile_actions(NodeId(3), [(G1, Incarnation::new(7, kind))]);
+            assert_eq!(actions(is_witness), []);
             assert_eq!(
-                duties(!is_witness),
+                actions(!is_witness),
                 [ReconcileAction::DeleteReplica(G1), ReconcileAction::CreateReplica { group: G1, is_witness }]
             );
         }

@@ -199,11 +199,11 @@ mod tests {
     fn the_newest_thousand_are_kept_with_the_last_move_of_each_shard() {
         let mut all = Configurations::default();
         let mut now = maps();
-        let owner = |term: u64| GroupId(2 - term as u16 % 2);
-        for term in 1..=1200 {
+        let owner = |generation: u64| GroupId(2 - generation as u16 % 2);
+        for generation in 1..=1200 {
             let moved = Ownership {
-                generation: ShardGeneration(term),
-                owner: owner(term),
+                generation: ShardGeneration(generation),
+                owner: owner(generation),
                 ..now.1.ownership(ShardId(1)).unwrap()
             };
             now.1.learn([moved]);

@@ -269,7 +269,7 @@ wire_struct!(MovePace { bytes_per_second, longest_pause });
 pub struct EventRequest {
     /// Chosen at random by the submitter. A retry with the same id finds the same event, as long as that is kept.
     pub id: u128,
-    /// What it is for.
+    /// The purpose of the event.
     pub kind: ClusterEventKind,
     /// What it concerns, such as `n3 with n10`. Except for `Move`, a request with the kind and the subject of an
     /// open event repeats that event, even if it was planned differently.
@@ -310,7 +310,7 @@ impl EventRequest {
     }
 }
 
-/// What an [`StepOrder`] asks for.
+/// The action that a [`StepOrder`] requests.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum OrderKind {
     /// Begin or resume the step. For a new group: reserve its id.
@@ -325,7 +325,7 @@ wire_tags!(OrderKind { 1 => Start, 2 => Pause, 3 => Bootstrap });
 /// A logged order. With the step's goal it determines the call to the group, so every placer sends the same one.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct StepOrder {
-    /// What it asks for.
+    /// The requested action.
     pub verb: OrderKind,
     /// The group that gets it.
     pub group: GroupId,

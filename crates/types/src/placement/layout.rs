@@ -60,7 +60,7 @@ impl Layout {
     /// Checks a layout received from elsewhere.
     ///
     /// # Errors
-    /// What is wrong. The other functions then panic, or find no shard.
+    /// If the layout is invalid. Its other methods then panic, or find no shard.
     pub fn check(&self) -> Result<(), &'static str> {
         if !(1..=SHARDS_LIMIT).contains(&self.shards()) {
             return Err("no shards, or too many");

@@ -56,9 +56,9 @@ impl ShardMap {
     /// # Panics
     /// If the layout is invalid, or there is not one owner for each shard.
     pub fn new(layout: Layout, owners: Vec<GroupId>) -> ShardMap {
-        let terms = vec![ShardGeneration(1); owners.len()];
-        let guests = vec![MovedAccountTally::default(); owners.len()];
-        let map = ShardMap { epoch: Epoch(1), layout, owners, generations: terms, moved_accounts: guests };
+        let generations = vec![ShardGeneration(1); owners.len()];
+        let moved_accounts = vec![MovedAccountTally::default(); owners.len()];
+        let map = ShardMap { epoch: Epoch(1), layout, owners, generations, moved_accounts };
         assert_eq!(map.check(), Ok(()));
         map
     }
@@ -66,7 +66,7 @@ impl ShardMap {
     /// Checks a map received from elsewhere.
     ///
     /// # Errors
-    /// What is wrong. The other functions may then panic.
+    /// If the map is invalid. Its other methods may then panic.
     pub fn check(&self) -> Result<(), &'static str> {
         self.layout.check()?;
         let is_complete =
@@ -94,13 +94,13 @@ impl ShardMap {
     /// Merges the owners with a greater generation than this map knows. Returns whether there were any.
     pub fn learn(&mut self, owners: impl IntoIterator<Item = Ownership>) -> bool {
         let mut is_new = false;
-        for Ownership { shard, generation: term, owner, moved_accounts: guests } in owners {
+        for Ownership { shard, generation, owner, moved_accounts } in owners {
             let index = usize::from(shard.0);
-            if let Some(known) = self.generations.get_mut(index).filter(|known| **known < term) {
-                self.epoch = Epoch(self.epoch.0.saturating_add(term.0 - known.0));
-                *known = term;
+            if let Some(known) = self.generations.get_mut(index).filter(|known| **known < generation) {
+                self.epoch = Epoch(self.epoch.0.saturating_add(generation.0 - known.0));
+                *known = generation;
                 self.owners[index] = owner;
-                self.moved_accounts[index] = guests;
+                self.moved_accounts[index] = moved_accounts;
                 is_new = true;
             }
         }
@@ -126,7 +126,7 @@ impl ShardMap {
     }
 
     /// The birth shard of an account; `None` if the id is outside all ranges. For its present shard, see
-    /// [`AccountLocator`](super::guests::AccountLocator).
+    /// [`AccountLocator`](super::account_locations::AccountLocator).
     #[inline]
     pub fn shard_of(&self, account: AccountId) -> Option<ShardId> {
         self.layout.shard_of(account)
@@ -192,9 +192,9 @@ mod tests {
     #[test]
     fn maps_are_merged_shard_by_shard() {
         let initial = ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]);
-        let at = |shard, term, owner| Ownership {
+        let at = |shard, generation, owner| Ownership {
             shard: ShardId(shard),
-            generation: ShardGeneration(term),
+            generation: ShardGeneration(generation),
             owner: GroupId(owner),
             moved_accounts: Default::default(),
         };

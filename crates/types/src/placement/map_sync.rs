@@ -1,8 +1,8 @@
 //! Keeps a node's cluster map in sync with those of its peers, by gossip and anti-entropy (Demers and others, 1987).
 //!
-//! Facts go into a draft. Peers and operators only see a map that is on disk, so no crash takes back what they have
-//! seen. Shard owners are the exception: they are hints from a committed log, and requests wait for them, so they are
-//! passed on at once.
+//! A *fact* is the map's entry for one node, group or shard. New facts go into the *draft*, the map in memory. Peers
+//! and operators only see a map that is on disk, so no crash takes back what they have seen. Shard owners are the
+//! exception: they are hints from a committed log, and requests wait for them, so they are passed on at once.
 //!
 //! | when | the node sends | to |
 //! |---|---|---|
@@ -247,7 +247,7 @@ impl ClusterMapSync {
         self.offer_access(self.node, list);
     }
 
-    /// The list of an [`MapSyncOutput::Access`] is on disk.
+    /// The list of a [`MapSyncOutput::Access`] is on disk.
     pub fn on_access_saved(&mut self, list: Arc<AccessList>) {
         self.access.on_saved(list);
         self.record_access();
@@ -322,22 +322,22 @@ impl ClusterMapSync {
 
     /// Handles a peer's message. `hosted` are the replicas in the node's log.
     pub fn on_message(&mut self, hosted: &HostedReplicas, from: NodeId, message: &MapMessage) {
-        let mut hear = |source, facts: &ClusterMap| {
+        let mut merge_facts = |source, facts: &ClusterMap| {
             self.change(source, |trust, draft| trust.on_map(draft, hosted, from, facts));
             let voters = self.access.on_facts(&self.draft, from, facts, matches!(message, MapMessage::Map(_)));
             self.ask_for_access(voters);
         };
         match message {
-            MapMessage::News(facts) => hear(Source::Gossip, facts),
+            MapMessage::News(facts) => merge_facts(Source::Gossip, facts),
             MapMessage::Announcement(facts) => {
-                hear(Source::Announcement, facts);
+                merge_facts(Source::Announcement, facts);
                 // A fact that takes a replica from this node needs a report, which the response to a map has.
                 if facts.groups.iter().any(|fact| self.draft.lacks(fact)) {
                     self.send_map(vec![from]);
                 }
             }
             MapMessage::Map(theirs) => {
-                hear(Source::Gossip, theirs);
+                merge_facts(Source::Gossip, theirs);
                 let groups = self.trust.reports_for(&self.saved, theirs);
                 self.send_facts(vec![from], MapMessage::News, self.saved.newer_than(theirs));
                 self.send_facts(vec![from], MapMessage::Report, ClusterMap { groups, ..ClusterMap::default() });
@@ -426,8 +426,12 @@ impl ClusterMapSync {
                 unsent.for_all.merge(&facts);
                 unsent.for_all.access = facts.access.or(unsent.for_all.access);
             }
-            Source::Operator => drop(unsent.for_neighbours.merge(&facts)),
-            Source::Gossip => drop(unsent.for_some.merge(&facts)),
+            Source::Operator => {
+                unsent.for_neighbours.merge(&facts);
+            }
+            Source::Gossip => {
+                unsent.for_some.merge(&facts);
+            }
             Source::Announcement => {}
         }
         if !facts.owners.is_empty() {
@@ -495,8 +499,8 @@ mod tests {
     impl Cluster {
         fn new(nodes: u16) -> Cluster {
             let map = Arc::new(map(nodes));
-            let keepers = (1..=nodes).map(|n| ClusterMapSync::new(NodeId(n), map.clone(), n.into())).collect();
-            Cluster { nodes: keepers, sent: BTreeMap::new(), is_lost: |_, _, _| false }
+            let syncs = (1..=nodes).map(|n| ClusterMapSync::new(NodeId(n), map.clone(), n.into())).collect();
+            Cluster { nodes: syncs, sent: BTreeMap::new(), is_lost: |_, _, _| false }
         }
 
         fn hosted(node: NodeId) -> HostedReplicas {

@@ -1,4 +1,4 @@
-//! Decides which parts of a peer's cluster map to trust.
+//! Decides which *facts* of a peer's cluster map to trust. A fact is the map's entry for one node, group or shard.
 //!
 //! A certificate proves who a node is, but not that its facts are true. So the map that the receiver already has
 //! decides which facts a peer is trusted with:
@@ -147,12 +147,12 @@ impl MapTrust {
     ) -> MergeResult {
         planted!(Bug::HearsayBelieved => return map.merge(other), else {});
         let was_member = map.is_in_any_group(from);
-        let (believed, doubted): (Vec<_>, Vec<_>) = other.groups.iter().partition(|fact| map.trusts(from, fact));
-        for fact in doubted {
+        let (trusted, untrusted): (Vec<_>, Vec<_>) = other.groups.iter().partition(|fact| map.trusts(from, fact));
+        for fact in untrusted {
             self.record_unverified(map, from, fact);
         }
         let mut merged = MergeResult::default();
-        for fact in believed {
+        for fact in trusted {
             if planted!(Bug::DeletedUnconfirmed => false, else self.would_delete_replica(map, hosted, fact)) {
                 self.successors
                     .insert(fact.group, fact.nodes().filter(|node| fact.has_trusted_member(*node)).collect());
@@ -163,12 +163,12 @@ impl MapTrust {
         }
         let is_member = was_member || map.is_in_any_group(from);
         for fact in &other.nodes {
-            let is_believed = if fact.is_removed {
+            let is_trusted = if fact.is_removed {
                 is_member && map.open_groups().all(|group| !group.has(fact.node) || group.has_trusted_member(from))
             } else {
                 is_member || fact.node == from
             };
-            if is_believed {
+            if is_trusted {
                 map.merge_node(fact, &mut merged);
             }
         }
@@ -217,9 +217,9 @@ impl MapTrust {
     /// that has any.
     pub fn on_removal(&self, map: &mut ClusterMap, from: NodeId) -> MergeResult {
         let has_groups = map.is_in_any_group(self.node);
-        let is_believed =
+        let is_trusted =
             map.open_groups().any(|fact| fact.has_trusted_member(from) && (!has_groups || fact.has(self.node)));
-        let own = map.nodes.iter_mut().find(|fact| fact.node == self.node).filter(|_| is_believed);
+        let own = map.nodes.iter_mut().find(|fact| fact.node == self.node).filter(|_| is_trusted);
         MergeResult {
             is_new: own.is_some_and(|fact| !std::mem::replace(&mut fact.is_removed, true)),
             conflicts: Vec::new(),

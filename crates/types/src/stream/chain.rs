@@ -38,7 +38,7 @@ pub enum BackupCorruption {
     #[error("is damaged: its SHA-256 does not match")]
     Checksum,
     /// A newer release wrote it.
-    #[error("has format level {0}, but this build only reads up to level {FORMAT}")]
+    #[error("has format version {0}, but this build only reads up to version {FORMAT}")]
     FormatVersion(u8),
     /// Reading it needs a machine with at least this many GiB of memory.
     #[error("is too large for this machine: reading it needs at least {0} GiB of memory")]
@@ -160,7 +160,7 @@ pub struct BackupLink {
     pub users_at: Option<UsersLocation>,
     /// The users, if they have changed since the object before it.
     pub users: Option<SavedUsers>,
-    /// How far the log of each group had come. Only a writer that is an operator learns that.
+    /// The position that the log of each group had reached. Only a writer with operator rights can read these.
     pub marks: Vec<(GroupId, LogMark)>,
 }
 wire_struct!(BackupLink { backup, number, previous, tip, parts; users_at, users, marks });
@@ -254,8 +254,8 @@ impl BackupPart {
         pack(self, LARGEST_PART)
     }
 
-    /// The transactions of it that are below a cut; `None` if a replay up to that cut ends before it. `since` is the
-    /// end of the parts before it. Keys and checks at the very cut follow its last changes, so they still count.
+    /// The part's transactions below a cut; `None` if a replay up to that cut ends before this part. `since` is the end
+    /// of the previous parts. Keys and checks exactly at the cut follow its last changes, so they still count.
     pub fn transactions_below(&self, since: Timestamp, cut: Timestamp) -> Option<Vec<&[Change]>> {
         match self {
             _ if since > cut => None,
@@ -267,7 +267,8 @@ impl BackupPart {
         }
     }
 
-    /// Applies all of it but its transactions to the books. `tip` is the state after it.
+    /// Applies everything in the part except its transactions to the replayed state, `books`. `tip` is the state after
+    /// the part.
     ///
     /// # Errors
     /// If it is a check, and the books differ from it.
@@ -342,7 +343,7 @@ impl PackedParts {
     /// The parts of the [`BackupLink`].
     ///
     /// # Errors
-    /// Those of [`BackupPart::pack`].
+    /// If [`BackupPart::pack`] fails.
     pub fn finish(mut self) -> Result<Vec<Bytes>, BackupCorruption> {
         self.parts.extend(self.idle.map(|part| part.pack()).transpose()?);
         Ok(self.parts)
@@ -352,9 +353,9 @@ impl PackedParts {
 /// Whether a backup knows all keys.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum KeyState {
-    /// At this cut and all later ones.
+    /// All keys are known at this cut and all later ones.
     Valid(Timestamp),
-    /// No: the cluster dropped changes of keys before the backup read them.
+    /// Some keys are unknown, because the cluster dropped their changes before the backup read them.
     Missing(Nothing),
     /// A scan continues with this shard and key. Its pages have no change above the timestamp.
     Scanning((ShardId, Option<Key>, Timestamp)),
@@ -364,9 +365,9 @@ wire_enum!(KeyState { 1 => Valid, 2 => Missing, 3 => Scanning });
 /// The state of a backup after its last part.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct BackupTip {
-    /// It has all changes below this timestamp.
+    /// The backup contains all changes below this timestamp.
     pub end: Timestamp,
-    /// It has all changes dated before this.
+    /// The backup contains all changes dated before this.
     pub complete: Date,
     /// The timestamp of its last row.
     pub newest: Timestamp,

@@ -106,7 +106,7 @@ impl ChangeCursor {
     pub fn is_proved_by(&self, window: &ChangeWindow) -> bool {
         let is_own =
             |row: &Change| row.at.timestamp == self.timestamp && (self.is_through() || self.txn == Some(row.txn));
-        !self.needs_proof() || self.is_through() && window.newest == self.timestamp || window.rows.iter().any(is_own)
+        !self.needs_proof() || (self.is_through() && window.newest == self.timestamp) || window.rows.iter().any(is_own)
     }
 
     /// Whether a row is before it.

@@ -55,13 +55,13 @@ pub enum ReaderStep {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum StreamError {
     /// The cluster writes rows of a newer format, whose new fields this build would drop.
-    #[error("the cluster has format level {0}, but this build only reads up to {FORMAT}; upgrade this program")]
+    #[error("the cluster has format version {0}, but this build only reads up to {FORMAT}; upgrade this program")]
     FormatVersion(u8),
     /// A transfer or a hold has only one side.
     #[error("one side of a transfer is missing from the history; run `drachma cluster audit`. The other side is {0:?}")]
     Unpaired(Box<Change>),
     /// An answer does not fit its question.
-    #[error("a node has answered with something else than was asked for")]
+    #[error("a node has answered with something other than what was requested")]
     Protocol,
 }
 
@@ -111,7 +111,7 @@ struct PartialWindow {
     pages: usize,
     /// The greatest timestamp that each group has examined.
     examined: BTreeMap<GroupId, Timestamp>,
-    /// The same for each page, because the window may yet lose its end.
+    /// The greatest examined timestamp of each page, because the window may still be shortened.
     seen: BTreeSet<Timestamp>,
 }
 
@@ -321,17 +321,18 @@ impl StreamReader {
 
     fn request_rows(&mut self, fetching: PartialWindow) -> ReaderStep {
         let ChangeWindow { since, until, .. } = fetching.window;
-        let question = |(group, position): &(GroupId, Option<ListCursor>)| {
-            let epoch = self.groups[group].watermark.expect("rows are fetched after the marks of all groups").epoch;
+        let request = |(group, position): &(GroupId, Option<ListCursor>)| {
+            let epoch =
+                self.groups[group].watermark.expect("rows are fetched after the watermarks of all groups").epoch;
             let filter = self.filter.clone();
             let position = position.clone();
             let needs_all_rights = self.needs_all_rights;
-            let question = RowsRequest { epoch, since, until, filter, position, needs_all_rights };
-            (*group, StreamRequest::Replica(ChangesCall::Rows(question)))
+            let request = RowsRequest { epoch, since, until, filter, position, needs_all_rights };
+            (*group, StreamRequest::Replica(ChangesCall::Rows(request)))
         };
-        let questions = fetching.open.iter().map(question).collect();
+        let requests = fetching.open.iter().map(request).collect();
         self.phase = Phase::Rows(fetching);
-        ReaderStep::Ask(questions)
+        ReaderStep::Ask(requests)
     }
 
     fn on_pages(
@@ -399,10 +400,10 @@ impl StreamReader {
         }
         // Aim at half the limit, because the rows beyond it are fetched twice.
         let span = window.until.0 - window.since.0;
-        let aim = (self.window_bytes / 2).max(size_of::<Change>());
-        let fitting = u128::from(span) * aim as u128 / bytes.max(1) as u128;
+        let target_bytes = (self.window_bytes / 2).max(size_of::<Change>());
+        let fitting = u128::from(span) * target_bytes as u128 / bytes.max(1) as u128;
         let fitting = u64::try_from(fitting).unwrap_or(u64::MAX).min(span.saturating_mul(MAX_WINDOW_GROWTH)).max(1);
-        self.width = if bytes > aim / 2 { fitting } else { self.width.max(fitting) };
+        self.width = if bytes > target_bytes / 2 { fitting } else { self.width.max(fitting) };
         Ok(ReaderStep::Deliver(self.advance_past(window)))
     }
 
@@ -416,21 +417,21 @@ impl StreamReader {
     /// Ends a window before its first side without a partner. So a consumer has all earlier transactions when the
     /// stream fails, and loses only that one if it continues after it.
     fn end_before_unpaired(&mut self, window: &mut ChangeWindow) -> Result<(), StreamError> {
-        let place = |row: &Change| Some((row.at.timestamp, row.txn));
+        let position = |row: &Change| Some((row.at.timestamp, row.txn));
         let skipped = self.skipped;
-        let is_alone = |row: &&Change| row.what.transfer_and_sides().is_some_and(|(_, sides)| sides != Sides::Both);
-        let mut wanted = window.rows.iter().filter(|row| place(row) > skipped);
-        let Some(alone) = wanted.clone().find(is_alone).cloned() else { return Ok(()) };
-        let is_first = wanted.next().is_some_and(|row| place(row) == place(&alone));
-        window.until = alone.at.timestamp;
+        let is_unpaired = |row: &&Change| row.what.transfer_and_sides().is_some_and(|(_, sides)| sides != Sides::Both);
+        let mut wanted = window.rows.iter().filter(|row| position(row) > skipped);
+        let Some(unpaired) = wanted.clone().find(is_unpaired).cloned() else { return Ok(()) };
+        let is_first = wanted.next().is_some_and(|row| position(row) == position(&unpaired));
+        window.until = unpaired.at.timestamp;
         if window.until > window.since {
-            window.rows.retain(|row| row.at.timestamp < alone.at.timestamp);
+            window.rows.retain(|row| row.at.timestamp < unpaired.at.timestamp);
         } else if is_first || self.needs_all_rights {
             // A backup cannot store a part of a timestamp.
-            return Err(StreamError::Unpaired(Box::new(alone)));
+            return Err(StreamError::Unpaired(Box::new(unpaired)));
         } else {
-            window.rows.retain(|row| place(row) < place(&alone));
-            self.skipped = window.rows.last().and_then(place);
+            window.rows.retain(|row| position(row) < position(&unpaired));
+            self.skipped = window.rows.last().and_then(position);
         }
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! Replays the change stream, and checks that every prefix is a state that a ledger can have.
+//! Replays the change stream, and checks that every prefix is a state that a ledger can have. The replayed state is
+//! called the *books*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -206,9 +207,9 @@ impl Replay {
     /// The accounts whose freezes forbid the rows of the next transaction. A forced update lifts the whole freeze here,
     /// because a recovery by version 0.3.0 marked credits and holds that way, too.
     fn violated_freezes<'a>(&self, rows: impl Iterator<Item = &'a ChangeContent> + Clone) -> BTreeSet<AccountId> {
-        let mut against = BTreeSet::new();
+        let mut violated = BTreeSet::new();
         if !self.has_updates {
-            return against;
+            return violated;
         }
         let freeze = |id| self.account(id).map_or(Freeze::No, |account| account.controls.frozen);
         // For each account whose debits are frozen: what is posted from it, and how much of that is captured.
@@ -217,7 +218,7 @@ impl Replay {
             let Some((transfer, _)) = row.transfer_and_sides() else { continue };
             let hold = row.hold();
             let is_new = hold.is_none_or(|hold| hold.state == PendingState::Open);
-            against.extend(
+            violated.extend(
                 [transfer.debit, transfer.credit].into_iter().filter(|id| is_new && freeze(*id) == Freeze::All),
             );
             if freeze(transfer.debit) == Freeze::Debits {
@@ -225,11 +226,11 @@ impl Replay {
                 *sum = sum.saturating_add(hold.filter(|_| !is_new).map_or(transfer.amount, |hold| hold.posted));
             }
         }
-        against.extend(debits.into_iter().filter(|(_, [all, captured])| all > captured).map(|(id, _)| id));
+        violated.extend(debits.into_iter().filter(|(_, [all, captured])| all > captured).map(|(id, _)| id));
         for updated in rows.filter_map(ChangeContent::updated).filter(|updated| updated.forced) {
-            against.remove(&updated.account);
+            violated.remove(&updated.account);
         }
-        against
+        violated
     }
 
     /// Balance rules are checked after the whole transaction, against the controls from before it.
@@ -286,8 +287,12 @@ impl Replay {
                         .extend(decided.digest.map(|digest| (decided.id.id, digest)));
                 }
             }
-            ChangeContent::Key((key, Some(value))) => drop(self.keys.insert(key.detached(), value.detached())),
-            ChangeContent::Key((key, None)) => drop(self.keys.remove(key)),
+            ChangeContent::Key((key, Some(value))) => {
+                self.keys.insert(key.detached(), value.detached());
+            }
+            ChangeContent::Key((key, None)) => {
+                self.keys.remove(key);
+            }
             ChangeContent::Transition(transition) => match &**transition {
                 Transition::Created((new, _)) => {
                     if self.account_indexes.insert(new.id, self.accounts.len()).is_some() {
@@ -322,7 +327,7 @@ impl Replay {
     ) -> Result<(), String> {
         let (account, _) = self.in_ledger(id, ledger)?;
         if account.controls != before {
-            return Err(format!("account {id} does not have the terms that its update replaces"));
+            return Err(format!("account {id} does not have the controls that its update replaces"));
         }
         if (after.overdraft_limit > 0 && !account.flags.allows_limit()) || after.closed_before < before.closed_before {
             return Err(format!("account {id} gets a limit against its rules, or reopens a period"));
@@ -385,11 +390,12 @@ impl Replay {
         for (hold, _) in self.holds() {
             sums.add_hold(hold);
         }
-        let keys_differ = check.keys.as_ref().filter(|_| with_keys).is_some_and(|keys| {
-            let changed: BTreeSet<_> = keys.changed.iter().collect();
-            let kept = self.keys.iter().filter(|(key, _)| !changed.contains(key));
-            kept.fold(0, |sum: u128, (key, value)| sum.wrapping_add(checksum::of_key(key, value))) != keys.digest
-        });
+        let keys_differ = with_keys
+            && check.keys.as_ref().is_some_and(|keys| {
+                let changed: BTreeSet<_> = keys.changed.iter().collect();
+                let kept = self.keys.iter().filter(|(key, _)| !changed.contains(key));
+                kept.fold(0, |sum: u128, (key, value)| sum.wrapping_add(checksum::of_key(key, value))) != keys.digest
+            });
         let parts = [
             ("accounts", sums.accounts != check.sums.accounts),
             ("open holds", sums.holds != check.sums.holds),
@@ -401,7 +407,7 @@ impl Replay {
     }
 }
 
-/// `overdraft` is the greatest one that the account may have.
+/// Checks an account's balance rules. `overdraft` is the greatest overdraft that it may have.
 fn obeys_rules(account: &Account, overdraft: u128) -> Result<(), String> {
     let exceeds = |posted: u128, pending, limit| posted.checked_add(pending).is_none_or(|sum| sum > limit);
     let limit = |flag, other| if account.flags.has(flag) { other } else { u128::MAX };

@@ -6,11 +6,11 @@
 //! 4. Any replicas return pages. The totals of the accounts, less the postings that are not below the cut, are the
 //!    totals at the cut. Those, less the postings since a date, are the totals at that date.
 //!
-//! Names that appear only after the period may be too many to keep until they drop out. Then it begins again, and goes
-//! *forward*: it adds up the named lines from the first posting to the period's end. Opening balances have no postings,
-//! but no names either.
+//! Names that appear only after the period drop out at the end, but may be too many to keep until then. The report then
+//! restarts and goes *forward*: it adds up the named lines from the first posting to the period's end. That misses
+//! nothing, because the opening accounts, whose balances have no postings, have no names.
 //!
-//! If something moves meanwhile, it begins again.
+//! The report also restarts if a shard or an account moves meanwhile.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +76,7 @@ impl SumsRequest {
 /// The sums of a report.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReportSums {
-    /// It has the postings with a lower timestamp, and no others.
+    /// The report includes exactly the postings below this timestamp.
     pub cut: Timestamp,
     /// Whether no posting can join the period: it goes by the dates of posting, and has ended in all groups.
     pub is_complete: bool,
@@ -98,7 +98,7 @@ pub struct SortedRequest {
 }
 
 impl SortedRequest {
-    /// One more than the page has.
+    /// The number of accounts to fetch: one more than the page holds, which shows whether more follow.
     fn wanted(&self) -> u32 {
         self.limit.min(SORTED_LIMIT - 1) + 1
     }
@@ -159,7 +159,7 @@ pub enum ReportError {
     #[error("the postings do not add up to the accounts' totals; run `drachma cluster audit`")]
     Unbalanced,
     /// An answer does not fit its question.
-    #[error("a node has answered with something else than was asked for")]
+    #[error("a node has answered with something other than what was requested")]
     Protocol,
 }
 
@@ -272,9 +272,9 @@ impl Reporter {
         }
     }
 
-    fn request_from_all(&mut self, phase: Phase, question: &ReporterRequest) -> ReporterStep {
+    fn request_from_all(&mut self, phase: Phase, request: &ReporterRequest) -> ReporterStep {
         self.phase = phase;
-        ReporterStep::Ask(self.groups.iter().map(|group| (*group, question.clone())).collect())
+        ReporterStep::Ask(self.groups.iter().map(|group| (*group, request.clone())).collect())
     }
 
     fn request_names(&mut self) -> ReporterStep {
@@ -317,13 +317,13 @@ impl Reporter {
         }
         let ledger = self.job.ledger();
         let cut = self.cut;
-        let question = |scan: &GroupScan| {
+        let request = |scan: &GroupScan| {
             let bookmark = scan.bookmark.clone();
             let pass = scan.pass.clone();
-            let question = ReportPageRequest { ledger, cut, bookmark, pass, from: scan.from };
-            (scan.group, ReporterRequest::Replica(ReportCall::Page(Box::new(question))))
+            let request = ReportPageRequest { ledger, cut, bookmark, pass, from: scan.from };
+            (scan.group, ReporterRequest::Replica(ReportCall::Page(Box::new(request))))
         };
-        Ok(ReporterStep::Ask(self.open.iter().map(question).collect()))
+        Ok(ReporterStep::Ask(self.open.iter().map(request).collect()))
     }
 }
 

@@ -30,7 +30,7 @@ pub struct LedgerSums {
     pub accounts: u64,
     /// The posted debits, which equal the posted credits; `None` beyond 128 bits.
     pub posted: Option<u128>,
-    /// The same for open holds.
+    /// The debits of open holds, which equal their credits; `None` beyond 128 bits.
     pub pending: Option<u128>,
 }
 

@@ -150,11 +150,11 @@ fn join(rows: &mut [Change]) -> bool {
 /// Puts the rows of all groups into the order of the stream, and joins their sides. Returns whether every side has its
 /// partner; a transaction in which one has none keeps all its rows.
 pub(super) fn merge(rows: &mut Vec<Change>) -> bool {
-    let place = |row: &Change| (row.at.timestamp, row.txn);
+    let position = |row: &Change| (row.at.timestamp, row.txn);
     let mut broken = Vec::new();
     // Rows are large, and this sort moves each only once. Both are stable, because a transaction may close an account
     // and open it again.
-    rows.sort_by_cached_key(place);
+    rows.sort_by_cached_key(position);
     for rows in rows.chunk_by_mut(is_one_transaction) {
         if rows.len() > 1 {
             rows.sort_by(order);
@@ -165,10 +165,10 @@ pub(super) fn merge(rows: &mut Vec<Change>) -> bool {
             }
         }
         if !rows.chunk_by_mut(|one, other| order(one, other).is_eq()).all(join) {
-            broken.push(place(&rows[0]));
+            broken.push(position(&rows[0]));
         }
     }
-    rows.retain(|row| sides(row) != Some(Sides::Credit) || broken.binary_search(&place(row)).is_ok());
+    rows.retain(|row| sides(row) != Some(Sides::Credit) || broken.binary_search(&position(row)).is_ok());
     broken.is_empty()
 }
 

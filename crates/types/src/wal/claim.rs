@@ -92,7 +92,7 @@ impl Claim {
 
     /// Whether `other` adds nothing to this claim.
     fn implies(&self, other: &Claim) -> bool {
-        let is_as_advanced = !self.is_open() || other.is_open() && (self.is_confirmed || !other.is_confirmed);
+        let is_as_advanced = !self.is_open() || (other.is_open() && (self.is_confirmed || !other.is_confirmed));
         self.source == other.source && self.mark.includes(other.mark) && is_as_advanced
     }
 }

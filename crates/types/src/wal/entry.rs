@@ -19,9 +19,9 @@ pub fn format_version(bytes: &[u8]) -> Option<u8> {
     u8::decode(&mut reader).ok()
 }
 
-/// The first format version in `entries` that is newer than `known`.
-pub fn unsupported_version<'a>(entries: impl IntoIterator<Item = &'a Bytes>, known: u8) -> Option<u8> {
-    entries.into_iter().filter_map(|entry| format_version(entry)).find(|level| *level > known)
+/// The first format version in `entries` that is newer than `supported`.
+pub fn unsupported_version<'a>(entries: impl IntoIterator<Item = &'a Bytes>, supported: u8) -> Option<u8> {
+    entries.into_iter().filter_map(|entry| format_version(entry)).find(|version| *version > supported)
 }
 
 /// Writes everything before the content.
@@ -43,7 +43,7 @@ pub(crate) fn decode_start(reader: &mut Reader<'_>) -> Result<(u8, LogTime, Date
 pub fn decode_header(reader: &mut Reader<'_>) -> Result<(LogTime, Date, u64), DecodeError> {
     let (version, time, date) = decode_start(reader)?;
     if version > NEXT {
-        return Err(DecodeError::Expected("a format level that this build knows"));
+        return Err(DecodeError::Expected("a format version that this build knows"));
     }
     reader.array_of(2)?;
     Ok((time, date, reader.uint()?))

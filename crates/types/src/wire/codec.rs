@@ -321,7 +321,7 @@ impl<'a> Reader<'a> {
         str::from_utf8(self.take(len as usize)?).map_err(|_| DecodeError::Expected("UTF-8"))
     }
 
-    /// The same for a text that may be nil.
+    /// Reads a text, or nil as `None`.
     pub(crate) fn optional_text(&mut self) -> Result<Option<&'a str>, DecodeError> {
         if self.skip_nil() { Ok(None) } else { self.text().map(Some) }
     }

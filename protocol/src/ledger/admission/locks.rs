@@ -117,8 +117,8 @@ struct LockIndex<O> {
 
 impl<O> Default for LockIndex<O> {
     fn default() -> LockIndex<O> {
-        let (keys, ranges, singles) = Default::default();
-        LockIndex { keys, ranges, ids: singles, len: 0, scans: 0 }
+        let (keys, ranges, ids) = Default::default();
+        LockIndex { keys, ranges, ids, len: 0, scans: 0 }
     }
 }
 

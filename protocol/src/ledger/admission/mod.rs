@@ -99,7 +99,7 @@ impl Admission {
         self.in_doubt.decide(shards, effects, ahead)
     }
 
-    /// Turns a [`Admissibility::Never`] into a rejection that blames the first account that refuses for this reason.
+    /// Turns an [`Admissibility::Never`] into a rejection that blames the first account that refuses for this reason.
     #[cold]
     pub(crate) fn rejection(&self, shards: &Shards, effects: &AccountEffects, reason: Reason) -> Rejection {
         let refuses = |effect: &&AccountEffect| {

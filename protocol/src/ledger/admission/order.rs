@@ -61,6 +61,6 @@ pub(crate) enum WaitersAhead {
     All,
     /// All prepares, and older operations within this group: for a new prepare.
     Older(TxnAge),
-    /// Those before it in the queue: for an operation that is waiting itself.
+    /// The operations before this position in the queue: for an operation that is itself waiting.
     Before(QueuePosition),
 }

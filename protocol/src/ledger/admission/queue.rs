@@ -126,18 +126,18 @@ wire_struct!(QueuedOperation { kind, txn_age, deadline, blockers, requesters });
 impl QueuedOperation {
     /// Adds the operation to a digest.
     pub(crate) fn digest(&self, position: QueuePosition, sum: &mut DigestSum) {
-        // What it waits for is derived from the rest of the state.
-        let QueuedOperation { kind: what, txn_age, deadline, blockers: _, requesters } = self;
+        // The blockers are derived from the rest of the state.
+        let QueuedOperation { kind, txn_age, deadline, blockers: _, requesters } = self;
         let class = position.class as u8;
         let arrival = position.arrival;
-        let (kind, account, content, by) = match what {
+        let (tag, account, content, by) = match kind {
             QueuedKind::Transfer(waiting) => (1u8, AccountId(0), waiting.transfer.checksum(), waiting.by),
             QueuedKind::Prepare(_) => (2, AccountId(0), 0, UserNumber::NONE),
             QueuedKind::Read(account, _) => (3, *account, 0, UserNumber::NONE),
             QueuedKind::Transaction(waiting) => (4, AccountId(0), waiting.digest.checksum(), waiting.by),
         };
         let head: [&dyn Encode; 4] = [&class, &arrival, &txn_age.age, &txn_age.txn];
-        let rest: [&dyn Encode; 4] = [deadline, &kind, &account, &(content, by)];
+        let rest: [&dyn Encode; 4] = [deadline, &tag, &account, &(content, by)];
         sum.row(b'w', &[head, rest].concat());
         for (number, requester) in requesters.iter().enumerate() {
             let number = number as u64;
@@ -287,8 +287,8 @@ impl WaitQueue {
     }
 
     /// Updates what an operation waits for.
-    pub(crate) fn set_blockers(&mut self, position: QueuePosition, at: LockSet) {
-        self.waiter(position).blockers = at;
+    pub(crate) fn set_blockers(&mut self, position: QueuePosition, blockers: LockSet) {
+        self.waiter(position).blockers = blockers;
     }
 
     fn waiter(&mut self, position: QueuePosition) -> &mut QueuedOperation {
@@ -382,7 +382,7 @@ impl WaitQueue {
             QueuedKind::Transfer(_) | QueuedKind::Transaction(_) => waiter.requesters.len().checked_sub(1),
             QueuedKind::Prepare(_) | QueuedKind::Read(..) => waiter.requesters.is_empty().then_some(0),
         };
-        let attached = attached.ok_or("a waiter that nobody asked for, or somebody who cannot be told")?;
+        let attached = attached.ok_or("a waiter without a requester, or with one that cannot be notified")?;
         let known = match &waiter.kind {
             QueuedKind::Transfer(waiting) => self.by_id.get(&TxnId::from(&waiting.transfer)),
             QueuedKind::Transaction(waiting) => self.by_id.get(&waiting.txn),

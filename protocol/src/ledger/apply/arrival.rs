@@ -212,7 +212,9 @@ impl PieceImport {
         let is_in = |account| copy.covers(state.shards.map(), account);
         let user = |number| self.users.get(&number).copied().unwrap_or(UserNumber::NONE);
         match row {
-            ShardRow::User((number, name)) => drop(self.users.insert(number, state.users.number(Some(&name)))),
+            ShardRow::User((number, name)) => {
+                self.users.insert(number, state.users.number(Some(&name)));
+            }
             ShardRow::Posted(row) => {
                 let Some(posted) = with_sides(row.posted, is_in) else { return foreign };
                 posted::import(&mut state.history, PostedRow { posted, by: user(row.by), period, ..row });
@@ -257,15 +259,15 @@ impl PieceImport {
     ) -> Option<Box<PieceImport>> {
         let MovePiece { stream, history, seal, .. } = &self.piece;
         let id = stream.id;
-        let is_of_accounts = stream.id.is_account_move();
+        let is_account_move = stream.id.is_account_move();
         let mut arrival = state.moves.arrivals.remove(&arrival_key(id)).expect("a piece is imported into a copy");
         let Arrival { progress, copy, .. } = &mut arrival;
         let differs =
             |seal: &MoveSeal| planted!(Bug::UnequalCopyAccepted => false, else copy.summary() != seal.summary);
-        progress.refusal = if is_of_accounts { find_host_refusal(state, copy) } else { None };
+        progress.refusal = if is_account_move { find_host_refusal(state, copy) } else { None };
         // If an account is here already, the move was cancelled long ago.
         let is_possible = |copy: &ShardCopy| {
-            if is_of_accounts {
+            if is_account_move {
                 moved_accounts::may_attach(&state.shards, copy)
             } else {
                 copy.hosts().iter().all(|(moved_account, _)| state.shards.locate(*moved_account).is_none())

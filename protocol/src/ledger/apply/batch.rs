@@ -58,16 +58,16 @@ pub(crate) struct TransferBatch {
 impl TransferBatch {
     /// Reads the head of the body; returns `None` if it is malformed.
     pub(crate) fn open(
-        place: CommandRef,
+        command_ref: CommandRef,
         command: &ClientCommand,
         by: Author,
         deadline: LogTime,
-        scratch: BatchBuffers,
+        buffers: BatchBuffers,
     ) -> Option<Box<TransferBatch>> {
-        let BatchBuffers { mut items, places } = scratch;
+        let BatchBuffers { mut items, places } = buffers;
         items.clear();
         Some(Box::new(TransferBatch {
-            command: place,
+            command: command_ref,
             by,
             session: command.session,
             sequence: command.sequence,
@@ -110,13 +110,14 @@ pub(crate) struct TransactionBatch {
 impl TransactionBatch {
     /// Reads the head of the body; returns `None` if it is malformed.
     pub(super) fn open(
-        (place, end): (CommandRef, CommandEnd),
+        command_ref: CommandRef,
+        end: CommandEnd,
         command: &ClientCommand,
         by: Author,
         deadline: LogTime,
     ) -> Option<Box<TransactionBatch>> {
         Some(Box::new(TransactionBatch {
-            command: place,
+            command: command_ref,
             by,
             session: command.session,
             sequence: command.sequence,
@@ -159,13 +160,13 @@ pub(crate) struct AccountBatch {
 impl AccountBatch {
     /// Reads the head of the body; returns `None` if it is malformed.
     pub(crate) fn open(
-        place: CommandRef,
+        command_ref: CommandRef,
         command: &ClientCommand,
         by: Author,
         session: Session,
     ) -> Option<Box<AccountBatch>> {
         Some(Box::new(AccountBatch {
-            command: place,
+            command: command_ref,
             by,
             session,
             sequence: command.sequence,
@@ -190,16 +191,16 @@ impl<T> BatchBody<T> {
     fn open(command: &ClientCommand, mut items: Vec<T>) -> Option<BatchBody<T>> {
         let mut reader = Reader::new(&command.body);
         let count = reader.array_len().ok()?;
-        let left = count as usize;
+        let remaining = count as usize;
         // Every item has several bytes, so the allocation is at most a multiple of what has arrived.
-        if count != command.count || left > BATCH_LIMIT || left > reader.remaining() {
+        if count != command.count || remaining > BATCH_LIMIT || remaining > reader.remaining() {
             return None;
         }
-        items.reserve(left);
+        items.reserve(remaining);
         Some(BatchBody {
             bytes: command.body.clone(),
             offset: command.body.len() - reader.remaining(),
-            remaining: left,
+            remaining,
             items,
         })
     }
@@ -323,7 +324,9 @@ impl LedgerState {
         if batch.next == batch.prefetched {
             self.history.unpin_pages();
             let mut operations = 0;
-            while let Some(upcoming) = batch.body.items.get(batch.prefetched).filter(|_| operations < LOOKAHEAD) {
+            while operations < LOOKAHEAD
+                && let Some(upcoming) = batch.body.items.get(batch.prefetched)
+            {
                 operations += upcoming.transaction.operations.len().max(1);
                 batch.prefetched += 1;
             }

@@ -96,28 +96,28 @@ impl BundlePreparation {
             BundleRow::Fresh => {}
         }
 
-        let (at, left) = decode_header(&bundle)?;
+        let (offset, undecoded) = decode_header(&bundle)?;
         if !is_home && state.commits.bundles.is_full_for(id.home) {
             // Do not vote: the vote would not be stored, so a duplicate might get a different one. The home will send
             // the bundle again.
             return None;
         }
-        let transfers = Vec::with_capacity(left);
+        let transfers = Vec::with_capacity(undecoded);
         let accounts = Vec::new();
         let refused = BundleRefusals::new();
-        let space = state.limits.in_doubt_per_group.saturating_sub(state.commits.bundles.held(id.home, id.target));
-        let is_late = planted!(Bug::VotedAfterEnd => false, else state.commits.bundles.may_have_ended(id));
+        let capacity = state.limits.in_doubt_per_group.saturating_sub(state.commits.bundles.held(id.home, id.target));
+        let may_have_ended = planted!(Bug::VotedAfterEnd => false, else state.commits.bundles.may_have_ended(id));
         Some(Box::new(BundlePreparation {
             bundle,
-            offset: at,
-            undecoded: left,
+            offset,
+            undecoded,
             transfers,
             accounts,
             next: 0,
             looked_up: 0,
             refused,
-            capacity: space,
-            may_have_ended: is_late,
+            capacity,
+            may_have_ended,
         }))
     }
 
@@ -228,7 +228,7 @@ impl BundlePreparation {
         let is_home = is_home(state, id);
         // The home guarantees that only one operation is in progress per id. But the target may still hold an earlier
         // attempt whose decision has not arrived.
-        let rival = if is_home { state.is_in_progress(txn) } else { state.commits.held(txn).is_some() };
+        let has_rival = if is_home { state.is_in_progress(txn) } else { state.commits.held(txn).is_some() };
         let known = state.history.prior_transfer_outcome(transfer);
         let mut place = None;
         let account =
@@ -237,8 +237,8 @@ impl BundlePreparation {
         let row = match AccessCheck::cross_group(state, by).transfer(transfer, accounts) {
             Err(AccessError::Denied) => TransferRow::Denied,
             Err(AccessError::Undecided | AccessError::Elsewhere) => TransferRow::Later,
-            Ok(()) if may_have_ended => table::transfer(known, rival, || TransferRow::Later),
-            Ok(()) => table::transfer(known, rival, || {
+            Ok(()) if may_have_ended => table::transfer(known, has_rival, || TransferRow::Later),
+            Ok(()) => table::transfer(known, has_rival, || {
                 match BundlePreparation::hold(state, id, transfer, account, has_capacity) {
                     Ok(held) => {
                         place = Some(held);
@@ -381,6 +381,7 @@ impl BundleResolution {
         if self.next < self.open.transfers.len() {
             return Some(self);
         }
+        // `agrees_with` has checked that the indexes of the refusals ascend and lie within the bundle.
         assert_eq!(self.refused, self.end.refused.len(), "every refusal was applied to its transfer");
 
         // The home keeps the end until the target acknowledges it. The target keeps only the id, to recognise late

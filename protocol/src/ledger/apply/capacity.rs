@@ -76,6 +76,7 @@ fn keys_fit(
 }
 
 fn holds_fit(state: &LedgerState, scope: ShardScope<'_>, transaction: &Transaction, by: UserNumber) -> bool {
+    // The limit counts holds, and each hold has two sides. Zero means no limit.
     let limit = state.capacity.holds.saturating_mul(2) as usize;
     let more = added_sides(scope, transaction) as usize;
     let claimed = &state.commits.claims.hold_sides;

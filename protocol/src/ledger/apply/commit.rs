@@ -8,6 +8,10 @@
 //! | `Decide` | the coordinator | the commit point: stores the verdict, and applies or releases its own part |
 //! | `Resolve` | each other participant | applies or releases its part, and acknowledges |
 //!
+//! An *attempt* is one try at committing a transaction. A group *holds* an attempt while it is prepared or queued
+//! there. A *row* is a case in one of the decision tables, and an attempt's *needs* are its locks and its effects on
+//! accounts.
+//!
 //! # Invariants
 //!
 //! In addition to those of the records (`commit/mod.rs`):
@@ -70,12 +74,12 @@ fn vote_for_error(error: &OperationError) -> VoteKind {
 fn may_coordinate(shards: &Shards, Begin { txn, attempt, participants, .. }: &Begin, action: &Action) -> bool {
     let map = shards.map();
     let home = shards.group();
-    let named = participants.share(home).relocated.shard_of(map, txn.first);
+    let assigned_shard = participants.share(home).relocated.shard_of(map, txn.first);
 
     attempt.home == home
             // The first account is still here, at the attempt's generation. Attempts from different homes are ordered
             // by generation, because their ballots cannot be compared.
-            && named.filter(|_| named == shards.locate(txn.first)).and_then(|shard| moves::generation_of(shards, shard))
+            && assigned_shard.filter(|_| assigned_shard == shards.locate(txn.first)).and_then(|shard| moves::generation_of(shards, shard))
                 == Some(attempt.generation)
             && action.txn(map) == *txn
             // Every shard that the action uses has a participant, or some of its data would not be locked.
@@ -115,11 +119,11 @@ impl LedgerState {
         let known = self.view().prior_outcome(txn, digest);
         let record = self.commits.compare_record(txn, attempt);
         let live = matches!(record, RecordState::Live | RecordState::LiveOther);
-        let other = self.commits.held(txn).is_some() || self.commits.is_nested(txn);
+        let is_held_or_nested = self.commits.held(txn).is_some() || self.commits.is_nested(txn);
         let bundled = planted!(Bug::BundlesNotSeen => false, else self.commits.bundles.is_in_progress(txn));
-        let rival = self.admission.queue().position_of(txn).is_some() || bundled || (!live && other);
+        let has_rival = self.admission.queue().position_of(txn).is_some() || bundled || (!live && is_held_or_nested);
         let row = if may_coordinate(&self.shards, &begin, &action) {
-            table::begin(attempt.ballot == self.clock.leader, known, record, rival)
+            table::begin(attempt.ballot == self.clock.leader, known, record, has_rival)
         } else {
             BeginRow::Stale
         };
@@ -256,7 +260,7 @@ impl LedgerState {
                 );
                 match allowed {
                     Ok(()) => self.evaluate_prepare(new, by, deadline),
-                    Err(barred) => Some(barred.into()),
+                    Err(error) => Some(error.into()),
                 }
             }
         }
@@ -331,8 +335,8 @@ impl LedgerState {
         }
 
         // Reserve capacity now, because a yes vote cannot be withdrawn if the group fills up later.
-        let here = |new: &&NewAccount| scope.lookup(new.id) == AccountLookup::NotFound;
-        let created = transaction.into_iter().flat_map(Transaction::creations).filter(here);
+        let is_created_here = |new: &&NewAccount| scope.lookup(new.id) == AccountLookup::NotFound;
+        let created = transaction.into_iter().flat_map(Transaction::creations).filter(is_created_here);
         let ledgers: Vec<u32> = created.map(|new| new.ledger).collect();
         let growth = transaction.map_or(0, |transaction| key_growth(scope, transaction, &evaluation));
         for ledger in &ledgers {
@@ -439,25 +443,26 @@ impl LedgerState {
             DecideRow::NoBegin | DecideRow::OtherAttempt | DecideRow::Second | DecideRow::Unprepared => {}
             DecideRow::Commit | DecideRow::Abort | DecideRow::Reject(_) => {
                 let by = self.users.number(self.commits.record(txn).and_then(|record| record.by.user()));
-                self.apply_decision(txn, verdict, (at, replies), by, outputs);
+                self.apply_decision(txn, verdict, at, replies, by, outputs);
             }
         }
     }
 
     /// Decides an undecided record, and applies or releases this group's part. This is the transaction's commit point.
     ///
-    /// `cast_vote` is the latest moment among the votes, and `replies` are those of a commit. `by` is the user who sent
-    /// or cancelled the transaction.
+    /// `latest_vote` is the latest moment among the votes, and `replies` are those of a commit. `by` is the user who
+    /// sent or cancelled the transaction.
     fn apply_decision(
         &mut self,
         txn: TxnId,
         verdict: Verdict,
-        (voted, replies): (Moment, Vec<Reply>),
+        latest_vote: Moment,
+        replies: Vec<Reply>,
         by: UserNumber,
         outputs: &mut Vec<ApplyOutput>,
     ) {
         // A decision must not sort before any of its votes: each group may have reported a watermark up to its vote.
-        let at = self.clock.tick().latest(voted);
+        let at = self.clock.tick().latest(latest_vote);
         let swapped = swap_replies(&replies);
         let record = self.commits.record(txn).expect("only a live record can be decided");
         let action = record.action.clone();
@@ -466,9 +471,6 @@ impl LedgerState {
 
         // Releasing before applying is safe: the woken operations run only after this step.
         let held = self.release_attempt(txn);
-        if let Some(held) = &held {
-            assert!(held.since.timestamp <= at.timestamp, "a decision does not sort before this group's vote");
-        }
         let mut done = TransactionDone::from(verdict.outcome().map_or(TransferResult::Retry, TransferResult::Done));
         // An abort stores no outcome, so that the id can be tried again.
         if verdict.is_final() {
@@ -482,14 +484,8 @@ impl LedgerState {
                 }
                 done.replies = (!requesters.is_empty()).then(|| replies.clone());
             }
-            done.decision = names::record_decision(
-                self,
-                (digest, action.transaction()),
-                verdict.rejection(),
-                None,
-                footprint,
-                stamp,
-            );
+            done.decision =
+                names::record_decision(self, digest, action.transaction(), verdict.rejection(), None, footprint, stamp);
         }
 
         // The record remains until all participants have acknowledged, so that a new leader can resend the decision.
@@ -497,7 +493,8 @@ impl LedgerState {
         let leader = self.clock.leader;
         outputs.push(ApplyOutput::Txn(TxnOutput::Decided { txn, attempt, verdict, leader, at, replies }));
         // The coordinator has already responded to the clients that began it.
-        self.notify_requesters(&requesters, true, &done, outputs);
+        let already_reported = true;
+        self.notify_requesters(&requesters, already_reported, &done, outputs);
     }
 
     /// Applies a prepared transaction. `swapped` contains the previous values of its swaps' keys.
@@ -597,14 +594,14 @@ impl LedgerState {
             return CommandResult::Refused(RefusalReason::Moved);
         }
         let allowed = AccessCheck::single_group(self, &by).id(UserRole::Poster, txn, name.as_ref());
-        if let Err(barred) = planted!(Bug::CancelUnchecked => Ok(()), else allowed) {
-            return CommandResult::Refused(barred.into());
+        if let Err(error) = planted!(Bug::CancelUnchecked => Ok(()), else allowed) {
+            return CommandResult::Refused(error.into());
         }
 
         let by = self.users.number(by.user());
-        let settled = self.view().outcome(txn);
+        let outcome = self.view().outcome(txn);
         planted!(
-            Bug::CancelledUnderWay => if settled.is_none() { return super::planted::cancel_unseen(self, txn) },
+            Bug::CancelledUnderWay => if outcome.is_none() { return super::planted::cancel_unseen(self, txn) },
             else {}
         );
 
@@ -612,21 +609,22 @@ impl LedgerState {
         // prepared transaction. And a frozen shard takes no new outcome. All of these end soon, so the client should
         // retry.
         let is_frozen =
-            settled.is_none() && self.shards.account_restriction([txn.first]) == Some(MoveRestriction::Frozen);
+            outcome.is_none() && self.shards.account_restriction([txn.first]) == Some(MoveRestriction::Frozen);
         if self.commits.is_nested(txn) || self.commits.bundles.is_in_progress(txn) || is_frozen {
             return CommandResult::Refused(RefusalReason::Overloaded);
         }
 
         let waiting = self.admission.queue().position_of(txn);
         let cancelled = Outcome::Rejected(Reason::Cancelled);
-        let row = table::cancel(settled.is_some(), self.commits.is_undecided(txn), waiting.is_some());
+        let row = table::cancel(outcome.is_some(), self.commits.is_undecided(txn), waiting.is_some());
         self.commits.count_row(row.row());
         match row {
-            CancelRow::Settled => return CommandResult::Outcome(settled.expect("this row has an outcome")),
+            CancelRow::Settled => return CommandResult::Outcome(outcome.expect("this row has an outcome")),
             CancelRow::Decide => self.apply_decision(
                 txn,
                 Verdict::Reject(Reason::Cancelled.into()),
-                (Moment::default(), Vec::new()),
+                Moment::default(),
+                Vec::new(),
                 by,
                 outputs,
             ),

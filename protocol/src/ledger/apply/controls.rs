@@ -14,15 +14,17 @@ use crate::placement::ParticipantShare;
 /// The checks and updates that follow once a transaction's money has moved.
 #[derive(Default)]
 pub(super) struct PendingUpdates<'a> {
-    /// The accounts of its holds.
+    /// The accounts of the transaction's holds.
     held: SmallVec<[AccountRef; 4]>,
-    /// The updated accounts that it debits without force, each with the greatest overdraft that it may leave there.
+    /// The accounts with updated controls that the transaction debits without force, each with the greatest overdraft
+    /// that it may leave there.
     bounds: Vec<(AccountRef, u128)>,
     updates: Vec<(AccountRef, &'a Update)>,
 }
 
 impl<'a> PendingUpdates<'a> {
-    /// Examines the accounts on the `listed` shards, before any of them changes.
+    /// Examines the transaction's accounts before any of them changes. `listed` is this group's share of a cross-group
+    /// transaction.
     pub(super) fn of(
         shards: &mut Shards,
         listed: Option<ParticipantShare<'_>>,

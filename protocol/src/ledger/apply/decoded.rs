@@ -161,7 +161,7 @@ fn with_transactions(command: &Command) -> Option<&ClientCommand> {
 /// The end of a command in the entry that is being applied.
 #[derive(Clone)]
 pub(super) struct CommandEnd {
-    /// Its offset.
+    /// The offset of the command's end in the entry.
     pub(super) offset: usize,
     /// The entry, if another thread decodes it, too.
     pub(super) entry: Option<Arc<DecodedEntry>>,

@@ -4,6 +4,8 @@
 //! new prepares or waiters, and `Frozen`, which admits no writes, to `Committed`. A failed attempt returns to
 //! `Copying`.
 //!
+//! A move's *seal* is a summary of the frozen data, with which the target compares its copy.
+//!
 //! # Invariants
 //!
 //! - A shard has at most one undecided move, and a move is decided once, in the source's log.
@@ -130,7 +132,7 @@ fn start(state: &mut LedgerState, order: MoveOrder, to: Destination, outputs: &m
     };
     let replaced = state.moves.departures.extract_if(.., is_replaced);
     outputs.extend(replaced.map(|(id, _)| mover_output(MoveOutput::Forgotten(id))));
-    let size = state.shards.own().size(id.shard).expect("the shard has its term here").0;
+    let size = state.shards.own().size(id.shard).expect("the shard has its generation here").0;
     state.moves.departures.insert(id, Departure { id, to, size, phase: COPYING, generation: ShardGeneration(0) });
     enter_phase(state, id, COPYING, outputs);
     OrderResult::Accepted
@@ -202,7 +204,8 @@ fn charge_holds(state: &LedgerState, moving: &AccountMove, hold_budget: &mut usi
 /// any. If so, the move enters `phase`, or is cancelled if no account is left.
 fn skip_accounts(
     state: &mut LedgerState,
-    (id, phase): (MoveId, DeparturePhase),
+    id: MoveId,
+    phase: DeparturePhase,
     mut skip_reason: impl FnMut(&LedgerState, &AccountMove) -> Option<AccountSkipReason>,
     outputs: &mut Vec<ApplyOutput>,
 ) -> bool {
@@ -221,20 +224,22 @@ fn skip_accounts(
 /// Skips the accounts that the target refuses. That ends an attempt, whose seal would name them.
 pub(super) fn skip_refused(state: &mut LedgerState, id: MoveId, refusal: HostRefusal, outputs: &mut Vec<ApplyOutput>) {
     let Some(phase) = phase_of(state, id).filter(|phase| id.is_account_move() && !phase.is_decided()) else { return };
-    let HostRefusal { host, reason: why, capacity: mut space } = refusal;
+    let HostRefusal { host, reason, capacity: mut space } = refusal;
     let skip_reason = |state: &LedgerState, moving: &AccountMove| {
         // An account that returns to its birth shard does not count against the limit on moved accounts.
-        let returns = why == AccountSkipReason::HostFull && state.shards.map().shard_of(moving.account) == Some(host);
+        let returns =
+            reason == AccountSkipReason::HostFull && state.shards.map().shard_of(moving.account) == Some(host);
         if moving.host != host || returns {
             return None;
         }
         if space == 0 {
-            return Some(why);
+            return Some(reason);
         }
         space -= 1;
         None
     };
-    skip_accounts(state, (id, if phase.attempt().is_some() { COPYING } else { phase }), skip_reason, outputs);
+    let next_phase = if phase.attempt().is_some() { COPYING } else { phase };
+    skip_accounts(state, id, next_phase, skip_reason, outputs);
 }
 
 /// Begins a handover attempt. Returns the job that evicts the prepares and reads waiting on the moving data.
@@ -298,14 +303,9 @@ pub(super) fn freeze_drained(state: &mut LedgerState, outputs: &mut Vec<ApplyOut
         // The accounts may have gained holds since the order, so check the limit again.
         let frozen = DeparturePhase::Frozen(number);
         let mut hold_budget = MOVED_HOLDS_LIMIT;
-        if !id.is_account_move()
-            || !skip_accounts(
-                state,
-                (id, frozen),
-                |state, moving| charge_holds(state, moving, &mut hold_budget),
-                outputs,
-            )
-        {
+        let has_skipped = id.is_account_move()
+            && skip_accounts(state, id, frozen, |state, moving| charge_holds(state, moving, &mut hold_budget), outputs);
+        if !has_skipped {
             enter_phase(state, id, frozen, outputs);
         }
     }

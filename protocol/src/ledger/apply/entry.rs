@@ -168,13 +168,13 @@ impl EntryCursor {
             Some(step) => step,
             None => self.decode_command()?,
         };
-        let place = CommandRef { index: self.next.index - 1, ..self.next };
+        let command_ref = CommandRef { index: self.next.index - 1, ..self.next };
         let action = match &command {
             Command::Begin(begin) => begin.action.decode(),
             Command::Prepare(prepare) => prepare.action.decode(),
             _ => None,
         };
-        Some(DecodedCommand { place, end: self.position.clone(), command, action })
+        Some(DecodedCommand { place: command_ref, end: self.position.clone(), command, action })
     }
 
     /// Decodes the next command of the entry. The steps of a bundle follow it as commands of their own.
@@ -212,7 +212,7 @@ impl LedgerState {
         if cursor.expiring {
             cursor.expiring = self.expire_one(outputs);
         } else if let Some((position, wait_point)) = self.admission.next_woken() {
-            wake(self, (position, wait_point), outputs);
+            wake(self, position, wait_point, outputs);
         } else if let Some(start) = cursor.start.take() {
             self.apply_leader_start(start, cursor);
         } else if let Some(members) = cursor.members.take() {
@@ -302,18 +302,18 @@ impl LedgerState {
         buffers: &mut BatchBuffers,
         outputs: &mut Vec<ApplyOutput>,
     ) -> Option<ApplyJob> {
-        let DecodedCommand { place, end, command, action } = next;
+        let DecodedCommand { place: command_ref, end, command, action } = next;
         self.admission.budget.add_debt(action.as_ref().map_or(0, Action::steps));
         match command {
             Command::Client(Submission { command, by }) => {
                 let by = self.users.author(by);
-                match self.open_client_command((place, end), &command, by, buffers) {
+                match self.open_client_command(command_ref, end, &command, by, buffers) {
                     Ok(OpenedCommand::Job(job @ ApplyJob::Transaction(_))) if self.history.lacks_pages() => {
                         return Some(job);
                     }
                     Ok(OpenedCommand::Job(job)) => return self.step_job(job, buffers, outputs),
-                    Ok(OpenedCommand::Done(result)) => outputs.push(client_output(place, result)),
-                    Err(why) => outputs.push(client_output(place, CommandResult::Refused(why))),
+                    Ok(OpenedCommand::Done(result)) => outputs.push(client_output(command_ref, result)),
+                    Err(reason) => outputs.push(client_output(command_ref, CommandResult::Refused(reason))),
                 }
             }
             Command::Begin(begin) => self.begin_transaction(begin, action, outputs),
@@ -343,7 +343,7 @@ impl LedgerState {
             Command::Read(read) => self.read_when_quiescent(read, outputs),
             Command::Cancel(cancel) => {
                 let result = self.cancel(cancel, outputs);
-                outputs.push(client_output(place, result));
+                outputs.push(client_output(command_ref, result));
             }
         }
         None
@@ -364,7 +364,8 @@ impl LedgerState {
     /// Checks the envelope of a client's command, and opens its body.
     fn open_client_command(
         &mut self,
-        (place, end): (CommandRef, CommandEnd),
+        command_ref: CommandRef,
+        end: CommandEnd,
         command: &ClientCommand,
         by: Author,
         buffers: &mut BatchBuffers,
@@ -373,7 +374,7 @@ impl LedgerState {
         match command.kind {
             CommandKind::Register => {
                 let id: SessionId = from_slice(&command.body).map_err(|_| RefusalReason::Malformed)?;
-                let session = Session { id, registered: place.slot };
+                let session = Session { id, registered: command_ref.slot };
                 let is_registered = self.sessions.register(session, by.number, self.clock.time);
                 if is_registered {
                     Ok(OpenedCommand::Done(CommandResult::Registered(session)))
@@ -383,7 +384,7 @@ impl LedgerState {
             }
             CommandKind::Transfers | CommandKind::TransfersAtOnce => {
                 self.check_session(command.session, by.number)?;
-                let batch = TransferBatch::open(place, command, by, deadline, std::mem::take(buffers))
+                let batch = TransferBatch::open(command_ref, command, by, deadline, std::mem::take(buffers))
                     .ok_or(RefusalReason::Malformed)?;
                 Ok(OpenedCommand::Job(ApplyJob::Transfers(batch)))
             }
@@ -397,7 +398,8 @@ impl LedgerState {
                 let mut reader = Reader::new(&command.body);
                 let decoded = end.transaction(&mut reader, &command.body);
                 let decoded = reader.finish().and(decoded).map_err(|_| RefusalReason::Malformed)?;
-                let requester = Requester { command: place, index: 0, is_unbatched: true, session: command.session };
+                let requester =
+                    Requester { command: command_ref, index: 0, is_unbatched: true, session: command.session };
                 prefetch::transaction(&mut self.history, &self.shards, &decoded.transaction);
                 let unbatched = UnbatchedTransaction { by, requester, sequence: command.sequence, deadline, decoded };
                 Ok(OpenedCommand::Job(ApplyJob::Transaction(Box::new(unbatched))))
@@ -405,7 +407,7 @@ impl LedgerState {
             CommandKind::TransactionsAtOnce => {
                 self.check_session(command.session, by.number)?;
                 let batch =
-                    TransactionBatch::open((place, end), command, by, deadline).ok_or(RefusalReason::Malformed)?;
+                    TransactionBatch::open(command_ref, end, command, by, deadline).ok_or(RefusalReason::Malformed)?;
                 Ok(OpenedCommand::Job(ApplyJob::Transactions(batch)))
             }
             CommandKind::CreateAccounts => {
@@ -418,7 +420,7 @@ impl LedgerState {
                     }
                     SequenceStatus::New => {}
                 }
-                let batch = AccountBatch::open(place, command, by, session).ok_or(RefusalReason::Malformed)?;
+                let batch = AccountBatch::open(command_ref, command, by, session).ok_or(RefusalReason::Malformed)?;
                 Ok(OpenedCommand::Job(ApplyJob::Accounts(batch)))
             }
         }
@@ -459,7 +461,7 @@ impl LedgerState {
             ApplyJob::Importing(job) => job.step(self, outputs).map(ApplyJob::Importing),
             ApplyJob::Preparing(job) => job.step(self, outputs).map(ApplyJob::Preparing),
             ApplyJob::Ending(job) => job.step(self, outputs).map(ApplyJob::Ending),
-            ApplyJob::Transaction(lone) => self.apply_unbatched(*lone, outputs),
+            ApplyJob::Transaction(unbatched) => self.apply_unbatched(*unbatched, outputs),
         }
     }
 }
@@ -484,8 +486,8 @@ fn change_members(state: &mut LedgerState, members: Members, outputs: &mut Vec<A
     outputs.push(departure::mover_output(MoveOutput::Upgraded(format_version)));
 }
 
-/// Raises a fence, unless it lies in the future. No fence is ahead of the group's date, so transfers without an
-/// effective date need no check.
+/// Raises a fence, the date before which a ledger's periods are closed, unless it lies in the future. No fence is ahead
+/// of the group's date, so transfers without an effective date need no check.
 fn raise_fence(state: &mut LedgerState, fence: PeriodFence) {
     let fences = &mut state.admission.fences;
     if fence.before <= state.clock.date && fences.has_capacity_for(&[fence]) {
@@ -528,7 +530,7 @@ fn apply_move_command(
 }
 
 /// Reconsiders a waiting operation, once the pages that it needs are in memory.
-fn wake(state: &mut LedgerState, (position, wait_point): (QueuePosition, WaitPoint), outputs: &mut Vec<ApplyOutput>) {
+fn wake(state: &mut LedgerState, position: QueuePosition, wait_point: WaitPoint, outputs: &mut Vec<ApplyOutput>) {
     let before = history::prefetch::savepoint(&state.history);
     prefetch::waiter(state, position);
     if state.history.lacks_pages() {

@@ -23,8 +23,9 @@ use crate::placement::ParticipantShare;
 use crate::planted::{Bug, planted};
 
 impl LedgerState {
-    /// Executes a transaction's operations on the `listed` shards, or on all of this group. `values` contains the
-    /// previous values of its swaps' keys.
+    /// Executes a transaction's operations on the `listed` shards, which are this group's share of a cross-group
+    /// transaction, or with `None` on all shards of this group. `values` contains the previous values of its swaps'
+    /// keys.
     pub(crate) fn execute(
         &mut self,
         txn: TxnId,
@@ -94,10 +95,10 @@ impl LedgerState {
         let is_here = |named: PendingRef| scope.account_refs(named.txn.first, named.credit) != (None, None);
         match operation {
             Operation::Hold(hold) => self.begin_pending(hold, listed, stamp),
-            Operation::Capture(post) if is_here(post.named()) => {
-                let row = scope.pending(post.named()).expect("a pending transfer ends only once");
-                let posted = post.amount.unwrap_or(row.pending.transfer.amount);
-                self.end_pending(post.named(), listed, (PendingState::Posted, posted), stamp);
+            Operation::Capture(capture) if is_here(capture.named()) => {
+                let row = scope.pending(capture.named()).expect("a pending transfer ends only once");
+                let posted = capture.amount.unwrap_or(row.pending.transfer.amount);
+                self.end_pending(capture.named(), listed, (PendingState::Posted, posted), stamp);
             }
             Operation::Release(release) if is_here(release.named()) => {
                 self.end_pending(release.named(), listed, (PendingState::Voided, 0), stamp);
@@ -143,14 +144,16 @@ pub(super) fn create(state: &mut LedgerState, new: NewAccount, label: Option<&La
     state.history.add_transition(Transition::Created((new, label.cloned())), stamp);
 }
 
-/// What a transaction posts in a scope, and all its changes to the accounts there that store their balances.
+/// A transaction's postings in a scope, and all its changes to the accounts there that keep a balance history.
 fn postings(scope: ShardScope<'_>, txn: TxnId, transaction: &Transaction) -> (Vec<LocalPosting>, BalanceLegs) {
     let mut posts = Vec::new();
     let mut legs = BalanceLegs::for_transaction(txn);
     for (index, operation) in transaction.operations.iter().enumerate() {
         let transfer = match operation {
             Operation::Transfer(transfer) => Some(*transfer),
-            Operation::Capture(post) => scope.pending(post.named()).map(|row| post.posted(&row.pending.transfer)),
+            Operation::Capture(capture) => {
+                scope.pending(capture.named()).map(|row| capture.posted(&row.pending.transfer))
+            }
             Operation::Hold(hold) => {
                 legs.reserve(scope, &hold.transfer);
                 None
@@ -168,7 +171,7 @@ fn postings(scope: ShardScope<'_>, txn: TxnId, transaction: &Transaction) -> (Ve
         let Some(posting) = LocalPosting::new(transfer, transfer.checksum(), places) else { continue };
         planted!(Bug::ChainInPart => if !posts.is_empty() { continue }, else {});
         match operation {
-            Operation::Capture(post) => legs.end(scope, post.named(), Some(&transfer)),
+            Operation::Capture(capture) => legs.end(scope, capture.named(), Some(&transfer)),
             _ => legs.posting(scope.shards, &posting),
         }
         posts.push(posting);

@@ -20,7 +20,8 @@ use crate::planted::{Bug, planted};
 /// was encoded in advance, and is used only if it predicted the decision.
 pub(super) fn record_decision(
     state: &mut LedgerState,
-    (digest, transaction): (ContentDigest, Option<&Transaction>),
+    digest: ContentDigest,
+    transaction: Option<&Transaction>,
     rejection: Option<Rejection>,
     cached: Option<&EncodedRecord>,
     footprint: Option<Footprint>,
@@ -28,7 +29,10 @@ pub(super) fn record_decision(
 ) -> Option<Decision> {
     let decision = Decision::of(rejection, stamp.date);
     let cached = cached.filter(|record| record.is_for(decision));
-    let encoded = transaction.filter(|_| cached.is_none()).and_then(|transaction| Record::of(transaction, decision));
+    let encoded = match transaction {
+        Some(transaction) if cached.is_none() => Record::of(transaction, decision),
+        _ => None,
+    };
     let encoded = encoded.map(|record| EncodedRecord::of(&record));
     let record = cached.or(encoded.as_ref());
     store_outcome(state, stamp.txn, Some(digest), rejection, record, footprint, stamp);

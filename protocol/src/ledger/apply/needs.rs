@@ -1,4 +1,5 @@
-//! Computes the account headroom and locks that an operation needs in this group.
+//! Computes an operation's *needs* in this group: its locks, and its effects on accounts, for which their balance rules
+//! must leave headroom.
 
 use std::collections::BTreeMap;
 
@@ -214,7 +215,7 @@ impl<'a> LockSetBuilder<'a> {
                 self.transfer(&hold.transfer, reserved)?;
                 self.others.push(Lock::Pending(TxnId::from(&hold.transfer)));
             }
-            Operation::Capture(post) => self.end_hold(post.named(), Some(post.amount))?,
+            Operation::Capture(capture) => self.end_hold(capture.named(), Some(capture.amount))?,
             Operation::Release(release) => self.end_hold(release.named(), None)?,
             Operation::Close(account) | Operation::Open(account) => {
                 if let Some(place) = self.account(*account)? {
@@ -356,9 +357,9 @@ impl<'a> LockSetBuilder<'a> {
             return Err(rejected_by(Reason::NoSuchAccount, named.txn.first));
         }
         let lock = Lock::Pending(named.txn);
-        let free = !self.state.admission.is_locked(&lock);
-        let same = |row: &PendingRow| row.pending.transfer.credit == named.credit;
-        let pending = self.scope.pending(named).filter(|_| free).filter(same);
+        let is_unlocked = !self.state.admission.is_locked(&lock);
+        let has_same_credit = |row: &PendingRow| row.pending.transfer.credit == named.credit;
+        let pending = self.scope.pending(named).filter(|_| is_unlocked).filter(has_same_credit);
 
         // A capture inherits the effective date of its hold, whose period may have been closed since.
         if let Some(row) = pending.as_ref().filter(|_| planted!(Bug::HoldPassesFence => false, else amount.is_some())) {
@@ -474,13 +475,13 @@ mod tests {
 
     #[test]
     fn a_group_with_all_accounts_but_not_the_name_does_not_run_a_transaction_alone() {
-        let world = LedgerFixture::new(G1);
+        let fixture = LedgerFixture::new(G1);
         let map = genesis(G1, LedgerLimits::default()).map;
         let mut names = (0..100).map(|number| format!("shop:{number}").parse::<TxnName>().unwrap());
         let name = names.find(|name| map.owner_of(name.txn(&map).first) == Some(G2)).unwrap();
         let operations = vec![Operation::Transfer(move_money(0, 1, 2, 1))];
         let transaction = Transaction::new(TransferId(0), Vec::new(), operations).named(name);
-        let needs = LockSetBuilder::of_transaction(&world.ledger, &transaction, world.ledger.shards.scope(None));
+        let needs = LockSetBuilder::of_transaction(&fixture.ledger, &transaction, fixture.ledger.shards.scope(None));
         assert!(matches!(needs, Err(OperationError::Moved)));
     }
 }

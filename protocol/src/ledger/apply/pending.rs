@@ -1,4 +1,6 @@
 //! Creates, captures, releases and expires holds (pending transfers).
+//!
+//! The `listed` shards are this group's share of a cross-group transaction. `None` stands for all shards of the group.
 
 use super::balances::BalanceLegs;
 use crate::ids::TxnId;

@@ -93,7 +93,7 @@ fn referenced_ids(history: &mut History, shards: &Shards, transaction: &Transact
     }
     for operation in &transaction.operations {
         match operation {
-            Operation::Capture(post) => hold_end(history, shards, post.named()),
+            Operation::Capture(capture) => hold_end(history, shards, capture.named()),
             Operation::Release(release) => hold_end(history, shards, release.named()),
             _ => {}
         }

@@ -144,7 +144,8 @@ impl LedgerState {
             let stamp = self.clock.stamp(queued.by, queued.txn);
             done.decision = names::record_decision(
                 self,
-                (queued.digest, Some(&queued.transaction)),
+                queued.digest,
+                Some(&queued.transaction),
                 Some(rejection),
                 None,
                 None,
@@ -174,7 +175,7 @@ impl LedgerState {
         let replies = merge_replies(transaction, evaluation.replies);
         let mut decision = None;
         if transaction.writes() {
-            decision = names::record_decision(self, (digest, Some(transaction)), None, cached, Some(footprint), stamp);
+            decision = names::record_decision(self, digest, Some(transaction), None, cached, Some(footprint), stamp);
             self.replies.insert(txn, &replies, self.clock.date);
         }
         let result = TransferResult::Done(Outcome::Committed);

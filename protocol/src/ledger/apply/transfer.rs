@@ -32,14 +32,14 @@ use crate::time::LogTime;
 
 /// The result of submitting a transfer.
 pub(crate) enum SubmitResult {
-    /// It committed now.
+    /// The transfer has just committed.
     Committed,
-    /// It waits.
+    /// The transfer is queued, or has joined an operation in progress under its id.
     Waiting,
-    /// It has a result.
+    /// The transfer was refused or rejected, or already had an outcome.
     Finished {
         result: TransferResult,
-        /// Whether it had the result before.
+        /// Whether the result is the stored outcome of an earlier request.
         replayed: bool,
     },
 }
@@ -431,9 +431,9 @@ fn early_refusal(
     if accounts[0] == AccountLookup::Remote {
         return Some(TransferResult::Moved);
     }
-    if let Err(barred) = AccessCheck::single_group(state, &by.grant).transfer(transfer, accounts) {
+    if let Err(error) = AccessCheck::single_group(state, &by.grant).transfer(transfer, accounts) {
         planted!(Bug::DenialIsFinal => super::planted::record_denial(state, transfer.into(), by.number), else {});
-        return Some(barred.into());
+        return Some(error.into());
     }
     planted!(Bug::FenceBeforeOutcome => state.admission.fences.check(transfer).is_err(), else false)
         .then_some(TransferResult::Done(Outcome::Rejected(Reason::PeriodClosed)))

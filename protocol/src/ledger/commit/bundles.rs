@@ -120,6 +120,7 @@ pub struct Bundles {
 fn short_hash(txn: TxnId) -> u64 {
     let id = txn.id.0;
     let first = txn.first.0;
+    // The factor is that of Fibonacci hashing: 2^64 divided by the golden ratio.
     (id as u64 ^ (id >> 64) as u64) ^ (first as u64).rotate_left(32).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
@@ -201,7 +202,7 @@ impl Bundles {
         assert!(self.ended.insert(end.id, Arc::new(end)).is_none(), "a bundle ends once");
     }
 
-    /// Notes that a bundle of another group has ended.
+    /// Records that a bundle of another group has ended.
     pub(crate) fn note_end(&mut self, id: BundleId) {
         let last = self.last.entry(id.home).or_insert(id);
         *last = id.max(*last);

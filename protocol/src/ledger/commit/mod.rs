@@ -522,9 +522,9 @@ impl SectionRow for Participation {
             by,
             claim,
         } = self;
-        let place = waiting.map_or(0, |position| position.arrival);
+        let arrival = waiting.map_or(0, |position| position.arrival);
         let names: [&dyn Encode; 3] = [txn, attempt, participants];
-        let rest: [&dyn Encode; 6] = [&txn_age.age, digest, since, &place, by, claim];
+        let rest: [&dyn Encode; 6] = [&txn_age.age, digest, since, &arrival, by, claim];
         sum.row(b'd', &[&names[..], &rest[..]].concat());
     }
 }
@@ -577,7 +577,7 @@ impl CommitRecords {
         let CoordinatorRecord { record, digest: _, requesters } = &coordination;
         let decided = record.verdict.is_some();
         if self.coordinated.get(&record.txn).is_some() || (decided && !requesters.is_empty()) {
-            return Err("a coordinator's record twice, or with somebody who was told already");
+            return Err("a coordinator's record twice, or with a recipient that was already notified");
         }
         self.attached += requesters.len();
         self.insert_record(coordination, group);

@@ -24,7 +24,7 @@ fn of_posted(row_owners: &RowOwners, position: u64, row: &PostedRow) -> GcDecisi
     let counts = |account| row_owners.needs(account, row.origin(position));
     let has_credit =
         || planted!(Bug::SweepDropsCredits => false, else sides != Sides::Debit && counts(transfer.credit));
-    if row.is_pinned() || sides != Sides::Credit && counts(transfer.debit) {
+    if row.is_pinned() || (sides != Sides::Credit && counts(transfer.debit)) {
         GcDecision::Keep
     } else if has_credit() {
         GcDecision::KeepWithoutId

@@ -32,16 +32,17 @@ impl HistoryFileSet<'_> {
         self.0.size()
     }
 
-    /// The known damage, whether found by reads or [reported](HistoryRepairs::note_damage).
+    /// The known damage, whether found by reads or [reported](HistoryRepairs::record_damage).
     pub fn holes(self) -> Vec<(HistoryLog, RowFileDamage)> {
-        let of = |log| in_log!(self.0, log, rows => rows.findings()).into_iter().map(move |finding| (log, finding));
-        HistoryLog::ALL.into_iter().flat_map(of).collect()
+        let holes_in =
+            |log| in_log!(self.0, log, rows => rows.findings()).into_iter().map(move |finding| (log, finding));
+        HistoryLog::ALL.into_iter().flat_map(holes_in).collect()
     }
 
     /// All files, with their pages.
     pub fn layout(self) -> Vec<(HistoryLog, FileLayout)> {
-        let of = |log| in_log!(self.0, log, rows => rows.layout()).into_iter().map(move |file| (log, file));
-        HistoryLog::ALL.into_iter().flat_map(of).collect()
+        let files_in = |log| in_log!(self.0, log, rows => rows.layout()).into_iter().map(move |file| (log, file));
+        HistoryLog::ALL.into_iter().flat_map(files_in).collect()
     }
 
     /// The number of the damaged file that the current entry waits for.
@@ -125,8 +126,8 @@ impl HistoryRepairs<'_> {
     }
 
     /// Uses a repaired file of rows.
-    pub(crate) fn end_repair(self, log: HistoryLog, patching: PendingFileRepair) {
-        in_log!(&mut *self.0, log, rows => rows.end_repair(patching));
+    pub(crate) fn end_repair(self, log: HistoryLog, repair: PendingFileRepair) {
+        in_log!(&mut *self.0, log, rows => rows.end_repair(repair));
         self.0.prefetch.on_files_changed();
     }
 }

@@ -132,16 +132,16 @@ pub(crate) struct LinkedHistory {
 
 impl Encode for LinkedHistory {
     fn encode(&self, out: &mut Vec<u8>) {
-        let LinkedHistory { files, rows_by_shard, needs_gc: needs_sweep } = self;
-        (&files[..], rows_by_shard, needs_sweep).encode(out);
+        let LinkedHistory { files, rows_by_shard, needs_gc } = self;
+        (&files[..], rows_by_shard, needs_gc).encode(out);
     }
 }
 
 impl Decode for LinkedHistory {
     fn decode(reader: &mut Reader<'_>) -> Result<LinkedHistory, DecodeError> {
-        let (files, rows_by_shard, needs_sweep): (Vec<LinkedFiles>, _, _) = Decode::decode(reader)?;
+        let (files, rows_by_shard, needs_gc): (Vec<LinkedFiles>, _, _) = Decode::decode(reader)?;
         let files = files.try_into().map_err(|_| DecodeError::Expected("the files of each log"))?;
-        Ok(LinkedHistory { files, rows_by_shard, needs_gc: needs_sweep })
+        Ok(LinkedHistory { files, rows_by_shard, needs_gc })
     }
 }
 

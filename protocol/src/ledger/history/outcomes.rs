@@ -178,8 +178,8 @@ impl History {
         compare(self, txn, |posted| posted.digest() == digest, || digest)
     }
 
-    /// The same for a plain transfer. It is compared with its posted row field by field, so only the retry of a
-    /// rejected transfer, or of one with a separate outcome, pays for a digest.
+    /// The outcome of a plain transfer's id. The transfer is compared with its posted row field by field, so only the
+    /// retry of a rejected transfer, or of one with a separate outcome, pays for a digest.
     pub(crate) fn prior_transfer_outcome(&self, transfer: &Transfer) -> PriorOutcome {
         compare(self, TxnId::from(transfer), |posted| posted == transfer, || transfer.digest())
     }
@@ -196,9 +196,9 @@ impl History {
         stamp: Stamp,
     ) -> u128 {
         assert_open(self, txn);
-        let named = (txn, OutcomeRow { footprint, ..new_row(self, txn, digest, rejection, stamp) });
-        push(self, &named);
-        let (_, row) = named;
+        let with_id = (txn, OutcomeRow { footprint, ..new_row(self, txn, digest, rejection, stamp) });
+        push(self, &with_id);
+        let (_, row) = with_id;
         let sum = checksum::of_outcome(row.at, row.within.unwrap_or(txn), &row.decided(txn, None));
         sum.wrapping_add(record.map_or(0, |record| record.store(self, txn, &row)))
     }
@@ -269,13 +269,13 @@ fn new_row(
     assert!(outcome != Outcome::Rejected(Reason::IdConflict), "a conflict is not recorded");
     // Outcomes of cancels apply to any content: either the id was unknown, or the cancel ended whatever was in
     // progress.
-    let any = digest.is_none() || outcome == Outcome::Rejected(Reason::Cancelled);
+    let matches_any = digest.is_none() || outcome == Outcome::Rejected(Reason::Cancelled);
     let digest = digest.unwrap_or_default();
     let posted = history.posted.len();
     let within = planted!(Bug::NestedOutcomeAlone => None, else Some(stamp.txn).filter(|whole| *whole != txn));
     OutcomeRow {
         digest,
-        matches_any: any,
+        matches_any,
         outcome,
         at: stamp.moment(),
         within,
@@ -289,10 +289,10 @@ fn new_row(
     }
 }
 
-fn push(history: &mut History, named: &OutcomeWithId) {
-    let (txn, row) = named;
+fn push(history: &mut History, with_id: &OutcomeWithId) {
+    let (txn, row) = with_id;
     count_row_of(history, txn.first, row.origin(history.outcomes.len()));
-    history.outcomes.push(named, hash(*txn, row));
+    history.outcomes.push(with_id, hash(*txn, row));
 }
 
 pub(super) fn hash(txn: TxnId, row: &OutcomeRow) -> u128 {

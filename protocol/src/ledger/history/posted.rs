@@ -93,7 +93,7 @@ impl PostedRow {
 
     /// Whether a lookup of the transfer's id may use this row.
     pub(crate) fn answers_lookups(&self, position: u64, row_owners: &RowOwners) -> bool {
-        self.is_pinned() || self.is_outcome && row_owners.needs(self.posted.transfer.debit, self.origin(position))
+        self.is_pinned() || (self.is_outcome && row_owners.needs(self.posted.transfer.debit, self.origin(position)))
     }
 
     /// The row's part of the state digest. `checksum` is that of the transfer.

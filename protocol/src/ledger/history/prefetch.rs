@@ -25,8 +25,8 @@ pub(super) enum HistoryLookup {
     Ledgers(TxnId),
     /// The end of a pending transfer.
     End(TxnId),
-    /// The same for one that was open. If it ends before the lookup, its row is the newest one, and in memory until
-    /// files change.
+    /// The end of a pending transfer that was still open when it was prefetched. If it ends before the lookup, its row
+    /// is the newest one, and stays in memory until files change.
     Open(TxnId),
 }
 

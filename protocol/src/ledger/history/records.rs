@@ -136,7 +136,7 @@ impl Fragment {
 pub(crate) struct EncodedRecord {
     decision: Decision,
     bytes: Bytes,
-    /// Its first ledger, or 0, and its facets.
+    /// The record's first ledger, or 0, and its index keys.
     facets: (u32, RecordIndexKeys),
     checksum: u128,
 }
@@ -252,12 +252,12 @@ fn push(
     txn: TxnId,
     outcome: &OutcomeRow,
     record: &Bytes,
-    facets: Option<&(u32, RecordIndexKeys)>,
+    index_keys: Option<&(u32, RecordIndexKeys)>,
 ) {
     assert_eq!(outcome.records, history.records.len(), "a record begins where its outcome says");
     let position = history.outcomes.len() - 1;
     let len = record.len();
-    let tags = facets.map_or(&[][..], |(_, facets)| &facets.tags[..]);
+    let tags = index_keys.map_or(&[][..], |(_, index_keys)| &index_keys.tags[..]);
     let is_spread = tags.len() > TAGS_PER_FRAGMENT;
     let rows = len.div_ceil(FRAGMENT_BYTES).max(tags.len().div_ceil(TAGS_PER_FRAGMENT));
     let mut shares = tags.rchunks(TAGS_PER_FRAGMENT);
@@ -267,7 +267,7 @@ fn push(
         let at = outcome.at;
         let is_first = number == 0;
         let is_last = number + 1 == rows;
-        let tagging = facets.map(|&(ledger, RecordIndexKeys { effective_at, .. })| FragmentTags {
+        let tagging = index_keys.map(|&(ledger, RecordIndexKeys { effective_at, .. })| FragmentTags {
             at,
             effective_at,
             ledger,

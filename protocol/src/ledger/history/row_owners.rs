@@ -102,11 +102,11 @@ impl RowOwners {
         };
         let has_left =
             |(account, period): (&AccountId, &(ShardId, OwnershipPeriod))| newer.arrived.get(account) != Some(period);
-        let stays = || {
+        let periods = || {
             newer.shards.iter().flatten().map(|shard| shard.0).chain(newer.arrived.values().map(|account| account.1))
         };
         let is_dropped =
-            |number: &u64| !newer.copies.contains_key(number) && stays().all(|period| period.number != *number);
+            |number: &u64| !newer.copies.contains_key(number) && periods().all(|period| period.number != *number);
         self.shards.iter().zip(&newer.shards).any(has_lost)
             || (!Arc::ptr_eq(&self.arrived, &newer.arrived) && self.arrived.iter().any(has_left))
             || self.copies.keys().any(is_dropped)

@@ -132,8 +132,8 @@ fn push(history: &mut History, row: &TransitionRow) {
     let position = history.transitions.len();
     let [one, other] = row.transition.accounts();
     let mut shards = [one, other].map(|account| {
-        let has = row.transition.restricted_to(|side| side == account).is_some();
-        shard_for(history, account, row.origin(position)).filter(|_| has)
+        let has_side = row.transition.restricted_to(|side| side == account).is_some();
+        shard_for(history, account, row.origin(position)).filter(|_| has_side)
     });
     shards[1] = shards[1].filter(|shard| shards[0] != Some(*shard));
     for shard in shards.into_iter().flatten() {

@@ -71,7 +71,9 @@ impl AccountOrderRecords {
     pub(crate) fn push(&mut self, order: AccountOrderRecord) {
         self.0.push_back(order);
         let mut ended = (0..self.0.len()).filter(|at| self.0[*at].end.is_some());
-        if let Some(oldest) = ended.next().filter(|_| ended.count() >= REMEMBERED_ORDERS) {
+        if let Some(oldest) = ended.next()
+            && ended.count() >= REMEMBERED_ORDERS
+        {
             self.0.remove(oldest);
         }
     }

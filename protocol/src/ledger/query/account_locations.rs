@@ -83,7 +83,7 @@ impl<'a> LocationView<'a> {
     /// Where some accounts are in this group, and whether they can move.
     pub fn locate_accounts(self, accounts: &[AccountId]) -> LocateAccountsPage {
         let shards = &self.state.shards;
-        let of = |account: &AccountId| {
+        let locate = |account: &AccountId| {
             let shard =
                 if let AccountLookup::Local(place) = shards.lookup(*account) { Some(place.shard) } else { None };
             let holds = moved_accounts::holds(shards, *account, MOVED_HOLDS_LIMIT + 1).len();
@@ -94,6 +94,6 @@ impl<'a> LocationView<'a> {
                 .or((holds > MOVED_HOLDS_LIMIT).then_some(AccountSkipReason::TooManyHolds));
             AccountLocation { shard, holds: holds as u32, obstacle }
         };
-        LocateAccountsPage { accounts: accounts.iter().map(of).collect() }
+        LocateAccountsPage { accounts: accounts.iter().map(locate).collect() }
     }
 }

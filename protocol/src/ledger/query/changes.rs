@@ -4,6 +4,8 @@
 //! rows. So a page examines all runs of rows whose timestamps overlap the window. It begins at the reader's *bookmark*,
 //! before which every row is below `since`, whether it counts or not. That stays true whatever moves later, so a reader
 //! at the end only examines new rows.
+//!
+//! A row *counts* if this group still owns it, so not if a move has left it behind.
 
 use std::ops::Range;
 
@@ -93,7 +95,7 @@ pub(in crate::ledger) fn change_of_posting(state: &LedgerState, row: &PostedRow,
     change(state, stamp, ChangeContent::Posted(Posting { transfer: posted.transfer, sides: posted.sides, kind }))
 }
 
-/// The same for a transition.
+/// A transition as a row of the stream.
 pub(in crate::ledger) fn change_of_transition(
     state: &LedgerState,
     row: &TransitionRow,
@@ -102,7 +104,7 @@ pub(in crate::ledger) fn change_of_transition(
     change(state, (row.stamp.moment(), row.stamp.txn, row.stamp.by), ChangeContent::Transition(Box::new(transition)))
 }
 
-/// The same for an outcome at a position.
+/// The outcome at a position as a row of the stream.
 pub(in crate::ledger) fn change_of_outcome(state: &LedgerState, position: u64, id: TxnId, row: &OutcomeRow) -> Change {
     let record = id.first.is_name_home().then(|| records::encoded(&state.history, position, row)).flatten();
     let what = ChangeContent::Outcome(Box::new(row.decided(id, record.map(Into::into))));
@@ -219,26 +221,26 @@ impl Ledger {
                 watermark: timeline.watermark(),
                 last: timeline.last(),
             }),
-            ChangesCall::Rows(question) if question.needs_all_rights && !by.reads_everything() => {
+            ChangesCall::Rows(request) if request.needs_all_rights && !by.reads_everything() => {
                 return Err(RefusalReason::Denied);
             }
-            ChangesCall::Rows(question) => {
-                check_reached(self, question.epoch, question.until)?;
-                ChangesAnswer::Rows(page(&self.state, question, by, ScanBudget::of(rows))?)
+            ChangesCall::Rows(request) => {
+                check_reached(self, request.epoch, request.until)?;
+                ChangesAnswer::Rows(page(&self.state, request, by, ScanBudget::of(rows))?)
             }
-            ChangesCall::Records(question) => {
-                check_reached(self, question.epoch, question.until)?;
-                ChangesAnswer::Records(super::records::page(&self.state.history, question, by, rows)?)
+            ChangesCall::Records(request) => {
+                check_reached(self, request.epoch, request.until)?;
+                ChangesAnswer::Records(super::records::page(&self.state.history, request, by, rows)?)
             }
             ChangesCall::Keys(_) if !by.reads_everything() => return Err(RefusalReason::Denied),
-            ChangesCall::Keys(question) if !self.state.shards.own().has(question.shard) => {
+            ChangesCall::Keys(request) if !self.state.shards.own().has(request.shard) => {
                 return Err(RefusalReason::Moved);
             }
-            ChangesCall::Keys(question) => {
-                if planted!(Bug::StaleScan => false, else question.watermark > timeline.watermark().timestamp) {
+            ChangesCall::Keys(request) => {
+                if planted!(Bug::StaleScan => false, else request.watermark > timeline.watermark().timestamp) {
                     return Err(RefusalReason::Lagging);
                 }
-                ChangesAnswer::Keys(shard_keys(&self.state, question, ScanBudget::of(rows)))
+                ChangesAnswer::Keys(shard_keys(&self.state, request, ScanBudget::of(rows)))
             }
         })
     }
@@ -260,30 +262,30 @@ fn check_reached(ledger: &Ledger, wanted: Epoch, until: Timestamp) -> Result<(),
 /// The next page of the stream: first the rows of the history, then the changes of keys, queue by queue.
 fn page(
     state: &LedgerState,
-    question: &RowsRequest,
+    request: &RowsRequest,
     by: &Grant,
     mut budget: ScanBudget,
 ) -> Result<RowsPage, RefusalReason> {
-    let position = question.position.as_ref().map(|encoded| from_slice::<Position>(encoded.as_bytes()));
+    let position = request.position.as_ref().map(|encoded| from_slice::<Position>(encoded.as_bytes()));
     let Position { bookmark, next, queue } =
         position.transpose().map_err(|_| RefusalReason::Malformed)?.unwrap_or_default();
     let (next, shard, mut number) = next.unwrap_or((bookmark, ShardId(0), 0));
-    let wanted = question.since..question.until;
-    let filter = &question.filter;
-    let mut place = (shard, UserNumber(queue));
-    let mut reading = ChangeScan { wanted: wanted.clone(), bookmark, next, end: state.history.end() };
+    let wanted = request.since..request.until;
+    let filter = &request.filter;
+    let mut queue_id = (shard, UserNumber(queue));
+    let mut scan = ChangeScan { wanted: wanted.clone(), bookmark, next, end: state.history.end() };
 
     // Rows are large, so growing the page would cost as much as encoding it.
-    let most = (budget.steps / RUNS_PER_ROW).min(PAGE_BYTES.div_ceil(size_of::<Change>()));
-    let mut rows = Vec::with_capacity(most);
+    let max_rows = (budget.steps / RUNS_PER_ROW).min(PAGE_BYTES.div_ceil(size_of::<Change>()));
+    let mut rows = Vec::with_capacity(max_rows);
     let mut trimmed = None;
     let mut lost = None::<KeyParts>;
-    let mut is_last = reading.step(state, &mut budget, &mut rows);
+    let mut is_last = scan.step(state, &mut budget, &mut rows);
 
     // Once the history is exhausted, continue with the key changes, and note any that were dropped.
     let shards = key_changes::all(&state.shards).take_while(|_| filter.keys.is_some());
     for (at, changes) in shards.flat_map(|(id, all)| all.queues().map(move |(user, queue)| ((id, user), queue))) {
-        if !is_last || at < place {
+        if !is_last || at < queue_id {
             continue;
         }
         let has_gap = changes.dropped() >= wanted.start && changes.dropped() > Timestamp(0);
@@ -293,9 +295,9 @@ fn page(
             trimmed = trimmed.max(Some(changes.dropped()));
             lost.get_or_insert_with(|| changes.lost().clone()).add(changes.lost(), KeyParts::LIMIT);
         }
-        let resume_at = if at == place { number } else { 0 };
+        let resume_at = if at == queue_id { number } else { 0 };
         number = changes.first_from(wanted.start).max(resume_at);
-        place = at;
+        queue_id = at;
         while let Some(found) = changes.get(number).filter(|_| !budget.is_spent()) {
             let found = wanted.contains(&found.stamp.timestamp).then(|| change_of_key(state, found));
             budget.spend(found.as_ref().map_or(1, |_| RUNS_PER_ROW), found.as_ref().map_or(0, Change::bytes));
@@ -319,8 +321,8 @@ fn page(
         lost = None;
     }
 
-    let (next, queue) = if is_last { (None, 0) } else { (Some((reading.next, place.0, number)), place.1.0) };
-    let position = encode_cursor(&Position { bookmark: reading.bookmark, next, queue });
+    let (next, queue) = if is_last { (None, 0) } else { (Some((scan.next, queue_id.0, number)), queue_id.1.0) };
+    let position = encode_cursor(&Position { bookmark: scan.bookmark, next, queue });
     let trimmed = planted!(Bug::TrimNotPassedOn => None, else trimmed);
     // A reader anchors its cursor at this timestamp, so the row must survive moves and restores. But an old cursor may
     // be anchored at any row, such as a rejection outside all ranges, and the request that verifies it must find that
@@ -364,10 +366,10 @@ fn may_read(state: &LedgerState, by: &Grant, row: &ChangeContent) -> bool {
     }
 }
 
-fn shard_keys(state: &LedgerState, question: &KeysRequest, mut budget: ScanBudget) -> ShardKeys {
+fn shard_keys(state: &LedgerState, request: &KeysRequest, mut budget: ScanBudget) -> ShardKeys {
     let mut page = ShardKeys { rows: Vec::new(), next: None, last: state.clock.last };
-    let all = keys::from(&state.shards, question.shard, question.from.as_ref());
-    for (_, key, value) in all.take_while(|(shard, ..)| *shard == question.shard) {
+    let all = keys::from(&state.shards, request.shard, request.from.as_ref());
+    for (_, key, value) in all.take_while(|(shard, ..)| *shard == request.shard) {
         if budget.is_spent() {
             page.next = Some(key.clone());
             break;

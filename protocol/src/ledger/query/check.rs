@@ -58,12 +58,12 @@ impl ChecksumScan {
     /// If something moves before the history is read, because other rows count then.
     pub(crate) fn step(&mut self, state: &LedgerState, mut rows: usize) -> Result<Option<StateCheck>, RefusalReason> {
         let sums = &mut self.check.sums;
-        if let Some(reading) = &mut self.reading {
+        if let Some(history_scan) = &mut self.reading {
             if state.shards.map().epoch != self.epoch {
                 return Err(RefusalReason::Moved);
             }
             let mut beyond = Vec::new();
-            if reading.step(state, &mut ScanBudget::of(rows), &mut beyond) {
+            if history_scan.step(state, &mut ScanBudget::of(rows), &mut beyond) {
                 self.reading = None;
             }
             for row in beyond.iter() {
@@ -104,7 +104,9 @@ fn keys_at(shards: &Shards, cut: Timestamp) -> Option<KeysCheck> {
         }
         for change in (changes.first_from(cut)..).map_while(|number| changes.get(number)) {
             budget = budget.checked_sub(ROW_BYTES + change.key.as_bytes().len())?;
-            changed.extend((change.stamp.timestamp >= cut).then(|| change.key.clone()));
+            if change.stamp.timestamp >= cut {
+                changed.insert(change.key.clone());
+            }
         }
     }
     let left_out = changed.iter().filter_map(|key| Some(checksum::of_key(key, shards.value(key)?)));

@@ -93,7 +93,12 @@ pub(super) fn fingerprint(content: &impl Encode) -> u64 {
 }
 
 /// The search for a page among the rows at `all` positions, which begins at `from`.
-pub(super) fn index_query(list: &List, of: Attribute, all: Range<u64>, from: Option<u64>) -> RowQuery<Attribute> {
+pub(super) fn index_query(
+    list: &List,
+    attribute: Attribute,
+    all: Range<u64>,
+    from: Option<u64>,
+) -> RowQuery<Attribute> {
     let positions = match from {
         Some(from) if list.newest => all.start..all.end.min(from.saturating_add(1)),
         Some(from) => all.start.max(from)..all.end,
@@ -104,7 +109,7 @@ pub(super) fn index_query(list: &List, of: Attribute, all: Range<u64>, from: Opt
     let dates = list.since.unwrap_or_default()..=until.unwrap_or_default();
     let dated = list.of.date_basis();
     let limit = list.limit.min(LIST_LIMIT) as usize;
-    RowQuery { attribute: of, ledgers: None, positions, dates, dated, newest_first: list.newest, limit }
+    RowQuery { attribute, ledgers: None, positions, dates, dated, newest_first: list.newest, limit }
 }
 
 /// The rows of an account in a log.
@@ -133,10 +138,10 @@ impl<T: Indexed<Attribute = Attribute>> AccountRows<'_, T> {
         is_wanted: impl Fn(&T) -> bool,
         row_budget: &mut usize,
     ) -> (Vec<T>, Option<AccountCursor>) {
-        let AccountRows { index, of, generation, fingerprint, .. } = *self;
+        let AccountRows { index, of: attribute, generation, fingerprint, .. } = *self;
         let own = from.filter(|from| from.generation == generation);
         let last = from.map_or(0, |from| from.last);
-        let mut search = index_query(list, of, self.all.clone(), own.map(|own| own.position));
+        let mut search = index_query(list, attribute, self.all.clone(), own.map(|own| own.position));
         let row = |position| self.at(position);
         let next = |position, is_seeking, last| AccountCursor { generation, position, is_seeking, last };
 

@@ -30,14 +30,16 @@ fn live(state: &LedgerState, account: AccountId) -> Option<Account> {
 /// The next creations with an attribute in some ledgers, of accounts that are here.
 fn creations(
     state: &LedgerState,
-    (of, ledgers): (Attribute, Option<Vec<u32>>),
-    (list, from): (&List, Option<u64>),
+    attribute: Attribute,
+    ledgers: Option<Vec<u32>>,
+    list: &List,
+    from: Option<u64>,
     row_budget: &mut usize,
 ) -> RowMatches<(NewAccount, Option<Label>)> {
     let log = state.history.transitions();
     let row_owners = state.history.row_owners();
     let list = List { newest: false, since: None, until: None, from: None, ..*list };
-    let search = RowQuery { ledgers, ..index_query(&list, of, 0..log.len(), from) };
+    let search = RowQuery { ledgers, ..index_query(&list, attribute, 0..log.len(), from) };
     let row = |position| log.at(position).filter(|row: &TransitionRow| row.counted(position, row_owners).is_some());
     let RowMatches { rows, next } = log.index().find(search, row_budget, row);
     let created =
@@ -76,8 +78,8 @@ pub(super) fn accounts(
         DirectoryCursor::Row(position) => Some(position),
     };
     let rest = List { limit: limit - rows.len() as u32, from: None, ..*list };
-    let of = code.map_or(Attribute::Creation, Attribute::Code);
-    let found = creations(state, (of, Some(vec![ledger])), (&rest, from), row_budget);
+    let attribute = code.map_or(Attribute::Creation, Attribute::Code);
+    let found = creations(state, attribute, Some(vec![ledger]), &rest, from, row_budget);
     rows.extend(found.rows.into_iter().filter_map(|(new, label)| Some((live(state, new.id)?, label))));
     Ok((
         ListedRows::Accounts(rows),
@@ -93,8 +95,7 @@ pub(super) fn ledgers(
     by: &Grant,
     row_budget: &mut usize,
 ) -> Result<PageWithUsers, ForeignCursor> {
-    let found =
-        creations(state, (Attribute::Definition, readable_ledgers(by)), (list, decode_cursor(list)?), row_budget);
+    let found = creations(state, Attribute::Definition, readable_ledgers(by), list, decode_cursor(list)?, row_budget);
     let defined = |(_, label)| if let Some(Label::Ledger(definition)) = label { Some(definition) } else { None };
     let rows = found.rows.into_iter().filter_map(defined).collect();
     Ok((ListedRows::Ledgers(rows), found.next.as_ref().map(encode_cursor), Vec::new()))

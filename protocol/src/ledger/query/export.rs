@@ -43,7 +43,7 @@ pub struct MoveExport {
     /// The number of the next piece.
     number: u64,
     piece_bytes: usize,
-    /// How far the history is in pieces.
+    /// The position up to which the history has been put into pieces.
     history: HistoryCursor,
     backlog: ExportBacklog,
     replies: u64,
@@ -76,7 +76,7 @@ struct Round {
 }
 
 impl MoveExport {
-    /// An export for the first pull of a stream. `parts` is that of the ledger's tables.
+    /// An export for the first request of a stream. `parts` is the number of parts of the ledger's tables.
     pub fn new(PieceRequest { stream, history }: PieceRequest, parts: usize) -> MoveExport {
         let piece_bytes = (PIECE_BYTES * parts / PARTS).max(SMALLEST_PIECE);
         MoveExport {
@@ -163,7 +163,7 @@ impl MoveExport {
         }
 
         // Only the last piece of a round that began frozen has a seal, because only then is the copy final.
-        let seal = round.frozen.filter(|_| is_done);
+        let seal = if is_done { round.frozen } else { None };
         let fences = || state.admission.fences.all();
         let seal = seal.map(|attempt| MoveSeal {
             attempt,
@@ -182,7 +182,7 @@ impl MoveExport {
 
         self.number += 1;
         self.examined = 0;
-        self.round = Some(round).filter(|_| !is_done);
+        self.round = if is_done { None } else { Some(round) };
         self.users.clear();
         let rows_left = (self.history.rows_until(round.history) + self.changes.rows_left()).max(u64::from(!is_done));
         Ok(PieceResponse { piece, rows_left, waits_for: round.waits_for })
@@ -225,9 +225,11 @@ impl MoveExport {
         state.moves.payload(self.stream.id).has(&state.shards, account)
     }
 
-    /// Adds the name of a user to the piece, unless it has it.
+    /// Adds the name of a user to the piece, unless the piece already contains it.
     fn add_user(&mut self, state: &LedgerState, user: UserNumber) {
-        if let Some(name) = state.users.name(user).filter(|_| self.users.insert(user)) {
+        if let Some(name) = state.users.name(user)
+            && self.users.insert(user)
+        {
             ShardRow::User((user, name.clone())).encode(&mut self.rows);
         }
     }

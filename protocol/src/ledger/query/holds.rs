@@ -119,7 +119,8 @@ pub(super) fn open(state: &LedgerState, list: &List, account: AccountId) -> Resu
 /// A page of the group's pending transfers with some user data that the user may see.
 pub(super) fn with_data(
     state: &LedgerState,
-    (list, data): (&List, u128),
+    list: &List,
+    data: u128,
     by: &Grant,
     row_budget: &mut usize,
 ) -> Result<PageWithUsers, ForeignCursor> {

@@ -1,5 +1,5 @@
-//! Lists: pages of rows, found by [`crate::lsm::attribute_index`]. This file has those of postings, and decides when a
-//! list waits.
+//! Lists: pages of rows, found by [`crate::lsm::attribute_index`]. This file implements the lists of postings, and
+//! decides when a list must wait for a transaction in doubt.
 
 use super::cursor::{
     AccountRows, ForeignCursor, ListedAccount, PageWithUsers, Positioned, decode_cursor, encode_cursor, fingerprint,
@@ -53,7 +53,7 @@ fn of_account(
     owner: ListedAccount,
     row_budget: &mut usize,
 ) -> Result<PageWithUsers, ForeignCursor> {
-    // Not the sides, which a move changes.
+    // The fingerprint leaves out the sides, because a move changes them.
     let fingerprint =
         |row: &PostedRow| fingerprint(&(row.posted.transfer, row.posted.posted_at, row.posted.transaction));
     let log = state.history.posted();
@@ -95,7 +95,7 @@ fn of_group(
 fn page(state: &LedgerState, list: &List, by: &Grant, row_budget: &mut usize) -> Result<PageWithUsers, ForeignCursor> {
     let Some(account) = list.of.account() else {
         return match list.of {
-            ListOf::PendingWith(data) => holds::with_data(state, (list, data), by, row_budget),
+            ListOf::PendingWith(data) => holds::with_data(state, list, data, by, row_budget),
             ListOf::Accounts(of) => directory::accounts(state, list, of, row_budget),
             ListOf::Ledgers(_) => directory::ledgers(state, list, by, row_budget),
             _ => of_group(state, list, by, row_budget),
@@ -110,7 +110,7 @@ fn page(state: &LedgerState, list: &List, by: &Grant, row_budget: &mut usize) ->
     match list.of {
         ListOf::Pending(_) => holds::all(state, list, owner, row_budget),
         ListOf::Open(_) => holds::open(state, list, account),
-        ListOf::Updates(_) => updates::page(state, (list, owner), by, row_budget),
+        ListOf::Updates(_) => updates::page(state, list, owner, by, row_budget),
         ListOf::Balances(_) | ListOf::Entries(_) | ListOf::BalanceAt(_) => {
             statement::page(state, list, owner, row_budget)
         }
@@ -133,7 +133,7 @@ fn awaits_id(state: &LedgerState, id: TransferId, sees: impl Fn(u32) -> bool, re
             .is_any_held(None, requested_at, |bundled| bundled.transfer.id == id && sees(bundled.transfer.ledger))
 }
 
-/// The same for a change of an account in a ledger, or its creation.
+/// Whether a transaction that was prepared by `requested_at` may still change or create an account in a ledger.
 fn awaits_ledger(state: &LedgerState, ledger: u32, requested_at: Date) -> bool {
     let changes = |held: &Participation| {
         let mut created = held.action.transaction().into_iter().flat_map(|transaction| transaction.creations());
@@ -145,18 +145,18 @@ fn awaits_ledger(state: &LedgerState, ledger: u32, requested_at: Date) -> bool {
 }
 
 /// Whether an operation of a transaction in doubt may change the rows of a list without an account.
-fn changes(state: &LedgerState, list: &List, operation: &Operation, has: impl Fn(&Transfer) -> bool) -> bool {
+fn changes(state: &LedgerState, list: &List, operation: &Operation, is_listed: impl Fn(&Transfer) -> bool) -> bool {
     let reserved = |named| state.shards.scope(None).pending(named).map(|row| row.pending.transfer);
     let transfer = match (list.of, operation) {
         (ListOf::PendingWith(_), Operation::Hold(hold)) => Some(hold.transfer),
-        (ListOf::PendingWith(_), Operation::Capture(post)) => reserved(post.named()),
+        (ListOf::PendingWith(_), Operation::Capture(capture)) => reserved(capture.named()),
         (ListOf::PendingWith(_), Operation::Release(release)) => reserved(release.named()),
         (ListOf::PendingWith(_), _) => None,
         (_, Operation::Transfer(transfer)) => Some(*transfer),
-        (_, Operation::Capture(post)) => reserved(post.named()).map(|reserved| post.posted(&reserved)),
+        (_, Operation::Capture(capture)) => reserved(capture.named()).map(|reserved| capture.posted(&reserved)),
         _ => None,
     };
-    transfer.is_some_and(|transfer| has(&transfer))
+    transfer.is_some_and(|transfer| is_listed(&transfer))
 }
 
 impl LedgerView<'_> {

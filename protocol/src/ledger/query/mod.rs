@@ -1,4 +1,8 @@
 //! Read-only queries, which bypass the log.
+//!
+//! A row of the history *counts* if this group still owns it, so not if a move has left it behind. A *run* is a range
+//! of consecutive rows that the index summarises together. A *hole* is a damaged part of the history that is not
+//! repaired yet.
 
 pub(super) mod account_locations;
 pub(super) mod changes;

@@ -28,7 +28,7 @@ const SCAN_LIMIT: usize = 16_384;
 /// Maximum number of transactions in doubt in a response.
 const PENDING_LIMIT: usize = 1000;
 
-/// Maximum number of those that come with their actions.
+/// Maximum number of transactions in doubt whose actions are included in a response.
 const ACTIONS_LIMIT: usize = 100;
 
 /// A position of an account has its shard in the upper bits, and the position within the shard below.

@@ -115,13 +115,13 @@ impl LedgerView<'_> {
                     }
                     AccountLookup::Remote => return LedgerQueryResult::Moved,
                 },
-                Operation::List(list) => match page(self, list, (by, requested_at), &mut row_budget) {
+                Operation::List(list) => match page(self, list, by, requested_at, &mut row_budget) {
                     Ok(found) => found,
                     Err(state) => return state,
                 },
                 // Rows never change, and a pending transfer never returns to a state, so the reply is its own version.
                 _ if operation.is_query_only() => {
-                    match rows::read(self, operation, (by, settled), (&mut row_budget, bytes)) {
+                    match rows::read(self, operation, by, settled, &mut row_budget, bytes) {
                         Ok(reply) => VersionedReply { reply, version: Slot(0) },
                         Err(state) => return state,
                     }
@@ -206,7 +206,8 @@ pub(super) fn lookup(state: &LedgerState, by: &Grant, account: AccountId) -> Acc
 fn page(
     view: LedgerView<'_>,
     list: &List,
-    (by, requested_at): (&Grant, Option<Date>),
+    by: &Grant,
+    requested_at: Option<Date>,
     row_budget: &mut usize,
 ) -> Result<VersionedReply, LedgerQueryResult> {
     let state = view.state;

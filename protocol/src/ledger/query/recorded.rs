@@ -45,7 +45,7 @@ impl Page<'_> {
                 // An id may have a pinned row, and one that has arrived with its account.
                 records.retain(|record| self.access.sees(record) && !self.rows.contains(record));
                 let budget = if records.is_empty() { &mut self.hidden_budget } else { &mut *self.row_budget };
-                if *budget == 0 || !records.is_empty() && self.rows.len() >= self.limit {
+                if *budget == 0 || (!records.is_empty() && self.rows.len() >= self.limit) {
                     return Some(position);
                 }
                 *budget = budget.saturating_sub(usize::MAX - left);

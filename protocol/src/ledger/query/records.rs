@@ -94,11 +94,11 @@ struct Search<'a> {
 /// Answers after the work of about `rows` rows of the change stream.
 pub(super) fn page(
     history: &History,
-    question: &RecordsRequest,
+    request: &RecordsRequest,
     by: &Grant,
     rows: usize,
 ) -> Result<RecordsPage, RefusalReason> {
-    let RecordsRequest { since, until, ref filter, limit, ref position, .. } = *question;
+    let RecordsRequest { since, until, ref filter, limit, ref position, .. } = *request;
     let position = position.as_ref().map(|encoded| from_slice::<Window>(encoded.as_bytes()));
     let position = position.transpose().map_err(|_| RefusalReason::Malformed)?;
     if filter.tags.len() > RecordFilter::TAGS_LIMIT {
@@ -158,7 +158,7 @@ impl<'a> Search<'a> {
         Window { since, until, runs, tagged: records.len() }
     }
 
-    /// Searches the log of records before a position, and lowers that.
+    /// Searches the log of records backwards from the position `end`, and lowers `end` to where the search has stopped.
     fn search_window(&mut self, wanted: &Range<Timestamp>, end: &mut u64) {
         let index = self.history.records().index();
         while *end > 0 && !self.budget.is_spent() {

@@ -54,21 +54,20 @@ pub(crate) fn answer_report(
 ) -> Result<ReportAnswer, RefusalReason> {
     assert!(!ledger.is_busy(), "a watermark is only valid between two entries");
     let state = &ledger.state;
-    let question =
-        if let ReportCall::Page(question) = call { Some((question, end_at(ledger, question)?)) } else { None };
+    let request = if let ReportCall::Page(request) = call { Some((request, end_at(ledger, request)?)) } else { None };
     if let Some(names) = &mut names
         && !names.load(state, rows)?
     {
         return Ok(ReportAnswer::Loading(Nothing {}));
     }
-    let Some((question, bookmark)) = question else { return Ok(ReportAnswer::Loaded(Nothing {})) };
+    let Some((request, bookmark)) = request else { return Ok(ReportAnswer::Loaded(Nothing {})) };
 
     let names = names.as_deref();
     let steps = rows.saturating_mul(STEPS_PER_ROW);
-    let page = |grouping| Page::new(state, question, names, grouping, steps);
-    let (page, next) = match &question.pass {
+    let page = |grouping| Page::new(state, request, names, grouping, steps);
+    let (page, next) = match &request.pass {
         ReportPass::Sorted(pass) => {
-            return Ok(sorted(state, names.ok_or(RefusalReason::Malformed)?, pass, question.from, steps));
+            return Ok(sorted(state, names.ok_or(RefusalReason::Malformed)?, pass, request.from, steps));
         }
         ReportPass::Accounts(grouping) => {
             let mut page = page(grouping);
@@ -81,7 +80,7 @@ pub(crate) fn answer_report(
                 return Err(RefusalReason::Lagging);
             }
             let mut page = page(&pass.grouping);
-            let next = page.beyond(pass, question.from.max(bookmark.posted)..end);
+            let next = page.beyond(pass, request.from.max(bookmark.posted)..end);
             (page, next)
         }
         ReportPass::Postings(pass) => {
@@ -96,14 +95,14 @@ pub(crate) fn answer_report(
 
 /// Where the history ended at the bookmark, if this replica has the same shards and accounts, and all their rows below
 /// the cut.
-fn end_at(ledger: &Ledger, question: &ReportPageRequest) -> Result<HistoryCursor, RefusalReason> {
+fn end_at(ledger: &Ledger, request: &ReportPageRequest) -> Result<HistoryCursor, RefusalReason> {
     let (epoch, end): (Epoch, HistoryCursor) =
-        from_slice(question.bookmark.as_bytes()).map_err(|_| RefusalReason::Malformed)?;
+        from_slice(request.bookmark.as_bytes()).map_err(|_| RefusalReason::Malformed)?;
     let own = planted!(Bug::ReportOfAnyEpoch => epoch, else ledger.view().map().epoch);
     if own > epoch {
         return Err(RefusalReason::Moved);
     }
-    if own < epoch || ledger.timeline().watermark().timestamp < question.cut {
+    if own < epoch || ledger.timeline().watermark().timestamp < request.cut {
         Err(RefusalReason::Lagging)
     } else {
         Ok(end)
@@ -137,13 +136,13 @@ struct Window {
 impl<'a> Page<'a> {
     fn new(
         state: &'a LedgerState,
-        question: &'a ReportPageRequest,
+        request: &'a ReportPageRequest,
         names: Option<&'a AccountNameCache>,
         grouping: &'a Grouping,
         steps: usize,
     ) -> Page<'a> {
         let needs_codes = grouping.by == GroupBy::Code || grouping.chart.iter().any(|selector| selector.code.is_some());
-        Page { state, question, names, grouping, needs_codes, lines: BTreeMap::new(), steps }
+        Page { state, question: request, names, grouping, needs_codes, lines: BTreeMap::new(), steps }
     }
 
     fn spend(&mut self, steps: usize) {

@@ -15,8 +15,8 @@ pub(crate) fn next_erasure(LedgerView { state }: LedgerView<'_>) -> Option<Date>
     (oldest + period).0.checked_next_multiple_of(ERASURE_INTERVAL_MICROS).map(Date)
 }
 
-/// A date before which no value in the state was overwritten or deleted, and the data that has it. `None` if there is
-/// no such data. Examines every transaction in progress.
+/// A date before which no old value in the state was overwritten or deleted, and a description of the data that
+/// determines this date. `None` if there is no such data. Examines every transaction in progress.
 pub fn retained_since(LedgerView { state }: LedgerView<'_>) -> Option<(Date, &'static str)> {
     let held = state.commits.participations().map(|held| held.since.date);
     // A record has its operations until every participant has acknowledged the decision.

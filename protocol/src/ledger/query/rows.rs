@@ -32,12 +32,15 @@ fn is_in_doubt(state: &LedgerState, operation: &Operation) -> bool {
     }
 }
 
-/// Reads a row for a query whose replies have `bytes` so far. If it is `settled`, refuses what is in doubt.
+/// Reads a row for a query whose replies take `bytes` so far. With `settled`, refuses a row that a transaction in doubt
+/// may change.
 pub(super) fn read(
     view: LedgerView<'_>,
     operation: &Operation,
-    (by, settled): (&Grant, bool),
-    (row_budget, bytes): (&mut usize, usize),
+    by: &Grant,
+    settled: bool,
+    row_budget: &mut usize,
+    bytes: usize,
 ) -> Result<Reply, LedgerQueryResult> {
     let state = view.state;
     let account = operation.subjects()[0].and_then(Subject::account).unwrap_or(AccountId(0));

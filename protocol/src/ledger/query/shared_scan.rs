@@ -1,8 +1,8 @@
 //! A shared scan: reads the history once for all moves of a group, and distributes its rows to their exports.
 //!
-//! Each export has a [`ExportBacklog`] of rows that are read but not sent. A slice is read from the lowest cursor among
-//! the exports that wait for rows, and every export with free space gets the rows from its own cursor on. So a move
-//! that begins later catches up with the others, and from then on they share each slice.
+//! Each export has an [`ExportBacklog`] of rows that are read but not sent. A slice is read from the lowest cursor
+//! among the exports that wait for rows, and every export with free space gets the rows from its own cursor on. So a
+//! move that begins later catches up with the others, and from then on they share each slice.
 //!
 //! - **Far from the end** of the history, a storage task reads the slices, at most [`BYTES_PER_SECOND`] bytes per
 //!   second. The scan waits for an export whose backlog is full, or the moves would drift apart. After
@@ -84,7 +84,7 @@ pub(super) struct Segment {
     pub(super) rows: Vec<u8>,
     /// The users that the rows name.
     pub(super) users: BTreeSet<UserNumber>,
-    /// How far the history is read with it.
+    /// The position in the history after the segment's last row.
     pub(super) end: HistoryCursor,
 }
 
@@ -93,7 +93,7 @@ pub(super) struct Segment {
 pub(crate) struct ExportBacklog {
     stream: StreamId,
     selection: RowSelection,
-    /// How far the history is read for it.
+    /// The position up to which the history has been read for the export.
     read: HistoryCursor,
     /// How far its current round needs the history, and whether writes wait for that round; `None` before the first.
     goal: Option<(HistoryCursor, bool)>,
@@ -109,7 +109,7 @@ pub(crate) struct ExportBacklog {
 }
 
 impl ExportBacklog {
-    /// An empty backlog for pieces of `piece_bytes`. `parts` is that of the ledger's tables.
+    /// An empty backlog for pieces of `piece_bytes`. `parts` is the number of parts of the ledger's tables.
     pub(super) fn new(stream: StreamId, selection: RowSelection, piece_bytes: usize, parts: usize) -> ExportBacklog {
         ExportBacklog {
             stream,
@@ -210,12 +210,12 @@ impl fmt::Debug for ExportBacklog {
     }
 }
 
-/// What one export gets of a slice.
+/// One export's rows from a slice.
 #[derive(Clone)]
 struct SliceShare {
     stream: StreamId,
     selection: RowSelection,
-    /// It has the rows before this cursor.
+    /// The export already has the rows before this cursor.
     from: HistoryCursor,
     segment_bytes: usize,
     open: Segment,
@@ -498,7 +498,7 @@ impl SharedScan {
     }
 
     /// The task of reading the next slice far from the end, if one is wanted. The error is the time to ask again.
-    /// `parts` is that of the ledger's tables.
+    /// `parts` is the number of parts of the ledger's tables.
     pub(crate) fn next_task<'a>(
         &mut self,
         state: &LedgerState,

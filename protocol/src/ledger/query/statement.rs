@@ -208,7 +208,8 @@ fn starting_balance(
     Ok(Some(progress))
 }
 
-/// Continues a step of [`starting_balance`]. Stays at it if the budget ends.
+/// Continues the current phase of [`starting_balance`]. The returned cursor is in the same phase if the budget runs
+/// out.
 fn search(
     rows: &AccountRows<'_, BalanceRow>,
     list: &List,

@@ -65,13 +65,13 @@ impl TrialBalanceScan {
     ///
     /// # Panics
     /// If an entry is partly applied.
-    pub(crate) fn begin(ledger: &mut Ledger, question: &TrialBalanceRequest, from: HistoryCursor) -> TrialBalanceScan {
+    pub(crate) fn begin(ledger: &mut Ledger, request: &TrialBalanceRequest, from: HistoryCursor) -> TrialBalanceScan {
         let state = ledger.between_entries();
         let epoch = state.shards.map().epoch;
         let end = state.history.end();
         let accounts = state.shards.accounts_snapshot();
-        let ledger = question.ledger;
-        let cut = question.cut;
+        let ledger = request.ledger;
+        let cut = request.cut;
         let codes = BTreeMap::new();
         TrialBalanceScan { ledger, cut, epoch, next: from.earliest(end), end, accounts, codes }
     }
@@ -122,10 +122,14 @@ impl TrialBalanceScan {
             let Some(posted) = is_beyond.then(|| row.counted(position, state.history.row_owners())).flatten() else {
                 continue;
             };
-            if let Some(sum) = self.sum_of(state, posted.transfer.debit).filter(|_| posted.sides != Sides::Credit) {
+            if let Some(sum) = self.sum_of(state, posted.transfer.debit)
+                && posted.sides != Sides::Credit
+            {
                 sum.debits -= posted.transfer.amount;
             }
-            if let Some(sum) = self.sum_of(state, posted.transfer.credit).filter(|_| posted.sides != Sides::Debit) {
+            if let Some(sum) = self.sum_of(state, posted.transfer.credit)
+                && posted.sides != Sides::Debit
+            {
                 sum.credits -= posted.transfer.amount;
             }
         }

@@ -132,10 +132,10 @@ impl<'a> Timeline<'a> {
 
     /// The rows of the history from a position on that count for this group, log by log. For checkers.
     pub fn changes(self, from: HistoryCursor) -> Vec<Change> {
-        let mut reading =
+        let mut scan =
             ChangeScan { wanted: Timestamp(0)..Timestamp(u64::MAX), bookmark: from, next: from, end: self.end() };
         let mut changes = Vec::new();
-        while !reading.step(self.state, &mut ScanBudget::of(usize::MAX), &mut changes) {}
+        while !scan.step(self.state, &mut ScanBudget::of(usize::MAX), &mut changes) {}
         changes
     }
 

@@ -11,7 +11,8 @@ use crate::model::{Grant, List, ListedRows, Transition, UpdateRecord};
 /// A page of an account's updates, in the order in which they were made.
 pub(super) fn page(
     state: &LedgerState,
-    (list, owner): (&List, ListedAccount),
+    list: &List,
+    owner: ListedAccount,
     by: &Grant,
     row_budget: &mut usize,
 ) -> Result<PageWithUsers, ForeignCursor> {

@@ -1,7 +1,7 @@
 //! Copies a shard's accounts, keys and pending transfers while they keep changing.
 //!
 //! The source copies in rounds, like the memory of a virtual machine that migrates (Clark et al., "Live Migration of
-//! Virtual Machines", 2005). For each round it takes an [`ShardImage`], which shares its chunks with the shard. What
+//! Virtual Machines", 2005). For each round it takes a [`ShardImage`], which shares its chunks with the shard. What
 //! has changed since the round before is in the chunks that the two images do not share. So finding it takes a
 //! comparison of pointers, and requests only pay for copying a chunk at its first change. The last round, during which
 //! the shard is frozen, is short even for a large shard.

@@ -249,7 +249,7 @@ impl KeyChanges {
         (newest.unwrap_or_default(), self.0.values().fold(0, |sum, queue| queue.numbers().end.saturating_add(sum)))
     }
 
-    /// The memory that they take.
+    /// The memory of all queues, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.0.values().map(|queue| queue.bytes).sum()
     }
@@ -269,7 +269,7 @@ impl KeyChanges {
         }
     }
 
-    /// Adds them to the digest of the state.
+    /// Adds the queues to the digest of the state.
     pub(super) fn digest(&self, sum: &mut DigestSum) {
         self.summarise(sum);
         for (user, queue) in self.queues() {
@@ -317,8 +317,8 @@ impl KeyChanges {
 #[derive(Clone, Default)]
 pub(super) struct Retention {
     bytes: u64,
-    /// Of each user that has changes: their size, and the shards that have some, each by the timestamp of its first
-    /// one.
+    /// For each user with changes: their total size, and the shards that contain them, ordered by the timestamp of the
+    /// user's first change there.
     users: BTreeMap<UserNumber, (u64, BTreeSet<(Timestamp, ShardId)>)>,
     /// The queues that have changes, each by the date of its first one. Timestamps would not do: one wrong clock raises
     /// those of all groups.

@@ -8,7 +8,7 @@ use super::{Shard, Shards};
 use crate::collections::usage::UsageByUser;
 use crate::ids::{ShardId, Slot};
 use crate::ledger::digest::DigestSum;
-use crate::ledger::section::{InvalidRow, SectionRows as ImageRows};
+use crate::ledger::section::{InvalidRow, SectionRows};
 use crate::ledger::users::{Stamp, UserNumber};
 use crate::model::{Key, REPLIES_LIMIT, ROW_BYTES, SCAN_LIMIT, Scan, ScanRows, Value, checksum};
 use crate::wire::codec::Encode;
@@ -211,7 +211,7 @@ pub(crate) struct KeysSnapshot(Vec<(ShardId, Arc<Piece>)>);
 /// A row of a snapshot. Within a shard, rows are in the order of the keys.
 pub(crate) type SnapshotRow = (ShardId, Key, (Value, UserNumber));
 
-impl ImageRows for KeysSnapshot {
+impl SectionRows for KeysSnapshot {
     fn parts(&self) -> usize {
         self.0.len()
     }

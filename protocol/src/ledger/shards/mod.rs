@@ -53,7 +53,7 @@ use pending::{PendingSnapshot, PendingTransfers};
 use sorted::SortedKeys;
 use versions::Versions;
 
-/// A reference to an account of this group.
+/// A reference to an account of this group: the place of its row. Variables of this type are called `place`.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(crate) struct AccountRef {
     /// Its shard.
@@ -67,7 +67,7 @@ impl AccountRef {
     /// The bits of [`number`](AccountRef::number): 12 for one of [`SHARDS_LIMIT`] shards, 32 for the position.
     const BITS: u32 = SHARDS_LIMIT.ilog2() + u32::BITS;
 
-    /// One number, in the same order.
+    /// The reference as a single number, which sorts in the same order.
     pub(crate) fn number(self) -> u64 {
         u64::from(self.shard.0) << u32::BITS | u64::from(self.position)
     }
@@ -163,9 +163,9 @@ pub(crate) struct Shards {
 /// The numbers of a group's accounts, without those that have left.
 #[derive(Clone, Default)]
 struct AccountCounts {
-    /// Including the reserved ones.
+    /// All accounts, including the reserved ones.
     all: usize,
-    /// Those that clients can use, by ledger.
+    /// The accounts that clients can use, by ledger.
     by_ledger: UsageByUser<u32>,
     /// The accounts with ids from 1 to this number were created at bootstrap, across all groups.
     opening: u64,

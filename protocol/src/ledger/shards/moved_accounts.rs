@@ -177,12 +177,12 @@ fn advance_generations(
     for (shard, more) in crossings {
         let MovedAccountList { of, accounts } =
             moved_into(shards, shard).expect("a shard does not move while accounts move to or from it");
-        let guests = MovedAccountTally {
+        let moved_accounts = MovedAccountTally {
             count: accounts.len() as u32,
             crossings: of.moved_accounts.crossings.wrapping_add(more),
         };
         let generation = ShardGeneration(of.generation.max(least).0.saturating_add(1));
-        shards.map.learn([Ownership { generation, moved_accounts: guests, ..of }]);
+        shards.map.learn([Ownership { generation, moved_accounts, ..of }]);
         greatest = greatest.max(generation);
     }
     greatest
@@ -296,7 +296,7 @@ pub(crate) fn load(shards: &mut Shards, (account, shard, period): PeriodRow) -> 
     if shards.find_account(account).is_none_or(|place| place.shard != shard)
         || shards.periods.all.contains_key(&account)
     {
-        return Err("the stay of an account that is not here, or twice");
+        return Err("an ownership period that is repeated, or whose account is not here");
     }
     shards.periods.set(account, Some((shard, period)));
     Ok(())

@@ -21,7 +21,8 @@ pub(crate) enum MovePayload<'a> {
 }
 
 impl MovePayload<'_> {
-    /// Whether it has an account of this group, the ids under one that does not exist, or a home of names.
+    /// Whether the move includes an account of this group. The account need not exist: the ids and names under it move,
+    /// too.
     pub(crate) fn has(self, shards: &Shards, account: AccountId) -> bool {
         match self {
             MovePayload::Shard(shard) => shards.locate(account) == Some(shard),
@@ -29,7 +30,7 @@ impl MovePayload<'_> {
         }
     }
 
-    /// Whether it has an account, a key or a name.
+    /// Whether the move includes an account, a key or a name.
     pub(crate) fn has_subject(self, shards: &Shards, subject: Subject<'_>) -> bool {
         match subject {
             Subject::Account(account) => self.has(shards, account),

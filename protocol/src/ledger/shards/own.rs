@@ -67,7 +67,7 @@ impl OwnShards {
 /// A shard with the checksum of its outcomes.
 pub(crate) type OutcomeSum = (ShardId, u128);
 
-/// [`Shards::sum`] has it.
+/// [`Shards::sum`] covers these rows.
 impl SectionRow for OutcomeSum {
     fn digest(&self, _: &mut DigestSum) {}
 }

@@ -168,13 +168,13 @@ impl StoredRow {
             effective_at,
         } = transfer;
         let optional = [timeout.map(|span| span.0), expires_at.map(|date| date.0), due_at.map(|date| date.0)];
-        let has = (0..3).map(|index| u8::from(optional[index].is_some()) << index).sum();
+        let present = (0..3).map(|index| u8::from(optional[index].is_some()) << index).sum();
         let [timeout, expiry @ ..] = optional.map(Option::unwrap_or_default);
         let user_data = UserData(user_data_128, user_data_64, user_data_32);
         let own = SharedHoldFields { debit, user_data, begun_by, effective_at, made_at, timeout, by: *by };
         let shared = last.take().filter(|last| **last == own).unwrap_or_else(|| Arc::new(own));
         *last = Some(Arc::clone(&shared));
-        StoredRow { id, credit, amount, ledger, code, expiry, present: has, sides, shared }
+        StoredRow { id, credit, amount, ledger, code, expiry, present, sides, shared }
     }
 
     fn txn(&self) -> TxnId {
@@ -182,11 +182,12 @@ impl StoredRow {
     }
 
     pub(crate) fn row(&self) -> PendingRow {
-        let StoredRow { id, credit, amount, ledger, code, expiry, present: has, sides, ref shared } = *self;
+        let StoredRow { id, credit, amount, ledger, code, expiry, present, sides, ref shared } = *self;
         let SharedHoldFields { debit, user_data, begun_by, effective_at, made_at, timeout, by } = **shared;
         let UserData(user_data_128, user_data_64, user_data_32) = user_data;
         let optional = [timeout, expiry[0], expiry[1]];
-        let [timeout, expires_at, due_at] = [0, 1, 2].map(|index| (has >> index & 1 == 1).then_some(optional[index]));
+        let [timeout, expires_at, due_at] =
+            [0, 1, 2].map(|index| (present >> index & 1 == 1).then_some(optional[index]));
         let transfer = Transfer {
             id,
             debit,
@@ -250,7 +251,7 @@ fn due_key(rows: &StoredRows, position: u32) -> (Date, u32) {
 pub(crate) struct HeldTotals {
     /// The amounts of the debit sides, modulo 2^128.
     pub(crate) debits: u128,
-    /// Those of the credit sides.
+    /// The amounts of the credit sides, modulo 2^128.
     pub(crate) credits: u128,
     /// The number of sides.
     pub(crate) sides: u64,
@@ -420,7 +421,7 @@ impl PendingTransfers {
         i32::try_from(self.rows.len()).expect("a shard has fewer than 2^31 open pending transfers") as u32
     }
 
-    /// What is reserved, by ledger.
+    /// The amounts on hold, by ledger.
     pub(crate) fn held(&self) -> &BTreeMap<u32, HeldTotals> {
         &self.held
     }
@@ -568,7 +569,7 @@ impl PendingSnapshot {
         PendingSnapshot(shards.map(|(id, shard)| (id, shard.pending.freeze())).collect())
     }
 
-    /// Captures those of a group.
+    /// Captures the pending transfers of all shards of a group.
     pub(crate) fn of(shards: &mut Shards) -> PendingSnapshot {
         PendingSnapshot::new(&mut shards.own.0)
     }

@@ -58,7 +58,7 @@ impl Shards {
     /// If a total does not fit 128 bits.
     pub(crate) fn post(&mut self, post: &LocalPosting, stamp: Stamp, transaction: Option<TxnId>) -> PostedRow {
         const FITS: &str = "what was granted can be applied";
-        let LocalPosting { transfer, sides, is_outcome: named, .. } = post;
+        let LocalPosting { transfer, sides, is_outcome, .. } = post;
         let amount = transfer.amount;
         let Shards { own, flows, .. } = self;
         let flow = flows.entry(transfer.ledger).or_default();
@@ -82,7 +82,7 @@ impl Shards {
             Sides::Both => {}
         }
         let posted = PostedTransfer { transfer: *transfer, sides: *sides, posted_at: stamp.date, transaction };
-        PostedRow { posted, is_outcome: *named, by: stamp.by, period: 0, lead: stamp.moment().lead() }
+        PostedRow { posted, is_outcome: *is_outcome, by: stamp.by, period: 0, lead: stamp.moment().lead() }
     }
 }
 

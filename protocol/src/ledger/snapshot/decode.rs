@@ -50,7 +50,7 @@ pub enum SnapshotDecodeError {
     #[error("the rows of the snapshot contradict each other: {0}")]
     Inconsistent(&'static str),
     /// The snapshot has a format version that the node does not support.
-    #[error("written by a newer version, at format level {0}")]
+    #[error("written by a newer version, at format version {0}")]
     NewerFormat(u8),
     /// The snapshot belongs to another group.
     #[error("a snapshot of group {found}, expected {expected}")]
@@ -368,7 +368,9 @@ impl SnapshotDecoder {
             ));
         }
         if !moved_accounts::is_consistent(&ledger.shards) {
-            return Err(SnapshotDecodeError::Inconsistent("other guests than the map and the stays say"));
+            return Err(SnapshotDecodeError::Inconsistent(
+                "moved accounts that disagree with the map and the ownership periods",
+            ));
         }
         ledger.view().digest_all_but_accounts(&mut self.sum);
         let found = self.sum.total();

@@ -150,7 +150,7 @@ pub enum SnapshotError {
     #[error("offset {0}: a chunk of the snapshot is damaged")]
     Chunk(u64),
     /// The chunks are not a valid state.
-    #[error("the snapshot is no state: {0}")]
+    #[error("the snapshot is not a valid state: {0}")]
     Snapshot(#[from] SnapshotDecodeError),
 }
 

@@ -157,7 +157,7 @@ impl Head {
         if head.clock.format_version() == version {
             Ok(head)
         } else {
-            Err(SnapshotDecodeError::Inconsistent("members at another level"))
+            Err(SnapshotDecodeError::Inconsistent("members at another format version"))
         }
     }
 

@@ -130,49 +130,49 @@ fn a_totals_scan_shows_the_moment_when_it_began() {
         for _ in 0..20 {
             let totals = story.world.ledger.view().totals();
             let mut scan = story.world.ledger.scan_totals();
-            let told = loop {
+            let scanned = loop {
                 match scan.step(3) {
-                    Ok(told) => break told,
+                    Ok(scanned) => break scanned,
                     Err(rest) => scan = rest,
                 }
                 story.step();
             };
-            assert_eq!(told, totals, "seed {seed}");
-            assert_ne!(told, story.world.ledger.view().totals(), "seed {seed}: the ledger went on");
+            assert_eq!(scanned, totals, "seed {seed}");
+            assert_ne!(scanned, story.world.ledger.view().totals(), "seed {seed}: the ledger went on");
         }
     }
 }
 
 /// A ledger with most of its rows in files, and an entry that needs them.
 pub(crate) fn flushed_and_next() -> (Ledger, Vec<u8>) {
-    let (world, ids) = settled();
+    let (fixture, ids) = settled();
     let again: Vec<Transfer> = ids.iter().map(|txn| move_money(txn.id.0, 1, 2, 1)).collect();
     let content = EntryContent::Commands(vec![transfers(&again)]);
-    (world.ledger, to_vec(&Entry { format: FORMAT, time: LogTime(world.time), date: Date(world.time), content }))
+    (fixture.ledger, to_vec(&Entry { format: FORMAT, time: LogTime(fixture.time), date: Date(fixture.time), content }))
 }
 
-/// A world with single-part tables and most of its rows in files, and the ids of its transfers.
+/// A fixture with single-part tables and most of its rows in files, and the ids of its transfers.
 fn settled() -> (LedgerFixture, Vec<TxnId>) {
-    let mut world = LedgerFixture::new(G1);
-    world.ledger = Ledger::with_parts(3, &genesis(G1, LedgerLimits::default()), 1);
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.ledger = Ledger::with_parts(3, &genesis(G1, LedgerLimits::default()), 1);
     // Every third transfer is rejected, and so has a separate outcome.
     let transfer = |n: u128| move_money(n * 77 % 1009, 1, 2, u128::from(!n.is_multiple_of(3)));
     let all: Vec<Transfer> = (1..=400).map(transfer).collect();
     for some in all.chunks(100) {
-        drop(world.run_one(transfers(some)));
+        drop(fixture.run_one(transfers(some)));
     }
     let mut device = MemoryDevice::default();
-    while let Some(task) = world.ledger.next_task() {
+    while let Some(task) = fixture.ledger.next_task() {
         let Ok(()) = task.execute(&mut device);
-        world.ledger.collect_finished();
+        fixture.ledger.collect_finished();
     }
-    (world, all.iter().map(TxnId::from).collect())
+    (fixture, all.iter().map(TxnId::from).collect())
 }
 
 #[test]
 fn what_lies_in_files_is_linked_and_opened_again_or_taken_over_row_by_row() {
-    let (mut world, ids) = settled();
-    let ledger = &mut world.ledger;
+    let (mut fixture, ids) = settled();
+    let ledger = &mut fixture.ledger;
     let snapshot = ledger.snapshot();
     let files: BTreeMap<u64, _> = snapshot.files().map(|file| (file.number(), file.clone())).collect();
     let digest = ledger.view().totals().digest;
@@ -180,16 +180,16 @@ fn what_lies_in_files_is_linked_and_opened_again_or_taken_over_row_by_row() {
     assert!(files.len() > 8, "{} files", files.len());
     for (seed, by_rows) in [(5, false), (6, true)] {
         let mut loader = SnapshotDecoder::with_parts(seed, &genesis(G1, LedgerLimits::default()), 1);
-        let mut told = Vec::new();
+        let mut gathered = Vec::new();
         for chunk in &chunks {
-            LinkedRows::gather(chunk, &mut told);
+            LinkedRows::gather(chunk, &mut gathered);
             loader.push(chunk).unwrap();
             if !by_rows {
                 loader.open_linked(&mut |number| files.get(&number).cloned()).unwrap();
             }
             while let Some(at) = loader.next_missing_row() {
                 assert!(by_rows && loader.clone().push(&chunks[2]).is_err(), "the next chunk has to wait");
-                let rows = LinkedRows::new(&told).unwrap().read(at, &mut |number| files.get(&number).cloned());
+                let rows = LinkedRows::new(&gathered).unwrap().read(at, &mut |number| files.get(&number).cloned());
                 loader.push_rows(&rows).unwrap();
             }
         }
@@ -208,10 +208,10 @@ fn what_lies_in_files_is_linked_and_opened_again_or_taken_over_row_by_row() {
 
 /// Applies an entry with these commands, and returns how often it waited for pages. Applying must not read any page
 /// itself.
-fn apply_and_wait(world: &mut LedgerFixture, commands: Vec<Command>) -> usize {
+fn apply_and_wait(fixture: &mut LedgerFixture, commands: Vec<Command>) -> usize {
     let content = EntryContent::Commands(commands);
-    let entry = to_vec(&Entry { format: FORMAT, time: LogTime(world.time), date: Date(world.time), content });
-    let ledger = &mut world.ledger;
+    let entry = to_vec(&Entry { format: FORMAT, time: LogTime(fixture.time), date: Date(fixture.time), content });
+    let ledger = &mut fixture.ledger;
     let mut outputs = Vec::new();
     let mut waits = 0;
     ledger.begin(ledger.applied(), entry);
@@ -231,47 +231,48 @@ fn apply_and_wait(world: &mut LedgerFixture, commands: Vec<Command>) -> usize {
 
 #[test]
 fn an_entry_waits_for_pages_and_reads_none_itself() {
-    let (mut world, _) = settled();
+    let (mut fixture, _) = settled();
     // First new ids under an account without funds, some of which seem to exist. Then existing ids.
     let again = |n: u128, debit| move_money(n * 77 % 1009, debit, 2, u128::from(!n.is_multiple_of(3)));
     for debit in [3, 1] {
-        let posted = world.ledger.view().totals().posted;
+        let posted = fixture.ledger.view().totals().posted;
         let waits =
-            apply_and_wait(&mut world, vec![transfers(&(1..=400).map(|n| again(n, debit)).collect::<Vec<_>>())]);
+            apply_and_wait(&mut fixture, vec![transfers(&(1..=400).map(|n| again(n, debit)).collect::<Vec<_>>())]);
         assert!(waits > 0 || debit == 3, "{waits} waits");
-        assert_eq!(world.ledger.view().totals().posted == posted, debit == 1, "what is known is not posted again");
+        assert_eq!(fixture.ledger.view().totals().posted == posted, debit == 1, "what is known is not posted again");
     }
 }
 
 #[test]
 fn transactions_wait_for_the_pages_of_their_own_ids_and_of_those_within() {
     for within in [false, true] {
-        let (mut world, ids) = settled();
-        let posted = world.ledger.view().totals().posted;
+        let (mut fixture, ids) = settled();
+        let posted = fixture.ledger.view().totals().posted;
         let transaction = |(n, txn): (usize, &TxnId)| {
             let named = |id| Operation::Transfer(move_money(id, 1, 2, 1));
             let fresh = 10_000 + n as u128;
             if within { of(fresh, &[named(txn.id.0)]) } else { of(txn.id.0, &[named(fresh)]) }
         };
-        let waits = apply_and_wait(&mut world, ids.iter().enumerate().map(transaction).map(|t| command(&t)).collect());
+        let waits =
+            apply_and_wait(&mut fixture, ids.iter().enumerate().map(transaction).map(|t| command(&t)).collect());
         assert!(waits > 0, "within: {within}");
-        assert_eq!(world.ledger.view().totals().posted, posted, "what is known is not done again");
+        assert_eq!(fixture.ledger.view().totals().posted, posted, "what is known is not done again");
     }
-    let (mut world, ids) = settled();
+    let (mut fixture, ids) = settled();
     let over = |txn: &TxnId| {
         let operations = [move_money(txn.id.0, 1, 2, 1), move_money(0, 1, 11, 1)].map(Operation::Transfer);
         CrossGroupTxn::new(of(20_000 + txn.id.0, &operations), 1).begin()
     };
-    let waits = apply_and_wait(&mut world, ids.iter().map(over).collect());
+    let waits = apply_and_wait(&mut fixture, ids.iter().map(over).collect());
     assert!(waits > 0, "over groups");
-    assert_eq!(world.ledger.view().totals().in_doubt, 0, "each has an id that is known");
+    assert_eq!(fixture.ledger.view().totals().in_doubt, 0, "each has an id that is known");
 }
 
 #[test]
 fn commands_of_one_entry_wait_for_their_pages_together() {
-    let (mut world, ids) = settled();
+    let (mut fixture, ids) = settled();
     let waits = apply_and_wait(
-        &mut world,
+        &mut fixture,
         ids.iter().map(|&txn| Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED, name: None })).collect(),
     );
     assert!((1..=2 * ids.len() / 64 + 2).contains(&waits), "{waits} waits for {} ids", ids.len());
@@ -279,27 +280,27 @@ fn commands_of_one_entry_wait_for_their_pages_together() {
 
 #[test]
 fn whoever_knows_the_first_rows_takes_over_the_rest() {
-    let (world, ids) = settled();
+    let (fixture, ids) = settled();
     let limits = LedgerLimits::default();
-    let mut ledger = world.ledger;
+    let mut ledger = fixture.ledger;
     let files: BTreeMap<u64, _> = ledger.snapshot().files().map(|file| (file.number(), file.clone())).collect();
     let chunks = chunks(ledger.snapshot());
     let mut wanted = Vec::new();
     // With no rows, rows up to the middle of a file, and more rows than in files.
-    for entries in 0..=world.log.len() {
+    for entries in 0..=fixture.log.len() {
         let mut known = Ledger::with_parts(4, &genesis(G1, limits), 1);
-        for entry in world.log[..entries].iter() {
+        for entry in fixture.log[..entries].iter() {
             drop(apply(&mut known, entry, 512));
         }
         let mut loader = SnapshotDecoder::with_parts(9, &genesis(G1, limits), 1);
         loader.reuse_rows(known.view().known_rows());
-        let mut told = Vec::new();
+        let mut gathered = Vec::new();
         let mut rows = 0;
         for chunk in &chunks {
-            LinkedRows::gather(chunk, &mut told);
+            LinkedRows::gather(chunk, &mut gathered);
             loader.push(chunk).unwrap();
             while let Some(at) = loader.next_missing_row() {
-                let more = LinkedRows::new(&told).unwrap().read(at, &mut |number| files.get(&number).cloned());
+                let more = LinkedRows::new(&gathered).unwrap().read(at, &mut |number| files.get(&number).cloned());
                 loader.push_rows(&more).unwrap();
                 rows += more.len();
             }
@@ -459,7 +460,7 @@ fn images_of_others_are_refused() {
 
 #[test]
 fn chunks_have_their_limit_whatever_the_rows_have() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let map = genesis(G1, LedgerLimits::default()).map;
     let keys = (0..).filter_map(|n: u32| Key::new(format!("k{n}"))).filter(|key| map.owner_of_key(key) == G1);
     // Large values, small ones, and a waiting transaction of 3 MiB.
@@ -467,21 +468,21 @@ fn chunks_have_their_limit_whatever_the_rows_have() {
     let operations: Vec<Operation> = keys.take(12).map(|key| put(key, VALUE_LIMIT)).collect();
     let transaction =
         |id, operations: &[Operation]| Transaction::new(crate::ids::TransferId(id), Vec::new(), operations.to_vec());
-    story::run_transaction(&mut world, &transaction(1, &operations));
+    story::run_transaction(&mut fixture, &transaction(1, &operations));
     let batch: Vec<_> = (0..8190).map(|id| move_money(10 + id, 1 + id % 2, 2 - id % 2, 1)).collect();
-    world.run_one(transfers(&batch));
+    fixture.run_one(transfers(&batch));
     let lock = story::begin_cross_group(2, vec![operations[0].clone(), story::put_elsewhere(&map)]);
-    world.run_one(lock);
-    story::run_transaction(&mut world, &transaction(3, &operations));
-    assert_eq!((world.ledger.view().totals().in_doubt, world.ledger.view().totals().waiting), (1, 1));
-    let chunks = chunks(world.ledger.snapshot());
+    fixture.run_one(lock);
+    story::run_transaction(&mut fixture, &transaction(3, &operations));
+    assert_eq!((fixture.ledger.view().totals().in_doubt, fixture.ledger.view().totals().waiting), (1, 1));
+    let chunks = chunks(fixture.ledger.snapshot());
     let sizes: Vec<usize> = chunks.iter().map(Vec::len).collect();
     assert!(sizes.iter().all(|size| *size <= CHUNK_LIMIT), "{sizes:?}");
     let full = sizes.iter().filter(|size| **size > CHUNK_BYTES).count();
     assert!(full >= 24, "{full} chunks are full: {sizes:?}");
     let loaded = load(LedgerLimits::default(), 5, &chunks).expect("it is whole");
-    assert_eq!(loaded.view().totals(), world.ledger.view().totals());
-    assert_eq!((loaded.applied(), Slot(sizes.len() as u64).0 > 24), (world.ledger.applied(), true));
+    assert_eq!(loaded.view().totals(), fixture.ledger.view().totals());
+    assert_eq!((loaded.applied(), Slot(sizes.len() as u64).0 > 24), (fixture.ledger.applied(), true));
     let mut loader = SnapshotDecoder::new(1, &genesis(G1, LedgerLimits::default()));
     assert!(matches!(loader.push(&vec![0x94; CHUNK_LIMIT + 1]), Err(SnapshotDecodeError::Chunk(_))));
 }

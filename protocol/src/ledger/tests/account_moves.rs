@@ -98,14 +98,15 @@ pub(super) fn move_accounts(
 }
 
 /// The participants of a transfer for a coordinator that believes these accounts to have moved.
-fn with_moved(transfer: Transfer, guests: &[(u128, ShardId)]) -> Participants {
-    let hosts: std::collections::BTreeMap<_, _> = guests.iter().map(|(id, host)| (AccountId(*id), *host)).collect();
+fn with_moved(transfer: Transfer, moved_accounts: &[(u128, ShardId)]) -> Participants {
+    let hosts: std::collections::BTreeMap<_, _> =
+        moved_accounts.iter().map(|(id, host)| (AccountId(*id), *host)).collect();
     Action::from(transfer).participants_with(&genesis(G1, LedgerLimits::default()).map, &hosts)
 }
 
-fn prepare_with(transfer: Transfer, guests: &[(u128, ShardId)]) -> Command {
+fn prepare_with(transfer: Transfer, moved_accounts: &[(u128, ShardId)]) -> Command {
     let Command::Prepare(command) = prepare(transfer, 1, 1) else { panic!("a prepare") };
-    Command::Prepare(Prepare { participants: with_moved(transfer, guests), ..command })
+    Command::Prepare(Prepare { participants: with_moved(transfer, moved_accounts), ..command })
 }
 
 #[test]
@@ -123,8 +124,8 @@ fn an_account_takes_along_its_money_history_outcomes_and_replies() {
     assert_eq!((g2.balance(1), g2.balance(101), g2.postings(1).len()), (7, 4, 2));
     assert_eq!(listed(&g2, List { of: ListOf::Balances(AccountId(101)), ..ALL }).unwrap().rows.len(), 1);
     assert_eq!((g1.sides().len(), g1.sides()[0].1, g2.sides()[0]), (1, Sides::Debit, (1, Sides::Both)));
-    let flow = |world: &LedgerFixture| {
-        let ledger = world.ledger.view().totals().ledgers[0];
+    let flow = |fixture: &LedgerFixture| {
+        let ledger = fixture.ledger.view().totals().ledgers[0];
         assert_eq!(ledger.sent.wrapping_sub(ledger.received), ledger.debits.wrapping_sub(ledger.credits));
         ledger.debits.wrapping_sub(ledger.credits)
     };
@@ -172,9 +173,9 @@ fn a_group_votes_moved_unless_each_account_is_in_the_shard_that_the_attempt_name
     let (mut g1, mut g2) = pair();
     move_accounts(&[12], S2, &mut g2, &mut g1);
     move_accounts(&[2], S1, &mut g1, &mut g2);
-    let vote = |transfer, guests| votes(&g2.clone().run_one(prepare_with(transfer, guests)));
+    let vote = |transfer, moved_accounts| votes(&g2.clone().run_one(prepare_with(transfer, moved_accounts)));
     assert_eq!(vote(move_money(1, 1, 12, 4), &[]), [VoteKind::Moved], "nobody would post the credit");
-    assert_eq!(vote(move_money(1, 1, 3, 4), &[(3, S1)]), [VoteKind::Moved], "no guest");
+    assert_eq!(vote(move_money(1, 1, 3, 4), &[(3, S1)]), [VoteKind::Moved], "the account has not moved");
     assert_eq!(vote(move_money(1, 1, 2, 4), &[(2, S1)]), [VoteKind::Yes]);
 }
 
@@ -211,7 +212,7 @@ fn the_generation_of_an_account_grows_with_each_move() {
         move_shard(S0, &mut g2, &mut g1);
     }
     let version =
-        |world: &LedgerFixture| match world.ledger.query(&[Operation::Read(AccountId(1))], &Grant::UNRESTRICTED) {
+        |fixture: &LedgerFixture| match fixture.ledger.query(&[Operation::Read(AccountId(1))], &Grant::UNRESTRICTED) {
             LedgerQueryResult::Ready(found) => found[0].version,
             other => panic!("{other:?}"),
         };
@@ -244,7 +245,11 @@ fn only_the_accounts_of_a_move_drain_and_freeze() {
     assert_eq!(moving.round(&mut g1, &mut g2), CopyState::Complete);
     assert_eq!(g2.transfer(move_money(8, 1, 11, 1)), MOVED, "a copy serves nothing");
     g2.step(MoveCommand::End(moving.commit(&mut g1, 1).unwrap()));
-    assert_eq!(decided(&g1.decide(other, 2, Verdict::Commit)), Some(Verdict::Commit), "the new term ends no attempt");
+    assert_eq!(
+        decided(&g1.decide(other, 2, Verdict::Commit)),
+        Some(Verdict::Commit),
+        "the new generation ends no attempt"
+    );
     assert_eq!((g2.balance(1), g1.balance(2)), (6, 6));
 }
 
@@ -266,7 +271,7 @@ fn rows_of_a_cancelled_copy_and_of_an_earlier_stay_do_not_count() {
     assert_eq!(
         g1.ledger.locations().moved_accounts_page(MovedAccountsCall { from: S0 }).lists,
         [],
-        "it is no guest in its birth shard"
+        "it does not count as moved in its birth shard"
     );
     move_shard(S0, &mut g1, &mut g2);
     assert_eq!((g2.postings(1), g2.balance(1)), (vec![1, 2], 8));
@@ -344,8 +349,8 @@ fn holds_part_and_meet_with_their_accounts() {
     }
     g1.committed(&release_hold(4, (2, 1, 2)));
     move_accounts(&[2], S1, &mut g1, &mut g2);
-    let state = |world: &LedgerFixture, id| {
-        world.ledger.view().pending(TxnId::from(&move_money(id, 1, 2, 2))).map(|hold| (hold.sides, hold.state))
+    let state = |fixture: &LedgerFixture, id| {
+        fixture.ledger.view().pending(TxnId::from(&move_money(id, 1, 2, 2))).map(|hold| (hold.sides, hold.state))
     };
     assert_eq!(
         [state(&g1, 1), state(&g2, 1)],
@@ -412,13 +417,13 @@ fn cursors_of_postings_balances_and_holds_survive_a_move() {
         g1.transfer(move_money(id, 1, 101, 1));
         g1.committed(&create_hold(10 + id, 2, 101, 1, None));
     }
-    let page = |world: &LedgerFixture, of, from: Option<ListCursor>| {
-        listed(world, List { of, from, limit: 2, ..ALL }).unwrap()
+    let page = |fixture: &LedgerFixture, of, from: Option<ListCursor>| {
+        listed(fixture, List { of, from, limit: 2, ..ALL }).unwrap()
     };
     let lists = [ListOf::Account, ListOf::Balances, ListOf::Pending].map(|of| of(AccountId(101)));
     let cursors = lists.map(|of| (of, page(&g1, of, None).next));
-    let rest = |world: &LedgerFixture| {
-        cursors.clone().map(|(of, from)| match page(world, of, from).rows {
+    let rest = |fixture: &LedgerFixture| {
+        cursors.clone().map(|(of, from)| match page(fixture, of, from).rows {
             ListedRows::Posted(rows) => rows.iter().map(|row| row.transfer.id.0).collect::<Vec<_>>(),
             ListedRows::Balances(rows) => rows.iter().map(|row| row.transfer.0).collect(),
             ListedRows::Pending(rows) => rows.iter().map(|row| row.transfer.id.0).collect(),
@@ -517,7 +522,7 @@ fn a_full_host_takes_only_as_many_moved_accounts_as_fit() {
     };
     let mut g1 = large(G1);
     let mut g2 = large(G2);
-    let run = |world: &mut LedgerFixture, command| world.run_one(Command::Move(command));
+    let run = |fixture: &mut LedgerFixture, command| fixture.run_one(Command::Move(command));
     let own = (1..).map(AccountId).filter(|id| g1.ledger.shards.lookup(*id).is_own()).take(MOVED_PER_SHARD_LIMIT + 1);
     let all: Vec<_> = own.map(|account| AccountMove { account, from: S0, host: S1 }).collect();
     for (number, accounts) in (0..).zip(all.chunks(500)) {

@@ -8,9 +8,9 @@ use crate::model::{BATCH_LIMIT, Grant};
 const SOURCE: u128 = 101;
 
 fn with_source() -> LedgerFixture {
-    let mut world = LedgerFixture::new(G1);
-    world.create(&[NewAccount { id: AccountId(SOURCE), ledger: 1, code: 1, ..NewAccount::default() }]);
-    world
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.create(&[NewAccount { id: AccountId(SOURCE), ledger: 1, code: 1, ..NewAccount::default() }]);
+    fixture
 }
 
 fn raw(kind: CommandKind, count: u32, body: Vec<u8>) -> Command {
@@ -30,73 +30,73 @@ fn a_malformed_body_is_refused_as_a_whole() {
     cases.extend((0..good.len()).map(|cut| (9, good[..cut].to_vec())));
     cases.push((9, [&good[..], &[0]].concat()));
     cases.push((0, vec![0x90, 0x90]));
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     for (count, body) in cases {
-        let before = world.ledger.view().totals();
-        let outputs = world.run_one(raw(CommandKind::Transfers, count, body.clone()));
+        let before = fixture.ledger.view().totals();
+        let outputs = fixture.run_one(raw(CommandKind::Transfers, count, body.clone()));
         let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
         assert_eq!(output.result, CommandResult::Refused(RefusalReason::Malformed), "{count} {body:x?}");
-        let after = world.ledger.view().totals();
+        let after = fixture.ledger.view().totals();
         assert_eq!((before.posted, before.ids, before.ledgers), (after.posted, after.ids, after.ledgers));
     }
-    let outputs = world.run_one(raw(CommandKind::Transfers, 9, good));
+    let outputs = fixture.run_one(raw(CommandKind::Transfers, 9, good));
     assert_eq!(transfers_done(&outputs[0]).map(|(items, waiting)| (items.len(), waiting)), Some((0, 0)));
 }
 
 #[test]
 fn garbage_of_every_kind_is_refused() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     for kind in
         [CommandKind::Register, CommandKind::Transfers, CommandKind::TransfersAcross, CommandKind::CreateAccounts]
     {
         for body in [vec![], vec![0xc1], vec![0xff; 40], vec![0x91, 0x91, 0x91]] {
-            let outputs = world.run_one(raw(kind, 1, body));
+            let outputs = fixture.run_one(raw(kind, 1, body));
             let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
             assert!(matches!(output.result, CommandResult::Refused(_)), "{outputs:?}");
         }
     }
-    assert_eq!(world.ledger.view().totals().ids, 0);
+    assert_eq!(fixture.ledger.view().totals().ids, 0);
 }
 
 #[test]
 fn a_batch_at_the_limit_is_applied_and_one_past_it_is_refused() {
     let batch: Vec<Transfer> = (1..=BATCH_LIMIT as u128 + 1).map(|id| move_money(id, SOURCE, 1, 1)).collect();
-    let mut world = with_source();
-    let outputs = world.run_one(transfers(&batch));
+    let mut fixture = with_source();
+    let outputs = fixture.run_one(transfers(&batch));
     let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
     assert_eq!(output.result, CommandResult::Refused(RefusalReason::Malformed));
-    let outputs = world.run_one(transfers(&batch[..BATCH_LIMIT]));
+    let outputs = fixture.run_one(transfers(&batch[..BATCH_LIMIT]));
     assert_eq!(transfers_done(&outputs[0]).map(|(items, _)| items.len()), Some(0));
-    assert_eq!(world.balance(1), 10 + BATCH_LIMIT as i128);
+    assert_eq!(fixture.balance(1), 10 + BATCH_LIMIT as i128);
 }
 
 #[test]
 fn a_batch_is_applied_in_slices_of_the_budget() {
     let batch: Vec<Transfer> = (1..=1000).map(|id| move_money(id, SOURCE, 1, 1)).collect();
-    let mut world = with_source();
-    let slot = world.ledger.applied();
+    let mut fixture = with_source();
+    let slot = fixture.ledger.applied();
     let content = EntryContent::Commands(vec![transfers(&batch)]);
     let entry = to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content });
-    world.ledger.begin(slot, entry);
+    fixture.ledger.begin(slot, entry);
     let mut outputs = Vec::new();
     let mut steps = 1;
     let mut posted = 0;
-    while !world.ledger.apply(100, &mut outputs) {
-        assert!(world.ledger.is_busy() && outputs.is_empty());
-        assert!(world.ledger.view().totals().posted - posted <= 100);
-        posted = world.ledger.view().totals().posted;
+    while !fixture.ledger.apply(100, &mut outputs) {
+        assert!(fixture.ledger.is_busy() && outputs.is_empty());
+        assert!(fixture.ledger.view().totals().posted - posted <= 100);
+        posted = fixture.ledger.view().totals().posted;
         steps += 1;
     }
     assert!((10..=14).contains(&steps), "{steps}");
-    assert_eq!((world.ledger.is_busy(), world.ledger.applied(), outputs.len()), (false, slot.next(), 1));
+    assert_eq!((fixture.ledger.is_busy(), fixture.ledger.applied(), outputs.len()), (false, slot.next(), 1));
 }
 
 #[test]
 fn an_id_twice_in_a_batch_takes_effect_once() {
-    let mut world = LedgerFixture::new(G1);
-    let outputs = world.run_one(transfers(&[move_money(1, 1, 2, 3), move_money(1, 1, 2, 3), move_money(1, 1, 2, 4)]));
+    let mut fixture = LedgerFixture::new(G1);
+    let outputs = fixture.run_one(transfers(&[move_money(1, 1, 2, 3), move_money(1, 1, 2, 3), move_money(1, 1, 2, 4)]));
     let (items, _) = transfers_done(&outputs[0]).expect("a batch is answered");
     let results: Vec<_> = items.iter().map(|item| (item.index, item.result, item.replayed)).collect();
     assert_eq!(results, [(1, COMMITTED, true), (2, rejected(Reason::IdConflict), false)]);
-    assert_eq!(world.balance(1), 7);
+    assert_eq!(fixture.balance(1), 7);
 }

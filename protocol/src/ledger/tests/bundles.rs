@@ -44,8 +44,8 @@ pub(super) fn is_ended(outputs: &[ApplyOutput]) -> bool {
     outputs.iter().any(|output| matches!(output, ApplyOutput::Txn(TxnOutput::BundleEnded(_))))
 }
 
-fn outcome(world: &LedgerFixture, transfer: &Transfer) -> Option<Outcome> {
-    world.ledger.view().outcome(TxnId::from(transfer))
+fn outcome(fixture: &LedgerFixture, transfer: &Transfer) -> Option<Outcome> {
+    fixture.ledger.view().outcome(TxnId::from(transfer))
 }
 
 #[test]
@@ -80,14 +80,14 @@ fn both_groups_vote_on_each_transfer_and_end_what_remains_together() {
         (4, Verdict::Reject(Reason::ExceedsCredits.into())),
         (5, Verdict::Abort),
     ];
-    for world in [&mut g1, &mut g2] {
-        assert!(is_ended(&world.run_one(Command::BundleEnd(end(id(1, 1), &all, &refused)))));
-        let outcomes = all.map(|transfer| outcome(world, &transfer));
+    for fixture in [&mut g1, &mut g2] {
+        assert!(is_ended(&fixture.run_one(Command::BundleEnd(end(id(1, 1), &all, &refused)))));
+        let outcomes = all.map(|transfer| outcome(fixture, &transfer));
         let rejected = |reason| Some(Outcome::Rejected(reason));
         let poor = rejected(Reason::ExceedsCredits);
         let none = rejected(Reason::NoSuchAccount);
         assert_eq!(outcomes, [Some(Outcome::Committed), None, none, none, poor, None]);
-        assert_eq!(world.ledger.view().totals().in_doubt, 0);
+        assert_eq!(fixture.ledger.view().totals().in_doubt, 0);
     }
     assert_eq!((g1.balance(1), g1.balance(3), g2.balance(11)), (6, 10, 14));
 }

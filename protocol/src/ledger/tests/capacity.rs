@@ -20,8 +20,8 @@ fn new(id: u128) -> NewAccount {
     NewAccount { id: AccountId(id), ledger: 1, code: 1, ..NewAccount::default() }
 }
 
-fn result(world: &mut LedgerFixture, transaction: &Transaction) -> TransferResult {
-    world.transact(transaction).expect("it does not wait").result
+fn result(fixture: &mut LedgerFixture, transaction: &Transaction) -> TransferResult {
+    fixture.transact(transaction).expect("it does not wait").result
 }
 
 fn long(key: &Key, length: usize) -> Operation {
@@ -30,40 +30,43 @@ fn long(key: &Key, length: usize) -> Operation {
 
 #[test]
 fn accounts_are_created_up_to_the_limit_and_more_when_it_is_raised() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let capacity = |accounts| Capacity { accounts, ..Capacity::default() };
-    world.lead_with(2, capacity(12));
-    assert_eq!(world.ledger.view().used().accounts, 10, "reserved ones do not count");
-    let session = world.register(5);
-    let outputs = world.run_one(create(session, 1, &[new(101), new(102), new(103), new(101)]));
+    fixture.lead_with(2, capacity(12));
+    assert_eq!(fixture.ledger.view().used().accounts, 10, "reserved ones do not count");
+    let session = fixture.register(5);
+    let outputs = fixture.run_one(create(session, 1, &[new(101), new(102), new(103), new(101)]));
     let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
     let expected = [CreateResult::Created, CreateResult::Created, CreateResult::Limit, CreateResult::Exists];
     assert_eq!(output.result, CommandResult::Created(expected.to_vec()));
-    assert_eq!(result(&mut world, &of(1, &[Operation::Create(new(103)), pay(1, 2, 1)])), ACCOUNTS_LIMIT);
-    assert_eq!(result(&mut world, &of(2, &[Operation::Create(new(102)), pay(1, 2, 1)])), COMMITTED);
-    world.lead_with(3, capacity(13));
-    assert_eq!(result(&mut world, &of(3, &[Operation::Create(new(103)), Operation::Create(new(104))])), ACCOUNTS_LIMIT);
-    assert_eq!(result(&mut world, &of(4, &[Operation::Create(new(103))])), COMMITTED);
-    assert_eq!((world.ledger.view().used().accounts, world.ledger.view().capacity()), (13, capacity(13)));
+    assert_eq!(result(&mut fixture, &of(1, &[Operation::Create(new(103)), pay(1, 2, 1)])), ACCOUNTS_LIMIT);
+    assert_eq!(result(&mut fixture, &of(2, &[Operation::Create(new(102)), pay(1, 2, 1)])), COMMITTED);
+    fixture.lead_with(3, capacity(13));
+    assert_eq!(
+        result(&mut fixture, &of(3, &[Operation::Create(new(103)), Operation::Create(new(104))])),
+        ACCOUNTS_LIMIT
+    );
+    assert_eq!(result(&mut fixture, &of(4, &[Operation::Create(new(103))])), COMMITTED);
+    assert_eq!((fixture.ledger.view().used().accounts, fixture.ledger.view().capacity()), (13, capacity(13)));
 }
 
 #[test]
 fn keys_grow_up_to_the_limit_and_can_still_be_changed_and_removed() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let [second, first] = [0, 1].map(|number| key_of(G1, number)); // The first key has at least the same length.
     let key_bytes = (KEY_OVERHEAD + first.as_bytes().len()) as u64 + 100;
-    world.lead_with(2, Capacity { key_bytes, ..Capacity::default() });
-    assert_eq!(result(&mut world, &of(1, &[long(&first, 101)])), KEY_BYTES_LIMIT);
-    assert_eq!(result(&mut world, &of(2, &[long(&first, 100)])), COMMITTED);
-    assert_eq!(world.ledger.view().used().key_bytes, key_bytes);
-    assert_eq!(result(&mut world, &of(3, &[put(&second, "")])), KEY_BYTES_LIMIT);
+    fixture.lead_with(2, Capacity { key_bytes, ..Capacity::default() });
+    assert_eq!(result(&mut fixture, &of(1, &[long(&first, 101)])), KEY_BYTES_LIMIT);
+    assert_eq!(result(&mut fixture, &of(2, &[long(&first, 100)])), COMMITTED);
+    assert_eq!(fixture.ledger.view().used().key_bytes, key_bytes);
+    assert_eq!(result(&mut fixture, &of(3, &[put(&second, "")])), KEY_BYTES_LIMIT);
     let append = Operation::Append(Put { key: first.clone(), value: Value::new("x").expect("a value") });
-    assert_eq!(result(&mut world, &of(4, &[append])), KEY_BYTES_LIMIT);
-    assert_eq!(result(&mut world, &of(5, &[long(&first, 100)])), COMMITTED);
-    assert_eq!(result(&mut world, &of(6, &[pay(1, 2, 1), Operation::Get(first.clone())])), COMMITTED);
+    assert_eq!(result(&mut fixture, &of(4, &[append])), KEY_BYTES_LIMIT);
+    assert_eq!(result(&mut fixture, &of(5, &[long(&first, 100)])), COMMITTED);
+    assert_eq!(result(&mut fixture, &of(6, &[pay(1, 2, 1), Operation::Get(first.clone())])), COMMITTED);
     let swap = Operation::Swap(Swap { left: first.clone(), right: second.clone() });
-    assert_eq!(result(&mut world, &of(7, &[swap])), COMMITTED, "it moves what there is");
-    assert_eq!(result(&mut world, &of(8, &[Operation::Delete(second), put(&first, "a")])), COMMITTED);
+    assert_eq!(result(&mut fixture, &of(7, &[swap])), COMMITTED, "it moves what there is");
+    assert_eq!(result(&mut fixture, &of(8, &[Operation::Delete(second), put(&first, "a")])), COMMITTED);
 }
 
 #[test]
@@ -91,22 +94,22 @@ fn with_holds(holds: u64) -> Capacity {
 
 #[test]
 fn a_full_group_rejects_new_holds_and_ends_old_ones() {
-    let mut world = LedgerFixture::new(G1);
-    world.lead_with(2, with_holds(3));
-    let results = [1, 2, 3, 4].map(|id| result(&mut world, &create_hold(id, id, 9, 2, None)));
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.lead_with(2, with_holds(3));
+    let results = [1, 2, 3, 4].map(|id| result(&mut fixture, &create_hold(id, id, 9, 2, None)));
     assert_eq!(results, [COMMITTED, COMMITTED, COMMITTED, HOLDS_LIMIT]);
-    assert_eq!(holds_status(world.ledger.view()), HoldsStatus { open: 3, limit: 3, ledger: Some(1) });
-    world.lead_with(3, with_holds(1));
+    assert_eq!(holds_status(fixture.ledger.view()), HoldsStatus { open: 3, limit: 3, ledger: Some(1) });
+    fixture.lead_with(3, with_holds(1));
     let exchange =
         [release_hold(6, (1, 1, 9)), create_hold(7, 1, 9, 1, None)].map(|request| request.operations[0].clone());
     for passes in
         [of(5, &exchange), capture_hold(8, (2, 2, 9), Some(1)), release_hold(9, (3, 3, 9)), of(10, &[pay(1, 2, 1)])]
     {
-        assert_eq!(result(&mut world, &passes), COMMITTED, "{passes:?}");
+        assert_eq!(result(&mut fixture, &passes), COMMITTED, "{passes:?}");
     }
-    assert_eq!(result(&mut world, &create_hold(11, 1, 9, 1, None)), HOLDS_LIMIT);
-    world.lead_with(4, with_holds(2));
-    assert_eq!([11, 12].map(|id| result(&mut world, &create_hold(id, 1, 9, 1, None))), [HOLDS_LIMIT, COMMITTED]);
+    assert_eq!(result(&mut fixture, &create_hold(11, 1, 9, 1, None)), HOLDS_LIMIT);
+    fixture.lead_with(4, with_holds(2));
+    assert_eq!([11, 12].map(|id| result(&mut fixture, &create_hold(id, 1, 9, 1, None))), [HOLDS_LIMIT, COMMITTED]);
 }
 
 #[test]
@@ -117,23 +120,23 @@ fn a_hold_counts_from_its_vote_on_whatever_memory_a_replica_has() {
     limit_backlog(&mut other.ledger, Some(0));
     let holds = [1, 2, 3, 4].map(|id| CrossGroupTxn::new(create_hold(id.into(), 1, 10 + u128::from(id), 1, None), id));
     let full = VoteKind::No(Reason::HoldsLimit.into());
-    for world in [&mut g2, &mut other] {
-        let vote = |world: &mut LedgerFixture, index: usize| voted(&world.run_one(holds[index].prepare())).0;
-        assert_eq!([0, 1].map(|index| vote(world, index)), [VoteKind::Yes; 2], "each counts half");
-        world.run_one(holds[0].resolve(Verdict::Commit, Vec::new()));
-        world.ledger = reloaded(world);
-        assert_eq!(vote(world, 2), full);
-        world.run_one(holds[1].resolve(Verdict::Abort, Vec::new()));
-        assert_eq!(vote(world, 3), VoteKind::Yes);
+    for fixture in [&mut g2, &mut other] {
+        let vote = |fixture: &mut LedgerFixture, index: usize| voted(&fixture.run_one(holds[index].prepare())).0;
+        assert_eq!([0, 1].map(|index| vote(fixture, index)), [VoteKind::Yes; 2], "each counts half");
+        fixture.run_one(holds[0].resolve(Verdict::Commit, Vec::new()));
+        fixture.ledger = reloaded(fixture);
+        assert_eq!(vote(fixture, 2), full);
+        fixture.run_one(holds[1].resolve(Verdict::Abort, Vec::new()));
+        assert_eq!(vote(fixture, 3), VoteKind::Yes);
     }
 }
 
 #[test]
 fn the_test_version_has_another_reason_for_too_many_holds() {
-    let mut world = LedgerFixture::at_format(NEXT, G1, LedgerLimits::default());
-    world.lead_with(2, with_holds(1));
+    let mut fixture = LedgerFixture::at_format(NEXT, G1, LedgerLimits::default());
+    fixture.lead_with(2, with_holds(1));
     assert_eq!(
-        [1, 2].map(|id| result(&mut world, &create_hold(id, 1, 2, 1, None))),
+        [1, 2].map(|id| result(&mut fixture, &create_hold(id, 1, 2, 1, None))),
         [COMMITTED, rejected(Reason::Other)]
     );
 }
@@ -150,5 +153,5 @@ fn a_shard_takes_its_holds_along_if_the_target_has_room() {
     assert_eq!(progress(g2.step(MoveCommand::Expect(moving.offer))).map(|copy| copy.state), Some(CopyState::NoRoom));
     g2.lead_with(3, with_holds(2));
     MoveDriver::resume(ShardId(0), &g1, &mut g2).finish(&mut g1, &mut g2);
-    assert_eq!([&g1, &g2].map(|world| world.ledger.view().used().holds), [0, 2]);
+    assert_eq!([&g1, &g2].map(|fixture| fixture.ledger.view().used().holds), [0, 2]);
 }

@@ -14,9 +14,9 @@ const G3: GroupId = GroupId(3);
 /// The only shard of g2, with the accounts 11 to 20.
 const S1: ShardId = ShardId(1);
 
-fn close(world: &mut LedgerFixture) -> CloseResult {
-    let [MoveOutput::Closed(1, result)] = moves(world.step(MoveCommand::Close(1)))[..] else { panic!("no result") };
-    assert_eq!(world.ledger.is_closed(), result == CloseResult::Closed);
+fn close(fixture: &mut LedgerFixture) -> CloseResult {
+    let [MoveOutput::Closed(1, result)] = moves(fixture.step(MoveCommand::Close(1)))[..] else { panic!("no result") };
+    assert_eq!(fixture.ledger.is_closed(), result == CloseResult::Closed);
     result
 }
 

@@ -41,17 +41,17 @@ fn only(transaction: Transaction) -> Operation {
 }
 
 /// Runs operations under a new id.
-fn run(world: &mut LedgerFixture, operations: &[Operation]) -> TransferResult {
-    world.result(&of(1_000 + world.log.len() as u128, operations))
+fn run(fixture: &mut LedgerFixture, operations: &[Operation]) -> TransferResult {
+    fixture.result(&of(1_000 + fixture.log.len() as u128, operations))
 }
 
-fn outcome(world: &LedgerFixture, id: u128, first: u128) -> Option<Outcome> {
-    world.ledger.view().outcome(TxnId { id: TransferId(id), first: AccountId(first) })
+fn outcome(fixture: &LedgerFixture, id: u128, first: u128) -> Option<Outcome> {
+    fixture.ledger.view().outcome(TxnId { id: TransferId(id), first: AccountId(first) })
 }
 
-fn updates(world: &LedgerFixture, account: u128, by: &Grant) -> Vec<UpdateRecord> {
+fn updates(fixture: &LedgerFixture, account: u128, by: &Grant) -> Vec<UpdateRecord> {
     let list = Operation::List(List { of: ListOf::Updates(AccountId(account)), ..ALL });
-    let LedgerQueryResult::Ready(mut found) = world.ledger.query(&[list], by) else { panic!("it may be read") };
+    let LedgerQueryResult::Ready(mut found) = fixture.ledger.query(&[list], by) else { panic!("it may be read") };
     let Reply::Listed(page) = found.remove(0).reply else { panic!("the account exists") };
     let ListedRows::Updates(rows) = page.rows else { panic!("{:?}", page.rows) };
     rows
@@ -59,39 +59,39 @@ fn updates(world: &LedgerFixture, account: u128, by: &Grant) -> Vec<UpdateRecord
 
 #[test]
 fn a_limit_is_exact_and_counts_holds() {
-    let mut world = LedgerFixture::new(G1);
-    assert_eq!(run(&mut world, &[limit(1, 5), pay(1, 2, 11)]), EXCEEDS, "the terms from before count");
-    assert_eq!(run(&mut world, &[limit(1, 5)]), COMMITTED);
-    assert_eq!(world.result(&create_hold(1, 1, 2, 4, None)), COMMITTED);
-    assert_eq!(world.transfer(move_money(2, 1, 2, 12)), Some(EXCEEDS));
-    assert_eq!(run(&mut world, &[limit(1, 0), pay(1, 2, 11)]), COMMITTED);
-    let account = world.account(1);
+    let mut fixture = LedgerFixture::new(G1);
+    assert_eq!(run(&mut fixture, &[limit(1, 5), pay(1, 2, 11)]), EXCEEDS, "the previous controls apply");
+    assert_eq!(run(&mut fixture, &[limit(1, 5)]), COMMITTED);
+    assert_eq!(fixture.result(&create_hold(1, 1, 2, 4, None)), COMMITTED);
+    assert_eq!(fixture.transfer(move_money(2, 1, 2, 12)), Some(EXCEEDS));
+    assert_eq!(run(&mut fixture, &[limit(1, 0), pay(1, 2, 11)]), COMMITTED);
+    let account = fixture.account(1);
     assert_eq!((account.overdraft(), account.spendable().to_string()), (5, "-5".to_owned()));
 
-    assert_eq!(run(&mut world, &[limit(1, u128::MAX)]), COMMITTED);
-    assert_eq!(world.transfer(move_money(3, 1, 2, 1 << 127)), Some(COMMITTED));
-    assert_eq!(world.transfer(move_money(4, 1, 3, 1 << 127)), Some(rejected(Reason::Overflow)));
+    assert_eq!(run(&mut fixture, &[limit(1, u128::MAX)]), COMMITTED);
+    assert_eq!(fixture.transfer(move_money(3, 1, 2, 1 << 127)), Some(COMMITTED));
+    assert_eq!(fixture.transfer(move_money(4, 1, 3, 1 << 127)), Some(rejected(Reason::Overflow)));
 }
 
 #[test]
 fn an_update_needs_its_account_and_a_limit_needs_a_floor() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let create = |id, flags| Operation::Create(NewAccount { flags, ..NewAccount::new(AccountId(id), 1) });
-    assert_eq!(run(&mut world, &[limit(101, 1)]), rejected(Reason::NoSuchAccount));
+    assert_eq!(run(&mut fixture, &[limit(101, 1)]), rejected(Reason::NoSuchAccount));
     let foreign = Operation::Update(Update { ledger: 2, ..update(1) });
-    assert_eq!(run(&mut world, &[foreign]), rejected(Reason::LedgerMismatch));
-    assert_eq!(run(&mut world, &[create(101, Flags::NONE), limit(101, 1)]), rejected(Reason::NoFloor));
-    assert_eq!(run(&mut world, &[create(101, Flags::CLOSED), freeze(101, Freeze::All)]), COMMITTED);
-    assert_eq!(run(&mut world, &[limit(101, 0)]), rejected(Reason::NoFloor));
-    assert_eq!(run(&mut world, &[freeze(101, Freeze::Debits)]), COMMITTED, "although it is closed");
+    assert_eq!(run(&mut fixture, &[foreign]), rejected(Reason::LedgerMismatch));
+    assert_eq!(run(&mut fixture, &[create(101, Flags::NONE), limit(101, 1)]), rejected(Reason::NoFloor));
+    assert_eq!(run(&mut fixture, &[create(101, Flags::CLOSED), freeze(101, Freeze::All)]), COMMITTED);
+    assert_eq!(run(&mut fixture, &[limit(101, 0)]), rejected(Reason::NoFloor));
+    assert_eq!(run(&mut fixture, &[freeze(101, Freeze::Debits)]), COMMITTED, "although it is closed");
 
     let floor = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
-    assert_eq!(run(&mut world, &[create(102, floor), limit(102, 5), pay(102, 1, 1)]), EXCEEDS);
-    assert_eq!(run(&mut world, &[create(102, floor), force(102), pay(102, 1, 1)]), COMMITTED);
-    assert_eq!(world.balance(102), -1);
+    assert_eq!(run(&mut fixture, &[create(102, floor), limit(102, 5), pay(102, 1, 1)]), EXCEEDS);
+    assert_eq!(run(&mut fixture, &[create(102, floor), force(102), pay(102, 1, 1)]), COMMITTED);
+    assert_eq!(fixture.balance(102), -1);
 
-    assert_eq!(run(&mut world, &[create(103, floor.with(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS))]), COMMITTED);
-    assert_eq!(run(&mut world, &[limit(103, 5)]), rejected(Reason::NoFloor), "it must stay at zero");
+    assert_eq!(run(&mut fixture, &[create(103, floor.with(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS))]), COMMITTED);
+    assert_eq!(run(&mut fixture, &[limit(103, 5)]), rejected(Reason::NoFloor), "it must stay at zero");
 }
 
 #[test]
@@ -129,23 +129,23 @@ fn each_freeze_stops_what_it_says_and_force_lifts_it_for_debits() {
         (vec![freeze(1, Freeze::No), pay(1, 2, 1)], [false, false]),
     ];
     for (index, frozen) in [Freeze::Debits, Freeze::All].into_iter().enumerate() {
-        let mut world = LedgerFixture::new(G1);
-        world.committed(&create_hold(1, 1, 2, 2, Span(50)));
-        world.committed(&create_hold(2, 2, 1, 2, Span(50)));
-        assert_eq!(run(&mut world, &[freeze(1, frozen)]), COMMITTED);
+        let mut fixture = LedgerFixture::new(G1);
+        fixture.committed(&create_hold(1, 1, 2, 2, Span(50)));
+        fixture.committed(&create_hold(2, 2, 1, 2, Span(50)));
+        assert_eq!(run(&mut fixture, &[freeze(1, frozen)]), COMMITTED);
         for (operations, passes) in &cases {
             let expected = if passes[index] { COMMITTED } else { FROZEN };
-            assert_eq!(run(&mut world.clone(), operations), expected, "{operations:?} under {frozen}");
+            assert_eq!(run(&mut fixture.clone(), operations), expected, "{operations:?} under {frozen}");
         }
-        assert_eq!(world.transfer(move_money(5, 1, 2, 99)), Some(FROZEN));
-        assert_eq!(world.begin(move_money(6, 1, 11, 1), 1, 1), [VoteKind::No(Reason::Frozen.into())]);
-        let refused = refusals(&world.run_one(bundle(id(1, 1), &[move_money(7, 1, 11, 1)])));
+        assert_eq!(fixture.transfer(move_money(5, 1, 2, 99)), Some(FROZEN));
+        assert_eq!(fixture.begin(move_money(6, 1, 11, 1), 1, 1), [VoteKind::No(Reason::Frozen.into())]);
+        let refused = refusals(&fixture.run_one(bundle(id(1, 1), &[move_money(7, 1, 11, 1)])));
         assert!(refused.is_some_and(|refusals| refusals.len() == 1), "a bundle passes {frozen}");
-        world.time = 50;
-        world.run([]);
-        assert_eq!(world.totals_of(1), [0, 0, 0, 10], "holds expire");
-        assert_eq!(run(&mut world, &[Operation::Close(AccountId(1))]), COMMITTED);
-        assert_eq!(run(&mut world, &[force(1), pay(1, 2, 1)]), rejected(Reason::Closed));
+        fixture.time = 50;
+        fixture.run([]);
+        assert_eq!(fixture.totals_of(1), [0, 0, 0, 10], "holds expire");
+        assert_eq!(run(&mut fixture, &[Operation::Close(AccountId(1))]), COMMITTED);
+        assert_eq!(run(&mut fixture, &[force(1), pay(1, 2, 1)]), rejected(Reason::Closed));
     }
 }
 
@@ -195,28 +195,28 @@ fn nothing_is_rejected_by_controls_that_an_update_in_doubt_may_replace() {
 
 #[test]
 fn an_account_below_its_floor_may_rise_or_stay_but_not_sink() {
-    let mut world = LedgerFixture::new(G1);
-    world.committed(&create_hold(1, 1, 2, 3, None));
-    world.committed(&create_hold(2, 1, 2, 3, None));
-    assert_eq!(run(&mut world, &[force(1), pay(1, 2, 54)]), COMMITTED);
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.committed(&create_hold(1, 1, 2, 3, None));
+    fixture.committed(&create_hold(2, 1, 2, 3, None));
+    assert_eq!(run(&mut fixture, &[force(1), pay(1, 2, 54)]), COMMITTED);
     // It has no controls, so only its balance tells a loaded state that it was forced.
-    world.ledger = reloaded(&mut world);
-    assert_eq!(world.transfer(move_money(3, 2, 1, 10)), Some(COMMITTED));
-    assert_eq!(world.result(&capture_hold(4, (1, 1, 2), None)), COMMITTED);
-    assert_eq!(run(&mut world, &[only(release_hold(5, (2, 1, 2))), pay(1, 3, 3)]), COMMITTED);
-    assert_eq!(run(&mut world, &[pay(2, 1, 5), pay(1, 3, 5)]), COMMITTED);
-    assert_eq!(run(&mut world, &[pay(2, 1, 5), pay(1, 3, 6)]), EXCEEDS);
-    assert_eq!(world.transfer(move_money(6, 1, 2, 1)), Some(EXCEEDS));
-    assert_eq!(world.balance(1), -40);
+    fixture.ledger = reloaded(&mut fixture);
+    assert_eq!(fixture.transfer(move_money(3, 2, 1, 10)), Some(COMMITTED));
+    assert_eq!(fixture.result(&capture_hold(4, (1, 1, 2), None)), COMMITTED);
+    assert_eq!(run(&mut fixture, &[only(release_hold(5, (2, 1, 2))), pay(1, 3, 3)]), COMMITTED);
+    assert_eq!(run(&mut fixture, &[pay(2, 1, 5), pay(1, 3, 5)]), COMMITTED);
+    assert_eq!(run(&mut fixture, &[pay(2, 1, 5), pay(1, 3, 6)]), EXCEEDS);
+    assert_eq!(fixture.transfer(move_money(6, 1, 2, 1)), Some(EXCEEDS));
+    assert_eq!(fixture.balance(1), -40);
 }
 
 #[test]
 fn a_release_hides_no_payment_from_a_freeze() {
-    let mut world = LedgerFixture::new(G1);
-    world.committed(&create_hold(1, 1, 2, 10, None));
-    assert_eq!(run(&mut world, &[freeze(1, Freeze::Debits)]), COMMITTED);
-    assert_eq!(run(&mut world, &[only(release_hold(2, (1, 1, 2))), pay(1, 3, 10)]), FROZEN);
-    assert_eq!(run(&mut world, &[pay(2, 1, 5), pay(1, 3, 5)]), FROZEN);
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.committed(&create_hold(1, 1, 2, 10, None));
+    assert_eq!(run(&mut fixture, &[freeze(1, Freeze::Debits)]), COMMITTED);
+    assert_eq!(run(&mut fixture, &[only(release_hold(2, (1, 1, 2))), pay(1, 3, 10)]), FROZEN);
+    assert_eq!(run(&mut fixture, &[pay(2, 1, 5), pay(1, 3, 5)]), FROZEN);
 }
 
 #[test]
@@ -227,8 +227,8 @@ fn controls_that_change_during_a_move_arrive() {
     moving.round(&mut g1, &mut g2);
     assert_eq!(run(&mut g1, &[limit(1, 7), freeze(2, Freeze::No)]), COMMITTED);
     moving.finish(&mut g1, &mut g2);
-    let terms = AccountControls { overdraft_limit: 7, ..AccountControls::default() };
-    assert_eq!([1, 2].map(|id| g2.account(id).controls), [terms, AccountControls::default()]);
+    let controls = AccountControls { overdraft_limit: 7, ..AccountControls::default() };
+    assert_eq!([1, 2].map(|id| g2.account(id).controls), [controls, AccountControls::default()]);
     assert_eq!([18, 17].map(|amount| g2.transfer(move_money(amount, 1, 2, amount))), [EXCEEDS, COMMITTED].map(Some));
 }
 
@@ -281,44 +281,44 @@ fn changing_needs_a_manager_and_forcing_needs_a_forcer() {
 
 #[test]
 fn the_list_of_updates_names_their_authors_to_managers_and_a_retry_may_have_another() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let manager = user(&[Manager], Some(1), None);
     let freezing = of(1, &[freeze(1, Freeze::Debits)]);
-    world.time = 10;
-    assert_eq!(send(&mut world, &manager, &freezing).result, COMMITTED);
-    assert!(send(&mut world, &Grant::UNRESTRICTED, &freezing).replayed);
-    world.time = 20;
-    assert_eq!(run(&mut world, &[force(1), pay(1, 2, 1), limit(2, 1)]), COMMITTED);
-    assert_eq!(run(&mut world, &[limit(1, 5)]), COMMITTED);
+    fixture.time = 10;
+    assert_eq!(send(&mut fixture, &manager, &freezing).result, COMMITTED);
+    assert!(send(&mut fixture, &Grant::UNRESTRICTED, &freezing).replayed);
+    fixture.time = 20;
+    assert_eq!(run(&mut fixture, &[force(1), pay(1, 2, 1), limit(2, 1)]), COMMITTED);
+    assert_eq!(run(&mut fixture, &[limit(1, 5)]), COMMITTED);
 
-    let rows = updates(&world, 1, &manager);
+    let rows = updates(&fixture, 1, &manager);
     assert_eq!(
         rows.iter().map(|row| (row.at.0, row.by.as_ref())).collect::<Vec<_>>(),
         [(10, manager.user()), (20, None)]
     );
     assert_eq!((rows[0].transaction.id, rows[1].updated.before), (TransferId(1), rows[0].updated.after));
-    assert_eq!(updates(&world, 1, &user(&[Reader], None, None)), rows);
-    assert_eq!(updates(&world, 1, &user(&[Poster], Some(1), None))[0].by, None);
+    assert_eq!(updates(&fixture, 1, &user(&[Reader], None, None)), rows);
+    assert_eq!(updates(&fixture, 1, &user(&[Poster], Some(1), None))[0].by, None);
     let newest = List { of: ListOf::Updates(AccountId(1)), newest: true, limit: 1, ..ALL };
-    let from = listed(&world, newest.clone()).unwrap().next;
-    assert_eq!(listed(&world, List { from, ..newest }).unwrap().rows, ListedRows::Updates(rows[..1].to_vec()));
+    let from = listed(&fixture, newest.clone()).unwrap().next;
+    assert_eq!(listed(&fixture, List { from, ..newest }).unwrap().rows, ListedRows::Updates(rows[..1].to_vec()));
 }
 
 #[test]
 fn a_closing_date_only_rises_and_never_passes_the_fence() {
     let map = ShardMap::new(Layout::hash(1), vec![G1]);
-    let mut world =
+    let mut fixture =
         LedgerFixture::bootstrap(FORMAT, Ledger::new(7, &Genesis { map, ..genesis(G1, LedgerLimits::default()) }));
     let definition = LedgerDefinition { name: "EUR".parse().unwrap(), number: 978, scale: 2 };
-    world.committed(&Transaction::define(TransferId(1), definition));
-    world.time = 100;
+    fixture.committed(&Transaction::define(TransferId(1), definition));
+    fixture.time = 100;
     let account = AccountId::of_ledger(978);
-    world.fence(PeriodFence { ledger: 978, before: Date(60) });
+    fixture.fence(PeriodFence { ledger: 978, before: Date(60) });
     let results = [61, 50, 50, 49].map(|date| {
-        run(&mut world, &[Operation::Update(Update { closed_before: Some(Date(date)), ..Update::of(account, 978) })])
+        run(&mut fixture, &[Operation::Update(Update { closed_before: Some(Date(date)), ..Update::of(account, 978) })])
     });
     assert_eq!(results, [rejected(Reason::Overflow), COMMITTED, COMMITTED, rejected(Reason::PeriodClosed)]);
-    assert_eq!(world.account(account.0).controls.closed_before, Date(50));
+    assert_eq!(fixture.account(account.0).controls.closed_before, Date(50));
 }
 
 #[test]

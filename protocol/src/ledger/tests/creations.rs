@@ -14,48 +14,48 @@ fn creation(id: u128) -> Operation {
     Operation::Create(new(id, Flags::NONE))
 }
 
-fn account(world: &LedgerFixture, id: u128) -> Option<Account> {
-    match world.ledger.view().read(AccountId(id)) {
+fn account(fixture: &LedgerFixture, id: u128) -> Option<Account> {
+    match fixture.ledger.view().read(AccountId(id)) {
         AccountReadResult::Ready(account) => account,
         other => panic!("{other:?}"),
     }
 }
 
-fn result(world: &mut LedgerFixture, transaction: &Transaction) -> TransferResult {
-    world.transact(transaction).expect("it does not wait").result
+fn result(fixture: &mut LedgerFixture, transaction: &Transaction) -> TransferResult {
+    fixture.transact(transaction).expect("it does not wait").result
 }
 
 #[test]
 fn transfers_use_the_accounts_that_their_transaction_creates() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let limited = Operation::Create(new(102, Flags::DEBITS_MUST_NOT_EXCEED_CREDITS));
-    let pend = Operation::Hold(PlaceHold { transfer: move_money(5, 102, 2, 1), timeout: None });
+    let hold = Operation::Hold(PlaceHold { transfer: move_money(5, 102, 2, 1), timeout: None });
     // An account can pass on money that it receives in the same transaction, in any order.
-    let transaction = of(1, &[pay(102, 1, 3), creation(101), pay(101, 102, 5), limited, pend]);
-    assert_eq!(result(&mut world, &transaction), COMMITTED);
-    let found = account(&world, 102).expect("it was created");
+    let transaction = of(1, &[pay(102, 1, 3), creation(101), pay(101, 102, 5), limited, hold]);
+    assert_eq!(result(&mut fixture, &transaction), COMMITTED);
+    let found = account(&fixture, 102).expect("it was created");
     assert_eq!((found.debits_posted, found.credits_posted, found.debits_pending), (3, 5, 1));
-    assert_eq!([101, 102, 1].map(|id| world.balance(id)), [-5, 2, 13]);
-    let again = world.transact(&transaction).expect("it is known");
+    assert_eq!([101, 102, 1].map(|id| fixture.balance(id)), [-5, 2, 13]);
+    let again = fixture.transact(&transaction).expect("it is known");
     assert_eq!((again.result, again.replayed), (COMMITTED, true));
-    assert_eq!(world.balance(1), 13);
+    assert_eq!(fixture.balance(1), 13);
 }
 
 #[test]
 fn an_account_that_exists_alike_stays_and_one_that_differs_is_a_rejection() {
-    let mut world = LedgerFixture::new(G1);
-    assert_eq!(result(&mut world, &of(1, &[creation(101), pay(101, 1, 3)])), COMMITTED);
-    assert_eq!(result(&mut world, &of(2, &[creation(101), pay(101, 1, 3)])), COMMITTED);
-    assert_eq!(world.balance(101), -6);
+    let mut fixture = LedgerFixture::new(G1);
+    assert_eq!(result(&mut fixture, &of(1, &[creation(101), pay(101, 1, 3)])), COMMITTED);
+    assert_eq!(result(&mut fixture, &of(2, &[creation(101), pay(101, 1, 3)])), COMMITTED);
+    assert_eq!(fixture.balance(101), -6);
     let differs = Operation::Create(NewAccount { user_data_32: 1, ..new(101, Flags::NONE) });
-    assert_eq!(result(&mut world, &of(3, &[differs, pay(1, 2, 1)])), rejected(Reason::ExistsDifferent));
-    assert_eq!(result(&mut world, &of(4, &[Operation::Close(AccountId(101))])), COMMITTED);
-    assert_eq!(result(&mut world, &of(5, &[creation(101)])), COMMITTED, "whether it is closed is not compared");
+    assert_eq!(result(&mut fixture, &of(3, &[differs, pay(1, 2, 1)])), rejected(Reason::ExistsDifferent));
+    assert_eq!(result(&mut fixture, &of(4, &[Operation::Close(AccountId(101))])), COMMITTED);
+    assert_eq!(result(&mut fixture, &of(5, &[creation(101)])), COMMITTED, "whether it is closed is not compared");
 }
 
 #[test]
 fn a_new_account_obeys_its_rules_and_a_rejection_creates_nothing() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let with = |flags| Operation::Create(new(101, flags));
     let of_ledger = |ledger| Operation::Create(NewAccount { ledger, ..new(101, Flags::NONE) });
     let most = Operation::Transfer(move_money(0, 101, 102, u128::MAX));
@@ -72,11 +72,11 @@ fn a_new_account_obeys_its_rules_and_a_rejection_creates_nothing() {
         (vec![creation(77), creation(101)], Reason::NoSuchAccount),
     ];
     for (index, (operations, reason)) in cases.into_iter().enumerate() {
-        assert_eq!(result(&mut world, &of(1 + index as u128, &operations)), rejected(reason), "{operations:?}");
-        assert_eq!(account(&world, 101), None);
+        assert_eq!(result(&mut fixture, &of(1 + index as u128, &operations)), rejected(reason), "{operations:?}");
+        assert_eq!(account(&fixture, 101), None);
     }
     let transaction = when(50, &[at_least(101, 0)], &[creation(101)]);
-    assert_eq!(result(&mut world, &transaction), rejected(Reason::NoSuchAccount), "conditions see the state before");
+    assert_eq!(result(&mut fixture, &transaction), rejected(Reason::NoSuchAccount), "conditions see the state before");
     let twice = |operation| Transaction { operations: vec![creation(101), operation], ..Transaction::default() };
     for operation in [creation(101), Operation::Close(AccountId(101)), Operation::Open(AccountId(101))] {
         assert!(twice(operation).validation_error().is_some());
@@ -85,12 +85,12 @@ fn a_new_account_obeys_its_rules_and_a_rejection_creates_nothing() {
 
 #[test]
 fn an_id_that_was_used_before_its_account_existed_is_used() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let transfer = move_money(7, 101, 1, 3);
-    assert_eq!(world.transfer(transfer), Some(rejected(Reason::NoSuchAccount)));
+    assert_eq!(fixture.transfer(transfer), Some(rejected(Reason::NoSuchAccount)));
     let transaction = of(1, &[creation(101), Operation::Transfer(transfer)]);
-    assert_eq!(result(&mut world, &transaction), rejected(Reason::IdConflict));
-    assert_eq!(account(&world, 101), None);
+    assert_eq!(result(&mut fixture, &transaction), rejected(Reason::IdConflict));
+    assert_eq!(account(&fixture, 101), None);
 }
 
 #[test]

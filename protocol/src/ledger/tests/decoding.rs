@@ -73,10 +73,10 @@ fn apply(ledger: &mut Ledger, entry: &Bytes, task: Option<(usize, &StorageTask)>
 }
 
 fn bootstrapped() -> Ledger {
-    let mut world = LedgerFixture::bootstrap(FORMAT, Ledger::with_parts(3, &genesis(G1, LedgerLimits::default()), 1));
-    world.time = 50;
-    world.entry_at(FORMAT, EntryContent::Commands(Vec::new()));
-    world.ledger
+    let mut fixture = LedgerFixture::bootstrap(FORMAT, Ledger::with_parts(3, &genesis(G1, LedgerLimits::default()), 1));
+    fixture.time = 50;
+    fixture.entry_at(FORMAT, EntryContent::Commands(Vec::new()));
+    fixture.ledger
 }
 
 #[test]

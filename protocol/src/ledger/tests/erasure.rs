@@ -12,20 +12,20 @@ const CAPACITY: Capacity =
 
 /// A group that keeps old values for ten seconds, at second 100.
 fn group(id: GroupId) -> LedgerFixture {
-    let mut world = LedgerFixture {
+    let mut fixture = LedgerFixture {
         ledger: Ledger::new(7, &genesis(id, LedgerLimits::default())),
         time: 100 * SECOND,
         log: Vec::new(),
     };
     let ballot = Ballot { round: 1, replica: ReplicaId(1) };
     let members = Some(Vec::new());
-    world.entry(EntryContent::LeaderStart(LeaderStart { ballot, members, capacity: CAPACITY }));
-    world
+    fixture.entry(EntryContent::LeaderStart(LeaderStart { ballot, members, capacity: CAPACITY }));
+    fixture
 }
 
-fn wait_until(world: &mut LedgerFixture, time: u64) {
-    world.time = time;
-    world.run(Vec::<Command>::new());
+fn wait_until(fixture: &mut LedgerFixture, time: u64) {
+    fixture.time = time;
+    fixture.run(Vec::<Command>::new());
 }
 
 fn moving_key() -> Key {
@@ -39,29 +39,29 @@ fn write(id: u128, key: &Key) -> Transaction {
 }
 
 /// Whether a group keeps a change, and whether a retry gets its replies.
-fn kept(world: &mut LedgerFixture, transaction: &Transaction) -> (bool, bool) {
-    let done = world.transact(transaction).expect("it does not wait");
+fn kept(fixture: &mut LedgerFixture, transaction: &Transaction) -> (bool, bool) {
+    let done = fixture.transact(transaction).expect("it does not wait");
     assert!(done.replayed && done.result == COMMITTED, "the outcome stays: {done:?}");
-    (world.ledger.view().used().key_change_bytes > 0, done.replies.is_some())
+    (fixture.ledger.view().used().key_change_bytes > 0, done.replies.is_some())
 }
 
 #[test]
 fn an_entry_is_due_when_a_value_is_and_drops_it_no_earlier() {
-    let mut world = group(G1);
+    let mut fixture = group(G1);
     let key = key_of(G1, 0);
-    assert_eq!(next_erasure(world.ledger.view()), None);
-    world.time += 1;
-    world.committed(&write(1, &key));
-    assert_eq!(next_erasure(world.ledger.view()), Some(Date(111 * SECOND)));
-    assert_eq!(next_erasure(reloaded(&mut world).view()), Some(Date(111 * SECOND)));
-    wait_until(&mut world, 110 * SECOND);
-    assert_eq!(kept(&mut world, &write(1, &key)), (true, true));
-    wait_until(&mut world, 110 * SECOND + 1);
-    assert_eq!(kept(&mut world, &write(1, &key)), (false, false));
-    assert_eq!((next_erasure(world.ledger.view()), retained_since(world.ledger.view())), (None, None));
+    assert_eq!(next_erasure(fixture.ledger.view()), None);
+    fixture.time += 1;
+    fixture.committed(&write(1, &key));
+    assert_eq!(next_erasure(fixture.ledger.view()), Some(Date(111 * SECOND)));
+    assert_eq!(next_erasure(reloaded(&mut fixture).view()), Some(Date(111 * SECOND)));
+    wait_until(&mut fixture, 110 * SECOND);
+    assert_eq!(kept(&mut fixture, &write(1, &key)), (true, true));
+    wait_until(&mut fixture, 110 * SECOND + 1);
+    assert_eq!(kept(&mut fixture, &write(1, &key)), (false, false));
+    assert_eq!((next_erasure(fixture.ledger.view()), retained_since(fixture.ledger.view())), (None, None));
     assert_eq!(
-        world.committed(&of(2, &[Operation::Get(key.clone())])),
-        world.committed(&write(3, &key))[1..],
+        fixture.committed(&of(2, &[Operation::Get(key.clone())])),
+        fixture.committed(&write(3, &key))[1..],
         "the key stays"
     );
 }
@@ -105,9 +105,9 @@ fn unfinished_transactions_and_moves_count_as_retained() {
 
 #[test]
 fn nothing_is_dropped_by_age_without_the_setting() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let transaction = write(1, &key_of(G1, 0));
-    world.committed(&transaction);
-    wait_until(&mut world, 1_000_000 * SECOND);
-    assert_eq!((kept(&mut world, &transaction), next_erasure(world.ledger.view())), ((true, true), None));
+    fixture.committed(&transaction);
+    wait_until(&mut fixture, 1_000_000 * SECOND);
+    assert_eq!((kept(&mut fixture, &transaction), next_erasure(fixture.ledger.view())), ((true, true), None));
 }

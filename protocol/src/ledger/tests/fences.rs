@@ -16,10 +16,10 @@ const CLOSED: TransferResult = rejected(Reason::PeriodClosed);
 
 /// A group whose date has passed the fence.
 fn november(group: GroupId) -> LedgerFixture {
-    let mut world = LedgerFixture::new(group);
-    world.time = 100;
-    world.run([]);
-    world
+    let mut fixture = LedgerFixture::new(group);
+    fixture.time = 100;
+    fixture.run([]);
+    fixture
 }
 
 /// A transfer on the last day before the fence.
@@ -37,34 +37,34 @@ impl LedgerFixture {
 
 #[test]
 fn a_fence_rejects_only_earlier_effective_dates_of_its_ledger_also_after_a_snapshot() {
-    let mut world = november(G1);
-    world.fence(PeriodFence { ledger: 2, before: Date(90) });
-    assert_eq!(world.transfer(late_booking(1, 1, 2, 1)), Some(COMMITTED));
-    world.fence(OCTOBER);
-    world.ledger = reloaded(&mut world);
+    let mut fixture = november(G1);
+    fixture.fence(PeriodFence { ledger: 2, before: Date(90) });
+    assert_eq!(fixture.transfer(late_booking(1, 1, 2, 1)), Some(COMMITTED));
+    fixture.fence(OCTOBER);
+    fixture.ledger = reloaded(&mut fixture);
     let first_day = Transfer { effective_at: OCTOBER.before, ..move_money(3, 1, 2, 1) };
     let results =
-        [late_booking(2, 1, 2, 1), first_day, move_money(4, 1, 2, 1)].map(|transfer| world.transfer(transfer));
+        [late_booking(2, 1, 2, 1), first_day, move_money(4, 1, 2, 1)].map(|transfer| fixture.transfer(transfer));
     assert_eq!(results, [CLOSED, COMMITTED, COMMITTED].map(Some));
-    assert_eq!(world.result(&of(5, &[Operation::Transfer(late_booking(0, 1, 2, 1))])), CLOSED);
+    assert_eq!(fixture.result(&of(5, &[Operation::Transfer(late_booking(0, 1, 2, 1))])), CLOSED);
 }
 
 #[test]
 fn a_fence_only_rises_and_needs_its_date_and_room() {
-    let mut world = november(G1);
-    world.run([50, 40, 101].map(|date| Command::Fence(PeriodFence { ledger: 1, before: Date(date) })));
-    assert_eq!(world.ledger.timeline().fence(1), Date(50));
+    let mut fixture = november(G1);
+    fixture.run([50, 40, 101].map(|date| Command::Fence(PeriodFence { ledger: 1, before: Date(date) })));
+    assert_eq!(fixture.ledger.timeline().fence(1), Date(50));
 
     let last = PeriodFence { ledger: LEDGERS_LIMIT as u32 + 1, ..OCTOBER };
-    world.run((2..=last.ledger).map(|ledger| Command::Fence(PeriodFence { ledger, ..OCTOBER })).collect::<Vec<_>>());
-    assert_eq!(world.ledger.timeline().is_fenced(last), Err(FenceRefusal::Full));
-    world.fence(PeriodFence { ledger: 1, before: Date(100) });
+    fixture.run((2..=last.ledger).map(|ledger| Command::Fence(PeriodFence { ledger, ..OCTOBER })).collect::<Vec<_>>());
+    assert_eq!(fixture.ledger.timeline().is_fenced(last), Err(FenceRefusal::Full));
+    fixture.fence(PeriodFence { ledger: 1, before: Date(100) });
 
     let mut source = november(G2);
     source.fence(last);
-    let mut moving = MoveDriver::start(ShardId(1), &mut source, &mut world);
+    let mut moving = MoveDriver::start(ShardId(1), &mut source, &mut fixture);
     moving.freeze(&mut source, 1);
-    assert_eq!(moving.round(&mut source, &mut world), CopyState::NoRoom);
+    assert_eq!(moving.round(&mut source, &mut fixture), CopyState::NoRoom);
 }
 
 #[test]
@@ -118,29 +118,29 @@ fn a_group_does_not_confirm_a_fence_while_a_shard_may_leave_without_it() {
 
 #[test]
 fn a_retry_gets_its_stored_outcome() {
-    let mut world = november(G1);
+    let mut fixture = november(G1);
     let import = late_booking(1, 1, 2, 1);
     let transaction = of(2, &[Operation::Transfer(late_booking(0, 1, 2, 1))]);
-    assert_eq!((world.transfer(import), world.result(&transaction)), (Some(COMMITTED), COMMITTED));
-    world.fence(OCTOBER);
-    assert_eq!((world.transfer(import), world.result(&transaction)), (Some(COMMITTED), COMMITTED));
-    assert_eq!(world.balance(1), 8);
+    assert_eq!((fixture.transfer(import), fixture.result(&transaction)), (Some(COMMITTED), COMMITTED));
+    fixture.fence(OCTOBER);
+    assert_eq!((fixture.transfer(import), fixture.result(&transaction)), (Some(COMMITTED), COMMITTED));
+    assert_eq!(fixture.balance(1), 8);
 }
 
 #[test]
 fn what_has_waited_is_checked_again() {
-    let mut world = november(G1);
+    let mut fixture = november(G1);
     let all = move_money(1, 1, 11, 10);
-    assert_eq!(world.begin(all, 1, 5), [VoteKind::Yes]);
+    assert_eq!(fixture.begin(all, 1, 5), [VoteKind::Yes]);
     let transaction = of(3, &[Operation::Transfer(late_booking(0, 1, 2, 1))]);
-    assert_eq!(world.transfer(late_booking(2, 1, 2, 1)), None);
-    assert_eq!(world.transact(&transaction), None);
-    assert_eq!(world.begin(late_booking(4, 1, 11, 1), 2, 1), []);
-    world.fence(OCTOBER);
-    let outputs = world.decide(all, 1, Verdict::Abort);
+    assert_eq!(fixture.transfer(late_booking(2, 1, 2, 1)), None);
+    assert_eq!(fixture.transact(&transaction), None);
+    assert_eq!(fixture.begin(late_booking(4, 1, 11, 1), 2, 1), []);
+    fixture.fence(OCTOBER);
+    let outputs = fixture.decide(all, 1, Verdict::Abort);
     assert_eq!(votes(&outputs), [VoteKind::No(Reason::PeriodClosed.into())]);
-    assert_eq!((world.transfer(late_booking(2, 1, 2, 1)), world.result(&transaction)), (Some(CLOSED), CLOSED));
-    assert_eq!(world.balance(1), 10);
+    assert_eq!((fixture.transfer(late_booking(2, 1, 2, 1)), fixture.result(&transaction)), (Some(CLOSED), CLOSED));
+    assert_eq!(fixture.balance(1), 10);
 }
 
 #[test]
@@ -154,11 +154,11 @@ fn votes_and_bundles_are_checked() {
 
 #[test]
 fn a_hold_with_an_effective_date_in_a_closed_period_can_only_be_released() {
-    let mut world = november(G1);
+    let mut fixture = november(G1);
     let hold = |id| of(id, &[Operation::Hold(PlaceHold { transfer: late_booking(id, 1, 2, 3), timeout: None })]);
-    world.committed(&hold(1));
-    world.fence(OCTOBER);
+    fixture.committed(&hold(1));
+    fixture.fence(OCTOBER);
     let results =
-        [hold(2), capture_hold(3, (1, 1, 2), None), release_hold(4, (1, 1, 2))].map(|request| world.result(&request));
-    assert_eq!((results, world.totals_of(1)), ([CLOSED, CLOSED, COMMITTED], [0, 0, 0, 10]));
+        [hold(2), capture_hold(3, (1, 1, 2), None), release_hold(4, (1, 1, 2))].map(|request| fixture.result(&request));
+    assert_eq!((results, fixture.totals_of(1)), ([CLOSED, CLOSED, COMMITTED], [0, 0, 0, 10]));
 }

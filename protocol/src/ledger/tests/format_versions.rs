@@ -10,10 +10,10 @@ use crate::model::{Member, Members, NewAccount};
 use crate::time::{Date, LogTime};
 use crate::wire::codec::{from_slice, to_vec};
 
-fn load(world: &mut LedgerFixture, known: u8) -> Result<Ledger, SnapshotDecodeError> {
+fn load(fixture: &mut LedgerFixture, known: u8) -> Result<Ledger, SnapshotDecodeError> {
     let mut decoder =
         SnapshotDecoder::with_parts(5, &genesis(G1, LedgerLimits::default()), 8).with_supported_format(known);
-    let mut encoder = world.ledger.snapshot().encoder();
+    let mut encoder = fixture.ledger.snapshot().encoder();
     std::iter::from_fn(|| encoder.next_chunk()).try_for_each(|chunk| decoder.push(&chunk))?;
     decoder.finish()
 }
@@ -21,19 +21,19 @@ fn load(world: &mut LedgerFixture, known: u8) -> Result<Ledger, SnapshotDecodeEr
 #[test]
 fn a_snapshot_has_the_version_of_its_group_and_the_rows_of_all_versions() {
     let account = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, ..NewAccount::default() };
-    let mut world = LedgerFixture::at_format(FORMAT, G1, LedgerLimits::default());
-    world.create(&[account(101)]);
-    assert_eq!(load(&mut world, FORMAT).map(|ledger| ledger.format_version()), Ok(FORMAT));
-    let level = NEXT;
-    world.entry(EntryContent::Members(Members { format_version: level, ..Members::default() }));
-    let session = world.register(u128::from(level) + 7);
-    world.run_one(super::create(session, 1, &[account(100 + u128::from(level))]));
+    let mut fixture = LedgerFixture::at_format(FORMAT, G1, LedgerLimits::default());
+    fixture.create(&[account(101)]);
+    assert_eq!(load(&mut fixture, FORMAT).map(|ledger| ledger.format_version()), Ok(FORMAT));
+    let format_version = NEXT;
+    fixture.entry(EntryContent::Members(Members { format_version, ..Members::default() }));
+    let session = fixture.register(u128::from(format_version) + 7);
+    fixture.run_one(super::create(session, 1, &[account(100 + u128::from(format_version))]));
     assert_eq!(
-        load(&mut world, level - 1).map(|ledger| ledger.format_version()),
-        Err(SnapshotDecodeError::NewerFormat(level))
+        load(&mut fixture, format_version - 1).map(|ledger| ledger.format_version()),
+        Err(SnapshotDecodeError::NewerFormat(format_version))
     );
-    let loaded = load(&mut world, level).unwrap();
-    assert_eq!(loaded.view().totals(), world.ledger.view().totals());
+    let loaded = load(&mut fixture, format_version).unwrap();
+    assert_eq!(loaded.view().totals(), fixture.ledger.view().totals());
     assert!((0..2).all(|position| loaded.history.transitions().at(position).is_some()));
 }
 
@@ -41,15 +41,19 @@ fn a_snapshot_has_the_version_of_its_group_and_the_rows_of_all_versions() {
 fn an_entry_begins_with_its_version_and_an_upgrade_has_the_new_one() {
     let entry = |format, content| Entry { format, time: LogTime(3), date: Date(4), content };
     let voter = Member { replica: ReplicaId(1), node: NodeId(1), incarnation: Incarnation(1) };
-    for level in FORMAT..=NEXT {
-        let empty = entry(level, EntryContent::Commands(Vec::new()));
-        assert_eq!(to_vec(&empty), [0x94, level, 3, 4, 0x92, 2, 0x90]);
+    for format_version in FORMAT..=NEXT {
+        let empty = entry(format_version, EntryContent::Commands(Vec::new()));
+        assert_eq!(to_vec(&empty), [0x94, format_version, 3, 4, 0x92, 2, 0x90]);
         assert_eq!(from_slice(&to_vec(&empty)), Ok(empty));
 
-        let members = Members { format_version: level, ..Members::initial(vec![voter]) };
+        let members = Members { format_version, ..Members::initial(vec![voter]) };
         let is_taken = |format, known| {
             Entry::is_well_formed(&to_vec(&entry(format, EntryContent::Members(members.clone()))), known)
         };
-        assert!(is_taken(level, level) && !is_taken(level, level - 1) && !is_taken(level - 1, level));
+        assert!(
+            is_taken(format_version, format_version)
+                && !is_taken(format_version, format_version - 1)
+                && !is_taken(format_version - 1, format_version)
+        );
     }
 }

@@ -29,8 +29,8 @@ struct Pair {
 impl Pair {
     fn new(group: GroupId) -> Pair {
         let ledger = Ledger::with_parts(3, &genesis(group, LedgerLimits::default()), 1);
-        let world = LedgerFixture::bootstrap(FORMAT, ledger);
-        Pair { other: world.clone(), swept: world, device: MemoryDevice::default() }
+        let fixture = LedgerFixture::bootstrap(FORMAT, ledger);
+        Pair { other: fixture.clone(), swept: fixture, device: MemoryDevice::default() }
     }
 
     /// Does the same on both replicas, which must make no difference. Then one flushes and collects garbage.
@@ -52,12 +52,12 @@ impl Pair {
     }
 
     fn step(&mut self, command: &MoveCommand) -> Vec<MoveOutput> {
-        self.both(|world| moves(world.run_one(Command::Move(command.clone()))))
+        self.both(|fixture| moves(fixture.run_one(Command::Move(command.clone()))))
     }
 
     fn order(&mut self, shard: ShardId, action: MoveAction) {
-        let term = self.swept.ledger.view().map().generations[usize::from(shard.0)];
-        self.step(&MoveCommand::Order((1, MoveOrder { shard, generation: term, action })));
+        let generation = self.swept.ledger.view().map().generations[usize::from(shard.0)];
+        self.step(&MoveCommand::Order((1, MoveOrder { shard, generation, action })));
     }
 
     fn file_bytes(&self) -> u64 {
@@ -66,8 +66,8 @@ impl Pair {
 
     /// Compares the histories of both replicas, and that of a copy of the collecting one.
     fn check(&mut self) {
-        let seen = |world: &LedgerFixture| {
-            let view = world.ledger.view();
+        let seen = |fixture: &LedgerFixture| {
+            let view = fixture.ledger.view();
             let all = PageCall { from: 0, limit: 8_000 };
             let accounts = [1, 2, 101, 102].map(AccountId);
             let ids = (1..=IDS).flat_map(|id| accounts.map(|first| TxnId { id: TransferId(id), first }));
@@ -83,7 +83,7 @@ impl Pair {
             (rest, view.totals(), view.posted_page(&all).rows, view.posted_digest(&all), lists, outcomes)
         };
         let expected = seen(&self.other);
-        assert!(seen(&self.swept) == expected, "the clean-up is visible");
+        assert!(seen(&self.swept) == expected, "garbage collection is visible");
         let copy = LedgerFixture { ledger: fetched(&mut self.swept.ledger, None), ..self.other.clone() };
         assert!(seen(&copy) == expected, "a snapshot with gaps differs");
     }
@@ -147,11 +147,13 @@ fn transfer(id: u128) -> Transfer {
 fn groups() -> (Pair, Pair) {
     let mut g1 = Pair::new(G1);
     let new = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, flags: Flags::HISTORY, ..NewAccount::default() };
-    g1.both(|world| world.create(&[new(101), new(102)]));
+    g1.both(|fixture| fixture.create(&[new(101), new(102)]));
     for id in 1..=IDS {
         match id % 11 {
-            0 => g1.both(|world| world.committed(&of(id, &[pay(101, 2, 1), pay(102, 101, 1), pay(2, 102, 1)])).len()),
-            _ => g1.both(|world| world.transfer(transfer(id)).iter().len()),
+            0 => {
+                g1.both(|fixture| fixture.committed(&of(id, &[pay(101, 2, 1), pay(102, 101, 1), pay(2, 102, 1)])).len())
+            }
+            _ => g1.both(|fixture| fixture.transfer(transfer(id)).iter().len()),
         };
     }
     (g1, Pair::new(G2))
@@ -179,9 +181,9 @@ fn a_shard_that_leaves_and_returns_gives_its_space_back_and_keeps_its_ids_and_li
     let totals = g1.swept.ledger.view().totals().ledgers;
     for transfer in (1..=IDS).filter(|id| id % 11 != 0).map(transfer).filter(|transfer| transfer.debit.0 > 100) {
         let expected = if transfer.amount == 0 { rejected(Reason::ZeroAmount) } else { COMMITTED };
-        assert_eq!(g1.both(|world| world.transfer(transfer)), Some(expected));
+        assert_eq!(g1.both(|fixture| fixture.transfer(transfer)), Some(expected));
         assert_eq!(
-            g1.both(|world| world.transfer(Transfer { amount: 9, ..transfer })),
+            g1.both(|fixture| fixture.transfer(Transfer { amount: 9, ..transfer })),
             Some(rejected(Reason::IdConflict))
         );
     }
@@ -211,11 +213,11 @@ fn what_a_group_did_for_another_outlives_garbage_collection() {
     let bundled = [move_money(IDS + 2, 11, 1, 3)];
     let id = BundleId { home: G2, target: G1, ..bundles::id(1, 1) };
     let end = Command::BundleEnd(bundles::end(id, &bundled, &[]));
-    g1.both(|world| (world.prepare(alone, 1, 1), world.resolve(alone, 1, Verdict::Commit)));
-    g1.both(|world| (world.run_one(bundles::bundle(id, &bundled)), world.run_one(end.clone())));
-    // Rows after them, so that they are in chunks that are swept.
+    g1.both(|fixture| (fixture.prepare(alone, 1, 1), fixture.resolve(alone, 1, Verdict::Commit)));
+    g1.both(|fixture| (fixture.run_one(bundles::bundle(id, &bundled)), fixture.run_one(end.clone())));
+    // Add rows after them, so that they are in chunks that garbage collection rewrites.
     for id in IDS + 3..IDS + 300 {
-        assert!(g1.both(|world| world.transfer(transfer(id))).is_some());
+        assert!(g1.both(|fixture| fixture.transfer(transfer(id))).is_some());
     }
     let balance = g1.swept.balance(1);
     for shard in [S0, S2] {
@@ -226,17 +228,17 @@ fn what_a_group_did_for_another_outlives_garbage_collection() {
         0
     );
     assert!(
-        g1.both(|world| is_resolved(&world.resolve(alone, 1, Verdict::Commit))),
+        g1.both(|fixture| is_resolved(&fixture.resolve(alone, 1, Verdict::Commit))),
         "a repeated decision is acknowledged"
     );
-    assert!(g1.both(|world| bundles::is_ended(&world.run_one(end.clone()))));
+    assert!(g1.both(|fixture| bundles::is_ended(&fixture.run_one(end.clone()))));
     move_shard(S0, &mut g2, &mut g1);
-    assert_eq!(g1.both(|world| world.prepare(alone, 1, 1)), [VoteKind::AlreadyCommitted]);
-    g1.both(|world| {
+    assert_eq!(g1.both(|fixture| fixture.prepare(alone, 1, 1)), [VoteKind::AlreadyCommitted]);
+    g1.both(|fixture| {
         (
-            world.resolve(alone, 1, Verdict::Commit),
-            world.run_one(bundles::bundle(id, &bundled)),
-            world.run_one(end.clone()),
+            fixture.resolve(alone, 1, Verdict::Commit),
+            fixture.run_one(bundles::bundle(id, &bundled)),
+            fixture.run_one(end.clone()),
         )
     });
     assert_eq!(g1.swept.balance(1), balance);
@@ -246,12 +248,12 @@ fn what_a_group_did_for_another_outlives_garbage_collection() {
 fn a_lagging_replica_continues_its_rows_with_a_collected_snapshot_and_collects_its_own() {
     let (mut g1, mut g2) = groups();
     for more in 0..4 {
-        g1.both(|world| world.transfer(move_money(IDS + 1 + more, 101, 102, 1)));
+        g1.both(|fixture| fixture.transfer(move_money(IDS + 1 + more, 101, 102, 1)));
         let mut g1 = Pair { swept: g1.swept.clone(), other: g1.other.clone(), ..g1 };
         let mut g2 = Pair::new(G2);
         let known = g1.other.ledger.view().known_rows();
         for id in 1..70 {
-            assert!(g1.both(|world| world.transfer(move_money(2 * IDS + id, 101, 102, 1))).is_some());
+            assert!(g1.both(|fixture| fixture.transfer(move_money(2 * IDS + id, 101, 102, 1))).is_some());
         }
         move_shard(S2, &mut g1, &mut g2);
         let ledger = fetched(&mut g1.swept.ledger, Some(known));
@@ -266,11 +268,11 @@ fn a_lagging_replica_continues_its_rows_with_a_collected_snapshot_and_collects_i
 fn transitions_and_records_are_removed_with_their_shards_and_return_with_them() {
     let mut g1 = Pair::new(G1);
     let mut g2 = Pair::new(G2);
-    g1.both(|world| world.create(&[NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(101), 1) }]));
+    g1.both(|fixture| fixture.create(&[NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(101), 1) }]));
     for id in 1..=100 {
         let ended =
             names::named(&names::name(id as usize), &[], &phases::release_hold(1000 + id, (id, 101, 1)).operations);
-        g1.both(|world| (world.committed(&phases::create_hold(id, 101, 1, 1, None)), world.committed(&ended)));
+        g1.both(|fixture| (fixture.committed(&phases::create_hold(id, 101, 1, 1, None)), fixture.committed(&ended)));
     }
     let all = |pair: &Pair| {
         let view = pair.swept.ledger.view();

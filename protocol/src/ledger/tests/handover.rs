@@ -41,8 +41,8 @@ fn keys() -> impl Iterator<Item = Key> {
     (0..).map(|n| Key::new(format!("k{n}")).expect("a key")).filter(move |key| map.shard_of_key(key) == S0)
 }
 
-fn found(world: &LedgerFixture, operation: Operation) -> VersionedReply {
-    match world.ledger.query(&[operation], &Grant::UNRESTRICTED) {
+fn found(fixture: &LedgerFixture, operation: Operation) -> VersionedReply {
+    match fixture.ledger.query(&[operation], &Grant::UNRESTRICTED) {
         LedgerQueryResult::Ready(mut found) => found.remove(0),
         other => panic!("{other:?}"),
     }
@@ -238,7 +238,7 @@ fn the_source_serves_reads_until_the_commit_and_none_after_it() {
     let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
     moving.freeze(&mut g1, 1);
     moving.round(&mut g1, &mut g2);
-    let read = |world: &LedgerFixture| world.ledger.query(&[Operation::Read(AccountId(1))], &Grant::UNRESTRICTED);
+    let read = |fixture: &LedgerFixture| fixture.ledger.query(&[Operation::Read(AccountId(1))], &Grant::UNRESTRICTED);
     assert!(matches!(read(&g1), LedgerQueryResult::Ready(_)));
     moving.commit(&mut g1, 1).unwrap();
     assert_eq!([read(&g1), read(&g2)], [LedgerQueryResult::Moved, LedgerQueryResult::Moved]);
@@ -321,8 +321,8 @@ fn values_that_come_back_and_deleted_keys_reach_the_copy() {
         g1.committed(&of(id, &operations));
         moving.round(&mut g1, &mut g2);
     }
-    let values = |world: &LedgerFixture| {
-        keys.iter().map(|key| found(world, Operation::Get(key.clone())).reply).collect::<Vec<_>>()
+    let values = |fixture: &LedgerFixture| {
+        keys.iter().map(|key| found(fixture, Operation::Get(key.clone())).reply).collect::<Vec<_>>()
     };
     let before = values(&g1);
     moving.finish(&mut g1, &mut g2);
@@ -392,9 +392,9 @@ fn rows_that_stay_behind_do_not_count() {
     g1.create(&[NewAccount { id: AccountId(102), ledger: 1, code: 1, flags, ..NewAccount::default() }]);
     g1.transfer(move_money(1, 102, 101, 1));
     g1.transfer(move_money(2, 1, 102, 1));
-    let sides = |world: &LedgerFixture| {
-        let page = world.ledger.view().posted_page(&PageCall { from: 0, limit: 100 });
-        assert_eq!(ids(world, ALL).0.len(), page.rows.len());
+    let sides = |fixture: &LedgerFixture| {
+        let page = fixture.ledger.view().posted_page(&PageCall { from: 0, limit: 100 });
+        assert_eq!(ids(fixture, ALL).0.len(), page.rows.len());
         page.rows.iter().map(|row| (row.transfer.id.0, row.sides)).collect::<Vec<_>>()
     };
     let moved = ShardId(2);
@@ -416,7 +416,7 @@ fn a_pending_transfer_whose_accounts_part_and_meet_ends_on_both_sides() {
     g1.committed(&create_hold(1, 1, 101, 4, Span(500)));
     g1.committed(&create_hold(2, 1, 101, 3, None));
     move_shard(S0, &mut g1, &mut g2);
-    let sides = |world: &LedgerFixture| world.ledger.view().pending(txn(1, 1)).map(|hold| (hold.sides, hold.state));
+    let sides = |fixture: &LedgerFixture| fixture.ledger.view().pending(txn(1, 1)).map(|hold| (hold.sides, hold.state));
     assert_eq!([sides(&g1), sides(&g2)], [Sides::Credit, Sides::Debit].map(|side| Some((side, PendingState::Open))));
     g1.time = 600;
     g2.time = 600;
@@ -451,7 +451,7 @@ fn the_money_that_a_shard_has_sent_counts_in_both_groups() {
     g1.transfer(move_money(1, 1, 101, 4));
     move_shard(S0, &mut g1, &mut g2);
     assert_eq!(g2.transfer(move_money(2, 1, 11, 1)), Some(COMMITTED));
-    let [source, target] = [&g1, &g2].map(|world| world.ledger.view().totals().ledgers[0]);
+    let [source, target] = [&g1, &g2].map(|fixture| fixture.ledger.view().totals().ledgers[0]);
     assert_eq!((source.credits - source.debits, source.received, source.sent), (4, 4, 0));
     assert_eq!((target.debits - target.credits, target.received, target.sent), (4, 0, 4));
 }
@@ -535,7 +535,8 @@ fn replies_and_the_records_of_ids_move_with_their_shard() {
     let transaction = of(7, &[Operation::Read(AccountId(1)), pay(1, 2, 4), pay(2, 3, 1), put(&key, "v")]);
     let replies: Vec<Reply> = g1.committed(&transaction);
     g1.run_one(cancel(move_money(8, 1, 2, 1)));
-    let records = |world: &LedgerFixture| listed(world, List { of: ListOf::Id(TransferId(7)), ..ALL }).unwrap().rows;
+    let records =
+        |fixture: &LedgerFixture| listed(fixture, List { of: ListOf::Id(TransferId(7)), ..ALL }).unwrap().rows;
     let before = records(&g1);
     assert!(matches!(&before, ListedRows::Recorded(rows) if rows.len() == 2));
     g2.transfer(move_money(1, 11, 12, 1));

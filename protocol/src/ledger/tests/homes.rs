@@ -25,13 +25,13 @@ fn payment(text: &str, debit: u128, credit: u128, amount: u128) -> Transaction {
 }
 
 /// Asserts that a group sends every request about a name elsewhere.
-fn assert_elsewhere(world: &mut LedgerFixture, text: &str) {
+fn assert_elsewhere(fixture: &mut LedgerFixture, text: &str) {
     let name = parse(text);
     let txn = parse(text).txn(&map());
-    assert_eq!(run(world, &named(&name, &[], &[])).result, TransferResult::Moved);
-    assert_eq!(result(world, ANYONE, cancel_of(&name)), CommandResult::Refused(RefusalReason::Moved));
-    assert_eq!(world.ledger.outcome_for(txn, Some(&name), ANYONE), Err(RefusalReason::Moved));
-    assert_eq!(world.ledger.query(&[Operation::Record(txn)], ANYONE), LedgerQueryResult::Moved);
+    assert_eq!(run(fixture, &named(&name, &[], &[])).result, TransferResult::Moved);
+    assert_eq!(result(fixture, ANYONE, cancel_of(&name)), CommandResult::Refused(RefusalReason::Moved));
+    assert_eq!(fixture.ledger.outcome_for(txn, Some(&name), ANYONE), Err(RefusalReason::Moved));
+    assert_eq!(fixture.ledger.query(&[Operation::Record(txn)], ANYONE), LedgerQueryResult::Moved);
 }
 
 #[test]
@@ -44,15 +44,15 @@ fn names_follow_their_home_to_a_host_with_the_host_and_back() {
     let mut decided = Vec::from([paid, failed].map(|payment| (run(&mut g1, &payment).decision, payment)));
     g1.run_one(cancel_of(&parse("c@~1")));
     assert_eq!(run(&mut g1, &stays).result, COMMITTED);
-    let assert_here = |world: &mut LedgerFixture, decided: &[(_, Transaction)]| {
-        world.ledger = reloaded(world);
+    let assert_here = |fixture: &mut LedgerFixture, decided: &[(_, Transaction)]| {
+        fixture.ledger = reloaded(fixture);
         for (decision, transaction) in decided {
-            let again = run(world, transaction);
+            let again = run(fixture, transaction);
             assert_eq!((again.replayed, again.decision), (true, *decision));
-            assert_eq!(record(world, transaction.name().unwrap(), ANYONE), found(transaction, *decision));
+            assert_eq!(record(fixture, transaction.name().unwrap(), ANYONE), found(transaction, *decision));
         }
-        assert_eq!(run(world, &payment("a@~1", 1, 11, 3)).result, rejected(Reason::IdConflict));
-        assert_eq!(run(world, &payment("c@~1", 1, 11, 3)).result, rejected(Reason::Cancelled));
+        assert_eq!(run(fixture, &payment("a@~1", 1, 11, 3)).result, rejected(Reason::IdConflict));
+        assert_eq!(run(fixture, &payment("c@~1", 1, 11, 3)).result, rejected(Reason::Cancelled));
     };
 
     move_accounts(&[1], S1, &mut g1, &mut g2);
@@ -72,7 +72,7 @@ fn names_follow_their_home_to_a_host_with_the_host_and_back() {
     move_accounts(&[1], S0, &mut g3, &mut g1);
     assert_elsewhere(&mut g3, "d@~1");
     assert_here(&mut g1, &decided);
-    assert_eq!([&g1, &g2, &g3].map(|world| world.ledger.view().names().len()), [5, 0, 0], "each row counts once");
+    assert_eq!([&g1, &g2, &g3].map(|fixture| fixture.ledger.view().names().len()), [5, 0, 0], "each row counts once");
 
     move_shard(S0, &mut g1, &mut g2);
     assert_here(&mut g2, &decided);
@@ -133,32 +133,32 @@ fn a_condition_on_a_name_is_only_judged_where_its_home_is() {
 
 #[test]
 fn no_raw_call_uses_up_a_name_at_its_home() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let name = parse("a@~1");
     let txn = name.txn(&map());
-    assert_eq!(world.transfer(move_money(txn.id.0, txn.first.0, 2, 1)), Some(TransferResult::Denied));
-    assert_eq!(world.transfer(move_money(1, 2, txn.first.0, 1)), Some(rejected(Reason::NoSuchAccount)));
+    assert_eq!(fixture.transfer(move_money(txn.id.0, txn.first.0, 2, 1)), Some(TransferResult::Denied));
+    assert_eq!(fixture.transfer(move_money(1, 2, txn.first.0, 1)), Some(rejected(Reason::NoSuchAccount)));
     let nameless = Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED, name: None });
-    assert_eq!(result(&mut world, ANYONE, nameless), CommandResult::Refused(RefusalReason::Denied));
-    assert_eq!(world.transfer(move_money(txn.id.0, 1, 2, 1)), Some(COMMITTED), "the account's own ids are others");
-    let done = run(&mut world, &payment("a@~1", 1, 2, 1));
-    assert_eq!((done.result, done.replayed, world.balance(1)), (COMMITTED, false, 8));
+    assert_eq!(result(&mut fixture, ANYONE, nameless), CommandResult::Refused(RefusalReason::Denied));
+    assert_eq!(fixture.transfer(move_money(txn.id.0, 1, 2, 1)), Some(COMMITTED), "the account's own ids are others");
+    let done = run(&mut fixture, &payment("a@~1", 1, 2, 1));
+    assert_eq!((done.result, done.replayed, fixture.balance(1)), (COMMITTED, false, 8));
 }
 
 #[test]
 fn only_posters_of_its_ledger_give_an_account_a_name() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let [own, other] = [1, 2].map(|ledger| user(&[Poster], Some(ledger), None));
     let is_here = |name: &TxnName| map().owner_of(name.txn(&map()).first) == Some(G1);
     let at_named = (0..).map(|number| parse(&format!("a@1:seller:{number}"))).find(is_here).unwrap();
     // A raw account that is missing may still get any ledger.
     for (name, by) in [(&parse("a@~1"), &other), (&at_named, &other), (&parse("a@~102"), &own)] {
-        assert_eq!(send(&mut world, by, &named(name, &[], &[])).result, TransferResult::Denied, "{name}");
-        assert_eq!(result(&mut world, by, cancel_of(name)), CommandResult::Refused(RefusalReason::Denied), "{name}");
+        assert_eq!(send(&mut fixture, by, &named(name, &[], &[])).result, TransferResult::Denied, "{name}");
+        assert_eq!(result(&mut fixture, by, cancel_of(name)), CommandResult::Refused(RefusalReason::Denied), "{name}");
     }
     for name in [parse("a@~1"), at_named] {
-        assert_eq!(send(&mut world, &own, &named(&name, &[], &[])).result, COMMITTED, "{name}");
-        let outcome = world.ledger.outcome_for(name.txn(&map()), Some(&name), &user(&[Reader], Some(2), None));
+        assert_eq!(send(&mut fixture, &own, &named(&name, &[], &[])).result, COMMITTED, "{name}");
+        let outcome = fixture.ledger.outcome_for(name.txn(&map()), Some(&name), &user(&[Reader], Some(2), None));
         assert_eq!(outcome, Ok(Some(Outcome::Committed)));
     }
 }

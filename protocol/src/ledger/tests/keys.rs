@@ -239,36 +239,36 @@ pub(super) fn pair() -> (LedgerFixture, LedgerFixture) {
 
 #[test]
 fn the_operations_on_keys_yield_what_they_do() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let a = key_of(G1, 0);
     let b = key_of(G1, 1);
     let append = |text: &str| Operation::Append(Put { key: a.clone(), value: value(text) });
     let add = |delta| Operation::Add(Add { key: b.clone(), delta });
     let done = Reply::Done(Nothing {});
-    assert_eq!(world.committed(&of(1, &[put(&a, "x"), add(5)])), [done.clone(), Reply::Number(5)]);
-    let replies = world.committed(&of(2, &[append("yz"), append("!"), add(-7), get(&a), get(&b)]));
+    assert_eq!(fixture.committed(&of(1, &[put(&a, "x"), add(5)])), [done.clone(), Reply::Number(5)]);
+    let replies = fixture.committed(&of(2, &[append("yz"), append("!"), add(-7), get(&a), get(&b)]));
     let before = |text| Reply::Value(Some(value(text)));
     // Reads see the state before the transaction; writes happen in order.
     assert_eq!(replies, [Reply::Length(3), Reply::Length(4), Reply::Number(-2), before("x"), before("5")]);
-    assert!(world.holds(&a, Some("xyz!")) && world.holds(&b, Some("-2")));
+    assert!(fixture.holds(&a, Some("xyz!")) && fixture.holds(&b, Some("-2")));
     let left = Some(value("xyz!"));
     let right = Some(value("-2"));
-    assert_eq!(world.committed(&of(3, &[swap(&a, &b)])), [Reply::Swapped(SwappedValues { left, right })]);
-    assert!(world.holds(&a, Some("-2")) && world.holds(&b, Some("xyz!")));
-    assert_eq!(world.committed(&of(4, &[Operation::Delete(a.clone()), put(&b, "")])), [done.clone(), done]);
-    assert!(world.holds(&a, None) && world.holds(&b, Some("")));
+    assert_eq!(fixture.committed(&of(3, &[swap(&a, &b)])), [Reply::Swapped(SwappedValues { left, right })]);
+    assert!(fixture.holds(&a, Some("-2")) && fixture.holds(&b, Some("xyz!")));
+    assert_eq!(fixture.committed(&of(4, &[Operation::Delete(a.clone()), put(&b, "")])), [done.clone(), done]);
+    assert!(fixture.holds(&a, None) && fixture.holds(&b, Some("")));
     let swapped = Reply::Swapped(SwappedValues { left: None, right: Some(value("")) });
-    assert_eq!(world.committed(&of(5, &[swap(&a, &b)])), [swapped]);
-    assert!(world.holds(&a, Some("")) && world.holds(&b, None), "an absent key is swapped, too");
+    assert_eq!(fixture.committed(&of(5, &[swap(&a, &b)])), [swapped]);
+    assert!(fixture.holds(&a, Some("")) && fixture.holds(&b, None), "an absent key is swapped, too");
 }
 
 #[test]
 fn what_a_write_cannot_do_rejects_the_whole_transaction() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let a = key_of(G1, 0);
     let b = key_of(G1, 1);
     let long = Value::new(vec![b'x'; VALUE_LIMIT]).expect("at the limit");
-    world.committed(&of(1, &[put(&a, "no number"), Operation::Put(Put { key: b.clone(), value: long })]));
+    fixture.committed(&of(1, &[put(&a, "no number"), Operation::Put(Put { key: b.clone(), value: long })]));
     let add = |key: &Key, delta| Operation::Add(Add { key: key.clone(), delta });
     let c = key_of(G1, 2);
     let cases = [
@@ -283,10 +283,10 @@ fn what_a_write_cannot_do_rejects_the_whole_transaction() {
     ];
     for (id, (operations, reason)) in cases.iter().enumerate() {
         let transaction = of(10 + id as u128, operations);
-        let result = world.transact(&transaction).expect("it does not wait");
+        let result = fixture.transact(&transaction).expect("it does not wait");
         assert_eq!((result.result, result.replayed), (rejected(*reason), false), "{operations:?}");
-        assert!(world.holds(&c, None), "{operations:?}: all or nothing");
-        let again = world.transact(&transaction).expect("it does not wait");
+        assert!(fixture.holds(&c, None), "{operations:?}: all or nothing");
+        let again = fixture.transact(&transaction).expect("it does not wait");
         assert_eq!((again.result, again.replayed), (rejected(*reason), true), "a rejection is recorded");
     }
 }
@@ -294,53 +294,53 @@ fn what_a_write_cannot_do_rejects_the_whole_transaction() {
 /// A retry must get the results of the first request.
 #[test]
 fn a_transaction_takes_effect_once_and_a_copy_gets_the_same_replies() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let a = key_of(G1, 0);
     let add = of(1, &[Operation::Add(Add { key: a.clone(), delta: 1 })]);
-    assert_eq!(world.committed(&add), [Reply::Number(1)]);
-    world.committed(&of(2, &[Operation::Add(Add { key: a.clone(), delta: 1 })]));
-    let again = world.transact(&add).expect("it does not wait");
+    assert_eq!(fixture.committed(&add), [Reply::Number(1)]);
+    fixture.committed(&of(2, &[Operation::Add(Add { key: a.clone(), delta: 1 })]));
+    let again = fixture.transact(&add).expect("it does not wait");
     let replies = Some(vec![Reply::Number(1)]);
     assert_eq!(again, TransactionDone { result: COMMITTED, replayed: true, replies, decision: None });
-    let other = world.transact(&of(1, &[put(&a, "x")])).expect("it does not wait");
+    let other = fixture.transact(&of(1, &[put(&a, "x")])).expect("it does not wait");
     assert_eq!(other.result, rejected(Reason::IdConflict));
-    assert!(world.holds(&a, Some("2")));
+    assert!(fixture.holds(&a, Some("2")));
 }
 
 #[test]
 fn conditions_see_keys_and_balances_as_they_were() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let a = key_of(G1, 0);
-    let attempt = |world: &mut LedgerFixture, id, conditions: &[Condition]| {
-        let result = world.transact(&when(id, conditions, &[put(&a, "set"), pay(1, 2, 4)]));
+    let attempt = |fixture: &mut LedgerFixture, id, conditions: &[Condition]| {
+        let result = fixture.transact(&when(id, conditions, &[put(&a, "set"), pay(1, 2, 4)]));
         result.expect("it does not wait").result
     };
-    assert_eq!(attempt(&mut world, 1, &[is(&a, Some("x"))]), rejected(Reason::Condition));
-    assert_eq!(attempt(&mut world, 2, &[is(&a, None), at_least(1, 11)]), rejected(Reason::Condition));
-    assert_eq!(attempt(&mut world, 3, &[is(&a, None), at_least(1, 10)]), COMMITTED);
+    assert_eq!(attempt(&mut fixture, 1, &[is(&a, Some("x"))]), rejected(Reason::Condition));
+    assert_eq!(attempt(&mut fixture, 2, &[is(&a, None), at_least(1, 11)]), rejected(Reason::Condition));
+    assert_eq!(attempt(&mut fixture, 3, &[is(&a, None), at_least(1, 10)]), COMMITTED);
     let not = |text: Option<&str>| Condition::IsNot(KeyCondition { key: a.clone(), value: text.map(value) });
-    assert_eq!(attempt(&mut world, 4, &[not(Some("set"))]), rejected(Reason::Condition));
+    assert_eq!(attempt(&mut fixture, 4, &[not(Some("set"))]), rejected(Reason::Condition));
     let below = Balance { negative: false, magnitude: 5 };
     let at_most = Condition::AtMost(BalanceCondition { account: AccountId(1), balance: below });
-    assert_eq!(attempt(&mut world, 5, &[not(None), at_most.clone()]), rejected(Reason::Condition));
-    assert_eq!(attempt(&mut world, 6, &[not(None), at_least(1, 6)]), COMMITTED);
-    assert_eq!(world.balance(1), 2);
-    assert_eq!(world.transact(&when(7, &[at_most], &[])).expect("it does not wait").result, COMMITTED);
+    assert_eq!(attempt(&mut fixture, 5, &[not(None), at_most.clone()]), rejected(Reason::Condition));
+    assert_eq!(attempt(&mut fixture, 6, &[not(None), at_least(1, 6)]), COMMITTED);
+    assert_eq!(fixture.balance(1), 2);
+    assert_eq!(fixture.transact(&when(7, &[at_most], &[])).expect("it does not wait").result, COMMITTED);
 }
 
 #[test]
 fn an_account_gives_what_it_gets_in_the_same_transaction() {
-    let mut world = LedgerFixture::new(G1);
-    world.create(&[NewAccount {
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.create(&[NewAccount {
         id: AccountId(101),
         ledger: 1,
         code: 1,
         flags: Flags::DEBITS_MUST_NOT_EXCEED_CREDITS,
         ..NewAccount::default()
     }]);
-    world.committed(&of(1, &[pay(101, 2, 7), pay(1, 101, 7)]));
-    assert_eq!((world.balance(101), world.balance(1), world.balance(2)), (0, 3, 17));
-    let short = world.transact(&of(2, &[pay(101, 2, 3), pay(1, 101, 2)])).expect("it does not wait");
+    fixture.committed(&of(1, &[pay(101, 2, 7), pay(1, 101, 7)]));
+    assert_eq!((fixture.balance(101), fixture.balance(1), fixture.balance(2)), (0, 3, 17));
+    let short = fixture.transact(&of(2, &[pay(101, 2, 3), pay(1, 101, 2)])).expect("it does not wait");
     assert_eq!(short.result, rejected(Reason::ExceedsCredits));
 }
 
@@ -359,27 +359,27 @@ fn over_groups_an_account_passes_on_what_it_gets() {
 
 #[test]
 fn a_scan_reads_its_part_in_order_and_says_where_to_go_on() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let map = genesis(G1, LedgerLimits::default()).map;
     let part =
         (0..).map(|n| format!("p{n}")).find(|part| map.owner_of_key(&Key::new(part.clone()).expect("a key")) == G1);
     let part = part.expect("some part is g1's");
     let key = |rest: &str| Key::new(format!("{part}{rest}")).expect("a key");
     let rows: Vec<Operation> = ["", "/b", "/a", "/c/d"].iter().map(|rest| put(&key(rest), rest)).collect();
-    world.committed(&of(1, &rows));
+    fixture.committed(&of(1, &rows));
     let scan = |from: &str, to: Option<&str>, limit| Operation::Scan(Scan { from: key(from), to: to.map(key), limit });
-    let found = |world: &mut LedgerFixture, scan: Operation| match world.committed(&of(9, &[scan])).remove(0) {
+    let found = |fixture: &mut LedgerFixture, scan: Operation| match fixture.committed(&of(9, &[scan])).remove(0) {
         Reply::Rows(ScanRows { rows, next }) => {
             let texts = rows.iter().map(|(_, value)| String::from_utf8_lossy(value.as_bytes()).into_owned());
             (texts.collect::<Vec<_>>(), next)
         }
         other => panic!("{other:?}"),
     };
-    assert_eq!(found(&mut world, scan("", None, 10)).0, ["", "/a", "/b", "/c/d"]);
-    assert_eq!(found(&mut world, scan("/a", Some("/c"), 10)).0, ["/a", "/b"]);
-    let (texts, next) = found(&mut world, scan("", None, 2));
+    assert_eq!(found(&mut fixture, scan("", None, 10)).0, ["", "/a", "/b", "/c/d"]);
+    assert_eq!(found(&mut fixture, scan("/a", Some("/c"), 10)).0, ["/a", "/b"]);
+    let (texts, next) = found(&mut fixture, scan("", None, 2));
     assert_eq!((texts.len(), next), (2, Some(key("/b"))));
-    assert_eq!(found(&mut world, scan("/b", None, 2)), (vec!["/b".to_owned(), "/c/d".to_owned()], None));
+    assert_eq!(found(&mut fixture, scan("/b", None, 2)), (vec!["/b".to_owned(), "/c/d".to_owned()], None));
 }
 
 #[test]
@@ -580,7 +580,7 @@ fn a_read_of_keys_and_accounts_has_versions_that_every_change_moves() {
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
     let what = [get(&a), Operation::Read(AccountId(1))];
-    let look = |world: &LedgerFixture| match world.ledger.query(&what, &Grant::UNRESTRICTED) {
+    let look = |fixture: &LedgerFixture| match fixture.ledger.query(&what, &Grant::UNRESTRICTED) {
         LedgerQueryResult::Ready(found) => found,
         other => panic!("{other:?}"),
     };
@@ -742,11 +742,11 @@ fn a_ring_over_two_groups_stays_whole_under_random_interleavings() {
 
 #[test]
 fn of_transactions_at_once_only_what_says_more_than_that_it_committed_is_listed() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let key = key_of(G1, 0);
     let add = of(2, &[Operation::Add(Add { key: key.clone(), delta: 3 })]);
     let batch = [of(1, &[put(&key, "4")]), add.clone(), when(3, &[is(&key, Some("4"))], &[put(&key, "x")]), add];
-    let outputs = world.run_one(at_once(&batch));
+    let outputs = fixture.run_one(at_once(&batch));
     let item = |index, result, replayed, replies| {
         let done = TransactionDone { result, replayed, replies, decision: None };
         TransactionItem { index, done }
@@ -758,19 +758,19 @@ fn of_transactions_at_once_only_what_says_more_than_that_it_committed_is_listed(
         item(3, COMMITTED, true, number),
     ];
     assert_eq!(all_done(&outputs), expected);
-    assert!(world.holds(&key, Some("7")));
+    assert!(fixture.holds(&key, Some("7")));
 }
 
 #[test]
 fn of_transactions_at_once_no_more_are_carried_out_than_an_answer_has_room_for() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let key = key_of(G1, 0);
     let large = Value::new(vec![b'x'; VALUE_LIMIT]).expect("a value may have so many bytes");
-    world.committed(&of(1, &[Operation::Put(Put { key: key.clone(), value: large })]));
+    fixture.committed(&of(1, &[Operation::Put(Put { key: key.clone(), value: large })]));
     let batch: Vec<Transaction> = (2..14).map(|id| of(id, &[get(&key)])).collect();
-    let outputs = world.run_one(at_once(&batch));
-    let told = all_done(&outputs);
-    let results: Vec<_> = told.iter().map(|item| (item.done.result, item.done.replies.is_some())).collect();
+    let outputs = fixture.run_one(at_once(&batch));
+    let items = all_done(&outputs);
+    let results: Vec<_> = items.iter().map(|item| (item.done.result, item.done.replies.is_some())).collect();
     let expected = [vec![(COMMITTED, true); 2], vec![(TransferResult::Retry, false); 10]].concat();
     assert_eq!(results, expected);
 }

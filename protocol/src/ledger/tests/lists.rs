@@ -12,8 +12,8 @@ use crate::wire::codec::Nothing;
 pub(super) const ALL: List =
     List { of: ListOf::Code(1), newest: false, since: None, until: None, from: None, limit: LIST_LIMIT };
 
-pub(super) fn listed(world: &LedgerFixture, list: List) -> Option<ListPage> {
-    match world.ledger.query(&[Operation::List(list)], &Grant::UNRESTRICTED) {
+pub(super) fn listed(fixture: &LedgerFixture, list: List) -> Option<ListPage> {
+    match fixture.ledger.query(&[Operation::List(list)], &Grant::UNRESTRICTED) {
         LedgerQueryResult::Ready(found) => match &found[0].reply {
             Reply::Listed(listed) => Some(listed.clone()),
             other => panic!("{other:?}"),
@@ -24,17 +24,17 @@ pub(super) fn listed(world: &LedgerFixture, list: List) -> Option<ListPage> {
 }
 
 /// The ids of a page of postings, and where the next page begins.
-pub(super) fn ids(world: &LedgerFixture, list: List) -> (Vec<u128>, Option<ListCursor>) {
-    let listed = listed(world, list).expect("nothing is in doubt");
+pub(super) fn ids(fixture: &LedgerFixture, list: List) -> (Vec<u128>, Option<ListCursor>) {
+    let listed = listed(fixture, list).expect("nothing is in doubt");
     let ListedRows::Posted(rows) = listed.rows else { panic!("{:?}", listed.rows) };
     (rows.iter().map(|row| row.transfer.id.0).collect(), listed.next)
 }
 
 /// Nine transfers of 1, at dates 10 to 90, alternately from 1 and from 2, to 3. Every third has user data.
 fn world() -> LedgerFixture {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     for id in 1..=9u128 {
-        world.time = id as u64 * 10;
+        fixture.time = id as u64 * 10;
         let data = u128::from(id % 3 == 0);
         let transfer = Transfer {
             code: if id < 5 { 1 } else { 2 },
@@ -43,15 +43,15 @@ fn world() -> LedgerFixture {
             user_data_32: data as u32 * 9,
             ..move_money(id, 1 + id % 2, 3, 1)
         };
-        assert_eq!(world.transfer(transfer), Some(COMMITTED));
+        assert_eq!(fixture.transfer(transfer), Some(COMMITTED));
     }
-    world
+    fixture
 }
 
 #[test]
 fn an_account_a_code_and_user_data_have_their_lists() {
-    let world = world();
-    let of = |of| ids(&world, List { of, ..ALL }).0;
+    let fixture = world();
+    let of = |of| ids(&fixture, List { of, ..ALL }).0;
     assert_eq!(of(ListOf::Account(AccountId(1))), [2, 4, 6, 8]);
     assert_eq!(of(ListOf::Account(AccountId(3))), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
     assert_eq!((of(ListOf::Code(1)), of(ListOf::Code(2))), (vec![1, 2, 3, 4], vec![5, 6, 7, 8, 9]));
@@ -62,18 +62,18 @@ fn an_account_a_code_and_user_data_have_their_lists() {
         assert!(of(none).is_empty(), "{none:?}");
     }
     let elsewhere = Operation::List(List { of: ListOf::Account(AccountId(11)), ..ALL });
-    assert_eq!(world.ledger.query(&[elsewhere], &Grant::UNRESTRICTED), LedgerQueryResult::Moved);
+    assert_eq!(fixture.ledger.query(&[elsewhere], &Grant::UNRESTRICTED), LedgerQueryResult::Moved);
 }
 
 #[test]
 fn pages_follow_each_other_in_both_directions_and_within_times() {
-    let world = world();
+    let fixture = world();
     let all = List { of: ListOf::Account(AccountId(3)), limit: 4, ..ALL };
     for newest in [false, true] {
         let mut found = Vec::new();
         let mut from = None;
         loop {
-            let (page, next) = ids(&world, List { newest, from, ..all });
+            let (page, next) = ids(&fixture, List { newest, from, ..all });
             found.extend(page);
             from = next;
             if from.is_none() {
@@ -87,28 +87,31 @@ fn pages_follow_each_other_in_both_directions_and_within_times() {
         assert_eq!(found, wanted);
     }
     let within = |since, until, newest| {
-        ids(&world, List { since: Some(Date(since)), until: Some(Date(until)), newest, from: None, limit: 100, ..all })
-            .0
+        ids(
+            &fixture,
+            List { since: Some(Date(since)), until: Some(Date(until)), newest, from: None, limit: 100, ..all },
+        )
+        .0
     };
     assert_eq!(within(30, 60, false), [3, 4, 5], "the first time is included, the last is not");
     assert_eq!(within(31, 61, true), [6, 5, 4]);
     assert!(within(60, 30, false).is_empty() && within(91, 1000, true).is_empty());
-    let (none, first) = ids(&world, List { limit: 0, from: None, ..all });
-    assert_eq!((none, ids(&world, List { from: first, ..all }).0), (vec![], vec![1, 2, 3, 4]));
+    let (none, first) = ids(&fixture, List { limit: 0, from: None, ..all });
+    assert_eq!((none, ids(&fixture, List { from: first, ..all }).0), (vec![], vec![1, 2, 3, 4]));
     // The generation, the position, whether it seeks, and the fingerprint of the last row.
-    let forged = |term: u64, last: u64| {
-        ListCursor::new(&[&[0x94][..], &to_vec(&(term, u64::MAX, false))[1..], &to_vec(&last)].concat())
+    let forged = |generation: u64, last: u64| {
+        ListCursor::new(&[&[0x94][..], &to_vec(&(generation, u64::MAX, false))[1..], &to_vec(&last)].concat())
     };
-    assert_eq!(ids(&world, List { from: forged(1, 0), ..all }), (vec![], None));
-    assert_eq!(ids(&world, List { from: forged(1, 0), newest: true, limit: 1, ..all }).0, [9]);
-    assert_eq!(ids(&world, List { from: forged(2, 5), ..all }), (vec![], None), "its last row is not found");
+    assert_eq!(ids(&fixture, List { from: forged(1, 0), ..all }), (vec![], None));
+    assert_eq!(ids(&fixture, List { from: forged(1, 0), newest: true, limit: 1, ..all }).0, [9]);
+    assert_eq!(ids(&fixture, List { from: forged(2, 5), ..all }), (vec![], None), "its last row is not found");
     let of_code = Operation::List(List { from: forged(1, 0), ..ALL });
-    assert_eq!(world.ledger.query(&[of_code], &Grant::UNRESTRICTED), LedgerQueryResult::BadCursor);
+    assert_eq!(fixture.ledger.query(&[of_code], &Grant::UNRESTRICTED), LedgerQueryResult::BadCursor);
 }
 
 #[test]
 fn conditions_combine_and_pages_are_full() {
-    let world = world();
+    let fixture = world();
     let any = ListFilter::default();
     let account = |id| Some(AccountId(id));
     for (filter, expected) in [
@@ -123,7 +126,7 @@ fn conditions_combine_and_pages_are_full() {
         let mut pages = Vec::new();
         let mut from = None;
         while pages.is_empty() || from.is_some() {
-            let (page, next) = ids(&world, List { of: ListOf::Matching(filter), from, limit: 1, ..ALL });
+            let (page, next) = ids(&fixture, List { of: ListOf::Matching(filter), from, limit: 1, ..ALL });
             pages.push(page);
             from = next;
         }
@@ -152,9 +155,12 @@ fn a_list_waits_for_what_was_in_doubt_when_it_was_asked_for_and_for_nothing_else
     g1.time = 100;
     g2.time = 200;
     g2.prepare(transfer(1), 1, 1);
-    let ready = |world: &LedgerFixture, list: List, asked: u64| {
+    let ready = |fixture: &LedgerFixture, list: List, asked: u64| {
         let operations = [Operation::List(list)];
-        matches!(world.ledger.query_as_of(&operations, &Grant::UNRESTRICTED, Date(asked)), LedgerQueryResult::Ready(_))
+        matches!(
+            fixture.ledger.query_as_of(&operations, &Grant::UNRESTRICTED, Date(asked)),
+            LedgerQueryResult::Ready(_)
+        )
     };
     let of = |of, until: Option<u64>| List { of, until: until.map(Date), ..ALL };
     for what in [ListOf::Account(AccountId(11)), ListOf::Code(7), ListOf::UserData64(8)] {
@@ -182,8 +188,8 @@ fn a_list_waits_for_what_was_in_doubt_when_it_was_asked_for_and_for_nothing_else
     );
     g2.time = 900;
     g2.run_one(Command::Resolve(Resolve { txn, attempt, verdict, at: Date(200).into(), values: Vec::new() }));
-    for (world, account) in [(&g1, 1), (&g2, 11)] {
-        let ListedRows::Posted(rows) = listed(world, of(ListOf::Account(AccountId(account)), None)).unwrap().rows
+    for (fixture, account) in [(&g1, 1), (&g2, 11)] {
+        let ListedRows::Posted(rows) = listed(fixture, of(ListOf::Account(AccountId(account)), None)).unwrap().rows
         else {
             panic!("postings")
         };
@@ -232,8 +238,8 @@ fn dates_that_go_back_and_forth_are_filtered_and_pages_go_on_by_position() {
 
 #[test]
 fn pending_transfers_and_histories_of_balances_are_listed() {
-    let mut world = LedgerFixture::new(G1);
-    world.create(&[NewAccount {
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.create(&[NewAccount {
         id: AccountId(101),
         ledger: 1,
         code: 1,
@@ -243,35 +249,35 @@ fn pending_transfers_and_histories_of_balances_are_listed() {
     let debit = AccountId(1);
     let credit = AccountId(101);
     let mut step = |time, id, operation| {
-        world.time = time;
-        assert_eq!(world.transact(&of(id, &[operation])).map(|done| done.result), Some(COMMITTED));
+        fixture.time = time;
+        assert_eq!(fixture.transact(&of(id, &[operation])).map(|done| done.result), Some(COMMITTED));
     };
-    let pend = |id| PlaceHold { transfer: move_money(id, 1, 101, 5), timeout: Some(Span(100)) };
-    step(10, 1, Operation::Hold(pend(1)));
-    step(20, 2, Operation::Hold(pend(2)));
+    let new_hold = |id| PlaceHold { transfer: move_money(id, 1, 101, 5), timeout: Some(Span(100)) };
+    step(10, 1, Operation::Hold(new_hold(1)));
+    step(20, 2, Operation::Hold(new_hold(2)));
     let id = TransferId(3);
     let pending = TransferId(1);
     let amount = Some(3);
     step(30, 3, Operation::Capture(CaptureHold { id, pending, debit, credit, amount, ..CaptureHold::default() }));
-    world.time = 120;
-    world.run([]);
-    let ListedRows::Pending(rows) = listed(&world, List { of: ListOf::Pending(credit), ..ALL }).expect("quiet").rows
+    fixture.time = 120;
+    fixture.run([]);
+    let ListedRows::Pending(rows) = listed(&fixture, List { of: ListOf::Pending(credit), ..ALL }).expect("quiet").rows
     else {
         panic!("pending transfers")
     };
     let states: Vec<_> = rows.iter().map(|row| (row.transfer.id.0, row.state, row.posted, row.ended_at)).collect();
     assert_eq!(states, [(1, PendingState::Posted, 3, Some(Date(30))), (2, PendingState::Expired, 0, Some(Date(120)))]);
     let newest = List { of: ListOf::Balances(credit), newest: true, ..ALL };
-    let ListedRows::Balances(rows) = listed(&world, newest).expect("quiet").rows else { panic!("balances") };
-    let told = |row: &BalancesAt| (row.transfer.0, row.at.0, row.credits_pending, row.credits_posted);
-    let rows: Vec<_> = rows.iter().map(told).collect();
+    let ListedRows::Balances(rows) = listed(&fixture, newest).expect("quiet").rows else { panic!("balances") };
+    let summarise = |row: &BalancesAt| (row.transfer.0, row.at.0, row.credits_pending, row.credits_posted);
+    let rows: Vec<_> = rows.iter().map(summarise).collect();
     assert_eq!(rows, [(2, 120, 0, 3), (3, 30, 5, 3), (2, 20, 10, 0), (1, 10, 5, 0)]);
 }
 
 #[test]
 fn what_cannot_be_listed_is_told_from_what_is_empty() {
-    let world = world();
-    let reply = |of| match world.ledger.query(&[Operation::List(List { of, ..ALL })], &Grant::UNRESTRICTED) {
+    let fixture = world();
+    let reply = |of| match fixture.ledger.query(&[Operation::List(List { of, ..ALL })], &Grant::UNRESTRICTED) {
         LedgerQueryResult::Ready(mut found) => found.remove(0).reply,
         other => panic!("{of:?}: {other:?}"),
     };

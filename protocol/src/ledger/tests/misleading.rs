@@ -26,18 +26,18 @@ pub(super) fn lenient_pair() -> (LedgerFixture, LedgerFixture) {
 }
 
 /// Gives a group the usual rules while it keeps its rows, as the restore of an old backup does.
-fn make_strict(world: &mut LedgerFixture) {
-    world.entry(EntryContent::Members(Members { format_version: FORMAT, ..Members::default() }));
+fn make_strict(fixture: &mut LedgerFixture) {
+    fixture.entry(EntryContent::Members(Members { format_version: FORMAT, ..Members::default() }));
 }
 
 /// The result of a transaction, and whether it is replayed.
-fn result(world: &mut LedgerFixture, transaction: &Transaction) -> (TransferResult, bool) {
-    world.transact(transaction).map(|done| (done.result, done.replayed)).expect("it does not wait")
+fn result(fixture: &mut LedgerFixture, transaction: &Transaction) -> (TransferResult, bool) {
+    fixture.transact(transaction).map(|done| (done.result, done.replayed)).expect("it does not wait")
 }
 
 /// The amounts in the records of an id.
-fn amounts(world: &LedgerFixture, id: u128) -> Vec<Option<u128>> {
-    let page = listed(world, List { of: ListOf::Id(TransferId(id)), ..ALL }).expect("it is a valid list");
+fn amounts(fixture: &LedgerFixture, id: u128) -> Vec<Option<u128>> {
+    let page = listed(fixture, List { of: ListOf::Id(TransferId(id)), ..ALL }).expect("it is a valid list");
     let ListedRows::Recorded(rows) = page.rows else { panic!("{:?}", page.rows) };
     rows.iter().map(|row| row.transfer.map(|transfer| transfer.amount)).collect()
 }
@@ -80,16 +80,16 @@ fn no_operation_has_an_id_that_its_transaction_derives() {
 
 #[test]
 fn another_transaction_under_a_derived_id_keeps_no_payment_out() {
-    let mut world = LedgerFixture::new(G1);
-    assert_eq!(world.transfer(move_money(derived(1), 1, 2, 2)), Some(COMMITTED));
-    world.run_one(cancel(move_money(derived(2), 1, 2, 1)));
-    world.committed(&create_hold(derived(3), 1, 2, 1, None));
+    let mut fixture = LedgerFixture::new(G1);
+    assert_eq!(fixture.transfer(move_money(derived(1), 1, 2, 2)), Some(COMMITTED));
+    fixture.run_one(cancel(move_money(derived(2), 1, 2, 1)));
+    fixture.committed(&create_hold(derived(3), 1, 2, 1, None));
     for id in 1..=4 {
-        world.committed(&of(id, &[pay(1, 3, 1)]));
+        fixture.committed(&of(id, &[pay(1, 3, 1)]));
     }
-    world.committed(&of(5, &[release(derived(4), derived(3))]));
-    assert_eq!(world.balance(3), 14);
-    assert_eq!([1, 4].map(|id| amounts(&world, derived(id))), [[Some(2)], [None]], "lookups do not mix them up");
+    fixture.committed(&of(5, &[release(derived(4), derived(3))]));
+    assert_eq!(fixture.balance(3), 14);
+    assert_eq!([1, 4].map(|id| amounts(&fixture, derived(id))), [[Some(2)], [None]], "lookups do not mix them up");
 }
 
 #[test]

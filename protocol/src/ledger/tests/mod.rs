@@ -103,14 +103,14 @@ impl LedgerFixture {
 
     /// Applies a group's first entry, which has this format version, to an empty ledger.
     pub(super) fn bootstrap(format: u8, ledger: Ledger) -> LedgerFixture {
-        let mut world = LedgerFixture { ledger, time: 0, log: Vec::new() };
+        let mut fixture = LedgerFixture { ledger, time: 0, log: Vec::new() };
         let ballot = Ballot { round: 1, replica: ReplicaId(1) };
         let members = Some(Vec::new());
-        world.entry_at(
+        fixture.entry_at(
             format,
             EntryContent::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }),
         );
-        world
+        fixture
     }
 
     /// Applies the first entry of a leader of this round.
@@ -341,9 +341,9 @@ pub(super) fn prepare_within(transfer: Transfer, number: u64, counter: u64, dead
 
 /// A ledger with a transfer to account 1 in doubt.
 pub(crate) fn with_credit_in_doubt() -> Ledger {
-    let mut world = LedgerFixture::new(G1);
-    assert_eq!(world.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
-    world.ledger
+    let mut fixture = LedgerFixture::new(G1);
+    assert_eq!(fixture.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
+    fixture.ledger
 }
 
 pub(super) fn prepare(transfer: Transfer, number: u64, counter: u64) -> Command {

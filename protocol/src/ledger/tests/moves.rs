@@ -17,13 +17,13 @@ fn a_moved_shard_has_its_accounts_and_its_money() {
     assert_eq!(g1.transfer(move_money(2, 1, 2, 1)), Some(TransferResult::Moved));
     assert_eq!(g2.transfer(move_money(2, 1, 11, 1)), Some(COMMITTED));
     assert_eq!((g2.balance(1), g2.balance(2), g2.balance(11)), (5, 14, 11));
-    let shards = |world: &LedgerFixture| world.ledger.view().shards_page().shards;
+    let shards = |fixture: &LedgerFixture| fixture.ledger.view().shards_page().shards;
     assert_eq!((shards(&g1).len(), shards(&g2)[0].shard, shards(&g2)[0].generation), (1, S0, ShardGeneration(2)));
     assert_eq!(reloaded(&mut g2).view().totals(), g2.ledger.view().totals());
     move_shard(S0, &mut g2, &mut g1);
     assert_eq!((g1.balance(1), g1.ledger.view().totals().accounts), (5, before.accounts));
-    let flow = |world: &LedgerFixture| {
-        let ledger = world.ledger.view().totals().ledgers[0];
+    let flow = |fixture: &LedgerFixture| {
+        let ledger = fixture.ledger.view().totals().ledgers[0];
         (ledger.sent.wrapping_sub(ledger.received), ledger.debits.wrapping_sub(ledger.credits))
     };
     assert_eq!((flow(&g1), flow(&g2)), ((1, 1), (u128::MAX, u128::MAX)), "what was moved over the border counts");

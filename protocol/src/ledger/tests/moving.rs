@@ -12,10 +12,10 @@ use crate::message::moves::{
 /// The shard of accounts 1 to 10, which begins in g1.
 pub(super) const S0: ShardId = ShardId(0);
 
-/// The same state from its snapshot.
-pub(super) fn reloaded(world: &mut LedgerFixture) -> Ledger {
-    let genesis = genesis(world.ledger.shards.group(), world.ledger.limits);
-    let mut encoder = world.ledger.snapshot().encoder();
+/// The fixture's state, after a round trip through a snapshot.
+pub(super) fn reloaded(fixture: &mut LedgerFixture) -> Ledger {
+    let genesis = genesis(fixture.ledger.shards.group(), fixture.ledger.limits);
+    let mut encoder = fixture.ledger.snapshot().encoder();
     let mut decoder = SnapshotDecoder::with_parts(5, &genesis, 8).with_supported_format(crate::format::NEXT);
     while let Some(chunk) = encoder.next_chunk() {
         decoder.push(&chunk).expect("the next chunk");
@@ -26,17 +26,17 @@ pub(super) fn reloaded(world: &mut LedgerFixture) -> Ledger {
 impl LedgerFixture {
     /// Applies a command of a move, here and after loading a snapshot, which must make no difference.
     pub(super) fn step(&mut self, command: MoveCommand) -> Vec<ApplyOutput> {
-        let mut twin = LedgerFixture { ledger: reloaded(self), time: self.time, log: Vec::new() };
+        let mut restored = LedgerFixture { ledger: reloaded(self), time: self.time, log: Vec::new() };
         let outputs = self.run_one(Command::Move(command.clone()));
-        assert_eq!(twin.run_one(Command::Move(command)), outputs);
-        assert_eq!(twin.ledger.view().totals(), self.ledger.view().totals());
+        assert_eq!(restored.run_one(Command::Move(command)), outputs);
+        assert_eq!(restored.ledger.view().totals(), self.ledger.view().totals());
         outputs
     }
 
     /// Gives an order for the current generation of a shard.
     pub(super) fn order(&mut self, shard: ShardId, action: MoveAction) -> OrderResult {
-        let term = self.ledger.view().map().generations[usize::from(shard.0)];
-        self.order_at(MoveOrder { shard, generation: term, action })
+        let generation = self.ledger.view().map().generations[usize::from(shard.0)];
+        self.order_at(MoveOrder { shard, generation, action })
     }
 
     pub(super) fn order_at(&mut self, order: MoveOrder) -> OrderResult {
@@ -175,12 +175,12 @@ pub(super) fn move_shard(shard: ShardId, from: &mut LedgerFixture, to: &mut Ledg
     moving.finish(from, to)
 }
 
-/// The same without a snapshot before each command, for groups with rows in files. Returns the size of the largest
-/// piece.
+/// Like `move_shard`, but without a snapshot before each command, for groups with rows in files. Returns the size of
+/// the largest piece.
 pub(super) fn move_quickly(shard: ShardId, from: &mut LedgerFixture, to: &mut LedgerFixture) -> usize {
-    let term = from.ledger.view().map().generations[usize::from(shard.0)];
+    let generation = from.ledger.view().map().generations[usize::from(shard.0)];
     let action = MoveAction::Start(Destination::new(to.ledger.shards.group()));
-    from.run_one(Command::Move(MoveCommand::Order((1, MoveOrder { shard, generation: term, action }))));
+    from.run_one(Command::Move(MoveCommand::Order((1, MoveOrder { shard, generation, action }))));
     let mut moving = MoveDriver::offered(shard, from, HistoryCursor::default());
     to.run_one(Command::Move(MoveCommand::Expect(moving.offer)));
     from.run_one(Command::Move(MoveCommand::Drain(moving.attempt(1))));

@@ -42,12 +42,12 @@ pub(super) fn user(roles: &[UserRole], ledger: Option<u32>, prefix: Option<&str>
     grant.with_names(prefix.map(|prefix| vec![prefix.to_owned()])).unwrap()
 }
 
-pub(super) fn send(world: &mut LedgerFixture, by: &Grant, transaction: &Transaction) -> TransactionDone {
-    done(&world.run_one(sent_by(by, command(transaction)))).expect("it does not wait").clone()
+pub(super) fn send(fixture: &mut LedgerFixture, by: &Grant, transaction: &Transaction) -> TransactionDone {
+    done(&fixture.run_one(sent_by(by, command(transaction)))).expect("it does not wait").clone()
 }
 
-pub(super) fn run(world: &mut LedgerFixture, transaction: &Transaction) -> TransactionDone {
-    send(world, &Grant::UNRESTRICTED, transaction)
+pub(super) fn run(fixture: &mut LedgerFixture, transaction: &Transaction) -> TransactionDone {
+    send(fixture, &Grant::UNRESTRICTED, transaction)
 }
 
 pub(super) fn cancel_of(name: &TxnName) -> Command {
@@ -55,16 +55,16 @@ pub(super) fn cancel_of(name: &TxnName) -> Command {
 }
 
 /// The result of the last command of a client.
-pub(super) fn result(world: &mut LedgerFixture, by: &Grant, command: Command) -> CommandResult {
-    match world.run_one(sent_by(by, command)).pop() {
+pub(super) fn result(fixture: &mut LedgerFixture, by: &Grant, command: Command) -> CommandResult {
+    match fixture.run_one(sent_by(by, command)).pop() {
         Some(ApplyOutput::Client(output)) => output.result,
         other => panic!("{other:?}"),
     }
 }
 
 /// The record of a name, as a user gets it.
-pub(super) fn record(world: &LedgerFixture, name: &TxnName, by: &Grant) -> RecordReply {
-    match world.ledger.query(&[Operation::Record(name.txn(&map()))], by) {
+pub(super) fn record(fixture: &LedgerFixture, name: &TxnName, by: &Grant) -> RecordReply {
+    match fixture.ledger.query(&[Operation::Record(name.txn(&map()))], by) {
         LedgerQueryResult::Ready(ref found) if let Reply::Record(record) = &found[0].reply => record.clone(),
         other => panic!("{other:?}"),
     }
@@ -75,8 +75,8 @@ pub(super) fn found(transaction: &Transaction, decision: Option<Decision>) -> Re
     RecordReply::Found(Box::new(Record::of(transaction, decision.unwrap()).unwrap()), None)
 }
 
-fn blame(world: &LedgerFixture, txn: TxnId) -> Option<RejectionCause> {
-    world.ledger.history.decision(txn).expect("it has an outcome").blame
+fn blame(fixture: &LedgerFixture, txn: TxnId) -> Option<RejectionCause> {
+    fixture.ledger.history.decision(txn).expect("it has an outcome").blame
 }
 
 fn vote(outputs: &[ApplyOutput]) -> VoteKind {
@@ -150,35 +150,35 @@ fn a_home_without_any_account_of_the_transaction_decides_it_and_repeats_the_deci
 
 #[test]
 fn a_name_without_operations_gets_an_outcome_and_a_batch_lists_every_decision() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let never = [at_least(77, 1), Condition::Never(Reason::NotAHold)];
     let batch = [named(&name(0), &[], &[]), of(9, &[pay(1, 2, 1)]), named(&name(1), &never, &[pay(1, 1, 0)])];
-    let outputs = world.run_one(at_once(&batch));
-    let told: Vec<_> = all_done(&outputs).iter().map(|item| (item.index, item.done.decision)).collect();
+    let outputs = fixture.run_one(at_once(&batch));
+    let decisions: Vec<_> = all_done(&outputs).iter().map(|item| (item.index, item.done.decision)).collect();
     let not_a_hold = Rejection::new(Reason::NotAHold).or(RejectionCause::Condition(1));
-    assert_eq!(told, [(0, Some(Decision::of(None, Date(0)))), (2, Some(Decision::of(Some(not_a_hold), Date(0))))]);
-    assert!(batch.iter().all(|request| run(&mut world, request).replayed));
+    assert_eq!(decisions, [(0, Some(Decision::of(None, Date(0)))), (2, Some(Decision::of(Some(not_a_hold), Date(0))))]);
+    assert!(batch.iter().all(|request| run(&mut fixture, request).replayed));
 }
 
 #[test]
 fn a_cancelled_name_answers_every_content_whether_it_was_new_waiting_or_in_doubt() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let in_doubt = CrossGroupTxn::new(named(&name(1), &[], &[pay(1, 11, 10)]), 1);
-    assert_eq!(vote(&world.run_one(in_doubt.begin())), VoteKind::Yes);
-    assert_eq!(world.transact(&named(&name(2), &[], &[pay(1, 2, 5)])), None);
-    world.time = 7;
+    assert_eq!(vote(&fixture.run_one(in_doubt.begin())), VoteKind::Yes);
+    assert_eq!(fixture.transact(&named(&name(2), &[], &[pay(1, 2, 5)])), None);
+    fixture.time = 7;
     let decision = Some(Decision::of(Some(Reason::Cancelled.into()), Date(7)));
-    assert_eq!(done(&world.run_one(cancel_of(&name(2)))).map(|done| done.decision), Some(decision));
+    assert_eq!(done(&fixture.run_one(cancel_of(&name(2)))).map(|done| done.decision), Some(decision));
     for number in 0..3 {
         assert_eq!(
-            result(&mut world, &Grant::UNRESTRICTED, cancel_of(&name(number))),
+            result(&mut fixture, &Grant::UNRESTRICTED, cancel_of(&name(number))),
             CommandResult::Outcome(CANCELLED)
         );
-        assert_eq!(run(&mut world, &named(&name(number), &[], &[pay(3, 4, 1)])).decision, decision);
+        assert_eq!(run(&mut fixture, &named(&name(number), &[], &[pay(3, 4, 1)])).decision, decision);
         let only_the_name = Box::new(Record::cancelled(name(number), Date(7)));
-        assert_eq!(record(&world, &name(number), &Grant::UNRESTRICTED), RecordReply::Found(only_the_name, None));
+        assert_eq!(record(&fixture, &name(number), &Grant::UNRESTRICTED), RecordReply::Found(only_the_name, None));
     }
-    assert_eq!([1, 2, 3].map(|account| world.balance(account)), [10; 3]);
+    assert_eq!([1, 2, 3].map(|account| fixture.balance(account)), [10; 3]);
 }
 
 #[test]
@@ -213,35 +213,35 @@ fn no_call_without_the_name_can_use_up_its_identity() {
 
 #[test]
 fn a_name_is_only_used_cancelled_and_looked_up_within_the_users_prefixes() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let order = named(&name(0), &[], &[pay(1, 2, 1)]);
     let txn = name(0).txn(&map());
     let after = named(&name_in(G1, "sho", 0), &[Condition::Committed(name(0))], &[]);
     let stranger = user(&[Manager], None, Some("sho"));
     for by in [&stranger, &user(&[Reader], None, None), &user(&[Operator], None, None)] {
         for transaction in [&order, &named(&name(0), &[], &[]), &after] {
-            assert_eq!(send(&mut world, by, transaction).result, TransferResult::Denied, "{by:?}");
+            assert_eq!(send(&mut fixture, by, transaction).result, TransferResult::Denied, "{by:?}");
         }
         let over = CrossGroupTxn::new(named(&name(0), &[], &[pay(1, 11, 1)]), 1);
-        assert!(matches!(world.run_one(sent_by(by, over.begin()))[..], [ApplyOutput::Txn(TxnOutput::Denied { .. })]));
-        assert_eq!(result(&mut world, by, cancel_of(&name(0))), CommandResult::Refused(RefusalReason::Denied));
+        assert!(matches!(fixture.run_one(sent_by(by, over.begin()))[..], [ApplyOutput::Txn(TxnOutput::Denied { .. })]));
+        assert_eq!(result(&mut fixture, by, cancel_of(&name(0))), CommandResult::Refused(RefusalReason::Denied));
     }
     let declared = order.clone().named(Naming { ledgers: vec![2], ..name(0).into() });
     let shop = user(&[Poster], Some(1), Some("shop"));
-    assert_eq!(send(&mut world, &shop, &declared).result, TransferResult::Denied);
-    assert_eq!(send(&mut world, &shop, &order).result, COMMITTED);
-    assert_eq!(send(&mut world, &stranger, &order).result, TransferResult::Denied, "nor is it repeated");
-    let look = |name: Option<&TxnName>, by: &Grant| world.ledger.outcome_for(txn, name, by);
+    assert_eq!(send(&mut fixture, &shop, &declared).result, TransferResult::Denied);
+    assert_eq!(send(&mut fixture, &shop, &order).result, COMMITTED);
+    assert_eq!(send(&mut fixture, &stranger, &order).result, TransferResult::Denied, "nor is it repeated");
+    let look = |name: Option<&TxnName>, by: &Grant| fixture.ledger.outcome_for(txn, name, by);
     assert_eq!(
         [look(Some(&name(0)), &stranger), look(None, &stranger), look(None, &shop)],
         [Err(RefusalReason::Denied); 3]
     );
     let operator = user(&[Operator], Some(2), Some("other"));
-    let shown = [&stranger, &user(&[Reader], Some(2), None), &shop, &operator].map(|by| record(&world, &name(0), by));
+    let shown = [&stranger, &user(&[Reader], Some(2), None), &shop, &operator].map(|by| record(&fixture, &name(0), by));
     use RecordReply::{Absent, Found, Hidden};
     assert!(matches!(shown, [Absent, Hidden, Found(_, None), Found(_, Some(_))]), "{shown:?}");
     assert_eq!([look(Some(&name(0)), &shop), look(None, &operator)], [Ok(Some(Outcome::Committed)); 2]);
-    let is_told = |by: &Grant| match world.ledger.query(&[Operation::Outcome(txn)], by) {
+    let is_told = |by: &Grant| match fixture.ledger.query(&[Operation::Outcome(txn)], by) {
         LedgerQueryResult::Ready(found) => matches!(found[0].reply, Reply::Recorded(Some(_))),
         _ => false,
     };
@@ -275,18 +275,18 @@ fn a_transaction_that_requires_a_commit_comes_after_it_although_its_group_is_beh
 
 #[test]
 fn a_conflict_of_a_transfers_own_id_leaves_the_name_free() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let slot = |id| [Operation::Transfer(move_money(id, 2, 1, 1))];
-    assert_eq!(run(&mut world, &named(&name(0), &[], &slot(7))).result, COMMITTED);
-    assert_eq!(run(&mut world, &named(&name(1), &[], &slot(7))), rejected(Reason::IdConflict).into());
-    assert_eq!(run(&mut world, &named(&name(1), &[], &slot(8))).result, COMMITTED);
+    assert_eq!(run(&mut fixture, &named(&name(0), &[], &slot(7))).result, COMMITTED);
+    assert_eq!(run(&mut fixture, &named(&name(1), &[], &slot(7))), rejected(Reason::IdConflict).into());
+    assert_eq!(run(&mut fixture, &named(&name(1), &[], &slot(8))).result, COMMITTED);
 }
 
 #[test]
 fn a_rejection_names_its_account_condition_or_operation() {
-    let mut world = LedgerFixture::new(G1);
-    world.create(&[NewAccount::new(AccountId(101), 2)]);
-    world.committed(&of(1, &[Operation::Close(AccountId(9))]));
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.create(&[NewAccount::new(AccountId(101), 2)]);
+    fixture.committed(&of(1, &[Operation::Close(AccountId(9))]));
     let account = |id| Some(RejectionCause::Account(AccountId(id)));
     let void = ReleaseHold { id: TransferId(0), pending: TransferId(5), debit: AccountId(1), credit: AccountId(2) };
     let add = Operation::Add(crate::model::Add { key: key_of(G1, 0), delta: 1 });
@@ -305,11 +305,11 @@ fn a_rejection_names_its_account_condition_or_operation() {
     for (number, (conditions, operations, reason, blame)) in cases.into_iter().enumerate() {
         let transaction = named(&name(number), &conditions, &[vec![pay(1, 2, 1)], operations].concat());
         let decision = Some(Decision::of(Some(Rejection { reason, blame }), Date(0)));
-        assert_eq!([(); 2].map(|()| run(&mut world, &transaction).decision), [decision; 2], "{transaction:?}");
+        assert_eq!([(); 2].map(|()| run(&mut fixture, &transaction).decision), [decision; 2], "{transaction:?}");
     }
     for (raw, cause) in [(move_money(1, 1, 9, 1), 9), (move_money(2, 1, 102, 1), 102), (move_money(3, 1, 2, 11), 1)] {
-        world.transfer(raw);
-        assert_eq!(blame(&world, TxnId::from(&raw)), account(cause));
+        fixture.transfer(raw);
+        assert_eq!(blame(&fixture, TxnId::from(&raw)), account(cause));
     }
 }
 
@@ -322,7 +322,7 @@ fn labelled(ledger: u32) -> (NewAccount, Label) {
 
 #[test]
 fn a_number_that_is_derived_from_a_name_is_only_created_with_that_name_in_its_ledger() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let (bob, label) = labelled(1);
     let mallory = user(&[Manager], Some(2), None);
     let creation = |id, new, labels: &[&Label]| Transaction {
@@ -331,20 +331,20 @@ fn a_number_that_is_derived_from_a_name_is_only_created_with_that_name_in_its_le
     };
     let taken = NewAccount { ledger: 2, ..bob };
     for wrong in [creation(1, taken, &[]), creation(1, taken, &[&label]), creation(1, taken, &[&labelled(2).1])] {
-        assert_eq!(result(&mut world, &mallory, command(&wrong)), CommandResult::Refused(RefusalReason::Malformed));
+        assert_eq!(result(&mut fixture, &mallory, command(&wrong)), CommandResult::Refused(RefusalReason::Malformed));
     }
-    assert_eq!(send(&mut world, &mallory, &creation(1, bob, &[&label])).result, TransferResult::Denied);
-    let session = world.register(1);
+    assert_eq!(send(&mut fixture, &mallory, &creation(1, bob, &[&label])).result, TransferResult::Denied);
+    let session = fixture.register(1);
     let home = NewAccount::new(AccountId::name_home(ShardId(0)), 1);
-    let created = result(&mut world, &Grant::UNRESTRICTED, create(session, 1, &[taken, bob, home]));
+    let created = result(&mut fixture, &Grant::UNRESTRICTED, create(session, 1, &[taken, bob, home]));
     assert_eq!(created, CommandResult::Created(vec![CreateResult::Moved; 3]));
-    assert_eq!(send(&mut world, &user(&[Manager], Some(1), None), &creation(1, bob, &[&label])).result, COMMITTED);
-    assert_eq!(world.transfer(Transfer { credit: bob.id, ..move_money(1, 1, 0, 4) }), Some(COMMITTED));
+    assert_eq!(send(&mut fixture, &user(&[Manager], Some(1), None), &creation(1, bob, &[&label])).result, COMMITTED);
+    assert_eq!(fixture.transfer(Transfer { credit: bob.id, ..move_money(1, 1, 0, 4) }), Some(COMMITTED));
 }
 
 #[test]
 fn a_name_and_a_number_get_one_definition_which_nobody_changes() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let is_here = |account| map().owner_of(account) == Some(G1);
     let names = (0..).map(|n| format!("L{n}").parse::<crate::model::LedgerName>().unwrap());
     let names: Vec<_> = names.filter(|name| is_here(name.account())).take(2).into_iter().collect();
@@ -357,19 +357,19 @@ fn a_name_and_a_number_get_one_definition_which_nobody_changes() {
     let define = |id, definition| Transaction::define(TransferId(id), definition);
     let euro = definition(0, 0, 2);
     let bounded = user(&[Manager], Some(euro.number), None);
-    assert_eq!(send(&mut world, &bounded, &define(1, euro.clone())).result, TransferResult::Denied);
-    assert_eq!([1, 2].map(|id| run(&mut world, &define(id, euro.clone())).result), [COMMITTED; 2]);
+    assert_eq!(send(&mut fixture, &bounded, &define(1, euro.clone())).result, TransferResult::Denied);
+    assert_eq!([1, 2].map(|id| run(&mut fixture, &define(id, euro.clone())).result), [COMMITTED; 2]);
     for (id, other) in (3..).zip([definition(0, 0, 3), definition(0, 1, 2), definition(1, 0, 2)]) {
-        assert_eq!(run(&mut world, &define(id, other)).result, rejected(Reason::ExistsDifferent));
+        assert_eq!(run(&mut fixture, &define(id, other)).result, rejected(Reason::ExistsDifferent));
     }
-    assert_eq!(run(&mut world, &define(9, definition(1, 1, 0))).result, COMMITTED, "a rejection took neither");
+    assert_eq!(run(&mut fixture, &define(9, definition(1, 1, 0))).result, COMMITTED, "a rejection took neither");
     let [by_name, by_number] = euro.accounts();
     let replies =
-        send(&mut world, &user(&[Reader], Some(euro.number), None), &of(9, &[Operation::Read(by_name.id)])).replies;
+        send(&mut fixture, &user(&[Reader], Some(euro.number), None), &of(9, &[Operation::Read(by_name.id)])).replies;
     let Some([Reply::Account(account)]) = replies.as_deref() else { panic!("{replies:?}") };
     assert_eq!([0, 1].map(|name| LedgerDefinition::in_account(&names[name], account)), [Some(euro.clone()), None]);
     let between = Transfer { debit: by_name.id, credit: by_number.id, ledger: euro.number, ..move_money(20, 0, 0, 1) };
-    assert_eq!(world.transfer(between), Some(rejected(Reason::Closed)));
+    assert_eq!(fixture.transfer(between), Some(rejected(Reason::Closed)));
     let open = NewAccount { flags: Flags::NONE, ..by_name };
     for operations in [
         vec![Operation::Create(by_name)],
@@ -384,12 +384,12 @@ fn a_name_and_a_number_get_one_definition_which_nobody_changes() {
 
 #[test]
 fn conditions_on_pending_debits_ignore_the_rule() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let account = AccountId(101);
     let flags = Flags::CREDITS_MUST_NOT_EXCEED_DEBITS;
-    world.create(&[NewAccount { id: account, ledger: 1, code: 1, flags, ..NewAccount::default() }]);
+    fixture.create(&[NewAccount { id: account, ledger: 1, code: 1, flags, ..NewAccount::default() }]);
     let hold = of(7, &[Operation::Hold(PlaceHold { transfer: move_money(7, 101, 2, 4), timeout: None })]);
-    assert_eq!(run(&mut world, &hold).result, COMMITTED);
+    assert_eq!(run(&mut fixture, &hold).result, COMMITTED);
     let held = |amount| HeldCondition { account, amount };
     for (condition, expected) in [
         (Condition::HeldAtMost(held(0)), COMMITTED),
@@ -398,14 +398,18 @@ fn conditions_on_pending_debits_ignore_the_rule() {
         (Condition::PendingDebitsAtLeast(held(4)), COMMITTED),
         (Condition::PendingDebitsAtLeast(held(5)), rejected(Reason::Condition)),
     ] {
-        assert_eq!(run(&mut world, &when(9, std::slice::from_ref(&condition), &[])).result, expected, "{condition:?}");
+        assert_eq!(
+            run(&mut fixture, &when(9, std::slice::from_ref(&condition), &[])).result,
+            expected,
+            "{condition:?}"
+        );
     }
 }
 
 #[test]
 fn conditions_on_available_and_held_amounts_count_holds() {
-    let mut world = LedgerFixture::new(G1);
-    world.committed(&of(7, &[Operation::Hold(PlaceHold { transfer: move_money(7, 1, 2, 4), timeout: None })]));
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.committed(&of(7, &[Operation::Hold(PlaceHold { transfer: move_money(7, 1, 2, 4), timeout: None })]));
     let account = AccountId(1);
     let is = |magnitude| BalanceCondition { account, balance: Balance { negative: false, magnitude } };
     let held = |amount| HeldCondition { account, amount };
@@ -419,7 +423,7 @@ fn conditions_on_available_and_held_amounts_count_holds() {
     ];
     for (holds, fails) in cases {
         let results =
-            [&holds, &fails].map(|condition| run(&mut world, &when(9, std::slice::from_ref(condition), &[])).result);
+            [&holds, &fails].map(|condition| run(&mut fixture, &when(9, std::slice::from_ref(condition), &[])).result);
         assert_eq!(results, [COMMITTED, rejected(Reason::Condition)], "{holds:?}");
     }
     // A hold in doubt may still come.
@@ -427,28 +431,28 @@ fn conditions_on_available_and_held_amounts_count_holds() {
         of(8, &[Operation::Hold(PlaceHold { transfer: move_money(8, 3, 11, 4), timeout: None })]),
         1,
     );
-    assert_eq!(vote(&world.run_one(hold.begin())), VoteKind::Yes);
-    assert_eq!(world.transact(&when(9, &[Condition::NoHolds(AccountId(3))], &[])), None);
+    assert_eq!(vote(&fixture.run_one(hold.begin())), VoteKind::Yes);
+    assert_eq!(fixture.transact(&when(9, &[Condition::NoHolds(AccountId(3))], &[])), None);
 }
 
 #[test]
 fn only_an_importer_sets_an_effective_date() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let dated = |id| Transfer { effective_at: Date(5), ..move_money(id, 1, 2, 1) };
     let users = [(&[Manager, Operator][..], None), (&[Importer], Some(2)), (&[Importer], Some(1))];
     for ((roles, ledger), expected) in
         users.into_iter().zip([TransferResult::Denied, TransferResult::Denied, COMMITTED])
     {
         let by = user(roles, ledger, None);
-        let outputs = world.run_one(sent_by(&by, transfers(&[dated(1)])));
+        let outputs = fixture.run_one(sent_by(&by, transfers(&[dated(1)])));
         let (items, _) = transfers_done(&outputs[0]).unwrap();
         assert_eq!(items.first().map_or(COMMITTED, |item| item.result), expected);
         let hold = Operation::Hold(PlaceHold { transfer: dated(3), timeout: None });
         for transaction in [of(2, &[Operation::Transfer(dated(0))]), of(3, &[hold])] {
-            assert_eq!(send(&mut world, &by, &transaction).result, expected);
+            assert_eq!(send(&mut fixture, &by, &transaction).result, expected);
         }
     }
-    assert_eq!(world.transfer(move_money(1, 1, 2, 1)), Some(rejected(Reason::IdConflict)));
+    assert_eq!(fixture.transfer(move_money(1, 1, 2, 1)), Some(rejected(Reason::IdConflict)));
 }
 
 #[test]
@@ -488,17 +492,17 @@ fn a_condition_is_not_met_by_a_name_that_the_user_cannot_read() {
         (most.clone(), &wide, true),
         (most, &narrow, false),
     ] {
-        let mut world = LedgerFixture::new(G1);
+        let mut fixture = LedgerFixture::new(G1);
         let required = name_in(G1, &"long".repeat(63), 0);
         let naming = Naming { name: required.clone(), ledgers, note: vec![0; 2_000].into() };
-        assert_eq!(run(&mut world, &Transaction::default().named(naming)).result, COMMITTED);
-        assert_eq!(matches!(record(&world, &required, by), RecordReply::Found(..)), is_met);
+        assert_eq!(run(&mut fixture, &Transaction::default().named(naming)).result, COMMITTED);
+        assert_eq!(matches!(record(&fixture, &required, by), RecordReply::Found(..)), is_met);
 
         let conditions = [Condition::Committed(required)];
         let expected = if is_met { COMMITTED } else { rejected(Reason::Condition) };
-        assert_eq!(send(&mut world, by, &named(&name(0), &conditions, &[pay(1, 2, 1)])).result, expected);
-        assert_eq!(send(&mut world, by, &when(7, &conditions, &[pay(1, 2, 1)])).result, expected);
+        assert_eq!(send(&mut fixture, by, &named(&name(0), &conditions, &[pay(1, 2, 1)])).result, expected);
+        assert_eq!(send(&mut fixture, by, &when(7, &conditions, &[pay(1, 2, 1)])).result, expected);
         let across = CrossGroupTxn::new(named(&name_in(G2, "shop", 0), &conditions, &[pay(11, 12, 1)]), 1);
-        assert_eq!(votes(&world.run_one(sent_by(by, across.prepare()))) == [VoteKind::Yes], is_met);
+        assert_eq!(votes(&fixture.run_one(sent_by(by, across.prepare()))) == [VoteKind::Yes], is_met);
     }
 }

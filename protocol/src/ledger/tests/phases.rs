@@ -100,20 +100,20 @@ fn new(id: u128, flags: Flags) -> NewAccount {
 
 #[test]
 fn a_pending_transfer_reserves_and_its_end_posts_or_releases() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     for id in 1..=3 {
-        assert_eq!(world.result(&create_hold(id, 1, 2, 3, FOR_EVER)), COMMITTED);
+        assert_eq!(fixture.result(&create_hold(id, 1, 2, 3, FOR_EVER)), COMMITTED);
     }
-    assert_eq!((world.totals_of(1), world.totals_of(2)), ([9, 0, 0, 10], [0, 0, 9, 10]));
-    assert_eq!(world.result(&capture_hold(11, (1, 1, 2), None)), COMMITTED);
-    assert_eq!((world.totals_of(1), world.totals_of(2)), ([6, 3, 0, 10], [0, 0, 6, 13]));
-    assert_eq!(world.result(&capture_hold(12, (2, 1, 2), Some(1))), COMMITTED);
-    assert_eq!((world.totals_of(1), world.totals_of(2)), ([3, 4, 0, 10], [0, 0, 3, 14]));
-    assert_eq!(world.result(&release_hold(13, (3, 1, 2))), COMMITTED);
-    assert_eq!((world.totals_of(1), world.totals_of(2)), ([0, 4, 0, 10], [0, 0, 0, 14]));
-    let states = [1, 2, 3].map(|id| world.state(id, 1));
+    assert_eq!((fixture.totals_of(1), fixture.totals_of(2)), ([9, 0, 0, 10], [0, 0, 9, 10]));
+    assert_eq!(fixture.result(&capture_hold(11, (1, 1, 2), None)), COMMITTED);
+    assert_eq!((fixture.totals_of(1), fixture.totals_of(2)), ([6, 3, 0, 10], [0, 0, 6, 13]));
+    assert_eq!(fixture.result(&capture_hold(12, (2, 1, 2), Some(1))), COMMITTED);
+    assert_eq!((fixture.totals_of(1), fixture.totals_of(2)), ([3, 4, 0, 10], [0, 0, 3, 14]));
+    assert_eq!(fixture.result(&release_hold(13, (3, 1, 2))), COMMITTED);
+    assert_eq!((fixture.totals_of(1), fixture.totals_of(2)), ([0, 4, 0, 10], [0, 0, 0, 14]));
+    let states = [1, 2, 3].map(|id| fixture.state(id, 1));
     assert_eq!(states, [PendingState::Posted, PendingState::Posted, PendingState::Voided].map(Some));
-    let posted: Vec<(u128, u128)> = world
+    let posted: Vec<(u128, u128)> = fixture
         .ledger
         .history
         .posted()
@@ -126,10 +126,10 @@ fn a_pending_transfer_reserves_and_its_end_posts_or_releases() {
 #[test]
 fn a_posting_says_what_it_is_or_what_the_pending_transfer_says() {
     let (mut g1, mut g2) = pair();
-    let said = Transfer { user_data_128: 1, user_data_64: 2, user_data_32: 3, ..move_money(1, 1, 11, 3) };
-    let transfer = |id| Transfer { id: TransferId(id), ..said };
-    let debit = said.debit;
-    let credit = said.credit;
+    let template = Transfer { user_data_128: 1, user_data_64: 2, user_data_32: 3, ..move_money(1, 1, 11, 3) };
+    let transfer = |id| Transfer { id: TransferId(id), ..template };
+    let debit = template.debit;
+    let credit = template.credit;
     let post = |id, pending| CaptureHold {
         id: TransferId(id),
         pending: TransferId(pending),
@@ -142,29 +142,29 @@ fn a_posting_says_what_it_is_or_what_the_pending_transfer_says() {
         (1, own, Transfer { code: 7, user_data_128: 0, user_data_32: 9, ..transfer(11) }),
         (3, post(12, 2), transfer(12)),
     ] {
-        let pend = Operation::Hold(PlaceHold { transfer: transfer(posting.pending.0), timeout: FOR_EVER });
+        let hold_operation = Operation::Hold(PlaceHold { transfer: transfer(posting.pending.0), timeout: FOR_EVER });
         for (counter, id, operation) in
-            [(counter, posting.pending.0, pend), (counter + 1, posting.id.0, Operation::Capture(posting))]
+            [(counter, posting.pending.0, hold_operation), (counter + 1, posting.id.0, Operation::Capture(posting))]
         {
             let over = CrossGroupTxn::new(of(id, &[operation]), counter);
             let replies = over.prepare_both(&mut g1, &mut g2);
             over.commit(&mut g1, &mut g2, replies);
         }
-        for world in [&g1, &g2] {
-            let last = world.ledger.history.posted().len() - 1;
-            assert_eq!(world.ledger.history.posted().at(last).unwrap().posted.transfer, posted);
+        for fixture in [&g1, &g2] {
+            let last = fixture.ledger.history.posted().len() - 1;
+            assert_eq!(fixture.ledger.history.posted().at(last).unwrap().posted.transfer, posted);
         }
     }
 }
 
 #[test]
 fn a_pending_transfer_ends_once_and_every_wrong_end_has_its_reason() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     for (id, credit) in [(1, 2), (2, 2), (3, 2), (4, 2)] {
-        assert_eq!(world.result(&create_hold(id, 1, credit, 2, FOR_EVER)), COMMITTED);
+        assert_eq!(fixture.result(&create_hold(id, 1, credit, 2, FOR_EVER)), COMMITTED);
     }
-    assert_eq!(world.result(&capture_hold(11, (1, 1, 2), None)), COMMITTED);
-    assert_eq!(world.result(&release_hold(12, (2, 1, 2))), COMMITTED);
+    assert_eq!(fixture.result(&capture_hold(11, (1, 1, 2), None)), COMMITTED);
+    assert_eq!(fixture.result(&release_hold(12, (2, 1, 2))), COMMITTED);
     let cases = [
         (capture_hold(21, (1, 1, 2), None), Reason::PendingAlreadyPosted),
         (release_hold(22, (1, 1, 2)), Reason::PendingAlreadyPosted),
@@ -177,40 +177,40 @@ fn a_pending_transfer_ends_once_and_every_wrong_end_has_its_reason() {
         (capture_hold(29, (3, 1, 2), Some(3)), Reason::ExceedsPendingAmount),
         (capture_hold(30, (3, 1, 2), Some(0)), Reason::ZeroAmount),
     ];
-    let before = (world.totals_of(1), world.totals_of(2));
+    let before = (fixture.totals_of(1), fixture.totals_of(2));
     for (ending, reason) in &cases {
-        assert_eq!(world.result(ending), rejected(*reason), "{ending:?}");
-        let again = world.transact(ending).expect("it does not wait");
+        assert_eq!(fixture.result(ending), rejected(*reason), "{ending:?}");
+        let again = fixture.transact(ending).expect("it does not wait");
         assert_eq!((again.result, again.replayed), (rejected(*reason), true), "a rejection is recorded");
     }
-    assert_eq!((world.totals_of(1), world.totals_of(2)), before);
-    assert_eq!(world.result(&capture_hold(31, (3, 1, 2), Some(2))), COMMITTED, "all that is pending");
-    assert_eq!(world.result(&capture_hold(32, (4, 1, 2), Some(1))), COMMITTED);
-    let again = world.transact(&capture_hold(32, (4, 1, 2), Some(1))).expect("it does not wait");
+    assert_eq!((fixture.totals_of(1), fixture.totals_of(2)), before);
+    assert_eq!(fixture.result(&capture_hold(31, (3, 1, 2), Some(2))), COMMITTED, "all that is pending");
+    assert_eq!(fixture.result(&capture_hold(32, (4, 1, 2), Some(1))), COMMITTED);
+    let again = fixture.transact(&capture_hold(32, (4, 1, 2), Some(1))).expect("it does not wait");
     assert_eq!((again.result, again.replayed), (COMMITTED, true), "and a posting takes effect once");
-    assert_eq!(world.balance(1), 5);
+    assert_eq!(fixture.balance(1), 5);
 }
 
 #[test]
 fn a_pending_transfer_that_expires_after_no_time_does_so_at_the_next_entry() {
     // Only the test format version accepts the long one.
-    let mut world = LedgerFixture::at_format(crate::format::NEXT, G1, LedgerLimits::default());
-    world.time = 100;
-    assert_eq!(world.result(&create_hold(1, 1, 2, 4, Span(0))), COMMITTED);
-    assert_eq!(world.ledger.view().next_due(), Some(Date(100)), "an entry is due at once");
-    world.run([]);
-    assert_eq!((world.totals_of(1)[0], world.state(1, 1)), (0, Some(PendingState::Expired)));
-    assert_eq!(world.result(&create_hold(2, 1, 2, 4, Span(u64::MAX))), COMMITTED);
-    world.wait_until(u64::MAX - 1);
-    assert_eq!(world.state(2, 1), Some(PendingState::Open), "a very long time is one, too");
-    world.wait_until(u64::MAX);
-    assert_eq!(world.state(2, 1), Some(PendingState::Open), "the last date means never");
-    assert_eq!(world.ledger.view().next_due(), None);
+    let mut fixture = LedgerFixture::at_format(crate::format::NEXT, G1, LedgerLimits::default());
+    fixture.time = 100;
+    assert_eq!(fixture.result(&create_hold(1, 1, 2, 4, Span(0))), COMMITTED);
+    assert_eq!(fixture.ledger.view().next_due(), Some(Date(100)), "an entry is due at once");
+    fixture.run([]);
+    assert_eq!((fixture.totals_of(1)[0], fixture.state(1, 1)), (0, Some(PendingState::Expired)));
+    assert_eq!(fixture.result(&create_hold(2, 1, 2, 4, Span(u64::MAX))), COMMITTED);
+    fixture.wait_until(u64::MAX - 1);
+    assert_eq!(fixture.state(2, 1), Some(PendingState::Open), "a very long time is one, too");
+    fixture.wait_until(u64::MAX);
+    assert_eq!(fixture.state(2, 1), Some(PendingState::Open), "the last date means never");
+    assert_eq!(fixture.ledger.view().next_due(), None);
 }
 
 #[test]
 fn a_pending_transfer_is_checked_like_a_transfer() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let cases = [
         (create_hold(1, 1, 1, 2, FOR_EVER), Reason::SameAccount),
         (create_hold(2, 1, 2, 0, FOR_EVER), Reason::ZeroAmount),
@@ -218,75 +218,79 @@ fn a_pending_transfer_is_checked_like_a_transfer() {
         (create_hold(4, 1, 2, 11, FOR_EVER), Reason::ExceedsCredits),
     ];
     for (pending, reason) in &cases {
-        assert_eq!(world.result(pending), rejected(*reason));
+        assert_eq!(fixture.result(pending), rejected(*reason));
     }
-    assert_eq!(world.result(&create_hold(5, 1, 2, 10, FOR_EVER)), COMMITTED, "the limit");
-    assert_eq!(world.result(&create_hold(6, 1, 2, 1, FOR_EVER)), rejected(Reason::ExceedsCredits), "one past it");
-    assert_eq!(world.transfer(move_money(7, 2, 3, 11)), Some(rejected(Reason::ExceedsCredits)), "it is not there yet");
-    assert_eq!(world.transfer(move_money(5, 1, 2, 10)), Some(rejected(Reason::IdConflict)), "one id, two things");
-    assert_eq!(world.result(&create_hold(5, 1, 2, 9, FOR_EVER)), rejected(Reason::IdConflict));
+    assert_eq!(fixture.result(&create_hold(5, 1, 2, 10, FOR_EVER)), COMMITTED, "the limit");
+    assert_eq!(fixture.result(&create_hold(6, 1, 2, 1, FOR_EVER)), rejected(Reason::ExceedsCredits), "one past it");
+    assert_eq!(
+        fixture.transfer(move_money(7, 2, 3, 11)),
+        Some(rejected(Reason::ExceedsCredits)),
+        "it is not there yet"
+    );
+    assert_eq!(fixture.transfer(move_money(5, 1, 2, 10)), Some(rejected(Reason::IdConflict)), "one id, two things");
+    assert_eq!(fixture.result(&create_hold(5, 1, 2, 9, FOR_EVER)), rejected(Reason::IdConflict));
 }
 
 #[test]
 fn totals_have_room_for_what_is_pending() {
-    let mut world = LedgerFixture::new(G1);
-    world.create(&[new(101, Flags::NONE), new(102, Flags::NONE)]);
-    assert_eq!(world.result(&create_hold(1, 101, 102, u128::MAX - 5, FOR_EVER)), COMMITTED);
-    assert_eq!(world.result(&create_hold(2, 101, 102, 6, FOR_EVER)), rejected(Reason::Overflow));
-    assert_eq!(world.transfer(move_money(3, 101, 102, 6)), Some(rejected(Reason::Overflow)));
-    assert_eq!(world.result(&create_hold(4, 101, 102, 5, FOR_EVER)), COMMITTED);
-    assert_eq!(world.result(&capture_hold(5, (1, 101, 102), None)), COMMITTED, "a posting needs no room");
-    assert_eq!(world.result(&capture_hold(6, (4, 101, 102), None)), COMMITTED);
-    assert_eq!(world.totals_of(101), [0, u128::MAX, 0, 0]);
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.create(&[new(101, Flags::NONE), new(102, Flags::NONE)]);
+    assert_eq!(fixture.result(&create_hold(1, 101, 102, u128::MAX - 5, FOR_EVER)), COMMITTED);
+    assert_eq!(fixture.result(&create_hold(2, 101, 102, 6, FOR_EVER)), rejected(Reason::Overflow));
+    assert_eq!(fixture.transfer(move_money(3, 101, 102, 6)), Some(rejected(Reason::Overflow)));
+    assert_eq!(fixture.result(&create_hold(4, 101, 102, 5, FOR_EVER)), COMMITTED);
+    assert_eq!(fixture.result(&capture_hold(5, (1, 101, 102), None)), COMMITTED, "a posting needs no room");
+    assert_eq!(fixture.result(&capture_hold(6, (4, 101, 102), None)), COMMITTED);
+    assert_eq!(fixture.totals_of(101), [0, u128::MAX, 0, 0]);
 }
 
 #[test]
 fn limits_hold_both_ways_for_what_is_pending() {
-    let mut world = LedgerFixture::new(G1);
-    world.create(&[new(101, Flags::CREDITS_MUST_NOT_EXCEED_DEBITS)]);
-    assert_eq!(world.result(&create_hold(1, 1, 101, 1, FOR_EVER)), rejected(Reason::ExceedsDebits));
-    assert_eq!(world.result(&create_hold(2, 101, 2, 4, FOR_EVER)), COMMITTED);
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.create(&[new(101, Flags::CREDITS_MUST_NOT_EXCEED_DEBITS)]);
+    assert_eq!(fixture.result(&create_hold(1, 1, 101, 1, FOR_EVER)), rejected(Reason::ExceedsDebits));
+    assert_eq!(fixture.result(&create_hold(2, 101, 2, 4, FOR_EVER)), COMMITTED);
     assert_eq!(
-        world.result(&create_hold(3, 1, 101, 1, FOR_EVER)),
+        fixture.result(&create_hold(3, 1, 101, 1, FOR_EVER)),
         rejected(Reason::ExceedsDebits),
         "only posted debits count"
     );
-    assert_eq!(world.result(&capture_hold(4, (2, 101, 2), None)), COMMITTED);
-    assert_eq!(world.result(&create_hold(5, 1, 101, 4, FOR_EVER)), COMMITTED, "the limit");
-    assert_eq!(world.result(&create_hold(6, 1, 101, 1, FOR_EVER)), rejected(Reason::ExceedsDebits), "one past it");
-    assert_eq!(world.result(&release_hold(7, (5, 1, 101))), COMMITTED);
-    assert_eq!(world.transfer(move_money(8, 1, 101, 4)), Some(COMMITTED));
+    assert_eq!(fixture.result(&capture_hold(4, (2, 101, 2), None)), COMMITTED);
+    assert_eq!(fixture.result(&create_hold(5, 1, 101, 4, FOR_EVER)), COMMITTED, "the limit");
+    assert_eq!(fixture.result(&create_hold(6, 1, 101, 1, FOR_EVER)), rejected(Reason::ExceedsDebits), "one past it");
+    assert_eq!(fixture.result(&release_hold(7, (5, 1, 101))), COMMITTED);
+    assert_eq!(fixture.transfer(move_money(8, 1, 101, 4)), Some(COMMITTED));
 }
 
 #[test]
 fn a_transfer_waits_for_what_is_in_doubt_and_not_for_what_is_pending() {
-    let mut world = LedgerFixture::new(G1);
-    assert_eq!(world.result(&create_hold(1, 1, 2, 8, FOR_EVER)), COMMITTED);
-    assert_eq!(world.transfer(move_money(2, 1, 3, 3)), Some(rejected(Reason::ExceedsCredits)), "8 are taken");
-    assert_eq!(world.transfer(move_money(3, 2, 3, 11)), Some(rejected(Reason::ExceedsCredits)), "8 may never come");
+    let mut fixture = LedgerFixture::new(G1);
+    assert_eq!(fixture.result(&create_hold(1, 1, 2, 8, FOR_EVER)), COMMITTED);
+    assert_eq!(fixture.transfer(move_money(2, 1, 3, 3)), Some(rejected(Reason::ExceedsCredits)), "8 are taken");
+    assert_eq!(fixture.transfer(move_money(3, 2, 3, 11)), Some(rejected(Reason::ExceedsCredits)), "8 may never come");
     let credit = move_money(4, 11, 1, 5);
-    assert_eq!(world.prepare(credit, 1, 1), [VoteKind::Yes]);
-    assert_eq!(world.transfer(move_money(5, 1, 3, 3)), None, "this is decided soon");
-    assert_eq!(late(&world.resolve(credit, 1, Verdict::Commit))[0].2, COMMITTED);
+    assert_eq!(fixture.prepare(credit, 1, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.transfer(move_money(5, 1, 3, 3)), None, "this is decided soon");
+    assert_eq!(late(&fixture.resolve(credit, 1, Verdict::Commit))[0].2, COMMITTED);
 }
 
 #[test]
 fn a_pending_transfer_expires_by_date_at_the_beginning_of_an_entry() {
-    let mut world = LedgerFixture::new(G1);
-    world.time = 100;
-    assert_eq!(world.result(&create_hold(1, 1, 2, 4, Span(50))), COMMITTED);
-    assert_eq!(world.result(&create_hold(2, 1, 2, 4, Span(51))), COMMITTED);
-    assert_eq!(world.ledger.view().next_due(), Some(Date(150)));
-    world.wait_until(149);
-    assert_eq!(world.totals_of(1), [8, 0, 0, 10]);
-    world.time = 150;
-    assert_eq!(world.result(&capture_hold(3, (1, 1, 2), None)), rejected(Reason::PendingExpired), "it has expired");
-    assert_eq!(world.result(&release_hold(4, (1, 1, 2))), rejected(Reason::PendingExpired));
-    assert_eq!((world.totals_of(1), world.totals_of(2)), ([4, 0, 0, 10], [0, 0, 4, 10]));
-    assert_eq!(world.result(&capture_hold(5, (2, 1, 2), None)), COMMITTED, "one tick before its end");
-    world.wait_until(1000);
-    assert_eq!((world.state(1, 1), world.state(2, 1)), (Some(PendingState::Expired), Some(PendingState::Posted)));
-    assert_eq!(world.ledger.view().next_expiry(), None);
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.time = 100;
+    assert_eq!(fixture.result(&create_hold(1, 1, 2, 4, Span(50))), COMMITTED);
+    assert_eq!(fixture.result(&create_hold(2, 1, 2, 4, Span(51))), COMMITTED);
+    assert_eq!(fixture.ledger.view().next_due(), Some(Date(150)));
+    fixture.wait_until(149);
+    assert_eq!(fixture.totals_of(1), [8, 0, 0, 10]);
+    fixture.time = 150;
+    assert_eq!(fixture.result(&capture_hold(3, (1, 1, 2), None)), rejected(Reason::PendingExpired), "it has expired");
+    assert_eq!(fixture.result(&release_hold(4, (1, 1, 2))), rejected(Reason::PendingExpired));
+    assert_eq!((fixture.totals_of(1), fixture.totals_of(2)), ([4, 0, 0, 10], [0, 0, 4, 10]));
+    assert_eq!(fixture.result(&capture_hold(5, (2, 1, 2), None)), COMMITTED, "one tick before its end");
+    fixture.wait_until(1000);
+    assert_eq!((fixture.state(1, 1), fixture.state(2, 1)), (Some(PendingState::Expired), Some(PendingState::Posted)));
+    assert_eq!(fixture.ledger.view().next_expiry(), None);
 }
 
 #[test]
@@ -332,10 +336,10 @@ fn over_groups_both_rows_end_by_one_decision() {
     assert_eq!(voted(&g2.run_one(wrong.prepare())).0, VoteKind::No(Reason::PendingNotFound.into()));
     let unknown = CrossGroupTxn::new(release_hold(6, (7, 1, 11)), 6);
     assert_eq!(voted(&g2.run_one(unknown.prepare())).0, VoteKind::No(Reason::PendingNotFound.into()));
-    for (id, world) in [(1, &g1), (1, &g2)] {
-        assert_eq!(world.state(id, 1), Some(PendingState::Posted));
+    for (id, fixture) in [(1, &g1), (1, &g2)] {
+        assert_eq!(fixture.state(id, 1), Some(PendingState::Posted));
     }
-    let totals = |world: &LedgerFixture| world.ledger.view().totals().ledgers[0];
+    let totals = |fixture: &LedgerFixture| fixture.ledger.view().totals().ledgers[0];
     let one = totals(&g1);
     let other = totals(&g2);
     assert_eq!((one.debits_pending, one.credits_pending, other.debits_pending, other.credits_pending), (4, 0, 0, 4));
@@ -456,24 +460,24 @@ fn an_account_that_is_read_in_a_transaction_is_released_afterwards() {
 
 #[test]
 fn a_chain_takes_effect_as_a_whole_and_each_member_once() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let chain = of(100, &[member(1, 1, 2, 10), member(2, 2, 3, 20), member(3, 3, 4, 30)]);
-    assert_eq!(world.result(&chain), COMMITTED, "by its net effect");
-    assert_eq!([1, 2, 3, 4].map(|account| world.balance(account)), [0, 0, 0, 40]);
+    assert_eq!(fixture.result(&chain), COMMITTED, "by its net effect");
+    assert_eq!([1, 2, 3, 4].map(|account| fixture.balance(account)), [0, 0, 0, 40]);
     let broken = of(101, &[member(4, 4, 1, 5), member(5, 1, 2, 6)]);
-    assert_eq!(world.result(&broken), rejected(Reason::ExceedsCredits));
-    assert_eq!([1, 2, 3, 4].map(|account| world.balance(account)), [0, 0, 0, 40], "no part of it");
-    assert_eq!(world.transfer(move_money(4, 4, 1, 5)), Some(COMMITTED), "its members' ids are open");
-    assert_eq!(world.result(&of(102, &[member(6, 1, 2, 1), member(2, 2, 3, 1)])), rejected(Reason::IdConflict));
-    assert_eq!(world.transfer(move_money(3, 3, 4, 30)).map(|_| ()), Some(()), "a member is a transfer");
+    assert_eq!(fixture.result(&broken), rejected(Reason::ExceedsCredits));
+    assert_eq!([1, 2, 3, 4].map(|account| fixture.balance(account)), [0, 0, 0, 40], "no part of it");
+    assert_eq!(fixture.transfer(move_money(4, 4, 1, 5)), Some(COMMITTED), "its members' ids are open");
+    assert_eq!(fixture.result(&of(102, &[member(6, 1, 2, 1), member(2, 2, 3, 1)])), rejected(Reason::IdConflict));
+    assert_eq!(fixture.transfer(move_money(3, 3, 4, 30)).map(|_| ()), Some(()), "a member is a transfer");
     let parts = [
         Operation::Hold(PlaceHold { transfer: move_money(7, 4, 1, 2), timeout: FOR_EVER }),
         member(8, 4, 1, 1),
         Operation::Close(AccountId(9)),
     ];
-    assert_eq!(world.result(&of(103, &parts)), COMMITTED, "a chain may hold pending transfers");
-    assert_eq!(world.totals_of(4)[0], 2);
-    assert_eq!(world.result(&create_hold(7, 4, 1, 2, FOR_EVER)), rejected(Reason::IdConflict));
+    assert_eq!(fixture.result(&of(103, &parts)), COMMITTED, "a chain may hold pending transfers");
+    assert_eq!(fixture.totals_of(4)[0], 2);
+    assert_eq!(fixture.result(&create_hold(7, 4, 1, 2, FOR_EVER)), rejected(Reason::IdConflict));
 }
 
 #[test]
@@ -497,38 +501,38 @@ fn a_chain_may_span_groups() {
 
 #[test]
 fn a_closed_account_refuses_all_but_the_release_of_what_is_pending() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     for id in 1..=2 {
-        assert_eq!(world.result(&create_hold(id, 1, 2, 2, (id == 2).then_some(Span(50)))), COMMITTED);
+        assert_eq!(fixture.result(&create_hold(id, 1, 2, 2, (id == 2).then_some(Span(50)))), COMMITTED);
     }
-    assert_eq!(world.result(&close(3, 2)), COMMITTED);
-    assert_eq!(world.result(&close(4, 2)), COMMITTED, "closing what is closed changes nothing");
-    assert!(world.account(2).flags.has(Flags::CLOSED));
+    assert_eq!(fixture.result(&close(3, 2)), COMMITTED);
+    assert_eq!(fixture.result(&close(4, 2)), COMMITTED, "closing what is closed changes nothing");
+    assert!(fixture.account(2).flags.has(Flags::CLOSED));
     let cases =
         [create_hold(5, 1, 2, 1, FOR_EVER), create_hold(6, 2, 3, 1, FOR_EVER), capture_hold(7, (1, 1, 2), None)];
     for case in &cases {
-        assert_eq!(world.result(case), rejected(Reason::Closed), "{case:?}");
+        assert_eq!(fixture.result(case), rejected(Reason::Closed), "{case:?}");
     }
-    assert_eq!(world.transfer(move_money(8, 2, 3, 1)), Some(rejected(Reason::Closed)));
-    assert_eq!(world.transfer(move_money(9, 3, 2, 1)), Some(rejected(Reason::Closed)));
-    assert_eq!(world.result(&release_hold(10, (1, 1, 2))), COMMITTED);
-    world.wait_until(50);
-    assert_eq!((world.state(2, 1), world.totals_of(2)), (Some(PendingState::Expired), [0, 0, 0, 10]));
-    assert_eq!(world.result(&open(11, 2)), COMMITTED);
-    assert_eq!(world.result(&open(12, 105)), rejected(Reason::NoSuchAccount));
-    assert_eq!(world.transfer(move_money(13, 3, 2, 1)), Some(COMMITTED));
-    let again = world.transact(&close(3, 2)).expect("it does not wait");
+    assert_eq!(fixture.transfer(move_money(8, 2, 3, 1)), Some(rejected(Reason::Closed)));
+    assert_eq!(fixture.transfer(move_money(9, 3, 2, 1)), Some(rejected(Reason::Closed)));
+    assert_eq!(fixture.result(&release_hold(10, (1, 1, 2))), COMMITTED);
+    fixture.wait_until(50);
+    assert_eq!((fixture.state(2, 1), fixture.totals_of(2)), (Some(PendingState::Expired), [0, 0, 0, 10]));
+    assert_eq!(fixture.result(&open(11, 2)), COMMITTED);
+    assert_eq!(fixture.result(&open(12, 105)), rejected(Reason::NoSuchAccount));
+    assert_eq!(fixture.transfer(move_money(13, 3, 2, 1)), Some(COMMITTED));
+    let again = fixture.transact(&close(3, 2)).expect("it does not wait");
     assert_eq!((again.result, again.replayed), (COMMITTED, true));
-    assert!(!world.account(2).flags.has(Flags::CLOSED), "a copy of an old closing closes nothing");
+    assert!(!fixture.account(2).flags.has(Flags::CLOSED), "a copy of an old closing closes nothing");
 }
 
 #[test]
 fn an_account_that_was_closed_is_still_the_one_that_was_created() {
     use crate::model::CreateResult;
-    let mut world = LedgerFixture::new(G1);
-    let create = |world: &mut LedgerFixture, sequence, account| {
-        let session = world.register(7);
-        let outputs = world.run_one(create(session, sequence, &[account]));
+    let mut fixture = LedgerFixture::new(G1);
+    let create = |fixture: &mut LedgerFixture, sequence, account| {
+        let session = fixture.register(7);
+        let outputs = fixture.run_one(create(session, sequence, &[account]));
         match &outputs[..] {
             [ApplyOutput::Client(output)] => match &output.result {
                 CommandResult::Created(results) => results[0],
@@ -538,10 +542,10 @@ fn an_account_that_was_closed_is_still_the_one_that_was_created() {
         }
     };
     let account = new(101, Flags::HISTORY);
-    assert_eq!(create(&mut world, 1, account), CreateResult::Created);
-    assert_eq!(world.result(&close(1, 101)), COMMITTED);
-    assert_eq!(create(&mut world, 2, account), CreateResult::Exists, "a copy of the request comes late");
-    assert_eq!(create(&mut world, 3, new(101, Flags::NONE)), CreateResult::ExistsDifferent);
+    assert_eq!(create(&mut fixture, 1, account), CreateResult::Created);
+    assert_eq!(fixture.result(&close(1, 101)), COMMITTED);
+    assert_eq!(create(&mut fixture, 2, account), CreateResult::Exists, "a copy of the request comes late");
+    assert_eq!(create(&mut fixture, 3, new(101, Flags::NONE)), CreateResult::ExistsDifferent);
 }
 
 #[test]
@@ -562,7 +566,7 @@ fn an_account_is_not_closed_under_what_is_in_doubt() {
     assert_eq!(g1.ledger.view().outcome(TxnId { id: TransferId(5), first: AccountId(1) }), Some(Outcome::Committed));
 }
 
-/// Otherwise a prepared transfer could not be applied when it commits.
+/// If it were prepared on the closed account, the transfer could not be applied when it commits.
 #[test]
 fn a_transfer_that_waits_while_its_account_is_closed_is_rejected() {
     let (mut g1, mut g2) = pair();
@@ -590,10 +594,10 @@ fn two_ends_at_once_are_decided_one_after_the_other() {
 
 #[test]
 fn a_log_with_pending_transfers_replays_in_any_slices() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let mut outputs = Vec::new();
     for step in 0..200u128 {
-        world.time += 7;
+        fixture.time += 7;
         let pending = (1000 + step / 3, 1 + step / 3 % 4, 5 + step / 3 % 4);
         let command = match step % 3 {
             0 => command(&create_hold(
@@ -606,12 +610,13 @@ fn a_log_with_pending_transfers_replays_in_any_slices() {
             1 => command(&capture_hold(5000 + step, pending, (step % 2 == 0).then_some(1))),
             _ => command(&release_hold(5000 + step, pending)),
         };
-        outputs.extend(world.run_one(command));
+        outputs.extend(fixture.run_one(command));
     }
-    let ended = world.ledger.view().pending_transfers().iter().filter(|hold| hold.state != PendingState::Open).count();
+    let ended =
+        fixture.ledger.view().pending_transfers().iter().filter(|hold| hold.state != PendingState::Open).count();
     assert!(ended > 25, "{ended} have ended");
     for (budget, seed) in [(1, 3), (2, 4), (512, 5)] {
-        world.assert_replays(G1, LedgerLimits::default(), &outputs, budget, seed);
+        fixture.assert_replays(G1, LedgerLimits::default(), &outputs, budget, seed);
     }
 }
 
@@ -652,9 +657,9 @@ fn an_account_outside_all_ranges_rejects_every_operation_and_the_rest_of_its_tra
     let rejected = Some(TransferResult::Done(Outcome::Rejected(Reason::NoSuchAccount)));
     for operation in operations {
         for both in [[pay(1, 2, 1), operation.clone()], [operation.clone(), pay(1, 2, 1)]] {
-            let mut world = LedgerFixture::new(G1);
-            let result = world.transact(&of(7, &both)).map(|done| done.result);
-            assert_eq!((result, world.balance(2)), (rejected, 10), "{both:?}");
+            let mut fixture = LedgerFixture::new(G1);
+            let result = fixture.transact(&of(7, &both)).map(|done| done.result);
+            assert_eq!((result, fixture.balance(2)), (rejected, 10), "{both:?}");
         }
         let across = CrossGroupTxn::new(of(7, &[pay(1, 11, 1), operation.clone()]), 1);
         assert_eq!(

@@ -54,13 +54,13 @@ fn one_group_agrees_with_a_naive_model() {
     for seed in 0..100 {
         println!("seed {seed}");
         let mut rng = Rng::new(seed);
-        let mut world = LedgerFixture::new(G1);
+        let mut fixture = LedgerFixture::new(G1);
         let mut model = Model::default();
         model.balances.extend((1..=10).map(|account| (account, 10)));
         model.balances.insert(SOURCE, 0);
-        let mut all = world.run_one(register(1));
+        let mut all = fixture.run_one(register(1));
         let source = NewAccount { id: AccountId(SOURCE), ledger: 1, code: 1, ..NewAccount::default() };
-        all.extend(world.run_one(create(Session { id: SessionId(1), registered: Slot(1) }, 1, &[source])));
+        all.extend(fixture.run_one(create(Session { id: SessionId(1), registered: Slot(1) }, 1, &[source])));
         for _ in 0..40 {
             let batch: Vec<Transfer> = (0..rng.below(20))
                 .map(|_| {
@@ -78,7 +78,7 @@ fn one_group_agrees_with_a_naive_model() {
                     Transfer { ledger, ..move_money(u128::from(rng.below(200)), debit, credit, amount) }
                 })
                 .collect();
-            let outputs = world.run_one(transfers(&batch));
+            let outputs = fixture.run_one(transfers(&batch));
             let (items, waiting) = transfers_done(&outputs[0]).expect("a batch is answered");
             let mut items: BTreeMap<u32, ItemResult> = items.iter().map(|item| (item.index, *item)).collect();
             assert_eq!(waiting, 0);
@@ -92,11 +92,11 @@ fn one_group_agrees_with_a_naive_model() {
             all.extend(outputs);
         }
         for (account, balance) in &model.balances {
-            assert_eq!(world.balance(*account), *balance, "account {account}");
+            assert_eq!(fixture.balance(*account), *balance, "account {account}");
         }
         // The first entry is that of the leader.
-        world.assert_replays(G1, LedgerLimits::default(), &all, 1, seed + 1000);
-        world.assert_replays(G1, LedgerLimits::default(), &all, 37, seed + 2000);
+        fixture.assert_replays(G1, LedgerLimits::default(), &all, 1, seed + 1000);
+        fixture.assert_replays(G1, LedgerLimits::default(), &all, 37, seed + 2000);
     }
 }
 
@@ -131,8 +131,8 @@ impl Pair {
     }
 
     fn run(&mut self, group: GroupId, commands: Vec<Command>) {
-        let world = self.groups.get_mut(&group).expect("there are two groups");
-        let outputs = world.run(commands);
+        let fixture = self.groups.get_mut(&group).expect("there are two groups");
+        let outputs = fixture.run(commands);
         for output in &outputs {
             match output {
                 ApplyOutput::Txn(TxnOutput::Voted { txn, attempt, vote, .. }) => {
@@ -286,14 +286,14 @@ impl Pair {
         let mut sum = 0;
         let mut flow = 0u128;
         let mut posted: BTreeMap<GroupId, BTreeSet<TxnId>> = BTreeMap::new();
-        for (group, world) in &self.groups {
-            let totals = world.ledger.view().totals();
-            assert_eq!((totals.in_doubt, totals.waiting, world.ledger.view().in_doubt().len()), (0, 0, 0));
+        for (group, fixture) in &self.groups {
+            let totals = fixture.ledger.view().totals();
+            assert_eq!((totals.in_doubt, totals.waiting, fixture.ledger.view().in_doubt().len()), (0, 0, 0));
             let ledger = totals.ledgers[0];
             assert_eq!(ledger.debits.wrapping_sub(ledger.credits), ledger.sent.wrapping_sub(ledger.received));
             flow = flow.wrapping_add(ledger.sent).wrapping_sub(ledger.received);
             sum += totals.ledgers.iter().map(|l| l.credits as i128 - l.debits as i128).sum::<i128>();
-            let rows = world.ledger.view().posted_page(&PageCall { from: 0, limit: 8190 }).rows;
+            let rows = fixture.ledger.view().posted_page(&PageCall { from: 0, limit: 8190 }).rows;
             assert_eq!(rows.len() as u64, totals.posted);
             for row in rows {
                 let new = posted.entry(*group).or_default().insert(TxnId::from(&row.transfer));
@@ -325,11 +325,11 @@ fn random_transactions_conserve_money_take_effect_everywhere_or_nowhere_and_repl
         }
         pair.settle();
         pair.check();
-        for (group, world) in &pair.groups {
+        for (group, fixture) in &pair.groups {
             let outputs = pair.outputs.get(group).map_or(&[][..], |outputs| outputs);
-            world.assert_replays(*group, limits, outputs, 1, seed + 17);
-            world.assert_replays(*group, limits, outputs, 3, seed + 18);
-            let ledger = world.ledger.view().totals().ledgers[0];
+            fixture.assert_replays(*group, limits, outputs, 1, seed + 17);
+            fixture.assert_replays(*group, limits, outputs, 3, seed + 18);
+            let ledger = fixture.ledger.view().totals().ledgers[0];
             committed += ledger.sent;
         }
     }

@@ -22,27 +22,27 @@ fn at_home(name: &str, account: u128) -> TxnName {
 }
 
 /// Adds named payments among three accounts from `first` on. Some are rejected, and some have an effective date.
-fn write(world: &mut LedgerFixture, first: u128, count: u64) {
+fn write(fixture: &mut LedgerFixture, first: u128, count: u64) {
     for _ in 0..count {
-        world.time += 10;
-        let number = u128::from(world.time / 10);
+        fixture.time += 10;
+        let number = u128::from(fixture.time / 10);
         let transfer = move_money(0, first + number % 3, first + (number + 1) % 3, 1 + number % 7);
         let effective_at = Date(if number.is_multiple_of(5) { 7 } else { 0 });
         let operations = [Operation::Transfer(Transfer { effective_at, ..transfer })];
-        run(world, &named(&at_home(&format!("n{}", world.time), first), &[], &operations));
+        run(fixture, &named(&at_home(&format!("n{}", fixture.time), first), &[], &operations));
     }
-    world.run_tasks();
+    fixture.run_tasks();
 }
 
-fn question(world: &LedgerFixture, filter: &RecordFilter) -> RecordsRequest {
-    let epoch = world.ledger.view().map().epoch;
-    let until = world.ledger.timeline().watermark().timestamp;
+fn question(fixture: &LedgerFixture, filter: &RecordFilter) -> RecordsRequest {
+    let epoch = fixture.ledger.view().map().epoch;
+    let until = fixture.ledger.timeline().watermark().timestamp;
     RecordsRequest { epoch, since: Timestamp(0), until, filter: filter.clone(), limit: 3, position: None }
 }
 
-fn ask(world: &LedgerFixture, question: &RecordsRequest, by: &Grant) -> Result<RecordsPage, RefusalReason> {
+fn ask(fixture: &LedgerFixture, question: &RecordsRequest, by: &Grant) -> Result<RecordsPage, RefusalReason> {
     let call = ChangesCall::Records(question.clone());
-    match world.ledger.changes(&call, by, &genesis(G1, LedgerLimits::default()), 16)? {
+    match fixture.ledger.changes(&call, by, &genesis(G1, LedgerLimits::default()), 16)? {
         ChangesAnswer::Records(page) => Ok(page),
         other => panic!("{other:?}"),
     }
@@ -50,19 +50,19 @@ fn ask(world: &LedgerFixture, question: &RecordsRequest, by: &Grant) -> Result<R
 
 /// Reads all pages, and checks each against the change stream. Returns the number of records, and how far each page
 /// got.
-fn search(world: &LedgerFixture, filter: &RecordFilter, by: &Grant) -> (usize, Vec<Timestamp>) {
+fn search(fixture: &LedgerFixture, filter: &RecordFilter, by: &Grant) -> (usize, Vec<Timestamp>) {
     let mut expected = BTreeMap::new();
-    for row in world.ledger.timeline().changes(Default::default()) {
+    for row in fixture.ledger.timeline().changes(Default::default()) {
         let ChangeContent::Outcome(decided) = row.what else { continue };
         let is_wanted = |record: &Record| record.is_listed_for(by) && filter.selects(record);
         expected
             .extend(decided.decode_record().filter(is_wanted).map(|_| ((row.at.timestamp, row.txn), decided.record)));
     }
-    let mut question = question(world, filter);
+    let mut question = question(fixture, filter);
     let mut found = BTreeMap::new();
     let mut reached = Vec::new();
     loop {
-        let page = ask(world, &question, by).unwrap();
+        let page = ask(fixture, &question, by).unwrap();
         assert!(page.rows.len() <= 3 && reached.len() < 1000);
         for row in page.rows {
             assert_eq!(found.insert((row.timestamp, row.txn), Some(row.record)), None, "{filter:?}");
@@ -87,9 +87,9 @@ fn account(number: u128) -> Tag {
 }
 
 /// Checks every kind of filter, each of which must select something. Returns the number of all records.
-fn check(worlds: [&LedgerFixture; 2]) -> usize {
+fn check(fixtures: [&LedgerFixture; 2]) -> usize {
     let all = RecordFilter::default;
-    let count = |filter: &RecordFilter| worlds.iter().map(|world| search(world, filter, ALL).0).sum::<usize>();
+    let count = |filter: &RecordFilter| fixtures.iter().map(|fixture| search(fixture, filter, ALL).0).sum::<usize>();
     for filter in [
         tagged(&[account(2)]),
         tagged(&[account(2), Tag::of_text("n100")]),
@@ -112,8 +112,8 @@ fn records_come_by_timestamp_before_and_after_a_move() {
     write(&mut g2, 11, 41);
     run(&mut g1, &named(&at_home("poor", 1), &[], &[pay(1, 2, 99)]));
     assert_eq!(check([&g1, &g2]), 82);
-    for (world, first) in [(&mut g1, 1), (&mut g2, 11)] {
-        write(world, first, 30);
+    for (fixture, first) in [(&mut g1, 1), (&mut g2, 11)] {
+        write(fixture, first, 30);
     }
     assert_eq!(check([&g1, &g2]), 142);
     move_quickly(S0, &mut g1, &mut g2);
@@ -123,51 +123,51 @@ fn records_come_by_timestamp_before_and_after_a_move() {
 
 #[test]
 fn a_tag_saves_the_scan_and_a_record_may_have_more_tags_than_a_row() {
-    let mut world = small(G1);
-    write(&mut world, 1, 3);
+    let mut fixture = small(G1);
+    write(&mut fixture, 1, 3);
     // Its rows are in two runs.
     let ledgers: Vec<_> = (1..150).collect();
     let name = at_home("many", 1);
-    run(&mut world, &named(&name, &[], &[pay(1, 2, 1)]).named(Naming { ledgers, ..name.into() }));
-    assert_eq!(world.ledger.history.records().len(), 6);
+    run(&mut fixture, &named(&name, &[], &[pay(1, 2, 1)]).named(Naming { ledgers, ..name.into() }));
+    assert_eq!(fixture.ledger.history.records().len(), 6);
     for number in (2..150).step_by(7) {
-        assert_eq!(search(&world, &tagged(&[Tag::of_ledger(number), Tag::of_text("many")]), ALL).0, 1);
+        assert_eq!(search(&fixture, &tagged(&[Tag::of_ledger(number), Tag::of_text("many")]), ALL).0, 1);
     }
-    write(&mut world, 1, 100);
+    write(&mut fixture, 1, 100);
     let by_tag = tagged(&[Tag::of_text("none")]);
     let by_scan = RecordFilter { amounts: Some((0, 0)), ..tagged(&[]) };
-    let [by_tag, by_scan] = [by_tag, by_scan].map(|filter| search(&world, &filter, ALL).1.len());
+    let [by_tag, by_scan] = [by_tag, by_scan].map(|filter| search(&fixture, &filter, ALL).1.len());
     assert!(3 * by_tag < by_scan, "{by_tag} and {by_scan} pages");
 }
 
 #[test]
 fn a_tenant_neither_gets_nor_examines_the_records_of_others() {
-    let mut world = small(G1);
-    write(&mut world, 1, 60);
+    let mut fixture = small(G1);
+    write(&mut fixture, 1, 60);
     let keys = [put(&key_of(G1, 0), "x")];
     for (name, ledgers) in [("own:1", vec![2]), ("own:both", vec![1, 2]), ("own:key", vec![]), ("other:key", vec![])] {
         let name = names::name_in(G1, name, 0);
-        run(&mut world, &named(&name, &[], &keys).named(Naming { ledgers, ..name.into() }));
+        run(&mut fixture, &named(&name, &[], &keys).named(Naming { ledgers, ..name.into() }));
     }
     let reader = |ledger, prefix| user(&[UserRole::Reader], ledger, prefix);
-    let count = |filter: &RecordFilter, by: &Grant| search(&world, filter, by).0;
+    let count = |filter: &RecordFilter, by: &Grant| search(&fixture, filter, by).0;
     let all = tagged(&[]);
     let second = RecordFilter { ledger: Some(2), ..tagged(&[]) };
     assert_eq!([count(&all, ALL), count(&all, &reader(None, None)), count(&second, ALL)], [64, 64, 2]);
     assert_eq!([count(&all, &reader(Some(2), None)), count(&all, &reader(Some(2), Some("own")))], [1, 2]);
-    let reached = |number| search(&world, &tagged(&[account(number)]), &reader(Some(2), None)).1;
+    let reached = |number| search(&fixture, &tagged(&[account(number)]), &reader(Some(2), None)).1;
     assert_eq!(reached(2), reached(9), "the search tells that account 2 has paid");
 }
 
 #[test]
 fn a_made_up_question_is_refused_or_ends() {
-    let mut world = small(G1);
-    write(&mut world, 1, 5);
-    let plain = question(&world, &tagged(&[]));
-    let refusal = |question: RecordsRequest| ask(&world, &question, ALL).err();
+    let mut fixture = small(G1);
+    write(&mut fixture, 1, 5);
+    let plain = question(&fixture, &tagged(&[]));
+    let refusal = |question: RecordsRequest| ask(&fixture, &question, ALL).err();
     let at = |bytes: &[u8]| RecordsRequest { position: ListCursor::new(bytes), ..plain.clone() };
     assert_eq!(
-        refusal(question(&world, &tagged(&[Tag(1); RecordFilter::TAGS_LIMIT + 1]))),
+        refusal(question(&fixture, &tagged(&[Tag(1); RecordFilter::TAGS_LIMIT + 1]))),
         Some(RefusalReason::Malformed)
     );
     assert_eq!(refusal(at(&[1])), Some(RefusalReason::Malformed));

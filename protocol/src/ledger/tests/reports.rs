@@ -53,16 +53,16 @@ impl Bank {
         bank
     }
 
-    /// The same with short runs of rows in files, and a hundred payments from the date 10 to the date 1,000. Every
-    /// fifth is booked for an earlier date, and every seventh goes to the other group.
+    /// A bank with short runs of rows in files, and a hundred payments from date 10 to date 1,000. Every fifth is
+    /// booked for an earlier date, and every seventh goes to the other group.
     fn new(customers: usize) -> Bank {
         let worlds = [G1, G2].map(|group| {
             LedgerFixture::bootstrap(FORMAT, Ledger::with_parts(7, &genesis(group, LedgerLimits::default()), 1))
         });
         let mut bank = Bank::opened(worlds, customers);
         for step in 1..=100u64 {
-            for world in bank.worlds.iter_mut() {
-                world.time = 10 * step;
+            for fixture in bank.worlds.iter_mut() {
+                fixture.time = 10 * step;
             }
             let effective_at = Date(if step.is_multiple_of(5) { step } else { 0 });
             match step % 7 {
@@ -70,8 +70,8 @@ impl Bank {
                 _ => bank.pay(step as usize % 2, effective_at),
             }
         }
-        for world in &mut bank.worlds {
-            world.run_tasks();
+        for fixture in &mut bank.worlds {
+            fixture.run_tasks();
         }
         bank
     }
@@ -118,12 +118,12 @@ impl Bank {
     }
 
     fn answer(&mut self, group: GroupId, question: ReporterRequest) -> Option<Response> {
-        let world = &mut self.worlds[usize::from(group == G2)];
+        let fixture = &mut self.worlds[usize::from(group == G2)];
         let names = &mut self.names[usize::from(group == G2)];
         match question {
             ReporterRequest::Replica(call) => {
                 self.pages += usize::from(matches!(call, ReportCall::Page(_)));
-                let answer = answer_report(&world.ledger, &call, call.needs_names().then_some(names), 1);
+                let answer = answer_report(&fixture.ledger, &call, call.needs_names().then_some(names), 1);
                 let mut answer = answer.inspect_err(|why| assert_eq!(*why, RefusalReason::Moved)).ok()?;
                 (self.alter)(&mut answer);
                 if let (ReportCall::Page(asked), ReportAnswer::Lines(page)) = (&call, &mut answer)
@@ -141,9 +141,9 @@ impl Bank {
                 Some(Response::Report(answer))
             }
             ReporterRequest::Leader(CutRequest::Reach(wanted)) => {
-                world.time = world.time.max(wanted.date.0);
-                world.run_one(Command::Advance(Timestamp(wanted.timestamp.0.saturating_sub(1))));
-                Some(Response::Cut(CutAnswer::Now(world.ledger.timeline().now())))
+                fixture.time = fixture.time.max(wanted.date.0);
+                fixture.run_one(Command::Advance(Timestamp(wanted.timestamp.0.saturating_sub(1))));
+                Some(Response::Cut(CutAnswer::Now(fixture.ledger.timeline().now())))
             }
             ReporterRequest::Leader(other) => panic!("{other:?}"),
         }
@@ -182,7 +182,7 @@ impl Bank {
 
     fn replay(&self, request: &SumsRequest, cut: Timestamp) -> BTreeMap<LineKey, LineSums> {
         let mut lines = BTreeMap::<LineKey, LineSums>::new();
-        for row in self.worlds.iter().flat_map(|world| world.ledger.timeline().changes(Default::default())) {
+        for row in self.worlds.iter().flat_map(|fixture| fixture.ledger.timeline().changes(Default::default())) {
             let ChangeContent::Posted(posting) = row.what else { continue };
             let transfer = posting.transfer;
             let none = Turnover::default();
@@ -273,14 +273,14 @@ fn a_move_restarts_a_report_and_another_replica_continues_it() {
     });
     assert_eq!(moved.lines, before);
     let mut bank = Bank::opened([G1, G2].map(LedgerFixture::new), 16);
-    let guest = bank.accounts[1][0].0;
+    let moved_account = bank.accounts[1][0].0;
     for number in 0..20 {
         bank.pay(number % 2, Date(0));
     }
     bank.check(&SumsRequest { since: None, until: None, ..request }, |bank, round| {
         let [g1, g2] = &mut bank.worlds;
         match round {
-            6 => _ = move_accounts(&[guest.0], ShardId(2), g2, g1),
+            6 => _ = move_accounts(&[moved_account.0], ShardId(2), g2, g1),
             _ => g1.ledger = reloaded(g1),
         }
     });

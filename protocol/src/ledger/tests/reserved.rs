@@ -42,29 +42,29 @@ fn no_transfer_moves_money_to_or_from_a_reserved_account() {
     // Across groups, each side refuses separately.
     assert_eq!(g1.begin(move_money(4, OWN, 11, 5), 1, 1), [VoteKind::No(Reason::NoSuchAccount.into())]);
     assert_eq!(g2.prepare(move_money(5, 1, OTHER, 5), 1, 1), [VoteKind::No(Reason::NoSuchAccount.into())]);
-    for world in [&g1, &g2] {
-        let totals = world.ledger.view().totals();
+    for fixture in [&g1, &g2] {
+        let totals = fixture.ledger.view().totals();
         assert_eq!((totals.posted, totals.reserved_moved), (0, 0));
     }
 }
 
 #[test]
 fn no_transaction_touches_a_reserved_account() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     for (index, operation) in operations(500).into_iter().enumerate() {
         let id = 100 + 10 * index as u128;
         let result =
-            |world: &mut LedgerFixture, transaction| world.transact(&transaction).expect("it does not wait").result;
-        assert_eq!(result(&mut world, of(id, std::slice::from_ref(&operation))), NO_SUCH_ACCOUNT, "{operation:?}");
+            |fixture: &mut LedgerFixture, transaction| fixture.transact(&transaction).expect("it does not wait").result;
+        assert_eq!(result(&mut fixture, of(id, std::slice::from_ref(&operation))), NO_SUCH_ACCOUNT, "{operation:?}");
         let chain = of(id + 1, &[Operation::Transfer(move_money(id + 2, 1, 2, 1)), operation.clone()]);
-        assert_eq!(result(&mut world, chain), NO_SUCH_ACCOUNT, "in a chain: {operation:?}");
+        assert_eq!(result(&mut fixture, chain), NO_SUCH_ACCOUNT, "in a chain: {operation:?}");
         let outputs =
-            world.run_one(at_once(&[of(id + 3, std::slice::from_ref(&operation)), of(id + 4, &[pay(1, 2, 1)])]));
+            fixture.run_one(at_once(&[of(id + 3, std::slice::from_ref(&operation)), of(id + 4, &[pay(1, 2, 1)])]));
         assert_eq!(all_done(&outputs)[0].done.result, NO_SUCH_ACCOUNT, "in a batch: {operation:?}");
     }
     let is = BalanceCondition { account: AccountId(OWN), balance: crate::model::Balance::default() };
     for (id, condition) in [(1, at_least(OWN, 0)), (2, Condition::AtMost(is))] {
-        let result = world.transact(&when(id, &[condition], &[pay(1, 2, 1)])).expect("it does not wait");
+        let result = fixture.transact(&when(id, &[condition], &[pay(1, 2, 1)])).expect("it does not wait");
         assert_eq!(result.result, NO_SUCH_ACCOUNT);
     }
     // Nothing can be pending there, so there is nothing to end.
@@ -74,10 +74,10 @@ fn no_transaction_touches_a_reserved_account() {
     let post = CaptureHold { id: TransferId(3), pending, debit, credit, amount: None, ..CaptureHold::default() };
     let void = ReleaseHold { id: TransferId(4), pending, debit, credit };
     for (id, end) in [(3, Operation::Capture(post)), (4, Operation::Release(void))] {
-        let result = world.transact(&of(id, &[end])).expect("it does not wait");
+        let result = fixture.transact(&of(id, &[end])).expect("it does not wait");
         assert_eq!(result.result, rejected(Reason::PendingNotFound));
     }
-    assert_eq!(world.ledger.view().totals().reserved_moved, 0);
+    assert_eq!(fixture.ledger.view().totals().reserved_moved, 0);
 }
 
 #[test]
@@ -95,15 +95,15 @@ fn over_groups_no_transaction_touches_a_reserved_account() {
 
 #[test]
 fn a_reserved_account_can_be_neither_read_nor_created() {
-    let mut world = LedgerFixture::new(G1);
-    assert_eq!(world.ledger.view().read(AccountId(OWN)), AccountReadResult::Ready(None));
-    assert_eq!(reads(&world.run_one(read(OWN))), [None]);
-    let query = world.ledger.query(&[Operation::Read(AccountId(OWN))], &Grant::UNRESTRICTED);
+    let mut fixture = LedgerFixture::new(G1);
+    assert_eq!(fixture.ledger.view().read(AccountId(OWN)), AccountReadResult::Ready(None));
+    assert_eq!(reads(&fixture.run_one(read(OWN))), [None]);
+    let query = fixture.ledger.query(&[Operation::Read(AccountId(OWN))], &Grant::UNRESTRICTED);
     let LedgerQueryResult::Ready(found) = query else { panic!("{query:?}") };
     assert!(matches!(found[..], [VersionedReply { reply: Reply::Done(Nothing {}), .. }]), "{found:?}");
-    let session = world.register(1);
+    let session = fixture.register(1);
     let new = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, ..NewAccount::default() };
-    let outputs = world.run_one(create(session, 1, &[new(OWN), new(OWN - 2), new(101)]));
+    let outputs = fixture.run_one(create(session, 1, &[new(OWN), new(OWN - 2), new(101)]));
     let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
     let expected = vec![CreateResult::Moved, CreateResult::Moved, CreateResult::Created];
     assert_eq!(output.result, CommandResult::Created(expected));
@@ -111,20 +111,20 @@ fn a_reserved_account_can_be_neither_read_nor_created() {
 
 #[test]
 fn a_transaction_that_begins_with_a_key_still_has_the_identity_of_its_shard() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let transaction = of(1, &[put(&key_of(G1, 0), "a"), pay(1, 2, 1)]);
-    let results = [0, 1].map(|_| world.transact(&transaction).expect("it does not wait"));
+    let results = [0, 1].map(|_| fixture.transact(&transaction).expect("it does not wait"));
     assert_eq!(results.map(|done| (done.result, done.replayed)), [(COMMITTED, false), (COMMITTED, true)]);
 }
 
 #[test]
 fn totals_tell_that_money_has_moved_from_a_reserved_account() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let place = {
-        let rows = world.ledger.shards.accounts_from(crate::ledger::shards::AccountRef::default());
+        let rows = fixture.ledger.shards.accounts_from(crate::ledger::shards::AccountRef::default());
         let mut found = rows.filter(|(_, row)| row.id == AccountId(OWN)).map(|(place, _)| place);
         found.next().expect("it has a row")
     };
-    world.ledger.state.shards.row_mut(place).has_posted = true;
-    assert_eq!(world.ledger.view().totals().reserved_moved, 1);
+    fixture.ledger.state.shards.row_mut(place).has_posted = true;
+    assert_eq!(fixture.ledger.view().totals().reserved_moved, 1);
 }

@@ -24,24 +24,24 @@ fn bootstrapped(group: GroupId, owners: [GroupId; 3], is_restored: bool) -> (Led
     let usual = genesis(group, LedgerLimits::default());
     let ancestors: Vec<_> = is_restored.then_some((ClusterId(1), CUT)).into_iter().collect();
     let genesis = Genesis { map: ShardMap::new(usual.map.layout.clone(), owners.to_vec()), ancestors, ..usual };
-    let world = LedgerFixture::bootstrap(FORMAT, Ledger::new(7, &genesis));
-    (world, genesis)
+    let fixture = LedgerFixture::bootstrap(FORMAT, Ledger::new(7, &genesis));
+    (fixture, genesis)
 }
 
 /// All changes below the cut.
 fn read(groups: &mut [(LedgerFixture, Genesis)], filter: ChangeFilter) -> ChangeWindow {
-    for (world, _) in groups.iter_mut() {
-        world.time = 100;
-        world.run([]);
+    for (fixture, _) in groups.iter_mut() {
+        fixture.time = 100;
+        fixture.run([]);
     }
     let mut reader = StreamReader::new(&groups[0].1.map.layout, Timestamp(1), filter, 1 << 30);
     reader.stop_at(Some(CUT));
     let ids: Vec<_> = groups.iter().map(|(_, genesis)| genesis.group).collect();
     let answer = |(group, question): (GroupId, StreamRequest)| {
-        let ((world, genesis), StreamRequest::Replica(call)) = (&groups[usize::from(group.0) - 1], question) else {
+        let ((fixture, genesis), StreamRequest::Replica(call)) = (&groups[usize::from(group.0) - 1], question) else {
             panic!("all marks are beyond the cut")
         };
-        Some(Response::Changes(world.ledger.changes(&call, &Grant::UNRESTRICTED, genesis, 10_000).unwrap()))
+        Some(Response::Changes(fixture.ledger.changes(&call, &Grant::UNRESTRICTED, genesis, 10_000).unwrap()))
     };
     let mut step = reader.begin(&ids);
     let mut all = ChangeWindow::default();
@@ -61,13 +61,13 @@ fn read(groups: &mut [(LedgerFixture, Genesis)], filter: ChangeFilter) -> Change
     }
 }
 
-fn reload((world, genesis): &mut (LedgerFixture, Genesis)) {
-    let mut encoder = world.ledger.snapshot().encoder();
+fn reload((fixture, genesis): &mut (LedgerFixture, Genesis)) {
+    let mut encoder = fixture.ledger.snapshot().encoder();
     let mut decoder = SnapshotDecoder::new(5, genesis);
     while let Some(chunk) = encoder.next_chunk() {
         decoder.push(&chunk).unwrap();
     }
-    world.ledger = decoder.finish().unwrap();
+    fixture.ledger = decoder.finish().unwrap();
 }
 
 #[test]
@@ -116,9 +116,9 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
     let owner = |shard: ShardId| usize::from(shard.0 > 0);
     for piece in restore.pieces() {
         let shard = piece.stream.id.shard;
-        let world = &mut new[owner(shard)].0;
-        world.run_one(Command::Move(MoveCommand::Expect(Restore::offer(shard))));
-        let copy = progress(world.run_one(Command::Move(MoveCommand::Import(piece.clone())))).unwrap();
+        let fixture = &mut new[owner(shard)].0;
+        fixture.run_one(Command::Move(MoveCommand::Expect(Restore::offer(shard))));
+        let copy = progress(fixture.run_one(Command::Move(MoveCommand::Import(piece.clone())))).unwrap();
         assert_eq!((copy.state, copy.history), (CopyState::Complete, piece.history));
     }
     for group in new.iter_mut() {
@@ -126,10 +126,14 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
     }
     assert_eq!(new[0].0.transfer(move_money(20, 7, 8, 1)), Some(TransferResult::Moved), "a copy does not serve");
     for shard in (0..3).map(ShardId) {
-        let world = &mut new[owner(shard)].0;
+        let fixture = &mut new[owner(shard)].0;
         let end = restore.end(shard);
-        assert_eq!(moves(world.run_one(Command::Move(MoveCommand::End(end)))), [MoveOutput::Ended(end.id)]);
-        assert_eq!(moves(world.run_one(Command::Move(MoveCommand::Expect(Restore::offer(shard))))), [], "it is in use");
+        assert_eq!(moves(fixture.run_one(Command::Move(MoveCommand::End(end)))), [MoveOutput::Ended(end.id)]);
+        assert_eq!(
+            moves(fixture.run_one(Command::Move(MoveCommand::Expect(Restore::offer(shard))))),
+            [],
+            "it is in use"
+        );
     }
     for group in new.iter_mut() {
         reload(group);
@@ -151,9 +155,9 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
         assert!(run(home, transaction).replayed);
     }
     let balances =
-        |world: &LedgerFixture| listed(world, List { of: ListOf::Balances(AccountId(101)), ..ALL }).unwrap().rows;
+        |fixture: &LedgerFixture| listed(fixture, List { of: ListOf::Balances(AccountId(101)), ..ALL }).unwrap().rows;
     assert_eq!(balances(g2), balances(&old[0].0));
-    let held = |world: &LedgerFixture| world.ledger.shards.own().pending().map(|rows| rows.len()).sum::<u64>();
+    let held = |fixture: &LedgerFixture| fixture.ledger.shards.own().pending().map(|rows| rows.len()).sum::<u64>();
     assert_eq!((held(g1), held(g2)), (2, 1));
     g1.time = 1_000;
     g1.run([]);

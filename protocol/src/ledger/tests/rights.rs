@@ -35,9 +35,9 @@ fn account(id: u128, ledger: u32) -> NewAccount {
 
 /// g1, where 101 and 102 are accounts of ledger 2.
 fn world() -> LedgerFixture {
-    let mut world = LedgerFixture::new(G1);
-    world.create(&[account(101, 2), account(102, 2)]);
-    world
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.create(&[account(101, 2), account(102, 2)]);
+    fixture
 }
 
 /// A key in the given shard of g1.
@@ -46,15 +46,15 @@ fn key(shard: u16, name: &str) -> Key {
     (0..).filter_map(|part| Key::new(format!("p{part}/{name}"))).find(|key| map.shard_of_key(key).0 == shard).unwrap()
 }
 
-fn result(world: &mut LedgerFixture, by: &Grant, command: Command) -> CommandResult {
-    match &world.run_one(sent_by(by, command))[..] {
+fn result(fixture: &mut LedgerFixture, by: &Grant, command: Command) -> CommandResult {
+    match &fixture.run_one(sent_by(by, command))[..] {
         [ApplyOutput::Client(output)] => output.result.clone(),
         other => panic!("{other:?}"),
     }
 }
 
-fn pay(world: &mut LedgerFixture, by: &Grant, transfer: Transfer) -> TransferResult {
-    let CommandResult::Transfers { items, .. } = result(world, by, transfers(&[transfer])) else {
+fn pay(fixture: &mut LedgerFixture, by: &Grant, transfer: Transfer) -> TransferResult {
+    let CommandResult::Transfers { items, .. } = result(fixture, by, transfers(&[transfer])) else {
         panic!("no results")
     };
     items.first().map_or(COMMITTED, |item| item.result)
@@ -64,8 +64,8 @@ fn transaction(id: u128, operations: &[Operation]) -> Transaction {
     Transaction::new(TransferId(id), Vec::new(), operations.to_vec())
 }
 
-fn transact(world: &mut LedgerFixture, by: &Grant, transaction: &Transaction) -> TransferResult {
-    let CommandResult::Transaction(done) = result(world, by, keys::command(transaction)) else { panic!("no result") };
+fn transact(fixture: &mut LedgerFixture, by: &Grant, transaction: &Transaction) -> TransferResult {
+    let CommandResult::Transaction(done) = result(fixture, by, keys::command(transaction)) else { panic!("no result") };
     done.result
 }
 
@@ -73,13 +73,13 @@ fn names(by: &[Option<UserName>]) -> Vec<&str> {
     by.iter().map(|user| user.as_ref().map_or("-", UserName::as_str)).collect()
 }
 
-fn posted_by(world: &LedgerFixture) -> String {
-    names(&world.ledger.view().posted_page(&PageCall { from: 0, limit: 100 }).by).join(" ")
+fn posted_by(fixture: &LedgerFixture) -> String {
+    names(&fixture.ledger.view().posted_page(&PageCall { from: 0, limit: 100 }).by).join(" ")
 }
 
-fn list(world: &LedgerFixture, by: &Grant, of: ListOf) -> Option<ListPage> {
+fn list(fixture: &LedgerFixture, by: &Grant, of: ListOf) -> Option<ListPage> {
     let list = List { of, newest: false, since: None, until: None, from: None, limit: 100 };
-    match world.ledger.query(&[Operation::List(list)], by) {
+    match fixture.ledger.query(&[Operation::List(list)], by) {
         LedgerQueryResult::Denied => None,
         LedgerQueryResult::Ready(ref found) if let Reply::Listed(listed) = &found[0].reply => Some(listed.clone()),
         other => panic!("{other:?}"),
@@ -94,15 +94,15 @@ fn every_operation_needs_its_role_in_its_ledger_or_for_its_keys() {
     let credit = AccountId(2);
     let pending = TransferId(7);
     let mut before = world();
-    let pend = |id| Operation::Hold(PlaceHold { transfer: move_money(id, 1, 2, 1), timeout: None });
-    assert_eq!(transact(&mut before, &alice(), &transaction(7, &[pend(7)])), COMMITTED);
+    let new_hold = |id| Operation::Hold(PlaceHold { transfer: move_money(id, 1, 2, 1), timeout: None });
+    assert_eq!(transact(&mut before, &alice(), &transaction(7, &[new_hold(7)])), COMMITTED);
     let put = Put { key: own.clone(), value: Value::from(1) };
     let operations = [
         (Reader, Operation::Read(debit)),
         (Reader, Operation::Get(own.clone())),
         (Reader, Operation::Scan(Scan { from: own.clone(), to: None, limit: 1 })),
         (Poster, Operation::Transfer(move_money(8, 1, 2, 1))),
-        (Poster, pend(8)),
+        (Poster, new_hold(8)),
         (Poster, Operation::Capture(CaptureHold { pending, debit, credit, ..CaptureHold::default() })),
         (Poster, Operation::Release(ReleaseHold { pending, debit, credit, ..ReleaseHold::default() })),
         (Poster, Operation::Put(put.clone())),
@@ -127,56 +127,56 @@ fn every_operation_needs_its_role_in_its_ledger_or_for_its_keys() {
             let by = if is_within { user("u", &[role], 1, &[&own]) } else { user("u", &[role], 2, &[&other]) };
             let role = if matches!(role, UserRole::Importer | UserRole::Forcer) { Poster } else { role };
             let is_allowed = if role == Operator { needed == Reader } else { is_within && role >= needed };
-            let mut world = before.clone();
+            let mut fixture = before.clone();
             let expected = if is_allowed { COMMITTED } else { TransferResult::Denied };
-            assert_eq!(transact(&mut world, &by, &asked), expected, "{asked:?} by {by:?}");
-            assert!(is_allowed || world.ledger.view().totals().ids == 1, "a denial is not recorded");
+            assert_eq!(transact(&mut fixture, &by, &asked), expected, "{asked:?} by {by:?}");
+            assert!(is_allowed || fixture.ledger.view().totals().ids == 1, "a denial is not recorded");
         }
     }
 }
 
 #[test]
 fn one_forbidden_operation_denies_the_whole_chain() {
-    let mut world = world();
+    let mut fixture = world();
     let own = Operation::Transfer(Transfer { ledger: 2, ..move_money(1, 101, 102, 5) });
     for other in
         [Operation::Transfer(move_money(2, 1, 2, 5)), Operation::Read(AccountId(1)), Operation::Get(key(0, "a"))]
     {
-        assert_eq!(transact(&mut world, &mallory(), &transaction(9, &[own.clone(), other])), TransferResult::Denied);
+        assert_eq!(transact(&mut fixture, &mallory(), &transaction(9, &[own.clone(), other])), TransferResult::Denied);
     }
-    assert_eq!(transact(&mut world, &mallory(), &transaction(9, &[own])), COMMITTED);
-    assert_eq!((world.balance(102), posted_by(&world).as_str()), (5, "mallory"));
+    assert_eq!(transact(&mut fixture, &mallory(), &transaction(9, &[own])), COMMITTED);
+    assert_eq!((fixture.balance(102), posted_by(&fixture).as_str()), (5, "mallory"));
 }
 
 #[test]
 fn no_user_uses_up_the_ids_of_another_ledger() {
     // An account of ledger 1, one that does not exist yet, and the ids of keys.
     for first in [1, 103, ShardMap::reserved(ShardId(0)).0] {
-        let mut world = world();
+        let mut fixture = world();
         let honest = move_money(5, first, 2, 1);
         let claimed = Transfer { ledger: 2, credit: AccountId(101), ..honest };
         for transfer in [honest, claimed, Transfer { amount: 0, ..claimed }] {
-            assert_eq!(pay(&mut world, &mallory(), transfer), TransferResult::Denied, "{transfer:?}");
+            assert_eq!(pay(&mut fixture, &mallory(), transfer), TransferResult::Denied, "{transfer:?}");
         }
-        assert_eq!(result(&mut world, &mallory(), cancel(honest)), CommandResult::Refused(RefusalReason::Denied));
+        assert_eq!(result(&mut fixture, &mallory(), cancel(honest)), CommandResult::Refused(RefusalReason::Denied));
         let behind_a_read = transaction(5, &[Operation::Read(honest.debit), Operation::Close(AccountId(101))]);
-        assert_eq!(transact(&mut world, &mallory(), &behind_a_read), TransferResult::Denied);
+        assert_eq!(transact(&mut fixture, &mallory(), &behind_a_read), TransferResult::Denied);
         let across = Transfer { credit: AccountId(11), ..claimed };
-        let outputs = world.run_one(sent_by(&mallory(), begin(across, 1, 1)));
+        let outputs = fixture.run_one(sent_by(&mallory(), begin(across, 1, 1)));
         assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Denied { .. })]), "{outputs:?}");
-        assert_eq!(world.ledger.view().totals().ids, 0);
-        assert_eq!(world.ledger.outcome_for(TxnId::from(&honest), None, &mallory()), Err(RefusalReason::Denied));
+        assert_eq!(fixture.ledger.view().totals().ids, 0);
+        assert_eq!(fixture.ledger.outcome_for(TxnId::from(&honest), None, &mallory()), Err(RefusalReason::Denied));
     }
 }
 
 #[test]
 fn a_retry_after_the_loss_of_a_right_is_denied_and_never_called_rejected() {
-    let mut world = world();
+    let mut fixture = world();
     let transfer = move_money(5, 1, 2, 1);
     let demoted = user("alice", &[Poster], 2, &[]);
-    let results = [&demoted, &alice(), &demoted, &alice()].map(|by| pay(&mut world, by, transfer));
+    let results = [&demoted, &alice(), &demoted, &alice()].map(|by| pay(&mut fixture, by, transfer));
     assert_eq!(results, [TransferResult::Denied, COMMITTED, TransferResult::Denied, COMMITTED]);
-    assert_eq!(world.balance(2), 11);
+    assert_eq!(fixture.balance(2), 11);
 }
 
 #[test]
@@ -211,13 +211,13 @@ fn max_amount_bounds_every_transfer_hold_and_capture() {
     }
 
     // The capture would wait for a hold in doubt, whose amount is not known yet.
-    let mut world = world();
+    let mut fixture = world();
     let across = move_money(7, 1, 11, 4);
     let Command::Begin(begun) = begin(across, 1, 1) else { panic!("no begin") };
     let action = Action::from(transaction(7, &[hold(7, 11, 4)])).into();
-    assert_eq!(votes(&world.run_one(Command::Begin(Begin { action, ..begun }))), [VoteKind::Yes]);
+    assert_eq!(votes(&fixture.run_one(Command::Begin(Begin { action, ..begun }))), [VoteKind::Yes]);
     let by = alice().with_max_amount(Some(3));
-    assert_eq!(transact(&mut world, &by, &transaction(9, &[capture(None)])), TransferResult::Retry);
+    assert_eq!(transact(&mut fixture, &by, &transaction(9, &[capture(None)])), TransferResult::Retry);
 }
 
 #[test]
@@ -239,20 +239,20 @@ fn each_transfer_of_a_bundle_has_its_own_user() {
         (0..).zip([alice(), mallory(), user("bob", &[Poster], 1, &[]), alice()]).all(|(at, grant)| by.set(at, &grant))
     );
     let id = BundleId { home: G1, target: G2, ballot: attempt(1).ballot, number: 1 };
-    for mut world in [LedgerFixture::new(G1), LedgerFixture::new(G2)] {
+    for mut fixture in [LedgerFixture::new(G1), LedgerFixture::new(G2)] {
         let outputs =
-            world.run_one(Command::Bundle(Bundle { id, count: 4, body: to_vec(&all[..]).into(), by: by.clone() }));
+            fixture.run_one(Command::Bundle(Bundle { id, count: 4, body: to_vec(&all[..]).into(), by: by.clone() }));
         let [ApplyOutput::Txn(TxnOutput::BundleVoted(vote))] = &outputs[..] else { panic!("{outputs:?}") };
         assert_eq!(vote.refused, [(1, BundleRefusal::Denied)]);
         let refused = vec![(1, Verdict::Abort)];
-        world.run_one(Command::BundleEnd(BundleEnd {
+        fixture.run_one(Command::BundleEnd(BundleEnd {
             id,
             count: 4,
             at: Some(Date(0).into()),
             refused,
             body: Bytes::new(),
         }));
-        assert_eq!((posted_by(&world).as_str(), world.ledger.view().totals().ids), ("alice bob alice", 3));
+        assert_eq!((posted_by(&fixture).as_str(), fixture.ledger.view().totals().ids), ("alice bob alice", 3));
     }
     let more = (4..).take_while(|at| by.set(*at, &user("u", &[Poster], *at, &[]))).count();
     assert_eq!(3 + more, 64, "the grants of a bundle are limited");
@@ -260,30 +260,30 @@ fn each_transfer_of_a_bundle_has_its_own_user() {
 
 #[test]
 fn a_transfer_that_waited_keeps_its_user() {
-    let mut world = world();
+    let mut fixture = world();
     let across = move_money(1, 1, 11, 8);
-    world.run_one(sent_by(&user("bob", &[Poster], 1, &[]), begin(across, 1, 1)));
-    world.run_one(sent_by(&alice(), transfers(&[move_money(2, 1, 2, 8)])));
-    assert_eq!(posted_by(&world), "");
-    world.run_one(sent_by(&user("carol", &[Poster], 1, &[]), cancel(across)));
-    assert_eq!(posted_by(&world), "alice");
-    assert_eq!(names(&world.ledger.view().outcomes_page(&[TxnId::from(&across)]).by), ["carol"]);
+    fixture.run_one(sent_by(&user("bob", &[Poster], 1, &[]), begin(across, 1, 1)));
+    fixture.run_one(sent_by(&alice(), transfers(&[move_money(2, 1, 2, 8)])));
+    assert_eq!(posted_by(&fixture), "");
+    fixture.run_one(sent_by(&user("carol", &[Poster], 1, &[]), cancel(across)));
+    assert_eq!(posted_by(&fixture), "alice");
+    assert_eq!(names(&fixture.ledger.view().outcomes_page(&[TxnId::from(&across)]).by), ["carol"]);
 }
 
 #[test]
 fn lists_show_only_the_own_ledgers_and_only_operators_see_users() {
-    let mut world = world();
-    pay(&mut world, &alice(), move_money(5, 1, 2, 1));
-    pay(&mut world, &alice(), move_money(5, 3, 2, 99));
-    pay(&mut world, &mallory(), Transfer { ledger: 2, ..move_money(5, 101, 102, 1) });
+    let mut fixture = world();
+    pay(&mut fixture, &alice(), move_money(5, 1, 2, 1));
+    pay(&mut fixture, &alice(), move_money(5, 3, 2, 99));
+    pay(&mut fixture, &mallory(), Transfer { ledger: 2, ..move_money(5, 101, 102, 1) });
     for of in [ListOf::Account, ListOf::Pending, ListOf::Balances] {
-        assert_eq!(list(&world, &mallory(), of(AccountId(1))), None);
+        assert_eq!(list(&fixture, &mallory(), of(AccountId(1))), None);
     }
     let operator = user("ops", &[Operator], 9, &[]);
-    let rows = |of| [&alice(), &mallory(), &operator].map(|by| list(&world, by, of).unwrap().rows.len());
+    let rows = |of| [&alice(), &mallory(), &operator].map(|by| list(&fixture, by, of).unwrap().rows.len());
     assert_eq!((rows(ListOf::Code(1)), rows(ListOf::Id(TransferId(5)))), ([1, 1, 2], [2, 1, 3]));
-    assert_eq!(list(&world, &alice(), ListOf::Code(1)).unwrap().by, []);
-    assert_eq!(names(&list(&world, &operator, ListOf::Code(1)).unwrap().by), ["alice", "mallory"]);
+    assert_eq!(list(&fixture, &alice(), ListOf::Code(1)).unwrap().by, []);
+    assert_eq!(names(&list(&fixture, &operator, ListOf::Code(1)).unwrap().by), ["alice", "mallory"]);
 }
 
 #[test]
@@ -299,14 +299,14 @@ fn a_shard_brings_the_names_of_its_users_along() {
 
 #[test]
 fn a_session_belongs_to_the_user_who_registered_it() {
-    let mut world = world();
-    let CommandResult::Registered(session) = result(&mut world, &alice(), register(1)) else { panic!("no session") };
+    let mut fixture = world();
+    let CommandResult::Registered(session) = result(&mut fixture, &alice(), register(1)) else { panic!("no session") };
     for sequence in [1, u64::MAX] {
-        let stolen = result(&mut world, &mallory(), create(session, sequence, &[account(104, 2)]));
+        let stolen = result(&mut fixture, &mallory(), create(session, sequence, &[account(104, 2)]));
         assert_eq!(stolen, CommandResult::Refused(RefusalReason::UnknownSession));
     }
     let created =
-        result(&mut world, &alice(), create(session, 1, &[account(103, 1), account(104, 2), account(101, 1)]));
+        result(&mut fixture, &alice(), create(session, 1, &[account(103, 1), account(104, 2), account(101, 1)]));
     assert_eq!(
         created,
         CommandResult::Created(vec![CreateResult::Created, CreateResult::Denied, CreateResult::Denied])
@@ -315,18 +315,18 @@ fn a_session_belongs_to_the_user_who_registered_it() {
 
 #[test]
 fn a_user_gets_only_its_share_of_the_sessions() {
-    let mut world = LedgerFixture::with(G1, LedgerLimits { sessions: 16, ..LedgerLimits::default() });
-    let fill = |world: &mut LedgerFixture, by: Grant| {
-        (0..).take_while(|id| matches!(result(world, &by, register(*id)), CommandResult::Registered(_))).count()
+    let mut fixture = LedgerFixture::with(G1, LedgerLimits { sessions: 16, ..LedgerLimits::default() });
+    let fill = |fixture: &mut LedgerFixture, by: Grant| {
+        (0..).take_while(|id| matches!(result(fixture, &by, register(*id)), CommandResult::Registered(_))).count()
     };
-    assert_eq!((fill(&mut world, mallory()), fill(&mut world, alice())), (8, 3));
-    world.time += 2 * LedgerLimits::default().session_lifetime.0;
-    assert_eq!(fill(&mut world, mallory()), 8, "expired sessions no longer count");
+    assert_eq!((fill(&mut fixture, mallory()), fill(&mut fixture, alice())), (8, 3));
+    fixture.time += 2 * LedgerLimits::default().session_lifetime.0;
+    assert_eq!(fill(&mut fixture, mallory()), 8, "expired sessions no longer count");
 }
 
 #[test]
 fn a_prepare_that_waited_holds_the_account_that_was_created_meanwhile() {
-    let mut world = world();
+    let mut fixture = world();
     let create = Operation::Create(account(103, 2));
     let other_group = Operation::Close(AccountId(11));
     let credit = |id, debit, amount| Transfer { ledger: 2, ..move_money(id, debit, 103, amount) };
@@ -334,12 +334,12 @@ fn a_prepare_that_waited_holds_the_account_that_was_created_meanwhile() {
     let older = CrossGroupTxn::new(transaction(2, &[create, Operation::Transfer(credit(0, 101, 5)), other_group]), 1);
     let commit =
         |over: &CrossGroupTxn, operations| over.decide(Verdict::Commit, vec![Reply::Done(Nothing {}); operations]);
-    assert_eq!(votes(&world.run_one(younger.begin())), [VoteKind::Yes]);
-    assert_eq!(votes(&world.run_one(older.begin())), []);
-    assert_eq!(votes(&world.run_one(commit(&younger, 2))), [VoteKind::Yes]);
-    world.run_one(transfers(&[credit(3, 102, u128::MAX)]));
-    world.run_one(commit(&older, 3));
-    assert_eq!(world.balance(103), 5, "the credit that would overflow has waited, and is rejected");
+    assert_eq!(votes(&fixture.run_one(younger.begin())), [VoteKind::Yes]);
+    assert_eq!(votes(&fixture.run_one(older.begin())), []);
+    assert_eq!(votes(&fixture.run_one(commit(&younger, 2))), [VoteKind::Yes]);
+    fixture.run_one(transfers(&[credit(3, 102, u128::MAX)]));
+    fixture.run_one(commit(&older, 3));
+    assert_eq!(fixture.balance(103), 5, "the credit that would overflow has waited, and is rejected");
 }
 
 #[test]
@@ -347,18 +347,18 @@ fn the_reads_of_a_reader_displace_no_stored_replies() {
     let over = CrossGroupTxn::new(transaction(1, &[1, 11].map(|id| Operation::Read(AccountId(id)))), 1);
     let replies = over.prepare_both(&mut world(), &mut LedgerFixture::new(G2));
     for (by, is_kept) in [(Grant::UNRESTRICTED, true), (user("reader", &[Reader], 1, &[]), false)] {
-        let mut world = world();
-        world.run_one(sent_by(&by, over.begin()));
-        assert_eq!(decided(&world.run_one(over.decide(Verdict::Commit, replies.clone()))), Some(Verdict::Commit));
-        assert_eq!(world.ledger.replies.get(over.txn).is_some(), is_kept);
+        let mut fixture = world();
+        fixture.run_one(sent_by(&by, over.begin()));
+        assert_eq!(decided(&fixture.run_one(over.decide(Verdict::Commit, replies.clone()))), Some(Verdict::Commit));
+        assert_eq!(fixture.ledger.replies.get(over.txn).is_some(), is_kept);
     }
 }
 
 /// Every page that mallory gets for a list, for each small budget and limit.
-fn pages_of_mallory(world: &LedgerFixture, of: ListOf) -> Vec<(usize, bool)> {
+fn pages_of_mallory(fixture: &LedgerFixture, of: ListOf) -> Vec<(usize, bool)> {
     let page = |(limit, looks): (u32, usize)| {
         let list = List { of, newest: false, since: None, until: None, from: None, limit };
-        let page = world.ledger.view().list(&list, &mallory(), &mut looks.clone()).unwrap();
+        let page = fixture.ledger.view().list(&list, &mallory(), &mut looks.clone()).unwrap();
         (page.rows.len(), page.next.is_some())
     };
     (0..3).flat_map(|limit| (0..8).map(move |looks| (limit, looks))).map(page).collect()
@@ -375,13 +375,13 @@ fn no_cursor_depends_on_the_transfers_of_other_ledgers() {
     };
     // Mallory has one transfer with the mark and the id 7. Alice has used them, too, or others.
     let [with, without] = [7, 8].map(|mark| {
-        let mut world = world();
+        let mut fixture = world();
         let own = Transfer { debit: AccountId(101), credit: AccountId(102), ledger: 2, ..marked(7, 7) };
-        pay(&mut world, &alice(), marked(mark.into(), mark));
-        pay(&mut world, &mallory(), own);
-        pay(&mut world, &alice(), marked(9, mark));
-        pay(&mut world, &alice(), Transfer { debit: AccountId(3), amount: 99, ..marked(mark.into(), mark) });
-        world
+        pay(&mut fixture, &alice(), marked(mark.into(), mark));
+        pay(&mut fixture, &mallory(), own);
+        pay(&mut fixture, &alice(), marked(9, mark));
+        pay(&mut fixture, &alice(), Transfer { debit: AccountId(3), amount: 99, ..marked(mark.into(), mark) });
+        fixture
     });
     let filter =
         |ledger| ListOf::Matching(ListFilter { ledger, code: Some(7), user_data_32: 7, ..ListFilter::default() });
@@ -411,25 +411,25 @@ fn no_list_waits_for_the_transfers_of_other_ledgers() {
 #[test]
 fn no_vote_depends_on_the_pending_transfers_of_other_ledgers() {
     // Alice's hold from 11, in g2, to 103, in the shard of mallory's account.
-    let mut world = world();
-    world.create(&[account(103, 1)]);
+    let mut fixture = world();
+    fixture.create(&[account(103, 1)]);
     let debit = AccountId(11);
     let credit = AccountId(101);
-    let pend = |transfer| Operation::Hold(PlaceHold { transfer, timeout: None });
+    let new_hold = |transfer| Operation::Hold(PlaceHold { transfer, timeout: None });
     let hold =
-        CrossGroupTxn::new(transaction(1, &[Operation::Close(AccountId(1)), pend(move_money(50, 11, 103, 5))]), 1);
-    assert_eq!(votes(&world.run_one(hold.begin())), [VoteKind::Yes]);
-    world.run_one(hold.decide(Verdict::Commit, vec![Reply::Done(Nothing {}); 2]));
+        CrossGroupTxn::new(transaction(1, &[Operation::Close(AccountId(1)), new_hold(move_money(50, 11, 103, 5))]), 1);
+    assert_eq!(votes(&fixture.run_one(hold.begin())), [VoteKind::Yes]);
+    fixture.run_one(hold.decide(Verdict::Commit, vec![Reply::Done(Nothing {}); 2]));
     let probes = |id| {
         let pending = TransferId(id);
         let probes = [
             Operation::Release(ReleaseHold { pending, debit, credit, ..ReleaseHold::default() }),
             Operation::Capture(CaptureHold { pending, debit, credit, ..CaptureHold::default() }),
-            pend(Transfer { ledger: 2, ..move_money(id, 11, 101, 1) }),
+            new_hold(Transfer { ledger: 2, ..move_money(id, 11, 101, 1) }),
         ];
         probes.map(|probe| {
             let asked = CrossGroupTxn::new(transaction(2, &[Operation::Read(credit), probe]), 2);
-            votes(&world.clone().run_one(sent_by(&mallory(), asked.begin())))
+            votes(&fixture.clone().run_one(sent_by(&mallory(), asked.begin())))
         })
     };
     assert_eq!(probes(50), probes(51));
@@ -444,14 +444,14 @@ fn rights_to_a_ledger_alone_govern_its_keys() {
     let with_all_keys = |role, ledger| Grant::new("a".parse().unwrap(), &[role], Some(vec![ledger]), None).unwrap();
     let users = [user("b", &[Manager], ledger, &[]), with_all_keys(Poster, ledger), with_all_keys(Manager, 2)];
     let put = Operation::Put(Put { key: key_of(ledger), value: Value::from(1) });
-    let mut world = LedgerFixture::new(G1);
-    world.create(&[account(101, ledger), account(102, 2)]);
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.create(&[account(101, ledger), account(102, 2)]);
     for (index, by) in users.iter().enumerate() {
         // Its id belongs to an account of the user.
         let own = Operation::Read(AccountId(if index < 2 { 101 } else { 102 }));
-        let result = transact(&mut world, by, &transaction(1 + index as u128, &[own, put.clone()]));
+        let result = transact(&mut fixture, by, &transaction(1 + index as u128, &[own, put.clone()]));
         assert_eq!(result, if index == 0 { COMMITTED } else { TransferResult::Denied }, "{by:?}");
-        let read = world.ledger.query(&[Operation::Get(key_of(ledger))], by);
+        let read = fixture.ledger.query(&[Operation::Get(key_of(ledger))], by);
         assert_eq!(matches!(read, LedgerQueryResult::Denied), index == 2);
     }
 }

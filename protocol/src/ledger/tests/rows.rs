@@ -41,34 +41,34 @@ fn with_parts(group: GroupId, parts: usize) -> LedgerFixture {
     LedgerFixture::bootstrap(FORMAT, ledger)
 }
 
-fn replies(world: &LedgerFixture, reads: &[Operation], by: &Grant) -> Vec<Reply> {
-    match world.ledger.query(reads, by) {
+fn replies(fixture: &LedgerFixture, reads: &[Operation], by: &Grant) -> Vec<Reply> {
+    match fixture.ledger.query(reads, by) {
         LedgerQueryResult::Ready(found) => found.into_iter().map(|found| found.reply).collect(),
         other => panic!("{other:?}"),
     }
 }
 
-fn reply(world: &LedgerFixture, read: Operation) -> Reply {
-    replies(world, &[read], &Grant::UNRESTRICTED).remove(0)
+fn reply(fixture: &LedgerFixture, read: Operation) -> Reply {
+    replies(fixture, &[read], &Grant::UNRESTRICTED).remove(0)
 }
 
-fn hold(world: &LedgerFixture, id: u128, debit: u128) -> Option<PendingTransfer> {
-    let Reply::Hold(hold) = reply(world, Operation::ReadHold(txn(id, debit))) else { panic!("no hold") };
+fn hold(fixture: &LedgerFixture, id: u128, debit: u128) -> Option<PendingTransfer> {
+    let Reply::Hold(hold) = reply(fixture, Operation::ReadHold(txn(id, debit))) else { panic!("no hold") };
     hold.map(|hold| *hold)
 }
 
-fn record(world: &LedgerFixture, transaction: &Transaction) -> Option<Record> {
-    match reply(world, Operation::Record(transaction.txn(&map()))) {
+fn record(fixture: &LedgerFixture, transaction: &Transaction) -> Option<Record> {
+    match reply(fixture, Operation::Record(transaction.txn(&map()))) {
         Reply::Record(RecordReply::Found(record, _)) => Some(*record),
         _ => None,
     }
 }
 
 /// All pages of a list, each read with a budget.
-pub(super) fn pages(world: &LedgerFixture, mut list: List, by: &Grant, looks: usize) -> Vec<ListedRows> {
+pub(super) fn pages(fixture: &LedgerFixture, mut list: List, by: &Grant, looks: usize) -> Vec<ListedRows> {
     let mut pages = Vec::new();
     loop {
-        let page = world.ledger.view().list(&list, by, &mut looks.clone()).expect("a cursor of its own");
+        let page = fixture.ledger.view().list(&list, by, &mut looks.clone()).expect("a cursor of its own");
         assert!(page.next.is_none() || page.next != list.from, "a page goes on");
         pages.push(page.rows);
         list.from = page.next;
@@ -78,43 +78,43 @@ pub(super) fn pages(world: &LedgerFixture, mut list: List, by: &Grant, looks: us
     }
 }
 
-fn holds(world: &LedgerFixture, list: List, by: &Grant) -> Vec<(u128, PendingState)> {
+fn holds(fixture: &LedgerFixture, list: List, by: &Grant) -> Vec<(u128, PendingState)> {
     let rows = |page| if let ListedRows::Pending(rows) = page { rows } else { panic!("{page:?}") };
-    pages(world, list, by, SEARCH_BUDGET)
+    pages(fixture, list, by, SEARCH_BUDGET)
         .into_iter()
         .flat_map(rows)
         .map(|hold| (hold.transfer.id.0, hold.state))
         .collect()
 }
 
-fn open_rows(world: &LedgerFixture) -> u64 {
-    world.ledger.shards.own().pending().map(|rows| rows.len()).sum()
+fn open_rows(fixture: &LedgerFixture) -> u64 {
+    fixture.ledger.shards.own().pending().map(|rows| rows.len()).sum()
 }
 
-fn result(world: &mut LedgerFixture, transaction: &Transaction) -> TransferResult {
-    run(world, transaction).result
+fn result(fixture: &mut LedgerFixture, transaction: &Transaction) -> TransferResult {
+    run(fixture, transaction).result
 }
 
 #[test]
 fn every_change_of_an_account_or_hold_has_one_row_with_its_transaction() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let new = NewAccount::new(AccountId(101), 1);
-    world.create(&[new]);
+    fixture.create(&[new]);
     let close = Operation::Close(new.id);
     let open = Operation::Open(new.id);
-    world.committed(&of(1, &[Operation::Create(new)]));
+    fixture.committed(&of(1, &[Operation::Create(new)]));
     for (id, switch) in (2..).zip([&close, &close, &open, &open]) {
-        world.committed(&of(id, std::slice::from_ref(switch)));
+        fixture.committed(&of(id, std::slice::from_ref(switch)));
     }
     for transaction in
         [create_hold(6, 1, 101, 4, None), capture_hold(7, (6, 1, 101), Some(3)), create_hold(8, 1, 2, 1, Span(5))]
     {
-        world.committed(&transaction);
+        fixture.committed(&transaction);
     }
-    assert_eq!(result(&mut world, &create_hold(9, 1, 2, 99, None)), rejected(Reason::ExceedsCredits));
-    world.time = 5;
-    world.run([]);
-    let rows: Vec<_> = world.ledger.history.transitions().rows(0..u64::MAX).map(|(_, row)| row).collect();
+    assert_eq!(result(&mut fixture, &create_hold(9, 1, 2, 99, None)), rejected(Reason::ExceedsCredits));
+    fixture.time = 5;
+    fixture.run([]);
+    let rows: Vec<_> = fixture.ledger.history.transitions().rows(0..u64::MAX).map(|(_, row)| row).collect();
     let shown = rows.iter().map(|row| match &row.transition {
         Transition::Created((created, None)) if *created == new => "created".to_owned(),
         Transition::Switched(switch) => format!("closed: {}", switch.is_closed),
@@ -124,7 +124,7 @@ fn every_change_of_an_account_or_hold_has_one_row_with_its_transaction() {
     assert!(shown.eq(["created", "closed: true", "closed: false", "pending 0", "posted 3", "pending 0", "expired 0"]));
     assert!(rows.iter().map(|row| row.stamp.txn.id.0).take(6).eq([0, 2, 4, 6, 7, 8]));
     assert!(rows.is_sorted_by(|one, next| one.stamp.timestamp < next.stamp.timestamp));
-    let ends = [6, 8].map(|id| hold(&world, id, 1).map(|hold| (hold.begun_by, hold.ended_by)));
+    let ends = [6, 8].map(|id| hold(&fixture, id, 1).map(|hold| (hold.begun_by, hold.ended_by)));
     assert_eq!(ends, [Some((txn(6, 1), Some(txn(7, 1)))), Some((txn(8, 1), None))]);
 }
 
@@ -210,7 +210,7 @@ fn holds_are_listed_by_account_by_state_and_by_user_data() {
     let everybody = Grant::UNRESTRICTED;
     let open = List { of: ListOf::Open(AccountId(1)), limit: 2, ..ALL };
     let ids =
-        |world: &LedgerFixture, list| holds(world, list, &everybody).iter().map(|hold| hold.0).collect::<Vec<_>>();
+        |fixture: &LedgerFixture, list| holds(fixture, list, &everybody).iter().map(|hold| hold.0).collect::<Vec<_>>();
     assert_eq!(ids(&g1, open.clone()), [6, 4, 3, 2, 1]);
     assert_eq!(
         ids(&g1, List { newest: true, since: Some(Date(30)), until: Some(Date(60)), ..open.clone() }),
@@ -271,21 +271,21 @@ fn a_record_arrives_at_a_group_that_knows_the_name_as_a_participant() {
 
 #[test]
 fn a_query_leaves_the_rows_beyond_its_budget_for_later() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let large = with_note(0, RECORD_LIMIT - 200, &[]);
-    run(&mut world, &large);
-    let found = replies(&world, &vec![Operation::Record(large.txn(&map())); 1024], &Grant::UNRESTRICTED);
+    run(&mut fixture, &large);
+    let found = replies(&fixture, &vec![Operation::Record(large.txn(&map())); 1024], &Grant::UNRESTRICTED);
     let answered = found.iter().take_while(|reply| matches!(reply, Reply::Record(RecordReply::Found(..)))).count();
     assert!((1..8).contains(&answered), "{answered} records");
     assert!(found[answered..].iter().all(|reply| *reply == Reply::Later(Nothing {})));
     // Pages count, too. A file needs several, or its only one stays in memory.
-    let mut world = with_parts(G1, 4);
+    let mut fixture = with_parts(G1, 4);
     for id in 1..=400 {
-        world.run([command(&create_hold(id, 1, 2, 1, None)), command(&release_hold(1000 + id, (id, 1, 2)))]);
+        fixture.run([command(&create_hold(id, 1, 2, 1, None)), command(&release_hold(1000 + id, (id, 1, 2)))]);
     }
-    world.run_tasks();
+    fixture.run_tasks();
     let reads: Vec<_> = (0..1024).map(|at| Operation::ReadHold(txn(1 + at * 67 % 400, 1))).collect();
-    let found = replies(&world, &reads, &Grant::UNRESTRICTED);
+    let found = replies(&fixture, &reads, &Grant::UNRESTRICTED);
     assert!(matches!(found[0], Reply::Hold(Some(_))) && found[1023] == Reply::Later(Nothing {}));
 }
 
@@ -297,7 +297,7 @@ fn an_id_within_a_transaction_leads_to_its_transfer_and_transaction() {
     g1.committed(&of(5, &[pay(3, 4, 1), Operation::Transfer(slot), pay(4, 3, 1)]));
     g1.transfer(alone);
     g1.run_one(cancel(move_money(9, 1, 2, 1)));
-    let read = |world: &LedgerFixture, id, first| match reply(world, Operation::Outcome(txn(id, first))) {
+    let read = |fixture: &LedgerFixture, id, first| match reply(fixture, Operation::Outcome(txn(id, first))) {
         Reply::Recorded(found) => found.map(|row: Box<IdRecord>| (row.outcome, row.transfer, row.transaction)),
         other => panic!("{other:?}"),
     };
@@ -331,20 +331,20 @@ fn labelled(ledger: u32, count: usize) -> Vec<(NewAccount, Label)> {
     (0..).zip(names).map(new).collect()
 }
 
-fn create_labelled(world: &mut LedgerFixture, accounts: &[(NewAccount, Label)]) {
+fn create_labelled(fixture: &mut LedgerFixture, accounts: &[(NewAccount, Label)]) {
     let creations: Vec<_> = accounts.iter().map(|(new, _)| Operation::Create(*new)).collect();
     let labels = accounts.iter().map(|(_, label)| label.clone()).collect();
-    world.committed(&Transaction { labels, ..Transaction::new(TransferId(1), Vec::new(), creations) });
+    fixture.committed(&Transaction { labels, ..Transaction::new(TransferId(1), Vec::new(), creations) });
 }
 
 fn accounts(
-    world: &LedgerFixture,
+    fixture: &LedgerFixture,
     of: (u32, Option<u16>),
     limit: u32,
     looks: usize,
 ) -> Vec<(AccountId, Option<Label>)> {
     let rows = |page| if let ListedRows::Accounts(rows) = page { rows } else { panic!("{page:?}") };
-    let pages = pages(world, List { of: ListOf::Accounts(of), limit, ..ALL }, &reader(of.0), looks);
+    let pages = pages(fixture, List { of: ListOf::Accounts(of), limit, ..ALL }, &reader(of.0), looks);
     assert!(pages.iter().all(|page| page.len() <= limit as usize));
     pages.into_iter().flat_map(rows).map(|(account, label)| (account.id, label)).collect()
 }
@@ -388,23 +388,23 @@ fn accounts_are_listed_by_ledger_and_code_with_their_labels_wherever_they_are() 
 
 #[test]
 fn each_ledger_is_listed_once_to_its_readers_and_its_definition_is_no_account() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let define = |number| LedgerDefinition { name: format!("L{number}").parse().unwrap(), number, scale: 2 };
     let is_here =
         |definition: &LedgerDefinition| definition.accounts().iter().all(|new| map().owner_of(new.id) == Some(G1));
     let all: Vec<_> = (2..).map(define).filter(is_here).take(3).collect();
     for defined in all.iter() {
-        drop(world.committed(&Transaction::define(TransferId(1), defined.clone())));
+        drop(fixture.committed(&Transaction::define(TransferId(1), defined.clone())));
     }
     let ledgers = |by: &Grant| {
         let rows = |page| if let ListedRows::Ledgers(rows) = page { rows } else { panic!("{page:?}") };
-        pages(&world, List { of: ListOf::Ledgers(Nothing {}), limit: 2, ..ALL }, by, SEARCH_BUDGET)
+        pages(&fixture, List { of: ListOf::Ledgers(Nothing {}), limit: 2, ..ALL }, by, SEARCH_BUDGET)
             .into_iter()
             .flat_map(rows)
     };
     assert!(ledgers(&Grant::UNRESTRICTED).eq(all.clone()) && ledgers(&reader(all[1].number)).eq([all[1].clone()]));
-    assert_eq!([None, Some(0)].map(|code| accounts(&world, (all[0].number, code), 9, SEARCH_BUDGET)), [[], []]);
-    let label = reply(&world, Operation::Label(all[0].name.account()));
+    assert_eq!([None, Some(0)].map(|code| accounts(&fixture, (all[0].number, code), 9, SEARCH_BUDGET)), [[], []]);
+    let label = reply(&fixture, Operation::Label(all[0].name.account()));
     assert_eq!(label, Reply::Label(Some(Label::Ledger(all[0].clone()))));
 }
 
@@ -414,17 +414,17 @@ fn postings_are_packed_where_most_belong_to_transactions_and_the_ids_of_raw_tran
     const WITHIN: [u128; 6] = [0, 8, 56, 64, 0, 0];
     let is_within = |row: u128| row % 64 < WITHIN[row as usize / 64];
     let raw = |row: u128| move_money(1 + row, 1 + row % 2, 2 - row % 2, 1);
-    let mut world = small(G1);
+    let mut fixture = small(G1);
     let rows = 0..5 * 64 + 1;
     for row in rows.clone() {
         if is_within(row) {
-            world.committed(&of(1 + row, &[pay(1 + row % 2, 2 - row % 2, 1)]));
+            fixture.committed(&of(1 + row, &[pay(1 + row % 2, 2 - row % 2, 1)]));
         } else {
-            assert_eq!(world.transfer(raw(row)), Some(COMMITTED));
+            assert_eq!(fixture.transfer(raw(row)), Some(COMMITTED));
         }
     }
-    world.run_tasks();
-    let log = world.ledger.history.posted();
+    fixture.run_tasks();
+    let log = fixture.ledger.history.posted();
     let packed = |is_wanted: fn(FileContent) -> bool| -> Vec<bool> {
         log.layout().iter().filter(|file| is_wanted(file.part)).map(|file| file.is_compressed).collect()
     };

@@ -12,35 +12,36 @@ fn account(id: u128, ledger: u32, flags: Flags) -> NewAccount {
 
 #[test]
 fn a_group_opens_with_its_own_accounts_in_double_entry() {
-    let world = LedgerFixture::new(G1);
-    let totals = world.ledger.view().totals();
+    let fixture = LedgerFixture::new(G1);
+    let totals = fixture.ledger.view().totals();
     assert_eq!(totals.accounts, 12);
     assert_eq!((totals.ledgers[0].debits, totals.ledgers[0].credits), (100, 100));
-    assert_eq!(world.balance(1), 10);
-    let page = world.ledger.view().accounts_page(&AccountsCall { from: 0, limit: 100, changed: false, reserved: true });
+    assert_eq!(fixture.balance(1), 10);
+    let page =
+        fixture.ledger.view().accounts_page(&AccountsCall { from: 0, limit: 100, changed: false, reserved: true });
     let owed: Vec<u128> =
         page.accounts.iter().map(|account| account.debits_posted).filter(|debits| *debits > 0).collect();
     assert_eq!(owed, [100]);
-    assert_eq!(world.ledger.view().read(AccountId(11)), AccountReadResult::Moved);
-    assert_eq!(world.ledger.view().read(AccountId(30)), AccountReadResult::Ready(None));
+    assert_eq!(fixture.ledger.view().read(AccountId(11)), AccountReadResult::Moved);
+    assert_eq!(fixture.ledger.view().read(AccountId(30)), AccountReadResult::Ready(None));
 }
 
 #[test]
 fn a_transfer_moves_money_once() {
-    let mut world = LedgerFixture::new(G1);
-    assert_eq!(world.transfer(move_money(1, 1, 2, 4)), Some(COMMITTED));
-    let again = world.run_one(transfers(&[move_money(1, 1, 2, 4)]));
+    let mut fixture = LedgerFixture::new(G1);
+    assert_eq!(fixture.transfer(move_money(1, 1, 2, 4)), Some(COMMITTED));
+    let again = fixture.run_one(transfers(&[move_money(1, 1, 2, 4)]));
     let (items, waiting) = transfers_done(&again[0]).expect("a batch is answered");
     assert_eq!((items.len(), waiting), (1, 0));
     assert_eq!((items[0].result, items[0].replayed), (COMMITTED, true));
-    assert_eq!((world.balance(1), world.balance(2)), (6, 14));
-    assert_eq!(world.ledger.view().totals().posted, 1);
+    assert_eq!((fixture.balance(1), fixture.balance(2)), (6, 14));
+    assert_eq!(fixture.ledger.view().totals().posted, 1);
 }
 
 #[test]
 fn each_rule_rejects_and_is_recorded() {
-    let mut world = LedgerFixture::new(G1);
-    world.create(&[account(101, 2, Flags::NONE), account(102, 1, Flags::CLOSED)]);
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.create(&[account(101, 2, Flags::NONE), account(102, 1, Flags::CLOSED)]);
     let all = [
         (move_money(1, 1, 2, 0), Reason::ZeroAmount),
         (move_money(2, 1, 1, 1), Reason::SameAccount),
@@ -56,34 +57,34 @@ fn each_rule_rejects_and_is_recorded() {
         (move_money(12, 1, 2, 11), Reason::ExceedsCredits),
     ];
     for (transfer, reason) in all {
-        assert_eq!(world.transfer(transfer), Some(rejected(reason)), "{transfer:?}");
-        assert_eq!(world.ledger.view().outcome(TxnId::from(&transfer)), Some(Outcome::Rejected(reason)));
+        assert_eq!(fixture.transfer(transfer), Some(rejected(reason)), "{transfer:?}");
+        assert_eq!(fixture.ledger.view().outcome(TxnId::from(&transfer)), Some(Outcome::Rejected(reason)));
     }
-    let totals = world.ledger.view().totals();
+    let totals = fixture.ledger.view().totals();
     assert_eq!((totals.posted, totals.ids), (0, all.len() as u64));
 }
 
 #[test]
 fn two_payments_with_the_id_0_are_not_taken_for_one() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     for amount in [1, 1, 2] {
-        assert_eq!(world.transfer(move_money(0, 1, 2, amount)), Some(rejected(Reason::ZeroId)));
+        assert_eq!(fixture.transfer(move_money(0, 1, 2, amount)), Some(rejected(Reason::ZeroId)));
     }
     let transaction =
         |id| Transaction::new(TransferId(id), Vec::new(), vec![Operation::Transfer(move_money(0, 1, 2, 3))]);
-    assert_eq!(world.transact(&transaction(0)).map(|done| done.result), Some(rejected(Reason::ZeroId)));
-    assert_eq!(world.ledger.view().totals().ids, 0, "it is no outcome of the id");
-    assert_eq!(world.transact(&transaction(1)).map(|done| done.result), Some(COMMITTED), "in it the id is derived");
-    assert_eq!((world.balance(1), world.balance(2)), (7, 13));
+    assert_eq!(fixture.transact(&transaction(0)).map(|done| done.result), Some(rejected(Reason::ZeroId)));
+    assert_eq!(fixture.ledger.view().totals().ids, 0, "it is no outcome of the id");
+    assert_eq!(fixture.transact(&transaction(1)).map(|done| done.result), Some(COMMITTED), "in it the id is derived");
+    assert_eq!((fixture.balance(1), fixture.balance(2)), (7, 13));
 }
 
 #[test]
 fn the_checks_have_an_order() {
-    let mut world = LedgerFixture::new(G1);
-    assert_eq!(world.transfer(move_money(1, 1, 1, 0)), Some(rejected(Reason::ZeroAmount)));
-    assert_eq!(world.transfer(move_money(2, 77, 77, 1)), Some(rejected(Reason::SameAccount)));
+    let mut fixture = LedgerFixture::new(G1);
+    assert_eq!(fixture.transfer(move_money(1, 1, 1, 0)), Some(rejected(Reason::ZeroAmount)));
+    assert_eq!(fixture.transfer(move_money(2, 77, 77, 1)), Some(rejected(Reason::SameAccount)));
     assert_eq!(
-        world.transfer(Transfer { ledger: 3, ..move_money(3, 1, 110, 1) }),
+        fixture.transfer(Transfer { ledger: 3, ..move_money(3, 1, 110, 1) }),
         Some(rejected(Reason::NoSuchAccount))
     );
 }
@@ -91,38 +92,38 @@ fn the_checks_have_an_order() {
 /// Limits hold for credits, too.
 #[test]
 fn the_limit_of_the_credit_side_is_symmetric() {
-    let mut world = LedgerFixture::new(G1);
-    world.create(&[account(101, 1, Flags::CREDITS_MUST_NOT_EXCEED_DEBITS), account(102, 1, Flags::NONE)]);
-    assert_eq!(world.transfer(move_money(1, 102, 101, 1)), Some(rejected(Reason::ExceedsDebits)));
-    assert_eq!(world.transfer(move_money(2, 101, 102, 5)), Some(COMMITTED));
-    assert_eq!(world.transfer(move_money(3, 102, 101, 5)), Some(COMMITTED));
-    assert_eq!(world.transfer(move_money(4, 102, 101, 1)), Some(rejected(Reason::ExceedsDebits)));
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.create(&[account(101, 1, Flags::CREDITS_MUST_NOT_EXCEED_DEBITS), account(102, 1, Flags::NONE)]);
+    assert_eq!(fixture.transfer(move_money(1, 102, 101, 1)), Some(rejected(Reason::ExceedsDebits)));
+    assert_eq!(fixture.transfer(move_money(2, 101, 102, 5)), Some(COMMITTED));
+    assert_eq!(fixture.transfer(move_money(3, 102, 101, 5)), Some(COMMITTED));
+    assert_eq!(fixture.transfer(move_money(4, 102, 101, 1)), Some(rejected(Reason::ExceedsDebits)));
 }
 
 #[test]
 fn what_other_groups_own_has_moved_and_is_not_recorded() {
-    let mut world = LedgerFixture::new(G1);
-    assert_eq!(world.transfer(move_money(1, 1, 11, 1)), Some(TransferResult::Moved));
-    assert_eq!(world.transfer(move_money(2, 11, 1, 1)), Some(TransferResult::Moved));
-    assert_eq!(world.ledger.view().totals().ids, 0);
+    let mut fixture = LedgerFixture::new(G1);
+    assert_eq!(fixture.transfer(move_money(1, 1, 11, 1)), Some(TransferResult::Moved));
+    assert_eq!(fixture.transfer(move_money(2, 11, 1, 1)), Some(TransferResult::Moved));
+    assert_eq!(fixture.ledger.view().totals().ids, 0);
 }
 
 #[test]
 fn the_digest_of_a_transfer_is_that_of_its_bytes_in_a_batch() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let transfer = Transfer { user_data_128: u128::MAX, user_data_64: 300, ..move_money(1 << 100, 1, 2, 1) };
-    assert_eq!(world.transfer(transfer), Some(COMMITTED));
+    assert_eq!(fixture.transfer(transfer), Some(COMMITTED));
     let txn = TxnId::from(&transfer);
     assert_eq!(
-        world.ledger.view().prior_outcome(txn, transfer.digest()),
+        fixture.ledger.view().prior_outcome(txn, transfer.digest()),
         crate::ledger::history::outcomes::PriorOutcome::Committed
     );
 }
 
 #[test]
 fn accounts_are_created_once_and_only_where_they_belong() {
-    let mut world = LedgerFixture::new(G1);
-    let session = world.register(5);
+    let mut fixture = LedgerFixture::new(G1);
+    let session = fixture.register(5);
     let batch = [
         account(101, 3, Flags::NONE),
         account(101, 3, Flags::NONE),
@@ -143,7 +144,7 @@ fn accounts_are_created_once_and_only_where_they_belong() {
     ];
     for _ in 0..2 {
         // The second time, the stored response is returned: created, not exists.
-        let outputs = world.run_one(create(session, 3, &batch));
+        let outputs = fixture.run_one(create(session, 3, &batch));
         let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
         assert_eq!(output.result, CommandResult::Created(wanted.clone()));
     }
@@ -151,8 +152,8 @@ fn accounts_are_created_once_and_only_where_they_belong() {
 
 #[test]
 fn an_account_keeps_its_user_data_and_is_another_one_without_it() {
-    let mut world = LedgerFixture::new(G1);
-    let session = world.register(5);
+    let mut fixture = LedgerFixture::new(G1);
+    let session = fixture.register(5);
     let user_data_128 = u128::MAX;
     let user_data_64 = 300;
     let user_data_32 = 4;
@@ -162,12 +163,12 @@ fn an_account_keeps_its_user_data_and_is_another_one_without_it() {
         NewAccount { user_data_64: 0, ..new },
         NewAccount { user_data_32: 0, ..new },
     ];
-    let outputs = world.run_one(create(session, 1, &[&[new, new], &others[..]].concat()));
+    let outputs = fixture.run_one(create(session, 1, &[&[new, new], &others[..]].concat()));
     let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
     let same = [CreateResult::Created, CreateResult::Exists];
     assert_eq!(output.result, CommandResult::Created([&same[..], &[CreateResult::ExistsDifferent; 3]].concat()));
-    assert_eq!(world.transfer(move_money(1, 101, 1, 3)), Some(COMMITTED));
-    let AccountReadResult::Ready(Some(found)) = world.ledger.view().read(new.id) else { panic!("it exists") };
+    assert_eq!(fixture.transfer(move_money(1, 101, 1, 3)), Some(COMMITTED));
+    let AccountReadResult::Ready(Some(found)) = fixture.ledger.view().read(new.id) else { panic!("it exists") };
     assert_eq!(found, Account { debits_posted: 3, ..new.into() });
 }
 
@@ -183,51 +184,51 @@ fn refusal(outputs: &[ApplyOutput]) -> Option<RefusalReason> {
 
 #[test]
 fn an_answer_is_kept_within_the_window_and_refused_beyond_it() {
-    let mut world = LedgerFixture::new(G1);
-    let session = world.register(5);
+    let mut fixture = LedgerFixture::new(G1);
+    let session = fixture.register(5);
     let batch = [account(101, 3, Flags::NONE)];
-    world.run_one(create(session, 1, &batch));
-    world.run_one(client::<Transfer>(CommandKind::Transfers, Some(session), 1024, &[]));
-    assert_eq!(refusal(&world.run_one(create(session, 1, &batch))), None);
+    fixture.run_one(create(session, 1, &batch));
+    fixture.run_one(client::<Transfer>(CommandKind::Transfers, Some(session), 1024, &[]));
+    assert_eq!(refusal(&fixture.run_one(create(session, 1, &batch))), None);
     let batch = [move_money(1, 1, 2, 1)];
-    world.run_one(client(CommandKind::Transfers, Some(session), 1026, &batch));
+    fixture.run_one(client(CommandKind::Transfers, Some(session), 1026, &batch));
     assert_eq!(
-        refusal(&world.run_one(create(session, 2, &[account(102, 3, Flags::NONE)]))),
+        refusal(&fixture.run_one(create(session, 2, &[account(102, 3, Flags::NONE)]))),
         Some(RefusalReason::SessionWindow)
     );
-    assert_eq!(refusal(&world.run_one(create(session, 3, &[account(102, 3, Flags::NONE)]))), None);
+    assert_eq!(refusal(&fixture.run_one(create(session, 3, &[account(102, 3, Flags::NONE)]))), None);
 }
 
 /// No session is evicted, because its retries would be executed again.
 #[test]
 fn sessions_are_refused_when_unknown_or_too_many() {
     let limits = LedgerLimits { sessions: 2, ..LedgerLimits::default() };
-    let mut world = LedgerFixture::with(G1, limits);
+    let mut fixture = LedgerFixture::with(G1, limits);
     let unknown = Session { id: SessionId(5), registered: Slot(0) };
     let batch = [move_money(1, 1, 2, 1)];
-    let outputs = world.run_one(client(CommandKind::Transfers, Some(unknown), 1, &batch));
+    let outputs = fixture.run_one(client(CommandKind::Transfers, Some(unknown), 1, &batch));
     assert_eq!(refusal(&outputs), Some(RefusalReason::UnknownSession));
-    assert_eq!(refusal(&world.run_one(create(unknown, 1, &[]))), Some(RefusalReason::UnknownSession));
-    world.register(1);
-    world.register(2);
-    assert_eq!(refusal(&world.run_one(register(3))), Some(RefusalReason::Overloaded));
-    world.time = limits.session_lifetime.0 * 2;
-    world.register(3);
-    assert_eq!(world.ledger.sessions.len(), 1);
+    assert_eq!(refusal(&fixture.run_one(create(unknown, 1, &[]))), Some(RefusalReason::UnknownSession));
+    fixture.register(1);
+    fixture.register(2);
+    assert_eq!(refusal(&fixture.run_one(register(3))), Some(RefusalReason::Overloaded));
+    fixture.time = limits.session_lifetime.0 * 2;
+    fixture.register(3);
+    assert_eq!(fixture.ledger.sessions.len(), 1);
 }
 
 #[test]
 fn a_session_in_use_does_not_expire() {
     let limits = LedgerLimits::default();
-    let mut world = LedgerFixture::with(G1, limits);
-    let session = world.register(1);
+    let mut fixture = LedgerFixture::with(G1, limits);
+    let session = fixture.register(1);
     for use_ in 1..20 {
-        world.time += limits.session_lifetime.0 / 2;
-        let outputs = world.run_one(client::<Transfer>(CommandKind::Transfers, Some(session), use_, &[]));
+        fixture.time += limits.session_lifetime.0 / 2;
+        let outputs = fixture.run_one(client::<Transfer>(CommandKind::Transfers, Some(session), use_, &[]));
         assert_eq!(refusal(&outputs), None, "a body without transfers is a batch, too");
     }
     // An empty batch counts as use of the session.
-    assert_eq!(world.ledger.sessions.len(), 1);
+    assert_eq!(fixture.ledger.sessions.len(), 1);
 }
 
 /// Two transfers with one id whose checksums collide: XXH3 only adds and multiplies the last two words, after masking
@@ -249,16 +250,16 @@ fn content_with_the_same_checksum_is_still_a_conflict() {
     // Posted, and rejected.
     for amount in [1, 99] {
         let [first, second] = colliding(amount);
-        let mut world = LedgerFixture::new(G1);
+        let mut fixture = LedgerFixture::new(G1);
         assert!(first != second && first.checksum() == second.checksum());
-        let outcome = world.transfer(first);
-        assert_eq!((world.transfer(second), world.transfer(first)), (conflict, outcome), "{outcome:?}");
+        let outcome = fixture.transfer(first);
+        assert_eq!((fixture.transfer(second), fixture.transfer(first)), (conflict, outcome), "{outcome:?}");
     }
     // Waiting for a transaction in doubt.
     let [first, second] = colliding(5);
-    let mut world = LedgerFixture::new(G1);
-    world.begin(move_money(9, 1, 11, 8), 1, 1);
-    assert_eq!((world.transfer(first), world.transfer(second)), (None, Some(TransferResult::Retry)));
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.begin(move_money(9, 1, 11, 8), 1, 1);
+    assert_eq!((fixture.transfer(first), fixture.transfer(second)), (None, Some(TransferResult::Retry)));
 }
 
 #[test]

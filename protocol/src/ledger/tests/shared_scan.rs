@@ -17,36 +17,36 @@ const STEP: Span = Span::from_millis(1);
 fn source(shards: u16) -> LedgerFixture {
     let map = ShardMap::new(Layout::hash(shards), vec![G1; shards.into()]);
     let genesis = Genesis { map, accounts: 40, initial_balance: 10_000, ..genesis(G1, LedgerLimits::default()) };
-    let mut world = LedgerFixture { ledger: Ledger::with_parts(7, &genesis, 1), time: 0, log: Vec::new() };
+    let mut fixture = LedgerFixture { ledger: Ledger::with_parts(7, &genesis, 1), time: 0, log: Vec::new() };
     let mut rng = Rng::new(1);
-    world.lead(1);
+    fixture.lead(1);
     for id in 1..=2_000 {
         // Accounts with low ids have most of the transfers, so the shards differ in size.
         let [debit, credit] = [10, 40].map(|accounts| u128::from(1 + rng.below(accounts)));
         match id % 9 {
-            0 => drop(world.transact(&of(id, &[pay(debit, credit, 1), pay(credit, debit % 40 + 1, 1)]))),
-            _ => drop(world.transfer(move_money(id, debit, credit, 1))),
+            0 => drop(fixture.transact(&of(id, &[pay(debit, credit, 1), pay(credit, debit % 40 + 1, 1)]))),
+            _ => drop(fixture.transfer(move_money(id, debit, credit, 1))),
         }
     }
-    world.run_tasks();
+    fixture.run_tasks();
     for shard in (0..shards).map(ShardId) {
         let order =
             MoveOrder { shard, generation: ShardGeneration(1), action: MoveAction::Start(Destination::new(G2)) };
-        world.run_one(Command::Move(MoveCommand::Order((1, order))));
+        fixture.run_one(Command::Move(MoveCommand::Order((1, order))));
     }
-    world
+    fixture
 }
 
 /// Copies the first round of all moves, and checks that each gets the rows that it would get alone. `takes` says
 /// whether a shard's target takes a piece at a millisecond. Returns the rows read, as a multiple of the history, and
 /// when each round ended.
-fn copy(mut world: LedgerFixture, takes: impl Fn(u16, u64) -> bool) -> (f64, Vec<u64>) {
-    let shards = world.ledger.moves.undecided().count() as u16;
+fn copy(mut fixture: LedgerFixture, takes: impl Fn(u16, u64) -> bool) -> (f64, Vec<u64>) {
+    let shards = fixture.ledger.moves.undecided().count() as u16;
     let mut pass = SharedScan::default();
     let mut now = Time(0);
-    let alone = |world: &LedgerFixture, shard| MoveDriver::offered(ShardId(shard), world, Default::default());
+    let alone = |fixture: &LedgerFixture, shard| MoveDriver::offered(ShardId(shard), fixture, Default::default());
     let export = |shard| {
-        MoveExport::new(PieceRequest { stream: alone(&world, shard).offer.stream, history: Default::default() }, 1)
+        MoveExport::new(PieceRequest { stream: alone(&fixture, shard).offer.stream, history: Default::default() }, 1)
     };
     let mut exports: Vec<MoveExport> = (0..shards).map(export).collect();
     let mut rows = vec![Vec::new(); exports.len()];
@@ -57,15 +57,15 @@ fn copy(mut world: LedgerFixture, takes: impl Fn(u16, u64) -> bool) -> (f64, Vec
             let at = usize::from(shard);
             if ended[at].is_none() && takes(shard, now.0 / 1_000) {
                 if !export.is_in_round() {
-                    world.ledger.begin_round(export);
+                    fixture.ledger.begin_round(export);
                 }
-                let Ok(pulled) = export.next_piece(&world.ledger, usize::MAX) else { continue };
+                let Ok(pulled) = export.next_piece(&fixture.ledger, usize::MAX) else { continue };
                 rows[at].extend_from_slice(&pulled.piece.rows);
                 ended[at] = (pulled.rows_left == 0).then_some(now.0 / 1_000);
             }
         }
-        pass.distribute(&world.ledger, exports.iter_mut().map(MoveExport::backlog), 0);
-        if let Ok(Some(task)) = pass.next_task(&world.ledger, exports.iter_mut().map(MoveExport::backlog), 1, now) {
+        pass.distribute(&fixture.ledger, exports.iter_mut().map(MoveExport::backlog), 0);
+        if let Ok(Some(task)) = pass.next_task(&fixture.ledger, exports.iter_mut().map(MoveExport::backlog), 1, now) {
             task.execute(&mut MemoryDevice::default()).unwrap();
         }
         now = now + STEP;
@@ -73,10 +73,10 @@ fn copy(mut world: LedgerFixture, takes: impl Fn(u16, u64) -> bool) -> (f64, Vec
     assert!(rows.iter().map(Vec::len).sum::<usize>() > 20_000);
     for (shard, rows) in (0..).zip(rows) {
         let expected: Vec<u8> =
-            alone(&world, shard).pieces(&mut world).iter().flat_map(|piece| piece.rows.to_vec()).collect();
+            alone(&fixture, shard).pieces(&mut fixture).iter().flat_map(|piece| piece.rows.to_vec()).collect();
         assert!(rows == expected, "s{shard} has {} bytes, not {}", rows.len(), expected.len());
     }
-    (pass.rows_read() as f64 / world.ledger.files().rows() as f64, ended.into_iter().flatten().collect())
+    (pass.rows_read() as f64 / fixture.ledger.files().rows() as f64, ended.into_iter().flatten().collect())
 }
 
 #[test]

@@ -88,21 +88,21 @@ impl Stored {
         if matches!(self, Stored::Accounts) { 34 } else { 44 }
     }
 
-    fn add(self, world: &mut LedgerFixture, number: u128, user: &Tenant) -> TransferResult {
-        send(world, &user.grant, &self.several(number..=number, user)).result
+    fn add(self, fixture: &mut LedgerFixture, number: u128, user: &Tenant) -> TransferResult {
+        send(fixture, &user.grant, &self.several(number..=number, user)).result
     }
 
     /// Stores more until the user is refused, and returns how many.
-    fn flood(self, world: &mut LedgerFixture, user: &Tenant) -> usize {
-        (1..60).take_while(|number| self.add(world, *number, user) == COMMITTED).count()
+    fn flood(self, fixture: &mut LedgerFixture, user: &Tenant) -> usize {
+        (1..60).take_while(|number| self.add(fixture, *number, user) == COMMITTED).count()
     }
 }
 
 /// Two groups with room for 50 of each kind.
 fn small_groups() -> (LedgerFixture, LedgerFixture) {
     let (mut g1, mut g2) = pair();
-    for world in [&mut g1, &mut g2] {
-        world.lead_with(2, Capacity { accounts: 50, holds: 50, key_bytes: 50 * KEY_COST, ..Capacity::default() });
+    for fixture in [&mut g1, &mut g2] {
+        fixture.lead_with(2, Capacity { accounts: 50, holds: 50, key_bytes: 50 * KEY_COST, ..Capacity::default() });
     }
     (g1, g2)
 }
@@ -114,10 +114,10 @@ fn a_greedy_user_stores_most_of_a_limit_and_leaves_room_also_after_a_restart_and
     for kind in Stored::ALL {
         let (mut g1, mut g2) = small_groups();
         assert_eq!(kind.flood(&mut g1, &greedy), kind.share(), "{kind:?}");
-        let check = |world: &mut LedgerFixture, number| {
-            assert_eq!(kind.add(world, number, &greedy), rejected(kind.reason()), "{kind:?}");
-            assert_eq!(kind.add(world, number + 1, &honest), COMMITTED, "{kind:?}");
-            assert_eq!(send(world, &greedy.grant, &of(number + 2, &[pay(10, 1, 1)])).result, COMMITTED);
+        let check = |fixture: &mut LedgerFixture, number| {
+            assert_eq!(kind.add(fixture, number, &greedy), rejected(kind.reason()), "{kind:?}");
+            assert_eq!(kind.add(fixture, number + 1, &honest), COMMITTED, "{kind:?}");
+            assert_eq!(send(fixture, &greedy.grant, &of(number + 2, &[pay(10, 1, 1)])).result, COMMITTED);
         };
         g1.ledger = reloaded(&mut g1);
         check(&mut g1, 60);
@@ -136,16 +136,16 @@ fn a_greedy_user_stores_most_of_a_limit_and_leaves_room_also_after_a_restart_and
 fn transactions_in_doubt_count_towards_a_share_until_they_abort() {
     let greedy = tenant("greedy", 20);
     for kind in Stored::ALL {
-        let (mut world, _) = small_groups();
+        let (mut fixture, _) = small_groups();
         let mut transaction = kind.several(1..=kind.share() as u128, &greedy);
         transaction.operations.insert(0, pay(11, 12, 1));
         let over = CrossGroupTxn::new(transaction, 1);
-        assert_eq!(voted(&world.run_one(sent_by(&greedy.grant, over.prepare()))).0, VoteKind::Yes, "{kind:?}");
-        world.ledger = reloaded(&mut world);
-        assert_eq!(kind.add(&mut world, 60, &greedy), rejected(kind.reason()), "{kind:?}");
-        assert_eq!(kind.add(&mut world, 61, &tenant("honest", 10)), COMMITTED, "{kind:?}");
-        world.run_one(over.resolve(Verdict::Abort, Vec::new()));
-        assert_eq!(kind.add(&mut world, 62, &greedy), COMMITTED, "{kind:?}");
+        assert_eq!(voted(&fixture.run_one(sent_by(&greedy.grant, over.prepare()))).0, VoteKind::Yes, "{kind:?}");
+        fixture.ledger = reloaded(&mut fixture);
+        assert_eq!(kind.add(&mut fixture, 60, &greedy), rejected(kind.reason()), "{kind:?}");
+        assert_eq!(kind.add(&mut fixture, 61, &tenant("honest", 10)), COMMITTED, "{kind:?}");
+        fixture.run_one(over.resolve(Verdict::Abort, Vec::new()));
+        assert_eq!(kind.add(&mut fixture, 62, &greedy), COMMITTED, "{kind:?}");
     }
 }
 
@@ -155,10 +155,13 @@ fn a_user_gets_back_what_any_user_deletes_or_releases() {
     for (kind, end) in
         [(Stored::Keys, of(60, &[Operation::Delete(key(1))])), (Stored::Holds, release_hold(60, (1_001, 2, 10)))]
     {
-        let (mut world, _) = small_groups();
-        kind.flood(&mut world, &greedy);
-        assert_eq!(send(&mut world, &tenant("honest", 10).grant, &end).result, COMMITTED);
-        assert_eq!([61, 62].map(|number| kind.add(&mut world, number, &greedy)), [COMMITTED, rejected(kind.reason())]);
+        let (mut fixture, _) = small_groups();
+        kind.flood(&mut fixture, &greedy);
+        assert_eq!(send(&mut fixture, &tenant("honest", 10).grant, &end).result, COMMITTED);
+        assert_eq!(
+            [61, 62].map(|number| kind.add(&mut fixture, number, &greedy)),
+            [COMMITTED, rejected(kind.reason())]
+        );
     }
 }
 
@@ -166,14 +169,14 @@ fn a_user_gets_back_what_any_user_deletes_or_releases() {
 fn two_users_do_not_fill_a_group_by_overwriting_each_others_keys() {
     let greedy = tenant("greedy", 20);
     let partner = tenant("partner", 20);
-    let (mut world, _) = small_groups();
+    let (mut fixture, _) = small_groups();
     for number in 1..=50 {
-        Stored::Keys.add(&mut world, number, &greedy);
-        send(&mut world, &partner.grant, &of(100 + number, &[put(&key(number), "")]));
+        Stored::Keys.add(&mut fixture, number, &greedy);
+        send(&mut fixture, &partner.grant, &of(100 + number, &[put(&key(number), "")]));
     }
-    assert_eq!(world.ledger.view().used().key_bytes, 48 * KEY_COST);
-    assert_eq!(Stored::Keys.add(&mut world, 60, &tenant("honest", 10)), COMMITTED);
-    assert_eq!(send(&mut world, &partner.grant, &of(61, &[put(&key(1), "")])).result, COMMITTED, "it is its own");
+    assert_eq!(fixture.ledger.view().used().key_bytes, 48 * KEY_COST);
+    assert_eq!(Stored::Keys.add(&mut fixture, 60, &tenant("honest", 10)), COMMITTED);
+    assert_eq!(send(&mut fixture, &partner.grant, &of(61, &[put(&key(1), "")])).result, COMMITTED, "it is its own");
 }
 
 /// Sets the freeze of an account whose metadata is in g1, and a new pair of that metadata.
@@ -188,18 +191,18 @@ fn update(id: u128, frozen: Freeze, text: &str) -> Transaction {
 fn a_freeze_stores_its_reason_beyond_a_share_but_freezes_do_not_take_the_room_of_others() {
     let greedy = tenant("greedy", 20);
     let honest = tenant("honest", 10);
-    let (mut world, _) = small_groups();
-    Stored::Keys.flood(&mut world, &greedy);
-    assert_eq!(send(&mut world, &greedy.grant, &update(60, Freeze::No, "x")).result, rejected(Reason::KeyBytesLimit));
-    let freezes = |id: &u128| send(&mut world, &greedy.grant, &update(*id, Freeze::All, "x")).result == COMMITTED;
+    let (mut fixture, _) = small_groups();
+    Stored::Keys.flood(&mut fixture, &greedy);
+    assert_eq!(send(&mut fixture, &greedy.grant, &update(60, Freeze::No, "x")).result, rejected(Reason::KeyBytesLimit));
+    let freezes = |id: &u128| send(&mut fixture, &greedy.grant, &update(*id, Freeze::All, "x")).result == COMMITTED;
     assert_eq!((61..80).take_while(freezes).count(), 2);
-    assert_eq!(Stored::Keys.add(&mut world, 80, &honest), COMMITTED);
+    assert_eq!(Stored::Keys.add(&mut fixture, 80, &honest), COMMITTED);
 
     let anonymous = Tenant { grant: Grant::UNRESTRICTED, ledger: 1 };
-    let (mut world, _) = small_groups();
-    assert_eq!(Stored::Keys.flood(&mut world, &anonymous), 50);
+    let (mut fixture, _) = small_groups();
+    assert_eq!(Stored::Keys.flood(&mut fixture, &anonymous), 50);
     for (id, user) in [(60, honest), (61, anonymous)] {
-        assert_eq!(send(&mut world, &user.grant, &update(id, Freeze::All, "x")).result, COMMITTED);
+        assert_eq!(send(&mut fixture, &user.grant, &update(id, Freeze::All, "x")).result, COMMITTED);
     }
 }
 

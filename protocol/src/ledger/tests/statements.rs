@@ -16,25 +16,25 @@ const KEPT: AccountId = AccountId(101);
 const HISTORY: List = List { of: ListOf::Balances(KEPT), ..ALL };
 
 fn world(rule: Flags) -> LedgerFixture {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let kept = NewAccount { flags: rule, ..NewAccount::new(KEPT, 1) }.with(Flags::HISTORY);
-    world.create(&[kept, NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(102), 1) }]);
-    world
+    fixture.create(&[kept, NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(102), 1) }]);
+    fixture
 }
 
 /// Reads a page with a budget, and advances the list's cursor.
-fn page(world: &LedgerFixture, list: &mut List, looks: usize) -> Vec<BalancesAt> {
-    let page = world.ledger.view().list(list, &Grant::UNRESTRICTED, &mut looks.clone()).unwrap();
+fn page(fixture: &LedgerFixture, list: &mut List, looks: usize) -> Vec<BalancesAt> {
+    let page = fixture.ledger.view().list(list, &Grant::UNRESTRICTED, &mut looks.clone()).unwrap();
     assert!(page.next.is_none() || page.next != list.from, "a page goes on");
     list.from = page.next;
     let ListedRows::Balances(rows) = page.rows else { panic!("{:?}", page.rows) };
     rows
 }
 
-fn rows(world: &LedgerFixture, mut list: List, looks: usize) -> Vec<BalancesAt> {
-    let mut rows = page(world, &mut list, looks);
+fn rows(fixture: &LedgerFixture, mut list: List, looks: usize) -> Vec<BalancesAt> {
+    let mut rows = page(fixture, &mut list, looks);
     while list.from.is_some() {
-        rows.extend(page(world, &mut list, looks));
+        rows.extend(page(fixture, &mut list, looks));
     }
     rows
 }
@@ -44,29 +44,29 @@ fn balance(row: &BalancesAt) -> i128 {
 }
 
 /// Posts a transfer that g2 has decided at `date`.
-fn decided_elsewhere(world: &mut LedgerFixture, transfer: Transfer, date: u64) {
+fn decided_elsewhere(fixture: &mut LedgerFixture, transfer: Transfer, date: u64) {
     let Command::Prepare(mut prepare) = prepare(transfer, 1, 1) else { unreachable!("it is a prepare") };
     prepare.attempt.home = G2;
     let txn = prepare.txn;
     let attempt = prepare.attempt;
-    assert_eq!(votes(&world.run_one(Command::Prepare(prepare))), [VoteKind::Yes]);
+    assert_eq!(votes(&fixture.run_one(Command::Prepare(prepare))), [VoteKind::Yes]);
     let verdict = Verdict::Commit;
     let at = Date(date).into();
-    world.run_one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
+    fixture.run_one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
 }
 
 /// Transfers whose dates go back and forth, each with its date and what it adds to the balance, in the order of
 /// posting.
-fn disordered(world: &mut LedgerFixture) -> Vec<(u64, i128)> {
+fn disordered(fixture: &mut LedgerFixture) -> Vec<(u64, i128)> {
     let mut rng = Rng::new(5);
     let one = |id: u128| {
-        world.time = 10 + id as u64;
+        fixture.time = 10 + id as u64;
         if rng.chance(50) {
-            assert_eq!(world.transfer(move_money(id, 101, 102, id)), Some(COMMITTED));
-            return (world.time, -(id as i128));
+            assert_eq!(fixture.transfer(move_money(id, 101, 102, id)), Some(COMMITTED));
+            return (fixture.time, -(id as i128));
         }
-        let date = world.time + rng.below(12) - 8;
-        decided_elsewhere(world, move_money(id, 11, 101, id), date);
+        let date = fixture.time + rng.below(12) - 8;
+        decided_elsewhere(fixture, move_money(id, 11, 101, id), date);
         (date, id as i128)
     };
     (1..=40).map(one).collect()
@@ -85,8 +85,8 @@ fn statement(changes: &[(u64, i128)], since: u64, until: u64) -> Vec<i128> {
 
 #[test]
 fn a_statement_begins_and_ends_with_the_balances_at_its_dates() {
-    let mut world = world(Flags::NONE);
-    let changes = disordered(&mut world);
+    let mut fixture = world(Flags::NONE);
+    let changes = disordered(&mut fixture);
     let dates = || (0..60).step_by(3).map(Some).chain([None]);
     for (since, until) in dates().flat_map(|since| dates().map(move |until| (since, until))) {
         let mut expected = statement(&changes, since.unwrap_or(0), until.unwrap_or(u64::MAX));
@@ -94,7 +94,7 @@ fn a_statement_begins_and_ends_with_the_balances_at_its_dates() {
             // With the small budget, every step takes several requests.
             for (limit, looks) in [(1024, SEARCH_BUDGET), (2, 4)] {
                 let list = List { since: since.map(Date), until: until.map(Date), newest, limit, ..HISTORY };
-                let found: Vec<i128> = rows(&world, list, looks).iter().map(balance).collect();
+                let found: Vec<i128> = rows(&fixture, list, looks).iter().map(balance).collect();
                 assert_eq!(found, expected, "from {since:?} to {until:?}, newest first: {newest}, {looks} looks");
             }
             expected.reverse();
@@ -127,7 +127,7 @@ fn every_row_of_a_transaction_obeys_the_accounts_rule() {
     for (rule, [from, to]) in
         [(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, [101, 102]), (Flags::CREDITS_MUST_NOT_EXCEED_DEBITS, [102, 101])]
     {
-        let mut world = world(rule);
+        let mut fixture = world(rule);
         let debit = AccountId(from);
         let credit = AccountId(to);
         let spend = |amount| pay(from, to, amount);
@@ -136,10 +136,10 @@ fn every_row_of_a_transaction_obeys_the_accounts_rule() {
             |id, amount| Operation::Hold(PlaceHold { transfer: move_money(id, from, to, amount), timeout: None });
         let void = Operation::Release(ReleaseHold { pending: TransferId(20), debit, credit, ..ReleaseHold::default() });
         let post = CaptureHold { pending: TransferId(21), debit, credit, amount: Some(2), ..CaptureHold::default() };
-        world.committed(&of(1, &[spend(5), earn(5)]));
-        world.committed(&of(2, &[hold(20, 7), earn(7)]));
-        world.committed(&of(3, &[hold(21, 7), void]));
-        world.committed(&of(4, &[spend(5), Operation::Capture(post)]));
+        fixture.committed(&of(1, &[spend(5), earn(5)]));
+        fixture.committed(&of(2, &[hold(20, 7), earn(7)]));
+        fixture.committed(&of(3, &[hold(21, 7), void]));
+        fixture.committed(&of(4, &[spend(5), Operation::Capture(post)]));
         // What is held, spent and earned.
         let sides = |row: &BalancesAt| match from {
             101 => (row.debits_pending, row.debits_posted, row.credits_posted),
@@ -148,40 +148,40 @@ fn every_row_of_a_transaction_obeys_the_accounts_rule() {
         let expected = [(0, 0, 5), (0, 5, 5), (0, 5, 12), (7, 5, 12), (0, 5, 12), (7, 5, 12), (0, 7, 12), (0, 12, 12)];
         for since in [None, Some(Date(0))] {
             assert_eq!(
-                rows(&world, List { since, ..HISTORY }, SEARCH_BUDGET).iter().map(sides).collect::<Vec<_>>(),
+                rows(&fixture, List { since, ..HISTORY }, SEARCH_BUDGET).iter().map(sides).collect::<Vec<_>>(),
                 expected
             );
         }
     }
 }
 
-fn entries(world: &LedgerFixture, list: List, looks: usize) -> Vec<StatementEntry> {
+fn entries(fixture: &LedgerFixture, list: List, looks: usize) -> Vec<StatementEntry> {
     let rows = |page| if let ListedRows::Entries(rows) = page { rows } else { panic!("{page:?}") };
-    rows::pages(world, list, &Grant::UNRESTRICTED, looks).into_iter().flat_map(rows).collect()
+    rows::pages(fixture, list, &Grant::UNRESTRICTED, looks).into_iter().flat_map(rows).collect()
 }
 
-fn balance_at(world: &LedgerFixture, of: (AccountId, DateBasis), date: Option<u64>, looks: usize) -> i128 {
+fn balance_at(fixture: &LedgerFixture, of: (AccountId, DateBasis), date: Option<u64>, looks: usize) -> i128 {
     let list = List { of: ListOf::BalanceAt(of), until: date.map(Date), ..ALL };
-    let [row] = rows(world, list, looks)[..] else { panic!("not one row") };
+    let [row] = rows(fixture, list, looks)[..] else { panic!("not one row") };
     balance(&row)
 }
 
 #[test]
 fn entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_balances() {
-    let mut world = world(Flags::NONE);
+    let mut fixture = world(Flags::NONE);
     let mut rng = Rng::new(9);
     let mut changes = [Vec::new(), Vec::new()];
     for id in 1..=30 {
-        world.time = 10 + id as u64;
+        fixture.time = 10 + id as u64;
         let effective_at = Date(if rng.chance(50) { 1 + rng.below(50) } else { 0 });
         let (transfer, amount) = if rng.chance(50) {
             (move_money(id, 101, 102, id), -(id as i128))
         } else {
             (move_money(id, 102, 101, id), id as i128)
         };
-        assert_eq!(world.transfer(Transfer { effective_at, ..transfer }), Some(COMMITTED));
-        changes[0].push((world.time, amount));
-        changes[1].push((if effective_at == Date(0) { world.time } else { effective_at.0 }, amount));
+        assert_eq!(fixture.transfer(Transfer { effective_at, ..transfer }), Some(COMMITTED));
+        changes[0].push((fixture.time, amount));
+        changes[1].push((if effective_at == Date(0) { fixture.time } else { effective_at.0 }, amount));
     }
     let dates = || (0..60).step_by(11).map(Some).chain([None]);
     let cases = [DateBasis::Posted, DateBasis::Effective].into_iter().zip(&changes);
@@ -190,11 +190,11 @@ fn entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_bal
     {
         for (since, looks) in dates().flat_map(|since| [(since, SEARCH_BUDGET), (since, 4)]) {
             let before = statement(changes, 0, since.unwrap_or(u64::MAX)).last().copied().unwrap_or(0);
-            assert_eq!(sign * balance_at(&world, (account, dated), since, looks), before, "{account} at {since:?}");
+            assert_eq!(sign * balance_at(&fixture, (account, dated), since, looks), before, "{account} at {since:?}");
             for (until, newest) in dates().flat_map(|until| [(until, false), (until, true)]) {
                 let of = ListOf::Entries((account, dated));
                 let list = List { of, since: since.map(Date), until: until.map(Date), newest, limit: 3, from: None };
-                let found = entries(&world, list.clone(), looks);
+                let found = entries(&fixture, list.clone(), looks);
                 let mut found: Vec<i128> = found
                     .iter()
                     .map(|entry| sign * (entry.credits_posted as i128 - entry.debits_posted as i128))
@@ -207,18 +207,18 @@ fn entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_bal
         }
     }
     let of = ListOf::Effective(ListFilter { code: Some(1), ..ListFilter::default() });
-    let (found, _) = lists::ids(&world, List { of, since: Some(Date(5)), until: Some(Date(20)), ..ALL });
+    let (found, _) = lists::ids(&fixture, List { of, since: Some(Date(5)), until: Some(Date(20)), ..ALL });
     assert!(found.into_iter().eq((1..=30).filter(|id| (5..20).contains(&changes[1][*id as usize - 1].0))));
 }
 
 #[test]
 fn an_entry_leads_to_its_transfer_and_money_arrives_before_it_leaves() {
-    let mut world = world(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
-    world.time = 7;
+    let mut fixture = world(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
+    fixture.time = 7;
     let spent = Transfer { code: 9, effective_at: Date(3), ..move_money(20, 101, 1, 5) };
     let hold = Operation::Hold(PlaceHold { transfer: move_money(21, 101, 2, 1), timeout: None });
     let transaction = of(1, &[Operation::Transfer(spent), hold, pay(102, 101, 6)]);
-    world.committed(&transaction);
+    fixture.committed(&transaction);
     let txn = TxnId { id: TransferId(1), first: KEPT };
     let earned = StatementEntry {
         at: Date(7),
@@ -246,12 +246,12 @@ fn an_entry_leads_to_its_transfer_and_money_arrives_before_it_leaves() {
         ..earned
     };
     assert_eq!(
-        entries(&world, List { of: ListOf::Entries((KEPT, DateBasis::Posted)), ..ALL }, SEARCH_BUDGET),
+        entries(&fixture, List { of: ListOf::Entries((KEPT, DateBasis::Posted)), ..ALL }, SEARCH_BUDGET),
         [earned, spent]
     );
     // An opening balance is before every date.
     assert_eq!(
-        [Some(0), None].map(|date| balance_at(&world, (other, DateBasis::Posted), date, SEARCH_BUDGET)),
+        [Some(0), None].map(|date| balance_at(&fixture, (other, DateBasis::Posted), date, SEARCH_BUDGET)),
         [10, 15]
     );
 }

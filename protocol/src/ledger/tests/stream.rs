@@ -29,8 +29,8 @@ use crate::wire::codec::Nothing;
 type Cluster = [LedgerFixture; 2];
 
 /// Pages of three rows.
-fn ask(world: &LedgerFixture, call: &ChangesCall, by: &Grant) -> Result<ChangesAnswer, RefusalReason> {
-    world.ledger.changes(call, by, &genesis(G1, LedgerLimits::default()), 3)
+fn ask(fixture: &LedgerFixture, call: &ChangesCall, by: &Grant) -> Result<ChangesAnswer, RefusalReason> {
+    fixture.ledger.changes(call, by, &genesis(G1, LedgerLimits::default()), 3)
 }
 
 fn origin(cluster: &Cluster) -> StreamOrigin {
@@ -49,16 +49,16 @@ fn next_window(
     let mut step = reader.begin(&[G1, G2]);
     loop {
         let answer = |(group, question): (GroupId, StreamRequest)| {
-            let world = &mut cluster[usize::from(group == G2)];
+            let fixture = &mut cluster[usize::from(group == G2)];
             match question {
                 StreamRequest::Replica(call) => {
-                    let mut answer = ask(world, &call, by).ok()?;
+                    let mut answer = ask(fixture, &call, by).ok()?;
                     alter(&mut answer);
                     Some(Response::Changes(answer))
                 }
                 StreamRequest::Leader(CutRequest::Reach(wanted)) => {
-                    world.run_one(Command::Advance(Timestamp(wanted.timestamp.0 - 1)));
-                    Some(Response::Cut(CutAnswer::Now(world.ledger.timeline().now())))
+                    fixture.run_one(Command::Advance(Timestamp(wanted.timestamp.0 - 1)));
+                    Some(Response::Cut(CutAnswer::Now(fixture.ledger.timeline().now())))
                 }
                 StreamRequest::Leader(other) => panic!("{other:?}"),
             }
@@ -119,9 +119,9 @@ fn story() -> Cluster {
 
 /// The check of the present state, less the rows from `cut` on.
 fn check(cluster: &mut Cluster, cut: Timestamp) -> StateCheck {
-    let part = |world: &mut LedgerFixture| {
-        let mut checking = ChecksumScan::begin(&mut world.ledger, cut, Default::default());
-        (0..1_000).find_map(|_| checking.step(&world.ledger, 1).unwrap()).expect("it ends")
+    let part = |fixture: &mut LedgerFixture| {
+        let mut checking = ChecksumScan::begin(&mut fixture.ledger, cut, Default::default());
+        (0..1_000).find_map(|_| checking.step(&fixture.ledger, 1).unwrap()).expect("it ends")
     };
     StateCheck::of_groups(cut, cluster.iter_mut().map(part))
 }
@@ -216,8 +216,8 @@ fn a_replay_matches_the_check_at_every_cut_and_no_longer_without_any_row() {
 fn rows_that_were_stored_before_any_reader_have_all_that_the_stream_needs() {
     let expected = all_rows(&mut story());
     let mut cluster = story();
-    for world in &mut cluster {
-        world.ledger = reloaded(world);
+    for fixture in &mut cluster {
+        fixture.ledger = reloaded(fixture);
     }
     let all = all_rows(&mut cluster);
     assert_eq!(all, expected);
@@ -265,7 +265,7 @@ fn filters_and_rights_select_rows_with_the_commits_that_name_them() {
     reader.require_all_rights();
     reader.begin(&[G1, G2]);
     let mark =
-        |world| ask(world, &ChangesCall::Watermark(Nothing {}), &Grant::UNRESTRICTED).ok().map(Response::Changes);
+        |fixture| ask(fixture, &ChangesCall::Watermark(Nothing {}), &Grant::UNRESTRICTED).ok().map(Response::Changes);
     let Ok(ReaderStep::Ask(questions)) = reader.on_answers(cluster.iter().map(mark).collect()) else {
         panic!("no rows")
     };
@@ -340,12 +340,12 @@ fn a_consumer_gets_all_before_an_unreadable_transaction_and_can_skip_just_that()
     let history = [row(1, 1, whole), row(2, 2, whole), row(2, 3, half), row(2, 4, whole), row(3, 5, whole)];
     let layout = names::map().layout;
     let epoch = Epoch(1);
-    let holdings = full_ownership_checksum(&layout);
+    let checksum = full_ownership_checksum(&layout);
     let last = Timestamp(3);
     let mark = ReplicaWatermark {
         format_version: FORMAT,
         epoch,
-        ownership_checksum: holdings,
+        ownership_checksum: checksum,
         watermark: Moment { timestamp: last.next(), ..Moment::default() },
         last,
     };

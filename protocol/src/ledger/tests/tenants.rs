@@ -58,18 +58,18 @@ fn read_keys(ledger: &Ledger, by: &Grant, prefix: &[u8]) -> (Vec<Key>, Option<Ke
 
 /// A group in which `good` has changed a key, and then `evil` has set a large value and repeated an operation.
 fn flooded(good: &Key, flood: &Operation) -> LedgerFixture {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let evil = key("evil", 0, "a");
-    world.lead_with(2, Capacity { key_change_bytes: 10_000, ..Capacity::default() });
-    assert_eq!(send(&mut world, &tenant("good", good), &of(1, &[put(good, "paid")])).result, COMMITTED);
+    fixture.lead_with(2, Capacity { key_change_bytes: 10_000, ..Capacity::default() });
+    assert_eq!(send(&mut fixture, &tenant("good", good), &of(1, &[put(good, "paid")])).result, COMMITTED);
     for (id, operation) in (2..).zip([put(&evil, &"x".repeat(2_000))].iter().chain([flood; 60])) {
         assert_eq!(
-            send(&mut world, &tenant("evil", &evil), &of(id, std::slice::from_ref(operation))).result,
+            send(&mut fixture, &tenant("evil", &evil), &of(id, std::slice::from_ref(operation))).result,
             COMMITTED
         );
     }
-    assert!(world.ledger.view().used().key_change_bytes <= 10_000);
-    world
+    assert!(fixture.ledger.view().used().key_change_bytes <= 10_000);
+    fixture
 }
 
 #[test]
@@ -112,12 +112,12 @@ fn a_flood_of_metadata_or_of_parts_leaves_no_gap_in_other_ledgers() {
         let keys: Vec<Key> = (0..).filter_map(flood).filter(|key| map.shard_of_key(key).0 == 0).take(300).collect();
         let is_reserved = keys[0].is_reserved();
         let greedy = manager("greedy", 20, None);
-        let mut world = LedgerFixture::new(G1);
-        world.lead_with(2, Capacity { key_change_bytes: 2_000, ..Capacity::default() });
+        let mut fixture = LedgerFixture::new(G1);
+        fixture.lead_with(2, Capacity { key_change_bytes: 2_000, ..Capacity::default() });
         for (id, key) in (1..).zip(&keys) {
-            assert_eq!(send(&mut world, &greedy, &of(id, &[put(key, "x")])).result, COMMITTED);
+            assert_eq!(send(&mut fixture, &greedy, &of(id, &[put(key, "x")])).result, COMMITTED);
         }
-        let ledger = reloaded(&mut world);
+        let ledger = reloaded(&mut fixture);
         let lost = read_keys(&ledger, &Grant::UNRESTRICTED, b"").1.unwrap();
         assert!(keys.iter().all(|key| lost.has(key)), "{lost}");
         let first = keys[0].as_bytes();
@@ -135,16 +135,16 @@ fn a_flood_of_metadata_or_of_parts_leaves_no_gap_in_other_ledgers() {
 fn a_gap_in_the_changes_without_a_user_only_concerns_its_shard() {
     let good = key("good", 0, "a");
     let idle = key("idle", 2, "a");
-    let mut world = LedgerFixture::new(G1);
-    world.lead_with(2, Capacity { key_change_bytes: 10_000, ..Capacity::default() });
-    world.committed(&of(1, &[put(&good, "paid")]));
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.lead_with(2, Capacity { key_change_bytes: 10_000, ..Capacity::default() });
+    fixture.committed(&of(1, &[put(&good, "paid")]));
     for id in 2..20 {
-        world.committed(&of(id, &[put(&key("evil", 0, "a"), &"x".repeat(2_000))]));
+        fixture.committed(&of(id, &[put(&key("evil", 0, "a"), &"x".repeat(2_000))]));
     }
-    assert_eq!(read_keys(&world.ledger, &tenant("good", &good), b""), (Vec::new(), Some(KeyParts::default())));
-    assert_eq!(read_keys(&world.ledger, &tenant("idle", &idle), b"idle"), (Vec::new(), None));
-    assert!(read_keys(&world.ledger, &tenant("idle", &idle), b"").1.is_some(), "its ledger has keys in every shard");
-    assert_eq!(read_keys(&world.ledger, &Grant::UNRESTRICTED, idle.as_bytes()), (Vec::new(), None));
+    assert_eq!(read_keys(&fixture.ledger, &tenant("good", &good), b""), (Vec::new(), Some(KeyParts::default())));
+    assert_eq!(read_keys(&fixture.ledger, &tenant("idle", &idle), b"idle"), (Vec::new(), None));
+    assert!(read_keys(&fixture.ledger, &tenant("idle", &idle), b"").1.is_some(), "its ledger has keys in every shard");
+    assert_eq!(read_keys(&fixture.ledger, &Grant::UNRESTRICTED, idle.as_bytes()), (Vec::new(), None));
 }
 
 #[test]
@@ -152,19 +152,19 @@ fn appending_nothing_changes_only_a_key_that_is_missing() {
     let good = key("good", 0, "a");
     let evil = key("evil", 0, "a");
     let new = key("evil", 0, "new");
-    let mut world = flooded(&good, &append(&evil, ""));
-    send(&mut world, &tenant("evil", &evil), &of(99, &[append(&new, "")]));
-    assert_eq!(read_keys(&world.ledger, &Grant::UNRESTRICTED, b""), (vec![good, evil, new], None));
+    let mut fixture = flooded(&good, &append(&evil, ""));
+    send(&mut fixture, &tenant("evil", &evil), &of(99, &[append(&new, "")]));
+    assert_eq!(read_keys(&fixture.ledger, &Grant::UNRESTRICTED, b""), (vec![good, evil, new], None));
 }
 
 #[test]
 fn a_user_leaves_half_of_the_queue_of_waiting_operations() {
-    let mut world = LedgerFixture::at_format(FORMAT, G1, LedgerLimits { waiting: 8, ..LedgerLimits::default() });
-    assert_eq!(world.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
+    let mut fixture = LedgerFixture::at_format(FORMAT, G1, LedgerLimits { waiting: 8, ..LedgerLimits::default() });
+    assert_eq!(fixture.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
     let waiting = [("evil", 100), ("good", 200)].map(|(user, first)| {
         let by = tenant(user, &key(user, 0, "a"));
         let mut waits = |command| {
-            let outputs = world.run_one(sent_by(&by, command));
+            let outputs = fixture.run_one(sent_by(&by, command));
             keys::done(&outputs).is_none() && outputs.iter().filter_map(transfers_done).all(|(_, waiting)| waiting > 0)
         };
         // A transfer, its repeat, and a transaction each take a place.
@@ -178,11 +178,11 @@ fn a_user_leaves_half_of_the_queue_of_waiting_operations() {
 
 #[test]
 fn a_full_queue_of_waiting_operations_has_a_reserve_for_a_manager() {
-    let mut world = LedgerFixture::at_format(FORMAT, G1, LedgerLimits { waiting: 8, ..LedgerLimits::default() });
-    assert_eq!(world.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
+    let mut fixture = LedgerFixture::at_format(FORMAT, G1, LedgerLimits { waiting: 8, ..LedgerLimits::default() });
+    assert_eq!(fixture.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
     let mut waits = |id: u128, role| {
         let by = Grant::new(format!("user{id}").parse().unwrap(), &[role], None, None).unwrap();
-        keys::done(&world.run_one(sent_by(&by, command(&of(id, &[keys::pay(1, 2, 12)]))))).is_none()
+        keys::done(&fixture.run_one(sent_by(&by, command(&of(id, &[keys::pay(1, 2, 12)]))))).is_none()
     };
     assert_eq!((100..110).filter(|id| waits(*id, UserRole::Poster)).count(), 8);
     assert!(waits(200, UserRole::Manager) && !waits(201, UserRole::Manager));
@@ -231,15 +231,15 @@ fn no_read_tells_whether_a_name_exists_in_another_ledger() {
         ];
         let rows = [Operation::ReadHold(txn), Operation::Outcome(txn), Operation::Record(txn)];
         for read in [Operation::Read(first), Operation::Label(first)].into_iter().chain(rows).chain(lists.map(list)) {
-            let ask = |world: &LedgerFixture, by| world.ledger.query(std::slice::from_ref(&read), by);
+            let ask = |fixture: &LedgerFixture, by| fixture.ledger.query(std::slice::from_ref(&read), by);
             assert_eq!(ask(&with, &by), ask(&without, &by), "{read:?}");
         }
-        let sees = |world: &LedgerFixture| world.ledger.query(&[Operation::Read(first)], &Grant::UNRESTRICTED);
+        let sees = |fixture: &LedgerFixture| fixture.ledger.query(&[Operation::Read(first)], &Grant::UNRESTRICTED);
         assert_ne!(sees(&with), sees(&without));
-        let ask = |world: &LedgerFixture| {
+        let ask = |fixture: &LedgerFixture| {
             let complete =
-                world.ledger.timeline().is_complete(CompletenessRequest { account: first, until: Date(0) }, &by);
-            (complete, world.ledger.outcome_for(txn, None, &by))
+                fixture.ledger.timeline().is_complete(CompletenessRequest { account: first, until: Date(0) }, &by);
+            (complete, fixture.ledger.outcome_for(txn, None, &by))
         };
         assert_eq!(ask(&with), ask(&without));
     }
@@ -249,16 +249,16 @@ fn no_read_tells_whether_a_name_exists_in_another_ledger() {
 fn no_entry_tells_whether_a_name_exists_in_another_ledger() {
     let by = tenant("evil", &key("evil", 0, "a"));
     for group in [G1, G2] {
-        let (worlds, secrets) = with_and_without_secrets(group);
+        let (fixtures, secrets) = with_and_without_secrets(group);
         for secret in secrets {
             let to = move_money(9, 1, secret.0, 1);
             let from = move_money(9, secret.0, 1, 1);
             let void =
                 ReleaseHold { pending: TransferId(8), debit: AccountId(1), credit: secret, ..ReleaseHold::default() };
-            let pend = PlaceHold { transfer: Transfer { id: TransferId(8), ..to }, timeout: None };
+            let hold = PlaceHold { transfer: Transfer { id: TransferId(8), ..to }, timeout: None };
             let operations = [
                 keys::pay(1, secret.0, 1),
-                Operation::Hold(pend),
+                Operation::Hold(hold),
                 Operation::Release(void),
                 Operation::Read(secret),
                 Operation::Close(secret),
@@ -284,7 +284,8 @@ fn no_entry_tells_whether_a_name_exists_in_another_ledger() {
                 }
             };
             let tells = |command: &Command| {
-                let [with, without] = worlds.clone().map(|mut world| world.run_one(sent_by(&by, command.clone())));
+                let [with, without] =
+                    fixtures.clone().map(|mut fixture| fixture.run_one(sent_by(&by, command.clone())));
                 assert!(!with.is_empty());
                 with != without
             };

@@ -14,8 +14,8 @@ use crate::time::Timestamp;
 use crate::wire::codec::Nothing;
 
 /// The moments of a transaction's rows.
-fn moments(world: &LedgerFixture, txn: TxnId) -> Vec<Moment> {
-    let changes = world.ledger.timeline().changes(HistoryCursor::default());
+fn moments(fixture: &LedgerFixture, txn: TxnId) -> Vec<Moment> {
+    let changes = fixture.ledger.timeline().changes(HistoryCursor::default());
     changes.iter().filter(|change| change.txn == txn).map(|change| change.at).collect()
 }
 
@@ -30,19 +30,19 @@ fn voted_at(outputs: &[ApplyOutput]) -> Moment {
 
 #[test]
 fn a_transaction_has_one_timestamp_above_all_earlier_ones() {
-    let mut world = LedgerFixture::new(G1);
-    world.time = 5;
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.time = 5;
     let mut last = Timestamp(0);
     for id in 1..=2 {
         let transaction = of(id, &[pay(1, 2, 1), pay(3, 4, 1)]);
-        world.committed(&transaction);
-        let rows = moments(&world, transaction.txn(&names::map()));
+        fixture.committed(&transaction);
+        let rows = moments(&fixture, transaction.txn(&names::map()));
         assert!(rows.len() >= 2 && rows.iter().all(|at| *at == rows[0]), "{rows:?}");
         assert!(rows[0].timestamp > last && rows[0].date == Date(5));
         last = rows[0].timestamp;
     }
-    world.run_one(Command::Advance(Timestamp(9_000)));
-    assert_eq!(world.ledger.timeline().watermark(), Moment { date: Date(5), timestamp: Timestamp(9_001) });
+    fixture.run_one(Command::Advance(Timestamp(9_000)));
+    assert_eq!(fixture.ledger.timeline().watermark(), Moment { date: Date(5), timestamp: Timestamp(9_001) });
 }
 
 #[test]
@@ -56,9 +56,9 @@ fn a_vote_holds_the_watermark_back_until_all_rows_get_its_moment() {
     g2.time = 90;
     assert_eq!(g2.transfer(move_money(2, 12, 13, 1)), Some(COMMITTED));
     assert_eq!((voted_at(&g2.run_one(over.prepare())), g2.ledger.timeline().watermark()), (at, at));
-    let is_complete = |world: &LedgerFixture, account, until| {
+    let is_complete = |fixture: &LedgerFixture, account, until| {
         let question = CompletenessRequest { account: AccountId(account), until: Date(until) };
-        world.ledger.timeline().is_complete(question, &Grant::UNRESTRICTED)
+        fixture.ledger.timeline().is_complete(question, &Grant::UNRESTRICTED)
     };
     let answers = [(11, 60), (12, 60), (12, 91), (1, 60)].map(|(account, until)| is_complete(&g2, account, until));
     assert_eq!(answers, [Ok(false), Ok(true), Ok(false), Err(RefusalReason::Moved)]);
@@ -67,10 +67,10 @@ fn a_vote_holds_the_watermark_back_until_all_rows_get_its_moment() {
     let verdict = Verdict::Commit;
     g1.run_one(Command::Decide(Decide { txn, attempt, verdict, at, replies: vec![Reply::Done(Nothing {})] }));
     g2.run_one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
-    for world in [&g1, &g2] {
-        let rows = moments(world, txn);
+    for fixture in [&g1, &g2] {
+        let rows = moments(fixture, txn);
         assert!(!rows.is_empty() && rows.iter().all(|row| *row == at), "{rows:?}");
-        assert!(world.ledger.timeline().watermark().timestamp > at.timestamp);
+        assert!(fixture.ledger.timeline().watermark().timestamp > at.timestamp);
     }
     assert_eq!(is_complete(&g2, 11, 60), Ok(true));
 }
@@ -119,15 +119,15 @@ fn the_oldest_changes_of_keys_are_dropped_and_reported_also_after_a_snapshot_and
 }
 
 /// Asks for the sums of everything that is applied.
-fn question(world: &LedgerFixture) -> TrialBalanceRequest {
-    let now = world.ledger.timeline().now();
+fn question(fixture: &LedgerFixture) -> TrialBalanceRequest {
+    let now = fixture.ledger.timeline().now();
     TrialBalanceRequest { ledger: 1, cut: now.last.next(), bookmark: now.bookmark }
 }
 
-fn sums(world: &mut LedgerFixture, question: &TrialBalanceRequest) -> CodeTotals {
-    let from = since_bookmark(&world.ledger, &question.bookmark, 100).unwrap();
-    let mut summing = TrialBalanceScan::begin(&mut world.ledger, question, from);
-    (0..1_000).find_map(|_| summing.step(&world.ledger, 1).unwrap()).expect("it ends").total()
+fn sums(fixture: &mut LedgerFixture, question: &TrialBalanceRequest) -> CodeTotals {
+    let from = since_bookmark(&fixture.ledger, &question.bookmark, 100).unwrap();
+    let mut summing = TrialBalanceScan::begin(&mut fixture.ledger, question, from);
+    (0..1_000).find_map(|_| summing.step(&fixture.ledger, 1).unwrap()).expect("it ends").total()
 }
 
 #[test]

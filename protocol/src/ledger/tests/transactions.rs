@@ -4,8 +4,8 @@ use super::*;
 use crate::message::command::Forget;
 use crate::model::Flags;
 
-fn outcome(world: &LedgerFixture, transfer: Transfer) -> Option<Outcome> {
-    world.ledger.view().outcome(TxnId::from(&transfer))
+fn outcome(fixture: &LedgerFixture, transfer: Transfer) -> Option<Outcome> {
+    fixture.ledger.view().outcome(TxnId::from(&transfer))
 }
 
 #[test]
@@ -35,40 +35,40 @@ fn a_commit_takes_effect_in_both_groups_and_is_forgotten_at_the_end() {
 
 #[test]
 fn an_undecided_record_is_not_forgotten() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let transfer = move_money(1, 1, 11, 4);
-    world.begin(transfer, 1, 1);
-    world.run_one(Command::Forget(Forget { ended: vec![(TxnId::from(&transfer), attempt(1))], ..Forget::default() }));
-    assert_eq!(world.ledger.view().coordinated().len(), 1);
+    fixture.begin(transfer, 1, 1);
+    fixture.run_one(Command::Forget(Forget { ended: vec![(TxnId::from(&transfer), attempt(1))], ..Forget::default() }));
+    assert_eq!(fixture.ledger.view().coordinated().len(), 1);
 }
 
 #[test]
 fn a_begin_of_a_known_id_begins_nothing() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let done = move_money(1, 1, 2, 4);
-    world.transfer(done);
+    fixture.transfer(done);
     for (transfer, wanted) in
         [(done, Outcome::Committed), (Transfer { amount: 5, ..done }, Outcome::Rejected(Reason::IdConflict))]
     {
-        let outputs = world.run_one(begin(transfer, 1, 1));
+        let outputs = fixture.run_one(begin(transfer, 1, 1));
         let [ApplyOutput::Txn(TxnOutput::Known { outcome, .. })] = outputs[..] else { panic!("{outputs:?}") };
         assert_eq!(outcome, wanted);
     }
-    assert_eq!(world.ledger.view().coordinated(), []);
+    assert_eq!(fixture.ledger.view().coordinated(), []);
 }
 
 #[test]
 fn a_local_rejection_is_a_vote_and_a_rejecting_decision_records_it() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let transfer = move_money(1, 1, 11, 40);
-    assert_eq!(world.begin(transfer, 1, 1), [VoteKind::No(Reason::ExceedsCredits.into())]);
+    assert_eq!(fixture.begin(transfer, 1, 1), [VoteKind::No(Reason::ExceedsCredits.into())]);
     assert_eq!(
-        world.ledger.view().coordinated()[0].vote.map(unblamed),
+        fixture.ledger.view().coordinated()[0].vote.map(unblamed),
         Some(VoteKind::No(Reason::ExceedsCredits.into()))
     );
-    assert_eq!(world.decide(transfer, 1, Verdict::Commit), [], "no commit without the own yes");
-    world.decide(transfer, 1, Verdict::Reject(Reason::ExceedsCredits.into()));
-    assert_eq!(outcome(&world, transfer), Some(Outcome::Rejected(Reason::ExceedsCredits)));
+    assert_eq!(fixture.decide(transfer, 1, Verdict::Commit), [], "no commit without the own yes");
+    fixture.decide(transfer, 1, Verdict::Reject(Reason::ExceedsCredits.into()));
+    assert_eq!(outcome(&fixture, transfer), Some(Outcome::Rejected(Reason::ExceedsCredits)));
 }
 
 #[test]
@@ -86,27 +86,27 @@ fn a_conflict_is_not_recorded_by_a_decision() {
 
 #[test]
 fn a_repeated_prepare_gets_the_same_vote_and_a_late_copy_none() {
-    let mut world = LedgerFixture::new(G2);
+    let mut fixture = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 4);
-    assert_eq!(world.prepare(transfer, 2, 1), [VoteKind::Yes]);
-    assert_eq!(world.prepare(transfer, 2, 1), [VoteKind::Yes]);
-    assert_eq!(world.prepare(transfer, 1, 1), []);
-    assert_eq!(world.ledger.view().totals().in_doubt, 1);
+    assert_eq!(fixture.prepare(transfer, 2, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.prepare(transfer, 2, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.prepare(transfer, 1, 1), []);
+    assert_eq!(fixture.ledger.view().totals().in_doubt, 1);
 }
 
 #[test]
 fn a_newer_attempt_of_a_waiting_prepare_takes_its_place() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let flags = Flags::CREDITS_MUST_NOT_EXCEED_DEBITS;
-    world.create(&[NewAccount { id: AccountId(101), ledger: 1, code: 1, flags, ..NewAccount::default() }]);
+    fixture.create(&[NewAccount { id: AccountId(101), ledger: 1, code: 1, flags, ..NewAccount::default() }]);
     let debit = move_money(2, 101, 11, 5);
-    world.begin(debit, 1, 60);
+    fixture.begin(debit, 1, 60);
     let waits = move_money(3, 12, 101, 5);
-    assert_eq!(world.prepare(waits, 1, 40), []);
-    assert_eq!(world.prepare(waits, 2, 40), []);
-    assert_eq!(world.prepare(waits, 2, 40), [], "a second copy has no output");
-    assert_eq!(world.resolve(waits, 2, Verdict::Commit), [], "a commit of what has not voted is not acknowledged");
-    let outputs = world.decide(debit, 1, Verdict::Commit);
+    assert_eq!(fixture.prepare(waits, 1, 40), []);
+    assert_eq!(fixture.prepare(waits, 2, 40), []);
+    assert_eq!(fixture.prepare(waits, 2, 40), [], "a second copy has no output");
+    assert_eq!(fixture.resolve(waits, 2, Verdict::Commit), [], "a commit of what has not voted is not acknowledged");
+    let outputs = fixture.decide(debit, 1, Verdict::Commit);
     let Some(ApplyOutput::Txn(TxnOutput::Voted { attempt: voted, vote, .. })) = outputs.last() else {
         panic!("{outputs:?}")
     };
@@ -115,7 +115,7 @@ fn a_newer_attempt_of_a_waiting_prepare_takes_its_place() {
 
 #[test]
 fn names_that_do_not_fit_are_voted_down() {
-    let mut world = LedgerFixture::new(G2);
+    let mut fixture = LedgerFixture::new(G2);
     let of = |mut command: Command, change: &dyn Fn(&mut Prepare)| {
         let Command::Prepare(prepare) = &mut command else { panic!("a prepare") };
         change(prepare);
@@ -130,100 +130,100 @@ fn names_that_do_not_fit_are_voted_down() {
         (&|p| p.action = move_money(1, 1, 2, 4).into(), &[VoteKind::Moved]),
     ];
     for (change, wanted) in cases {
-        assert_eq!(votes(&world.run_one(of(prepare(transfer, 1, 1), change))), wanted);
+        assert_eq!(votes(&fixture.run_one(of(prepare(transfer, 1, 1), change))), wanted);
     }
-    assert_eq!(votes(&world.run_one(prepare(move_money(1, 12, 11, 4), 1, 1))), [], "this group decides that itself");
-    assert_eq!(world.ledger.view().totals().in_doubt, 0);
-    assert_eq!(world.resolve(move_money(1, 12, 11, 4), 1, Verdict::Reject(Reason::Closed.into())), []);
-    let outputs = world.resolve(move_money(1, 77, 11, 4), 1, Verdict::Reject(Reason::Cancelled.into()));
+    assert_eq!(votes(&fixture.run_one(prepare(move_money(1, 12, 11, 4), 1, 1))), [], "this group decides that itself");
+    assert_eq!(fixture.ledger.view().totals().in_doubt, 0);
+    assert_eq!(fixture.resolve(move_money(1, 12, 11, 4), 1, Verdict::Reject(Reason::Closed.into())), []);
+    let outputs = fixture.resolve(move_money(1, 77, 11, 4), 1, Verdict::Reject(Reason::Cancelled.into()));
     assert!(
         matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Resolved { .. })]),
         "its home is another group: {outputs:?}"
     );
-    assert_eq!(world.ledger.view().totals().ids, 1, "a late copy finds the rejection");
+    assert_eq!(fixture.ledger.view().totals().ids, 1, "a late copy finds the rejection");
 }
 
 #[test]
 fn a_begin_of_another_home_is_void() {
-    let mut world = LedgerFixture::new(G2);
-    let outputs = world.run_one(begin(move_money(1, 1, 11, 4), 1, 1));
+    let mut fixture = LedgerFixture::new(G2);
+    let outputs = fixture.run_one(begin(move_money(1, 1, 11, 4), 1, 1));
     assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]), "{outputs:?}");
-    assert_eq!(world.ledger.view().coordinated(), []);
+    assert_eq!(fixture.ledger.view().coordinated(), []);
 }
 
 #[test]
 fn a_transaction_within_one_group_is_one_transfer() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let transfer = move_money(1, 1, 2, 4);
-    assert_eq!(world.begin(transfer, 1, 1), [VoteKind::Yes]);
-    assert_eq!(world.transfer(transfer), None, "the same content attaches to it");
-    assert_eq!(world.transfer(Transfer { amount: 5, ..transfer }), Some(TransferResult::Retry));
-    let outputs = world.decide(transfer, 1, Verdict::Commit);
+    assert_eq!(fixture.begin(transfer, 1, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.transfer(transfer), None, "the same content attaches to it");
+    assert_eq!(fixture.transfer(Transfer { amount: 5, ..transfer }), Some(TransferResult::Retry));
+    let outputs = fixture.decide(transfer, 1, Verdict::Commit);
     assert_eq!(late(&outputs), [(2, 0, COMMITTED)]);
-    assert_eq!((world.balance(1), world.balance(2)), (6, 14));
-    let totals = world.ledger.view().totals();
+    assert_eq!((fixture.balance(1), fixture.balance(2)), (6, 14));
+    let totals = fixture.ledger.view().totals();
     assert_eq!((totals.ledgers[0].sent, totals.ledgers[0].received, totals.posted), (0, 0, 1));
 }
 
 #[test]
 fn an_abort_tells_who_attached_to_try_again() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let transfer = move_money(1, 1, 2, 4);
-    world.begin(transfer, 1, 1);
-    world.transfer(transfer);
-    assert_eq!(late(&world.decide(transfer, 1, Verdict::Abort)), [(2, 0, TransferResult::Retry)]);
+    fixture.begin(transfer, 1, 1);
+    fixture.transfer(transfer);
+    assert_eq!(late(&fixture.decide(transfer, 1, Verdict::Abort)), [(2, 0, TransferResult::Retry)]);
 }
 
 #[test]
 fn a_begin_is_void_while_a_one_group_operation_waits_under_its_id() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let holder = move_money(1, 1, 11, 8);
-    world.begin(holder, 1, 1);
+    fixture.begin(holder, 1, 1);
     let waits = move_money(2, 1, 2, 8);
-    assert_eq!(world.transfer(waits), None);
-    let outputs = world.run_one(begin(waits, 1, 1));
+    assert_eq!(fixture.transfer(waits), None);
+    let outputs = fixture.run_one(begin(waits, 1, 1));
     assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]));
 }
 
 #[test]
 fn a_cancel_decides_what_is_undecided_and_takes_out_what_waits() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let live = move_money(1, 1, 11, 8);
-    world.begin(live, 1, 1);
+    fixture.begin(live, 1, 1);
     let waits = move_money(2, 1, 2, 8);
-    assert_eq!(world.transfer(waits), None);
-    let outputs = world.run_one(cancel(waits));
+    assert_eq!(fixture.transfer(waits), None);
+    let outputs = fixture.run_one(cancel(waits));
     assert_eq!(late(&outputs), [(2, 0, rejected(Reason::Cancelled))]);
-    let outputs = world.run_one(cancel(live));
+    let outputs = fixture.run_one(cancel(live));
     assert_eq!(decided(&outputs), Some(Verdict::Reject(Reason::Cancelled.into())));
-    assert_eq!(world.ledger.view().totals().in_doubt, 0);
+    assert_eq!(fixture.ledger.view().totals().in_doubt, 0);
     for transfer in [live, waits] {
-        assert_eq!(outcome(&world, transfer), Some(Outcome::Rejected(Reason::Cancelled)));
-        assert!(!world.ledger.is_in_progress(TxnId::from(&transfer)));
+        assert_eq!(outcome(&fixture, transfer), Some(Outcome::Rejected(Reason::Cancelled)));
+        assert!(!fixture.ledger.is_in_progress(TxnId::from(&transfer)));
     }
-    assert_eq!(world.decide(live, 1, Verdict::Commit), [], "the first decision stands");
+    assert_eq!(fixture.decide(live, 1, Verdict::Commit), [], "the first decision stands");
 }
 
 #[test]
 fn a_cancel_after_an_abort_closes_the_id() {
-    let mut world = LedgerFixture::new(G1);
+    let mut fixture = LedgerFixture::new(G1);
     let transfer = move_money(1, 1, 11, 8);
-    world.begin(transfer, 1, 1);
-    world.decide(transfer, 1, Verdict::Abort);
-    world.run_one(cancel(transfer));
-    let outputs = world.run_one(begin(transfer, 2, 1));
+    fixture.begin(transfer, 1, 1);
+    fixture.decide(transfer, 1, Verdict::Abort);
+    fixture.run_one(cancel(transfer));
+    let outputs = fixture.run_one(begin(transfer, 2, 1));
     let cancelled = Outcome::Rejected(Reason::Cancelled);
     assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Known { outcome, .. })] if outcome == cancelled));
 }
 
 #[test]
 fn the_end_of_a_newer_attempt_ends_an_orphan_too() {
-    let mut world = LedgerFixture::new(G2);
+    let mut fixture = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 4);
-    world.prepare(transfer, 1, 1);
-    assert!(is_resolved(&world.resolve(transfer, 2, Verdict::Reject(Reason::Cancelled.into()))));
+    fixture.prepare(transfer, 1, 1);
+    assert!(is_resolved(&fixture.resolve(transfer, 2, Verdict::Reject(Reason::Cancelled.into()))));
     assert_eq!(
-        (world.ledger.view().totals().in_doubt, outcome(&world, transfer)),
+        (fixture.ledger.view().totals().in_doubt, outcome(&fixture, transfer)),
         (0, Some(Outcome::Rejected(Reason::Cancelled)))
     );
 }

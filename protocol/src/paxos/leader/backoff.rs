@@ -20,11 +20,11 @@ const DOUBLINGS: (u32, u32) = (2, 5);
 pub(super) struct ElectionBackoff {
     /// The number of pre-votes since the role started.
     pub(super) pre_votes: u64,
-    /// The number of elections since then.
+    /// The number of elections since the role started.
     pub(super) total: u64,
-    // Those since it last had a leader, or anything changed.
+    // The number of elections since the last reset.
     in_a_row: u32,
-    // The earliest time of the next one.
+    // The earliest time of the next election.
     next: Time,
     // The nodes that have answered the last pre-votes.
     heard: BTreeSet<NodeId>,

@@ -4,6 +4,8 @@
 //! That proof assumes that disks forget nothing, so the candidate also discounts promises from truncated logs and old
 //! copies of disks.
 //!
+//! A *claim* is another party's statement that this group has chosen certain entries; see `forks`.
+//!
 //! # Invariants
 //!
 //! - The ballot is durable at the local replica before any other replica sees it, so a restart never reuses it.
@@ -456,8 +458,8 @@ impl Candidate {
     /// have chosen an entry among themselves, so then not even the promises of all suffice. Otherwise each majority
     /// that has accepted an entry includes a replica that still has it.
     ///
-    /// It would not do to wait for a log that reaches as far as each damaged one did. Its last entry may be unchosen,
-    /// or its promise for a candidate that has failed, and then no log ever does.
+    /// Waiting for a log that reaches as far as each damaged one did could take forever: the damaged log's last entry
+    /// may be unchosen, or its promise may be for a candidate that has failed.
     fn are_tails_lost(&self, membership: &Membership) -> bool {
         let lost = self
             .complete_promises()
@@ -513,7 +515,7 @@ impl Candidate {
         // that, and leading again would give one ballot two logs.
         let is_reused = self.complete_promises().any(|(_, promise)| promise.accepted >= self.ballot);
         let is_reused = planted!(Bug::BallotContinued => false, Bug::OldCopyVotes => false, else is_reused);
-        let is_old = is_reused || has_quorum && old_copies.contains(&common.config.node);
+        let is_old = is_reused || (has_quorum && old_copies.contains(&common.config.node));
         let has_won = (all_promised || has_quorum) && !waits && !is_old;
         if !has_won && !self.appointed {
             return None;
@@ -553,9 +555,9 @@ impl Candidate {
         let (Some(other), Some(promise)) = (promise(other), promise(node)) else { return false };
         let shown = (promise.accepted, promise.reached);
         let has = (other.accepted, other.reached);
-        let memory = PeerProgress::from(other.evidence.remembered.clone());
+        let peer_progress = PeerProgress::from(other.evidence.remembered.clone());
         let replica = common.membership.voter_id(node, promise.incarnation).filter(|_| !promise.maybe_truncated);
-        replica.is_some_and(|replica| memory.contradicts(replica, self.ballot, shown, has))
+        replica.is_some_and(|replica| peer_progress.contradicts(replica, self.ballot, shown, has))
     }
 
     /// The nodes whose promises show less than they had acknowledged.
@@ -603,6 +605,6 @@ impl Candidate {
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self, common: &Common) {
         assert!(self.applied <= self.chosen, "only chosen entries are applied");
-        assert!(self.ballot <= common.ballots.highest, "`highest` includes the own ballot");
+        assert!(self.ballot <= common.ballots.highest, "`highest` includes this node's ballot");
     }
 }

@@ -81,7 +81,7 @@ pub(super) struct GroupClock {
     last: (Date, Time),
     // When the clocks were last compared.
     compared_at: Time,
-    // The last report to operators, and its time.
+    // Whether the clocks agreed in the last report to operators, and the time of that report.
     last_report: Option<(bool, Time)>,
 }
 
@@ -188,6 +188,7 @@ impl GroupClock {
         let mut all: Vec<(ReplicaId, ClockReading)> =
             self.readings.iter().map(|(id, reading)| (*id, *reading)).collect();
         all.sort_by_key(|(id, reading)| (reading.middle(), *id));
+        // The size, spread and median of the best set so far.
         let mut best: Option<(usize, i128, i128)> = None;
         for first in 0..all.len() {
             for end in first + 1..=all.len() {
@@ -228,8 +229,9 @@ impl GroupClock {
         self.update_offset(cx.common);
         let agree = self.offset.is_some();
         // A new leader may have readings of only a few clocks.
-        let (before, at) = *self.last_report.get_or_insert((true, now));
-        if agree == before || now < at + if before { self.lifetime } else { REPORT_INTERVAL } {
+        let (agreed_before, reported_at) = *self.last_report.get_or_insert((true, now));
+        let interval = if agreed_before { self.lifetime } else { REPORT_INTERVAL };
+        if agree == agreed_before || now < reported_at + interval {
             return;
         }
         self.last_report = Some((agree, now));
@@ -239,7 +241,7 @@ impl GroupClock {
         let (event, message) = if agree {
             (Event::ClocksAgree, "the wall clocks of a majority agree again")
         } else {
-            (Event::ClocksDisagree, "the wall clocks of no majority agree: the date goes on without them")
+            (Event::ClocksDisagree, "no majority of the wall clocks agrees: the date advances without them")
         };
         cx.effects.notice(event, format!("{message} ({clocks})"));
     }
@@ -307,6 +309,7 @@ mod tests {
     /// The difference between the agreed date and [`NOW`], if there is one.
     fn agreed(differences: &[i64], count: u32) -> Option<i64> {
         let (clocks, common) = clocks(differences, count);
+        // The middle of each reading's 2 ms round trip is 1,000 microseconds ago.
         clocks.offset.map(|_| clocks.date(common.now).0 as i64 - NOW.0 as i64 - 1000)
     }
 

@@ -16,7 +16,7 @@ use crate::time::{Span, Time};
 use super::common::{Common, Context, PhaseChange};
 use super::failure_detector::FailureDetector;
 
-/// Interval for repeating the question, because the others may notice the loss a little later.
+/// Interval for repeating the request, because the others may notice the loss a little later.
 const RETRY_INTERVAL: Span = Span::from_millis(20);
 
 /// A pre-vote in progress.
@@ -101,7 +101,7 @@ impl PreVote {
     fn fail(&self, cx: &mut Context<'_>) -> PhaseChange {
         let common = &mut *cx.common;
         let is_failing = common.backoff.is_active();
-        let no_quorum = !common.majority().is_quorum(self.heard.len()) || is_failing && common.no_quorum;
+        let no_quorum = !common.majority().is_quorum(self.heard.len()) || (is_failing && common.no_quorum);
         cx.effects.trace(Event::PreVoteFailed, || format!("{} heard, {} lost", self.heard.len(), self.lost.len()));
         if no_quorum || is_failing {
             common.leader = None;

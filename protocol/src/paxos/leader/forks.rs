@@ -115,10 +115,10 @@ impl Context<'_> {
     }
 
     /// Gives the claims to one replica, with the marks of its own claims that the group has.
-    pub(super) fn send_claims(&mut self, node: NodeId, met: Vec<LogMark>) {
+    pub(super) fn send_claims(&mut self, node: NodeId, satisfied: Vec<LogMark>) {
         let claims = self.common.forks.claims.clone();
-        if !claims.all().is_empty() || !met.is_empty() {
-            self.send(node, PaxosMessage::Claims(ClaimsUpdate { claims, satisfied: met }));
+        if !claims.all().is_empty() || !satisfied.is_empty() {
+            self.send(node, PaxosMessage::Claims(ClaimsUpdate { claims, satisfied }));
         }
     }
 }

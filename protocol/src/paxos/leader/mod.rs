@@ -163,7 +163,7 @@ impl Leader {
             LeaderState::Following { .. } | LeaderState::PreVote(_) => {}
             LeaderState::Candidate(candidate) => {
                 let promised_by: Vec<String> = candidate.promised_by().map(|node| node.to_string()).collect();
-                summary.push(("stands with", candidate.ballot.to_string()));
+                summary.push(("campaigns with", candidate.ballot.to_string()));
                 summary.push(("promised by", promised_by.join(", ")));
             }
             LeaderState::Leading(leading) => summary.extend(leading.summary()),
@@ -183,9 +183,9 @@ impl Leader {
         match &self.state {
             LeaderState::Following { .. } => "follows",
             LeaderState::PreVote(_) => "asks whether others have lost the leader",
-            LeaderState::Candidate(_) => "stands for election",
+            LeaderState::Candidate(_) => "campaigns",
             LeaderState::Leading(leading) if leading.is_serving() => "leads and serves",
-            LeaderState::Leading(_) => "leads, serves not yet",
+            LeaderState::Leading(_) => "leads, but does not serve yet",
         }
     }
 

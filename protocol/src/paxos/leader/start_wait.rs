@@ -1,20 +1,21 @@
 //! Delays the first election after a start, because a replica that has just started may run on an old copy of its disk.
 //!
-//! A quorum that needs such a replica waits for the missing voters and for the other groups, which may know better. The
-//! wait begins with the first election in which the replica's process takes part, and later elections do not prolong
-//! it.
+//! Such a replica is *unchecked* until a leader has checked that its disk is not an old copy. A quorum that needs an
+//! unchecked replica waits for the missing voters and for the other groups, which may remember writes that the copy
+//! lacks. The wait begins with the first election in which the replica's process takes part, and later elections do not
+//! prolong it.
 
 use std::collections::BTreeMap;
 
 use crate::ids::NodeId;
 use crate::time::Time;
 
-/// What a leader role waits for.
+/// The reasons for which a candidate may have to wait after a start.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StartWait {
     /// Whether the local replica has asked the other groups what they remember, and lacks answers.
     pub(super) awaits_groups: bool,
-    // The process of each voter that no leader has checked, and since when it takes part in elections.
+    // For each unchecked voter: its process nonce, and the start of the first election in which it took part.
     unchecked: BTreeMap<NodeId, (u64, Time)>,
 }
 

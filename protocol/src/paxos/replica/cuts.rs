@@ -1,5 +1,8 @@
 //! Answers [questions about cuts](crate::message::cut), after a quorum has confirmed the leader.
 //!
+//! A *cut* is a timestamp at which all groups are read consistently. A group's *watermark* is the moment below which
+//! its history is final. A *bookmark* is a position in that history, and *sums* are a trial balance.
+//!
 //! A question may have to wait until the group's watermark has reached a timestamp or a date. The watermark only moves
 //! with entries, so the replica proposes `Advance` if the group is behind. The leader's clock cannot stand in for it: a
 //! deposed leader's clock runs on while its successor writes below it. An idle cluster that gets no questions writes
@@ -46,7 +49,7 @@ const ADVANCE_LIMIT: Span = Span::from_millis(1_000);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cuts {
     waiting: Vec<WaitingQuestion>,
-    // They take turns, a slice each.
+    // The computations take turns, one slice each.
     running: VecDeque<(WaitingQuestion, Computation)>,
     // The next moment of the group once the last `Advance` is applied, and when that was proposed.
     advanced: Option<(Moment, Time)>,
@@ -69,13 +72,13 @@ enum Computation {
     Check(Box<ChecksumScan>),
 }
 
-/// What examining a question has led to.
+/// The result of examining a question.
 enum QuestionState {
     Answer(Result<CutAnswer, RefusalReason>),
     Run(Computation),
-    /// It waits, and may need the group's next moment to be at least this.
+    /// The question waits, and may need the group's next moment to be at least this.
     Wait(Moment),
-    /// It waits for this fence, which the group can take now.
+    /// The question waits for this fence, which can be proposed now.
     Fence(PeriodFence),
 }
 
@@ -124,22 +127,20 @@ impl WaitingQuestion {
                 QuestionState::Wait(Moment { date, ..self.towards(wanted.timestamp, progress.announced, now) })
             }
             CutRequest::Sums(request) if by.has_in_ledger(UserRole::Reader, request.ledger) => {
-                let from = self.at_cut(ledger, (request.cut, &request.bookmark), progress, has_capacity, now);
-                from.map_or_else(
-                    |step| *step,
-                    |from| {
+                match self.at_cut(ledger, request.cut, &request.bookmark, progress, has_capacity, now) {
+                    Ok(from) => {
                         QuestionState::Run(Computation::Sums(Box::new(TrialBalanceScan::begin(ledger, request, from))))
-                    },
-                )
+                    }
+                    Err(state) => *state,
+                }
             }
             CutRequest::Check(request) if by.reads_everything() => {
-                let from = self.at_cut(ledger, (request.cut, &request.bookmark), progress, has_capacity, now);
-                from.map_or_else(
-                    |step| *step,
-                    |from| {
+                match self.at_cut(ledger, request.cut, &request.bookmark, progress, has_capacity, now) {
+                    Ok(from) => {
                         QuestionState::Run(Computation::Check(Box::new(ChecksumScan::begin(ledger, request.cut, from))))
-                    },
-                )
+                    }
+                    Err(state) => *state,
+                }
             }
             CutRequest::Fence(request) if by.has_in_ledger(UserRole::Manager, request.ledger) => {
                 self.at_fence(ledger, *request, now)
@@ -176,7 +177,8 @@ impl WaitingQuestion {
     fn at_cut(
         &self,
         ledger: &Ledger,
-        (cut, bookmark): (Timestamp, &ListCursor),
+        cut: Timestamp,
+        bookmark: &ListCursor,
         Progress { watermark, announced }: Progress,
         has_capacity: bool,
         now: Time,
@@ -231,7 +233,8 @@ impl Cuts {
         if !self.waiting.is_empty() && !ledger.is_busy() {
             self.examine(ledger, announced, cx);
         }
-        // A user in debt must not keep the last place from the others. It pays before its next read instead.
+        // At the limit, a throttled user's computation continues, so that it does not block others from starting. The
+        // user is delayed before its next read instead.
         let is_crowded = self.running.len() >= SUMS_LIMIT;
         let may_continue = |by: &Grant| is_crowded || cx.common.throttle.allows(by.user(), cx.common.now);
         let Some(next) = self.running.iter().position(|(waiting, _)| may_continue(&waiting.ticket.by)) else { return };
@@ -372,18 +375,18 @@ mod tests {
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         cuts.serve(&mut Ledger::new(1, &genesis()), Timestamp(0), &mut common.with(&mut effects));
         common.throttle.settle(Time(0));
-        for (now, has_room) in [(Time(29_999), false), (Time(30_000), true)] {
+        for (now, has_capacity) in [(Time(29_999), false), (Time(30_000), true)] {
             common.now = now;
-            assert_eq!(cuts.has_capacity_for(&by, &common), has_room);
+            assert_eq!(cuts.has_capacity_for(&by, &common), has_capacity);
         }
     }
 
     #[test]
     fn a_backup_is_checked_while_other_users_have_all_places_for_sums() {
         let (cuts, _) = ask(&["a", "b", "c", "d"], 1);
-        for (role, has_room) in [(UserRole::Manager, false), (UserRole::Backup, true)] {
+        for (role, has_capacity) in [(UserRole::Manager, false), (UserRole::Backup, true)] {
             let by = Grant::new("e".parse().unwrap(), &[role], None, None).unwrap();
-            assert_eq!(cuts.has_capacity_for(&by, &Common::new(lone_config())), has_room);
+            assert_eq!(cuts.has_capacity_for(&by, &Common::new(lone_config())), has_capacity);
         }
     }
 
@@ -467,7 +470,7 @@ mod tests {
             );
             assert!(
                 matches!(step, QuestionState::Wait(entry) if entry != Moment::default()),
-                "only an entry moves the mark"
+                "only an entry moves the watermark"
             );
         }
     }

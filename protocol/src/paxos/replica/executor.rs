@@ -38,7 +38,8 @@ const SLICE: usize = 512;
 /// Number of chosen but unapplied entries from which a serving replica counts as lagging: about a third of a second's
 /// work if they are full.
 const LAG_SLOTS: usize = 16;
-/// The same in steps, for entries with costly operations: two entries in which a user spends its whole budget.
+/// Like `LAG_SLOTS`, but counted in steps, for entries with costly operations. It equals two entries in which a user
+/// spends its whole budget.
 const LAG_STEPS: usize = 8192;
 /// The size from which another thread decodes an entry, in bytes for each part of the ledger's tables. With the default
 /// number of parts that is 16 KiB, or about a millisecond of applying, beside which waking a thread costs little. Tests
@@ -122,7 +123,7 @@ impl Executor {
             return false; // It continues once history was flushed or read.
         }
         let ready = ledger.is_busy() || !self.backlog.is_empty();
-        !self.is_quarantined() && (ready || ledger.applied() < log.chosen() && log.get(ledger.applied()).is_some())
+        !self.is_quarantined() && (ready || (ledger.applied() < log.chosen() && log.get(ledger.applied()).is_some()))
     }
 
     /// Has another thread decode the entries that are applied next, even before they are chosen.
@@ -156,7 +157,7 @@ impl Executor {
     }
 
     /// Tells the roles of this node to serve, because the first entry of its ballot is applied.
-    fn send_serve(&self, (ballot, group): (Ballot, GroupId), effects: &mut Effects) {
+    fn send_serve(&self, ballot: Ballot, group: GroupId, effects: &mut Effects) {
         let serve = Serve {
             ballot,
             time: self.ledger.time(),
@@ -463,7 +464,7 @@ impl Replica {
             self.executor.serving = Some(leader);
             self.peers.neighbours.report_soon();
             self.executor.reset_report(); // The new leader has not received any report.
-            self.executor.send_serve((leader, self.common.config.group), effects);
+            self.executor.send_serve(leader, self.common.config.group, effects);
             // The leader role adds the other disks when it has heard of them.
             effects.send_local(RoleKind::Mover, LocalMessage::Room(self.common.space.disk.available()));
         } else if self.executor.serving.take().is_some() {

@@ -21,17 +21,17 @@ const SLICE: u64 = 1024;
 /// The exports of this node, while it leads.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Exports {
-    /// Each with whether a piece is requested.
+    /// The export of each move, and whether the mover has requested its next piece.
     all: BTreeMap<MoveId, (MoveExport, bool)>,
     /// The rows of the history at the last turn.
     history_rows: u64,
     pass: SharedScan,
-    /// When the pass goes on, if it waits.
+    /// When the pass over the history resumes, if it is paused.
     wake: Option<Time>,
 }
 
 impl Exports {
-    /// Handles the request for a piece. `parts` is that of the ledger's tables.
+    /// Handles the request for a piece. `parts` is the number of parts in each of the ledger's tables.
     pub(super) fn on_pull(&mut self, pull: PieceRequest, parts: usize, effects: &mut Effects) {
         let id = pull.stream.id;
         if self.all.get(&id).is_some_and(|(export, _)| export.stream() != pull.stream) {
@@ -96,7 +96,7 @@ impl Exports {
         }
     }
 
-    /// When the pass goes on, if it waits.
+    /// When the pass over the history resumes, if it is paused.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.wake
     }

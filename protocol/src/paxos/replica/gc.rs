@@ -16,12 +16,12 @@ use crate::time::{Span, Time};
 const RATE: u64 = 64 << 20;
 /// A collection begins when the group has had no move for this long.
 const QUIET_PERIOD: Span = Span::from_millis(1_000);
-/// It begins anyway after this many times its own duration, at the latest after [`LONGEST_WAIT`], because a move may be
-/// paused.
+/// A move may be paused indefinitely, so a collection waits at most this multiple of its estimated duration, and never
+/// longer than [`LONGEST_WAIT`].
 const WAIT_FACTOR: u64 = 100;
 const LONGEST_WAIT: Span = Span::from_millis(600_000);
-/// A move of accounts frees little, so its collection waits until this many times the duration have passed since the
-/// last one began.
+/// A move of accounts frees little space, so the collections that it causes are spaced by this multiple of their
+/// estimated duration.
 const COOLDOWN_FACTOR: u64 = 20;
 /// The replaced bytes at which a collection waits for a snapshot, unless snapshots are larger or more frequent.
 const REPLACED_LIMIT: u64 = 256 << 20;
@@ -39,8 +39,10 @@ pub(super) struct GarbageCollector {
     /// Since when work has been due, and when the group last had a move; `None` if nothing waits to begin.
     waiting: Option<(Time, Time)>,
     is_collecting: bool,
-    /// When the last task began, and the earliest time for the next.
-    pace: (Time, Time),
+    /// When the last task began.
+    task_started_at: Time,
+    /// The earliest time for the next task.
+    next_task_at: Time,
     /// The bytes that were replaced since the last snapshot was taken.
     replaced: u64,
     wake: Option<Time>,
@@ -51,9 +53,9 @@ pub(super) struct GarbageCollector {
 pub(super) enum SnapshotRequest {
     /// Moves have ended. The log and the last snapshot may have what has arrived or left.
     AfterMoves,
-    /// The last snapshot has these bytes that were replaced, and the collection has ended.
+    /// The collection has ended, and the last snapshot still holds this many bytes of replaced files.
     Collected(u64),
-    /// The collection waits for it.
+    /// The collection cannot continue until a snapshot frees the replaced files.
     Now,
 }
 
@@ -84,7 +86,7 @@ impl GarbageCollector {
         self.replaced = 0;
     }
 
-    /// Does what is due. `snapshot` is the size of the last one.
+    /// Starts or continues a collection if one is due. `snapshot` is the size of the last snapshot in bytes.
     pub(super) fn advance(
         &mut self,
         ledger: &mut Ledger,
@@ -99,7 +101,7 @@ impl GarbageCollector {
             self.skip_cooldown();
         }
         let has_moved = before.is_some_and(|before| before != map.epoch);
-        if has_moved || !self.is_busy() && ledger.needs_gc() {
+        if has_moved || (!self.is_busy() && ledger.needs_gc()) {
             self.waiting.get_or_insert((now, now)).1 = now;
         }
 
@@ -143,22 +145,22 @@ impl GarbageCollector {
             if self.replaced >= limit || space < BATCH_SPACE {
                 return (self.replaced > 0).then_some(SnapshotRequest::Now);
             }
-            if now < self.pace.1 {
-                self.wake = Some(self.pace.1);
+            if now < self.next_task_at {
+                self.wake = Some(self.next_task_at);
                 return None;
             }
             match ledger.gc_step(space) {
                 Some(GcStep::Wait) => return None,
                 Some(GcStep::Run(task)) => {
-                    self.pace.0 = now;
+                    self.task_started_at = now;
                     cx.effects.trace(Event::GarbageCollection, String::new);
                     cx.effects.push(Effect::RunTask(task));
                     return None;
                 }
                 Some(GcStep::Ended(cost)) => {
                     self.replaced += cost.replaced;
-                    let by_rate = self.pace.0 + Span(cost.transferred.saturating_mul(1_000_000) / RATE);
-                    self.pace.1 = by_rate.max(now + now.since(self.pace.0));
+                    let by_rate = self.task_started_at + Span(cost.transferred.saturating_mul(1_000_000) / RATE);
+                    self.next_task_at = by_rate.max(now + now.since(self.task_started_at));
                 }
                 None => {
                     self.is_collecting = false;
@@ -184,17 +186,17 @@ mod tests {
 
     /// The seconds at which collections begin in an hour, if a move ends every ten seconds.
     fn collection_starts(is_of_shards: bool) -> Vec<u64> {
-        let mut cleaner = GarbageCollector::default();
+        let mut collector = GarbageCollector::default();
         let mut begun = Vec::new();
         for second in 0..3_600_u64 {
             let now = Time(second * 1_000_000);
             if second.is_multiple_of(10) {
-                cleaner.waiting.get_or_insert((now, now)).1 = now;
+                collector.waiting.get_or_insert((now, now)).1 = now;
                 if is_of_shards {
-                    cleaner.skip_cooldown();
+                    collector.skip_cooldown();
                 }
             }
-            if cleaner.has_waited(ROWS, false, now) {
+            if collector.has_waited(ROWS, false, now) {
                 begun.push(second);
             }
         }

@@ -120,7 +120,9 @@ pub(super) fn intact_chosen_length(replica: &Replica) -> Slot {
 /// map count, too.
 pub(super) fn sources(replica: &Replica) -> Vec<NodeId> {
     let mut nodes: BTreeSet<NodeId> = replica.common.others().collect();
-    nodes.extend(replica.learner.rows.mapped.iter().filter(|_| replica.is_restoring()).flat_map(GroupFact::nodes));
+    if replica.is_restoring() {
+        nodes.extend(replica.learner.rows.mapped.iter().flat_map(GroupFact::nodes));
+    }
     nodes.into_iter().filter(|node| *node != replica.common.config.node).collect()
 }
 

@@ -239,7 +239,7 @@ pub(super) fn choose_common_prefix(replica: &mut Replica, length: Slot, theirs: 
     // One ballot has only one sequence, so two logs whose entries up to here come from the same leader are equal.
     // Entries that were accepted under a lower ballot stay behind a fetched snapshot, but are not that leader's. A
     // snapshot hides no later leader of them, because a leader proposes nothing more until its first entry is chosen.
-    if accepted == theirs || accepted > theirs && leader == theirs {
+    if accepted == theirs || (accepted > theirs && leader == theirs) {
         acceptor.choose(common);
     }
     leader
@@ -265,7 +265,8 @@ impl Replica {
         if fetch.from < start.min(self.snapshots.skipped().start) {
             return cx.send(node, PaxosMessage::LogStart(self.snapshots.skipped()));
         }
-        if is_filling_hole(fetch) && (fetch.from >= self.acceptor.log().chosen() || fetch.from < start && has_no_state)
+        if is_filling_hole(fetch)
+            && (fetch.from >= self.acceptor.log().chosen() || (fetch.from < start && has_no_state))
         {
             return send_chosen(node, fetch.from, Vec::new(), self.acceptor.log(), cx);
         }
@@ -313,7 +314,7 @@ impl Replica {
                 assert_eq!(start, from, "results arrive in the order of the requests");
                 let is_hole = entries.is_empty() && from >= self.snapshots.start();
                 // If the entry is applied here, a snapshot will soon replace it, and be offered instead.
-                if !is_hole || is_filling && self.executor.ledger.applied() <= from {
+                if !is_hole || (is_filling && self.executor.ledger.applied() <= from) {
                     send_chosen(node, start, entries, self.acceptor.log(), &mut self.common.with(effects));
                 }
             }

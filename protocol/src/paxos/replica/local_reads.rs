@@ -132,15 +132,15 @@ impl LocalReads {
 
     /// Handles the leader's response with the chosen length.
     pub(super) fn on_read_index_reply(&mut self, reply: &ReadIndexReply, common: &Common) {
-        let ReadIndexReply { request: question, chosen } = *reply;
-        if question.nonce != common.config.seed || question.sent_at > common.now {
+        let ReadIndexReply { request, chosen } = *reply;
+        if request.nonce != common.config.seed || request.sent_at > common.now {
             return; // A response to an earlier process, which had another clock.
         }
         let answers = &mut self.age.answers;
         if answers.len() == ANSWERS_LIMIT {
             answers.pop(); // Keep the first one, because this replica reaches it first.
         }
-        let since = planted!(Bug::AgeFromAnswer => common.now, else question.sent_at);
+        let since = planted!(Bug::AgeFromAnswer => common.now, else request.sent_at);
         answers.push((since, chosen));
     }
 

@@ -297,7 +297,7 @@ impl Replica {
             chosen,
             succession,
             acknowledged,
-            chosen_on_all_disks: kept,
+            chosen_on_all_disks,
             excuses_exhausted,
         } = heartbeat;
         let has_hole = operator::needs_peer(self);
@@ -347,7 +347,7 @@ impl Replica {
             acceptor.choose(chosen);
             self.peers.on_acknowledged(ballot, &acknowledged, acceptor, cx);
             if cx.common.is_witness() {
-                witness::on_kept(kept, acceptor, &self.learner.holes, &mut self.snapshots, cx.effects);
+                witness::on_kept(chosen_on_all_disks, acceptor, &self.learner.holes, &mut self.snapshots, cx.effects);
             } else {
                 self.scans.note_quiet(length, ledger, cx.common.now, cx.effects);
             }

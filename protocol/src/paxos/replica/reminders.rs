@@ -99,7 +99,7 @@ impl Reminders {
 }
 
 /// Sends what this replica remembers of a group to that group's replica on a node.
-fn send(replica: &Replica, (group, node): (GroupId, NodeId), is_question: bool, effects: &mut Effects) {
+fn send(replica: &Replica, (group, node): (GroupId, NodeId), wants_reply: bool, effects: &mut Effects) {
     let own = replica.common.config.group;
     let mark = if group == own {
         // Only applied entries show which of the last ones are mere elections.
@@ -109,7 +109,7 @@ fn send(replica: &Replica, (group, node): (GroupId, NodeId), is_question: bool, 
         replica.peers.neighbours.mark(group)
     };
     let to = Address { node, group, role: RoleKind::Replica };
-    effects.send_txn(to, TxnMessage::Reminder(Reminder { group: own, mark, wants_reply: is_question }));
+    effects.send_txn(to, TxnMessage::Reminder(Reminder { group: own, mark, wants_reply }));
 }
 
 fn accept_claim(replica: &mut Replica, claim: Option<Claim>, effects: &mut Effects) {
@@ -171,7 +171,7 @@ pub(super) fn on_reminder(replica: &mut Replica, from: Address, reminder: Remind
     let claim = reminder.mark.map(|mark| Claim::new(ClaimSource::Node(from.node), mark));
     let reminders = &mut replica.peers.reminders;
     let may_be_voter = reminders.may_be_new_voter(from.node, replica.common.now);
-    if reminders.members.get(&from.node) == Some(&true) || may_be_voter && reminders.is_cold_start {
+    if reminders.members.get(&from.node) == Some(&true) || (may_be_voter && reminders.is_cold_start) {
         reminders.is_forked |= is_own_group && (contradicts || !reminder.wants_reply);
         accept_claim(replica, claim, effects);
     } else if may_be_voter && claim.is_some() {
@@ -232,9 +232,9 @@ mod tests {
             }
         }
         let mut replica = lone_replica(recovered);
-        let founding = |group, node| GroupFact::bootstrap(group, vec![node], Vec::new());
-        let other = GroupFact { version: ReplicaId(1), read_only: vec![READ_ONLY], ..founding(G2, VOTER) };
-        step(&mut replica, Input::Groups(vec![founding(G1, NodeId(1)), other]));
+        let initial_group = |group, node| GroupFact::bootstrap(group, vec![node], Vec::new());
+        let other = GroupFact { version: ReplicaId(1), read_only: vec![READ_ONLY], ..initial_group(G2, VOTER) };
+        step(&mut replica, Input::Groups(vec![initial_group(G1, NodeId(1)), other]));
         replica
     }
 

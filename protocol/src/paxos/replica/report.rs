@@ -14,7 +14,7 @@ use crate::wal::record::WalRecord;
 use super::acceptor::Acceptor;
 use super::common::Context;
 
-/// What a replica has reported, and what it will.
+/// A replica's past and pending reports.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MembersReport {
     version: ReplicaId,

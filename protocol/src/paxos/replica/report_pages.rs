@@ -165,30 +165,30 @@ mod tests {
 
     #[test]
     fn pages_need_a_reader_of_their_ledger_and_leave_pauses() {
-        let mut served = ReportsFixture::new();
-        assert_eq!(served.ask(&[0, 1], Time(0)), [Response::refused(RefusalReason::Denied)]);
-        assert_eq!((served.0.calls.deadline(), served.0.names.len()), (Some(Time(0) + PAGE_INTERVAL), 0));
-        assert_eq!(served.ask(&[], Time(0) + PAGE_INTERVAL), [LOADED]);
-        assert_eq!(served.0.calls.deadline(), None);
+        let mut fixture = ReportsFixture::new();
+        assert_eq!(fixture.ask(&[0, 1], Time(0)), [Response::refused(RefusalReason::Denied)]);
+        assert_eq!((fixture.0.calls.deadline(), fixture.0.names.len()), (Some(Time(0) + PAGE_INTERVAL), 0));
+        assert_eq!(fixture.ask(&[], Time(0) + PAGE_INTERVAL), [LOADED]);
+        assert_eq!(fixture.0.calls.deadline(), None);
     }
 
     #[test]
     fn names_give_way_when_memory_is_low_or_they_are_not_used() {
-        let mut served = ReportsFixture::new();
-        assert_eq!(served.ask(&[1], Time(0)), [LOADED]);
-        served.on_memory(true, Time(0));
-        assert!(served.0.names.is_empty());
-        served.on_memory(false, Time(1_000));
-        served.2.config.parts = 1;
-        assert_eq!(served.ask(&[1], Time(1_000)), [NO_MEMORY], "it does not begin to load them again");
-        assert_eq!(served.ask(&[2], Time(2_000)), [LOADED], "few names always fit");
+        let mut fixture = ReportsFixture::new();
+        assert_eq!(fixture.ask(&[1], Time(0)), [LOADED]);
+        fixture.on_memory(true, Time(0));
+        assert!(fixture.0.names.is_empty());
+        fixture.on_memory(false, Time(1_000));
+        fixture.2.config.parts = 1;
+        assert_eq!(fixture.ask(&[1], Time(1_000)), [NO_MEMORY], "it does not begin to load them again");
+        assert_eq!(fixture.ask(&[2], Time(2_000)), [LOADED], "few names always fit");
         let mut now = Time(0) + LOW_MEMORY_LASTS;
         for ledger in (3..).take(LEDGERS_LIMIT - 1).chain([1]) {
-            assert_eq!(served.ask(&[ledger], now), [LOADED]);
+            assert_eq!(fixture.ask(&[ledger], now), [LOADED]);
             now = now + PAGE_INTERVAL;
         }
-        assert_eq!((served.0.names.len(), served.0.names.contains_key(&2)), (LEDGERS_LIMIT, false));
-        served.on_memory(false, now + NAMES_LIFETIME);
-        assert!(served.0.names.is_empty());
+        assert_eq!((fixture.0.names.len(), fixture.0.names.contains_key(&2)), (LEDGERS_LIMIT, false));
+        fixture.on_memory(false, now + NAMES_LIFETIME);
+        assert!(fixture.0.names.is_empty());
     }
 }

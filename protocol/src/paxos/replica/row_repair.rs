@@ -134,12 +134,12 @@ impl RowRepair {
     /// Handles another replica's copy of a chunk.
     pub(super) fn on_rows(&mut self, node: NodeId, rows: &HistoryRows, ledger: &Ledger, effects: &mut Effects) {
         self.silent.remove(&node);
-        let Some(Attempt { file: (log, _), stage: Stage::Fetching(asking) }) = &mut self.attempt else { return };
-        let is_asked = *log as u8 == rows.log && asking.peers.contains(&node);
+        let Some(Attempt { file: (log, _), stage: Stage::Fetching(fetch) }) = &mut self.attempt else { return };
+        let is_asked = *log as u8 == rows.log && fetch.peers.contains(&node);
         let offered =
-            is_asked.then(|| asking.patch.offer(rows.first, &rows.pages, rows.collected_at <= ledger.applied()));
+            is_asked.then(|| fetch.patch.offer(rows.first, &rows.pages, rows.collected_at <= ledger.applied()));
         let Some(used) = offered.flatten() else { return };
-        asking.responses.insert((rows.first, node), used);
+        fetch.responses.insert((rows.first, node), used);
         if used == CopyOutcome::TooEarly && ledger.files().awaited().is_some() {
             self.skip = Some(self.skip.map_or(rows.collected_at, |slot| slot.min(rows.collected_at)));
         } else if used == CopyOutcome::Invalid {
@@ -210,14 +210,14 @@ impl RowRepair {
 
     /// Continues an attempt; returns its next stage, or `None` at its end.
     fn step(&mut self, Attempt { file, stage }: Attempt, ledger: &mut Ledger, cx: &mut Context<'_>) -> Option<Stage> {
-        let mut asking = match stage {
+        let mut fetch = match stage {
             Stage::Reading(read) => {
                 let Some(patch) = read.get() else { return Some(Stage::Reading(read)) };
                 let mut peers = self.peers(ledger, cx).0;
                 peers.sort_by_key(|node| self.silent.contains(node));
                 Box::new(ChunkFetch { patch: patch.clone().ok()?, peers, responses: BTreeMap::new(), request: None })
             }
-            Stage::Fetching(asking) => asking,
+            Stage::Fetching(fetch) => fetch,
             Stage::Writing(patching) if patching.is_done() => {
                 ledger.repairs().end_repair(file.0, patching);
                 self.replaced.get_or_insert(cx.common.now);
@@ -226,38 +226,38 @@ impl RowRepair {
             }
             writing @ Stage::Writing(_) => return Some(writing),
         };
-        if self.ask(file, &mut asking, cx) {
-            return Some(Stage::Fetching(asking));
+        if self.ask(file, &mut fetch, cx) {
+            return Some(Stage::Fetching(fetch));
         }
-        let lost = self.find_lost_chunks(file, &asking, &self.peers(ledger, cx).1, cx);
-        let (task, patching) = asking.patch.finish(&lost)?;
+        let lost = self.find_lost_chunks(file, &fetch, &self.peers(ledger, cx).1, cx);
+        let (task, patching) = fetch.patch.finish(&lost)?;
         cx.effects.push(Effect::RunTask(task));
         Some(Stage::Writing(patching))
     }
 
     /// Requests the next chunk, unless a request is in progress. Returns false if nothing is left to ask.
-    fn ask(&mut self, file: (HistoryLog, FileContent), asking: &mut ChunkFetch, cx: &mut Context<'_>) -> bool {
+    fn ask(&mut self, file: (HistoryLog, FileContent), fetch: &mut ChunkFetch, cx: &mut Context<'_>) -> bool {
         let now = cx.common.now;
-        let open = asking.patch.chunks_with_holes();
-        let is_open = |request: &(u64, NodeId)| open.contains(&request.0) && !asking.responses.contains_key(request);
-        match asking.request.filter(|(request, _)| is_open(request)) {
+        let open = fetch.patch.chunks_with_holes();
+        let is_open = |request: &(u64, NodeId)| open.contains(&request.0) && !fetch.responses.contains_key(request);
+        match fetch.request.filter(|(request, _)| is_open(request)) {
             Some((_, until)) if now < until => {
                 self.wake = Some(until);
                 return true;
             }
             Some(((_, node), _)) => {
                 self.silent.insert(node);
-                asking.peers.retain(|peer| *peer != node);
+                fetch.peers.retain(|peer| *peer != node);
             }
             None => {}
         }
-        let mut requests = open.iter().flat_map(|first| asking.peers.iter().map(|node| (*first, *node)));
+        let mut requests = open.iter().flat_map(|first| fetch.peers.iter().map(|node| (*first, *node)));
         let Some((first, node)) = requests.find(is_open) else { return false };
         let mark = cx.common.mark;
         let snapshot = self.skip;
         cx.send(node, PaxosMessage::FetchRows(FetchRows { log: file.0 as u8, first, mark, snapshot }));
         let until = now + self.open.get(&file).map_or(TIMEOUT, |progress| progress.doubled(TIMEOUT));
-        asking.request = Some(((first, node), until));
+        fetch.request = Some(((first, node), until));
         self.wake = Some(until);
         true
     }
@@ -267,22 +267,22 @@ impl RowRepair {
     fn find_lost_chunks(
         &mut self,
         file: (HistoryLog, FileContent),
-        asking: &ChunkFetch,
+        fetch: &ChunkFetch,
         members: &[NodeId],
         cx: &mut Context<'_>,
     ) -> BTreeSet<u64> {
         let now = cx.common.now;
-        let open = asking.patch.chunks_with_holes();
+        let open = fetch.patch.chunks_with_holes();
         let Some(progress) = self.open.get_mut(&file).filter(|_| !open.is_empty()) else { return BTreeSet::new() };
         let is_early =
-            |first: &u64| asking.responses.iter().any(|((of, _), used)| of == first && *used == CopyOutcome::TooEarly);
-        let has_none = |first: u64, node: NodeId| match asking.responses.get(&(first, node)) {
+            |first: &u64| fetch.responses.iter().any(|((of, _), used)| of == first && *used == CopyOutcome::TooEarly);
+        let has_none = |first: u64, node: NodeId| match fetch.responses.get(&(first, node)) {
             Some(CopyOutcome::Short) => now.since(progress.since) >= LAG_TIMEOUT,
             heard => heard == Some(&CopyOutcome::Damaged),
         };
         let hopeless = || open.iter().copied().filter(|first| !is_early(first));
         let denied: BTreeSet<u64> = hopeless().filter(|at| members.iter().all(|node| has_none(*at, *node))).collect();
-        let is_lost = |at: &u64| progress.lost.contains(at) || denied.contains(at) && progress.denied.contains(at);
+        let is_lost = |at: &u64| progress.lost.contains(at) || (denied.contains(at) && progress.denied.contains(at));
         let lost: BTreeSet<u64> = hopeless().filter(is_lost).collect();
 
         if let Some(first) = lost.difference(&progress.lost).next() {
@@ -388,12 +388,8 @@ pub(super) fn on_fetch(replica: &mut Replica, node: NodeId, fetch: &FetchRows, e
     }
     if lent.len() < LENT_LIMIT && lent.iter().all(|(other, ..)| *other != node) {
         let (task, read) = ledger.files().read_for_peer(HistoryPosition { log, position: fetch.first });
-        let swept = ledger.files().gc_horizon(ledger.applied());
-        lent.push((
-            node,
-            HistoryRows { log: fetch.log, first: fetch.first, pages: Vec::new(), collected_at: swept },
-            read,
-        ));
+        let collected_at = ledger.files().gc_horizon(ledger.applied());
+        lent.push((node, HistoryRows { log: fetch.log, first: fetch.first, pages: Vec::new(), collected_at }, read));
         cx.effects.push(Effect::RunTask(task));
     }
 }

@@ -38,7 +38,7 @@ pub(super) struct SnapshotTransfers {
     next: SnapshotInfo,
 }
 
-/// What must be known about a snapshot without reading it.
+/// The metadata of a snapshot, kept so that its file need not be read.
 #[derive(Clone, Copy, Debug, Default)]
 struct SnapshotInfo {
     format_version: u8,
@@ -344,7 +344,7 @@ impl Replica {
         }
         let is_wanted = self.learner.source() == Some(node);
         let is_newer = message.slot > self.executor.ledger.applied() && message.slot > first_missing(self);
-        if !is_wanted || !is_newer && !skips {
+        if !is_wanted || (!is_newer && !skips) {
             return;
         }
 

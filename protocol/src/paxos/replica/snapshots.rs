@@ -251,7 +251,7 @@ impl OwnSnapshots {
             SnapshotRequest::Collected(bytes) => bytes >= WORTH_FREEING.min(cx.common.config.snapshot_every),
             SnapshotRequest::Now => true,
         };
-        self.is_freeing |= self.has_stale_files || self.due && ledger.applied() > self.start;
+        self.is_freeing |= self.has_stale_files || (self.due && ledger.applied() > self.start);
     }
 
     /// The replica's disk space and garbage collection, for operators.
@@ -259,11 +259,11 @@ impl OwnSnapshots {
         let (files, rows) = ledger.files().size();
         let is_unknown = self.size == 0 && self.start > Slot(0);
         let snapshot = if is_unknown { ledger.view().used().disk_bytes() + rows * ROW_BYTES } else { self.size };
-        let is_cleaning = self.gc.is_busy() || self.is_freeing;
+        let is_collecting_garbage = self.gc.is_busy() || self.is_freeing;
         HistoryStatus {
             disk_bytes: files + snapshot + self.covered_bytes + self.applied_bytes,
             rows_read,
-            is_collecting_garbage: is_cleaning,
+            is_collecting_garbage,
         }
     }
 
@@ -278,8 +278,8 @@ impl OwnSnapshots {
         let is_pinned = self.sending.is_pinned(common.now) && self.applied_bytes / 4 < interval;
         self.damage.is_urgent
             || self.damage.is_open
-            || !is_pinned
-                && (self.has_stale_files || (self.applied_bytes >= interval || self.due) && applied > self.start)
+            || (!is_pinned
+                && (self.has_stale_files || ((self.applied_bytes >= interval || self.due) && applied > self.start)))
     }
 
     /// The number of bytes to apply between two snapshots. Replicas take turns, and the leader comes last.
@@ -291,7 +291,7 @@ impl OwnSnapshots {
         self.interval_bytes_at(common.config.snapshot_every, turn, nodes.len())
     }
 
-    /// The same for the replica at position `turn` of `replicas`; the last one waits longest.
+    /// The bytes between two snapshots of the replica at position `turn` of `replicas`; the last one waits longest.
     fn interval_bytes_at(&self, every: u64, turn: usize, replicas: usize) -> u64 {
         let every = every.max(self.size);
         every.saturating_add(every / replicas as u64 * turn as u64)
@@ -369,7 +369,7 @@ impl Replica {
         // A snapshot follows each finalized upgrade, so that a later build need not read the previous format version.
         let is_upgraded = version > self.transfer.snapshot_format(&self.common);
         let is_repair = self.learner.holes.are_repaired_at(slot, self.snapshots.start);
-        if is_busy || !is_upgraded && !is_repair && !self.snapshots.is_due(slot, &self.common) {
+        if is_busy || (!is_upgraded && !is_repair && !self.snapshots.is_due(slot, &self.common)) {
             return;
         }
         let files = self.executor.ledger.files();
@@ -403,7 +403,7 @@ impl Replica {
         self.snapshots.damage.on_replaced();
         self.snapshots.covered_bytes = 0;
         self.snapshots.is_freeing &=
-            self.snapshots.has_stale_files || self.snapshots.due && self.executor.ledger.applied() > slot;
+            self.snapshots.has_stale_files || (self.snapshots.due && self.executor.ledger.applied() > slot);
         self.snapshots.begin_log_at(slot, &mut self.acceptor, effects);
         effects.notice(Event::Snapshot, format!("at {slot}: the log begins there"));
         if self.transfer.on_written(slot, self.executor.ledger.applied()) {
@@ -454,27 +454,27 @@ mod tests {
 
     #[test]
     fn a_replica_that_keeps_starting_over_does_not_hold_a_snapshot_indefinitely() {
-        let mut sending = SnapshotReaders::default();
+        let mut readers = SnapshotReaders::default();
         let mut now = Time(0);
-        let mut holds = |sending: &mut SnapshotReaders, request: &dyn Fn(&mut SnapshotReaders, Time)| {
+        let mut holds = |readers: &mut SnapshotReaders, request: &dyn Fn(&mut SnapshotReaders, Time)| {
             let mut held = 0_u32;
             for _ in 0..300 {
                 now = Time(now.0 + PIN_PERIOD.0);
-                request(sending, now);
-                held += u32::from(sending.is_pinned(now));
+                request(readers, now);
+                held += u32::from(readers.is_pinned(now));
             }
             held
         };
-        let start_over = |sending: &mut SnapshotReaders, now: Time| {
-            sending.on_fetch(NodeId(1), 0, now);
-            sending.on_fetch(NodeId(1), 64, now);
+        let start_over = |readers: &mut SnapshotReaders, now: Time| {
+            readers.on_fetch(NodeId(1), 0, now);
+            readers.on_fetch(NodeId(1), 64, now);
         };
         for _ in 0..2 {
-            assert_eq!(holds(&mut sending, &SnapshotReaders::on_offer), u32::from(PIN_LIMIT));
-            assert_eq!(holds(&mut sending, &start_over), u32::from(PIN_LIMIT));
-            let continue_fetch = |sending: &mut SnapshotReaders, now: Time| sending.on_fetch(NodeId(2), 64, now);
-            assert_eq!(holds(&mut sending, &continue_fetch), 300, "one long attempt");
-            sending.on_replaced();
+            assert_eq!(holds(&mut readers, &SnapshotReaders::on_offer), u32::from(PIN_LIMIT));
+            assert_eq!(holds(&mut readers, &start_over), u32::from(PIN_LIMIT));
+            let continue_fetch = |readers: &mut SnapshotReaders, now: Time| readers.on_fetch(NodeId(2), 64, now);
+            assert_eq!(holds(&mut readers, &continue_fetch), 300, "one long attempt");
+            readers.on_replaced();
         }
     }
 

@@ -16,7 +16,8 @@ use super::common::Common;
 
 /// After this many reports about memory without a new row, a group is idle: two seconds.
 const IDLE_REPORTS: u32 = 20;
-/// How long a leader's excuse lasts. It outlasts an election, in which the replica would otherwise begin to catch up.
+/// How long a replica may ignore entries after its leader has excused it. This outlasts an election, in which the
+/// replica would otherwise begin to catch up.
 const EXCUSE_PERIOD: Span = Span::from_millis(3_000);
 /// The time between two snapshots that a full disk causes.
 const FORCED_SNAPSHOT_INTERVAL: Span = Span::from_millis(60_000);
@@ -83,7 +84,7 @@ impl Common {
     /// Whether this replica has stopped copying its group.
     pub(super) fn is_out_of_space(&self) -> bool {
         let is_excused = self.now < self.space.excused_until && self.space.disk.pressure() == Pressure::Exhausted;
-        is_excused || self.is_spare() && self.space.disk.available() == 0
+        is_excused || (self.is_spare() && self.space.disk.available() == 0)
     }
 
     /// Whether a message has entries for which this replica has no space.

@@ -17,12 +17,12 @@ pub(super) const CALL_COST: usize = 10_000;
 /// The price factor for users that may read only part of the data. Together they get less than its inverse as their
 /// share of the time.
 const PRICE_FACTOR: u64 = 4;
-/// What a user may owe without waiting, so that occasional requests never do.
+/// The debt that a user may have without waiting, so that occasional requests are never delayed.
 const CREDIT: Span = Span::from_millis(50);
 /// The debt beyond which a read that has no queue to wait in is refused.
 const DEBT_LIMIT: Span = Span::from_millis(1_000);
 
-/// What the readers of a replica owe.
+/// The debts of a replica's readers: the time that each must wait to pay for its past reads.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadThrottle {
     /// When each user's debt ends.
@@ -66,7 +66,7 @@ impl ReadThrottle {
         self.owes_at_most(user, CREDIT, now)
     }
 
-    /// The same for a small read that cannot wait.
+    /// Whether a user may make a small read that cannot be queued.
     pub(super) fn allows_at_once(&self, user: Option<&UserName>, now: Time) -> bool {
         self.owes_at_most(user, DEBT_LIMIT, now)
     }

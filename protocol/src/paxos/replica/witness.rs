@@ -37,7 +37,7 @@ pub(super) fn on_kept(
 ) {
     let slot = kept.min(acceptor.log().chosen());
     let is_repair = holes.are_repaired_at(slot, log.start());
-    if is_repair || slot >= log.start().plus(MIN_ENTRIES_TO_DELETE) || slot > log.start() && log.take_due() {
+    if is_repair || slot >= log.start().plus(MIN_ENTRIES_TO_DELETE) || (slot > log.start() && log.take_due()) {
         log.begin_log_at(slot, acceptor, effects);
     }
 }

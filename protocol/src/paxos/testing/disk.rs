@@ -27,7 +27,7 @@ pub(super) struct Disk {
     // The chosen entries that cannot be read.
     pub(super) holes: Vec<Range<Slot>>,
     pub(super) hold: bool,
-    // Whether the program on it knows the test level.
+    // Whether the program on it knows the test format version.
     pub(super) is_upgraded: bool,
     // Tasks that read pages, while these reads hang.
     pub(super) unread: Option<Vec<StorageTask>>,

@@ -8,10 +8,10 @@
 //! | `bound` | the group is created with its cluster, so its first members are fixed; second line |
 //! | `create NODE [witness]` | the node starts an empty replica |
 //! | `members NODE WORD NODE..` | an operator orders a change at the first node: `add`, `witness`, `read-only`, `remove`, each with nodes; `even`, `cancel` |
-//! | `version NODE new`, `version NODE old` | the node restarts with a program that knows the test level, or does not |
-//! | `raise NODE COMPRESSION_LEVEL`, `raised RESULT` | an operator orders a format version; the last response must have this result |
-//! | `level NODE COMPRESSION_LEVEL` | the node's applied state must have this format version |
-//! | `map NODE VERSION [COMPRESSION_LEVEL]` | the node tells its replica which members its cluster map has; until then the map limits nothing |
+//! | `version NODE new`, `version NODE old` | the node restarts with a program that knows the test format version, or does not |
+//! | `raise NODE LEVEL`, `raised RESULT` | an operator orders a format version; the last response must have this result |
+//! | `level NODE LEVEL` | the node's applied state must have this format version |
+//! | `map NODE VERSION [LEVEL]` | the node tells its replica which members its cluster map has; until then the map limits nothing |
 //! | `voters NODE` | shows the members that the node has applied |
 //! | `forks` | shows the nodes that report a fork or a stop |
 //! | `claim NODE NODE MORE` | a backup claims, at the first node, the entries that the second has last applied, and so many more |
@@ -33,7 +33,7 @@
 //! | `crash NODE late` | as `crash`, but messages that it has sent are still delivered |
 //! | `rot NODE` | damages the last synced record on its disk: after a restart its log is possibly truncated |
 //! | `tear NODE` | tears an unsynced write: its log is possibly truncated, but has lost nothing |
-//! | `lose NODE SLOT_BYTES` | its log provably loses its end, from the record that has accepted this slot on |
+//! | `lose NODE SLOT` | its log provably loses its end, from the record that has accepted this slot on |
 //! | `hole NODE FROM UNTIL` | its disk can no longer read these chosen entries; a running replica is told |
 //! | `holes` | shows the damage that the running replicas report |
 //! | `wipe NODE` | formats its disk: empty, with another incarnation |
@@ -43,12 +43,12 @@
 //! | `unsnap NODE` | deletes the snapshots on its disk |
 //! | `clock NODE SECONDS` | sets the error of its wall clock, negative if it is slow |
 //! | `link NODE down`, `link NODE up` | the others notice that the connection to it breaks, or returns |
-//! | `transfer NODE ID_BYTES [LAST]` | a client sends a transfer of 1 from account 1 to that node; one for each id up to `LAST` |
-//! | `read NODE ACCOUNT_COLUMNS` | a client reads at that node |
-//! | `write NODE ID_BYTES COMPRESSION_LEVEL` | a client sends a transfer to that node, with a consistency level |
-//! | `prepare NODE ID_BYTES [LAST]`, `commit NODE ID_BYTES [LAST]` | prepares, or commits, a transfer of 1 from another group to account 1; several in a bundle |
+//! | `transfer NODE ID [LAST]` | a client sends a transfer of 1 from account 1 to that node; one for each id up to `LAST` |
+//! | `read NODE ACCOUNT` | a client reads at that node |
+//! | `write NODE ID LEVEL` | a client sends a transfer to that node, with a consistency level |
+//! | `prepare NODE ID [LAST]`, `commit NODE ID [LAST]` | prepares, or commits, a transfer of 1 from another group to account 1; several in a bundle |
 //! | `position NODE [everywhere]` | a client requests the position of the group's log |
-//! | `look NODE ACCOUNT_COLUMNS SLOT_BYTES`, `look NODE ACCOUNT_COLUMNS any` | a client reads from that replica: once it has applied so much, or at once |
+//! | `look NODE ACCOUNT SLOT`, `look NODE ACCOUNT any` | a client reads from that replica: once it has applied so much, or at once |
 //! | `move NODE [NODE]` | an operator requests the first node to transfer leadership to the second, or to any other |
 //! | `replace-disk NODE NODE` | an operator tells the first node that the disk of the second was replaced |
 //! | `snapshots BYTES` | replicas take a snapshot after this many bytes of entries; second line |
@@ -106,7 +106,7 @@ impl<'a> Words<'a> {
         self.get(index)
     }
 
-    /// The ids of `NODE ID_BYTES [LAST]`.
+    /// The ids of `NODE ID [LAST]`.
     fn ids(&self) -> RangeInclusive<u64> {
         self.get(2)..=self.get(self.0.len() - 1)
     }

@@ -100,7 +100,7 @@ pub(super) fn response(response: &Response) -> String {
         Response::Operator(OperatorAnswer::ChangeMembers(done)) => format!("{:?}: {}", done.result, done.members),
         Response::Operator(OperatorAnswer::FinalizeUpgrade(done)) => {
             let node = done.node.map_or(String::new(), |node| format!(" on {node}"));
-            format!("{:?}{node}, level {}", done.result, done.format_version)
+            format!("{:?}{node}, format version {}", done.result, done.format_version)
         }
         Response::Refused(refused) => format!("refused {:?}, try {:?}", refused.why, refused.leader),
         other => format!("{other:?}"),

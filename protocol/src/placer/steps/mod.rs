@@ -133,7 +133,7 @@ impl<'a> StepContext<'a> {
     /// Whether moves that have begun continue or pause. They continue while their event waits for anything but a
     /// repair, because the event before it may need their shards, or the capacity that they take of [`MOVES_LIMIT`].
     fn move_verb(&self) -> OrderKind {
-        let continues = self.is_running() || self.event.state == EventState::Waiting && !self.cluster.is_repairing;
+        let continues = self.is_running() || (self.event.state == EventState::Waiting && !self.cluster.is_repairing);
         if continues { OrderKind::Start } else { OrderKind::Pause }
     }
 
@@ -172,7 +172,7 @@ pub fn next_steps(event: &ClusterEvent, cluster: ClusterView<'_>, reports: &Requ
         // A planned step may begin if it is the first open one, or a move in its source's current wave.
         only_moves_so_far &= goal.is_move();
         let is_in_wave = *current.get_or_insert(wave) == wave;
-        let has_turn = std::mem::take(&mut is_first) || only_moves_so_far && is_in_wave;
+        let has_turn = std::mem::take(&mut is_first) || (only_moves_so_far && is_in_wave);
         if step.stage == StepStage::PLANNED && !(has_turn && event.state == EventState::Running) {
             continue;
         }

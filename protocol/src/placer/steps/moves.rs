@@ -51,15 +51,15 @@ struct MoveGoalStep {
 impl MoveGoalStep {
     fn plan(&self, cx: &mut StepContext<'_>) -> Decision {
         let MoveGoal { shard, to, .. } = self.goal;
-        let Ownership { owner, generation: term, .. } = self.ownership;
+        let Ownership { owner, generation, .. } = self.ownership;
         cx.require_open(to)?;
         if cx.cluster.map.is_placement(to) {
             return Ok(Progress::refused(format!("{to} is the placement group, which takes no shards")));
         }
         // The map may lag, so the owner has to confirm even that there is nothing to do.
         let page = moves(owner, cx)?;
-        if term > ShardGeneration(1)
-            && !page.owners.iter().any(|known| (known.shard, known.generation) == (shard, term))
+        if generation > ShardGeneration(1)
+            && !page.owners.iter().any(|known| (known.shard, known.generation) == (shard, generation))
         {
             return Ok(self.arriving());
         }
@@ -67,7 +67,11 @@ impl MoveGoalStep {
         Ok(if owner == to {
             Progress::done()
         } else {
-            Progress::Enter(StepStage::Sending(StepOrder { verb: OrderKind::Start, group: owner, version: term.0 }))
+            Progress::Enter(StepStage::Sending(StepOrder {
+                verb: OrderKind::Start,
+                group: owner,
+                version: generation.0,
+            }))
         })
     }
 
@@ -107,8 +111,8 @@ impl MoveGoalStep {
         let verb = cx.move_verb();
         Ok(match status.phase {
             MovePhase::Done => {
-                let figures = MoveStats { bytes: status.bytes, attempts: status.attempts, pause: Span(status.pause) };
-                Progress::Enter(StepStage::Done(figures))
+                let stats = MoveStats { bytes: status.bytes, attempts: status.attempts, pause: Span(status.pause) };
+                Progress::Enter(StepStage::Done(stats))
             }
             MovePhase::Cancelled => self.cancelled(order, Some(status)),
             MovePhase::Committed => Progress::Unresponsive(format!("{to} has not confirmed {shard} yet")),

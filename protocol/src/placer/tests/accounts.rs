@@ -48,31 +48,31 @@ impl PlacerFixture {
 
 #[test]
 fn a_move_of_accounts_is_ordered_once_and_follows_its_event() {
-    let mut world = PlacerFixture::new();
-    world.submit(ClusterEventKind::Reshard, vec![account(1), account(2)]);
-    world.fail_over();
-    world.order(CatalogOrder::Pause(1));
-    assert_eq!(world.account_phases(), [MovePhase::Paused; 2]);
-    world.submit(ClusterEventKind::Reshard, vec![account(1), account(2)]);
-    assert_eq!(world.account_phases(), [MovePhase::Copying; 2]);
-    world.accounts.first_entry().unwrap().get_mut().phase = MovePhase::Done;
-    world.order(CatalogOrder::Cancel(1));
-    assert_eq!(world.account_phases(), [MovePhase::Done, MovePhase::Cancelled]);
-    assert_eq!((world.event(1).0, world.catalog.event(1).unwrap().done()), (EventState::Cancelled, 1));
+    let mut fixture = PlacerFixture::new();
+    fixture.submit(ClusterEventKind::Reshard, vec![account(1), account(2)]);
+    fixture.fail_over();
+    fixture.order(CatalogOrder::Pause(1));
+    assert_eq!(fixture.account_phases(), [MovePhase::Paused; 2]);
+    fixture.submit(ClusterEventKind::Reshard, vec![account(1), account(2)]);
+    assert_eq!(fixture.account_phases(), [MovePhase::Copying; 2]);
+    fixture.accounts.first_entry().unwrap().get_mut().phase = MovePhase::Done;
+    fixture.order(CatalogOrder::Cancel(1));
+    assert_eq!(fixture.account_phases(), [MovePhase::Done, MovePhase::Cancelled]);
+    assert_eq!((fixture.event(1).0, fixture.catalog.event(1).unwrap().done()), (EventState::Cancelled, 1));
 }
 
 #[test]
 fn a_reshard_names_the_accounts_that_stay_and_moves_the_others() {
-    let mut world = PlacerFixture::new();
-    world.submit(ClusterEventKind::Reshard, (0..=MOVES_LIMIT as u128).map(account).collect());
-    world.accounts.first_entry().unwrap().get_mut().skipped.push((AccountId(7), AccountSkipReason::Missing));
+    let mut fixture = PlacerFixture::new();
+    fixture.submit(ClusterEventKind::Reshard, (0..=MOVES_LIMIT as u128).map(account).collect());
+    fixture.accounts.first_entry().unwrap().get_mut().skipped.push((AccountId(7), AccountSkipReason::Missing));
     for _ in 0..2 {
-        for order_status in world.accounts.values_mut() {
+        for order_status in fixture.accounts.values_mut() {
             order_status.phase = MovePhase::Done;
         }
-        world.run(1_000);
+        fixture.run(1_000);
     }
-    let (state, detail) = world.event(1);
+    let (state, detail) = fixture.event(1);
     assert!(state == EventState::Failed && detail.contains("stay in g1: 7 (it does not exist)"), "{state}: {detail}");
-    assert_eq!(world.catalog.event(1).unwrap().done(), MOVES_LIMIT);
+    assert_eq!(fixture.catalog.event(1).unwrap().done(), MOVES_LIMIT);
 }

@@ -238,6 +238,7 @@ impl CoordinatorBundles {
         cx: &mut Context<'_>,
     ) -> Vec<(RequestItem, Action)> {
         let id = vote.id;
+        // `row` labels the trace event with the matching row of the inquiry table in `txn::recovery`.
         let (row, end) = match self.progress.get_mut(&id) {
             Some(BundlePhase::Voting(voting)) => {
                 voting.other.get_or_insert((vote.at, vote.refused));

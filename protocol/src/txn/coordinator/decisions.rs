@@ -84,21 +84,21 @@ impl Decisions {
 
     /// A readable summary of the unacknowledged decisions.
     pub(super) fn summary(&self) -> String {
-        let line = |(txn, ending): (&TxnId, &OpenDecision)| {
-            let waits_for: Vec<String> = ending.unacknowledged.iter().map(GroupId::to_string).collect();
+        let line = |(txn, decision): (&TxnId, &OpenDecision)| {
+            let waits_for: Vec<String> = decision.unacknowledged.iter().map(GroupId::to_string).collect();
             format!(
                 "{}: {:?}, not yet by {}",
-                label(*txn, ending.attempt),
-                ending.decided.verdict,
+                label(*txn, decision.attempt),
+                decision.decided.verdict,
                 waits_for.join(", ")
             )
         };
-        let all = self.open.iter().flat_map(|(txn, endings)| endings.iter().map(move |ending| (txn, ending)));
+        let all = self.open.iter().flat_map(|(txn, decisions)| decisions.iter().map(move |decision| (txn, decision)));
         summarise(self.open.len(), all.map(line))
     }
 
     /// Adds a decision that is applied now, and sends it to the participants in `others`. An abort is sent only once,
-    /// and then presumed: participants that miss it will inquire (row I4 or I5).
+    /// and then presumed: participants that miss it will inquire, and learn that an unknown attempt was aborted.
     ///
     /// # Panics
     /// If the attempt is present already, because an attempt is decided only once.
@@ -110,16 +110,16 @@ impl Decisions {
         peers: &mut Peers,
         cx: &mut Context<'_>,
     ) {
-        let ending = OpenDecision { attempt: key.1, decided, unacknowledged: others };
-        for group in &ending.unacknowledged {
-            cx.send(*group, None, ending.message(key));
+        let decision = OpenDecision { attempt: key.1, decided, unacknowledged: others };
+        for group in &decision.unacknowledged {
+            cx.send(*group, None, decision.message(key));
         }
-        let presumed = ending.decided.verdict == Verdict::Abort;
+        let presumed = decision.decided.verdict == Verdict::Abort;
         if planted!(Bug::ForgottenOnSending => true, else presumed) {
             self.end(key, cx.now);
         } else {
-            peers.add(ending.unacknowledged.iter().copied(), cx.now + cx.shared.probe_after);
-            self.insert(key, ending, cx.now);
+            peers.add(decision.unacknowledged.iter().copied(), cx.now + cx.shared.probe_after);
+            self.insert(key, decision, cx.now);
         }
     }
 
@@ -139,25 +139,25 @@ impl Decisions {
         self.insert(key, OpenDecision { attempt: key.1, decided, unacknowledged: others }, now);
     }
 
-    fn insert(&mut self, key: AttemptKey, ending: OpenDecision, now: Time) {
-        if ending.unacknowledged.is_empty() {
+    fn insert(&mut self, key: AttemptKey, decision: OpenDecision, now: Time) {
+        if decision.unacknowledged.is_empty() {
             return self.end(key, now);
         }
-        let endings = self.open.entry(key.0).or_default();
-        assert!(endings.iter().all(|other| other.attempt != key.1), "an attempt is decided only once");
-        endings.push(ending);
+        let decisions = self.open.entry(key.0).or_default();
+        assert!(decisions.iter().all(|other| other.attempt != key.1), "an attempt is decided only once");
+        decisions.push(decision);
     }
 
     /// Handles a participant's acknowledgement.
     pub(super) fn acknowledged(&mut self, key: AttemptKey, group: GroupId, peers: &mut Peers, now: Time) {
-        let Some((index, _, endings)) = self.open.get_full_mut(&key.0) else { return };
-        let Some(ending) = endings.iter_mut().find(|ending| ending.attempt == key.1) else { return };
-        let Some(position) = ending.unacknowledged.iter().position(|other| *other == group) else { return };
-        ending.unacknowledged.swap_remove(position);
+        let Some((index, _, decisions)) = self.open.get_full_mut(&key.0) else { return };
+        let Some(decision) = decisions.iter_mut().find(|decision| decision.attempt == key.1) else { return };
+        let Some(position) = decision.unacknowledged.iter().position(|other| *other == group) else { return };
+        decision.unacknowledged.swap_remove(position);
         peers.remove([group]);
-        if ending.unacknowledged.is_empty() {
-            endings.retain(|ending| ending.attempt != key.1);
-            if endings.is_empty() {
+        if decision.unacknowledged.is_empty() {
+            decisions.retain(|decision| decision.attempt != key.1);
+            if decisions.is_empty() {
                 self.open.swap_remove_index(index);
             }
             self.end(key, now);
@@ -174,17 +174,19 @@ impl Decisions {
     pub(super) fn owed(&self, group: GroupId, before: usize, limit: usize) -> (Vec<AttemptKey>, usize) {
         let end = before.min(self.open.len());
         let start = end.saturating_sub(limit);
-        let all =
-            self.open[start..end].iter().flat_map(|(txn, endings)| endings.iter().map(move |ending| (*txn, ending)));
-        let owed =
-            all.filter(|(_, ending)| ending.unacknowledged.contains(&group)).map(|(txn, ending)| (txn, ending.attempt));
+        let all = self.open[start..end]
+            .iter()
+            .flat_map(|(txn, decisions)| decisions.iter().map(move |decision| (*txn, decision)));
+        let owed = all
+            .filter(|(_, decision)| decision.unacknowledged.contains(&group))
+            .map(|(txn, decision)| (txn, decision.attempt));
         (owed.take(limit).collect(), start) // Any further ones are left to the next round.
     }
 
     /// The message that informs a participant of the decision, if it has not acknowledged it.
     pub(super) fn owed_message(&self, key: AttemptKey, group: GroupId) -> Option<TxnMessage> {
-        let ending = self.get(key).filter(|ending| ending.unacknowledged.contains(&group))?;
-        Some(ending.message(key))
+        let decision = self.get(key).filter(|decision| decision.unacknowledged.contains(&group))?;
+        Some(decision.message(key))
     }
 
     /// Handles the acknowledgement of a bundle's end.
@@ -216,7 +218,7 @@ impl Decisions {
 
     /// The decision on an attempt.
     pub(super) fn verdict(&self, key: AttemptKey) -> Option<Verdict> {
-        self.get(key).map(|ending| ending.decided.verdict)
+        self.get(key).map(|decision| decision.decided.verdict)
     }
 
     /// Whether a decision on the attempt was sent to all participants a moment ago, or is not acknowledged.
@@ -226,7 +228,7 @@ impl Decisions {
 
     /// The message that informs a participant of the decision.
     pub(super) fn message(&self, key: AttemptKey) -> Option<TxnMessage> {
-        self.get(key).map(|ending| ending.message(key))
+        self.get(key).map(|decision| decision.message(key))
     }
 
     /// Whether there is an attempt of the transaction.
@@ -236,7 +238,7 @@ impl Decisions {
 
     /// The outcome of the transaction, if it has one, and its decision.
     pub(super) fn outcome(&self, txn: TxnId) -> Option<(Outcome, &AppliedDecision)> {
-        let decided = self.of(txn).map(|ending| &ending.decided).find(|decided| decided.verdict.is_final())?;
+        let decided = self.of(txn).map(|decision| &decision.decided).find(|decided| decided.verdict.is_final())?;
         Some((decided.verdict.outcome()?, decided))
     }
 
@@ -245,7 +247,7 @@ impl Decisions {
     }
 
     fn get(&self, (txn, attempt): AttemptKey) -> Option<&OpenDecision> {
-        self.of(txn).find(|ending| ending.attempt == attempt)
+        self.of(txn).find(|decision| decision.attempt == attempt)
     }
 }
 

@@ -90,7 +90,7 @@ pub(super) fn on_command(
     match body {
         CommandBody::Transactions(all) => {
             for (item, transaction) in items.zip(all) {
-                admit(serving, item, (transaction, memory), &by, cx);
+                admit(serving, item, transaction, memory, &by, cx);
             }
         }
         CommandBody::Transfers(all) => {
@@ -116,11 +116,12 @@ fn has_capacity(serving: &ServingCoordinator, by: &Grant, count: usize, limit: u
 fn admit(
     serving: &mut ServingCoordinator,
     item: RequestItem,
-    (mut transaction, memory): (Transaction, usize),
+    mut transaction: Transaction,
+    memory: usize,
     by: &Grant,
     cx: &mut Context<'_>,
 ) {
-    // Otherwise all its groups would log it before they deny it.
+    // Check the user's rights here, or all groups of the transaction would log it only to deny it.
     if !transaction.is_allowed_by(by) {
         return serving.requests.finish(item, &TransferResult::Denied.into(), cx.effects);
     }

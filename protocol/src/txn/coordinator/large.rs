@@ -36,7 +36,7 @@ struct Allocation {
     bytes: usize,
 }
 
-/// What keeps the memory of an entry in use.
+/// The request or vote that keeps an allocation in use.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum MemoryOwner {
     /// A transaction: its request, and all its attempts.

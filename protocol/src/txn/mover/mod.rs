@@ -365,9 +365,9 @@ impl ServingRole for ServingMover {
         }
     }
 
-    fn on_pulled(&mut self, pulled: PieceResponse, cx: &mut Context<'_>) {
-        if let Some(source) = self.sources.get_mut(&pulled.piece.stream.id) {
-            source.on_pulled(pulled, cx);
+    fn on_pulled(&mut self, response: PieceResponse, cx: &mut Context<'_>) {
+        if let Some(source) = self.sources.get_mut(&response.piece.stream.id) {
+            source.on_pulled(response, cx);
         }
     }
 

@@ -184,11 +184,12 @@ impl OutgoingMove {
     }
 
     /// Handles a piece from the replica.
-    pub(super) fn on_pulled(&mut self, pulled: PieceResponse, cx: &mut Context<'_>) {
+    pub(super) fn on_pulled(&mut self, response: PieceResponse, cx: &mut Context<'_>) {
         let is_decided = self.record.phase.is_decided();
-        if let Some(stream) = self.stream.as_mut().filter(|stream| stream.id() == pulled.piece.stream && !is_decided) {
+        if let Some(stream) = self.stream.as_mut().filter(|stream| stream.id() == response.piece.stream && !is_decided)
+        {
             assert!(self.attempt.is_none_or(|attempt| !attempt.is_committing), "nothing follows the seal of a commit");
-            stream.on_pulled(pulled, cx.now);
+            stream.on_pulled(response, cx.now);
         }
     }
 
@@ -349,7 +350,7 @@ impl OutgoingMove {
         self.due = Some(timer.at);
     }
 
-    /// What operators see.
+    /// The status of the move, for operators.
     pub(super) fn status(&self, cx: &Context<'_>) -> MoveStatus {
         let Departure { id, to, phase, .. } = self.record;
         let rounds = self.stream.as_ref().map(|stream| &stream.rounds);
@@ -378,7 +379,7 @@ impl OutgoingMove {
         }
     }
 
-    /// What operators see of a move of accounts.
+    /// The status of a move of accounts, for operators.
     pub(super) fn account_status(&self, cx: &Context<'_>) -> AccountMoveStatus {
         AccountMoveStatus {
             order: self.record.id.order,
@@ -387,7 +388,7 @@ impl OutgoingMove {
         }
     }
 
-    /// What operators see once the record is deleted.
+    /// The status that operators see once the move's record is deleted.
     pub(super) fn last_status(&self, cx: &Context<'_>) -> MoveStatus {
         let status = self.status(cx);
         MoveStatus {

@@ -260,18 +260,18 @@ impl CopyStream {
     }
 
     /// Keeps a piece that the replica has made until it is [sent](CopyStream::send).
-    pub(super) fn on_pulled(&mut self, pulled: PieceResponse, now: Time) {
-        assert!(self.held.replace((pulled, now)).is_none(), "the replica makes each piece once, on request");
+    pub(super) fn on_pulled(&mut self, response: PieceResponse, now: Time) {
+        assert!(self.held.replace((response, now)).is_none(), "the replica makes each piece once, on request");
     }
 
     /// Its next piece, if that waits for the group's pace. The end of a later round does not, so that rounds can become
     /// short.
     pub(super) fn held(&self, urgency: Urgency) -> Option<HeldPiece> {
-        let (pulled, since) = self.held.as_ref()?;
+        let (response, since) = self.held.as_ref()?;
         let is_paced = urgency == Urgency::Paced && self.rounds.stalls < STALLS;
         let held =
-            HeldPiece { since: *since, bytes: pulled.piece.rows.len() as u64, is_gentle: self.rounds.stalls == 0 };
-        (is_paced && (pulled.rows_left > 0 || self.rounds.count == 0)).then_some(held)
+            HeldPiece { since: *since, bytes: response.piece.rows.len() as u64, is_gentle: self.rounds.stalls == 0 };
+        (is_paced && (response.rows_left > 0 || self.rounds.count == 0)).then_some(held)
     }
 
     /// The pieces that the target is working on, as far as is known.
@@ -307,9 +307,11 @@ impl CopyStream {
         let bytes: usize = self.unacknowledged.drain(..new as usize).map(|piece| piece.rows.len()).sum();
         self.acknowledged = (progress.pieces, self.acknowledged.1 + bytes as u64);
         self.is_probed = false;
-        for piece in self.unacknowledged.iter().filter(|_| new == 0) {
-            cx.effects.trace(Event::SentAgain, || format!("piece {} of {}", piece.number, self.id.id));
-            cx.send(progress.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));
+        if new == 0 {
+            for piece in &self.unacknowledged {
+                cx.effects.trace(Event::SentAgain, || format!("piece {} of {}", piece.number, self.id.id));
+                cx.send(progress.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));
+            }
         }
         if !self.unacknowledged.is_empty() {
             self.probe = Some(RetryTimer::at(cx.now + CopyStream::probe_delay(urgency, cx)));

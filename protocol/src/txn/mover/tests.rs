@@ -11,7 +11,7 @@
 //! > write N                                  g1 applies N transfers in s0
 //! > load N MS                                it does so every 5 ms, for this long or until s0 has left
 //! > lead G                                    a new leader starts
-//! > raise G                                  the group is raised to the test level
+//! > raise G                                  the group is raised to the test format version
 //! > owner G                                  this group must have s0
 //! > close                                    the order to close g1
 //! > closed G                                 the other group learns that this one is closed
@@ -191,8 +191,8 @@ impl World {
         if !export.is_in_round() {
             ledger.begin_round(export);
         }
-        let pulled = export.advance(ledger, 1 << 20).expect("a small shard");
-        self.local(group, LocalMessage::Pulled(pulled));
+        let response = export.advance(ledger, 1 << 20).expect("a small shard");
+        self.local(group, LocalMessage::Pulled(response));
     }
 
     fn send(&mut self, group: usize, message: TxnMessage) {

@@ -1,4 +1,4 @@
-//! Bundles in scripts: `BALLOT#NUMBER` names one from g1 to g2, and `INDEX_PAGE:REFUSAL` says what was refused.
+//! Bundles in scripts: `BALLOT#NUMBER` names one from g1 to g2, and `INDEX:REFUSAL` says what was refused.
 
 use bytes::Bytes;
 
@@ -47,7 +47,7 @@ impl Words<'_> {
         BundleEnd { id, count: self.key("count").unwrap_or(1), at, refused, body: Bytes::new() }
     }
 
-    /// `bundles ID_BYTES...`: those that a group lacks.
+    /// `bundles ID...`: those that a group lacks.
     pub(super) fn bundles(&mut self) -> Vec<BundleId> {
         let mut bundles = Vec::new();
         while self.rest().next().is_some_and(|word| word.contains('#')) {
@@ -56,14 +56,14 @@ impl Words<'_> {
         bundles
     }
 
-    /// `open_bundle ID_BYTES TRANSFER... INDEX_PAGE:REFUSAL...`
+    /// `open_bundle ID TRANSFER... INDEX:REFUSAL...`
     pub(super) fn prepared(&mut self) -> PreparedBundle {
         let bundle = self.bundle();
         let vote = BundleVote { id: bundle.id, at: self.date().into(), refused: self.refusals() };
         PreparedBundle { bundle, vote }
     }
 
-    /// `ended_bundle ID_BYTES TRANSFER...`
+    /// `ended_bundle ID TRANSFER...`
     pub(super) fn ended(&mut self) -> BundleEnd {
         let Bundle { id, count, body, .. } = self.bundle();
         BundleEnd { id, count, at: Some(self.date().into()), refused: Vec::new(), body }
@@ -80,8 +80,8 @@ fn refusal(word: &str) -> BundleRefusal {
     }
 }
 
-/// `bundle ID_BYTES TRANSFER...`, `bundle_vote ID_BYTES INDEX_PAGE:REFUSAL...`,
-/// `bundle_end ID_BYTES ... [count=N] [void]`, `bundle_ended ID_BYTES`.
+/// `bundle ID TRANSFER...`, `bundle_vote ID INDEX:REFUSAL...`,
+/// `bundle_end ID ... [count=N] [void]`, `bundle_ended ID`.
 pub(super) fn message(verb: &str, words: &mut Words<'_>) -> Option<TxnMessage> {
     Some(match verb {
         "bundle" => TxnMessage::Bundle(words.bundle()),
@@ -92,7 +92,7 @@ pub(super) fn message(verb: &str, words: &mut Words<'_>) -> Option<TxnMessage> {
     })
 }
 
-/// `own_vote ID_BYTES ...`, `own_end ID_BYTES ...`: outputs of this group's log.
+/// `own_vote ID ...`, `own_end ID ...`: outputs of this group's log.
 pub(super) fn event(verb: &str, words: &mut Words<'_>) -> crate::message::output::TxnOutput {
     use crate::message::output::TxnOutput;
     match verb {

@@ -12,9 +12,9 @@ struct Serving(RoleFixture);
 
 impl Serving {
     fn new(kind: &str) -> Serving {
-        let mut bench = RoleFixture::new(kind);
-        bench.run(true, "serve ballot=5");
-        Serving(bench)
+        let mut fixture = RoleFixture::new(kind);
+        fixture.run(true, "serve ballot=5");
+        Serving(fixture)
     }
 
     fn parse(&mut self, command: &str) -> Input {
@@ -52,8 +52,8 @@ fn hold_and_release() -> [Transaction; 2] {
     let debit = AccountId(1);
     let credit = AccountId(101);
     let transfer = Transfer { id: TransferId(1), debit, credit, amount: 1, ..Transfer::default() };
-    let void = ReleaseHold { id: TransferId(2), pending: TransferId(9), debit, credit };
-    [Operation::Hold(PlaceHold { transfer, timeout: None }), Operation::Release(void)]
+    let release = ReleaseHold { id: TransferId(2), pending: TransferId(9), debit, credit };
+    [Operation::Hold(PlaceHold { transfer, timeout: None }), Operation::Release(release)]
         .map(|operation| Transaction::of_chain(vec![operation]))
 }
 

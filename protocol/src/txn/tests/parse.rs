@@ -297,7 +297,7 @@ fn serving(verb: &str, words: &Words<'_>, records: &mut Records) -> LocalMessage
 }
 
 // `begun|void TXN ATTEMPT`, `known ... committed|REASON`, `voted ... VOTE [counter=N]`, `decided ... VERDICT`,
-// `resolved ...`, each with `home=G`; `due TXN IN_DOUBT_ROWS:DEBIT->CREDIT:AMOUNT`
+// `resolved ...`, each with `home=G`; `due TXN PENDING:DEBIT->CREDIT:AMOUNT`
 fn event(verb: &str, words: &mut Words<'_>) -> TxnOutput {
     if verb == "due" {
         let id = words.txn().id;

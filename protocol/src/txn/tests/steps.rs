@@ -144,8 +144,7 @@ impl Cluster {
     fn log(&self, group: u16) -> Vec<String> {
         let step = |step: Command| step.transaction().map(|txn| format!("{} {}", step.kind(), txn.id.0));
         let commands = self.logged.iter().filter(|(of, _)| of.0 == group);
-        let lines =
-            commands.map(|(_, command)| command.steps().filter_map(step).into_iter().collect::<Vec<_>>().join(", "));
+        let lines = commands.map(|(_, command)| command.steps().filter_map(step).collect::<Vec<_>>().join(", "));
         lines.filter(|line| !line.is_empty()).collect()
     }
 
@@ -158,7 +157,7 @@ impl Cluster {
     }
 }
 
-/// The response to a command, which lists what has not simply committed.
+/// The expected response to a command. It lists only the transactions that have not simply committed, by index.
 fn listing(items: &[(u32, TransferResult)]) -> Response {
     let items = items.iter().map(|&(index, result)| TransactionItem { index, done: result.into() }).collect();
     Response::Transactions(TransactionsDone { items })
@@ -250,7 +249,7 @@ fn a_command_that_is_only_slow_gets_one_response() {
     assert_eq!(cluster.responses, [listing(&[])]);
 }
 
-/// Otherwise the other side would take them for lost.
+/// If a probe or its reply overtook the collected steps, the receiver would conclude that they were lost.
 #[test]
 fn collected_steps_leave_before_a_probe_and_its_reply() {
     let mut cluster = Cluster::new();
@@ -270,11 +269,11 @@ fn a_participant_logs_no_bundle_for_another_group_or_in_the_name_of_one() {
     let mut sender = Cluster::new();
     sender.pay(1, &[&[(1, 101, 1)], &[(2, 102, 1)]]);
     sender.run(1);
-    let Some((_, TxnMessage::TxnBundle(good))) = sender.sent.pop() else { panic!("a bundle is sent") };
+    let Some((_, TxnMessage::TxnBundle(valid))) = sender.sent.pop() else { panic!("a bundle is sent") };
     // The sender, the home and the target. With the target as its home, the steps would be a coordinator's.
     for case @ (from, home, target) in [(1, 1, 2), (1, 1, 3), (1, 1, 1), (1, 2, 2), (2, 2, 2), (3, 1, 2), (3, 3, 2)] {
         let mut cluster = Cluster::new();
-        let bundle = TxnBundle { home: GroupId(home), target: GroupId(target), ..good.clone() };
+        let bundle = TxnBundle { home: GroupId(home), target: GroupId(target), ..valid.clone() };
         let to = leader(2, RoleKind::Participant);
         let message = Message::Txn(TxnMessage::TxnBundle(bundle));
         cluster.execute(leader(from, RoleKind::Coordinator), Effect::Send { to, message });

@@ -213,10 +213,10 @@ prop_compose! {
 prop_compose! {
     pub(super) fn account()(
         new in new_account(), debits_pending in u128s(), debits_posted in u128s(), credits_pending in u128s(),
-        credits_posted in u128s(), terms in option::of(operations::terms()),
+        credits_posted in u128s(), controls in option::of(operations::controls()),
     ) -> Account {
-        let terms = terms.unwrap_or_default();
-        Account { debits_pending, debits_posted, credits_pending, credits_posted, controls: terms, ..new.into() }
+        let controls = controls.unwrap_or_default();
+        Account { debits_pending, debits_posted, credits_pending, credits_posted, controls, ..new.into() }
     }
 }
 
@@ -232,12 +232,12 @@ pub(crate) fn map_done() -> impl Strategy<Value = MapDone> {
         vec(u64s().prop_map(ShardGeneration), 0..20),
         vec(super::moves::tally(), 0..20),
     )
-        .prop_map(|(epoch, layout, owners, terms, guests)| ShardMap {
+        .prop_map(|(epoch, layout, owners, generations, moved_accounts)| ShardMap {
             epoch,
             layout,
             owners,
-            generations: terms,
-            moved_accounts: guests,
+            generations,
+            moved_accounts,
         });
     let some = || vec(node(), 0..7);
     let groups = (group_id(), some(), some(), some(), any::<u32>().prop_map(ReplicaId)).prop_map(

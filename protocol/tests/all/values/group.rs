@@ -277,7 +277,7 @@ fn election() -> impl Strategy<Value = PaxosMessage> {
             ballot
         })),
         (ballot(), ballot(), slot(), slot(), incarnation(), option::of(slot()), u64s()).prop_map(
-            |(ballot, accepted, length, chosen, incarnation, reached, question)| {
+            |(ballot, accepted, length, chosen, incarnation, reached, request_number)| {
                 PaxosMessage::Prepare(Prepare {
                     ballot,
                     accepted,
@@ -285,7 +285,7 @@ fn election() -> impl Strategy<Value = PaxosMessage> {
                     chosen,
                     incarnation,
                     reached,
-                    request_number: question,
+                    request_number,
                 })
             }
         ),
@@ -306,7 +306,7 @@ prop_compose! {
         maybe_truncated in any::<bool>(),
         incarnation in incarnation(),
         clock in date(),
-        (reached, question, life, recovered) in (slot(), u64s(), u64s(), ballot()),
+        (reached, request_number, process_nonce, recovered) in (slot(), u64s(), u64s(), ballot()),
         (evidence, lost_tail) in (evidence(), any::<bool>()),
     ) -> paxos::Promise {
         paxos::Promise {
@@ -321,8 +321,8 @@ prop_compose! {
             incarnation,
             clock,
             reached,
-            request_number: question,
-            process_nonce: life, recovered, evidence: Box::new(evidence), lost_tail,
+            request_number,
+            process_nonce, recovered, evidence: Box::new(evidence), lost_tail,
         }
     }
 }
@@ -373,22 +373,14 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
     use paxos::{Accept, Accepted, Acknowledged, Commit, Heartbeat, HeartbeatAck, StateDigest, Synchronise};
     prop_oneof![
         (ballot(), slot(), slot(), entries(), any::<bool>(), slot(), u64s()).prop_map(
-            |(ballot, from, start, entries, last, chosen, life)| {
-                PaxosMessage::Synchronise(Synchronise {
-                    ballot,
-                    from,
-                    start,
-                    entries,
-                    last,
-                    chosen,
-                    process_nonce: life,
-                })
+            |(ballot, from, start, entries, last, chosen, process_nonce)| {
+                PaxosMessage::Synchronise(Synchronise { ballot, from, start, entries, last, chosen, process_nonce })
             }
         ),
         (ballot(), slot(), slot(), bytes())
             .prop_map(|(ballot, slot, chosen, entry)| { PaxosMessage::Accept(Accept { ballot, slot, chosen, entry }) }),
-        (ballot(), slot(), u64s()).prop_map(|(ballot, length, life)| {
-            PaxosMessage::Accepted(durable(&Accepted { ballot, length, process_nonce: life }))
+        (ballot(), slot(), u64s()).prop_map(|(ballot, length, process_nonce)| {
+            PaxosMessage::Accepted(durable(&Accepted { ballot, length, process_nonce }))
         }),
         (claims(), vec(mark(), 0..3))
             .prop_map(|(claims, met)| PaxosMessage::Claims(paxos::ClaimsUpdate { claims, satisfied: met })),
@@ -410,21 +402,21 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
             }
         ),
         (ballot(), u64s(), slot(), u64s(), date(), option::of((slot(), any::<u128>()))).prop_map(
-            |(ballot, round, chosen, life, clock, digest)| {
+            |(ballot, round, chosen, process_nonce, clock, digest)| {
                 let digest = digest.map(|(slot, digest)| StateDigest { slot, digest });
                 PaxosMessage::HeartbeatAck(HeartbeatAck {
                     ballot,
                     round,
                     chosen,
-                    process_nonce: life,
+                    process_nonce,
                     clock,
                     digest,
                     members: Default::default(),
                     free_space: round,
                     supported_format: round as u8,
-                    snapshot_format: life as u8,
-                    is_memory_full: life % 2 == 1,
-                    has_hole: life % 3 == 1,
+                    snapshot_format: process_nonce as u8,
+                    is_memory_full: process_nonce % 2 == 1,
+                    has_hole: process_nonce % 3 == 1,
                     disk: [Pressure::None, Pressure::Full, Pressure::Exhausted][(round % 3) as usize],
                 })
             }
@@ -445,8 +437,8 @@ fn catching_up() -> impl Strategy<Value = PaxosMessage> {
                 PaxosMessage::Refused(Refused { ballot, promised, incarnation, accepted, reached })
             }
         ),
-        (ballot(), any::<bool>(), slot(), u64s()).prop_map(|(ballot, synchronised, from, life)| {
-            PaxosMessage::Missing(Missing { ballot, synchronised, from, process_nonce: life })
+        (ballot(), any::<bool>(), slot(), u64s()).prop_map(|(ballot, synchronised, from, process_nonce)| {
+            PaxosMessage::Missing(Missing { ballot, synchronised, from, process_nonce })
         }),
         (slot(), option::of(mark())).prop_map(|(from, mark)| PaxosMessage::FetchChosen(FetchChosen { from, mark })),
         (slot(), entries(), slot()).prop_map(|(start, entries, chosen)| {

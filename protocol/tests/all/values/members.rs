@@ -34,13 +34,13 @@ pub(super) fn members() -> BoxedStrategy<Members> {
         remove,
     });
     (replica(), vec(member, 0..7), nodes(), change, nodes(), any::<u8>())
-        .prop_map(|(last, voters, read_only, change, retired, level)| Members {
+        .prop_map(|(last, voters, read_only, change, retired, format_version)| Members {
             last,
             voters,
             read_only,
             change,
             retired,
-            format_version: level,
+            format_version,
         })
         .boxed()
 }
@@ -58,21 +58,31 @@ pub(super) fn follower() -> impl Strategy<Value = FollowerStatus> {
 fn group() -> BoxedStrategy<GroupFact> {
     let head = (group_id(), one_of(GroupStage::ALL), replica(), one_of(GroupKind::ALL), any::<u8>());
     (head, nodes(), nodes(), nodes(), nodes(), nodes(), nodes())
-        .prop_map(|((group, stage, version, kind, level), founders, voters, joining, witnesses, read_only, retired)| {
-            GroupFact {
-                group,
-                stage,
-                version,
+        .prop_map(
+            |(
+                (group, stage, version, kind, format_version),
                 founders,
                 voters,
                 joining,
                 witnesses,
                 read_only,
                 retired,
-                kind,
-                format_version: level,
-            }
-        })
+            )| {
+                GroupFact {
+                    group,
+                    stage,
+                    version,
+                    founders,
+                    voters,
+                    joining,
+                    witnesses,
+                    read_only,
+                    retired,
+                    kind,
+                    format_version,
+                }
+            },
+        )
         .boxed()
 }
 
@@ -121,7 +131,7 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
         order.prop_map(|order| OperatorCall::ChangeCluster(ClusterCall { order })),
         Just(OperatorCall::Cluster(NoArguments {})),
         Just(OperatorCall::Close(NoArguments {})),
-        any::<u8>().prop_map(|level| OperatorCall::FinalizeUpgrade(FinalizeUpgradeCall { format_version: level })),
+        any::<u8>().prop_map(|format_version| OperatorCall::FinalizeUpgrade(FinalizeUpgradeCall { format_version })),
         Just(OperatorCall::Problems(NoArguments {})),
         (option::of(super::group::mark()), super::group::claims()).prop_map(|(of_backup, dismiss)| {
             OperatorCall::Claims(ClaimsCall { of_backup, dismiss, reason: "forged".to_owned() })
@@ -161,9 +171,11 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
         result.prop_map(|result| OperatorAnswer::ChangeCluster(ClusterDone { result })),
         one_of(CloseResult::ALL).prop_map(|result| OperatorAnswer::Close(CloseDone { result })),
         Just(OperatorAnswer::Resume(NoArguments {})),
-        (one_of(FinalizeUpgradeResult::ALL), any::<u8>(), option::of(node())).prop_map(|(result, level, node)| {
-            OperatorAnswer::FinalizeUpgrade(FinalizeUpgradeDone { result, format_version: level, node })
-        }),
+        (one_of(FinalizeUpgradeResult::ALL), any::<u8>(), option::of(node())).prop_map(
+            |(result, format_version, node)| {
+                OperatorAnswer::FinalizeUpgrade(FinalizeUpgradeDone { result, format_version, node })
+            }
+        ),
     ]
     .boxed()
 }

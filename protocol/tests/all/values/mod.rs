@@ -120,8 +120,8 @@ prop_compose! {
 }
 
 prop_compose! {
-    pub(crate) fn attempt()(term in u64s(), home in group_id(), ballot in ballot(), number in u64s()) -> Attempt {
-        Attempt { generation: ShardGeneration(term), home, ballot, number }
+    pub(crate) fn attempt()(generation in u64s(), home in group_id(), ballot in ballot(), number in u64s()) -> Attempt {
+        Attempt { generation: ShardGeneration(generation), home, ballot, number }
     }
 }
 

@@ -25,13 +25,13 @@ use super::{
     account_id, ballot, bytes, capacity, date, epoch, group_id, moment, one_of, shard, slot, span, u32s, u64s, u128s,
 };
 
-fn term() -> impl Strategy<Value = ShardGeneration> {
+fn generation() -> impl Strategy<Value = ShardGeneration> {
     u64s().prop_map(ShardGeneration)
 }
 
 fn id() -> BoxedStrategy<MoveId> {
-    (shard(), term(), group_id(), slot(), u64s())
-        .prop_map(|(shard, term, source, slot, order)| MoveId { shard, generation: term, source, slot, order })
+    (shard(), generation(), group_id(), slot(), u64s())
+        .prop_map(|(shard, generation, source, slot, order)| MoveId { shard, generation, source, slot, order })
         .boxed()
 }
 
@@ -40,16 +40,20 @@ pub(super) fn tally() -> impl Strategy<Value = MovedAccountTally> {
 }
 
 pub(super) fn ownership() -> BoxedStrategy<Ownership> {
-    (shard(), term(), group_id(), tally())
-        .prop_map(|(shard, term, owner, guests)| Ownership { shard, generation: term, owner, moved_accounts: guests })
+    (shard(), generation(), group_id(), tally())
+        .prop_map(|(shard, generation, owner, moved_accounts)| Ownership { shard, generation, owner, moved_accounts })
         .boxed()
 }
 
 pub(super) fn location() -> impl Strategy<Value = Location> {
-    (account_id(), shard(), term()).prop_map(|(account, shard, term)| Location { account, shard, generation: term })
+    (account_id(), shard(), generation()).prop_map(|(account, shard, generation)| Location {
+        account,
+        shard,
+        generation,
+    })
 }
 
-fn guests() -> impl Strategy<Value = MovedAccountList> {
+fn moved_accounts() -> impl Strategy<Value = MovedAccountList> {
     (ownership(), vec(account_id(), 0..4)).prop_map(|(of, accounts)| MovedAccountList { of, accounts: accounts.into() })
 }
 
@@ -74,7 +78,9 @@ fn order() -> BoxedStrategy<MoveOrder> {
         MoveAction::Start(Destination { target, bytes_per_second, longest_pause })
     });
     let action = prop_oneof![start, Just(MoveAction::Pause(Nothing {})), Just(MoveAction::Cancel(Nothing {}))];
-    (shard(), term(), action).prop_map(|(shard, term, action)| MoveOrder { shard, generation: term, action }).boxed()
+    (shard(), generation(), action)
+        .prop_map(|(shard, generation, action)| MoveOrder { shard, generation, action })
+        .boxed()
 }
 
 fn handover() -> impl Strategy<Value = Handover> {
@@ -132,7 +138,11 @@ fn piece() -> BoxedStrategy<MovePiece> {
 }
 
 fn end() -> impl Strategy<Value = MoveEnd> {
-    (id(), option::of(moment()), term()).prop_map(|(id, committed, term)| MoveEnd { id, committed, generation: term })
+    (id(), option::of(moment()), generation()).prop_map(|(id, committed, generation)| MoveEnd {
+        id,
+        committed,
+        generation,
+    })
 }
 
 pub(super) fn command() -> BoxedStrategy<MoveCommand> {
@@ -170,7 +180,7 @@ pub(super) fn message() -> BoxedStrategy<TxnMessage> {
         progress.prop_map(MoveMessage::Progress),
         (id(), group_id()).prop_map(MoveMessage::Ended),
     ];
-    let ask = (group_id(), vec((shard(), term()), 0..4))
+    let ask = (group_id(), vec((shard(), generation()), 0..4))
         .prop_map(|(group, shards)| TxnMessage::AskGuests(MovedAccountsRequest { group, shards }));
     let position = (group_id(), super::group::lineage(), slot(), date()).prop_map(|(group, lineage, applied, date)| {
         let dismissed = lineage.mark(applied).into_iter().collect();
@@ -180,8 +190,14 @@ pub(super) fn message() -> BoxedStrategy<TxnMessage> {
         (group_id(), option::of(super::group::mark()), any::<bool>()).prop_map(|(group, mark, is_question)| {
             TxnMessage::Reminder(Reminder { group, mark, wants_reply: is_question })
         });
-    prop_oneof![of_move.prop_map(TxnMessage::Move), position, reminder, ask, guests().prop_map(TxnMessage::Guests)]
-        .boxed()
+    prop_oneof![
+        of_move.prop_map(TxnMessage::Move),
+        position,
+        reminder,
+        ask,
+        moved_accounts().prop_map(TxnMessage::Guests)
+    ]
+    .boxed()
 }
 
 pub(super) fn call() -> BoxedStrategy<OperatorCall> {
@@ -201,14 +217,14 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
 
 prop_compose! {
     fn status()(
-        (shard, term, target, phase) in (shard(), term(), group_id(), one_of(MovePhase::ALL)),
+        (shard, generation, target, phase) in (shard(), generation(), group_id(), one_of(MovePhase::ALL)),
         (bytes, bytes_per_second, rounds) in (u64s(), u64s(), u64s()),
         (rows_left, attempts, pause) in (u64s(), u64s(), u64s()),
         waits_for in option::of(group_id()), cancelled in option::of(one_of(CancelReason::ALL)),
     ) -> MoveStatus {
         MoveStatus {
             shard,
-            generation: term,
+            generation,
             target,
             phase,
             bytes,
@@ -229,10 +245,10 @@ pub(super) fn answer(map: impl Strategy<Value = ShardMap> + 'static) -> BoxedStr
         accounts,
         progress,
     });
-    let size = (shard(), term(), u64s(), u64s(), u64s());
-    let size = size.prop_map(|(shard, term, accounts, keys, key_bytes)| ShardStatus {
+    let size = (shard(), generation(), u64s(), u64s(), u64s());
+    let size = size.prop_map(|(shard, generation, accounts, keys, key_bytes)| ShardStatus {
         shard,
-        generation: term,
+        generation,
         accounts,
         keys,
         key_bytes,
@@ -267,11 +283,8 @@ fn account_answer() -> BoxedStrategy<OperatorAnswer> {
     });
     let found = (option::of(shard()), u32s(), option::of(one_of(AccountSkipReason::ALL)));
     let found = found.prop_map(|(shard, holds, obstacle)| AccountLocation { shard, holds, obstacle });
-    let page = (vec(guests(), 0..3), option::of(shard()), epoch()).prop_map(|(lists, next, epoch)| MovedAccountsPage {
-        lists,
-        next,
-        epoch,
-    });
+    let page = (vec(moved_accounts(), 0..3), option::of(shard()), epoch())
+        .prop_map(|(lists, next, epoch)| MovedAccountsPage { lists, next, epoch });
     prop_oneof![
         one_of(OrderResult::ALL).prop_map(|result| OperatorAnswer::MoveAccounts(MoveDone { result })),
         option::of(order).prop_map(|order| OperatorAnswer::AccountOrder(AccountOrderPage { order })),

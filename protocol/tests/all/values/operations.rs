@@ -94,24 +94,24 @@ pub(crate) fn decision() -> BoxedStrategy<Decision> {
 }
 
 prop_compose! {
-    pub(super) fn terms()(overdraft_limit in u128s(), frozen in one_of(Freeze::ALL), closed_before in date()) -> AccountControls {
+    pub(super) fn controls()(overdraft_limit in u128s(), frozen in one_of(Freeze::ALL), closed_before in date()) -> AccountControls {
         AccountControls { overdraft_limit, frozen, closed_before }
     }
 }
 
 fn update() -> BoxedStrategy<Update> {
-    let drawn = (account_id(), u32s(), terms(), any::<[bool; 5]>());
-    let update = drawn.prop_map(|(account, ledger, terms, [limits, freezes, closes, metadata, forced])| {
-        let overdraft_limit = limits.then_some(terms.overdraft_limit);
-        let frozen = freezes.then_some(terms.frozen);
-        let closed_before = (closes && !forced).then_some(terms.closed_before);
+    let drawn = (account_id(), u32s(), controls(), any::<[bool; 5]>());
+    let update = drawn.prop_map(|(account, ledger, controls, [limits, freezes, closes, metadata, forced])| {
+        let overdraft_limit = limits.then_some(controls.overdraft_limit);
+        let frozen = freezes.then_some(controls.frozen);
+        let closed_before = (closes && !forced).then_some(controls.closed_before);
         Update { account, ledger, overdraft_limit, frozen, closed_before, metadata, forced }
     });
     update.boxed()
 }
 
 pub(super) fn updated() -> BoxedStrategy<AppliedUpdate> {
-    (update(), terms()).prop_map(|(update, before)| update.applied_to(before)).boxed()
+    (update(), controls()).prop_map(|(update, before)| update.applied_to(before)).boxed()
 }
 
 pub(crate) fn operation() -> BoxedStrategy<Operation> {

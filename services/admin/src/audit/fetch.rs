@@ -59,9 +59,9 @@ impl ReplicaReader {
         let mut requests = JoinSet::new();
         for (group_index, group) in groups.iter().enumerate() {
             for (index, node) in group.nodes.iter().copied().enumerate() {
-                let fetch = self.clone();
+                let reader = self.clone();
                 let group = group.id;
-                requests.spawn(async move { (group_index, index, fetch.totals_of(node, group).await) });
+                requests.spawn(async move { (group_index, index, reader.totals_of(node, group).await) });
             }
         }
         let view = |group: &FullReplicas| GroupView {
@@ -124,8 +124,8 @@ impl ReplicaReader {
 
     /// The shards of a replica and the accounts that have moved into them; `None` unless it has them at this epoch.
     pub(super) async fn shard_listing(&self, node: NodeId, group: GroupId, epoch: Epoch) -> Option<ShardListing> {
-        // First, so that the epoch of the shards covers them.
-        let locations = account_locations::lists(&self.client, (node, group), self.timeout).await.ok()?;
+        // Read the locations first: if the epoch is still the same afterwards, they belong to that epoch, too.
+        let locations = account_locations::lists(&self.client, node, group, self.timeout).await.ok()?;
         let page =
             self.shards(node, group).await.ok().filter(|page| page.map.epoch == epoch && page.map.check().is_ok())?;
         Some((page.shards.iter().filter_map(|status| page.map.ownership(status.shard)).collect(), locations))

@@ -21,7 +21,8 @@ impl AuditFindings {
     pub(super) fn add_differences(
         &mut self,
         group: GroupId,
-        (reference, other): (NodeId, NodeId),
+        reference: NodeId,
+        other: NodeId,
         differences: Vec<Difference>,
     ) {
         for difference in differences {
@@ -64,13 +65,13 @@ impl AuditFindings {
         }
     }
 
-    /// A transfer is missing somewhere.
+    /// Records that a transfer is missing somewhere.
     pub(super) fn lost(&mut self, transfer: &Transfer, finding: String) {
         self.missing.insert(TxnId::from(transfer));
         self.report.violated(finding);
     }
 
-    /// A transfer took effect more than once.
+    /// Records that a transfer took effect more than once.
     pub(super) fn posted_twice(&mut self, transfer: &Transfer, finding: String) {
         self.doubled.insert(TxnId::from(transfer));
         self.report.violated(finding);

@@ -11,8 +11,9 @@
 //!   and different ones are reported. The accounts of a replica with a different digest are recomputed from its
 //!   postings.
 //! - Every transfer that was answered `committed` must be known as committed by every replica of its debit account's
-//!   group. Ids only move with the debit account, so the credit account's group is only asked if no move has affected
-//!   that group, or none has affected the shards of the two accounts.
+//!   group. The credit account's group records the outcome, too, but a move takes outcomes along only with the debit
+//!   account. So that group is checked only if no move has affected it, or none has affected the shards of the two
+//!   accounts.
 //! - If there are at most [`MATCH_LIMIT`] postings, or if the sums do not agree, the postings of all groups are
 //!   matched: nothing twice, and both sides of every transfer. With more postings, the counts and sums must suffice,
 //!   and a finding says so.
@@ -94,15 +95,22 @@ pub async fn audit(
     findings.finish()
 }
 
-/// A replica, the indices of some transfers in a batch, and their outcomes there.
-type Outcomes = (GroupId, NodeId, Vec<usize>, Result<Vec<Option<Outcome>>, ReplicaError>);
+/// One replica's response about some of the transfers in a batch.
+struct ReplicaOutcomes {
+    group: GroupId,
+    node: NodeId,
+    /// The positions in the batch of the transfers that the replica was asked about.
+    indexes: Vec<usize>,
+    /// The outcome of each of these transfers; `None` if the replica does not know it.
+    outcomes: Result<Vec<Option<Outcome>>, ReplicaError>,
+}
 
 fn keeps_moving(group: GroupId) -> String {
     format!("{group}: shards or accounts keep moving; audit when the moves have ended")
 }
 
-fn no_response(silent: &ReplicaError) -> String {
-    format!("{}: {} does not respond: {}", silent.group, silent.node, silent.reason)
+fn no_response(error: &ReplicaError) -> String {
+    format!("{}: {} does not respond: {}", error.group, error.node, error.reason)
 }
 
 /// A replica that has restarted since it reported its totals may not have applied all its postings again.
@@ -136,14 +144,14 @@ impl Audit {
         }
         totals::check(groups, is_cut, &mut findings.report);
         for group in groups {
-            if let Err(silent) = self.compare_group(group, &mut findings).await {
-                findings.report.incomplete(no_response(&silent));
+            if let Err(error) = self.compare_group(group, &mut findings).await {
+                findings.report.incomplete(no_response(&error));
             }
         }
         if !is_cut || !totals::is_quiet(groups) {
             findings.report.skipped("the groups did not come to rest, so their postings were not matched");
-        } else if let Err(silent) = self.match_groups(groups, &mut findings).await {
-            findings.report.incomplete(no_response(&silent));
+        } else if let Err(error) = self.match_groups(groups, &mut findings).await {
+            findings.report.incomplete(no_response(&error));
         }
         findings
     }
@@ -188,12 +196,12 @@ impl Audit {
                 end = Instant::now() + limit;
                 least_lag = lag;
             }
-            let same = last.as_ref() == Some(&groups);
-            let is_over = Instant::now() >= end;
-            if same && totals::is_quiet(&groups) || is_over {
+            let is_stable = last.as_ref() == Some(&groups);
+            let has_timed_out = Instant::now() >= end;
+            if (is_stable && totals::is_quiet(&groups)) || has_timed_out {
                 let placement = self.placement(&groups).await;
-                if placement.is_consistent() || is_over {
-                    return Round { groups, is_stable: same, placement };
+                if placement.is_consistent() || has_timed_out {
+                    return Round { groups, is_stable, placement };
                 }
             }
             last = Some(groups);
@@ -212,7 +220,7 @@ impl Audit {
             match from {
                 Some(from) if totals.applied == expected.applied => {
                     let counts = (expected.posted, totals.posted);
-                    self.report_differences(view.group, (reference, node), from, counts, findings).await?;
+                    self.report_differences(view.group, reference, node, from, counts, findings).await?;
                 }
                 // Postings that a lagging replica has not applied yet are not missing.
                 Some(from) => findings.report.violated(format!(
@@ -259,7 +267,9 @@ impl Audit {
         expected: &Totals,
     ) -> Result<Option<u64>, ReplicaError> {
         if totals.applied != expected.applied && totals.epoch != expected.epoch {
-            return Ok(None); // A move lies between them, so other postings count.
+            // Only one of the two has applied a move, which adds or removes postings, so their lists are not
+            // comparable.
+            return Ok(None);
         }
         for (from, rows, digest) in ranges.iter().copied() {
             let end = from + u64::from(rows);
@@ -280,7 +290,8 @@ impl Audit {
     async fn report_differences(
         &self,
         group: GroupId,
-        (reference, other): (NodeId, NodeId),
+        reference: NodeId,
+        other: NodeId,
         start: u64,
         counts: (u64, u64),
         findings: &mut AuditFindings,
@@ -310,7 +321,7 @@ impl Audit {
                  different order or at different times"
             ));
         }
-        findings.add_differences(group, (reference, other), differences);
+        findings.add_differences(group, reference, other, differences);
         Ok(())
     }
 
@@ -364,14 +375,14 @@ impl Audit {
             ));
             return Ok(());
         }
-        let mut matching = PostingMatcher::default();
+        let mut matcher = PostingMatcher::default();
         for (group, node, end) in references {
-            let read = self.each_posting(node, group, end, |row| matching.add(group, row)).await?;
+            let read = self.each_posting(node, group, end, |row| matcher.add(group, row)).await?;
             if read < end {
                 return Err(fewer_postings(node, group, read, end));
             }
         }
-        matching.report(findings);
+        matcher.report(findings);
         Ok(())
     }
 
@@ -392,29 +403,32 @@ impl Audit {
             let answers = loop {
                 let answers = self.outcomes(&round, &batch).await;
                 // A group forgets the ids of a shard or account that leaves.
-                let lacks = answers.iter().any(|(.., found)| found.as_ref().is_ok_and(|found| found.contains(&None)));
-                let moved = if lacks { self.moved_since(&round).await } else { None };
+                let lacks_outcome = answers
+                    .iter()
+                    .any(|answer| answer.outcomes.as_ref().is_ok_and(|outcomes| outcomes.contains(&None)));
+                let moved = if lacks_outcome { self.moved_since(&round).await } else { None };
                 let Some(group) = moved else { break answers };
                 if passes == MAX_PASSES {
                     return findings.report.incomplete(keeps_moving(group));
                 }
                 round = self.settle(settle).await;
                 passes += 1;
-                // Otherwise some replicas would not be asked, and the verdict is from a round in which all were there.
+                // The rest of the report rests on an earlier round, so a replica that is missing from this one would be
+                // skipped without a finding.
                 let is_silent = |view: &GroupView| view.responding().count() < view.replicas.len();
                 if !round.placement.is_consistent() || round.groups.iter().any(is_silent) {
                     return findings.report.incomplete(keeps_moving(group));
                 }
             };
             let mut checked = BTreeSet::new();
-            for (group, node, indexes, outcomes) in answers {
+            for ReplicaOutcomes { group, node, indexes, outcomes } in answers {
                 match outcomes {
                     Ok(outcomes) => {
                         checked.extend(indexes.iter().copied());
                         let found = indexes.into_iter().zip(outcomes);
                         findings.check_outcomes(group, node, &batch, found);
                     }
-                    Err(silent) => findings.report.incomplete(no_response(&silent)),
+                    Err(error) => findings.report.incomplete(no_response(&error)),
                 }
             }
             findings.report.acknowledged += checked.len() as u64;
@@ -425,12 +439,15 @@ impl Audit {
     }
 
     /// Asks for the outcomes of a batch, all replicas in parallel.
-    async fn outcomes(&self, round: &Round, batch: &[Transfer]) -> Vec<Outcomes> {
+    async fn outcomes(&self, round: &Round, batch: &[Transfer]) -> Vec<ReplicaOutcomes> {
         let mut requests = JoinSet::new();
         for (group, node, indexes) in self.outcome_requests(round, batch) {
             let ids = indexes.iter().map(|index| TxnId::from(&batch[*index])).collect();
-            let fetch = self.reader.clone();
-            requests.spawn(async move { (group, node, indexes, fetch.outcomes(node, group, ids).await) });
+            let reader = self.reader.clone();
+            requests.spawn(async move {
+                let outcomes = reader.outcomes(node, group, ids).await;
+                ReplicaOutcomes { group, node, indexes, outcomes }
+            });
         }
         requests.join_all().await
     }

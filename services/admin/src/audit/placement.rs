@@ -18,6 +18,7 @@ pub(super) struct Placement {
     is_complete: bool,
     /// The generations of the shards at that epoch, according to their own groups.
     map: ShardMap,
+    /// The shard that now holds each moved account.
     hosts: BTreeMap<AccountId, ShardId>,
 }
 

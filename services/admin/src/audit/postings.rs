@@ -71,7 +71,9 @@ impl Comparison {
         };
         let (opposite, own) = sides(entry.get_mut());
         match opposite.iter().position(|there| same(there, &row)) {
-            Some(found) => drop(opposite.swap_remove(found)),
+            Some(found) => {
+                opposite.swap_remove(found);
+            }
             None => own.push(row),
         }
         if entry.get().reference.is_empty() && entry.get().other.is_empty() {
@@ -81,17 +83,17 @@ impl Comparison {
 
     /// The differences after all postings were added, in the order of ids.
     pub(super) fn differences(self) -> Vec<Difference> {
-        let open: BTreeMap<Key, Pair> = self.open.into_iter().collect();
-        let mut found = Vec::new();
-        for Pair { reference, other } in open.into_values() {
+        let unmatched: BTreeMap<Key, Pair> = self.open.into_iter().collect();
+        let mut differences = Vec::new();
+        for Pair { reference, other } in unmatched.into_values() {
             let common = reference.len().min(other.len());
             let changed = reference.iter().zip(&other);
-            found
+            differences
                 .extend(changed.map(|(reference, other)| Difference::Changed { reference: *reference, other: *other }));
-            found.extend(reference[common..].iter().copied().map(Difference::Missing));
-            found.extend(other[common..].iter().copied().map(Difference::Extra));
+            differences.extend(reference[common..].iter().copied().map(Difference::Missing));
+            differences.extend(other[common..].iter().copied().map(Difference::Extra));
         }
-        found
+        differences
     }
 }
 
@@ -127,22 +129,27 @@ impl RecomputedTotals {
     /// The accounts whose totals do not match the opening balances plus the postings. `changed` are all accounts that
     /// the replica reports as changed.
     pub(super) fn contradictions(mut self, opening: OpeningBalances, changed: &[Account]) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut contradictions = Vec::new();
         for account in changed {
             let (debits, credits) = self.moved.remove(&account.id).unwrap_or_default();
-            let held = if (1..=u128::from(opening.accounts)).contains(&account.id.0) { opening.balance } else { 0 };
-            let credits = credits.wrapping_add(held);
+            let opening_balance =
+                if (1..=u128::from(opening.accounts)).contains(&account.id.0) { opening.balance } else { 0 };
+            let credits = credits.wrapping_add(opening_balance);
             if (account.debits_posted, account.credits_posted) != (debits, credits) {
-                found.push(format!(
+                contradictions.push(format!(
                     "account {}: debits {} and credits {}, but its postings add up to {debits} and {credits}",
                     account.id, account.debits_posted, account.credits_posted
                 ));
             }
         }
-        found.extend(self.moved.into_iter().filter(|(_, moved)| *moved != (0, 0)).map(|(id, (debits, credits))| {
-            format!("account {id}: unchanged, but its postings add {debits} to the debits and {credits} to the credits")
-        }));
-        found
+        contradictions.extend(self.moved.into_iter().filter(|(_, moved)| *moved != (0, 0)).map(
+            |(id, (debits, credits))| {
+                format!(
+                    "account {id}: unchanged, but its postings add {debits} to the debits and {credits} to the credits"
+                )
+            },
+        ));
+        contradictions
     }
 }
 
@@ -210,8 +217,12 @@ impl PostingMatcher {
         // Pair this side with the opposite side of the same transfer, or keep it until that is added.
         let halves = self.unpaired.entry(key).or_default();
         match halves.iter().position(|(_, half)| half.sides != row.sides && half.transfer == row.transfer) {
-            Some(_) if halves.len() == 1 => drop(self.unpaired.remove(&key)),
-            Some(index) => drop(halves.remove(index)),
+            Some(_) if halves.len() == 1 => {
+                self.unpaired.remove(&key);
+            }
+            Some(index) => {
+                halves.remove(index);
+            }
             None => {
                 halves.reserve_exact(1);
                 halves.push((group, row));

@@ -81,9 +81,9 @@ fn compared(reference: &[PostedTransfer], other: &[PostedTransfer]) -> Vec<Diffe
 }
 
 fn report_of(differences: Vec<Difference>) -> AuditReport {
-    let mut judgement = AuditFindings::default();
-    judgement.add_differences(GroupId(1), (NodeId(1), NodeId(2)), differences);
-    judgement.finish()
+    let mut findings = AuditFindings::default();
+    findings.add_differences(GroupId(1), NodeId(1), NodeId(2), differences);
+    findings.finish()
 }
 
 #[test]
@@ -307,13 +307,13 @@ fn accounts_follow_from_the_opening_balances_and_the_postings() {
 }
 
 fn matched(rows: &[(u16, PostedTransfer)]) -> AuditReport {
-    let mut matching = PostingMatcher::default();
+    let mut matcher = PostingMatcher::default();
     for (group, row) in rows.iter() {
-        matching.add(GroupId(*group), *row);
+        matcher.add(GroupId(*group), *row);
     }
-    let mut judgement = AuditFindings::default();
-    matching.report(&mut judgement);
-    judgement.finish()
+    let mut findings = AuditFindings::default();
+    matcher.report(&mut findings);
+    findings.finish()
 }
 
 #[test]
@@ -361,10 +361,10 @@ fn an_audit_counts_only_if_it_has_seen_both_ends_of_an_account_move() {
     let map = ShardMap::new(Layout::hash(2), vec![GroupId(1), GroupId(2)]);
     let account = (1..).map(AccountId).find(|account| map.shard_of(*account) == Some(ShardId(0))).unwrap();
     let judged = |has_left: bool, has_arrived: bool| {
-        let listed = |shard: u16, has_changed: bool, guests: MovedAccountTally| {
+        let listed = |shard: u16, has_changed: bool, moved_accounts: MovedAccountTally| {
             let before = map.ownership(ShardId(shard)).unwrap();
             let of = if has_changed {
-                Ownership { generation: ShardGeneration(2 + u64::from(shard)), moved_accounts: guests, ..before }
+                Ownership { generation: ShardGeneration(2 + u64::from(shard)), moved_accounts, ..before }
             } else {
                 before
             };
@@ -411,15 +411,15 @@ fn a_double_that_all_replicas_share_is_found_by_matching() {
 #[test]
 fn an_acknowledged_transfer_must_be_committed_everywhere_and_counts_once() {
     let batch: Vec<Transfer> = rows().iter().map(|row| row.transfer).collect();
-    let mut judgement = AuditFindings::default();
+    let mut findings = AuditFindings::default();
     let committed = |place| (place, Some(Outcome::Committed));
-    judgement.check_outcomes(GroupId(1), NodeId(1), &batch, [committed(0), committed(1)].into_iter());
-    assert_eq!(judgement.report.verdict, AuditVerdict::Clean);
+    findings.check_outcomes(GroupId(1), NodeId(1), &batch, [committed(0), committed(1)].into_iter());
+    assert_eq!(findings.report.verdict, AuditVerdict::Clean);
     for node in [2, 3] {
         let found = [(0, None), committed(1), (2, Some(Outcome::Rejected(Reason::Cancelled)))];
-        judgement.check_outcomes(GroupId(1), NodeId(node), &batch, found.into_iter());
+        findings.check_outcomes(GroupId(1), NodeId(node), &batch, found.into_iter());
     }
-    let report = judgement.finish();
+    let report = findings.finish();
     assert_eq!((report.verdict, report.missing, report.findings.len()), (AuditVerdict::Violated, 2, 4));
     assert!(report.findings[0].starts_with("g1: n2 does not know transfer 0"), "{report:?}");
     assert!(report.findings[1].starts_with("g1: n2 says `cancelled` of transfer 0"), "{report:?}");
@@ -475,14 +475,14 @@ fn a_client_may_use_a_derived_id_once() {
         matched(&side(1, Sides::Debit).chain(side(2, Sides::Credit).rev()).collect::<Vec<_>>())
     };
     let derived = within(1, Sides::Both);
-    let twin = within(2, Sides::Both);
+    let namesake = within(2, Sides::Both);
     let separate = alone(2, Sides::Both);
-    for rows in [[derived, separate], [separate, derived], [derived, twin], [derived, derived]] {
+    for rows in [[derived, separate], [separate, derived], [derived, namesake], [derived, derived]] {
         assert_eq!((matched(&rows.map(|row| (1, row))), across(&rows)), Default::default(), "{rows:?}");
     }
     let again = PostedTransfer { posted_at: Date(0), ..derived };
     let own = PostedTransfer { transaction: Some(txn), ..rows()[0] };
-    for rows in [&[derived, twin, separate][..], &[derived, separate, separate], &[derived, again], &[own, own]] {
+    for rows in [&[derived, namesake, separate][..], &[derived, separate, separate], &[derived, again], &[own, own]] {
         assert_eq!(across(rows).doubled, 1, "{rows:?}");
     }
     let half = [within(1, Sides::Debit), within(1, Sides::Debit), within(1, Sides::Credit)];

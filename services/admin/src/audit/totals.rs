@@ -53,7 +53,7 @@ impl GroupView {
     }
 }
 
-/// Whether all groups are quiet.
+/// Whether in every group all replicas responded, at the same position, with no transaction in progress.
 pub(super) fn is_quiet(groups: &[GroupView]) -> bool {
     groups.iter().all(GroupView::is_quiet)
 }
@@ -167,12 +167,12 @@ fn sums(groups: &[GroupView]) -> BTreeMap<u32, (u128, u128)> {
 }
 
 /// Two sums by ledger over all groups, modulo 2^128.
-fn sums_of(groups: &[GroupView], of: impl Fn(&LedgerTotals) -> (u128, u128)) -> BTreeMap<u32, (u128, u128)> {
+fn sums_of(groups: &[GroupView], amounts_of: impl Fn(&LedgerTotals) -> (u128, u128)) -> BTreeMap<u32, (u128, u128)> {
     let mut sums: BTreeMap<u32, (u128, u128)> = BTreeMap::new();
     for totals in groups.iter().filter_map(|group| Some(group.reference()?.1)) {
         for ledger in &totals.ledgers {
             let (left, right) = sums.entry(ledger.ledger).or_default();
-            let more = of(ledger);
+            let more = amounts_of(ledger);
             *left = left.wrapping_add(more.0);
             *right = right.wrapping_add(more.1);
         }

@@ -1,4 +1,5 @@
-//! Runs one event in this process, with the placer's own driver and a catalog in memory.
+//! Runs one event (a change of groups, members or shard owners) in this process instead of in the placement group. It
+//! uses the placer's own driver, and keeps the catalog of events in memory.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -37,12 +38,13 @@ enum Arrival {
 impl DirectRunner {
     pub(super) async fn new(admin: &Admin, request: EventRequest) -> Result<DirectRunner, Error> {
         let map = Arc::new(admin.cluster_map().await?);
+        // The driver numbers its calls from a random start. Halving it leaves the counter far from overflowing.
         let driver = EventDriver::new(map, admin.client.map().map, super::random() / 2);
-        let mut direct =
+        let mut runner =
             DirectRunner { driver, catalog: Catalog::default(), started_at: Instant::now(), requests: JoinSet::new() };
-        direct.apply(CatalogCommand::Order((CatalogOrder::Submit(Box::new(request)), EventAuthor::User(None))));
-        direct.fetch_map(admin.clone());
-        Ok(direct)
+        runner.apply(CatalogCommand::Order((CatalogOrder::Submit(Box::new(request)), EventAuthor::User(None))));
+        runner.fetch_map(admin.clone());
+        Ok(runner)
     }
 
     pub(super) fn page(&self) -> EventPage {
@@ -51,6 +53,7 @@ impl DirectRunner {
 
     /// Advances the event, or else waits for the next response or timeout.
     pub(super) async fn step(&mut self, admin: &Admin) -> EventPage {
+        // The closure never holds a step back: the limits for disks do not apply to an event that runs directly.
         let DriverOutput { advances, calls } = self.driver.run(self.now(), &self.catalog, &|_, _, _| None);
         for call in calls {
             self.send(admin.clone(), call);
@@ -84,7 +87,7 @@ impl DirectRunner {
         self.requests.spawn(async move {
             let response =
                 admin.client.request(node, &Request { group, call: Call::Operator(call) }, admin.timeout).await;
-            // The driver then tries another node.
+            // A failed request counts as a refusal, so that the driver tries another node.
             Arrival::Response(node, number, Box::new(response.unwrap_or(Response::refused(RefusalReason::WrongNode))))
         });
     }

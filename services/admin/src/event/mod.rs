@@ -53,7 +53,7 @@ pub struct EventWatcher {
     event: Arc<ClusterEvent>,
     waits: Vec<StepWait>,
     is_repeated: bool,
-    /// Whether the last question got no answer.
+    /// Whether the last poll failed.
     is_stale: bool,
 }
 
@@ -69,14 +69,15 @@ impl EventWatcher {
     /// If the placement group is down, too many events are open, or the request exceeds a limit.
     pub async fn submit(admin: &Admin, request: EventRequest) -> Result<EventWatcher, Error> {
         check(&request)?;
-        let mut service = PlacementClient::find(admin).await?;
-        let (number, is_repeated) = match service.order(admin, CatalogOrder::Submit(Box::new(request.clone()))).await? {
-            CatalogResult::Submitted(number) => (number, false),
-            CatalogResult::Repeated(number) => (number, true),
-            CatalogResult::Full(_) => return Err(Error::TooManyEvents),
-            _ => return Err(Error::EventInvalid),
-        };
-        let watcher = EventWatcher::find(admin, service, number).await.map_err(|error| match error {
+        let mut placement = PlacementClient::find(admin).await?;
+        let (number, is_repeated) =
+            match placement.order(admin, CatalogOrder::Submit(Box::new(request.clone()))).await? {
+                CatalogResult::Submitted(number) => (number, false),
+                CatalogResult::Repeated(number) => (number, true),
+                CatalogResult::Full(_) => return Err(Error::TooManyEvents),
+                _ => return Err(Error::EventInvalid),
+            };
+        let watcher = EventWatcher::find(admin, placement, number).await.map_err(|error| match error {
             Error::PlacementDown(group) => Error::PlacementUnconfirmed(group),
             error => error,
         })?;
@@ -104,10 +105,10 @@ impl EventWatcher {
         EventWatcher::find(admin, PlacementClient::find(admin).await?, number).await
     }
 
-    async fn find(admin: &Admin, mut service: PlacementClient, number: u64) -> Result<EventWatcher, Error> {
-        let EventPage { event, waits } = page(admin, &mut service, number).await?;
+    async fn find(admin: &Admin, mut placement: PlacementClient, number: u64) -> Result<EventWatcher, Error> {
+        let EventPage { event, waits } = page(admin, &mut placement, number).await?;
         let event = event.ok_or(Error::NoSuchEvent(number))?;
-        Ok(EventWatcher { source: Source::Placer(service), event, waits, is_repeated: false, is_stale: false })
+        Ok(EventWatcher { source: Source::Placer(placement), event, waits, is_repeated: false, is_stale: false })
     }
 
     /// The event.
@@ -115,12 +116,12 @@ impl EventWatcher {
         &self.event
     }
 
-    /// Its number; `None` if it is [direct](EventWatcher::direct).
+    /// The event's number; `None` if it runs [directly](EventWatcher::direct).
     pub fn number(&self) -> Option<u64> {
         matches!(self.source, Source::Placer(_)).then_some(self.event.number)
     }
 
-    /// What its open steps wait for.
+    /// The reasons why the event's open steps are waiting.
     pub fn waits(&self) -> &[StepWait] {
         &self.waits
     }
@@ -145,11 +146,11 @@ impl EventWatcher {
         until: FollowUntil,
         mut progress: impl FnMut(&EventWatcher),
     ) -> Result<(), Error> {
-        let begun = Instant::now();
-        let mut changed = Instant::now();
+        let started_at = Instant::now();
+        let mut changed_at = Instant::now();
         loop {
             progress(self);
-            let waited = begun.elapsed();
+            let waited = started_at.elapsed();
             let is_enough = until == FollowUntil::Started && (self.has_started(waited) || waited >= admin.timeout);
             if is_enough || self.event.state.has_ended() {
                 return self.event.first_skip().map_or(Ok(()), |skip| {
@@ -160,18 +161,18 @@ impl EventWatcher {
                 });
             }
             let number = self.event.number;
-            let found = match &mut self.source {
+            let polled = match &mut self.source {
                 Source::Direct(direct) => Ok(direct.step(admin).await),
-                Source::Placer(service) => {
-                    sleep((changed.elapsed() / 10).clamp(SHORTEST_POLL, LONGEST_POLL)).await;
-                    page(admin, service, number).await
+                Source::Placer(placement) => {
+                    sleep((changed_at.elapsed() / 10).clamp(SHORTEST_POLL, LONGEST_POLL)).await;
+                    page(admin, placement, number).await
                 }
             };
-            self.is_stale = found.is_err();
-            match found {
+            self.is_stale = polled.is_err();
+            match polled {
                 Ok(EventPage { event: Some(event), waits }) => {
                     if event.version != self.event.version {
-                        changed = Instant::now();
+                        changed_at = Instant::now();
                     }
                     self.event = event;
                     self.waits = waits;
@@ -196,7 +197,7 @@ impl EventWatcher {
                 matches!(step.stage, StepStage::Running(_)) && (!goal.is_move() || wait.status.is_some_and(is_taken))
             })
         };
-        self.event.state != EventState::Running || !self.waits.is_empty() && self.waits.iter().all(is_accepted)
+        self.event.state != EventState::Running || (!self.waits.is_empty() && self.waits.iter().all(is_accepted))
     }
 }
 
@@ -204,8 +205,8 @@ fn check(request: &EventRequest) -> Result<(), Error> {
     if request.is_valid() { Ok(()) } else { Err(Error::EventInvalid) }
 }
 
-async fn page(admin: &Admin, service: &mut PlacementClient, number: u64) -> Result<EventPage, Error> {
-    match service.ask(admin, OperatorCall::Event(EventCall { number })).await? {
+async fn page(admin: &Admin, placement: &mut PlacementClient, number: u64) -> Result<EventPage, Error> {
+    match placement.ask(admin, OperatorCall::Event(EventCall { number })).await? {
         OperatorAnswer::Event(page) => Ok(page),
         other => Err(Error::unexpected(&other)),
     }
@@ -243,9 +244,9 @@ pub async fn control(admin: &Admin, number: u64, control: EventControl) -> Resul
         EventControl::Resume => CatalogOrder::Resume(number),
         EventControl::Cancel => CatalogOrder::Cancel(number),
     };
-    let mut service = PlacementClient::find(admin).await?;
-    match service.order(admin, order).await? {
-        CatalogResult::Done(_) => EventWatcher::find(admin, service, number).await,
+    let mut placement = PlacementClient::find(admin).await?;
+    match placement.order(admin, order).await? {
+        CatalogResult::Done(_) => EventWatcher::find(admin, placement, number).await,
         CatalogResult::TooLate(state) => Err(Error::EventEnded { number, state }),
         _ => Err(Error::NoSuchEvent(number)),
     }

@@ -1,5 +1,5 @@
-//! Lists and dismisses the claims that a group has lost writes. A stopped group has no leader, so every replica is
-//! asked.
+//! Lists and dismisses claims. A claim is a report that a group has lost log entries, and it stops the group. A stopped
+//! group has no leader, so every voter is asked.
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::members::ClaimsCall;

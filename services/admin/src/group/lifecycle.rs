@@ -8,7 +8,7 @@ use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, GroupStage};
 
 use crate::{Admin, Error};
 
-/// Whether this order was executed before. Fails if the id is that of another group.
+/// Whether the group that `order` describes exists already. Fails if its id belongs to another group.
 pub(super) fn is_bootstrapped(map: &ClusterMap, order: &GroupFact) -> Result<bool, Error> {
     let group = order.group;
     let free = (1..GroupId::NONE.0).map(GroupId).find(|group| map.group(*group).is_none());

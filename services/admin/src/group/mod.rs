@@ -89,6 +89,7 @@ impl Rebalance {
 #[derive(Debug)]
 pub struct AdditionPlan {
     map: ClusterMap,
+    /// The record that bootstraps the group when it is added to the cluster map.
     order: GroupFact,
     /// Whether the group exists already, on the same nodes.
     pub exists: bool,

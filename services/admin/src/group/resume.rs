@@ -46,11 +46,11 @@ pub async fn resume(
         let _ = admin.ask(node, group, OperatorCall::Resume(NoArguments {})).await;
         // An entry that is not known to be chosen is only applied once the group has a leader, which may need the
         // others.
-        await_applied(admin, (node, group), before.chosen.min(slot.next()), slot, &mut progress).await?;
+        await_applied(admin, node, group, before.chosen.min(slot.next()), slot, &mut progress).await?;
         resumed.push((node, slot));
     }
     for (node, slot) in &resumed {
-        await_applied(admin, (*node, group), slot.next(), *slot, &mut progress).await?;
+        await_applied(admin, *node, group, slot.next(), *slot, &mut progress).await?;
         progress(ResumeEvent::Resumed(*node, *slot));
     }
     if !silent.is_empty() {
@@ -67,9 +67,11 @@ async fn status(admin: &Admin, node: NodeId, group: GroupId) -> Option<ReplicaSt
     }
 }
 
+/// Waits until a replica has applied `length` entries. `slot` is the entry that had panicked.
 async fn await_applied(
     admin: &Admin,
-    (node, group): (NodeId, GroupId),
+    node: NodeId,
+    group: GroupId,
     length: Slot,
     slot: Slot,
     progress: &mut impl FnMut(ResumeEvent),

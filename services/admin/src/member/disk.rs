@@ -52,7 +52,7 @@ pub async fn check_dispensable(admin: &Admin, node: NodeId) -> Result<(), Error>
     loop {
         let survey = Health::take(admin).await;
         let needs_disk = |group: &&SurveyedGroup| {
-            // Their problems do not count: discarding this disk may be the cure.
+            // Ignore the problems that the other voters report: discarding this disk may be what solves them.
             let followers = group.leader().into_iter().flat_map(|(_, leader)| &leader.followers);
             let mut others: Vec<NodeId> = followers.filter(|other| other.votes).map(|other| other.node).collect();
             others.retain(|other| *other != node && survey.reports.0.contains_key(other));
@@ -82,7 +82,7 @@ pub async fn admit(admin: &Admin, group: GroupId, node: NodeId, deadline: Instan
     checks::upgraded(admin, &[node], version).await?;
     // The leader that does not hear the node, and since when. A new leader needs time, too.
     let mut unheard = None;
-    let mut last = Error::NoLeader(group);
+    let mut last_error = Error::NoLeader(group);
     while Instant::now() < deadline {
         if let Some((leader, _)) = admin.leader(group).await {
             let call = OperatorCall::ReplaceDisk(ReplaceDiskCall { node });
@@ -90,7 +90,7 @@ pub async fn admit(admin: &Admin, group: GroupId, node: NodeId, deadline: Instan
             match admin.client.operator(leader, group, call, left).await {
                 Ok(OperatorAnswer::ReplaceDisk(done)) if done.end.is_member() => return Ok(done),
                 Ok(OperatorAnswer::ReplaceDisk(done)) => {
-                    last = Error::DiskNotAdmitted { node, group, end: done.end };
+                    last_error = Error::DiskNotAdmitted { node, group, end: done.end };
                     let same = unheard.filter(|(before, _)| *before == leader);
                     unheard = (done.end == ReplaceDiskResult::Down).then(|| same.unwrap_or((leader, Instant::now())));
                     if unheard.is_some_and(|(_, since)| since.elapsed() >= CONTACT_TIMEOUT) {
@@ -98,10 +98,10 @@ pub async fn admit(admin: &Admin, group: GroupId, node: NodeId, deadline: Instan
                     }
                 }
                 Ok(other) => return Err(Error::unexpected(&other)),
-                Err(error) => last = Error::Client(error),
+                Err(error) => last_error = Error::Client(error),
             }
         }
         sleep(PAUSE).await;
     }
-    Err(last)
+    Err(last_error)
 }

@@ -90,8 +90,8 @@ impl MembershipPlan {
             let added = call.iter().flat_map(|call| [&call.add, &call.add_witnesses, &call.add_read_only]).flatten();
             new.extend(added.map(|node| (*node, members.format_version)));
             roles.sort_by_key(|(node, _)| *node);
-            let zone_violation = check_members_zones(&goal, &members, map).err();
-            steps.push(MembershipStep { goal: MembersGoal { roles, ..goal }, zone_risk: zone_violation, leader });
+            let zone_risk = check_members_zones(&goal, &members, map).err();
+            steps.push(MembershipStep { goal: MembersGoal { roles, ..goal }, zone_risk, leader });
         }
         checks::can_host(admin, map, &new).await?;
         Ok(MembershipPlan { kind, subject, steps, unchanged, omitted: None })

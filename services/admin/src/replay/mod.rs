@@ -62,11 +62,11 @@ pub struct LogReplay {
     keys: BTreeMap<Key, Value>,
     // The holds. A capture only names its hold, so the accounts and the amount are looked up here.
     holds: BTreeMap<TxnId, Transfer>,
-    // Started but not ended, with the slot of the start.
+    // The transactions that have started but not ended, each with the slot of its start.
     open: BTreeMap<TxnId, (Action, Slot)>,
     // The slot at which each shard from another group has last arrived.
     arrived: BTreeMap<ShardId, Slot>,
-    // The same for each account that has arrived with postings.
+    // The slot at which each account with postings has last arrived from another group.
     arrived_accounts: BTreeMap<AccountId, Slot>,
     // Prepares without a vote so far.
     prepared: BTreeMap<(TxnId, Attempt), (Action, Option<UserName>)>,
@@ -94,17 +94,15 @@ struct EntryRecords<'a> {
 
 impl EntryRecords<'_> {
     fn push(&mut self, txn: TxnId, event: RecordEvent) {
-        let by = self
-            .by
-            .clone()
-            .filter(|_| matches!(event, RecordEvent::Start | RecordEvent::Abort(Some(Reason::Cancelled))));
+        let has_user = matches!(event, RecordEvent::Start | RecordEvent::Abort(Some(Reason::Cancelled)));
+        let by = if has_user { self.by.clone() } else { None };
         self.list.push(LogRecord { slot: self.slot, date: self.date, txn, event, by });
     }
 
     /// Attributes the following records to the user of a client's command. A command of an earlier entry has its start
     /// record there.
     fn attribute_to(&mut self, at: CommandRef) {
-        let command = self.commands.get(at.index as usize).filter(|_| at.slot == self.slot);
+        let command = if at.slot == self.slot { self.commands.get(at.index as usize) } else { None };
         self.by = command.and_then(|command| command.user(0)).cloned();
     }
 
@@ -259,7 +257,7 @@ impl LogReplay {
                 };
                 self.end(action.txn(&self.genesis.map), verdict_of(item.done.result), &RemoteSwaps::new(), records);
             }
-            // It says nothing about another user's transaction under the same id.
+            // A denied request must not end another user's transaction under the same id.
             CommandResult::Transaction(done) if done.result == TransferResult::Denied => {
                 records.denied.insert(command);
             }
@@ -280,7 +278,8 @@ impl LogReplay {
                         self.begin(txn, action.clone(), records);
                         self.waiting.insert(command, batch.clone());
                     } else if !self.open.contains_key(&txn) {
-                        // Otherwise it is a copy that found no place in the queue, which is not the end of the first.
+                        // If the transaction is open, this is a duplicate that found the queue full, which must not end
+                        // the original.
                         self.record_transaction(action.clone(), done, records);
                     }
                 }
@@ -429,21 +428,27 @@ impl LogReplay {
     }
 
     /// Ends an open transaction. Without a verdict, only its waiting ends.
-    fn end(&mut self, txn: TxnId, verdict: Option<Verdict>, elsewhere: &RemoteSwaps, records: &mut EntryRecords<'_>) {
+    fn end(
+        &mut self,
+        txn: TxnId,
+        verdict: Option<Verdict>,
+        remote_swaps: &RemoteSwaps,
+        records: &mut EntryRecords<'_>,
+    ) {
         let Some((action, begun)) = self.open.remove(&txn) else { return };
         if matches!(verdict, Some(Verdict::Commit | Verdict::Reject(_))) {
-            // It is answered to every request, but happened once.
+            // Each duplicate request gets the verdict, too, but it is recorded only once.
             records.seen.insert(txn);
         }
         match verdict {
             Some(Verdict::Commit) => {
                 match &action {
-                    Action::Transfer(transfer) => self.post_all((txn, begun), std::iter::once(&**transfer), records),
+                    Action::Transfer(transfer) => self.post_all(txn, begun, std::iter::once(&**transfer), records),
                     Action::Expire(_) => {} // No balance changes.
                     Action::Transaction(transaction) => {
                         let transfers = self.posted_by(transaction);
-                        self.post_all((txn, begun), transfers.iter(), records);
-                        self.write_all((txn, begun), transaction, elsewhere, records);
+                        self.post_all(txn, begun, transfers.iter(), records);
+                        self.write_all(txn, begun, transaction, remote_swaps, records);
                     }
                 }
                 records.push(txn, RecordEvent::Commit);
@@ -476,7 +481,8 @@ impl LogReplay {
     /// Posts the sides in this group, and records each account's new balance once.
     fn post_all<'a>(
         &mut self,
-        (txn, begun): (TxnId, Slot),
+        txn: TxnId,
+        begun: Slot,
         transfers: impl Iterator<Item = &'a Transfer>,
         records: &mut EntryRecords<'_>,
     ) {
@@ -511,9 +517,10 @@ impl LogReplay {
     /// Writes the keys of this group, and records each new value once.
     fn write_all(
         &mut self,
-        (txn, begun): (TxnId, Slot),
+        txn: TxnId,
+        begun: Slot,
         transaction: &Transaction,
-        elsewhere: &RemoteSwaps,
+        remote_swaps: &RemoteSwaps,
         records: &mut EntryRecords<'_>,
     ) {
         let mut written: Vec<&Key> = Vec::new();
@@ -531,7 +538,7 @@ impl LogReplay {
                     vec![(&add.key, Some(before.saturating_add(add.delta).into()))]
                 }
                 Operation::Swap(Swap { left, right }) => {
-                    let there = elsewhere.get(&index).cloned().unwrap_or_default();
+                    let there = remote_swaps.get(&index).cloned().unwrap_or_default();
                     let side = |key, there| if self.owns(key, begun) { held(key) } else { there };
                     vec![(left, side(right, there.right)), (right, side(left, there.left))]
                 }
@@ -620,6 +627,7 @@ fn swapped(index: usize, reply: Reply) -> Option<(usize, SwappedValues)> {
     }
 }
 
+/// Whether a result decides nothing: it repeats an earlier outcome, reports a conflict of ids, or is not final.
 fn is_nothing_new(result: TransferResult, replayed: bool) -> bool {
     match result {
         TransferResult::Done(outcome) => replayed || outcome == Outcome::Rejected(Reason::IdConflict),

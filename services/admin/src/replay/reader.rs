@@ -43,11 +43,11 @@ pub enum LogItem {
 
 impl ReplicaLogReader {
     /// A reader for the node's replica of the group of `genesis`, which must be the one that the cluster was
-    /// bootstrapped with. It stops at an entry whose format version is above `known_version`.
-    pub fn new(node: NodeId, genesis: Genesis, known_version: u8) -> ReplicaLogReader {
+    /// bootstrapped with. It stops at an entry whose format version is above `supported_format`.
+    pub fn new(node: NodeId, genesis: Genesis, supported_format: u8) -> ReplicaLogReader {
         ReplicaLogReader {
             node,
-            supported_format: known_version,
+            supported_format,
             replay: LogReplay::new(genesis),
             suffix: None,
             entries: VecDeque::new(),
@@ -98,8 +98,8 @@ impl ReplicaLogReader {
             self.is_last_page = false;
             return Ok(None);
         };
-        if let Some(level) = Entry::format_version(&entry).filter(|level| *level > self.supported_format) {
-            return Err(Error::NewerEntry { slot: self.position(), level });
+        if let Some(version) = Entry::format_version(&entry).filter(|version| *version > self.supported_format) {
+            return Err(Error::NewerEntry { slot: self.position(), version });
         }
         if !self.is_next_applied(admin).await? {
             return Ok(None);

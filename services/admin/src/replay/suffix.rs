@@ -51,20 +51,20 @@ impl SuffixReplay {
             EntryContent::LeaderStart(_) | EntryContent::Members(_) => Vec::new(),
             EntryContent::Commands(commands) => commands,
         };
-        let alone: BTreeSet<TxnId> = commands.iter().flat_map(|command| self.local_txns(command)).collect();
-        Ok(SuffixEntry { commands, local_txns: alone.into_iter().collect(), date: decoded.date })
+        let local_txns: BTreeSet<TxnId> = commands.iter().flat_map(|command| self.local_txns(command)).collect();
+        Ok(SuffixEntry { commands, local_txns: local_txns.into_iter().collect(), date: decoded.date })
     }
 
     /// The records of the entry of the next slot. `outcomes` are those of the transactions in
     /// [`SuffixEntry::local_txns`], as known by the replica.
     pub(super) fn records(
         &mut self,
-        page: &SuffixEntry,
+        entry: &SuffixEntry,
         outcomes: &BTreeMap<TxnId, (Outcome, Option<UserName>)>,
     ) -> Vec<LogRecord> {
         let mut records = Vec::new();
-        self.date = self.date.max(page.date);
-        for command in page.commands.iter().flat_map(Command::steps) {
+        self.date = self.date.max(entry.date);
+        for command in entry.commands.iter().flat_map(Command::steps) {
             match &command {
                 Command::Begin(begin) => self.start(begin.txn, command.user(0), &mut records),
                 Command::Prepare(prepare) => self.start(prepare.txn, command.user(0), &mut records),

@@ -204,7 +204,7 @@ fn a_cancel_ends_an_id_that_nobody_has_used() {
 
 #[test]
 fn what_is_no_entry_is_refused() {
-    assert!(log(1).apply(b"nonsense").unwrap_err().to_string().contains("slot 2 is no entry"));
+    assert!(log(1).apply(b"nonsense").unwrap_err().to_string().contains("slot 2 is not a valid entry"));
 }
 
 /// The first key with this prefix that belongs to a group.
@@ -275,7 +275,11 @@ fn a_transaction_of_one_group_tells_each_new_value_and_balance_once() {
     let first = transaction(1, vec![put(&key, "4"), add(2), pay(3), pay(1)]);
     let expected = ["<1, Start>", "<1, Update, 5, 6>", "<1, Update, 6, 14>", "<1, Update, k, 6>", "<1, Commit>"];
     assert_eq!(record_lines_for_key(&key, &mut replay, vec![alone(&first)]), expected);
-    assert_eq!(record_lines_for_key(&key, &mut replay, vec![alone(&first)]), Vec::<String>::new(), "it is told once");
+    assert_eq!(
+        record_lines_for_key(&key, &mut replay, vec![alone(&first)]),
+        Vec::<String>::new(),
+        "it is reported once"
+    );
     let second = transaction(2, vec![Operation::Append(Put { key: key.clone(), value: value("x") })]);
     assert_eq!(record_lines_for_key(&key, &mut replay, vec![alone(&second)])[1], "<2, Update, k, 6x>");
     let wrong = transaction(3, vec![add(1)]);
@@ -353,7 +357,7 @@ fn what_waited_is_told_after_what_it_waited_for() {
     assert_eq!(
         record_lines(&mut replay, vec![early]),
         Vec::<String>::new(),
-        "and is told once, however often it is sent"
+        "and is reported once, however often it is sent"
     );
     let again = at_once(&[transaction(2, vec![put(&here, "second")])]);
     assert_eq!(record_lines(&mut replay, vec![again]), Vec::<String>::new(), "that it is to try again is not its end");
@@ -375,17 +379,17 @@ fn what_waited_is_told_after_what_it_waited_for() {
 
 #[test]
 fn a_log_without_its_beginning_tells_what_became_of_its_transactions() {
-    let mut rest = SuffixReplay::new(Settings::by_range().shard_map(), Slot(40));
+    let mut suffix = SuffixReplay::new(Settings::by_range().shard_map(), Slot(40));
     let transfers = [transfer(1, 1, 2, 5), transfer(2, 1, 2, 5), transfer(3, 1, 2, 5)];
     let commands = vec![batch(1, &transfers), batch(2, &transfers[..1])];
-    let page = rest.read(&entry(EntryContent::Commands(commands))).unwrap();
+    let page = suffix.read(&entry(EntryContent::Commands(commands))).unwrap();
     let [one, two, three] = page.local_txns[..] else { panic!("{:?}", page.local_txns) };
     let outcomes = BTreeMap::from(
         [(one, Outcome::Committed), (two, Outcome::Rejected(Reason::ExceedsCredits))]
             .map(|(txn, outcome)| (txn, (outcome, None))),
     );
-    let told: Vec<_> =
-        rest.records(&page, &outcomes).into_iter().map(|record| (record.slot.0, record.txn, record.event)).collect();
+    let reported: Vec<_> =
+        suffix.records(&page, &outcomes).into_iter().map(|record| (record.slot.0, record.txn, record.event)).collect();
     let expected = [
         (40, one, RecordEvent::Start),
         (40, one, RecordEvent::Commit),
@@ -393,17 +397,17 @@ fn a_log_without_its_beginning_tells_what_became_of_its_transactions() {
         (40, two, RecordEvent::Abort(Some(Reason::ExceedsCredits))),
         (40, three, RecordEvent::Start),
     ];
-    assert_eq!(told, expected);
+    assert_eq!(reported, expected);
     // An aborted attempt may be followed by another one; an ended transaction may not.
     let decide = |txn, verdict| {
         Command::Decide(Decide { txn, attempt: ATTEMPT, verdict, at: Date(1).into(), replies: Vec::new() })
     };
     for (verdict, count) in [(Verdict::Abort, 1), (Verdict::Commit, 1), (Verdict::Commit, 0)] {
-        let page = rest.read(&entry(EntryContent::Commands(vec![decide(three, verdict)]))).unwrap();
-        assert_eq!(rest.records(&page, &BTreeMap::new()).len(), count, "{verdict:?}");
+        let page = suffix.read(&entry(EntryContent::Commands(vec![decide(three, verdict)]))).unwrap();
+        assert_eq!(suffix.records(&page, &BTreeMap::new()).len(), count, "{verdict:?}");
     }
-    assert_eq!(rest.next_slot(), Slot(44));
-    assert!(rest.read(b"no entry").is_err());
+    assert_eq!(suffix.next_slot(), Slot(44));
+    assert!(suffix.read(b"no entry").is_err());
 }
 
 #[test]
@@ -437,9 +441,9 @@ fn the_steps_of_a_bundle_are_told_one_by_one_with_their_users() {
         let ended = |id| [format!("<{id}, Update, {}, {balance}>", account + id), format!("<{id}, Commit>")];
         assert_eq!(record_lines(&mut replay, commits.clone()), [1, 2].map(ended).concat());
 
-        let mut rest = SuffixReplay::new(Settings::by_range().shard_map(), Slot(40));
-        let page = rest.read(&entry(EntryContent::Commands([prepares, commits].concat()))).unwrap();
-        let events: Vec<_> = rest.records(&page, &BTreeMap::new()).into_iter().map(|record| record.event).collect();
+        let mut suffix = SuffixReplay::new(Settings::by_range().shard_map(), Slot(40));
+        let page = suffix.read(&entry(EntryContent::Commands([prepares, commits].concat()))).unwrap();
+        let events: Vec<_> = suffix.records(&page, &BTreeMap::new()).into_iter().map(|record| record.event).collect();
         assert_eq!(events, [RecordEvent::Start, RecordEvent::Start, RecordEvent::Commit, RecordEvent::Commit]);
     }
 }

@@ -41,7 +41,7 @@ pub(crate) async fn locate(admin: &Admin, survey: &ShardSurvey) -> Result<Curren
         map.owners.iter().zip(&map.moved_accounts).filter(|(_, tally)| tally.count > 0).map(|(group, _)| *group);
     for group in hosting.collect::<BTreeSet<_>>() {
         if let Some(leader) = survey.leader(group) {
-            lists.extend(account_locations::lists(&admin.client, (leader, group), admin.timeout).await?);
+            lists.extend(account_locations::lists(&admin.client, leader, group, admin.timeout).await?);
         }
     }
     Ok(CurrentPlacement { hosts: account_locations::hosts(&map, lists), map })
@@ -82,7 +82,7 @@ pub fn check(map: &MapDone, moves: &[PlannedMove]) -> Result<(), InvalidMove> {
     let owners: BTreeSet<_> = map.map.owners.iter().collect();
     let unknown = |group| format!("there is no group {group} with accounts; the groups are {}", list(&groups));
     for (index, PlannedMove { account, from, to, host }) in moves.iter().copied().enumerate() {
-        let (part, message) = match host {
+        let (field, message) = match host {
             _ if shards.shard_of(account).is_none() => {
                 (MoveField::Account, format!("{account} is outside the configured ranges"))
             }
@@ -101,7 +101,7 @@ pub fn check(map: &MapDone, moves: &[PlannedMove]) -> Result<(), InvalidMove> {
             }
             _ => continue,
         };
-        return Err(InvalidMove { index, part, message });
+        return Err(InvalidMove { index, part: field, message });
     }
     Ok(())
 }

@@ -68,13 +68,13 @@ impl fmt::Display for StayReason {
 /// The state of a plan's accounts.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct PlanReview {
-    /// The number of those that are in their target groups.
+    /// The number of accounts that are in their target groups.
     pub arrived: usize,
-    /// The moves of those that can move, each within the limits of one order.
+    /// The moves of the accounts that can move, each small enough for one order to its source group.
     pub moves: Vec<AccountsGoal>,
-    /// The others.
+    /// The accounts that cannot move, each with the reason.
     pub stays: Vec<(PlannedMove, StayReason)>,
-    /// Those that are in a move already, which may be this plan's.
+    /// The accounts that are in a move already, which may be this plan's.
     moving: BTreeSet<AccountId>,
 }
 
@@ -101,16 +101,16 @@ impl PlanReview {
 
     fn new(plan: &[PlannedMove], map: &ShardMap, found: &BTreeMap<AccountId, LocatedAccount>) -> PlanReview {
         let mut review = PlanReview::default();
-        let mut vacancies = HostCapacity::new(map);
+        let mut capacity = HostCapacity::new(map);
         // For each source and target: the move that is being filled, and its holds.
         let mut open: BTreeMap<(GroupId, GroupId), (usize, usize)> = BTreeMap::new();
         for planned in plan {
-            let Some((group, whereabouts)) = found.get(&planned.account) else { continue };
+            let Some((group, location)) = found.get(&planned.account) else { continue };
             let from = planned.from;
             let to = planned.to;
-            let holds = whereabouts.holds as usize;
-            review.moving.extend((whereabouts.obstacle == Some(AccountSkipReason::Moving)).then_some(planned.account));
-            match plan_account_move(planned, (*group, *whereabouts), map, &mut vacancies) {
+            let holds = location.holds as usize;
+            review.moving.extend((location.obstacle == Some(AccountSkipReason::Moving)).then_some(planned.account));
+            match plan_account_move(planned, (*group, *location), map, &mut capacity) {
                 Err(stay) => review.stays.push((*planned, stay)),
                 Ok(None) => review.arrived += 1,
                 Ok(Some(account)) => {
@@ -139,6 +139,7 @@ impl PlanReview {
     /// An event with as many of the moves as fit; `None` if there are none. While it is open, the event of any review
     /// of the same plan with the same name repeats it.
     pub fn event(&self, name: &str, plan: &[PlannedMove]) -> Option<EventRequest> {
+        // Start with an allowance for the request's other fields, such as its subject and reason.
         let mut bytes = 4 * TEXT_LIMIT;
         let fits = |goal: &Goal| {
             bytes += goal.encoded_len();
@@ -179,32 +180,32 @@ impl PlanReview {
 /// The move of one account; `None` if it has arrived.
 fn plan_account_move(
     planned: &PlannedMove,
-    (group, whereabouts): LocatedAccount,
+    (group, location): LocatedAccount,
     map: &ShardMap,
-    vacancies: &mut HostCapacity<'_>,
+    capacity: &mut HostCapacity<'_>,
 ) -> Result<Option<AccountMove>, StayReason> {
     let account = planned.account;
-    let Some(from) = whereabouts.shard else {
-        return Err(StayReason::Skipped(whereabouts.obstacle.unwrap_or(AccountSkipReason::NotHere)));
+    let Some(from) = location.shard else {
+        return Err(StayReason::Skipped(location.obstacle.unwrap_or(AccountSkipReason::NotHere)));
     };
-    match whereabouts.obstacle {
+    match location.obstacle {
         _ if group == planned.to => return Ok(None),
         _ if group != planned.from => return Err(StayReason::Elsewhere(group)),
-        _ if whereabouts.holds as usize > MOVED_HOLDS_LIMIT => {
+        _ if location.holds as usize > MOVED_HOLDS_LIMIT => {
             return Err(StayReason::Skipped(AccountSkipReason::TooManyHolds));
         }
         // That move may be this plan's, paused. If it is another one, the source skips the account.
         None | Some(AccountSkipReason::Moving) => {}
         Some(skip) => return Err(StayReason::Skipped(skip)),
     }
-    let host = planned.host.or_else(|| vacancies.emptiest(account, planned.to));
+    let host = planned.host.or_else(|| capacity.emptiest(account, planned.to));
     let host = host
         .filter(|host| map.ownership(*host).is_some_and(|ownership| ownership.owner == planned.to))
         .ok_or(StayReason::Skipped(AccountSkipReason::NoHost))?;
-    if map.shard_of(account) == Some(from) && vacancies.in_cluster() == 0 {
+    if map.shard_of(account) == Some(from) && capacity.in_cluster() == 0 {
         return Err(StayReason::ClusterFull);
     }
-    if vacancies.take(account, host) {
+    if capacity.take(account, host) {
         Ok(Some(AccountMove { account, from, host }))
     } else {
         Err(StayReason::Skipped(AccountSkipReason::HostFull))

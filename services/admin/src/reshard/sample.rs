@@ -30,7 +30,7 @@ pub async fn sample(admin: &Admin, since: Date, mut progress: impl FnMut(usize))
     let mut pages = Vec::new();
     for group in admin.client.map().map.owners.into_iter().collect::<BTreeSet<_>>() {
         let (node, total) = reader(admin, group).await?;
-        let start = start(admin, (node, group), total, since).await?;
+        let start = start(admin, node, group, total, since).await?;
         pages.extend((start..total).step_by(PAGE as usize).map(|from| (node, group, from)));
     }
     Rng::new(pages.len() as u64).shuffle(&mut pages);
@@ -64,7 +64,7 @@ async fn reader(admin: &Admin, group: GroupId) -> Result<(NodeId, u64), Error> {
 ///
 /// A move appends old rows, so the dates are not sorted, and a binary search could stop at such a block. This probes
 /// the whole history, at distances that double.
-async fn start(admin: &Admin, (node, group): (NodeId, GroupId), total: u64, since: Date) -> Result<u64, Error> {
+async fn start(admin: &Admin, node: NodeId, group: GroupId, total: u64, since: Date) -> Result<u64, Error> {
     let mut span = NEWEST;
     let mut distance = NEWEST;
     while distance < total {
@@ -75,7 +75,7 @@ async fn start(admin: &Admin, (node, group): (NodeId, GroupId), total: u64, sinc
             span = distance;
         }
     }
-    // A node cannot make the list of pages take all memory.
+    // Cap the span, so that a node that reports a huge total cannot make the list of pages exhaust the memory.
     Ok(total.saturating_sub(span.min(1 << 32)))
 }
 
@@ -83,7 +83,7 @@ async fn start(admin: &Admin, (node, group): (NodeId, GroupId), total: u64, sinc
 #[derive(Default)]
 struct Transactions {
     transfers: Vec<(Date, [AccountId; 2])>,
-    /// Those of several transfers, which may be posted in different groups.
+    /// The transactions that may consist of several transfers, posted in different groups.
     chains: BTreeMap<TxnId, (Date, Vec<AccountId>)>,
 }
 

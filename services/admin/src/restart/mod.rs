@@ -41,9 +41,9 @@ pub struct RestartStep {
     pub is_up: bool,
     /// The groups that have a replica on it, in any role; the placement group last.
     pub groups: Vec<GroupId>,
-    /// Those that it leads.
+    /// The groups that the node leads.
     pub leads: Vec<GroupId>,
-    /// Those that cannot serve without it, even if all other nodes are up, such as a group with one replica.
+    /// The groups that cannot serve without the node, even if all other nodes are up, such as a group with one replica.
     pub downtime: Vec<GroupId>,
     /// Why it could not stop right now. The text may come from nodes: escape it before you display it.
     pub obstacle: Option<String>,
@@ -84,7 +84,8 @@ pub async fn prepare(
             on_wait(&why);
         } else {
             let transfers = poller.view.transfers(node, &step.downtime, restarted);
-            // After transfers only a new survey can end this, so the verdict is always fresh.
+            // Return only from a survey that shows nothing to transfer, so that the check above is never older than a
+            // transfer.
             let Some((first, _)) = transfers.first() else { return Ok(transferred) };
             rounds += 1;
             if rounds > TRANSFER_ROUNDS {

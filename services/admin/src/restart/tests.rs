@@ -21,7 +21,7 @@ const WITNESS: MemberState = MemberState::Member(Role::Witness);
 const READER: MemberState = MemberState::Member(Role::ReadOnly);
 const LEARNER: MemberState = MemberState::Joining(Role::Voter);
 
-fn status(standing: MemberState) -> ReplicaStatus {
+fn status(state: MemberState) -> ReplicaStatus {
     let end = Slot(100);
     let nothing = Capacity::ZERO;
     ReplicaStatus {
@@ -29,18 +29,18 @@ fn status(standing: MemberState) -> ReplicaStatus {
         accepted: Ballot::default(),
         length: end,
         chosen: end,
-        applied: if standing == WITNESS { Slot(0) } else { end },
+        applied: if state == WITNESS { Slot(0) } else { end },
         maybe_truncated: false,
         foreign: false,
         capacity: nothing.into(),
         used: nothing.into(),
         holds: Box::default(),
         announced: Some(end),
-        witness: standing == WITNESS,
+        witness: state == WITNESS,
         start: Slot(0),
         supported_format: 1,
         snapshot_format: 1,
-        read_only: standing == READER,
+        read_only: state == READER,
         lacks_space: 0,
         claims: Box::default(),
         lineage: Box::default(),
@@ -71,17 +71,16 @@ fn serving(followers: Vec<FollowerStatus>) -> LeaderStatus {
 }
 
 /// Five healthy nodes. g1 has these replicas on n1, n2 and so on, and n1 leads it.
-fn cluster(standings: &[MemberState]) -> Health {
-    let placed = || (1..).map(NodeId).zip(standings.iter().copied());
-    let follower = |(node, standing)| FollowerStatus {
+fn cluster(states: &[MemberState]) -> Health {
+    let placed = || (1..).map(NodeId).zip(states.iter().copied());
+    let follower = |(node, state)| FollowerStatus {
         node,
         is_heard: true,
-        votes: [VOTER, WITNESS].contains(&standing),
+        votes: [VOTER, WITNESS].contains(&state),
         lag: 0,
         has_hole: false,
     };
-    let replica =
-        |(node, standing)| SurveyedReplica { node, state: standing, status: Some(status(standing)), leader: None };
+    let replica = |(node, state)| SurveyedReplica { node, state, status: Some(status(state)), leader: None };
     let mut replicas: Vec<SurveyedReplica> = placed().map(replica).collect();
     replicas[0].leader = Some(serving(placed().map(follower).collect()));
     let nodes = || (1..=5).map(NodeId);
@@ -94,8 +93,8 @@ fn cluster(standings: &[MemberState]) -> Health {
 }
 
 /// Two equal surveys of that cluster, after a change.
-fn view(standings: &[MemberState], change: impl FnOnce(&mut Health)) -> RestartView {
-    let mut health = cluster(standings);
+fn view(states: &[MemberState], change: impl FnOnce(&mut Health)) -> RestartView {
+    let mut health = cluster(states);
     change(&mut health);
     let mut view = RestartView::new(health.clone());
     view.advance(health);
@@ -187,8 +186,8 @@ fn nodes_that_are_down_come_first() {
 
 #[test]
 fn a_group_that_cannot_spare_a_node_needs_permission() {
-    for standings in [&[VOTER][..], &[VOTER, VOTER], &[VOTER, READER, READER], &[VOTER, WITNESS]] {
-        let view = view(standings, |_| {});
+    for states in [&[VOTER][..], &[VOTER, VOTER], &[VOTER, READER, READER], &[VOTER, WITNESS]] {
+        let view = view(states, |_| {});
         assert!(matches!(view.plan(&[], false), Err(Error::NeedsDowntime { node: NodeId(1), group: G1 })));
         assert!(view.plan(&[NodeId(3)], false).is_ok());
         let step = view.plan(&[], true).unwrap().remove(0);
@@ -215,8 +214,8 @@ fn a_successor_is_a_caught_up_full_voter_and_preferably_restarted() {
 
 #[test]
 fn a_node_is_back_when_it_votes_and_has_caught_up() {
-    let standings = [VOTER, VOTER, WITNESS, READER, LEARNER];
-    let lack = |node: u16, change: fn(&mut Health)| view(&standings, change).not_back_reason(NodeId(node));
+    let states = [VOTER, VOTER, WITNESS, READER, LEARNER];
+    let lack = |node: u16, change: fn(&mut Health)| view(&states, change).not_back_reason(NodeId(node));
     assert!((1..=5).all(|node| lack(node, |_| {}).is_none()));
     assert_eq!(lack(2, |health| replay(health, 2)).unwrap(), "g1: its replica has not caught up");
     assert_eq!(lack(4, |health| replay(health, 4)).unwrap(), "g1: its replica has not caught up");

@@ -42,7 +42,7 @@ impl RestartView {
         }
         let wanted = self.health.nodes.iter().filter(|(node, _)| nodes.is_empty() || nodes.contains(node));
         let mut steps: Vec<RestartStep> = wanted.map(|(node, address)| self.step(*node, address)).collect();
-        // Their groups may be waiting for them, as after a run that has failed.
+        // Restart the nodes that are down or stuck first: their groups may be waiting for them, as after a failed run.
         let is_stuck = |node: NodeId| self.groups().any(|group| self.is_stuck_learner(group, node));
         steps.sort_by_key(|step| (step.is_up, !is_stuck(step.node)));
         match steps.iter().find_map(|step| Some((step.node, *step.downtime.first()?))) {

@@ -52,7 +52,10 @@ pub fn detail(status: &MoveStatus) -> Option<String> {
 
 /// A move in one line, if it is in progress.
 pub fn summary(status: &MoveStatus) -> Option<String> {
-    let detail = detail(status).filter(|_| is_in_progress(status))?;
+    if !is_in_progress(status) {
+        return None;
+    }
+    let detail = detail(status)?;
     let subject = if status.shard == ShardId::NONE { "accounts".to_owned() } else { status.shard.to_string() };
     Some(format!("{subject} to {}: {} ({detail})", status.target, phase(status.phase)))
 }

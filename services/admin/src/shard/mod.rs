@@ -131,15 +131,17 @@ pub async fn stop(
     if !selections.contains(&ShardSelection::All) && !idle.is_empty() {
         return Err(leaderless.map_or(Error::NotMoving(idle), Error::NoLeader));
     }
-    if let Some(group) = leaderless.filter(|_| shards.is_empty()) {
+    if shards.is_empty()
+        && let Some(group) = leaderless
+    {
         return Err(Error::NoLeader(group));
     }
     let found: Vec<_> =
         shards.iter().filter_map(|shard| Some((survey.owner(*shard).owner, *survey.undecided_move(*shard)?))).collect();
     let action = if how == StopAction::Pause { MoveAction::Pause(Nothing {}) } else { MoveAction::Cancel(Nothing {}) };
     let mut moves = Vec::new();
-    for (from, MoveStatus { shard, generation: term, target: to, .. }) in found {
-        let result = match survey.order(admin, from, MoveOrder { shard, generation: term, action }).await? {
+    for (from, MoveStatus { shard, generation, target: to, .. }) in found {
+        let result = match survey.order(admin, from, MoveOrder { shard, generation, action }).await? {
             OrderResult::Accepted => Some(how),
             OrderResult::NotMoving => Some(StopAction::Cancel),
             _ => None,

@@ -42,7 +42,7 @@ pub struct SurveyedShard<'a> {
 #[derive(Debug)]
 struct Report {
     page: ShardsPage,
-    /// With the moves that it drives, which it has reported before the page.
+    /// The leader, with the moves that it drives. It reported them before `page`.
     leader: Option<(NodeId, Vec<MoveStatus>)>,
 }
 
@@ -135,8 +135,13 @@ impl ShardSurvey {
 
     /// The size of a shard; `None` if its owner does not respond, or does not serve it yet.
     pub(crate) fn size(&self, shard: ShardId) -> Option<&ShardStatus> {
-        let Ownership { generation: term, owner, .. } = self.owner(shard);
-        self.groups.get(&owner)?.page.shards.iter().find(|status| (status.shard, status.generation) == (shard, term))
+        let Ownership { generation, owner, .. } = self.owner(shard);
+        self.groups
+            .get(&owner)?
+            .page
+            .shards
+            .iter()
+            .find(|status| (status.shard, status.generation) == (shard, generation))
     }
 
     /// The leader of a group; `None` if it has none, so that its moves are unknown.
@@ -151,10 +156,10 @@ impl ShardSurvey {
 
     /// The move of a shard that is in progress, or was cancelled since the shard came to its group.
     pub(crate) fn last_move(&self, shard: ShardId) -> Option<&MoveStatus> {
-        let Ownership { generation: term, owner, .. } = self.owner(shard);
-        let leaving = self.moves(owner).find(|status| (status.shard, status.generation) == (shard, term));
+        let Ownership { generation, owner, .. } = self.owner(shard);
+        let leaving = self.moves(owner).find(|status| (status.shard, status.generation) == (shard, generation));
         let is_arriving = |status: &&MoveStatus| {
-            (status.shard, status.generation.0 + 1, status.phase) == (shard, term.0, MovePhase::Committed)
+            (status.shard, status.generation.0 + 1, status.phase) == (shard, generation.0, MovePhase::Committed)
         };
         leaving.or_else(|| self.groups.keys().flat_map(|group| self.moves(*group)).find(is_arriving))
     }

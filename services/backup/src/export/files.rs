@@ -128,8 +128,7 @@ impl ExportSource<'_> {
         let cannot_write = |error| ExportError::Write(destination.0.clone(), error);
         let partial = destination.create_partial().map_err(cannot_write)?;
         let mut files = Files::create(partial.path(), format).map_err(cannot_write)?;
-        let tally =
-            self.read(ChangeFilter::LEDGER, |tally, event| files.add(tally, event).map_err(cannot_write)).await?;
+        let tally = self.read(ChangeFilter::LEDGER, |tally, row| files.add(tally, row).map_err(cannot_write)).await?;
         let mut summary = Vec::from(files.finish(&tally).map_err(cannot_write)?.map(Cell::number));
         summary.extend(match self.end {
             Cutoff::Date(date) => [Cell::moment(date), Cell::None],
@@ -152,26 +151,28 @@ struct Files {
 
 impl Files {
     fn create(directory: &Path, format: FileFormat) -> io::Result<Files> {
-        let sheet = |name: &str, headers: &[&[&'static str]]| {
+        let create_table = |name: &str, headers: &[&[&'static str]]| {
             let file = create_private(&directory.join(name).with_extension(format.extension()))?;
             TableWriter::new(file, format, headers.concat())
         };
         Ok(Files {
-            ledgers: sheet("ledgers", &[&LEDGER_COLUMNS])?,
-            accounts: sheet("accounts", &[&ACCOUNT_COLUMNS])?,
-            transfers: sheet("transfers", &[&MOVEMENT_COLUMNS, &TRANSFER_COLUMNS])?,
-            holds: sheet("holds", &[&MOVEMENT_COLUMNS, &HOLD_COLUMNS])?,
-            updates: sheet("updates", &[&UPDATE_COLUMNS])?,
+            ledgers: create_table("ledgers", &[&LEDGER_COLUMNS])?,
+            accounts: create_table("accounts", &[&ACCOUNT_COLUMNS])?,
+            transfers: create_table("transfers", &[&MOVEMENT_COLUMNS, &TRANSFER_COLUMNS])?,
+            holds: create_table("holds", &[&MOVEMENT_COLUMNS, &HOLD_COLUMNS])?,
+            updates: create_table("updates", &[&UPDATE_COLUMNS])?,
         })
     }
 
-    fn add(&mut self, tally: &ExportTally, event: ExportRow<'_>) -> io::Result<()> {
-        match event {
-            ExportRow::Posted(transfer, at, naming) => {
-                self.transfers.add(movement_cells(tally, transfer, naming).into_iter().chain([Cell::moment(at)]))
+    fn add(&mut self, tally: &ExportTally, row: ExportRow<'_>) -> io::Result<()> {
+        match row {
+            ExportRow::Posted(transfer, at, description) => {
+                self.transfers.add(movement_cells(tally, transfer, description).into_iter().chain([Cell::moment(at)]))
             }
-            ExportRow::Updated(updated, at, naming) => self.updates.add(update_cells(tally, updated, at, naming)),
-            ExportRow::Hold(hold, naming) => {
+            ExportRow::Updated(updated, at, description) => {
+                self.updates.add(update_cells(tally, updated, at, description))
+            }
+            ExportRow::Hold(hold, description) => {
                 let PendingTransfer { transfer, state, made_at, expires_at, ended_at, ended_by, posted, .. } = *hold;
                 let own: [Cell; HOLD_COLUMNS.len()] = [
                     Cell::text(state),
@@ -181,15 +182,15 @@ impl Files {
                     Cell::maybe(ended_by),
                     Cell::number(posted),
                 ];
-                self.holds.add(movement_cells(tally, &transfer, naming).into_iter().chain(own))
+                self.holds.add(movement_cells(tally, &transfer, description).into_iter().chain(own))
             }
         }
     }
 
     /// Writes the rows that are known only at the end, and returns the number of rows in each file.
     fn finish(mut self, tally: &ExportTally) -> io::Result<[u64; 5]> {
-        for (hold, naming) in tally.open_holds() {
-            self.add(tally, ExportRow::Hold(hold, naming))?;
+        for (hold, description) in tally.open_holds() {
+            self.add(tally, ExportRow::Hold(hold, description))?;
         }
         for ledger in tally.ledgers() {
             self.ledgers.add([Cell::number(ledger.number), Cell::maybe(ledger.name), Cell::number(ledger.scale)])?;
@@ -218,7 +219,7 @@ impl Files {
             ];
             self.accounts.add(cells)?;
         }
-        let close = |sheet: TableWriter<File>| sheet.finish().and_then(|(file, rows)| file.sync_all().map(|()| rows));
+        let close = |writer: TableWriter<File>| writer.finish().and_then(|(file, rows)| file.sync_all().map(|()| rows));
         Ok([
             close(self.ledgers)?,
             close(self.accounts)?,
@@ -237,14 +238,14 @@ fn update_cells(
     tally: &ExportTally,
     updated: &AppliedUpdate,
     at: Date,
-    naming: &TxnDescription,
+    description: &TxnDescription,
 ) -> [Cell; UPDATE_COLUMNS.len()] {
     let is_closing = updated.account.is_definition();
     [
-        Cell::text(naming.txn),
-        Cell::maybe(naming.name.as_ref()),
-        Cell::maybe(naming.reference.as_ref()),
-        Cell::maybe(naming.author.as_ref()),
+        Cell::text(description.txn),
+        Cell::maybe(description.name.as_ref()),
+        Cell::maybe(description.reference.as_ref()),
+        Cell::maybe(description.author.as_ref()),
         Cell::number(updated.ledger),
         if is_closing { Cell::None } else { Cell::number(updated.account) },
         Cell::maybe(tally.name(updated.account)),
@@ -259,13 +260,17 @@ fn update_cells(
     ]
 }
 
-fn movement_cells(tally: &ExportTally, transfer: &Transfer, naming: &TxnDescription) -> [Cell; MOVEMENT_COLUMNS.len()] {
+fn movement_cells(
+    tally: &ExportTally,
+    transfer: &Transfer,
+    description: &TxnDescription,
+) -> [Cell; MOVEMENT_COLUMNS.len()] {
     [
         Cell::text(transfer.id),
-        Cell::text(naming.txn),
-        Cell::maybe(naming.name.as_ref()),
-        Cell::maybe(naming.reference.as_ref()),
-        Cell::maybe(naming.author.as_ref()),
+        Cell::text(description.txn),
+        Cell::maybe(description.name.as_ref()),
+        Cell::maybe(description.reference.as_ref()),
+        Cell::maybe(description.author.as_ref()),
         Cell::number(transfer.ledger),
         Cell::number(transfer.debit),
         Cell::maybe(tally.name(transfer.debit)),

@@ -1,6 +1,6 @@
 //! The books as of a date or a cursor, computed from the changes in a cluster or a backup.
 //!
-//! Open a [`ExportSource`], and then [write its rows to files](ExportSource::export), or add them up to a
+//! Open an [`ExportSource`], and then [write its rows to files](ExportSource::export), or add them up to a
 //! [report](ExportSource::report) or a [trial balance](ExportSource::trial_balance).
 
 mod error;

@@ -68,8 +68,8 @@ impl ExportSource<'_> {
         let known = self.known_ledger(ledger).await?;
         let filter = ChangeFilter { ledger: known.as_ref().map(|ledger| ledger.number), ..ChangeFilter::LEDGER };
         let mut accounts = HashMap::new();
-        let each = |_: &ExportTally, event: ExportRow<'_>| {
-            if let ExportRow::Posted(transfer, posted_at, _) = event {
+        let each = |_: &ExportTally, row: ExportRow<'_>| {
+            if let ExportRow::Posted(transfer, posted_at, _) = row {
                 add_posting(&mut accounts, request, transfer, posted_at);
             }
             Ok(())

@@ -117,7 +117,7 @@ pub struct ExportSource<'a> {
     backend: Backend<'a>,
     origin: StreamOrigin,
     pub(super) end: Cutoff,
-    /// All rows that count are below it.
+    /// Every row that the export includes has a timestamp below this one.
     limit: Timestamp,
     activity: watch::Sender<BackupActivity>,
     late_postings: Option<LatePostings>,
@@ -171,7 +171,7 @@ impl<'a> ExportSource<'a> {
         };
         let (activity, late_postings) = match &backend {
             Backend::Cluster { .. } => (watch::Sender::default(), None),
-            // Only the checks after the moment prove that nothing before it is missing.
+            // Verify the whole backup: only its later state checks prove that no row before the cutoff is missing.
             Backend::Backup(backup) => (backup.store.activity.clone(), backup.verify().await?.late),
         };
         Ok(ExportSource { backend, origin, end, limit, activity, late_postings, is_imported_later: false })

@@ -26,11 +26,11 @@ impl FileFormat {
     /// # Errors
     /// If a cell cannot be serialised.
     pub fn render(self, table: Table) -> io::Result<Vec<u8>> {
-        let mut sheet = TableWriter::new(Vec::new(), self, table.headers)?;
+        let mut writer = TableWriter::new(Vec::new(), self, table.headers)?;
         for row in table.rows {
-            sheet.add(row)?;
+            writer.add(row)?;
         }
-        Ok(sheet.finish()?.0)
+        Ok(writer.finish()?.0)
     }
 
     pub(super) fn extension(self) -> &'static str {
@@ -109,9 +109,9 @@ mod tests {
     #[test]
     fn no_text_breaks_a_row_and_no_column_is_left_out() {
         let written = |format| {
-            let mut sheet = TableWriter::new(Vec::new(), format, vec!["a", "b", "c", QUOTED]).unwrap();
-            sheet.add([Cell::text("x,\"y\"\n\0"), Cell::None, Cell::number(7_u128), Cell::text("t")]).unwrap();
-            String::from_utf8(sheet.finish().unwrap().0).unwrap()
+            let mut writer = TableWriter::new(Vec::new(), format, vec!["a", "b", "c", QUOTED]).unwrap();
+            writer.add([Cell::text("x,\"y\"\n\0"), Cell::None, Cell::number(7_u128), Cell::text("t")]).unwrap();
+            String::from_utf8(writer.finish().unwrap().0).unwrap()
         };
         assert_eq!(written(FileFormat::Csv), concat!("a,b,c,transaction\n", r#""x,""y""\u{a}\u{0}",,7,"t""#, "\n"));
         assert_eq!(

@@ -122,7 +122,7 @@ impl ExportTally {
             _ => None,
         });
         let name = record.as_ref().map(|record| record.name.clone());
-        let naming = TxnDescription {
+        let description = TxnDescription {
             txn: first.txn,
             name,
             reference: record.and_then(books::reference),
@@ -136,7 +136,7 @@ impl ExportTally {
                     let transfer = &posting.transfer;
                     self.book(transfer.debit, transfer.amount, |account| &mut account.debits_posted)?;
                     self.book(transfer.credit, transfer.amount, |account| &mut account.credits_posted)?;
-                    each(self, ExportRow::Posted(transfer, row.at.date, &naming))?;
+                    each(self, ExportRow::Posted(transfer, row.at.date, &description))?;
                 }
                 ChangeContent::Transition(transition) => match &**transition {
                     Transition::Created((_, Some(Label::Ledger(definition)))) => {
@@ -158,18 +158,24 @@ impl ExportTally {
                             if switch.is_closed { flags.with(Flags::CLOSED) } else { flags.without(Flags::CLOSED) };
                     }
                     Transition::Hold(hold) if hold.state == PendingState::Open => {
-                        self.holds.insert(TxnId::from(&hold.transfer), (*hold, naming.clone(), is_included));
+                        self.holds.insert(TxnId::from(&hold.transfer), (*hold, description.clone(), is_included));
                     }
                     Transition::Hold(hold) if is_included => {
                         let begun = self.holds.remove(&TxnId::from(&hold.transfer));
                         self.include_account(hold.transfer.debit)?;
                         self.include_account(hold.transfer.credit)?;
-                        each(self, ExportRow::Hold(hold, begun.as_ref().map_or(&naming, |(_, naming, _)| naming)))?;
+                        each(
+                            self,
+                            ExportRow::Hold(
+                                hold,
+                                begun.as_ref().map_or(&description, |(_, description, _)| description),
+                            ),
+                        )?;
                     }
                     Transition::Updated(updated) if is_included => {
                         // A manager gets the author of this row, but not that of the transaction's others.
-                        let naming = TxnDescription { author: row.by.clone(), ..naming.clone() };
-                        each(self, ExportRow::Updated(updated, row.at.date, &naming))?;
+                        let description = TxnDescription { author: row.by.clone(), ..description.clone() };
+                        each(self, ExportRow::Updated(updated, row.at.date, &description))?;
                     }
                     Transition::Switched(_) | Transition::Hold(_) | Transition::Updated(_) => {}
                 },
@@ -216,7 +222,7 @@ impl ExportTally {
     }
 
     pub(super) fn open_holds(&self) -> impl Iterator<Item = (&PendingTransfer, &TxnDescription)> {
-        self.holds.values().filter(|(_, _, counts)| *counts).map(|(hold, naming, _)| (hold, naming))
+        self.holds.values().filter(|(_, _, is_included)| *is_included).map(|(hold, description, _)| (hold, description))
     }
 
     /// The accounts by ledger, name and number. Reserved ones are included only if the sums need them.
@@ -235,7 +241,7 @@ impl ExportTally {
 
     /// The ledgers that have a definition or an account, by number.
     pub(super) fn ledgers(&self) -> impl Iterator<Item = Ledger> {
-        let defined = self.definitions.iter().filter(|(_, (_, counts))| *counts);
+        let defined = self.definitions.iter().filter(|(_, (_, is_included))| *is_included);
         let mut has_name: BTreeMap<_, _> = defined.map(|(number, _)| (*number, true)).collect();
         for entry in self.accounts() {
             *has_name.entry(entry.account.ledger).or_default() |=

@@ -32,7 +32,7 @@ pub(crate) struct AccountPath {
     responses(
         (status = 201, description = "It was created.", body = Account),
         (status = 200, description = "It existed with the same content.", body = Account),
-        (status = 409, description = "It exists with other content, or its group has no room."),
+        (status = 409, description = "It exists with other content, or its group is full."),
     ),
 ))]
 pub(crate) async fn create_account(

@@ -8,7 +8,8 @@ use crate::call::{CallWith, HandlerResult};
 use crate::json::changes::{ChangePage, ChangeTransaction};
 use crate::json::text::{ChangeLimit, CodeFilter, LedgerId};
 
-/// A window is sized by `limit`, since what a response leaves of it is read again for the next one.
+/// An estimate that sizes the stream's windows by `limit`. Larger windows would be wasted, because rows that do not fit
+/// the response are read again for the next one.
 const BYTES_PER_TRANSACTION: usize = 512;
 
 #[derive(Deserialize)]
@@ -44,8 +45,8 @@ pub(crate) struct Listing {
         (status = 410, description = "Changes of keys after the cursor are no longer kept."),
     ),
 ))]
-pub(crate) async fn list_changes(CallWith(mut call, listing): CallWith<Listing>) -> HandlerResult {
-    let Listing { from, limit, ledger, account, code, keys } = listing;
+pub(crate) async fn list_changes(CallWith(mut call, params): CallWith<Listing>) -> HandlerResult {
+    let Listing { from, limit, ledger, account, code, keys } = params;
     let limit = limit.map_or(DEFAULT_LIMIT, |limit| limit.0 as usize);
     let account = account.map(AccountFilter::Text);
     let query = StreamQuery { from, limit, bytes: limit * BYTES_PER_TRANSACTION, ledger, account, code, keys };

@@ -67,20 +67,20 @@ impl PageCollector for EventBatch {
         (status = 409, description = "The cluster has lost changes before the cursor, or the next transaction is unreadable."),
     ),
 ))]
-pub(crate) async fn list_events(CallWith(mut call, listing): CallWith<Listing>) -> HandlerResult {
-    let Listing { from, limit, ledger, account, code, kinds, balances } = listing;
+pub(crate) async fn list_events(CallWith(mut call, params): CallWith<Listing>) -> HandlerResult {
+    let Listing { from, limit, ledger, account, code, kinds, balances } = params;
     let limit = limit.map_or(DEFAULT_LIMIT, |limit| limit.0 as usize);
     let account = account.map(|name| AccountFilter::Named(name.0));
     let query = StreamQuery { from, limit, bytes: limit * BYTES_PER_EVENT, ledger, account, code, keys: None };
     let mut batch = EventBatch::new(call.grant().await?).only(&kinds.map(|kinds| kinds.0).unwrap_or_default());
     let PageEnd { cursor, has_more, bytes } = read(&mut call, &query, &mut batch).await?;
 
-    let needs = batch.lookups();
-    call.reserve(MEMORY_PER_BYTE * bytes + memory_of_records(needs.records.len() as u32))?;
+    let lookups = batch.lookups();
+    call.reserve(MEMORY_PER_BYTE * bytes + memory_of_records(lookups.records.len() as u32))?;
     // Reading may have used up the request's time. Without more, a slow reader would never get past this page.
     let books = call.books().await?;
     let deadline = Some(call.time_left().max(STALL_TIMEOUT));
-    let known = Box::pin(books.look_up_all(&needs, deadline)).await?;
+    let known = Box::pin(books.look_up_all(&lookups, deadline)).await?;
     let events = batch.finish(&known);
     let accounts = match balances {
         Some(pattern) => Some(Box::pin(books.balances(&events, &pattern.0, deadline)).await?),

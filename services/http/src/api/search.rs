@@ -106,7 +106,9 @@ fn take_metadata(pairs: &mut Vec<(String, String)>) -> Result<BTreeMap<String, S
         let invalid = |cause: &str| Err(kinds::INVALID_REQUEST.because(cause).in_parameter("metadata"));
         match name.strip_prefix("metadata[").and_then(|rest| rest.strip_suffix(']')) {
             Some(key) if metadata.contains_key(key) => return invalid("a key of the metadata is given twice"),
-            Some(key) => drop(metadata.insert(key.to_owned(), value)),
+            Some(key) => {
+                metadata.insert(key.to_owned(), value);
+            }
             None if name == "metadata" => return invalid("write each pair as `metadata[KEY]=VALUE`"),
             None => pairs.push((name, value)),
         }

@@ -1,5 +1,6 @@
-//! Reads a page of the change stream, for changes and for events. Each request runs a reader of its own, so a node
-//! keeps nothing for a consumer between two. Only idle long polls share one, their token's [`Tail`](crate::tail::Tail).
+//! Reads a page of the change stream, for changes and for events. The stream arrives in *windows*: all rows between two
+//! timestamps. Each request runs its own reader, so a node keeps no state for a consumer between requests. Only idle
+//! long polls share a reader, their token's [`Tail`](crate::tail::Tail).
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
@@ -23,7 +24,7 @@ const SMALLEST_WINDOW: usize = 64 << 10;
 const LARGEST_WINDOW: usize = 4 << 20;
 /// An estimate of a request's memory for each byte of its window: as rows, rendered, and as JSON.
 pub(super) const MEMORY_PER_BYTE: usize = 6;
-/// A long poll that had caught up this recently when its time ends has still caught up.
+/// A long poll that times out counts as caught up if it was caught up at most this long ago.
 const CURRENT_FOR: Duration = Duration::from_secs(2);
 /// A response ends after this many windows, or after a long one, so that no request costs the whole history.
 const MAX_WINDOWS_PER_PAGE: usize = 64;
@@ -56,12 +57,13 @@ pub(super) trait PageCollector: Send {
         from
     }
 
-    /// If the items apply the filter themselves: the wider one by which to read. They then also get all commits.
+    /// A collector that applies the filter itself returns the wider filter by which the stream must be read. It then
+    /// also receives the outcome of every committed transaction.
     fn take_filter(&mut self, _filter: &ChangeFilter) -> Option<ChangeFilter> {
         None
     }
 
-    /// Adds those of the transaction that follows a cursor. It may have none.
+    /// Adds the items, if any, of the transaction that follows the cursor `before`.
     fn add(&mut self, before: ChangeCursor, rows: &[Change]);
 
     fn count(&self) -> usize;
@@ -139,7 +141,7 @@ async fn follow(
         call.reserve(0)?;
         *reached = Some(position.cursor);
         let (PollPosition { cursor, current_at }, wake) =
-            session.tail.wait(client, (&filter, source), position, call.until).await;
+            session.tail.wait(client, &filter, source, position, call.until).await;
         *reached = Some(cursor);
         match wake {
             WakeReason::Read => {}

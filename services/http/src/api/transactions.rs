@@ -105,7 +105,7 @@ async fn execute(call: Call, parse: impl FnOnce(&Call) -> Result<Payment, Proble
             response.headers_mut().insert(LOCATION, location(&name));
             response
         }
-        // These contain a transaction, so they stay charged.
+        // These responses contain a whole transaction, so they count against the memory budget until they are sent.
         Err(problem) if matches!(problem.status().as_u16(), 402 | 422) => {
             call.respond(problem.status(), PROBLEM_JSON, to_json(&problem)).map_err(about)?
         }
@@ -181,7 +181,7 @@ pub(crate) async fn cancel(CallWith(call, TransactionPath { id }): CallWith<Tran
 pub(crate) async fn get_transaction(
     CallWith(mut call, TransactionPath { id }): CallWith<TransactionPath>,
 ) -> HandlerResult {
-    // Its own record, and those of its reversals.
+    // Reserve memory for the transaction's record, and for an estimated number of reversals.
     call.reserve_records(16).map_err(|problem| problem.about(&id.0))?;
     let details = call.books().await?.get(&id.0, Some(call.time_left())).await;
     call.ok(&Transaction::from(details.map_err(|error| Problem::from(error).about(&id.0))?))

@@ -30,6 +30,7 @@ pub async fn list(admin: &Admin, books: &Books, health: &Health) -> InDoubtList 
     let lines = |txn: &InDoubt, ledgers: &_| {
         txn.action.as_ref().map(|action| lines_of(action, books, ledgers)).unwrap_or_default()
     };
+    // A first pass without definitions finds the ledgers whose definitions are needed.
     let none = BTreeMap::new();
     let numbers: BTreeSet<u32> =
         transactions.iter().flat_map(|txn| lines(txn, &none)).map(|line| line.ledger.number).collect();

@@ -1,5 +1,5 @@
-//! Surveys the cluster for `GET /cluster`. No part needs a quorum, so that the console works during an outage. The data
-//! of a node or group that does not respond is left out.
+//! Surveys the cluster for `GET /v1/cluster`. No part needs a quorum, so that the console works during an outage. The
+//! data of a node or group that does not respond is left out.
 
 pub(crate) mod in_doubt;
 pub(crate) mod report;
@@ -93,9 +93,9 @@ impl Placement {
         let (overview, events) = tokio::join!(PlacementOverview::take(admin), event::list(admin, ENDED_EVENTS));
         let mut planned = BTreeMap::new();
         if let Some(running) = events.iter().flatten().find(|summary| summary.state == EventState::Running)
-            && let Ok(following) = EventWatcher::get(admin, running.number).await
+            && let Ok(watcher) = EventWatcher::get(admin, running.number).await
         {
-            let open = following.event().goals().filter(|(_, step)| !step.stage.has_ended());
+            let open = watcher.event().goals().filter(|(_, step)| !step.stage.has_ended());
             for (goal, _) in open {
                 if let Goal::Move(shard_move) = goal {
                     planned.insert(shard_move.shard, shard_move.to);

@@ -35,7 +35,7 @@ pub struct ChangeTransaction {
     timestamp: String,
     /// When it was decided. Dates may go back if the clocks of nodes differ.
     date: DateTime,
-    /// `ID_BYTES@FIRST`: its hexadecimal id, and the account under which that is unique. Only `cursor` identifies it in
+    /// `ID@FIRST`: its hexadecimal id, and the account under which that is unique. Only `cursor` identifies it in
     /// the stream.
     id: String,
     /// Its name, if it has one that the user may see.
@@ -72,8 +72,8 @@ impl ChangeTransaction {
     }
 }
 
-/// What has changed. A posted hold also has a `transfer_posted`, so only those move money. Later versions may add
-/// types.
+/// The type of a change. To follow the money, count only `transfer_posted`: every `hold_posted` comes with one.
+/// Later versions may add types.
 #[derive(Default, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -102,8 +102,8 @@ enum ChangeType {
 struct Change {
     #[serde(rename = "type")]
     kind: ChangeType,
-    /// Of a transfer or hold: its hexadecimal id, which another transfer may have, too. Of a rejection:
-    /// `ID_BYTES@FIRST`.
+    /// For a transfer or hold: its hexadecimal id, which is not unique. For a rejection: `ID@FIRST`, in the format of
+    /// a transaction's `id`.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
     /// The number of the account that was created, updated, forced to pay, closed or opened.
@@ -112,7 +112,7 @@ struct Change {
     /// The name of a new account, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     account_name: Option<String>,
-    /// Of a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and
+    /// For a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and
     /// `history`.
     #[serde(skip_serializing_if = "Option::is_none")]
     flags: Option<Vec<String>>,
@@ -120,10 +120,10 @@ struct Change {
     frozen: Option<Freeze>,
     #[serde(skip_serializing_if = "Option::is_none")]
     previous_frozen: Option<Freeze>,
-    /// Of `account_updated`: the limit afterwards, in the ledger's smallest unit.
+    /// For `account_updated`: the limit afterwards, in the ledger's smallest unit.
     #[serde(skip_serializing_if = "Option::is_none")]
     overdraft_limit: Option<String>,
-    /// Of `account_updated`: the limit before.
+    /// For `account_updated`: the limit before.
     #[serde(skip_serializing_if = "Option::is_none")]
     previous_overdraft_limit: Option<String>,
     /// The number of the account that pays.
@@ -132,38 +132,38 @@ struct Change {
     /// The number of the account that is paid.
     #[serde(skip_serializing_if = "Option::is_none")]
     credit: Option<String>,
-    /// In the ledger's smallest unit. Of a hold: the amount that it reserved.
+    /// In the ledger's smallest unit. For a hold: the amount that it reserved.
     #[serde(skip_serializing_if = "Option::is_none")]
     amount: Option<String>,
-    /// Of `hold_posted`: the part of `amount` that was posted.
+    /// For `hold_posted`: the part of `amount` that was posted.
     #[serde(skip_serializing_if = "Option::is_none")]
     posted: Option<String>,
     /// The ledger's number.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(format = Int64))]
     ledger: Option<u32>,
-    /// Of `ledger_defined`: its name.
+    /// For `ledger_defined`: its name.
     #[serde(skip_serializing_if = "Option::is_none")]
     ledger_name: Option<String>,
-    /// Of `ledger_defined`: the number of digits after the point.
+    /// For `ledger_defined`: the number of digits after the point.
     #[serde(skip_serializing_if = "Option::is_none")]
     scale: Option<u8>,
     /// Your own type of transfer or account.
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<u16>,
-    /// Of a transfer, hold or new account.
+    /// Your own 128-bit value on a transfer, hold or new account.
     #[serde(skip_serializing_if = "Option::is_none")]
     user_data_128: Option<String>,
-    /// Of a transfer, hold or new account.
+    /// Your own 64-bit value on a transfer, hold or new account.
     #[serde(skip_serializing_if = "Option::is_none")]
     user_data_64: Option<String>,
-    /// Of a transfer, hold or new account.
+    /// Your own 32-bit value on a transfer, hold or new account.
     #[serde(skip_serializing_if = "Option::is_none")]
     user_data_32: Option<String>,
     /// The date for which a transfer counts, if its request gave one.
     #[serde(skip_serializing_if = "Option::is_none")]
     effective_at: Option<DateTime>,
-    /// Of `period_closed`: the first moment that stays open.
+    /// For `period_closed`: the first moment that stays open.
     #[serde(skip_serializing_if = "Option::is_none")]
     closed_before: Option<DateTime>,
     /// When a hold expires, if it does.

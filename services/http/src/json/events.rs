@@ -78,7 +78,7 @@ struct EventData {
     /// The name of the transaction. Of `hold.expired`: the name of the hold.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<TransactionId>,
-    /// Instead of `id`, if there is no name that the user may see: `ID_BYTES@FIRST`, as in the change stream.
+    /// Instead of `id`, if there is no name that the user may see: `ID@FIRST`, as in the change stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     raw_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -93,31 +93,31 @@ struct EventData {
     /// Your own data.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     metadata: BTreeMap<String, String>,
-    /// Of an account or a closed period: its ledger.
+    /// For an account or a closed period: its ledger.
     #[serde(skip_serializing_if = "Option::is_none")]
     ledger: Option<LedgerId>,
-    /// Of an account: its name.
+    /// For an account: its name.
     #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<AccountName>,
     #[serde(skip_serializing_if = "Option::is_none")]
     rule: Option<Rule>,
-    /// Of a new account: your own account type.
+    /// For a new account: your own account type.
     #[serde(skip_serializing_if = "Option::is_none")]
     account_code: Option<u16>,
-    /// Of an account that was created, closed or reopened: whether it refuses transfers.
+    /// For an account that was created, closed or reopened: whether it refuses transfers.
     #[serde(skip_serializing_if = "Option::is_none")]
     closed: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     before: Option<Terms>,
     #[serde(skip_serializing_if = "Option::is_none")]
     after: Option<Terms>,
-    /// Of an update: `true` if it has set or deleted metadata. The pairs are not recorded.
+    /// For an update: `true` if it has set or deleted metadata. The pairs are not recorded.
     #[serde(skip_serializing_if = "Option::is_none")]
     metadata_changed: Option<bool>,
-    /// Of `period.closed`: the first moment that stays open.
+    /// For `period.closed`: the first moment that stays open.
     #[serde(skip_serializing_if = "Option::is_none")]
     closed_before: Option<DateTime>,
-    /// Of an update or a closing: the user who sent it. Only the ledger's managers, and users who may read everything,
+    /// For an update or a closing: the user who sent it. Only the ledger's managers, and users who may read everything,
     /// get it.
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<String>,
@@ -140,14 +140,14 @@ impl From<books::Event> for Event {
 }
 
 impl From<EventContent> for Data {
-    fn from(happened: EventContent) -> Data {
+    fn from(content: EventContent) -> Data {
         let of_account = |ledger: books::Ledger, name, closed| EventData {
             ledger: Some(ledger.into()),
             name: Some(AccountName(name)),
             closed: Some(closed),
             ..EventData::default()
         };
-        Data::Other(Box::new(match happened {
+        Data::Other(Box::new(match content {
             EventContent::Named(receipt) => return Data::Transaction(Box::new((*receipt).into())),
             EventContent::Raw { txn, transfers } => EventData {
                 raw_id: Some(txn.to_string()),

@@ -38,7 +38,7 @@ macro_rules! payment_request {
             #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
             #[cfg_attr(test, schema(max_items = 100))]
             create: Vec<NewAccount>,
-            /// Changes to accounts, which `create` may make. `transfers` are judged by the terms from before. Needs the
+            /// Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the
             /// role `manager`.
             #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
             #[cfg_attr(test, schema(max_items = 100))]

@@ -266,7 +266,7 @@ struct CreatedAccount {
     name: AccountName,
 }
 
-/// An account that a transaction has updated, with the terms that it has set. Metadata is not recorded.
+/// An account that a transaction has updated, with the controls that it has set. Metadata is not recorded.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct UpdatedAccount {
@@ -529,7 +529,7 @@ impl From<books::TrialBalance> for TrialBalance {
     }
 }
 
-/// An account. With `at`, it has only the `balance` of that date, and neither the other amounts nor the terms.
+/// An account. With `at`, it has only the `balance` of that date, and neither the other amounts nor the controls.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Account {

@@ -1,4 +1,5 @@
-//! `drachma backup recover collect`: marks the directories of stopped nodes, and writes a salvage file for each.
+//! `drachma backup recover collect`: marks the directories of stopped nodes, and writes a *salvage file* for each,
+//! which holds all that can be recovered from the node's replicas.
 //!
 //! A marked directory refuses to start. Otherwise the old cluster could acknowledge payments that the new one lacks.
 
@@ -102,11 +103,7 @@ pub(super) fn collect(
             place.into_iter().chain(log).collect::<Vec<_>>()
         })
     });
-    output::print(
-        format,
-        &["directory", "node", "group", "length", "chosen", "remark"],
-        &rows.into_iter().collect::<Vec<_>>(),
-    )?;
+    output::print(format, &["directory", "node", "group", "length", "chosen", "remark"], &rows.collect::<Vec<_>>())?;
 
     let target = |node| file::path(out, node);
     for collected in &survivors {

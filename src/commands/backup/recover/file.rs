@@ -1,5 +1,5 @@
-//! Salvage files. Each has all replicas of one node, so that none can be lost unnoticed when files are copied between
-//! machines.
+//! Reads and writes salvage files. A *salvage* is the data recovered from one replica. A file contains the salvages of
+//! all replicas of one node, so that none can be lost unnoticed when files are copied between machines.
 //!
 //! The blocks come first, then the footer, and then the footer's length in 8 bytes. Blocks and footer are compressed
 //! and sealed like the objects of a backup. The footer has the position and the hash of every block.
@@ -95,8 +95,8 @@ impl SalvageFile {
     }
 
     /// Writes the footer.
-    pub(super) fn seal(mut self, source: NodeMetadata) -> Result<(), Failure> {
-        let footer = (source, std::mem::take(&mut self.salvages));
+    pub(super) fn seal(mut self, metadata: NodeMetadata) -> Result<(), Failure> {
+        let footer = (metadata, std::mem::take(&mut self.salvages));
         let (_, length, _) = self.append(&footer)?;
         self.file.write_all_at(&length.to_be_bytes(), self.length).map_err(path_error(&self.path))
     }

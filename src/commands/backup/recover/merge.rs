@@ -70,11 +70,11 @@ pub(super) fn url(path: &Path) -> Result<&str, Failure> {
 
 /// Merges the files in `directory`, shows the result, and asks whether to keep it.
 pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Result<(), Failure> {
-    let SalvageSet { mut files, mut warnings, mut users, newest_access_version: newest_named } = open_all(directory)?;
+    let SalvageSet { mut files, mut warnings, mut users, newest_access_version } = open_all(directory)?;
     let _lock = lock_directory(directory)?;
     let result = directory.join(BACKUP);
     let report_path = directory.join(REPORT);
-    if result.exists() || report_path.exists() && !unfinished(&result).exists() {
+    if result.exists() || (report_path.exists() && !unfinished(&result).exists()) {
         return Err(Failure::usage(format!("{} has the result of an earlier merge", directory.display())).hint(
             "restore it with `drachma backup restore`. To merge again, first move the backup and its report elsewhere",
         ));
@@ -87,7 +87,7 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
 
     // Never fall back to an older access list than the nodes once had: it may admit revoked users.
     let newest_found = users.list.as_ref().map(|list| list.version.rank());
-    if let Some(lost) = newest_named.filter(|named| Some(named.rank()) > newest_found) {
+    if let Some(lost) = newest_access_version.filter(|named| Some(named.rank()) > newest_found) {
         warnings.push(format!("access list {lost} is lost, and older ones may have revoked users: pass --access FILE"));
         for denial in &users.denials {
             warnings.push(format!("{} was revoked directly: revoke it in that file, too", output::printable(denial)));
@@ -102,15 +102,15 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     let total: usize = locations.iter().map(|(file, index)| file.salvages[*index].1.len()).sum();
     let draft = unfinished(&result);
 
-    // If the merge finds that a group went back in time, start over. That group then gets an earlier watermark,
-    // below the first row that it lacks.
-    let mut went_back = Vec::new();
-    let (report, mut assembly, resend_from) = loop {
-        let merge = Merge::new(&salvages, &went_back)?;
+    // If the merge finds that a group was rolled back, start over. That group then gets an earlier watermark, below the
+    // first row that it lacks.
+    let mut rollbacks = Vec::new();
+    let (report, mut builder, resend_from) = loop {
+        let merge = Merge::new(&salvages, &rollbacks)?;
         let mut report = RecoveryReport::new(&report_path, merge.plan(), warnings.clone())?;
         begin_directory(&result)?;
         report.show_plan(format)?;
-        let mut assembly = runtime.block_on(BackupBuilder::create(url(&draft)?, merge.origin()))?;
+        let mut builder = runtime.block_on(BackupBuilder::create(url(&draft)?, merge.origin()))?;
         let mut bar = StepProgress::new();
         let mut blocks = 0;
         let read = |salvage: usize, number| {
@@ -120,13 +120,13 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
         };
         let write = |merged| {
             let written = match merged {
-                MergeOutput::Part(part) => runtime.block_on(assembly.add(&part)).map_err(Failure::from),
+                MergeOutput::Part(part) => runtime.block_on(builder.add(&part)).map_err(Failure::from),
                 MergeOutput::Finding(finding) => report.add(&finding),
             };
             written.map_err(Interruption::Failed)
         };
         match merge.run(read, write) {
-            Ok(resend_from) => break (report, assembly, resend_from),
+            Ok(resend_from) => break (report, builder, resend_from),
             Err(Interruption::Failed(failure)) => return Err(failure),
             Err(Interruption::WentBack(found)) => {
                 warnings.push(format!(
@@ -135,14 +135,14 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
                     found.group,
                     date::show(found.lacks.date.0)
                 ));
-                went_back.push(found);
+                rollbacks.push(found);
             }
         }
     };
 
     // The result gets its final name only after it is verified, and the user has accepted the losses.
-    runtime.block_on(assembly.flush())?;
-    runtime.block_on(assembly.add_users(&users))?;
+    runtime.block_on(builder.flush())?;
+    runtime.block_on(builder.add_users(&users))?;
     let verified = runtime.block_on(verify(url(&draft)?))?;
     report.end(&verified, resend_from, format)?;
     if !args.yes {
@@ -157,7 +157,7 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
 /// The salvage files in a directory.
 struct SalvageSet {
     files: Vec<SalvageFile>,
-    /// What they lack.
+    /// Warnings about data that the files lack.
     warnings: Vec<String>,
     users: KnownUsers,
     /// The newest access list that one of the nodes has ever stored.
@@ -192,8 +192,7 @@ fn open_all(directory: &Path) -> Result<SalvageSet, Failure> {
         return Err(Failure::usage(format!("{} has no salvage files", directory.display()))
             .hint("`drachma backup recover collect` writes them"));
     };
-    let absent: Vec<_> =
-        map.present_nodes().map(|fact| fact.node).filter(|node| !files.contains_key(node)).into_iter().collect();
+    let absent: Vec<_> = map.present_nodes().map(|fact| fact.node).filter(|node| !files.contains_key(node)).collect();
     if !absent.is_empty() {
         warnings.push(format!(
             "NOT COLLECTED: {}. Continue only if their disks are lost, and they can never start again: a node that still runs may \
@@ -213,8 +212,8 @@ fn open_all(directory: &Path) -> Result<SalvageSet, Failure> {
     } else if 2 * voters.iter().filter(|voter| named.contains_key(voter)).count() > voters.len() {
         users.confirmed = first_collected.map(|(date, _)| date);
     }
-    let newest_named = named.into_values().max_by_key(|version| version.rank());
-    Ok(SalvageSet { files: files.into_values().collect(), warnings, users, newest_access_version: newest_named })
+    let newest_access_version = named.into_values().max_by_key(|version| version.rank());
+    Ok(SalvageSet { files: files.into_values().collect(), warnings, users, newest_access_version })
 }
 
 /// A backup as one more salvage, in a temporary file. Its users are merged into `users`.

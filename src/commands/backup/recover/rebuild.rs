@@ -31,9 +31,9 @@ const RESTORER: &str =
 
 /// Runs the steps that are not finished, and says how to start the new cluster.
 pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Result<(), Failure> {
-    let shape = settings(globals)?;
+    let template = settings(globals)?;
     let survivors = collect::survivors(&args.data)?;
-    if shape.is_sample() && survivors.iter().any(|survivor| survivor.bootstrap_settings.name() != shape.name()) {
+    if template.is_sample() && survivors.iter().any(|survivor| survivor.bootstrap_settings.name() != template.name()) {
         return Err(Failure::usage("the new cluster needs a configuration")
             .hint("name the old cluster.toml with --config, or one with other nodes and groups"));
     }
@@ -41,7 +41,7 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
     let config = into.join(CONFIG);
     let data = into.join(DATA);
     if let Some(file) = &args.access {
-        users::from_file(file, &shape)?;
+        users::from_file(file, &template)?;
         if data.exists() || config.exists() {
             return Err(Failure::usage(format!("the cluster in {} already has its users", into.display()))
                 .hint("omit --access, and change them with `drachma access apply`"));
@@ -62,9 +62,9 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
         return Err(Failure::usage(format!("{} already has a cluster; choose a new directory", into.display())));
     } else {
         check_sources(args, &survivors, into)?;
-        let nodes = shape.nodes().len();
-        let groups = shape.groups().len();
-        let origin = shape.origin();
+        let nodes = template.nodes().len();
+        let groups = template.groups().len();
+        let origin = template.origin();
         output::remark(format!("The new cluster gets the {nodes} nodes and {groups} groups of {origin}"));
         collect::collect(survivors, into, args.merge.yes, globals.output)?;
         begin_file(&inputs_file)?.write_all(inputs.as_bytes()).map_err(path_error(&inputs_file))?;
@@ -77,13 +77,13 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
     // machines since.
     if !config.exists() {
         if !data.exists() {
-            block_on(build_cluster(&shape, into, args.access.as_deref(), globals))?;
+            block_on(build_cluster(&template, into, args.access.as_deref(), globals))?;
         } else if !unfinished(&config).exists() || unfinished(&data).exists() {
             return Err(Failure::usage(format!("{} is not from this recovery; move it elsewhere", data.display())));
         }
         commit_rename(&config)?;
     }
-    if shape.tls_mode() != TlsMode::Off {
+    if template.tls_mode() != TlsMode::Off {
         output::remark(format!("Unless [tls] has a `dir`, first copy the old certificates to {}/tls", data.display()));
     }
     let config = config.display();
@@ -126,19 +126,24 @@ fn check_sources(args: &RecoverArgs, survivors: &[SurvivingDirectory], into: &Pa
 
 /// Bootstraps the new cluster on this machine, restores the backup into it, and stops it. Meanwhile it has other ports
 /// and certificates, so that no client reaches it.
-async fn build_cluster(shape: &Settings, into: &Path, access: Option<&Path>, globals: &Globals) -> Result<(), Failure> {
+async fn build_cluster(
+    template: &Settings,
+    into: &Path,
+    access: Option<&Path>,
+    globals: &Globals,
+) -> Result<(), Failure> {
     let location = into.join(BACKUP);
     let config = into.join(CONFIG);
     let data = into.join(DATA);
     let url = merge::url(&location)?;
     let draft = begin_directory(&data)?;
     let backup = Backup::open(url, None).await?;
-    let mut text = shape.for_restore((backup.cluster(), backup.end()), backup.origin(), crate::id::random()?);
-    if let Some(users) = users::choose(&backup.users().await?, access, shape)? {
+    let mut text = template.for_restore((backup.cluster(), backup.end()), backup.origin(), crate::id::random()?);
+    if let Some(users) = users::choose(&backup.users().await?, access, template)? {
         text = users.add_to(&text);
     }
     let settings = Settings::parse(&text, &config.display().to_string())?;
-    let id = restore_into(&settings, &draft, (url, &backup), globals).await?;
+    let id = restore_into(&settings, &draft, url, &backup, globals).await?;
     std::fs::remove_file(draft.join(CONFIG)).map_err(path_error(&draft))?;
     if settings.tls_mode() != TlsMode::Off {
         std::fs::remove_dir_all(draft.join("tls")).map_err(path_error(&draft))?;
@@ -153,7 +158,8 @@ async fn build_cluster(shape: &Settings, into: &Path, access: Option<&Path>, glo
 async fn restore_into(
     settings: &Settings,
     data: &Path,
-    (url, backup): (&str, &Backup),
+    url: &str,
+    backup: &Backup,
     globals: &Globals,
 ) -> Result<ClusterId, Failure> {
     let mut cluster = LocalCluster::create(settings.clone(), data.to_owned(), LocalOptions::embedded())?;

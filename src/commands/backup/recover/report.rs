@@ -130,7 +130,7 @@ impl RecoveryReport {
                 .kinds
                 .iter()
                 .map(|(kind, (count, examples))| vec![Cell::text(kind), Cell::number(*count), Cell::list(examples)]);
-            output::print(format, &["finding", "count", "first"], &rows.into_iter().collect::<Vec<_>>())?;
+            output::print(format, &["finding", "count", "first"], &rows.collect::<Vec<_>>())?;
         }
         output::line(format!("The result is verified: it has {} transactions.", verified.transactions))?;
         let Some(resend) = resend.map(date::show) else { return Ok(output::line("Nothing is lost.")?) };

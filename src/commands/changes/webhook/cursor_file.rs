@@ -69,7 +69,7 @@ impl CursorFile {
         if self.dirty_since.is_some_and(|since| since.elapsed() >= SYNC_INTERVAL) { self.sync() } else { Ok(()) }
     }
 
-    /// Makes it survive a power failure, too.
+    /// Syncs the stored cursor, so that it also survives a power failure.
     pub(super) fn sync(&mut self) -> Result<(), Failure> {
         self.dirty_since.take().map_or(Ok(()), |_| self.file.sync_data()).map_err(|error| failure(&self.path, error))
     }

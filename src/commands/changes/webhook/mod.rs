@@ -27,8 +27,9 @@ use crate::cli::globals::Globals;
 use crate::cli::metrics::{metrics_page, serve_metrics};
 use crate::cli::{Context, output, rights, run_connected};
 
-/// The pause after the first failed attempt. It doubles up to the second value.
-const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(60));
+/// The pause after the first failed attempt. It doubles up to `MAX_BACKOFF`.
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// The longest pause that a receiver can ask for with `Retry-After`.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(600);
 
@@ -182,7 +183,7 @@ impl Sender<'_> {
             _ => {
                 waits.check_retryable(context, error)?;
                 // A lookup may fail at once, again and again.
-                tokio::time::sleep(BACKOFF_RANGE.0).await;
+                tokio::time::sleep(MIN_BACKOFF).await;
                 return Ok(());
             }
         };
@@ -220,8 +221,8 @@ impl Sender<'_> {
     }
 }
 
-/// The events after a cursor that the cluster has confirmed. A wrong `--from` must not reach the file, which would
-/// override its correction.
+/// Opens the events after a cursor, once the cluster has confirmed that cursor. A wrong `--from` must not be stored,
+/// because the cursor file would then override the corrected option.
 async fn open(context: &Context, from: ChangeCursor, filter: ChangeFilter) -> Result<Events, ChangesError> {
     let deadline = Some(context.timeout);
     let events = context.books.events(from, filter, deadline).await?;
@@ -240,13 +241,13 @@ async fn require_reader(context: &Context, ledger: Option<u32>) -> Result<(), Fa
             Ok(_) => return Err(rights::denied(format!("read ledger {ledger}"))),
             Err(_) => context.require_accepted()?,
         }
-        tokio::time::sleep(BACKOFF_RANGE.0).await;
+        tokio::time::sleep(MIN_BACKOFF).await;
     }
 }
 
 /// How long to wait after this many failed attempts.
 fn backoff(attempts: u32, retry_after: Option<Duration>) -> Duration {
-    let own = BACKOFF_RANGE.0.saturating_mul(2u32.saturating_pow(attempts - 1)).min(BACKOFF_RANGE.1);
+    let own = MIN_BACKOFF.saturating_mul(2u32.saturating_pow(attempts - 1)).min(MAX_BACKOFF);
     own.max(retry_after.unwrap_or_default().min(MAX_RETRY_AFTER))
 }
 

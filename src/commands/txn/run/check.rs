@@ -74,8 +74,8 @@ fn identify(row: &FileRow<'_>, run_id: Option<&str>, equal_rows: &mut EqualRows)
             return Err(failure.hint(NAME_THE_RUN));
         }
     };
-    let own = row.name.as_ref().map(|name| name.as_str().into());
-    Ok(ManifestEntry { fingerprint, line: row.position.line, is_named: true, explicit_id: own })
+    let explicit_id = row.name.as_ref().map(|name| name.as_str().into());
+    Ok(ManifestEntry { fingerprint, line: row.position.line, is_named: true, explicit_id })
 }
 
 /// Takes a payment through the client's own checks of limits, ledgers, amounts and dates, and stops before it is sent.

@@ -36,13 +36,13 @@ impl Worker {
     /// `round` gets its number, and returns the amount that it has paid.
     fn start(name: &str, gate: &Arc<RwLock<()>>, mut round: impl FnMut(u64) -> u64 + Send + 'static) -> Worker {
         let rounds = Arc::new(AtomicU64::new(0));
-        let is_over = Arc::new(AtomicBool::new(false));
+        let should_stop = Arc::new(AtomicBool::new(false));
         let count = rounds.clone();
-        let must_stop = is_over.clone();
+        let stop_flag = should_stop.clone();
         let gate = gate.clone();
         let work = move || {
             let mut paid = 0;
-            while !must_stop.load(Ordering::SeqCst) {
+            while !stop_flag.load(Ordering::SeqCst) {
                 let open = gate.read().unwrap();
                 paid += round(count.load(Ordering::SeqCst));
                 count.fetch_add(1, Ordering::SeqCst);
@@ -52,7 +52,7 @@ impl Worker {
             paid
         };
         let thread = thread::Builder::new().name(name.to_owned()).spawn(work).unwrap();
-        Worker { name: name.to_owned(), rounds, is_over, thread: Some(thread) }
+        Worker { name: name.to_owned(), rounds, is_over: should_stop, thread: Some(thread) }
     }
 
     fn await_round(&self) {

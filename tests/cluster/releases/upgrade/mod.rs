@@ -144,7 +144,7 @@ impl Reader {
         }
     }
 
-    /// It has seen what a new reader sees: nothing is missing, repeated or changed.
+    /// Asserts that this reader has seen what a new one sees: nothing is missing, repeated or changed.
     fn assert_complete(mut self, api: &Api) {
         let mut new = Reader::new();
         self.catch_up(api);
@@ -187,7 +187,7 @@ fn check_restore(backup: &str, answers: &Answers, is_wanted: fn(&str) -> bool, p
 fn a_cluster_is_upgraded_under_load_and_all_features_work_on_its_old_data() {
     let drivers = directory_in("DRACHMA_DRIVERS");
     let mut cluster = TestCluster::up("upgrade", &with_nodes(CLUSTER));
-    let script = cluster.scratch.file("new", &format!("#!/bin/sh\nDRACHMA_NEXT_LEVEL=1 exec '{BINARY}' \"$@\"\n"));
+    let script = cluster.scratch.file("new", &format!("#!/bin/sh\nDRACHMA_NEXT_FORMAT=1 exec '{BINARY}' \"$@\"\n"));
     let new = Path::new(&script);
     fs::set_permissions(new, fs::Permissions::from_mode(0o755)).unwrap();
     let api = Api::new(&cluster);

@@ -43,25 +43,25 @@ pub(super) struct Backup {
 }
 
 impl Backup {
-    /// Starts it, with a directory and a log beside the nodes'.
+    /// Starts the backup, with its directory and its log next to those of the nodes.
     ///
     /// # Errors
     /// If a system call fails.
     pub(super) fn start(local: &LocalCluster) -> Result<Backup, Failure> {
-        let place = local.data().join("backup");
+        let directory = local.data().join("backup");
         let log = local.data().join("backup.log");
         let mut follow = command(local, &["backup", "--follow"]);
-        let process = follow.arg(&place).stdout(Stdio::null()).stderr(std::fs::File::create(&log)?).spawn()?;
-        Ok(Backup { process, directory: place, log })
+        let process = follow.arg(&directory).stdout(Stdio::null()).stderr(std::fs::File::create(&log)?).spawn()?;
+        Ok(Backup { process, directory, log })
     }
 
-    /// Stops it, and continues the backup to the end. That adds the cluster's own digests, with which `verify`
-    /// compares.
+    /// Stops following, backs up the remainder, and runs `backup verify`. The second step adds the cluster's own
+    /// digests, against which the backup is verified.
     pub(super) fn verify(mut self, local: &LocalCluster) -> Verdict {
-        let has_run = self.process.try_wait().is_ok_and(|status| status.is_none())
+        let has_exited_cleanly = self.process.try_wait().is_ok_and(|status| status.is_none())
             && kill_process(Pid::from_child(&self.process), Signal::TERM).is_ok()
             && self.process.wait().is_ok_and(|status| status.success());
-        let followed = if has_run {
+        let followed = if has_exited_cleanly {
             Ok(())
         } else {
             Err(format!("it has failed: {}", std::fs::read_to_string(&self.log).unwrap_or_default().trim()))
@@ -75,7 +75,7 @@ impl Backup {
 
 impl Drop for Backup {
     fn drop(&mut self) {
-        // It has ended already, unless the run was interrupted.
+        // The process has ended already, unless the run was interrupted.
         drop(self.process.kill().and_then(|()| self.process.wait()));
     }
 }

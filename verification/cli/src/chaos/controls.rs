@@ -67,10 +67,10 @@ impl Observations {
         for (during, outcome) in &self.debits {
             let is_within = |[freeze, thaw]: &[Interval; 2]| freeze.end < during.start && during.end < thaw.start;
             let overlaps = |[freeze, thaw]: &[Interval; 2]| freeze.start <= during.end && during.start <= thaw.end;
-            let must = self.freezes.iter().any(is_within);
-            let may = self.freezes.iter().any(overlaps);
-            if !is_possible(outcome, "frozen", must, may) {
-                let card = if must { "frozen" } else { "not frozen" };
+            let must_reject = self.freezes.iter().any(is_within);
+            let may_reject = self.freezes.iter().any(overlaps);
+            if !is_possible(outcome, "frozen", must_reject, may_reject) {
+                let card = if must_reject { "frozen" } else { "not frozen" };
                 return Err(format!("a debit has the outcome `{outcome}`, but its card was {card}"));
             }
         }
@@ -78,10 +78,10 @@ impl Observations {
         // A booking must be rejected if its period was closed before it began, and may be if the two raced.
         for booking in &self.bookings {
             let periods = || self.periods.iter().filter(|period| booking.effective < period.before);
-            let must = periods().any(|period| period.during.end < booking.during.start);
-            let may = periods().any(|period| period.during.start <= booking.during.end);
-            if !is_possible(&booking.outcome, "period_closed", must, may) {
-                return Err(format!("the period of {booking:?} was {}", if must { "closed" } else { "open" }));
+            let must_reject = periods().any(|period| period.during.end < booking.during.start);
+            let may_reject = periods().any(|period| period.during.start <= booking.during.end);
+            if !is_possible(&booking.outcome, "period_closed", must_reject, may_reject) {
+                return Err(format!("the period of {booking:?} was {}", if must_reject { "closed" } else { "open" }));
             }
         }
 
@@ -98,9 +98,9 @@ impl Observations {
     }
 }
 
-/// Whether a request that only has one reason to be rejected can get an outcome.
-fn is_possible(outcome: &str, reason: &str, must: bool, may: bool) -> bool {
-    if outcome == reason { may } else { outcome == COMMITTED && !must }
+/// Whether `outcome` is valid for a request that can be rejected only for `reason`.
+fn is_possible(outcome: &str, reason: &str, must_reject: bool, may_reject: bool) -> bool {
+    if outcome == reason { may_reject } else { outcome == COMMITTED && !must_reject }
 }
 
 struct Shared {
@@ -155,11 +155,11 @@ impl BackOffice {
             Ok(results) => results.into_iter().collect::<Result<(), String>>(),
             Err(_) => Err("a client still has no final answer".to_owned()),
         };
-        let seen = self.shared.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let frozen = seen.debits.iter().filter(|(_, outcome)| outcome != COMMITTED).count();
-        let late = seen.bookings.iter().filter(|booking| booking.outcome != COMMITTED).count();
-        let freezes = seen.freezes.len();
-        let periods = seen.periods.len();
+        let observations = self.shared.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let frozen = observations.debits.iter().filter(|(_, outcome)| outcome != COMMITTED).count();
+        let late = observations.bookings.iter().filter(|booking| booking.outcome != COMMITTED).count();
+        let freezes = observations.freezes.len();
+        let periods = observations.periods.len();
         let text = format!(
             "{} stopped {}; {} stopped {}",
             count(freezes, "freeze"),
@@ -167,11 +167,11 @@ impl BackOffice {
             count(periods, "closing"),
             count(late, "late booking")
         );
-        let mut verdict = Verdict::of("controls", ended.and_then(|()| seen.check()).map(|()| text));
+        let mut verdict = Verdict::of("controls", ended.and_then(|()| observations.check()).map(|()| text));
         if frozen == 0 || late == 0 {
             verdict.state = verdict.state.max(CheckStatus::Undecided);
         }
-        (verdict, ClosedPeriods(seen.periods.clone()))
+        (verdict, ClosedPeriods(observations.periods.clone()))
     }
 }
 
@@ -302,7 +302,7 @@ impl Clerk {
         Ok(())
     }
 
-    /// Freezes the card for a while. Forced debits pass, and credits unless all is frozen.
+    /// Freezes the card for a while. Forced debits still commit, and so do credits if only debits are frozen.
     async fn freeze(&mut self) -> Result<(), String> {
         let (frozen, credit) = if self.rng.chance(50) { ("debits", COMMITTED) } else { ("all", "frozen") };
         let freeze = self.expect(update("card", "frozen", frozen), COMMITTED).await?;
@@ -314,8 +314,8 @@ impl Clerk {
         self.pay().await
     }
 
-    /// Raises a limit, spends it to the last cent, and forces two more. A repayment passes although the account stays
-    /// below its floor.
+    /// Raises the overdraft limit, spends it to the last cent, and forces two more cents. A repayment commits although
+    /// the account remains over its limit.
     async fn lend(&mut self) -> Result<(), String> {
         let cents = 1 + self.rng.below(10_000);
         self.expect(update("loan", "overdraft_limit", &amount(self.debt + cents)), COMMITTED).await?;

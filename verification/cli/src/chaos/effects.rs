@@ -1,8 +1,8 @@
 //! Checks that a script's faults have happened.
 //!
-//! A step that is due only attempts its fault: no node may reach its point, a disk may be spared, and an order may be
-//! lost or refused. So a run collects the [`FaultEvidence`]s that it sees, and passes only if every step has had one.
-//! Steps with the same effect are not told apart.
+//! A step that is due only attempts its fault: perhaps no node reaches its failpoint, a disk is spared, or a request to
+//! move something is lost or refused. So a run collects the [`FaultEvidence`] that it sees, and passes only if there is
+//! some for every step. Steps with the same effect are not distinguished.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,7 +17,7 @@ use super::report::{CheckStatus, Verdict};
 pub(super) enum FaultEvidence {
     /// A node was killed at the point with this name.
     KilledAt(&'static str),
-    /// A node was paused there.
+    /// A node was paused at the point with this name.
     PausedAt(&'static str),
     LinksFaulty,
     DiskDamaged,

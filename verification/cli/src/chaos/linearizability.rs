@@ -13,9 +13,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Checks a history, real or simulated.
 pub(super) fn check(recorded: &ClientHistory) -> Verdict {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let (operations, keys, accounts) = recorded.size();
-    let (state, text) = match recorded.check(&|| begun.elapsed() > TIMEOUT) {
+    let (state, text) = match recorded.check(&|| started_at.elapsed() > TIMEOUT) {
         verify::Verdict::Good => {
             let verb = if operations == 1 { "is" } else { "are" };
             let subjects = format!("{} and {}", count(keys, "key"), count(accounts, "account"));

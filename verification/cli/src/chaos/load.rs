@@ -55,26 +55,27 @@ impl Load {
     /// If the setup fails.
     pub(super) async fn start(
         script: &Script,
-        play: WorkloadSpec,
+        spec: WorkloadSpec,
         client: &Client,
         recorder: &Recorder,
         rng: &mut Rng,
     ) -> Result<Load, WorkloadError> {
         // The setup is part of the history.
-        let stage = WorkloadDriver::new(play, client);
-        stage.set_up(&client.recorded(recorder), rng).await?;
+        let driver = WorkloadDriver::new(spec, client);
+        driver.set_up(&client.recorded(recorder), rng).await?;
         let stop = AtomicBool::new(false);
         let committed = AtomicU64::new(0);
-        let seen = Mutex::default();
-        let shared = Arc::new(LoadState { stage, began: Instant::now(), stop, committed, seen });
-        let pace = Duration::from_secs(1) * script.clients / u32::try_from(script.rate).unwrap_or(u32::MAX).max(1);
+        let observations = Mutex::default();
+        let shared = Arc::new(LoadState { stage: driver, began: Instant::now(), stop, committed, seen: observations });
+        let interval = Duration::from_secs(1) * script.clients / u32::try_from(script.rate).unwrap_or(u32::MAX).max(1);
         let mut clients = JoinSet::new();
         for number in 0..script.clients {
-            let player = shared.stage.workload().for_client(shared.stage.map(), rng.next_u64());
+            let workload = shared.stage.workload().for_client(shared.stage.map(), rng.next_u64());
             let deadline = (number % 2 == 1).then_some(SHORT_DEADLINE);
-            let start_delay = pace * number / script.clients;
-            let worker = LoadClient { shared: shared.clone(), client: client.recorded(recorder), player, deadline };
-            clients.spawn(worker.run(pace, start_delay));
+            let start_delay = interval * number / script.clients;
+            let worker =
+                LoadClient { shared: shared.clone(), client: client.recorded(recorder), player: workload, deadline };
+            clients.spawn(worker.run(interval, start_delay));
         }
         Ok(Load { shared, clients })
     }
@@ -86,15 +87,15 @@ impl Load {
 
     /// The recent results of the clients, as text.
     pub(super) fn status_line(&self, now: Duration, window: Duration) -> String {
-        let seen = self.seen();
-        let recent = seen.samples.iter().rev().take_while(|sample| sample.at + window > now);
-        let mut times: Vec<Duration> =
+        let observations = self.seen();
+        let recent = observations.samples.iter().rev().take_while(|sample| sample.at + window > now);
+        let mut latencies: Vec<Duration> =
             recent.filter(|sample| sample.end != SampleOutcome::Unknown).map(|sample| sample.took).collect();
-        times.sort_unstable();
-        let median = times
-            .get(times.len() / 2)
+        latencies.sort_unstable();
+        let median = latencies
+            .get(latencies.len() / 2)
             .map_or_else(|| "-".to_owned(), |time| format!("{:.1} ms", time.as_secs_f64() * 1e3));
-        format!("{:.0} responses/s, p50 {median}", times.len() as f64 / window.as_secs_f64())
+        format!("{:.0} responses/s, p50 {median}", latencies.len() as f64 / window.as_secs_f64())
     }
 
     /// The time when the clients started.
@@ -121,8 +122,8 @@ impl Load {
             return Err(violation.clone());
         }
         let transfers = self.seen().transfers.clone();
-        let left = self.shared.stage.read_final_state(client).await?;
-        self.shared.stage.workload().check_end(&FinalData { transfers, ..left })
+        let final_state = self.shared.stage.read_final_state(client).await?;
+        self.shared.stage.workload().check_end(&FinalData { transfers, ..final_state })
     }
 }
 
@@ -131,14 +132,14 @@ impl LoadState {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn record(&self, done: CompletedOperation) {
-        let end = end_of(&done.counts);
+    fn record(&self, operation: CompletedOperation) {
+        let end = end_of(&operation.counts);
         self.committed.fetch_add(u64::from(end == SampleOutcome::Committed), Ordering::Relaxed);
-        let mut seen = self.seen();
-        seen.samples.push(Sample { at: self.began.elapsed(), took: done.latency, end });
-        seen.violations.extend(done.violation);
-        let transfers = done.observed.iter().flat_map(Observation::transfers);
-        seen.transfers.extend(transfers.map(|(transfer, outcome)| (*transfer, outcome)));
+        let mut observations = self.seen();
+        observations.samples.push(Sample { at: self.began.elapsed(), took: operation.latency, end });
+        observations.violations.extend(operation.violation);
+        let transfers = operation.observed.iter().flat_map(Observation::transfers);
+        observations.transfers.extend(transfers.map(|(transfer, outcome)| (*transfer, outcome)));
     }
 }
 
@@ -151,7 +152,7 @@ struct LoadClient {
 }
 
 impl LoadClient {
-    async fn run(mut self, pace: Duration, start_delay: Duration) {
+    async fn run(mut self, interval: Duration, start_delay: Duration) {
         let mut next = tokio::time::Instant::now() + start_delay;
         while !self.shared.stop.load(Ordering::Relaxed) {
             // In short steps, so that an idle client can be stopped quickly.
@@ -166,7 +167,7 @@ impl LoadClient {
                 Some(done) => self.shared.record(done),
             }
             // A delayed client does not catch up.
-            next = (next + pace).max(tokio::time::Instant::now());
+            next = (next + interval).max(tokio::time::Instant::now());
         }
     }
 }

@@ -147,8 +147,8 @@ pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
         script.length = u64::try_from(length.as_micros()).unwrap_or(FOREVER);
     }
 
-    let play = WorkloadSpec::new(script.workload, settings.accounts());
-    if play.has_unplaced_accounts(&settings.shard_map()) {
+    let workload = WorkloadSpec::new(script.workload, settings.accounts());
+    if workload.has_unplaced_accounts(&settings.shard_map()) {
         let why = "creates its own accounts, which placement by ranges does not allow";
         let advice = "use a cluster with `mode = \"hash\"`, or the workload `transfer`";
         return Err(Failure::usage(format!("{file}: workload `{}` {why}; {advice}", script.workload.as_str())));

@@ -182,9 +182,9 @@ impl Reader<'_> {
             None => None,
             every => Some(self.duration(every, last, Duration::from_millis(10)..last, "every")?),
         };
-        let whom = raw.whom.as_ref().map_or(Ok(NodeSelector::Any), |whom| self.node_selector(whom))?;
-        let are_many = matches!(&whom, NodeSelector::All | NodeSelector::Group(_))
-            || matches!(&whom, NodeSelector::Nodes(all) if all.len() > 1);
+        let selector = raw.whom.as_ref().map_or(Ok(NodeSelector::Any), |selector| self.node_selector(selector))?;
+        let are_many = matches!(&selector, NodeSelector::All | NodeSelector::Group(_))
+            || matches!(&selector, NodeSelector::Nodes(all) if all.len() > 1);
         if let (Some(Trigger::Point(_)), true, Some(at)) = (on, are_many, &raw.whom) {
             return self
                 .error_at(at.span(), "only one node at a time reaches a point in the protocol: name a node, or `any`");
@@ -193,7 +193,7 @@ impl Reader<'_> {
             at: span(&raw.at, Duration::ZERO, "at")?,
             on,
             every,
-            selector: whom,
+            selector,
             length: if raw.length.is_none() { FOREVER } else { span(&raw.length, last, "for")? },
             share: self.number(&raw.share, 10, 1..101, "share")? as u32 * 10,
             by: self.duration(&raw.by, Duration::from_millis(20), Duration::from_micros(1)..MAX_RUN_LENGTH, "by")?,

@@ -90,8 +90,8 @@ impl ChaosRun<'_> {
             if plan.http { Some(BackOffice::start(HttpEndpoints::of(&local)?, &mut rng).await?) } else { None };
         let backup = plan.script.backup.then(|| Backup::start(&local)).transpose()?;
         let nodes = Nodes::new(local, client.clone(), leaders.clone(), topology, rng.fork());
-        let play = WorkloadSpec::new(plan.script.workload, plan.settings.accounts());
-        let load = Load::start(&plan.script, play, &client, &recorder, &mut rng).await.map_err(Failure::failed)?;
+        let spec = WorkloadSpec::new(plan.script.workload, plan.settings.accounts());
+        let load = Load::start(&plan.script, spec, &client, &recorder, &mut rng).await.map_err(Failure::failed)?;
         let progress = Progress::new(Duration::from_micros(plan.script.length));
         let mut run = ChaosRun { plan, nodes, leaders, client, load, progress, events: Vec::new() };
 
@@ -189,8 +189,8 @@ impl ChaosRun<'_> {
     }
 
     async fn await_recovery(&mut self) -> Result<(), Failure> {
-        let begun = Instant::now();
-        while !self.nodes.is_healthy() && begun.elapsed() < RECOVERY_TIMEOUT {
+        let started_at = Instant::now();
+        while !self.nodes.is_healthy() && started_at.elapsed() < RECOVERY_TIMEOUT {
             self.tick()?;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -201,10 +201,10 @@ impl ChaosRun<'_> {
     async fn heal(&mut self) -> Result<Vec<Verdict>, Failure> {
         self.progress.print_event(self.now(), "all faults ended");
         self.nodes.heal()?;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         self.await_recovery().await?;
         let well = if self.nodes.is_healthy() {
-            Ok(format!("all nodes healthy {:.1} s after the last fault ended", begun.elapsed().as_secs_f64()))
+            Ok(format!("all nodes healthy {:.1} s after the last fault ended", started_at.elapsed().as_secs_f64()))
         } else {
             Err(format!(
                 "not all nodes are healthy {} s after the last fault ended: {}",
@@ -212,10 +212,10 @@ impl ChaosRun<'_> {
                 self.nodes.describe_problems()
             ))
         };
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let left = self.load.stop(DRAIN_TIMEOUT).await;
         let ended = match left {
-            0 => Ok(format!("every client had its last response {:.1} s later", begun.elapsed().as_secs_f64())),
+            0 => Ok(format!("every client had its last response {:.1} s later", started_at.elapsed().as_secs_f64())),
             left => Err(format!("{} still had no response {} s later", count(left, "client"), DRAIN_TIMEOUT.as_secs())),
         };
         self.progress.finish();
@@ -268,11 +268,11 @@ impl ChaosRun<'_> {
     }
 
     fn report(self, verdicts: Vec<Verdict>) -> Report {
-        let ChaosPlan { file, overrides: otherwise, script, seed, .. } = self.plan;
+        let ChaosPlan { file, overrides, script, seed, .. } = self.plan;
         let samples = std::mem::take(&mut self.load.seen().samples);
         Report {
             script: file.clone(),
-            overrides: otherwise.clone(),
+            overrides: overrides.clone(),
             proves: script.proves.clone(),
             simulated: false,
             seed: *seed,

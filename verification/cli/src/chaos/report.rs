@@ -25,7 +25,7 @@ pub(super) enum SampleOutcome {
 pub(super) struct Sample {
     /// The time since the beginning.
     pub(super) at: Duration,
-    /// Its latency.
+    /// The latency of the operation.
     pub(super) took: Duration,
     pub(super) end: SampleOutcome,
 }

@@ -158,7 +158,7 @@ impl Observations {
     }
 }
 
-/// What the clients share.
+/// The state shared by the clients.
 struct Shared {
     site: HttpEndpoints,
     stop: AtomicBool,
@@ -375,8 +375,8 @@ impl Service {
     async fn refund(self, of: &str, (from, to, paid): Leg, suffix: &str, cents: u64) {
         let refund = (related(of, suffix), cents);
         {
-            let mut books = self.observations();
-            let (_, refunds) = books.refunds.entry(of.to_owned()).or_insert((paid, Vec::new()));
+            let mut observations = self.observations();
+            let (_, refunds) = observations.refunds.entry(of.to_owned()).or_insert((paid, Vec::new()));
             if !refunds.contains(&refund) {
                 refunds.push(refund.clone());
             }
@@ -441,13 +441,13 @@ mod tests {
         answers: &[(&str, &str, u16, &str)],
         change: impl FnOnce(&mut Observations),
     ) -> Result<(usize, usize), String> {
-        let mut books = Observations::default();
+        let mut observations = Observations::default();
         for (key, request, status, body) in answers {
             let answer = ((*request).to_owned(), Response { status: *status, body: (*body).to_owned() });
-            books.answers.entry((*key).to_owned()).or_default().push(answer);
+            observations.answers.entry((*key).to_owned()).or_default().push(answer);
         }
-        change(&mut books);
-        books.check()
+        change(&mut observations);
+        observations.check()
     }
 
     #[test]

@@ -26,13 +26,13 @@ fn simulate(plan: &ChaosPlan, lines: usize) -> (world::RunOutcome, ScriptLog) {
     let shape = script::shape(plan.groups(), &settings.genesis(first), timers.heartbeat, timers.leader_timeout);
     let swarm = script::swarm(script, shape, &mut rng);
     let director = Director::new(script, plan.groups(), rng.next_u64());
-    let assembly = (REAL.assembly)(&swarm);
-    World::new(&swarm, assembly.as_ref(), (REAL.checkers)(), &mut rng, lines).run_script(director)
+    let factory = (REAL.assembly)(&swarm);
+    World::new(&swarm, factory.as_ref(), (REAL.checkers)(), &mut rng, lines).run_script(director)
 }
 
 /// Runs a script to its end.
 pub(super) fn run(plan: &ChaosPlan) -> Report {
-    let ChaosPlan { file, overrides: otherwise, script, seed, .. } = plan;
+    let ChaosPlan { file, overrides, script, seed, .. } = plan;
     let (outcome, performed) = simulate(plan, 0);
     let micros = Duration::from_micros;
     let event = |(at, length, text)| Event { at: micros(at), length: Some(micros(length)), text };
@@ -58,7 +58,7 @@ pub(super) fn run(plan: &ChaosPlan) -> Report {
     let verdicts = vec![simulator, linearizability::check(&clients::from_simulation(&outcome.history))];
     let mut report = Report {
         script: file.clone(),
-        overrides: otherwise.clone(),
+        overrides: overrides.clone(),
         proves: script.proves.clone(),
         simulated: true,
         seed: *seed,
@@ -87,7 +87,7 @@ fn was_seen(coverage: &Coverage, effect: FaultEvidence) -> bool {
         FaultEvidence::LeaderMoved => any(CoverageKind::LeaderTransfer, &["Moved"]),
         FaultEvidence::ShardMoving => any(CoverageKind::Order, &["Accepted"]),
         FaultEvidence::MembersChanged => any(CoverageKind::Growth, &["voters exchanged", "voters exchanged in part"]),
-        FaultEvidence::GroupAdded => any(CoverageKind::Growth, &["group founded"]),
+        FaultEvidence::GroupAdded => any(CoverageKind::Growth, &["group created"]),
         FaultEvidence::GroupRemoved => any(CoverageKind::Growth, &["group closed"]),
     }
 }

@@ -173,7 +173,7 @@ fn hunt(args: &SimArgs, format: Format, stop: &AtomicBool) -> Outcome {
     let count = args.seeds.unwrap_or(SEEDS);
     let threads = threads(args);
     let progress = HuntProgress::default();
-    let began = Instant::now();
+    let started_at = Instant::now();
     let watch = ProgressLine::new(count);
     let hunt = Hunt {
         from: args.from,
@@ -191,7 +191,7 @@ fn hunt(args: &SimArgs, format: Format, stop: &AtomicBool) -> Outcome {
             let _ = watch.suspend(|| output::line(report::failure(failure, format)));
         })
     });
-    let totals = Totals { count, seconds: began.elapsed().as_secs_f64(), threads, from: args.from };
+    let totals = Totals { count, seconds: started_at.elapsed().as_secs_f64(), threads, from: args.from };
     output::line(report::summary(&summary, &totals, format))?;
     Ok(match summary.worst() {
         _ if stop.load(Ordering::Relaxed) => Exit::Interrupted,

@@ -103,8 +103,8 @@ impl Checker for AccountMoves {
     }
 
     fn on_begin(&mut self, swarm: &Swarm) {
-        let founding = State { map: swarm.shape.map.clone(), named: BTreeMap::new() };
-        self.states = founding.map.owners.iter().map(|group| (*group, [founding.clone()].into())).collect();
+        let initial = State { map: swarm.shape.map.clone(), named: BTreeMap::new() };
+        self.states = initial.map.owners.iter().map(|group| (*group, [initial.clone()].into())).collect();
     }
 
     fn on_shards(&mut self, shards: &ShardsUpdate<'_>) -> Verdict {

@@ -1,6 +1,10 @@
-//! Property 1: a replica's promise and accepted ballot on disk never decrease, not even over restarts. It accepts
-//! nothing below its promise. What it tells others is on its disk at that time. A ballot has one leader, in one life of
-//! its process, and a replica id always stands for the same incarnation.
+//! Checks the Paxos rules for ballots (property 1 in the table of the parent module):
+//!
+//! - A replica's promise and accepted ballot on disk never decrease, even across restarts.
+//! - A replica accepts nothing below its promise.
+//! - A promise or acceptance is durable before the replica reports it.
+//! - A ballot has one leader, and is not reused after that leader restarts.
+//! - A replica id always stands for the same incarnation.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,7 +24,7 @@ pub struct Ballots {
     // The owner of each replica id. Of the founders only the nodes are known before the first entry lists them.
     members: BTreeMap<(GroupId, ReplicaId), (NodeId, Option<Incarnation>)>,
     disks: BTreeMap<(NodeId, GroupId), ReplicaBallots>,
-    // The leader of each ballot, and the life of its process.
+    // The leader of each ballot, and the boot of its process in which it led.
     leaders: BTreeMap<(GroupId, Ballot), (NodeId, u32)>,
 }
 
@@ -103,20 +107,21 @@ impl Checker for Ballots {
         disk.lives += 1;
         disk.pending.clear();
         let found = BallotPair { promise: recovered.promise, accepted: recovered.accepted };
-        let least = disk.durable;
-        let most = disk.written;
+        let durable = disk.durable;
+        let written = disk.written;
         disk.written = found;
         disk.durable = found;
-        disk.forgotten = disk.forgotten.max((found.promise < least.promise).then_some(least.promise));
-        let is_another = std::mem::replace(&mut disk.incarnation, recovered.incarnation) != recovered.incarnation;
-        if damaged || is_another {
+        disk.forgotten = disk.forgotten.max((found.promise < durable.promise).then_some(durable.promise));
+        let is_new_incarnation =
+            std::mem::replace(&mut disk.incarnation, recovered.incarnation) != recovered.incarnation;
+        if damaged || is_new_incarnation {
             return Ok(());
         }
-        if found.promise < least.promise || found.accepted < least.accepted {
-            return Err(format!("{group} on {node} had {least:?} on disk and restarts with {found:?}"));
+        if found.promise < durable.promise || found.accepted < durable.accepted {
+            return Err(format!("{group} on {node} had {durable:?} on disk and restarts with {found:?}"));
         }
-        if found.promise > most.promise || found.accepted > most.accepted {
-            return Err(format!("{group} on {node} wrote {most:?} and restarts with {found:?}"));
+        if found.promise > written.promise || found.accepted > written.accepted {
+            return Err(format!("{group} on {node} wrote {written:?} and restarts with {found:?}"));
         }
         Ok(())
     }
@@ -148,7 +153,7 @@ impl Checker for Ballots {
             (RoleKind::Leader, PaxosMessage::Prepare(_)) if sent.to.node == node => Ok(()),
             // A new replica has forgotten its ballots, but no replica that knows the members accepts it.
             (RoleKind::Leader, PaxosMessage::Prepare(prepare))
-                if !self.owns((node, prepare.incarnation), group, prepare.ballot.replica) =>
+                if !self.owns(node, prepare.incarnation, group, prepare.ballot.replica) =>
             {
                 Ok(())
             }
@@ -189,25 +194,25 @@ impl Checker for Ballots {
 
 impl Ballots {
     /// Whether a replica has this id, or may be a founder with it.
-    fn owns(&self, (node, incarnation): (NodeId, Incarnation), group: GroupId, replica: ReplicaId) -> bool {
+    fn owns(&self, node: NodeId, incarnation: Incarnation, group: GroupId, replica: ReplicaId) -> bool {
         let owner = self.members.get(&(group, replica));
         owner.is_some_and(|(host, known)| *host == node && known.is_none_or(|known| known == incarnation))
     }
 
-    /// A node acts as the leader of a ballot.
+    /// Checks that a node that leads under a ballot owns it, and has not restarted since it first used it.
     fn check_leader(&mut self, node: NodeId, group: GroupId, ballot: Ballot) -> Verdict {
         if self.members.get(&(group, ballot.replica)).is_none_or(|(owner, _)| *owner != node) {
             return Err(format!("{node} leads {group} under {ballot}, which is not its own"));
         }
-        let life = self.disks.get(&(node, group)).map_or(0, |disk| disk.lives);
-        let (_, first) = *self.leaders.entry((group, ballot)).or_insert((node, life));
-        if first != life {
+        let boot = self.disks.get(&(node, group)).map_or(0, |disk| disk.lives);
+        let (_, first_boot) = *self.leaders.entry((group, ballot)).or_insert((node, boot));
+        if first_boot != boot {
             return Err(format!("{node} leads {group} under {ballot} again, though it was restarted since"));
         }
         Ok(())
     }
 
-    /// A replica sends a claim that its disk must confirm.
+    /// Checks that a replica's disk confirms the `claim` that one of its messages makes.
     fn check_against_disk(
         &self,
         node: NodeId,

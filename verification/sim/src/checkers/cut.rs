@@ -168,7 +168,7 @@ impl Cut {
     /// complete.
     fn check_change(&self, change: &Change, watermark: Moment) -> Verdict {
         if is_before(change.at, watermark) {
-            return Err(format!("after its mark was {watermark:?}, it gets {change:?}"));
+            return Err(format!("after its watermark was {watermark:?}, it gets {change:?}"));
         }
         let ChangeContent::Posted(Posting { transfer, sides, .. }) = change.what else { return Ok(()) };
         let accounts = [(transfer.debit, Sides::Credit), (transfer.credit, Sides::Debit)];
@@ -190,7 +190,7 @@ impl Cut {
             ApplyOutput::Txn(TxnOutput::Move(MoveOutput::Ended(id))) => {
                 if let Some(promised) = self.handed_over.get(id).filter(|promised| is_before(next, **promised)) {
                     return Err(format!(
-                        "it continues at {next:?} after {id:?}, whose source had the mark {promised:?}"
+                        "it continues at {next:?} after {id:?}, whose source had the watermark {promised:?}"
                     ));
                 }
             }
@@ -222,7 +222,7 @@ impl Cut {
         let epoch = ledger.view().map().epoch;
         let (changes, outputs) = self.apply(ledger, chosen)?;
         if is_before(ledger.timeline().watermark(), watermark) {
-            return Err(format!("its mark goes back from {watermark:?} to {:?}", ledger.timeline().watermark()));
+            return Err(format!("its watermark goes back from {watermark:?} to {:?}", ledger.timeline().watermark()));
         }
         if let Some(recoveries) = &mut self.recoveries {
             let has_moved = ledger.view().map().epoch != epoch || !ledger.view().departures().is_empty();
@@ -285,7 +285,7 @@ impl Checker for Cut {
         let question = self.questions.get(&reply.to.correlation);
         match (question, answer, self.ledgers.get(&group).map(|ledger| ledger.timeline().watermark())) {
             (_, CutAnswer::Sums(sums), Some(watermark)) if watermark.timestamp < sums.cut => {
-                return Err(format!("{group} has sums at {:?}, but only the mark {watermark:?}", sums.cut));
+                return Err(format!("{group} has sums at {:?}, but only the watermark {watermark:?}", sums.cut));
             }
             (Some(CutRequest::Complete(question)), CutAnswer::Complete(true), _) => {
                 let until = self.complete.entry(question.account).or_default();

@@ -288,7 +288,7 @@ impl Checker for Grants {
                 .filter(|subject| matches!(subject, Subject::Key(_)));
             whole(keys.all(|key| self.may_use(rights, Reader, key)))
         };
-        let mut may_part = Vec::new();
+        let mut may_separate = Vec::new();
         let items = match &request.call {
             Call::Command(command) | Call::Write(WriteCall { command, .. }) => {
                 let items = items_of(command);
@@ -296,7 +296,7 @@ impl Checker for Grants {
                     items.iter().map(|item| self.allowed(rights, (item, map), ShardMap::owner_of)).collect();
                 for (index, item) in items.iter().enumerate() {
                     if allowed[index] < self.allowed(rights, (item, map), |_, account| account) {
-                        may_part.push((
+                        may_separate.push((
                             index,
                             item.subjects().filter_map(Subject::account).chain([item.txn(map).first]).collect(),
                         ));
@@ -316,19 +316,15 @@ impl Checker for Grants {
             Call::ReplicaRead(read) => keys(&read.operations),
             _ => Vec::new(),
         };
-        self.arrivals.entry(origin).or_default().push(Arrival {
-            rights: rights.clone(),
-            items,
-            may_separate: may_part,
-        });
+        self.arrivals.entry(origin).or_default().push(Arrival { rights: rights.clone(), items, may_separate });
         Ok(())
     }
 
     fn on_reply(&mut self, reply: &SentReply<'_>) -> Verdict {
         let (Some(arrivals), Some(owners)) = (self.arrivals.get_mut(&reply.to), &self.owners) else { return Ok(()) };
-        for Arrival { items, may_separate: may_part, .. } in arrivals.iter_mut() {
+        for Arrival { items, may_separate, .. } in arrivals.iter_mut() {
             let parted =
-                may_part.iter().filter(|(_, accounts)| accounts.iter().any(|account| owners.has_moved(*account)));
+                may_separate.iter().filter(|(_, accounts)| accounts.iter().any(|account| owners.has_moved(*account)));
             for (index, _) in parted {
                 items[*index] = Permission::AtHome;
             }

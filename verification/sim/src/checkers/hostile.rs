@@ -128,11 +128,11 @@ mod tests {
         let holds = BTreeMap::new();
         let leg = Transfer { debit: AccountId(1), credit: AccountId(2), amount: 3, ..Transfer::default() };
         let duplicate = Transfer { id: txn.posting_id(0), ..leg };
-        let passes = |has_test_level, legs: &[Transfer], answer, postings: usize| {
+        let passes = |has_test_version, legs: &[Transfer], answer, postings: usize| {
             let operations = legs.iter().copied().map(Operation::Transfer).collect();
             let record = HostileRecord { operations, is_honest: legs.len() == 1, answers: vec![answer] };
             let posted = sorted([(duplicate, true), (duplicate, false)].repeat(postings));
-            Hostile { has_test_version: has_test_level }.check_id((txn, &[record]), &posted, &holds).is_ok()
+            Hostile { has_test_version }.check_id((txn, &[record]), &posted, &holds).is_ok()
         };
         let committed = Outcome::Committed;
         let conflict = Outcome::Rejected(Reason::IdConflict);

@@ -215,14 +215,14 @@ impl Checker for Members {
         }
         match (first.and_then(|entry| Entry::members(entry)), self.voter_sets(group).first()) {
             (Some(new), Some((Slot(0), founders))) if new.voters != *founders => {
-                Err(format!("{node} founds {group} again, with {:?}", new.voters))
+                Err(format!("{node} bootstraps {group} again, with {:?}", new.voters))
             }
             _ => Ok(()),
         }
     }
 
-    fn on_replica_deletion(&mut self, left: &ReplicaDeletion) -> Verdict {
-        let ReplicaDeletion { node, group, incarnation, is_closed } = *left;
+    fn on_replica_deletion(&mut self, deletion: &ReplicaDeletion) -> Verdict {
+        let ReplicaDeletion { node, group, incarnation, is_closed } = *deletion;
         let sets = self.voter_sets(group);
         let is_voter =
             |(_, voters): &(Slot, Vec<Member>)| voters.iter().any(|member| member.incarnation == incarnation);

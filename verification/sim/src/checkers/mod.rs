@@ -27,7 +27,7 @@
 //! | 9 | no operation ends a pending transfer after it has expired | [`expiry`] |
 //! | 10 | every account has one owner, and only that group posts to it | [`ownership`] |
 //! | 11 | a shard has one owner at a time, and moves only as ordered and decided; it does not change while frozen; no copy differs | [`moves`] |
-//! | 11 | an account is in one shard, or in one committed move; its generation grows; crossings cancel only if it is seen once | [`guests`] |
+//! | 11 | an account is in one shard, or in one committed move; its generation grows; crossings cancel only if it is seen once | [`account_moves`] |
 //! | 11 | the pages of an account's list have no gaps or repetitions, even across moves | [`lists`] |
 //! | 12 | reads of a client or session never go back, and include its own writes | [`levels`] |
 //! | 12 | reads from replicas meet their consistency level, and are not older than reported | [`replicas`] |
@@ -651,7 +651,7 @@ impl Checkers {
             let entry: Entry = from_slice(bytes).map_err(|error| Violation {
                 checker: "wire",
                 class: ViolationClass::Safety,
-                text: format!("{group} applied what is no entry at {slot}: {error}"),
+                text: format!("{group} applied an invalid entry at {slot}: {error}"),
             })?;
             let chosen = ChosenEntry { group, slot: Slot(slot), entry: &entry };
             self.check_each(|checker| checker.on_entry(&chosen))?;

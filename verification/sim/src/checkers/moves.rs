@@ -62,7 +62,10 @@ impl Moves {
         if matches!(phase, DeparturePhase::Committed(_)) && !id.is_account_move() {
             let owner = *self.generations.entry((id.shard, ShardGeneration(id.generation.0 + 1))).or_insert(to.target);
             if owner != to.target {
-                return Err(format!("{id} is committed to {}, and another move of this term to {owner}", to.target));
+                return Err(format!(
+                    "{id} is committed to {}, and another move of this generation to {owner}",
+                    to.target
+                ));
             }
         }
         Ok(())

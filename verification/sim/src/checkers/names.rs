@@ -183,7 +183,7 @@ impl Names {
                 || (decision.blame == Some(RejectionCause::Condition(index)) && must_hold)
             {
                 return Err(format!(
-                    "its condition on {required} was judged wrongly: {:?}",
+                    "its condition on {required} was evaluated wrongly: {:?}",
                     self.names.get(&required.id())
                 ));
             }

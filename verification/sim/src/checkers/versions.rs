@@ -59,15 +59,15 @@ impl Versions {
             most = most.max(*count);
             *count = most;
         }
-        let mut asked: Vec<(u64, usize)> =
+        let mut requested: Vec<(u64, usize)> =
             steps.iter().enumerate().map(|(index, step)| (step.invoked, index)).collect();
-        asked.sort_unstable();
+        requested.sort_unstable();
         let mut least = usize::MAX;
-        for (_, index) in asked.iter_mut().rev() {
+        for (_, index) in requested.iter_mut().rev() {
             least = least.min(*index);
             *index = least;
         }
-        Versions { opening, changes: steps, states, known, requested: asked }
+        Versions { opening, changes: steps, states, known, requested }
     }
 
     /// Creates the versions from these steps, in the order of posting.

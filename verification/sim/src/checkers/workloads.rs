@@ -25,9 +25,9 @@ impl Checker for Workloads {
     }
 
     fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
-        if let Some(play) = &self.play {
+        if let Some(spec) = &self.play {
             // A workload that was never set up has no invariants at the end.
-            return if end.history.opened && end.stuck.is_none() { play.check_end(&closing(end)) } else { Ok(()) };
+            return if end.history.opened && end.stuck.is_none() { spec.check_end(&closing(end)) } else { Ok(()) };
         }
         let client_accounts = ClientAccounts::of(end.shape);
         for snapshot in &end.history.snapshots {

@@ -40,11 +40,11 @@ enum Awaits {
 }
 
 impl WorkloadRun {
-    pub(super) fn new(play: &WorkloadSpec, shape: &ClusterShape, rng: &mut Rng) -> WorkloadRun {
-        let opening = play.setup(rng).into();
+    pub(super) fn new(spec: &WorkloadSpec, shape: &ClusterShape, rng: &mut Rng) -> WorkloadRun {
+        let opening = spec.setup(rng).into();
         WorkloadRun {
-            play: play.clone(),
-            player: play.for_client(&shape.map, rng.next_u64()),
+            play: spec.clone(),
+            player: spec.for_client(&shape.map, rng.next_u64()),
             opening,
             awaits: Awaits::Nothing,
         }

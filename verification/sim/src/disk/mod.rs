@@ -92,7 +92,7 @@ impl fmt::Display for DiskError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             DiskError::NotFormatted => write!(f, "not formatted"),
-            DiskError::NewerFormat(version) => write!(f, "written at format level {version}"),
+            DiskError::NewerFormat(version) => write!(f, "written at format version {version}"),
             DiskError::Failed(text) | DiskError::Unusable(text) | DiskError::Broken(text) => write!(f, "{text}"),
         }
     }

@@ -160,8 +160,8 @@ pub(super) fn synchronise(round: u64, from: u64, entries: Vec<Bytes>) -> WalReco
 }
 
 pub(super) fn inject_fault(device: &mut Device, file: File, change: FaultEffect) {
-    let wound = DiskFault { id: 0, change, loss: PossibleLoss::Nothing, risk: VoteRisk::None, is_read: false };
-    device.faults_mut(file).expect("the file exists").0.push(wound);
+    let fault = DiskFault { id: 0, change, loss: PossibleLoss::Nothing, risk: VoteRisk::None, is_read: false };
+    device.faults_mut(file).expect("the file exists").0.push(fault);
 }
 
 /// Flips a bit, some bytes into a record.

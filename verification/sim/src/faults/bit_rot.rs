@@ -17,7 +17,7 @@ pub enum DamageSite {
     Snapshots,
     /// The log before its last summary.
     Log,
-    /// The log after it.
+    /// The log after its last summary.
     Tail,
     /// The summary of the log.
     Summary,

@@ -101,7 +101,8 @@ pub enum FaultAction {
     Resume(NodeId),
     /// An operator transfers the leadership of this group.
     LeaderTransfer(GroupId),
-    /// An operator moves a shard from the first group to the second. The number, modulo that of its shards, says which.
+    /// An operator moves a shard from the first group to the second. The number selects the shard, modulo the first
+    /// group's shard count.
     MoveShard(GroupId, GroupId, usize),
     /// An operator orders a change of a group's members, and repeats the order until they change.
     ChangeMembers(GroupId, MembersCall),
@@ -178,34 +179,34 @@ impl Injector {
 
     /// The next fault, if one is possible now.
     pub fn next_fault(&mut self, view: &InjectorView<'_>) -> Option<(FaultKind, FaultAction)> {
-        // There are many points, so they need a larger share.
-        let mut aimed = [FaultKind::CrashPoint, FaultKind::PausePoint].into_iter();
-        let aimed = aimed.find(|kind| self.kinds.contains(kind) && self.rng.chance(20));
-        let kind = if let Some(kind) = aimed { kind } else { pick(&mut self.rng, &self.kinds) };
+        // Faults at trap points are drawn more often than other kinds, because there are many points to cover.
+        let mut at_point = [FaultKind::CrashPoint, FaultKind::PausePoint].into_iter();
+        let at_point = at_point.find(|kind| self.kinds.contains(kind) && self.rng.chance(20));
+        let kind = if let Some(kind) = at_point { kind } else { pick(&mut self.rng, &self.kinds) };
         let number = self.drawn;
         self.drawn += 1;
         if self.withheld.covers(number, kind) {
             return None;
         }
-        let length = exponential(&mut self.rng, self.mean_length).max(1);
-        let act = match kind {
-            FaultKind::Partition | FaultKind::OneWay => Some(FaultAction::Cut(self.partition(kind, view), length)),
-            FaultKind::Bridge => Some(FaultAction::Cut(self.bridge(), length)),
-            FaultKind::ClientCut => Some(FaultAction::Cut(self.client_partition(), length)),
-            FaultKind::Clog => Some(FaultAction::Clog(self.clogs(length))),
-            FaultKind::Swizzle => Some(FaultAction::Swizzle(self.swizzle(length))),
-            FaultKind::Kill => self.victim(view).map(|node| FaultAction::Crash(node, Crash::Kill, length)),
-            FaultKind::PowerLoss => self.victim(view).map(|node| FaultAction::Crash(node, self.power_loss(), length)),
+        let duration = exponential(&mut self.rng, self.mean_length).max(1);
+        let action = match kind {
+            FaultKind::Partition | FaultKind::OneWay => Some(FaultAction::Cut(self.partition(kind, view), duration)),
+            FaultKind::Bridge => Some(FaultAction::Cut(self.bridge(), duration)),
+            FaultKind::ClientCut => Some(FaultAction::Cut(self.client_partition(), duration)),
+            FaultKind::Clog => Some(FaultAction::Clog(self.clogs(duration))),
+            FaultKind::Swizzle => Some(FaultAction::Swizzle(self.swizzle(duration))),
+            FaultKind::Kill => self.victim(view).map(|node| FaultAction::Crash(node, Crash::Kill, duration)),
+            FaultKind::PowerLoss => self.victim(view).map(|node| FaultAction::Crash(node, self.power_loss(), duration)),
             FaultKind::CrashPoint => self.victim(view).map(|node| {
                 let crash = self.crash();
                 let skip = self.rng.below(4) as u32;
                 let node = self.rng.chance(30).then_some(node);
-                FaultAction::CrashAt(node, self.point(), skip, crash, length)
+                FaultAction::CrashAt(node, self.point(), skip, crash, duration)
             }),
             FaultKind::CrashLoop => {
-                self.victim(view).map(|node| FaultAction::CrashLoop(node, length / 4 + 1, self.crash_loop(length)))
+                self.victim(view).map(|node| FaultAction::CrashLoop(node, duration / 4 + 1, self.crash_loop(duration)))
             }
-            FaultKind::Pause => self.victim(view).map(|node| FaultAction::Pause(node, self.pause_length(length))),
+            FaultKind::Pause => self.victim(view).map(|node| FaultAction::Pause(node, self.pause_length(duration))),
             FaultKind::PausePoint => self.victim(view).map(|node| {
                 let skip = self.rng.below(4) as u32;
                 let node = self.rng.chance(30).then_some(node);
@@ -215,24 +216,24 @@ impl Injector {
                     2 => TrapPoint::AfterRequest,
                     _ => self.point(),
                 };
-                FaultAction::PauseAt(node, point, skip, self.pause_length(length))
+                FaultAction::PauseAt(node, point, skip, self.pause_length(duration))
             }),
-            FaultKind::BitRot => self.disk_damage(view, DiskDamage::Rot, length),
-            FaultKind::Misread => self.disk_damage(view, DiskDamage::Misread, length),
-            FaultKind::Misdirected => self.disk_damage(view, DiskDamage::Misdirect, length),
-            FaultKind::DiskFull => self.disk_damage(view, DiskDamage::Fill, length),
-            FaultKind::FailedSync => self.disk_damage(view, DiskDamage::FailSync, length),
+            FaultKind::BitRot => self.disk_damage(view, DiskDamage::Rot, duration),
+            FaultKind::Misread => self.disk_damage(view, DiskDamage::Misread, duration),
+            FaultKind::Misdirected => self.disk_damage(view, DiskDamage::Misdirect, duration),
+            FaultKind::DiskFull => self.disk_damage(view, DiskDamage::Fill, duration),
+            FaultKind::FailedSync => self.disk_damage(view, DiskDamage::FailSync, duration),
             FaultKind::Wipe => {
                 let formatted = self.rng.chance(50);
-                self.disk_damage(view, DiskDamage::Wipe { formatted }, length)
+                self.disk_damage(view, DiskDamage::Wipe { formatted }, duration)
             }
             FaultKind::Slow => self.victim(view).map(|node| {
                 let step = pick(&mut self.rng, &[40, 200, 1_000, 4_000]);
-                FaultAction::Slow(node, step, length)
+                FaultAction::Slow(node, step, duration)
             }),
             // All at once is less frequent than one at a time.
-            FaultKind::GroupLoss => self.rng.chance(20).then(|| self.group_loss(length)),
-            FaultKind::Blackout => self.rng.chance(20).then(|| self.blackout(length, self.nodes.clone())),
+            FaultKind::GroupLoss => self.rng.chance(20).then(|| self.group_loss(duration)),
+            FaultKind::Blackout => self.rng.chance(20).then(|| self.blackout(duration, self.nodes.clone())),
             FaultKind::ClockJump => {
                 let longest = pick(&mut self.rng, &[100_000, 2_000_000, 60_000_000, HOUR]);
                 let by = between(&mut self.rng, 1, longest);
@@ -244,11 +245,11 @@ impl Injector {
             }
             FaultKind::WallClock => Some(FaultAction::WallClock),
         };
-        act.map(|act| (kind, act))
+        action.map(|action| (kind, action))
     }
 
-    fn disk_damage(&mut self, view: &InjectorView<'_>, damage: DiskDamage, length: u64) -> Option<FaultAction> {
-        self.victim(view).map(|node| FaultAction::Damage(node, damage, length))
+    fn disk_damage(&mut self, view: &InjectorView<'_>, damage: DiskDamage, duration: u64) -> Option<FaultAction> {
+        self.victim(view).map(|node| FaultAction::Damage(node, damage, duration))
     }
 
     /// Draws a running node, often a leader, unless too many are down already.
@@ -263,24 +264,24 @@ impl Injector {
 
     /// The duration of a pause: often just long enough for the other nodes to elect a new leader, and sometimes until
     /// nodes that wait for the group begin to ask all of its members.
-    fn pause_length(&mut self, length: u64) -> u64 {
+    fn pause_length(&mut self, duration: u64) -> u64 {
         let timeout = self.leader_timeout;
         let inquiries = 8 * self.inquire_after;
         match self.rng.below(4) {
             0 | 1 => between(&mut self.rng, timeout, 5 * timeout),
             2 => 2 * timeout + between(&mut self.rng, 0, inquiries),
-            _ => length,
+            _ => duration,
         }
     }
 
     /// Kills, each soon after the previous start, while recovered data may not have been synced; then a power loss.
-    fn crash_loop(&mut self, length: u64) -> Vec<LoopCrash> {
+    fn crash_loop(&mut self, duration: u64) -> Vec<LoopCrash> {
         let kills = self.rng.below(3);
         let last = self.power_loss();
         let mean_up = 2 * self.mean_sync;
         let mut draw_crash = |crash, down| LoopCrash { up: 1 + exponential(&mut self.rng, mean_up), crash, down };
-        let mut crashes: Vec<LoopCrash> = (0..kills).map(|_| draw_crash(Crash::Kill, length / 4 + 1)).collect();
-        crashes.push(draw_crash(last, length));
+        let mut crashes: Vec<LoopCrash> = (0..kills).map(|_| draw_crash(Crash::Kill, duration / 4 + 1)).collect();
+        crashes.push(draw_crash(last, duration));
         crashes
     }
 
@@ -293,10 +294,11 @@ impl Injector {
     }
 
     fn point(&mut self) -> TrapPoint {
-        let of_move = self.has_moves && self.rng.chance(50);
-        let of_growth = self.has_changes && !of_move && self.rng.chance(25);
-        let is_meant = |point: &TrapPoint| (point.is_of_move(), point.is_of_growth()) == (of_move, of_growth);
-        let points: Vec<TrapPoint> = TrapPoint::all().into_iter().filter(is_meant).collect();
+        let wants_move = self.has_moves && self.rng.chance(50);
+        let wants_reconfiguration = self.has_changes && !wants_move && self.rng.chance(25);
+        let is_wanted =
+            |point: &TrapPoint| (point.is_of_move(), point.is_of_growth()) == (wants_move, wants_reconfiguration);
+        let points: Vec<TrapPoint> = TrapPoint::all().into_iter().filter(is_wanted).collect();
         match pick(&mut self.rng, &points) {
             TrapPoint::Effects(_) => TrapPoint::Effects(between(&mut self.rng, 1, 40) as u32),
             point => point,
@@ -326,16 +328,16 @@ impl Injector {
         bridge(&mut self.rng, &self.groups[group], &self.nodes)
     }
 
-    fn swizzle(&mut self, length: u64) -> Vec<(NodeId, u64, u64)> {
+    fn swizzle(&mut self, duration: u64) -> Vec<(NodeId, u64, u64)> {
         let mut nodes = self.nodes.clone();
         shuffle(&mut self.rng, &mut nodes);
         nodes.truncate(between(&mut self.rng, 1, nodes.len() as u64) as usize);
-        swizzle(&mut self.rng, &nodes, length)
+        swizzle(&mut self.rng, &nodes, duration)
     }
 
-    fn group_loss(&mut self, length: u64) -> FaultAction {
+    fn group_loss(&mut self, duration: u64) -> FaultAction {
         let group = self.rng.below(self.groups.len() as u64) as usize;
-        let long = length.saturating_mul(between(&mut self.rng, 3, 10)).min(20_000_000);
+        let long = duration.saturating_mul(between(&mut self.rng, 3, 10)).min(20_000_000);
         self.blackout(long, self.groups[group].clone())
     }
 
@@ -355,21 +357,21 @@ impl Injector {
         links
     }
 
-    fn clogs(&mut self, length: u64) -> Vec<(Link, u64)> {
+    fn clogs(&mut self, duration: u64) -> Vec<(Link, u64)> {
         let mut clogs = Vec::new();
         let share = between(&mut self.rng, 50, 700);
         for (a, b) in self.nodes.iter().flat_map(|a| self.nodes.iter().map(move |b| (*a, *b))) {
             if a != b && permille(&mut self.rng, share) {
-                clogs.push(((Endpoint::Node(a), Endpoint::Node(b)), exponential(&mut self.rng, length) + 1));
+                clogs.push(((Endpoint::Node(a), Endpoint::Node(b)), exponential(&mut self.rng, duration) + 1));
             }
         }
         clogs
     }
 
-    fn blackout(&mut self, length: u64, nodes: Vec<NodeId>) -> FaultAction {
+    fn blackout(&mut self, duration: u64, nodes: Vec<NodeId>) -> FaultAction {
         let crash = self.crash();
-        let back = nodes.into_iter().map(|node| (node, length + exponential(&mut self.rng, 100_000))).collect();
-        FaultAction::Blackout(crash, back)
+        let downtimes = nodes.into_iter().map(|node| (node, duration + exponential(&mut self.rng, 100_000))).collect();
+        FaultAction::Blackout(crash, downtimes)
     }
 }
 
@@ -388,10 +390,10 @@ pub(crate) fn bridge(rng: &mut Rng, members: &[NodeId], nodes: &[NodeId]) -> BTr
 }
 
 /// All links of these nodes stall, one node after the other, and recover in another order: node, start, end.
-pub(crate) fn swizzle(rng: &mut Rng, nodes: &[NodeId], length: u64) -> Vec<(NodeId, u64, u64)> {
+pub(crate) fn swizzle(rng: &mut Rng, nodes: &[NodeId], duration: u64) -> Vec<(NodeId, u64, u64)> {
     let mut nodes = nodes.to_vec();
-    let step = length / nodes.len() as u64;
-    let last = length;
+    let step = duration / nodes.len() as u64;
+    let last = duration;
     let stops: Vec<(u64, NodeId)> = (0..).map(|n| n * step).zip(nodes.iter().copied()).collect();
     shuffle(rng, &mut nodes);
     let release = |node| last + step * nodes.iter().position(|other| *other == node).map_or(0, |n| n as u64);
@@ -422,10 +424,10 @@ mod tests {
             let swarm = Swarm::draw(&mut rng);
             let nodes = swarm.shape.nodes();
             let mut injector = Injector::new(&swarm, rng);
-            let seen = InjectorView { running: &nodes, down: 0, leaders: &nodes[..1] };
+            let view = InjectorView { running: &nodes, down: 0, leaders: &nodes[..1] };
             for _ in 0..20 {
                 if injector.next_gap().is_some() {
-                    acted.extend(injector.next_fault(&seen).map(|(kind, _)| kind));
+                    acted.extend(injector.next_fault(&view).map(|(kind, _)| kind));
                 }
             }
         }

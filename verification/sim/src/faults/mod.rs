@@ -244,12 +244,12 @@ impl TrapPoint {
         points
     }
 
-    /// Whether only a move reaches it.
+    /// Whether this point is only reached while a shard moves.
     fn is_of_move(self) -> bool {
         matches!(self, TrapPoint::Before(FaultPoint::Move(_)) | TrapPoint::After(FaultPoint::Move(_)))
     }
 
-    /// Whether only a change of members or groups reaches it often.
+    /// Whether this point is rarely reached unless members or groups change.
     fn is_of_growth(self) -> bool {
         let (TrapPoint::Before(step) | TrapPoint::After(step)) = self else { return false };
         matches!(step, FaultPoint::SaveMap | FaultPoint::CreateReplica | FaultPoint::DeleteReplica)
@@ -308,7 +308,10 @@ impl SkippedFaults {
     }
 }
 
-/// Everything that a seed decides about a run.
+/// Everything that a seed decides about a run. The name comes from swarm testing (Groce et al., 2012), in which each
+/// run enables a random subset of the features and faults.
+///
+/// A *turn* is a scheduled event at which a simulated client or operator acts.
 #[derive(Clone, Debug)]
 pub struct Swarm {
     /// The cluster.
@@ -357,7 +360,8 @@ pub struct Swarm {
     pub broken_links: Option<u64>,
     /// A client sends malformed requests.
     pub malformed_client: bool,
-    /// That client aims at every limit instead. Only on request, because it puts megabytes into every log.
+    /// The malformed client sends requests at every size limit instead. Never drawn at random, because it puts
+    /// megabytes into every log.
     pub greedy: bool,
     /// Mean time between leadership transfers requested by an operator, in microseconds, if there are any.
     pub leader_transfers: Option<u64>,
@@ -376,7 +380,7 @@ pub struct Swarm {
     pub stream: Option<u64>,
     /// A cut of that client's backup is restored after the run.
     pub restores: bool,
-    /// The number of pretended losses of disks, from each of which a recovery is tried.
+    /// The number of disaster drills, each of which assumes a loss of disks and tries a recovery.
     pub disasters: u64,
     /// Mean time between two turns of an operator who moves shards, in microseconds, if there is one.
     pub shard_moves: Option<u64>,
@@ -412,7 +416,7 @@ const SAFETY: u64 = 60_000_000;
 impl Swarm {
     /// Draws a run.
     pub fn draw(rng: &mut Rng) -> Swarm {
-        let moves = moves(rng);
+        let leader_transfers = moves(rng);
         let repairs = repairs(rng);
         let wrong_majority = wrong_majority(rng);
         let rights = rights(rng);
@@ -433,7 +437,7 @@ impl Swarm {
             }
             _ => FaultKind::ALL.into_iter().filter(|_| rng.chance(40)).collect(),
         };
-        // Draws an unused number: without it every seed would be a different run.
+        // The result is unused, but removing this draw would change the run of every known seed.
         rng.below(4);
         let mut swarm = Swarm {
             network: network(rng),
@@ -462,7 +466,7 @@ impl Swarm {
             broken_links,
             greedy: false,
             wrong_majority,
-            leader_transfers: moves,
+            leader_transfers,
             payments: None,
             controls: None,
             audits: None,
@@ -609,7 +613,8 @@ impl Swarm {
         let members = if self.clients.members_change { MEMBER_CHANGE_TIME + 2 * election + 2 * request } else { 0 };
         // Old nodes restart, and moves wait until all groups have finalized the upgrade.
         let upgrade = if self.upgrade.is_some() { UPGRADE_TIME + election } else { 0 };
-        // The scrubber finds the damage, and a repair may need an election, a peer's snapshot and then an own one.
+        // The scrubber finds the damage, and a repair may need an election, a peer's snapshot and then a local
+        // snapshot.
         let repair = if self.bit_rot.gap.is_some() { 2 * self.bit_rot.scrub_every + election + REPAIR_TIME } else { 0 };
         repair + late + sync + election + expiry + moves + members + upgrade + 2 * (request + pause) + 1_000_000
     }
@@ -620,7 +625,7 @@ const LOSS_DETECTION_TIME: u64 = 2_000_000;
 /// The longest time until a coordinator is notified again that a pending transfer has expired, and until one of its own
 /// attempts ends.
 const EXPIRY_RETRY_TIME: u64 = 10_000_000;
-/// The longest time for a move: the rest after an attempt that has failed, another attempt, and its announcement.
+/// The longest time for a move: the backoff after a failed attempt, another attempt, and its announcement.
 const MOVE_TIME: u64 = 14_000_000;
 /// The longest time for the maps to spread before and after a change of members, and for the new ones to catch up.
 const MEMBER_CHANGE_TIME: u64 = 10_000_000;
@@ -630,54 +635,55 @@ const REPAIR_TIME: u64 = 10_000_000;
 /// next offer of a move.
 const UPGRADE_TIME: u64 = 10_000_000;
 
-/// Drawn from a separate stream, so that existing seeds change in nothing else.
+/// Draws from a separate stream without advancing `rng`, so that a seed's other choices do not depend on this one. The
+/// constant is an arbitrary salt.
 fn moves(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x006d_6f76_6573);
     pick(&mut own, &[None, None, Some(5_000_000), Some(1_000_000), Some(200_000)])
 }
 
-/// Drawn from a separate stream, like [`moves`].
+/// Draws from a separate stream, without advancing `rng`.
 fn shard_moves(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x7368_6172_6473);
     pick(&mut own, &[None, Some(5_000_000), Some(2_000_000), Some(1_000_000), Some(400_000)])
 }
 
-/// Drawn from a separate stream, like [`moves`].
+/// Draws from a separate stream, without advancing `rng`.
 fn account_moves(rng: &Rng) -> u64 {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x6775_6573_7473);
     pick(&mut own, &[0, 30, 60, 100, 100])
 }
 
-/// Drawn from a separate stream, like [`moves`].
+/// Draws from a separate stream, without advancing `rng`.
 fn broken_links(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x006c_696e_6b73);
     pick(&mut own, &[None, Some(2_000_000), Some(10_000_000)])
 }
 
-/// Drawn from a separate stream, like [`moves`].
+/// Draws from a separate stream, without advancing `rng`.
 fn repairs(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x7265_7061_6972);
     pick(&mut own, &[None, Some(200_000), Some(1_000_000), Some(5_000_000)])
 }
 
-/// Drawn from a separate stream, like [`moves`].
+/// Draws from a separate stream, without advancing `rng`.
 fn rights(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x7269_6768_7473);
     pick(&mut own, &[None, Some(2_000), Some(50_000), Some(500_000)])
 }
 
-/// Drawn from a separate stream, like [`moves`].
+/// Draws from a separate stream, without advancing `rng`.
 fn wrong_majority(rng: &Rng) -> bool {
     Rng::new(rng.clone().next_u64() ^ 0x636c_6f63_6b73).chance(20)
 }
 
-/// Drawn from a separate stream, like [`moves`].
+/// Draws from a separate stream, without advancing `rng`.
 fn broadcast_inquiries(rng: &Rng) -> u64 {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x6172_6f75_6e64);
     pick(&mut own, &[0, 0, 200, 1000])
 }
 
-/// Drawn from a separate stream, like [`moves`].
+/// Draws from a separate stream, without advancing `rng`.
 fn levels(rng: &Rng) -> u64 {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x6c65_7665_6c73);
     pick(&mut own, &[0, 0, 20, 50])

@@ -135,8 +135,8 @@ impl Director {
         let verb = pick(&mut self.rng, &step.verbs);
         let targets = self.select_nodes(&step.selector, verb, view)?;
         if verb.changes_topology() {
-            let (text, act) = self.growth.act(verb, (&step.selector, &targets), &self.nodes, view, &mut self.rng)?;
-            return Some(DueStep { text: format!("{} {text}", verb.word()), length: 0, actions: vec![act] });
+            let (text, action) = self.growth.act(verb, &step.selector, &targets, &self.nodes, view, &mut self.rng)?;
+            return Some(DueStep { text: format!("{} {text}", verb.word()), length: 0, actions: vec![action] });
         }
         let names: Vec<String> = targets.iter().map(NodeId::to_string).collect();
         let point = match step.on {
@@ -151,8 +151,8 @@ impl Director {
             _ => names.join(", "),
         };
         let text = format!("{} {names}{point}", verb.word());
-        let acts = self.actions(step, verb, &targets, is_any_node);
-        Some(DueStep { text, length: if verb == Verb::Rot { 0 } else { step.length }, actions: acts })
+        let actions = self.actions(step, verb, &targets, is_any_node);
+        Some(DueStep { text, length: if verb == Verb::Rot { 0 } else { step.length }, actions })
     }
 
     /// The current targets; nothing if there are none.
@@ -194,11 +194,11 @@ impl Director {
             }];
         }
         let others: Vec<NodeId> = self.nodes.iter().copied().filter(|node| !targets.contains(node)).collect();
-        let each = |act: &dyn Fn(NodeId) -> FaultAction| targets.iter().map(|node| act(*node)).collect();
+        let each = |action: &dyn Fn(NodeId) -> FaultAction| targets.iter().map(|node| action(*node)).collect();
         // Damage is found at the next start.
-        let damage = |harm| {
+        let damage = |disk_damage| {
             let hurt = |node: &NodeId| {
-                [FaultAction::Damage(*node, harm, length), FaultAction::Crash(*node, Crash::Kill, length)]
+                [FaultAction::Damage(*node, disk_damage, length), FaultAction::Crash(*node, Crash::Kill, length)]
             };
             targets.iter().flat_map(hurt).collect()
         };

@@ -20,18 +20,8 @@ fn facts() -> Vec<GroupFact> {
     groups().into_iter().map(fact).collect()
 }
 
-fn step(verb: Verb, whom: NodeSelector) -> ScriptStep {
-    ScriptStep {
-        at: 0,
-        on: None,
-        every: None,
-        verbs: vec![verb],
-        selector: whom,
-        length: 100,
-        share: 10,
-        by: 20,
-        factor: 2,
-    }
+fn step(verb: Verb, selector: NodeSelector) -> ScriptStep {
+    ScriptStep { at: 0, on: None, every: None, verbs: vec![verb], selector, length: 100, share: 10, by: 20, factor: 2 }
 }
 
 fn director(steps: Vec<ScriptStep>) -> Director {
@@ -56,8 +46,8 @@ fn director(steps: Vec<ScriptStep>) -> Director {
 fn due(director: &mut Director, now: u64, leader: u16, committed: u64) -> Vec<String> {
     let leaders = BTreeMap::from([(GroupId(1), NodeId(leader))]);
     let running: Vec<NodeId> = (1..=6).map(NodeId).collect();
-    let seen = DirectorView { groups: &facts(), leaders: &leaders, running: &running, paused: &[], committed };
-    director.due(now, &seen).into_iter().map(|cue| cue.text).collect()
+    let view = DirectorView { groups: &facts(), leaders: &leaders, running: &running, paused: &[], committed };
+    director.due(now, &view).into_iter().map(|cue| cue.text).collect()
 }
 
 #[test]
@@ -101,7 +91,7 @@ fn a_step_waits_for_its_moment() {
 #[test]
 fn the_first_node_at_a_point_is_chosen_unless_one_is_named() {
     let point = TrapPoint::After(FaultPoint::Send(Leaves::Prepare));
-    let at_point = |whom| ScriptStep { on: Some(Trigger::Point(point)), ..step(Verb::Kill, whom) };
+    let at_point = |selector| ScriptStep { on: Some(Trigger::Point(point)), ..step(Verb::Kill, selector) };
     let mut director = director(vec![at_point(NodeSelector::Any), at_point(NodeSelector::Nodes(vec![NodeId(4)]))]);
     let leaders = BTreeMap::new();
     let cues = director.due(
@@ -133,8 +123,8 @@ fn a_change_waits_for_the_last_one_and_a_removal_is_a_moment() {
     let mut groups = facts();
     let leaders = BTreeMap::from([(GroupId(1), NodeId(2))]);
     let mut due = |now, groups: &[GroupFact]| -> Vec<String> {
-        let seen = DirectorView { groups, leaders: &leaders, running: &[NodeId(5)], paused: &[], committed: 0 };
-        director.due(now, &seen).into_iter().map(|cue| cue.text).collect()
+        let view = DirectorView { groups, leaders: &leaders, running: &[NodeId(5)], paused: &[], committed: 0 };
+        director.due(now, &view).into_iter().map(|cue| cue.text).collect()
     };
     assert_eq!(due(0, &groups), ["replace g1: n2 out; n5 in"]);
     assert_eq!(due(5, &groups), [""; 0], "the order is on its way");

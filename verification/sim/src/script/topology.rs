@@ -1,4 +1,6 @@
-//! The verbs that change members and groups.
+//! The script verbs that add and remove groups, and change their members.
+//!
+//! A `GroupFact` is a group's record in the cluster map.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +17,16 @@ use crate::faults::FaultAction;
 /// The number of voters of a new group, and the fewest that a group is left with.
 const VOTERS: usize = 3;
 
-/// The groups that a script has added, and its orders.
+/// The groups that a script has added, and the membership changes that it has requested.
 pub(super) struct TopologyChanges {
+    /// The highest group id so far.
     last: GroupId,
-    /// Those that it has not begun to remove.
+    /// The added groups whose removal has not begun.
     added: Vec<GroupId>,
-    /// The one that it has removed last.
+    /// The group whose removal began last.
     removed: Option<GroupId>,
-    /// The version of the members in each group's last order. A second order for it would be refused.
+    /// For each group, the membership version on which its last requested change was based. A second request based on
+    /// that version would be refused.
     ordered: BTreeMap<GroupId, ReplicaId>,
 }
 
@@ -42,7 +46,8 @@ impl TopologyChanges {
     pub(super) fn act(
         &mut self,
         verb: Verb,
-        (selector, targets): (&NodeSelector, &[NodeId]),
+        selector: &NodeSelector,
+        targets: &[NodeId],
         nodes: &[NodeId],
         view: &DirectorView<'_>,
         rng: &mut Rng,
@@ -65,7 +70,7 @@ impl TopologyChanges {
                 self.removed.map(|group| (group.to_string(), FaultAction::RemoveGroup(group)))
             }
             _ => {
-                let is_meant = |fact: &&GroupFact| match selector {
+                let is_selected = |fact: &&GroupFact| match selector {
                     NodeSelector::Group(group)
                     | NodeSelector::Leader(Some(group))
                     | NodeSelector::Follower(Some(group)) => fact.group == *group,
@@ -73,9 +78,9 @@ impl TopologyChanges {
                 };
                 let is_settled =
                     |fact: &&GroupFact| !fact.may_bootstrap() && fact.joining.is_empty() && fact.retired.is_empty();
-                let is_free = |fact: &&GroupFact| self.ordered.get(&fact.group) != Some(&fact.version);
+                let has_no_request = |fact: &&GroupFact| self.ordered.get(&fact.group) != Some(&fact.version);
                 let groups: Vec<&GroupFact> =
-                    view.groups.iter().filter(is_meant).filter(is_settled).filter(is_free).collect();
+                    view.groups.iter().filter(is_selected).filter(is_settled).filter(has_no_request).collect();
                 let fact = (!groups.is_empty()).then(|| pick(rng, &groups))?;
                 nodes.retain(|node| !fact.voters.contains(node));
                 let change = change(verb, fact, targets, &nodes)?;
@@ -86,8 +91,8 @@ impl TopologyChanges {
     }
 }
 
-/// A change of a group's voters that removes `targets` before others, and adds the first of the `free` nodes.
-fn change(verb: Verb, fact: &GroupFact, targets: &[NodeId], free: &[NodeId]) -> Option<(String, FaultAction)> {
+/// Builds a change of a group's voters that removes `targets` before others, and adds the first of the `candidates`.
+fn change(verb: Verb, fact: &GroupFact, targets: &[NodeId], candidates: &[NodeId]) -> Option<(String, FaultAction)> {
     let size = fact.voters.len();
     let (remove, add) = match verb {
         Verb::Replace => (1, 1),
@@ -99,7 +104,7 @@ fn change(verb: Verb, fact: &GroupFact, targets: &[NodeId], free: &[NodeId]) -> 
     let mut voters = fact.voters.clone();
     voters.sort_by_key(|node| !targets.contains(node));
     let remove = voters[..remove].to_vec();
-    let add = free.get(..add)?.to_vec();
+    let add = candidates.get(..add)?.to_vec();
     let parts = [("out", &remove), ("in", &add)].into_iter().filter(|(_, nodes)| !nodes.is_empty());
     let parts: Vec<String> = parts.map(|(word, nodes)| format!("{} {word}", list(nodes))).collect();
     let call = MembersCall { after: fact.version, add, remove, even: size.is_multiple_of(2), ..MembersCall::default() };

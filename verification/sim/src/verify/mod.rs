@@ -67,7 +67,7 @@ impl SubHistory<'_> {
 
 /// Checks each key separately, because a history is linearizable if that of each key is (Herlihy and Wing, section
 /// 3.3), and then the operations on several keys. All processors are used, and the keys take turns, so that a wrong one
-/// is found while others are still being searched. Stops when `is_over` returns true; what has no result by then is
+/// is found while others are still being searched. Stops when `should_stop` returns true; what has no result by then is
 /// undecided, never good.
 pub fn check(registers: &Registers, should_stop: ShouldStop<'_>) -> Verdict {
     let has_accounts = registers.counts.1 > 0;

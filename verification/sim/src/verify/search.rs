@@ -123,11 +123,11 @@ impl<'a> Elements<'a> {
     /// Nothing if values cannot be split, or the key may have had elements before.
     fn of(
         key: &u32,
-        traffic: &'a KeyHistory,
+        history: &'a KeyHistory,
         asked: &'a [SearchOperation<'_>],
         initial: &RegisterState,
     ) -> Option<Elements<'a>> {
-        let writers = traffic.writers.iter().map(|(index, _)| index).chain(&traffic.lost_writers);
+        let writers = history.writers.iter().map(|(index, _)| index).chain(&history.lost_writers);
         let texts: Option<Vec<&Arc<str>>> = writers
             .map(|index| match &asked[*index].uses[key].change {
                 Change::Appends(text) | Change::Writes(text) => Some(text),
@@ -144,7 +144,7 @@ impl<'a> Elements<'a> {
         for element in texts.into_iter().flat_map(|text| text.split_terminator(end)) {
             *written.entry(element).or_default() += 1;
         }
-        for (text, finder) in &traffic.found {
+        for (text, finder) in &history.found {
             found.extend(text.split_terminator(end).map(|element| (element, *finder)));
         }
         Some(Elements { end, written, found })
@@ -191,23 +191,23 @@ impl<'a> SearchPlan<'a> {
         let mut keys: BTreeMap<u32, KeyHistory> = BTreeMap::new();
         for (index, prepared) in asked.iter().enumerate() {
             for (key, how) in &prepared.uses {
-                let traffic = keys.entry(*key).or_default();
+                let history = keys.entry(*key).or_default();
                 let is_known = prepared.return_index.is_some();
                 if how.reads {
-                    if is_known { &mut traffic.readers } else { &mut traffic.lost_readers }.push(index);
+                    if is_known { &mut history.readers } else { &mut history.lost_readers }.push(index);
                 }
                 match (&how.change, prepared.operation.returned) {
                     (Change::Nothing, _) => {}
-                    (_, Some(end)) => traffic.writers.push((index, end)),
-                    (_, None) => traffic.lost_writers.push(index),
+                    (_, Some(end)) => history.writers.push((index, end)),
+                    (_, None) => history.lost_writers.push(index),
                 }
             }
         }
-        for traffic in keys.values_mut() {
-            traffic.readers.sort_by_key(|index| asked[*index].return_index);
-            traffic.writers.sort_by_key(|(index, _)| asked[*index].operation.call);
+        for history in keys.values_mut() {
+            history.readers.sort_by_key(|index| asked[*index].return_index);
+            history.writers.sort_by_key(|(index, _)| asked[*index].operation.call);
             let mut latest = 0;
-            for (_, end) in &mut traffic.writers {
+            for (_, end) in &mut history.writers {
                 latest = latest.max(*end);
                 *end = latest;
             }
@@ -221,27 +221,27 @@ impl<'a> SearchPlan<'a> {
     fn index_reads(&mut self, initial: &RegisterState) {
         for (index, asked) in self.operations.iter().enumerate() {
             for (key, step) in &asked.operation.steps {
-                let traffic = self.keys.get_mut(key).expect("every used key is listed");
-                traffic.is_sum |= matches!(step, KeyEffect::Add(_));
-                traffic.found.extend(step.observes().map(|found| (found.clone(), index)));
+                let history = self.keys.get_mut(key).expect("every used key is listed");
+                history.is_sum |= matches!(step, KeyEffect::Add(_));
+                history.found.extend(step.observes().map(|found| (found.clone(), index)));
             }
         }
         let mut hidden = Vec::new();
         let mut found_by = Vec::new();
-        for (key, traffic) in self.keys.iter_mut().filter(|(_, traffic)| !traffic.is_sum) {
-            traffic.found.sort_unstable();
-            let next: Vec<Arc<str>> = traffic.found.iter().skip(1).map(|(found, _)| found.clone()).collect();
+        for (key, history) in self.keys.iter_mut().filter(|(_, history)| !history.is_sum) {
+            history.found.sort_unstable();
+            let next: Vec<Arc<str>> = history.found.iter().skip(1).map(|(found, _)| found.clone()).collect();
             let mut next = next.into_iter();
-            traffic.found.retain(|(found, _)| next.next().is_none_or(|next| !next.starts_with(&**found)));
-            let elements = Elements::of(key, traffic, &self.operations, initial);
-            for (index, _) in &traffic.writers {
+            history.found.retain(|(found, _)| next.next().is_none_or(|next| !next.starts_with(&**found)));
+            let elements = Elements::of(key, history, &self.operations, initial);
+            for (index, _) in &history.writers {
                 let SearchOperation { operation, uses, .. } = &self.operations[*index];
                 let finds = operation.steps.iter().any(|(_, step)| step.observes().is_some());
                 let (Change::Appends(text) | Change::Writes(text), false, 1) = (&uses[key].change, finds, uses.len())
                 else {
                     continue;
                 };
-                if !traffic.has_found(text) && !traffic.found.iter().any(|(found, _)| found.contains(&**text)) {
+                if !history.has_found(text) && !history.found.iter().any(|(found, _)| found.contains(&**text)) {
                     hidden.push((*index, *key));
                 } else if let (Change::Appends(_), Some(elements)) = (&uses[key].change, &elements) {
                     found_by.extend(elements.found_by(text).map(|finder| (*index, finder)));
@@ -397,23 +397,23 @@ impl<'a> SearchPlan<'a> {
             let SearchOperation { operation, bit, return_index, .. } = &self.operations[index];
             return_index.is_some_and(|return_index| return_index < next) || operation.call <= now && taken & bit != 0
         };
-        let traffic = &self.keys[&key];
-        let from = traffic.readers.partition_point(|index| self.operations[*index].return_index < Some(next));
-        let mut readers = traffic.readers[from..].iter().copied().filter(|index| !is_taken(*index)).peekable();
-        if readers.peek().is_none() && traffic.lost_readers.iter().all(|index| is_taken(*index)) {
+        let history = &self.keys[&key];
+        let from = history.readers.partition_point(|index| self.operations[*index].return_index < Some(next));
+        let mut readers = history.readers[from..].iter().copied().filter(|index| !is_taken(*index)).peekable();
+        if readers.peek().is_none() && history.lost_readers.iter().all(|index| is_taken(*index)) {
             return ValueFate::Forgotten;
         }
 
         // Each of the next reads must be reachable from this value, by the writes that may still come before it.
-        let from = traffic.writers.partition_point(|(_, latest)| *latest < now);
+        let from = history.writers.partition_point(|(_, latest)| *latest < now);
         let hopeless = readers.take(NEXT_READS).find_map(|reader| {
             let return_index = self.operations[reader].return_index.expect("readers have returned");
             let found = self.operations[reader].uses[&key].finds.as_ref()?;
             let end = self.returns[return_index].at;
-            let writers = traffic.writers[from..].iter().map(|(index, _)| *index);
+            let writers = history.writers[from..].iter().map(|(index, _)| *index);
             let writers = writers.take_while(|index| self.operations[*index].operation.call <= end);
             let changes = writers
-                .chain(traffic.lost_writers.iter().copied())
+                .chain(history.lost_writers.iter().copied())
                 .filter(|index| *index != reader && self.operations[*index].operation.call <= end && !is_taken(*index))
                 .map(|index| &self.operations[index].uses[&key].change);
             let mut appends = false;

@@ -49,14 +49,14 @@ pub(crate) struct Context<'a> {
 impl<'a> Context<'a> {
     pub(crate) fn new(
         swarm: &'a Swarm,
-        assembly: &'a dyn SimulatedRoleFactory,
+        role_factory: &'a dyn SimulatedRoleFactory,
         checkers: Checkers,
         rng: Rng,
-        keep: TraceRetention,
+        retention: TraceRetention,
     ) -> Self {
         Context {
             swarm,
-            assembly,
+            assembly: role_factory,
             rng,
             now: 0,
             queue: EventQueue::default(),
@@ -69,7 +69,7 @@ impl<'a> Context<'a> {
             is_state_corrupted: false,
             checkers,
             history: History { has_users: swarm.rights.is_some(), ..History::default() },
-            trace: Trace::new(keep),
+            trace: Trace::new(retention),
             coverage: Coverage::default(),
             ending: RunVerdict::NotJudged(NotJudged::Unfinished),
         }

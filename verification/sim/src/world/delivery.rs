@@ -74,18 +74,18 @@ fn drain_stream(
 ) {
     loop {
         let (stream, connection) = cluster.transport.network.stream(link);
-        let whole = match frame::length(&stream.bytes, frame_limit(link)) {
+        let frame_length = match frame::length(&stream.bytes, frame_limit(link)) {
             Err(error) => return cluster.transport.refuse(ctx, &cluster.nodes, link, &error),
-            Ok(Some(whole)) if whole <= stream.bytes.len() => whole,
+            Ok(Some(frame_length)) if frame_length <= stream.bytes.len() => frame_length,
             Ok(_) if stream.bytes.is_empty() => return,
             Ok(_) => return ctx.schedule_in(FRAME_TIMEOUT, Event::FrameTimeout { link, connection }),
         };
         let ReceiveBuffer { bytes, tainted } = std::mem::take(stream);
-        stream.bytes = bytes[whole..].to_vec();
+        stream.bytes = bytes[frame_length..].to_vec();
         // After a damaged length the decoder is not at the start of a frame, even if the following bytes are
         // correct.
         stream.tainted = tainted && !stream.bytes.is_empty();
-        receive(ctx, cluster, runtime, clients, (link, number), &bytes[..whole], tainted);
+        receive(ctx, cluster, runtime, clients, (link, number), &bytes[..frame_length], tainted);
         if !cluster.transport.network.is_connected(link, connection) || ctx.ending.has_failed() {
             return; // It was rejected.
         }
@@ -104,7 +104,8 @@ fn trace_undelivered(ctx: &mut Context<'_>, link: Link, number: u32) {
     ctx.trace.note(ctx.now, || TraceEvent::Broken(number, link.0, link.1, "comes to a node that is down".to_owned()));
 }
 
-/// Handles a complete frame. `number` is that of its last part.
+/// Handles a complete frame. `number` identifies its last part in the trace; `tainted` says that the network has
+/// corrupted it.
 fn receive(
     ctx: &mut Context<'_>,
     cluster: &mut Cluster,

@@ -18,7 +18,8 @@ use crate::faults::LoopCrash;
 use crate::network::{Arrival, Link, LinkFaultRates};
 use crate::shop::ShopAlarm;
 
-/// An event at a point in simulated time. Those with a `boot` are void after that run of the process.
+/// An event at a point in simulated time. An event with a `boot` is dropped if that run of the node's process has
+/// ended.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// The bytes that arrive of a frame, with any damage already applied.
@@ -176,7 +177,7 @@ pub(crate) enum Event {
     Books,
     /// The turn of the client that closes periods.
     Periods,
-    /// A loss of disks may be pretended, to try a recovery.
+    /// A disaster drill may begin.
     Disaster,
     /// An operator restores a backup.
     Restore,

@@ -4,8 +4,8 @@
 //! is in doubt, counts only if no replica is missing. So if there are not enough others, the whole group is healed; the
 //! same applies to a group that has not started yet, because its first leader may need every replica. A damaged node
 //! that only now finds its disk unusable is not waited for. A group with neither a voting quorum nor every replica is
-//! unrecoverable. Unless it recovers all the same, the run is not judged, and a hunt fails if it has too many such
-//! runs.
+//! unrecoverable. Unless it recovers all the same, the run has no verdict, and a search over many seeds fails if it has
+//! too many such runs.
 //!
 //! If the voters of a group may be changing, all of them are healed, old and new: no one can say which majorities it
 //! will need.
@@ -100,18 +100,18 @@ fn draw_healthy(
         };
         let can_begin =
             group.members.is_some() || group.is_first || !members.iter().any(|node| cluster.nodes.is_lost(*node));
-        let recovers = group.is_closed || can_begin && group.deciding().all(can_decide);
+        let recovers = group.is_closed || (can_begin && group.deciding().all(can_decide));
         cluster.is_unrecoverable |= !recovers;
-        let mut sure: Vec<NodeId> = members.clone();
-        sure.retain(|node| voters.contains(&(*node, id)) && cluster.admits(id, *node));
+        let mut able_voters: Vec<NodeId> = members.clone();
+        able_voters.retain(|node| voters.contains(&(*node, id)) && cluster.admits(id, *node));
         // Finalizing an upgrade needs every replica, and a repair may need any.
         let is_quorum_only = ctx.swarm.quorum_only
             && !upgrader.is_unfinished(&cluster.memberships)
             && !budget::needs_peers(&cluster.nodes, id)
             && !bit_rot.has_destroyed();
-        if is_quorum_only && group.is_steady() && !group.is_closed && 2 * sure.len() > members.len() {
-            shuffle(&mut ctx.rng, &mut sure);
-            healthy.extend(&sure[..members.len() / 2 + 1]);
+        if is_quorum_only && group.is_steady() && !group.is_closed && 2 * able_voters.len() > members.len() {
+            shuffle(&mut ctx.rng, &mut able_voters);
+            healthy.extend(&able_voters[..members.len() / 2 + 1]);
         } else {
             let exists = |node: &NodeId| cluster.nodes.index_of(*node).is_some() && !cluster.nodes.is_lost(*node);
             healthy.extend(group.involved().into_iter().filter(exists));
@@ -138,17 +138,17 @@ fn find_voters(ctx: &mut Context<'_>, cluster: &mut Cluster, upgrader: &mut Upgr
         }
         let id = host.id;
         let was_up = host.is_up();
-        if !was_up && let Err(refusal) = host.start(ctx.now, ctx.assembly) {
-            runtime::on_start_refused(ctx, cluster, upgrader, node, &refusal);
+        if !was_up && let Err(error) = host.start(ctx.now, ctx.assembly) {
+            runtime::on_start_refused(ctx, cluster, upgrader, node, &error);
             continue;
         }
         let host = &mut cluster.nodes[node];
-        let may = |group: &GroupId| {
+        let may_vote = |group: &GroupId| {
             let mut role_slots = host.role_slots.iter().filter(|role_slot| role_slot.address.group == *group);
             role_slots.all(|role_slot| role_slot.role.may_vote())
         };
         if !host.may_have_lost_votes() {
-            voters.extend(host.disk.hosted().keys().copied().filter(may).map(|group| (id, group)));
+            voters.extend(host.disk.hosted().keys().copied().filter(may_vote).map(|group| (id, group)));
         }
         if !was_up {
             host.stop();

@@ -48,12 +48,12 @@ impl<'a> World<'a> {
     /// times of the swarm count from now on. If it does not recover, it is not judged.
     pub fn from_saved(
         (swarm, past): (&'a Swarm, SavedWorld),
-        assembly: &'a dyn SimulatedRoleFactory,
+        role_factory: &'a dyn SimulatedRoleFactory,
         checkers: Checkers,
         rng: &mut Rng,
         (absent, damaged): (&BTreeSet<NodeId>, Option<NodeId>),
     ) -> World<'a> {
-        let mut world = World::new(swarm, assembly, checkers, rng, 0);
+        let mut world = World::new(swarm, role_factory, checkers, rng, 0);
         world.ctx.now = past.now;
         world.ctx.history = past.history;
         world.watchdog.is_recovery_optional = true;
@@ -71,7 +71,7 @@ impl<'a> World<'a> {
     /// Runs to the end and returns the final state, too.
     pub fn run_and_keep(mut self) -> (RunOutcome, SavedWorld) {
         self.run_events();
-        let rested = recovery::pending_work(&self.ctx, &self.cluster, &self.runtime, &self.clients).is_none();
+        let has_recovered = recovery::pending_work(&self.ctx, &self.cluster, &self.runtime, &self.clients).is_none();
         let mut applied: BTreeMap<GroupId, Vec<Bytes>> = BTreeMap::new();
         for (node, ledger, group) in self.cluster.replicas() {
             let log = node.disk.appended(group, Slot(0), ledger.applied()).to_vec();
@@ -88,6 +88,6 @@ impl<'a> World<'a> {
         let now = self.ctx.now;
         let mut outcome = self.outcome();
         let history = std::mem::take(&mut outcome.history);
-        (outcome, SavedWorld { now, disks, history, applied, has_recovered: rested })
+        (outcome, SavedWorld { now, disks, history, applied, has_recovered })
     }
 }

@@ -70,8 +70,8 @@ struct Traffic {
 pub fn measure(simulation: &Simulation<'_>, groups: u16, seed: u64) -> Result<Scale, String> {
     let mut rng = Rng::new(seed);
     let swarm = swarm(groups, &mut rng);
-    let assembly = (simulation.assembly)(&swarm);
-    let mut world = World::new(&swarm, assembly.as_ref(), Checkers::none(), &mut rng, 0).with_event_limit(0);
+    let role_factory = (simulation.assembly)(&swarm);
+    let mut world = World::new(&swarm, role_factory.as_ref(), Checkers::none(), &mut rng, 0).with_event_limit(0);
     world.run_events();
     run(&mut world, WARM_UP, false);
     let Traffic { spread: idle, mut peers } = run(&mut world, WINDOW * SECOND, false);

@@ -310,8 +310,8 @@ fn a_crash_loop_ends_with_its_last_fall() {
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
     world.runtime.start(&mut world.ctx, &mut world.cluster, 0);
     until(&mut world, 2_500);
-    let fall = LoopCrash { up: 1_500, crash: Crash::Kill, down: 1_000 };
-    world.cluster.crash_again(&mut world.ctx, 0, vec![fall, fall]);
+    let loop_crash = LoopCrash { up: 1_500, crash: Crash::Kill, down: 1_000 };
+    world.cluster.crash_again(&mut world.ctx, 0, vec![loop_crash, loop_crash]);
     until(&mut world, 8_500);
     assert_eq!(*fakes.diary.borrow(), ["1", "1001", "2001", "1", "1001", "1", "1001", "2001"]);
 }

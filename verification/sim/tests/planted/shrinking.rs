@@ -165,10 +165,10 @@ fn a_shrunk_failure_has_at_most_a_tenth_of_the_events() {
         ("rejection-hidden", Mutant::RejectionHidden),
     ] {
         let _planting = PlantedBugGuard::new(None);
-        let assembly = |swarm: &Swarm| -> Box<dyn SimulatedRoleFactory> {
+        let role_factory = |swarm: &Swarm| -> Box<dyn SimulatedRoleFactory> {
             Box::new(Mutants { real: RealRoles::new(swarm.shape.clone()), mutant })
         };
-        let simulation = Simulation { assembly: &assembly, ..REAL };
+        let simulation = Simulation { assembly: &role_factory, ..REAL };
         results.push((name, find_and_shrink(name, &simulation, mutant == Mutant::DecisionKept)));
     }
     let small = results.iter().filter(|(_, (events, before))| events * 10 <= *before).count();

@@ -60,7 +60,9 @@ fn a_move_that_waits_for_a_level_is_cancelled_and_the_run_passes() {
         let plan = Plan { seed, with: with.parse().expect("valid overrides") };
         let outcome = REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
         assert!(!outcome.ending.has_failed(), "{plan}: {}", outcome.ending);
-        if outcome.ending.has_passed() && outcome.coverage.count(CoverageKind::Growth, "move blocked by a level") > 0 {
+        if outcome.ending.has_passed()
+            && outcome.coverage.count(CoverageKind::Growth, "move blocked by a format version") > 0
+        {
             return;
         }
     }

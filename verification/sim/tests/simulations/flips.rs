@@ -122,14 +122,14 @@ pub(super) fn swarm(groups: u16, operations: u64) -> Swarm {
     swarm
 }
 
-fn go(swarm: &Swarm, past: SavedWorld, absent: &[NodeId], damaged: Option<NodeId>, seed: u64) -> (String, SavedWorld) {
-    let kept = Rc::new(past.applied.clone());
+fn go(swarm: &Swarm, saved: SavedWorld, absent: &[NodeId], damaged: Option<NodeId>, seed: u64) -> (String, SavedWorld) {
+    let kept = Rc::new(saved.applied.clone());
     let roles = RealRoles::new(swarm.shape.clone());
     let absent: BTreeSet<NodeId> = absent.iter().copied().collect();
-    let world = World::from_saved((swarm, past), &roles, checkers(&kept), &mut Rng::new(seed), (&absent, damaged));
-    let (outcome, past) = world.run_and_keep();
-    assert!(!past.has_recovered || !matches!(outcome.ending, RunVerdict::NotJudged(_)), "{}", outcome.ending);
-    (outcome.ending.violation().map_or(String::new(), |found| format!("{}: {}", found.checker, found.text)), past)
+    let world = World::from_saved((swarm, saved), &roles, checkers(&kept), &mut Rng::new(seed), (&absent, damaged));
+    let (outcome, saved) = world.run_and_keep();
+    assert!(!saved.has_recovered || !matches!(outcome.ending, RunVerdict::NotJudged(_)), "{}", outcome.ending);
+    (outcome.ending.violation().map_or(String::new(), |found| format!("{}: {}", found.checker, found.text)), saved)
 }
 
 /// The worlds in which bytes are changed: one completely recovered, and one in which `LAGGING` has missed the end.
@@ -155,8 +155,8 @@ fn prepare(groups: u16) -> (SavedWorld, SavedWorld) {
 }
 
 /// Positions on the disk of a node: every field of the headers, records and promise slots, and bytes in between.
-fn places(past: &SavedWorld) -> Vec<(File, usize)> {
-    let device = past.disks[&VICTIM].device();
+fn places(saved: &SavedWorld) -> Vec<(File, usize)> {
+    let device = saved.disks[&VICTIM].device();
     let mut places = Vec::new();
     for (file, size) in device.files() {
         let offsets = match file {
@@ -194,12 +194,12 @@ fn segment_offsets(bytes: &[u8]) -> Vec<usize> {
     offsets
 }
 
-fn flip(past: &SavedWorld, (file, at): (File, usize), mask: u8) -> SavedWorld {
-    let mut past = past.copy();
-    let device = past.disks.get_mut(&VICTIM).unwrap().device_mut();
+fn flip(saved: &SavedWorld, (file, at): (File, usize), mask: u8) -> SavedWorld {
+    let mut saved = saved.copy();
+    let device = saved.disks.get_mut(&VICTIM).unwrap().device_mut();
     let byte = device.bytes(file)[at] ^ mask;
     device.damage(file, at, &[byte]);
-    past
+    saved
 }
 
 fn flip_everywhere(groups: u16) {
@@ -207,12 +207,12 @@ fn flip_everywhere(groups: u16) {
     let short = swarm(groups, 4);
     let mut tried = 0;
     let mut rested = [0, 0];
-    for (variant, (past, absent)) in [(&level, &[][..]), (&behind, &[ABSENT][..])].into_iter().enumerate() {
-        let all = places(past);
+    for (variant, (saved, absent)) in [(&level, &[][..]), (&behind, &[ABSENT][..])].into_iter().enumerate() {
+        let all = places(saved);
         let count = all.len().min(TRIES);
         for (number, place) in (0..count).map(|number| (number, all[number * all.len() / count])) {
             let mask = 1 << (number % 8);
-            let (found, after) = go(&short, flip(past, place, mask), absent, Some(VICTIM), 1000 + number as u64);
+            let (found, after) = go(&short, flip(saved, place, mask), absent, Some(VICTIM), 1000 + number as u64);
             assert_eq!(found, "", "{groups} groups, variant {variant}, {place:?} ^ {mask}");
             tried += 1;
             rested[variant] += u64::from(after.has_recovered);

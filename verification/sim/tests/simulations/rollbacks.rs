@@ -18,8 +18,8 @@ const HEALTHY: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const SET_BACK: [NodeId; 3] = [NodeId(4), NodeId(5), NodeId(6)];
 const SEEDS: u64 = if cfg!(debug_assertions) { 4 } else { 24 };
 
-/// Continues from `past`, and demands that no entry of `truth` is replaced.
-fn run(past: SavedWorld, truth: &SavedWorld, absent: &[NodeId], operations: u64, seed: u64) -> SavedWorld {
+/// Continues from `saved`, and demands that no entry of `truth` is replaced.
+fn run(saved: SavedWorld, truth: &SavedWorld, absent: &[NodeId], operations: u64, seed: u64) -> SavedWorld {
     let mut swarm = swarm(2, operations);
     swarm.shape.groups = vec![(GroupId(1), HEALTHY.to_vec()), (GroupId(2), SET_BACK.to_vec())];
     swarm.shape.has_placement = false;
@@ -28,25 +28,26 @@ fn run(past: SavedWorld, truth: &SavedWorld, absent: &[NodeId], operations: u64,
     let roles = RealRoles::new(swarm.shape.clone());
     let absent = absent.iter().copied().collect();
     // The clients draw their ids, so no two runs of one history may have the same seed.
-    let mut rng = Rng::new((past.now << 8) + seed);
-    let (outcome, past) = World::from_saved((&swarm, past), &roles, checkers, &mut rng, (&absent, None)).run_and_keep();
+    let mut rng = Rng::new((saved.now << 8) + seed);
+    let (outcome, saved) =
+        World::from_saved((&swarm, saved), &roles, checkers, &mut rng, (&absent, None)).run_and_keep();
     assert!(!outcome.ending.has_failed(), "seed {seed}: {}", outcome.ending);
-    past
+    saved
 }
 
-fn with_disks(mut past: SavedWorld, nodes: &[NodeId], from: &SavedWorld) -> SavedWorld {
-    past.disks.extend(nodes.iter().map(|node| (*node, from.disks[node].copy())));
-    past
+fn with_disks(mut saved: SavedWorld, nodes: &[NodeId], from: &SavedWorld) -> SavedWorld {
+    saved.disks.extend(nodes.iter().map(|node| (*node, from.disks[node].copy())));
+    saved
 }
 
 /// The nodes that have a stop on their disks.
-fn stopped(past: &SavedWorld) -> BTreeSet<NodeId> {
+fn stopped(saved: &SavedWorld) -> BTreeSet<NodeId> {
     let is_stopped = |node: &&NodeId| {
         let mut replicas =
-            [GroupId(1), GroupId(2)].into_iter().filter_map(|group| past.disks[*node].acknowledged(group));
+            [GroupId(1), GroupId(2)].into_iter().filter_map(|group| saved.disks[*node].acknowledged(group));
         replicas.any(|replica| !replica.claims.stopped_by().is_empty())
     };
-    past.disks.keys().filter(is_stopped).copied().collect()
+    saved.disks.keys().filter(is_stopped).copied().collect()
 }
 
 #[test]
@@ -57,13 +58,13 @@ fn a_group_that_went_back_stops_until_newer_disks_return() {
         let mut nodes = SET_BACK;
         nodes.rotate_left(seed as usize % 3);
         let (copies, down) = nodes.split_at(2 + seed as usize % 2);
-        let mut past = with_disks(newest.copy(), copies, &old);
+        let mut saved = with_disks(newest.copy(), copies, &old);
         for absent in [down.to_vec(), [down, &HEALTHY].concat()] {
-            past = run(past, &newest, &absent, 80, seed);
-            assert_eq!(stopped(&past), copies.iter().copied().collect(), "seed {seed}");
+            saved = run(saved, &newest, &absent, 80, seed);
+            assert_eq!(stopped(&saved), copies.iter().copied().collect(), "seed {seed}");
         }
         let returned = if seed % 4 < 2 { &nodes[2..] } else { &nodes[..] };
-        let past = run(with_disks(past, returned, &newest), &newest, &[], 10, seed);
-        assert!(past.has_recovered && stopped(&past).is_empty(), "seed {seed}");
+        let saved = run(with_disks(saved, returned, &newest), &newest, &[], 10, seed);
+        assert!(saved.has_recovered && stopped(&saved).is_empty(), "seed {seed}");
     }
 }

@@ -66,7 +66,7 @@ class Books:
         All of it takes effect, or nothing. It may have:
         - `create`: accounts to create first.
         - `update`: freezes, overdraft limits and metadata of accounts, each an `Update`; needs a manager. The payment
-          needs no transfers. If it has some, they are judged by the terms from before it.
+          needs no transfers. If it has some, they are subject to the earlier controls.
         - `hold`: reserves the transfers, for `capture` or `release`.
         - `conditions`: `Bound`, `HasCommitted`, `drachma.Is` and `drachma.IsNot`.
         - `writes`: `drachma.Put`, `Delete`, `Append` and `Add`.

@@ -183,10 +183,10 @@ impl FakeCluster {
     /// From now on, the map of the nodes has a shard in another group.
     pub(crate) fn move_shard(&self, shard: u16, group: u16) {
         let map = &mut self.map.lock().unwrap().map;
-        let term = ShardGeneration(map.generations[usize::from(shard)].0 + 1);
+        let generation = ShardGeneration(map.generations[usize::from(shard)].0 + 1);
         map.learn([Ownership {
             shard: ShardId(shard),
-            generation: term,
+            generation,
             owner: GroupId(group),
             moved_accounts: Default::default(),
         }]);
@@ -196,8 +196,8 @@ impl FakeCluster {
     pub(crate) fn move_accounts(&self, accounts: &[u128], from: u16, host: u16) {
         let count = accounts.len() as u32;
         self.cross(from, 0, u64::MAX);
-        let term = self.cross(host, count, 1);
-        let location = |id: &u128| Location { account: AccountId(*id), shard: ShardId(host), generation: term };
+        let generation = self.cross(host, count, 1);
+        let location = |id: &u128| Location { account: AccountId(*id), shard: ShardId(host), generation };
         self.map.lock().unwrap().located.extend(accounts.iter().map(location));
     }
 
@@ -205,9 +205,9 @@ impl FakeCluster {
     pub(crate) fn cross(&self, shard: u16, count: u32, crossings: u64) -> ShardGeneration {
         let map = &mut self.map.lock().unwrap().map;
         let old = map.ownership(ShardId(shard)).unwrap();
-        let term = ShardGeneration(old.generation.0 + 1);
-        map.learn([Ownership { generation: term, moved_accounts: MovedAccountTally { count, crossings }, ..old }]);
-        term
+        let generation = ShardGeneration(old.generation.0 + 1);
+        map.learn([Ownership { generation, moved_accounts: MovedAccountTally { count, crossings }, ..old }]);
+        generation
     }
 
     fn serve(&mut self, node: u16, listener: TcpListener, handler: Arc<Handler>) {
@@ -286,7 +286,7 @@ impl FakeCluster {
 fn unwatched(
     handler: impl Fn(ReceivedRequest) -> Reply + Send + Sync,
 ) -> impl Fn(ReceivedRequest) -> Reply + Send + Sync {
-    move |question| if matches!(question.request.call, Call::Leader(_)) { Reply::Silence } else { handler(question) }
+    move |received| if matches!(received.request.call, Call::Leader(_)) { Reply::Silence } else { handler(received) }
 }
 
 pub(crate) fn group(number: u16, nodes: &[u16]) -> GroupNodes {

@@ -114,7 +114,8 @@ impl RestoreDone {
 /// The moves of which a group is the source.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct MovesPage {
-    /// Those in progress, and for each other shard the last one that has ended under this leader. Sorted by shard.
+    /// The shard moves in progress, and for each other shard the last move that has ended under this leader. Sorted by
+    /// shard.
     pub moves: Vec<MoveStatus>,
     /// The moves of accounts that are in progress. [`AccountOrderCall`] also knows those that have ended.
     #[serde(default)]

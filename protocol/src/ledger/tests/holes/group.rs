@@ -155,14 +155,14 @@ fn config(node: usize) -> ReplicaConfig {
 }
 
 impl Group {
-    /// Replicas that have applied nothing, and can be given the entries of this world.
-    pub(super) fn new(world: &LedgerFixture) -> Group {
+    /// Replicas that have applied nothing, and can be given the entries of this fixture.
+    pub(super) fn new(fixture: &LedgerFixture) -> Group {
         let node = |node| {
             let replica = Replica::new(config(node), RecoveredLog::default());
             Node { replica, disk: Disk::default(), is_cut_off: false, holds: &[], held: Vec::new() }
         };
         let nodes = (0..3).map(node).collect();
-        let log = world.log.iter().cloned().map(Bytes::from).collect();
+        let log = fixture.log.iter().cloned().map(Bytes::from).collect();
         Group { nodes, log, now: Time(1), inputs: VecDeque::new(), answers: Vec::new(), sent: Vec::new() }
     }
 
@@ -293,7 +293,7 @@ impl Group {
         self.flip_in(HistoryLog::Posted, node, is_wanted, page)
     }
 
-    /// The same in any log.
+    /// Like `flip`, in any log of the history.
     pub(super) fn flip_in(
         &mut self,
         log: HistoryLog,
@@ -312,12 +312,12 @@ impl Group {
         holes.iter().map(|hole| format!("{hole}{}", if hole.is_lost { "!" } else { "" })).collect()
     }
 
-    /// Asserts that the replicas have the state of this world and no holes, also after a restart.
-    pub(super) fn assert_healed(&mut self, world: &LedgerFixture) {
+    /// Asserts that the replicas have the state of this fixture and no holes, also after a restart.
+    pub(super) fn assert_healed(&mut self, fixture: &LedgerFixture) {
         for node in 0..3 {
             for is_restarted in [false, true] {
                 assert_eq!(self.holes(node), [""; 0], "node {node}, restarted: {is_restarted}");
-                assert_eq!(self.ledger(node).view().totals(), world.ledger.view().totals(), "node {node}");
+                assert_eq!(self.ledger(node).view().totals(), fixture.ledger.view().totals(), "node {node}");
                 assert!(self.ledger(node).files().verify_sums(), "node {node}, restarted: {is_restarted}");
                 self.restart(node);
             }

@@ -39,20 +39,20 @@ fn payment(position: u128) -> Transfer {
 /// A group of three members that has paid, and retried.
 fn world() -> LedgerFixture {
     let ledger = Ledger::with_parts(7, &genesis(G1, LedgerLimits::default()), PARTS);
-    let mut world = LedgerFixture { ledger, time: 1, log: Vec::new() };
+    let mut fixture = LedgerFixture { ledger, time: 1, log: Vec::new() };
     let member = |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(n.into()) };
     let ballot = Ballot { round: 1, replica: ReplicaId(1) };
     let members = Some((1..=3).map(member).collect());
-    world.entry(EntryContent::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
+    fixture.entry(EntryContent::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
     let all = transfers(&(0..ROWS).map(payment).collect::<Vec<_>>());
-    world.run_one(all.clone());
-    world.run_one(all);
-    world
+    fixture.run_one(all.clone());
+    fixture.run_one(all);
+    fixture
 }
 
 /// Replicas that have paid, and taken a snapshot.
-fn paid(world: &LedgerFixture) -> Group {
-    let mut group = Group::new(world);
+fn paid(fixture: &LedgerFixture) -> Group {
+    let mut group = Group::new(fixture);
     group.choose(0..3, PAID);
     for node in 0..3 {
         group.deliver(node, Input::SnapshotDue);
@@ -93,8 +93,8 @@ fn report(ledger: &Ledger) -> Call {
 
 #[test]
 fn three_replicas_wait_for_each_others_pages_and_pay_nothing_twice() {
-    let world = world();
-    let mut group = paid(&world);
+    let fixture = world();
+    let mut group = paid(&fixture);
     for (node, page) in [0, 1, 0].into_iter().enumerate() {
         group.flip(node, rows(3 + node / 2), page);
         group.nodes[node].is_cut_off = true;
@@ -112,13 +112,13 @@ fn three_replicas_wait_for_each_others_pages_and_pay_nothing_twice() {
     assert_eq!((counts.found, counts.repaired, counts.relapses), (1, 1, 0));
     let copied: usize = group.sent.iter().map(|(_, bytes)| bytes).sum();
     assert!(copied < 3 * 64 * 60, "one page for each, not {copied} bytes");
-    group.assert_healed(&world);
+    group.assert_healed(&fixture);
 }
 
 #[test]
 fn every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair() {
-    let world = world();
-    let mut group = paid(&world);
+    let fixture = world();
+    let mut group = paid(&fixture);
     let page = PageCall { from: 0, limit: 100 };
     let txn = TxnId::from(&payment(5));
     let calls = [
@@ -181,15 +181,15 @@ fn listed(group: &mut Group, node: usize) -> Result<Vec<TxnId>, RefusalReason> {
 
 #[test]
 fn a_list_of_transactions_never_skips_a_hole() {
-    let mut world = world();
+    let mut fixture = world();
     let payment = |number| {
         let name = format!("n{number}@~1").parse().unwrap();
         keys::command(&names::named(&name, &[], &[keys::pay(1, 2, 1)]))
     };
-    world.run((0..300).map(payment).collect::<Vec<_>>());
+    fixture.run((0..300).map(payment).collect::<Vec<_>>());
     for log in [HistoryLog::Records, HistoryLog::Ids] {
-        let mut group = Group::new(&world);
-        group.choose(0..3, world.log.len());
+        let mut group = Group::new(&fixture);
+        group.choose(0..3, fixture.log.len());
         for node in 0..3 {
             group.deliver(node, Input::SnapshotDue);
         }
@@ -206,20 +206,20 @@ fn a_list_of_transactions_never_skips_a_hole() {
 
 #[test]
 fn an_operation_never_meets_a_hole_whenever_the_disk_fails() {
-    let mut world = LedgerFixture::bootstrap(FORMAT, Ledger::with_parts(7, &genesis(G1, LedgerLimits::default()), 1));
-    world.run_one(transfers(&(0..200).map(payment).collect::<Vec<_>>()));
+    let mut fixture = LedgerFixture::bootstrap(FORMAT, Ledger::with_parts(7, &genesis(G1, LedgerLimits::default()), 1));
+    fixture.run_one(transfers(&(0..200).map(payment).collect::<Vec<_>>()));
     // It waits for the decision, and then checks the id of its operation again, which is by then in a file.
     let in_doubt = move_money(5_000, 3, 11, 10);
     let late = move_money(5_001, 3, 4, 1);
-    world.begin(in_doubt, 1, 1);
-    world.transact(&of(5_002, &[Operation::Transfer(late)]));
+    fixture.begin(in_doubt, 1, 1);
+    fixture.transact(&of(5_002, &[Operation::Transfer(late)]));
     let mut batch = vec![Transfer { amount: 0, ..late }];
     batch.extend((0..140).flat_map(|at| [payment(200 + at), payment(at * 37 % 200)]));
     let commands = vec![transfers(&batch), decide(in_doubt, 1, Verdict::Abort)];
-    let before = world.ledger.clone();
-    let expected = world.run(commands);
+    let before = fixture.ledger.clone();
+    let expected = fixture.run(commands);
     let mut waits = 0;
-    let entry = world.log.last().unwrap();
+    let entry = fixture.log.last().unwrap();
     for last_good in (0..).step_by(7) {
         let mut ledger = before.clone();
         let mut disk = Disk::default();
@@ -246,32 +246,32 @@ fn an_operation_never_meets_a_hole_whenever_the_disk_fails() {
 
 /// The same group after its shard has left.
 fn moved() -> LedgerFixture {
-    let mut world = world();
-    move_quickly(S0, &mut world, &mut LedgerFixture::new(G2));
-    world
+    let mut fixture = world();
+    move_quickly(S0, &mut fixture, &mut LedgerFixture::new(G2));
+    fixture
 }
 
 #[test]
 fn a_replica_that_needs_collected_rows_installs_a_snapshot_and_repairs_then() {
-    let world = moved();
-    let mut group = paid(&world);
-    group.choose(1..3, world.log.len());
+    let fixture = moved();
+    let mut group = paid(&fixture);
+    group.choose(1..3, fixture.log.len());
     group.run(5_000);
     assert!(group.ledger(1).view().posted_page(&PageCall { from: 0, limit: 100 }).rows.is_empty());
     group.flip(0, rows(2), 1);
-    group.choose(0..1, world.log.len());
+    group.choose(0..1, fixture.log.len());
     assert_eq!((group.ledger(0).applied(), group.holes(0).len()), (Slot(PAID as u64), 1), "the gaps are not used");
     group.run(5_000);
     assert!(group.sent.iter().any(|(kind, _)| *kind == "FetchSnapshot"));
-    group.assert_healed(&world);
+    group.assert_healed(&fixture);
 }
 
 #[test]
 fn a_repair_leaves_the_file_of_the_last_snapshot_as_it_is() {
-    let world = moved();
-    let mut group = paid(&world);
+    let fixture = moved();
+    let mut group = paid(&fixture);
     group.nodes[0].holds = &["sweep"];
-    group.choose(0..3, world.log.len());
+    group.choose(0..3, fixture.log.len());
     let old = group.nodes[0].disk.snapshot.clone();
     assert_eq!(old.0, Slot(PAID as u64));
     group.run(5_000);
@@ -284,13 +284,13 @@ fn a_repair_leaves_the_file_of_the_last_snapshot_as_it_is() {
     group.restart(0);
     assert_eq!(group.holes(0), ["rows of postings 320 to 383"]);
     group.run(5_000);
-    group.assert_healed(&world);
+    group.assert_healed(&fixture);
 }
 
 #[test]
 fn rows_without_their_attribute_file_stay_in_the_stream_until_it_is_rebuilt() {
-    let world = world();
-    let mut group = paid(&world);
+    let fixture = world();
+    let mut group = paid(&fixture);
     let number = group.file(0, |part| part == FileContent::Attributes(0)).number;
     let call = stream(group.ledger(0));
     group.nodes[0].disk.files.remove(&number);
@@ -304,14 +304,14 @@ fn rows_without_their_attribute_file_stay_in_the_stream_until_it_is_rebuilt() {
     group.restart(1);
     assert_eq!(group.ask(0, read(Operation::List(ALL))), group.ask(1, read(Operation::List(ALL))));
     group.choose(0..3, RETRIED);
-    group.assert_healed(&world);
+    group.assert_healed(&fixture);
 }
 
 #[test]
 fn runs_are_rebuilt_from_all_rows_or_not_yet() {
-    let world = world();
+    let fixture = world();
     for is_missing in [false, true] {
-        let mut group = paid(&world);
+        let mut group = paid(&fixture);
         group.nodes[0].is_cut_off = true;
         group.flip(0, rows(6), 0);
         let run = group.flip(0, is_run, 0);
@@ -324,7 +324,7 @@ fn runs_are_rebuilt_from_all_rows_or_not_yet() {
         assert_eq!(group.ledger(0).files().awaited(), Some(run));
         group.nodes[0].is_cut_off = false;
         group.run(1_000);
-        group.assert_healed(&world);
+        group.assert_healed(&fixture);
     }
 }
 
@@ -343,10 +343,10 @@ fn a_collector_rebuilds_runs_on_its_callers_device_and_reports_a_full_one() {
             Err(())
         }
     }
-    let mut world = world();
+    let mut fixture = world();
     let mut disk = Disk::default();
-    let mut ledger = world.ledger.clone();
-    world.run_one(transfers(&(0..ROWS).map(payment).collect::<Vec<_>>()));
+    let mut ledger = fixture.ledger.clone();
+    fixture.run_one(transfers(&(0..ROWS).map(payment).collect::<Vec<_>>()));
     while let Some(task) = ledger.next_task() {
         task.execute(&mut disk).unwrap();
         ledger.collect_finished();
@@ -361,26 +361,26 @@ fn a_collector_rebuilds_runs_on_its_callers_device_and_reports_a_full_one() {
             .collect::<Vec<_>>()
     };
     let old = runs(&ledger);
-    let retry = world.log.last().unwrap();
+    let retry = fixture.log.last().unwrap();
     disk.files[&old[0]].overwrite(&[]);
     assert_eq!(Collector::new(ledger.clone(), Slot(0), None).apply(retry.clone().into(), &mut Full), Err(()));
     let mut collector = Collector::new(ledger, Slot(0), None);
     collector.apply(retry.clone().into(), &mut disk).unwrap();
-    assert_eq!(collector.ledger().view().totals(), world.ledger.view().totals());
+    assert_eq!(collector.ledger().view().totals(), fixture.ledger.view().totals());
     let new = runs(collector.ledger());
     assert!(!new.is_empty() && new.iter().all(|number| !old.contains(number) && disk.files.contains_key(number)));
 }
 
 #[test]
 fn a_merge_that_meets_a_hole_ends_and_a_readable_run_is_only_copied() {
-    let world = world();
-    let mut group = paid(&world);
+    let fixture = world();
+    let mut group = paid(&fixture);
     let file = group.file(0, is_run).number;
     let before = group.nodes[0].disk.files.len();
     group.deliver(0, Input::HistoryDamaged { file });
     assert_eq!((group.holes(0).len(), group.nodes[0].disk.files.len()), (0, before + 1));
 
-    let mut ledger = world.ledger.clone();
+    let mut ledger = fixture.ledger.clone();
     let mut disk = Disk::default();
     while let Some(task) = ledger.next_task() {
         if task.priority() == TaskPriority::Background && disk.files.len() == 24 {
@@ -395,11 +395,11 @@ fn a_merge_that_meets_a_hole_ends_and_a_readable_run_is_only_copied() {
 
 #[test]
 fn lost_rows_are_named_and_stop_only_what_needs_them() {
-    let mut world = world();
-    world.log.truncate(PAID);
-    world.run_one(transfers(&[move_money(5_000, 3, 4, 1)]));
-    world.run_one(transfers(&[payment(130)]));
-    let mut group = paid(&world);
+    let mut fixture = world();
+    fixture.log.truncate(PAID);
+    fixture.run_one(transfers(&[move_money(5_000, 3, 4, 1)]));
+    fixture.run_one(transfers(&[payment(130)]));
+    let mut group = paid(&fixture);
     let files = [0, 1, 2].map(|node| group.flip(node, rows(1), 0));
     group.flip(0, rows(1), 1);
     group.deliver(0, Input::HistoryDamaged { file: files[0] });
@@ -422,8 +422,8 @@ fn lost_rows_are_named_and_stop_only_what_needs_them() {
 
 #[test]
 fn a_snapshot_that_contains_rows_of_a_hole_is_taken_after_the_repair() {
-    let world = world();
-    let mut group = Group::new(&world);
+    let fixture = world();
+    let mut group = Group::new(&fixture);
     group.nodes[0].is_cut_off = true;
     group.nodes[0].holds = &["ids"];
     group.choose(0..3, PAID);
@@ -438,13 +438,13 @@ fn a_snapshot_that_contains_rows_of_a_hole_is_taken_after_the_repair() {
     assert_eq!(group.nodes[0].disk.snapshot.0, Slot(PAID as u64));
     group.release(0);
     group.choose(0..3, RETRIED);
-    group.assert_healed(&world);
+    group.assert_healed(&fixture);
 }
 
 #[test]
 fn a_new_replica_gets_a_snapshot_although_both_others_have_holes() {
-    let world = world();
-    let mut group = Group::new(&world);
+    let fixture = world();
+    let mut group = Group::new(&fixture);
     group.choose(1..3, RETRIED);
     for node in 1..3 {
         group.deliver(node, Input::SnapshotDue);
@@ -454,46 +454,46 @@ fn a_new_replica_gets_a_snapshot_although_both_others_have_holes() {
     let hint = ChosenEntries { start: Slot(0), entries: Vec::new(), chosen: Slot(RETRIED as u64) };
     group.receive(0, 1, PaxosMessage::ChosenEntries(hint));
     group.run(5_000);
-    assert_eq!(group.ledger(0).view().totals(), world.ledger.view().totals());
+    assert_eq!(group.ledger(0).view().totals(), fixture.ledger.view().totals());
     assert!(group.ledger(0).files().verify_sums() && group.nodes[1].replica.damage().repaired == 1);
 }
 
 #[test]
 fn garbage_collection_waits_for_the_repair_of_a_batch() {
-    let world = moved();
-    let mut group = paid(&world);
+    let fixture = moved();
+    let mut group = paid(&fixture);
     group.choose(0..3, RETRIED);
     group.flip(0, rows(2), 0);
     group.nodes[0].is_cut_off = true;
-    group.choose(0..1, world.log.len());
+    group.choose(0..1, fixture.log.len());
     group.run(3_000);
     assert!(group.ledger(0).needs_gc() && group.holes(0) == ["rows of postings 256 to 319"]);
     group.nodes[0].is_cut_off = false;
-    group.choose(1..3, world.log.len());
+    group.choose(1..3, fixture.log.len());
     group.run(10_000);
     assert!(!group.ledger(0).needs_gc());
-    group.assert_healed(&world);
+    group.assert_healed(&fixture);
 }
 
 #[test]
 fn a_move_reads_a_slice_with_a_hole_again_and_sends_every_row() {
-    let mut world = world();
+    let mut fixture = world();
     let mut disk = Disk::default();
-    while let Some(task) = world.ledger.next_task() {
+    while let Some(task) = fixture.ledger.next_task() {
         task.execute(&mut disk).unwrap();
-        world.ledger.collect_finished();
+        fixture.ledger.collect_finished();
     }
     let action = MoveAction::Start(Destination::new(G2));
-    world.run_one(Command::Move(MoveCommand::Order((
+    fixture.run_one(Command::Move(MoveCommand::Order((
         1,
         MoveOrder { shard: S0, generation: ShardGeneration(1), action },
     ))));
-    let mut alone = MoveDriver::offered(S0, &world, Default::default());
-    let expected: Vec<u8> = alone.pieces(&mut world).iter().flat_map(|piece| piece.rows.to_vec()).collect();
-    let number = world.ledger.files().layout()[3].1.number;
+    let mut alone = MoveDriver::offered(S0, &fixture, Default::default());
+    let expected: Vec<u8> = alone.pieces(&mut fixture).iter().flat_map(|piece| piece.rows.to_vec()).collect();
+    let number = fixture.ledger.files().layout()[3].1.number;
     let good = std::mem::take(&mut *disk.files[&number].1.lock().unwrap());
     let mut export = MoveExport::new(PieceRequest { stream: alone.offer.stream, history: Default::default() }, 1);
-    let ledger = &mut world.ledger;
+    let ledger = &mut fixture.ledger;
     let mut pass = SharedScan::default();
     let mut sent = Vec::new();
     ledger.begin_round(&mut export);
@@ -519,8 +519,8 @@ fn a_move_reads_a_slice_with_a_hole_again_and_sends_every_row() {
 
 #[test]
 fn requests_and_responses_that_make_no_sense_change_nothing() {
-    let world = world();
-    let mut group = paid(&world);
+    let fixture = world();
+    let mut group = paid(&fixture);
     for (log, first) in [(9, 0), (0, 3), (0, u64::MAX), (0, u64::MAX - 63), (4, 0), (0, 1_024)] {
         let fetch = FetchRows { log, first, mark: None, snapshot: Some(Slot(u64::MAX)) };
         group.receive(0, 1, PaxosMessage::FetchRows(fetch));

@@ -3,9 +3,9 @@
 use super::*;
 
 /// Makes a group drop all changes of keys, now and later.
-fn drop_changes(world: &mut LedgerFixture) {
-    world.lead_with(2, Capacity { key_change_bytes: 1, ..Capacity::default() });
-    world.run([]);
+fn drop_changes(fixture: &mut LedgerFixture) {
+    fixture.lead_with(2, Capacity { key_change_bytes: 1, ..Capacity::default() });
+    fixture.run([]);
 }
 
 #[test]

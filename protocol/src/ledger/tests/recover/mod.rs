@@ -36,12 +36,12 @@ type Disk = (Salvage, Vec<SalvageBlock>);
 
 /// The first `count` of a group's three replicas. Each has `length` entries, of which it knows `chosen` to be chosen.
 fn disks(
-    world: &LedgerFixture,
+    fixture: &LedgerFixture,
     count: u16,
     (chosen, length): (usize, usize),
     stop: Option<recover::ApplyStep>,
 ) -> Vec<Disk> {
-    let group = world.ledger.shards.group();
+    let group = fixture.ledger.shards.group();
     let incarnation = |number| Incarnation::new(u128::from(number) << 8, false);
     let member = |number: u16| Member {
         replica: ReplicaId(number.into()),
@@ -52,13 +52,13 @@ fn disks(
     let genesis = genesis(group, LedgerLimits::default());
     let start =
         LeaderStart { ballot: accepted, members: Some((1..=3).map(member).collect()), capacity: Capacity::default() };
-    let format = world.ledger.format_version();
+    let format = fixture.ledger.format_version();
     let first = to_vec(&Entry { format, time: LogTime(0), date: Date(0), content: EntryContent::LeaderStart(start) });
     let chosen = Slot(chosen as u64);
     let mut blocks = Vec::new();
     let mut collector = Collector::new(Ledger::new(3, &genesis), chosen, stop);
     let mut device = MemoryDevice::default();
-    for entry in [&first].into_iter().chain(&world.log[1..length]) {
+    for entry in [&first].into_iter().chain(&fixture.log[1..length]) {
         if collector.next_slot().is_some() {
             collector.apply(entry.clone().into(), &mut device).unwrap();
         }
@@ -83,18 +83,18 @@ fn disks(
 }
 
 /// A majority, which does not know yet that any entry but the first is chosen.
-fn healthy(world: &LedgerFixture) -> Vec<Disk> {
-    disks(world, 2, (1, world.log.len()), None)
+fn healthy(fixture: &LedgerFixture) -> Vec<Disk> {
+    disks(fixture, 2, (1, fixture.log.len()), None)
 }
 
 /// A majority that knows all its entries to be chosen.
-fn majority(world: &LedgerFixture) -> Vec<Disk> {
-    disks(world, 2, (world.log.len(), world.log.len()), None)
+fn majority(fixture: &LedgerFixture) -> Vec<Disk> {
+    disks(fixture, 2, (fixture.log.len(), fixture.log.len()), None)
 }
 
 /// One replica, which has only the first entries.
-fn survivor(world: &LedgerFixture, length: usize) -> Vec<Disk> {
-    disks(world, 1, (length, length), None)
+fn survivor(fixture: &LedgerFixture, length: usize) -> Vec<Disk> {
+    disks(fixture, 1, (length, length), None)
 }
 
 struct Recovered {
@@ -135,8 +135,8 @@ fn backup_with_gap(mut rows: Vec<Change>, until: u64, gap: Option<KeyParts>) -> 
 }
 
 /// The rows of a group, with the changes of keys that it still has.
-fn rows_of(world: &LedgerFixture) -> Vec<Change> {
-    let timeline = world.ledger.timeline();
+fn rows_of(fixture: &LedgerFixture) -> Vec<Change> {
+    let timeline = fixture.ledger.timeline();
     let queues = (0..3).filter_map(|shard| timeline.key_queues(ShardId(shard))).flatten();
     queues.flat_map(|queue| queue.changes(0)).chain(timeline.changes(Default::default())).collect()
 }

@@ -87,8 +87,8 @@ fn a_healthy_group_loses_only_what_depends_on_the_loss_and_keeps_its_rejections(
     let rejected = Outcome::Rejected;
     let expected = [(3, Outcome::Committed), (4, rejected(Reason::ExceedsCredits)), (5, rejected(Reason::Cancelled))];
     assert_eq!(after.outcomes()[..3], expected);
-    let terms = after.books.account(AccountId(16)).unwrap().controls;
-    assert_eq!((terms.frozen, terms.overdraft_limit), (Freeze::All, 0));
+    let controls = after.books.account(AccountId(16)).unwrap().controls;
+    assert_eq!((controls.frozen, controls.overdraft_limit), (Freeze::All, 0));
     assert_eq!(after.findings[3..], [11, 16].map(|id| RecoveryFinding::AccountOrder((AccountId(id), None))));
 }
 

@@ -73,12 +73,12 @@ impl PendingAcks {
     pub(super) fn answer(
         &mut self,
         origin: Origin,
-        wanted: AckLevel,
+        ack_level: AckLevel,
         response: Response,
         chosen: Slot,
         effects: &mut Effects,
     ) {
-        let AckLevel::At(level, until) = wanted else { return effects.reply(origin, response) };
+        let AckLevel::At(level, until) = ack_level else { return effects.reply(origin, response) };
         let result = match response {
             Response::Transfers(_) | Response::Transaction(_) if level == Level::Any => {
                 WriteResult::Accepted(Nothing {})
@@ -126,15 +126,15 @@ impl PendingAcks {
         }
     }
 
-    fn end(&mut self, key: (Slot, u64), met: bool, effects: &mut Effects) {
+    fn end(&mut self, key: (Slot, u64), level_met: bool, effects: &mut Effects) {
         let ack = self.waiting.remove(&key).expect("a response waits until it is sent");
         assert!(self.deadlines.remove(&(ack.until, key)), "every waiting response has a deadline");
         let slot = key.0;
         let response = match ack.request {
-            AckRequest::Write(result) => Response::Written(WriteDone { result, slot, level_met: met }),
+            AckRequest::Write(result) => Response::Written(WriteDone { result, slot, level_met }),
             AckRequest::Position(user) => {
                 self.position_requests.remove(user.as_ref(), 1);
-                Response::Position(PositionDone { slot, everywhere: met })
+                Response::Position(PositionDone { slot, everywhere: level_met })
             }
         };
         effects.reply(ack.origin, response);

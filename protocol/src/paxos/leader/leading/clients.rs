@@ -35,16 +35,9 @@ impl ClientCall {
         by: Grant,
         now: Time,
     ) -> Result<ClientCall, RefusalReason> {
-        let pending = |deadline: Span, wanted, command| {
+        let pending = |deadline: Span, ack_level, command| {
             let deadline = deadline.min(DEADLINE_LIMIT);
-            ClientCall::Command(PendingCommand {
-                origin,
-                ack_level: wanted,
-                arrived: now,
-                deadline,
-                command,
-                by: by.clone(),
-            })
+            ClientCall::Command(PendingCommand { origin, ack_level, arrived: now, deadline, command, by: by.clone() })
         };
         Ok(match call {
             Call::Operator(OperatorCall::LeaderTransfer(call)) => ClientCall::LeaderTransfer(call),
@@ -60,8 +53,8 @@ impl ClientCall {
             }
             Call::Write(WriteCall { level, command }) => match command.kind {
                 CommandKind::Transfers | CommandKind::Transaction => {
-                    let wanted = AckLevel::At(level, level_deadline(now, command.deadline));
-                    pending(command.deadline, wanted, ClientWork::Command(command))
+                    let ack_level = AckLevel::At(level, level_deadline(now, command.deadline));
+                    pending(command.deadline, ack_level, ClientWork::Command(command))
                 }
                 kind if kind.is_coordinated() => return Err(RefusalReason::Level),
                 _ => return Err(RefusalReason::Malformed),

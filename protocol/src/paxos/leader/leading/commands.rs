@@ -302,9 +302,9 @@ impl Commands {
             return;
         }
         let origin = waiting.origin;
-        let wanted = waiting.ack_level;
+        let ack_level = waiting.ack_level;
         self.waiting.remove(&output.command);
-        acks.answer(origin, wanted, response, chosen, effects);
+        acks.answer(origin, ack_level, response, chosen, effects);
     }
 
     /// Asserts the invariants that hold between two inputs.
@@ -417,11 +417,8 @@ mod tests {
             let command = ClientWork::Command(command);
             let by = Grant::new(user.parse().unwrap(), &[], None, None).unwrap();
             let origin = Origin::default();
-            let wanted = AckLevel::Result;
-            self.0.push(
-                PendingCommand { origin, ack_level: wanted, arrived: Time(0), deadline, command, by },
-                &mut effects(),
-            );
+            let ack_level = AckLevel::Result;
+            self.0.push(PendingCommand { origin, ack_level, arrived: Time(0), deadline, command, by }, &mut effects());
         }
 
         /// The commands that can be proposed now, each as its user or its kind.
@@ -514,11 +511,11 @@ mod tests {
         let kind = CommandKind::Transfers;
         let deadline = Span(1);
         let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
-        let wanted = AckLevel::At(Level::Any, Time(1));
+        let ack_level = AckLevel::At(Level::Any, Time(1));
         let command = ClientWork::Command(command);
         let write = PendingCommand {
             origin: Origin::default(),
-            ack_level: wanted,
+            ack_level,
             arrived: Time(0),
             deadline,
             command,

@@ -41,7 +41,7 @@ impl Digests {
         }
         let slot = digest.slot;
         if self.diverged.is_empty() {
-            let detail = format!("the replicas agree again after {slot} entries: writing goes on");
+            let detail = format!("the replicas agree again after {slot} entries: writing resumes");
             cx.effects.notice(Event::Agreed, detail);
         } else {
             let names = self.diverged.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");

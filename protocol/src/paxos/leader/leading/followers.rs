@@ -181,7 +181,7 @@ impl Follower {
             .filter(|before| before.incarnation == promise.incarnation && before.number != promise.process_nonce);
         let shown = (promise.accepted, promise.reached);
         let has_less = |before: FollowerProcess| {
-            promise.recovered < ballot || !promise.maybe_truncated && shown < before.reached(ballot)
+            promise.recovered < ballot || (!promise.maybe_truncated && shown < before.reached(ballot))
         };
         planted!(Bug::OldCopyVotes => false, else before.is_some_and(has_less))
     }
@@ -274,11 +274,11 @@ impl Followers {
         let voters = || self.all.values().filter(|follower| follower.voter.is_some() && follower.responds(common));
         let reaches = |level: Pressure| {
             self.get(self.own).is_some_and(|own| own.pressure() >= level)
-                || voters().any(|voter| voter.pressure() >= level) && !self.has_quorum_below(level, common)
+                || (voters().any(|voter| voter.pressure() >= level) && !self.has_quorum_below(level, common))
         };
         if reaches(Pressure::Exhausted) {
             Pressure::Exhausted
-        } else if reaches(Pressure::Full) || is_memory_low && voters().any(Follower::is_memory_full) {
+        } else if reaches(Pressure::Full) || (is_memory_low && voters().any(Follower::is_memory_full)) {
             Pressure::Full
         } else {
             Pressure::None
@@ -499,7 +499,7 @@ mod tests {
     use super::*;
     use crate::time::Date;
 
-    fn promise(question: u64, life: u64) -> Promise {
+    fn promise(request_number: u64, process_nonce: u64) -> Promise {
         Promise {
             ballot: Ballot::default(),
             accepted: Ballot::default(),
@@ -513,8 +513,8 @@ mod tests {
             incarnation: Incarnation(1),
             clock: Date(0),
             reached: Slot(0),
-            request_number: question,
-            process_nonce: life,
+            request_number,
+            process_nonce,
             recovered: Ballot::default(),
             evidence: Box::default(),
         }
@@ -525,7 +525,8 @@ mod tests {
         let node = NodeId(3);
         let all = BTreeMap::from([(node, Follower::new(Time(0)))]);
         let mut followers = Followers { own: NodeId(1), all, last_request: 4 };
-        let is_news = |followers: &Followers, question| followers.all[&node].is_new_promise(&promise(question, 7));
+        let is_news =
+            |followers: &Followers, request_number| followers.all[&node].is_new_promise(&promise(request_number, 7));
         assert!(is_news(&followers, 0), "a promise of the election may come late");
         followers.forget(node, Time(0));
         assert!(!is_news(&followers, 0) && !is_news(&followers, 4) && is_news(&followers, 5));

@@ -62,13 +62,13 @@ mod tests {
     fn a_chosen_entry_ends_the_wait_with_one_more_turn() {
         let bundle = |bytes| Command::TxnBundle(TxnBundle { body: vec![0; bytes].into(), ..TxnBundle::default() });
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Leader });
-        let mut gathering = BatchDelay::default();
-        gathering.on_proposed(Slot(4), &[bundle(BUSY_BYTES - 1)], Time(0));
-        assert!(!gathering.is_open());
-        gathering.on_proposed(Slot(5), &[bundle(BUSY_BYTES - 1), bundle(1)], Time(0));
+        let mut batch_delay = BatchDelay::default();
+        batch_delay.on_proposed(Slot(4), &[bundle(BUSY_BYTES - 1)], Time(0));
+        assert!(!batch_delay.is_open());
+        batch_delay.on_proposed(Slot(5), &[bundle(BUSY_BYTES - 1), bundle(1)], Time(0));
         let turns = [5, 6, 6].map(|chosen| {
-            gathering.after_turn(Slot(chosen), &mut effects);
-            (gathering.is_open(), matches!(effects.pop(), Some(Effect::Continue)))
+            batch_delay.after_turn(Slot(chosen), &mut effects);
+            (batch_delay.is_open(), matches!(effects.pop(), Some(Effect::Continue)))
         });
         assert_eq!(turns, [(true, false), (false, true), (false, false)]);
     }

@@ -53,8 +53,8 @@ impl StepDown {
     fn reason(self) -> &'static str {
         match self {
             StepDown::NoQuorum => "no quorum is heard",
-            StepDown::LogDiskStalled => "the own disk hangs",
-            StepDown::HistoryDiskStalled => "the own disk hangs with the history",
+            StepDown::LogDiskStalled => "the local disk has stalled",
+            StepDown::HistoryDiskStalled => "the local disk has stalled on the history",
         }
     }
 }

@@ -203,7 +203,7 @@ impl MemberChanges {
         let is_wanted = is_ordered || !self.old_copies.is_empty();
         let is_settled = cx.common.membership.known().is_none_or(Members::is_settled);
         let is_ready = self.phase != Phase::Change && replication.is_serving() && !is_transferring;
-        if !is_ready || is_settled && !is_wanted && self.phase == Phase::Idle {
+        if !is_ready || (is_settled && !is_wanted && self.phase == Phase::Idle) {
             return ChangeAction::Continue;
         }
 

@@ -451,7 +451,7 @@ impl Leading {
         let voter = cx.common.membership.voter_id(node, promise.incarnation);
         let contradicts =
             |voter| cx.common.forks.peer_progress.contradicts(voter, own.0, (promise.accepted, promise.reached), own);
-        if follower.has_lost_state(own.0, promise) || !promise.maybe_truncated && voter.is_some_and(contradicts) {
+        if follower.has_lost_state(own.0, promise) || (!promise.maybe_truncated && voter.is_some_and(contradicts)) {
             // A learner has not helped to choose anything, so it only starts over.
             return if voter.is_some() {
                 self.exclude_old_copy(node, cx)
@@ -476,8 +476,8 @@ impl Leading {
         let own = (self.ballot(), self.replication.log().length());
         let is_of_old_copy = |(replica, shown): (ReplicaId, AcceptedPosition)| {
             // It acknowledged entries under this ballot before it promised a higher one.
-            promised > own.0
-                && self.replication.followers.has_acknowledged_more(own.0, node, refused.incarnation, shown)
+            (promised > own.0
+                && self.replication.followers.has_acknowledged_more(own.0, node, refused.incarnation, shown))
                 || cx.common.forks.peer_progress.contradicts(replica, promised, shown, own)
         };
         if cx.common.progress_in_refusal(node, refused).is_some_and(is_of_old_copy) {
@@ -602,7 +602,11 @@ impl Leading {
     pub(super) fn summary(&self) -> RoleSummary {
         let log = self.replication.log();
         let accepted = self.replication.followers.iter().map(|(node, follower)| {
-            if follower.synchronised { format!("{node} {}", follower.accepted) } else { format!("{node} not in line") }
+            if follower.synchronised {
+                format!("{node} {}", follower.accepted)
+            } else {
+                format!("{node} not synchronized")
+            }
         });
         let mut summary = vec![
             ("leads with", self.ballot().to_string()),

@@ -17,8 +17,8 @@ impl Leading {
     }
 
     /// Tells a replica the chosen length without asking a quorum.
-    pub(super) fn answer_read_index(&self, node: NodeId, question: ReadIndex, cx: &mut Context<'_>) {
-        let reply = ReadIndexReply { request: question, chosen: self.replication.log().chosen() };
+    pub(super) fn answer_read_index(&self, node: NodeId, request: ReadIndex, cx: &mut Context<'_>) {
+        let reply = ReadIndexReply { request, chosen: self.replication.log().chosen() };
         cx.send(node, PaxosMessage::ReadIndexReply(reply));
     }
 }

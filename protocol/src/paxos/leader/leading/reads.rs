@@ -101,8 +101,8 @@ impl ReadRound {
         if !reads.is_empty() {
             cx.effects.send_local(RoleKind::Replica, LocalMessage::Read(ConfirmedReads { at, reads }));
         }
-        for (node, question) in read_indexes {
-            cx.send(node, PaxosMessage::ReadIndexReply(ReadIndexReply { request: question, chosen: at }));
+        for (node, request) in read_indexes {
+            cx.send(node, PaxosMessage::ReadIndexReply(ReadIndexReply { request, chosen: at }));
         }
         for Position { origin, user, everywhere, until } in positions {
             if everywhere {
@@ -156,8 +156,8 @@ impl ReadRounds {
 
     /// Handles a replica's request for the chosen length, which it needs to know the age of its state. The next round
     /// answers it.
-    pub(super) fn on_read_index(&mut self, node: NodeId, question: ReadIndex) {
-        self.arrived.read_indexes.insert(node, question);
+    pub(super) fn on_read_index(&mut self, node: NodeId, request: ReadIndex) {
+        self.arrived.read_indexes.insert(node, request);
     }
 
     /// Begins a round for the requests that have arrived, unless one is in progress.

@@ -313,7 +313,7 @@ impl Replication {
         let length = self.log.length();
         let chosen = self.log.chosen();
         let succession = self.followers.succession();
-        let kept =
+        let chosen_on_all_disks =
             planted!(Bug::WitnessForgets => chosen, else self.followers.chosen_on_all_disks(&cx.common.membership));
         let excuses_exhausted = self.followers.excuses_exhausted(cx.common);
         let heartbeat = Heartbeat {
@@ -323,7 +323,7 @@ impl Replication {
             chosen,
             succession,
             acknowledged,
-            chosen_on_all_disks: kept,
+            chosen_on_all_disks,
             excuses_exhausted,
         };
         for node in nodes {
@@ -358,7 +358,7 @@ impl Replication {
 
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self, common: &Common) {
-        assert!(self.ballot <= common.ballots.highest, "`highest` includes the own ballot");
+        assert!(self.ballot <= common.ballots.highest, "`highest` includes this node's ballot");
         let is_unannounced = self.announced_chosen < self.log.chosen();
         assert_eq!(self.commit_at.is_some(), is_unannounced, "a new chosen length is sent, and only once");
         self.log.check();

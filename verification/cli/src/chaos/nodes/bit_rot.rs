@@ -11,13 +11,13 @@ use drachma_protocol::rng::Rng;
 /// the many history files.
 const SUBDIRECTORIES: [&str; 9] =
     ["segments", "segments", "history", "history", "snapshots", "twins", "promises", "", ""];
-/// The files at its top that have data.
+/// The top-level files that contain data.
 const TOP_LEVEL_FILES: [&str; 3] = ["identity", "map", "summary"];
-/// The parts whose only other copies are on other nodes.
+/// The subdirectories whose files have no local mirror: their only other copies are on other nodes.
 const REPLICATED: [&str; 2] = ["segments", "history"];
 /// A record that is rewritten in place begins at a multiple of this.
 const BLOCK: usize = 4096;
-/// How many files are drawn until one may be hit.
+/// Maximum number of draws to find a file that is safe to damage.
 const TRIES: usize = 20;
 /// The percentage of the requested flips that must happen. A node nearly always has a file that may be hit, unless
 /// repairs lag.
@@ -61,8 +61,8 @@ pub(in crate::chaos) struct BitRot {
 }
 
 impl BitRot {
-    /// Flips a random bit of a node's data, and says where; `None` if it finds none whose unit keeps a good copy.
-    /// `groups` has the other replicas of each of the node's groups.
+    /// Flips a random bit of a node's data, and describes where. Returns `None` if every flip that it tries would
+    /// destroy the last good copy of something. `groups` lists the other replicas of each of the node's groups.
     pub(super) fn flip(
         &mut self,
         node: NodeId,
@@ -73,8 +73,9 @@ impl BitRot {
         self.requested += 1;
         self.open.retain(|flip| flip.is_unrepaired());
         let flip = (0..TRIES).find_map(|_| {
-            let part = SUBDIRECTORIES[rng.below(SUBDIRECTORIES.len() as u64) as usize];
-            let path = draw_file(directory, part, rng).filter(|path| self.keeps_a_copy(node, (part, path), groups))?;
+            let subdirectory = SUBDIRECTORIES[rng.below(SUBDIRECTORIES.len() as u64) as usize];
+            let path = draw_file(directory, subdirectory, rng)
+                .filter(|path| self.keeps_a_copy(node, subdirectory, path, groups))?;
             // The node may delete the file at any time.
             let file = File::options().read(true).write(true).open(&path).ok()?;
             let mut bytes = vec![0; usize::try_from(file.metadata().ok()?.len()).ok()?];
@@ -87,8 +88,15 @@ impl BitRot {
             // A repair in place may write the flipped value, as when a promise's counter goes from 2 to 3. The checksum
             // at the start of the block then differs. Only replicated files have several flips at once, which must not
             // hide each other.
-            let start = if REPLICATED.contains(&part) { at } else { at - at % BLOCK };
-            Some(Flip { node, part, path, file, offset: at as u64, signature: bytes[start..=at].to_vec() })
+            let start = if REPLICATED.contains(&subdirectory) { at } else { at - at % BLOCK };
+            Some(Flip {
+                node,
+                part: subdirectory,
+                path,
+                file,
+                offset: at as u64,
+                signature: bytes[start..=at].to_vec(),
+            })
         })?;
         let description =
             format!("flipped a bit of byte {} of {}", flip.offset, flip.path.strip_prefix(directory).ok()?.display());
@@ -99,12 +107,12 @@ impl BitRot {
 
     /// Whether a good copy survives a flip in this file. Files are not decoded, so a node's whole log counts as one
     /// unit, and so does its history. A file and its mirror have the same name.
-    fn keeps_a_copy(&self, node: NodeId, (part, path): (&str, &Path), groups: &[Vec<NodeId>]) -> bool {
-        if !REPLICATED.contains(&part) {
+    fn keeps_a_copy(&self, node: NodeId, subdirectory: &str, path: &Path, groups: &[Vec<NodeId>]) -> bool {
+        if !REPLICATED.contains(&subdirectory) {
             return !self.open.iter().any(|flip| flip.node == node && flip.path.file_name() == path.file_name());
         }
-        let is_whole = |peer: &NodeId| !self.open.iter().any(|flip| flip.node == *peer && flip.part == part);
-        groups.iter().all(|peers| peers.iter().any(is_whole))
+        let is_intact = |peer: &NodeId| !self.open.iter().any(|flip| flip.node == *peer && flip.part == subdirectory);
+        groups.iter().all(|peers| peers.iter().any(is_intact))
     }
 
     /// The number of flips; an error if there were too few to prove anything.
@@ -126,10 +134,10 @@ impl BitRot {
     }
 }
 
-fn draw_file(directory: &Path, part: &str, rng: &mut Rng) -> Option<PathBuf> {
-    let entries = fs::read_dir(directory.join(part)).ok()?.flatten().map(|entry| entry.path());
-    let mut files: Vec<_> = entries.filter(|path| path.is_file()).into_iter().collect();
-    files.retain(|path| !part.is_empty() || TOP_LEVEL_FILES.iter().any(|name| path.ends_with(name)));
+fn draw_file(directory: &Path, subdirectory: &str, rng: &mut Rng) -> Option<PathBuf> {
+    let entries = fs::read_dir(directory.join(subdirectory)).ok()?.flatten().map(|entry| entry.path());
+    let mut files: Vec<_> = entries.filter(|path| path.is_file()).collect();
+    files.retain(|path| !subdirectory.is_empty() || TOP_LEVEL_FILES.iter().any(|name| path.ends_with(name)));
     // An unfinished snapshot is renamed later, so both it and its mirror could end up damaged.
     files.retain(|path| !path.to_string_lossy().ends_with("unfinished"));
     files.sort();

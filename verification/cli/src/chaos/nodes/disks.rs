@@ -52,7 +52,7 @@ fn files(directory: &Path) -> io::Result<Vec<DataFile>> {
             let mut bytes = Vec::new();
             File::open(&path)?.read_to_end(&mut bytes)?;
             let is_data = !NON_DATA_FILES.iter().any(|other| path.ends_with(other));
-            if let Some(last) = bytes.iter().rposition(|byte| *byte != 0).filter(|_| is_data) {
+            if is_data && let Some(last) = bytes.iter().rposition(|byte| *byte != 0) {
                 found.push(DataFile { path, size: bytes.len() as u64, used: last as u64 + 1 });
             }
         }
@@ -71,10 +71,10 @@ pub(super) fn flip(directory: &Path, rng: &mut Rng) -> io::Result<Option<String>
     let Some(file) = draw(directory, rng, |_| true)? else { return Ok(None) };
     let at = rng.below(file.used);
     let bit = rng.below(8);
-    let open = File::options().read(true).write(true).open(&file.path)?;
+    let handle = File::options().read(true).write(true).open(&file.path)?;
     let mut byte = [0];
-    open.read_exact_at(&mut byte, at)?;
-    open.write_all_at(&[byte[0] ^ 1 << bit], at)?;
+    handle.read_exact_at(&mut byte, at)?;
+    handle.write_all_at(&[byte[0] ^ 1 << bit], at)?;
     Ok(Some(format!("flipped bit {bit} of byte {at} of {}", file.name())))
 }
 
@@ -85,12 +85,12 @@ pub(super) fn misplace(directory: &Path, rng: &mut Rng) -> io::Result<Option<Str
     let blocks = file.used / BLOCK / 2;
     let from = rng.below(blocks) * BLOCK;
     let to = (blocks + rng.below(blocks - 1)) * BLOCK;
-    let mut open = File::options().read(true).write(true).open(&file.path)?;
+    let mut handle = File::options().read(true).write(true).open(&file.path)?;
     let mut block = [0; BLOCK as usize];
-    open.read_exact_at(&mut block, from)?;
-    open.write_all_at(&[0; BLOCK as usize], from)?;
-    open.seek(SeekFrom::Start(to))?;
-    open.write_all(&block)?;
+    handle.read_exact_at(&mut block, from)?;
+    handle.write_all_at(&[0; BLOCK as usize], from)?;
+    handle.seek(SeekFrom::Start(to))?;
+    handle.write_all(&block)?;
     Ok(Some(format!("wrote {BLOCK} bytes of {} to offset {to} instead of {from}", file.name())))
 }
 

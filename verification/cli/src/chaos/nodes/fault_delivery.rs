@@ -15,7 +15,8 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(300);
 /// The faults requested from the nodes.
 pub(super) struct FaultDelivery {
     client: Client,
-    /// The confirmed faults of each node. A node with an unconfirmed request may be in either state.
+    /// The confirmed faults of each node; `None` while a request is unconfirmed, because it may or may not be in
+    /// effect.
     confirmed: BTreeMap<NodeId, Option<FaultsCall>>,
     requests: JoinSet<(NodeId, u64, Option<FaultsCall>)>,
     /// The number of the request whose confirmation is awaited.
@@ -62,20 +63,23 @@ impl FaultDelivery {
         });
     }
 
-    /// Processes the confirmations since the last call; returns the nodes that no longer have a trap.
+    /// Processes the confirmations since the last call; returns the nodes that no longer have a failpoint.
     pub(super) fn collect_confirmations(&mut self) -> Vec<NodeId> {
-        let mut free = Vec::new();
-        while let Some(Ok((node, number, done))) = self.requests.try_join_next() {
-            self.has_confirmed_link_fault |=
-                done.as_ref().is_some_and(|call| !call.links.is_empty() || call.requests_lost || call.answers_lost);
+        let mut disarmed = Vec::new();
+        while let Some(Ok((node, number, confirmed))) = self.requests.try_join_next() {
+            self.has_confirmed_link_fault |= confirmed
+                .as_ref()
+                .is_some_and(|call| !call.links.is_empty() || call.requests_lost || call.answers_lost);
             if self.awaited.get(&node) != Some(&number) {
-                continue; // It came from a process that has ended.
+                continue; // The response is from a process that has ended since.
             }
             self.awaited.remove(&node);
-            free.extend(done.as_ref().filter(|call| call.trap.is_none()).map(|_| node));
-            self.confirmed.insert(node, done);
+            if confirmed.as_ref().is_some_and(|call| call.trap.is_none()) {
+                disarmed.push(node);
+            }
+            self.confirmed.insert(node, confirmed);
         }
-        free
+        disarmed
     }
 
     /// Whether a node is known to have no faults.

@@ -65,7 +65,7 @@ impl ScheduledAction {
     }
 }
 
-/// A trap, and how long the node that triggers it stays down or paused.
+/// A failpoint, and for how many microseconds the node that triggers it stays down or paused.
 #[derive(Clone, Copy, Debug)]
 struct ArmedTrap {
     node: NodeId,
@@ -88,7 +88,7 @@ pub(super) struct Nodes {
     rules: Vec<Rule>,
     last_rule: u64,
     trap: Option<ArmedTrap>,
-    /// Nodes that may still trigger an earlier trap.
+    /// Nodes that may still trigger an earlier failpoint.
     armed: BTreeMap<NodeId, ArmedTrap>,
     effects: BTreeSet<FaultEvidence>,
     /// Orders to move a leader or a shard, each with its effect if it succeeds.
@@ -182,8 +182,8 @@ impl Nodes {
     ///
     /// # Errors
     /// If a system call fails.
-    pub(super) fn inject(&mut self, act: FaultAction) -> Result<(), Failure> {
-        match act {
+    pub(super) fn inject(&mut self, action: FaultAction) -> Result<(), Failure> {
+        match action {
             FaultAction::Cut(links, length) => self.add_rule(links, LinkFault::Cut, length),
             FaultAction::LinkFaults(links, faults, length) => {
                 self.add_rule(links, LinkFault::Unreliable(faults), length)
@@ -221,7 +221,7 @@ impl Nodes {
                 self.local.limit_files(node, FULL_DISK_FILE_LIMIT)?;
                 self.full_disks.insert(node, length);
             }
-            FaultAction::Damage(node, harm, length) => self.damage(node, harm, length)?,
+            FaultAction::Damage(node, damage, length) => self.damage(node, damage, length)?,
             FaultAction::Rot(node) => self.flip(node),
             FaultAction::LeaderTransfer(group) => self.leader_transfer(group),
             FaultAction::MoveShard(source, target, number) => self.move_shard(source, target, number),
@@ -259,20 +259,28 @@ impl Nodes {
     fn set_trap(&mut self, node: Option<NodeId>, point: TrapPoint, pause: bool, length: u64) {
         let Some((step, before)) = point.step() else { return };
         let leaders = self.leaders.known();
-        let is_follower = matches!(step, FailpointStep::Promise | FailpointStep::Accepted);
-        let mut all = self.running();
-        all.retain(|node| leaders.values().any(|leader| leader == node) != is_follower);
-        let drawn = if all.is_empty() { None } else { Some(all[self.rng.below(all.len() as u64) as usize]) };
+        let needs_follower = matches!(step, FailpointStep::Promise | FailpointStep::Accepted);
+        let mut candidates = self.running();
+        candidates.retain(|node| leaders.values().any(|leader| leader == node) != needs_follower);
+        let drawn = if candidates.is_empty() {
+            None
+        } else {
+            Some(candidates[self.rng.below(candidates.len() as u64) as usize])
+        };
         self.trap = node.or(drawn).map(|node| ArmedTrap { node, trap: Failpoint { step, before, pause }, length });
-        self.armed.extend(self.trap.map(|set| (set.node, set)));
+        self.armed.extend(self.trap.map(|armed| (armed.node, armed)));
     }
 
-    fn on_trap_triggered(&mut self, set: ArmedTrap) {
-        let name = |point: &TrapPoint| point.step() == Some((set.trap.step, set.trap.before));
-        let point = TrapPoint::all().into_iter().find(name).map(TrapPoint::name);
-        self.effects.extend(point.map(if set.trap.pause { FaultEvidence::PausedAt } else { FaultEvidence::KilledAt }));
-        self.armed.remove(&set.node);
-        self.trap = self.trap.filter(|trap| trap.node != set.node);
+    fn on_trap_triggered(&mut self, triggered: ArmedTrap) {
+        let is_same_point = |point: &TrapPoint| point.step() == Some((triggered.trap.step, triggered.trap.before));
+        let point = TrapPoint::all().into_iter().find(is_same_point).map(TrapPoint::name);
+        self.effects.extend(point.map(if triggered.trap.pause {
+            FaultEvidence::PausedAt
+        } else {
+            FaultEvidence::KilledAt
+        }));
+        self.armed.remove(&triggered.node);
+        self.trap = self.trap.filter(|armed| armed.node != triggered.node);
     }
 
     fn kill(&mut self, nodes: &[(NodeId, u64)]) -> Result<(), Failure> {
@@ -332,7 +340,7 @@ impl Nodes {
         });
     }
 
-    /// Orders the move of one of a group's shards, if it has any. The order is lost if the leader is.
+    /// Asks a group's leader to move one of its shards, if it has any. The request is not repeated if the leader fails.
     fn move_shard(&mut self, source: GroupId, target: GroupId, number: usize) {
         let Some(leader) = self.leaders.known().get(&source).copied() else { return };
         let client = self.client.clone();
@@ -357,14 +365,14 @@ impl Nodes {
             .any(|other| *other == node || self.topology.groups_of(*other).iter().any(|g| groups.contains(g)))
     }
 
-    fn damage(&mut self, node: NodeId, harm: DiskDamage, length: u64) -> Result<(), Failure> {
+    fn damage(&mut self, node: NodeId, damage: DiskDamage, length: u64) -> Result<(), Failure> {
         if !self.may_damage(node) {
             self.notes.push(format!("skipped {node}: another disk of its group is already damaged"));
             return Ok(());
         }
         self.kill(&[(node, length)])?;
         let directory = data::directory(self.local.data(), node);
-        let done = match harm {
+        let description = match damage {
             DiskDamage::Rot => disks::flip(&directory, &mut self.rng)?,
             DiskDamage::Misdirect => disks::misplace(&directory, &mut self.rng)?,
             DiskDamage::Truncate => disks::truncate(&directory, &mut self.rng)?,
@@ -374,11 +382,11 @@ impl Nodes {
             }
             DiskDamage::Fill | DiskDamage::Misread | DiskDamage::FailSync => return Ok(()),
         };
-        match done {
-            Some(done) => {
+        match description {
+            Some(description) => {
                 self.damaged.insert(node);
                 self.effects.insert(FaultEvidence::DiskDamaged);
-                self.notes.push(format!("{node}: {done}"));
+                self.notes.push(format!("{node}: {description}"));
             }
             None => self.notes.push(format!("skipped {node}: there is too little data on its disk")),
         }
@@ -387,14 +395,14 @@ impl Nodes {
 
     /// Flips a bit in a file of a running node.
     fn flip(&mut self, node: NodeId) {
-        let groups = self.topology.groups().into_iter().filter(|fact| fact.voters.contains(&node));
+        let groups = self.topology.groups().into_iter().filter(|group| group.voters.contains(&node));
         let peers: Vec<_> =
-            groups.map(|fact| fact.voters.into_iter().filter(|voter| *voter != node).collect()).collect();
+            groups.map(|group| group.voters.into_iter().filter(|voter| *voter != node).collect()).collect();
         let directory = data::directory(self.local.data(), node);
         self.notes.push(match self.rot.flip(node, &directory, &peers, &mut self.rng) {
-            Some(done) => {
+            Some(description) => {
                 self.effects.insert(FaultEvidence::DiskDamaged);
-                format!("{node}: {done}")
+                format!("{node}: {description}")
             }
             None => format!("skipped {node}: a unit would lose its last good copy"),
         });
@@ -420,7 +428,7 @@ impl Nodes {
         let full: Vec<(NodeId, u64)> = self.full_disks.keys().map(|node| (*node, FOREVER)).collect();
         self.kill(&full)?;
         for node in self.all() {
-            // A node paused by a trap may not have been noticed yet.
+            // A node paused by a failpoint may not have been noticed yet.
             self.local.resume(node)?;
             self.start(node)?;
         }

@@ -55,20 +55,20 @@ impl Nodes {
         Ok(())
     }
 
-    /// A node that is paused without a signal from here has triggered a trap.
+    /// A node that is paused without a signal from here has triggered a failpoint.
     fn detect_pauses(&mut self) {
-        for set in self.armed.values().copied().filter(|set| set.trap.pause).collect::<Vec<_>>() {
-            let node = set.node;
+        for armed in self.armed.values().copied().filter(|armed| armed.trap.pause).collect::<Vec<_>>() {
+            let node = armed.node;
             if !self.slow.contains_key(&node) && self.local.is_paused(node) && self.paused.insert(node) {
                 self.notes.push(format!("{node} is paused"));
-                self.schedule(set.length, ScheduledAction::Resume(node));
-                self.on_trap_triggered(set);
+                self.schedule(armed.length, ScheduledAction::Resume(node));
+                self.on_trap_triggered(armed);
             }
         }
     }
 
-    /// Handles nodes that exited by themselves. A trap, a full disk or a damaged disk explains an exit; any other exit
-    /// fails the run.
+    /// Handles nodes that exited by themselves. A failpoint, a full disk or a damaged disk explains an exit; any other
+    /// exit fails the run.
     fn detect_exits(&mut self) -> Result<(), Failure> {
         for node in self.all() {
             if self.down.contains(&node) || self.local.is_running(node) {
@@ -77,21 +77,21 @@ impl Nodes {
             let status = self.local.exit_status(node);
             let code = status.and_then(|s| s.code());
             let signal = status.and_then(|s| s.signal());
-            let trap = self.armed.get(&node).copied().filter(|set| !set.trap.pause);
+            let failpoint = self.armed.get(&node).copied().filter(|armed| !armed.trap.pause);
             // A full disk is a limit on the size of files. A node that is still starting does not yet handle the signal
             // for that.
             let is_full = code == Some(EXIT_DISK) || signal == Some(Signal::XFSZ.as_raw());
             let refuses = self.starting.contains(&node) && code == Some(Exit::Usage.status().into());
-            match (self.full_disks.get(&node).copied(), trap) {
+            match (self.full_disks.get(&node).copied(), failpoint) {
                 (Some(length), _) if is_full => {
                     self.notes.push(format!("{node} exited: its disk is full"));
                     self.effects.insert(FaultEvidence::DiskFailed);
                     self.mark_down(node, length);
                 }
-                (_, Some(set)) if signal == Some(Signal::KILL.as_raw()) => {
+                (_, Some(armed)) if signal == Some(Signal::KILL.as_raw()) => {
                     self.notes.push(format!("{node} was killed"));
-                    self.mark_down(node, set.length);
-                    self.on_trap_triggered(set);
+                    self.mark_down(node, armed.length);
+                    self.on_trap_triggered(armed);
                 }
                 _ if refuses && self.damaged.contains(&node) => {
                     let message = self.local.log_tail(node);
@@ -149,16 +149,16 @@ impl Nodes {
     /// Sends every node its current faults for frames.
     fn deliver_faults(&mut self) {
         for node in self.delivery.collect_confirmations() {
-            // Unless there is a new trap, which the node will learn of.
-            if self.trap.is_none_or(|set| set.node != node) {
+            // Unless there is a new failpoint, which the node will learn of.
+            if self.trap.is_none_or(|armed| armed.node != node) {
                 self.armed.remove(&node);
             }
         }
         for node in self.running().into_iter().filter(|node| !self.starting.contains(node)).collect::<Vec<_>>() {
-            let set = self.trap.filter(|set| set.node == node);
-            self.armed.extend(set.map(|set| (node, set))); // It may have been killed and restarted since.
-            let trap = set.map(|set| set.trap);
-            self.delivery.deliver(node, FaultsCall { trap, ..rules::call(&self.rules, node) });
+            let armed = self.trap.filter(|armed| armed.node == node);
+            self.armed.extend(armed.map(|armed| (node, armed))); // It may have been killed and restarted since.
+            let failpoint = armed.map(|armed| armed.trap);
+            self.delivery.deliver(node, FaultsCall { trap: failpoint, ..rules::call(&self.rules, node) });
         }
     }
 }

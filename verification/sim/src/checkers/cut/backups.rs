@@ -97,22 +97,22 @@ fn replay_parts<'a>(
     checks: &[StateCheck],
 ) -> Result<Replay, String> {
     let mut books = Replay::new(origin);
-    let mut truth = ExpectedState { keys: BTreeMap::new(), rest: all, checks: checks.iter().collect() };
-    truth.checks.sort_by_key(|check| std::cmp::Reverse(check.cut));
+    let mut expected = ExpectedState { keys: BTreeMap::new(), rest: all, checks: checks.iter().collect() };
+    expected.checks.sort_by_key(|check| std::cmp::Reverse(check.cut));
     for (part, tip) in parts {
         let mut is_compared = false;
         for rows in part.transactions_below(FIRST_TIMESTAMP, tip.end.next()).unwrap_or_default() {
             let cut = rows[0].at.timestamp;
-            truth.check_digests(&books, tip, cut)?;
+            expected.check_digests(&books, tip, cut)?;
             if !is_compared && tip.has_keys_at(cut) {
                 is_compared = true;
-                truth.check_keys(&books, cut, false)?;
+                expected.check_keys(&books, cut, false)?;
             }
             books.apply(rows).map_err(|error| error.to_string())?;
         }
         part.apply_keys_and_checks(tip, &mut books).map_err(|error| error.to_string())?;
-        truth.check_digests(&books, tip, tip.end)?;
-        truth.check_keys(&books, tip.end, !tip.has_keys_at(tip.end))?;
+        expected.check_digests(&books, tip, tip.end)?;
+        expected.check_keys(&books, tip.end, !tip.has_keys_at(tip.end))?;
     }
     Ok(books)
 }

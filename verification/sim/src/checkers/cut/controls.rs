@@ -238,8 +238,8 @@ mod tests {
 
     fn wallet(debits_posted: u128, credits_posted: u128, overdraft_limit: u128, frozen: Freeze) -> Account {
         let flags = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
-        let terms = AccountControls { overdraft_limit, frozen, ..AccountControls::default() };
-        Account { id: WALLET, code: CODE, flags, debits_posted, credits_posted, controls: terms, ..Account::default() }
+        let controls = AccountControls { overdraft_limit, frozen, ..AccountControls::default() };
+        Account { id: WALLET, code: CODE, flags, debits_posted, credits_posted, controls, ..Account::default() }
     }
 
     fn debit(amount: u128) -> Transfer {

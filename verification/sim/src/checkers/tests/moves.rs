@@ -11,7 +11,7 @@ use crate::history::{ListRecord, PageRecord};
 const NOTHING: [&str; 0] = [];
 const COMMITTED: DeparturePhase = DeparturePhase::Committed(Moment { date: Date(0), timestamp: Timestamp(0) });
 
-/// The founding map, or that after the first shard has moved to the second group.
+/// The initial map, or that after the first shard has moved to the second group.
 fn map(has_moved: bool) -> ShardMap {
     let mut map = swarm().shape.map;
     map.learn(has_moved.then_some(Ownership {
@@ -190,13 +190,13 @@ fn an_account_that_is_in_two_groups_or_arrives_without_a_move_or_at_a_low_genera
     let account = account(AccountId(1), 0, 10);
     let id = MoveId { shard: ShardId::NONE, source: G1, ..MoveId::default() };
     let see = |checker: &mut account_moves::AccountMoves,
-               (group, shard, term),
+               (group, shard, generation),
                phase: Option<DeparturePhase>,
                is_here: bool| {
         let mut map = map(false);
         let shard = ShardId(shard);
-        let guests = MovedAccountTally { count: 0, crossings: (term > 1).into() };
-        map.learn([Ownership { shard, generation: ShardGeneration(term), owner: group, moved_accounts: guests }]);
+        let moved_accounts = MovedAccountTally { count: 0, crossings: (generation > 1).into() };
+        map.learn([Ownership { shard, generation: ShardGeneration(generation), owner: group, moved_accounts }]);
         let record = phase.map(|phase| Departure {
             id,
             to: Destination::new(G2),
@@ -217,12 +217,12 @@ fn an_account_that_is_in_two_groups_or_arrives_without_a_move_or_at_a_low_genera
             at: 50,
         })
     };
-    let moved = |phase, has_left: bool, term| {
+    let moved = |phase, has_left: bool, generation| {
         let mut checker = account_moves::AccountMoves::default();
         checker.on_begin(&swarm());
         see(&mut checker, (G1, 0, 2), Some(DeparturePhase::Frozen(1)), true)?;
         see(&mut checker, (G1, 0, 3), phase, !has_left)?;
-        see(&mut checker, (G2, 1, term), None, true)
+        see(&mut checker, (G2, 1, generation), None, true)
     };
     assert_eq!(moved(Some(COMMITTED), true, 4), Ok(()));
     assert!(moved(Some(COMMITTED), false, 4).unwrap_err().contains("and in"));
@@ -248,9 +248,9 @@ fn an_opening_balance_moves_only_with_its_account() {
         end.account_shards = hosts.iter().copied().collect();
         conservation::Conservation.at_end(&end).is_ok()
     };
-    let guest = [(AccountId(1), ShardId(1))];
+    let moved_account = [(AccountId(1), ShardId(1))];
     assert_eq!(
-        [judged(&guest, 10), judged(&guest, 0), judged(&guest, 20), judged(&[], 10)],
+        [judged(&moved_account, 10), judged(&moved_account, 0), judged(&moved_account, 20), judged(&[], 10)],
         [true, false, false, false]
     );
 }

@@ -48,8 +48,8 @@ pub(super) fn transaction(number: u8) -> Transaction {
     match usize::from(number) {
         PAYMENT => of_legs(&[leg(1, 3, 6), leg(1, 5, 1)]).named("t1@~1".parse::<TxnName>().expect("a valid name")),
         HOLD => {
-            let pend = PlaceHold { transfer: Transfer { id, ..leg(2, 4, 6) }, timeout: None };
-            Transaction::of_chain(vec![Operation::Hold(pend)])
+            let hold = PlaceHold { transfer: Transfer { id, ..leg(2, 4, 6) }, timeout: None };
+            Transaction::of_chain(vec![Operation::Hold(hold)])
         }
         OVERDRAFT => of_legs(&[leg(1, 5, 1), leg(6, 1, 11)]),
         _ => of_legs(&[leg(2, 4, 6)]),

@@ -88,7 +88,7 @@ impl ShardState {
         let generation = self
             .generation
             .filter(|generation| *generation > ShardGeneration(1))
-            .map(|generation| format!("; has {SHARD} in term {}", generation.0));
+            .map(|generation| format!("; has {SHARD} in generation {}", generation.0));
         let leaves = self
             .departures
             .iter()

@@ -21,7 +21,7 @@ impl Describe for PaxosModel {
             Action::Rot(index) => {
                 format!("{} crashes; its last record is damaged, and it comes back in doubt", node_at(*index))
             }
-            Action::Campaign(index) => format!("{} has lost its leader and stands", node_at(*index)),
+            Action::Campaign(index) => format!("{} has lost its leader and campaigns", node_at(*index)),
             Action::Move(index, target) => format!("{} is to hand over to {}", node_at(*index), node_at(*target)),
             Action::Submit(index, command) => format!("a client sends transfer {} to {}", command + 1, node_at(*index)),
             Action::Heartbeats(index) => format!("{} sends heartbeats, and all answer at once", node_at(*index)),
@@ -81,7 +81,7 @@ fn show_node(node: &Node) -> String {
     let leads = match node.leader.ballot() {
         None => String::new(),
         Some(ballot) if node.leader.is_serving() => format!(", serves with {ballot}"),
-        Some(ballot) => format!(", stands or leads with {ballot}"),
+        Some(ballot) => format!(", campaigns or leads with {ballot}"),
     };
     format!(
         "promise {promise}, log of {accepted} [{entries}], chosen {chosen}, applied {applied}{unsynced}{doubt}{leads}"

@@ -34,7 +34,7 @@ use crate::world::cluster::nodes::Nodes;
 use crate::world::context::Context;
 use crate::world::events::Event;
 
-/// The interval at which it looks for deposed replicas, in microseconds.
+/// The interval between searches for replicas whose accepted entries were superseded, in microseconds.
 const POLL_EVERY: u64 = 250_000;
 /// How often a disaster is put off until groups have something in doubt.
 const TRIES: u32 = 400;
@@ -44,9 +44,11 @@ type Failure = Box<dyn Error>;
 /// Schedules the pretended disasters of a run.
 pub(crate) struct DisasterDrills {
     rng: Rng,
-    /// The number of those still to come, and when the next is due.
+    /// The number of drills still to come.
     left: u64,
+    /// When the next drill is due.
     due: Option<u64>,
+    /// How often the drill that is due has been put off.
     tries: u32,
     /// Earlier states of replicas that had accepted entries in whose slots others were chosen.
     deposed: BTreeMap<(GroupId, Slot), Survivor>,
@@ -97,15 +99,15 @@ impl DisasterDrills {
         let now = ctx.now;
         let swarm = ctx.swarm;
         let is_due = self.due.is_some_and(|due| due <= now);
-        let is_ripe = is_due && has_votes_in_doubt(ctx, cluster);
+        let is_in_doubt = is_due && has_votes_in_doubt(ctx, cluster);
         let has_begun = swarm.shape.groups.iter().all(|(group, _)| !chosen(cluster, *group).is_empty());
-        let rest = ctx.heals_at().saturating_sub(now);
+        let time_left = ctx.heals_at().saturating_sub(now);
         let mut rng = self.rng.fork();
         let left = self.left;
-        self.due.get_or_insert(now + rng.below(1 + 2 * rest / (left + 1)));
+        self.due.get_or_insert(now + rng.below(1 + 2 * time_left / (left + 1)));
         self.tries += u32::from(is_due);
         let mut pause = POLL_EVERY;
-        if is_due && has_begun && (is_ripe || self.tries >= TRIES) {
+        if is_due && has_begun && (is_in_doubt || self.tries >= TRIES) {
             self.left = left - 1;
             self.due = None;
             self.tries = 0;
@@ -137,7 +139,7 @@ impl DisasterDrills {
 
     /// Draws the survivors, recovers from them, and shows the result to the checkers.
     fn run_drill(&mut self, ctx: &mut Context<'_>, cluster: &Cluster, rng: &mut Rng) -> Result<(), Failure> {
-        let remains = Survivors::draw(ctx, cluster, self, rng);
+        let surviving = Survivors::draw(ctx, cluster, self, rng);
         let shape = &ctx.swarm.shape;
         let layout = shape.map.layout.clone();
         let accounts = shape.accounts;
@@ -148,9 +150,9 @@ impl DisasterDrills {
         // Collect each survivor, and perhaps the backup. The results are encoded and decoded, as if they were files.
         let mut salvages = Vec::<Salvage>::new();
         let mut blocks = Vec::new();
-        for survivor in remains.survivors.iter().map(Some).chain(has_backup.then_some(None)) {
+        for survivor in surviving.survivors.iter().map(Some).chain(has_backup.then_some(None)) {
             let (contents, own) = survivor
-                .map_or_else(|| collect_backup(ctx), |survivor| remains.collect(ctx, &cluster.nodes, survivor))?;
+                .map_or_else(|| collect_backup(ctx), |survivor| surviving.collect(ctx, &cluster.nodes, survivor))?;
             let replica =
                 survivor.map(|survivor| ReplicaLog::new(survivor.group, survivor.node.1, &survivor.recovered));
             let mut marks = KnownLogMarks::default();
@@ -174,7 +176,7 @@ impl DisasterDrills {
         let merge = Merge::new(&salvages, &[])?;
         let plan = merge.plan().clone();
         let origin = merge.origin();
-        let Some(used) = remains.used(cluster, &plan)? else { return Ok(()) };
+        let Some(used) = surviving.used(cluster, &plan)? else { return Ok(()) };
         let mut parts = Vec::new();
         let mut findings = Vec::new();
         let read = |salvage: usize, block: u64| -> Result<SalvageBlock, Failure> {
@@ -191,7 +193,7 @@ impl DisasterDrills {
 
         // The checkers also need the rows of the survivors that the plan has used.
         let mut traces = Vec::new();
-        for (survivor, blocks) in remains.survivors.iter().zip(&blocks) {
+        for (survivor, blocks) in surviving.survivors.iter().zip(&blocks) {
             let is_used =
                 plan.groups.iter().any(|own| own.group == survivor.group && own.chosen == Some(survivor.node.1));
             for block in blocks.iter().filter(|_| is_used) {
@@ -200,7 +202,7 @@ impl DisasterDrills {
                 }
             }
         }
-        let stop = remains.poisoned.as_ref().map(|(.., stop)| stop);
+        let stop = surviving.poisoned.as_ref().map(|(.., stop)| stop);
         let has_all = |group| used.iter().any(|own| own.group == group && own.log.starts_with(chosen(cluster, group)));
         let is_covered = plan.missing.is_empty() && plan.awaited.is_empty();
         let is_current = stop.is_none() && is_covered && cluster.memberships.data().all(|group| has_all(group.id()));
@@ -269,7 +271,7 @@ impl Survivor {
 
 impl Survivors {
     fn draw(ctx: &Context<'_>, cluster: &Cluster, disasters: &DisasterDrills, rng: &mut Rng) -> Survivors {
-        let mut remains = Survivors::default();
+        let mut surviving = Survivors::default();
         let mut groups: Vec<_> = cluster.memberships.data().collect();
         shuffle(rng, &mut groups);
         let lost = pick(rng, &[0, 1, 1, 1, 2]);
@@ -277,9 +279,13 @@ impl Survivors {
             let mut all: Vec<_> =
                 (0..cluster.nodes.len()).filter_map(|node| survivor(&cluster.nodes, node, group.id())).collect();
             shuffle(rng, &mut all);
-            if number < lost { remains.lose(ctx, disasters, group, all, rng) } else { remains.keep(group, all, rng) }
+            if number < lost {
+                surviving.lose(ctx, disasters, group, all, rng)
+            } else {
+                surviving.keep(group, all, rng)
+            }
         }
-        remains
+        surviving
     }
 
     /// Keeps a majority of the voters, as far as their disks are good, and sometimes another replica.
@@ -366,11 +372,12 @@ impl Survivors {
         Ok((Some(collector.finish(store(&mut blocks))?), blocks))
     }
 
-    /// The log of each group that the plan uses; `None` if an earlier state passes for a healthy group. That of a sole
-    /// voter does unless another group knows better, and then nothing is promised.
+    /// The log that the plan uses for each group. Returns `None` if the plan mistakes an outdated replica for a healthy
+    /// group. That is unavoidable for a sole voter unless another group has seen a later state, so recovery guarantees
+    /// nothing then.
     ///
-    /// A group that the plan calls healthy must have all that any replica has applied, and a sound one must be called
-    /// so.
+    /// A group that the plan calls healthy must have every entry that any replica has applied, and the plan must call
+    /// every `sound` group healthy.
     fn used<'a>(&'a self, cluster: &Cluster, plan: &RecoveryPlan) -> Result<Option<Vec<UsedReplica<'a>>>, Failure> {
         let mut used = Vec::new();
         for planned in &plan.groups {
@@ -424,7 +431,7 @@ fn survivor(nodes: &Nodes, index: usize, group: GroupId) -> Option<Survivor> {
     let mut log = Vec::new();
     if !recovered.incarnation.is_witness() {
         let known = host.disk.appended(group, Slot(0), recovered.chosen);
-        // Otherwise the replica is being made anew.
+        // If chosen entries are missing, the replica is being recreated, and does not count.
         log = (known.len() as u64 == recovered.chosen.0).then(|| [known, &recovered.tail].concat())?;
     }
     Some(Survivor { group, node: (index, host.id), recovered, log })
@@ -439,10 +446,10 @@ fn store(blocks: &mut Vec<Vec<u8>>) -> impl FnMut(&SalvageBlock) -> Result<(), F
 
 /// Collects the backup that the follower has written so far.
 fn collect_backup(ctx: &Context<'_>) -> Result<(Option<SalvagedState>, Vec<Vec<u8>>), Failure> {
-    let (founding, parts) = ctx.history.backup.read()?;
+    let (header, parts) = ctx.history.backup.read()?;
     let mut blocks = Vec::new();
-    let mut collector = BackupCollector::new(&founding.origin);
-    for (part, tip) in parts.iter().zip(backup::tips(&founding.origin, &parts)?) {
+    let mut collector = BackupCollector::new(&header.origin);
+    for (part, tip) in parts.iter().zip(backup::tips(&header.origin, &parts)?) {
         collector.add(part, &tip, store(&mut blocks))?;
     }
     Ok((Some(collector.finish(store(&mut blocks))?), blocks))

@@ -27,13 +27,16 @@ pub(crate) fn sample(ctx: &mut Context<'_>, cluster: &Cluster) {
     for (node, ledger, group) in cluster.replicas() {
         let accounts = all_accounts(ledger);
         let lists: Vec<_> = ledger.locations().moved_account_lists(ShardId(0)).collect();
-        let guests = lists.iter().flat_map(|list| list.accounts.iter().map(|guest| (*guest, list.of.shard))).collect();
+        let moved_accounts = lists
+            .iter()
+            .flat_map(|list| list.accounts.iter().map(|moved_account| (*moved_account, list.of.shard)))
+            .collect();
         let sample = AccountSample {
             node: node.id,
             group,
             accounts: &accounts,
             map: ledger.view().map(),
-            moved_accounts: &guests,
+            moved_accounts: &moved_accounts,
         };
         found = found.and_then(|()| ctx.checkers.check_each(|checker| checker.on_sample(&sample)));
     }

@@ -141,7 +141,7 @@ impl Follower {
         let alive = self.process.take().filter(survives);
         let mut process = match alive.map_or_else(|| start(ctx, &cluster.nodes, &mut rng), Ok) {
             Ok(process) => process,
-            Err(flaw) => return report_corruption(ctx, &flaw),
+            Err(corruption) => return report_corruption(ctx, &corruption),
         };
         if process.calls.is_empty() {
             self.next_step(ctx, cluster, &mut rng, &mut process);
@@ -337,8 +337,8 @@ impl Follower {
             self.stored = writer.tip.clone();
             ctx.count(CoverageKind::Backup, "object stored");
         }
-        if let Err(flaw) = added {
-            report_corruption(ctx, &flaw);
+        if let Err(corruption) = added {
+            report_corruption(ctx, &corruption);
         }
     }
 
@@ -465,8 +465,8 @@ fn start(ctx: &mut Context<'_>, nodes: &Nodes, rng: &mut Rng) -> Result<Process,
     Ok(process)
 }
 
-fn report_corruption(ctx: &mut Context<'_>, flaw: &BackupCorruption) {
-    ctx.fail("cut", ViolationClass::Safety, format!("an object of the backup {flaw}"));
+fn report_corruption(ctx: &mut Context<'_>, corruption: &BackupCorruption) {
+    ctx.fail("cut", ViolationClass::Safety, format!("an object of the backup {corruption}"));
 }
 
 fn scan(ctx: &Context<'_>, shards: &ShardTracker, process: &mut Process, question: KeysRequest) {
@@ -480,7 +480,7 @@ fn check_newer_format(ctx: &mut Context<'_>, reader: &StreamReader, answers: &[O
     let Some(Some(Response::Changes(ChangesAnswer::Watermark(mark)))) = answers.last_mut() else { return };
     mark.format_version = FORMAT + 1;
     if !matches!(reader.clone().on_answers(answers), Err(StreamError::FormatVersion(_))) {
-        ctx.fail("cut", ViolationClass::Safety, "the reader continues at a newer format level".to_owned());
+        ctx.fail("cut", ViolationClass::Safety, "the reader continues at a newer format version".to_owned());
     }
 }
 

@@ -114,13 +114,13 @@ pub(crate) fn after_run(
     let is_recovered = recovered.is_some();
     let restored = recovered
         .map_or_else(|| outcome.history.backup.read(), Ok)
-        .map_err(|flaw| flaw.to_string())
-        .and_then(|(founding, parts)| {
-            let end = backup::tips(&founding.origin, &parts)?.last().map_or(FIRST_TIMESTAMP, |tip| tip.end);
+        .map_err(|corruption| corruption.to_string())
+        .and_then(|(header, parts)| {
+            let end = backup::tips(&header.origin, &parts)?.last().map_or(FIRST_TIMESTAMP, |tip| tip.end);
             let cuts: Vec<_> = backup::rows(&parts).map(|row| row.at.timestamp).chain([FIRST_TIMESTAMP]).collect();
             let cut = Timestamp(pick(rng, &cuts).0 + rng.below(2));
             let cut = if is_recovered || rng.chance(20) { end } else { cut.min(end) };
-            restore((founding, parts), cut, &outcome.history, rng, lines)
+            restore((header, parts), cut, &outcome.history, rng, lines)
         });
     match restored {
         Ok(second) => {
@@ -151,12 +151,12 @@ fn restore(
     rng: &mut Rng,
     lines: usize,
 ) -> Result<RunOutcome, String> {
-    let (founding, parts) = &backup;
-    let (books, has_keys) = backup::replay(&founding.origin, parts, cut, |_, _| {})?;
+    let (header, parts) = &backup;
+    let (books, has_keys) = backup::replay(&header.origin, parts, cut, |_, _| {})?;
     let expected = RestorePoint::new(backup::rows(parts), books.keys, cut)?;
     let latest = backup::rows(parts).filter(|row| row.at.timestamp < cut).map(|row| row.at.date.0).max();
     let [books_turn, controls] = [old.books.len(), old.closings.len()].map(|count| (count > 0).then_some(TURN));
-    let swarm = Swarm { books: books_turn, controls, ..draw_swarm(founding, cut, rng) };
+    let swarm = Swarm { books: books_turn, controls, ..draw_swarm(header, cut, rng) };
     let roles = RealRoles::new(swarm.shape.clone());
     let mut world = World::new(&swarm, &roles, checkers(parts), rng, lines);
     // Each may be beyond the cut.
@@ -307,13 +307,13 @@ impl Restorer {
             Invocation { copies: RestoreProgress::default(), next: Phase::Offers(now + self.rng.below(RETRY_AFTER)) };
     }
 
-    fn on_obstacle(&mut self, ctx: &mut Context<'_>, obstacle: &RestoreBlocker) {
-        match obstacle {
+    fn on_obstacle(&mut self, ctx: &mut Context<'_>, blocker: &RestoreBlocker) {
+        match blocker {
             RestoreBlocker::Copy(copy) if matches!(copy.state, CopyState::DatesDiffer | CopyState::DiskFull) => {
                 ctx.count(CoverageKind::Backup, "restore hindered");
                 self.begin_again(ctx.now + RETRY_AFTER);
             }
-            _ => ctx.fail("restore", ViolationClass::Safety, format!("the restore stops: {obstacle:?}")),
+            _ => ctx.fail("restore", ViolationClass::Safety, format!("the restore stops: {blocker:?}")),
         }
     }
 
@@ -399,8 +399,8 @@ impl Restorer {
             (Purpose::Copy(shard), Response::Operator(OperatorAnswer::Restore(done))) => {
                 let Ok(progress) = done.decoded() else { return false };
                 self.complete.extend(progress.filter(|progress| progress.state == CopyState::Complete).map(|_| shard));
-                if let Err(obstacle) = self.run.copies.on_progress(shard, progress) {
-                    self.on_obstacle(ctx, &obstacle);
+                if let Err(blocker) = self.run.copies.on_progress(shard, progress) {
+                    self.on_obstacle(ctx, &blocker);
                 }
                 self.disturb(ctx, cluster, shard);
                 return true;
@@ -454,7 +454,7 @@ impl Restorer {
                         self.queue(Purpose::Copy(shard), Request { group: map.owner(shard), call });
                     }
                 }
-                Err(obstacle) => self.on_obstacle(ctx, &obstacle),
+                Err(blocker) => self.on_obstacle(ctx, &blocker),
             }
         }
         if matches!(self.run.next, Phase::Exit) {

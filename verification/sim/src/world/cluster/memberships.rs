@@ -3,6 +3,8 @@
 //! Faults have budgets, such as "only a minority of each group is damaged". While members change, several sets of
 //! voters may decide, now or later, and a budget must hold for each. A leader may also go through a set that mixes the
 //! old and the new one. So the bad nodes of all sets together must be a minority of the smallest.
+//!
+//! An *order* is an operator's request to change members. A `GroupFact` is a group's record in the cluster map.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,13 +22,13 @@ pub(crate) struct Memberships {
 /// One group.
 #[derive(Clone, Debug)]
 pub(crate) struct Membership {
-    /// The order that bootstrapped it.
+    /// The record with which the group was bootstrapped.
     pub(crate) initial: GroupFact,
     /// Whether it was created with the cluster, so that a majority of the bound founders can begin it.
     pub(crate) is_first: bool,
     /// Its members according to the newest entry that any replica has applied.
     pub(crate) members: Option<Members>,
-    /// A replica has applied its end.
+    /// Whether a replica has applied the entry that closes the group.
     pub(crate) is_closed: bool,
     /// The voters before each removal that is not complete. They may be the only ones who know that it is chosen.
     earlier: Vec<Vec<Member>>,
@@ -99,7 +101,7 @@ impl Membership {
         self.initial.group
     }
 
-    /// What a cluster map should say about it while it is open.
+    /// The record that a cluster map should contain for this group while it is open.
     pub(crate) fn fact(&self) -> GroupFact {
         let GroupFact { group, founders, kind, .. } = &self.initial;
         let of = |members| GroupFact { kind: *kind, ..GroupFact::of(*group, founders.clone(), members) };
@@ -110,7 +112,7 @@ impl Membership {
         self.members.as_ref().map_or_else(|| self.initial.founders.clone(), |members| nodes(&members.voters))
     }
 
-    /// A replica has applied these members before any other.
+    /// Records new members, when the first replica applies them.
     pub(crate) fn apply(&mut self, members: Members) {
         match self.members.take() {
             _ if members.retired.is_empty() => self.earlier.clear(),
@@ -122,7 +124,7 @@ impl Membership {
         self.members = Some(members);
     }
 
-    /// A replica has this version of the members on its disk.
+    /// Records that a replica has this version of the members on its disk.
     pub(crate) fn report(&mut self, replica: Incarnation, version: ReplicaId) {
         let known = self.reported.entry(replica).or_default();
         *known = version.max(*known);
@@ -154,19 +156,21 @@ impl Membership {
         }
     }
 
-    /// An order has reached a node. Returns whether it could lead to other voters.
+    /// Records an order that has reached a node. Returns whether it could change the voters.
     pub(crate) fn order(&mut self, request: u64, call: &MembersCall) -> bool {
         let Some(members) = self.members.as_ref().filter(|members| members.last == call.after) else { return false };
         let wanted = changed(members, call.add.iter().chain(&call.add_witnesses).copied(), &call.remove);
-        let counts = !wanted.is_empty() && wanted != self.voters();
-        self.ordered.extend(counts.then_some((request, wanted)));
-        counts
+        let changes_voters = !wanted.is_empty() && wanted != self.voters();
+        if changes_voters {
+            self.ordered.push((request, wanted));
+        }
+        changes_voters
     }
 
     /// A node has refused an order.
     pub(crate) fn refuse(&mut self, request: u64) {
-        if let Some(place) = self.ordered.iter().position(|(number, _)| *number == request) {
-            self.ordered.remove(place);
+        if let Some(index) = self.ordered.iter().position(|(number, _)| *number == request) {
+            self.ordered.remove(index);
         }
     }
 
@@ -194,7 +198,7 @@ impl Membership {
         [self.voters()].into_iter().chain(wanted).chain(ordered)
     }
 
-    /// The nodes of all these sets.
+    /// Every node that is in some set of voters that may decide, now or later.
     pub(crate) fn involved(&self) -> BTreeSet<NodeId> {
         self.sets().flatten().collect()
     }
@@ -232,8 +236,8 @@ mod tests {
         let member = |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(7) };
         let first = Members::initial((1..=3).map(member).collect());
         let id = GroupId(1);
-        let mut census = Memberships::new([GroupFact::bootstrap(id, nodes(&first.voters), Vec::new())]);
-        let group = census.get_mut(id).unwrap();
+        let mut memberships = Memberships::new([GroupFact::bootstrap(id, nodes(&first.voters), Vec::new())]);
+        let group = memberships.get_mut(id).unwrap();
         let tolerates = |group: &Membership, bad: &[u16]| group.tolerates(|node| bad.contains(&node.0));
         group.apply(first.clone());
         assert!(group.is_steady() && tolerates(group, &[3, 4]) && !tolerates(group, &[2, 3]));

@@ -98,9 +98,9 @@ impl Cluster {
     }
 
     /// The process stops after the first failure of its disk.
-    pub(crate) fn on_disk_failure(&mut self, ctx: &mut Context<'_>, node: usize, refusal: &DiskError) {
+    pub(crate) fn on_disk_failure(&mut self, ctx: &mut Context<'_>, node: usize, error: &DiskError) {
         let id = self.nodes[node].id;
-        if let DiskError::Broken(text) = refusal {
+        if let DiskError::Broken(text) = error {
             return ctx.fail("durability", ViolationClass::Safety, format!("{id}: {text}"));
         }
         let host = &self.nodes[node];
@@ -108,13 +108,13 @@ impl Cluster {
             return ctx.fail(
                 repair_checks::NAME,
                 ViolationClass::Liveness,
-                format!("{id} exits, but no write has failed: {refusal}"),
+                format!("{id} exits, but no write has failed: {error}"),
             );
         }
         ctx.count(CoverageKind::Damage, "stopped by its disk");
-        ctx.record(b"disk", || TraceEvent::Node(id, "stops", refusal.to_string()));
-        let length = RESTART_DELAY + between(&mut ctx.rng, 0, 1_000_000);
-        self.crash(ctx, node, Crash::Kill, length);
+        ctx.record(b"disk", || TraceEvent::Node(id, "stops", error.to_string()));
+        let downtime = RESTART_DELAY + between(&mut ctx.rng, 0, 1_000_000);
+        self.crash(ctx, node, Crash::Kill, downtime);
         self.nodes[node].disk.device_mut().disarm_fault();
     }
 
@@ -177,8 +177,8 @@ impl Cluster {
         ctx.schedule_in(down + next.up, Event::CrashAgain { node, boot, crashes });
     }
 
-    /// Crashes a node unless it is down, and schedules its restart after `length` microseconds.
-    pub(crate) fn crash(&mut self, ctx: &mut Context<'_>, node: usize, crash: Crash, length: u64) {
+    /// Crashes a node unless it is down, and schedules its restart after `downtime` microseconds.
+    pub(crate) fn crash(&mut self, ctx: &mut Context<'_>, node: usize, crash: Crash, downtime: u64) {
         if !self.nodes[node].is_up() {
             return;
         }
@@ -196,7 +196,7 @@ impl Cluster {
             self.transport.schedule_link_change(ctx, &self.nodes, peer, id, LinkChange::Down);
         }
         self.transport.known_down.retain(|(watcher, _)| *watcher != id);
-        ctx.schedule_in(length, Event::Start { node, boot });
+        ctx.schedule_in(downtime, Event::Start { node, boot });
     }
 
     /// Whether a connection between two nodes can be made.
@@ -215,12 +215,12 @@ impl Cluster {
         if !self.healthy.remove(&id) {
             return;
         }
-        let goes_on = |group: &Membership| {
-            let is_sure = |node| self.voters_at_healing.contains(&(node, group.id())) && self.healthy.contains(&node);
+        let keeps_quorum = |group: &Membership| {
+            let can_vote = |node| self.voters_at_healing.contains(&(node, group.id())) && self.healthy.contains(&node);
             group.members.is_some()
-                && group.deciding().all(|set| healing::has_quorum(&self.nodes, group.id(), set, is_sure))
+                && group.deciding().all(|set| healing::has_quorum(&self.nodes, group.id(), set, can_vote))
         };
-        let is_stuck = self.groups_with(id).any(|group| !group.is_closed && !goes_on(group));
+        let is_stuck = self.groups_with(id).any(|group| !group.is_closed && !keeps_quorum(group));
         self.is_unrecoverable |= is_stuck;
     }
 

@@ -116,11 +116,12 @@ impl Nodes {
         self.index_of(member.node).is_some_and(|node| self[node].disk.incarnation(group) == Some(member.incarnation))
     }
 
-    /// Counts the transitions of a node's replicas, or of one of them, which are lost when they stop.
+    /// Adds the commit protocol's state transitions on a node's replicas, or on one of them, to the coverage. A
+    /// replica's counters are lost when it stops.
     pub(crate) fn count_transitions(&self, ctx: &mut Context<'_>, node: usize, only: Option<GroupId>) {
-        let meant =
+        let selected =
             self[node].role_slots.iter().filter(|hosted| only.is_none_or(|group| group == hosted.address.group));
-        for ledger in meant.filter_map(|role_slot| role_slot.role.ledger()) {
+        for ledger in selected.filter_map(|role_slot| role_slot.role.ledger()) {
             for row in Row::ALL {
                 let counted = ctx.coverage.add_many(CoverageKind::Row, row.name(), ledger.view().row_counts().of(*row));
                 debug_assert!(counted.is_ok(), "all transitions are listed");

@@ -31,7 +31,7 @@ struct GroupShards {
     departures: Vec<Departure>,
     /// Its frozen accounts, with their moves.
     frozen: Vec<(MoveId, Account)>,
-    /// Where it has the accounts that orders have named.
+    /// The shard of each account that an operator has asked to move, as this group knows it.
     named: BTreeMap<AccountId, Option<ShardId>>,
     /// The number of rows in its log of posted transfers.
     rows: u64,
@@ -114,7 +114,8 @@ impl ShardTracker {
         posted
     }
 
-    /// Reads a list that a coordinator has passed to its node, as the gateway does.
+    /// Records the account locations that a coordinator has passed to its node, as the gateway does. `node` is the
+    /// node's index and boot.
     pub(crate) fn learn_guests(&mut self, node: (usize, u32), list: MovedAccountList) {
         self.directories.retain(|other, _| other.0 != node.0 || *other == node);
         self.directories.entry(node).or_default().learn(&self.map, list);

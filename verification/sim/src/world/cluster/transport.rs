@@ -110,7 +110,7 @@ impl Transport {
             return; // All links were repaired at once.
         }
         self.network.heal_cut(links);
-        ctx.record(b"mend", || TraceEvent::World("MENDED", format!("{} links", links.len())));
+        ctx.record(b"mend", || TraceEvent::World("HEALED", format!("{} links", links.len())));
         for (watcher, peer) in node_pairs(nodes, links) {
             self.schedule_link_change(ctx, nodes, watcher, peer, LinkChange::Up);
         }
@@ -182,9 +182,9 @@ impl Transport {
         if entries.is_empty() || !self.network.mangles() {
             return;
         }
-        let place = ctx.rng.below(entries.len() as u64) as usize;
-        let left = ctx.rng.below(entries[place].len() as u64) as usize;
-        entries[place].truncate(left);
+        let index = ctx.rng.below(entries.len() as u64) as usize;
+        let kept_bytes = ctx.rng.below(entries[index].len() as u64) as usize;
+        entries[index].truncate(kept_bytes);
         ctx.count(CoverageKind::Wire, coverage::wire(Wire::Mangled));
         let mut bytes = Vec::new();
         let mangled = Message::Paxos(mangled);
@@ -218,7 +218,7 @@ impl Transport {
         self.transmit(ctx, link, frame, TracedMessage { from: link.0.into(), to: link.1.into(), number: 0, content });
     }
 
-    /// Encodes a frame and gives it its exact length.
+    /// Encodes a frame into an allocation of exactly its size.
     pub(crate) fn encode(&mut self, encode: impl FnOnce(&mut Vec<u8>)) -> Bytes {
         self.scratch.clear();
         encode(&mut self.scratch);
@@ -233,18 +233,18 @@ impl Transport {
         }
         self.frames_sent = self.frames_sent.wrapping_add(1);
         let traced = TracedMessage { number: self.frames_sent, ..traced };
-        let fate = self.network.send(ctx.now, link.0, link.1);
-        if fate.first.is_none() {
+        let delivery = self.network.send(ctx.now, link.0, link.1);
+        if delivery.first.is_none() {
             ctx.record(b"lost", || TraceEvent::Lost(traced));
             ctx.count(CoverageKind::Wire, coverage::wire(Wire::Lost));
         }
-        if fate.straggles {
+        if delivery.straggles {
             ctx.count(CoverageKind::Wire, coverage::wire(Wire::Straggled));
         }
-        if fate.second.is_some() {
+        if delivery.second.is_some() {
             ctx.count(CoverageKind::Wire, coverage::wire(Wire::Doubled));
         }
-        for arrival in [fate.first, fate.second].into_iter().flatten() {
+        for arrival in [delivery.first, delivery.second].into_iter().flatten() {
             ctx.trace.note(ctx.now, || TraceEvent::Sent(traced, arrival.at - ctx.now));
             let bytes = match arrival.damage {
                 FrameDamage::None => frame.clone(),
@@ -262,7 +262,7 @@ impl Transport {
         }
     }
 
-    /// A damaged frame was rejected, or the sender has sent something that is not a frame.
+    /// Closes a connection whose frame could not be decoded. Fails the run if the network had not damaged that frame.
     pub(crate) fn refuse(&mut self, ctx: &mut Context<'_>, nodes: &Nodes, link: Link, error: &FrameError) {
         if !self.network.stream(link).0.tainted {
             return ctx.fail(
@@ -307,8 +307,8 @@ pub(crate) fn traced_message(number: u32, from: Address, to: Address, message: &
 }
 
 /// Whether it is the one response that may be as large as a frame between nodes.
-fn is_log_page(passing: &TracedMessage<'_>) -> bool {
-    matches!(passing.content, TracedContent::Response(_, Response::Operator(OperatorAnswer::Log(_))))
+fn is_log_page(traced: &TracedMessage<'_>) -> bool {
+    matches!(traced.content, TracedContent::Response(_, Response::Operator(OperatorAnswer::Log(_))))
 }
 
 /// The maximum frame size of a connection.

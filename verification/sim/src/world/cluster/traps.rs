@@ -38,13 +38,14 @@ impl Traps {
         node: Option<NodeId>,
         point: TrapPoint,
         skip: u32,
-        (crash, length): (Option<Crash>, u64),
+        crash: Option<Crash>,
+        duration: u64,
     ) {
         let index = node.and_then(|node| nodes.index_of(node));
-        let anyone = index.is_none();
+        let is_for_any_node = index.is_none();
         let node = index.unwrap_or(0);
         self.crash_loop.clear();
-        self.armed = Some(Trap { node, anyone, point, skip, crash, length });
+        self.armed = Some(Trap { node, anyone: is_for_any_node, point, skip, crash, length: duration });
     }
 
     /// Whether a node will crash or be paused at some point of its work.
@@ -56,10 +57,10 @@ impl Traps {
     pub(crate) fn is_due_at(&mut self, node: usize, point: TrapPoint) -> bool {
         match &mut self.armed {
             Some(trap) if (trap.anyone || trap.node == node) && trap.point == point => {
-                let sprung = trap.skip == 0;
+                let is_due = trap.skip == 0;
                 trap.node = node;
                 trap.skip = trap.skip.saturating_sub(1);
-                sprung
+                is_due
             }
             _ => false,
         }

@@ -51,29 +51,34 @@ use crate::world::runtime::maps::ClusterMaps;
 /// Minimum time until a node that could not start is started again, in microseconds.
 pub(crate) const RESTART_DELAY: u64 = 50_000;
 
-/// Does this damage to a node's disk, if its groups can tolerate it.
+/// Does this damage to a node's disk, if its groups can tolerate it. If the node crashes, it stays down for `downtime`
+/// microseconds.
 pub(crate) fn inject(
     ctx: &mut Context<'_>,
     cluster: &mut Cluster,
     maps: &mut ClusterMaps,
     bit_rot: &mut BitRot,
     node: usize,
-    harm: DiskDamage,
-    length: u64,
+    disk_damage: DiskDamage,
+    downtime: u64,
 ) {
     // Drawn from a separate stream, so that existing seeds change in nothing else.
-    let cuts = Rng::new(cluster.nodes[node].rng.clone().next_u64()).chance(10);
-    let harm = if harm == DiskDamage::Rot && cuts && !ctx.is_scripted { DiskDamage::Truncate } else { harm };
-    let heals = ctx.swarm.bit_rot.gap.is_some() && cluster.nodes[node].disk.summarised().is_some();
-    let done = match harm {
-        DiskDamage::Rot if heals => bit_rot.damage_node(ctx, cluster, node, DamageKind::Flip),
-        DiskDamage::Misdirect if heals => bit_rot.damage_node(ctx, cluster, node, DamageKind::Misdirected),
-        DiskDamage::Truncate if heals => bit_rot.damage_node(ctx, cluster, node, DamageKind::Truncated),
+    let truncates = Rng::new(cluster.nodes[node].rng.clone().next_u64()).chance(10);
+    let disk_damage = if disk_damage == DiskDamage::Rot && truncates && !ctx.is_scripted {
+        DiskDamage::Truncate
+    } else {
+        disk_damage
+    };
+    let can_repair = ctx.swarm.bit_rot.gap.is_some() && cluster.nodes[node].disk.summarised().is_some();
+    let is_injected = match disk_damage {
+        DiskDamage::Rot if can_repair => bit_rot.damage_node(ctx, cluster, node, DamageKind::Flip),
+        DiskDamage::Misdirect if can_repair => bit_rot.damage_node(ctx, cluster, node, DamageKind::Misdirected),
+        DiskDamage::Truncate if can_repair => bit_rot.damage_node(ctx, cluster, node, DamageKind::Truncated),
         DiskDamage::Rot => may_damage(ctx, cluster, node) && flip_bit(&mut cluster.nodes, node),
         DiskDamage::Misdirect => may_damage(ctx, cluster, node) && misdirect_write(&mut cluster.nodes, node),
-        DiskDamage::Truncate => may_damage(ctx, cluster, node) && truncate(ctx, cluster, node, length),
+        DiskDamage::Truncate => may_damage(ctx, cluster, node) && truncate(ctx, cluster, node, downtime),
         DiskDamage::Wipe { formatted } => {
-            may_damage(ctx, cluster, node) && wipe(ctx, cluster, maps, node, formatted, length)
+            may_damage(ctx, cluster, node) && wipe(ctx, cluster, maps, node, formatted, downtime)
         }
         DiskDamage::Misread => arm_io_fault(&mut cluster.nodes, node, DeviceFault::Misread),
         DiskDamage::Fill => arm_io_fault(&mut cluster.nodes, node, |_| DeviceFault::Full),
@@ -82,13 +87,13 @@ pub(crate) fn inject(
                 && arm_io_fault(&mut cluster.nodes, node, |at| DeviceFault::FailedSync((at % 4) as u32))
         }
     };
-    if !done {
+    if !is_injected {
         return;
     }
     let id = cluster.nodes[node].id;
     ctx.count(
         CoverageKind::Damage,
-        match harm {
+        match disk_damage {
             DiskDamage::Rot => "bit flipped",
             DiskDamage::Misdirect => "write misdirected",
             DiskDamage::Truncate => "file truncated",
@@ -97,11 +102,11 @@ pub(crate) fn inject(
             DiskDamage::Misread | DiskDamage::Fill | DiskDamage::FailSync => "disk about to fail",
         },
     );
-    ctx.record(b"damage", || TraceEvent::Node(id, "has its disk damaged", format!("{harm:?}")));
+    ctx.record(b"damage", || TraceEvent::Node(id, "has its disk damaged", format!("{disk_damage:?}")));
     // Damage is mostly detected at the next start.
-    if matches!(harm, DiskDamage::Rot | DiskDamage::Misdirect) && ctx.rng.chance(60) {
+    if matches!(disk_damage, DiskDamage::Rot | DiskDamage::Misdirect) && ctx.rng.chance(60) {
         let crash = if ctx.rng.chance(50) { Crash::Kill } else { Crash::PowerLoss { torn: 0 } };
-        cluster.crash(ctx, node, crash, length);
+        cluster.crash(ctx, node, crash, downtime);
     }
 }
 
@@ -115,14 +120,15 @@ pub(crate) fn may_damage(ctx: &Context<'_>, cluster: &Cluster, node: usize) -> b
     cluster.groups_with(id).all(|group| {
         let involved = group.involved();
         let voters = group.voters();
-        let is_whole = |other: &&Node| other.id != id && !other.may_have_lost_votes() && involved.contains(&other.id);
-        let whole = || cluster.nodes.iter().filter(is_whole);
-        let begun = whole().filter(|other| voters.contains(&other.id) && other.disk.has_begun(group.id())).count();
+        let is_undamaged =
+            |other: &&Node| other.id != id && !other.may_have_lost_votes() && involved.contains(&other.id);
+        let undamaged = || cluster.nodes.iter().filter(is_undamaged);
+        let begun = undamaged().filter(|other| voters.contains(&other.id) && other.disk.has_begun(group.id())).count();
         let is_bad = |other| other == id || cluster.nodes.is_damaged(other);
         group.tolerates(is_bad)
             && group.tolerates_while_unaware(is_bad)
             && begun * 2 > voters.len()
-            && !whole().any(budget::is_doubtful)
+            && !undamaged().any(budget::is_doubtful)
             && (group.is_closed || budget::keeps_copies(ctx, cluster, group, Some(id)))
     })
 }
@@ -191,9 +197,9 @@ fn misdirect_write(nodes: &mut Nodes, node: usize) -> bool {
 }
 
 /// Truncates a file. It is detected because the size is recorded elsewhere.
-fn truncate(ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize, length: u64) -> bool {
+fn truncate(ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize, downtime: u64) -> bool {
     // A file is not truncated while it is being written.
-    cluster.crash(ctx, node, Crash::Kill, length);
+    cluster.crash(ctx, node, Crash::Kill, downtime);
     let host = &mut cluster.nodes[node];
     let files = host.disk.device().files();
     let (file, size) = pick(&mut host.rng, &files);
@@ -213,9 +219,9 @@ fn wipe(
     maps: &mut ClusterMaps,
     node: usize,
     formatted: bool,
-    length: u64,
+    downtime: u64,
 ) -> bool {
-    cluster.crash(ctx, node, Crash::PowerLoss { torn: 0 }, length);
+    cluster.crash(ctx, node, Crash::PowerLoss { torn: 0 }, downtime);
     let map = maps.map_for_new_disk(ctx, &cluster.nodes, cluster.nodes[node].id);
     let host = &mut cluster.nodes[node];
     if host.is_up() {
@@ -236,10 +242,10 @@ fn wipe(
 }
 
 /// Makes one of the next operations of a node's disk fail. Returns whether the node is up.
-fn arm_io_fault(nodes: &mut Nodes, node: usize, trouble: impl Fn(u64) -> DeviceFault) -> bool {
+fn arm_io_fault(nodes: &mut Nodes, node: usize, make_fault: impl Fn(u64) -> DeviceFault) -> bool {
     let host = &mut nodes[node];
     let at = host.rng.next_u64();
-    host.disk.device_mut().arm_fault(trouble(at));
+    host.disk.device_mut().arm_fault(make_fault(at));
     host.is_up()
 }
 

@@ -35,14 +35,16 @@ pub(crate) fn send_forgery(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime
     }
     let id = host.id;
     let mut map = host.map_sync.draft().clone();
-    let place = rng.below(map.groups.len() as u64) as usize;
-    let group = map.groups[place].group;
-    let member = pick(rng, &map.groups[place].voters);
+    let index = rng.below(map.groups.len() as u64) as usize;
+    let group = map.groups[index].group;
+    let member = pick(rng, &map.groups[index].voters);
     let is_hosted = host.disk.hosted().contains_key(&group)
         && !map.reconcile_actions(id, host.disk.hosted().clone()).contains(&ReconcileAction::DeleteReplica(group));
-    let fact = &mut map.groups[place];
+    let fact = &mut map.groups[index];
     let choice = rng.below(5);
     ctx.record(b"lie", || TraceEvent::Node(id, "hears a lie", format!("{choice} about {group}")));
+    // The forgery says: the group is closed (0, 1), the forger is its only member (2), all nodes are removed (3), or an
+    // entry is chosen (4).
     match choice {
         0 | 1 => fact.stage = GroupStage::Closed,
         2 => {

@@ -68,12 +68,12 @@ impl BrokenLink {
     fn heal(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster) {
         let Some((a, b)) = self.ends.take() else { return };
         cluster.transport.network.heal_cut(&std::mem::take(&mut self.cut));
-        ctx.record(b"mend", || TraceEvent::World("MENDED", format!("the link from {a} to {b}")));
+        ctx.record(b"mend", || TraceEvent::World("HEALED", format!("the link from {a} to {b}")));
         notify_ends(ctx, cluster, (a, b), LinkChange::Up);
     }
 
-    /// Breaks the link again after the healing has repaired all, and allows as much time again for finding a way around
-    /// it.
+    /// Breaks the link again after all faults were healed, and extends the recovery deadline so that the cluster can
+    /// route around it. Leaves the link healed if a group needs it.
     pub(crate) fn keep_after_healing(
         &mut self,
         ctx: &mut Context<'_>,
@@ -91,12 +91,12 @@ impl BrokenLink {
     }
 
     /// Whether there is a broken link that no group needs. A change of members may need any link, for a new replica to
-    /// catch up. A group with both ends needs all its other links, and so all its voters. Any other needs a voter that
-    /// can relay.
+    /// catch up. A group with voters at both ends needs all its other links, and so all its voters. Every other group
+    /// needs a voter that can relay.
     fn is_dispensable(&self, cluster: &Cluster, upgrader: &Upgrader, bit_rot: &BitRot) -> bool {
         // Finalizing an upgrade may need any link too, and moves wait for it.
         let Some((a, b)) = self.ends.filter(|_| !upgrader.is_unfinished(&cluster.memberships)) else { return false };
-        let can_do = |group: &Membership| {
+        let can_do_without = |group: &Membership| {
             let id = group.id();
             let voters = group.voters();
             let votes = |node: &NodeId| {
@@ -108,13 +108,13 @@ impl BrokenLink {
             group.is_steady()
                 && !(has_both && budget::needs_peers(&cluster.nodes, id))
                 && voters.iter().any(|node| ![a, b].contains(node) && votes(node))
-                && (!has_both || voters.iter().all(votes) && group.fact().witnesses.is_empty())
+                && (!has_both || (voters.iter().all(votes) && group.fact().witnesses.is_empty()))
         };
         let is_alive = !cluster.is_unrecoverable && !bit_rot.has_destroyed();
         is_alive
             && cluster.healthy.contains(&a)
             && cluster.healthy.contains(&b)
-            && cluster.memberships.open().all(can_do)
+            && cluster.memberships.open().all(can_do_without)
     }
 
     /// What has not recovered while a link is still broken. When there is nothing, repairs the link, and the time for

@@ -1,5 +1,5 @@
-//! Nodes that lack memory now and then, until the faults end. Each does so at times of its own, so nothing that is
-//! replicated may depend on it.
+//! Makes nodes run short of memory now and then, until the faults end. The nodes do so independently, which tests that
+//! no replicated state depends on free memory.
 
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::MemoryState;

@@ -39,7 +39,7 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mu
         return;
     }
     schedule_next(ctx, injector);
-    // A node without replicas is no target, and is not missed.
+    // A node without replicas is not a target, and does not count as down.
     let is_used =
         |node: &&Node| cluster.memberships.open().any(|group| group.fact().nodes().any(|other| other == node.id));
     let used = || cluster.nodes.iter().filter(is_used);
@@ -47,21 +47,21 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mu
     let leaders: Vec<NodeId> = cluster.leaders.values().copied().collect();
     let down = used().count() - running.len();
     injector.set_topology(&cluster.topology);
-    let Some((kind, act)) = injector.next_fault(&InjectorView { running: &running, down, leaders: &leaders }) else {
+    let Some((kind, action)) = injector.next_fault(&InjectorView { running: &running, down, leaders: &leaders }) else {
         return;
     };
     ctx.count(CoverageKind::Fault, kind.name());
-    ctx.record(b"fault", || TraceEvent::World("FAULT", format!("{kind:?}: {act:?}")));
-    inject(ctx, cluster, runtime, act);
+    ctx.record(b"fault", || TraceEvent::World("FAULT", format!("{kind:?}: {action:?}")));
+    inject(ctx, cluster, runtime, action);
 }
 
 /// Carries out an action of the injector or of a script.
-fn inject(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, act: FaultAction) {
-    match act {
-        FaultAction::Cut(links, length) => cluster.transport.cut(ctx, &cluster.nodes, links, length),
+fn inject(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, action: FaultAction) {
+    match action {
+        FaultAction::Cut(links, duration) => cluster.transport.cut(ctx, &cluster.nodes, links, duration),
         FaultAction::Clog(clogs) => {
-            for (link, length) in clogs {
-                cluster.transport.network.clog(link, ctx.now + length);
+            for (link, duration) in clogs {
+                cluster.transport.network.clog(link, ctx.now + duration);
             }
         }
         FaultAction::Swizzle(stops) => {
@@ -69,37 +69,37 @@ fn inject(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, a
                 ctx.schedule_in(stop, Event::Clog { node, until: ctx.now + release });
             }
         }
-        FaultAction::Crash(node, crash, length) => {
+        FaultAction::Crash(node, crash, duration) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
-            cluster.crash(ctx, node, crash, length);
+            cluster.crash(ctx, node, crash, duration);
         }
-        FaultAction::CrashAt(node, point, skip, crash, length) => {
-            cluster.traps.set(&cluster.nodes, node, point, skip, (Some(crash), length));
+        FaultAction::CrashAt(node, point, skip, crash, duration) => {
+            cluster.traps.set(&cluster.nodes, node, point, skip, Some(crash), duration);
         }
-        FaultAction::CrashLoop(node, length, crashes) => {
-            cluster.traps.set(&cluster.nodes, Some(node), TrapPoint::BeforeSync, 0, (Some(Crash::Kill), length));
+        FaultAction::CrashLoop(node, duration, crashes) => {
+            cluster.traps.set(&cluster.nodes, Some(node), TrapPoint::BeforeSync, 0, Some(Crash::Kill), duration);
             cluster.traps.crash_loop = crashes;
         }
-        FaultAction::PauseAt(node, point, skip, length) => {
-            cluster.traps.set(&cluster.nodes, node, point, skip, (None, length))
+        FaultAction::PauseAt(node, point, skip, duration) => {
+            cluster.traps.set(&cluster.nodes, node, point, skip, None, duration)
         }
-        FaultAction::Damage(node, harm, length) => {
+        FaultAction::Damage(node, disk_damage, duration) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
-            damage::inject(ctx, cluster, &mut runtime.maps, &mut runtime.bit_rot, node, harm, length);
+            damage::inject(ctx, cluster, &mut runtime.maps, &mut runtime.bit_rot, node, disk_damage, duration);
         }
-        FaultAction::Pause(node, length) => {
+        FaultAction::Pause(node, duration) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
-            cluster.nodes.pause(ctx, node, length);
+            cluster.nodes.pause(ctx, node, duration);
         }
-        FaultAction::Slow(node, step, length) => {
+        FaultAction::Slow(node, step, duration) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
             cluster.nodes[node].slow = step;
-            ctx.schedule_in(length, Event::EndSlowdown { node, slow: step });
+            ctx.schedule_in(duration, Event::EndSlowdown { node, slow: step });
         }
         FaultAction::Blackout(crash, downtimes) => {
-            for (node, length) in downtimes {
+            for (node, duration) in downtimes {
                 let Some(node) = cluster.nodes.index_of(node) else { continue };
-                cluster.crash(ctx, node, crash, length);
+                cluster.crash(ctx, node, crash, duration);
             }
         }
         FaultAction::ClockJump(node, by) => {
@@ -112,9 +112,9 @@ fn inject(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, a
             cluster.nodes[node].clocks.set_rate(ctx.now, rate);
             cluster.nodes.arm_timers(ctx, node);
         }
-        FaultAction::LinkFaults(links, weather, length) => {
-            cluster.transport.network.add_faults(&links, weather);
-            ctx.schedule_in(length, Event::EndLinkFaults(links, weather));
+        FaultAction::LinkFaults(links, rates, duration) => {
+            cluster.transport.network.add_faults(&links, rates);
+            ctx.schedule_in(duration, Event::EndLinkFaults(links, rates));
         }
         FaultAction::Rot(node) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
@@ -159,11 +159,11 @@ fn set_wall_clocks(ctx: &mut Context<'_>, cluster: &mut Cluster) {
         let is_wrong = |other| {
             other == id || cluster.nodes.index_of(other).is_some_and(|index| cluster.nodes[index].clocks.was_wrong(now))
         };
-        let is_bearable = cluster.groups_with(id).all(|group| group.tolerates(is_wrong));
-        // Otherwise the same clocks would be wrong for ever.
+        let is_tolerable = cluster.groups_with(id).all(|group| group.tolerates(is_wrong));
+        // Correct half of the wrong clocks, or the same ones would stay wrong for ever.
         let is_corrected = cluster.nodes[node].clocks.was_wrong(now) && ctx.rng.chance(50);
         let host = &mut cluster.nodes[node];
-        if ctx.swarm.wrong_majority || is_bearable && !is_corrected {
+        if ctx.swarm.wrong_majority || (is_tolerable && !is_corrected) {
             host.clocks.set_wrong(now, &mut host.rng);
         } else {
             host.clocks.set_right(now);

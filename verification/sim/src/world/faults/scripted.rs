@@ -65,8 +65,8 @@ impl ScriptRunner {
         self.done.extend(cues.iter().map(|cue| (ctx.now, cue.length, cue.text.clone())));
         for cue in cues {
             ctx.record(b"cue", || TraceEvent::World("SCRIPT", cue.text.clone()));
-            for act in cue.actions {
-                super::inject(ctx, cluster, runtime, act);
+            for action in cue.actions {
+                super::inject(ctx, cluster, runtime, action);
             }
         }
     }

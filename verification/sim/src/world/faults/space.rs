@@ -1,6 +1,6 @@
 //! Nearly full disks. Until the faults end, their groups must take no shards, and their learners no entries.
 //!
-//! Where nodes lack memory now and then, other disks are also full for a while, each at times of its own.
+//! In runs with memory shortages, the other disks also fill up for a while, independently of each other.
 
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::moves::{CopyState, MoveCommand, MoveMessage};
@@ -17,7 +17,7 @@ const RESERVE: u64 = 1 << 30;
 /// How long a disk keeps its state, in microseconds: long enough for its leader to hand over.
 const PERIOD: u64 = 1_100_000;
 
-/// A script defines its faults itself.
+/// Whether random faults are active. A scripted run has only the faults of its script.
 fn has_drawn_faults(ctx: &Context<'_>) -> bool {
     !ctx.healed && !ctx.is_scripted && !ctx.swarm.kinds.is_empty()
 }
@@ -55,7 +55,7 @@ pub(crate) fn check_proposals(ctx: &mut Context<'_>, nodes: &Nodes, node: usize,
         _ => false,
     };
     if nodes[node].is_low_on_space && has_drawn_faults(ctx) && commands.iter().any(copies) {
-        let text = format!("{} takes the copy of a shard, and its disk has no room", nodes[node].id);
+        let text = format!("{} takes the copy of a shard, and its disk has no space", nodes[node].id);
         ctx.fail("moves", ViolationClass::Safety, text);
     }
 }

@@ -3,7 +3,8 @@
 //! In most runs, all founders have done that before the roles start. In the others only one has, and the creation goes
 //! on beside the roles, the clients and all other faults: a founder gets a late order, or takes the map of a running
 //! node. Before a group has chosen its first entry, a minority of its founders may lose their disks, and some of them
-//! never return. The group must begin all the same, and only a bound disk may ever have one of its first members.
+//! never return. The group must begin all the same, and only a *bound* disk, one that `init` has recorded for a
+//! founder, may ever hold one of its first members.
 
 use drachma_protocol::ids::{DirectoryId, Incarnation, NodeId};
 use drachma_protocol::placement::cluster::ReconcileAction;
@@ -42,17 +43,17 @@ impl Creation {
 
     /// The first access list: that of the run of `init` which has won.
     pub(crate) fn users(&self) -> String {
-        self.site.spec().and_then(|charter| charter.users.clone()).unwrap_or_default()
+        self.site.spec().and_then(|spec| spec.users.clone()).unwrap_or_default()
     }
 
     /// Creates the cluster on at least one founder. It starts no node.
     pub(crate) fn begin(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster) -> Result<(), Violation> {
         let swarm = ctx.swarm;
-        let Creation { site, rng } = self;
-        site.create()?;
-        let cluster_id = site.spec().expect("the cluster is created").cluster;
+        let Creation { site: bootstrap, rng } = self;
+        bootstrap.create()?;
+        let cluster_id = bootstrap.spec().expect("the cluster is created").cluster;
         for host in cluster.nodes.iter_mut() {
-            let bound = site.disk(host.id);
+            let bound = bootstrap.disk(host.id);
             host.directory = DirectoryId(bound.unwrap_or_else(|| rng.next_u128()));
             host.first_directory = host.directory;
             host.disk = Disk::empty(cluster_id, host.id, host.directory, host.disk.map.clone());
@@ -65,7 +66,7 @@ impl Creation {
         if swarm.late_founders.is_some() && swarm.kinds.iter().any(|kind| swarm.has(*kind)) {
             ctx.schedule_at(ctx.now, Event::Creation);
         } else {
-            site.finish()?;
+            bootstrap.finish()?;
         }
         self.format_disks(ctx, cluster);
         Ok(())
@@ -77,15 +78,15 @@ impl Creation {
             cluster.nodes.iter().any(|host| host.is_waiting) || cluster.memberships.all().any(is_unstarted);
         let Some(mean) = ctx.swarm.late_founders.filter(|_| is_unfinished && !ctx.healed) else { return };
         let founders = self.founders(&cluster.nodes);
-        let Creation { site, rng } = self;
+        let Creation { site: bootstrap, rng } = self;
         let pause = 1 + exponential(rng, mean);
         let node = pick(rng, &founders);
         let peer = pick(rng, &founders);
         let searches = rng.chance(30);
-        let empties = rng.below(WIPE_EVERY) < mean && ctx.swarm.has(FaultKind::Wipe);
-        let is_silent = |host: &&Node| host.paused || !host.is_up() && !host.is_waiting;
-        site.silent = cluster.nodes.iter().filter(is_silent).map(|host| host.id).collect();
-        let stepped = site.step();
+        let wipes = rng.below(WIPE_EVERY) < mean && ctx.swarm.has(FaultKind::Wipe);
+        let is_silent = |host: &&Node| host.paused || (!host.is_up() && !host.is_waiting);
+        bootstrap.silent = cluster.nodes.iter().filter(is_silent).map(|host| host.id).collect();
+        let stepped = bootstrap.step();
         ctx.check(stepped);
         if searches && cluster.reaches(cluster.nodes[node].id, cluster.nodes[peer].id) {
             self.discover_cluster(ctx, &cluster.nodes, node, peer);
@@ -93,7 +94,7 @@ impl Creation {
         for node in self.format_disks(ctx, cluster) {
             runtime.start(ctx, cluster, node);
         }
-        if empties && self.may_wipe(cluster, node) {
+        if wipes && self.may_wipe(cluster, node) {
             self.wipe_founder(ctx, cluster, node);
         }
         ctx.schedule_in(pause, Event::Creation);
@@ -123,8 +124,8 @@ impl Creation {
     fn discover_cluster(&mut self, ctx: &mut Context<'_>, nodes: &Nodes, node: usize, peer: usize) {
         if nodes[node].is_waiting {
             let disk = &nodes[peer].disk;
-            let found = self.site.discover_cluster(nodes[node].id, disk.cluster(), disk.map.clone());
-            ctx.check(found);
+            let verdict = self.site.discover_cluster(nodes[node].id, disk.cluster(), disk.map.clone());
+            ctx.check(verdict);
         }
     }
 
@@ -135,8 +136,8 @@ impl Creation {
         for (id, PendingFormat { binding, map }) in std::mem::take(&mut self.site.pending_formats) {
             let node = cluster.nodes.index_of(id).expect("founders are nodes");
             let mut replicas = Vec::new();
-            for duty in map.reconcile_actions(id, []) {
-                if let ReconcileAction::CreateReplica { group, is_witness } = duty {
+            for action in map.reconcile_actions(id, []) {
+                if let ReconcileAction::CreateReplica { group, is_witness } = action {
                     let random = Incarnation::new(self.rng.next_u128(), is_witness);
                     replicas.push((group, binding.replica(cluster_id, group, is_witness).unwrap_or(random)));
                 }
@@ -175,9 +176,9 @@ impl Creation {
         host.damaged = true;
         host.lost = self.rng.chance(30);
         host.is_waiting = !host.lost;
-        let what = if host.lost { "founder lost" } else { "founder emptied" };
-        ctx.count(CoverageKind::Growth, what);
-        ctx.record(b"emptied", || TraceEvent::Node(id, "loses its bound disk", what.to_owned()));
+        let outcome = if host.lost { "founder lost" } else { "founder emptied" };
+        ctx.count(CoverageKind::Growth, outcome);
+        ctx.record(b"emptied", || TraceEvent::Node(id, "loses its bound disk", outcome.to_owned()));
     }
 }
 

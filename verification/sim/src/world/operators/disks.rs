@@ -9,9 +9,9 @@
 //! that group has replaced it. Such a node counts as damaged until it has a new disk again.
 //!
 //! The other is to restore an old copy of a disk. The node has then forgotten everything accepted and promised since,
-//! and its groups must notice. It counts as damaged until they have removed it and admitted it again. No other node may
-//! remember what it acknowledged last, so this is done only if every other member has stored on its disk that this node
-//! had more. No other node may be removed.
+//! and its groups must notice. It counts as damaged until they have removed it and admitted it again. A rollback is
+//! only detectable if another node remembers a later acknowledgement, so a copy is restored only if every other member
+//! has stored one. No other node may be removed.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +61,8 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mut C
     let node = pick(&mut ctx.rng, &broken);
     if cluster.nodes[node].lost || cluster.nodes[node].old_disk {
         cluster.crash(ctx, node, Crash::Kill, RESTART_DELAY);
-        return drop(replace_disk(ctx, &mut cluster.nodes, maps, node));
+        replace_disk(ctx, &mut cluster.nodes, maps, node);
+        return;
     }
     let id = cluster.nodes[node].id;
     let unadmitted: Vec<GroupId> = cluster
@@ -201,8 +202,8 @@ fn replace_good_disk(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mut Cl
 
 /// Puts back a disk that was taken out of a node.
 pub(crate) fn put_back(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &ClusterMaps, node: usize) {
-    let is_bearable = cluster.nodes[node].damaged || damage::may_damage(ctx, cluster, node);
-    if ctx.healed || cluster.nodes[node].spare.is_none() || !is_bearable {
+    let is_tolerable = cluster.nodes[node].damaged || damage::may_damage(ctx, cluster, node);
+    if ctx.healed || cluster.nodes[node].spare.is_none() || !is_tolerable {
         return;
     }
     cluster.crash(ctx, node, Crash::Kill, RESTART_DELAY);
@@ -269,7 +270,8 @@ pub(crate) fn maybe_put_back(ctx: &mut Context<'_>, cluster: &mut Cluster, first
                 Some(cluster.nodes[first].id),
                 TrapPoint::Effects(1),
                 0,
-                (Some(Crash::Kill), length),
+                Some(Crash::Kill),
+                length,
             );
             ctx.schedule_at(ctx.now, Event::PutBackDisk { node });
         }

@@ -77,11 +77,11 @@ impl MemberOperator {
         let group = pick(&mut self.rng, &open);
         let data: Vec<GroupId> = cluster.memberships.data().map(Membership::id).collect();
         let has_groups = ctx.swarm.new_groups > 0 && ctx.swarm.shard_moves.is_some();
-        let founded =
+        let added =
             cluster.memberships.all().filter(|group| group.initial.is_data()).count() - ctx.swarm.shape.groups.len();
         // About as many groups come and go in a run, however busy the operator is.
         match self.rng.below((10_000_000 / mean).max(5)) {
-            0 if has_groups && founded < ctx.swarm.new_groups => self.draw_group(cluster),
+            0 if has_groups && added < ctx.swarm.new_groups => self.draw_group(cluster),
             1 if has_groups && data.len() > 2 && data.contains(&group) => {
                 self.close_group(ctx, cluster, shard_operator, group)
             }
@@ -168,28 +168,30 @@ impl MemberOperator {
         self.update_topology(ctx, cluster, shard_operator);
         disks::maybe_put_back(ctx, cluster, first, group);
         // The worst moment for a crash: no other replica may know that the entry is chosen.
-        let is_aimed = ctx.swarm.members.is_some() && ctx.swarm.has(FaultKind::CrashPoint);
-        if is_aimed && !ctx.healed && self.rng.chance(10) {
-            let length = 1 + exponential(&mut self.rng, ctx.swarm.mean_length);
+        let has_crash_points = ctx.swarm.members.is_some() && ctx.swarm.has(FaultKind::CrashPoint);
+        if has_crash_points && !ctx.healed && self.rng.chance(10) {
+            let downtime = 1 + exponential(&mut self.rng, ctx.swarm.mean_length);
             let point = TrapPoint::Effects(1 + self.rng.below(12) as u32);
             cluster.traps.set(
                 &cluster.nodes,
                 Some(cluster.nodes[first].id),
                 point,
                 0,
-                (Some(Crash::PowerLoss { torn: 0 }), length),
+                Some(Crash::PowerLoss { torn: 0 }),
+                downtime,
             );
         }
     }
 
-    /// A replica has applied the end of its group before any other.
+    /// Called when the first replica has applied the entry that closes its group. Checks that the group was empty and
+    /// idle.
     pub(crate) fn on_closed(
         &self,
         ctx: &mut Context<'_>,
         cluster: &mut Cluster,
         shard_operator: &mut ShardOperator,
         group: GroupId,
-        is_needed: bool,
+        has_open_work: bool,
     ) {
         ctx.record(b"closed", || TraceEvent::World("CLOSED", group.to_string()));
         ctx.count(CoverageKind::Growth, "group closed");
@@ -200,7 +202,7 @@ impl MemberOperator {
         self.update_topology(ctx, cluster, shard_operator);
         if let Some(shard) = cluster.shards.map.shards_of(group).first() {
             ctx.fail("members", ViolationClass::Safety, format!("{group} is closed, and owns {shard}"));
-        } else if is_needed {
+        } else if has_open_work {
             ctx.fail(
                 "members",
                 ViolationClass::Safety,
@@ -319,13 +321,13 @@ impl MemberOperator {
         if cluster.memberships.get(fact.group).is_some() {
             return ctx.fail("members", ViolationClass::Safety, format!("two orders have reserved {}", fact.group));
         }
-        ctx.record(b"found", || TraceEvent::World("FOUND", format!("{fact:?}")));
-        ctx.count(CoverageKind::Growth, "group founded");
-        let found = ctx.checkers.check_each(|checker| {
+        ctx.record(b"found", || TraceEvent::World("BOOTSTRAP", format!("{fact:?}")));
+        ctx.count(CoverageKind::Growth, "group created");
+        let verdict = ctx.checkers.check_each(|checker| {
             checker.on_bootstrap(&fact);
             Ok(())
         });
-        ctx.check(found);
+        ctx.check(verdict);
         cluster.memberships.add(fact.clone());
         self.update_topology(ctx, cluster, shard_operator);
         self.send_bootstrap_order(ctx, cluster, maps, &fact);
@@ -376,7 +378,7 @@ impl MemberOperator {
         }
     }
 
-    /// A group has given a shard away. If it is being closed, this is the moment at which it must not close yet.
+    /// Orders a group to close just as it gives away its last shard. It must refuse until the move has ended.
     pub(crate) fn close_too_soon(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, group: GroupId) {
         if self.closing == Some(group) && cluster.shards.map.shards_of(group).is_empty() {
             self.ask_leader(ctx, cluster, group, OperatorCall::Close(NoArguments {}));
@@ -414,14 +416,14 @@ impl MemberOperator {
         let Membership { members, initial, .. } = cluster.memberships.get(group)?;
         let nodes: Vec<NodeId> =
             cluster.nodes.iter().map(|node| node.id).filter(|node| cluster.includes(*node)).collect();
-        let troubled: Vec<NodeId> =
+        let unhealthy: Vec<NodeId> =
             cluster.nodes.iter().filter(|host| host.damaged || !host.is_up()).map(|host| host.id).collect();
         let view = MembersView {
             members: members.as_ref()?,
             founders: &initial.founders,
             leader: cluster.leaders.get(&group).copied(),
             nodes: &nodes,
-            unhealthy: &troubled,
+            unhealthy: &unhealthy,
         };
         self.changer.order(&view)
     }
@@ -439,25 +441,26 @@ pub(crate) fn admit_order(
     if ctx.healed {
         return call.cancel && !ctx.is_state_corrupted;
     }
-    let is_bearable = !joins::adds_outsider(cluster, call)
+    let is_tolerable = !joins::adds_outsider(cluster, call)
         && (!changed.order(request, call) || is_within_budgets(ctx, cluster, &changed));
-    if let Some(known) = cluster.memberships.get_mut(group).filter(|_| is_bearable) {
+    if let Some(known) = cluster.memberships.get_mut(group).filter(|_| is_tolerable) {
         *known = changed;
     }
-    is_bearable
+    is_tolerable
 }
 
 /// Whether the faults so far would be allowed if a group had these voters.
 fn is_within_budgets(ctx: &Context<'_>, cluster: &Cluster, group: &Membership) -> bool {
-    let is = |node: NodeId, bad: &dyn Fn(&Node) -> bool| {
+    let node_matches = |node: NodeId, bad: &dyn Fn(&Node) -> bool| {
         cluster.nodes.index_of(node).is_some_and(|index| bad(&cluster.nodes[index]))
     };
     // Only the current members remember what an old copy of a disk has forgotten.
-    let has_old_copy = group.involved().into_iter().any(|node| is(node, &|host| !host.outdated.is_empty()));
+    let has_old_copy = group.involved().into_iter().any(|node| node_matches(node, &|host| !host.outdated.is_empty()));
     !has_old_copy
-        && group.tolerates(|node| is(node, &Node::may_have_lost_votes))
+        && group.tolerates(|node| node_matches(node, &Node::may_have_lost_votes))
         && budget::keeps_copies(ctx, cluster, group, None)
-        && (ctx.swarm.wrong_majority || group.tolerates(|node| is(node, &|host| host.clocks.was_wrong(ctx.now))))
+        && (ctx.swarm.wrong_majority
+            || group.tolerates(|node| node_matches(node, &|host| host.clocks.was_wrong(ctx.now))))
 }
 
 /// A node responds to a request of this operator.
@@ -550,7 +553,7 @@ fn coverage_names(before: &Members, after: &Members) -> impl Iterator<Item = &'s
     let steps = [
         (before.change.is_empty() && !after.change.is_empty(), "change ordered"),
         (!before.change.is_empty() && after.change.is_empty() && !is_exchanged, "change cancelled"),
-        (after.format_version > before.format_version, "level raised"),
+        (after.format_version > before.format_version, "upgrade finalized"),
         (is_exchanged && after.change.is_empty(), "voters exchanged"),
         (is_exchanged && !after.change.is_empty(), "voters exchanged in part"),
         (after.voters.len() > before.voters.len(), "group grown"),

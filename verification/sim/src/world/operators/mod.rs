@@ -1,4 +1,7 @@
 //! Simulated operators, who administer the cluster while it suffers faults. They do not coordinate with each other.
+//!
+//! An *order* is an operator's request. A *turn* is a scheduled event at which an operator acts. The *healing* is the
+//! moment at which the faults end.
 
 pub(crate) mod creation;
 pub(crate) mod disks;
@@ -12,9 +15,9 @@ pub(crate) mod upgrade;
 /// The client number of the operators who transfer leaderships and replace disks, counted from the first after the
 /// ordinary clients.
 const MAINTENANCE_CLIENT: u32 = 1;
-/// The same for the operator who moves shards.
+/// The client number of the operator who moves shards.
 const SHARDS_CLIENT: u32 = 2;
-/// The same for the operator who changes members.
+/// The client number of the operator who changes members.
 pub(crate) const MEMBERS_CLIENT: u32 = 3;
-/// The same for the operator who submits events to the placement group.
+/// The client number of the operator who submits events to the placement group.
 const SUBMITTER_CLIENT: u32 = 4;

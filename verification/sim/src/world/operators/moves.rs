@@ -42,7 +42,7 @@ impl ShardOperator {
         let open = cluster.shards.undecided();
         let (orders, pause) = if ctx.healed {
             if open.iter().any(|record| upgrade::blocks_moves(cluster, record.id.source, record.to.target)) {
-                ctx.count(CoverageKind::Growth, "move blocked by a level");
+                ctx.count(CoverageKind::Growth, "move blocked by a format version");
             }
             (open.iter().filter_map(|record| finishing_order(ctx, cluster, record)).collect(), FINISH_EVERY)
         } else {
@@ -64,7 +64,7 @@ impl ShardOperator {
         number: usize,
     ) {
         let shards = cluster.shards.map.shards_of(source);
-        let shard = number.checked_rem(shards.len()).and_then(|place| cluster.shards.map.ownership(shards[place]));
+        let shard = number.checked_rem(shards.len()).and_then(|index| cluster.shards.map.ownership(shards[index]));
         if let Some(shard) = shard {
             self.send_order(ctx, cluster, source, order(shard, MoveAction::Start(Destination::new(target))).call);
         }

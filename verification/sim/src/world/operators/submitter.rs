@@ -37,9 +37,9 @@ use crate::world::runtime::{Runtime, access, balancing};
 const FINISH_EVERY: u64 = 300_000;
 /// The setting `dead_after` from the healing on, in microseconds. Some nodes never return.
 const DEAD_AFTER: u64 = 500_000;
-/// It submits nothing while this many events are open, so that all of them can end in time.
+/// The submitter submits nothing while this many events are open, so that all of them can end in time.
 const MAX_OPEN_EVENTS: usize = 3;
-/// Its groups take their ids from here downwards. Those of the other operator are above all known ones.
+/// The submitter's groups take their ids from here downwards. The member operator uses ids above all known ones.
 const FIRST_GROUP: u16 = 60;
 
 /// The operator who works through the placement group.
@@ -82,12 +82,12 @@ impl Submitter {
         let orders: Vec<CatalogOrder> = match (rng.below(100), open.is_empty()) {
             _ if !settings.is_empty() => settings,
             _ if ctx.healed => {
-                let is_patient = !open.is_empty() && catalog.policy.get(Setting::DeadAfter) > DEAD_AFTER;
+                let waits_too_long = !open.is_empty() && catalog.policy.get(Setting::DeadAfter) > DEAD_AFTER;
                 let blocked = catalog
                     .open()
                     .filter(|event| event.goals().any(|(goal, step)| is_blocked(cluster, goal, &step.stage)));
                 let cancels = blocked.map(|event| CatalogOrder::Cancel(event.number));
-                paused.chain(cancels).chain(is_patient.then(|| dead_after(DEAD_AFTER))).collect()
+                paused.chain(cancels).chain(waits_too_long.then(|| dead_after(DEAD_AFTER))).collect()
             }
             (0..10, _) => vec![dead_after(between(&mut rng, DEAD_AFTER, 6 * DEAD_AFTER))],
             (10..20, false) => vec![CatalogOrder::Pause(pick(&mut rng, &open).0)],
@@ -191,8 +191,8 @@ impl Submitter {
     ) -> Option<Vec<Goal>> {
         let (founders, witnesses) = member_operator.changer.founders(&intact_nodes(cluster))?;
         let group = self.next_group();
-        let found = Goal::Bootstrap(Box::new(GroupFact::bootstrap(group, founders, witnesses)));
-        Some([vec![found], draw_moves(&cluster.shards, rng, group)].concat())
+        let bootstrap = Goal::Bootstrap(Box::new(GroupFact::bootstrap(group, founders, witnesses)));
+        Some([vec![bootstrap], draw_moves(&cluster.shards, rng, group)].concat())
     }
 
     fn next_group(&mut self) -> GroupId {
@@ -224,7 +224,7 @@ impl Submitter {
     }
 }
 
-/// Whether it works in this run.
+/// Whether this run has a submitter.
 pub(crate) fn is_active(swarm: &Swarm) -> bool {
     swarm.shape.has_placement
         && [swarm.shard_moves, swarm.members, swarm.leader_transfers, swarm.policies].iter().any(Option::is_some)

@@ -73,7 +73,7 @@ impl Upgrader {
 
     /// Whether a group may have the new format version: it was finalized, or bootstrapped after another one was.
     fn may_have_next(&self, group: GroupId) -> bool {
-        self.finalized.contains(&group) || !self.first.contains(&group) && !self.finalized.is_empty()
+        self.finalized.contains(&group) || (!self.first.contains(&group) && !self.finalized.is_empty())
     }
 
     /// Gives some nodes the new version before they first start.
@@ -140,19 +140,19 @@ impl Upgrader {
     }
 
     /// Restarts a node with the release that knows this format version, unless it runs that one.
-    fn install(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize, level: u8) {
+    fn install(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize, format_version: u8) {
         let id = cluster.nodes[node].id;
-        if cluster.nodes[node].supported_format == level {
+        if cluster.nodes[node].supported_format == format_version {
             return;
         }
         cluster.crash(ctx, node, Crash::Kill, RESTART);
-        cluster.nodes[node].supported_format = level;
-        let is_old = level == FORMAT;
+        cluster.nodes[node].supported_format = format_version;
+        let is_old = format_version == FORMAT;
         if is_old {
             self.downgraded_at.insert(id, ctx.now);
         }
         ctx.count(CoverageKind::Growth, if is_old { "node downgraded" } else { "node upgraded" });
-        ctx.record(b"install", || TraceEvent::Node(id, "gets the version of level", level.to_string()));
+        ctx.record(b"install", || TraceEvent::Node(id, "gets a build with format version", format_version.to_string()));
     }
 
     fn order_finalize(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, group: GroupId) {
@@ -179,13 +179,17 @@ impl Upgrader {
     pub(crate) fn pending_work(&self, cluster: &Cluster) -> Option<String> {
         let group = unfinalized_groups(&cluster.memberships)
             .find(|group| self.is_unfinished(&cluster.memberships) && is_fully_healed(cluster, group))?;
-        Some(format!("the format level of {} is not raised", group.id()))
+        Some(format!("the upgrade of {} is not finalized", group.id()))
     }
 
     /// Fails unless a group may have the new format version.
-    fn require_new_format(&self, ctx: &mut Context<'_>, group: GroupId, what: impl FnOnce() -> String) {
+    fn require_new_format(&self, ctx: &mut Context<'_>, group: GroupId, describe: impl FnOnce() -> String) {
         if !self.may_have_next(group) {
-            ctx.fail("formats", ViolationClass::Safety, format!("{}, but {group} was not raised", what()));
+            ctx.fail(
+                "formats",
+                ViolationClass::Safety,
+                format!("{}, but the upgrade of {group} was not finalized", describe()),
+            );
         }
     }
 
@@ -198,7 +202,7 @@ impl Upgrader {
         to: Address,
         message: &Message,
     ) {
-        let level = match message {
+        let format_version = match message {
             Message::Paxos(PaxosMessage::Accept(accept)) => Entry::format_version(&accept.entry),
             Message::Txn(TxnMessage::Vote(Vote { vote: VoteKind::No(rejection), .. })) => {
                 (*rejection == Rejection::OF_TEST_VERSION).then_some(NEXT)
@@ -206,14 +210,14 @@ impl Upgrader {
             Message::Txn(TxnMessage::Move(MoveMessage::Piece(piece))) => Some(piece.stream.format_version),
             _ => None,
         };
-        if level.is_none_or(|level| level < NEXT) {
+        if format_version.is_none_or(|format_version| format_version < NEXT) {
             return;
         }
         if let Message::Paxos(PaxosMessage::Accept(accept)) = message {
             self.check_finalize(ctx, cluster, from, &accept.entry);
         }
         self.require_new_format(ctx, to.group, || {
-            format!("{} on {} writes for the new level to {}", from.group, from.node, to.node)
+            format!("{} on {} writes in the new format to {}", from.group, from.node, to.node)
         });
     }
 
@@ -231,7 +235,11 @@ impl Upgrader {
             return;
         };
         let Some(ordered) = self.ordered.get(&group).copied() else {
-            return ctx.fail("formats", ViolationClass::Safety, format!("{leader} raises {group} without an order"));
+            return ctx.fail(
+                "formats",
+                ViolationClass::Safety,
+                format!("{leader} finalizes the upgrade of {group} without an order"),
+            );
         };
         let replicas: Vec<usize> = members.nodes().filter_map(|node| cluster.nodes.index_of(node)).collect();
         let was_new = |id: NodeId| self.downgraded_at.get(&id).is_some_and(|at| *at >= ordered);
@@ -240,7 +248,7 @@ impl Upgrader {
             return ctx.fail(
                 "formats",
                 ViolationClass::Safety,
-                format!("{leader} raises {group}, but {old} has the old version"),
+                format!("{leader} finalizes the upgrade of {group}, but {old} has the old version"),
             );
         }
         // Some replicas, perhaps a majority, go back after their reports and before the entry arrives.
@@ -257,7 +265,7 @@ impl Upgrader {
     pub(crate) fn on_trace(&self, ctx: &mut Context<'_>, from: Address, trace: &Trace) {
         if let Trace::Event { event: role::Event::IgnoreNewer, detail, .. } = trace {
             self.require_new_format(ctx, from.group, || {
-                format!("{} meets a level that it does not know ({detail})", from.node)
+                format!("{} meets a format version that it does not know ({detail})", from.node)
             });
         }
     }
@@ -297,8 +305,8 @@ fn is_fully_healed(cluster: &Cluster, group: &Membership) -> bool {
 /// A move waits while its groups have different format versions, and a group that has lost a replica keeps its format
 /// version until that one is replaced. Any other group must be finalized, and its moves must then end without help.
 pub(crate) fn blocks_moves(cluster: &Cluster, source: GroupId, target: GroupId) -> bool {
-    let level = |group: GroupId| cluster.memberships.members(group).map(|members| members.format_version);
-    let lower = match (level(source), level(target)) {
+    let format_version = |group: GroupId| cluster.memberships.members(group).map(|members| members.format_version);
+    let lower = match (format_version(source), format_version(target)) {
         (Some(of_source), Some(of_target)) if of_source < of_target => source,
         (Some(of_source), Some(of_target)) if of_source > of_target => target,
         _ => return false,

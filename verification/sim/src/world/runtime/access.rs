@@ -1,4 +1,4 @@
-//! The access list in the simulated world: an admin who changes it, nodes that forge or lose it, and what must hold.
+//! Simulates an admin who changes the access list, and nodes that forge or lose it. Checks these properties:
 //!
 //! - A node only takes lists that a placement group has logged, or the founders' first one.
 //! - It never has an older list in force than its map names.

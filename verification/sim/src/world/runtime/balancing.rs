@@ -1,4 +1,4 @@
-//! Balancing and repair in the simulated world: the nodes' load reports, the operator's settings, and what must hold.
+//! Provides the load reports and settings for automatic balancing and repair, and checks these properties:
 //!
 //! - The placer moves no shard within `rest_for` of its last move. In half of the runs that is longer than the run, so
 //!   it moves no shard twice.
@@ -37,15 +37,15 @@ const LEAST_DEAD_AFTER: Span = Span::from_millis(500);
 /// The setting `rest_for` in the runs in which a shard may move twice, in microseconds.
 const SHORT_REST: u64 = 3_000_000;
 
-/// For the placer on each node: the number of its polls, which is new for each term, and the node's time at the first
-/// one.
+/// For the placer on each node: the call number that its polls carry, which changes with each leadership, and the
+/// node's time at the first such poll.
 pub(crate) type FirstPolls = BTreeMap<NodeId, (u64, Time)>;
 
 /// A node's report, as its gateway would make it.
 pub(crate) fn node_report(ctx: &Context<'_>, nodes: &mut Nodes, node: usize) -> NodeReport {
     let disk = Some(DiskUse { free: (100 - used_percent(ctx, nodes, node)) << 30, total: 100 << 30 });
     let host = &mut nodes[node];
-    let known_level = host.supported_format;
+    let supported_format = host.supported_format;
     let now = host.last_step_time.max(host.clock(ctx.now));
     let Node { role_slots, .. } = host;
     let leaders: Vec<_> =
@@ -62,7 +62,7 @@ pub(crate) fn node_report(ctx: &Context<'_>, nodes: &mut Nodes, node: usize) -> 
         uptime: Span(now.0),
         disk,
         groups: leaders.into_iter().filter_map(of_group).collect(),
-        supported_format: known_level,
+        supported_format,
         is_disk_failing: false,
     }
 }
@@ -85,6 +85,7 @@ fn settings(swarm: &Swarm, is_healed: bool) -> Vec<(Setting, u64)> {
     }
     let every = every.max(100_000);
     vec![
+        // The values are 0 for `off`, 1 for `advise` and 2 for `on`.
         (Setting::Balance, if swarm.shard_moves.is_some() { 2 } else { 1 }),
         (Setting::Repair, swarm.members.is_some().into()),
         (Setting::ReportEvery, every),
@@ -180,9 +181,9 @@ fn zone_violation(ctx: &Context<'_>, memberships: &Memberships, event: &ClusterE
 pub(crate) fn on_call(nodes: &Nodes, placer_monitor: &mut PlacerMonitor, from: Address, call: &PlacerCall) {
     let Some(node) = nodes.index_of(from.node).filter(|_| matches!(call.call, OperatorCall::Load(_))) else { return };
     let now = nodes[node].last_step_time;
-    let term = placer_monitor.first_polls.entry(from.node).or_insert((call.number, now));
-    if term.0 != call.number {
-        *term = (call.number, now);
+    let first_poll = placer_monitor.first_polls.entry(from.node).or_insert((call.number, now));
+    if first_poll.0 != call.number {
+        *first_poll = (call.number, now);
     }
 }
 

@@ -1,6 +1,6 @@
-//! Delays Begins on their way from a coordinator to the leader on the same node. Later proposals arrive before them, or
-//! the node loses leadership meanwhile. In that case they arrive when it leads again, under another ballot, and are
-//! void.
+//! Delays `Begin` commands, which start an attempt at a transaction, on their way from a coordinator to the leader on
+//! the same node. Later proposals overtake them, or the node loses leadership meanwhile. In that case they arrive when
+//! it leads again, under another ballot, and must be ignored.
 //!
 //! No Begin arrives twice: a copy that came after its attempt was forgotten would begin it again, and no coordinator
 //! would end it.
@@ -89,9 +89,9 @@ impl DelayedProposals {
         self.release(ctx, |held| !held.deposed, 0);
     }
 
-    fn release(&mut self, ctx: &mut Context<'_>, which: impl Fn(&DelayedProposal) -> bool, delay: u64) {
-        let come: Vec<DelayedProposal> = self.held.extract_if(.., |held| which(held)).collect();
-        for DelayedProposal { node, boot, from, to, begins, .. } in come {
+    fn release(&mut self, ctx: &mut Context<'_>, is_due: impl Fn(&DelayedProposal) -> bool, delay: u64) {
+        let released: Vec<DelayedProposal> = self.held.extract_if(.., |held| is_due(held)).collect();
+        for DelayedProposal { node, boot, from, to, begins, .. } in released {
             ctx.count(CoverageKind::Wire, coverage::wire(Wire::Late));
             let input = Input::Message { from, message: Message::Local(LocalMessage::Propose(begins)) };
             ctx.schedule_in(delay, Event::LocalInput { node, boot, to, input: Box::new(input) });

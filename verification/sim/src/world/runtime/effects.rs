@@ -109,15 +109,15 @@ impl Runtime {
                 if let Err(text) = filled.and_then(|()| disk.append(from.group, &records)) {
                     return ctx.fail("log", ViolationClass::Safety, format!("{}: {text}", role_name(from)));
                 }
-                let seen = LogWrite { node: from.node, group: from.group, token, records: &records };
-                ctx.notify_checkers(|checker| checker.on_persist(&seen));
+                let observed = LogWrite { node: from.node, group: from.group, token, records: &records };
+                ctx.notify_checkers(|checker| checker.on_persist(&observed));
                 cluster.nodes[node].unsynced.push((role_slot, token));
                 self.sync(ctx, cluster, node);
             }
             Effect::Fetch { from, until, bytes } => {
                 // Appended records must be readable, so they are committed first.
                 let host = &mut cluster.nodes[node];
-                let after = host.syncs.0 + u64::from(host.disk.is_queued());
+                let after = host.syncs_started + u64::from(host.disk.is_queued());
                 host.fetches.push_back((after, PendingFetch { role_slot, from, until, bytes }));
                 serve_fetches(ctx, cluster, node);
             }
@@ -129,11 +129,13 @@ impl Runtime {
             Effect::ReadSnapshot { slot, offset } => {
                 let piece = match cluster.nodes[node].disk.read_snapshot(from.group, slot, offset) {
                     Ok(piece) => piece,
-                    Err(refusal) => return cluster.on_disk_failure(ctx, node, &refusal),
+                    Err(error) => return cluster.on_disk_failure(ctx, node, &error),
                 };
                 let is_damaged = std::mem::take(&mut cluster.nodes[node].disk.device_mut().has_unreported_damage);
                 let role = &mut cluster.nodes[node].role_slots[role_slot];
-                role.mailbox.extend(is_damaged.then_some(Input::SnapshotDamaged(slot)));
+                if is_damaged {
+                    role.mailbox.push_back(Input::SnapshotDamaged(slot));
+                }
                 let at = (ctx.now + between(&mut ctx.rng, 1, LONGEST_FETCH)).max(role.fetched);
                 role.fetched = at;
                 ctx.schedule_at(at, Event::SnapshotRead { node, boot, role_slot, slot, offset, piece });
@@ -141,14 +143,15 @@ impl Runtime {
             // A snapshot or another flush may complete before it.
             Effect::RunTask(task) => {
                 let is_slow = match task.priority() {
-                    // An entry or a move waits for it, for as long as a disk hangs.
+                    // An entry or a move waits for these tasks, so they are only slow when the disk hangs.
                     TaskPriority::Urgent | TaskPriority::Scan => {
                         !ctx.healed && permille(&mut ctx.rng, ctx.swarm.disk.slow)
                     }
                     // A good disk never hangs: see `Swarm::scripted`.
                     TaskPriority::Normal | TaskPriority::Background => ctx.rng.chance(10) && ctx.swarm.disk.slow > 0,
-                    // In time or never, so the replicas of a group differ in it, and the checkers compare them. It
-                    // draws no random number: a seed must give the same run either way.
+                    // Decoding ahead happens at once or never, which makes the replicas of a group differ in what they
+                    // have decoded; the checkers verify that their states still agree. No random number is drawn,
+                    // because a seed must give the same run with or without these tasks.
                     TaskPriority::Decode => {
                         if !(ctx.now + node as u64).is_multiple_of(3) {
                             let Ok(()) = task.execute(&mut MemoryDevice::default());
@@ -168,8 +171,8 @@ impl Runtime {
                     .find(|role| (role.address.group, role.address.role) == (from.group, RoleKind::Replica));
                 let applied = role.map_or(Slot(0), |role| role.applied);
                 let clock = cluster.nodes[node].clocks.now(ctx.now);
-                let seen = SentReply { from, to, response: &response, applied, clock };
-                ctx.notify_checkers(|checker| checker.on_reply(&seen));
+                let observed = SentReply { from, to, response: &response, applied, clock };
+                ctx.notify_checkers(|checker| checker.on_reply(&observed));
                 gateway::reply(ctx, cluster, from, to, &response);
             }
             Effect::Owners(owners) => self.maps.with_sync(ctx, cluster, node, |sync, _| sync.on_own_owners(owners)),
@@ -211,15 +214,15 @@ impl Runtime {
             Ok(false) if cluster.nodes[node].unsynced.is_empty() => return,
             Ok(false) => {
                 let host = &mut cluster.nodes[node];
-                host.syncs.0 += 1;
+                host.syncs_started += 1;
                 host.in_sync = std::mem::take(&mut host.unsynced);
                 match host.disk.start_sync(ctx.swarm.shape.snapshot_every) {
                     Ok(None) => {}
                     Ok(Some(group)) => cluster.nodes.request_snapshot(node, group),
-                    Err(refusal) => return cluster.on_disk_failure(ctx, node, &refusal),
+                    Err(error) => return cluster.on_disk_failure(ctx, node, &error),
                 }
             }
-            Err(refusal) => return cluster.on_disk_failure(ctx, node, &refusal),
+            Err(error) => return cluster.on_disk_failure(ctx, node, &error),
         }
         cluster.nodes[node].syncing = true;
         let options = &ctx.swarm.disk;
@@ -245,16 +248,16 @@ impl Runtime {
         maps::finish_reconcile(ctx, cluster, node);
         let host = &mut cluster.nodes[node];
         host.syncing = false;
-        host.syncs.1 = host.syncs.0;
+        host.syncs_completed = host.syncs_started;
         let boot = host.boot;
         let id = host.id;
-        let mut found = Ok(());
+        let mut verdict = Ok(());
         for (role_slot, token) in std::mem::take(&mut host.in_sync) {
             let group = host.role_slots[role_slot].address.group;
-            found = found.and_then(|()| ctx.checkers.check_each(|checker| checker.on_durable(id, group, token)));
+            verdict = verdict.and_then(|()| ctx.checkers.check_each(|checker| checker.on_durable(id, group, token)));
             host.role_slots[role_slot].mailbox.push_back(Input::Persisted(token));
         }
-        ctx.check(found);
+        ctx.check(verdict);
         ctx.record(b"synced", || TraceEvent::Node(id, "synced", String::new()));
         serve_fetches(ctx, cluster, node);
         if cluster.nodes.is_current(node, boot) {
@@ -375,7 +378,7 @@ fn start_snapshot(ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize, rol
     let bytes = match cluster.nodes[node].disk.start_snapshot(from.group, snapshot) {
         Ok(Some(bytes)) => bytes,
         Ok(None) => return cluster.nodes[node].role_slots[role_slot].mailbox.push_back(Input::SnapshotAbandoned),
-        Err(refusal) => return cluster.on_disk_failure(ctx, node, &refusal),
+        Err(error) => return cluster.on_disk_failure(ctx, node, &error),
     };
     let longest = if !ctx.healed && ctx.rng.chance(30) { LONGEST_SNAPSHOT } else { LONGEST_SNAPSHOT / 50 };
     let at = ctx.now + between(&mut ctx.rng, 1_000, longest);
@@ -394,8 +397,9 @@ fn duplicate_proposals(
     if ctx.healed || !permille(&mut ctx.rng, ctx.swarm.duplicate_proposals) {
         return;
     }
-    let again = |command: &Command| matches!(command, Command::Prepare(_) | Command::Decide(_) | Command::Resolve(_));
-    let commands = bundle_commands(commands.iter().flat_map(Command::steps).filter(again), from.group);
+    let may_repeat =
+        |command: &Command| matches!(command, Command::Prepare(_) | Command::Decide(_) | Command::Resolve(_));
+    let commands = bundle_commands(commands.iter().flat_map(Command::steps).filter(may_repeat), from.group);
     if commands.is_empty() {
         return;
     }
@@ -422,7 +426,7 @@ fn serve_fetches(ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize) {
     let boot = cluster.nodes[node].boot;
     while let Some((_, wanted)) = {
         let host = &mut cluster.nodes[node];
-        let ended = host.syncs.1;
+        let ended = host.syncs_completed;
         host.fetches.pop_front_if(|(after, _)| *after <= ended)
     } {
         let host = &mut cluster.nodes[node];
@@ -430,7 +434,7 @@ fn serve_fetches(ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize) {
         let group = host.role_slots[role_slot].address.group;
         let entries = match host.disk.read(group, start, until, bytes) {
             Ok(entries) => entries,
-            Err(refusal) => return cluster.on_disk_failure(ctx, node, &refusal),
+            Err(error) => return cluster.on_disk_failure(ctx, node, &error),
         };
         cluster.nodes[node].report_log_damage();
         let hosted = &mut cluster.nodes[node].role_slots[role_slot];

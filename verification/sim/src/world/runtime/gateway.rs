@@ -153,7 +153,9 @@ impl Runtime {
         }
         let message = Message::Txn(TxnMessage::Answer(Box::new(answer)));
         match cluster.nodes.index_of(to.node) {
-            Some(node) if to.node == from.node => drop(cluster.nodes[node].put(to, Input::Message { from, message })),
+            Some(node) if to.node == from.node => {
+                cluster.nodes[node].put(to, Input::Message { from, message });
+            }
             _ => self.send(ctx, cluster, from, to, &message),
         }
         true

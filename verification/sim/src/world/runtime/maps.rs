@@ -2,7 +2,9 @@
 //! them.
 //!
 //! A node acts only on a map that is on its disk. Creating or deleting a replica takes the place of a sync of the log,
-//! so a crash cuts it at any operation.
+//! so a crash can interrupt it at any disk operation.
+//!
+//! A *fact* is a map's record of one group or node. A node's *draft* is its map in memory, which may not be saved yet.
 
 use drachma_protocol::ids::{Incarnation, NodeId};
 use drachma_protocol::message::client::{MapDone, Response};
@@ -62,7 +64,7 @@ impl ClusterMaps {
             let needs_report = fact.stage == GroupStage::Closed
                 && cluster.nodes[node].disk.hosted().contains_key(&fact.group)
                 && cluster.nodes[node].map_sync.unverified().iter().any(|(group, _)| *group == fact.group);
-            let can_report = |peer: &Node| !needs_report || fact.has(peer.id) && !fact.read_only.contains(&peer.id);
+            let can_report = |peer: &Node| !needs_report || (fact.has(peer.id) && !fact.read_only.contains(&peer.id));
             running().any(|peer| {
                 own.trusts(peer.id, fact) && has_news(peer) && can_report(peer) && cluster.reaches(id, peer.id)
             })
@@ -318,7 +320,7 @@ pub(crate) fn map_response(ctx: &Context<'_>, nodes: &Nodes, node: usize) -> Res
     Response::Map(MapDone::of(&nodes[node].disk.map, shards, String::new()).into())
 }
 
-/// `g1 Open r3, g2 Closed r7`.
+/// Formats the groups of a map for the trace, such as `g1 Open r3, g2 Closed r7`.
 fn describe(map: &ClusterMap) -> String {
     let groups = map.groups.iter().map(|fact| format!("{} {:?} {}", fact.group, fact.stage, fact.version));
     groups.collect::<Vec<_>>().join(", ")

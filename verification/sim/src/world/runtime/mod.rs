@@ -236,8 +236,8 @@ impl Runtime {
             return cluster.nodes.start_later(ctx, node);
         }
         match cluster.nodes[node].start(ctx.now, ctx.assembly) {
-            Ok(found) => check_recovered(ctx, &mut cluster.nodes, node, &found),
-            Err(refusal) => return on_start_refused(ctx, cluster, &mut self.upgrader, node, &refusal),
+            Ok(logs) => check_recovered(ctx, &mut cluster.nodes, node, &logs),
+            Err(error) => return on_start_refused(ctx, cluster, &mut self.upgrader, node, &error),
         }
 
         access::on_start(ctx, cluster, &mut self.maps, node);
@@ -285,7 +285,7 @@ impl Runtime {
         let id = cluster.nodes[node].id;
         let up = change == LinkChange::Up;
         if change != LinkChange::Broken && cluster.reaches(id, peer) != up {
-            return; // It is no longer true.
+            return; // The link has changed again since this notification was scheduled.
         }
         if change == LinkChange::Broken {
             cluster.transport.schedule_link_change(ctx, &cluster.nodes, node, peer, LinkChange::Up);
@@ -302,8 +302,8 @@ impl Runtime {
         if up {
             self.maps.with_sync(ctx, cluster, node, |sync, _| sync.on_link_up(peer));
         }
-        let what = if up { "reaches" } else { "has lost" };
-        ctx.record(b"link", || TraceEvent::Node(id, what, peer.to_string()));
+        let verb = if up { "reaches" } else { "has lost" };
+        ctx.record(b"link", || TraceEvent::Node(id, verb, peer.to_string()));
         self.run_node(ctx, cluster, node);
     }
 
@@ -322,8 +322,8 @@ impl Runtime {
             return;
         }
 
-        let is_due = until < ALWAYS_HASHED || until.0.is_multiple_of(HASH_EVERY);
-        let totals = (is_due && !ledger.is_busy()).then(|| ledger.view().totals());
+        let should_hash = until < ALWAYS_HASHED || until.0.is_multiple_of(HASH_EVERY);
+        let totals = (should_hash && !ledger.is_busy()).then(|| ledger.view().totals());
 
         // The first replica to apply an entry adds it to the chosen log.
         let mut entries = host.disk.appended(group, from, begun);
@@ -341,9 +341,9 @@ impl Runtime {
         let is_first = begun.0 as usize >= known.len();
         let named = &mut self.shard_operator.mover.accounts.named;
         let shards = if is_first { cluster.shards.observe(group, ledger, named, ctx.now) } else { None };
-        let found = shards.map_or(Ok(()), |shards| ctx.checkers.check_each(|checker| checker.on_shards(&shards)));
+        let verdict = shards.map_or(Ok(()), |shards| ctx.checkers.check_each(|checker| checker.on_shards(&shards)));
         let posted = cluster.shards.posted(group, ledger);
-        let seen = AppliedEntries {
+        let applied = AppliedEntries {
             node: host.id,
             group,
             from,
@@ -353,7 +353,7 @@ impl Runtime {
             posted: &posted,
             state: totals.as_ref().map(|totals| AppliedState { totals, time: ledger.time(), date: ledger.date() }),
         };
-        let found = found.and_then(|()| ctx.checkers.on_applied(&seen));
+        let verdict = verdict.and_then(|()| ctx.checkers.on_applied(&applied));
         let closed = members::newly_closed(&cluster.memberships, group, ledger);
         let hosted = &mut cluster.nodes[node].role_slots[role_slot];
         hosted.applied = until;
@@ -363,12 +363,12 @@ impl Runtime {
         for members in members {
             self.member_operator.on_members(ctx, cluster, &mut self.shard_operator, node, group, members);
         }
-        if let Some(is_needed) = closed {
-            self.member_operator.on_closed(ctx, cluster, &mut self.shard_operator, group, is_needed);
+        if let Some(has_open_work) = closed {
+            self.member_operator.on_closed(ctx, cluster, &mut self.shard_operator, group, has_open_work);
         }
         self.placer_monitor.observe_catalog(ctx, cluster, node, role_slot);
         disks::clear_damage_if_readmitted(ctx, cluster, node);
-        ctx.check(found);
+        ctx.check(verdict);
     }
 }
 
@@ -383,14 +383,14 @@ pub(crate) fn on_start_refused(
     cluster: &mut Cluster,
     upgrader: &mut Upgrader,
     node: usize,
-    refusal: &DiskError,
+    error: &DiskError,
 ) {
     let host = &mut cluster.nodes[node];
     let id = host.id;
     let damaged = host.damaged;
     host.disk.crash(Crash::Kill, &mut host.rng);
-    ctx.record(b"refused", || TraceEvent::Node(id, "does not start", refusal.to_string()));
-    match refusal {
+    ctx.record(b"refused", || TraceEvent::Node(id, "does not start", error.to_string()));
+    match error {
         DiskError::Broken(text) => ctx.fail("durability", ViolationClass::Safety, format!("{id}: {text}")),
         DiskError::Failed(_) => {
             cluster.nodes[node].disk.device_mut().disarm_fault();
@@ -407,23 +407,23 @@ pub(crate) fn on_start_refused(
         _ => ctx.fail(
             "durability",
             ViolationClass::Safety,
-            format!("{id} has no damage that needs an operator, and refuses: {refusal}"),
+            format!("{id} has no damage that needs an operator, and refuses: {error}"),
         ),
     }
 }
 
 /// Shows the checkers what a node has recovered from its disk.
-fn check_recovered(ctx: &mut Context<'_>, nodes: &mut Nodes, node: usize, found: &[(GroupId, RecoveredLog)]) {
+fn check_recovered(ctx: &mut Context<'_>, nodes: &mut Nodes, node: usize, logs: &[(GroupId, RecoveredLog)]) {
     let host = &mut nodes[node];
-    for (group, recovered) in found {
+    for (group, recovered) in logs {
         if recovered.maybe_truncated && host.outdated.contains_key(group) {
             host.outdated_in_doubt.push(*group);
         }
     }
     let damaged = host.may_have_lost_votes();
     let node = host.id;
-    for (group, recovered) in found {
-        let seen = ReplicaStart { node, group: *group, recovered, damaged };
-        ctx.notify_checkers(|checker| checker.on_restart(&seen));
+    for (group, recovered) in logs {
+        let start = ReplicaStart { node, group: *group, recovered, damaged };
+        ctx.notify_checkers(|checker| checker.on_restart(&start));
     }
 }

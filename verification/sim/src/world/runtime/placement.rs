@@ -29,7 +29,7 @@ type OrderKey = (&'static str, u16, u64);
 /// Tracks what the placement groups have applied, to check the placers' orders against it.
 #[derive(Default)]
 pub(crate) struct PlacerMonitor {
-    /// The newest catalog of each, with the number of entries behind it.
+    /// The newest catalog of each placement group, with the number of entries applied to produce it.
     catalogs: BTreeMap<GroupId, (u64, Catalog)>,
     logged_orders: BTreeSet<(GroupId, OrderKey)>,
     pub(crate) first_polls: FirstPolls,
@@ -91,7 +91,7 @@ impl PlacerMonitor {
                 if group.is_closed {
                     fact.stage == GroupStage::Closed
                 } else {
-                    fact.voters.clone().into_iter().collect::<BTreeSet<_>>()
+                    fact.voters.iter().copied().collect::<BTreeSet<_>>()
                         == group.voters().into_iter().collect::<BTreeSet<_>>()
                 }
             })
@@ -157,7 +157,7 @@ fn key_of_stage(goal: &Goal, stage: &StepStage) -> Option<OrderKey> {
         (Goal::Members(goal), StepStage::Sending(order)) => ("change", goal.group.0, order.version),
         (Goal::Members(goal), StepStage::Cancelling(_)) => ("undo", goal.group.0, 0),
         (Goal::Bootstrap(goal), StepStage::Sending(order)) if order.verb == OrderKind::Bootstrap => {
-            ("found", goal.group.0, 0)
+            ("bootstrap", goal.group.0, 0)
         }
         (Goal::Bootstrap(goal), StepStage::Sending(_)) => ("reserve", goal.group.0, 0),
         (Goal::Close(group), StepStage::Sending(_)) => ("close", group.0, 0),
@@ -178,7 +178,7 @@ fn key_of_call(group: GroupId, call: &OperatorCall) -> Option<OrderKey> {
         OperatorCall::ChangeMembers(change) if change.cancel => ("undo", group.0, 0),
         OperatorCall::ChangeMembers(change) => ("change", group.0, change.after.0.into()),
         OperatorCall::ChangeCluster(change) => match &change.order {
-            ClusterOrder::BootstrapGroup(fact) => ("found", fact.group.0, 0),
+            ClusterOrder::BootstrapGroup(fact) => ("bootstrap", fact.group.0, 0),
             ClusterOrder::ReserveGroup(fact) => ("reserve", fact.group.0, 0),
             _ => return None,
         },

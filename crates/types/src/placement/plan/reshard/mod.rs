@@ -128,13 +128,13 @@ pub struct ReshardProposal {
 /// What a plan does to some transactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ReshardEffect {
-    /// Their number.
+    /// The number of transactions.
     pub transactions: usize,
-    /// Those that cross groups now.
+    /// The number that cross groups now.
     pub across_now: usize,
-    /// Those that cross groups afterwards.
+    /// The number that cross groups after the plan.
     pub across_after: usize,
-    /// Those that cross groups only now, or only afterwards.
+    /// The number that cross groups only now, or only after the plan.
     changed: usize,
     /// The load of the busiest group afterwards, relative to the mean.
     pub busiest: f64,

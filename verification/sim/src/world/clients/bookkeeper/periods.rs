@@ -272,7 +272,7 @@ impl Period {
                     _ => Err(error),
                 },
             },
-            TaskState::Keep(keeper) => match keeper.on_answer(answer) {
+            TaskState::Keep(writer) => match writer.on_answer(answer) {
                 Continue(question) => return Continue(question),
                 // A greedy client fills the group with keys.
                 Break(Err(error)) if !lacks_chart(&error) && !ctx.swarm.is_greedy() => Err(error),
@@ -338,8 +338,8 @@ fn begin(ctx: &mut Context<'_>, rng: &mut Rng, task: Task, is_slow: bool) -> Job
             (TaskState::Close(closer, ctx.history.closings.len() - 1), question)
         }
         Task::Keep => {
-            let (keeper, question) = first(TotalsWriter::new(LEDGER, id));
-            (TaskState::Keep(keeper), question)
+            let (writer, question) = first(TotalsWriter::new(LEDGER, id));
+            (TaskState::Keep(writer), question)
         }
         Task::Report(until) => {
             let request = request(ctx, rng, until);

@@ -39,13 +39,15 @@ pub(crate) fn on_trace(ctx: &Context<'_>, cluster: &mut Cluster, bit_rot: &mut B
                 Some(from.node),
                 TrapPoint::Before(FaultPoint::Snapshot),
                 0,
-                (Some(Crash::Kill), DOWNTIME),
+                Some(Crash::Kill),
+                DOWNTIME,
             );
         }
     }
 }
 
-/// A node has started. Reading finds damage, so in half of the starts that is left to the node.
+/// Schedules audits for half of the starts on a faulty disk. An audit's reads reveal damage, so the other half tests
+/// whether the node finds it unaided.
 pub(crate) fn on_start(nodes: &Nodes, bit_rot: &mut BitRot, node: usize) {
     let host = &nodes[node];
     if host.disk.has_had_faults() && bit_rot.rng.chance(50) {
@@ -71,13 +73,13 @@ pub(crate) fn after_step(ctx: &mut Context<'_>, nodes: &Nodes, bit_rot: &mut Bit
     }
 }
 
-/// A read that meets a hole proves nothing. One that meets none must be complete.
+/// Checks that the history is complete. A check is skipped if its reads meet a hole (rows known to be damaged).
 fn check_history(ledger: &Ledger) -> Verdict {
     let (Ok(posted), accounts) = (catch_holes(|| all_posted(ledger).0), all_accounts(ledger)) else { return Ok(()) };
     // The opening balances have no postings.
     check_debits(accounts.iter().filter(|account| !ledger.view().map().layout.is_reserved(account.id)), &posted)?;
     catch_holes(|| check_outcomes(ledger, &posted)).unwrap_or(Ok(()))?;
-    // Accounts that are on their way have no statements.
+    // Accounts that are being moved have no statements.
     let has_moves = !ledger.view().departures().is_empty() || !ledger.view().arrivals().is_empty();
     let stored =
         if has_moves { None } else { catch_holes(|| StoredHistory::of(ledger, &accounts, &posted)).ok().flatten() };
@@ -91,7 +93,7 @@ fn debits(posted: &[PostedTransfer]) -> impl Iterator<Item = &PostedTransfer> {
     posted.iter().filter(|row| row.sides != Sides::Credit)
 }
 
-/// Checks that no posting is missing that counts in this state.
+/// Checks that each account's postings add up to its posted debits.
 fn check_debits<'a>(mut accounts: impl Iterator<Item = &'a Account>, posted: &[PostedTransfer]) -> Verdict {
     let mut sums: BTreeMap<AccountId, u128> = BTreeMap::new();
     for PostedTransfer { transfer, .. } in debits(posted) {

@@ -5,7 +5,8 @@
 //! unit on its disk, whether or not it restarts. A copy counts again when the damaged file is gone, which means that
 //! its repair is durable. Wiped disks and changes of members have to leave a holder, too.
 //!
-//! Losses that take a node's votes keep the budget of [`damage`](super::super::damage): a minority.
+//! Faults that may destroy a node's votes are limited to a minority, as in [`damage`](super::super::damage). A replica
+//! is *in doubt* if its log may have lost its tail.
 
 use std::ops::Range;
 
@@ -25,7 +26,7 @@ use crate::world::faults::damage;
 /// What a replica may lack.
 #[derive(Debug, Default)]
 struct MissingData {
-    /// With the slot by which they existed.
+    /// Ranges of rows, each with a slot by which the rows existed.
     rows: Vec<(HistoryLog, Range<u64>, Slot)>,
     entries: Vec<Range<Slot>>,
     /// The slot of its snapshot, if that is lost.
@@ -34,21 +35,21 @@ struct MissingData {
 
 impl MissingData {
     fn of(host: &Node, group: GroupId) -> MissingData {
-        let mut lacks = MissingData::default();
+        let mut missing = MissingData::default();
         let start = host.disk.acknowledged(group).map_or(Slot(0), |state| state.start);
         for (_, fault) in host.disk_faults() {
             match fault.loss {
-                PossibleLoss::Rows(of, log, rows, slot) if of == group => lacks.rows.push((log, rows, slot)),
+                PossibleLoss::Rows(owner, log, rows, slot) if owner == group => missing.rows.push((log, rows, slot)),
                 PossibleLoss::Entries(all) => {
-                    let own = all.into_iter().filter(|(of, slots)| *of == group && slots.end > start);
-                    lacks.entries.extend(own.map(|(_, slots)| slots.start.max(start)..slots.end));
+                    let own = all.into_iter().filter(|(owner, slots)| *owner == group && slots.end > start);
+                    missing.entries.extend(own.map(|(_, slots)| slots.start.max(start)..slots.end));
                 }
-                PossibleLoss::State(of, slot) if of == group && slot >= start => lacks.state = Some(slot),
+                PossibleLoss::State(owner, slot) if owner == group && slot >= start => missing.state = Some(slot),
                 _ => {}
             }
         }
-        lacks.entries.extend(lacks.state.map(|slot| Slot(0)..slot));
-        lacks
+        missing.entries.extend(missing.state.map(|slot| Slot(0)..slot));
+        missing
     }
 
     fn is_empty(&self) -> bool {
@@ -87,7 +88,8 @@ pub(crate) fn allows(ctx: &Context<'_>, cluster: &Cluster, node: usize, fault: &
             !host.is_at_risk && damage::may_damage(ctx, cluster, node) && leaves_a_trace(host, fault, &faults)
         }
     };
-    // The floor of such a node may be older than it seems.
+    // The log of a node that is at risk gets no more damage: the last vote that it can recover may be older than it
+    // seems.
     let is_log = matches!(fault.loss, PossibleLoss::Entries(_));
     let keeps_copies = || {
         cluster
@@ -100,22 +102,24 @@ pub(crate) fn allows(ctx: &Context<'_>, cluster: &Cluster, node: usize, fault: &
     keeps_node && !(is_log && host.is_at_risk) && keeps_promises && keeps_votes && keeps_copies()
 }
 
-/// A vote has two copies: the summary, and the bases at the beginning of the last segment. Without both, a log may have
-/// no record left.
+/// Whether the node can still recover a lower bound of its votes. That bound is stored twice: in the log's summary, and
+/// in the base records at the beginning of the last segment. Without both, a log may have no record left.
 fn keeps_a_floor(host: &Node, faults: &[(FaultTarget, DiskFault)]) -> bool {
-    let takes_bases = |(spot, fault): &(FaultTarget, DiskFault)| {
-        matches!(spot, FaultTarget::File(File::Segment(segment)) if host.disk.is_last(*segment))
+    let takes_bases = |(location, fault): &(FaultTarget, DiskFault)| {
+        matches!(location, FaultTarget::File(File::Segment(segment)) if host.disk.is_last(*segment))
             && fault.change.range(usize::MAX).start <= SEGMENT_HEADER_BYTES as usize
     };
-    !(faults.iter().any(|(spot, _)| *spot == FaultTarget::File(File::Summary)) && faults.iter().any(takes_bases))
+    !(faults.iter().any(|(location, _)| *location == FaultTarget::File(File::Summary))
+        && faults.iter().any(takes_bases))
 }
 
-/// Writes after the last summary that vanish without a trace look like writes never made.
+/// Whether recovery can notice the fault. Writes after the last summary that vanish without a trace look like writes
+/// never made.
 fn leaves_a_trace(host: &Node, fault: &DiskFault, faults: &[(FaultTarget, DiskFault)]) -> bool {
-    let Some((spot, _)) = faults.iter().find(|(_, other)| other.id == fault.id) else { return false };
-    match (spot, &fault.change) {
+    let Some((location, _)) = faults.iter().find(|(_, other)| other.id == fault.id) else { return false };
+    match (location, &fault.change) {
         (FaultTarget::File(File::Segment(_)), FaultEffect::Bytes(at, bytes)) => {
-            let mut after = host.disk.written(*spot).into_iter().skip(at + bytes.len());
+            let mut after = host.disk.written(*location).into_iter().skip(at + bytes.len());
             bytes.last() != Some(&0) || after.any(|byte| byte != 0)
         }
         // An older summary makes older records the last ones.
@@ -126,8 +130,8 @@ fn leaves_a_trace(host: &Node, fault: &DiskFault, faults: &[(FaultTarget, DiskFa
 
 fn concerns(fault: &DiskFault, group: GroupId) -> bool {
     match &fault.loss {
-        PossibleLoss::Rows(of, ..) | PossibleLoss::State(of, _) => *of == group,
-        PossibleLoss::Entries(all) => all.iter().any(|(of, _)| *of == group),
+        PossibleLoss::Rows(owner, ..) | PossibleLoss::State(owner, _) => *owner == group,
+        PossibleLoss::Entries(all) => all.iter().any(|(owner, _)| *owner == group),
         PossibleLoss::Nothing | PossibleLoss::Promise | PossibleLoss::Node => false,
     }
 }
@@ -137,7 +141,7 @@ pub(crate) fn is_doubtful(host: &Node) -> bool {
     host.disk.is_maybe_truncated() || host.disk_faults().iter().any(|(_, fault)| fault.risk > VoteRisk::None)
 }
 
-/// Whether a torn write could take the other copy of a promise.
+/// Whether one copy of a promise is damaged, so that a torn write could destroy the only other one.
 pub(crate) fn has_single_promise(host: &Node) -> bool {
     host.disk_faults().iter().any(|(_, fault)| fault.loss == PossibleLoss::Promise)
 }
@@ -161,11 +165,11 @@ pub(crate) fn keeps_copies(ctx: &Context<'_>, cluster: &Cluster, group: &Members
     // `spares`: a replica's faults leave the unit alone. `has`: the replica has the unit in the first place.
     let is_held = |spares: &dyn Fn(&MissingData) -> bool, has: &dyn Fn(&Node, &MissingData) -> bool| {
         let may_hold = |host: &Node| is_sound(host) && is_full(host) && cluster.admits(id, host.id);
-        let holders = replicas.iter().filter(|(host, lacks)| may_hold(host) && spares(lacks) && has(host, lacks));
+        let holders = replicas.iter().filter(|(host, missing)| may_hold(host) && spares(missing) && has(host, missing));
         let holders: Vec<_> = holders.map(|(host, _)| host.id).collect();
         // A full replica is only admitted once it has caught up, so it can take the place of a holder.
         let will_hold = |node: &NodeId| {
-            let is_spared = replicas.iter().all(|(host, lacks)| host.id != *node || spares(lacks));
+            let is_spared = replicas.iter().all(|(host, missing)| host.id != *node || spares(missing));
             is_spared && cluster.nodes.index_of(*node).is_some_and(|index| is_sound(&cluster.nodes[index]))
         };
         let is_exchange = |set: &[NodeId]| {
@@ -177,12 +181,12 @@ pub(crate) fn keeps_copies(ctx: &Context<'_>, cluster: &Cluster, group: &Members
     };
     let has_rows = |(log, rows, slot): &(HistoryLog, Range<u64>, Slot)| {
         // Without a link it needs the log to get them back, and perhaps earlier rows to apply it.
-        let has = |host: &Node, lacks: &MissingData| {
-            host.disk.links_rows(id, *log, rows.start) || lacks.is_empty() && chosen(host) >= *slot
+        let has = |host: &Node, missing: &MissingData| {
+            host.disk.links_rows(id, *log, rows.start) || (missing.is_empty() && chosen(host) >= *slot)
         };
-        is_held(&|lacks| lacks.spares_rows(*log, rows), &has)
+        is_held(&|missing| missing.spares_rows(*log, rows), &has)
     };
     let has_entries =
-        |slots: &Range<Slot>| is_held(&|lacks| lacks.spares_entries(slots), &|host, _| chosen(host) >= slots.end);
-    replicas.iter().all(|(_, lacks)| lacks.rows.iter().all(has_rows) && lacks.entries.iter().all(has_entries))
+        |slots: &Range<Slot>| is_held(&|missing| missing.spares_entries(slots), &|host, _| chosen(host) >= slots.end);
+    replicas.iter().all(|(_, missing)| missing.rows.iter().all(has_rows) && missing.entries.iter().all(has_entries))
 }

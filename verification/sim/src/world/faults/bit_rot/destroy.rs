@@ -1,8 +1,8 @@
 //! Destroys every copy of one unit: a page of rows, a chosen entry, or all snapshots of a group.
 //!
-//! The group may stop, but every answer must still be right, and it must report exactly that unit as lost. When it has,
-//! after the healing, the bytes come back and the nodes restart. The cluster must then recover completely, so that the
-//! checkers of the end can check all answers that were given in between.
+//! The group may stop, but every answer must still be right, and it must report exactly that unit as lost. Once the
+//! faults have ended and the loss is reported, the simulator restores the bytes and restarts the nodes. The cluster
+//! must then recover completely, so that the final checks can verify all answers that were given in between.
 
 use std::ops::Range;
 
@@ -35,11 +35,11 @@ pub(crate) struct DestroyedUnit {
     position: Option<u64>,
     /// The rows or slots that may be lost with it.
     around: Range<u64>,
-    /// The disk faults, each with its node.
+    /// The node index and the id of each disk fault.
     faults: Vec<(usize, u64)>,
 }
 
-/// Where to flip a bit on each node.
+/// The bytes to invert: node index, file and offset.
 pub(crate) type Flips = Vec<(usize, Target, usize)>;
 
 /// Destroys a unit when it is time, and brings it back when its loss was reported.
@@ -50,13 +50,13 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mu
     }
     let Some(destroyed) = &bit_rot.destroyed else { return };
     // A replica may still have had the unit in memory.
-    let is_open =
+    let is_unrepaired =
         |(node, id): &(usize, u64)| cluster.nodes[*node].disk_faults().iter().any(|(_, fault)| fault.id == *id);
-    let is_named = ctx.healed
+    let is_reported = ctx.healed
         && is_reported_lost(&cluster.nodes, destroyed)
         && unreplaced_snapshot(&cluster.nodes, destroyed).is_none();
-    if is_named || !destroyed.faults.iter().all(is_open) {
-        ctx.count(CoverageKind::BitRot, if is_named { "loss reported" } else { "saved from memory" });
+    if is_reported || !destroyed.faults.iter().all(is_unrepaired) {
+        ctx.count(CoverageKind::BitRot, if is_reported { "loss reported" } else { "saved from memory" });
         restore_unit(ctx, cluster, bit_rot);
     } else if ctx.healed && is_hidden(cluster, destroyed) && unreplaced_snapshot(&cluster.nodes, destroyed).is_none() {
         restore_unit(ctx, cluster, bit_rot);
@@ -65,11 +65,11 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mu
 
 fn destroy(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mut BitRot, rng: &mut Rng) {
     let Some(group) = draw_whole_group(cluster, rng) else { return };
-    let place = pick(rng, &[DamageSite::Rows, DamageSite::Rows, DamageSite::Log, DamageSite::Snapshots]);
-    if !ctx.swarm.bit_rot.sites.contains(&place) {
+    let site = pick(rng, &[DamageSite::Rows, DamageSite::Rows, DamageSite::Log, DamageSite::Snapshots]);
+    if !ctx.swarm.bit_rot.sites.contains(&site) {
         return;
     }
-    let found = match place {
+    let found = match site {
         DamageSite::Rows => draw_page(&cluster.nodes, group, rng).map(|(position, flips)| (Some(position), flips)),
         DamageSite::Log => draw_entry(cluster, group, rng).map(|(slot, flips)| (Some(slot.0), flips)),
         _ => all_snapshots(&cluster.nodes, group).map(|flips| (None, flips)),
@@ -79,13 +79,13 @@ fn destroy(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mut BitRot, r
     let around = faults.iter().filter_map(|(_, fault)| extent(fault, group));
     let around = around.reduce(|one, other| one.start.min(other.start)..one.end.max(other.end)).unwrap_or(0..0);
     let faults = faults.into_iter().map(|(node, fault)| (node, fault.id)).collect();
-    let destroyed = DestroyedUnit { group, place, position, around, faults };
+    let destroyed = DestroyedUnit { group, place: site, position, around, faults };
     ctx.record(b"destroy", || TraceEvent::World("FAULT", format!("{destroyed:?}")));
     bit_rot.destroys_at = None;
     bit_rot.destroyed = Some(destroyed);
     ctx.count(CoverageKind::BitRot, "seeds with a destroyed unit");
     // A running replica has its state in memory.
-    if place != DamageSite::Rows {
+    if site != DamageSite::Rows {
         for node in hosts(&cluster.nodes, group) {
             cluster.crash(ctx, node, Crash::Kill, RESTART_DELAY);
         }
@@ -113,8 +113,8 @@ pub(crate) fn flip(
 ) -> Option<Vec<(usize, DiskFault)>> {
     let mut faults = Vec::new();
     for (node, target, at) in flips {
-        let change = FaultEffect::Bytes(*at, vec![!cluster.nodes[*node].disk.written(target.spot)[*at]]);
-        faults.push((*node, bit_rot.add_fault(&mut cluster.nodes, *node, target, change)));
+        let effect = FaultEffect::Bytes(*at, vec![!cluster.nodes[*node].disk.written(target.spot)[*at]]);
+        faults.push((*node, bit_rot.add_fault(&mut cluster.nodes, *node, target, effect)));
     }
     let is_spared = |other: &Membership| other.id() == group || budget::keeps_copies(ctx, cluster, other, None);
     let is_too_deep =
@@ -131,12 +131,12 @@ pub(crate) fn flip(
     Some(faults)
 }
 
-/// The rows or slots of a group that a disk fault may take.
+/// The rows or slots of a group that a disk fault may destroy.
 fn extent(fault: &DiskFault, group: GroupId) -> Option<Range<u64>> {
     match &fault.loss {
         PossibleLoss::Rows(_, _, rows, _) => Some(rows.clone()),
         PossibleLoss::Entries(all) => {
-            all.iter().find(|(of, _)| *of == group).map(|(_, slots)| slots.start.0..slots.end.0)
+            all.iter().find(|(owner, _)| *owner == group).map(|(_, slots)| slots.start.0..slots.end.0)
         }
         PossibleLoss::State(_, slot) => Some(0..slot.0),
         PossibleLoss::Nothing | PossibleLoss::Promise | PossibleLoss::Node => None,
@@ -158,7 +158,9 @@ fn draw_page(nodes: &Nodes, group: GroupId, rng: &mut Rng) -> Option<(u64, Flips
     for (node, host) in full_replicas(nodes, group) {
         let has_page =
             |target: &Target| target.label.as_ref().is_some_and(|label| (label.log, label.first) == (log, Some(first)));
-        host.disk.links_rows(group, log, first).then_some(())?;
+        if !host.disk.links_rows(group, log, first) {
+            return None;
+        }
         flips.extend(
             targets::find(host, group, DamageSite::Rows).into_iter().filter(has_page).map(|target| (node, target, 0)),
         );
@@ -183,8 +185,7 @@ pub(crate) fn copies(cluster: &Cluster, group: GroupId, slot: Slot, nodes: &[usi
     for &node in nodes {
         let host = &cluster.nodes[node];
         let before = flips.len();
-        for target in
-            [DamageSite::Log, DamageSite::Tail].into_iter().flat_map(|place| targets::find(host, group, place))
+        for target in [DamageSite::Log, DamageSite::Tail].into_iter().flat_map(|site| targets::find(host, group, site))
         {
             let written = host.disk.written(target.spot);
             let find = |part: &Range<usize>| {
@@ -192,7 +193,9 @@ pub(crate) fn copies(cluster: &Cluster, group: GroupId, slot: Slot, nodes: &[usi
             };
             flips.extend(target.parts.iter().filter_map(find).map(|at| (node, target.clone(), at)));
         }
-        (flips.len() > before).then_some(())?;
+        if flips.len() == before {
+            return None;
+        }
     }
     Some(flips)
 }
@@ -204,9 +207,11 @@ fn all_snapshots(nodes: &Nodes, group: GroupId) -> Option<Flips> {
     let mut flips = hosts(nodes, group).iter().all(has_begun_later).then(Vec::new)?;
     for (node, host) in full_replicas(nodes, group) {
         let targets = Some(targets::find(host, group, DamageSite::Snapshots)).filter(|files| files.len() == 2)?;
-        flips.extend(
-            targets.into_iter().map(|target| (target.parts[1].start, target)).map(|(at, target)| (node, target, at)),
-        );
+        for target in targets {
+            // Part 0 is the header.
+            let first_chunk = target.parts[1].start;
+            flips.push((node, target, first_chunk));
+        }
     }
     Some(flips)
 }
@@ -218,8 +223,8 @@ fn all_snapshots(nodes: &Nodes, group: GroupId) -> Option<Flips> {
 pub(crate) fn covers(bit_rot: &BitRot, group: GroupId, hole: &Hole) -> bool {
     let is_within = |unit: &DestroyedUnit| {
         unit.position.is_none()
-            || unit.around.contains(&hole.start) && (unit.place == DamageSite::Log || hole.end <= unit.around.end)
-            || unit.place == DamageSite::Log && (hole.start..hole.end).contains(&unit.around.start)
+            || (unit.around.contains(&hole.start) && (unit.place == DamageSite::Log || hole.end <= unit.around.end))
+            || (unit.place == DamageSite::Log && (hole.start..hole.end).contains(&unit.around.start))
     };
     bit_rot.destroyed.as_ref().is_some_and(|unit| unit.group == group && is_within(unit))
 }
@@ -251,16 +256,22 @@ fn is_hidden(cluster: &Cluster, destroyed: &DestroyedUnit) -> bool {
         && holes.any(|hole| !hole.is_covered && (hole.start..hole.end).contains(&row))
 }
 
-/// A replica that lives with lost rows, and has not replaced a damaged snapshot. One that waits within an entry cannot.
+/// Finds a replica that keeps running with lost rows but has not replaced its damaged snapshot. A replica that is
+/// blocked in the middle of an entry cannot take a snapshot, and is exempt.
 fn unreplaced_snapshot(nodes: &Nodes, destroyed: &DestroyedUnit) -> Option<NodeId> {
     let group = destroyed.group;
     let is_idle = |host: &Node| {
         host.ledgers().any(|(of, ledger)| of == group && !ledger.is_busy() && !ledger.files().holes().is_empty())
     };
-    let is_own = |spot: &FaultTarget| matches!(spot, FaultTarget::File(File::Snapshot(of, _) | File::Mirror(of, _)) if *of == group);
+    let is_own = |location: &FaultTarget| match location {
+        FaultTarget::File(File::Snapshot(owner, _) | File::Mirror(owner, _)) => *owner == group,
+        _ => false,
+    };
     let mut hosts =
         destroyed.faults.iter().map(|(node, _)| &nodes[*node]).filter(|_| destroyed.place == DamageSite::Rows);
-    hosts.find(|host| is_idle(host) && host.disk_faults().iter().any(|(spot, _)| is_own(spot))).map(|host| host.id)
+    hosts
+        .find(|host| is_idle(host) && host.disk_faults().iter().any(|(location, _)| is_own(location)))
+        .map(|host| host.id)
 }
 
 /// The destroyed unit, which no replica has reported yet.
@@ -276,7 +287,7 @@ pub(crate) fn pending_work(nodes: &Nodes, bit_rot: &BitRot) -> Option<String> {
 /// Brings the bytes back. The time for the recovery begins again.
 fn restore_unit(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mut BitRot) {
     let Some(DestroyedUnit { group, faults, .. }) = bit_rot.destroyed.take() else { return };
-    ctx.record(b"revive", || TraceEvent::World("MENDED", format!("the destroyed unit of {group}")));
+    ctx.record(b"revive", || TraceEvent::World("HEALED", format!("the destroyed unit of {group}")));
     for (node, id) in faults {
         cluster.nodes[node].disk.remove_fault(id);
     }

@@ -1,4 +1,4 @@
-//! Takes every copy of a chosen entry but one, which its replica has accepted and does not know to be chosen.
+//! Destroys every copy of a chosen entry but one, which its replica has accepted and does not know to be chosen.
 //!
 //! The [`budget`](super::budget) does not count such a copy, because it is only of use while the group keeps its
 //! leader: a newer one might have chosen another entry. So a follower is stopped with an accepted entry, and as soon as

@@ -1,4 +1,4 @@
-//! Damages any disk at any time, as long as each unit keeps a good copy.
+//! Damages any disk at any time, as long as each *unit* (a page of rows, a log entry or a snapshot) keeps a good copy.
 //!
 //! Each round draws a group and a kind of file, and damages one of the group's nodes or all of them. They may be
 //! running or stopped, and may restart before they have noticed.
@@ -54,8 +54,8 @@ pub(crate) struct BitRot {
     /// From when a unit is to be destroyed.
     destroys_at: Option<u64>,
     destroyed: Option<DestroyedUnit>,
-    /// For each disk fault that its running node has not read: the node's start, and for how long it has run since, in
-    /// microseconds.
+    /// For each disk fault that its running node has not read, by id: the node's boot, and how long the node has run
+    /// with the fault, in microseconds.
     unread: BTreeMap<u64, (u32, u64)>,
     /// Whether a majority of some group has been damaged at one time.
     has_hit_majority: bool,
@@ -111,10 +111,10 @@ impl BitRot {
         targets::label(&mut cluster.nodes, self);
         let group = draw_group(&cluster.memberships, rng);
         // The history and the log have most of the bytes, and most of the code.
-        let weight = |place: &DamageSite| if matches!(place, DamageSite::Rows | DamageSite::Log) { 3 } else { 1 };
-        let places: Vec<_> = options.sites.iter().flat_map(|place| vec![*place; weight(place)]).collect();
-        let place = pick(rng, &places);
-        let manners: Vec<_> = options.kinds.iter().copied().collect();
+        let weight = |site: &DamageSite| if matches!(site, DamageSite::Rows | DamageSite::Log) { 3 } else { 1 };
+        let sites: Vec<_> = options.sites.iter().flat_map(|site| vec![*site; weight(site)]).collect();
+        let site = pick(rng, &sites);
+        let kinds: Vec<_> = options.kinds.iter().copied().collect();
         let mut nodes = hosts(&cluster.nodes, group);
         shuffle(rng, &mut nodes);
         if rng.chance(30) {
@@ -126,34 +126,34 @@ impl BitRot {
 
         // The chances, in percent, that a node restarts just before and just after the damage.
         let (stops_before, stops_after) = pick(rng, &[(0, 0), (0, 0), (0, 0), (30, 0), (0, 30), (50, 50)]);
-        let mut aim = TargetBias::draw(rng);
+        let mut bias = TargetBias::draw(rng);
         for node in nodes {
             maybe_crash(ctx, cluster, node, stops_before, rng);
-            let place = if rng.chance(80) { place } else { pick(rng, &places) };
-            if self.damage_file(ctx, cluster, (node, group), (place, pick(rng, &manners)), &mut aim, rng) {
+            let site = if rng.chance(80) { site } else { pick(rng, &sites) };
+            if self.damage_file(ctx, cluster, (node, group), (site, pick(rng, &kinds)), &mut bias, rng) {
                 maybe_crash(ctx, cluster, node, stops_after, rng);
             }
         }
         self.count_majority(ctx, cluster);
     }
 
-    /// Damages a node, in place of a fault that could only hit a minority.
+    /// Damages a random file of a node within the budget, on behalf of `damage::inject`. Returns whether it did.
     pub(crate) fn damage_node(
         &mut self,
         ctx: &mut Context<'_>,
         cluster: &mut Cluster,
         node: usize,
-        manner: DamageKind,
+        kind: DamageKind,
     ) -> bool {
         let options = &ctx.swarm.bit_rot;
         let rng = &mut self.rng.fork();
         let groups: Vec<_> = cluster.nodes[node].disk.hosted().keys().copied().collect();
-        if groups.is_empty() || !options.kinds.contains(&manner) {
+        if groups.is_empty() || !options.kinds.contains(&kind) {
             return false;
         }
         let group = pick(rng, &groups);
-        let place = pick(rng, &options.sites.iter().copied().collect::<Vec<_>>());
-        self.damage_file(ctx, cluster, (node, group), (place, manner), &mut TargetBias::Anywhere, rng)
+        let site = pick(rng, &options.sites.iter().copied().collect::<Vec<_>>());
+        self.damage_file(ctx, cluster, (node, group), (site, kind), &mut TargetBias::Anywhere, rng)
     }
 
     /// Damages a file of a group on a node. Returns false if the budget allows none of those tried.
@@ -162,24 +162,24 @@ impl BitRot {
         ctx: &mut Context<'_>,
         cluster: &mut Cluster,
         (node, group): (usize, GroupId),
-        (place, manner): (DamageSite, DamageKind),
-        aim: &mut TargetBias,
+        (site, kind): (DamageSite, DamageKind),
+        bias: &mut TargetBias,
         rng: &mut Rng,
     ) -> bool {
         let host = &cluster.nodes[node];
-        let mut targets = if host.damaged || host.lost { Vec::new() } else { targets::find(host, group, place) };
-        aim.order(&mut targets, rng);
+        let mut targets = if host.damaged || host.lost { Vec::new() } else { targets::find(host, group, site) };
+        bias.order(&mut targets, rng);
         for target in targets.iter().take(TRIES) {
-            let Some(change) = target.draw_change(&cluster.nodes[node], (manner, &targets), rng) else { continue };
-            let fault = self.add_fault(&mut cluster.nodes, node, target, change);
+            let Some(effect) = target.draw_change(&cluster.nodes[node], kind, &targets, rng) else { continue };
+            let fault = self.add_fault(&mut cluster.nodes, node, target, effect);
             if !budget::allows(ctx, cluster, node, &fault) {
                 cluster.nodes[node].disk.remove_fault(fault.id);
                 continue;
             }
             cluster.nodes[node].is_at_risk |= fault.risk == VoteRisk::Loss;
-            *aim = aim.after(target);
-            ctx.count(CoverageKind::BitRot, DamageSite::ALL[place as usize].1);
-            ctx.count(CoverageKind::BitRot, DamageKind::ALL[manner as usize].1);
+            *bias = bias.after(target);
+            ctx.count(CoverageKind::BitRot, DamageSite::ALL[site as usize].1);
+            ctx.count(CoverageKind::BitRot, DamageKind::ALL[kind as usize].1);
             ctx.count(
                 CoverageKind::BitRot,
                 if cluster.nodes[node].is_up() { "while it runs" } else { "while it is stopped" },
@@ -191,11 +191,11 @@ impl BitRot {
     }
 
     /// Adds a disk fault, whatever the budget says.
-    fn add_fault(&mut self, nodes: &mut Nodes, node: usize, target: &Target, change: FaultEffect) -> DiskFault {
+    fn add_fault(&mut self, nodes: &mut Nodes, node: usize, target: &Target, effect: FaultEffect) -> DiskFault {
         let host = &mut nodes[node];
         self.faults += 1;
-        let (loss, risk) = target.cost(host, &change);
-        let fault = DiskFault { id: self.faults, change, loss, risk, is_read: false };
+        let (loss, risk) = target.cost(host, &effect);
+        let fault = DiskFault { id: self.faults, change: effect, loss, risk, is_read: false };
         host.disk.inject_fault(target.spot, fault.clone());
         fault
     }
@@ -232,7 +232,7 @@ pub(crate) fn inspect(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mu
     repair_checks::on_turn(ctx, cluster, runtime, INSPECT_EVERY);
 }
 
-/// Prefers a group whose members are changing.
+/// Draws the group to damage, preferring data groups and groups whose members are changing.
 fn draw_group(memberships: &Memberships, rng: &mut Rng) -> GroupId {
     let mut groups: Vec<_> = memberships.open().collect();
     shuffle(rng, &mut groups);
@@ -270,12 +270,12 @@ fn between_commits(
 ) {
     let host = &mut cluster.nodes[node];
     let is_idle = host.is_up() && !host.paused && !host.syncing;
-    if is_idle && let Err(refusal) = call(&mut host.disk) {
-        cluster.on_disk_failure(ctx, node, &refusal);
+    if is_idle && let Err(error) = call(&mut host.disk) {
+        cluster.on_disk_failure(ctx, node, &error);
     }
 }
 
 fn trace_fault(ctx: &mut Context<'_>, nodes: &Nodes, node: usize, target: &Target, fault: &DiskFault) {
     let id = nodes[node].id;
-    ctx.record(b"wound", || TraceEvent::Node(id, "is wounded", format!("{}: {fault}", target.spot)));
+    ctx.record(b"wound", || TraceEvent::Node(id, "gets a disk fault", format!("{}: {fault}", target.spot)));
 }

@@ -1,4 +1,5 @@
-//! Tempts a leader that knows of a hole to remove a running replica, and checks that it refuses.
+//! Checks that a leader refuses to remove a running replica while another one has a *hole*: damaged data that it must
+//! repair from a peer. Also requests such removals, to provoke the mistake.
 
 use drachma_protocol::ids::{NodeId, Origin};
 use drachma_protocol::message::client::{Call, Request};
@@ -18,7 +19,7 @@ use crate::world::operators::members::MemberOperator;
 pub(crate) enum RemovalTrigger {
     /// The replica on this node reports a hole.
     Hole(NodeId),
-    /// An order removes these nodes, and adds no full replica.
+    /// A request removes these nodes, and adds no full replica.
     Removal(Origin, Vec<NodeId>),
 }
 
@@ -57,7 +58,6 @@ impl RemovalTrigger {
                 let others: Vec<_> = running()
                     .map(|follower| follower.node)
                     .filter(|peer| ![damaged, address.node].contains(peer))
-                    .into_iter()
                     .collect();
                 let rng = &mut bit_rot.rng;
                 if ctx.swarm.members.is_some() && !ctx.healed && !others.is_empty() && rng.chance(20) {
@@ -66,14 +66,14 @@ impl RemovalTrigger {
                     member_operator.order_members(ctx, cluster, address.group, call);
                 }
             }
-            // An order that is accepted gets its response when it is in the log.
+            // An immediate response is a refusal: an accepted request is answered only once it is in the log.
             RemovalTrigger::Removal(origin, _) if answered.contains(&origin) => {}
             RemovalTrigger::Removal(_, leaving) => {
-                let needs = |follower: &&FollowerStatus| {
+                let needs_repair = |follower: &&FollowerStatus| {
                     follower.has_hole && !members.is_witness(follower.node) && !leaving.contains(&follower.node)
                 };
                 if let Some((damaged, source)) =
-                    running().find(needs).zip(running().find(|follower| leaving.contains(&follower.node)))
+                    running().find(needs_repair).zip(running().find(|follower| leaving.contains(&follower.node)))
                 {
                     let text = format!("{} removes {}, while {} has a hole", address.group, source.node, damaged.node);
                     ctx.fail("members", ViolationClass::Safety, text);

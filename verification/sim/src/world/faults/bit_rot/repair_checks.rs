@@ -24,8 +24,8 @@ use crate::world::runtime::Runtime;
 /// The name of these checks in reports.
 pub(crate) const NAME: &str = "healing";
 
-/// Runs the checks; the last time was `passed` microseconds ago.
-pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, passed: u64) {
+/// Runs the checks; the last time was `elapsed` microseconds ago.
+pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, elapsed: u64) {
     for node in 0..cluster.nodes.len() {
         clear_risk(ctx, &mut cluster.nodes, node);
         read_unlinked(ctx, cluster, runtime, node);
@@ -33,7 +33,7 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mu
     if let Some(text) = false_alarm(cluster, &runtime.bit_rot) {
         ctx.fail(NAME, ViolationClass::Safety, text);
     }
-    if let Some(text) = undetected_fault(ctx, &cluster.nodes, &mut runtime.bit_rot, passed) {
+    if let Some(text) = undetected_fault(ctx, &cluster.nodes, &mut runtime.bit_rot, elapsed) {
         ctx.fail(NAME, ViolationClass::Liveness, text);
     }
 }
@@ -41,11 +41,11 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mu
 /// A node that may have lost the end of its log is as good as any once its groups have synchronised it.
 fn clear_risk(ctx: &mut Context<'_>, nodes: &mut Nodes, node: usize) {
     let host = &mut nodes[node];
-    let is_whole = |host: &Node| {
+    let has_recovered = |host: &Node| {
         let is_synchronised = host.role_slots.iter().all(|hosted| hosted.role.may_vote()) && !host.disk.is_in_doubt();
         is_synchronised && host.disk_faults().iter().all(|(_, fault)| fault.risk != VoteRisk::Loss)
     };
-    if host.is_at_risk && host.is_up() && is_whole(host) {
+    if host.is_at_risk && host.is_up() && has_recovered(host) {
         host.is_at_risk = false;
         ctx.count(CoverageKind::BitRot, "votes again");
     }
@@ -58,10 +58,10 @@ fn read_unlinked(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Run
     if !ctx.healed || !host.is_up() {
         return;
     }
-    for (spot, _) in host.disk_faults() {
-        let FaultTarget::History(file) = spot else { continue };
+    for (location, _) in host.disk_faults() {
+        let FaultTarget::History(file) = location else { continue };
         let label = host.disk.history().get(file).and_then(|file| file.content().label.clone());
-        if let Some(label) = label.filter(|_| !host.disk.is_needed(spot)) {
+        if let Some(label) = label.filter(|_| !host.disk.is_needed(location)) {
             let replica = Address { node: host.id, group: label.group, role: RoleKind::Replica };
             host.put(replica, Input::HistoryDamaged { file });
         }
@@ -85,7 +85,7 @@ fn false_alarm(cluster: &Cluster, bit_rot: &BitRot) -> Option<String> {
 /// Whether a replica cannot know that a voter exists, and so cannot wait for its copy. The admission is among the
 /// entries that the hole keeps it from applying, and its node's map lags. The report ends with the next map.
 fn misses_voter(memberships: &Memberships, host: &Node, group: GroupId, hole: &Hole) -> bool {
-    let applied = host.ledgers().filter(|(of, _)| *of == group);
+    let applied = host.ledgers().filter(|(owner, _)| *owner == group);
     let applied = applied
         .filter_map(|(_, ledger)| ledger.view().members().map(|members| GroupFact::of(group, Vec::new(), members)));
     let mapped = host.disk.map.groups.iter().filter(|fact| fact.group == group).cloned();
@@ -103,34 +103,36 @@ fn is_covered(memberships: &Memberships, group: GroupId) -> bool {
 
 /// Describes a fault that a running node has not read within two passes of its scrubber: the one during which the fault
 /// happened, and the next.
-fn undetected_fault(ctx: &Context<'_>, nodes: &Nodes, bit_rot: &mut BitRot, passed: u64) -> Option<String> {
+fn undetected_fault(ctx: &Context<'_>, nodes: &Nodes, bit_rot: &mut BitRot, elapsed: u64) -> Option<String> {
     let before = std::mem::take(&mut bit_rot.unread);
     let mut unread = BTreeMap::new();
-    let limit = 2 * ctx.swarm.bit_rot.scrub_every + 4 * passed;
+    let limit = 2 * ctx.swarm.bit_rot.scrub_every + 4 * elapsed;
     let mut late = None;
     for host in nodes.iter().filter(|host| host.is_up() && !host.paused && !host.damaged) {
-        // A file is replaced as a whole, and a snapshot with its mirror. So its first disk fault is enough. That of a
-        // segment is not listed if it looks like a torn write, but may hide the others from every read; then the log
-        // must know of the damage.
+        // A file is replaced as a whole, and a snapshot together with its mirror, so the node only needs to read one
+        // fault in each. A fault in a segment that looks like a torn write is not listed, but may hide the segment's
+        // other faults from every read. Those count as found once the log has marked the segment for deletion.
         let faults = host.disk_faults();
         let is_read =
-            |spot: FaultTarget| faults.iter().any(|(other, fault)| fault.is_read && unit(*other) == unit(spot));
-        let is_found = |spot: FaultTarget| is_read(spot) || host.disk.awaits_deletion(spot);
+            |location: FaultTarget| faults.iter().any(|(other, fault)| fault.is_read && unit(*other) == unit(location));
+        let is_found = |location: FaultTarget| is_read(location) || host.disk.awaits_deletion(location);
         // Only a snapshot names its history files, and a start that cannot read it drops them.
-        let is_unnamed = |spot: FaultTarget| {
-            let FaultTarget::History(file) = spot else { return false };
+        let is_unnamed = |location: FaultTarget| {
+            let FaultTarget::History(file) = location else { return false };
             let group = host.disk.history().get(file).and_then(|file| Some(file.content().label.as_ref()?.group));
             faults.iter().any(|(_, fault)| matches!(fault.loss, PossibleLoss::State(of, _) if Some(of) == group))
         };
-        let is_due = |spot: FaultTarget| !is_found(spot) && host.disk.is_needed(spot) && !is_unnamed(spot);
-        for (spot, fault) in
-            faults.iter().filter(|(spot, fault)| is_due(*spot) && !host.disk.is_abandoned(*spot, fault))
+        let is_due =
+            |location: FaultTarget| !is_found(location) && host.disk.is_needed(location) && !is_unnamed(location);
+        for (location, fault) in
+            faults.iter().filter(|(location, fault)| is_due(*location) && !host.disk.is_abandoned(*location, fault))
         {
             let known = before.get(&fault.id).filter(|(boot, _)| *boot == host.boot);
-            let age = known.map_or(0, |(_, age)| age + passed);
+            let age = known.map_or(0, |(_, age)| age + elapsed);
             unread.insert(fault.id, (host.boot, age));
             if age > limit {
-                late = Some(format!("{} has run for {age} us without reading its damage in {spot}: {fault}", host.id));
+                late =
+                    Some(format!("{} has run for {age} us without reading its damage in {location}: {fault}", host.id));
             }
         }
     }
@@ -138,11 +140,12 @@ fn undetected_fault(ctx: &Context<'_>, nodes: &Nodes, bit_rot: &mut BitRot, pass
     late
 }
 
-fn unit(spot: FaultTarget) -> FaultTarget {
-    if let FaultTarget::File(File::Mirror(group, slot)) = spot {
+/// Maps a mirror to its snapshot, because the two are repaired together.
+fn unit(location: FaultTarget) -> FaultTarget {
+    if let FaultTarget::File(File::Mirror(group, slot)) = location {
         FaultTarget::File(File::Snapshot(group, slot))
     } else {
-        spot
+        location
     }
 }
 
@@ -160,28 +163,32 @@ pub(crate) fn pending_work(ctx: &Context<'_>, cluster: &Cluster, bit_rot: &BitRo
     let is_healed = |host: &&Node| cluster.healthy.contains(&host.id) && cluster.includes(host.id);
     let unclean = |host: &Node| {
         let keeps_log = keeps_log(cluster, host);
-        let is_due = |spot: &FaultTarget| match spot {
-            // The checkers of the end read the rows of all members.
+        let is_due = |location: &FaultTarget| match location {
+            // The final checks read the rows of all members.
             FaultTarget::History(_) => {
                 !host.damaged || cluster.healthy_replicas().any(|(other, ..)| other.id == host.id)
             }
-            FaultTarget::File(file) => !(host.damaged || keeps_log && matches!(file, File::Segment(_))),
+            FaultTarget::File(file) => !(host.damaged || (keeps_log && matches!(file, File::Segment(_)))),
         };
-        if let Some((spot, fault)) =
-            host.disk_faults().iter().find(|(spot, fault)| is_due(spot) && !host.disk.is_abandoned(*spot, fault))
+        if let Some((location, fault)) = host
+            .disk_faults()
+            .iter()
+            .find(|(location, fault)| is_due(location) && !host.disk.is_abandoned(*location, fault))
         {
-            return Some(format!("{} has not repaired {spot}: {fault}", host.id));
+            return Some(format!("{} has not repaired {location}: {fault}", host.id));
         }
         if host.damaged || keeps_log {
             return None;
         }
-        if let Some(flaw) = cluster.nodes.index_of(host.id).and_then(|node| bit_rot.scrubbers.corruption_on(node)) {
-            return Some(format!("the disk of {} is not clean: {flaw}", host.id));
+        if let Some(corruption) = cluster.nodes.index_of(host.id).and_then(|node| bit_rot.scrubbers.corruption_on(node))
+        {
+            return Some(format!("the disk of {} is not clean: {corruption}", host.id));
         }
         let (group, damage) =
             host.disk.hosted().keys().map(|group| (group, host.damage(*group))).find(|(_, damage)| damage.open > 0)?;
         Some(format!("{group} on {} still reports damage: {damage:?}", host.id))
     };
+    // A run without bit rot has nothing to wait for.
     ctx.swarm.bit_rot.gap?;
     destroy::pending_work(&cluster.nodes, bit_rot).or_else(|| cluster.nodes.iter().filter(is_healed).find_map(unclean))
 }

@@ -50,7 +50,7 @@ impl Scrubbers {
         let every = Span(ctx.swarm.bit_rot.scrub_every);
         let host = &mut nodes[node];
         let running = &mut self.running;
-        running.retain(|of, process| *of != node || process.boot == host.boot);
+        running.retain(|owner, process| *owner != node || process.boot == host.boot);
         let Process { scrubber, .. } = running.entry(node).or_insert_with(|| {
             let scrubber = Scrubber::new(every, Date(now), ScrubCursor::from_bytes(&host.disk.device().cursor));
             Process { boot: host.boot, scrubber, for_log: Vec::new() }
@@ -105,19 +105,19 @@ impl Scrubbers {
     }
 
     /// Once the faults have ended and a node's disk faults are gone, checks all its files as `drachma node disk check`
-    /// does. A repair may have
-    /// written a file with holes.
+    /// does. A repair may have written a file with holes.
     fn check_all(&mut self, ctx: &Context<'_>, nodes: &mut Nodes, node: usize) {
         let host = &mut nodes[node];
         let unclean = &mut self.unclean;
         // An abandoned disk fault stays for good, and the check must pass beside it.
         if host.disk.has_had_faults()
-            && host.disk_faults().iter().any(|(spot, fault)| !host.disk.is_abandoned(*spot, fault))
+            && host.disk_faults().iter().any(|(location, fault)| !host.disk.is_abandoned(*location, fault))
         {
-            unclean.entry(node).or_insert_with(|| "it had a wound".to_owned());
+            unclean.entry(node).or_insert_with(|| "it had a disk fault".to_owned());
         } else if ctx.healed && !host.damaged && unclean.remove(&node).is_some() {
-            let report =
-                |file, _, flaw: Option<_>| unclean.extend(flaw.map(|flaw| (node, format!("{file:?}: {flaw}"))));
+            let report = |file, _, corruption: Option<_>| {
+                unclean.extend(corruption.map(|corruption| (node, format!("{file:?}: {corruption}"))))
+            };
             scrub::check_all(&mut host.disk, report).expect("the simulated disk is never busy");
         }
     }

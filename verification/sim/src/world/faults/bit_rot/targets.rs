@@ -21,13 +21,18 @@ use crate::node::Node;
 use crate::world::cluster::nodes::Nodes;
 use crate::world::faults::damage::records;
 
+/// The bytes of a segment's header that store its version, in big-endian order.
+const SEGMENT_VERSION_BYTES: Range<usize> = 12..14;
+/// The number of chunks into which a repair divides a history file.
+const CHUNKS_PER_FILE: usize = 16;
+
 /// A file, or the part of it that belongs to a [`DamageSite`].
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) spot: FaultTarget,
     /// Its pages, chunks, records or slots, in order. There is at least one.
     pub(crate) parts: Vec<Range<usize>>,
-    /// What it has, if it is a file of the history.
+    /// A description of the contents, if this is a history file.
     pub(crate) label: Option<FileDescription>,
 }
 
@@ -37,7 +42,7 @@ pub(crate) enum TargetBias {
     Anywhere,
     /// Files that a repair or garbage collection has written, and the newest ones.
     Fresh,
-    /// Rows at or beside those that it has hit on the node before.
+    /// Rows at or beside those that this round has damaged on the previous node.
     Near(HistoryLog, u64),
 }
 
@@ -46,7 +51,7 @@ impl TargetBias {
         pick(rng, &[TargetBias::Anywhere, TargetBias::Fresh])
     }
 
-    /// The aim for the next node.
+    /// The bias for the next node, after `hit` was damaged on this one.
     pub(crate) fn after(self, hit: &Target) -> TargetBias {
         hit.label.as_ref().and_then(|label| Some(TargetBias::Near(label.log, label.first?))).unwrap_or(self)
     }
@@ -73,7 +78,8 @@ impl Target {
     pub(crate) fn draw_change(
         &self,
         host: &Node,
-        (manner, others): (DamageKind, &[Target]),
+        kind: DamageKind,
+        others: &[Target],
         rng: &mut Rng,
     ) -> Option<FaultEffect> {
         let written = host.disk.written(self.spot);
@@ -87,8 +93,11 @@ impl Target {
         };
         let block = (at / size * size).max(within.start)..((at / size + 1) * size).min(within.end);
         // A process goes on writing to a segment that has lost its name or its end, which would be a lost disk.
-        let is_open = matches!(self.spot, FaultTarget::File(File::Segment(segment)) if host.is_up() && host.disk.is_last(segment));
-        let change = match manner {
+        let is_open = match self.spot {
+            FaultTarget::File(File::Segment(segment)) => host.is_up() && host.disk.is_last(segment),
+            _ => false,
+        };
+        let effect = match kind {
             DamageKind::Flip => FaultEffect::Bytes(at, vec![written[at] ^ (1 << rng.below(8))]),
             DamageKind::Zeros => FaultEffect::Bytes(block.start, vec![0; block.len()]),
             DamageKind::Misdirected => {
@@ -113,13 +122,13 @@ impl Target {
             DamageKind::Missing => FaultEffect::Missing,
             DamageKind::ReadError => FaultEffect::Unreadable(block),
         };
-        change.narrowed(&written)
+        effect.narrowed(&written)
     }
 
-    /// What a change may cost its node.
-    pub(crate) fn cost(&self, host: &Node, change: &FaultEffect) -> (PossibleLoss, VoteRisk) {
+    /// The data and the votes that the node may lose through a change of this target.
+    pub(crate) fn cost(&self, host: &Node, effect: &FaultEffect) -> (PossibleLoss, VoteRisk) {
         let size = host.disk.written(self.spot).len();
-        let range = change.range(size);
+        let range = effect.range(size);
         let file = match (self.spot, &self.label) {
             (FaultTarget::File(file), _) => file,
             (_, Some(label)) => return (self.rows(label, &range), VoteRisk::None),
@@ -130,11 +139,12 @@ impl Target {
                 let written = host.disk.written(self.spot);
                 let used = records(&written).last().map_or(0, |(at, length)| at + length);
                 // Checksums of the first version have no seed, so no record after a damaged one is trusted.
-                let end = if written[12..14] == [0, 1] { used } else { range.end.min(used) };
+                let is_first_version = written[SEGMENT_VERSION_BYTES] == 1u16.to_be_bytes();
+                let end = if is_first_version { used } else { range.end.min(used) };
                 let [from, until] = [range.start, end].map(|at| RecordPosition { segment, offset: at as u32 });
                 let is_summarised = host.disk.summarised().is_some_and(|summary| until <= summary);
                 let (entries, is_at_end) = host.disk.entries_between(from, until);
-                let is_at_end = is_at_end || from.offset < SEGMENT_HEADER_BYTES && host.disk.is_last(segment);
+                let is_at_end = is_at_end || (from.offset < SEGMENT_HEADER_BYTES && host.disk.is_last(segment));
                 let doubt = if is_at_end { VoteRisk::Doubt } else { VoteRisk::None };
                 (PossibleLoss::Entries(entries), if is_summarised { doubt } else { VoteRisk::Loss })
             }
@@ -144,9 +154,10 @@ impl Target {
                 } else {
                     File::Mirror(group, slot)
                 };
+                // Nothing is lost as long as every chunk is intact in one of the two files.
                 let hit = |range: &Range<usize>| self.hit(range).collect::<Vec<_>>();
                 let is_spared =
-                    |change: &FaultEffect| !self.hit(&change.range(size)).any(|part| hit(&range).contains(&part));
+                    |effect: &FaultEffect| !self.hit(&effect.range(size)).any(|part| hit(&range).contains(&part));
                 let is_covered = host.disk.is_copy(other, file, is_spared);
                 (if is_covered { PossibleLoss::Nothing } else { PossibleLoss::State(group, slot) }, VoteRisk::None)
             }
@@ -172,9 +183,9 @@ impl Target {
         let Some(first) = label.first else { return PossibleLoss::Nothing };
         let hit: Vec<_> = self.hit(range).collect();
         let pages = label.ends.len();
-        let chunk = pages.div_ceil(16);
+        let chunk = pages.div_ceil(CHUNKS_PER_FILE);
         let (from, until) = match hit.first().zip(hit.last()) {
-            // After garbage collection, a chunk must come whole from one replica. A file has 16.
+            // After garbage collection, a chunk must come whole from one replica.
             Some((from, last)) if *last < pages => (from / chunk * chunk, (last / chunk + 1) * chunk),
             _ => (0, pages),
         };
@@ -182,38 +193,42 @@ impl Target {
     }
 }
 
-/// Labels the new history files of all running replicas with their contents.
+/// Labels the new history files of all running replicas with their contents. Each hole that a repair has left in such a
+/// file is registered as a disk fault that changes no bytes, so that the budget counts it.
 pub(crate) fn label(nodes: &mut Nodes, bit_rot: &mut BitRot) {
     for host in nodes.iter_mut() {
         let kept: Vec<_> = host.ledgers().flat_map(|(group, ledger)| label_files(host, group, ledger)).collect();
         for (number, loss) in kept {
             bit_rot.faults += 1;
             let id = bit_rot.faults;
-            let change = FaultEffect::Bytes(0, Vec::new());
+            let effect = FaultEffect::Bytes(0, Vec::new());
             host.disk.inject_fault(
                 FaultTarget::History(number),
-                DiskFault { id, change, loss, risk: VoteRisk::None, is_read: true },
+                DiskFault { id, change: effect, loss, risk: VoteRisk::None, is_read: true },
             );
         }
     }
 }
 
-/// Returns the holes that repairs have kept in new files, because no peer had these pages. They count as disk faults.
+/// Labels a replica's new history files. Returns, by file number, the holes that repairs have left in them because no
+/// peer had these pages.
 fn label_files(host: &Node, group: GroupId, ledger: &Ledger) -> Vec<(u64, PossibleLoss)> {
     let files = host.disk.history();
     let slot = ledger.applied();
     let mut kept = Vec::new();
-    // A new file before one that has its label has replaced another.
+    // The files are visited last to first. A new file that precedes a labelled file of the same log must be a rewrite.
     let mut labelled = Vec::new();
     for (log, FileLayout { part, number, rows, ends, .. }) in ledger.files().layout().into_iter().rev() {
         let Some(file) = files.get(number) else { continue };
         let first = matches!(part, FileContent::Rows(_)).then_some(rows.start);
         if file.content().label.is_some() {
-            labelled.extend(first.map(|_| log));
+            if first.is_some() {
+                labelled.push(log);
+            }
         } else if !ends.is_empty() {
             let is_rewritten = first.is_some() && labelled.contains(&log);
             file.content().label = Some(FileDescription { group, log, first, ends, slot, is_rewritten });
-            let holes = ledger.files().holes().into_iter().filter(|(of, hole)| (*of, hole.part) == (log, part));
+            let holes = ledger.files().holes().into_iter().filter(|(owner, hole)| (*owner, hole.part) == (log, part));
             let holes = holes.filter(|(_, hole)| !hole.rows.is_empty());
             kept.extend(holes.map(|(_, hole)| (number, PossibleLoss::Rows(group, log, hole.rows, slot))));
         }
@@ -221,19 +236,20 @@ fn label_files(host: &Node, group: GroupId, ledger: &Ledger) -> Vec<(u64, Possib
     kept
 }
 
-/// The targets of a place on a node. Until it has mirrors and a summary, only its history and snapshots can heal.
-pub(crate) fn find(host: &Node, group: GroupId, place: DamageSite) -> Vec<Target> {
-    if matches!(place, DamageSite::Rows | DamageSite::Indexes) {
-        return history_targets(host, group, place == DamageSite::Rows);
+/// The targets at a damage site on a node. Until the node has mirrors and a log summary, it can only repair its history
+/// and snapshots.
+pub(crate) fn find(host: &Node, group: GroupId, site: DamageSite) -> Vec<Target> {
+    if matches!(site, DamageSite::Rows | DamageSite::Indexes) {
+        return history_targets(host, group, site == DamageSite::Rows);
     }
     let device = host.disk.device();
     let summary = host.disk.summarised();
     let start = host.disk.acknowledged(group).map(|state| state.start);
     let target = |(file, _): (File, usize)| {
         let bytes = device.durable(file).filter(|_| !device.faults_of(file).is_some_and(FileFaults::is_missing))?;
-        let parts = match (place, file) {
-            (DamageSite::Snapshots, File::Snapshot(of, slot) | File::Mirror(of, slot))
-                if (of, Some(slot)) == (group, start) =>
+        let parts = match (site, file) {
+            (DamageSite::Snapshots, File::Snapshot(owner, slot) | File::Mirror(owner, slot))
+                if (owner, Some(slot)) == (group, start) =>
             {
                 chunks(bytes)
             }
@@ -244,11 +260,11 @@ pub(crate) fn find(host: &Node, group: GroupId, place: DamageSite) -> Vec<Target
                     parts.insert(0, 0..SEGMENT_HEADER_BYTES as usize);
                 }
                 parts.retain(|part| {
-                    (RecordPosition { segment, offset: part.end as u32 } > summary) == (place == DamageSite::Tail)
+                    (RecordPosition { segment, offset: part.end as u32 } > summary) == (site == DamageSite::Tail)
                 });
                 parts
             }
-            (DamageSite::Promises, File::Promise(of)) if of == group && summary.is_some() => {
+            (DamageSite::Promises, File::Promise(owner)) if owner == group && summary.is_some() => {
                 [0, promise::SECOND_SLOT_OFFSET].map(|at| at..at + promise::SLOT_BYTES).to_vec()
             }
             (DamageSite::Summary, File::Summary)
