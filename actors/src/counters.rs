@@ -176,7 +176,7 @@ mod tests {
     use super::Counters;
 
     #[test]
-    fn counts_are_told_by_name() {
+    fn counts_are_reported_by_name() {
         let counters = Counters::default();
         counters.requests.add(3);
         counters.clients_open.increment();

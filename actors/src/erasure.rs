@@ -26,7 +26,8 @@ pub(crate) fn is_urgent(status: &ErasureStatus, now: Date, period: Span) -> bool
 /// The erasure status at `now`. Each place that may hold old values gives a bound, and the oldest one counts. `last` is
 /// the previous result.
 pub(crate) fn progress(
-    (now, period): (Date, Span),
+    now: Date,
+    period: Span,
     log: LogAge,
     views: &BTreeMap<GroupId, GroupView>,
     last: Option<&ErasureStatus>,
@@ -77,7 +78,7 @@ mod tests {
         let now = Date(100 * DAY);
         let last = ErasureStatus { before: Date(80 * DAY), ..ErasureStatus::default() };
         let found = |log: LogAge, views: &BTreeMap<GroupId, GroupView>| {
-            let status = progress((now, WEEK), log, views, Some(&last));
+            let status = progress(now, WEEK, log, views, Some(&last));
             (status.before.0 / DAY, status.is_late, is_urgent(&status, now, WEEK), status.cause)
         };
         let log = |day: u64| LogAge { since: Date(day * DAY), has_aside: false };

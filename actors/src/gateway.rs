@@ -435,7 +435,7 @@ impl GatewayActor {
 
     /// Takes a reader's report of a row that it cannot get past. A tenant must not be able to raise an alert, so it
     /// only counts from a reader of everything, or from the HTTP API of a node.
-    fn note_unreadable(&mut self, origin: Origin, call: &Call, by: &Grant) {
+    fn record_unreadable(&mut self, origin: Origin, call: &Call, by: &Grant) {
         let Call::Changes(ChangesCall::Rows(request)) = call else { return };
         let Some(timestamp) = request.reported_unreadable() else { return };
         let is_node = |client: Rc<ConnectedClient>| {
@@ -472,7 +472,7 @@ impl GatewayActor {
                 Response::Operator(OperatorAnswer::Faults(FaultsDone { allowed: faults.is_some() }))
             }
             Call::Operator(OperatorCall::Bootstrap(_)) => {
-                Response::Operator(OperatorAnswer::Bootstrap(self.bootstrap(origin)))
+                Response::Operator(OperatorAnswer::Bootstrap(self.bootstrap_info(origin)))
             }
             Call::Operator(OperatorCall::Cluster(_)) => {
                 let map = (*self.context.view.map()).clone();
@@ -495,7 +495,7 @@ impl GatewayActor {
         Response::Map(MapDone { located: account_locations.locate(accounts), ..view.for_clients(shards, name) }.into())
     }
 
-    fn bootstrap(&self, origin: Origin) -> BootstrapInfo {
+    fn bootstrap_info(&self, origin: Origin) -> BootstrapInfo {
         let client = self.clients.get(origin.connection);
         let caller = self.context.security.as_ref().zip(client.as_ref().and_then(|client| client.slot.proof.as_ref()));
         let access = caller
@@ -667,7 +667,7 @@ impl GatewayActor {
         let retention = self.context.memory.settings().retention();
         let Some(period) = erasure::period(retention, views) else { return };
         let age = self.log.erase(now, period, last.as_ref().is_some_and(|last| erasure::is_urgent(last, now, period)));
-        self.erasure = age.map(|age| erasure::progress((now, period), age, views, last.as_ref()));
+        self.erasure = age.map(|age| erasure::progress(now, period, age, views, last.as_ref()));
     }
 
     /// Updates the node's problems from the roles' responses, and answers all requests that wait for this poll.
@@ -679,7 +679,7 @@ impl GatewayActor {
         let map = self.context.view.map();
         let health = self.health();
         let now = self.context.clock.now();
-        self.problems.update(now, (node, &map), &health, &poll.views);
+        self.problems.update(now, node, &map, &health, &poll.views);
         if self.problems.take_new_damage() {
             self.log.scrub_now();
         }
@@ -779,7 +779,7 @@ impl GatewayActor {
         if response.has_denial() {
             self.context.counters.requests_denied.increment();
             if let Some(security) = &self.context.security {
-                security.audit.denied(client.slot.address, client.slot.audited().as_ref(), waiting.kind);
+                security.audit.denied(client.slot.address, client.slot.audit_identity().as_ref(), waiting.kind);
             }
         }
         let latency = now.since(waiting.since);
@@ -822,7 +822,7 @@ impl Handler<RequestBatch> for GatewayActor {
                 self.answer(origin, &Response::refused(RefusalReason::Denied));
             } else {
                 AuditLog::admitted(&by, &request);
-                self.note_unreadable(origin, &request.call, &by);
+                self.record_unreadable(origin, &request.call, &by);
                 if let Some(request) = self.intercept_access(origin, request, &by, ctx) {
                     self.route(origin, request, &by);
                 }

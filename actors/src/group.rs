@@ -84,7 +84,7 @@ impl LinkObserver for GroupObserver {
         self.0.deliver_to_all(self.1, &[Input::Link { node, up }]);
     }
 
-    fn permanent_peers(&self, map: &ClusterMap, _: NodeId) -> BTreeSet<NodeId> {
+    fn persistent_peers(&self, map: &ClusterMap, _: NodeId) -> BTreeSet<NodeId> {
         map.group(self.1).into_iter().flat_map(GroupFact::nodes).collect()
     }
 }
@@ -124,7 +124,7 @@ pub(crate) fn start(environment: &GroupEnvironment, init: RoleInit, shared: Opti
             return; // The node failed to start.
         }
         if has_own_links {
-            links.start(&identity, (seed, idle), Rc::new(GroupObserver(registry.clone(), group)), &tasks);
+            links.start(&identity, seed, idle, Rc::new(GroupObserver(registry.clone(), group)), &tasks);
         }
         // An empty batch causes the first turn, after which the roles' deadlines apply.
         registry.deliver_to_all(group, &[]);

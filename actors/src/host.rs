@@ -75,7 +75,7 @@ impl LinkObserver for MainObserver {
         }
     }
 
-    fn permanent_peers(&self, map: &ClusterMap, own: NodeId) -> BTreeSet<NodeId> {
+    fn persistent_peers(&self, map: &ClusterMap, own: NodeId) -> BTreeSet<NodeId> {
         persistent_peers(map, own)
     }
 
@@ -83,13 +83,17 @@ impl LinkObserver for MainObserver {
         self.map_sync.with(|map_sync, _| map_sync.on_removal(peer));
     }
 
-    fn introduces(&self) -> bool {
+    fn introduces_node(&self) -> bool {
         true
     }
 }
 
 /// The groups that `map` takes away from a node with these replicas.
-pub(crate) fn leaving(map: &ClusterMap, node: NodeId, replicas: &BTreeMap<GroupId, RecoveredLog>) -> Vec<GroupId> {
+pub(crate) fn groups_to_leave(
+    map: &ClusterMap,
+    node: NodeId,
+    replicas: &BTreeMap<GroupId, RecoveredLog>,
+) -> Vec<GroupId> {
     let actions =
         map.reconcile_actions(node, replicas.iter().map(|(group, recovered)| (*group, recovered.incarnation)));
     actions
@@ -136,7 +140,7 @@ impl GroupHost {
         let map = identity.view.map();
         *self.map_sync.hosted.borrow_mut() =
             replicas.iter().map(|(group, recovered)| (*group, recovered.incarnation)).collect();
-        for group in leaving(&map, identity.node, &replicas) {
+        for group in groups_to_leave(&map, identity.node, &replicas) {
             replicas.remove(&group);
         }
         let loaded: Vec<_> = ledgers.iter().map(|(group, ledger)| (*group, ledger.applied())).collect();
@@ -148,7 +152,7 @@ impl GroupHost {
         }
         let seed = self.environment.seed(GroupId::NONE);
         let idle = self.environment.link_idle;
-        self.links.start(&identity, (seed, idle), self.observer.clone(), &tasks);
+        self.links.start(&identity, seed, idle, self.observer.clone(), &tasks);
         // The log is only closed after the host has stopped.
         let _ = self.reconcile().await;
     }

@@ -154,7 +154,7 @@ fn load_snapshots(
     groups: &BTreeMap<GroupId, RecoveredLog>,
 ) -> Result<BTreeMap<GroupId, Box<Ledger>>, StorageError> {
     let begun = std::time::Instant::now();
-    let leaving = host::leaving(map, config.node, groups);
+    let leaving = host::groups_to_leave(map, config.node, groups);
     let needed = groups.iter().filter(|(group, recovered)| {
         recovered.start > Slot(0) && !recovered.incarnation.is_witness() && !leaving.contains(group)
     });

@@ -59,7 +59,8 @@ impl ProblemTracker {
     pub(crate) fn update(
         &mut self,
         now: Time,
-        (node, map): (NodeId, &ClusterMap),
+        node: NodeId,
+        map: &ClusterMap,
         health: &NodeHealth,
         views: &BTreeMap<GroupId, GroupView>,
     ) {

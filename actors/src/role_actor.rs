@@ -126,7 +126,7 @@ impl<R: ActorRole> RoleActor<R> {
         let wait = deadline.since(self.driver.now()).max(RESOLUTION);
         let handle = ctx.run_later(duration(wait), |actor, ctx| {
             actor.timer = None;
-            if actor.driver.timer() {
+            if actor.driver.fire_timer() {
                 // The role may have commands to propose after its timer.
                 actor.schedule_end_of_turn();
             }

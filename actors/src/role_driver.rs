@@ -110,8 +110,8 @@ pub(crate) trait NodeStorage: Send + Sync {
     fn delete_confirmed(&self) -> Result<(), LogClosed> {
         Ok(())
     }
-    /// Blocks; see [`LogHandle::note_panic`].
-    fn note_panic(&self, _group: GroupId, _slot: Slot) -> Result<bool, StorageError> {
+    /// Blocks; see [`LogHandle::record_panic`].
+    fn record_panic(&self, _group: GroupId, _slot: Slot) -> Result<bool, StorageError> {
         Ok(false)
     }
     /// Blocks; see [`LogHandle::quarantined`].
@@ -201,8 +201,8 @@ impl NodeStorage for LogHandle {
         LogHandle::delete_confirmed(self)
     }
 
-    fn note_panic(&self, group: GroupId, slot: Slot) -> Result<bool, StorageError> {
-        LogHandle::note_panic(self, group, slot)
+    fn record_panic(&self, group: GroupId, slot: Slot) -> Result<bool, StorageError> {
+        LogHandle::record_panic(self, group, slot)
     }
 
     fn quarantined(&self, group: GroupId) -> Option<Slot> {
@@ -388,7 +388,7 @@ impl RoleDriver {
     }
 
     /// Passes a timer input to the role if its [`deadline`](RoleDriver::deadline) has come; returns whether it has.
-    pub(crate) fn timer(&mut self) -> bool {
+    pub(crate) fn fire_timer(&mut self) -> bool {
         let now = self.now();
         let due = self.role.deadline().is_some_and(|deadline| deadline <= now);
         if due {
@@ -397,7 +397,7 @@ impl RoleDriver {
         due
     }
 
-    /// When to call [`timer`](RoleDriver::timer).
+    /// When to call [`fire_timer`](RoleDriver::fire_timer).
     pub(crate) fn deadline(&self) -> Option<Time> {
         let retry = (!self.backlog.is_empty()).then(|| self.now() + RETRY_AFTER);
         [self.role.deadline(), retry].into_iter().flatten().min()
@@ -462,7 +462,7 @@ impl RoleDriver {
         if !panics::run_catching(|| self.role.step(now, input, &mut self.effects)) {
             panics::abort(
                 self.me,
-                self.role.last_state().applying.map(|slot| (slot, self.wiring.log.note_panic(self.me.group, slot))),
+                self.role.last_state().applying.map(|slot| (slot, self.wiring.log.record_panic(self.me.group, slot))),
             );
         }
 

@@ -159,12 +159,12 @@ fn answer_by_size(_: Time, input: Input, effects: &mut Effects, _: &mut Option<T
         _ => 1,
     };
     if size > 0 {
-        effects.push(Effect::Reply { to: origin, response: sized(size) });
+        effects.push(Effect::Reply { to: origin, response: response_of_size(size) });
     }
 }
 
 /// A response of about `size` bytes.
-pub(crate) fn sized(size: usize) -> Response {
+pub(crate) fn response_of_size(size: usize) -> Response {
     let entries = vec![Bytes::from(vec![0; size])];
     Response::Operator(OperatorAnswer::Log(LogPage { from: Slot(0), entries, chosen: Slot(0) }))
 }

@@ -102,7 +102,7 @@ impl Cluster {
     /// # Errors
     /// If it does not start.
     pub(crate) async fn of(configuration: &str, data: Option<PathBuf>, tls: TlsMode) -> Result<Cluster, Failure> {
-        Cluster::launch(configuration, data, (tls, false), embedded()).await
+        Cluster::launch(configuration, data, tls, false, embedded_options()).await
     }
 
     /// Starts a cluster that serves HTTP, and so has TLS. It has as many named accounts as raw ones.
@@ -115,7 +115,7 @@ impl Cluster {
         accounts: u64,
         data: Option<PathBuf>,
     ) -> Result<(Cluster, HttpEndpoints), Failure> {
-        Cluster::with_http_as(embedded(), (groups, replicas, accounts), data).await
+        Cluster::with_http_as(embedded_options(), groups, replicas, accounts, data).await
     }
 
     /// Like `with_http`, with these options for its processes.
@@ -124,11 +124,13 @@ impl Cluster {
     /// If it does not start.
     pub(crate) async fn with_http_as(
         options: LocalOptions,
-        (groups, replicas, accounts): (u64, u64, u64),
+        groups: u64,
+        replicas: u64,
+        accounts: u64,
         data: Option<PathBuf>,
     ) -> Result<(Cluster, HttpEndpoints), Failure> {
         let configuration = configuration(groups, replicas, accounts, "mode = \"hash\"");
-        let mut cluster = Cluster::launch(&configuration, data, (TlsMode::Required, true), options).await?;
+        let mut cluster = Cluster::launch(&configuration, data, TlsMode::Required, true, options).await?;
         let site = HttpEndpoints::of(cluster.local()?)?;
         site.open_accounts(accounts, BALANCE).await.map_err(Failure::failed)?;
         Ok((cluster, site))
@@ -137,7 +139,8 @@ impl Cluster {
     async fn launch(
         configuration: &str,
         data: Option<PathBuf>,
-        (tls, http): (TlsMode, bool),
+        tls: TlsMode,
+        http: bool,
         options: LocalOptions,
     ) -> Result<Cluster, Failure> {
         let settings = Settings::parse(configuration, "the benchmark cluster")?.with_tls(tls);
@@ -274,7 +277,7 @@ impl Cluster {
 }
 
 /// Nodes on free ports that end with this process.
-fn embedded() -> LocalOptions {
+fn embedded_options() -> LocalOptions {
     LocalOptions { executable: std::env::var_os(OTHER_NODE).map(PathBuf::from), ..LocalOptions::embedded() }
 }
 
@@ -356,7 +359,7 @@ pub(crate) async fn ensure_accounts(client: &Client, count: u64) -> Result<(), F
 }
 
 /// The numbers of ids, accounts and keys stored before a measurement, over all groups.
-pub(crate) async fn stored(client: &Client) -> StoredCounts {
+pub(crate) async fn count_stored(client: &Client) -> StoredCounts {
     let mut sums = StoredCounts::default();
     for group in client.map().groups {
         for node in group.nodes {

@@ -206,7 +206,7 @@ impl RunMeasurement {
             offered_per_s: self.options.rate.map_or_else(|| per_second(counts.all()), |rate| rate as f64),
             committed_per_s: per_second(counts.committed),
             read_per_s: per_second(counts.read),
-            latency_us: self.kinds().into_iter().map(|kind| (kind.word().to_owned(), self.latencies(kind))).collect(),
+            latency_us: self.kinds().into_iter().map(|kind| (kind.as_str().to_owned(), self.latencies(kind))).collect(),
             longest_gap_ms: rounded(self.stats.longest_gap.as_secs_f64() * 1e3, 1e3),
             per_operation: self.cost.clone(),
             over_time: points.collect(),
@@ -271,8 +271,8 @@ impl RunMeasurement {
         };
         let mut rows = Vec::new();
         for kind in self.kinds() {
-            let latencies = &result.latency_us[kind.word()];
-            rows.push(row(kind.word().to_owned(), latencies));
+            let latencies = &result.latency_us[kind.as_str()];
+            rows.push(row(kind.as_str().to_owned(), latencies));
             rows.extend(
                 latencies.by_groups.iter().map(|(groups, of)| row(format!("  {}", count(groups, "group")), of)),
             );

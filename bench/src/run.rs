@@ -16,7 +16,7 @@ use drachma_workload::spec::{FinalData, WorkloadName, WorkloadSpec};
 use drachma_workload::transfer::{Settings, Transfers};
 
 use crate::clients::{Clients, select_workload};
-use crate::cluster::{Cluster, ensure_accounts, stored};
+use crate::cluster::{Cluster, count_stored, ensure_accounts};
 use crate::cost::{Cost, UsageSnapshot};
 use crate::options::Options;
 use crate::page;
@@ -147,7 +147,7 @@ struct MeasurementRunner<'a> {
 
 impl MeasurementRunner<'_> {
     async fn run(&self, name: String, options: Options) -> Result<RunMeasurement, Failure> {
-        let stored = stored(self.client).await;
+        let stored = count_stored(self.client).await;
         let mut connections = Vec::new();
         for _ in 0..options.connections() {
             let client = self.cluster.connect().await?;
@@ -194,7 +194,7 @@ impl MeasurementRunner<'_> {
         let mut recent = clients.stats().point();
         let mut draw = |point| {
             recent = point;
-            progress.draw(warmup_start.elapsed(), |_| line(&recent, warmup_start.elapsed() < ready));
+            progress.draw(warmup_start.elapsed(), |_| progress_line(&recent, warmup_start.elapsed() < ready));
         };
         let mut next = Instant::now() + SAMPLE_INTERVAL;
         while warmup_start.elapsed() < ready {
@@ -250,7 +250,7 @@ impl MeasurementRunner<'_> {
     }
 }
 
-fn line(point: &crate::stats::Point, is_warming_up: bool) -> String {
+fn progress_line(point: &crate::stats::Point, is_warming_up: bool) -> String {
     let per_second = |count: u64| count as f64 / point.length.as_secs_f64();
     format!(
         "{}{:.0}/s, p50 {:.2} ms, p99 {:.2} ms, {:.0}/s without a response",

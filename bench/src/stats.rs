@@ -193,7 +193,7 @@ mod tests {
 
     use super::*;
 
-    fn done(committed: u64) -> CompletedOperation {
+    fn completed_operation(committed: u64) -> CompletedOperation {
         let counts = OutcomeCounts { committed, ..OutcomeCounts::default() };
         CompletedOperation {
             kind: OperationKind::Transfer,
@@ -208,11 +208,11 @@ mod tests {
     #[test]
     fn what_ends_before_the_measurement_or_after_it_does_not_count() {
         let mut stats = Stats::new(false);
-        stats.add(done(5), Duration::from_secs(9));
+        stats.add(completed_operation(5), Duration::from_secs(9));
         stats.begin();
-        stats.add(done(7), Duration::from_millis(2));
+        stats.add(completed_operation(7), Duration::from_millis(2));
         stats.end();
-        stats.add(done(9), Duration::from_secs(9));
+        stats.add(completed_operation(9), Duration::from_secs(9));
         let latencies = stats.of_kind(OperationKind::Transfer);
         assert_eq!((stats.counts.committed, latencies.len(), latencies.max() / 100), (7, 1, 20));
         assert_eq!(stats.points.iter().map(|point| point.counts.committed).sum::<u64>(), 7);

@@ -23,7 +23,7 @@ const SHOWN_STEPS: usize = 4;
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct EventOptions {
     /// Why you make the change; `drachma cluster events` shows it
-    #[arg(long, value_name = "TEXT", value_parser = reason)]
+    #[arg(long, value_name = "TEXT", value_parser = parse_reason)]
     pub reason: Option<String>,
     /// Allow a majority of a group in one zone, and copies to disks that are nearly full
     #[arg(long)]
@@ -33,7 +33,7 @@ pub(crate) struct EventOptions {
     pub direct: bool,
 }
 
-fn reason(text: &str) -> Result<String, String> {
+fn parse_reason(text: &str) -> Result<String, String> {
     let is_plain = text.len() <= TEXT_LIMIT && !text.chars().any(char::is_control);
     is_plain.then(|| text.to_owned()).ok_or_else(|| format!("expected one line of at most {TEXT_LIMIT} bytes"))
 }
@@ -134,15 +134,15 @@ pub(crate) fn progress(done: usize, steps: usize) -> String {
 
 /// Whether an event's steps are worth a table. If they were only refused, the error says it all.
 pub(crate) fn has_begun(event: &ClusterEvent) -> bool {
-    event.steps.iter().any(|step| ![NOT_STARTED, REFUSED].contains(&result(step, ["", ""])))
+    event.steps.iter().any(|step| ![NOT_STARTED, REFUSED].contains(&result_label(step, ["", ""])))
 }
 
 const NOT_STARTED: &str = "not_started";
 
 const REFUSED: &str = "refused";
 
-/// A step's column `result`, given the words for a step that is running and for one that is done.
-pub(crate) fn result(step: &EventStep, [running, done]: [&'static str; 2]) -> &'static str {
+/// A step's column `result_label`, given the words for a step that is running and for one that is done.
+pub(crate) fn result_label(step: &EventStep, [running, done]: [&'static str; 2]) -> &'static str {
     match &step.stage {
         StepStage::Planned(_) => NOT_STARTED,
         StepStage::Skipped(skip) if skip.cause == SkipCause::NotStarted => NOT_STARTED,

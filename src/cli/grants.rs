@@ -94,7 +94,7 @@ async fn resolve_ledgers(
 }
 
 /// The warning if users of different ledgers can use up each other's transaction names.
-pub(crate) fn shared_names(users: &AccessText) -> Option<String> {
+pub(crate) fn shared_names_warning(users: &AccessText) -> Option<String> {
     let [left, right] = users.access().shared_names()?;
     Some(format!(
         "{left} and {right} have no ledger in common, but can use up or cancel each other's transaction names: give each a \
@@ -104,7 +104,7 @@ pub(crate) fn shared_names(users: &AccessText) -> Option<String> {
 }
 
 /// The warning for users without a `max_amount`, who could exhaust an account's debit and credit totals.
-pub(crate) fn unbounded_posters(all: &AccessText) -> Option<String> {
+pub(crate) fn unbounded_posters_warning(all: &AccessText) -> Option<String> {
     let users: Vec<_> = all.access().unbounded_posters().into_iter().map(UserName::as_str).collect();
     (!users.is_empty()).then(|| {
         format!(
@@ -118,7 +118,7 @@ pub(crate) fn unbounded_posters(all: &AccessText) -> Option<String> {
 
 /// Prints the warning of shared names.
 pub(crate) fn warn_of_shared_names(users: &AccessText) {
-    if let Some(warning) = shared_names(users) {
+    if let Some(warning) = shared_names_warning(users) {
         output::remark(format!("warning: {warning}"));
     }
 }

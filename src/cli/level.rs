@@ -95,9 +95,9 @@ impl<'a> RequestSender<'a> {
         let Some(session) = &self.session else {
             return Ok(WithLevel { answer: client.transfer(transfer, timeout).await, level_met: true });
         };
-        self.warn();
+        self.warn_of_weak_write();
         let done = session.transfer(transfer, self.level, timeout).await.map_err(refused)?;
-        self.save()?;
+        self.save_session()?;
         Ok(done)
     }
 
@@ -108,9 +108,9 @@ impl<'a> RequestSender<'a> {
         let Some(session) = &self.session else {
             return Ok(WithLevel { answer: client.transact(transaction, timeout).await, level_met: true });
         };
-        self.warn();
+        self.warn_of_weak_write();
         let done = session.transact(transaction, self.level, timeout).await.map_err(refused)?;
-        self.save()?;
+        self.save_session()?;
         Ok(done)
     }
 
@@ -128,18 +128,18 @@ impl<'a> RequestSender<'a> {
                 "replicas of {group} have different values at the same version; `drachma cluster audit` shows which"
             ))),
         })?;
-        self.save().map_err(ReadFailure::Failure)?;
+        self.save_session().map_err(ReadFailure::Failure)?;
         Ok(read)
     }
 
     /// Warns about the meaning of level `any` for a write, before it is sent.
-    fn warn(&self) {
+    fn warn_of_weak_write(&self) {
         if self.level == Level::Any {
             output::remark("level any: only the leader's own disk has it yet; a failover may lose it");
         }
     }
 
-    fn save(&self) -> Result<(), Failure> {
+    fn save_session(&self) -> Result<(), Failure> {
         let (Some(session), Some(file)) = (&self.session, self.file) else { return Ok(()) };
         write(file, &session.token()).map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
     }

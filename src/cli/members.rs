@@ -56,7 +56,7 @@ pub(crate) async fn execute(context: &Context, plan: MembershipPlan, options: &C
                 output::list(copy.nodes)
             ));
         }
-        rows.push(change(&step.goal).chain([copy.bytes, copy.seconds].map(Cell::number)).collect());
+        rows.push(change_cells(&step.goal).chain([copy.bytes, copy.seconds].map(Cell::number)).collect());
     }
     if options.dry_run {
         output::print(context.format, &["group", "add", "remove", "bytes", "seconds"], &rows)?;
@@ -70,8 +70,8 @@ pub(crate) async fn execute(context: &Context, plan: MembershipPlan, options: &C
     events::run(context, request, &options.event, options.detach, |event| {
         let row = |(goal, step): (&Goal, _)| {
             let Goal::Members(goal) = goal else { return None };
-            let result = events::result(step, ["changing", "changed"]);
-            Some(change(goal).chain([Cell::text(result), events::duration_cell(step)]).collect())
+            let result = events::result_label(step, ["changing", "changed"]);
+            Some(change_cells(goal).chain([Cell::text(result), events::duration_cell(step)]).collect())
         };
         let rows: Vec<_> = event.goals().filter_map(row).collect();
         if events::has_begun(event) {
@@ -84,7 +84,7 @@ pub(crate) async fn execute(context: &Context, plan: MembershipPlan, options: &C
 }
 
 /// The columns `group`, `add` and `remove`.
-fn change(goal: &MembersGoal) -> impl Iterator<Item = Cell> + use<> {
+fn change_cells(goal: &MembersGoal) -> impl Iterator<Item = Cell> + use<> {
     let named = |(node, role): &(NodeId, Option<Role>)| {
         role.map(|role| if role == Role::Voter { format!("{node}") } else { format!("{node}({role})") })
     };

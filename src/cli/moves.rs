@@ -77,12 +77,12 @@ pub(crate) async fn run(
 
 /// Prints a row for each move of an event, if it has begun.
 pub(crate) fn report(context: &Context, event: &ClusterEvent, options: &MoveOptions) -> io::Result<()> {
-    // A detached command has no figures yet, so its table ends with the column `result`.
+    // A detached command has no figures yet, so its table ends with the column `result_label`.
     let columns = if options.detach { 4 } else { MOVE_COLUMNS.len() };
     let mut rows = Vec::new();
     for (goal, step) in event.goals() {
         let Goal::Move(MoveGoal { shard, from, to }) = goal else { continue };
-        let result = events::result(step, ["moving", "moved"]);
+        let result = events::result_label(step, ["moving", "moved"]);
         let mut row =
             vec![Cell::text(shard), Cell::text(from), Cell::text(to), Cell::text(result), events::duration_cell(step)];
         if let StepStage::Done(figures) = &step.stage

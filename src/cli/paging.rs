@@ -50,7 +50,7 @@ pub(crate) struct TransferKey {
 }
 
 impl TransferKey {
-    pub(crate) fn of(date: Date, id: TransferId, debit: AccountId) -> TransferKey {
+    pub(crate) fn new(date: Date, id: TransferId, debit: AccountId) -> TransferKey {
         TransferKey { date, id: id.0, debit }
     }
 }

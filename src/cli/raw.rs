@@ -60,7 +60,7 @@ pub(crate) fn explain_conflict(id: TransferId, status: Status) {
 }
 
 /// The given id, or a new one.
-pub(crate) fn id(given: Option<TransferId>) -> TransferId {
+pub(crate) fn id_or_new(given: Option<TransferId>) -> TransferId {
     given.unwrap_or_else(drachma_client::new_id)
 }
 

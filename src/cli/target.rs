@@ -38,8 +38,10 @@ impl From<&MapDone> for Topology {
     fn from(map: &MapDone) -> Topology {
         let mut nodes: Vec<NodeSettings> =
             map.nodes.iter().map(|node| NodeSettings { id: node.node, address: node.address.clone() }).collect();
-        let groups =
-            FullReplicas::of(map).into_iter().map(|FullReplicas { id, nodes }| GroupSettings { id, nodes }).collect();
+        let groups = FullReplicas::from_map(map)
+            .into_iter()
+            .map(|FullReplicas { id, nodes }| GroupSettings { id, nodes })
+            .collect();
         nodes.sort_by_key(|node| node.id);
         Topology { origin: "the cluster".to_owned(), nodes, groups }
     }

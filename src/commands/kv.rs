@@ -401,7 +401,7 @@ async fn query(requests: &RequestSender<'_>, operations: Vec<Operation>) -> Resu
 }
 
 async fn write(context: &Context, command: &KeyCommand, request: &WriteArgs) -> Outcome {
-    let mut transaction = Transaction { id: raw::id(request.id), ..Transaction::default() };
+    let mut transaction = Transaction { id: raw::id_or_new(request.id), ..Transaction::default() };
     command.clone().add_to(&mut transaction).map_err(Failure::usage)?;
     let requests = RequestSender::open(context, &request.consistency)?;
     let done = raw::execute(&requests, &transaction).await?;

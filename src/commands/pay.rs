@@ -18,7 +18,7 @@ pub(crate) struct PayArgs {
     /// Account to credit
     to: AccountRef,
     /// Decimal amount, such as 20.00
-    #[arg(required_unless_present = "sweep", value_parser = amount)]
+    #[arg(required_unless_present = "sweep", value_parser = parse_amount)]
     amount: Option<Amount>,
     /// The ledger (currency) of both accounts, such as EUR
     #[arg(long, value_parser = ledger_name)]
@@ -29,7 +29,7 @@ pub(crate) struct PayArgs {
     #[arg(long, conflicts_with = "amount")]
     sweep: bool,
     /// Only reserve the amount, for a time such as 7d; `txn capture` pays it, and `txn release` frees it
-    #[arg(long, value_name = "DURATION|forever", value_parser = hold)]
+    #[arg(long, value_name = "DURATION|forever", value_parser = parse_hold)]
     hold: Option<Hold>,
     /// Pay even if the debit account lacks the money or is frozen; needs the role forcer
     #[arg(long, conflicts_with = "hold")]
@@ -52,14 +52,14 @@ impl PayArgs {
     }
 }
 
-fn amount(word: &str) -> Result<Amount, String> {
+fn parse_amount(word: &str) -> Result<Amount, String> {
     if word == "all" {
         return Err("to pay everything that is available, write --sweep instead of an amount".to_owned());
     }
     word.parse()
 }
 
-fn hold(word: &str) -> Result<Hold, &'static str> {
+fn parse_hold(word: &str) -> Result<Hold, &'static str> {
     if word == "forever" {
         return Ok(Hold::Forever);
     }

@@ -69,7 +69,7 @@ async fn show_replicas(context: &Context) -> Outcome {
     for group in &groups {
         for replica in &group.replicas {
             let mut remarks: Vec<String> =
-                reports.of(replica.node, group.id).map(|problem| problem.text.clone()).collect();
+                reports.of_replica(replica.node, group.id).map(|problem| problem.text.clone()).collect();
             remarks.extend(member_remarks(group, replica));
             remarks.extend(moves.get(&(replica.node, group.id)).into_iter().flatten().cloned());
             rows.push(replica_row(group.id, replica, replicas::absence(&groups, replica.node), remarks));

@@ -125,7 +125,7 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
         }
         let took = began.elapsed();
         let has_demo = define_demo(&cluster).await;
-        announce(&cluster, globals, (old, has_demo), took, args.detach)?;
+        announce(&cluster, globals, old, has_demo, took, args.detach)?;
         if args.detach {
             return Ok(Exit::Done);
         }
@@ -348,7 +348,8 @@ impl OldData {
 fn announce(
     cluster: &LocalCluster,
     globals: &Globals,
-    (old, has_demo): (OldData, bool),
+    old: OldData,
+    has_demo: bool,
     took: Duration,
     detached: bool,
 ) -> Result<(), Failure> {

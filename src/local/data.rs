@@ -77,14 +77,14 @@ pub(super) fn joined_marker(data: &Path, node: NodeId) -> PathBuf {
 /// Whether a node has joined on another machine, so that nothing here may format or start it.
 pub fn is_remote(settings: &Settings, data: &Path, node: NodeId) -> bool {
     let is_expected = settings.listed_address(node).is_some() || joined_marker(data, node).exists();
-    !is_expected && matches!(read(&directory(data, node)), Ok(None))
+    !is_expected && matches!(read_directory_info(&directory(data, node)), Ok(None))
 }
 
 /// Whether a node runs on this machine. If it has a directory here, the map in that directory must list it. If it has
 /// none, it must be a voter of some group, and must not have joined on another machine.
 pub fn is_local(settings: &Settings, data: &Path, node: NodeId) -> bool {
     let directory = directory(data, node);
-    match read(&directory) {
+    match read_directory_info(&directory) {
         Ok(Some((_, map))) => map.node(node).is_some(),
         Ok(None) => {
             !is_remote(settings, data, node)
@@ -216,7 +216,8 @@ pub fn settings_from_node(settings: &Settings, data: &Path, node: NodeId) -> Res
         return Err(LocalError::Data(format!("{} is missing or empty", directory.display())));
     }
     // Starting the node says what is wrong with a directory without an identity.
-    read(&directory)?.map_or_else(|| Ok(settings.clone()), |found| join(settings, &directory, found))
+    read_directory_info(&directory)?
+        .map_or_else(|| Ok(settings.clone()), |found| settings_for_directory(settings, &directory, found))
 }
 
 /// The settings for the cluster to which the directories of the nodes belong; unchanged if none is formatted.
@@ -225,7 +226,7 @@ pub fn settings_from_node(settings: &Settings, data: &Path, node: NodeId) -> Res
 /// As for [`settings_from_node`], or if they belong to different clusters.
 pub fn settings_from_all(settings: &Settings, data: &Path) -> Result<Settings, LocalError> {
     let directories = inspect(settings, data)?.non_empty.into_iter().map(|node| directory(data, node));
-    let found = directories.map(|directory| Ok((read(&directory)?, directory)));
+    let found = directories.map(|directory| Ok((read_directory_info(&directory)?, directory)));
     settings_from_directories(settings, found.collect::<Result<_, LocalError>>()?)
 }
 
@@ -237,7 +238,7 @@ pub fn settings_from_intact(settings: &Settings, data: &Path) -> Result<Settings
     let directories = inspect(settings, data)?.non_empty.into_iter().map(|node| directory(data, node));
     settings_from_directories(
         settings,
-        directories.filter_map(|directory| Some((read(&directory).ok()?, directory))).collect(),
+        directories.filter_map(|directory| Some((read_directory_info(&directory).ok()?, directory))).collect(),
     )
 }
 
@@ -259,10 +260,10 @@ fn settings_from_directories(
         map.merge(&newer);
         map.access = map.access.or(newer.access);
     }
-    join(settings, &place, (first, map))
+    settings_for_directory(settings, &place, (first, map))
 }
 
-fn read(directory: &Path) -> Result<Option<DirectoryInfo>, LocalError> {
+fn read_directory_info(directory: &Path) -> Result<Option<DirectoryInfo>, LocalError> {
     if is_empty(directory)? {
         return Ok(None);
     }
@@ -273,7 +274,11 @@ fn read(directory: &Path) -> Result<Option<DirectoryInfo>, LocalError> {
     found.map_err(|error| LocalError::Data(error.to_string()))
 }
 
-fn join(settings: &Settings, directory: &Path, (identity, map): DirectoryInfo) -> Result<Settings, LocalError> {
+fn settings_for_directory(
+    settings: &Settings,
+    directory: &Path,
+    (identity, map): DirectoryInfo,
+) -> Result<Settings, LocalError> {
     let joined = settings.clone().for_existing_cluster(
         identity.cluster,
         &identity.bootstrap,

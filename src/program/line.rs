@@ -93,13 +93,13 @@ mod tests {
     use crate::cli::output::Format;
     use std::time::Duration;
 
-    fn own() -> Vec<clap::Command> {
+    fn builtins() -> Vec<clap::Command> {
         vec![clap::Command::new("exit")]
     }
 
     fn parse(line: &str, defaults: &Globals) -> Result<ParsedLine, clap::Error> {
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        parse_line(&grammar(&own()), &words, defaults)
+        parse_line(&grammar(&builtins()), &words, defaults)
     }
 
     fn globals_of(line: &str, defaults: &Globals) -> Globals {
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn help_lists_the_first_commands_and_they_need_no_arguments() {
-        let help = grammar(&own()).render_long_help().to_string();
+        let help = grammar(&builtins()).render_long_help().to_string();
         for name in ["db", "status", "leader", "log", "performance", "bench", "reshard"] {
             assert!(help.contains(&format!("\n  {name} ")) && FIRST_COMMANDS.contains(name), "{name}: {help}");
             assert!(parse(name, &Globals::default()).is_ok(), "{name}");

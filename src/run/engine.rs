@@ -221,7 +221,7 @@ impl<'a> Engine<'a> {
             _ => self.cluster.fail_leader().await?,
         };
         self.stats.record_control_row();
-        self.print(row, RowLine { node: node.map(|node| node.to_string()), ..line(row) });
+        self.print(row, RowLine { node: node.map(|node| node.to_string()), ..base_line(row) });
         self.report.flush();
         Ok(())
     }
@@ -318,12 +318,12 @@ impl<'a> Engine<'a> {
             level: Some(row.level.to_string()),
             outcome: Some(outcome),
             is_final: Some(matches!(outcome, "committed" | "rejected" | "id_conflict" | "ok")),
-            ..line(row)
+            ..base_line(row)
         }
     }
 
     fn print(&mut self, row: &Row<'_>, line: RowLine<'_>) {
-        self.report.row(row, &line);
+        self.report.print_row(row, &line);
         if self.plan.expectation.is_some() {
             self.actual.push(ActualRow {
                 index: line.index,
@@ -358,7 +358,7 @@ impl<'a> Engine<'a> {
         }
 
         let summary = self.stats.summary(&self.plan.row_ids.run_id, interrupted, self.is_audited.then_some(&audit));
-        let written = self.report.summary(&summary);
+        let written = self.report.print_summary(&summary);
         let written = written.map_err(|error| Failure::failed(format!("cannot write the results: {error}")));
         let flushed = self.plan.recorder.as_ref().map_or(Ok(()), drachma_client::Recorder::flush);
         let written =
@@ -407,7 +407,7 @@ async fn connect_embedded(cluster: &RunCluster, plan: &RunPlan) -> Result<RunCon
     Ok(RunConnection::new(client, plan))
 }
 
-fn line<'r>(row: &Row<'r>) -> RowLine<'r> {
+fn base_line<'r>(row: &Row<'r>) -> RowLine<'r> {
     RowLine { index: row.index, set: row.set, row: row.text, kind: row.action.kind(), ..RowLine::default() }
 }
 

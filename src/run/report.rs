@@ -174,7 +174,7 @@ impl RunReport {
     }
 
     /// Prints a row that has been executed.
-    pub(super) fn row(&mut self, row: &Row<'_>, line: &RowLine<'_>) {
+    pub(super) fn print_row(&mut self, row: &Row<'_>, line: &RowLine<'_>) {
         self.bar.inc(1);
         let format = self.format;
         let is_long = self.is_long;
@@ -188,19 +188,19 @@ impl RunReport {
             Format::Table if is_long && matches!(line.outcome, Some("committed" | "ok")) => Ok(()),
             Format::Table => {
                 let groups: Vec<String> = line.groups.iter().flatten().map(|group| format!("g{group}")).collect();
-                table_row(out, line.index, set, &action(row), &groups.join(", "), &result(line))
+                table_row(out, line.index, set, &describe_action(row), &groups.join(", "), &describe_result(line))
             }
         });
     }
 
     /// Prints accounts with their balances on every replica.
-    pub(super) fn balances(&mut self, lines: &[BalancesLine]) {
+    pub(super) fn print_balances(&mut self, lines: &[BalancesLine]) {
         for line in lines {
-            self.balance(line);
+            self.print_balance(line);
         }
     }
 
-    fn balance(&mut self, line: &BalancesLine) {
+    fn print_balance(&mut self, line: &BalancesLine) {
         let format = self.format;
         let is_first = format == Format::Table && !std::mem::replace(&mut self.in_balances, true);
         let title = if self.has_sets { format!("replicas after set {}", line.set) } else { "replicas".to_owned() };
@@ -217,7 +217,7 @@ impl RunReport {
     }
 
     /// Prints the final outcome of a transfer whose outcome was not known at first.
-    pub(super) fn settled(&mut self, index: usize, reason: Option<Reason>) {
+    pub(super) fn print_final_outcome(&mut self, index: usize, reason: Option<Reason>) {
         self.end_balances();
         let format = self.format;
         let outcome = if reason.is_some() { "rejected" } else { "committed" };
@@ -234,7 +234,7 @@ impl RunReport {
     ///
     /// # Errors
     /// If standard output failed for any reason except that it was closed.
-    pub(super) fn summary(&mut self, summary: &Summary<'_>) -> io::Result<()> {
+    pub(super) fn print_summary(&mut self, summary: &Summary<'_>) -> io::Result<()> {
         self.bar.finish_and_clear();
         let format = self.format;
         self.write(|out| summarise(out, format, summary));
@@ -302,7 +302,7 @@ fn table_row(
 }
 
 /// A row in words, such as `pay 3 from 1001 to 1002`.
-fn action(row: &Row<'_>) -> String {
+fn describe_action(row: &Row<'_>) -> String {
     let level = if row.level == Level::Linearizable { String::new() } else { format!(" ({})", row.level) };
     match &row.action {
         Action::Fail(node) => format!("kill {node}"),
@@ -384,7 +384,7 @@ fn describe_outcome(outcome: &str, reason: Option<&str>) -> String {
 }
 
 /// The last column of a table's row.
-fn result(line: &RowLine<'_>) -> String {
+fn describe_result(line: &RowLine<'_>) -> String {
     let Some(outcome) = line.outcome else {
         return if line.node.is_some() { "done" } else { "no leader" }.to_owned();
     };

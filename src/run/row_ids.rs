@@ -90,7 +90,7 @@ mod tests {
 
     use super::*;
 
-    fn identities(files: &[&str]) -> Result<(Scenario, RowIds), String> {
+    fn parse_with_ids(files: &[&str]) -> Result<(Scenario, RowIds), String> {
         let mut scenario = Scenario::new(1, 1);
         for (number, text) in (1..).zip(files) {
             scenario.add(&format!("{number}.csv"), (*text).to_owned()).expect("readable");
@@ -101,7 +101,7 @@ mod tests {
 
     /// The id of each row that writes, with the transfer.
     fn ids(files: &[&str]) -> BTreeMap<TransferId, String> {
-        let (scenario, identities) = identities(files).expect("fine");
+        let (scenario, identities) = parse_with_ids(files).expect("fine");
         let rows = (0..scenario.len()).map(|index| scenario.row(index));
         let transfers = rows.filter_map(|row| identities.transfer(&row));
         transfers.map(|transfer| (transfer.id, content::of_transfer(&transfer))).collect()
@@ -157,7 +157,8 @@ mod tests {
     fn a_column_of_ids_wins() {
         let rows = "id,from,to,amount\na1,1,2,3\na2,1,2,3\na1,1,2,3\n";
         assert_eq!(keys(&[rows]), BTreeSet::from([TransferId(0xa1), TransferId(0xa2)]));
-        let error = identities(&["1,2,3\n", "id,from,to,amount\na1,1,2,3\n\na1,1,2,4\n"]).expect_err("two payments");
+        let error =
+            parse_with_ids(&["1,2,3\n", "id,from,to,amount\na1,1,2,3\n\na1,1,2,4\n"]).expect_err("two payments");
         let id = TransferId(0xa1);
         assert_eq!(error, format!("2.csv:4:1: id {id} is already used by another payment, at 2.csv:2:1"));
     }

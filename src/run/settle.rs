@@ -83,7 +83,7 @@ impl Engine<'_> {
             let rows = rows.into_iter().filter(|(account, _)| named.contains(account));
             lines.extend(rows.map(|(account, held)| BalancesLine::new(set, account.to_string(), held)));
         }
-        self.report.balances(&lines);
+        self.report.print_balances(&lines);
         self.report.flush();
     }
 
@@ -151,10 +151,10 @@ impl Engine<'_> {
         let mut unsettled = Vec::new();
         for (index, status) in settled {
             match status {
-                Status::Committed => self.report.settled(index, None),
+                Status::Committed => self.report.print_final_outcome(index, None),
                 Status::Rejected(reason) => {
                     self.record_failed_payment(Exit::Failed);
-                    self.report.settled(index, Some(reason));
+                    self.report.print_final_outcome(index, Some(reason));
                 }
                 Status::IdConflict(_) | Status::Accepted | Status::Unavailable | Status::Unknown | Status::Denied => {
                     unsettled.push(index);
@@ -207,7 +207,7 @@ mod tests {
         Account { id: AccountId(id), debits_posted: debits, credits_posted: credits, ..Account::default() }
     }
 
-    fn held(negative: bool, magnitude: u128) -> ReplicaBalance {
+    fn replica_balance(negative: bool, magnitude: u128) -> ReplicaBalance {
         ReplicaBalance::Amount(Amount(books::Amount::signed(Balance { negative, magnitude }, 0)))
     }
 
@@ -222,8 +222,15 @@ mod tests {
         let row =
             |cells: &[(&str, ReplicaBalance)]| cells.iter().map(|(node, held)| ((*node).to_owned(), *held)).collect();
         let expected = BTreeMap::from([
-            (AccountId(1), row(&[("n1", held(false, 9)), ("n2", held(false, 10)), ("n3", ReplicaBalance::Down)])),
-            (AccountId(500), row(&[("n1", held(true, 7)), ("n3", ReplicaBalance::Down)])),
+            (
+                AccountId(1),
+                row(&[
+                    ("n1", replica_balance(false, 9)),
+                    ("n2", replica_balance(false, 10)),
+                    ("n3", ReplicaBalance::Down),
+                ]),
+            ),
+            (AccountId(500), row(&[("n1", replica_balance(true, 7)), ("n3", ReplicaBalance::Down)])),
         ]);
         assert_eq!(rows, expected);
     }

@@ -41,7 +41,7 @@ impl ActiveClock {
         self.last = at;
     }
 
-    fn answered(&mut self, at: Duration) -> Duration {
+    fn advance_to(&mut self, at: Duration) -> Duration {
         self.last = at;
         self.reading()
     }
@@ -102,7 +102,7 @@ impl Stats {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         let histogram = if is_transfer { &mut self.transfers } else { &mut self.balances };
         histogram.saturating_record(micros.clamp(1, LATENCY_LIMIT));
-        let reading = self.clock.answered(at);
+        let reading = self.clock.advance_to(at);
         if outcome == "committed" {
             let gap = self.last_committed.map_or(Duration::ZERO, |last| reading.saturating_sub(last));
             self.longest_gap = self.longest_gap.max(gap);

@@ -369,7 +369,7 @@ fn a_cluster_on_older_disks_does_not_continue_its_backup() {
 }
 
 /// Starts SeaweedFS on nine ports. The filer has the fifth, S3 the seventh, and S3 with TLS the ninth.
-fn seaweed(directory: &Path, ports: &[u16]) -> std::io::Result<KillOnDrop> {
+fn start_seaweedfs(directory: &Path, ports: &[u16]) -> std::io::Result<KillOnDrop> {
     let options = "server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3 -s3.port.iceberg=0 -master.peers=none \
                    -master.telemetry=false -master.volumeSizeLimitMB=64 -volume.max=32 -volume.minFreeSpace=0 \
                    -filer.localSocket=filer.sock -s3.localSocket=s3.sock -s3.cert.file=tls.pem -s3.key.file=tls.pem";
@@ -396,7 +396,7 @@ fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
     fs::create_dir(&directory).unwrap();
     let company = CompanyCa::new();
     fs::write(directory.join("tls.pem"), company.issue(&["127.0.0.1"])).unwrap();
-    let server = seaweed(&directory, ports).unwrap();
+    let server = start_seaweedfs(&directory, ports).unwrap();
     wait_until("the bucket exists", || {
         let response = request(ports[4], "POST /buckets/bucket/");
         response.contains(" 201 ") || response.contains("already exists")
@@ -425,7 +425,7 @@ fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
     cluster.pay_across(101..201);
     wait_until("the backup waits", || logged().contains("waiting for the store"));
     assert!(metric("age_seconds") > 1.0);
-    let _server = seaweed(&directory, ports).unwrap();
+    let _server = start_seaweedfs(&directory, ports).unwrap();
     wait_until("the backup continues", || (logged(), metric("changes_total")).1 >= stored + 100.0);
 
     let mut profile = cluster.command(&["backup", "verify", "s3://bucket/ledger", "--output", "json"]);

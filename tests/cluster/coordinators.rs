@@ -36,7 +36,7 @@ fn a_coordinator_killed_between_prepare_and_decide_leaves_nothing_half_done() {
         let witness = cluster.await_leader(participant, None);
         until_one_has_voted(&cluster, (participant, witness), coordinator);
         cluster.local.kill(killed).unwrap();
-        let orphans = voted(&cluster, (participant, witness), coordinator);
+        let orphans = prepared_transactions(&cluster, (participant, witness), coordinator);
         let next = cluster.await_leader(coordinator, Some(killed));
         let undecided = orphans.difference(&decided_by_the_last(&cluster, coordinator, next)).count();
         println!("{coordinator}: {killed} was killed; of {} that had voted {undecided} were undecided", orphans.len());
@@ -138,7 +138,7 @@ fn a_coordinator_lost_together_with_its_client_leaves_nothing_in_doubt() {
         });
         let witness = cluster.await_leader(PARTICIPANT, None);
         let end = Instant::now() + TIMEOUT;
-        while !voted(&cluster, (PARTICIPANT, witness), COORDINATOR).is_empty() {
+        while !prepared_transactions(&cluster, (PARTICIPANT, witness), COORDINATOR).is_empty() {
             assert!(Instant::now() < end, "{sending:?} stays in doubt");
         }
         let settled = cluster.block_on(cluster.client.settle((&sending).into(), None)).status;
@@ -182,13 +182,13 @@ fn lose_coordinator<T>(
         kill_process(cluster.process(*node), Signal::STOP).unwrap();
     }
     let sent = send(cluster, killed);
-    let has_voted = || voted(cluster, at, COORDINATOR).iter().any(|(txn, _)| *txn == sending.into());
+    let has_voted = || prepared_transactions(cluster, at, COORDINATOR).iter().any(|(txn, _)| *txn == sending.into());
     let end = Instant::now() + TIMEOUT;
     while !has_voted() {
         assert!(Instant::now() < end, "{sending:?} is not prepared");
     }
     cluster.local.kill(killed).unwrap();
-    let has_voted = voted(cluster, at, COORDINATOR).iter().any(|(txn, _)| *txn == sending.into());
+    let has_voted = prepared_transactions(cluster, at, COORDINATOR).iter().any(|(txn, _)| *txn == sending.into());
     assert!(has_voted, "a participant that voted yes never decides alone");
     for node in &others {
         cluster.local.kill(*node).unwrap();
@@ -203,7 +203,11 @@ fn lose_coordinator<T>(
 }
 
 /// The transactions prepared at a participant's replica that this group decides.
-fn voted(cluster: &TestCluster, (group, node): (GroupId, NodeId), coordinator: GroupId) -> BTreeSet<(TxnId, Attempt)> {
+fn prepared_transactions(
+    cluster: &TestCluster,
+    (group, node): (GroupId, NodeId),
+    coordinator: GroupId,
+) -> BTreeSet<(TxnId, Attempt)> {
     let page = cluster.in_doubt(node, group).expect("the participant serves");
     let rows = page.rows.iter().filter(|row| !row.waiting && row.attempt.home == coordinator);
     rows.map(|row| (row.txn, row.attempt)).collect()
@@ -211,7 +215,7 @@ fn voted(cluster: &TestCluster, (group, node): (GroupId, NodeId), coordinator: G
 
 fn until_one_has_voted(cluster: &TestCluster, at: (GroupId, NodeId), coordinator: GroupId) {
     let end = Instant::now() + TIMEOUT;
-    while voted(cluster, at, coordinator).is_empty() {
+    while prepared_transactions(cluster, at, coordinator).is_empty() {
         assert!(Instant::now() < end, "no transaction was in doubt");
     }
 }

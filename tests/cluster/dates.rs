@@ -25,7 +25,7 @@ impl TestCluster {
         self.block_on(self.client.list(group, list, Some(TIMEOUT))).unwrap().rows
     }
 
-    fn posted(&self, group: GroupId, account: u128, until: Option<Date>) -> Vec<PostedTransfer> {
+    fn posted_transfers(&self, group: GroupId, account: u128, until: Option<Date>) -> Vec<PostedTransfer> {
         match self.rows(group, ListOf::Account(AccountId(account)), until) {
             ListedRows::Posted(rows) => rows,
             other => panic!("{other:?}"),
@@ -33,11 +33,11 @@ impl TestCluster {
     }
 
     /// Makes a transfer between two groups, and returns its date, which must be correct and the same in both.
-    fn dated(&self, id: u128) -> Date {
+    fn transfer_and_check_date(&self, id: u128) -> Date {
         let before = now();
         let answer = self.block_on(self.client.transfer(transfer(id, 1, 3001, 1), Some(TIMEOUT)));
         assert_eq!(answer.status, Status::Committed);
-        let sides = [self.posted(G1, 1, None)[0], self.posted(G2, 3001, None)[0]];
+        let sides = [self.posted_transfers(G1, 1, None)[0], self.posted_transfers(G2, 3001, None)[0]];
         assert_eq!(sides.map(|row| row.transfer.id), [TransferId(id); 2], "a list waits for what was committed");
         assert_eq!(sides[0].posted_at, sides[1].posted_at);
         let date = sides[0].posted_at;
@@ -51,8 +51,8 @@ fn one_clock_that_is_an_hour_ahead_moves_no_date_and_a_restart_loses_no_time() {
     let clocks = "\n[chaos]\nallowed = true\nclocks.n1 = \"1h\"\n";
     let settings = Settings::parse(&format!("{}{clocks}", Settings::by_range().to_toml()), "cluster.toml").unwrap();
     let mut cluster = TestCluster::start_with("dates", settings);
-    let first = cluster.dated(1);
-    assert!(cluster.posted(G1, 1, Some(first)).is_empty(), "the moment itself is not included");
+    let first = cluster.transfer_and_check_date(1);
+    assert!(cluster.posted_transfers(G1, 1, Some(first)).is_empty(), "the moment itself is not included");
     cluster.wait_until("the wrong clock is named", || text(&cluster.cli(&["status"]).stdout).contains("n1 +3600"));
 
     // The timeout expires while all nodes are down.
@@ -63,7 +63,7 @@ fn one_clock_that_is_an_hour_ahead_moves_no_date_and_a_restart_loses_no_time() {
     }
     cluster.start_all();
     let leader = cluster.await_leader(G1, None);
-    assert!(cluster.dated(3) > first, "{leader} goes on");
+    assert!(cluster.transfer_and_check_date(3) > first, "{leader} goes on");
     let end = Instant::now() + TIMEOUT;
     loop {
         let ListedRows::Pending(rows) = cluster.rows(G1, ListOf::Pending(AccountId(1)), None) else {

@@ -30,7 +30,7 @@ fn columns(file: &str, names: &str) -> Vec<String> {
     objects(file).iter().filter(|row| row["ledger"] == 978).map(line).collect()
 }
 
-fn printed(cluster: &TestCluster, line: &str) -> String {
+fn cli_output(cluster: &TestCluster, line: &str) -> String {
     let output = cluster.cli(&line.split(' ').chain(["--timeout", "30s"]).collect::<Vec<_>>());
     assert!(output.status.success(), "{line}: {}", text(&output.stderr));
     text(&output.stdout)
@@ -53,7 +53,7 @@ fn a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
     }
     let trial = |cluster: &TestCluster, words: &str| {
         ["EUR", "978", "1"]
-            .map(|ledger| printed(cluster, &format!("ledger trial-balance --ledger {ledger} --as csv{words}")))
+            .map(|ledger| cli_output(cluster, &format!("ledger trial-balance --ledger {ledger} --as csv{words}")))
     };
     let live = trial(&cluster, "");
     assert_eq!(live[0], live[1], "a ledger's number also gives decimals");
@@ -77,7 +77,7 @@ fn a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
     }
     cluster.run_cli(0, "backup saved");
     let streams = ["", " --keys k", " --ledger EUR --account shop", &cursor.replace("--cursor", " --from")]
-        .map(|words| (format!("changes --backup saved{words}"), printed(&cluster, &format!("changes{words}"))));
+        .map(|words| (format!("changes --backup saved{words}"), cli_output(&cluster, &format!("changes{words}"))));
     saves_moved_accounts(&cluster);
     refuses_bad_input(&cluster, &cursor);
     escapes_text_in_files_and_output(&cluster);
@@ -94,7 +94,7 @@ fn a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
     assert_eq!(columns(&end["accounts.jsonl"], accounts), ["alice 3800 0", "bank -5000 0", "shop 1200 0"]);
     assert_eq!(columns(&end["holds.jsonl"], "name state posted"), ["card posted 1200"]);
     for (line, expected) in streams {
-        assert!(!expected.is_empty() && printed(&cluster, &line) == expected, "{line}");
+        assert!(!expected.is_empty() && cli_output(&cluster, &line) == expected, "{line}");
     }
     cluster.assert_cli(2, &format!("changes --backup saved --from {:032x}-{:016x}", 1, 1), "another cluster");
     refuses_wrong_books(&cluster, &at);

@@ -79,7 +79,7 @@ fn journal(rng: &mut Rng) -> Vec<Entry> {
 }
 
 /// The statements by plain arithmetic, so that the test also means something without hledger.
-fn expected(journal: &[Entry]) -> Statements {
+fn expected_statements(journal: &[Entry]) -> Statements {
     let mut all = Statements::new();
     for Entry { month, legs, .. } in journal {
         for (account, debit) in legs.iter().flat_map(|(from, to, cents)| [(from, *cents), (to, -cents)]) {
@@ -206,7 +206,7 @@ fn check_commands(cluster: &TestCluster, journal: &[Entry]) {
 fn every_month_of_an_imported_journal_has_the_statements_of_hledger() {
     let mut cluster = TestCluster::start("journal", &shape(3));
     let journal = journal(&mut cluster.rng);
-    let expected = expected(&journal);
+    let expected = expected_statements(&journal);
     match of_hledger(&cluster, &journal) {
         Some(found) => assert_eq!(found, expected, "hledger"),
         None => skip("there is no hledger"),

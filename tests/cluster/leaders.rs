@@ -53,7 +53,7 @@ fn a_leader_that_is_moved_under_load_fails_no_request() {
     }
     load.wait_committed(100);
     let answers = load.stop();
-    assert_eq!(failed(&answers), []);
+    assert_eq!(unfinished_transfers(&answers), []);
     cluster.verify(&outcomes(&answers));
 }
 
@@ -75,7 +75,7 @@ fn a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request(
     }
     load.wait_committed(200);
     let answers = load.stop();
-    assert_eq!(failed(&answers), []);
+    assert_eq!(unfinished_transfers(&answers), []);
     for node in stopped {
         cluster.start_node(node);
     }
@@ -98,6 +98,6 @@ fn move_leader(cluster: &mut TestCluster, round: u64) -> (GroupId, NodeId, NodeI
 }
 
 /// The transfers without a final response.
-fn failed(answers: &[TransferSample]) -> Vec<(Transfer, Status)> {
+fn unfinished_transfers(answers: &[TransferSample]) -> Vec<(Transfer, Status)> {
     outcomes(answers).into_iter().filter(|(_, status)| !status.is_final()).collect()
 }

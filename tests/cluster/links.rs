@@ -74,14 +74,18 @@ fn a_tunnel_needs_a_certificate_and_leads_only_to_another_node() {
     cluster.add_users(&["gone --role reader"]);
     let mut plain = RawConnection::open(&cluster.address(N1));
     plain.hello();
-    assert_eq!(ask_for_tunnel(plain, N2).refusal(), ConnectionRefusal::Stranger);
+    assert_eq!(ask_for_tunnel(plain, N2).expect_goodbye(), ConnectionRefusal::Stranger);
     cluster.local.kill(N3).unwrap();
     for node in [N1, N3, NodeId(9)] {
-        assert_eq!(ask_for_tunnel(cluster.raw_client(N1), node).refusal(), ConnectionRefusal::Unreachable, "{node}");
+        assert_eq!(
+            ask_for_tunnel(cluster.raw_client(N1), node).expect_goodbye(),
+            ConnectionRefusal::Unreachable,
+            "{node}"
+        );
     }
     let mut used = cluster.raw_client(N1);
     used.call(0, Call::Map(MapCall::default()));
-    assert_eq!(ask_for_tunnel(used, N2).refusal(), ConnectionRefusal::Malformed);
+    assert_eq!(ask_for_tunnel(used, N2).expect_goodbye(), ConnectionRefusal::Malformed);
 
     let mut tunnel = ask_for_tunnel(cluster.raw_client_as("gone", N1), N2);
     assert!(matches!(tunnel.receive(), Received::Tunnel));

@@ -79,7 +79,7 @@ fn scrape(address: SocketAddr) -> Scrape {
 }
 
 /// The table of docs/reference/metrics.md: name and type.
-fn documented() -> BTreeMap<String, String> {
+fn documented_metrics() -> BTreeMap<String, String> {
     let page =
         std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/metrics.md")).unwrap();
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `drachma_"));
@@ -92,7 +92,7 @@ fn documented() -> BTreeMap<String, String> {
 }
 
 /// The name and type of each metric in a scrape, by the names that Prometheus uses.
-fn exposed(scraped: &Scrape) -> BTreeMap<String, String> {
+fn exposed_metrics(scraped: &Scrape) -> BTreeMap<String, String> {
     let name = |(name, kind): (&String, &String)| match kind.as_str() {
         "counter" => (format!("{name}_total"), kind.clone()),
         _ => (name.clone(), kind.clone()),
@@ -120,7 +120,11 @@ fn a_node_tells_what_is_documented_and_its_counts_move() {
         assert!(local.wait_leaders(&[group], TIMEOUT).await);
     });
     let before = scrape(address);
-    assert_eq!(exposed(&before), documented(), "docs/reference/metrics.md has another table than the node tells");
+    assert_eq!(
+        exposed_metrics(&before),
+        documented_metrics(),
+        "docs/reference/metrics.md has another table than the node tells"
+    );
     let config = path.display().to_string();
     let run = |line: &str| {
         let output = drachma(&[&["--config", &config], line.split(' ').collect::<Vec<_>>().as_slice()].concat());
@@ -205,7 +209,7 @@ fn a_port_that_another_program_has_is_named() {
 fn every_metric_of_the_grafana_board_exists() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/grafana/drachma.json");
     let board: serde_json::Value = serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
-    let known = documented();
+    let known = documented_metrics();
     let panels = board["panels"].as_array().unwrap();
     assert!(panels.len() > 15);
     for panel in panels {

@@ -23,13 +23,13 @@ fn a_leader_that_wakes_up_after_its_succession_serves_nothing_old() {
         let sleeper = cluster.await_leader(group, None);
         let process = cluster.process(sleeper);
         let mut connection = cluster.raw_client(sleeper);
-        let before = through(&mut connection, group, account, 1);
+        let before = read_balances(&mut connection, group, account, 1);
         assert_eq!(before, [Some(u128::from(10 + round))], "the leader serves");
         let load = Load::start(&mut cluster, LoadPlan { spare: Some(account), ..LoadPlan::default() });
         load.wait_committed(100);
         kill_process(process, Signal::STOP).unwrap();
         // Requests of clients on the way to it stay there, and so do these reads.
-        ask(&mut connection, group, account, READS);
+        send_reads(&mut connection, group, account, READS);
         let next = cluster.await_leader(group, Some(sleeper));
         let paying = transfer(cluster.rng.next_u128(), 4000 + u128::from(round), account.0, 1);
         // With a new client, which does not know the old leader.
@@ -40,8 +40,8 @@ fn a_leader_that_wakes_up_after_its_succession_serves_nothing_old() {
         load.wait_committed(100);
         kill_process(process, Signal::CONT).unwrap();
         let now = u128::from(10 + round + 1);
-        let mut answers = answers(&mut connection, READS);
-        answers.extend(through(&mut connection, group, account, READS));
+        let mut answers = receive_balances(&mut connection, READS);
+        answers.extend(read_balances(&mut connection, group, account, READS));
         let served = answers.iter().flatten().count();
         println!("{sleeper} slept, {next} leads; {served} of {} reads were served by the sleeper", answers.len());
         assert!(answers.iter().flatten().all(|value| *value == now), "an old balance: {answers:?}");
@@ -53,20 +53,25 @@ fn a_leader_that_wakes_up_after_its_succession_serves_nothing_old() {
 }
 
 /// The balance as returned by this node, this many times; nothing if it refuses.
-fn through(connection: &mut RawConnection, group: GroupId, account: AccountId, times: usize) -> Vec<Option<u128>> {
-    ask(connection, group, account, times);
-    answers(connection, times)
+fn read_balances(
+    connection: &mut RawConnection,
+    group: GroupId,
+    account: AccountId,
+    times: usize,
+) -> Vec<Option<u128>> {
+    send_reads(connection, group, account, times);
+    receive_balances(connection, times)
 }
 
 /// Sends this many reads, without waiting for the responses.
-fn ask(connection: &mut RawConnection, group: GroupId, account: AccountId, times: usize) {
+fn send_reads(connection: &mut RawConnection, group: GroupId, account: AccountId, times: usize) {
     let read = || Call::Read(ReadCall { account, deadline: Span(TIMEOUT.as_micros() as u64), epoch: Epoch(1) });
     for correlation in 1..=times as u64 {
         connection.send_request(correlation, group.0, read());
     }
 }
 
-fn answers(connection: &mut RawConnection, count: usize) -> Vec<Option<u128>> {
+fn receive_balances(connection: &mut RawConnection, count: usize) -> Vec<Option<u128>> {
     let value = |received| match received {
         Received::Answer(_, Response::Read(done)) => Some(done.account.unwrap().balance().magnitude),
         Received::Answer(_, Response::Refused(refused)) => {

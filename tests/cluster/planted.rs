@@ -49,7 +49,7 @@ fn transfers_that_begin_during_an_audit_are_no_violation() {
 
 #[test]
 fn a_planted_loss_makes_the_audit_fail_and_names_the_transfer() {
-    let output = planted("a_planted_loss_makes_the_audit_fail_and_names_the_transfer", |transfers| {
+    let output = audit_with_changed_batch("a_planted_loss_makes_the_audit_fail_and_names_the_transfer", |transfers| {
         transfers.retain(|transfer| transfer.id != LOST);
     });
     assert!(output.contains("is missing transfer") && output.contains(&LOST.to_string()), "{output}");
@@ -57,25 +57,27 @@ fn a_planted_loss_makes_the_audit_fail_and_names_the_transfer() {
 
 #[test]
 fn a_planted_double_makes_the_audit_fail_and_names_the_transfer() {
-    let output = planted("a_planted_double_makes_the_audit_fail_and_names_the_transfer", |transfers| {
-        let copied = transfers.iter().find(|transfer| transfer.id == LOST).copied();
-        transfers.extend(copied.map(|transfer| Transfer { id: COPY, ..transfer }));
-    });
+    let output =
+        audit_with_changed_batch("a_planted_double_makes_the_audit_fail_and_names_the_transfer", |transfers| {
+            let copied = transfers.iter().find(|transfer| transfer.id == LOST).copied();
+            transfers.extend(copied.map(|transfer| Transfer { id: COPY, ..transfer }));
+        });
     assert!(output.contains("more often than") && output.contains(&COPY.to_string()), "{output}");
 }
 
 #[test]
 fn a_planted_change_makes_the_audit_fail_and_names_the_transfer() {
-    let output = planted("a_planted_change_makes_the_audit_fail_and_names_the_transfer", |transfers| {
-        for transfer in transfers.iter_mut().filter(|transfer| transfer.id == LOST) {
-            transfer.amount += 1;
-        }
-    });
+    let output =
+        audit_with_changed_batch("a_planted_change_makes_the_audit_fail_and_names_the_transfer", |transfers| {
+            for transfer in transfers.iter_mut().filter(|transfer| transfer.id == LOST) {
+                transfer.amount += 1;
+            }
+        });
     assert!(output.contains("has posted transfer") && output.contains(&LOST.to_string()), "{output}");
 }
 
 /// Changes one batch in the log of one replica, and returns the audit's findings.
-fn planted(test: &str, change: fn(&mut Vec<Transfer>)) -> String {
+fn audit_with_changed_batch(test: &str, change: fn(&mut Vec<Transfer>)) -> String {
     let mut cluster = TestCluster::by_range(test);
     let batch: Vec<Transfer> = (0..5).map(|n| transfer(LOST.0 + n * 16, 3001 + n, 3101 + n, 2)).collect();
     let across = transfer(77, 1, 3001, 1);

@@ -43,7 +43,7 @@ fn start(cluster: &mut TestCluster, node: NodeId) {
     runtime.block_on(cluster.local.wait_ready(node, TIMEOUT)).unwrap();
 }
 
-fn says(cluster: &TestCluster, line: &str) -> (Option<i32>, String) {
+fn status_and_output(cluster: &TestCluster, line: &str) -> (Option<i32>, String) {
     let output = cluster.cli(&[&line.split(' ').collect::<Vec<_>>()[..], &["--timeout", "30s"]].concat());
     (output.status.code(), text(&output.stdout) + &text(&output.stderr))
 }
@@ -67,10 +67,10 @@ fn after_two_panics_the_other_group_runs_and_the_entry_can_be_read_offline() {
 
     let before = content(&directory);
     let offline = format!("log g1 --offline {}", directory.display());
-    let (status, entry) = says(&cluster, &format!("{offline} --from {slot}"));
+    let (status, entry) = status_and_output(&cluster, &format!("{offline} --from {slot}"));
     assert_eq!((status, entry), (Some(0), format!("g1 slot {slot}: {} starts to lead\n", Ballot::default())));
-    assert!(says(&cluster, &offline).1.contains("900") && content(&directory) == before);
-    assert_eq!(says(&cluster, &offline.replace("g1", "g7")).0, Some(2));
+    assert!(status_and_output(&cluster, &offline).1.contains("900") && content(&directory) == before);
+    assert_eq!(status_and_output(&cluster, &offline.replace("g1", "g7")).0, Some(2));
     // The parent of the nodes' directories is an easy mistake, so the error must not advise deleting it.
     for command in ["log g1", "access export"] {
         cluster.assert_cli(
@@ -87,20 +87,20 @@ fn after_two_panics_the_other_group_runs_and_the_entry_can_be_read_offline() {
         wait_until("everything before the entry is applied", || cluster.replica(N1, 1).applied == slot);
         let named = format!("quarantined: the entry at slot {slot}");
         wait_until("status says what to do", || {
-            let (_, status) = says(&cluster, "status");
+            let (_, status) = status_and_output(&cluster, "status");
             status.contains(&named) && status.contains("drachma group resume g1")
         });
         if id == 7 {
             let stop = format!("the entry at slot {slot} panics");
-            let (status, output) = says(&cluster, "log all");
+            let (status, output) = status_and_output(&cluster, "log all");
             assert!(status == Some(1) && output.contains(&stop) && output.contains("Update, 900"), "{output}");
             assert!(output.contains("Update, 1900"), "the other group is shown: {output}");
             for line in [format!("log g1 --from {slot}"), "log all --txn 7".to_owned()] {
-                let (status, output) = says(&cluster, &line);
+                let (status, output) = status_and_output(&cluster, &line);
                 assert!(matches!(status, Some(1 | 3)) && output.contains(&stop), "{line}: {status:?}: {output}");
             }
             // This build is not corrected.
-            assert_eq!(says(&cluster, "group resume g1").0, Some(1));
+            assert_eq!(status_and_output(&cluster, "group resume g1").0, Some(1));
             await_panic(&mut cluster, 3);
         }
     }
@@ -124,9 +124,9 @@ fn a_quarantined_replica_votes_and_a_corrected_build_resumes_it() {
     assert_eq!((cluster.leader(1), cluster.replica(others[0], 1).applied), (N1, slot));
 
     start(&mut cluster, others[1]);
-    let (status, output) = says(&cluster, "group resume g1");
+    let (status, output) = status_and_output(&cluster, "group resume g1");
     assert!(status == Some(0) && output.contains(&format!("n2 has applied slot {slot} of g1")), "{output}");
     cluster.restart(others[0]);
     cluster.quiescent_state();
-    assert!(says(&cluster, "group resume g1").1.contains("Nothing to do"));
+    assert!(status_and_output(&cluster, "group resume g1").1.contains("Nothing to do"));
 }

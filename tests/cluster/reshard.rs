@@ -15,7 +15,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use super::moves::page;
-use super::shell::{ended, objects, run_with_input};
+use super::shell::{expect_exit, objects, run_with_input};
 use crate::support::load::{Load, LoadPlan, assert_no_errors, outcomes};
 use crate::support::raw::{capture, hold, with_code};
 use crate::support::{TIMEOUT, TestCluster, text, transfer, wait_until};
@@ -76,7 +76,7 @@ impl StateBeforeMove {
         transfer(10_001, 1, 2000, 1)
     }
 
-    fn cancelled() -> Transfer {
+    fn cancelled_transfer() -> Transfer {
         transfer(10_002, 1, 2000, 1)
     }
 
@@ -94,7 +94,8 @@ impl StateBeforeMove {
             cluster.block_on(session.transfer(StateBeforeMove::paid(), Level::Session, None)).unwrap().answer.status,
             Status::Committed
         );
-        let cancelled = cluster.block_on(cluster.client.cancel(TxnId::from(&StateBeforeMove::cancelled()), None));
+        let cancelled =
+            cluster.block_on(cluster.client.cancel(TxnId::from(&StateBeforeMove::cancelled_transfer()), None));
         assert_eq!(cancelled, Ok(Outcome::Rejected(Reason::Cancelled)));
         assert_eq!(
             cluster
@@ -118,8 +119,9 @@ impl StateBeforeMove {
         assert_eq!(account().balance().magnitude, 9);
         let again = cluster.block_on(clients[1].transfer(StateBeforeMove::paid(), None));
         assert_eq!((again.status, again.replayed), (Status::Committed, true));
-        let late =
-            cluster.block_on(clients[2].transfers(&[StateBeforeMove::cancelled(), transfer(10_004, 1, 2000, 7)], None));
+        let late = cluster.block_on(
+            clients[2].transfers(&[StateBeforeMove::cancelled_transfer(), transfer(10_004, 1, 2000, 7)], None),
+        );
         assert_eq!([late[0].status, late[1].status], [Reason::Cancelled, Reason::ExceedsCredits].map(Status::Rejected));
         assert_eq!(page(cluster, &clients[3], cursor, 3).0, [3, 4, 5]);
         let Transfer { id: pending, debit, credit, .. } = StateBeforeMove::held();
@@ -173,7 +175,7 @@ fn a_plan_is_applied_under_load_while_leaders_are_killed() {
     }
     cluster.run_cli(0, "reshard apply plan");
     let slow = slow.wait_with_output().unwrap();
-    assert_eq!(ended(&slow, 0).0, "1200 accounts moved\n", "{}", text(&slow.stderr));
+    assert_eq!(expect_exit(&slow, 0).0, "1200 accounts moved\n", "{}", text(&slow.stderr));
     load.wait_committed(300);
     let answers = load.stop();
     assert_no_errors(&answers);
@@ -207,7 +209,8 @@ fn after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts(
     cluster.write("pay.csv", (0..90).map(|round| circle(round % 9 + 1)).collect::<String>());
     let rows_across = |id: &str| {
         let rows = objects(
-            &ended(&cluster.cli(&["run", "pay.csv", "--run-id", id, "--deadline", "60s", "--output", "json"]), 0).0,
+            &expect_exit(&cluster.cli(&["run", "pay.csv", "--run-id", id, "--deadline", "60s", "--output", "json"]), 0)
+                .0,
         );
         rows.iter().filter(|row| row["groups"].as_array().is_some_and(|groups| groups.len() > 1)).count()
     };
@@ -220,7 +223,7 @@ fn after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts(
         "100 % now, 0 % afterwards (on 270 transactions). plan has 18 moves.",
     );
 
-    let (out, _) = ended(
+    let (out, _) = expect_exit(
         &run_with_input(
             &cluster,
             &cluster.scratch,
@@ -297,10 +300,10 @@ fn lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move()
         wait_until("the accounts have moved", || {
             let audit = cluster.spawn("cluster audit --timeout 30s");
             assert_eq!((count("account list --ledger 1"), cluster.count_posted(with_code(1))), (600, 200));
-            ended(&audit.wait_with_output().unwrap(), 0);
+            expect_exit(&audit.wait_with_output().unwrap(), 0);
             moving.try_wait().unwrap().is_some()
         });
-        assert_eq!(ended(&moving.wait_with_output().unwrap(), 0).0, "150 accounts moved\n");
+        assert_eq!(expect_exit(&moving.wait_with_output().unwrap(), 0).0, "150 accounts moved\n");
     }
 }
 
@@ -379,7 +382,7 @@ fn applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target() {
     let resumed = cluster.spawn("reshard apply plan --rate 1KiB --timeout 30s");
     cluster.await_accounts(MovePhase::Copying);
     cluster.assert_cli(0, "reshard cancel", "cancelled");
-    let (out, _) = ended(&resumed.wait_with_output().unwrap(), 1);
+    let (out, _) = expect_exit(&resumed.wait_with_output().unwrap(), 1);
     assert!(out.contains("not_moved  cancelled by an operator"), "{out}");
     assert_eq!(cluster.columns("cluster events", &["kind", "state"]), "reshard failed");
 

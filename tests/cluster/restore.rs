@@ -27,7 +27,7 @@ const READS: [&str; 6] =
     ["balance 1", "balance 1001", "balance 3", "balance 2000", "balance alice --ledger EUR", "kv get greeting"];
 
 /// Does what a run does before it is killed between two commits: all copies are complete, and the first shard serves.
-fn interrupted(cluster: &mut TestCluster, url: &str, cut: Timestamp) {
+fn restore_partially(cluster: &mut TestCluster, url: &str, cut: Timestamp) {
     let backup = cluster.block_on(Backup::open(url, None)).unwrap();
     let mut restore = Restore::new(&backup.origin().layout, cut);
     let replay = backup.replay(cut, false, async |transaction, books| {
@@ -139,7 +139,7 @@ fn three_groups_are_restored_into_two() {
         .output()
         .unwrap();
     assert!(crate::support::text(&output.stderr).contains("has a restored cluster"), "{output:?}");
-    interrupted(&mut new, &url, cut);
+    restore_partially(&mut new, &url, cut);
     new.assert_cli(3, "cluster audit", "restore of this cluster is unfinished");
     new.run_cli(0, &format!("backup restore {url}"));
     new.assert_cli(2, &format!("backup restore {url}"), "already restored");

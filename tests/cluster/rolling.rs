@@ -54,11 +54,11 @@ impl ForegroundCluster {
 
     /// Asserts that a run fails, and that it changes the processes of only these nodes.
     #[track_caller]
-    fn refused(&self, status: i32, words: &[&str], part: &str, changed: &[u16]) {
+    fn assert_refused(&self, status: i32, words: &[&str], part: &str, changed: &[u16]) {
         let before = self.pids();
         let (_, output) = self.run(status, &[&["cluster", "rolling-restart"][..], words].concat());
         assert!(output.contains(part), "{words:?}: no `{part}` in: {output}");
-        assert_eq!(self.changed(&before), changed, "{words:?}: {output}");
+        assert_eq!(self.nodes_with_changed_pid(&before), changed, "{words:?}: {output}");
     }
 
     /// Writes an executable shell script, and returns its path.
@@ -73,7 +73,7 @@ impl ForegroundCluster {
         (1..=4).map(|node| (node, pid(node))).collect()
     }
 
-    fn changed(&self, before: &BTreeMap<u16, Option<String>>) -> Vec<u16> {
+    fn nodes_with_changed_pid(&self, before: &BTreeMap<u16, Option<String>>) -> Vec<u16> {
         self.pids().into_iter().filter(|(node, pid)| before[node] != *pid).map(|(node, _)| node).collect()
     }
 
@@ -100,27 +100,27 @@ fn a_rolling_restart_fails_no_request_and_ends_at_a_node_that_does_not_return() 
     let before = up.pids();
     load.wait_committed(50);
     assert_eq!(up.restart(&["--dry-run"]), ["n1", "n2", "n3", "n4"]);
-    assert!(up.changed(&before).is_empty());
+    assert!(up.nodes_with_changed_pid(&before).is_empty());
 
     let (rows, _) = up.run(0, &["cluster", "rolling-restart"]);
-    assert_eq!(up.changed(&before), [1, 2, 3, 4]);
+    assert_eq!(up.nodes_with_changed_pid(&before), [1, 2, 3, 4]);
     assert!(rows.iter().any(|row| row["transferred"].is_array()), "{rows:?}");
 
-    up.refused(2, &["--binary", "missing"], "cannot use", &[]);
-    up.refused(2, &["--binary", &up.script("foreign", "echo no such libc >&2")], "says: no such libc", &[]);
-    up.refused(2, &["--binary", &up.script("hanging", "exec sleep 60"), "--wait", "1s"], "has not ended", &[]);
-    up.refused(2, &["--endpoints", "127.0.0.1:1"], "names 127.0.0.1:1, which is not in", &[]);
+    up.assert_refused(2, &["--binary", "missing"], "cannot use", &[]);
+    up.assert_refused(2, &["--binary", &up.script("foreign", "echo no such libc >&2")], "says: no such libc", &[]);
+    up.assert_refused(2, &["--binary", &up.script("hanging", "exec sleep 60"), "--wait", "1s"], "has not ended", &[]);
+    up.assert_refused(2, &["--endpoints", "127.0.0.1:1"], "names 127.0.0.1:1, which is not in", &[]);
     let broken = up.script("broken", "echo drachma 9\necho out of order >&2\nexit 1");
-    up.refused(3, &["n2", "n3", "--binary", &broken], "with the nodes n2 n3", &[2]);
-    up.refused(1, &["n1", "--wait", "1s"], "n1 cannot stop: g1", &[]);
+    up.assert_refused(3, &["n2", "n3", "--binary", &broken], "with the nodes n2 n3", &[2]);
+    up.assert_refused(1, &["n1", "--wait", "1s"], "n1 cannot stop: g1", &[]);
     assert_eq!(up.restart(&["n1", "n2", "--binary", BINARY]), ["n2", "n1"], "the node that is down comes first");
 
-    up.refused(1, &["n4", "--command", "true", "--wait", "5s"], "n4 was not restarted", &[]);
-    up.refused(1, &["--command", "false {node}"], "the command for n1 has failed", &[]);
+    up.assert_refused(1, &["n4", "--command", "true", "--wait", "5s"], "n4 was not restarted", &[]);
+    up.assert_refused(1, &["--command", "false {node}"], "the command for n1 has failed", &[]);
     let before = up.pids();
     let command = format!("'{BINARY}' node stop {{node}} && '{BINARY}' node start {{node}} --timeout 60s");
     assert_eq!(up.restart(&["n3", "--command", &command]), ["n3"]);
-    assert_eq!(up.changed(&before), [3]);
+    assert_eq!(up.nodes_with_changed_pid(&before), [3]);
 
     load.wait_committed(50);
     assert_no_errors(&load.stop());
@@ -130,10 +130,10 @@ fn a_rolling_restart_fails_no_request_and_ends_at_a_node_that_does_not_return() 
 #[test]
 fn a_group_with_one_replica_restarts_only_if_downtime_is_allowed() {
     let up = ForegroundCluster::start("rolling-single", 1, &[&[1], &[1]]);
-    up.refused(1, &[], "--allow-downtime", &[]);
+    up.assert_refused(1, &[], "--allow-downtime", &[]);
     let before = up.pids();
     assert_eq!(up.restart(&["--allow-downtime"]), ["n1"]);
-    assert_eq!(up.changed(&before), [1]);
+    assert_eq!(up.nodes_with_changed_pid(&before), [1]);
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn a_program_that_is_too_old_for_the_data_stops_no_node_and_gets_no_replica() {
     let new = up.script("new", &format!("DRACHMA_NEXT_FORMAT=1 exec '{BINARY}' \"$@\""));
     up.restart(&["--allow-downtime", "--binary", &new]);
     up.run(0, &["cluster", "upgrade", "finish"]);
-    up.refused(2, &["--allow-downtime"], "this program is too old", &[]);
+    up.assert_refused(2, &["--allow-downtime"], "this program is too old", &[]);
 
     up.run(0, &["up", "--join", "n2"]);
     for change in [

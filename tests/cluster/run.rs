@@ -241,7 +241,7 @@ pub(crate) fn children(parent: u32) -> Vec<Pid> {
 }
 
 /// Whether a process is still running; one that has ended but was not waited for is not.
-fn lives(pid: Pid) -> bool {
+fn is_process_running(pid: Pid) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).unwrap_or_default();
     let state = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().next());
     !matches!(state, None | Some("Z" | "X"))
@@ -250,7 +250,7 @@ fn lives(pid: Pid) -> bool {
 #[track_caller]
 fn assert_gone(nodes: &[Pid]) {
     let end = Instant::now() + time_limit(Duration::from_secs(10));
-    while nodes.iter().any(|pid| lives(*pid)) {
+    while nodes.iter().any(|pid| is_process_running(*pid)) {
         assert!(Instant::now() < end, "nodes outlive their run");
         std::thread::sleep(Duration::from_millis(10));
     }

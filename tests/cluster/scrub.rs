@@ -29,7 +29,7 @@ fn directory(cluster: &TestCluster, node: NodeId) -> PathBuf {
 }
 
 /// The entries of a directory whose names begin and end like this, in order.
-pub(crate) fn named(directory: &Path, start: &str, end: &str) -> Vec<PathBuf> {
+pub(crate) fn entries_named(directory: &Path, start: &str, end: &str) -> Vec<PathBuf> {
     let names = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.file_name());
     let fits = |name: &String| name.starts_with(start) && name.ends_with(end);
     let mut paths: Vec<_> =
@@ -40,9 +40,9 @@ pub(crate) fn named(directory: &Path, start: &str, end: &str) -> Vec<PathBuf> {
 
 /// The history files that g1's newest snapshot links.
 pub(crate) fn history(cluster: &TestCluster, node: NodeId) -> Vec<PathBuf> {
-    let linked = named(&directory(cluster, node).join("snapshots"), "g1-", ".history");
+    let linked = entries_named(&directory(cluster, node).join("snapshots"), "g1-", ".history");
     let slot = |path: &PathBuf| path.file_stem()?.to_str()?.strip_prefix("g1-")?.parse::<u64>().ok();
-    linked.into_iter().max_by_key(slot).map_or_else(Vec::new, |directory| named(&directory, "", ".rows"))
+    linked.into_iter().max_by_key(slot).map_or_else(Vec::new, |directory| entries_named(&directory, "", ".rows"))
 }
 
 pub(crate) fn flip(path: &Path, offset: u64) {
@@ -64,7 +64,7 @@ fn repair(path: &Path, offset: u64) {
 
 /// Gives a node a snapshot of each group, by damaging the segment that it is writing.
 fn repair_log(cluster: &TestCluster, node: NodeId) {
-    let first = named(&directory(cluster, node).join("segments"), "", ".segment").remove(0);
+    let first = entries_named(&directory(cluster, node).join("segments"), "", ".segment").remove(0);
     flip(&first, 4_100);
     wait_until("the damaged segment is deleted", || !first.exists());
 }
@@ -82,7 +82,7 @@ fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() 
     };
     pay(&cluster, false);
     for node in NODES {
-        let files = || named(&directory(&cluster, node).join("history"), "", ".rows").len();
+        let files = || entries_named(&directory(&cluster, node).join("history"), "", ".rows").len();
         wait_until("the rows are in files", || files() >= 3 && directory(&cluster, node).join("summary").exists());
         // Finalizing the upgrade has ended the first segment, which may be deleted before the scrubber reads it.
         repair_log(&cluster, node);
@@ -100,7 +100,7 @@ fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() 
     }
     for folder in ["snapshots", "twins"] {
         wait_until("a snapshot is complete", || cluster.replica(NODES[0], 1).damage.open == 0);
-        repair(&named(&n1.join(folder), "g1-", ".snapshot").pop().unwrap(), 100);
+        repair(&entries_named(&n1.join(folder), "g1-", ".snapshot").pop().unwrap(), 100);
     }
     // Rows, attributes and ids: first in their pages, then as missing files.
     let damaged = history(&cluster, NODES[0]);

@@ -34,7 +34,7 @@ pub(super) fn run_with_input(cluster: &TestCluster, home: &ScratchDir, arguments
 }
 
 #[track_caller]
-pub(super) fn ended(output: &Output, status: i32) -> (String, String) {
+pub(super) fn expect_exit(output: &Output, status: i32) -> (String, String) {
     let out = text(&output.stdout);
     let err = text(&output.stderr);
     assert_eq!(output.status.code(), Some(status), "{out}{err}");
@@ -57,11 +57,11 @@ fn a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error() {
     values_over_several_lines(&cluster, &home);
     sessions(&cluster, &home);
     assert!(!home.0.join("drachma").exists(), "only what is typed has a history");
-    ended(&run_with_input(&cluster, &home, &[], b"cluster audit\n"), 0);
+    expect_exit(&run_with_input(&cluster, &home, &[], b"cluster audit\n"), 0);
 }
 
 fn bench_and_reshard_change_nothing(cluster: &TestCluster, home: &ScratchDir) {
-    let (out, err) = ended(&run_with_input(cluster, home, &[], b"bench\nreshard\n"), 0);
+    let (out, err) = expect_exit(&run_with_input(cluster, home, &[], b"bench\nreshard\n"), 0);
     assert!(out.contains("\nread ") && err.contains("only read"), "{out}{err}");
     assert!(out.contains("No transactions in the last 1h"), "{out}");
 }
@@ -69,7 +69,7 @@ fn bench_and_reshard_change_nothing(cluster: &TestCluster, home: &ScratchDir) {
 fn lines_and_options(cluster: &TestCluster, home: &ScratchDir) {
     let lines = b"# a comment, and a blank line\n\nkv put s/1 'a b' --id a1\nkv get s/1\n  kv get s/1 --output table\n\
         transfer 1 3001 2\naccess whoami\nexit\nfrobnicate\n";
-    let (out, err) = ended(&run_with_input(cluster, home, &["--output", "json"], lines), 0);
+    let (out, err) = expect_exit(&run_with_input(cluster, home, &["--output", "json"], lines), 0);
     // Each line ends with a report.
     let is_end = |line: &&str| line.starts_with("{\"line\":");
     let ends: Vec<&str> = out.lines().filter(is_end).collect();
@@ -79,7 +79,7 @@ fn lines_and_options(cluster: &TestCluster, home: &ScratchDir) {
     assert_eq!((rows[1], rows[2]), ("{\"key\":\"s/1\",\"value\":\"a b\"}", "a b"), "{out}");
     assert!(rows[3].contains("committed") && rows[4].contains("roles"), "{out}");
     assert_eq!((rows.len(), err.as_str()), (5, ""));
-    let (out, _) = ended(&run_with_input(cluster, home, &[], b"help\nhelp transfer\n"), 0);
+    let (out, _) = expect_exit(&run_with_input(cluster, home, &[], b"help\nhelp transfer\n"), 0);
     assert!(out.contains("  balance ") && out.contains("  exit ") && out.contains("--level"), "{out}");
 }
 
@@ -97,18 +97,18 @@ fn errors(cluster: &TestCluster, home: &ScratchDir) {
         ("balance 1 --endpoints 127.0.0.1:1 --timeout 300ms", 3, "line 2: error: "),
     ] {
         let lines = format!("kv put e/1 before\n{line}\nkv put e/2 after\n");
-        let (out, err) = ended(&run_with_input(cluster, home, &[], lines.as_bytes()), status);
+        let (out, err) = expect_exit(&run_with_input(cluster, home, &[], lines.as_bytes()), status);
         assert!(err.contains(part) && !out.contains("e/2"), "{line}: {out}{err}");
-        ended(&run_with_input(cluster, home, &[], b"kv get e/2\n"), 1);
+        expect_exit(&run_with_input(cluster, home, &[], b"kv get e/2\n"), 1);
     }
     let lines = b"kv get no/such/key\nfrobnicate\n\xff\nkv put e/3 after\nkv get e/3\n";
-    let (out, err) = ended(&run_with_input(cluster, home, &["--keep-going"], lines), 1);
+    let (out, err) = expect_exit(&run_with_input(cluster, home, &["--keep-going"], lines), 1);
     assert!(out.ends_with("after\n"), "{out}");
     for part in ["line 1: error: key ", "line 2: error: unrec", "line 3: error: the line is not UTF-8"] {
         assert!(err.contains(part), "{err}");
     }
     let long = [b"kv put e/4 ", "x".repeat(1 << 20).as_bytes(), b"\nkv get e/3\n"].concat();
-    let (out, err) = ended(&run_with_input(cluster, home, &["--keep-going"], &long), 2);
+    let (out, err) = expect_exit(&run_with_input(cluster, home, &["--keep-going"], &long), 2);
     assert!(err.contains("line 1: error: the line has more than 1048576 bytes") && out == "after\n", "{out}{err}");
 }
 
@@ -119,17 +119,19 @@ fn values_over_several_lines(cluster: &TestCluster, home: &ScratchDir) {
         ("kv put v/1 'a\n\n# \"\nkv put v/0 ran\n'", "a\n\n# \"\nkv put v/0 ran\n"),
         ("kv put \\\nv/1 joined", "joined"),
     ] {
-        let (out, _) =
-            ended(&run_with_input(cluster, home, &["--keep-going"], format!("{lines}\nkv get v/1\n").as_bytes()), 0);
+        let (out, _) = expect_exit(
+            &run_with_input(cluster, home, &["--keep-going"], format!("{lines}\nkv get v/1\n").as_bytes()),
+            0,
+        );
         assert!(out.ends_with(&format!("\n{value}\n")), "{lines}: {out}");
     }
     let long = format!("kv put v/1 \"{}put v/0 ran\n\"\nfrobnicate\n", format!("{}\n", "x".repeat(1 << 19)).repeat(3));
-    let (_, err) = ended(&run_with_input(cluster, home, &["--keep-going"], long.as_bytes()), 2);
+    let (_, err) = expect_exit(&run_with_input(cluster, home, &["--keep-going"], long.as_bytes()), 2);
     assert!(err.contains("line 1: error: the line has more") && err.contains("line 6: error: unrec"), "{err}");
     for lines in [&b"kv put v/1 \"a\nkv put v/0 ran\n"[..], b"kv put v/1 \"a\n\xff\nkv put v/0 ran\n\"\n"] {
-        ended(&run_with_input(cluster, home, &["--keep-going"], lines), 2);
+        expect_exit(&run_with_input(cluster, home, &["--keep-going"], lines), 2);
     }
-    ended(&run_with_input(cluster, home, &[], b"kv get v/0\n"), 1);
+    expect_exit(&run_with_input(cluster, home, &[], b"kv get v/0\n"), 1);
 }
 
 /// Errors as JSON: the line, the problem, and what to do.
@@ -137,7 +139,7 @@ fn errors_as_json(cluster: &TestCluster, home: &ScratchDir) {
     let lines =
         b"kv get no/such/key\nbalance x\nkv put $'\\377'\nbalance 9001\ncluster config check --config none.toml\ntransfer 1 2 999\n\
         kv put a\nkv get a --endpoints 127.0.0.1:1 --timeout 300ms\n";
-    let (out, err) = ended(&run_with_input(cluster, home, &["--keep-going", "--output", "json"], lines), 1);
+    let (out, err) = expect_exit(&run_with_input(cluster, home, &["--keep-going", "--output", "json"], lines), 1);
     let errors = objects(&err);
     for (line, status, part) in [
         (1, 1, "key no/such/key does not exist"),
@@ -161,12 +163,12 @@ fn errors_as_json(cluster: &TestCluster, home: &ScratchDir) {
 fn sessions(cluster: &TestCluster, home: &ScratchDir) {
     let file = home.0.join("token");
     let token = || std::fs::read_to_string(&file).unwrap();
-    ended(&run_with_input(cluster, home, &["--session", "token"], b"kv put t/1 x\nkv get t/1\n"), 0);
+    expect_exit(&run_with_input(cluster, home, &["--session", "token"], b"kv put t/1 x\nkv get t/1\n"), 0);
     let first = token();
-    ended(&run_with_input(cluster, home, &["--session", "token"], b"kv mput t/1 y t/2 z\nkv get t/1\n"), 0);
+    expect_exit(&run_with_input(cluster, home, &["--session", "token"], b"kv mput t/1 y t/2 z\nkv get t/1\n"), 0);
     assert_ne!(token(), first, "the session continues");
     let (out, err) =
-        ended(&run_with_input(cluster, home, &["--level", "any"], b"kv get t/1 --level quorum\nkv get t/1\n"), 0);
+        expect_exit(&run_with_input(cluster, home, &["--level", "any"], b"kv get t/1 --level quorum\nkv get t/1\n"), 0);
     assert!(out.starts_with("y\n") && err.contains(" old") || err.contains("unknown"), "{out}{err}");
 }
 

@@ -34,7 +34,7 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
         ycsb::Settings { mix, records: 90, parts: 3, clients: 1, client: 0, prefix }
     });
     let mut rng = cluster.rng.fork();
-    cluster.block_on(open(&cluster.client, &mut rng, &ring, &bank, &tables));
+    cluster.block_on(load_initial_data(&cluster.client, &mut rng, &ring, &bank, &tables));
 
     let file = cluster.local.data().join("history.jsonl");
     let recorder = Recorder::create(&file).unwrap();
@@ -49,7 +49,7 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
     for number in 0..CLIENTS {
         let mut start = |jobs: Box<dyn JobGenerator + Send>| {
             let client = cluster.connect(number as usize, None).recorded(&recorder);
-            clients.spawn_on(drive(client, jobs, |_| {}, new_progress_counter(), Arc::clone(&stop)), &runtime);
+            clients.spawn_on(run_jobs(client, jobs, |_| {}, new_progress_counter(), Arc::clone(&stop)), &runtime);
         };
         start(Box::new(cycle::Cycle::new(ring.clone(), rng.next_u64())));
         start(Box::new(smallbank::Smallbank::new(bank.clone(), rng.next_u64())));
@@ -61,13 +61,18 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
         let table = table.clone();
         let check_read = move |replies: &[Reply]| ycsb::check(&table, &replies[0]).unwrap();
         clients.spawn_on(
-            drive(cluster.client.clone(), jobs, check_read, new_progress_counter(), Arc::clone(&stop)),
+            run_jobs(cluster.client.clone(), jobs, check_read, new_progress_counter(), Arc::clone(&stop)),
             &runtime,
         );
     }
     let watching_client = cluster.client.recorded(&recorder);
-    let watcher =
-        runtime.spawn(watch(watching_client, ring.clone(), bank.clone(), new_progress_counter(), Arc::clone(&stop)));
+    let watcher = runtime.spawn(watch_invariants(
+        watching_client,
+        ring.clone(),
+        bank.clone(),
+        new_progress_counter(),
+        Arc::clone(&stop),
+    ));
 
     let read_progress = || progress.iter().map(|count| count.load(Ordering::SeqCst)).collect::<Vec<u64>>();
     for round in 0..env_number("DRACHMA_ROUNDS", 5) {
@@ -91,17 +96,17 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
         println!("{counts:?}");
     }
     cluster.block_on(async {
-        look(&cluster.client, &ring, &bank).await;
-        sums(&cluster.client, &branches).await.check().unwrap();
+        assert_invariants(&cluster.client, &ring, &bank).await;
+        sum_branches(&cluster.client, &branches).await.check().unwrap();
     });
     recorder.flush().unwrap();
     let recorded = clients::read(&std::fs::read_to_string(&file).unwrap()).unwrap();
     assert!(matches!(recorded.check(&|| false), Verdict::Good), "{} is not linearizable", file.display());
-    good(&cluster, &["cluster", "audit", "--timeout", "30s"]);
+    assert_cli_succeeds(&cluster, &["cluster", "audit", "--timeout", "30s"]);
 }
 
 /// A command that must succeed without findings.
-fn good(cluster: &TestCluster, arguments: &[&str]) {
+fn assert_cli_succeeds(cluster: &TestCluster, arguments: &[&str]) {
     let process = cluster.cli(arguments);
     let output = text(&process.stdout) + &text(&process.stderr);
     println!("{output}");
@@ -118,7 +123,7 @@ struct OperationCounts {
 
 /// Runs jobs until it is stopped, and counts those that read or committed. Without deadlines, every job has a final
 /// result.
-async fn drive(
+async fn run_jobs(
     client: Client,
     mut jobs: Box<dyn JobGenerator + Send>,
     check: impl Fn(&[Reply]) + Send,
@@ -157,7 +162,7 @@ async fn drive(
 }
 
 /// Repeatedly reads the ring and the bank, each as one snapshot.
-async fn watch(
+async fn watch_invariants(
     client: Client,
     ring: cycle::Settings,
     bank: smallbank::Settings,
@@ -165,20 +170,20 @@ async fn watch(
     stop: Arc<AtomicBool>,
 ) {
     while !stop.load(Ordering::SeqCst) {
-        look(&client, &ring, &bank).await;
+        assert_invariants(&client, &ring, &bank).await;
         progress.fetch_add(1, Ordering::SeqCst);
     }
 }
 
-async fn look(client: &Client, ring: &cycle::Settings, bank: &smallbank::Settings) {
+async fn assert_invariants(client: &Client, ring: &cycle::Settings, bank: &smallbank::Settings) {
     let keys: Vec<Operation> = (0..ring.length).map(|node| Operation::Get(ring.key(node))).collect();
     cycle::check(ring, &client.query(&keys, None).await.unwrap()).unwrap();
     let accounts: Vec<Operation> = bank.new_accounts().iter().map(|account| Operation::Read(account.id)).collect();
-    let found: Vec<Account> = client.query(&accounts, None).await.unwrap().iter().map(account).collect();
+    let found: Vec<Account> = client.query(&accounts, None).await.unwrap().iter().map(expect_account).collect();
     smallbank::check(bank, found).unwrap();
 }
 
-fn account(reply: &Reply) -> Account {
+fn expect_account(reply: &Reply) -> Account {
     match reply {
         Reply::Account(account) => *account,
         other => panic!("{other:?}"),
@@ -186,7 +191,7 @@ fn account(reply: &Reply) -> Account {
 }
 
 /// Writes the initial data of the workloads.
-async fn open(
+async fn load_initial_data(
     client: &Client,
     rng: &mut Rng,
     ring: &cycle::Settings,
@@ -199,22 +204,22 @@ async fn open(
     }
     for operations in all {
         let transaction = Transaction::new(TransferId(rng.next_u128()), Vec::new(), operations);
-        committed(client.transact(&transaction, None).await.status, &transaction.id);
+        assert_committed(client.transact(&transaction, None).await.status, &transaction.id);
     }
     let created = client.create_accounts(&bank.new_accounts(), None).await;
     assert!(created.iter().all(|result| *result == Ok(CreateResult::Created)), "{created:?}");
     let funding: Vec<Transfer> = (0..bank.customers).flat_map(|customer| bank.funding(customer)).collect();
     for answer in client.transfers(&funding, None).await.iter() {
-        committed(answer.status, answer);
+        assert_committed(answer.status, answer);
     }
 }
 
-fn committed(status: Status, context: &impl Debug) {
+fn assert_committed(status: Status, context: &impl Debug) {
     assert_eq!(status, Status::Committed, "{context:?}");
 }
 
 /// Adds up all rows of the TPC-B branches. The pages are not one snapshot, so all writes must have ended.
-async fn sums(client: &Client, branches: &tpcb::Settings) -> tpcb::Sums {
+async fn sum_branches(client: &Client, branches: &tpcb::Settings) -> tpcb::Sums {
     let mut sums = tpcb::Sums::default();
     for branch in 0..branches.branches {
         let mut next = Some(branches.part(branch));

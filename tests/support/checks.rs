@@ -81,7 +81,7 @@ impl TestCluster {
             expected.entry(transfer.credit).or_insert((0, opening)).1 += transfer.amount;
         }
         let map = self.block_on(self.client.current_map(None)).unwrap();
-        let locations = self.block_on(reshard::present(&Admin::new(self.client.clone(), TIMEOUT))).unwrap();
+        let locations = self.block_on(reshard::current_placement(&Admin::new(self.client.clone(), TIMEOUT))).unwrap();
         for GroupSettings { id: group, nodes } in Topology::from(&map).groups {
             let is_in_group = |account: &AccountId| locations.group_of(*account) == Some(group);
             let expected: BTreeMap<_, _> =

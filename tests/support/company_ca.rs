@@ -49,7 +49,7 @@ impl CompanyCa {
 }
 
 /// A client that trusts `authority`, and presents the first key and all certificates of `identity` without any check.
-pub(crate) fn unchecked(authority: &str, identity: Option<&str>) -> Arc<ClientConfig> {
+pub(crate) fn unvalidated_client_config(authority: &str, identity: Option<&str>) -> Arc<ClientConfig> {
     let certificates = |text: &str| CertificateDer::pem_slice_iter(text.as_bytes()).flatten().collect::<Vec<_>>();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates(authority));

@@ -49,12 +49,12 @@ impl Default for LoadPlan {
 pub(crate) struct TransferSample {
     pub(crate) transfer: Transfer,
     pub(crate) status: Status,
-    pub(crate) at: Instant,
-    pub(crate) took: Duration,
+    pub(crate) answered_at: Instant,
+    pub(crate) latency: Duration,
 }
 
 #[derive(Default)]
-struct Shared {
+struct LoadState {
     stop: AtomicBool,
     answers: Mutex<Vec<TransferSample>>,
     answer_added: Condvar,
@@ -62,7 +62,7 @@ struct Shared {
 
 /// Running clients.
 pub(crate) struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -74,7 +74,7 @@ impl Load {
 
     /// Like `start`, for a cluster that no `TestCluster` owns.
     pub(crate) fn on(cluster: &LocalCluster, plan: LoadPlan, seed: u64) -> Load {
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(LoadState::default());
         let target = Target { options: cluster.client_options(Some(TIMEOUT)), map: cluster.settings().shard_map() };
         let thread = std::thread::spawn({
             let shared = Arc::clone(&shared);
@@ -122,7 +122,7 @@ struct Target {
     map: drachma_protocol::placement::map::ShardMap,
 }
 
-async fn run(shared: Arc<Shared>, target: Target, plan: LoadPlan, seed: u64) {
+async fn run(shared: Arc<LoadState>, target: Target, plan: LoadPlan, seed: u64) {
     let client = Client::connect(target.options).await.unwrap();
     let mut clients = JoinSet::new();
     for number in 0..plan.clients {
@@ -143,7 +143,7 @@ async fn run(shared: Arc<Shared>, target: Target, plan: LoadPlan, seed: u64) {
 }
 
 async fn run_client(
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     client: Client,
     mut transfers: Transfers,
     deadline: Option<Duration>,
@@ -157,7 +157,12 @@ async fn run_client(
         let started_at = Instant::now();
         let status = client.transfer(transfer, deadline).await.status;
         let at = Instant::now();
-        shared.answers.lock().unwrap().push(TransferSample { transfer, status, at, took: at - started_at });
+        shared.answers.lock().unwrap().push(TransferSample {
+            transfer,
+            status,
+            answered_at: at,
+            latency: at - started_at,
+        });
         shared.answer_added.notify_all();
     }
 }
@@ -170,7 +175,7 @@ pub(crate) fn outcomes(answers: &[TransferSample]) -> Vec<(Transfer, Status)> {
 /// The longest time between two acknowledgements.
 pub(crate) fn longest_gap<'a>(answers: impl Iterator<Item = &'a TransferSample>) -> Duration {
     let committed: Vec<Instant> =
-        answers.filter(|answered| answered.status == Status::Committed).map(|answered| answered.at).collect();
+        answers.filter(|answered| answered.status == Status::Committed).map(|answered| answered.answered_at).collect();
     committed.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
 }
 
@@ -185,5 +190,5 @@ pub(crate) fn assert_no_errors(answers: &[TransferSample]) {
     };
     let failed: Vec<&TransferSample> = answers.iter().filter(|answer| !is_fine(answer)).collect();
     assert!(failed.is_empty(), "{failed:?}");
-    println!("{} transfers, the slowest in {:?}", answers.len(), answers.iter().map(|answer| answer.took).max());
+    println!("{} transfers, the slowest in {:?}", answers.len(), answers.iter().map(|answer| answer.latency).max());
 }

@@ -30,7 +30,7 @@ use rustix::process::Pid;
 use tokio::runtime::{Builder, Runtime};
 
 pub(crate) use raw_connection::{
-    RawConnection, Received, batch, client_hello, hello_frame, raw_command, raw_frame, seal,
+    RawConnection, Received, batch, client_hello, hello_frame, raw_command, raw_frame, update_checksum,
 };
 pub(crate) use scratch::{ScratchDir, command, command_as, content, drachma, read_log, text};
 pub(crate) use skip::skip;

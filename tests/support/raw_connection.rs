@@ -40,12 +40,12 @@ pub(crate) fn raw_frame(kind: u16, correlation: u64, body: &[u8]) -> Vec<u8> {
     frame::encode(&mut out, frame::NEWEST, FrameKind::Request, correlation, &Raw(body));
     // Bytes 8 and 9 of the header are the frame's kind.
     out[8..10].copy_from_slice(&kind.to_be_bytes());
-    seal(&mut out);
+    update_checksum(&mut out);
     out
 }
 
 /// Recomputes the checksum of a frame, which is in bytes 4 to 7 and covers everything after them.
-pub(crate) fn seal(frame: &mut [u8]) {
+pub(crate) fn update_checksum(frame: &mut [u8]) {
     let checksum = drachma_protocol::wire::checksum(&frame[8..]);
     frame[4..8].copy_from_slice(&checksum.to_be_bytes());
 }
@@ -120,7 +120,7 @@ impl RawConnection {
 
     /// Sends a request that must be refused.
     #[track_caller]
-    pub(crate) fn refused(&mut self, group: u16, call: Call) -> RefusalReason {
+    pub(crate) fn expect_refused(&mut self, group: u16, call: Call) -> RefusalReason {
         match self.call(group, call) {
             Response::Refused(refused) => refused.why,
             other => panic!("{other:?}"),
@@ -158,7 +158,7 @@ impl RawConnection {
 
     /// The refusal after which the node closes the connection.
     #[track_caller]
-    pub(crate) fn refusal(&mut self) -> ConnectionRefusal {
+    pub(crate) fn expect_goodbye(&mut self) -> ConnectionRefusal {
         match self.receive() {
             Received::Goodbye(goodbye) => {
                 assert!(!goodbye.text.is_empty(), "a refusal has a readable text");

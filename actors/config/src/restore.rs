@@ -100,7 +100,7 @@ impl Settings {
     ///
     /// # Panics
     /// If the layout is invalid.
-    pub fn for_restore(&self, (cluster, cut): (ClusterId, Timestamp), origin: &StreamOrigin, nonce: u128) -> String {
+    pub fn for_restore(&self, cluster: ClusterId, cut: Timestamp, origin: &StreamOrigin, nonce: u128) -> String {
         let earlier = origin.ancestors.iter().map(|(ancestor, own)| (*ancestor, cut.min(*own)));
         let settings = Settings {
             id: None,

@@ -38,11 +38,15 @@ impl GatewayActor {
             Call::Operator(OperatorCall::Access(call)) => {
                 Ok(OperatorAnswer::Access(self.access_page(call.with_text, grant)))
             }
-            Call::Operator(OperatorCall::SetAccess(call)) => match self.check_list(origin, request.group, call) {
-                Ok(true) => return Some(request),
-                Ok(false) => Ok(OperatorAnswer::Catalog(CatalogDone { result: CatalogResult::Invalid(Nothing {}) })),
-                Err(why) => Err(why),
-            },
+            Call::Operator(OperatorCall::SetAccess(call)) => {
+                match self.prepare_list_change(origin, request.group, call) {
+                    Ok(true) => return Some(request),
+                    Ok(false) => {
+                        Ok(OperatorAnswer::Catalog(CatalogDone { result: CatalogResult::Invalid(Nothing {}) }))
+                    }
+                    Err(why) => Err(why),
+                }
+            }
             Call::Operator(OperatorCall::Deny(call)) => match self.deny(origin, &call.denial, grant, ctx) {
                 // The response follows once the denial is durable.
                 Ok(()) => return None,
@@ -100,7 +104,7 @@ impl GatewayActor {
     /// Returns whether the change is based on the list that this node has authorized its caller with. Without this
     /// check, a revoked admin could overwrite the list that revokes them by naming its number. An error is the reason
     /// for a refusal, as the caller will see it.
-    fn check_list(&self, origin: Origin, group: GroupId, call: &mut SetAccessCall) -> Result<bool, String> {
+    fn prepare_list_change(&self, origin: Origin, group: GroupId, call: &mut SetAccessCall) -> Result<bool, String> {
         // Without TLS every caller has all rights. That is how a cluster gets its list before it switches to TLS.
         if self.context.security.is_some() {
             self.check_change(origin, |rules, caller| rules.check_list(&call.text, caller))?;

@@ -17,7 +17,7 @@ use drachma_protocol::wire::frame::FrameKind;
 
 use crate::testing::{
     ClosureFactory, ConnectionEvent, RawConnection, TestNode, closure_role, config, directory, echo_roles, idle, map,
-    peer_hello, read, roles_with, sized,
+    peer_hello, read, response_of_size, roles_with,
 };
 
 /// This node, and a peer that does not run.
@@ -86,7 +86,7 @@ fn groups_stop_and_start_with_the_map_and_waiting_requests_are_answered() {
         for round in 1..=2 {
             client.read(1, 0);
             client.read(2, 3);
-            assert_eq!(client.response(), (2, sized(3)));
+            assert_eq!(client.response(), (2, response_of_size(3)));
             peer.send_frame(FrameKind::Report, 0, &voters(1, 10 * round, &[2]));
             assert_eq!(client.response(), (1, Response::refused(RefusalReason::WrongNode)));
             client.request(3, 1, read(3));
@@ -172,7 +172,7 @@ fn the_placement_group_shares_the_main_thread_and_serves_only_operators() {
         let _ = sender.send(std::thread::current().id());
         let answer = closure_role(|_, input, effects, _| {
             if let Input::Request { origin, .. } = input {
-                effects.reply(origin, sized(1));
+                effects.reply(origin, response_of_size(1));
             }
         });
         roles_with(RoleKind::Leader, answer)
@@ -185,7 +185,7 @@ fn the_placement_group_shares_the_main_thread_and_serves_only_operators() {
     let refused = Response::refused(RefusalReason::WrongNode);
     let [status, close] =
         [OperatorCall::LeaderStatus, OperatorCall::Close].map(|variant| Call::Operator(variant(NoArguments {})));
-    for (call, response) in [(status, sized(1)), (close, refused.clone()), (read(1), refused)] {
+    for (call, response) in [(status, response_of_size(1)), (close, refused.clone()), (read(1), refused)] {
         client.request(1, 7, call);
         assert_eq!(client.response(), (1, response));
     }

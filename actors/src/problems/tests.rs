@@ -25,7 +25,7 @@ fn after(seconds: u64, change: impl Fn(&mut NodeHealth, &mut LeaderStatus, &mut 
     let views = [(GroupId(1), view)].into();
     let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]);
     for second in 0..=seconds {
-        problems.update(Time(second * SECOND), (NodeId(1), &map), &health, &views);
+        problems.update(Time(second * SECOND), NodeId(1), &map, &health, &views);
     }
     problems
 }
@@ -101,7 +101,7 @@ fn a_node_warns_before_it_would_lower_a_limit_to_what_its_group_has() {
         let views = [(GroupId(1), view)].into();
         let mut map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), groups);
         map.groups[0].format_version = 2;
-        problems.update(Time(0), (NodeId(1), &map), &health, &views);
+        problems.update(Time(0), NodeId(1), &map, &health, &views);
         problems
             .current()
             .iter()
@@ -165,7 +165,7 @@ fn repaired_damage_is_a_warning_for_a_day() {
     };
     assert_eq!(are_past(&problems), [false]);
     for (second, expected) in [(1, &[true][..]), (86_399, &[true]), (86_400, &[])] {
-        problems.update(Time(second * SECOND), (NodeId(1), &ClusterMap::default()), &health, &BTreeMap::new());
+        problems.update(Time(second * SECOND), NodeId(1), &ClusterMap::default(), &health, &BTreeMap::new());
         assert_eq!(are_past(&problems), expected, "after {second} s");
     }
 }
@@ -187,7 +187,7 @@ fn a_placement_group_without_a_leader_is_a_problem_of_its_own_kind() {
         let mut problems = ProblemTracker::default();
         let health = NodeHealth { links, ..NodeHealth::default() };
         for second in [0, 60] {
-            problems.update(Time(second * SECOND), (node, &map), &health, &views);
+            problems.update(Time(second * SECOND), node, &map, &health, &views);
         }
         names(problems.lasting())
     };
@@ -241,7 +241,7 @@ fn the_placer_reports_dead_nodes_and_stuck_events_as_problems_and_metrics() {
     let mut problems = ProblemTracker::default();
     let groups = [(GroupId(1), view)].into();
     let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]);
-    problems.update(Time(0), (NodeId(1), &map), &NodeHealth::default(), &groups);
+    problems.update(Time(0), NodeId(1), &map, &NodeHealth::default(), &groups);
     assert_eq!(
         problems.lasting().into_iter().map(|problem| problem.text).collect::<Vec<_>>(),
         ["event 7 (drain) is stuck: no response from n5", "n2 is dead and is not replaced: there is no spare"]
@@ -268,7 +268,7 @@ fn an_election_is_no_problem_and_a_short_fault_raises_no_alert() {
     assert_eq!((names(electing.current()), names(electing.lasting())), (String::new(), String::new()));
     let mut cut_off = after(2, |_, leader, _| leader.no_quorum = true);
     assert_eq!((names(cut_off.current()), names(cut_off.lasting())), ("no_quorum".to_owned(), String::new()));
-    cut_off.update(Time(3 * SECOND), (NodeId(1), &ClusterMap::default()), &NodeHealth::default(), &BTreeMap::new());
+    cut_off.update(Time(3 * SECOND), NodeId(1), &ClusterMap::default(), &NodeHealth::default(), &BTreeMap::new());
     assert_eq!(cut_off.current(), []);
 }
 

@@ -16,7 +16,7 @@ use drachma_protocol::role::Effect;
 use drachma_protocol::wal::record::TruncationRecord;
 
 use crate::mailbox::{GatewayMailbox, Inbound, Mailbox, MailboxGauge, Replies};
-use crate::testing::{TestLog, closure_role, sized};
+use crate::testing::{TestLog, closure_role, response_of_size};
 
 use super::*;
 
@@ -113,7 +113,7 @@ fn one_handler_run_is_one_message_to_each_sibling_and_to_the_gateway_in_order() 
             number += 1;
             effects.send_local(RoleKind::Leader, propose(number));
             effects.push(Effect::Persist { token: PersistToken(number as u64), records: record() });
-            effects.reply(origin(number as u64), sized(1));
+            effects.reply(origin(number as u64), response_of_size(1));
             effects.send_local(RoleKind::Participant, propose(10 + number));
         });
         let (mut driver, seen) = surround(RoleKind::Replica, pure, &log);
@@ -191,7 +191,7 @@ fn what_the_log_refuses_is_kept_and_offered_again_in_order() {
         driver.finish();
         assert!(log.tokens().is_empty(), "the second may not overtake the first");
         assert!(driver.deadline().is_some(), "it is offered again automatically");
-        driver.timer();
+        driver.fire_timer();
         driver.finish();
         assert_eq!(log.tokens(), [1, 2]);
         assert_eq!(driver.deadline(), None);

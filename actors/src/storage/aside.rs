@@ -25,7 +25,8 @@ const OVERDUE: Duration = Duration::from_secs(60);
 /// Links the files of a replica whose records end before `end`. Returns their directory, which is durable.
 pub(super) fn link(
     layout: &DataLayout,
-    (group, log): (GroupId, &GroupLog),
+    group: GroupId,
+    log: &GroupLog,
     end: RecordPosition,
     is_confirmed: bool,
 ) -> Result<PathBuf, StorageError> {

@@ -52,7 +52,7 @@ pub fn check(data: &Path, supported_format: u8) -> Result<CheckReport, StorageEr
     let inventory = match log.map_err(|error| open::storage_error(&layout, error)) {
         Ok(log) => {
             report.damaged = open::damaged_files(&layout, log.problems());
-            FileInventory::of_stopped(&log, owner)
+            FileInventory::from_stopped_store(&log, owner)
         }
         Err(StorageError::Damaged { path, offset, what }) => {
             report.damaged.insert(path, format!("offset {offset}: {what}"));
@@ -104,7 +104,7 @@ fn inventory_from_listing(layout: &DataLayout, owner: LogOwner) -> Result<FileIn
     let replicas = snapshots.into_iter().map(|(group, slot, _)| (group, (UNKNOWN_REPLICA, slot))).collect();
     let end = RecordPosition { segment, offset: 0 };
     let outline = LogOutline::default();
-    Ok(FileInventory { owner, small_files: Vec::new(), first_segment, end, outline, replicas })
+    Ok(FileInventory { owner, metadata_files: Vec::new(), first_segment, end, outline, replicas })
 }
 
 /// Keeps nodes out of a directory. Unlike [`lock`](super::files::lock) it writes nothing, so the disk may be mounted

@@ -25,7 +25,7 @@ impl NodeDamage {
     }
 
     /// Records that a file was written again, or is no longer needed. Does nothing unless it was damaged.
-    pub fn note_repaired(&self, path: &Path) {
+    pub fn record_repaired(&self, path: &Path) {
         let mut files = self.files();
         if files.unrepaired.remove(path) {
             files.repaired += 1;

@@ -159,7 +159,7 @@ impl FileDevice {
         let write = move || files::replace_file(&path, &summary.to_bytes()).map(|()| FileStamp::at(&path));
         match std::thread::Builder::new().name("log-summary".into()).spawn(write) {
             Ok(thread) => self.summary_thread = Some(thread),
-            Err(error) => self.note_summary(Err(StorageError::io(&self.layout.summary())(error))),
+            Err(error) => self.record_summary(Err(StorageError::io(&self.layout.summary())(error))),
         }
     }
 
@@ -167,11 +167,11 @@ impl FileDevice {
     pub(super) fn await_summary(&mut self) {
         // A panic on that thread would have ended the process.
         if let Some(Ok(written)) = self.summary_thread.take().map(JoinHandle::join) {
-            self.note_summary(written);
+            self.record_summary(written);
         }
     }
 
-    fn note_summary(&mut self, written: Result<Option<FileStamp>, StorageError>) {
+    fn record_summary(&mut self, written: Result<Option<FileStamp>, StorageError>) {
         if let Ok(Some(stamp)) = &written {
             self.stamps.set(self.layout.summary(), Some(*stamp));
         }
@@ -363,7 +363,7 @@ impl Device for FileDevice {
     }
 
     fn set_aside(&mut self, group: GroupId, log: &GroupLog, end: RecordPosition) -> Result<(), StorageError> {
-        let path = aside::link(&self.layout, (group, log), end, false)?;
+        let path = aside::link(&self.layout, group, log, end, false)?;
         tracing::error!(
             %group,
             path = %path.display(),

@@ -183,7 +183,7 @@ impl LogHandle {
             .volume
             .retry_until_written(|| self.directory.metadata.rewrite())
             .unwrap_or_else(|error| fail(&error));
-        self.directory.damage.note_repaired(damaged);
+        self.directory.damage.record_repaired(damaged);
         Ok(())
     }
 
@@ -228,8 +228,8 @@ impl LogHandle {
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn note_panic(&self, group: GroupId, slot: Slot) -> Result<bool, StorageError> {
-        quarantine::note_panic(&self.directory.layout, group, slot)
+    pub fn record_panic(&self, group: GroupId, slot: Slot) -> Result<bool, StorageError> {
+        quarantine::record_panic(&self.directory.layout, group, slot)
     }
 
     /// The slot from which a replica must apply nothing, if it is quarantined. Blocks.

@@ -70,7 +70,7 @@ fn try_open(
     let (metadata, repaired) = MetadataFiles::open(&layout, stored.clone())?;
     for path in repaired {
         damage.record_found(&path);
-        damage.note_repaired(&path);
+        damage.record_repaired(&path);
     }
     let map = metadata.map();
     check_boot(&layout)?;
@@ -98,7 +98,7 @@ fn try_open(
         damage.record_found(&path);
         tracing::warn!(path = %path.display(), what, "the start has skipped or repaired damage");
         if !store.damaged_segments().iter().any(|segment| layout.segment(*segment) == path) {
-            damage.note_repaired(&path);
+            damage.record_repaired(&path);
         }
     }
     if metadata.has_mirrors() {

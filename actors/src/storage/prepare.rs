@@ -38,7 +38,7 @@ impl SegmentPreparer {
             for (number, usual, min_size) in request_receiver {
                 let size = volume.segment_size(usual).max(min_size);
                 let result = files::make_segment(&layout, number, size).map(|file| (file, size));
-                if result_sender.send(result.inspect_err(|error| volume.note_error(error))).is_err() {
+                if result_sender.send(result.inspect_err(|error| volume.record_error(error))).is_err() {
                     return;
                 }
             }

@@ -29,7 +29,7 @@ fn write(layout: &DataLayout, group: GroupId, slot: Slot, panics: u32) -> Result
 }
 
 /// Counts a panic; returns whether the replica is now quarantined.
-pub(super) fn note_panic(layout: &DataLayout, group: GroupId, slot: Slot) -> Result<bool, StorageError> {
+pub(super) fn record_panic(layout: &DataLayout, group: GroupId, slot: Slot) -> Result<bool, StorageError> {
     let before = read(layout, group).filter(|(noted, _)| *noted == slot).map_or(0, |(_, panics)| panics);
     let panics = before.saturating_add(1);
     write(layout, group, slot, panics).map(|()| panics >= PANIC_LIMIT)

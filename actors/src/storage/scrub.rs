@@ -45,7 +45,7 @@ impl<F> ScrubFiles<F> {
         ScrubFiles { layout, inventory, is_running, begun: BTreeMap::new(), error: None }
     }
 
-    fn busy(&mut self, error: StorageError) -> TransientError {
+    fn transient_error(&mut self, error: StorageError) -> TransientError {
         self.error = Some(error);
         TransientError
     }
@@ -70,7 +70,7 @@ impl<F: FnMut() -> Option<FileInventory>> ScrubFiles<F> {
 /// The path of a file.
 pub(super) fn path(layout: &DataLayout, file: DataFile) -> PathBuf {
     match file {
-        DataFile::Small(name) => layout.data.join(name),
+        DataFile::Metadata(name) => layout.data.join(name),
         DataFile::Promise(group) => layout.promise(group),
         DataFile::Summary => layout.summary(),
         DataFile::Segment(number) => layout.segment(number),
@@ -82,7 +82,7 @@ pub(super) fn path(layout: &DataLayout, file: DataFile) -> PathBuf {
 impl<F: FnMut() -> Option<FileInventory>> ScrubDevice for ScrubFiles<F> {
     fn inventory(&mut self) -> Result<FileInventory, TransientError> {
         let small_files = vec!["identity", "twins/identity", "map", "twins/map", "access", "twins/access"];
-        Ok(FileInventory { small_files, ..(self.inventory)().ok_or(TransientError)? })
+        Ok(FileInventory { metadata_files: small_files, ..(self.inventory)().ok_or(TransientError)? })
     }
 
     fn read(&mut self, file: DataFile, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64, ReadError> {
@@ -94,7 +94,7 @@ impl<F: FnMut() -> Option<FileInventory>> ScrubDevice for ScrubFiles<F> {
             std::io::ErrorKind::NotFound => ReadError::Missing,
             _ if files::is_damage(&error) => ReadError::Unreadable,
             _ => {
-                self.busy(StorageError::Io { path, error });
+                self.transient_error(StorageError::Io { path, error });
                 ReadError::Busy
             }
         })
@@ -112,7 +112,7 @@ impl<F: FnMut() -> Option<FileInventory>> ScrubDevice for ScrubFiles<F> {
             None
         };
         match (damaged_metadata_files(&self.layout.data, self.is_running, read), failure) {
-            (_, Some(error)) | (Err(error @ StorageError::Io { .. }), _) => Err(self.busy(error)),
+            (_, Some(error)) | (Err(error @ StorageError::Io { .. }), _) => Err(self.transient_error(error)),
             (Ok(damaged), None) => Ok(!damaged.contains(&self.layout.data.join(name))),
             // No identity is intact.
             (Err(_), None) => Ok(name != "identity"),
@@ -233,7 +233,7 @@ impl ScrubHandle {
 fn report(finding: &ScrubFinding, begun: &BTreeMap<GroupId, Instant>, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
     match finding.file {
         // The only error is a closed log.
-        DataFile::Small(_) => _ = log.repair_metadata_file(&path(&log.directory.layout, finding.file)),
+        DataFile::Metadata(_) => _ = log.repair_metadata_file(&path(&log.directory.layout, finding.file)),
         DataFile::Snapshot(group, slot, _) => {
             log.snapshots.report_damage(group, slot, begun.get(&group).copied().unwrap_or_else(Instant::now))
         }

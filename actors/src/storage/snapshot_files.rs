@@ -228,7 +228,7 @@ impl SnapshotDevice for SnapshotFiles {
         }
     }
 
-    fn note_damaged(&mut self, group: GroupId, slot: Slot) {
+    fn record_damaged(&mut self, group: GroupId, slot: Slot) {
         self.damaged.insert((group, slot));
     }
 }

@@ -137,7 +137,7 @@ pub(super) struct SnapshotSizes(States);
 
 impl SnapshotSizes {
     /// The size in bytes; 0 if the group has no snapshot.
-    pub(super) fn of(&self, group: GroupId) -> u64 {
+    pub(super) fn bytes(&self, group: GroupId) -> u64 {
         let states = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         states.get(&group).map_or(0, |state| state.bytes)
     }
@@ -169,7 +169,7 @@ pub(super) fn start(
         current: None,
         finished: BTreeMap::new(),
         cleanup_at: None,
-        allowance: SpaceBudget::new(&volume, FreeSpace::kept_for_log),
+        budget: SpaceBudget::new(&volume, FreeSpace::kept_for_log),
         volume,
         postponed: BTreeMap::new(),
         abandoned: Vec::new(),
@@ -213,7 +213,7 @@ struct SnapshotThread {
     cleanup_at: Option<Instant>,
     volume: Arc<Volume>,
     /// The disk space that the current snapshot may use.
-    allowance: SpaceBudget,
+    budget: SpaceBudget,
     /// The groups whose last snapshot has failed.
     postponed: BTreeMap<GroupId, PostponedWrite>,
     /// The groups whose snapshot was abandoned. Their replicas retry at once, so they are only notified at the next
@@ -333,7 +333,7 @@ impl SnapshotThread {
         let next = || self.waiting.front().map(|(group, snapshot)| (*group, snapshot.slot()));
         let Some((group, slot)) = current.or_else(next) else { return Ok(()) };
         let Err(error) = self.write_piece() else { return Ok(()) };
-        self.postponed.insert(group, self.allowance.clone().postpone(error)?);
+        self.postponed.insert(group, self.budget.clone().postpone(error)?);
         self.current = None;
         self.files.abandon(group)?;
         if self.states.lock().unwrap_or_else(PoisonError::into_inner).get(&group).is_some_and(|last| last.slot < slot) {
@@ -359,7 +359,7 @@ impl SnapshotThread {
             self.files.link(current.group, current.slot, &*file)?
         } else if let Some(piece) = current.writer.next_piece() {
             let bytes = SnapshotWriter::COPIES * piece.len() as u64;
-            self.allowance.take(bytes)?;
+            self.budget.take(bytes)?;
             self.files.append_snapshot(current.group, &piece)?;
             current.bytes += bytes;
             bytes
@@ -374,8 +374,8 @@ impl SnapshotThread {
     fn begin(&mut self, group: GroupId, snapshot: Snapshot) -> Result<SnapshotInProgress, StorageError> {
         let slot = snapshot.slot();
         self.postponed.remove(&group);
-        self.allowance = SpaceBudget::new(&self.volume, FreeSpace::kept_for_log);
-        let writer = SnapshotWriter::begin(&mut self.files, (self.cluster, group), snapshot)?;
+        self.budget = SpaceBudget::new(&self.volume, FreeSpace::kept_for_log);
+        let writer = SnapshotWriter::begin(&mut self.files, self.cluster, group, snapshot)?;
         self.update_state(group, |state| state.writing = true);
         let now = Instant::now();
         Ok(SnapshotInProgress { group, slot, writer, begun: now, bytes: 0, next: now })

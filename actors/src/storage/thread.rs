@@ -212,7 +212,7 @@ impl LogThread {
                 damage.record_found(&layout.segment(*segment));
             }
             for segment in self.damaged.difference(current) {
-                damage.note_repaired(&layout.segment(*segment));
+                damage.record_repaired(&layout.segment(*segment));
             }
             self.damaged.clone_from(current);
         }
@@ -231,7 +231,7 @@ impl LogThread {
         };
         damage.record_found(&path);
         if !is_still_damaged {
-            damage.note_repaired(&path);
+            damage.record_repaired(&path);
         }
         self.publish_damage();
         Ok(Some(path))
@@ -246,7 +246,7 @@ impl LogThread {
             warn_of_change(&path);
             damage.record_found(&path);
             self.volume.retry_until_written(|| metadata.rewrite())?;
-            damage.note_repaired(&path);
+            damage.record_repaired(&path);
         }
         let current = store.position().segment;
         let first = current + 1 - store.segments();
@@ -307,7 +307,9 @@ impl LogThread {
                 self.delete_replica(group)?;
                 let _ = done.send(());
             }
-            LogRequest::Inventory(done) => _ = done.send(FileInventory::of(&self.files.store, self.files.owner)),
+            LogRequest::Inventory(done) => {
+                _ = done.send(FileInventory::from_store(&self.files.store, self.files.owner))
+            }
             LogRequest::Inspect => self.inspect()?,
             LogRequest::ReportDamage(file) => _ = self.repair(file)?,
             LogRequest::MapSaved if self.files.metadata.has_mirrors() => self.files.store.upgrade_format()?,
@@ -337,7 +339,7 @@ impl LogThread {
         let log = &self.files.store.groups()[&group];
         let end = self.files.store.position();
         let is_kept = !is_confirmed && !log.is_empty();
-        let link = || aside::link(&self.files.layout, (group, log), end, !is_kept);
+        let link = || aside::link(&self.files.layout, group, log, end, !is_kept);
         if is_kept {
             return self.volume.retry_until_written(link).map(Some);
         }
@@ -403,7 +405,7 @@ impl LogThread {
         }
         let placement = *self.shared.placement();
         if let Some(group) =
-            self.files.store.overdue(self.files.snapshot_every, |group| self.sizes.of(group), placement)
+            self.files.store.overdue(self.files.snapshot_every, |group| self.sizes.bytes(group), placement)
         {
             (self.sink)(LogEvent::SnapshotDue(group));
         }

@@ -113,7 +113,7 @@ impl Volume {
     }
 
     /// Remembers an error if the disk itself has refused a write for lack of space.
-    pub(super) fn note_error(&self, error: &StorageError) {
+    pub(super) fn record_error(&self, error: &StorageError) {
         if error.is_disk_full() && matches!(error, StorageError::Io { error, .. } if error.raw_os_error().is_some()) {
             *locked(&self.refused_at) = Some(Instant::now());
         }
@@ -134,7 +134,7 @@ impl Volume {
                 Ok(written) => return Ok(written),
                 Err(error) => error,
             };
-            self.note_error(&error);
+            self.record_error(&error);
             if error.is_not_found() && deletions < MAX_DELETION_RETRIES && locked(&self.held).is_some() {
                 deletions += 1;
             } else if error.is_disk_full() && self.shrink_ballast(step) {
@@ -170,7 +170,7 @@ impl Volume {
         }
         let file = private::options().write(true).create(true).truncate(false).open(&path);
         if let Err(error) = file.and_then(|file| Ok(fallocate(file, FallocateFlags::empty(), 0, BALLAST)?)) {
-            self.note_error(&StorageError::Io { path, error });
+            self.record_error(&StorageError::Io { path, error });
         }
     }
 
@@ -268,7 +268,7 @@ impl SpaceBudget {
         if !error.is_disk_full() && !error.is_not_found() {
             return Err(error);
         }
-        self.volume.note_error(&error);
+        self.volume.record_error(&error);
         tracing::warn!(%error, "cannot write a snapshot or a file of the history; trying again later");
         Ok(PostponedWrite { attempt: self, since: Instant::now() })
     }

@@ -92,7 +92,7 @@ pub(crate) fn reauthorize_all(server: Rc<ServerState>, security: Arc<Security>) 
         while changes.changed().await.is_ok() {
             for (slot, caller) in server.slots.admitted() {
                 if let Err(reason) = reauthorize(&server, &security, &slot, caller) {
-                    security.audit.refused(slot.address, slot.audited().as_ref(), &reason.text);
+                    security.audit.refused(slot.address, slot.audit_identity().as_ref(), &reason.text);
                     server.counters.connections_revoked.increment();
                     slot.disconnect(&reason);
                 }

@@ -50,7 +50,7 @@ pub(crate) struct PendingRequest {
     group: GroupId,
     bytes: usize,
     // The number of results that follow one by one, once the first response is sent.
-    late: usize,
+    late_results: usize,
 }
 
 /// State shared by the connections of clients.
@@ -203,9 +203,10 @@ impl ConnectedClient {
             Call::Command(command) | Call::Write(WriteCall { command, .. }) => command.count,
             _ => 0,
         };
-        self.waiting
-            .borrow_mut()
-            .insert(correlation, PendingRequest { kind, since: now, count, group: request.group, bytes, late: 0 });
+        self.waiting.borrow_mut().insert(
+            correlation,
+            PendingRequest { kind, since: now, count, group: request.group, bytes, late_results: 0 },
+        );
         self.shared.requests.take(bytes);
         self.usage().admit(bytes);
         self.bytes.set(self.bytes.get() + bytes);
@@ -242,8 +243,8 @@ impl ConnectedClient {
     /// Sends a response to a request. Returns the request, unless it was not waiting any more.
     pub(crate) fn answer(&self, correlation: u64, response: &Response) -> Option<PendingRequest> {
         let was_full = self.is_full();
-        let waiting = self.answered(correlation, response)?;
-        if waiting.late == 0 {
+        let waiting = self.record_response(correlation, response)?;
+        if waiting.late_results == 0 {
             self.release(1, waiting.bytes);
             self.shrink();
         }
@@ -261,14 +262,14 @@ impl ConnectedClient {
     }
 
     // The request that gets this response. It stays pending if late results will follow.
-    fn answered(&self, correlation: u64, response: &Response) -> Option<PendingRequest> {
+    fn record_response(&self, correlation: u64, response: &Response) -> Option<PendingRequest> {
         let mut requests = self.waiting.borrow_mut();
         let waiting = requests.get_mut(&correlation)?;
-        waiting.late = match response {
-            Response::Late(_) => waiting.late.saturating_sub(1),
+        waiting.late_results = match response {
+            Response::Late(_) => waiting.late_results.saturating_sub(1),
             _ => response.waiting_indexes().len(),
         };
-        if waiting.late == 0 { requests.remove(&correlation) } else { Some(*waiting) }
+        if waiting.late_results == 0 { requests.remove(&correlation) } else { Some(*waiting) }
     }
 
     /// Sends a response under fault injection, which may drop it or trigger a failpoint.
@@ -277,7 +278,7 @@ impl ConnectedClient {
         if let Some(failpoint) = failpoint.filter(|failpoint| failpoint.before) {
             trigger_failpoint(failpoint);
         }
-        if !faults.lose_answers() {
+        if !faults.drops_responses() {
             self.respond(correlation, response);
         }
         if let Some(failpoint) = failpoint.filter(|failpoint| !failpoint.before) {
@@ -435,7 +436,7 @@ pub(crate) fn duplicate_correlation() -> Goodbye {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{read, sized};
+    use crate::testing::{read, response_of_size};
     use drachma_protocol::ids::Epoch;
     use drachma_protocol::message::client::{TransactionItem, TransactionsDone};
     use drachma_protocol::message::operator::AccountsCall;
@@ -544,8 +545,8 @@ mod tests {
         assert_eq!(ask(&client, 1, 100, 0), RequestAdmission::Admitted);
         assert_eq!(ask(&client, 2, 30, 0), RequestAdmission::Admitted);
         assert_eq!(shared.requests.used(), 130);
-        assert!(client.answer(1, &sized(500)).is_some());
-        assert!(client.answer(1, &sized(500)).is_none(), "the request is answered only once");
+        assert!(client.answer(1, &response_of_size(500)).is_some());
+        assert!(client.answer(1, &response_of_size(500)).is_none(), "the request is answered only once");
         assert_eq!(shared.requests.used(), 30);
         assert!((500..600).contains(&shared.answers.used()));
         drop(client);
@@ -562,7 +563,7 @@ mod tests {
         drop(client);
         let used = || (shared.requests.used(), shared.usage.request_bytes.get(), shared.answers.used());
         assert_eq!(used(), (200, 200, 0));
-        orphan.answer(1, &sized(500));
+        orphan.answer(1, &response_of_size(500));
         assert_eq!(used(), (100, 100, 0));
         orphan.expire_requests(Time(0) + ABANDON_AFTER);
         assert_eq!((used(), orphan.has_pending()), ((0, 0, 0), false));
@@ -591,7 +592,7 @@ mod tests {
         let mut most = 0;
         for correlation in 0..100 {
             ask(&client, correlation, 1, 0);
-            client.answer(correlation, &sized(3_000));
+            client.answer(correlation, &response_of_size(3_000));
             most = most.max(shared.answers.used());
         }
         assert!((10_000..10_000 + 3_100).contains(&most), "{most}");
@@ -609,7 +610,7 @@ mod tests {
         let late = client(&shared);
         for (client, size) in [(&greedy, 9_500), (&modest, 800), (&late, 1_200)] {
             ask(client, 1, 1, 0);
-            client.answer(1, &sized(size));
+            client.answer(1, &response_of_size(size));
         }
         assert!(!greedy.is_cut_off() && !modest.is_cut_off());
         assert!(late.is_cut_off());
@@ -637,7 +638,7 @@ mod tests {
         assert_eq!(crowd.iter().filter(|client| ask(client, 1, 1_000, 0) == RequestAdmission::Admitted).count(), 5);
         assert_eq!(ask(&other, 1, 1_900, 0), RequestAdmission::Admitted);
         for client in crowd.iter().chain([&other]) {
-            client.answer(1, &sized(2_500));
+            client.answer(1, &response_of_size(2_500));
         }
         assert!(crowd[2].is_cut_off() && !other.is_cut_off());
         drop(crowd);
@@ -655,7 +656,7 @@ mod tests {
         }
         assert!(crowd.iter().all(ConnectedClient::is_full) && !client(&shared).is_full());
         let resumed = shared.usage.has_capacity.notified();
-        crowd[9].answer(1, &sized(1));
+        crowd[9].answer(1, &response_of_size(1));
         assert!(!crowd[0].is_full() && futures_util::FutureExt::now_or_never(resumed).is_some());
     }
 
@@ -668,9 +669,9 @@ mod tests {
         assert!(!client.is_full());
         ask(&client, 2, 1, 0);
         assert!(client.is_full());
-        client.answer(1, &sized(1));
+        client.answer(1, &response_of_size(1));
         assert!(!client.is_full());
-        client.answer(2, &sized(1));
+        client.answer(2, &response_of_size(1));
         ask(&client, 3, 100, 0);
         assert!(client.is_full());
     }

@@ -110,7 +110,7 @@ pub(crate) async fn serve(
     let end = tokio::select! {
         biased;
         end = connection.run_or_tunnel(&mut socket) => end,
-        () = stopping.cancelled() => connection.stopped(),
+        () = stopping.cancelled() => connection.shutdown_reason(),
     };
     tracing::debug!(%node, %from, ?end, "connection closed");
     // Boxed, so that open connections do not pay for its buffer.
@@ -159,7 +159,7 @@ impl Connection {
             return end;
         }
         loop {
-            if let Some(end) = self.ended() {
+            if let Some(end) = self.close_reason() {
                 return end;
             }
             let should_read = self.should_read();
@@ -193,7 +193,7 @@ impl Connection {
         }
     }
 
-    fn ended(&self) -> Option<CloseReason> {
+    fn close_reason(&self) -> Option<CloseReason> {
         if matches!(&self.session.remote, Remote::Client(client) if client.is_cut_off()) {
             return Some(CloseReason::Silent);
         }
@@ -201,7 +201,7 @@ impl Connection {
     }
 
     // Tells clients that the node stops, so that they use another one. Peers only see that the connection ends.
-    fn stopped(&self) -> CloseReason {
+    fn shutdown_reason(&self) -> CloseReason {
         match self.session.remote {
             Remote::Client(_) if self.session.slot.is_tunnel.get() => CloseReason::Silent,
             Remote::Client(_) => {
@@ -480,7 +480,7 @@ impl InboundSession {
 
     fn on_request(&mut self, client: &ConnectedClient, frame: Frame<'_>) -> Result<(), CloseReason> {
         let request: Request = from_slice(frame.body).map_err(FrameError::Body)?;
-        let is_lost = self.server.faults.as_ref().is_some_and(|faults| faults.lose_requests());
+        let is_lost = self.server.faults.as_ref().is_some_and(|faults| faults.drops_requests());
         if is_lost && !matches!(request.call, Call::Operator(_)) {
             return Ok(());
         }

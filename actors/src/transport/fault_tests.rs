@@ -16,7 +16,7 @@ use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::role::Input;
 use drachma_protocol::time::Span;
 
-use crate::testing::{ClosureFactory, RawConnection, TestNode, closure_role, config, roles_with, sized};
+use crate::testing::{ClosureFactory, RawConnection, TestNode, closure_role, config, response_of_size, roles_with};
 
 /// For each request, node 1 sends a message to the replica of node 2 and responds. Node 2 reports what it receives.
 struct Pair {
@@ -47,7 +47,7 @@ fn pair(allowed: bool) -> Pair {
             let Input::Request { origin, .. } = input else { return };
             let fetch = PaxosMessage::FetchChosen(FetchChosen { from: Slot(origin.correlation), mark: None });
             effects.send_paxos(NodeId(2), RoleKind::Replica, fetch);
-            effects.reply(origin, sized(1));
+            effects.reply(origin, response_of_size(1));
         });
         roles_with(RoleKind::Leader, ask)
     });

@@ -29,21 +29,21 @@ impl Faults {
     }
 
     /// Whether to drop clients' requests.
-    pub(crate) fn lose_requests(&self) -> bool {
+    pub(crate) fn drops_requests(&self) -> bool {
         self.0.borrow().requests_lost
     }
 
     /// Whether to drop responses to clients.
-    pub(crate) fn lose_answers(&self) -> bool {
+    pub(crate) fn drops_responses(&self) -> bool {
         self.0.borrow().answers_lost
     }
 
     /// Whether to drop all frames to a node.
     pub(crate) fn is_cut(&self, to: NodeId) -> bool {
-        self.of(to).is_some_and(|link| link.cut)
+        self.link_faults(to).is_some_and(|link| link.cut)
     }
 
-    fn of(&self, to: NodeId) -> Option<LinkFaults> {
+    fn link_faults(&self, to: NodeId) -> Option<LinkFaults> {
         self.0.borrow().links.iter().find(|link| link.to == to).copied()
     }
 
@@ -89,7 +89,7 @@ impl FaultInjector {
 
     /// Handles a frame for a node if there are faults for it; otherwise returns false, and the caller must send it.
     pub(crate) fn intercept(&self, to: NodeId, outbox: &Rc<Outbox>, encode: impl Fn(&mut Vec<u8>)) -> bool {
-        let Some(link) = self.faults.of(to) else { return false };
+        let Some(link) = self.faults.link_faults(to) else { return false };
         let mut frame = Vec::new();
         encode(&mut frame);
         if frame.len() > LIMIT_PEER {
@@ -109,13 +109,13 @@ impl FaultInjector {
         }
         if broken {
             frame.truncate(rng.below(frame.len() as u64) as usize);
-            put(outbox, &frame);
+            send_frame(outbox, &frame);
             outbox.abort();
             return true;
         }
         for _ in 0..copies {
             if !link.held && link.delay.0 == 0 {
-                put(outbox, &frame);
+                send_frame(outbox, &frame);
             } else if self.delayed_bytes.get() + frame.len() <= self.budget {
                 let delay = Duration::from_micros(rng.below(link.delay.0.saturating_mul(2).max(1)));
                 self.send_later(to, delay, outbox, frame.clone());
@@ -135,14 +135,14 @@ impl FaultInjector {
             let is_released = |call: &FaultsCall| !call.links.iter().any(|link| link.to == to && link.held);
             // If the node stops, the frame is dropped.
             if calls.wait_for(is_released).await.is_ok() {
-                put(&outbox, &frame);
+                send_frame(&outbox, &frame);
             }
             delayed_bytes.set(delayed_bytes.get() - frame.len());
         });
     }
 }
 
-fn put(outbox: &Outbox, frame: &[u8]) {
+fn send_frame(outbox: &Outbox, frame: &[u8]) {
     if outbox.is_attached() {
         outbox.append(LIMIT_PEER, |out| out.extend_from_slice(frame));
         outbox.flush();

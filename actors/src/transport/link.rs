@@ -97,11 +97,11 @@ pub(crate) trait LinkObserver {
     /// A link has gone up or down. One that is opened on demand counts as up until it fails.
     fn on_link(&self, node: NodeId, up: bool);
     /// The peers to which the node `own` stays connected.
-    fn permanent_peers(&self, map: &ClusterMap, own: NodeId) -> BTreeSet<NodeId>;
+    fn persistent_peers(&self, map: &ClusterMap, own: NodeId) -> BTreeSet<NodeId>;
     /// A peer has said that this node was removed from the cluster.
     fn on_removed(&self, _peer: NodeId) {}
     /// Whether these links introduce the node to peers that do not know it. Those of one thread are enough.
-    fn introduces(&self) -> bool {
+    fn introduces_node(&self) -> bool {
         false
     }
 }
@@ -239,13 +239,13 @@ impl Links {
     pub(crate) fn send_encoded(&self, nodes: &[NodeId], encode: impl Fn(&mut Vec<u8>, u8)) {
         for node in nodes {
             match self.peers.borrow().get(node).filter(|peer| peer.outbox.is_attached()) {
-                Some(peer) => self.put(*node, peer, |out| encode(out, peer.outbox.version())),
+                Some(peer) => self.send_frame(*node, peer, |out| encode(out, peer.outbox.version())),
                 None => _ = self.queue_pending(*node, &encode),
             }
         }
     }
 
-    fn put(&self, node: NodeId, Peer { outbox, is_used, .. }: &Peer, encode: impl Fn(&mut Vec<u8>)) {
+    fn send_frame(&self, node: NodeId, Peer { outbox, is_used, .. }: &Peer, encode: impl Fn(&mut Vec<u8>)) {
         is_used.set(true);
         if outbox.waiting() >= self.budget() {
             return self.counters.link_full_dropped.increment();
@@ -286,7 +286,7 @@ impl Links {
         match self.peers.borrow().get(&node).filter(|peer| peer.outbox.is_attached()) {
             Some(peer) => {
                 for frame in frames_for(peer.outbox.version()) {
-                    self.put(node, peer, |out| out.extend_from_slice(frame));
+                    self.send_frame(node, peer, |out| out.extend_from_slice(frame));
                 }
             }
             None => self.counters.link_down_dropped.add(frames_for(frame::NEWEST).count() as u64),
@@ -308,7 +308,8 @@ impl Links {
     pub(crate) fn start(
         self: &Rc<Self>,
         identity: &LocalIdentity,
-        (seed, idle): (u64, Duration),
+        seed: u64,
+        idle: Duration,
         observer: Rc<dyn LinkObserver>,
         tasks: &Tasks,
     ) {
@@ -322,7 +323,7 @@ impl Links {
             idle_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 let mut addresses = view.addresses();
-                let persistent = observer.permanent_peers(&view.map(), identity.node);
+                let persistent = observer.persistent_peers(&view.map(), identity.node);
                 addresses.remove(&identity.node);
                 let closed = links.close_outdated(&addresses, &*observer);
 
@@ -505,7 +506,7 @@ impl Link {
         let has_joined = map.node(self.identity.node).is_some_and(|own| own.joined_with.is_some());
         match reason.refusal {
             ConnectionRefusal::Removed => self.observer.on_removed(self.node),
-            ConnectionRefusal::Stranger if has_joined && self.observer.introduces() => {
+            ConnectionRefusal::Stranger if has_joined && self.observer.introduces_node() => {
                 let result = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(self.introduce(&map))).await;
                 tracing::debug!(node = %self.identity.node, peer = %self.node, ?result, "introduction");
             }
@@ -519,7 +520,7 @@ impl Link {
             let credentials = security.credentials();
             match drachma_tls::connect(stream, &credentials, Some(self.node), Purpose::Peer).await {
                 Ok((stream, proof)) => {
-                    self.check(security, &proof)?;
+                    self.check_certificate(security, &proof)?;
                     return self.send_map(stream, map).await;
                 }
                 Err(error) if security.allows_plain && drachma_tls::is_plain(&error) => {}
@@ -577,7 +578,7 @@ impl Link {
         let stream = self.dial().await?;
         let credentials = security.credentials();
         let (mut stream, proof) = drachma_tls::connect(stream, &credentials, Some(self.node), Purpose::Peer).await?;
-        self.check(security, &proof)?;
+        self.check_certificate(security, &proof)?;
         self.greet(&mut stream).await?;
         let (stream, connection) = stream.into_inner();
         Ok((self.attach(stream, Some(Box::new(RecordLayer::new(connection)))), Some(proof)))
@@ -603,7 +604,7 @@ impl Link {
         reader
     }
 
-    fn check(&self, security: &Security, proof: &VerifiedIdentity) -> Result<(), LinkError> {
+    fn check_certificate(&self, security: &Security, proof: &VerifiedIdentity) -> Result<(), LinkError> {
         match security.identify(proof).map_err(LinkError::Certificate)? {
             Principal::Node(node) if node == self.node => Ok(()),
             _ => Err(LinkError::Certificate(format!("the certificate is not that of {}", self.node))),
@@ -616,7 +617,7 @@ impl Link {
         let mut changes = security.changes();
         changes.mark_changed();
         while changes.changed().await.is_ok() {
-            self.check(security, &proof)?;
+            self.check_certificate(security, &proof)?;
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ use drachma_protocol::wire::frame::{self, FrameKind};
 
 use crate::factory::RoleFactory;
 use crate::testing::{
-    CLUSTER, ClosureFactory, ConnectionEvent, TestNode, closure_role, config, count, map, roles_with, sized,
+    CLUSTER, ClosureFactory, ConnectionEvent, TestNode, closure_role, config, count, map, response_of_size, roles_with,
 };
 
 #[derive(Debug, Eq, PartialEq)]
@@ -96,7 +96,7 @@ fn generous() -> Arc<dyn RoleFactory> {
             let entry = Bytes::from(vec![0; 1 << 20]);
             let accept = Accept { ballot: Ballot::default(), slot: Slot(0), chosen: Slot(0), entry };
             effects.send_paxos(NodeId(2), RoleKind::Replica, PaxosMessage::Accept(accept));
-            effects.reply(origin, sized(1));
+            effects.reply(origin, response_of_size(1));
         });
         roles_with(RoleKind::Leader, give)
     }))

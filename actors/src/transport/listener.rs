@@ -118,7 +118,7 @@ fn admit(
     let task = actix_rt::spawn(async move {
         connection::serve(stream, records, from, &guard.slot, guard.server.clone()).await;
     });
-    slot.served_by(task.abort_handle());
+    slot.set_task(task.abort_handle());
 }
 
 /// Frees the slot of a connection when it ends.

@@ -86,7 +86,7 @@ impl ConnectionSlot {
 
     /// The caller for the audit log: its certificate, with the user and id of its token as name and serial number, if
     /// it has one.
-    pub(crate) fn audited(&self) -> Option<VerifiedIdentity> {
+    pub(crate) fn audit_identity(&self) -> Option<VerifiedIdentity> {
         let mut proof = self.proof.clone()?;
         if let Some((token, user)) = self.token.get().zip(self.grant.borrow().user()) {
             proof.names = vec![user.to_string()];
@@ -104,7 +104,7 @@ impl ConnectionSlot {
     }
 
     /// Sets the task that serves the connection, which is aborted when the connection is replaced.
-    pub(crate) fn served_by(&self, task: AbortHandle) {
+    pub(crate) fn set_task(&self, task: AbortHandle) {
         // Called once, when the task is spawned.
         let _ = self.task.set(task);
     }

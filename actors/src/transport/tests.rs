@@ -20,7 +20,7 @@ use drachma_protocol::wire::frame::{self, FrameKind, LIMIT_CLIENT, LIMIT_HELLO, 
 
 use crate::testing::{
     ClosureFactory, ConnectionEvent, RawConnection, TestNode, client_hello, closure_role, config, count, directory,
-    echo_roles, idle, peer_hello, read, roles_with, sized,
+    echo_roles, idle, peer_hello, read, response_of_size, roles_with,
 };
 
 const KIB: usize = 1024;
@@ -478,7 +478,7 @@ fn a_client_with_too_much_unanswered_is_not_read() {
             sender.send(origin.correlation).unwrap();
             if request.call == read(99) {
                 for origin in held.drain(..).chain([origin]) {
-                    effects.reply(origin, sized(1));
+                    effects.reply(origin, response_of_size(1));
                 }
             } else {
                 held.push(origin)
@@ -587,7 +587,7 @@ fn group_0_is_a_group_and_not_the_node() {
     let node = TestNode::start_in(&[0], config, NodeLimits::default(), echo_roles());
     let mut client = node.client();
     client.request(1, 0, read(3));
-    assert_eq!(client.response(), (1, sized(3)));
+    assert_eq!(client.response(), (1, response_of_size(3)));
     let groups: Vec<GroupId> = client.status().actors.iter().map(|actor| actor.group).collect();
     assert_eq!(groups, [GroupId(0), GroupId(0), GroupId(0), GroupId(0), GroupId(0), GroupId::NONE]);
 }
@@ -650,8 +650,8 @@ fn a_reply_to_nobody_is_counted() {
     let factory = ClosureFactory(|_| {
         let twice = closure_role(|_, input, effects, _| {
             if let Input::Request { origin, .. } = input {
-                effects.reply(origin, sized(1));
-                effects.reply(origin, sized(1));
+                effects.reply(origin, response_of_size(1));
+                effects.reply(origin, response_of_size(1));
             }
         });
         roles_with(RoleKind::Leader, twice)

@@ -25,7 +25,7 @@ pub enum OperationKind {
 
 impl OperationKind {
     /// The name of this kind in reports.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             OperationKind::Create => "create",
             OperationKind::Transfer => "transfer",

@@ -42,7 +42,7 @@ impl WorkloadDriver {
                         let client = client.clone();
                         async move {
                             let answers = client.transfers(&batch, None).await;
-                            answers.iter().try_for_each(|answer| committed(answer.status))
+                            answers.iter().try_for_each(|answer| require_committed(answer.status))
                         }
                     };
                     run_concurrently(batches, CONCURRENT_BATCHES, run).await?;
@@ -55,7 +55,7 @@ impl WorkloadDriver {
         }
         let run = |transaction| {
             let client = client.clone();
-            async move { committed(client.transact(&transaction, None).await.status) }
+            async move { require_committed(client.transact(&transaction, None).await.status) }
         };
         run_concurrently(transactions, CONCURRENT_TRANSACTIONS, run).await
     }
@@ -105,21 +105,21 @@ where
     let mut running: JoinSet<Result<(), WorkloadError>> = JoinSet::new();
     for job in jobs {
         if running.len() == at_once {
-            ended(running.join_next().await)?;
+            job_result(running.join_next().await)?;
         }
         running.spawn(run(job));
     }
     while !running.is_empty() {
-        ended(running.join_next().await)?;
+        job_result(running.join_next().await)?;
     }
     Ok(())
 }
 
-fn ended(job: Option<Result<Result<(), WorkloadError>, JoinError>>) -> Result<(), WorkloadError> {
+fn job_result(job: Option<Result<Result<(), WorkloadError>, JoinError>>) -> Result<(), WorkloadError> {
     job.map_or(Ok(()), |result| result.map_err(|error| error.to_string())?)
 }
 
-fn committed(status: Status) -> Result<(), WorkloadError> {
+fn require_committed(status: Status) -> Result<(), WorkloadError> {
     match status {
         Status::Committed => Ok(()),
         other => Err(format!("the workload could not begin: {other:?}")),

@@ -85,7 +85,8 @@ impl Payer {
         kind: PaymentKind,
         draw: &AccountSampler,
         books: &Books,
-        (site, turn): (Option<&HttpEndpoints>, u64),
+        site: Option<&HttpEndpoints>,
+        turn: u64,
     ) -> Result<Payer, Failure> {
         let http = match site.filter(|_| matches!(kind, PaymentKind::Http(_))) {
             Some(site) => Some(site.connect(turn).await?),
@@ -109,19 +110,22 @@ impl Payer {
             PaymentKind::Raw => {
                 let transfer = self.transfer();
                 let answer = self.books.client().transfer(transfer, None).await;
-                self.posted(transfer, answer).map(|()| 1)
+                self.record_posted(transfer, answer).map(|()| 1)
             }
             PaymentKind::RawBatch => {
                 let batch: Vec<Transfer> = (0..RAW_BATCH).map(|_| self.transfer()).collect();
                 let answers = self.books.client().transfers(&batch, None).await;
-                batch.into_iter().zip(answers).try_for_each(|(transfer, answer)| self.posted(transfer, answer))?;
+                batch
+                    .into_iter()
+                    .zip(answers)
+                    .try_for_each(|(transfer, answer)| self.record_posted(transfer, answer))?;
                 Ok(RAW_BATCH)
             }
             // The large futures are boxed, because there may be 100,000 clients of single transfers.
             PaymentKind::RawHold => {
                 let hold = PlaceHold { transfer: self.transfer(), timeout: Some(HOLD_TIMEOUT) };
                 let answer = Box::pin(self.books.client().hold(hold, None)).await;
-                self.committed(answer).map(|()| 1)
+                self.require_committed(answer).map(|()| 1)
             }
             PaymentKind::Named(home) => {
                 let (name, payment) = self.payment(home)?;
@@ -143,7 +147,7 @@ impl Payer {
         Transfer { id, debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
     }
 
-    fn committed(&mut self, answer: Answer) -> Result<(), Failure> {
+    fn require_committed(&mut self, answer: Answer) -> Result<(), Failure> {
         self.retries += u64::from(answer.attempts.saturating_sub(1));
         match answer.status {
             Status::Committed => Ok(()),
@@ -151,8 +155,8 @@ impl Payer {
         }
     }
 
-    fn posted(&mut self, transfer: Transfer, answer: Answer) -> Result<(), Failure> {
-        self.committed(answer)?;
+    fn record_posted(&mut self, transfer: Transfer, answer: Answer) -> Result<(), Failure> {
+        self.require_committed(answer)?;
         if transfer.id.0.is_multiple_of(AUDIT_ONE_IN) {
             self.acknowledged.push(transfer);
         }

@@ -63,7 +63,7 @@ pub(crate) struct Load {
     /// A sample of the acknowledged transfers, for the audit.
     acknowledged: Vec<Transfer>,
     /// Whether the clients shall stop.
-    is_over: bool,
+    should_stop: bool,
 }
 
 pub(crate) type SharedLoad = Rc<RefCell<Load>>;
@@ -82,7 +82,7 @@ impl Load {
             latencies: Vec::new(),
             failed: 0,
             acknowledged: Vec::new(),
-            is_over: false,
+            should_stop: false,
         }
     }
 
@@ -101,7 +101,7 @@ impl Load {
 
     /// Makes the clients stop after their current requests.
     pub(crate) fn end(&mut self) {
-        self.is_over = true;
+        self.should_stop = true;
     }
 
     /// The longest latency of all periods and sets.
@@ -138,7 +138,7 @@ pub(crate) fn row(micros: &Histogram<u64>, length: Duration) -> String {
 
 /// Sends single transfers of a set until the load is over.
 pub(crate) async fn singles(client: Client, set: usize, load: SharedLoad) {
-    while !load.borrow().is_over {
+    while !load.borrow().should_stop {
         single(&client, set, &load).await;
     }
 }
@@ -158,7 +158,7 @@ async fn single(client: &Client, set: usize, load: &SharedLoad) {
 
 /// Sends the requests of a payer, which count for a set, until the load is over or one has failed.
 pub(crate) async fn payments(mut payer: Payer, set: usize, load: SharedLoad) {
-    while !load.borrow().is_over {
+    while !load.borrow().should_stop {
         let period = load.borrow().latencies.len().checked_sub(1);
         let started_at = Instant::now();
         let sent = payer.send().await;
@@ -177,7 +177,7 @@ pub(crate) async fn payments(mut payer: Payer, set: usize, load: SharedLoad) {
 
 /// Sends batches of a set until it has sent `until` transfers, or the load is over.
 async fn batches(client: Client, set: usize, until: u128, load: SharedLoad) {
-    while !load.borrow().is_over && load.borrow().transfers[set].last < until {
+    while !load.borrow().should_stop && load.borrow().transfers[set].last < until {
         let batch: Vec<Transfer> = {
             let transfers = &mut load.borrow_mut().transfers[set];
             (0..(until - transfers.last).min(BATCH_LIMIT as u128)).map(|_| transfers.next()).collect()

@@ -99,7 +99,7 @@ async fn run(options: &UpgradeOptions) -> Outcome {
     let old = std::path::absolute(&options.old)?;
     let new = std::path::absolute(&options.new)?;
     let processes = LocalOptions { executable: Some(old.clone()), free_ports: true, owned: false };
-    let (mut cluster, _) = Cluster::with_http_as(processes, (3, 3, ACCOUNTS), options.data.clone()).await?;
+    let (mut cluster, _) = Cluster::with_http_as(processes, 3, 3, ACCOUNTS, options.data.clone()).await?;
     let client = cluster.connect().await?;
     let load = Rc::new(RefCell::new(Load::new(KINDS.map(|_| 1..=ACCOUNTS))));
     let books = Books::new(client.clone());
@@ -107,7 +107,7 @@ async fn run(options: &UpgradeOptions) -> Outcome {
     for (set, (_, work, is_local)) in KINDS.into_iter().enumerate() {
         let draw = draw(client.map().map, work, is_local);
         for _ in 0..options.clients {
-            let payer = Payer::new(work, &draw, &books, (None, 0)).await?;
+            let payer = Payer::new(work, &draw, &books, None, 0).await?;
             clients.spawn_local(transfers::payments(payer, set, load.clone()));
         }
     }

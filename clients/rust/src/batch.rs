@@ -61,7 +61,7 @@ impl Item {
 struct Chunk {
     group: GroupId,
     kind: CommandKind,
-    seen: RoutingVersion,
+    routed_at: RoutingVersion,
     items: Vec<Item>,
 }
 
@@ -190,7 +190,7 @@ fn split(route: &Route, transfers: &[Transfer], items: Vec<Item>, answers: &mut 
         if chunks.get(*chunk_index).is_none_or(|chunk| chunk.items.len() == MAX_CHUNK_TRANSFERS) {
             let kind = if across { CommandKind::TransfersAcross } else { CommandKind::Transfers };
             *chunk_index = chunks.len();
-            chunks.push(Chunk { group, kind, seen: route.routed.routed_at, items: Vec::new() });
+            chunks.push(Chunk { group, kind, routed_at: route.routed.routed_at, items: Vec::new() });
         }
         chunks[*chunk_index].items.push(item);
     }
@@ -225,7 +225,7 @@ async fn retry(
     deadline: Option<Instant>,
     is_large: bool,
 ) -> ChunkResult {
-    let Chunk { group, kind, seen: routed_at, mut items } = chunk;
+    let Chunk { group, kind, routed_at, mut items } = chunk;
     let routed = RoutingContext { routed_at, accounts: accounts(transfers, &items) };
     let epoch = routed_at.epoch;
     let needed: BTreeSet<GroupId> = items.iter().filter_map(|item| item.credit).chain([group]).collect();

@@ -124,7 +124,7 @@ struct Queue<T: Batchable> {
 struct QueuedRequest<T: Batchable> {
     item: T,
     // The version of the map by which it was routed.
-    seen: RoutingVersion,
+    routed_at: RoutingVersion,
     deadline: Option<Instant>,
     caller: oneshot::Sender<BatchedAnswer<T::Answer>>,
 }
@@ -151,7 +151,7 @@ pub(crate) struct PriorAttempts {
 struct Attempts {
     count: u32,
     /// Only the callers that are denied wait for these.
-    copies: Arc<OtherAttempts>,
+    other_attempts: Arc<OtherAttempts>,
     /// Whether all attempts were refused, except for the one that got results.
     are_others_refused: bool,
 }
@@ -162,7 +162,7 @@ impl Attempts {
         let is_in_doubt = done.result != TransferResult::Moved || !self.are_others_refused;
         let answer = match done.result {
             TransferResult::Denied => {
-                Some((T::without_outcome(Status::Denied, self.count), Some(Arc::clone(&self.copies))))
+                Some((T::without_outcome(Status::Denied, self.count), Some(Arc::clone(&self.other_attempts))))
             }
             _ => T::answer(done, self.count).map(|answer| (answer, None)),
         };
@@ -262,7 +262,7 @@ impl<T: Batchable> SendPermit<T> {
         let mut waiting = std::mem::take(&mut self.requests);
         let group = self.lane.home;
         let kind = T::kind(self.lane);
-        let Some(routed_at) = waiting.iter().map(|waiting| waiting.seen).min_by_key(|routed_at| routed_at.version)
+        let Some(routed_at) = waiting.iter().map(|waiting| waiting.routed_at).min_by_key(|routed_at| routed_at.version)
         else {
             return;
         };
@@ -289,7 +289,7 @@ impl<T: Batchable> SendPermit<T> {
             retries.count_refusal();
         }
         let attempts =
-            Attempts { count: retries.attempts(), copies: other_attempts, are_others_refused: retries.all_refused() };
+            Attempts { count: retries.attempts(), other_attempts, are_others_refused: retries.all_refused() };
         let for_all = |result: TransferResult| vec![result.into(); waiting.len()];
         let results = match attempt {
             AttemptResult::Answer(response) => T::results(response, waiting.len()).unwrap_or_default(),
@@ -372,7 +372,7 @@ pub(crate) async fn execute_batched<T: Batchable>(
     deadline: Option<Instant>,
 ) -> (Option<T::Answer>, PriorAttempts) {
     let (caller, reply) = oneshot::channel();
-    let waiting = QueuedRequest { item: item.clone(), seen: routed_at, deadline, caller };
+    let waiting = QueuedRequest { item: item.clone(), routed_at, deadline, caller };
     T::batcher(inner).lanes().entry(lane).or_default().push(waiting);
     match SendPermit::<T>::take(inner, lane) {
         // A single request needs no task.

@@ -91,7 +91,7 @@ fn refusal(members: &[Linked], transaction: &Transaction) -> Option<Reason> {
 }
 
 /// Executes a whole batch. Returns one answer for each member, in order.
-pub(crate) async fn linked(client: &Client, batch: &[Linked], deadline: Option<Instant>) -> Vec<Answer> {
+pub(crate) async fn execute_linked(client: &Client, batch: &[Linked], deadline: Option<Instant>) -> Vec<Answer> {
     let unknown = Answer { status: Status::Unknown, replayed: false, attempts: 0 };
     let mut answers = vec![unknown; batch.len()];
     let mut plain: Vec<(usize, Transfer)> = Vec::new();

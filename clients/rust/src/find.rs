@@ -60,7 +60,7 @@ impl Client {
     /// [`LookupError::OtherAccount`] if the id has no outcome here, but has committed under another account.
     pub async fn lookup(&self, txn: TxnId, deadline: Option<Duration>) -> Result<Option<Outcome>, LookupError> {
         let until = self.until(deadline);
-        let known = single::lookup(&self.inner, txn, left(until)).await?;
+        let known = single::lookup(&self.inner, txn, time_left(until)).await?;
         if known.is_none() {
             check_other_accounts(&self.inner, txn, until).await?;
         }
@@ -76,11 +76,11 @@ impl Client {
     /// As [`Client::lookup`]; then nothing was cancelled.
     pub async fn cancel(&self, txn: TxnId, deadline: Option<Duration>) -> Result<Outcome, LookupError> {
         let until = self.until(deadline);
-        if let Some(outcome) = single::lookup(&self.inner, txn, left(until)).await? {
+        if let Some(outcome) = single::lookup(&self.inner, txn, time_left(until)).await? {
             return Ok(outcome);
         }
         check_other_accounts(&self.inner, txn, until).await?;
-        match self.settle(txn, left(until)).await.status {
+        match self.settle(txn, time_left(until)).await.status {
             Status::Committed => Ok(Outcome::Committed),
             Status::Rejected(reason) => Ok(Outcome::Rejected(reason)),
             status => Err(status.into()),
@@ -89,7 +89,7 @@ impl Client {
 }
 
 /// The remaining time.
-fn left(until: Option<Instant>) -> Option<Duration> {
+fn time_left(until: Option<Instant>) -> Option<Duration> {
     until.map(|until| until.saturating_duration_since(Instant::now()))
 }
 
@@ -142,7 +142,7 @@ async fn find_once(inner: &Inner, id: TransferId, until: Option<Instant>) -> Res
     }
     match failure {
         Some(status) if found.iter().all(|row| row.outcome != Outcome::Committed) => Err(status),
-        _ => Ok((merged(found), failure.is_none())),
+        _ => Ok((merge_records(found), failure.is_none())),
     }
 }
 
@@ -174,7 +174,7 @@ async fn find_in(
 
 /// Merges the records of several groups, because a transfer between two groups has a record in both, and a move
 /// copies records.
-fn merged(found: Vec<IdRecord>) -> Vec<IdRecord> {
+fn merge_records(found: Vec<IdRecord>) -> Vec<IdRecord> {
     let mut rows: BTreeMap<(TxnId, Option<TxnId>), IdRecord> = BTreeMap::new();
     for row in found {
         let known = rows.entry((row.txn, row.transfer.as_ref().map(TxnId::from))).or_insert(row);
@@ -225,6 +225,6 @@ mod tests {
         ];
         let expected =
             [row(3, 1, None, None), row(2, 4, Some(8), None), row(2, 4, Some(9), None), row(1, 5, Some(1), voided)];
-        assert_eq!(merged(found), expected);
+        assert_eq!(merge_records(found), expected);
     }
 }

@@ -60,7 +60,8 @@ impl Sessions {
     async fn in_group(
         &self,
         inner: &Inner,
-        (group, routed): (GroupId, &RoutingContext),
+        group: GroupId,
+        routed: &RoutingContext,
         lost: Option<Session>,
         deadline: Option<Instant>,
     ) -> Result<Session, GroupError> {
@@ -72,14 +73,15 @@ impl Sessions {
         {
             return Ok(session);
         }
-        let registered = self.register(inner, (group, routed), deadline).await?;
+        let registered = self.register(inner, group, routed, deadline).await?;
         Ok(*session.insert(registered))
     }
 
     async fn register(
         &self,
         inner: &Inner,
-        (group, routed): (GroupId, &RoutingContext),
+        group: GroupId,
+        routed: &RoutingContext,
         deadline: Option<Instant>,
     ) -> Result<Session, GroupError> {
         let body = Bytes::from(to_vec(&self.id));
@@ -109,7 +111,7 @@ pub(crate) type CreationResult = Result<CreateResult, Status>;
 /// New accounts in one command.
 struct Chunk {
     group: GroupId,
-    seen: RoutingVersion,
+    routed_at: RoutingVersion,
     items: Vec<(usize, NewAccount)>,
 }
 
@@ -176,7 +178,7 @@ fn split(route: &Route, items: Vec<(usize, NewAccount)>) -> Vec<Chunk> {
         let chunk_index = filling.entry(group).or_insert(usize::MAX);
         if chunks.get(*chunk_index).is_none_or(|chunk| chunk.items.len() == BATCH_LIMIT) {
             *chunk_index = chunks.len();
-            chunks.push(Chunk { group, seen: route.routed.routed_at, items: Vec::new() });
+            chunks.push(Chunk { group, routed_at: route.routed.routed_at, items: Vec::new() });
         }
         chunks[*chunk_index].items.push(item);
     }
@@ -185,7 +187,7 @@ fn split(route: &Route, items: Vec<(usize, NewAccount)>) -> Vec<Chunk> {
 
 /// Resends a chunk until there is a response, or the deadline passes.
 async fn execute_chunk(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> ChunkResult {
-    let Chunk { group, seen: routed_at, items } = chunk;
+    let Chunk { group, routed_at, items } = chunk;
     let routed = RoutingContext { routed_at, accounts: ids(&items) };
     let epoch = routed_at.epoch;
     let mut body = Vec::with_capacity(8 + items.len() * 16);
@@ -207,7 +209,7 @@ async fn execute_chunk(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -
     let mut sequence = inner.sessions.sequence();
     let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(&routed);
     loop {
-        let session = match inner.sessions.in_group(inner, (group, &routed), lost, deadline).await {
+        let session = match inner.sessions.in_group(inner, group, &routed, lost, deadline).await {
             Ok(session) => session,
             Err(GroupError::Moved(node)) => return ChunkResult { results: Vec::new(), moved: items, node },
             Err(GroupError::Failed(status)) => return all(Err(status), None),

@@ -491,7 +491,7 @@ impl Client {
     /// `TooLarge` if the chain has more members than a transaction may have operations, and with [`Status::IdConflict`]
     /// if an id occurs twice.
     pub async fn linked(&self, batch: &[Linked], deadline: Option<Duration>) -> Vec<Answer> {
-        chain::linked(self, batch, self.until(deadline)).await
+        chain::execute_linked(self, batch, self.until(deadline)).await
     }
 
     /// Places a hold, exactly once under the transfer's id. The money stays reserved until [`Client::capture`] captures

@@ -43,15 +43,17 @@ pub(crate) fn read_order(inner: &Inner, group: GroupId) -> Vec<NodeId> {
 /// Returns `None` if no replica has applied enough.
 pub(crate) async fn read_from_any(
     inner: &Inner,
-    (group, routed): (GroupId, &RoutingContext),
+    group: GroupId,
+    routed: &RoutingContext,
     operations: &[Operation],
-    (after, settled): (Slot, bool),
+    after: Slot,
+    settled: bool,
     until: Option<Instant>,
 ) -> Result<Option<ReplicaAnswer>, GroupError> {
     let mut backoff = Backoff::for_requests();
     loop {
         let reads = read_order(inner, group).into_iter().map(|node| async move {
-            match ask(inner, (group, node), operations, (after, settled), until).await? {
+            match ask(inner, (group, node), operations, after, settled, until).await? {
                 Response::ReplicaRead(done) if done.slot >= after => {
                     return Some(to_answer(done, operations.len()).map(Some).map_err(GroupError::Failed));
                 }
@@ -128,7 +130,7 @@ async fn read_from_one(
 ) -> Result<Option<ReplicaReadDone>, GroupError> {
     let mut backoff = Backoff::for_requests();
     loop {
-        match ask(inner, at, operations, (after, true), until).await {
+        match ask(inner, at, operations, after, true, until).await {
             Some(Response::ReplicaRead(done)) if done.slot >= after => return Ok(Some(done)),
             Some(Response::Refused(refused)) if refused.why == RefusalReason::Moved => {
                 return Err(GroupError::Moved(Some(at.1)));
@@ -163,7 +165,8 @@ async fn ask(
     inner: &Inner,
     at: (GroupId, NodeId),
     operations: &[Operation],
-    (after, settled): (Slot, bool),
+    after: Slot,
+    settled: bool,
     until: Option<Instant>,
 ) -> Option<Response> {
     let operations = operations.to_vec();

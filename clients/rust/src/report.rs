@@ -93,7 +93,7 @@ async fn drive(inner: &Inner, mut reporter: Reporter, until: Option<Instant>) ->
             }
             let requests = questions
                 .iter()
-                .map(|(group, question)| ask(inner, &route, (*group, replicas.get(group).copied()), question, until));
+                .map(|(group, question)| ask(inner, &route, *group, replicas.get(group).copied(), question, until));
             let mut answers = Vec::new();
             let found = join_all(requests.collect::<Vec<_>>()).await;
             for ((group, _), found) in questions.iter().zip(found) {
@@ -118,12 +118,13 @@ type GroupResponse = Result<Option<(Response, Option<NodeId>)>, ReportFailure>;
 async fn ask(
     inner: &Inner,
     route: &Route,
-    (group, last): (GroupId, Option<NodeId>),
+    group: GroupId,
+    last: Option<NodeId>,
     question: &ReporterRequest,
     until: Option<Instant>,
 ) -> GroupResponse {
     match question {
-        ReporterRequest::Replica(call) => ask_any_replica(inner, route, (group, last), call, until).await,
+        ReporterRequest::Replica(call) => ask_any_replica(inner, route, group, last, call, until).await,
         ReporterRequest::Leader(question) => match cut::ask(inner, route, group, question.clone(), Some, until).await {
             Ok(answer) => Ok(Some((Response::Cut(answer), None))),
             Err(GroupError::Moved(_)) => Ok(None),
@@ -148,7 +149,8 @@ fn replica_order(inner: &Inner, group: GroupId, last: Option<NodeId>) -> Vec<Nod
 async fn ask_any_replica(
     inner: &Inner,
     route: &Route,
-    (group, last): (GroupId, Option<NodeId>),
+    group: GroupId,
+    last: Option<NodeId>,
     call: &ReportCall,
     until: Option<Instant>,
 ) -> GroupResponse {

@@ -119,7 +119,7 @@ pub(crate) struct RetryLoop<'a> {
     // The number of attempts that were put on a connection.
     attempts: u32,
     // The number of attempts, including those that were not sent.
-    tries: u32,
+    attempts_started: u32,
     // The number of attempts that a node has refused without effect.
     refusals: u32,
     outstanding: Vec<NodeAttempt>,
@@ -255,7 +255,7 @@ impl<'a> RetryLoop<'a> {
             needed,
             deadline,
             attempts: 0,
-            tries: 0,
+            attempts_started: 0,
             refusals: 0,
             outstanding: Vec::new(),
             due: Instant::now(),
@@ -407,7 +407,7 @@ impl<'a> RetryLoop<'a> {
 
     /// Makes the next round depend on the budget of all requests that wait for the same groups.
     fn wait_with_others(&mut self) {
-        self.waiter.get_or_insert_with(|| self.router.outages.join(&self.needed)).failed();
+        self.waiter.get_or_insert_with(|| self.router.outages.join(&self.needed)).record_failed_round();
     }
 
     /// Retries after the result `Unavailable`.
@@ -552,12 +552,12 @@ impl<'a> RetryLoop<'a> {
 
     fn send_to(&mut self, node: NodeId, call: &(impl Fn(Span) -> Call + Sync)) {
         self.tried.push(node);
-        let Some(link) = self.router.link(node) else { return self.on_failure(self.tries, None) };
+        let Some(link) = self.router.link(node) else { return self.on_failure(self.attempts_started, None) };
         let request = Request { group: self.group, call: call(self.remaining()) };
         self.bytes = cost(&request);
         let for_leader = !matches!(request.call, Call::Lookup(_));
         let started_at = Instant::now();
-        self.tries = self.tries.saturating_add(1);
+        self.attempts_started = self.attempts_started.saturating_add(1);
         let stage = match link.connection().and_then(|connection| connection.send_now(&request)) {
             Some(Ok(answer)) => {
                 self.attempts = self.attempts.saturating_add(1);
@@ -566,11 +566,18 @@ impl<'a> RetryLoop<'a> {
             Some(Err(error)) => {
                 log_send_error(self.group, error);
                 self.router.redirect(self.group, node, None, false);
-                return self.on_failure(self.tries, None);
+                return self.on_failure(self.attempts_started, None);
             }
             None => Stage::Sending(Box::pin(connect_and_send(self.group, link, request))),
         };
-        self.outstanding.push(NodeAttempt { number: self.tries, node, started_at, pinged: false, for_leader, stage });
+        self.outstanding.push(NodeAttempt {
+            number: self.attempts_started,
+            node,
+            started_at,
+            pinged: false,
+            for_leader,
+            stage,
+        });
         self.due = started_at + self.silence_limit() / 2;
     }
 
@@ -615,7 +622,7 @@ impl<'a> RetryLoop<'a> {
     /// Handles a failed attempt. Only the latest attempt determines when the next one is due. `retry_after` is the
     /// minimum pause that the node has requested.
     fn on_failure(&mut self, number: u32, retry_after: Option<Duration>) {
-        if number != self.tries {
+        if number != self.attempts_started {
             return;
         }
         self.router.connect_groups(&self.needed);

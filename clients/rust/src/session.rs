@@ -269,7 +269,7 @@ impl Session {
             }
             is_first = false;
             let mut retries = RetryLoop::new(router, *group, BTreeSet::from([*group]), until).routed_by(&route.routed);
-            let ended = self.write_in(&mut retries, (*group, shards), write, level).await;
+            let ended = self.write_in(&mut retries, *group, shards, write, level).await;
             attempts += retries.attempts();
             if let Some((done, level_met)) = ended {
                 return Ok(Some((TransactionAnswer { attempts, ..done }, level_met)));
@@ -282,7 +282,8 @@ impl Session {
     async fn write_in(
         &self,
         retries: &mut RetryLoop<'_>,
-        (group, shards): (GroupId, &BTreeSet<ShardId>),
+        group: GroupId,
+        shards: &BTreeSet<ShardId>,
         write: &SingleGroupWrite,
         level: Level,
     ) -> Option<(TransactionAnswer, bool)> {
@@ -562,8 +563,7 @@ impl Session {
         if before.is_some() {
             after = after.max(leader_position(inner, group, false, Some(routed), until).await?.0.slot);
         }
-        let Some(answer) = replicas::read_from_any(inner, (group, routed), share, (after, settled), until).await?
-        else {
+        let Some(answer) = replicas::read_from_any(inner, group, routed, share, after, settled, until).await? else {
             let replies = crate::transaction::query(inner, share, until).await?;
             let slot = leader_position(inner, group, false, Some(routed), until).await?.0.slot;
             self.record_position(group, slot, shards);

@@ -122,7 +122,7 @@ pub(crate) async fn transact(
         }
     }
     // Boxed, because futures are moved, and the one for a separate transaction is large and rarely needed.
-    Box::pin(execute_unbatched(inner, transaction, (body, sent), deadline)).await
+    Box::pin(execute_unbatched(inner, transaction, body, sent, deadline)).await
 }
 
 /// Routes a request with these accounts, keys and names.
@@ -147,7 +147,8 @@ fn lane_of(inner: &Inner, transaction: &Transaction) -> Option<(Lane, RoutingCon
 async fn execute_unbatched(
     inner: &Inner,
     transaction: &Transaction,
-    (body, sent): (Bytes, PriorAttempts),
+    body: Bytes,
+    sent: PriorAttempts,
     deadline: Option<Instant>,
 ) -> TransactionAnswer {
     if body.len() > LIMIT_CLIENT - ENVELOPE_BYTES {

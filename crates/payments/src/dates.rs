@@ -13,7 +13,8 @@ const AHEAD_LIMIT: Span = Span::from_millis(366 * 86_400_000);
 pub(crate) fn refusal(payment: &Payment, original: Option<&VerifiedRecord>, now: Date) -> Option<Error> {
     let effective_at = payment.effective_at?;
     let reversed = original.filter(|_| matches!(payment.action, Action::Reverse { .. }));
-    let paid_at = reversed.and_then(|paid| Some(paid.committed()?.effective_at.unwrap_or(paid.record.decision.at)));
+    let paid_at =
+        reversed.and_then(|paid| Some(paid.committed_note()?.effective_at.unwrap_or(paid.record.decision.at)));
     // Nodes refuse dates beyond the calendar, however wrong the caller's clock is.
     let detail = if effective_at > (now + AHEAD_LIMIT).min(Date::LAST) {
         "an effective date is at most a year ahead; check its year"

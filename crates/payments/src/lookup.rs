@@ -104,7 +104,8 @@ impl Lookup {
         let stored = required_record(&self.name, reply)?;
         let subjects = stored.record.operations.iter().flat_map(|(_, operation)| operation.subjects());
         self.accounts = subjects.filter_map(|subject| subject?.account()).collect();
-        let slots: Vec<_> = stored.reversible().map(|(leg, step)| ReversalSlots::new(&self.name, leg, step)).collect();
+        let slots: Vec<_> =
+            stored.reversible_steps().map(|(leg, step)| ReversalSlots::new(&self.name, leg, step)).collect();
         let phase = SlotScan::new(&slots).map_or(Phase::Holds, Phase::Slots);
         let found = LookupState {
             stored,
@@ -122,7 +123,7 @@ impl Lookup {
 impl LookupState {
     /// The held steps that have a pending transfer.
     fn reserved(&self) -> impl Iterator<Item = &NoteStep> {
-        self.stored.held().unwrap_or_default().iter().filter(|step| step.amount > 0)
+        self.stored.held_steps().unwrap_or_default().iter().filter(|step| step.amount > 0)
     }
 
     /// The transactions of the reversals, oldest first.
@@ -151,7 +152,7 @@ impl LookupState {
         let posted =
             |leg| self.reserved().zip(&self.holds).find(|(step, _)| step.leg == leg).map_or(0, |(_, hold)| hold.posted);
         let captured: Vec<_> =
-            self.stored.held().unwrap_or_default().iter().map(|step| (step.leg, posted(step.leg))).collect();
+            self.stored.held_steps().unwrap_or_default().iter().map(|step| (step.leg, posted(step.leg))).collect();
         let reversed: Vec<_> = self.slots.iter().map(|slots| (slots.leg, slots.reversed)).collect();
 
         let receipt = self.stored.receipt(&self.ledgers, false);

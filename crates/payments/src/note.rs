@@ -197,7 +197,7 @@ pub(crate) fn kind_parts(kind: &ReceiptKind) -> (u8, Option<&TxnName>, Option<Ef
 }
 
 /// A hold as it is encoded: its seconds, or 0 for no limit.
-pub(crate) fn seconds(hold: Option<Hold>) -> Option<u32> {
+pub(crate) fn hold_seconds(hold: Option<Hold>) -> Option<u32> {
     hold.map(|hold| hold.seconds().unwrap_or(0))
 }
 
@@ -274,7 +274,7 @@ impl Encode for Note {
         let (tag, of, _) = kind_parts(kind);
         let metadata: Vec<_> = metadata.into_iter().collect();
         let digest = Bin(digest);
-        let hold = seconds(*hold);
+        let hold = hold_seconds(*hold);
         Fields(&[&VERSION, &digest, &tag, &of, steps, &hold, reference, &metadata, effective_at, is_doomed, culprit])
             .encode(out);
     }

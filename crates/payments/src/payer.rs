@@ -52,7 +52,7 @@ enum Stage {
 /// A plan with the state that it has read.
 struct Attempt {
     plan: PaymentPlan,
-    facts: PlanInputs,
+    inputs: PlanInputs,
 }
 
 /// What an attempt waits for.
@@ -80,7 +80,7 @@ enum Next<T> {
 }
 
 /// The result of a payment with this record.
-fn ended<T>(receipt: Receipt) -> Result<Next<T>, Error> {
+fn finish<T>(receipt: Receipt) -> Result<Next<T>, Error> {
     match receipt.outcome {
         Outcome::Committed => Ok(Next::Paid(receipt)),
         Outcome::Rejected(_) => Err(Error::Rejected(Box::new(receipt))),
@@ -111,7 +111,7 @@ impl<'a> Payer<'a> {
             }
             Stage::Original(of) => DriverRequest::Record(of),
             Stage::Planned(_, Phase::Bound(_, account)) => DriverRequest::Accounts(vec![*account]),
-            Stage::Planned(attempt, Phase::Slots(scan)) => DriverRequest::Outcomes(scan.ids(&attempt.facts.slots)),
+            Stage::Planned(attempt, Phase::Slots(scan)) => DriverRequest::Outcomes(scan.ids(&attempt.inputs.slots)),
             Stage::Planned(attempt, Phase::Swept) => DriverRequest::Accounts(attempt.plan.sweeps().collect()),
             Stage::Planned(_, Phase::Sent(sent)) => DriverRequest::Transact(&sent.0),
             Stage::Planned(_, Phase::ExistingRecord(_)) => DriverRequest::ExistingRecord(&self.call.name),
@@ -181,7 +181,7 @@ impl Call<'_> {
     fn plan(&self, original: Option<&VerifiedRecord>) -> Result<Stage, Error> {
         let plan = PaymentPlan::new(&self.name, &self.payment, &self.ledgers, original)?;
         let attempt = Box::new(Attempt {
-            facts: PlanInputs { bounds_pending_debits: true, guards_sweeps: true, ..plan.facts() },
+            inputs: PlanInputs { bounds_pending_debits: true, guards_sweeps: true, ..plan.initial_inputs() },
             plan,
         });
         let phase = match dates::refusal(&self.payment, original, self.now) {
@@ -225,22 +225,22 @@ impl Attempt {
                 self.check_bounds(call, index + 1)?
             }
             (Phase::Slots(scan), Ok(DriverResponse::Outcomes(found))) => {
-                match scan.take(&mut self.facts.slots, &found)? {
+                match scan.take(&mut self.inputs.slots, &found)? {
                     Some(scan) => Phase::Slots(scan),
                     None => self.read_swept()?,
                 }
             }
             (Phase::Swept, Ok(DriverResponse::Accounts(found))) if found.len() == self.plan.sweeps().count() => {
-                self.facts.swept = found;
+                self.inputs.swept = found;
                 // An earlier attempt may have seen other balances, and committed. So only refuse if the name has no
                 // record.
                 self.send().unwrap_or_else(|refusal| Phase::ExistingRecord(Some(refusal)))
             }
             (Phase::Sent(sent), Ok(DriverResponse::Transacted { status, replayed, decision })) => {
                 let (transaction, note) = *sent;
-                return match decision.and_then(|decision| decided(&transaction, note, decision)) {
-                    Some(stored) => ended(stored.receipt(&call.ledgers, replayed)),
-                    None => undecided(status, &call.payment).map(Next::Wait),
+                return match decision.and_then(|decision| record_of_decision(&transaction, note, decision)) {
+                    Some(stored) => finish(stored.receipt(&call.ledgers, replayed)),
+                    None => phase_without_decision(status, &call.payment).map(Next::Wait),
                 };
             }
             (Phase::ExistingRecord(refusal), Ok(DriverResponse::Record(reply))) => match reply {
@@ -260,7 +260,7 @@ impl Attempt {
                 return Err(if self.is_own_record(&stored) { in_doubt(error) } else { Error::Conflict(None) });
             }
             (Phase::Pause, Ok(DriverResponse::Paused(random))) => {
-                self.facts.slot = random % NOT_HELD;
+                self.inputs.slot = random % NOT_HELD;
                 self.read_slots()?
             }
             (_, answer) => return Err(answer.err().unwrap_or(UNKNOWN)),
@@ -275,7 +275,7 @@ impl Attempt {
     }
 
     fn read_slots(&self) -> Result<Phase, Error> {
-        SlotScan::new(&self.facts.slots).map_or_else(|| self.read_swept(), |scan| Ok(Phase::Slots(scan)))
+        SlotScan::new(&self.inputs.slots).map_or_else(|| self.read_swept(), |scan| Ok(Phase::Slots(scan)))
     }
 
     fn read_swept(&self) -> Result<Phase, Error> {
@@ -283,13 +283,13 @@ impl Attempt {
     }
 
     fn send(&self) -> Result<Phase, Error> {
-        self.plan.transaction(&self.facts).map(|sent| Phase::Sent(Box::new(sent)))
+        self.plan.transaction(&self.inputs).map(|sent| Phase::Sent(Box::new(sent)))
     }
 
     /// The name is free after a conflict, so another transaction has taken a slot.
     fn retry_after_race(&mut self) -> Result<Phase, Error> {
-        self.facts.round += 1;
-        let next = if self.facts.round > REVERSALS_LIMIT { Err(UNKNOWN) } else { Ok(Phase::Pause) };
+        self.inputs.round += 1;
+        let next = if self.inputs.round > REVERSALS_LIMIT { Err(UNKNOWN) } else { Ok(Phase::Pause) };
         planted!(Bug::TakenSlotConflicts => Err(Error::Conflict(None)), else next)
     }
 
@@ -306,19 +306,19 @@ impl Attempt {
         }
         let is_own = self.is_own_record(&stored);
         let receipt = stored.receipt(&call.ledgers, true);
-        if is_own { ended(receipt) } else { Err(Error::Conflict(Some(Box::new(receipt)))) }
+        if is_own { finish(receipt) } else { Err(Error::Conflict(Some(Box::new(receipt)))) }
     }
 }
 
 /// The record that a transaction has left.
-fn decided(transaction: &Transaction, note: Note, decision: Decision) -> Option<VerifiedRecord> {
+fn record_of_decision(transaction: &Transaction, note: Note, decision: Decision) -> Option<VerifiedRecord> {
     let record = Record::of(transaction, decision)?;
     // The engine has compared the content, so the record has this note, unless it is that of a cancel.
     Some(VerifiedRecord { note: Some(note).filter(|_| !record.note.is_empty()), record })
 }
 
 /// A group does not say which right is missing, so this begins with the special roles that the payment needs.
-fn denied(payment: &Payment) -> Error {
+fn denial_error(payment: &Payment) -> Error {
     let roles = [
         (!payment.update.is_empty(), "an update needs the role manager; or "),
         (payment.transfers.iter().any(|leg| leg.force), "a forced transfer needs the role forcer; or "),
@@ -332,10 +332,10 @@ fn denied(payment: &Payment) -> Error {
 }
 
 /// What follows a transaction that has got no decision.
-fn undecided(status: Status, payment: &Payment) -> Result<Phase, Error> {
+fn phase_without_decision(status: Status, payment: &Payment) -> Result<Phase, Error> {
     match status {
         Status::IdConflict(_) => Ok(Phase::ExistingRecord(None)),
-        Status::Denied => Err(denied(payment)),
+        Status::Denied => Err(denial_error(payment)),
         Status::Rejected(Reason::TooLarge) => {
             Err(Error::refused(Code::Invalid, "the conditions and writes exceed the size of a request"))
         }

@@ -18,7 +18,7 @@ use drachma_types::wire::codec::{Encode, encode_array_len, to_vec};
 
 use crate::amount::Amount;
 use crate::error::{Code, Error};
-use crate::note::{Fields, NOT_HELD, Note, NoteStep, Party, kind_parts, seconds, sha256};
+use crate::note::{Fields, NOT_HELD, Note, NoteStep, Party, hold_seconds, kind_parts, sha256};
 use crate::request::{
     Action, Amounts, Bound, Check, Hold, LEGS_LIMIT, METADATA_ENTRIES_LIMIT, METADATA_LIMIT, Measure, Payment,
     Quantity, REFERENCE_LIMIT, Write,
@@ -197,7 +197,7 @@ impl PaymentPlan {
         let effect = kind_parts(&self.note.kind).2.expect("only payments have no original");
         let of = &original.record.name;
         let (steps, reason) = if effect == Effect::Reversed {
-            self.slots = original.reversible().map(|(leg, step)| ReversalSlots::new(of, leg, step)).collect();
+            self.slots = original.reversible_steps().map(|(leg, step)| ReversalSlots::new(of, leg, step)).collect();
             let back = |(leg, step): (u32, &NoteStep)| NoteStep {
                 effect,
                 from: step.to.clone(),
@@ -207,14 +207,14 @@ impl PaymentPlan {
                 slot: 0,
                 ..*step
             };
-            (original.reversible().map(back).collect(), Reason::NotReversible)
+            (original.reversible_steps().map(back).collect(), Reason::NotReversible)
         } else {
             let end = |step: &NoteStep| NoteStep {
                 effect,
                 slot: if step.amount > 0 { step.slot } else { NOT_HELD },
                 ..step.clone()
             };
-            (original.held().unwrap_or_default().iter().map(end).collect(), Reason::NotAHold)
+            (original.held_steps().unwrap_or_default().iter().map(end).collect(), Reason::NotAHold)
         };
         self.note.steps = steps;
         let count = self.note.steps.len();
@@ -299,7 +299,7 @@ impl PaymentPlan {
         let (tag, of, _) = kind_parts(&self.note.kind);
         let amounts: Option<Vec<(u128, u8)>> =
             amounts.map(|amounts| amounts.iter().map(|amount| amount.normalized()).collect());
-        let hold = seconds(payment.hold);
+        let hold = hold_seconds(payment.hold);
         let metadata: Vec<_> = payment.metadata.iter().collect();
         let PaymentPlan { creations, conditions, writes, .. } = self;
         let rest = [
@@ -343,7 +343,7 @@ impl PaymentPlan {
     }
 
     /// The inputs before anything is read.
-    pub(crate) fn facts(&self) -> PlanInputs {
+    pub(crate) fn initial_inputs(&self) -> PlanInputs {
         let slots = self.slots.clone();
         PlanInputs { swept: Vec::new(), slots, round: 0, slot: 0, bounds_pending_debits: false, guards_sweeps: false }
     }
@@ -356,8 +356,8 @@ impl PaymentPlan {
         }
         let rejection = self
             .rejection
-            .or(self.reverse(&mut note.steps, &inputs.slots))
-            .or(self.sweep(&mut note.steps, &inputs.swept)?);
+            .or(self.resolve_reversals(&mut note.steps, &inputs.slots))
+            .or(self.resolve_sweeps(&mut note.steps, &inputs.swept)?);
 
         // An impossible payment is still sent, so that its name gets a permanent outcome.
         let mut transaction = Transaction::default();
@@ -397,7 +397,7 @@ impl PaymentPlan {
     }
 
     /// Gives each step of a reversal its slot and amount.
-    fn reverse(&self, steps: &mut [NoteStep], slots: &[ReversalSlots]) -> Option<ClientRejection> {
+    fn resolve_reversals(&self, steps: &mut [NoteStep], slots: &[ReversalSlots]) -> Option<ClientRejection> {
         let mut rejection = None;
         for (index, (step, slots)) in steps.iter_mut().zip(slots).enumerate() {
             let left = slots.cap.saturating_sub(slots.reversed);
@@ -415,7 +415,11 @@ impl PaymentPlan {
     }
 
     /// Gives each sweep its amount.
-    fn sweep(&self, steps: &mut [NoteStep], accounts: &[Option<Account>]) -> Result<Option<ClientRejection>, Error> {
+    fn resolve_sweeps(
+        &self,
+        steps: &mut [NoteStep],
+        accounts: &[Option<Account>],
+    ) -> Result<Option<ClientRejection>, Error> {
         let mut rejection = None;
         for (&index, account) in self.sweeps.iter().zip(accounts) {
             let NoteStep { ref from, ledger, .. } = steps[index];

@@ -30,7 +30,7 @@ pub fn reference(record: Record) -> Option<String> {
 pub fn title(reply: RecordReply) -> Option<Title> {
     let RecordReply::Found(record, _) = reply else { return None };
     let stored = VerifiedRecord::from(*record);
-    let forced = stored.forced();
+    let forced = stored.forced_accounts();
     let VerifiedRecord { record, note } = stored;
     let (reference, metadata) = note.map(|note| (note.reference, note.metadata)).unwrap_or_default();
     Some(Title { name: record.name, reference, metadata, forced })
@@ -86,19 +86,19 @@ impl VerifiedRecord {
     }
 
     /// The note of a payment that has committed.
-    pub(crate) fn committed(&self) -> Option<&Note> {
+    pub(crate) fn committed_note(&self) -> Option<&Note> {
         self.note.as_ref().filter(|_| self.record.decision.outcome == Outcome::Committed)
     }
 
     /// The held steps, if there is a hold: transfers of zero alone hold nothing.
-    pub(crate) fn held(&self) -> Option<&[NoteStep]> {
-        let steps = self.committed().filter(|note| note.hold.is_some())?.own_steps();
+    pub(crate) fn held_steps(&self) -> Option<&[NoteStep]> {
+        let steps = self.committed_note().filter(|note| note.hold.is_some())?.own_steps();
         steps.iter().any(|step| step.amount > 0).then_some(steps)
     }
 
     /// The steps that can be reversed, each with its index.
-    pub(crate) fn reversible(&self) -> impl Iterator<Item = (u32, &NoteStep)> {
-        let note = self.committed().filter(|note| !matches!(note.kind, ReceiptKind::Reversal(_)));
+    pub(crate) fn reversible_steps(&self) -> impl Iterator<Item = (u32, &NoteStep)> {
+        let note = self.committed_note().filter(|note| !matches!(note.kind, ReceiptKind::Reversal(_)));
         (0..).zip(note.into_iter().flat_map(|note| &note.steps)).filter(|(_, step)| step.is_posted())
     }
 
@@ -121,7 +121,7 @@ impl VerifiedRecord {
         self.updates().filter(|update| !update.only_forces() && update.closed_before.is_none())
     }
 
-    fn forced(&self) -> Vec<AccountId> {
+    fn forced_accounts(&self) -> Vec<AccountId> {
         self.updates().filter(|update| update.forced).map(|update| update.account).collect()
     }
 
@@ -178,8 +178,8 @@ impl VerifiedRecord {
         let outcome = self.failed_sweep().map_or(decision.outcome, |_| Outcome::Rejected(Reason::ExceedsCredits));
         let bare = Receipt {
             transfers: self.lines(ledgers),
-            created: self.created(ledgers),
-            updated: self.updated(ledgers),
+            created: self.created_accounts(ledgers),
+            updated: self.account_updates(ledgers),
             culprit: self.culprit(),
             name: self.record.name,
             outcome,
@@ -199,7 +199,7 @@ impl VerifiedRecord {
         }
     }
 
-    fn created(&self, ledgers: &Ledgers) -> Vec<Create> {
+    fn created_accounts(&self, ledgers: &Ledgers) -> Vec<Create> {
         let name_of = self.names();
         let create = |new: &NewAccount| Create {
             ledger: (&ledgers.by_number(new.ledger)).into(),
@@ -211,7 +211,7 @@ impl VerifiedRecord {
         self.creations().map(create).collect()
     }
 
-    fn updated(&self, ledgers: &Ledgers) -> Vec<AccountUpdate> {
+    fn account_updates(&self, ledgers: &Ledgers) -> Vec<AccountUpdate> {
         // Finding the names hashes every label.
         let Some(name_of) = self.changes().next().map(|_| self.names()) else { return Vec::new() };
         let update = |raw: &Update| {
@@ -224,7 +224,7 @@ impl VerifiedRecord {
     }
 
     pub(crate) fn lines(&self, ledgers: &Ledgers) -> Vec<Line> {
-        let forced = self.forced();
+        let forced = self.forced_accounts();
         let line = |effect, ledger, (payer, from, to): (AccountId, _, _), amount, code| {
             let ledger = ledgers.by_number(ledger);
             let forced = effect != Effect::Released && forced.contains(&payer);

@@ -75,7 +75,7 @@ fn plan(name: &str, payment: &Payment, original: Option<&VerifiedRecord>) -> Pay
 
 /// The transaction of a plan, as a node decodes it.
 fn sent(plan: &PaymentPlan, learn: impl FnOnce(&mut PlanInputs)) -> Transaction {
-    let mut facts = plan.facts();
+    let mut facts = plan.initial_inputs();
     learn(&mut facts);
     let (transaction, note) = plan.transaction(&facts).unwrap();
     assert_eq!(from_slice::<Note>(&transaction.naming.as_ref().unwrap().note), Ok(note));
@@ -282,7 +282,7 @@ fn a_forged_note_counts_for_nothing() {
     // The genuine note on other operations, or on none.
     for operations in [sent(&plan("a", &pay("alice mallory 20.00"), None), |_| {}).operations, Vec::new()] {
         let forged = stored(&Transaction { operations, ..genuine.clone() });
-        assert!(!honest.is_answered_by(&forged) && forged.reversible().next().is_none());
+        assert!(!honest.is_answered_by(&forged) && forged.reversible_steps().next().is_none());
         assert!(!shown(forged).contains("bob"));
     }
     // The genuine digest in a note that is true otherwise.
@@ -322,7 +322,7 @@ fn a_sweep_takes_what_is_available_and_is_replayed_with_its_first_amount() {
     assert_eq!([swept(10_000, 2500), swept(100, 0), swept(50, 0)], [7400, 0, 0]);
     assert!(plan.is_answered_by(&sweep(account("bob", Rule::NoOverdraft, 10_000, 0))));
     assert_eq!(shown(sweep(None)), "no_such_account /transfers/1 bob");
-    let overdraft = PlanInputs { swept: vec![account("bob", Rule::None, 10_000, 0)], ..plan.facts() };
+    let overdraft = PlanInputs { swept: vec![account("bob", Rule::None, 10_000, 0)], ..plan.initial_inputs() };
     assert_eq!(refusal(plan.transaction(&overdraft)), "invalid_amount /transfers/1/amount");
     assert_eq!(refusal(try_plan("a", &pay("bob a sweep, bob b sweep"), None)), "invalid_amount /transfers/1/amount");
 }

@@ -283,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_missing_at_the_end_is_told() {
+    fn a_missing_end_is_reported() {
         for name in [WorkloadName::Bank, WorkloadName::Cycle] {
             let play = WorkloadSpec::new(name, 10);
             assert!(play.check_end(&FinalData::default()).is_err(), "{}", name.as_str());

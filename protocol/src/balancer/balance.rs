@@ -167,7 +167,7 @@ fn move_shards(
     let before = state.period.lowest(|slice| slice.load);
     let search = |shards: &[ShardSize], has_space: &dyn Fn(GroupId, u64) -> bool| {
         let within =
-            |limit| RebalancePlan::search(&state.period, (source, shards), limit, &targets, input.shards, has_space);
+            |limit| RebalancePlan::search(&state.period, source, shards, limit, &targets, input.shards, has_space);
         let gains_enough = |plan: &RebalancePlan| !plan.moves.is_empty() && plan.peak_load <= before * (1.0 - MIN_GAIN);
         SHARD_LIMITS.into_iter().map(within).find(gains_enough)
     };

@@ -188,7 +188,7 @@ impl LoadObserver {
         // A leader's first report, and the first one after a move, include earlier traffic, so they restart the
         // period.
         if let Some(last) = last.filter(|last| last.ballot == report.ballot && matches_map && load.span > Span(0)) {
-            let slice = LoadSlice::of(report, now.since(last.reported));
+            let slice = LoadSlice::from_report(report, now.since(last.reported));
             state.latest = Some((slice.busy, slice.load));
             if last.continues && generations(&last.shards) == generations(&load.shards) {
                 state.period = last.period;

@@ -31,7 +31,7 @@ pub(super) struct LoadSlice {
 
 impl LoadSlice {
     /// The slice of one report, which covers `span` of the placer's time.
-    pub(super) fn of(report: &GroupReport, span: Span) -> LoadSlice {
+    pub(super) fn from_report(report: &GroupReport, span: Span) -> LoadSlice {
         let load = &report.load;
         let is_own = |shard: &ShardId| load.shards.binary_search_by_key(shard, |size| size.shard).is_ok();
         let pairs: Vec<_> = load.pairs.iter().copied().filter(|(own, _)| is_own(own)).collect();

@@ -85,7 +85,8 @@ impl RebalancePlan {
     /// `has_space` says whether a target can take a number of bytes.
     pub(super) fn search(
         period: &LoadPeriod,
-        (source, shards): (GroupId, &[ShardSize]),
+        source: GroupId,
+        shards: &[ShardSize],
         limit: usize,
         targets: &[Target],
         map: &ShardMap,
@@ -96,7 +97,7 @@ impl RebalancePlan {
         targets.sort_by(|one, two| one.load.total_cmp(&two.load));
         targets.truncate(TARGETS);
         let load = period.lowest(|slice| slice.load);
-        let candidates = candidates(period, (source, shards), &targets, map);
+        let candidates = candidates(period, source, shards, &targets, map);
         let mut search =
             Search { load, candidates, targets: targets.into_iter().map(|target| (target, None)).collect() };
 
@@ -122,7 +123,8 @@ impl RebalancePlan {
 /// The busiest of `shards`, with the period's mean traffic scaled down to its lowest load.
 fn candidates(
     period: &LoadPeriod,
-    (source, shards): (GroupId, &[ShardSize]),
+    source: GroupId,
+    shards: &[ShardSize],
     targets: &[Target],
     map: &ShardMap,
 ) -> Vec<Candidate> {

@@ -56,7 +56,7 @@ struct Cluster {
     rests: BTreeMap<ShardId, Cooldown>,
     leader_moves: BTreeMap<GroupId, Date>,
     observer: LoadObserver,
-    outlook: PlacementStatus,
+    status: PlacementStatus,
     /// The events, with their second.
     done: Vec<(u64, BalancerProposal)>,
     /// Maximum size of a report's sample.
@@ -65,7 +65,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn of(groups: &[[u16; 3]]) -> Cluster {
+    fn with_groups(groups: &[[u16; 3]]) -> Cluster {
         let facts = (1..).zip(groups).map(|(id, nodes)| GroupFact::bootstrap(GroupId(id), ids(*nodes), Vec::new()));
         let map = ClusterMap::bootstrap((1..=11).map(|node| (NodeId(node), format!("host:{node}"))), facts);
         let map = map.with_placement_group();
@@ -95,7 +95,7 @@ impl Cluster {
             rests: BTreeMap::new(),
             leader_moves: BTreeMap::new(),
             observer: LoadObserver::default(),
-            outlook: PlacementStatus::default(),
+            status: PlacementStatus::default(),
             done: Vec::new(),
             sample: PAIRS_LIMIT / 2,
             rng: Rng::new(7),
@@ -103,7 +103,7 @@ impl Cluster {
     }
 
     fn new() -> Cluster {
-        Cluster::of(&[[1, 2, 3], [4, 5, 6], [7, 8, 9]])
+        Cluster::with_groups(&[[1, 2, 3], [4, 5, 6], [7, 8, 9]])
     }
 
     /// g1 has 80 % of the load.
@@ -225,7 +225,7 @@ impl Cluster {
                 }
             }
             let proposal;
-            (self.outlook, proposal) = self.with(|observer, input| assess(observer, input));
+            (self.status, proposal) = self.with(|observer, input| assess(observer, input));
             if let Some(proposal) = proposal {
                 self.execute(proposal);
             }
@@ -274,11 +274,11 @@ impl Cluster {
     }
 
     fn obstacle(&self) -> &str {
-        self.outlook.obstacle.as_deref().unwrap_or_default()
+        self.status.obstacle.as_deref().unwrap_or_default()
     }
 
     fn dead(&self) -> Vec<(u16, &str)> {
-        self.outlook.dead.iter().map(|dead| (dead.node.0, dead.obstacle.as_deref().unwrap_or_default())).collect()
+        self.status.dead.iter().map(|dead| (dead.node.0, dead.obstacle.as_deref().unwrap_or_default())).collect()
     }
 }
 
@@ -322,11 +322,11 @@ fn advice_is_what_on_would_do_and_changes_nothing() {
     off.policy.set(Setting::Balance, 0);
     let actions = on.run(MINUTE + 5);
     assert!(advised.run(MINUTE + 5).is_empty() && off.run(MINUTE + 5).is_empty());
-    let advice = advised.outlook.advice.unwrap();
+    let advice = advised.status.advice.unwrap();
     assert_eq!((&advice.commands, &advice.reason), (&actions[0].commands(), &on.done[0].1.reason));
     assert!(advice.commands[0].starts_with("drachma shard move s") && advice.commands[0].ends_with(" g2"));
-    assert_eq!((advised.outlook.overloaded, off.outlook.advice), (Some(G1), None));
-    assert_eq!(off.outlook.groups.iter().map(|figures| figures.of_mean).collect::<Vec<_>>(), [240, 30, 30]);
+    assert_eq!((advised.status.overloaded, off.status.advice), (Some(G1), None));
+    assert_eq!(off.status.groups.iter().map(|figures| figures.of_mean).collect::<Vec<_>>(), [240, 30, 30]);
 }
 
 #[test]
@@ -347,7 +347,7 @@ fn the_search_predicts_what_the_cost_model_of_new_groups_does() {
 
 #[test]
 fn a_load_that_changes_sides_moves_shards_ever_more_rarely() {
-    let mut cluster = Cluster::of(&[[1, 2, 3], [4, 5, 6]]);
+    let mut cluster = Cluster::with_groups(&[[1, 2, 3], [4, 5, 6]]);
     cluster.sample = 64;
     cluster.policy.set(Setting::ReportEvery, 60 * SECOND);
     // The worst case: every ten minutes, the load goes to whichever shards the other group has then.
@@ -378,14 +378,14 @@ fn bursts_idle_groups_and_small_gains_move_nothing() {
     for flow in idle.traffic.iter_mut() {
         flow.2 /= 2.0;
     }
-    assert!(idle.run(5 * MINUTE).is_empty() && idle.outlook.overloaded.is_none());
+    assert!(idle.run(5 * MINUTE).is_empty() && idle.status.overloaded.is_none());
     // All shards of g1 pay each other, so their transfers would cross groups.
     let mut tangled = Cluster::new();
     tangled.traffic = (0..22 * 22).map(|at| (at / 22 * 3, at % 22 * 3, 1.5)).collect();
     for fact in tangled.map.groups.iter_mut().filter(|fact| fact.group == G3) {
         fact.voters.truncate(1);
     }
-    assert!(tangled.run(2 * MINUTE).is_empty() && tangled.outlook.overloaded == Some(G1));
+    assert!(tangled.run(2 * MINUTE).is_empty() && tangled.status.overloaded == Some(G1));
 }
 
 #[test]
@@ -438,8 +438,8 @@ fn a_missing_report_is_not_a_load_of_zero() {
     cluster.traffic = (0..SHARDS).map(|shard| (shard, shard, 40.0)).collect();
     cluster.run(2 * MINUTE);
     cluster.cut_from_placer = ids([7]);
-    assert!(cluster.run(5 * MINUTE).is_empty() && cluster.outlook.overloaded.is_none());
-    assert_eq!(cluster.outlook.groups.iter().map(|figures| figures.group).collect::<Vec<_>>(), [G1, G2]);
+    assert!(cluster.run(5 * MINUTE).is_empty() && cluster.status.overloaded.is_none());
+    assert_eq!(cluster.status.groups.iter().map(|figures| figures.group).collect::<Vec<_>>(), [G1, G2]);
 }
 
 #[test]
@@ -496,14 +496,14 @@ fn no_shard_goes_to_a_group_with_a_dead_new_or_flapping_node() {
 
 #[test]
 fn leaders_are_spread_before_shards_move_unless_an_operator_has_chosen_them() {
-    let mut cluster = Cluster::of(&[[1, 2, 3]; 3]);
+    let mut cluster = Cluster::with_groups(&[[1, 2, 3]; 3]);
     cluster.heat(G1, 0.8);
     cluster.leader_moves.insert(G1, Date(cluster.seconds * SECOND));
     let actions = cluster.run(4 * MINUTE);
     assert_eq!(actions[..2], [BalancerAction::MoveLeader(G2, NodeId(2)), BalancerAction::MoveLeader(G3, NodeId(3))]);
     assert!(matches!(actions[2..], [BalancerAction::MoveShards(_)]));
     assert_eq!(cluster.done[0].1.reason, "n1 leads 3 groups, n2 leads 0");
-    let mut cluster = Cluster::of(&[[1, 2, 3]; 2]);
+    let mut cluster = Cluster::with_groups(&[[1, 2, 3]; 2]);
     cluster.leader_moves = [G1, G2].map(|group| (group, Date(cluster.seconds * SECOND))).into();
     assert_eq!((cluster.run(HOUR - 5).len(), cluster.run(HOUR).len()), (0, 1));
 }
@@ -655,7 +655,7 @@ fn a_failing_disk_is_replaced_at_once_by_the_rules_for_dead_nodes() {
         cluster.failing = ids([5]);
         change(&mut cluster);
         let actions = cluster.run(20).into_iter().take(1).collect::<Vec<_>>();
-        (actions, cluster.outlook.failing.iter().filter_map(|failing| failing.obstacle.clone()).collect::<String>())
+        (actions, cluster.status.failing.iter().filter_map(|failing| failing.obstacle.clone()).collect::<String>())
     };
     assert_eq!(run(|_| {}), (replace(5, 10), String::new()));
     assert_eq!(run(|cluster| cluster.maintenance = ids([5])), (vec![], String::new()));

@@ -19,14 +19,14 @@ impl<U> Default for UsageByUser<U> {
 
 impl<U: Clone + Ord> UsageByUser<U> {
     /// The amount that a user holds.
-    pub(crate) fn of(&self, user: Option<&U>) -> usize {
+    pub(crate) fn used_by(&self, user: Option<&U>) -> usize {
         user.and_then(|user| self.users.get(user)).copied().unwrap_or(0)
     }
 
     /// A user's view of a capacity of `limit`, whose use is the sum of `tallies`.
     pub(crate) fn pool(tallies: &[&UsageByUser<U>], user: Option<&U>, limit: usize) -> Pool {
         let used = tallies.iter().map(|tally| tally.all).sum();
-        Pool { limit, used, own: user.map(|_| tallies.iter().map(|tally| tally.of(user)).sum()) }
+        Pool { limit, used, own: user.map(|_| tallies.iter().map(|tally| tally.used_by(user)).sum()) }
     }
 
     pub(crate) fn add(&mut self, user: Option<&U>, amount: usize) {

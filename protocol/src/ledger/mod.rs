@@ -403,8 +403,8 @@ impl Ledger {
     }
 
     /// Flips a bit of the first account's balance, like faulty memory: for tests of the checks that must detect it.
-    pub fn damage(&mut self) {
-        self.state.damage();
+    pub fn corrupt_balance(&mut self) {
+        self.state.corrupt_balance();
     }
 
     /// The last leaders whose first entries are applied.

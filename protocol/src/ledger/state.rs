@@ -176,7 +176,7 @@ impl LedgerState {
 
     /// Whether the current entry waits for history pages. It continues once the
     /// [tasks](crate::ledger::Ledger::next_task) for them are complete, or [their
-    /// file](crate::ledger::HistoryFileSet::awaited) is repaired.
+    /// file](crate::ledger::HistoryFileSet::awaited_file) is repaired.
     pub fn is_reading(&self) -> bool {
         self.history.is_reading()
     }

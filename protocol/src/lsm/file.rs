@@ -302,7 +302,7 @@ impl PagedFile {
         let file = file.unwrap_or_else(|| Arc::new(MissingFile(number)));
         let bytes = file.size();
         let pages = PagedFile::new(file, Vec::new(), bytes, true);
-        pages.note_hole(0);
+        pages.record_hole(0);
         pages
     }
 
@@ -354,15 +354,15 @@ impl PagedFile {
         number >= self.ends.len() || cache.holes.contains(&number)
     }
 
-    pub(super) fn note_damage(&self) {
+    pub(super) fn record_damage(&self) {
         if !self.is_damaged.swap(true, Ordering::AcqRel) {
             DAMAGED_FILE_COUNT.fetch_add(1, Ordering::AcqRel);
         }
     }
 
-    pub(super) fn note_hole(&self, number: usize) {
+    pub(super) fn record_hole(&self, number: usize) {
         self.cache().holes.insert(number);
-        self.note_damage();
+        self.record_damage();
     }
 
     /// Records which holes no replica can fill.
@@ -440,7 +440,7 @@ impl PagedFile {
         // Retry once, because a disk error may be transient.
         let page = read().or_else(read);
         if page.is_none() {
-            self.note_hole(number);
+            self.record_hole(number);
         }
         page
     }

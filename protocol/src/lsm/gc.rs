@@ -216,7 +216,7 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
         let step = match pass.running.clone() {
             Some(running) => self.end_step(&mut pass, &running).map_or(GcStep::Wait, GcStep::Ended),
             None if ((pass.batch * CHUNKS_PER_BATCH * self.stored.rows_per_chunk) as u64) < pass.end => {
-                let filter = move |position, row: &[u8]| match RowOrGap::<T>::of(row) {
+                let filter = move |position, row: &[u8]| match RowOrGap::<T>::from_bytes(row) {
                     RowOrGap::Row(row) => RowOrGap::Row((filter(position, &row), row.id().is_some())),
                     RowOrGap::Gap(sums) => RowOrGap::Gap(sums),
                 };
@@ -534,14 +534,14 @@ mod tests {
             }
             log
         });
-        log.ids.runs()[0].pages().note_hole(0);
+        log.ids.runs()[0].pages().record_hole(0);
         log.next_rebuild().unwrap().execute(&mut device).unwrap();
         log.collect_finished();
         // While the second table is rebuilt, a merge ends that has read the page in time. Then its run is damaged, too.
         let second = log.next_rebuild().unwrap();
         log.ids.replace_runs(merged.ids.runs().to_vec());
         assert!(log.next_rebuild().is_none());
-        log.ids.runs()[0].pages().note_hole(0);
+        log.ids.runs()[0].pages().record_hole(0);
         second.execute(&mut device).unwrap();
         log.collect_finished();
         while let Some(task) = log.next_rebuild() {

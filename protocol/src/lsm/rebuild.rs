@@ -174,10 +174,10 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     }
 
     /// Marks the file with this number as damaged. Returns false if the log has none.
-    pub(crate) fn note_damage(&self, number: u64) -> bool {
+    pub(crate) fn record_damage(&self, number: u64) -> bool {
         self.files()
             .find(|(_, pages)| pages.file().number() == number)
-            .inspect(|(_, pages)| pages.note_damage())
+            .inspect(|(_, pages)| pages.record_damage())
             .is_some()
     }
 
@@ -238,7 +238,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         };
         let batch = self.damage.parts.iter().find_map(is_possible).filter(|_| self.damage.attributes.is_none())?;
         let insert = |index: &mut AttributeIndex, position, row: Option<&[u8]>| {
-            index.insert(position, row.and_then(|row| RowOrGap::<T>::of(row).row()).as_ref());
+            index.insert(position, row.and_then(|row| RowOrGap::<T>::from_bytes(row).row()).as_ref());
         };
         let rows = self.stored.flushed[batch].clone();
         let seed = self.seed;
@@ -260,7 +260,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         if planted!(Bug::RebuildSkipsHoles => false, else files.iter().any(|pages| pages.has_holes())) {
             return None;
         }
-        let id = |row: &[u8]| RowOrGap::<T>::of(row).row()?.id();
+        let id = |row: &[u8]| RowOrGap::<T>::from_bytes(row).row()?.id();
         let job = Job::new(RebuildRun { table, files: files.to_vec(), rows, id, filters: self.ids.filters().clone() });
         Some(StorageTask(TaskKind::Run(self.damage.next_run.insert(job).clone())))
     }

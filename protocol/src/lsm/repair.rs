@@ -219,7 +219,7 @@ impl Runnable for FileRepair {
             None => self.write(device)?,
         };
         for page in (0..self.pages.len()).filter(|page| self.pages[*page].is_none()) {
-            pages.note_hole(page);
+            pages.record_hole(page);
         }
         Ok(Arc::new(pages))
     }

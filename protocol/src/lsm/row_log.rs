@@ -44,7 +44,7 @@ impl<T: Decode> Decode for RowOrGap<T> {
 }
 
 impl<T: Decode> RowOrGap<T> {
-    pub(super) fn of(bytes: &[u8]) -> RowOrGap<T> {
+    pub(super) fn from_bytes(bytes: &[u8]) -> RowOrGap<T> {
         from_slice(bytes).expect("rows in the log decode")
     }
 
@@ -244,14 +244,14 @@ impl<'a, T: Clone + Decode> RowScanner<'a, T> {
         let at = position as usize;
         let batch = self.rows.rows_per_chunk * CHUNKS_PER_BATCH;
         let stored = match self.rows.flushed.get(at / batch) {
-            None => self.rows.read(at, RowOrGap::of)?,
+            None => self.rows.read(at, RowOrGap::from_bytes)?,
             Some(pages) => {
                 if self.page.as_ref().is_none_or(|(number, _)| *number != at / ROWS_PER_PAGE) {
                     let page = pages.uncached(at % batch / ROWS_PER_PAGE)?;
                     self.bytes += page.len() as u64;
                     self.page = Some((at / ROWS_PER_PAGE, page));
                 }
-                RowOrGap::of(row_of_page(&self.page.as_ref()?.1, ROWS_PER_PAGE, at % ROWS_PER_PAGE))
+                RowOrGap::from_bytes(row_of_page(&self.page.as_ref()?.1, ROWS_PER_PAGE, at % ROWS_PER_PAGE))
             }
         };
         stored.row()
@@ -702,7 +702,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     /// The row or the gap at a position, which must exist; `None` in a hole.
     pub(crate) fn stored_at(&self, position: u64) -> Option<RowOrGap<T>> {
-        self.stored.read(position as usize, RowOrGap::of)
+        self.stored.read(position as usize, RowOrGap::from_bytes)
     }
 
     /// The rows in a range, each with its position.

@@ -110,7 +110,7 @@ impl EventDriver {
         if let Response::Operator(OperatorAnswer::Moves(page)) = &response {
             self.shards.learn(page.owners.iter().copied());
         }
-        reports.on_response(now, (node, number), response, &mut self.routes);
+        reports.on_response(now, node, number, response, &mut self.routes);
     }
 
     /// Decides the next steps of all open events. Call it after each change of the catalog or the map, after each

@@ -280,7 +280,7 @@ impl Placer {
         match answer.response {
             Response::Operator(OperatorAnswer::Load(report)) => {
                 let input = balancer_input((now, date), &self.catalog, driver.map(), driver.shards());
-                policies.on_report((from.node, answer.number), &report, &input);
+                policies.on_report(from.node, answer.number, &report, &input);
             }
             response => driver.on_response(now, from.node, answer.number, response),
         }

@@ -75,7 +75,7 @@ impl Policies {
         Policies { observer: LoadObserver::default(), number: rng.next_u64(), awaited: None, rng }
     }
 
-    pub(super) fn on_report(&mut self, (node, number): (NodeId, u64), report: &NodeReport, input: &BalancerInput<'_>) {
+    pub(super) fn on_report(&mut self, node: NodeId, number: u64, report: &NodeReport, input: &BalancerInput<'_>) {
         if number == self.number {
             self.observer.on_report(node, report, input);
             if let Some(awaited) = &mut self.awaited {

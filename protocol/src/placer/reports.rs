@@ -55,7 +55,7 @@ pub enum RequestState {
 struct TrackedRequest {
     request: StepRequest,
     number: u64,
-    report: RequestState,
+    state: RequestState,
     since: Time,
     due: Time,
     /// The node that has not responded to the last call yet.
@@ -78,10 +78,7 @@ pub struct RequestTracker {
 impl RequestTracker {
     /// The state of a request.
     pub fn get(&self, request: &StepRequest) -> &RequestState {
-        self.entries
-            .iter()
-            .find(|entry| entry.request == *request)
-            .map_or(&RequestState::Pending, |entry| &entry.report)
+        self.entries.iter().find(|entry| entry.request == *request).map_or(&RequestState::Pending, |entry| &entry.state)
     }
 
     /// Discards the answers to queries, because the event has changed. The answers to orders remain valid.
@@ -100,7 +97,7 @@ impl RequestTracker {
                 self.entries.push(TrackedRequest {
                     request,
                     number,
-                    report,
+                    state: report,
                     since: now,
                     due: now,
                     awaited: None,
@@ -114,7 +111,7 @@ impl RequestTracker {
     pub(super) fn time_out(&mut self, now: Time, routes: &mut Routes) {
         for entry in self.entries.iter_mut().filter(|entry| entry.due <= now) {
             let Some(node) = entry.awaited.take() else { continue };
-            entry.report = RequestState::Silent;
+            entry.state = RequestState::Silent;
             if entry.request.node.is_none() && routes.target(entry.request.group) == Some(node) {
                 routes.on_timeout(entry.request.group);
             }
@@ -131,7 +128,7 @@ impl RequestTracker {
                 Some(node) => {
                     calls.push(OutgoingCall { node, group: *group, number: entry.number, call: call.clone() })
                 }
-                None => entry.report = RequestState::Silent,
+                None => entry.state = RequestState::Silent,
             }
         }
     }
@@ -145,7 +142,8 @@ impl RequestTracker {
     pub(super) fn on_response(
         &mut self,
         now: Time,
-        (node, number): (NodeId, u64),
+        node: NodeId,
+        number: u64,
         response: Response,
         routes: &mut Routes,
     ) {
@@ -183,7 +181,7 @@ impl RequestTracker {
         entry.awaited = None;
         entry.due = if is_first_redirect { now } else { now + pause };
         if !is_first_redirect {
-            entry.report = report;
+            entry.state = report;
         }
     }
 

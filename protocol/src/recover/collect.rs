@@ -286,15 +286,15 @@ pub struct ApplyStep {
 
 /// The parts of the state before the tail that go into the salvage.
 struct BeforeTail {
-    stage: StateSummary,
+    summary: StateSummary,
     end: HistoryCursor,
     keys: Vec<KeyTable>,
 }
 
 impl BeforeTail {
-    fn of(ledger: &Ledger) -> BeforeTail {
+    fn from_ledger(ledger: &Ledger) -> BeforeTail {
         let salvager = StateSalvager::of(ledger);
-        BeforeTail { stage: salvager.summary(), end: ledger.timeline().end(), keys: salvager.keys(|_, _| true) }
+        BeforeTail { summary: salvager.summary(), end: ledger.timeline().end(), keys: salvager.keys(|_, _| true) }
     }
 }
 
@@ -374,7 +374,7 @@ impl Collector {
     pub fn apply<D: RowDevice>(&mut self, entry: Bytes, device: &mut D) -> Result<(), D::Error> {
         assert!(!self.has_stopped, "no entry is skipped");
         if self.before.is_none() && self.step.slot >= self.chosen {
-            self.before = Some(BeforeTail::of(&self.ledger));
+            self.before = Some(BeforeTail::from_ledger(&self.ledger));
             self.collect_key_changes();
         }
 
@@ -418,11 +418,11 @@ impl Collector {
 
     /// Reads the pages that the entry waits for, or rebuilds their index. Returns false if they are lost.
     fn read_pages<D: RowDevice>(&mut self, device: &mut D) -> Result<bool, D::Error> {
-        if self.ledger.files().awaited().is_none() {
+        if self.ledger.files().awaited_file().is_none() {
             // The task of reading pages comes first. Rows are not flushed.
             self.ledger.next_task().iter().try_for_each(|task| task.execute(device))?;
         }
-        while self.ledger.files().awaited().is_some() {
+        while self.ledger.files().awaited_file().is_some() {
             let Some(task) = self.ledger.repairs().next_rebuild() else { return Ok(false) };
             task.execute(device)?;
             self.ledger.collect_finished();
@@ -434,7 +434,7 @@ impl Collector {
     fn collect_key_changes(&mut self) {
         let Some(before) = &self.before else { return };
         let timeline = self.ledger.timeline();
-        for shard in before.stage.shards.iter().map(|holding| holding.shard) {
+        for shard in before.summary.shards.iter().map(|holding| holding.shard) {
             let Some(queues) = timeline.key_queues(shard) else { continue };
             // The changes that a shard has when it is first seen predate the tail. A queue that appears later belongs
             // to the tail.
@@ -453,7 +453,8 @@ impl Collector {
     /// # Errors
     /// Those of `emit`.
     pub fn finish<E>(self, mut emit: impl FnMut(&SalvageBlock) -> Result<(), E>) -> Result<SalvagedState, E> {
-        let BeforeTail { stage, end, keys } = self.before.unwrap_or_else(|| BeforeTail::of(&self.ledger));
+        let BeforeTail { summary: stage, end, keys } =
+            self.before.unwrap_or_else(|| BeforeTail::from_ledger(&self.ledger));
         let salvager = StateSalvager::of(&self.ledger);
         let mut writer = BlockWriter::default();
         writer.contents.chosen = stage;

@@ -60,7 +60,7 @@ struct Vote {
 #[derive(Default)]
 pub(super) struct Evidence<'a> {
     /// The attempts that the sources have prepared or just committed, each with the index of its source.
-    doubts: BTreeMap<TxnId, Vec<(usize, &'a SalvagedAttempt)>>,
+    attempts: BTreeMap<TxnId, Vec<(usize, &'a SalvagedAttempt)>>,
     votes: BTreeMap<TxnId, Vec<Vote>>,
     /// The exclusive actions of unproven rows, each with whether a proven row performs it too.
     contested: BTreeMap<ExclusiveAction, bool>,
@@ -74,7 +74,7 @@ impl<'a> Evidence<'a> {
         for (source, salvaged) in sources.iter().enumerate() {
             for summary in salvaged.summaries() {
                 for attempt in &summary.attempts {
-                    evidence.doubts.entry(attempt.txn).or_default().push((source, attempt));
+                    evidence.attempts.entry(attempt.txn).or_default().push((source, attempt));
                     let vote = attempt.since.map(|since| Vote { source, at: since.timestamp, digest: attempt.digest });
                     evidence.votes.entry(attempt.txn).or_default().extend(vote);
                 }
@@ -90,8 +90,8 @@ impl<'a> Evidence<'a> {
     }
 
     /// The prepared attempts that match a committed transaction, each with its source.
-    pub(super) fn doubts_of(&self, draft: &DraftTransaction) -> Vec<(usize, &'a SalvagedAttempt)> {
-        let mut attempts = self.doubts.get(&draft.txn).cloned().unwrap_or_default();
+    pub(super) fn attempts_of(&self, draft: &DraftTransaction) -> Vec<(usize, &'a SalvagedAttempt)> {
+        let mut attempts = self.attempts.get(&draft.txn).cloned().unwrap_or_default();
         // A participant may vote without knowing that the home has committed the id long ago.
         attempts.retain(|(_, attempt)| {
             attempt.since.is_none_or(|since| since.timestamp <= draft.at.timestamp)
@@ -102,7 +102,7 @@ impl<'a> Evidence<'a> {
 
     /// The records that the attempts under an id would leave with a commit, apart from their dates.
     pub(super) fn prepared_records(&self, id: TxnId) -> impl Iterator<Item = Record> {
-        let attempts = self.doubts.get(&id).into_iter().flatten();
+        let attempts = self.attempts.get(&id).into_iter().flatten();
         attempts.filter_map(|(_, attempt)| Record::of(attempt.transaction.as_ref()?, Decision::of(None, Date(0))))
     }
 
@@ -173,7 +173,7 @@ impl<'a> Evidence<'a> {
         }
 
         // A healthy group that took part would have a proven row, or would still hold its vote.
-        subjects.filter_map(|subject| owners.of(subject)).any(|owner| !self.has_voted(owner, draft))
+        subjects.filter_map(|subject| owners.of_subject(subject)).any(|owner| !self.has_voted(owner, draft))
     }
 
     /// Records that a transaction never happened, which shows that the tails that contain it were not chosen.

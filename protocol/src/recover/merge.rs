@@ -324,7 +324,7 @@ impl<'a> Merge<'a> {
         }
 
         let Some(mut draft) = DraftTransaction::join(copies) else { return Ok(()) };
-        let attempts = self.evidence.doubts_of(&draft);
+        let attempts = self.evidence.attempts_of(&draft);
         if is_planted(Bug::RecoverPresumesAbort) && attempts.iter().any(|(_, attempt)| attempt.since.is_some()) {
             return Ok(());
         }
@@ -366,9 +366,9 @@ impl<'a> Merge<'a> {
     /// log shows.
     fn check_owners(&self, draft: &DraftTransaction) -> Result<(), MergeError> {
         for account in draft.accounts().chain(draft.decided_ids().map(|id| id.first)) {
-            let rolled_back = self.rolled_back_owners.of(Subject::Account(account));
+            let rolled_back = self.rolled_back_owners.of_subject(Subject::Account(account));
             let rolled_back = rolled_back.filter(|owner| draft.at.timestamp < self.sources[*owner].watermark.timestamp);
-            if let Some(owner) = self.owners.of(Subject::Account(account)).or(rolled_back)
+            if let Some(owner) = self.owners.of_subject(Subject::Account(account)).or(rolled_back)
                 && !draft.is_from(owner)
                 && !self.evidence.has_voted(owner, draft)
                 && self.sources[owner].contents.lost.is_empty()
@@ -492,7 +492,7 @@ impl<'a> Merge<'a> {
     }
 
     fn is_damaged(&self, subject: Subject<'_>) -> bool {
-        self.owners.of(subject).is_none()
+        self.owners.of_subject(subject).is_none()
     }
 
     /// Adds a transaction to the result.

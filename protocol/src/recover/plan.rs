@@ -417,10 +417,10 @@ impl<'a> SourceOwners<'a> {
         self.shards.get(&shard).map(|(source, _)| *source)
     }
 
-    pub(super) fn of(&self, subject: Subject<'_>) -> Option<usize> {
+    pub(super) fn of_subject(&self, subject: Subject<'_>) -> Option<usize> {
         match subject {
             Subject::Key(key) => self.of_shard(self.layout.shard_of_key(key)),
-            Subject::Name(name) => self.of(Subject::Account(self.layout.home_of(name))),
+            Subject::Name(name) => self.of_subject(Subject::Account(self.layout.home_of(name))),
             Subject::Account(account) => self.moved_accounts.get(&account.anchor()).copied().or_else(|| {
                 let (source, holding) = self.shards.get(&self.layout.shard_of(account)?)?;
                 holding.moved_out.binary_search(&account.anchor()).is_err().then_some(*source)

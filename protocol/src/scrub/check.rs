@@ -37,7 +37,7 @@ impl ScrubFinding {
             DataFile::Segment(segment) => Some(DamagedFile::Segment(RecordPosition { segment, offset })),
             DataFile::Promise(group) => Some(DamagedFile::Promises(group)),
             DataFile::Summary => Some(DamagedFile::Summary),
-            DataFile::Small(_) | DataFile::Snapshot(..) | DataFile::History(..) => None,
+            DataFile::Metadata(_) | DataFile::Snapshot(..) | DataFile::History(..) => None,
         }
     }
 }
@@ -201,7 +201,7 @@ impl FileCheck {
     ) -> Result<CheckProgress, TransientError> {
         let mut reader = Reader::new(device, self.file);
         let stepped = match self.file {
-            DataFile::Small(name) => Err(if reader.device.is_intact(name)? {
+            DataFile::Metadata(name) => Err(if reader.device.is_intact(name)? {
                 CheckEnd::Intact
             } else {
                 CheckEnd::Corrupt(FileCorruption::Contents)

@@ -15,7 +15,7 @@ use crate::wal::store::{LogOutline, ReadOnlyStore, WalStore};
 pub enum DataFile {
     /// A small metadata file that the device checks itself, identified by its path. For example, `twins/map` is the
     /// mirror of the cluster map.
-    Small(&'static str),
+    Metadata(&'static str),
     /// The second copy of a group's promise.
     Promise(GroupId),
     /// The summary of the log.
@@ -40,8 +40,8 @@ impl DataFile {
 pub struct FileInventory {
     /// The owner of the directory.
     pub owner: LogOwner,
-    /// See [`DataFile::Small`].
-    pub small_files: Vec<&'static str>,
+    /// See [`DataFile::Metadata`].
+    pub metadata_files: Vec<&'static str>,
     /// The oldest segment that is needed.
     pub first_segment: u32,
     /// The position of the next record. Everything before it is written.
@@ -54,13 +54,13 @@ pub struct FileInventory {
 
 impl FileInventory {
     /// The inventory of an open log whose records are all written, without metadata files.
-    pub fn of<D: Device>(store: &WalStore<D>, owner: LogOwner) -> FileInventory {
+    pub fn from_store<D: Device>(store: &WalStore<D>, owner: LogOwner) -> FileInventory {
         let end = store.position();
         FileInventory::new(owner, store.groups(), end.segment + 1 - store.segments(), end, store.outline())
     }
 
     /// The inventory of a stopped node's log, without metadata files.
-    pub fn of_stopped<D: Device>(log: &ReadOnlyStore<D>, owner: LogOwner) -> FileInventory {
+    pub fn from_stopped_store<D: Device>(log: &ReadOnlyStore<D>, owner: LogOwner) -> FileInventory {
         let end = log.position();
         let needed = log.groups().values().filter_map(GroupLog::oldest).min();
         FileInventory::new(owner, log.groups(), needed.unwrap_or(end.segment), end, log.outline())
@@ -74,7 +74,7 @@ impl FileInventory {
         outline: LogOutline,
     ) -> FileInventory {
         let replicas = groups.iter().map(|(group, log)| (*group, (log.incarnation(), log.start()))).collect();
-        FileInventory { owner, small_files: Vec::new(), first_segment, end, outline, replicas }
+        FileInventory { owner, metadata_files: Vec::new(), first_segment, end, outline, replicas }
     }
 
     /// The snapshots at which logs begin. A witness has none.
@@ -85,7 +85,7 @@ impl FileInventory {
 
     /// The files that a node reads at startup.
     pub(super) fn start_files(&self) -> Vec<DataFile> {
-        (self.small_files.iter().copied().map(DataFile::Small))
+        (self.metadata_files.iter().copied().map(DataFile::Metadata))
             .chain(self.replicas.keys().copied().map(DataFile::Promise))
             .chain(self.outline.has_summary.then_some(DataFile::Summary))
             .chain((self.first_segment..=self.end.segment).map(DataFile::Segment))
@@ -96,7 +96,7 @@ impl FileInventory {
     /// Whether the node still needs a file of an earlier inventory.
     pub(super) fn needs(&self, file: DataFile) -> bool {
         match file {
-            DataFile::Small(name) => self.small_files.contains(&name),
+            DataFile::Metadata(name) => self.metadata_files.contains(&name),
             DataFile::Promise(group) => self.replicas.contains_key(&group),
             DataFile::Summary => true,
             DataFile::Segment(number) => number >= self.first_segment,
@@ -137,7 +137,7 @@ pub trait ScrubDevice {
     /// See [`ReadError`].
     fn read(&mut self, file: DataFile, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64, ReadError>;
 
-    /// Whether a [metadata file](DataFile::Small) is intact, and as new as its mirror.
+    /// Whether a [metadata file](DataFile::Metadata) is intact, and as new as its mirror.
     ///
     /// # Errors
     /// If that is not known at the moment.

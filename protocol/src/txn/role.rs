@@ -315,19 +315,13 @@ impl<S: ServingRole> GroupRole<S> {
         let from = relay.from;
         let mut cx = Context { now, shared: &mut self.shared, effects };
         match cx.on_relay(sender, relay) {
-            Ok(Some(message)) => self.on_txn((from, Some(sender)), message, now, effects),
+            Ok(Some(message)) => self.on_txn(from, Some(sender), message, now, effects),
             Ok(None) => {}
             Err(reason) => ignore::<S>(reason, &mut cx),
         }
     }
 
-    fn on_txn(
-        &mut self,
-        (from, relay): (Address, Option<Address>),
-        message: TxnMessage,
-        now: Time,
-        effects: &mut Effects,
-    ) {
+    fn on_txn(&mut self, from: Address, relay: Option<Address>, message: TxnMessage, now: Time, effects: &mut Effects) {
         let is_own = from.group == self.shared.me.group;
         if is_own && !matches!(message, TxnMessage::AskGuests(_) | TxnMessage::Guests(_)) {
             return effects.trace(S::IGNORED, || format!("a message of {from:?}, of this group itself"));
@@ -394,7 +388,7 @@ impl<S: ServingRole> Role for GroupRole<S> {
             Input::Message { from, message: Message::Txn(TxnMessage::Relay(relay)) } => {
                 self.on_relay(from, relay, now, effects)
             }
-            Input::Message { from, message: Message::Txn(message) } => self.on_txn((from, None), message, now, effects),
+            Input::Message { from, message: Message::Txn(message) } => self.on_txn(from, None, message, now, effects),
             Input::Request { origin, request, by } => {
                 let mut cx = Context { now, shared: &mut self.shared, effects };
                 S::on_request(&mut self.phase, origin, request, by, &mut cx);

@@ -104,7 +104,7 @@ impl WalReader {
         }
         self.load(device, appender, at, length as usize)?;
         let decode = |seed| segment::decode(self.loaded(at), seed, at.segment, at.offset);
-        let record = decode(ChecksumSeed::of(appender.owner)).or_else(|| decode(ChecksumSeed::NONE));
+        let record = decode(ChecksumSeed::for_owner(appender.owner)).or_else(|| decode(ChecksumSeed::NONE));
         let record = record.filter(|(head, _)| head.group == group);
         Ok(record.and_then(|(_, body)| state::entries(codec::from_slice::<WalRecord>(body).ok()?)))
     }

@@ -367,7 +367,7 @@ impl Recoverer {
             is_missing || segment::search(bytes, ChecksumSeed::NONE, number, SEGMENT_HEADER_BYTES).next().is_some(),
         );
         self.cursor.size = segment::MAX_SEGMENT;
-        self.cursor.seed = ChecksumSeed::of(self.owner);
+        self.cursor.seed = ChecksumSeed::for_owner(self.owner);
     }
 
     /// Counts bases at the beginning of a segment. After the last one, reading could have begun there.
@@ -392,7 +392,7 @@ impl Recoverer {
         let follows = self.cursor.segment > 0 && number == self.cursor.segment + 1;
         let has_record = |seed| !blank && segment::search(bytes, seed, number, SEGMENT_HEADER_BYTES).next().is_some();
         let is_used =
-            self.summary.is_some() || has_record(ChecksumSeed::of(self.owner)) || has_record(ChecksumSeed::NONE);
+            self.summary.is_some() || has_record(ChecksumSeed::for_owner(self.owner)) || has_record(ChecksumSeed::NONE);
         let is_spare = follows && (blank || torn || self.cursor.end == SegmentEnd::Zeros) && !is_used;
         self.spare = is_spare.then_some(SpareSegment { segment: number, size: bytes.len() as u64, blank });
         is_spare

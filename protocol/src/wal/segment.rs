@@ -46,7 +46,7 @@ impl ChecksumSeed {
     const VERSION: u8 = 2;
 
     /// Version 2.
-    pub fn of(owner: LogOwner) -> ChecksumSeed {
+    pub fn for_owner(owner: LogOwner) -> ChecksumSeed {
         let id = planted!(Bug::ChecksumsUnseeded => 0, else owner.directory.0);
         ChecksumSeed {
             version: ChecksumSeed::VERSION,
@@ -96,7 +96,7 @@ pub enum HeaderError {
 impl SegmentHeader {
     /// The seed of the segment's records.
     pub fn seed(&self) -> ChecksumSeed {
-        if self.is_seeded { ChecksumSeed::of(self.owner) } else { ChecksumSeed::NONE }
+        if self.is_seeded { ChecksumSeed::for_owner(self.owner) } else { ChecksumSeed::NONE }
     }
 
     /// Encodes the header.
@@ -366,7 +366,7 @@ mod tests {
     #[test]
     fn a_record_comes_back_at_its_own_place_only_and_every_flipped_bit_is_seen() {
         let mut out = Vec::new();
-        let seed = ChecksumSeed::of(header().owner);
+        let seed = ChecksumSeed::for_owner(header().owner);
         let place = HeadFields { seed, segment: 5, offset: 8192, chain: 9, sequence: 77, synced: 70 };
         encode(&mut out, place, GroupId(2), RecordKind::Data, |out| out.extend_from_slice(b"some entry"));
         let (head, body) = decode(&out, seed, 5, 8192).unwrap();

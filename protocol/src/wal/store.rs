@@ -115,7 +115,7 @@ pub struct LogOutline {
 }
 
 impl LogOutline {
-    fn of(appender: &Appender, is_damaged: impl Fn(u32) -> bool) -> LogOutline {
+    fn from_appender(appender: &Appender, is_damaged: impl Fn(u32) -> bool) -> LogOutline {
         let ends = appender.ends.range(..appender.segment).filter(|(segment, _)| !is_damaged(**segment));
         let ends = ends.map(|(segment, end)| (*segment, *end)).collect();
         LogOutline { has_summary: appender.is_v2, ends, promises: BTreeMap::new() }
@@ -317,7 +317,7 @@ impl<D: Device> WalStore<D> {
     /// See [`LogOutline`].
     pub fn outline(&self) -> LogOutline {
         let promises = self.promises.clone();
-        LogOutline { promises, ..LogOutline::of(&self.appender, |segment| self.damaged.contains(&segment)) }
+        LogOutline { promises, ..LogOutline::from_appender(&self.appender, |segment| self.damaged.contains(&segment)) }
     }
 
     /// Heals damage, or begins to; see [`take_damage`](Self::take_damage). Returns false if it is known, or the file is
@@ -762,7 +762,9 @@ impl<D: Device> ReadOnlyStore<D> {
 
     /// See [`LogOutline`].
     pub fn outline(&self) -> LogOutline {
-        LogOutline::of(&self.appender, |segment| self.problems.damage.iter().any(|damage| damage.segment == segment))
+        LogOutline::from_appender(&self.appender, |segment| {
+            self.problems.damage.iter().any(|damage| damage.segment == segment)
+        })
     }
 
     /// The problems that a start would find.

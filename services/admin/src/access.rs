@@ -38,7 +38,7 @@ impl AccessSurvey {
         let placement = admin.client.map().placement.map(|group| {
             (group.group, group.nodes.iter().copied().filter(|node| !group.witnesses.contains(node)).collect())
         });
-        AccessSurvey { nodes: ask(admin, admin.nodes(), with_text).await, placement }
+        AccessSurvey { nodes: fetch_pages(admin, admin.nodes(), with_text).await, placement }
     }
 
     /// The nodes that have responded.
@@ -74,7 +74,7 @@ impl AccessSurvey {
     }
 
     /// The list of one node.
-    pub fn of(&self, node: NodeId) -> Option<AccessList> {
+    pub fn list_on(&self, node: NodeId) -> Option<AccessList> {
         list_of(self.nodes.get(&node)?.as_ref()?)
     }
 
@@ -100,7 +100,7 @@ fn list_of(page: &AccessPage) -> Option<AccessList> {
     page.version.map(|version| AccessList { version, text: page.text.clone() })
 }
 
-async fn ask(admin: &Admin, nodes: Vec<NodeId>, with_text: bool) -> BTreeMap<NodeId, Option<AccessPage>> {
+async fn fetch_pages(admin: &Admin, nodes: Vec<NodeId>, with_text: bool) -> BTreeMap<NodeId, Option<AccessPage>> {
     let mut pages: BTreeMap<_, _> = nodes.iter().map(|node| (*node, None)).collect();
     for (node, answer) in admin.ask_nodes(nodes, OperatorCall::Access(AccessCall { with_text })).await {
         if let OperatorAnswer::Access(page) = answer {
@@ -112,7 +112,7 @@ async fn ask(admin: &Admin, nodes: Vec<NodeId>, with_text: bool) -> BTreeMap<Nod
 
 /// These nodes, except those whose list is older than that of a majority of them.
 pub(crate) async fn without_stale(admin: &Admin, nodes: Vec<NodeId>) -> Vec<NodeId> {
-    up_to_date(&ask(admin, nodes, false).await)
+    up_to_date(&fetch_pages(admin, nodes, false).await)
 }
 
 /// The nodes whose list is at least as new as the median. Taking only those with the newest list would let a node that
@@ -200,7 +200,7 @@ pub async fn wait_in_force(admin: &Admin, version: AccessVersion) -> Coverage {
     let count = nodes.len();
     let quick = Admin { timeout: admin.timeout.min(SILENT_NODE_TIMEOUT), ..admin.clone() };
     loop {
-        let mut pages = ask(&quick, nodes, false).await;
+        let mut pages = fetch_pages(&quick, nodes, false).await;
         pages.retain(|_, page| {
             !page.as_ref().and_then(|page| page.version).is_some_and(|current| current.includes(version))
         });

@@ -96,7 +96,7 @@ impl Admin {
 
     /// The full replicas of some groups, according to the client's map.
     pub(crate) fn full_replicas(&self, is_wanted: impl Fn(GroupId) -> bool) -> Vec<(NodeId, GroupId)> {
-        let groups = FullReplicas::of(&self.client.map()).into_iter().filter(|group| is_wanted(group.id));
+        let groups = FullReplicas::from_map(&self.client.map()).into_iter().filter(|group| is_wanted(group.id));
         groups.flat_map(|FullReplicas { id, nodes }| nodes.into_iter().map(move |node| (node, id))).collect()
     }
 }
@@ -112,7 +112,7 @@ pub struct FullReplicas {
 
 impl FullReplicas {
     /// The full replicas of every open group, ordered by group id.
-    pub fn of(map: &MapDone) -> Vec<FullReplicas> {
+    pub fn from_map(map: &MapDone) -> Vec<FullReplicas> {
         let full = |group: &GroupNodes| {
             let voters = group.nodes.iter().filter(|node| !group.witnesses.contains(node));
             FullReplicas { id: group.group, nodes: voters.chain(&group.read_only).copied().collect() }

@@ -35,17 +35,17 @@ pub(crate) fn nodes(map: &ClusterMap, nodes: &[NodeId]) -> Result<(), Error> {
 }
 
 /// The nodes that are not removed.
-pub(crate) fn present(map: &ClusterMap) -> BTreeSet<NodeId> {
+pub(crate) fn present_nodes(map: &ClusterMap) -> BTreeSet<NodeId> {
     map.present_nodes().map(|fact| fact.node).collect()
 }
 
 /// The data groups that have a replica on a node, or are about to get one.
-pub(crate) fn hosted(map: &ClusterMap, node: NodeId) -> impl Iterator<Item = GroupId> + use<'_> {
+pub(crate) fn hosted_groups(map: &ClusterMap, node: NodeId) -> impl Iterator<Item = GroupId> + use<'_> {
     map.data_groups().filter(move |fact| fact.has(node)).map(|fact| fact.group)
 }
 
 /// The subset of `nodes` that responds.
-pub(crate) async fn responding(admin: &Admin, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+pub(crate) async fn responding_nodes(admin: &Admin, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     node::statuses_of(admin, nodes.iter().copied().collect()).await.into_keys().collect()
 }
 
@@ -55,14 +55,14 @@ pub(crate) fn highest_format_version(map: &ClusterMap) -> u8 {
 }
 
 /// The subset of `nodes` that responds and supports the format version of every group.
-pub(crate) async fn eligible(admin: &Admin, map: &ClusterMap, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+pub(crate) async fn eligible_nodes(admin: &Admin, map: &ClusterMap, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let statuses = node::statuses_of(admin, nodes.iter().copied().collect()).await;
     let version = highest_format_version(map);
     statuses.into_iter().filter(|(_, status)| status.supported_format >= version).map(|(node, _)| node).collect()
 }
 
 /// Checks that those of these nodes that respond support the format version.
-pub(crate) async fn upgraded(admin: &Admin, nodes: &[NodeId], version: u8) -> Result<(), Error> {
+pub(crate) async fn require_format_version(admin: &Admin, nodes: &[NodeId], version: u8) -> Result<(), Error> {
     let statuses = node::statuses_of(admin, nodes.to_vec()).await.into_iter();
     let nodes: Vec<NodeId> =
         statuses.filter(|(_, status)| status.supported_format < version).map(|(node, _)| node).collect();
@@ -70,9 +70,13 @@ pub(crate) async fn upgraded(admin: &Admin, nodes: &[NodeId], version: u8) -> Re
 }
 
 /// The nodes that respond, which must be a majority to create a group.
-pub(crate) async fn majority(admin: &Admin, map: &ClusterMap, group: GroupId) -> Result<BTreeSet<NodeId>, Error> {
-    let nodes = present(map);
-    let up = responding(admin, &nodes).await;
+pub(crate) async fn require_majority(
+    admin: &Admin,
+    map: &ClusterMap,
+    group: GroupId,
+) -> Result<BTreeSet<NodeId>, Error> {
+    let nodes = present_nodes(map);
+    let up = responding_nodes(admin, &nodes).await;
     if Quorum::new(nodes.len()).is_quorum(up.len()) {
         Ok(up)
     } else {
@@ -84,7 +88,8 @@ pub(crate) async fn majority(admin: &Admin, map: &ClusterMap, group: GroupId) ->
 /// respond, and support that version, or the group would wait for them.
 pub(crate) async fn can_host(admin: &Admin, map: &ClusterMap, new: &[(NodeId, u8)]) -> Result<(), Error> {
     let nodes: BTreeSet<NodeId> = new.iter().map(|(node, _)| *node).collect();
-    let count = |node: NodeId| hosted(map, node).count() + new.iter().filter(|(other, _)| *other == node).count();
+    let count =
+        |node: NodeId| hosted_groups(map, node).count() + new.iter().filter(|(other, _)| *other == node).count();
     if let Some(node) = nodes.iter().find(|node| count(**node) > GROUPS_PER_NODE_LIMIT) {
         return Err(Error::NodeFull(*node));
     }

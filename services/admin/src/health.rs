@@ -133,13 +133,13 @@ impl ProblemReports {
     }
 
     /// The problems of a replica, including those of its node.
-    pub fn of(&self, node: NodeId, group: GroupId) -> impl Iterator<Item = &Problem> {
+    pub fn of_replica(&self, node: NodeId, group: GroupId) -> impl Iterator<Item = &Problem> {
         self.all().filter(move |(at, problem)| *at == node && problem.concerns(group)).map(|(_, problem)| problem)
     }
 
     /// Whether a node responds, and reports nothing that keeps its replica from working.
     pub(crate) fn works(&self, node: NodeId, group: GroupId) -> bool {
-        self.0.contains_key(&node) && self.of(node, group).all(|problem| problem.impact == Impact::Warning)
+        self.0.contains_key(&node) && self.of_replica(node, group).all(|problem| problem.impact == Impact::Warning)
     }
 
     /// Whether one of two nodes cannot reach the other.
@@ -161,7 +161,7 @@ impl ProblemReports {
         // A voter that only lacks a leader is a survivor, and not one of the missing.
         let is_symptom =
             |problem: &Problem| problem.impact == Impact::Warning || LEADERLESS.contains(&problem.kind.as_str());
-        let is_ready = |node: &NodeId| self.0.contains_key(node) && self.of(*node, group.id).all(is_symptom);
+        let is_ready = |node: &NodeId| self.0.contains_key(node) && self.of_replica(*node, group.id).all(is_symptom);
         // Without a leader, a new directory does not know that it lacks an admission.
         let is_blank = |node: &NodeId| {
             let mut replicas = group.replicas.iter().filter(|replica| replica.node == *node);

@@ -56,10 +56,10 @@ impl InDoubtSurvey {
         let pages: BTreeMap<_, _> = sources.into_iter().zip(answers).filter_map(page).collect();
         let silent = health.groups.iter().map(|group| group.id).filter(|id| !pages.contains_key(id)).collect();
         let serves = |id| health.groups.iter().any(|group| group.id == id && health.outage(group).is_none());
-        InDoubtSurvey { silent, ..InDoubtSurvey::of(pages, serves) }
+        InDoubtSurvey { silent, ..InDoubtSurvey::from_pages(pages, serves) }
     }
 
-    fn of(pages: BTreeMap<GroupId, InDoubtPage>, serves: impl Fn(GroupId) -> bool) -> InDoubtSurvey {
+    fn from_pages(pages: BTreeMap<GroupId, InDoubtPage>, serves: impl Fn(GroupId) -> bool) -> InDoubtSurvey {
         let omitted = pages.values().map(|page| page.total.saturating_sub(page.rows.len() as u64)).sum();
         let mut parts: BTreeMap<TxnId, Vec<(GroupId, InDoubtRow)>> = BTreeMap::new();
         for (group, page) in pages {
@@ -114,7 +114,7 @@ mod tests {
         let waits_for = |holders: &[u16], down: u16| {
             let page = InDoubtPage { rows: vec![row.clone()], total: 1, waiting: 0, date: Date(9) };
             let pages = holders.iter().map(|group| (GroupId(*group), page.clone())).collect();
-            let survey = InDoubtSurvey::of(pages, |group| group.0 != down);
+            let survey = InDoubtSurvey::from_pages(pages, |group| group.0 != down);
             assert_eq!((survey.transactions.len(), survey.omitted), (1, 0));
             survey.transactions[0].waits_for.iter().map(|group| group.0).collect::<Vec<_>>()
         };

@@ -30,7 +30,7 @@ pub struct CompletedTransfer {
 pub async fn transfer(admin: &Admin, group: GroupId, node: NodeId) -> Result<CompletedTransfer, Error> {
     check(admin, group, node)?;
     let deadline = Instant::now() + admin.timeout;
-    let (from, LeaderTransferDone { leader, end, ballot, .. }) = order(admin, group, node, deadline).await?;
+    let (from, LeaderTransferDone { leader, end, ballot, .. }) = request_transfer(admin, group, node, deadline).await?;
     if leader != node || !matches!(end, LeaderTransferResult::Moved | LeaderTransferResult::Already) {
         return Err(Error::LeaderNotTransferred { node, group, leader, end });
     }
@@ -51,7 +51,7 @@ fn check(admin: &Admin, group: GroupId, node: NodeId) -> Result<(), Error> {
     let Some(known) = map.all_groups().find(|known| known.group == group) else {
         return Err(Error::NoSuchGroup {
             group,
-            groups: FullReplicas::of(&map).iter().map(|replicas| replicas.id).collect(),
+            groups: FullReplicas::from_map(&map).iter().map(|replicas| replicas.id).collect(),
         });
     };
     Err(match node {
@@ -64,7 +64,7 @@ fn check(admin: &Admin, group: GroupId, node: NodeId) -> Result<(), Error> {
 }
 
 /// Sends the order to the current leader, until one reports the result. Also returns the previous leader.
-async fn order(
+async fn request_transfer(
     admin: &Admin,
     group: GroupId,
     node: NodeId,

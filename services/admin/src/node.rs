@@ -51,8 +51,8 @@ pub enum NodeAvailability {
 /// If no node responds.
 pub async fn list(admin: &Admin) -> Result<Vec<NodeSummary>, Error> {
     let map = admin.cluster_map().await?;
-    let present = checks::present(&map);
-    let up = checks::responding(admin, &present).await;
+    let present = checks::present_nodes(&map);
+    let up = checks::responding_nodes(admin, &present).await;
     let groups = if up.len() < present.len() { replicas::with_placement_group(admin).await } else { Vec::new() };
     let nodes = map.nodes.iter().map(|fact| NodeSummary {
         id: fact.node,
@@ -113,7 +113,7 @@ pub async fn remove(admin: &Admin, nodes: &[NodeId]) -> Result<(), Error> {
             return Err(Error::NodeInUse { node, group: view.group });
         }
     }
-    let mut others = checks::present(&map);
+    let mut others = checks::present_nodes(&map);
     others.retain(|node| !left.contains(node));
     for node in left {
         let end = Instant::now() + admin.timeout;

@@ -99,7 +99,7 @@ pub async fn mark(admin: &Admin, nodes: &[NodeId], mark: Option<NodeMarker>) -> 
         let map = admin.cluster_map().await?;
         checks::nodes(&map, nodes)?;
         if mark == Some(NodeMarker::Spare) {
-            checks::upgraded(admin, nodes, checks::highest_format_version(&map)).await?;
+            checks::require_format_version(admin, nodes, checks::highest_format_version(&map)).await?;
         }
     }
     change(admin, CatalogOrder::Mark(nodes.iter().map(|node| (*node, mark)).collect())).await
@@ -138,8 +138,8 @@ impl ResetPlan {
         }
         let free = (FIRST_SUCCESSOR..GroupId::NONE.0).map(GroupId).find(|group| map.group(*group).is_none());
         let group = free.expect("a map has fewer groups than there are ids");
-        let up = checks::majority(admin, &map, group).await?;
-        let eligible: Vec<_> = checks::eligible(admin, &map, &up).await.into_iter().collect();
+        let up = checks::require_majority(admin, &map, group).await?;
+        let eligible: Vec<_> = checks::eligible_nodes(admin, &map, &up).await.into_iter().collect();
         let mut founders = map.placement_founders(&eligible);
         // A leader with a stale access list refuses the successor's first one.
         let current = map.placement_founders(&access::without_stale(admin, eligible).await);
@@ -150,7 +150,7 @@ impl ResetPlan {
         Ok(ResetPlan {
             lost: lost.map(|fact| fact.group).collect(),
             successor: GroupFact::bootstrap_placement(group, founders),
-            silent: checks::present(&map).difference(&up).copied().collect(),
+            silent: checks::present_nodes(&map).difference(&up).copied().collect(),
             up,
         })
     }

@@ -59,7 +59,7 @@ pub struct SurveyedReplica {
 }
 
 impl SurveyedGroup {
-    fn of(known: &GroupNodes, is_placement: bool) -> SurveyedGroup {
+    fn from_map(known: &GroupNodes, is_placement: bool) -> SurveyedGroup {
         let role = |node| if known.witnesses.contains(node) { Role::Witness } else { Role::Voter };
         let voters = known.nodes.iter().map(|node| (*node, role(node)));
         let roles = voters.chain(known.read_only.iter().map(|node| (*node, Role::ReadOnly)));
@@ -159,22 +159,22 @@ async fn survey_until_clear(admin: &Admin, has_placement: bool) -> Vec<SurveyedG
 /// Asks the replicas that the map names, and then those that these name.
 async fn survey(admin: &Admin, has_placement: bool) -> Vec<SurveyedGroup> {
     let map = admin.client.map();
-    let mut groups: Vec<SurveyedGroup> = map.groups.iter().map(|known| SurveyedGroup::of(known, false)).collect();
+    let mut groups: Vec<SurveyedGroup> = map.groups.iter().map(|known| SurveyedGroup::from_map(known, false)).collect();
     groups.sort_by_key(|group| group.id);
     if has_placement && let Some(known) = map.placement {
-        groups.push(SurveyedGroup::of(&known, true));
+        groups.push(SurveyedGroup::from_map(&known, true));
     }
     let known = groups.iter().flat_map(|group| group.replicas.iter().map(|replica| (replica.node, group.id))).collect();
-    ask(admin, &mut groups, known).await;
+    fetch_statuses(admin, &mut groups, known).await;
     let mut further = Vec::new();
     for group in &mut groups {
         further.extend(group.adopt_members().into_iter().map(|node| (node, group.id)));
     }
-    ask(admin, &mut groups, further).await;
+    fetch_statuses(admin, &mut groups, further).await;
     groups
 }
 
-async fn ask(admin: &Admin, groups: &mut [SurveyedGroup], targets: Vec<(NodeId, GroupId)>) {
+async fn fetch_statuses(admin: &Admin, groups: &mut [SurveyedGroup], targets: Vec<(NodeId, GroupId)>) {
     let all = |call| admin.ask_replicas(&targets, call);
     let (statuses, leaders) =
         tokio::join!(all(OperatorCall::ReplicaStatus(NoArguments {})), all(OperatorCall::LeaderStatus(NoArguments {})));

@@ -9,7 +9,11 @@ use crate::{
 };
 
 /// Calls every operation.
-async fn everything(admin: Admin, spec: group::GroupSpec, mut reader: replay::ReplicaLogReader) -> Result<(), Error> {
+async fn call_every_operation(
+    admin: Admin,
+    spec: group::GroupSpec,
+    mut reader: replay::ReplicaLogReader,
+) -> Result<(), Error> {
     let admin = &admin;
     let node = NodeId(1);
     let group = GroupId(1);
@@ -30,7 +34,7 @@ async fn everything(admin: Admin, spec: group::GroupSpec, mut reader: replay::Re
     restart::prepare(admin, &steps[0], &[], wait, |_| {}).await?;
     restart::await_return(admin, node, Instant::now(), wait, |_| {}).await?;
 
-    reshard::present(admin).await?;
+    reshard::current_placement(admin).await?;
     reshard::sample(admin, drachma_protocol::time::Date(0), |_| {}).await?;
     reshard::PlanReview::take(admin, &[]).await?;
     reshard::stop(admin, shard::StopAction::Pause, |_, _| {}).await?;
@@ -72,5 +76,5 @@ async fn everything(admin: Admin, spec: group::GroupSpec, mut reader: replay::Re
 #[test]
 fn every_operation_can_be_spawned() {
     fn can_spawn<A, B, C, F: Future<Output: Send> + Send + 'static>(_: fn(A, B, C) -> F) {}
-    can_spawn(everything);
+    can_spawn(call_every_operation);
 }

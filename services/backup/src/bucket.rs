@@ -15,7 +15,7 @@ use object_store::{Certificate, ClientOptions, CredentialProvider, RetryConfig};
 use tokio::sync::Mutex;
 
 /// How long credentials without an expiry are used before they are read again, in microseconds.
-const REFRESH: u64 = 60_000_000;
+const REFRESH_MICROS: u64 = 60_000_000;
 /// How long a `credential_process` may take.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -57,7 +57,7 @@ fn configure(variables: Settings) -> Result<AmazonS3Builder, String> {
     }
     let has_credentials =
         [Key::AccessKeyId, Key::WebIdentityTokenFile].iter().any(|key| builder.get_config_value(key).is_some());
-    if !has_credentials && Source::of(&profile)?.is_some() {
+    if !has_credentials && Source::from_profile(&profile)?.is_some() {
         builder = builder.with_credentials(Arc::new(ProfileCredentials { variables, cached: Mutex::default() }));
     }
     Ok(builder)
@@ -134,7 +134,7 @@ enum Source<'a> {
 impl Source<'_> {
     /// Returns `None` if the profile has no credentials, so that the machine's role is used. An unsupported kind of
     /// identity is an error, because it must not silently fall back to that role.
-    fn of(profile: &Settings) -> Result<Option<Source<'_>>, String> {
+    fn from_profile(profile: &Settings) -> Result<Option<Source<'_>>, String> {
         let get = |name: &str| profile.get(name).cloned();
         let unsupported = ["role_arn", "sso_session", "sso_start_url", "login_session"];
         if let Some(name) = unsupported.into_iter().find(|name| profile.contains_key(*name)) {
@@ -181,17 +181,17 @@ struct ProfileCredentials {
 }
 
 impl ProfileCredentials {
-    async fn at(&self, now: u64) -> Result<Arc<AwsCredential>, String> {
+    async fn valid_at(&self, now: u64) -> Result<Arc<AwsCredential>, String> {
         let mut cached = self.cached.lock().await;
         if let Some((credential, _)) = cached.as_ref().filter(|(_, until)| now < *until) {
             return Ok(credential.clone());
         }
-        let (credential, expiry) = match Source::of(&profile(&self.variables)?)? {
+        let (credential, expiry) = match Source::from_profile(&profile(&self.variables)?)? {
             Some(Source::Keys(credential)) => (credential, None),
             Some(Source::Process(line)) => run_credential_process(line).await?,
             None => return Err("the AWS profile no longer has credentials".to_owned()),
         };
-        let until = expiry.map_or(now + REFRESH, |expiry| now.midpoint(expiry));
+        let until = expiry.map_or(now + REFRESH_MICROS, |expiry| now.midpoint(expiry));
         Ok(cached.insert((Arc::new(credential), until)).0.clone())
     }
 }
@@ -201,7 +201,7 @@ impl CredentialProvider for ProfileCredentials {
 
     fn get_credential<'a: 'b, 'b>(&'a self) -> BoxFuture<'b, object_store::Result<Arc<AwsCredential>>> {
         let failed = |why: String| object_store::Error::Generic { store: "S3", source: why.into() };
-        Box::pin(async move { self.at(date::now()).await.map_err(failed) })
+        Box::pin(async move { self.valid_at(date::now()).await.map_err(failed) })
     }
 }
 
@@ -272,16 +272,16 @@ credential_process = echo '{"AccessKeyId":"'$$'","SecretAccessKey":"s","Expirati
         let (home, variables) = home();
         let of = |name| ProfileCredentials { variables: variables(&[("PROFILE", name)]), cached: Mutex::default() };
         let books = of("books");
-        for (written, now, used) in [("a", 0, "a"), ("b", REFRESH - 1, "a"), ("b", REFRESH, "b")] {
+        for (written, now, used) in [("a", 0, "a"), ("b", REFRESH_MICROS - 1, "a"), ("b", REFRESH_MICROS, "b")] {
             let text = format!("[books]\naws_access_key_id = {written}\naws_secret_access_key = s=\n");
             fs::write(home.path().join(".aws/credentials"), text).unwrap();
-            let found = books.at(now).await.unwrap();
+            let found = books.valid_at(now).await.unwrap();
             assert_eq!((&*found.key_id, &*found.secret_key), (used, "s="));
         }
         let process = of("process");
-        let first = process.at(0).await.unwrap();
-        assert_eq!(first, process.at(29 * REFRESH).await.unwrap());
-        assert_ne!(first, process.at(31 * REFRESH).await.unwrap());
+        let first = process.valid_at(0).await.unwrap();
+        assert_eq!(first, process.valid_at(29 * REFRESH_MICROS).await.unwrap());
+        assert_ne!(first, process.valid_at(31 * REFRESH_MICROS).await.unwrap());
         assert!(run_credential_process("echo expired >&2; exit 1").await.unwrap_err().contains("expired"));
     }
 }

@@ -14,7 +14,7 @@ use crate::{Backup, Error};
 const PERIOD: Duration = Duration::from_secs(5);
 /// The objects that a round looks for, besides both ends of the chain. S3 lists this many with one request.
 pub(crate) const PAGE: u64 = 1000;
-const UNCHECKED: &str = "cannot check that the objects exist";
+const CHECK_FAILED: &str = "cannot check that the objects exist";
 
 /// Looks for the objects of a backup in rounds, whose cost does not depend on its size.
 pub(crate) struct MissingObjectScan {
@@ -41,14 +41,14 @@ impl MissingObjectScan {
         loop {
             let began = SystemTime::now();
             let last = self.store.activity.borrow().last;
-            let alarm = match self.round(last).await {
+            let alarm = match self.scan_next_page(last).await {
                 Ok(()) => None,
                 Err(error @ Error::Missing(_)) => Some(format!("the backup cannot be restored: {error}")),
                 Err(Error::Store { cause, .. }) => {
                     // The cause contains durations, so it differs each time. Only the first one is reported.
                     let earlier =
-                        self.store.activity.borrow().alarm.clone().filter(|alarm| alarm.starts_with(UNCHECKED));
-                    earlier.or(Some(format!("{UNCHECKED}: {cause}")))
+                        self.store.activity.borrow().alarm.clone().filter(|alarm| alarm.starts_with(CHECK_FAILED));
+                    earlier.or(Some(format!("{CHECK_FAILED}: {cause}")))
                 }
                 Err(error) => return Err(error),
             };
@@ -64,14 +64,14 @@ impl MissingObjectScan {
     pub(crate) async fn scan_all(mut self, last: u64) -> Result<(), Error> {
         self.store.enable_retries();
         for _ in 0..last.div_ceil(PAGE) {
-            self.round(last).await?;
+            self.scan_next_page(last).await?;
         }
         Ok(())
     }
 
     /// Looks at the next page, and at both ends: expiry begins with the oldest objects, and a store that was set back
     /// lacks the newest.
-    pub(crate) async fn round(&mut self, last: u64) -> Result<(), Error> {
+    pub(crate) async fn scan_next_page(&mut self, last: u64) -> Result<(), Error> {
         let missing = |number| Error::Missing(self.store.object_url(number));
         // A bootstrap object that is being copied back is incomplete for a moment.
         let bootstrap =

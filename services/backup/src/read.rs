@@ -122,7 +122,7 @@ impl Backup {
     }
 
     /// The backup has all changes dated before this.
-    pub fn complete(&self) -> Date {
+    pub fn complete_before(&self) -> Date {
         self.last.tip.complete
     }
 
@@ -359,7 +359,7 @@ impl Windows<'_> {
                 rows.retain(|row| row.at.timestamp >= since);
                 let trimmed = trimmed.filter(|trimmed| *trimmed >= since);
                 let is_current = until == backup.end();
-                let complete = if is_current { backup.complete() } else { self.parts.tip.complete };
+                let complete = if is_current { backup.complete_before() } else { self.parts.tip.complete };
                 let newest = rows.last().map(|row| row.at.timestamp).unwrap_or_default();
                 return Ok(Some(ChangeWindow {
                     since,

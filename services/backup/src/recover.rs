@@ -67,12 +67,12 @@ impl BackupBuilder {
     /// If the store fails, or has another writer.
     pub async fn add_users(&mut self, users: &KnownUsers) -> Result<(), Error> {
         if users.list.is_some() && !self.backup.append_users(users).await? {
-            return Err(self.overtaken());
+            return Err(self.other_writer_error());
         }
         Ok(())
     }
 
-    fn overtaken(&self) -> Error {
+    fn other_writer_error(&self) -> Error {
         Error::Usage(format!("another process writes to {}; stop it", self.backup.store.url))
     }
 
@@ -83,7 +83,7 @@ impl BackupBuilder {
     pub async fn flush(&mut self) -> Result<(), Error> {
         self.bytes = 0;
         if !self.packed.is_empty() && self.backup.append(std::mem::take(&mut self.packed), &self.tip).await?.is_none() {
-            return Err(self.overtaken());
+            return Err(self.other_writer_error());
         }
         Ok(())
     }

@@ -46,7 +46,7 @@ async fn append(backup: &mut Backup, part: &BackupPart) -> bool {
 }
 
 /// A backup with an object for each part.
-async fn written(parts: &[BackupPart]) -> (TempDir, Backup) {
+async fn write_backup(parts: &[BackupPart]) -> (TempDir, Backup) {
     let directory = tempfile::tempdir().unwrap();
     let mut backup = writer(&directory).await.unwrap();
     for part in parts {
@@ -87,13 +87,13 @@ fn changes(until: u64, rows: Vec<Change>) -> BackupPart {
     })
 }
 
-fn three() -> [BackupPart; 3] {
+fn three_parts() -> [BackupPart; 3] {
     [1, 2, 3].map(|n| changes(10 * n + 5, vec![paid(10 * n, n.into(), 1)]))
 }
 
 #[tokio::test]
 async fn windows_begin_at_any_timestamp() {
-    let (_directory, backup) = written(&three()).await;
+    let (_directory, backup) = write_backup(&three_parts()).await;
     for since in 0..40 {
         let mut windows = backup.windows(Timestamp(since));
         let mut found = Vec::new();
@@ -106,8 +106,8 @@ async fn windows_begin_at_any_timestamp() {
 
 #[tokio::test]
 async fn every_flipped_byte_and_every_wrong_object_is_found() {
-    let (directory, _) = written(&three()).await;
-    let (other, _) = written(&three()).await;
+    let (directory, _) = write_backup(&three_parts()).await;
+    let (other, _) = write_backup(&three_parts()).await;
     let second = object(&directory, 2);
     let bytes = fs::read(&second).unwrap();
     for at in 0..bytes.len() {
@@ -128,7 +128,7 @@ async fn every_flipped_byte_and_every_wrong_object_is_found() {
 
 #[tokio::test]
 async fn the_second_writer_of_an_object_changes_nothing() {
-    let (directory, mut first) = written(&[]).await;
+    let (directory, mut first) = write_backup(&[]).await;
     let mut second = writer(&directory).await.unwrap();
     assert!(append(&mut first, &changes(5, vec![paid(2, 1, 1)])).await);
     assert!(!append(&mut second, &changes(9, vec![paid(2, 1, 1), paid(7, 2, 1)])).await);
@@ -137,7 +137,7 @@ async fn the_second_writer_of_an_object_changes_nothing() {
 
 #[tokio::test]
 async fn a_directory_that_vanishes_is_not_created_again_with_a_hole() {
-    let (directory, mut backup) = written(&three()).await;
+    let (directory, mut backup) = write_backup(&three_parts()).await;
     fs::remove_dir_all(directory.path()).unwrap();
     let tip = backup.last.tip.clone();
     assert!(matches!(backup.append(Vec::new(), &tip).await, Err(Error::Store { .. })));
@@ -146,8 +146,8 @@ async fn a_directory_that_vanishes_is_not_created_again_with_a_hole() {
 
 #[tokio::test]
 async fn the_scan_reports_a_missing_object_until_it_is_back_and_checks_a_page_per_round() {
-    let (directory, backup) = written(&three()).await;
-    let (other, _) = written(&[]).await;
+    let (directory, backup) = write_backup(&three_parts()).await;
+    let (other, _) = write_backup(&[]).await;
     let last = 2 * PAGE + 9;
     let bootstrap = directory.path().join("founding");
     let aside = directory.path().join("aside");
@@ -165,14 +165,17 @@ async fn the_scan_reports_a_missing_object_until_it_is_back_and_checks_a_page_pe
     ] {
         fs::rename(&path, &aside).unwrap();
         for _ in 0..rounds {
-            scan.round(last).await.unwrap();
+            scan.scan_next_page(last).await.unwrap();
         }
         for _ in 0..2 {
-            assert!(matches!(scan.round(last).await, Err(Error::Missing(place)) if place == url(&path)), "{path:?}");
+            assert!(
+                matches!(scan.scan_next_page(last).await, Err(Error::Missing(place)) if place == url(&path)),
+                "{path:?}"
+            );
         }
         assert!(matches!(MissingObjectScan::new(&backup).scan_all(last).await, Err(Error::Missing(_))), "{path:?}");
         fs::rename(&aside, &path).unwrap();
-        scan.round(last).await.unwrap();
+        scan.scan_next_page(last).await.unwrap();
     }
     fs::copy(other.path().join("founding"), bootstrap).unwrap();
     assert!(matches!(scan.run().await, Err(Error::Object { corruption: BackupCorruption::Foreign, .. })));
@@ -199,7 +202,7 @@ async fn a_forged_bootstrap_object_does_not_exhaust_the_memory() {
 
 #[tokio::test]
 async fn a_newer_format_version_is_neither_read_nor_continued() {
-    let (directory, _) = written(&three()).await;
+    let (directory, _) = write_backup(&three_parts()).await;
     let envelope = Envelope::open(&fs::read(object(&directory, 3)).unwrap().into()).unwrap();
     fs::write(object(&directory, 3), Envelope { format_version: FORMAT + 1, ..envelope }.seal()).unwrap();
     assert!(verify_error(&directory).await.contains("use a newer release"));
@@ -211,7 +214,7 @@ async fn a_newer_format_version_is_neither_read_nor_continued() {
 
 #[tokio::test]
 async fn the_part_before_a_newer_format_version_can_be_restored() {
-    let (directory, _) = written(&three()).await;
+    let (directory, _) = write_backup(&three_parts()).await;
     let open = async || Backup::open_readable(url(directory.path()), None).await.unwrap();
     assert!(matches!(open().await, (backup, None) if backup.end() == Timestamp(35)));
     for (number, end) in [(3, Timestamp(25)), (2, Timestamp(15)), (1, BackupTip::EMPTY.end)] {
@@ -240,7 +243,7 @@ async fn intact_objects_with_wrong_books_are_refused() {
         (vec![changes(5, vec![leg, row(2, 1, ChangeContent::Outcome(decided.into()))])], "lacks a posting"),
         (vec![changes(5, Vec::new()), check], "the books are wrong"),
     ] {
-        let message = verify_error(&written(&parts).await.0).await;
+        let message = verify_error(&write_backup(&parts).await.0).await;
         assert!(message.contains(text), "{message}");
     }
 }
@@ -274,7 +277,7 @@ async fn values_of_one_timestamp_that_exceed_a_part_become_a_gap_in_the_keys() {
         let puts = (0..count).map(|n| put(5, (Key::new(format!("large/{n}")).unwrap(), value.clone())));
         let rows = [paid(5, 1, 1)].into_iter().chain(puts).collect();
         let (_directory, backup) =
-            written(&[ChangeWindow { until: Timestamp(6), rows, ..ChangeWindow::default() }.into()]).await;
+            write_backup(&[ChangeWindow { until: Timestamp(6), rows, ..ChangeWindow::default() }.into()]).await;
         let window = backup.windows(FIRST_TIMESTAMP).next().await.unwrap().unwrap();
         assert_eq!((window.trimmed, &window.rows[0]), (trimmed, &paid(5, 1, 1)));
         assert_eq!(window.rows.len(), if trimmed.is_some() { 1 } else { 1 + count });
@@ -297,7 +300,7 @@ async fn ledger_rows_of_one_timestamp_may_exceed_a_part_on_a_machine_with_the_me
         })
         .collect();
     let window = ChangeWindow { until: Timestamp(6), rows: rows.clone(), ..ChangeWindow::default() };
-    let (_directory, mut backup) = written(&[window.into()]).await;
+    let (_directory, mut backup) = write_backup(&[window.into()]).await;
 
     // The first refuses the object, and the second its part.
     for (gib, needed) in [(4, 7), (8, 9)] {
@@ -320,7 +323,7 @@ async fn ledger_rows_of_one_timestamp_may_exceed_a_part_on_a_machine_with_the_me
 async fn a_gap_in_some_keys_leaves_the_others_restorable_at_every_cut() {
     let good = |value| pair("good/1", value);
     let evil = |value| pair("evil/1", value);
-    let (_directory, backup) = written(&[
+    let (_directory, backup) = write_backup(&[
         changes(10, vec![put(4, good("1")), put(5, pair("evil/deleted", "1"))]),
         gap(20, KeyParts::of(&evil("").0), vec![put(12, good("2"))]),
         page(vec![evil("9"), good("3")], 24),
@@ -345,7 +348,7 @@ async fn a_gap_in_some_keys_leaves_the_others_restorable_at_every_cut() {
 
 #[tokio::test]
 async fn a_scan_replaces_all_keys_and_cuts_in_the_gap_are_refused() {
-    let (_directory, backup) = written(&[
+    let (_directory, backup) = write_backup(&[
         changes(10, vec![put(5, pair("deleted in the gap", "1"))]),
         gap(20, KeyParts::default(), Vec::new()),
         page(vec![pair("a", "2")], 24),
@@ -388,7 +391,7 @@ fn a_lagging_source_neither_replaces_nor_confirms_the_list_but_its_denials_count
 
 #[tokio::test]
 async fn the_last_object_leads_to_the_newest_users_and_to_no_older_ones() {
-    let (directory, mut backup) = written(&[changes(5, vec![paid(2, 1, 1)])]).await;
+    let (directory, mut backup) = write_backup(&[changes(5, vec![paid(2, 1, 1)])]).await;
     assert_eq!(backup.users().await.unwrap(), KnownUsers::default());
     assert!(backup.append_users(&users(1, 10, "token a")).await.unwrap());
     let older = backup.last.users_at;

@@ -96,12 +96,12 @@ impl Backup {
                 backup.position_after(number).await?;
             }
         }
-        backup.sample(&numbers).await?;
+        backup.check_sample(&numbers).await?;
         backup.up_to(numbers.last()).await
     }
 
     /// Checks some objects, from a random one on. Reading all would make each run as long as a verification.
-    async fn sample(&self, numbers: &[u64]) -> Result<(), Error> {
+    async fn check_sample(&self, numbers: &[u64]) -> Result<(), Error> {
         let start = usize::from_le_bytes(random()?) % numbers.len().max(1);
         let mut bytes = 0;
         for number in numbers[start..].iter().chain(&numbers[..start]).take(SAMPLE_OBJECTS) {

@@ -71,13 +71,13 @@ impl<P: DeserializeOwned> FromRequest<Arc<ServiceState>> for CallWith<P> {
 }
 
 /// Extracts a [`Call`] and its raw parameters, for a handler that parses them itself.
-pub(crate) struct WithPairs(pub(crate) Call, pub(crate) Vec<(String, String)>);
+pub(crate) struct CallWithRawParams(pub(crate) Call, pub(crate) Vec<(String, String)>);
 
-impl FromRequest<Arc<ServiceState>> for WithPairs {
+impl FromRequest<Arc<ServiceState>> for CallWithRawParams {
     type Rejection = Response;
 
-    async fn from_request(request: Request, shared: &Arc<ServiceState>) -> Result<WithPairs, Response> {
-        Call::admit(request, shared).await.map(|(call, pairs)| WithPairs(call, pairs))
+    async fn from_request(request: Request, shared: &Arc<ServiceState>) -> Result<CallWithRawParams, Response> {
+        Call::admit(request, shared).await.map(|(call, pairs)| CallWithRawParams(call, pairs))
     }
 }
 
@@ -88,7 +88,7 @@ pub(crate) struct Call {
     grant: Option<Grant>,
     headers: HeaderMap,
     body: Vec<u8>,
-    pub(crate) until: Instant,
+    pub(crate) deadline: Instant,
     pub(crate) charge: Charge,
 }
 
@@ -114,7 +114,10 @@ impl Call {
         }
         let pairs = pairs(&mut parts).await.map_err(Problem::into_response)?;
         let until = Instant::now() + wait(&parts.headers);
-        Ok((Call { shared: Arc::clone(shared), session, grant, headers: parts.headers, body, until, charge }, pairs))
+        Ok((
+            Call { shared: Arc::clone(shared), session, grant, headers: parts.headers, body, deadline: until, charge },
+            pairs,
+        ))
     }
 
     /// Charges the request for `bytes` that it is about to read, on top of its body. This replaces any earlier
@@ -139,7 +142,7 @@ impl Call {
 
     /// The client of the caller's token.
     pub(crate) async fn books(&self) -> Result<&Books, Problem> {
-        self.session.books(self.until).await
+        self.session.books(self.deadline).await
     }
 
     /// The caller's rights. They are only informative: the cluster checks every request itself.
@@ -153,13 +156,13 @@ impl Call {
 
     /// How much longer the caller wants to wait.
     pub(crate) fn time_left(&self) -> Duration {
-        self.until.saturating_duration_since(Instant::now())
+        self.deadline.saturating_duration_since(Instant::now())
     }
 
     /// Lets the caller wait longer than other requests may: up to this many seconds.
     pub(crate) fn allow_wait(&mut self, longest: u64) {
         let seconds = preferred_seconds(&self.headers).unwrap_or(DEFAULT_WAIT_SECS).min(longest);
-        self.until += Duration::from_secs(seconds.saturating_sub(MAX_WAIT_SECS));
+        self.deadline += Duration::from_secs(seconds.saturating_sub(MAX_WAIT_SECS));
     }
 
     /// Whether the caller has said how long it wants to wait.

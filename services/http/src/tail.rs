@@ -192,7 +192,7 @@ impl Polls {
     /// filter the window does not cover.
     fn notify(&mut self, window: &ChangeWindow, end: ChangeCursor, is_served: impl Fn(&Poll) -> bool) {
         let is_filtered = self.waiting.values().any(|poll| !poll.filter.has_whole_ledger());
-        let index = WindowIndex::of(&window.rows, is_filtered);
+        let index = WindowIndex::new(&window.rows, is_filtered);
         let now = Instant::now();
         let is_woken = |_: &u64, poll: &mut Poll| {
             if !is_served(poll) {
@@ -256,7 +256,7 @@ struct WindowIndex<'a> {
 impl<'a> WindowIndex<'a> {
     /// Must find every topic by which [`ChangeFilter::selects`] selects a row, or an [`EventBatch`] a record. Records
     /// are only decoded if a poll `is_filtered`.
-    fn of(rows: &'a [Change], is_filtered: bool) -> WindowIndex<'a> {
+    fn new(rows: &'a [Change], is_filtered: bool) -> WindowIndex<'a> {
         let mut index = WindowIndex::default();
         for row in rows {
             let at = (row.at.timestamp, Some(row.txn));

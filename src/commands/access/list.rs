@@ -79,7 +79,7 @@ async fn export(admin: &Admin, from: Option<NodeId>) -> Outcome {
     let survey = users::survey(admin).await?;
     let list = match from {
         _ if !survey.has_list() => return Err(no_list()),
-        Some(node) => survey.of(node).ok_or_else(|| Failure::unavailable(format!("{node} has sent no list")))?,
+        Some(node) => survey.list_on(node).ok_or_else(|| Failure::unavailable(format!("{node} has sent no list")))?,
         None => survey.newest()?,
     };
     print(&list, survey.pages().flat_map(|(_, page)| page.denials.clone()))

@@ -55,7 +55,7 @@ pub(crate) fn token(args: TokenArgs, globals: &Globals) -> Outcome {
         match args.command {
             TokenCommand::Create { user, rights } => {
                 let token = Token::generate().ok_or_else(|| Failure::usage("the system has no random numbers"))?;
-                create(&directory, (user, token), rights, globals).await
+                create(&directory, user, token, rights, globals).await
             }
             TokenCommand::List => {
                 let users = UserStore::find(&directory, globals).await?.read().await?;
@@ -75,12 +75,7 @@ fn row((user, hash): (UserName, TokenHash)) -> Vec<Cell> {
     vec![Cell::text(user), Cell::text(hash.id())]
 }
 
-async fn create(
-    directory: &Directory,
-    (user, token): (UserName, Token),
-    rights: RightsArgs,
-    globals: &Globals,
-) -> Outcome {
+async fn create(directory: &Directory, user: UserName, token: Token, rights: RightsArgs, globals: &Globals) -> Outcome {
     let new = rights.user(&user, directory, globals).await?;
     let users = UserStore::find(directory, globals).await?;
     let changed = users.change(|users, _| {

@@ -4,7 +4,7 @@ use clap::Args;
 use drachma_client::books::{AccountRef, LedgerRef};
 use drachma_http::json::responses::Hold;
 
-use super::list::of_ledger;
+use super::list::accounts_of_ledger;
 use crate::cli::Context;
 use crate::cli::exit::Outcome;
 use crate::cli::paging::{self, PageArgs, TransferKey};
@@ -38,7 +38,7 @@ pub(super) async fn holds(context: &Context, args: &HoldsArgs) -> Outcome {
     let accounts = match &args.account {
         Some(account) => vec![account.clone()],
         None => {
-            let accounts = of_ledger(context, &args.ledger, None).await?.into_iter();
+            let accounts = accounts_of_ledger(context, &args.ledger, None).await?.into_iter();
             accounts.filter(|account| account.raw.debits_pending > 0).map(|account| account.name).collect()
         }
     };
@@ -48,7 +48,7 @@ pub(super) async fn holds(context: &Context, args: &HoldsArgs) -> Outcome {
         for hold in paging::all(async |page| context.books.holds(&args.ledger, account, page, timeout).await).await? {
             // The list of a whole ledger has each hold once, at its debit account.
             if args.account.is_some() || hold.transfer.from == *account {
-                let key = TransferKey::of(hold.at, hold.id, hold.transfer.from.id(hold.transfer.ledger.number));
+                let key = TransferKey::new(hold.at, hold.id, hold.transfer.from.id(hold.transfer.ledger.number));
                 rows.push((key, Hold::from(hold)));
             }
         }

@@ -29,7 +29,7 @@ pub(crate) struct ListArgs {
 /// Lists accounts by name. Exit status 3 if a group does not respond in time.
 pub(super) async fn list(context: &Context, args: &ListArgs) -> Outcome {
     let Some(pattern) = &args.pattern else {
-        let accounts = of_ledger(context, &args.ledger, args.code).await?;
+        let accounts = accounts_of_ledger(context, &args.ledger, args.code).await?;
         let rows = accounts.into_iter().map(|account| (account.name.to_string(), Account::from(account)));
         return args.page.print(context, ACCOUNT_COLUMNS, rows);
     };
@@ -42,7 +42,7 @@ pub(super) async fn list(context: &Context, args: &ListArgs) -> Outcome {
 }
 
 /// The accounts of a ledger, or those with a code. Needs only the right to read that ledger.
-pub(super) async fn of_ledger(
+pub(super) async fn accounts_of_ledger(
     context: &Context,
     ledger: &LedgerRef,
     code: Option<u16>,

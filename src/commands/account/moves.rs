@@ -47,7 +47,7 @@ pub(crate) async fn move_accounts(context: &Context, args: &MoveArgs) -> Outcome
             }
         });
     }
-    let present = reshard::present(&context.admin()).await?;
+    let present = reshard::current_placement(&context.admin()).await?;
     let to = args.group;
     let host = args.host;
     let line = |account: &AccountId| PlannedMove {

@@ -146,7 +146,7 @@ fn with_prepare_hint(failure: Failure, url: &str, globals: &Globals) -> Failure 
 /// The cut that the options name, if they name one.
 async fn chosen_cut(args: &RestoreArgs, backup: &Backup) -> Result<Option<Timestamp>, Failure> {
     let beyond = |noun: &str| {
-        let complete = date::show(backup.complete().0);
+        let complete = date::show(backup.complete_before().0);
         Failure::usage(format!("the backup ends before this {noun}; it is complete up to {complete}"))
             .hint(format!("`drachma backup verify {}` shows what it has", args.url))
     };
@@ -162,7 +162,7 @@ async fn chosen_cut(args: &RestoreArgs, backup: &Backup) -> Result<Option<Timest
         return match find_first(backup, |row| row.at.date >= date).await? {
             Some((_, true)) => Err(Failure::usage("the backup has no change before this date")),
             Some((cut, false)) => Ok(Some(cut)),
-            None if date <= backup.complete() => Ok(Some(backup.end())),
+            None if date <= backup.complete_before() => Ok(Some(backup.end())),
             None => Err(beyond("date")),
         };
     }
@@ -271,7 +271,7 @@ async fn prepare(
         return Err(unwritable(&"the file exists; name another one"));
     }
     let template = settings(globals)?;
-    let mut text = template.for_restore((backup.cluster(), cut), backup.origin(), crate::id::random()?);
+    let mut text = template.for_restore(backup.cluster(), cut, backup.origin(), crate::id::random()?);
     if let Some(users) = users::choose(saved, args.access.as_deref(), &template)? {
         if !users.is_override {
             users::warn_of_later_revocations(&users, &tls::directory(&template, &data_dir(globals, &template)))?;
@@ -378,7 +378,7 @@ struct RestoreSender {
     timeout: Duration,
     owners: Vec<GroupId>,
     leaders: BTreeMap<GroupId, NodeId>,
-    copies: RestoreProgress,
+    progress: RestoreProgress,
     queue: Vec<ShardMessage>,
     /// The last batch that was sent, whose responses have not been awaited yet.
     in_flight: Option<SentBatch>,
@@ -402,12 +402,12 @@ impl RestoreSender {
             timeout,
             owners,
             leaders: BTreeMap::new(),
-            copies: RestoreProgress::default(),
+            progress: RestoreProgress::default(),
             queue: Vec::new(),
             in_flight: None,
         };
         sender.send(offers).await?;
-        if sender.copies.is_empty() {
+        if sender.progress.is_empty() {
             return Err(Failure::usage("this cluster is already restored, and a restore never replaces data")
                 .hint(how_to_prepare(url)));
         }
@@ -416,10 +416,10 @@ impl RestoreSender {
 
     /// Queues the pieces that the cluster lacks, and sends them once they fill a batch.
     async fn push(&mut self, restore: &mut Restore) -> Result<(), Failure> {
-        self.queue.extend(self.copies.missing_pieces(restore).map_err(copy_failure)?);
+        self.queue.extend(self.progress.missing_pieces(restore).map_err(copy_failure)?);
         while self.queue.len() >= BATCH_SIZE {
             let batch: Vec<_> = self.queue.drain(..BATCH_SIZE).collect();
-            let next = self.attempt(batch).await;
+            let next = self.send_once(batch).await;
             self.complete_before(Some(next)).await?;
         }
         Ok(())
@@ -429,7 +429,7 @@ impl RestoreSender {
     /// prepares another.
     async fn complete_before(&mut self, next: Option<SentBatch>) -> Result<(), Failure> {
         let Some(earlier) = std::mem::replace(&mut self.in_flight, next) else { return Ok(()) };
-        let mut again: Vec<_> = self.failures(earlier).await?.into_iter().map(|(message, _)| message).collect();
+        let mut again: Vec<_> = self.await_failures(earlier).await?.into_iter().map(|(message, _)| message).collect();
         if !again.is_empty() {
             // A piece has no effect before its predecessor, and would only time out.
             again.extend(self.in_flight.take().into_iter().flat_map(|next| next.messages));
@@ -443,9 +443,9 @@ impl RestoreSender {
         self.complete_before(None).await?;
         let queue = std::mem::take(&mut self.queue);
         self.send(queue).await?;
-        let again = self.copies.repeat_seals().map_err(copy_failure)?;
+        let again = self.progress.repeat_seals().map_err(copy_failure)?;
         self.send(again).await?;
-        let ends = self.copies.ends(restore).map_err(copy_failure)?;
+        let ends = self.progress.ends(restore).map_err(copy_failure)?;
         self.send(ends).await
     }
 
@@ -456,8 +456,8 @@ impl RestoreSender {
             let mut last_progress = Instant::now();
             while !pending.is_empty() {
                 let count = pending.len();
-                let attempt = self.attempt(pending).await;
-                let failed = self.failures(attempt).await?;
+                let attempt = self.send_once(pending).await;
+                let failed = self.await_failures(attempt).await?;
                 if failed.len() < count {
                     last_progress = Instant::now();
                 }
@@ -476,7 +476,7 @@ impl RestoreSender {
     }
 
     /// Sends each message once.
-    async fn attempt(&mut self, messages: Vec<ShardMessage>) -> SentBatch {
+    async fn send_once(&mut self, messages: Vec<ShardMessage>) -> SentBatch {
         let mut calls = JoinSet::new();
         let mut failed = BTreeMap::new();
         let mut looked_up = Vec::new();
@@ -499,14 +499,14 @@ impl RestoreSender {
     }
 
     /// Takes the responses. Returns the messages that must be repeated, in order and with the reasons.
-    async fn failures(&mut self, attempt: SentBatch) -> Result<Vec<(ShardMessage, String)>, Failure> {
+    async fn await_failures(&mut self, attempt: SentBatch) -> Result<Vec<(ShardMessage, String)>, Failure> {
         let SentBatch { messages, calls, mut failed } = attempt;
         for (index, node, response) in calls.join_all().await {
             match response {
                 Ok(Response::Operator(OperatorAnswer::Restore(done))) => {
                     let unknown =
                         |_| Failure::failed(format!("unexpected response from {node}. Does it run another version?"));
-                    self.copies
+                    self.progress
                         .on_progress(messages[index].0, done.decoded().map_err(unknown)?)
                         .map_err(copy_failure)?;
                 }

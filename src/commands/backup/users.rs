@@ -131,7 +131,7 @@ pub(super) fn describe(users: &KnownUsers) -> String {
 }
 
 /// The list of a backup without what was revoked directly, and the number of those tokens and certificates.
-fn effective(users: &KnownUsers, settings: &Settings) -> Result<Option<(String, usize)>, Failure> {
+fn effective_list(users: &KnownUsers, settings: &Settings) -> Result<Option<(String, usize)>, Failure> {
     let Some(list) = &users.list else { return Ok(None) };
     let domain = Domain::new(settings.tls_domain());
     let mut text = AccessText::parse(list.text.clone(), Path::new("the backup's access list"), &domain)?;
@@ -168,7 +168,7 @@ pub(super) fn choose(
         return Ok(Some(users));
     }
     let has_tls = template.tls_mode() != TlsMode::Off;
-    let Some((text, revoked)) = effective(saved, template).map_err(|failure| failure.hint(NAME_A_FILE))? else {
+    let Some((text, revoked)) = effective_list(saved, template).map_err(|failure| failure.hint(NAME_A_FILE))? else {
         let lacking = Failure::usage("the new cluster has TLS, but the backup has no usable access list");
         return if has_tls { Err(lacking.hint(NAME_A_FILE)) } else { Ok(None) };
     };
@@ -215,7 +215,7 @@ pub(super) async fn check_unchanged(backup: &Backup, settings: &Settings) -> Res
     let Some(prepared) = settings.restored_users().filter(|users| is_enforced && !users.is_override) else {
         return Ok(());
     };
-    if effective(&saved, settings)?.is_some_and(|(text, _)| text.lines().ne(prepared.text.lines())) {
+    if effective_list(&saved, settings)?.is_some_and(|(text, _)| text.lines().ne(prepared.text.lines())) {
         let reason = format!("the backup's users have changed since --prepare: it now has {}", describe(&saved));
         return Err(Failure::usage(reason).hint(
             "this cluster may admit revoked users. Delete its data directories, and begin again with --prepare",

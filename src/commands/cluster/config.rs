@@ -45,7 +45,9 @@ pub(crate) fn check(globals: &Globals) -> Outcome {
     let users = crate::cli::users::last_seen(&directory);
     let access_warnings = users
         .iter()
-        .flat_map(|list| [crate::cli::grants::shared_names(list), crate::cli::grants::unbounded_posters(list)])
+        .flat_map(|list| {
+            [crate::cli::grants::shared_names_warning(list), crate::cli::grants::unbounded_posters_warning(list)]
+        })
         .flatten();
     let memory = settings.memory();
     let low_memory = memory.budget.filter(|budget| *budget < MemorySettings::RECOMMENDED).map(|budget| {

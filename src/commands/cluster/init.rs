@@ -85,7 +85,7 @@ pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
         tls,
         recorded,
         source,
-        record,
+        id_file: record,
         copy,
         settings,
         started_at: Instant::now(),
@@ -98,7 +98,7 @@ pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
         Ok(id)
     })?;
     let state = if driver.has_created { "created" } else { "exists" };
-    let row = vec![Cell::text(id), Cell::text(state), Cell::text(driver.record.0.display())];
+    let row = vec![Cell::text(id), Cell::text(state), Cell::text(driver.id_file.0.display())];
     output::print(globals.output, &["cluster", "state", "record"], &[row])?;
     Ok(Exit::Done)
 }
@@ -110,7 +110,7 @@ struct InitDriver {
     identity: Identity,
     credentials: Option<Credentials>,
     tls: Directory,
-    record: ClusterIdFile,
+    id_file: ClusterIdFile,
     /// A second record among the certificates, which an admin keeps when the configuration is checked out anew.
     copy: ClusterIdFile,
     recorded: Option<ClusterId>,
@@ -139,8 +139,10 @@ impl InitDriver {
                     if !self.has_created && !std::mem::replace(&mut has_remarked, true) {
                         output::remark(format!("Waiting for {nodes}"));
                     }
-                    self.pause(Failure::unavailable(format!("no response from {nodes}{errors}")).hint(REPEAT_HINT))
-                        .await?;
+                    self.pause_or_fail(
+                        Failure::unavailable(format!("no response from {nodes}{errors}")).hint(REPEAT_HINT),
+                    )
+                    .await?;
                     continue;
                 }
                 _ if self.started_at.elapsed() >= self.timeout => {
@@ -218,7 +220,7 @@ impl InitDriver {
                 Err(failure) if failure.exit == Exit::Unavailable => failure,
                 Err(failure) => return Err(failure),
             };
-            self.pause(failure).await?;
+            self.pause_or_fail(failure).await?;
         }
     }
 
@@ -242,11 +244,11 @@ impl InitDriver {
     }
 
     fn write_record(&mut self, id: ClusterId) -> Result<(), Failure> {
-        if self.recorded != Some(id) || self.source != self.record.0 {
+        if self.recorded != Some(id) || self.source != self.id_file.0 {
             let advice = "name a writable file outside the nodes' volumes with --record";
-            self.record.write(id).map_err(|error| Failure::usage(error).hint(advice))?;
+            self.id_file.write(id).map_err(|error| Failure::usage(error).hint(advice))?;
             self.recorded = Some(id);
-            self.source.clone_from(&self.record.0);
+            self.source.clone_from(&self.id_file.0);
         }
         // The directory may be read-only, and is missing without TLS.
         let _ = self.copy.write(id);
@@ -254,7 +256,7 @@ impl InitDriver {
     }
 
     /// Returns `failure` if the time is up.
-    async fn pause(&self, failure: Failure) -> Result<(), Failure> {
+    async fn pause_or_fail(&self, failure: Failure) -> Result<(), Failure> {
         sleep(POLL_INTERVAL).await;
         if self.started_at.elapsed() < self.timeout { Ok(()) } else { Err(failure) }
     }
@@ -276,7 +278,7 @@ impl InitDriver {
         let reason = explain(&refusal, &self.settings, &self.source);
         match refusal {
             InitRefusal::Recorded(id) => {
-                let how = if self.record.0 == Path::new(self.settings.origin()) {
+                let how = if self.id_file.0 == Path::new(self.settings.origin()) {
                     "remove `id` from the configuration".to_owned()
                 } else {
                     format!("add --replace {id}")

@@ -45,7 +45,7 @@ pub(crate) enum PlacementCommand {
     /// Change settings of balancing and repair; without arguments, list them all
     Set {
         /// Such as `balance=on` or `dead_after=30m`
-        #[arg(value_name = "NAME=VALUE", value_parser = setting)]
+        #[arg(value_name = "NAME=VALUE", value_parser = parse_setting)]
         values: Vec<(Setting, u64)>,
     },
     /// Replace a lost placement group with an empty one; the ledger is not affected
@@ -96,7 +96,7 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
         let object = |headers: &[&str], row: &[Cell]| serde_json::from_str(&output::object(headers, row)).ok();
         let groups: Vec<Option<serde_json::Value>> = rows.iter().map(|row| object(&columns, row)).collect();
         let date: Option<serde_json::Value> = object(&["date"], &[Cell::moment(configuration.date)]);
-        let settings: BTreeMap<_, _> = settings().map(|name| (name.name(), value(name, &page.policy))).collect();
+        let settings: BTreeMap<_, _> = settings().map(|name| (name.name(), format_value(name, &page.policy))).collect();
         output::json_line(&json!({
             "configuration": configuration.number,
             "date": date.map(|object| object["date"].clone()),
@@ -138,7 +138,7 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
 /// Names a configuration, and the modes of balancing and repair.
 fn headline(page: &PlacementPage, number: u64) -> String {
     let newest = if number == page.newest { String::new() } else { format!(" of {}", page.newest) };
-    let [balance, repair] = [Setting::Balance, Setting::Repair].map(|name| value(name, &page.policy));
+    let [balance, repair] = [Setting::Balance, Setting::Repair].map(|name| format_value(name, &page.policy));
     format!("Configuration {number}{newest}. balance: {balance}. repair: {repair}.")
 }
 
@@ -177,7 +177,7 @@ async fn set(context: &Context, values: &[(Setting, u64)]) -> Outcome {
     }
     let policy = placement::show(&context.admin(), None).await?.policy;
     let row = |name: Setting| {
-        let [now, default] = [&policy, &Policy::default()].map(|policy| Cell::Text(value(name, policy)));
+        let [now, default] = [&policy, &Policy::default()].map(|policy| Cell::Text(format_value(name, policy)));
         vec![Cell::text(name.name()), now, default]
     };
     let rows: Vec<_> = settings().filter(|name| values.is_empty() || last(*name).is_some()).map(row).collect();
@@ -227,7 +227,7 @@ fn settings() -> impl Iterator<Item = Setting> {
     Setting::ALL.iter().map(|(name, _)| *name)
 }
 
-fn value(name: Setting, policy: &Policy) -> String {
+fn format_value(name: Setting, policy: &Policy) -> String {
     let value = policy.get(name);
     match name.unit() {
         SettingUnit::Choice(words) => {
@@ -239,7 +239,7 @@ fn value(name: Setting, policy: &Policy) -> String {
 }
 
 /// Reads `NAME=VALUE`.
-fn setting(text: &str) -> Result<(Setting, u64), String> {
+fn parse_setting(text: &str) -> Result<(Setting, u64), String> {
     let (name, text) = text.split_once('=').ok_or("expected NAME=VALUE, such as `balance=on`")?;
     let unknown = || format!("there is no setting `{name}`; they are {}", output::list(settings().map(Setting::name)));
     let setting = settings().find(|setting| setting.name() == name).ok_or_else(unknown)?;
@@ -297,7 +297,10 @@ mod tests {
     fn every_setting_is_read_as_it_is_shown() {
         let policy = Policy::default();
         for name in settings() {
-            assert_eq!(setting(&format!("{}={}", name.name(), value(name, &policy))), Ok((name, policy.get(name))));
+            assert_eq!(
+                parse_setting(&format!("{}={}", name.name(), format_value(name, &policy))),
+                Ok((name, policy.get(name)))
+            );
         }
         let cases = [
             ("balance", "NAME=VALUE"),
@@ -307,7 +310,7 @@ mod tests {
             ("disk_limit=101", "0 to 100"),
         ];
         for (text, part) in cases {
-            assert!(setting(text).unwrap_err().contains(part), "{text}");
+            assert!(parse_setting(text).unwrap_err().contains(part), "{text}");
         }
     }
 }

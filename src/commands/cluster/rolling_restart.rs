@@ -346,12 +346,12 @@ impl RestartProgress {
 mod tests {
     use super::*;
 
-    fn filled(template: &str, addresses: &[&str]) -> Result<Vec<String>, String> {
-        filled_for(addresses.len(), template, addresses)
+    fn expand(template: &str, addresses: &[&str]) -> Result<Vec<String>, String> {
+        expand_for_first(addresses.len(), template, addresses)
     }
 
     /// The commands if only the first nodes are named.
-    fn filled_for(named: usize, template: &str, addresses: &[&str]) -> Result<Vec<String>, String> {
+    fn expand_for_first(named: usize, template: &str, addresses: &[&str]) -> Result<Vec<String>, String> {
         let step = |(node, address): (u16, &&str)| RestartStep {
             node: NodeId(node),
             address: (*address).to_owned(),
@@ -370,28 +370,28 @@ mod tests {
 
     #[test]
     fn each_node_has_its_own_command() {
-        let both = filled("ssh {host} restart {node}", &["db-1.example:7101", "[::1]:7101"]).unwrap();
+        let both = expand("ssh {host} restart {node}", &["db-1.example:7101", "[::1]:7101"]).unwrap();
         assert_eq!(both, ["ssh db-1.example restart n1", "ssh ::1 restart n2"]);
-        assert_eq!(filled("restart", &["a:1"]).unwrap(), ["restart"]);
-        assert!(filled("restart", &["a:1", "b:1"]).unwrap_err().contains("n1 and n2 would have the same"));
+        assert_eq!(expand("restart", &["a:1"]).unwrap(), ["restart"]);
+        assert!(expand("restart", &["a:1", "b:1"]).unwrap_err().contains("n1 and n2 would have the same"));
     }
 
     #[test]
     fn a_command_for_a_host_is_refused_if_any_other_node_runs_there() {
         for named in [1, 2] {
-            let refusal = filled_for(named, "ssh {host} reboot", &["a:1", "a:2"]).unwrap_err();
+            let refusal = expand_for_first(named, "ssh {host} reboot", &["a:1", "a:2"]).unwrap_err();
             assert!(refusal.contains("n1 and n2 share a host"), "{refusal}");
         }
-        assert_eq!(filled_for(1, "ssh {host} reboot", &["a:1", "b:1", "b:2"]).unwrap(), ["ssh a reboot"]);
-        assert_eq!(filled_for(1, "ssh {host} restart {node}", &["a:1", "a:2"]).unwrap(), ["ssh a restart n1"]);
-        assert_eq!(filled_for(1, "restart", &["a:1", "a:2"]).unwrap(), ["restart"]);
+        assert_eq!(expand_for_first(1, "ssh {host} reboot", &["a:1", "b:1", "b:2"]).unwrap(), ["ssh a reboot"]);
+        assert_eq!(expand_for_first(1, "ssh {host} restart {node}", &["a:1", "a:2"]).unwrap(), ["ssh a restart n1"]);
+        assert_eq!(expand_for_first(1, "restart", &["a:1", "a:2"]).unwrap(), ["restart"]);
     }
 
     #[test]
     fn an_address_cannot_inject_commands_or_options() {
         for address in ["a;reboot:1", "$(reboot):1", "a b:1", "-oProxyCommand:1"] {
-            assert!(filled("ssh {host}", &[address]).unwrap_err().contains("not safe"), "{address}");
-            assert_eq!(filled("restart {node}", &[address]).unwrap(), ["restart n1"]);
+            assert!(expand("ssh {host}", &[address]).unwrap_err().contains("not safe"), "{address}");
+            assert_eq!(expand("restart {node}", &[address]).unwrap(), ["restart n1"]);
         }
     }
 }

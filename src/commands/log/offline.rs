@@ -48,7 +48,7 @@ pub(crate) fn log(directory: &Path, args: &LogArgs, format: Format) -> Outcome {
                 return Err(Failure::failed(format!("the log of {group} lacks slot {slot}")));
             }
             for entry in entries {
-                print(format, (group, slot, slot < chosen), &entry)?;
+                print(format, group, slot, slot < chosen, &entry)?;
                 slot = slot.next();
                 is_empty = false;
             }
@@ -61,7 +61,7 @@ pub(crate) fn log(directory: &Path, args: &LogArgs, format: Format) -> Outcome {
     }
 }
 
-fn print(format: Format, (group, slot, is_chosen): (GroupId, Slot, bool), bytes: &[u8]) -> Result<(), Failure> {
+fn print(format: Format, group: GroupId, slot: Slot, is_chosen: bool, bytes: &[u8]) -> Result<(), Failure> {
     let entry = from_stored::<Entry>(bytes);
     let words: Vec<Description> = match &entry {
         Ok(Entry { content: EntryContent::Commands(all), .. }) if !all.is_empty() => {

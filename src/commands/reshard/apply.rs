@@ -29,10 +29,10 @@ pub(crate) struct ApplyArgs {
 pub(super) async fn apply(context: &Context, ApplyArgs { plan, options }: &ApplyArgs) -> Outcome {
     let mut file = PlanFile::parse(&plan.display().to_string(), text_file::read_large(plan)?)?;
     if file.lacks_groups() {
-        file.fill_groups(&reshard::present(&context.admin()).await?)?;
+        file.fill_groups(&reshard::current_placement(&context.admin()).await?)?;
     }
     let map = context.client.cluster_map(context.timeout).await.map(|_| context.client.map())?;
-    reshard::check(&map, file.moves()).map_err(|InvalidMove { index, part: field, message }| {
+    reshard::check(&map, file.moves()).map_err(|InvalidMove { index, field, message }| {
         let column = match field {
             MoveField::Account => Column::Account,
             MoveField::From => Column::From,

@@ -16,7 +16,7 @@ pub(super) async fn export(context: &Context, plan: &Path) -> Outcome {
     if plan.symlink_metadata().is_ok() {
         return Err(exists());
     }
-    let hosts = reshard::present(&context.admin()).await?.hosts;
+    let hosts = reshard::current_placement(&context.admin()).await?.hosts;
     let created = drachma_backup::create_file(plan, plan_file::write_hosts(&hosts).as_bytes());
     if !created.map_err(|error| Failure::usage(format!("cannot write {name}: {error}")))? {
         return Err(exists());

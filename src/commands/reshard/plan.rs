@@ -78,7 +78,7 @@ async fn propose(context: &Context, traffic: Traffic, limit: usize) -> Result<(u
     let planner = if matches!(traffic, Traffic::Since(_)) { from_history } else { for_workload };
     let mut planned = None;
     let exit = StatusLine::new(1).run(async |status_line| {
-        let present = reshard::present(admin).await?;
+        let present = reshard::current_placement(admin).await?;
         let sample = match traffic {
             Traffic::Since(date) => {
                 reshard::sample(admin, date, |count| status_line.status(format!("read {count} transactions"))).await?

@@ -102,7 +102,7 @@ fn a_deadline_of_zero_is_over_at_once() {
     let local = to_vec(&vec![transfer(1, 1, 2, 1)]);
     let across = to_vec(&vec![transfer(2, 1, 1001, 1)]);
     let before = cluster.quiescent_state();
-    assert_eq!(connection.refused(1, command(CommandKind::Transfers, local)), RefusalReason::Expired);
+    assert_eq!(connection.expect_refused(1, command(CommandKind::Transfers, local)), RefusalReason::Expired);
     let Response::Transfers(done) = connection.call(1, command(CommandKind::TransfersAcross, across)) else {
         panic!("no batch")
     };
@@ -126,7 +126,7 @@ fn a_request_that_is_cut_off_or_has_a_rest_or_an_unknown_tag_is_malformed() {
     let refused = |what: &str, body: &[u8]| {
         let mut connection = cluster.raw_client(leader);
         connection.send_bytes(&raw_frame(FrameKind::Request as u16, 9, body));
-        assert_eq!(connection.refusal(), ConnectionRefusal::Malformed, "{what}");
+        assert_eq!(connection.expect_goodbye(), ConnectionRefusal::Malformed, "{what}");
     };
     for call in every_call(Span(1)) {
         let body = to_vec(&Request { group: G1, call: call.clone() });
@@ -222,7 +222,7 @@ fn a_command_whose_body_is_not_what_the_envelope_says_is_refused_by_all_replicas
             let command = raw_command(kind, count, body);
             let session = (kind == CommandKind::CreateAccounts).then_some(session);
             let call = Call::Command(ClientCommand { session, sequence: n as u64 + 1, ..command });
-            assert_eq!(connection.refused(1, call), RefusalReason::Malformed, "{kind:?}: {what}");
+            assert_eq!(connection.expect_refused(1, call), RefusalReason::Malformed, "{kind:?}: {what}");
         }
     }
     for (what, body) in [
@@ -232,7 +232,7 @@ fn a_command_whose_body_is_not_what_the_envelope_says_is_refused_by_all_replicas
         ("a longer form", vec![0xcc, 7]),
         ("cut off", vec![0xcf, 1, 2]),
     ] {
-        let why = connection.refused(1, Call::Command(raw_command(CommandKind::Register, 1, body)));
+        let why = connection.expect_refused(1, Call::Command(raw_command(CommandKind::Register, 1, body)));
         assert_eq!(why, RefusalReason::Malformed, "Register: {what}");
     }
     assert_eq!(cluster.quiescent_state(), before);

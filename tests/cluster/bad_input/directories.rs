@@ -17,7 +17,7 @@ fn text(port: u16, name: &str, balance: u32) -> String {
 }
 
 /// Both nodes, formatted in `data`.
-fn formatted(name: &str) -> ScratchDir {
+fn formatted_nodes(name: &str) -> ScratchDir {
     let scratch = ScratchDir::new(name);
     scratch.file("cluster.toml", &text(free_port(), "one", 10));
     scratch.initialize();
@@ -42,7 +42,7 @@ fn copy(from: &Path, to: &Path) {
 
 /// Refused with exit status 2, and not a byte has changed.
 #[track_caller]
-fn refused(scratch: &ScratchDir, arguments: &[&str], parts: &[&str]) {
+fn assert_refused(scratch: &ScratchDir, arguments: &[&str], parts: &[&str]) {
     let before = scratch.content();
     scratch.refused(arguments, 2, parts);
     assert!(scratch.content() == before, "{arguments:?} has changed something");
@@ -52,17 +52,17 @@ const N1: &[&str] = &["node", "--id", "n1"];
 
 #[test]
 fn the_directory_of_another_cluster_is_refused() {
-    let scratch = formatted("other-cluster");
+    let scratch = formatted_nodes("other-cluster");
     scratch.file("other.toml", &text(free_port(), "other", 10));
     let names = ["configuration of cluster `other`, but", "data/n1 belongs to cluster `one`"];
-    refused(&scratch, &["node", "--id", "n1", "--config", "other.toml"], &names);
-    refused(&scratch, &["up", "--detach", "--config", "other.toml"], &names);
+    assert_refused(&scratch, &["node", "--id", "n1", "--config", "other.toml"], &names);
+    assert_refused(&scratch, &["up", "--detach", "--config", "other.toml"], &names);
 }
 
 /// A cluster stays one for nodes and clients, whatever becomes of the file.
 #[test]
 fn an_edited_configuration_shuts_nobody_out() {
-    let scratch = formatted("edited");
+    let scratch = formatted_nodes("edited");
     let port = free_port();
     let output = |arguments: &[&str]| {
         let output = scratch.run(arguments);
@@ -103,10 +103,10 @@ fn an_edited_configuration_shuts_nobody_out() {
 
 #[test]
 fn the_directory_of_another_node_is_refused() {
-    let scratch = formatted("other-node");
+    let scratch = formatted_nodes("other-node");
     std::fs::remove_dir_all(scratch.0.join("data/n1")).unwrap();
     copy(&scratch.0.join("data/n2"), &scratch.0.join("data/n1"));
-    refused(&scratch, N1, &["data/n1: belongs to n2, not to n1"]);
+    assert_refused(&scratch, N1, &["data/n1: belongs to n2, not to n1"]);
     let before = content(&scratch.0.join("data/n1"));
     scratch.refused(&["up", "--detach", "--timeout", "30s"], 2, &["n1 did not start", "belongs to n2, not to n1"]);
     assert_eq!(content(&scratch.0.join("data/n1")), before);
@@ -114,44 +114,48 @@ fn the_directory_of_another_node_is_refused() {
 
 #[test]
 fn a_directory_that_is_missing_empty_or_something_else_does_not_start() {
-    let scratch = formatted("empty");
+    let scratch = formatted_nodes("empty");
     let n1 = scratch.0.join("data/n1");
     std::fs::remove_dir_all(&n1).unwrap();
-    refused(&scratch, &["up", "--detach"], &["found data of n2, but none of n1"]);
+    assert_refused(&scratch, &["up", "--detach"], &["found data of n2, but none of n1"]);
     std::fs::create_dir(&n1).unwrap();
-    refused(&scratch, &["up", "--detach"], &["found data of n2, but none of n1"]);
+    assert_refused(&scratch, &["up", "--detach"], &["found data of n2, but none of n1"]);
     assert!(n1.is_dir());
     std::fs::write(n1.join("holiday.jpg"), "not a log").unwrap();
-    refused(&scratch, N1, &["data/n1: not a data directory"]);
+    assert_refused(&scratch, N1, &["data/n1: not a data directory"]);
 }
 
 #[test]
 fn a_formatted_directory_is_not_formatted_again() {
-    let scratch = formatted("again");
-    refused(&scratch, &["node", "--id", "n1", "--format"], &["has no --format"]);
+    let scratch = formatted_nodes("again");
+    assert_refused(&scratch, &["node", "--id", "n1", "--format"], &["has no --format"]);
 }
 
 #[test]
 fn a_damaged_identity_is_refused() {
-    let scratch = formatted("identity");
+    let scratch = formatted_nodes("identity");
     let path = scratch.0.join("data/n1/identity");
     let good = std::fs::read(&path).unwrap();
     for (place, bytes) in [("flipped", flipped(&good)), ("cut", good[..good.len() / 2].to_vec()), ("empty", Vec::new())]
     {
         std::fs::write(&path, bytes).unwrap();
         println!("{place}");
-        refused(&scratch, N1, &["data/n1/identity: ", "the node cannot use its data directory without this file"]);
+        assert_refused(
+            &scratch,
+            N1,
+            &["data/n1/identity: ", "the node cannot use its data directory without this file"],
+        );
     }
 }
 
 #[test]
 fn a_directory_of_another_version_is_refused_and_fresh_replaces_it() {
-    let scratch = formatted("version");
+    let scratch = formatted_nodes("version");
     let path = scratch.0.join("data/n1/identity");
     let other = std::fs::read_to_string(&path).unwrap().replacen("format 7.", "format 8.", 1);
     std::fs::write(&path, &other).unwrap();
     let advice = ["written by another version of Drachma, in format 8", "`drachma up --fresh`"];
-    refused(&scratch, N1, &advice);
+    assert_refused(&scratch, N1, &advice);
     scratch.refused(&["up", "--detach"], 2, &advice);
     let fresh = command(&scratch.0, &["up", "--detach", "--fresh", "--yes"]).output().unwrap();
     assert!(fresh.status.success(), "{fresh:?}");
@@ -168,7 +172,7 @@ fn flipped(good: &[u8]) -> Vec<u8> {
 
 #[test]
 fn a_directory_in_use_is_refused_with_the_process_that_uses_it() {
-    let scratch = formatted("in-use");
+    let scratch = formatted_nodes("in-use");
     let mut first = command(&scratch.0, N1).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let mut ready = String::new();
     let out = first.stdout.take().unwrap();

@@ -13,7 +13,8 @@ use drachma_protocol::wire::codec::to_vec;
 use drachma_protocol::wire::frame::{self, FrameKind, LIMIT_CLIENT, LIMIT_HELLO};
 
 use crate::support::{
-    RawConnection, Received, TIMEOUT, TestCluster, client_hello, hello_frame, raw_command, raw_frame, seal, transfer,
+    RawConnection, Received, TIMEOUT, TestCluster, client_hello, hello_frame, raw_command, raw_frame, transfer,
+    update_checksum,
 };
 
 const N1: NodeId = NodeId(1);
@@ -43,7 +44,7 @@ fn a_frame_at_each_limit_passes_and_one_byte_more_is_too_large() {
     {
         let mut connection = cluster.raw_connection(leader);
         connection.send_bytes(&raw_frame(FrameKind::Hello as u16, 0, &vec![0; total - frame::HEADER]));
-        assert_eq!(connection.refusal(), refusal, "{total}");
+        assert_eq!(connection.expect_goodbye(), refusal, "{total}");
     }
     // The largest request goes through the log of every replica: chosen, applied, and rejected by all of them in the
     // same way.
@@ -55,14 +56,14 @@ fn a_frame_at_each_limit_passes_and_one_byte_more_is_too_large() {
     }
     // Refused as soon as its length has arrived: before the rest, and before memory is allocated.
     connection.send_bytes(&request_of(LIMIT_CLIENT + 1)[..8]);
-    assert_eq!(connection.refusal(), ConnectionRefusal::TooLarge);
+    assert_eq!(connection.expect_goodbye(), ConnectionRefusal::TooLarge);
     assert_eq!(cluster.counter(leader, "frames_too_large"), 2);
     for announced in [0u32, 11, u32::MAX] {
         let mut connection = cluster.raw_client(leader);
         let mut bytes = announced.to_be_bytes().to_vec();
         bytes.resize(64, 0);
         connection.send_bytes(&bytes);
-        let refusal = connection.refusal();
+        let refusal = connection.expect_goodbye();
         assert_eq!(
             refusal,
             if announced == u32::MAX { ConnectionRefusal::TooLarge } else { ConnectionRefusal::Malformed }
@@ -84,14 +85,14 @@ fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_ar
         let mut bad = good.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
         connection.send_bytes(&bad);
-        assert_eq!(connection.refusal(), ConnectionRefusal::Malformed, "bit {bit}");
+        assert_eq!(connection.expect_goodbye(), ConnectionRefusal::Malformed, "bit {bit}");
     }
     assert_eq!(cluster.counter(N1, "frames_bad_checksum"), (good.len() * 8 - 32) as u64);
     let version = |version, flags| {
         let mut bad = good.clone();
         bad[10] = version;
         bad[11] = flags;
-        seal(&mut bad);
+        update_checksum(&mut bad);
         bad
     };
     let unexpected = [
@@ -112,14 +113,14 @@ fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_ar
     for (n, bytes) in unexpected.iter().enumerate() {
         let mut connection = cluster.raw_client(N1);
         connection.send_bytes(bytes);
-        assert_eq!(connection.refusal(), ConnectionRefusal::Malformed, "{n}");
+        assert_eq!(connection.expect_goodbye(), ConnectionRefusal::Malformed, "{n}");
     }
     // The same before Hello, when only Hello is accepted.
     for bytes in unexpected.iter().filter(|bytes| !bytes.starts_with(&hello_frame(&client_hello())[..8])).chain([&good])
     {
         let mut connection = cluster.raw_connection(N1);
         connection.send_bytes(bytes);
-        assert_eq!(connection.refusal(), ConnectionRefusal::Malformed);
+        assert_eq!(connection.expect_goodbye(), ConnectionRefusal::Malformed);
     }
     // Two requests with the same correlation id: the second cannot be distinguished from the first.
     let mut connection = cluster.raw_client(N1);
@@ -216,7 +217,7 @@ fn a_non_member_is_refused_as_a_peer_and_another_cluster_as_anything() {
     for (hello, refusal) in &cases {
         let mut connection = cluster.raw_connection(N1);
         connection.send_bytes(&hello_frame(hello));
-        assert_eq!(connection.refusal(), *refusal, "{hello:?}");
+        assert_eq!(connection.expect_goodbye(), *refusal, "{hello:?}");
     }
     assert_eq!(cluster.counter(N1, "hello_refused"), cases.len() as u64);
     // A connection accepted as a peer may neither send client requests nor anything that is not a message.
@@ -227,7 +228,7 @@ fn a_non_member_is_refused_as_a_peer_and_another_cluster_as_anything() {
         connection.send_bytes(&hello_frame(&Hello { node: Some(NodeId(2)), ..peer.clone() }));
         assert!(matches!(connection.receive(), Received::Welcome));
         connection.send_bytes(&bytes);
-        assert_eq!(connection.refusal(), ConnectionRefusal::Malformed);
+        assert_eq!(connection.expect_goodbye(), ConnectionRefusal::Malformed);
     }
     cluster.assert_unharmed();
 }
@@ -290,7 +291,7 @@ fn a_client_that_never_reads_is_cut_off_and_nobody_else_notices() {
         for at in frames.chunks_exact_mut(one) {
             let correlation = u64::from_be_bytes(at[12..20].try_into().unwrap()) + 1_000;
             at[12..20].copy_from_slice(&correlation.to_be_bytes());
-            seal(at);
+            update_checksum(at);
         }
         if connection.stream().write_all(&frames).is_err() {
             break;

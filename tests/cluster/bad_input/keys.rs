@@ -68,7 +68,7 @@ impl TestCluster {
     }
 
     /// A connection to the leader of the group that owns a key, and the group.
-    fn line_to(&mut self, name: &str) -> (RawConnection, u16) {
+    fn connection_to(&mut self, name: &str) -> (RawConnection, u16) {
         let group = self.client.map().map.owner_of_key(&key(name)).0;
         let leader = self.leader(group);
         (self.raw_client(leader), group)
@@ -98,13 +98,13 @@ fn keys_and_values_at_their_limits_are_kept_and_one_byte_more_is_refused() {
     let name = "k".repeat(KEY_LIMIT);
     cluster.commits(&of(1, vec![put(&name, "held")]));
     cluster.holds(&name, Some("held"));
-    let (mut line, group) = cluster.line_to(&name);
+    let (mut line, group) = cluster.connection_to(&name);
     let good = to_vec(&of(2, vec![put(&name, "other")]));
     let long = [&[0xc5, 4, 1][..], name.as_bytes(), b"k"].concat();
     let bad = replaced(&good, &[&[0xc5, 4, 0][..], name.as_bytes()].concat(), &long);
-    assert_eq!(line.refused(group, raw(bad)), RefusalReason::Malformed);
+    assert_eq!(line.expect_refused(group, raw(bad)), RefusalReason::Malformed);
     assert_eq!(
-        line.refused(group, raw(replaced(&good, &[0xc5, 4, 0], &[0xc4, 0]))),
+        line.expect_refused(group, raw(replaced(&good, &[0xc5, 4, 0], &[0xc4, 0]))),
         RefusalReason::Malformed,
         "an empty key"
     );
@@ -113,12 +113,12 @@ fn keys_and_values_at_their_limits_are_kept_and_one_byte_more_is_refused() {
     let large = "v".repeat(VALUE_LIMIT);
     cluster.commits(&of(3, vec![put("large", &large)]));
     cluster.holds("large", Some(&large));
-    let (mut line, group) = cluster.line_to("large");
+    let (mut line, group) = cluster.connection_to("large");
     let good = to_vec(&of(4, vec![put("large", &large)]));
     let bad = replaced(&good, &[&[0xc6, 0, 4, 0, 0][..], large.as_bytes()].concat(), &{
         [&[0xc6, 0, 4, 0, 1][..], large.as_bytes(), b"v"].concat()
     });
-    assert_eq!(line.refused(group, raw(bad)), RefusalReason::Malformed);
+    assert_eq!(line.expect_refused(group, raw(bad)), RefusalReason::Malformed);
     let append = |id, text: &str| of(id, vec![Operation::Append(Put { key: key("large"), value: value(text) })]);
     cluster.rejects(&append(5, "v"), Reason::TooLarge);
     assert_eq!(cluster.commits(&append(6, "")), [Reply::Length(VALUE_LIMIT as u64)]);
@@ -148,15 +148,15 @@ fn as_many_operations_as_the_limit_are_carried_out_and_one_more_is_refused() {
     let add = || Operation::Add(Add { key: key("counter"), delta: 1 });
     let replies = cluster.commits(&of(1, vec![add(); OPERATIONS_LIMIT]));
     assert_eq!(replies.last(), Some(&Reply::Number(OPERATIONS_LIMIT as i64)));
-    let (mut connection, group) = cluster.line_to("counter");
+    let (mut connection, group) = cluster.connection_to("counter");
     let over = of(2, vec![add(); OPERATIONS_LIMIT + 1]);
-    assert_eq!(connection.refused(group, raw(to_vec(&over))), RefusalReason::Malformed);
+    assert_eq!(connection.expect_refused(group, raw(to_vec(&over))), RefusalReason::Malformed);
     assert_eq!(cluster.transact(&over).status, Status::Unknown, "the library only knows that it is malformed");
     let exists = || Condition::IsNot(KeyCondition { key: key("counter"), value: None });
     let full = when(3, vec![exists(); OPERATIONS_LIMIT - 1], vec![add()]);
     cluster.commits(&full);
     let over = when(4, vec![exists(); OPERATIONS_LIMIT], vec![add()]);
-    assert_eq!(connection.refused(group, raw(to_vec(&over))), RefusalReason::Malformed, "conditions count, too");
+    assert_eq!(connection.expect_refused(group, raw(to_vec(&over))), RefusalReason::Malformed, "conditions count, too");
     // Across both groups.
     let here = cluster.name_of(1);
     let there = cluster.name_of(2);
@@ -165,7 +165,7 @@ fn as_many_operations_as_the_limit_are_carried_out_and_one_more_is_refused() {
     let over = to_vec(&of(6, spread(OPERATIONS_LIMIT + 1)));
     let leader = cluster.leader(1);
     let over = ClientCommand { kind: CommandKind::TransactionAcross, ..raw_command(CommandKind::Transaction, 1, over) };
-    assert_eq!(cluster.raw_client(leader).refused(1, Call::Command(over)), RefusalReason::Malformed);
+    assert_eq!(cluster.raw_client(leader).expect_refused(1, Call::Command(over)), RefusalReason::Malformed);
 
     let query = |operations| {
         let deadline = Span(TIMEOUT.as_micros() as u64);
@@ -173,8 +173,11 @@ fn as_many_operations_as_the_limit_are_carried_out_and_one_more_is_refused() {
     };
     let answer = connection.call(group, query(vec![get("counter"); OPERATIONS_LIMIT]));
     assert!(matches!(answer, Response::Queried(_)), "{answer:?}");
-    assert_eq!(connection.refused(group, query(vec![get("counter"); OPERATIONS_LIMIT + 1])), RefusalReason::Malformed);
-    assert_eq!(connection.refused(group, query(vec![add()])), RefusalReason::Malformed, "a query only reads");
+    assert_eq!(
+        connection.expect_refused(group, query(vec![get("counter"); OPERATIONS_LIMIT + 1])),
+        RefusalReason::Malformed
+    );
+    assert_eq!(connection.expect_refused(group, query(vec![add()])), RefusalReason::Malformed, "a query only reads");
     cluster.holds("counter", Some("1025"));
 
     let mget = |count: usize| cluster.cli(&[vec!["kv", "mget"], vec!["counter"; count]].concat());
@@ -211,7 +214,7 @@ fn small_transactions_across_groups_are_refused_together_beyond_their_limits() {
         call(2, [&two[..], &[0]].concat()),
     ];
     for (index, call) in malformed.into_iter().enumerate() {
-        assert_eq!(connection.refused(1, call), RefusalReason::Malformed, "{index}");
+        assert_eq!(connection.expect_refused(1, call), RefusalReason::Malformed, "{index}");
     }
     // None is listed as a replay, so nothing of the above took effect.
     for valid in [payments(SMALL_TRANSACTIONS_LIMIT), vec![of(2, sized(fits))]] {
@@ -313,14 +316,18 @@ fn transactions_that_contradict_themselves_are_malformed() {
         vec![with_id(9), with_id(9)],
     ];
     for (n, operations) in (1..).zip(faults) {
-        let (mut line, group) = cluster.line_to("a");
+        let (mut line, group) = cluster.connection_to("a");
         let transaction = of(n, operations);
-        assert_eq!(line.refused(group, raw(to_vec(&transaction))), RefusalReason::Malformed, "{transaction:?}");
+        assert_eq!(line.expect_refused(group, raw(to_vec(&transaction))), RefusalReason::Malformed, "{transaction:?}");
     }
-    let (mut line, group) = cluster.line_to("a");
+    let (mut line, group) = cluster.connection_to("a");
     let deadline = Span(TIMEOUT.as_micros() as u64);
     let apart = QueryCall { operations: vec![scan("b/1")], confirmed: true, deadline, epoch: Epoch(1) };
-    assert_eq!(line.refused(group, Call::Query(apart)), RefusalReason::Malformed, "a scan over what is placed apart");
+    assert_eq!(
+        line.expect_refused(group, Call::Query(apart)),
+        RefusalReason::Malformed,
+        "a scan over what is placed apart"
+    );
     let output = cluster.cli(&["kv", "scan", "a/1", "--to", "b/1"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("share the part before the first `/`"), "{output:?}");

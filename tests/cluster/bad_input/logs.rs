@@ -11,7 +11,7 @@ use crate::support::{TIMEOUT, TestCluster, configuration, content, transfer, wai
 const N1: NodeId = NodeId(1);
 
 /// A single node that was shut down gracefully after some transfers.
-fn stopped(name: &str) -> TestCluster {
+fn stopped_cluster(name: &str) -> TestCluster {
     let mut cluster = TestCluster::start(name, &configuration(1, &[&[1], &[1]]));
     let transfers: Vec<_> = (1..=40).map(|n| transfer(n, n, n + 980, 1)).collect();
     let answers = cluster.block_on(cluster.client.transfers(&transfers, Some(TIMEOUT)));
@@ -33,8 +33,8 @@ fn write(path: &Path, bytes: impl AsRef<[u8]>) {
 #[test]
 fn the_log_of_another_directory_is_refused_and_left_as_it_is() {
     // Same cluster, same node, same groups; only the directory's random id differs.
-    let one = stopped("mine");
-    let other = stopped("foreign");
+    let one = stopped_cluster("mine");
+    let other = stopped_cluster("foreign");
     let [own, foreign] = [&one, &other].map(|cluster| cluster.local.data().join("n1"));
     std::fs::remove_dir_all(own.join("segments")).unwrap();
     for name in ["segments", "summary"] {
@@ -56,7 +56,7 @@ fn the_log_of_another_directory_is_refused_and_left_as_it_is() {
 
 #[test]
 fn lost_entries_are_named_and_what_is_put_back_is_all_there() {
-    let mut cluster = stopped("restored");
+    let mut cluster = stopped_cluster("restored");
     let segments = content(&cluster.local.data().join("n1/segments"));
     let used: Vec<_> = segments.iter().filter(|(_, bytes)| bytes.starts_with(b"DRACHLOG")).collect();
     for (path, _) in used.iter() {

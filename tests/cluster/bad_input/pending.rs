@@ -34,7 +34,7 @@ fn release(id: u128, (pending, debit, credit): (u128, u128, u128)) -> Operation 
 }
 
 impl TestCluster {
-    fn linked(&self, batch: Vec<(Operation, bool)>) -> Vec<Status> {
+    fn submit_linked(&self, batch: Vec<(Operation, bool)>) -> Vec<Status> {
         let batch: Vec<Linked> = batch.into_iter().map(|(operation, linked)| Linked { operation, linked }).collect();
         let answers = self.block_on(self.client.linked(&batch, Some(TIMEOUT)));
         answers.into_iter().map(|answer| answer.status).collect()
@@ -42,8 +42,8 @@ impl TestCluster {
 
     /// Final: the same operation gets the same response again.
     fn one(&self, operation: Operation) -> Status {
-        let first = self.linked(vec![(operation.clone(), false)])[0];
-        assert_eq!(self.linked(vec![(operation, false)])[0], first);
+        let first = self.submit_linked(vec![(operation.clone(), false)])[0];
+        assert_eq!(self.submit_linked(vec![(operation, false)])[0], first);
         first
     }
 
@@ -101,21 +101,21 @@ fn chains_that_are_open_too_long_or_broken_take_no_effect() {
     let pay = |id, amount| Operation::Transfer(transfer(id, 1, 2, amount));
     let open = rejected(Reason::LinkedEventChainOpen);
     assert_eq!(
-        cluster.linked(vec![(pay(1, 1), false), (pay(2, 1), true), (pay(3, 1), true)]),
+        cluster.submit_linked(vec![(pay(1, 1), false), (pay(2, 1), true), (pay(3, 1), true)]),
         [Status::Committed, open, open]
     );
     let failed = rejected(Reason::LinkedEventFailed);
     assert_eq!(
-        cluster.linked(vec![(pay(4, 1), true), (pay(5, 0), true), (pay(6, 1), false)]),
+        cluster.submit_linked(vec![(pay(4, 1), true), (pay(5, 0), true), (pay(6, 1), false)]),
         [failed, rejected(Reason::ZeroAmount), failed]
     );
     let chain = vec![(pay(7, 1), true), (hold(8, 1, 2, 1, 0), true), (pay(9, 1), false)];
-    assert_eq!(cluster.linked(chain.clone()), [Status::Committed; 3]);
-    assert_eq!(cluster.linked(chain), [Status::Committed; 3], "the same chain is executed once");
+    assert_eq!(cluster.submit_linked(chain.clone()), [Status::Committed; 3]);
+    assert_eq!(cluster.submit_linked(chain), [Status::Committed; 3], "the same chain is executed once");
     let taken = Status::IdConflict(Some(Outcome::Committed));
-    assert_eq!(cluster.linked(vec![(pay(10, 1), true), (pay(7, 1), false)]), [failed, taken]);
+    assert_eq!(cluster.submit_linked(vec![(pay(10, 1), true), (pay(7, 1), false)]), [failed, taken]);
     let long = |count: u128| (1..=count).map(|n| (pay(1000 + n, 1), n < count)).collect::<Vec<_>>();
-    let more = cluster.linked(long(OPERATIONS_LIMIT as u128 + 1));
+    let more = cluster.submit_linked(long(OPERATIONS_LIMIT as u128 + 1));
     assert_eq!(more.last(), Some(&rejected(Reason::TooLarge)));
 }
 

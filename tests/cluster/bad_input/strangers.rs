@@ -16,7 +16,7 @@ use drachma_protocol::wire::codec::to_vec;
 use drachma_protocol::wire::frame::{self, FrameKind};
 use drachma_tls::{Credentials, files};
 
-use crate::support::company_ca::{CompanyCa, unchecked};
+use crate::support::company_ca::{CompanyCa, unvalidated_client_config};
 use crate::support::{
     RawConnection, Received, ScratchDir, TestCluster, client_hello, hello_frame, raw_frame, transfer, wait_until,
 };
@@ -100,8 +100,8 @@ fn forged_messages_of_a_node_reach_no_role_without_its_certificate() {
     for (what, message) in &forgeries {
         let callers = [
             (plain(), Some("requires TLS")),
-            (plain().with_tls(unchecked(&authority, None)), None),
-            (plain().with_tls(unchecked(&authority, Some(&foreign))), None),
+            (plain().with_tls(unvalidated_client_config(&authority, None)), None),
+            (plain().with_tls(unvalidated_client_config(&authority, Some(&foreign))), None),
             (cluster.raw_connection_as("owner", victim), Some("has the certificate of a user")),
             (cluster.raw_connection_as(&other.to_string(), victim), Some("has the certificate of n")),
         ];
@@ -117,7 +117,7 @@ fn forged_messages_of_a_node_reach_no_role_without_its_certificate() {
         let mut user = cluster.raw_connection_as("owner", victim);
         user.send_bytes(&attack(&client_hello(), leader, victim, message));
         assert!(matches!(user.receive(), Received::Welcome));
-        assert_eq!(user.refusal(), ConnectionRefusal::Malformed, "{what}, after a client's Hello");
+        assert_eq!(user.expect_goodbye(), ConnectionRefusal::Malformed, "{what}, after a client's Hello");
     }
     assert_eq!(cluster.counter(victim, "peer_messages_misrouted"), 0);
     assert!(status().promise.round < 1_000);

@@ -253,7 +253,7 @@ fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
     for (kind, credit, start) in [(CommandKind::Transfers, 2, 0), (CommandKind::TransfersAcross, 1002, 10_000)] {
         let transfers: Vec<Transfer> = (0..=BATCH_LIMIT as u128).map(|n| large(start + n, 1, credit)).collect();
         let before = cluster.quiescent_state();
-        assert_eq!(connection.refused(1, batch(kind, &transfers)), RefusalReason::Malformed, "{kind:?}");
+        assert_eq!(connection.expect_refused(1, batch(kind, &transfers)), RefusalReason::Malformed, "{kind:?}");
         assert_eq!(cluster.quiescent_state(), before, "{kind:?}");
         let Response::Transfers(done) = connection.call(1, batch(kind, &transfers[..BATCH_LIMIT])) else {
             panic!("a batch at the limit is answered");
@@ -273,14 +273,14 @@ fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
         let session = Some(session);
         Call::Command(drachma_protocol::message::command::ClientCommand { session, sequence, ..command })
     };
-    assert_eq!(connection.refused(1, create(&new, 1)), RefusalReason::Malformed);
+    assert_eq!(connection.expect_refused(1, create(&new, 1)), RefusalReason::Malformed);
     let Response::Created(done) = connection.call(1, create(&new[..BATCH_LIMIT], 2)) else { panic!("created") };
     assert_eq!(done.results, vec![CreateResult::Created; BATCH_LIMIT]);
     let outcomes = |count: usize| {
         let txn = |n| TxnId { id: TransferId(n as u128), first: AccountId(1) };
         Call::Operator(OperatorCall::Outcomes(OutcomesCall { ids: (0..count).map(txn).collect() }))
     };
-    assert_eq!(connection.refused(1, outcomes(BATCH_LIMIT + 1)), RefusalReason::Malformed);
+    assert_eq!(connection.expect_refused(1, outcomes(BATCH_LIMIT + 1)), RefusalReason::Malformed);
     let Response::Operator(OperatorAnswer::Outcomes(page)) = connection.call(1, outcomes(BATCH_LIMIT)) else {
         panic!("outcomes");
     };
@@ -302,11 +302,11 @@ fn sessions_that_are_unknown_or_overtaxed_are_refused() {
     let stranger = Session { id: SessionId(1), ..session };
     let earlier = Session { registered: drachma_protocol::ids::Slot(0), ..session };
     for unknown in [None, Some(stranger), Some(earlier)] {
-        assert_eq!(connection.refused(1, create(unknown, 1)), RefusalReason::UnknownSession, "{unknown:?}");
+        assert_eq!(connection.expect_refused(1, create(unknown, 1)), RefusalReason::UnknownSession, "{unknown:?}");
     }
     // The window: a sequence number 1,024 below the highest is refused, the next one is not.
     assert!(matches!(connection.call(1, create(Some(session), 5_000)), Response::Created(_)));
-    assert_eq!(connection.refused(1, create(Some(session), 5_000 - 1024)), RefusalReason::SessionWindow);
+    assert_eq!(connection.expect_refused(1, create(Some(session), 5_000 - 1024)), RefusalReason::SessionWindow);
     assert!(matches!(connection.call(1, create(Some(session), 5_000 - 1023)), Response::Created(_)));
     assert_eq!(cluster.quiescent_state()[&G2], before[&G2]);
     let moved = Epoch(u64::MAX);
@@ -317,6 +317,6 @@ fn sessions_that_are_unknown_or_overtaxed_are_refused() {
             epoch: moved,
         })
     };
-    assert_eq!(connection.refused(1, read(1001)), RefusalReason::Moved, "an account of g2");
+    assert_eq!(connection.expect_refused(1, read(1001)), RefusalReason::Moved, "an account of g2");
     cluster.assert_unharmed();
 }

@@ -58,13 +58,13 @@ impl<'a> Comparison<'a> {
     }
 
     /// Follows references. Returns nothing if there is nothing to compare, and notes a missing counterpart.
-    fn both(&mut self, [old, new]: Pair<'a>, place: &str) -> Option<Pair<'a>> {
+    fn resolve_pair(&mut self, [old, new]: Pair<'a>, place: &str) -> Option<Pair<'a>> {
         self.require(old.is_null() || !new.is_null(), place, "is gone");
         (!old.is_null() && !new.is_null()).then(|| [resolve(self.documents[0], old), resolve(self.documents[1], new)])
     }
 
     fn operation(&mut self, pair: Pair<'a>, place: &str) {
-        let Some(pair @ [old, new]) = self.both(pair, place) else { return };
+        let Some(pair @ [old, new]) = self.resolve_pair(pair, place) else { return };
         self.require(old["operationId"] == new["operationId"], place, "has another operationId");
         let [was, is] = [0, 1].map(|side| pair[side].get("security").unwrap_or(&self.documents[side]["security"]));
         self.require(was == is || items(is).is_empty(), place, "needs other credentials");
@@ -95,14 +95,14 @@ impl<'a> Comparison<'a> {
     fn input(&mut self, pair: Pair<'a>, place: &str) {
         let [was, is] = [0, 1].map(|side| resolve(self.documents[side], pair[side])["required"] == true);
         self.require(was || !is, place, "is required now");
-        if let Some(pair) = self.both(pair, place) {
+        if let Some(pair) = self.resolve_pair(pair, place) {
             self.content(pair, Direction::Request, place);
         }
     }
 
     /// A response, or one of its headers.
     fn response(&mut self, pair: Pair<'a>, place: &str) {
-        let Some(pair @ [old, new]) = self.both(pair, place) else { return };
+        let Some(pair @ [old, new]) = self.resolve_pair(pair, place) else { return };
         self.require(old["required"] != true || new["required"] == true, place, "is optional now");
         for name in names(&old["headers"]) {
             self.response(member(member(pair, "headers"), name), &format!("{place} header {name}"));
@@ -124,7 +124,7 @@ impl<'a> Comparison<'a> {
         {
             return;
         }
-        let Some(pair @ [old, new]) = self.both(pair, place) else { return };
+        let Some(pair @ [old, new]) = self.resolve_pair(pair, place) else { return };
         for name in names(&old["properties"]) {
             self.schema(member(member(pair, "properties"), name), direction, &format!("{place}.{name}"));
         }

@@ -163,7 +163,7 @@ fn store_a_reply(cluster: &TestCluster) -> RecordedStep {
     command(0, first).gives(json!([{"number": "5"}]))
 }
 
-fn applied(cluster: &TestCluster, group: GroupId) -> u64 {
+fn highest_applied(cluster: &TestCluster, group: GroupId) -> u64 {
     cluster.members(group).into_iter().map(|node| cluster.totals(node, group).applied.0).max().unwrap()
 }
 
@@ -189,7 +189,7 @@ fn record_cluster(release: &Release) {
     let key_changes = add_ballast(&cluster);
     let reply = store_a_reply(&cluster);
     force_snapshots(&cluster);
-    let ends = [GroupId(1), GroupId(2)].map(|group| (group, applied(&cluster, group)));
+    let ends = [GroupId(1), GroupId(2)].map(|group| (group, highest_applied(&cluster, group)));
     let rights = access::change(&cluster);
     let second = round(&cluster, &api, 2);
     cluster.run_cli(0, "account move 12 g2");

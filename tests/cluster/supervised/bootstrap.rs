@@ -26,7 +26,7 @@ impl Deployment {
         running
     }
 
-    fn recorded(&self) -> String {
+    fn recorded_cluster_id(&self) -> String {
         fs::read_to_string(self.scratch.0.join("cluster.id")).unwrap().trim().to_owned()
     }
 
@@ -63,7 +63,7 @@ fn the_commands_of_the_first_day_create_no_second_ledger_when_no_volume_is_mount
     let nodes = ALL.map(|node| site.boot(node, "volumes"));
     assert!(site.run("cluster init").contains("created"));
     site.pay(1, "");
-    let id = site.recorded();
+    let id = site.recorded_cluster_id();
     assert!(site.run("cluster init").contains("exists"));
     site.refuses(&format!("cluster init --replace {id}"), 1, "still has the data");
     drop(nodes);
@@ -87,7 +87,7 @@ fn the_commands_of_the_first_day_create_no_second_ledger_when_no_volume_is_mount
     for state in ["created", "exists"] {
         assert!(site.run(&format!("cluster init --replace {id}")).contains(state));
     }
-    assert_ne!(site.recorded(), id);
+    assert_ne!(site.recorded_cluster_id(), id);
     site.refuses("balance 1 --data mount-points", 2, "belongs to cluster");
 }
 
@@ -110,14 +110,14 @@ fn a_majority_without_its_volumes_has_no_vote_even_if_the_record_is_lost() {
     let nodes = ALL.map(|node| site.boot(node, "volumes"));
     site.run("cluster init");
     site.pay(1, "");
-    let id = site.recorded();
+    let id = site.recorded_cluster_id();
     drop(nodes);
     site.shell("rm cluster.id");
     let mut emptied = [2, 3].map(|node| site.boot(node, "mount-points"));
     site.refuses("cluster init --timeout 1s", 3, "no response from n1");
     let _n1 = site.boot(1, "volumes");
     assert!(emptied.iter_mut().all(KillOnDrop::is_ready), "{}", site.log());
-    assert!(site.run("cluster init").contains("exists") && site.recorded() == id);
+    assert!(site.run("cluster init").contains("exists") && site.recorded_cluster_id() == id);
     site.refuses("transfer 1 2 1 --id 2 --timeout 3s", 3, "");
     assert!(site.log().contains("no vote until `drachma group member replace-disk n2`"));
 }
@@ -139,7 +139,7 @@ fn up_finishes_an_interrupted_creation_and_creates_nothing_when_the_directories_
     let nodes = ALL.map(|node| site.boot(node, "data"));
     site.bind_and_record();
     drop(nodes);
-    let id = site.recorded();
+    let id = site.recorded_cluster_id();
     site.shell("mv cluster.id data && drachma up --detach && drachma down && rm -r data/n?");
     site.refuses("up --detach", 2, &format!("records cluster {id}"));
     site.run("up --detach --fresh");
@@ -177,7 +177,7 @@ fn a_majority_of_bound_founders_finishes_a_killed_run_but_an_emptied_one_gets_no
     assert!(n1.is_ready() && emptied.is_ready(), "{}", site.log());
     site.refuses("cluster init --timeout 1s", 3, "it has no vote");
     let _n2 = site.node("n2");
-    assert!(site.run("cluster init").contains(&site.recorded()));
+    assert!(site.run("cluster init").contains(&site.recorded_cluster_id()));
     site.run("transfer 1 2 1 --id 1 --timeout 60s");
     site.run("group member replace-disk n3 --timeout 60s");
     site.pay(2, "");
@@ -223,7 +223,7 @@ fn a_waiting_node_answers_probes_and_survives_hostile_callers() {
     ] {
         let mut connection = RawConnection::open(&address);
         connection.send_bytes(&bytes);
-        assert_eq!(connection.refusal(), refusal);
+        assert_eq!(connection.expect_goodbye(), refusal);
         let mut socket = TcpStream::connect(&address).unwrap();
         socket.write_all(&[hello_frame(&init), bytes].concat()).unwrap();
         std::io::copy(&mut socket, &mut std::io::sink()).unwrap();

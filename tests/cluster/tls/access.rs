@@ -93,7 +93,7 @@ fn a_new_cluster_with_the_same_certificates_keeps_their_revocations() {
     for line in [as_till, "access cert revoke till", "down", "up --detach --fresh --yes"] {
         home.run(line);
     }
-    home.refused(as_till, "is revoked in the access list");
+    home.assert_refused(as_till, "is revoked in the access list");
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn only_an_admin_changes_the_list_and_stays_one(cluster: &TestCluster) {
     let deny = OperatorCall::Deny(DenyCall { denial: "certificate 1".to_owned() });
     for (user, call) in [("ops", &set), ("ops", &deny), ("n1", &set), ("n1", &deny)] {
         assert_eq!(
-            cluster.raw_client_as(user, VOTERS[0]).refused(0, Call::Operator(call.clone())),
+            cluster.raw_client_as(user, VOTERS[0]).expect_refused(0, Call::Operator(call.clone())),
             RefusalReason::Denied
         );
     }
@@ -222,7 +222,7 @@ fn a_node_without_its_list_admits_only_a_rescuer(cluster: &mut TestCluster, [in_
     assert_eq!(fs::read(damaged).unwrap(), fs::read(mirror).unwrap());
     let mut connection = cluster.raw_connection_as("owner", N1);
     connection.send_bytes(&hello_frame(&client_hello()));
-    assert_eq!(connection.refusal(), ConnectionRefusal::Overloaded, "so that its client tries another node");
+    assert_eq!(connection.expect_goodbye(), ConnectionRefusal::Overloaded, "so that its client tries another node");
     cluster.raw_client_as("rescue", N1);
 
     start(cluster, VOTERS[0]);

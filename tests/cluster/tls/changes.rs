@@ -11,7 +11,7 @@ use drachma_protocol::message::hello::ConnectionRefusal;
 use drachma_tls::{Authority, Credentials, Domain, files};
 
 use super::{N1, Payer, assert_refused};
-use crate::support::company_ca::{CompanyCa, unchecked};
+use crate::support::company_ca::{CompanyCa, unvalidated_client_config};
 use crate::support::tls::TLS;
 use crate::support::{RawConnection, Received, TIMEOUT, TestCluster, configuration, hello_frame, transfer, wait_until};
 
@@ -44,7 +44,7 @@ fn a_revoked_or_removed_user_loses_open_connections_and_others_notice_nothing() 
     cluster.edit_access(|list| {
         format!("{}revoked = [\"{}\"]\n", list.replace("gone", "other"), serial(&cluster, "stolen"))
     });
-    assert_eq!(lines.map(|mut connection| connection.refusal()), [ConnectionRefusal::Stranger; 2]);
+    assert_eq!(lines.map(|mut connection| connection.expect_goodbye()), [ConnectionRefusal::Stranger; 2]);
     assert_refused(cluster.connect_with(&cluster.identity("stolen")), "is revoked");
     assert_eq!(cluster.cli_as("gone", &["balance", "1"]).status.code(), Some(2));
     let started_at = Instant::now();
@@ -69,7 +69,7 @@ fn a_revoked_node_neither_sends_nor_receives() {
     // n3 may be cut off before it gets that list, so the exit status can be 3.
     let revoked = cluster.cli(&["access", "cert", "revoke", "n3", "--timeout", "10s"]);
     assert!(matches!(revoked.status.code(), Some(0 | 3)), "{revoked:?}");
-    assert_eq!(connection.refusal(), ConnectionRefusal::Stranger);
+    assert_eq!(connection.expect_goodbye(), ConnectionRefusal::Stranger);
     wait_until("n1 closes its links to n3", || cluster.counter(N1, "links_lost") >= 2);
     cluster.assert_serves(1);
 }
@@ -81,7 +81,7 @@ fn the_ca_is_replaced_without_a_restart_or_a_failed_request() {
     let old = read_to_string(cluster.identity("ca")).unwrap();
     let new = Authority::generate().unwrap();
     // This client would resume a TLS session if it could.
-    let left_behind = unchecked(&old, Some(&read_to_string(cluster.identity("owner")).unwrap()));
+    let left_behind = unvalidated_client_config(&old, Some(&read_to_string(cluster.identity("owner")).unwrap()));
     let [_, mut connection] = [(); 2].map(|()| {
         let mut connection = RawConnection::open(&cluster.address(N1)).with_tls(left_behind.clone());
         connection.hello();
@@ -96,7 +96,7 @@ fn the_ca_is_replaced_without_a_restart_or_a_failed_request() {
     });
     assert_eq!(cluster.counter(N1, "connections_revoked"), 0);
     cluster.edit_identities(|_, text| text.replace(&old, ""));
-    assert_eq!(connection.refusal(), ConnectionRefusal::Stranger);
+    assert_eq!(connection.expect_goodbye(), ConnectionRefusal::Stranger);
     payer.stop();
     cluster.assert_unharmed();
 

@@ -42,7 +42,7 @@ impl UserDirectory {
     }
 
     #[track_caller]
-    pub(super) fn refused(&self, line: &str, why: &str) {
+    pub(super) fn assert_refused(&self, line: &str, why: &str) {
         self.scratch.refused(&line.split(' ').collect::<Vec<_>>(), 2, &[why]);
     }
 
@@ -78,14 +78,14 @@ fn up_creates_private_files_that_commands_find_and_fresh_keeps() {
     assert!(content(&home.tls("")) == created);
     for (file, mode, why) in [("access.toml", 0o666, "can change it"), ("n1.pem", 0o640, "can read it")] {
         fs::set_permissions(home.tls(file), Permissions::from_mode(mode)).unwrap();
-        home.refused("node --id n1", &format!("{file}: other users {why}: run `chmod 600`"));
+        home.assert_refused("node --id n1", &format!("{file}: other users {why}: run `chmod 600`"));
     }
 }
 
 #[test]
 fn cert_creates_users_and_join_files_only_where_the_key_is() {
     let home = UserDirectory::new("tls-cert", &one_node());
-    home.refused("access cert user a --role reader", "drachma access cert create");
+    home.assert_refused("access cert user a --role reader", "drachma access cert create");
     home.run("access cert create");
     home.run("access cert user payments --role poster --ledgers 1,2 --names all --keys orders");
     let access = fs::read_to_string(home.tls("access.toml")).unwrap();
@@ -98,10 +98,10 @@ fn cert_creates_users_and_join_files_only_where_the_key_is() {
 
     let before = content(&home.tls(""));
     home.run("access cert create");
-    home.refused("access cert user payments --role manager", "already exists");
-    home.refused("access cert user n1 --role reader", "other than `ca` and those of nodes");
-    home.refused("access cert user unknown", "add --role");
-    home.refused("access cert join n1", "already exists");
+    home.assert_refused("access cert user payments --role manager", "already exists");
+    home.assert_refused("access cert user n1 --role reader", "other than `ca` and those of nodes");
+    home.assert_refused("access cert user unknown", "add --role");
+    home.assert_refused("access cert join n1", "already exists");
     assert!(content(&home.tls("")) == before);
 
     home.run("access cert renew payments n10 --days 59");
@@ -110,7 +110,7 @@ fn cert_creates_users_and_join_files_only_where_the_key_is() {
     for file in ["ca.key", "n1.pem"].iter() {
         fs::remove_file(home.tls(file)).unwrap();
     }
-    home.refused("access cert create", "n1.pem: cannot create it without");
+    home.assert_refused("access cert create", "n1.pem: cannot create it without");
 }
 
 #[test]

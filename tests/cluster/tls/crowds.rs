@@ -153,5 +153,9 @@ fn unfinished_frames_of_one_user_leave_room_for_those_of_others() {
     wait_until("the user has at most half of 128 MiB", || cluster.counter(N1, "clients_open") <= before + 64 / 3);
     let mut other = cluster.raw_client_as("owner", N1);
     other.send_bytes(&frame);
-    assert_eq!(other.refusal(), ConnectionRefusal::Malformed, "the whole frame was read; only its body is wrong");
+    assert_eq!(
+        other.expect_goodbye(),
+        ConnectionRefusal::Malformed,
+        "the whole frame was read; only its body is wrong"
+    );
 }

@@ -39,7 +39,7 @@ fn as_peer(cluster: &TestCluster, node: NodeId) -> RawConnection {
 fn send_frame(mut connection: RawConnection, kind: FrameKind, map: &ClusterMap) {
     connection
         .send_bytes(&[raw_frame(kind as u16, 0, &to_vec(map)), raw_frame(FrameKind::Welcome as u16, 0, &[])].concat());
-    connection.refusal();
+    connection.expect_goodbye();
 }
 
 /// The map of n1, with everything that it has accepted so far: an order is answered after the next write.
@@ -65,7 +65,7 @@ fn a_join_file_joins_once_and_changes_nothing_else() {
     let orders = [found, ClusterOrder::AdoptMap(cluster.map_of(N1)), ClusterOrder::RemoveNode(N1)].map(order);
     let calls = [OperatorCall::ChangeMembers(add), OperatorCall::Close(NoArguments {})].map(Call::Operator);
     for call in orders.into_iter().chain(calls).chain([join(10, 1)]) {
-        assert_eq!(holder.refused(1, call.clone()), RefusalReason::Denied, "{call:?}");
+        assert_eq!(holder.expect_refused(1, call.clone()), RefusalReason::Denied, "{call:?}");
     }
     let results = [1, 2].map(|directory| match holder.call(GroupId::NONE.0, join(9, directory)) {
         Response::Operator(OperatorAnswer::ChangeCluster(ClusterDone { result })) => result,

@@ -13,7 +13,7 @@ use drachma_tls::files;
 use rcgen::{CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, date_time_ymd};
 
 use super::{N1, assert_refused, one_node};
-use crate::support::company_ca::{CompanyCa, unchecked};
+use crate::support::company_ca::{CompanyCa, unvalidated_client_config};
 use crate::support::{
     RawConnection, Received, ScratchDir, TestCluster, client_hello, configuration, hello_frame, raw_frame, transfer,
     wait_until,
@@ -25,7 +25,7 @@ fn ping(correlation: u64) -> Vec<u8> {
 }
 
 /// Sends bytes without encrypting them, ends the connection, and returns the node's response.
-fn send_last(connection: &RawConnection, bytes: &[u8]) -> Vec<u8> {
+fn send_and_close(connection: &RawConnection, bytes: &[u8]) -> Vec<u8> {
     connection.stream().write_all(bytes).unwrap();
     // The node may have reset the connection.
     let _ = connection.stream().shutdown(Shutdown::Write);
@@ -41,7 +41,8 @@ fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
     cluster.edit_identities(|_, text| text + company.root());
     let authority = std::fs::read_to_string(cluster.identity("ca")).unwrap();
     let greet = |identity: &str| {
-        let mut connection = RawConnection::open(&cluster.address(N1)).with_tls(unchecked(&authority, Some(identity)));
+        let mut connection =
+            RawConnection::open(&cluster.address(N1)).with_tls(unvalidated_client_config(&authority, Some(identity)));
         connection.send_bytes(&hello_frame(&client_hello()));
         connection.receive()
     };
@@ -111,7 +112,7 @@ fn a_handshake_that_is_cut_slow_or_too_old_leaves_nothing_behind() {
             move || first_flight.iter().take(30).take_while(is_open).count()
         });
         for length in 0..=first_flight.len() {
-            send_last(&RawConnection::open(&cluster.address(N1)), &first_flight[..length]);
+            send_and_close(&RawConnection::open(&cluster.address(N1)), &first_flight[..length]);
         }
         assert!(sent.join().unwrap() < 30);
     });
@@ -127,13 +128,13 @@ fn a_handshake_that_is_cut_slow_or_too_old_leaves_nothing_behind() {
             connection.tls().process_new_packets().unwrap();
         }
         let second_flight = connection.sealed(&[]);
-        send_last(&connection, &second_flight[..second_flight.len() - missing]);
+        send_and_close(&connection, &second_flight[..second_flight.len() - missing]);
     }
     // The extension `supported_versions`, changed from TLS 1.3 to 1.2.
     let mut tls12_hello = first_flight.clone();
     tls12_hello[first_flight.windows(7).position(|bytes| bytes == [0, 43, 0, 3, 2, 3, 4]).unwrap() + 6] = 3;
     assert_eq!(
-        send_last(&RawConnection::open(&cluster.address(N1)), &tls12_hello),
+        send_and_close(&RawConnection::open(&cluster.address(N1)), &tls12_hello),
         [21, 3, 3, 0, 2, 2, 70],
         "the alert protocol_version"
     );
@@ -161,7 +162,7 @@ fn damaged_records_end_the_connection_and_are_never_executed() {
                 _ => record[at] ^= 1 << (at % 8),
             }
             let before = observer.counter("requests");
-            send_last(&connection, &record);
+            send_and_close(&connection, &record);
             assert_eq!(observer.counter("requests"), before + 1, "byte {at}: only the request for this counter");
         }
     }

@@ -11,7 +11,7 @@ use drachma_tls::files;
 
 use super::commands::UserDirectory;
 use super::{N1, assert_refused, one_node};
-use crate::support::company_ca::{CompanyCa, unchecked};
+use crate::support::company_ca::{CompanyCa, unvalidated_client_config};
 use crate::support::{
     Detached, ScratchDir, TIMEOUT, TestCluster, command, configuration, skip, text, transfer, wait_until,
 };
@@ -107,13 +107,15 @@ fn beyond_loopback_a_node_serves_https_with_a_certificate_that_can_be_replaced()
     let file = home.scratch.0.join("web.pem");
     let [old, new] = [(); 2].map(|()| CompanyCa::new());
     files::write(&file, "").unwrap();
-    home.refused("up --detach", "web.pem");
+    home.assert_refused("up --detach", "web.pem");
     files::write(&file, &old.issue(&["localhost"])).unwrap();
     assert!(home.run("up --detach").contains("curl https://127.0.0.1:"));
     let plain = || TcpStream::connect(("127.0.0.1", home.ports.ports[0])).unwrap();
     let secure = |company: &CompanyCa| {
-        let connection =
-            rustls::ClientConnection::new(unchecked(company.root(), None), "localhost".try_into().unwrap());
+        let connection = rustls::ClientConnection::new(
+            unvalidated_client_config(company.root(), None),
+            "localhost".try_into().unwrap(),
+        );
         let mut stream = rustls::StreamOwned::new(connection.unwrap(), plain());
         stream.flush().map(|()| stream)
     };

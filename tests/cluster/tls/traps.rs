@@ -59,7 +59,7 @@ fn a_majority_is_only_stopped_on_purpose_and_a_revocation_without_it_outlasts_th
     for line in ["node stop n1", "down", "up --detach --fresh --yes"] {
         home.run(line);
     }
-    home.refused("access whoami --identity data/tls/till.pem", "is revoked in the access list");
+    home.assert_refused("access whoami --identity data/tls/till.pem", "is revoked in the access list");
 }
 
 #[test]
@@ -120,5 +120,5 @@ fn the_configuration_of_another_cluster_does_not_lead_to_the_one_in_the_data_dir
 
     home.scratch
         .file("other.toml", "[cluster]\nname = 'far'\n[[node]]\nid = 'n1'\n[[group]]\nid = 'g1'\nnodes = ['n1']");
-    home.refused("down --config other.toml", "not `far`");
+    home.assert_refused("down --config other.toml", "not `far`");
 }

@@ -22,7 +22,7 @@ pub(crate) fn planted(names: &[String], args: &SimArgs) -> Outcome {
             "a hunt chooses its own options; use --with in a single run: --seed N --planted NAME",
         ));
     }
-    let mut bugs = names.iter().map(|name| named(name)).collect::<Result<Vec<Bug>, Failure>>()?;
+    let mut bugs = names.iter().map(|name| parse_bug(name)).collect::<Result<Vec<Bug>, Failure>>()?;
     if bugs.is_empty() {
         bugs = Bug::ALL.to_vec();
     }
@@ -44,7 +44,7 @@ pub(crate) fn planted(names: &[String], args: &SimArgs) -> Outcome {
 /// If this build has no planted bugs, or the name is unknown.
 pub(crate) fn plant(name: &str) -> Result<Overrides, Failure> {
     available()?;
-    let bug = named(name)?;
+    let bug = parse_bug(name)?;
     planted::plant(Some(bug));
     Ok(overrides(bug))
 }
@@ -57,7 +57,7 @@ fn available() -> Result<(), Failure> {
     Err(Failure::usage(format!("this build contains no planted bugs; use `{how}`")))
 }
 
-fn named(name: &str) -> Result<Bug, Failure> {
+fn parse_bug(name: &str) -> Result<Bug, Failure> {
     Bug::from_name(name).ok_or_else(|| {
         let known: Vec<&str> = Bug::ALL.iter().map(|bug| bug.name()).collect();
         Failure::usage(format!("unknown planted bug `{name}`; expected one of {}", known.join(", ")))

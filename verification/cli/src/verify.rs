@@ -104,7 +104,7 @@ pub(crate) fn verify(args: &VerifyArgs, globals: &Globals) -> Outcome {
         return Err(Failure::usage(format!("{path}: {description}")));
     }
     match globals.output {
-        Format::Json => output::line(as_json(&verdict, &history))?,
+        Format::Json => output::line(verdict_json(&verdict, &history))?,
         Format::Table => {
             let (operations, keys, accounts) = history.size();
             let accounts = if accounts > 0 { format!(", {}", count(accounts, "account")) } else { String::new() };
@@ -112,7 +112,7 @@ pub(crate) fn verify(args: &VerifyArgs, globals: &Globals) -> Outcome {
             history
                 .left_out()
                 .try_for_each(|(description, count)| output::line(format!("not checked: {count} {description}")))?;
-            as_text(&verdict, timeout).into_iter().try_for_each(output::line)?;
+            verdict_lines(&verdict, timeout).into_iter().try_for_each(output::line)?;
         }
     }
     Ok(match verdict {
@@ -122,7 +122,7 @@ pub(crate) fn verify(args: &VerifyArgs, globals: &Globals) -> Outcome {
     })
 }
 
-fn as_text(verdict: &Verdict, timeout: Duration) -> Vec<String> {
+fn verdict_lines(verdict: &Verdict, timeout: Duration) -> Vec<String> {
     match verdict {
         Verdict::Good => vec!["linearizable".to_owned()],
         Verdict::Unclear(what) => vec![what.clone()],
@@ -133,18 +133,18 @@ fn as_text(verdict: &Verdict, timeout: Duration) -> Vec<String> {
         Verdict::Bad { about, part, sources } => {
             let which = if about.is_empty() { String::new() } else { format!(" of {about}") };
             let mut lines = vec![format!("not linearizable: no order explains these operations{which}")];
-            lines.extend(part.iter().map(|operation| format!("  {}", line(operation))));
+            lines.extend(part.iter().map(|operation| format!("  {}", describe_operation(operation))));
             if !sources.is_empty() {
                 lines.push("the values that they read were written by:".to_owned());
-                lines.extend(sources.iter().map(|operation| format!("  {}", line(operation))));
+                lines.extend(sources.iter().map(|operation| format!("  {}", describe_operation(operation))));
             }
             lines
         }
     }
 }
 
-fn line(SourceOperation { call, returned, process, what }: &SourceOperation) -> String {
-    let what = shortened(what);
+fn describe_operation(SourceOperation { call, returned, process, what }: &SourceOperation) -> String {
+    let what = elide_middle(what);
     match returned {
         Some(end) => format!("lines {call} to {end}, process {process}: {what}"),
         None => format!("line {call}, process {process}: {what}"),
@@ -152,18 +152,18 @@ fn line(SourceOperation { call, returned, process, what }: &SourceOperation) -> 
 }
 
 /// A long text without its middle, because differences are mostly at the end.
-fn shortened(text: &str) -> String {
-    const ENDS: usize = 80;
+fn elide_middle(text: &str) -> String {
+    const KEPT_AT_EACH_END: usize = 80;
     let count = text.chars().count();
-    if count <= 3 * ENDS {
+    if count <= 3 * KEPT_AT_EACH_END {
         return text.to_owned();
     }
-    let first: String = text.chars().take(ENDS).collect();
-    let last: String = text.chars().skip(count - ENDS).collect();
-    format!("{first} ... {} characters ... {last}", count - 2 * ENDS)
+    let first: String = text.chars().take(KEPT_AT_EACH_END).collect();
+    let last: String = text.chars().skip(count - KEPT_AT_EACH_END).collect();
+    format!("{first} ... {} characters ... {last}", count - 2 * KEPT_AT_EACH_END)
 }
 
-fn as_json(verdict: &Verdict, history: &History) -> String {
+fn verdict_json(verdict: &Verdict, history: &History) -> String {
     let (operations, keys, accounts) = history.size();
     let source = |operation: &SourceOperation| {
         json!({

@@ -208,7 +208,8 @@ fn routes(members: &[NodeId]) -> Routes {
 fn roles(
     id: NodeId,
     members: &[NodeId],
-    (recovered, ledger): (RecoveredLog, Ledger),
+    recovered: RecoveredLog,
+    ledger: Ledger,
     seed: u64,
 ) -> (Replica, BTreeMap<RoleKind, Box<dyn Role>>) {
     let leader = Leader::new(LeaderConfig {
@@ -257,7 +258,7 @@ impl World {
         let members: Vec<NodeId> = (1..=count).map(NodeId).collect();
         let node = |id: &NodeId| {
             let ledger = Ledger::with_parts(u64::from(id.0), &genesis(), PARTS);
-            let (replica, others) = roles(*id, &members, (RecoveredLog::default(), ledger), u64::from(id.0));
+            let (replica, others) = roles(*id, &members, RecoveredLog::default(), ledger, u64::from(id.0));
             let mailboxes = BTreeMap::new();
             let disk = Disk::default();
             Node { id: *id, replica, others, mailboxes, disk, boots: 1, booted: Time(0) }
@@ -510,7 +511,7 @@ impl World {
             Slot(0) => Ledger::with_parts(seed, &genesis(), PARTS),
             start => node.disk.load(start, seed),
         };
-        (node.replica, node.others) = roles(node.id, &members, (recovered, ledger), seed);
+        (node.replica, node.others) = roles(node.id, &members, recovered, ledger, seed);
     }
 
     /// A period without faults: messages arrive, disks confirm, time passes.

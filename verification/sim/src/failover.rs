@@ -73,7 +73,7 @@ pub fn measure(simulation: &Simulation<'_>, from: u64, count: u64, threads: usiz
 pub fn measure_one(simulation: &Simulation<'_>, seed: u64, loss: LeaderLoss) -> Option<u64> {
     let mut rng = Rng::new(seed);
     let swarm = local_network(&mut rng);
-    let role_factory = (simulation.assembly)(&swarm);
+    let role_factory = (simulation.role_factory)(&swarm);
     // At a random point between two heartbeats, long after the group has started.
     let at = 1_000_000 + rng.below(500_000);
     World::new(&swarm, role_factory.as_ref(), Checkers::none(), &mut rng, 0).measure(GroupId(1), loss, at)

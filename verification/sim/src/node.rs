@@ -69,7 +69,7 @@ pub trait SimulatedRole: Role {
     fn corrupt_state(&mut self) {}
 
     /// The damage that it knows of, if this is a replica.
-    fn holes(&self) -> DamageStatus {
+    fn damage_status(&self) -> DamageStatus {
         DamageStatus::default()
     }
 
@@ -148,11 +148,11 @@ pub struct RoleSlot {
     /// Whether the role needs another step, even if its mailbox is empty.
     pub needs_turn: bool,
     /// When it next gets readings of the node's wall clock, disk space and memory.
-    pub clock_at: Time,
+    pub next_readings_at: Time,
     /// When the simulator will check its deadline, in simulated time.
-    pub armed: Option<u64>,
+    pub timer_at: Option<u64>,
     /// When its last read from the disk completes: reads complete in order.
-    pub fetched: u64,
+    pub fetch_done_at: u64,
     /// The slot up to which the checkers have seen it apply.
     pub applied: Slot,
     /// The number of rows in its log of posted transfers at that time.
@@ -172,7 +172,7 @@ pub struct Node {
     /// The latest time given to its roles, for which time must not go back.
     pub last_step_time: Time,
     /// Duration of each of its steps in microseconds, usually 0.
-    pub slow: u64,
+    pub step_duration: u64,
     /// A step that takes time is in progress.
     pub busy: bool,
     /// Its roles; none while it is down.
@@ -206,9 +206,9 @@ pub struct Node {
     /// A good disk that was taken out of it, with the id of its directory.
     pub spare: Option<(DirectoryId, Disk)>,
     /// It runs on a disk that was put back, which its groups may have replaced meanwhile.
-    pub old_disk: bool,
+    pub runs_on_old_disk: bool,
     /// An old copy of its disk.
-    pub copy: Option<Disk>,
+    pub disk_copy: Option<Disk>,
     /// If the node runs on an old copy of its disk: the groups that must detect the rollback, each with the node's
     /// replica id in that copy.
     pub outdated: BTreeMap<GroupId, ReplicaId>,
@@ -219,9 +219,9 @@ pub struct Node {
     /// A sync is in progress.
     pub syncing: bool,
     /// The writes that the current sync makes durable, each with the role slot to notify.
-    pub in_sync: Vec<(usize, PersistToken)>,
+    pub syncing_writes: Vec<(usize, PersistToken)>,
     /// The writes that wait for the next sync.
-    pub unsynced: Vec<(usize, PersistToken)>,
+    pub unsynced_writes: Vec<(usize, PersistToken)>,
     /// The number of syncs started during this boot.
     pub syncs_started: u64,
     /// The number of syncs completed during this boot.
@@ -255,7 +255,7 @@ impl Node {
             supported_format: FORMAT,
             clocks: Clock::new(NOMINAL),
             last_step_time: Time(0),
-            slow: 0,
+            step_duration: 0,
             busy: false,
             role_slots: Vec::new(),
             up: false,
@@ -271,14 +271,14 @@ impl Node {
             is_waiting: true,
             disk: Disk::empty(ClusterId(0), id, directory, shape.cluster()),
             spare: None,
-            old_disk: false,
-            copy: None,
+            runs_on_old_disk: false,
+            disk_copy: None,
             outdated: BTreeMap::new(),
             outdated_in_doubt: Vec::new(),
             is_low_on_space: rng.clone().fork().below(LOW_SPACE_ONE_IN) == 0,
             syncing: false,
-            in_sync: Vec::new(),
-            unsynced: Vec::new(),
+            syncing_writes: Vec::new(),
+            unsynced_writes: Vec::new(),
             syncs_started: 0,
             syncs_completed: 0,
             fetches: VecDeque::new(),
@@ -287,7 +287,7 @@ impl Node {
     }
 
     /// Whether it has a different data directory than at the start of the run.
-    pub fn replaced(&self) -> bool {
+    pub fn has_replaced_disk(&self) -> bool {
         self.directory != self.first_directory
     }
 
@@ -309,7 +309,7 @@ impl Node {
     /// What its replica of a group reports as damaged; nothing while it is down.
     pub fn damage(&self, group: GroupId) -> DamageStatus {
         let replica = self.role_slot_of(Address { node: self.id, group, role: RoleKind::Replica });
-        replica.map(|index| self.role_slots[index].role.holes()).unwrap_or_default()
+        replica.map(|index| self.role_slots[index].role.damage_status()).unwrap_or_default()
     }
 
     /// The history files of a group that its ledger uses or a snapshot links, by their numbers.
@@ -372,7 +372,8 @@ impl Node {
                 match genesis.map(|genesis| self.disk.load(recovered.start, seed, &genesis, role_factory.parts())) {
                     Some(Ok(ledger)) => Some(Box::new(ledger)),
                     None => None,
-                    // The other nodes have what is lost here. But a disk that works correctly must never lose a snapshot.
+                    // The other nodes have what is lost here. But a disk that works correctly must never lose a
+                    // snapshot.
                     Some(Err(DiskError::Unusable(_))) if self.damaged || self.has_lost_state(group) => None,
                     Some(Err(error)) => return Err(error),
                 };
@@ -434,9 +435,9 @@ impl Node {
                     .collect(),
                 effects: Effects::new(address),
                 needs_turn: true,
-                clock_at: Time(0),
-                armed: None,
-                fetched: 0,
+                next_readings_at: Time(0),
+                timer_at: None,
+                fetch_done_at: 0,
                 applied: Slot(0),
                 posted: 0,
             });
@@ -476,7 +477,7 @@ impl Node {
 
     /// Stops the roles of a group. Their slots stay, because events name slots by their numbers.
     pub fn stop_group(&mut self, group: GroupId) {
-        let Node { role_slots, unsynced, fetches, .. } = self;
+        let Node { role_slots, unsynced_writes: unsynced, fetches, .. } = self;
         unsynced.retain(|(role_slot, _)| role_slots[*role_slot].address.group != group);
         fetches.retain(|(_, wanted)| role_slots[wanted.role_slot].address.group != group);
         for role_slot in role_slots.iter_mut().filter(|role_slot| role_slot.address.group == group) {
@@ -498,8 +499,8 @@ impl Node {
         self.role_slots.clear();
         self.up = false;
         self.reconciling = None;
-        self.in_sync.clear();
-        self.unsynced.clear();
+        self.syncing_writes.clear();
+        self.unsynced_writes.clear();
         self.fetches.clear();
         self.syncing = false;
         self.paused = false;
@@ -514,7 +515,7 @@ impl Node {
     }
 
     /// Puts an input into a mailbox; false if there is no such role.
-    pub fn put(&mut self, address: Address, input: Input) -> bool {
+    pub fn enqueue_input(&mut self, address: Address, input: Input) -> bool {
         let role_slot = self.role_slot_of(address);
         if let Some(role_slot) = role_slot {
             self.role_slots[role_slot].mailbox.push_back(input);
@@ -528,7 +529,7 @@ impl Node {
             Input::Message { from, message: Message::Paxos(_) }
                 if !self.map_sync.draft().is_member(address.group, from.node) => {}
             _ => {
-                self.put(address, input);
+                self.enqueue_input(address, input);
             }
         }
     }

@@ -155,7 +155,7 @@ const KNOBS: &[Knob] = &[
     // These two can only be reduced: a seed draws no more than it has.
     knob("groups", 1000, |s| s.shape.groups.len() as u64, |s, n| s.shape.restrict(n as usize, usize::MAX)).at_least(1),
     knob("replicas", 1000, replicas, |s, n| s.shape.restrict(usize::MAX, n as usize)).at_least(1),
-    knob("faults", 1_000_000, |s| s.withheld.from.unwrap_or(u64::MAX), |s, n| s.withheld.from = Some(n)),
+    knob("faults", 1_000_000, |s| s.skipped.from.unwrap_or(u64::MAX), |s, n| s.skipped.from = Some(n)),
     knob("gap", 3_600_000_000, |s| s.mean_gap, |s, n| s.mean_gap = n).at_least(1000),
     knob("loss", 1000, |s| s.network.loss, |s, n| s.network.loss = n),
     knob("duplicate", 1000, |s| s.network.duplicate, |s, n| s.network.duplicate = n),
@@ -351,11 +351,11 @@ vary=N (other draws within the same run)";
             }
         }
         if let Some(kinds) = &self.kinds {
-            swarm.withheld.kinds = FaultKind::ALL.into_iter().filter(|kind| !kinds.contains(kind)).collect();
+            swarm.skipped.kinds = FaultKind::ALL.into_iter().filter(|kind| !kinds.contains(kind)).collect();
         }
         swarm.bit_rot.sites = self.places.clone().unwrap_or_else(|| swarm.bit_rot.sites.clone());
         swarm.bit_rot.kinds = self.manners.clone().unwrap_or_else(|| swarm.bit_rot.kinds.clone());
-        swarm.withheld.numbers.extend(&self.skip);
+        swarm.skipped.numbers.extend(&self.skip);
         swarm.safety = self.safety.unwrap_or(swarm.safety);
         swarm.liveness = self.liveness.or(swarm.liveness);
     }
@@ -523,8 +523,8 @@ mod tests {
         }
         let with: Overrides = "kinds=kill,skip=4,safety=2s".parse().expect("it is allowed");
         let (swarm, _) = Plan { seed: 3, with }.draw();
-        assert!(swarm.withheld.kinds.contains(&FaultKind::Pause) && !swarm.withheld.kinds.contains(&FaultKind::Kill));
-        assert_eq!((swarm.withheld.numbers, swarm.safety), (BTreeSet::from([4]), 2_000_000));
+        assert!(swarm.skipped.kinds.contains(&FaultKind::Pause) && !swarm.skipped.kinds.contains(&FaultKind::Kill));
+        assert_eq!((swarm.skipped.numbers, swarm.safety), (BTreeSet::from([4]), 2_000_000));
     }
 
     #[test]

@@ -172,7 +172,7 @@ fn by_plan(bug: Bug, seed: u64) -> Option<Violation> {
 
 fn passes_without_bug(simulation: &Simulation<'_>, plan: &Plan) -> bool {
     let _planting = PlantedBugGuard::new(None);
-    simulation.run_plan(plan, TraceRetention::NOTHING, u64::MAX).ending.has_passed()
+    simulation.run_plan(plan, TraceRetention::NOTHING, u64::MAX).verdict.has_passed()
 }
 
 /// Only plain transfers and reads, and no operators.
@@ -405,7 +405,7 @@ fn first_failing_seed(
                 return;
             }
             let outcome = simulation.run_plan(&Plan { seed, with: with.clone() }, TraceRetention::lines(0), u64::MAX);
-            let Some(violation) = outcome.ending.violation().cloned().filter(&wanted) else { continue };
+            let Some(violation) = outcome.verdict.violation().cloned().filter(&wanted) else { continue };
             let mut best = lock();
             if best.as_ref().is_none_or(|(found, _)| seed < *found) {
                 *best = Some((seed, violation));

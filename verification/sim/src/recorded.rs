@@ -125,7 +125,7 @@ fn end(line: HistoryLine, asked: OpenRequest, history: &mut History) -> Result<(
     let (RecordedAnswer { outcome, replayed, reason, replies }, at) = completion(line)?;
     if let OpenRequest::Query(operations) = asked {
         if outcome == RecordedOutcome::Ok {
-            record_query(operations, replies.ok_or("no `replies`")?, (start, at), history);
+            record_query(operations, replies.ok_or("no `replies`")?, start, at, history);
         }
         return Ok(());
     }
@@ -154,12 +154,7 @@ fn end(line: HistoryLine, asked: OpenRequest, history: &mut History) -> Result<(
 }
 
 /// A query of a single account is a read.
-fn record_query(
-    operations: Vec<Operation>,
-    replies: Vec<Reply>,
-    (invoked, completed): (u64, u64),
-    history: &mut History,
-) {
+fn record_query(operations: Vec<Operation>, replies: Vec<Reply>, invoked: u64, completed: u64, history: &mut History) {
     if let [Operation::Read(account)] = operations[..] {
         let found = match replies.first() {
             Some(Reply::Account(account)) => Some(*account),

@@ -45,7 +45,7 @@ impl SimulatedRole for Replica {
         Replica::corrupt(self);
     }
 
-    fn holes(&self) -> DamageStatus {
+    fn damage_status(&self) -> DamageStatus {
         Replica::damage(self)
     }
 
@@ -72,7 +72,7 @@ impl SimulatedRole for Witness {
         self.0.may_vote()
     }
 
-    fn holes(&self) -> DamageStatus {
+    fn damage_status(&self) -> DamageStatus {
         self.0.damage()
     }
 
@@ -253,4 +253,4 @@ fn assemble(swarm: &Swarm) -> Box<dyn SimulatedRoleFactory> {
 }
 
 /// The simulation of a hunt: the real roles with every checker.
-pub const REAL: Simulation<'static> = Simulation { assembly: &assemble, checkers: &Checkers::all };
+pub const REAL: Simulation<'static> = Simulation { role_factory: &assemble, checkers: &Checkers::all };

@@ -87,7 +87,7 @@ impl fmt::Display for ViolationClass {
 /// How to run a seed.
 pub struct Simulation<'a> {
     /// Creates the roles.
-    pub assembly: &'a (dyn Fn(&Swarm) -> Box<dyn SimulatedRoleFactory> + Sync),
+    pub role_factory: &'a (dyn Fn(&Swarm) -> Box<dyn SimulatedRoleFactory> + Sync),
     /// Creates the checkers.
     pub checkers: &'a (dyn Fn() -> Checkers + Sync),
 }
@@ -128,7 +128,7 @@ pub struct HuntProgress {
 impl HuntProgress {
     fn add(&self, outcome: &RunOutcome) {
         self.seeds.fetch_add(1, Ordering::Relaxed);
-        self.failed.fetch_add(outcome.ending.has_failed().into(), Ordering::Relaxed);
+        self.failed.fetch_add(outcome.verdict.has_failed().into(), Ordering::Relaxed);
         self.events.fetch_add(outcome.events, Ordering::Relaxed);
         self.length.fetch_add(outcome.length, Ordering::Relaxed);
     }
@@ -143,9 +143,9 @@ impl Simulation<'_> {
     /// Runs a plan and keeps this part of its trace. Stops without a result after `max_events`.
     pub fn run_plan(&self, plan: &Plan, retention: TraceRetention, max_events: u64) -> RunOutcome {
         let (swarm, mut rng) = plan.draw();
-        let role_factory = (self.assembly)(&swarm);
+        let role_factory = (self.role_factory)(&swarm);
         let world = World::new(&swarm, role_factory.as_ref(), (self.checkers)(), &mut rng, 0);
-        world.keep(retention).with_event_limit(max_events).run()
+        world.with_trace_retention(retention).with_event_limit(max_events).run()
     }
 
     /// Prepares the report of a failed run: shrinks it if requested, then runs it again with its trace.
@@ -160,7 +160,7 @@ impl Simulation<'_> {
         let shrunk = shrinking.and_then(|(limits, stop)| shrink(self, plan, outcome, limits, stop));
         let smallest = shrunk.as_ref().map_or(plan, |shrunk| &shrunk.plan);
         let again = self.run_plan(smallest, TraceRetention::lines(lines), u64::MAX);
-        let violation = match again.ending {
+        let violation = match again.verdict {
             RunVerdict::Failed(found) if (found.checker, found.class) == (violation.checker, violation.class) => found,
             _ => {
                 let text =
@@ -202,7 +202,7 @@ impl Simulation<'_> {
                 let outcome = self.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
                 hunt.progress.add(&outcome);
                 summary.add(plan.seed, &outcome);
-                let Some(violation) = outcome.ending.violation() else { continue };
+                let Some(violation) = outcome.verdict.violation() else { continue };
                 let key = (violation.checker, violation.class as u8);
                 let is_first = reported.lock().unwrap_or_else(PoisonError::into_inner).insert(key);
                 report(&self.explain_one(hunt, &plan, &outcome, violation, is_first));
@@ -284,12 +284,12 @@ impl HuntSummary {
         self.committed += history.transfers.values().filter(|record| record.committed_at().is_some()).count() as u64;
         self.reads += history.reads.len() as u64;
         self.coverage.merge(&outcome.coverage);
-        match &outcome.ending {
+        match &outcome.verdict {
             RunVerdict::Passed(_) => {
                 self.passed += 1;
                 self.longest_recovery = self.longest_recovery.max((outcome.recovery_time, seed));
                 self.tightest_recovery =
-                    self.tightest_recovery.max((outcome.recovery_time * 1000 / outcome.bound.max(1), seed));
+                    self.tightest_recovery.max((outcome.recovery_time * 1000 / outcome.recovery_bound.max(1), seed));
             }
             RunVerdict::Failed(violation) => self.failed.push((seed, violation.clone())),
             RunVerdict::NotJudged(reason) => self.not_judged.push((seed, *reason)),

@@ -104,7 +104,7 @@ pub fn shrink(
     limits: ShrinkLimits,
     stop: &AtomicBool,
 ) -> Option<ShrunkFailure> {
-    let violation = outcome.ending.violation()?;
+    let violation = outcome.verdict.violation()?;
     let mut search = Search {
         simulation,
         stop,
@@ -178,7 +178,7 @@ impl Search<'_> {
     }
 
     fn is_wanted(&self, outcome: &RunOutcome) -> bool {
-        outcome.ending.violation().is_some_and(|found| (found.checker, found.class) == self.wanted)
+        outcome.verdict.violation().is_some_and(|found| (found.checker, found.class) == self.wanted)
     }
 
     /// With less time to recover, a healthy run would fail, too. So this one must also fail with the original time.
@@ -247,7 +247,7 @@ impl Search<'_> {
 
     fn fewer_faults(&self, swarm: &Swarm) -> Vec<Reduction> {
         let mut kinds: BTreeSet<FaultKind> = swarm.kinds.iter().copied().collect();
-        kinds.retain(|kind| !swarm.withheld.kinds.contains(kind));
+        kinds.retain(|kind| !swarm.skipped.kinds.contains(kind));
         let mut steps = Vec::new();
         if !kinds.is_empty() {
             steps.push(Reduction::Kinds(BTreeSet::new()));
@@ -261,7 +261,7 @@ impl Search<'_> {
             steps.extend(
                 [self.faults / 4, self.faults / 2, self.faults - 1].map(|most| Reduction::Number("faults", most)),
             );
-            let skipped = &swarm.withheld.numbers;
+            let skipped = &swarm.skipped.numbers;
             steps.extend((0..self.faults.min(FEW_FAULTS)).filter(|n| !skipped.contains(n)).map(Reduction::Without));
         }
         steps

@@ -59,7 +59,7 @@ impl TraceRetention {
 pub struct Trace {
     hash: u64,
     events: u64,
-    keep: TraceRetention,
+    retention: TraceRetention,
     lines: VecDeque<Line>,
     bytes: usize,
     left_out: u64,
@@ -81,7 +81,7 @@ impl Trace {
     pub fn new(retention: TraceRetention) -> Trace {
         let states = BTreeMap::new();
         let before = BTreeMap::new();
-        Trace { hash: 0, events: 0, keep: retention, lines: VecDeque::new(), bytes: 0, left_out: 0, states, before }
+        Trace { hash: 0, events: 0, retention, lines: VecDeque::new(), bytes: 0, left_out: 0, states, before }
     }
 
     /// Records an event at `now` microseconds. `hashed` contains everything that must be equal in two runs of a seed.
@@ -93,10 +93,10 @@ impl Trace {
 
     /// Adds a line for the reader that repeats other events; it does not change the hash.
     pub fn note<'a>(&mut self, now: u64, describe: impl FnOnce() -> TraceEvent<'a>) {
-        if self.keep.lines == 0 {
+        if self.retention.lines == 0 {
             return;
         }
-        let text = match self.keep.form {
+        let text = match self.retention.form {
             TraceFormat::Text => format!("{:>4}.{:06} {}", now / 1_000_000, now % 1_000_000, describe()),
             TraceFormat::Rows => describe().row(now).to_line(),
         };
@@ -105,7 +105,7 @@ impl Trace {
 
     /// Whether it records the states of roles; computing one costs as much as a step.
     pub fn has_states(&self) -> bool {
-        self.keep.form == TraceFormat::Rows
+        self.retention.form == TraceFormat::Rows
     }
 
     /// Records the state of a role after a step.
@@ -119,7 +119,7 @@ impl Trace {
 
     /// Records a failed check. Plain text omits it, since the report has it.
     pub fn violation(&mut self, now: u64, violation: &Violation) {
-        if self.keep.form == TraceFormat::Rows {
+        if self.retention.form == TraceFormat::Rows {
             self.push(Line { text: trace_rows::violation(now, violation).to_line(), state_of: None });
         }
     }
@@ -127,7 +127,7 @@ impl Trace {
     fn push(&mut self, line: Line) {
         self.bytes += line.text.len() + 1;
         self.lines.push_back(line);
-        while self.lines.len() > self.keep.lines || self.bytes > self.keep.bytes {
+        while self.lines.len() > self.retention.lines || self.bytes > self.retention.bytes {
             let Some(Line { text, state_of }) = self.lines.pop_front() else { break };
             self.bytes -= text.len() + 1;
             self.left_out += 1;

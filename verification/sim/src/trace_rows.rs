@@ -97,13 +97,13 @@ impl RunOutcome {
     /// The viewer page of a run that has kept its rows ([`Keep::rows`](crate::trace::TraceRetention::rows)). The rows
     /// move into the page.
     pub fn page(&mut self, plan: &Plan) -> Page {
-        let verdict = match self.ending.violation() {
+        let verdict = match self.verdict.violation() {
             Some(Violation { checker, class, text }) => (format!("{checker} ({class})"), text.clone(), true),
-            None => (self.ending.to_string(), String::new(), false),
+            None => (self.verdict.to_string(), String::new(), false),
         };
         let note = format!(
             "The trace is larger than --trace-limit allows: the first {} rows are left out, the last {} are here.",
-            self.left_out,
+            self.dropped_lines,
             self.lines.len()
         );
         Page {
@@ -114,7 +114,7 @@ impl RunOutcome {
                 ("simulated", format!("{:.3} s", self.length as f64 / 1e6)),
             ],
             verdict,
-            note: (self.left_out > 0).then_some(note),
+            note: (self.dropped_lines > 0).then_some(note),
             rows: std::mem::take(&mut self.lines),
         }
     }

@@ -58,7 +58,7 @@ impl Rights {
     }
 
     /// The rights of a client on a node at the time `now`. The file changes every `period`; both are in microseconds.
-    pub fn at(seed: u64, period: u64, (client, node): (u32, NodeId), now: u64, shape: &ClusterShape) -> Rights {
+    pub fn at(seed: u64, period: u64, client: u32, node: NodeId, now: u64, shape: &ClusterShape) -> Rights {
         use UserRole::{Forcer, Importer, Manager, Operator, Poster, Reader};
         let lag = Rng::new(seed ^ u64::from(node.0)).below(3 * period);
         let mut rng = Rng::new(seed ^ (u64::from(client) << 48) ^ ((now + lag) / period) << 16);

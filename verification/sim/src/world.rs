@@ -110,7 +110,7 @@ pub struct World<'a> {
 #[derive(Debug)]
 pub struct RunOutcome {
     /// The verdict.
-    pub ending: RunVerdict,
+    pub verdict: RunVerdict,
     /// The hash of the trace, which is equal for equal runs.
     pub hash: u64,
     /// The number of events.
@@ -122,13 +122,13 @@ pub struct RunOutcome {
     /// The duration of the recovery after the healing, in simulated microseconds.
     pub recovery_time: u64,
     /// The longest permitted recovery, in simulated microseconds.
-    pub bound: u64,
+    pub recovery_bound: u64,
     /// The counts of everything that happened: faults, messages, transitions, timers, events of roles.
     pub coverage: Coverage,
     /// The requests and responses of the clients.
     pub history: History,
     /// The number of dropped lines before `lines`.
-    pub left_out: u64,
+    pub dropped_lines: u64,
     /// The last lines of the trace, if requested.
     pub lines: Vec<String>,
 }
@@ -184,7 +184,7 @@ impl<'a> World<'a> {
     }
 
     /// Keeps this part of the trace.
-    pub fn keep(mut self, retention: TraceRetention) -> Self {
+    pub fn with_trace_retention(mut self, retention: TraceRetention) -> Self {
         self.ctx.trace = Trace::new(retention);
         self
     }
@@ -201,7 +201,7 @@ impl<'a> World<'a> {
     pub fn run(mut self) -> RunOutcome {
         self.run_catching_panics();
         let recovered = self.disasters.to_restore();
-        let restores = self.ctx.ending.has_passed()
+        let restores = self.ctx.verdict.has_passed()
             && self.ctx.swarm.restores
             && (recovered.is_some() || !self.ctx.history.backup.is_empty());
         let mut rng = self.ctx.rng.fork();
@@ -240,7 +240,7 @@ impl<'a> World<'a> {
     /// The event loop.
     fn run_events(&mut self) {
         self.begin();
-        while !self.ctx.ending.has_failed() && self.ctx.trace.events() < self.ctx.max_events {
+        while !self.ctx.verdict.has_failed() && self.ctx.trace.events() < self.ctx.max_events {
             let Some((at, event)) = self.ctx.queue.pop() else { break };
             self.ctx.now = at;
             if matches!(event, Event::CheckRecovery) && self.is_finished() {
@@ -252,8 +252,8 @@ impl<'a> World<'a> {
             }
         }
         // The checks of erasure and of a corrupted state follow the final checks, and may have been cut short.
-        if !self.ctx.ending.has_failed() {
-            self.ctx.ending = RunVerdict::NotJudged(NotJudged::Unfinished);
+        if !self.ctx.verdict.has_failed() {
+            self.ctx.verdict = RunVerdict::NotJudged(NotJudged::Unfinished);
         }
     }
 
@@ -262,16 +262,16 @@ impl<'a> World<'a> {
         let recovered_at = self.erasure.deadline.as_ref().map_or(recovered_at, |deadline| deadline.recovered_at);
         let recovery_time = recovered_at.saturating_sub(self.ctx.heals_at());
         RunOutcome {
-            ending: self.ctx.ending,
+            verdict: self.ctx.verdict,
             hash: self.ctx.trace.hash(),
             events: self.ctx.trace.events(),
             length: self.ctx.now,
             recovery_time,
-            bound: self.ctx.swarm.recovery_bound(),
+            recovery_bound: self.ctx.swarm.recovery_bound(),
             coverage: self.ctx.coverage,
             history: self.ctx.history,
             faults: self.injector.drawn(),
-            left_out: self.ctx.trace.left_out(),
+            dropped_lines: self.ctx.trace.left_out(),
             lines: self.ctx.trace.into_lines(),
         }
     }
@@ -360,7 +360,9 @@ impl<'a> World<'a> {
             Event::EndLinkFaults(links, faults) if !ctx.healed => {
                 cluster.transport.network.remove_faults(&links, faults)
             }
-            Event::EndSlowdown { node, slow } if cluster.nodes[node].slow == slow => cluster.nodes[node].slow = 0,
+            Event::EndSlowdown { node, slow } if cluster.nodes[node].step_duration == slow => {
+                cluster.nodes[node].step_duration = 0
+            }
             // The healing or a later fault has superseded these.
             Event::EndLinkFaults(..) | Event::EndSlowdown { .. } => {}
             Event::KillLeader => {
@@ -401,7 +403,7 @@ impl<'a> World<'a> {
         }
 
         // A restored state is checked after the run, so it must stay intact.
-        let may_corrupt = ctx.ending.has_passed()
+        let may_corrupt = ctx.verdict.has_passed()
             && recovery::pending_work(ctx, cluster, runtime, clients).is_none()
             && !ctx.is_restored;
         !(may_corrupt && self.divergence.corrupt_replica(ctx, cluster))

@@ -16,7 +16,7 @@ fn short_seeds_pass_all_checks() {
     for seed in 1..3 {
         let plan = short(seed);
         let outcome = REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
-        assert!(outcome.ending.has_passed(), "{plan}: {}", outcome.ending);
+        assert!(outcome.verdict.has_passed(), "{plan}: {}", outcome.verdict);
         settled += outcome.history.settled();
     }
     assert!(settled > 0, "no transfer has an outcome");
@@ -25,9 +25,9 @@ fn short_seeds_pass_all_checks() {
 #[test]
 fn a_run_that_is_stopped_early_is_not_checked() {
     let whole = REAL.run_plan(&short(0), TraceRetention::NOTHING, u64::MAX);
-    assert!(whole.ending.has_passed(), "{}", whole.ending);
+    assert!(whole.verdict.has_passed(), "{}", whole.verdict);
     let stopped = REAL.run_plan(&short(0), TraceRetention::NOTHING, whole.events / 10);
-    assert_eq!(stopped.ending, RunVerdict::NotJudged(NotJudged::Unfinished));
+    assert_eq!(stopped.verdict, RunVerdict::NotJudged(NotJudged::Unfinished));
 }
 
 #[test]

@@ -169,7 +169,7 @@ pub(super) struct Caps<'a>(&'a Cgroups);
 
 impl Caps<'_> {
     /// For each process, the number of periods so far in which it has used up its quota.
-    pub(super) fn throttled(&self) -> Result<Vec<u64>, Failure> {
+    pub(super) fn throttled_periods(&self) -> Result<Vec<u64>, Failure> {
         let of = |path: &PathBuf| {
             let path = path.join("cpu.stat");
             let text = fs::read_to_string(&path).map_err(|error| cgroup_error(&path, &error))?;
@@ -245,7 +245,7 @@ mod tests {
         for (path, count) in cgroups.children.iter().zip([5, 6]) {
             fs::write(path.join("cpu.stat"), format!("nr_periods 9\nnr_throttled {count}\n")).unwrap();
         }
-        assert_eq!(caps.throttled().unwrap(), [5, 6]);
+        assert_eq!(caps.throttled_periods().unwrap(), [5, 6]);
         drop(caps);
         let top = cgroups.top.clone();
         let mut all = Vec::new();

@@ -98,7 +98,7 @@ impl ScaleMeasurement {
 #[derive(Default)]
 struct Progress {
     committed: Cell<u64>,
-    is_over: Cell<bool>,
+    should_stop: Cell<bool>,
     failure: RefCell<Option<String>>,
 }
 
@@ -137,8 +137,8 @@ pub(super) async fn run(
         clients.spawn_local(pay(payer, options.warmup.mul_f64(turn as f64 / count as f64 / 2.0), progress.clone()));
     }
     sleep(options.warmup).await;
-    let measured = watch((&caps, Quota(setup.quota)), &nodes, &progress, options.duration).await?;
-    progress.is_over.set(true);
+    let measured = watch(&caps, Quota(setup.quota), &nodes, &progress, options.duration).await?;
+    progress.should_stop.set(true);
     drop(caps);
 
     let payers = clients.join_all().await;
@@ -205,7 +205,7 @@ async fn payers(
         connections.push(Books::new(client));
     }
     for (turn, books) in (0..setup.clients * setup.groups).zip(connections.iter().cycle()) {
-        payers.push(Payer::new(kind, draw, books, (site, turn)).await?);
+        payers.push(Payer::new(kind, draw, books, site, turn).await?);
     }
     Ok(payers)
 }
@@ -213,7 +213,7 @@ async fn payers(
 /// Sends requests after a delay, until the run is over or one fails.
 async fn pay(mut payer: Payer, delay: Duration, progress: Rc<Progress>) -> Payer {
     sleep(delay).await;
-    while !progress.is_over.get() {
+    while !progress.should_stop.get() {
         match payer.send().await {
             Ok(count) => progress.committed.set(progress.committed.get() + count),
             Err(failure) => {
@@ -227,13 +227,14 @@ async fn pay(mut payer: Payer, delay: Duration, progress: Rc<Progress>) -> Payer
 
 /// Measures the running load.
 async fn watch(
-    (caps, quota): (&Caps<'_>, Quota),
+    caps: &Caps<'_>,
+    quota: Quota,
     nodes: &[u32],
     progress: &Progress,
     duration: Duration,
 ) -> Result<ScaleMeasurement, Failure> {
     let own = [std::process::id()];
-    let throttled = caps.throttled()?;
+    let throttled = caps.throttled_periods()?;
     let nodes_cpu = CpuTimes::of(nodes);
     let own_cpu = CpuTimes::of(&own);
     let mut samples = vec![(Instant::now(), progress.committed.get())];
@@ -243,7 +244,8 @@ async fn watch(
     }
     let seconds = |from: usize, to: usize| (samples[to].0 - samples[from].0).as_secs_f64();
     let rate = |from: usize, to: usize| (samples[to].1 - samples[from].1) as f64 / seconds(from, to);
-    let periods = caps.throttled()?.into_iter().zip(throttled).map(|(now, before)| now - before).max().unwrap_or(0);
+    let periods =
+        caps.throttled_periods()?.into_iter().zip(throttled).map(|(now, before)| now - before).max().unwrap_or(0);
     Ok(ScaleMeasurement {
         rate: rate(0, 2),
         slower_half_rate: rate(0, 1).min(rate(1, 2)),

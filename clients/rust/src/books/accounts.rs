@@ -54,7 +54,9 @@ impl Books {
             return Err(Error::of_creation(Status::Rejected(Reason::NoSuchAccount)));
         }
         match self.client.transact(&transaction, until.left()).await.status {
-            Status::Committed => Ok(CreateOutcome { value: self.existing(&ledger, name, until).await?, is_new: true }),
+            Status::Committed => {
+                Ok(CreateOutcome { value: self.read_existing(&ledger, name, until).await?, is_new: true })
+            }
             Status::Rejected(Reason::ExistsDifferent) => Err(different()),
             status => Err(Error::of_creation(status)),
         }
@@ -79,10 +81,10 @@ impl Books {
         account: &AccountRef,
         until: CallDeadline,
     ) -> Result<Account, Error> {
-        self.existing(&self.resolve(ledger, until).await?, account, until).await
+        self.read_existing(&self.resolve(ledger, until).await?, account, until).await
     }
 
-    async fn existing(&self, ledger: &Ledger, name: &AccountRef, until: CallDeadline) -> Result<Account, Error> {
+    async fn read_existing(&self, ledger: &Ledger, name: &AccountRef, until: CallDeadline) -> Result<Account, Error> {
         let raw = self.client.read_account(name.id(ledger.number), until.left()).await.account?;
         in_ledger(ledger, name, raw).ok_or_else(|| no_such_account(ledger, name))
     }
@@ -158,7 +160,7 @@ impl Books {
         };
         match self.client.transact(&Transaction::new(new_id(), conditions, vec![operation]), until.left()).await.status
         {
-            Status::Committed => self.existing(&before.ledger, account, until).await,
+            Status::Committed => self.read_existing(&before.ledger, account, until).await,
             Status::Rejected(Reason::Condition) => {
                 let detail = format!("{account} has a balance or holds; end its holds and pay out its balance first");
                 Err(Error::refused(Code::NotEmpty, detail))
@@ -239,7 +241,7 @@ impl Books {
                 Err(Status::Rejected(Reason::NoSuchAccount)) => {
                     let accounts =
                         reads.iter().filter_map(|read| if let Operation::Read(id) = read { Some(*id) } else { None });
-                    missing = self.missing(accounts.collect(), until).await?;
+                    missing = self.find_missing(accounts.collect(), until).await?;
                     continue;
                 }
                 Err(Status::Rejected(_)) => {
@@ -248,7 +250,7 @@ impl Books {
                 Err(status) => return Err(status.into()),
             };
             // Accounts are never deleted, so one that is still missing was missing in the snapshot.
-            let still_missing = self.missing(missing.clone(), until).await?;
+            let still_missing = self.find_missing(missing.clone(), until).await?;
             if still_missing.len() == missing.len() {
                 let mut replies = replies.into_iter();
                 let reply = |read| is_asked(&read).then(|| replies.next()).flatten().unwrap_or(Reply::Done(Nothing {}));
@@ -258,7 +260,7 @@ impl Books {
         }
     }
 
-    async fn missing(&self, accounts: Vec<AccountId>, until: CallDeadline) -> Result<Vec<AccountId>, Error> {
+    async fn find_missing(&self, accounts: Vec<AccountId>, until: CallDeadline) -> Result<Vec<AccountId>, Error> {
         let found = self.read_accounts(&accounts, until).await?;
         Ok(accounts.into_iter().zip(found).filter(|(_, found)| found.is_none()).map(|(id, _)| id).collect())
     }

@@ -37,7 +37,7 @@ fn list_error(status: Status) -> Error {
     if status == Client::BAD_CURSOR { cursor_mismatch() } else { status.into() }
 }
 
-fn unexpected() -> Error {
+fn unexpected_response() -> Error {
     Error::Unknown(Status::Unknown)
 }
 
@@ -172,7 +172,7 @@ impl Books {
                 found => found?,
             };
             for rows_of_group in pages {
-                let ListedRows::Ledgers(found) = rows_of_group else { return Err(unexpected()) };
+                let ListedRows::Ledgers(found) = rows_of_group else { return Err(unexpected_response()) };
                 rows.extend(found.into_iter().filter(|ledger| after.as_ref().is_none_or(|after| ledger.name > *after)));
             }
             rows = rows.into_iter().take(limit + 1).collect();
@@ -210,7 +210,7 @@ impl Books {
         let (pages, next) = self.walk(&[ListOf::Accounts(filter)], from, paging.limit, until).await?;
         let mut rows = Vec::new();
         for found in pages {
-            let ListedRows::Accounts(found) = found else { return Err(unexpected()) };
+            let ListedRows::Accounts(found) = found else { return Err(unexpected_response()) };
             rows.extend(
                 found
                     .into_iter()
@@ -276,7 +276,7 @@ impl Books {
             .await?;
         let mut holds = Vec::new();
         for found in pages {
-            let ListedRows::Pending(found) = found else { return Err(unexpected()) };
+            let ListedRows::Pending(found) = found else { return Err(unexpected_response()) };
             holds.extend(found);
         }
         let accounts: Vec<AccountId> =
@@ -416,7 +416,7 @@ impl Books {
         let (pages, next) = self.read_account_list(list, until).await?;
         let mut found = Vec::new();
         for rows in pages {
-            let ListedRows::Updates(rows) = rows else { return Err(unexpected()) };
+            let ListedRows::Updates(rows) = rows else { return Err(unexpected_response()) };
             found.extend(rows.into_iter().filter(|update| !update.updated.only_forces()));
         }
         let transactions: Vec<TxnId> = found.iter().map(|update| update.transaction).collect();
@@ -437,7 +437,7 @@ impl Books {
     ) -> Result<Vec<Entry>, Error> {
         let mut rows = Vec::new();
         for found in pages {
-            let ListedRows::Entries(found) = found else { return Err(unexpected()) };
+            let ListedRows::Entries(found) = found else { return Err(unexpected_response()) };
             rows.extend(found);
         }
         let others: Vec<AccountId> = rows.iter().map(|row| row.other).collect();
@@ -487,7 +487,7 @@ impl Books {
         let listed = Box::pin(changes::list(&self.client, &mut lister, until.0)).await;
         let Listing { rows: found, next, searched_to, .. } = listed.map_err(|error| match error {
             ChangesError::Denied => Status::Denied.into(),
-            _ => unexpected(),
+            _ => unexpected_response(),
         })?;
         let mut rows = Vec::with_capacity(found.len());
         for (_, stored) in found {
@@ -532,7 +532,7 @@ impl Books {
                         rows.iter().filter(|row| row.sides != Sides::Credit).map(|row| (row.begun_by, row.transfer.id)),
                     );
                 }
-                _ => return Err(unexpected()),
+                _ => return Err(unexpected_response()),
             }
         }
         let named: BTreeSet<TxnId> = hits.iter().map(|(txn, _)| *txn).filter(|txn| txn.first.is_name_home()).collect();

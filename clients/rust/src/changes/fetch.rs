@@ -128,7 +128,7 @@ impl Fetcher {
                     }
                     match reading.reader.on_answers(answers) {
                         Ok(step) => step,
-                        Err(error) => return Err(report(&client, error).await),
+                        Err(error) => return Err(report_unreadable_row(&client, error).await),
                     }
                 }
                 ReaderStep::Deliver(window) => {
@@ -312,7 +312,7 @@ impl Fetcher {
 }
 
 /// Reports an unreadable row to a node, so that `cluster health` and the alerts show it.
-async fn report(client: &Client, error: StreamError) -> ChangesError {
+async fn report_unreadable_row(client: &Client, error: StreamError) -> ChangesError {
     let StreamError::Unpaired(row) = error else { return error.into() };
     let inner = &*client.inner;
     let call = ChangesCall::Rows(RowsRequest::report_unreadable(row.at.timestamp));

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::fake::{FakeCluster, Reply, RequestLog, SHORT_DEADLINE, committed, done, item, refused, transfer};
+use crate::fake::{
+    FakeCluster, Reply, RequestLog, SHORT_DEADLINE, committed, item, refused, transfer, transfers_response,
+};
 use drachma_client::{Answer, Status};
 use drachma_types::ids::{AccountId, Epoch, GroupId};
 use drachma_types::message::client::{CreatedDone, RefusalReason, Response, TransactionItem};
@@ -25,7 +27,7 @@ async fn a_batch_is_split_by_group_and_kind_and_put_together_again() {
         let fives = (0..).zip(received.transfers()).filter(|(_, transfer)| transfer.id.0 % 10 == 5);
         let items: Vec<ItemResult> = fives.map(|(index, _)| item(index, rejected)).collect();
         asked.lock().unwrap().push(received);
-        Reply::Answer(done(items))
+        Reply::Answer(transfers_response(items))
     })
     .await;
     let client = fake.client().await;
@@ -95,7 +97,7 @@ async fn items_without_an_answer_are_sent_again_alone() {
         let unknown = [(1, TransferResult::Retry), (2, TransferResult::Unknown), (4, TransferResult::Unavailable)];
         // Transfers that waited come after the others.
         let items = [(3, rejected)].into_iter().chain(unknown).map(|(index, result)| item(index, result));
-        Reply::Answer(done(items.collect()))
+        Reply::Answer(transfers_response(items.collect()))
     })
     .await;
     let batch: Vec<Transfer> = (1..=5).map(|id| transfer(id, 1, 2)).collect();
@@ -114,7 +116,7 @@ async fn the_coordinators_last_word_counts_at_the_deadline() {
         let results = [TransferResult::Unavailable, TransferResult::Unknown, TransferResult::Retry];
         let items =
             (0..).zip(received.transfers()).map(|(index, transfer)| item(index, results[transfer.id.0 as usize - 1]));
-        Reply::Answer(done(items.collect()))
+        Reply::Answer(transfers_response(items.collect()))
     })
     .await;
     let batch: Vec<Transfer> = (1..=3).map(|id| transfer(id, 1, 101)).collect();
@@ -130,8 +132,8 @@ async fn an_answer_that_does_not_fit_the_question_is_not_believed() {
         let rejected = TransferResult::Done(Outcome::Rejected(Reason::Closed));
         match tries.fetch_add(1, Ordering::SeqCst) {
             // An invalid index, a duplicate one, another kind of response.
-            0 => Reply::Answer(done(vec![item(2, rejected)])),
-            1 => Reply::Answer(done(vec![item(0, rejected), item(0, rejected)])),
+            0 => Reply::Answer(transfers_response(vec![item(2, rejected)])),
+            1 => Reply::Answer(transfers_response(vec![item(0, rejected), item(0, rejected)])),
             2 => Reply::Answer(Response::Created(CreatedDone { results: Vec::new() })),
             _ => committed(),
         }
@@ -168,7 +170,7 @@ async fn moved_fetches_the_map_and_asks_the_new_owner() {
 async fn moved_items_are_split_anew() {
     let fake = FakeCluster::start(&[&[1], &[2]], &[], |received| {
         if received.request.group == GroupId(1) && received.command().epoch == Epoch(1) {
-            return Reply::Answer(done(vec![item(1, TransferResult::Moved)]));
+            return Reply::Answer(transfers_response(vec![item(1, TransferResult::Moved)]));
         }
         assert_eq!((received.request.group, received.command().kind), (GroupId(2), CommandKind::TransfersAcross));
         assert_eq!(received.transfers(), [transfer(2, 2, 60)]);
@@ -197,12 +199,15 @@ async fn a_transfer_that_waits(is_lost: bool) -> (Answer, Answer) {
             _ if is_first => {
                 *waiting = Some(received.correlation);
                 arrived.notify_one();
-                Reply::Answer(done(vec![item(0, TransferResult::Waiting)]))
+                Reply::Answer(transfers_response(vec![item(0, TransferResult::Waiting)]))
             }
             Some(_) if is_lost => Reply::HangUp,
             Some(correlation) => {
                 let late = TransactionItem { index: 0, done: TransferResult::Done(Outcome::Committed).into() };
-                Reply::Answers(vec![(received.correlation, done(Vec::new())), (correlation, Response::Late(late))])
+                Reply::Answers(vec![
+                    (received.correlation, transfers_response(Vec::new())),
+                    (correlation, Response::Late(late)),
+                ])
             }
             None => committed(),
         }
@@ -240,7 +245,7 @@ async fn a_transfer_without_a_place_in_the_queue_goes_on_alone() {
         let kind = received.command().kind;
         seen.lock().unwrap().push(kind);
         let retry = vec![item(0, TransferResult::Retry)];
-        if kind == CommandKind::TransfersAtOnce { Reply::Answer(done(retry)) } else { committed() }
+        if kind == CommandKind::TransfersAtOnce { Reply::Answer(transfers_response(retry)) } else { committed() }
     })
     .await;
     let answer = fake.client().await.transfer(transfer(1, 1, 2), None).await;

@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::fake::{FakeCluster, Reply, RequestLog, SHORT_DEADLINE, committed, done, item, refused, transfer};
+use crate::fake::{
+    FakeCluster, Reply, RequestLog, SHORT_DEADLINE, committed, item, refused, transfer, transfers_response,
+};
 use drachma_client::{Client, ClientError, LookupError, Options, Status};
 use drachma_types::ids::{AccountId, GroupId, NodeId, Session, Slot, TransferId, TxnId};
 use drachma_types::ids::{Ballot, ClusterId, SessionId};
@@ -61,7 +63,7 @@ async fn a_thousand_transfers_share_one_connection() {
         counted.fetch_add(1, Ordering::SeqCst);
         let (arrived, held) = &mut *held.lock().unwrap();
         *arrived += transfers.len();
-        held.push((received.correlation, done(items)));
+        held.push((received.correlation, transfers_response(items)));
         if *arrived < 500 && held.len() < 2 {
             return Reply::Silence;
         }
@@ -200,7 +202,7 @@ async fn a_lost_connection_is_followed_by_the_same_id_and_body() {
             return Reply::HangUp;
         }
         let replayed = ItemResult { replayed: true, ..item(0, TransferResult::Done(Outcome::Committed)) };
-        Reply::Answer(done(vec![replayed]))
+        Reply::Answer(transfers_response(vec![replayed]))
     })
     .await;
     let answer = fake.client().await.transfer(transfer(7, 1, 2), None).await;
@@ -242,7 +244,13 @@ async fn a_wrong_checksum_or_an_answer_to_nobody_does_no_harm() {
         let mut bytes = Vec::new();
         match tries.fetch_add(1, Ordering::SeqCst) {
             0 => {
-                frame::encode(&mut bytes, frame::NEWEST, FrameKind::Response, received.correlation, &done(Vec::new()));
+                frame::encode(
+                    &mut bytes,
+                    frame::NEWEST,
+                    FrameKind::Response,
+                    received.correlation,
+                    &transfers_response(Vec::new()),
+                );
                 bytes[21] ^= 1;
             }
             _ => {
@@ -251,9 +259,15 @@ async fn a_wrong_checksum_or_an_answer_to_nobody_does_no_harm() {
                     frame::NEWEST,
                     FrameKind::Response,
                     999_999,
-                    &done(vec![item(0, TransferResult::Retry)]),
+                    &transfers_response(vec![item(0, TransferResult::Retry)]),
                 );
-                frame::encode(&mut bytes, frame::NEWEST, FrameKind::Response, received.correlation, &done(Vec::new()));
+                frame::encode(
+                    &mut bytes,
+                    frame::NEWEST,
+                    FrameKind::Response,
+                    received.correlation,
+                    &transfers_response(Vec::new()),
+                );
             }
         }
         Reply::Raw(bytes)
@@ -267,7 +281,7 @@ async fn a_wrong_checksum_or_an_answer_to_nobody_does_no_harm() {
 async fn the_answer_to_an_earlier_try_is_taken() {
     // The first node responds after the second one was asked, too.
     let fake = FakeCluster::start(&[&[1, 2]], &[], |received| match received.node {
-        1 => Reply::Later(Duration::from_millis(200), done(Vec::new())),
+        1 => Reply::Later(Duration::from_millis(200), transfers_response(Vec::new())),
         _ => Reply::Silence,
     })
     .await;

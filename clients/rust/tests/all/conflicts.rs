@@ -42,7 +42,7 @@ fn taken(received: ReceivedRequest) -> Reply {
             CommandKind::TransactionsAtOnce | CommandKind::TransactionsAcrossAtOnce
         ) =>
         {
-            return received.transacted(&transaction);
+            return received.reply_to_all(&transaction);
         }
         _ if matches!(received.command().kind, CommandKind::Transaction | CommandKind::TransactionAcross) => {
             Response::Transaction(transaction)
@@ -115,7 +115,7 @@ async fn a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid() {
                 } else if matches!(received.request.call, Call::Cancel(_)) {
                     refused(RefusalReason::Denied, None)
                 } else {
-                    received.transacted(&TransferResult::Denied.into())
+                    received.reply_to_all(&TransferResult::Denied.into())
                 }
             };
             FakeCluster::start(&[&[1]], &[], deny).await
@@ -135,7 +135,7 @@ async fn a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid() {
 async fn an_attempt_whose_data_has_moved_leaves_no_doubt() {
     type Moved = fn(&ReceivedRequest) -> Reply;
     let forms: [Moved; 2] =
-        [|received| received.transacted(&TransferResult::Moved.into()), |_| refused(RefusalReason::Moved, None)];
+        [|received| received.reply_to_all(&TransferResult::Moved.into()), |_| refused(RefusalReason::Moved, None)];
     // The large one gets a command of its own.
     for (moved, count) in forms.into_iter().flat_map(|moved| [(moved, 1), (moved, 400)]) {
         for (lost, expected) in [(0, Status::Denied), (1, Status::Unknown)] {
@@ -143,7 +143,7 @@ async fn an_attempt_whose_data_has_moved_leaves_no_doubt() {
             let deny = move |received: ReceivedRequest| match asked.fetch_add(1, Ordering::Relaxed) {
                 number if number < lost => Reply::HangUp,
                 number if number == lost => moved(&received),
-                _ => received.transacted(&TransferResult::Denied.into()),
+                _ => received.reply_to_all(&TransferResult::Denied.into()),
             };
             let fake = FakeCluster::start(&[&[1]], &[], deny).await;
             let closing = Transaction::new(TransferId(1), Vec::new(), vec![Operation::Close(AccountId(1)); count]);
@@ -163,7 +163,7 @@ async fn a_denial_waits_for_the_copy_that_another_node_got() {
         for count in [1, 400] {
             let asked = AtomicU32::new(0);
             let deny_slowly = move |received: ReceivedRequest| {
-                let denial = received.transacted(&TransferResult::Denied.into());
+                let denial = received.reply_to_all(&TransferResult::Denied.into());
                 match asked.fetch_add(1, Ordering::Relaxed) {
                     0 => after(350, denial),
                     1 => after(400, refused(why, None)),

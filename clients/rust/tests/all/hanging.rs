@@ -14,7 +14,9 @@ use drachma_types::message::operator::{LeaderPhase, LeaderStatus, NoArguments, O
 use drachma_types::model::{Account, Reply as Value};
 use tokio::time::Instant;
 
-use crate::fake::{FakeCluster, ReceivedRequest, Reply, SHORT_DEADLINE, committed, done, refused, transfer};
+use crate::fake::{
+    FakeCluster, ReceivedRequest, Reply, SHORT_DEADLINE, committed, refused, transfer, transfers_response,
+};
 
 /// How a node hangs.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -151,15 +153,17 @@ async fn the_next_leader_is_found_soon_after_its_election() {
 /// asked.
 async fn with_election(millis: u64, watches: Arc<AtomicU32>) -> FakeCluster {
     let elected = Instant::now() + Duration::from_millis(millis);
-    FakeCluster::watched(&[&[1, 2, 3]], &[], move |received| match (received.node, &received.request.call) {
-        (1, Call::Read(call)) if call.account.0 == 1 => answer(&received),
-        (1, _) | (3, Call::Leader(_)) => Reply::Silence,
-        (_, Call::Leader(_)) => {
-            watches.fetch_add(1, Ordering::SeqCst);
-            Reply::Later(elected - Instant::now(), Response::Leader(LeaderDone { leader: Some(NodeId(3)) }))
+    FakeCluster::start_with_leader_watch(&[&[1, 2, 3]], &[], move |received| {
+        match (received.node, &received.request.call) {
+            (1, Call::Read(call)) if call.account.0 == 1 => answer(&received),
+            (1, _) | (3, Call::Leader(_)) => Reply::Silence,
+            (_, Call::Leader(_)) => {
+                watches.fetch_add(1, Ordering::SeqCst);
+                Reply::Later(elected - Instant::now(), Response::Leader(LeaderDone { leader: Some(NodeId(3)) }))
+            }
+            (3, _) if Instant::now() >= elected => answer(&received),
+            _ => refused(RefusalReason::NotLeader, Some(1)),
         }
-        (3, _) if Instant::now() >= elected => answer(&received),
-        _ => refused(RefusalReason::NotLeader, Some(1)),
     })
     .await
 }
@@ -213,7 +217,7 @@ async fn an_overloaded_cluster_is_not_asked_twice_as_often() {
     let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |received| {
         counted.lock().unwrap()[usize::from(received.node)] += 1;
         match received.node {
-            1 => Reply::Later(Duration::from_secs(1), done(Vec::new())),
+            1 => Reply::Later(Duration::from_secs(1), transfers_response(Vec::new())),
             _ => refused(RefusalReason::NotLeader, Some(1)),
         }
     })

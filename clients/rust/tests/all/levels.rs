@@ -246,7 +246,12 @@ async fn a_chain_does_not_wait_for_what_stands_beside_it() {
     let fake = FakeCluster::start(&[&[1]], &[], |received| match &received.request.call {
         Call::Command(command) if command.kind == CommandKind::TransactionsAtOnce => {
             let result = TransferResult::Done(Outcome::Committed);
-            received.transacted(&TransactionDone { result, replayed: false, replies: Some(Vec::new()), decision: None })
+            received.reply_to_all(&TransactionDone {
+                result,
+                replayed: false,
+                replies: Some(Vec::new()),
+                decision: None,
+            })
         }
         _ => Reply::Silence,
     })

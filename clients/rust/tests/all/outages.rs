@@ -14,7 +14,7 @@ use drachma_types::model::TransferResult;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::fake::{FakeCluster, ReceivedRequest, Reply, committed, done, item, refused, transfer};
+use crate::fake::{FakeCluster, ReceivedRequest, Reply, committed, item, refused, transfer, transfers_response};
 
 const WAITING: u128 = 1000;
 const OUTAGE: Duration = Duration::from_secs(4);
@@ -77,7 +77,7 @@ async fn pay_across(client: Client, id: u128, deadline: Option<Duration>) -> boo
 }
 
 fn all(received: &ReceivedRequest, result: TransferResult) -> Reply {
-    Reply::Answer(done((0..received.command().count).map(|index| item(index, result)).collect()))
+    Reply::Answer(transfers_response((0..received.command().count).map(|index| item(index, result)).collect()))
 }
 
 #[tokio::test(start_paused = true)]
@@ -106,7 +106,7 @@ const ELECTION: Duration = Duration::from_millis(350);
 /// for the next leader. Returns how often the batch was sent, and how long it took.
 async fn batch_during_election(next_leader: fn(Duration) -> Reply) -> (u32, Duration) {
     let started_at = Instant::now();
-    let fake = FakeCluster::watched(&[&[1]], &[], move |received| match received.request.call {
+    let fake = FakeCluster::start_with_leader_watch(&[&[1]], &[], move |received| match received.request.call {
         Call::Leader(_) => next_leader(ELECTION.saturating_sub(started_at.elapsed())),
         _ if started_at.elapsed() < ELECTION => refused(RefusalReason::NoQuorum, None),
         _ => committed(),

@@ -36,8 +36,8 @@ fn of(operations: Vec<Operation>) -> Transaction {
 
 const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
 
-fn done(received: &ReceivedRequest, result: TransferResult, replies: Option<Vec<Yielded>>) -> Reply {
-    received.transacted(&TransactionDone { result, replayed: false, replies, decision: None })
+fn transaction_reply(received: &ReceivedRequest, result: TransferResult, replies: Option<Vec<Yielded>>) -> Reply {
+    received.reply_to_all(&TransactionDone { result, replayed: false, replies, decision: None })
 }
 
 fn query(received: &ReceivedRequest) -> Option<&QueryCall> {
@@ -63,7 +63,7 @@ async fn a_transaction_goes_to_the_group_of_what_it_names_first() {
     let asked = Arc::clone(&seen);
     let fake = FakeCluster::start(&[&[1], &[2]], &[], move |received| {
         let operations = received.transactions()[0].operations.len();
-        let answer = done(&received, COMMITTED, Some(vec![Yielded::Done(Nothing {}); operations]));
+        let answer = transaction_reply(&received, COMMITTED, Some(vec![Yielded::Done(Nothing {}); operations]));
         asked.lock().unwrap().push(received);
         answer
     })
@@ -99,10 +99,10 @@ async fn what_is_no_answer_is_sent_again_as_it_was() {
     let fake = FakeCluster::start(&[&[1]], &[], move |received| {
         let mut asked = asked.lock().unwrap();
         let answer = match asked.len() {
-            0 => done(&received, TransferResult::Retry, None),
+            0 => transaction_reply(&received, TransferResult::Retry, None),
             1 => Reply::Answer(Response::refused(RefusalReason::Overloaded)),
             2 => Reply::HangUp,
-            _ => done(&received, TransferResult::Done(Outcome::Rejected(Reason::Condition)), None),
+            _ => transaction_reply(&received, TransferResult::Done(Outcome::Rejected(Reason::Condition)), None),
         };
         asked.push(received);
         answer
@@ -120,7 +120,7 @@ async fn what_is_no_answer_is_sent_again_as_it_was() {
 
 #[tokio::test(start_paused = true)]
 async fn a_repeated_commit_that_yields_nothing_but_that_it_is_done_says_so() {
-    let fake = FakeCluster::start(&[&[1]], &[], |received| done(&received, COMMITTED, None)).await;
+    let fake = FakeCluster::start(&[&[1]], &[], |received| transaction_reply(&received, COMMITTED, None)).await;
     let client = fake.client().await;
     let answer = client.transact(&of(vec![put(key(1, 0)), Operation::Delete(key(1, 0))]), None).await;
     assert_eq!((answer.status, answer.replies), (Status::Committed, Some(vec![Yielded::Done(Nothing {}); 2])));
@@ -227,7 +227,7 @@ async fn a_transaction_across_groups_goes_alone_if_it_is_large_or_has_to_be_retr
             (CommandKind::TransactionsAcrossAtOnce, 1) => late(COMMITTED),
             (CommandKind::TransactionsAcrossAtOnce, 2) => late(TransferResult::Retry),
             (CommandKind::TransactionsAcrossAtOnce, 6) => late(TransferResult::Denied),
-            _ => done(&received, COMMITTED, None),
+            _ => transaction_reply(&received, COMMITTED, None),
         }
     })
     .await;
@@ -304,7 +304,11 @@ async fn what_is_in_doubt_or_does_not_come_to_rest_is_read_under_locks() {
                 assert_eq!(received.command().kind, CommandKind::TransactionAcross);
                 let transaction: Transaction = from_slice(&received.command().body).unwrap();
                 assert!(!transaction.writes() && transaction.operations.len() == 2);
-                done(&received, COMMITTED, Some(vec![Yielded::Value(None), Yielded::Value(Some(Value::from(9)))]))
+                transaction_reply(
+                    &received,
+                    COMMITTED,
+                    Some(vec![Yielded::Value(None), Yielded::Value(Some(Value::from(9)))]),
+                )
             }
         })
         .await;

@@ -40,7 +40,7 @@ pub struct Entry {
 
 impl Encode for Entry {
     fn encode(&self, out: &mut Vec<u8>) {
-        entry::encode_start((self.format, self.time, self.date), out);
+        entry::encode_start(self.format, self.time, self.date, out);
         self.content.encode(out);
     }
 }

@@ -260,7 +260,7 @@ impl Replay {
         );
         transaction.iter().try_for_each(|row| self.apply_row(row, transaction))?;
         let mut accounts = touched().filter_map(|id| self.account(id));
-        accounts.try_for_each(|account| obeys_rules(account, overdrafts.get(&account.id).copied().unwrap_or(0)))
+        accounts.try_for_each(|account| check_rules(account, overdrafts.get(&account.id).copied().unwrap_or(0)))
     }
 
     fn apply_row(&mut self, row: &Change, transaction: &[Change]) -> Result<(), String> {
@@ -408,7 +408,7 @@ impl Replay {
 }
 
 /// Checks an account's balance rules. `overdraft` is the greatest overdraft that it may have.
-fn obeys_rules(account: &Account, overdraft: u128) -> Result<(), String> {
+fn check_rules(account: &Account, overdraft: u128) -> Result<(), String> {
     let exceeds = |posted: u128, pending, limit| posted.checked_add(pending).is_none_or(|sum| sum > limit);
     let limit = |flag, other| if account.flags.has(flag) { other } else { u128::MAX };
     let debits = limit(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, account.credits_posted.saturating_add(overdraft));

@@ -440,7 +440,7 @@ impl Job {
                 Ok(ReporterStep::Summed(ReportSums {
                     cut,
                     is_complete,
-                    lines: finished(request, std::mem::take(lines))?,
+                    lines: finish_lines(request, std::mem::take(lines))?,
                 }))
             }
             Job::Sorted(request, accounts) => {
@@ -454,7 +454,7 @@ impl Job {
 }
 
 /// The lines after the last page.
-fn finished(
+fn finish_lines(
     request: &SumsRequest,
     mut lines: BTreeMap<LineKey, LineSums>,
 ) -> Result<BTreeMap<LineKey, LineSums>, ReportError> {

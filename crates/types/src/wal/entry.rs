@@ -25,7 +25,7 @@ pub fn unsupported_version<'a>(entries: impl IntoIterator<Item = &'a Bytes>, sup
 }
 
 /// Writes everything before the content.
-pub(crate) fn encode_start((version, time, date): (u8, LogTime, Date), out: &mut Vec<u8>) {
+pub(crate) fn encode_start(version: u8, time: LogTime, date: Date, out: &mut Vec<u8>) {
     encode_array_len(out, FIELDS as usize);
     version.encode(out);
     time.encode(out);

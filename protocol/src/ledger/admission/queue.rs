@@ -196,7 +196,7 @@ impl WaitQueue {
 
     /// The queue's capacity, and a user's share of it.
     pub(crate) fn pool_for(&self, user: UserNumber) -> Pool {
-        let own = (user != UserNumber::NONE).then(|| self.requesters_by_user.of(Some(&user)));
+        let own = (user != UserNumber::NONE).then(|| self.requesters_by_user.used_by(Some(&user)));
         Pool { limit: self.limit, used: self.waiters.len() + self.attached, own }
     }
 

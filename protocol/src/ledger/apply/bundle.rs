@@ -391,7 +391,7 @@ impl BundleResolution {
         if is_home(state, end.id) {
             state.commits.bundles.keep_end(end.clone());
         } else {
-            state.commits.bundles.note_end(end.id);
+            state.commits.bundles.record_end(end.id);
         }
         outputs.push(ApplyOutput::Txn(TxnOutput::BundleEnded(end)));
         None

@@ -64,7 +64,7 @@ fn keys_fit(
     // If overwriting were free, one user could empty another's share again and again, and the two would fill the group.
     let taken = by.owner().map_or(0, |user| bytes_taken_over(scope, transaction, evaluation, *user));
     let more = key_growth(scope, transaction, evaluation) + taken;
-    let own = by.owner().map(|user| stored.of(Some(user)) + claimed.of(Some(user)));
+    let own = by.owner().map(|user| stored.used_by(Some(user)) + claimed.used_by(Some(user)));
     let pool = Pool { limit, used: used.saturating_sub(taken), own };
     if !transaction.is_freeze() {
         return pool.admits_stored(more);
@@ -87,7 +87,7 @@ fn holds_fit(state: &LedgerState, scope: ShardScope<'_>, transaction: &Transacti
     if more == 0 {
         return planted!(Bug::FullGroupKeepsHolds => transaction.operations.is_empty() || used <= limit, else true);
     }
-    let own = || by.owner().map(|user| open_sides_of(&state.shards, by) + claimed.of(Some(user)));
+    let own = || by.owner().map(|user| open_sides_of(&state.shards, by) + claimed.used_by(Some(user)));
     let fits = fits_any_share(limit, used, more) || Pool { limit, used, own: own() }.admits_stored(more);
     planted!(Bug::OwnMemoryRejects => fits && state.history.backlog_limit > 0, else fits)
 }
@@ -111,7 +111,7 @@ pub(super) fn check_accounts(state: &LedgerState, ledgers: &[u32], by: Option<&G
     let by = by.ok_or(OperationError::Busy)?;
     // If all ledgers counted for a manager of all, any tenant could use up that manager's share.
     let owned: BTreeSet<&u32> = by.ledgers().unwrap_or(ledgers).iter().collect();
-    let own = owned.into_iter().map(|ledger| stored.of(Some(ledger)) + claimed.of(Some(ledger))).sum();
+    let own = owned.into_iter().map(|ledger| stored.used_by(Some(ledger)) + claimed.used_by(Some(ledger))).sum();
     let pool = Pool { limit, used, own: by.user().map(|_| own) };
     if pool.admits_stored(ledgers.len()) { Ok(()) } else { Err(FULL) }
 }

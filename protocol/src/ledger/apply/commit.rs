@@ -303,7 +303,7 @@ impl LedgerState {
             }
             Admissibility::Later => {
                 let kind = QueuedKind::Prepare(held.txn);
-                let position = self.enqueue(PriorityClass::Prepare, (kind, txn_age, Vec::new()), deadline, needs);
+                let position = self.enqueue(PriorityClass::Prepare, kind, txn_age, Vec::new(), deadline, needs);
                 held.waiting = Some(position);
                 self.commits.insert_waiting(held);
                 None

@@ -65,7 +65,7 @@ pub(crate) struct EntryCursor {
 /// A decoded command.
 #[derive(Clone)]
 struct DecodedCommand {
-    place: CommandRef,
+    command_ref: CommandRef,
     end: CommandEnd,
     command: Command,
     /// The action of a `Begin` or `Prepare`, unless it is malformed.
@@ -174,7 +174,7 @@ impl EntryCursor {
             Command::Prepare(prepare) => prepare.action.decode(),
             _ => None,
         };
-        Some(DecodedCommand { place: command_ref, end: self.position.clone(), command, action })
+        Some(DecodedCommand { command_ref, end: self.position.clone(), command, action })
     }
 
     /// Decodes the next command of the entry. The steps of a bundle follow it as commands of their own.
@@ -302,7 +302,7 @@ impl LedgerState {
         buffers: &mut BatchBuffers,
         outputs: &mut Vec<ApplyOutput>,
     ) -> Option<ApplyJob> {
-        let DecodedCommand { place: command_ref, end, command, action } = next;
+        let DecodedCommand { command_ref, end, command, action } = next;
         self.admission.budget.add_debt(action.as_ref().map_or(0, Action::steps));
         match command {
             Command::Client(Submission { command, by }) => {

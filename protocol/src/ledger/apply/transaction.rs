@@ -93,7 +93,7 @@ impl LedgerState {
                 self.clock.ages = self.clock.ages.saturating_add(1);
                 let txn_age = TxnAge { age: Age { counter: self.clock.ages, id: txn.id }, txn };
                 let kind = QueuedKind::Transaction(Box::new(queued));
-                self.enqueue(PriorityClass::Local, (kind, txn_age, vec![requester]), deadline, &needs);
+                self.enqueue(PriorityClass::Local, kind, txn_age, vec![requester], deadline, &needs);
                 None
             }
         }

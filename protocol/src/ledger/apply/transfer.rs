@@ -142,7 +142,7 @@ impl LedgerState {
                 let txn_age = TxnAge { age: Age { counter: self.clock.ages, id: transfer.id }, txn };
                 let needs = LockSet::from(effects.clone());
                 let kind = QueuedKind::Transfer(Box::new(QueuedTransfer { transfer: *transfer, effects, by }));
-                self.enqueue(PriorityClass::Local, (kind, txn_age, vec![requester]), deadline, &needs);
+                self.enqueue(PriorityClass::Local, kind, txn_age, vec![requester], deadline, &needs);
                 SubmitResult::Waiting
             }
         }
@@ -235,7 +235,9 @@ impl LedgerState {
     pub(crate) fn enqueue(
         &mut self,
         class: PriorityClass,
-        (kind, txn_age, requesters): (QueuedKind, TxnAge, Vec<Requester>),
+        kind: QueuedKind,
+        txn_age: TxnAge,
+        requesters: Vec<Requester>,
         deadline: LogTime,
         needs: &LockSet,
     ) -> QueuePosition {
@@ -358,7 +360,7 @@ impl LedgerState {
             let mut effects = AccountEffects::default();
             effects.push(AccountEffect { place, read: true, ..AccountEffect::default() });
             let kind = QueuedKind::Read(account, place);
-            self.enqueue(PriorityClass::Read, (kind, txn_age, Vec::new()), deadline, &effects.into());
+            self.enqueue(PriorityClass::Read, kind, txn_age, Vec::new(), deadline, &effects.into());
         }
     }
 }

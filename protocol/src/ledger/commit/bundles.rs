@@ -203,7 +203,7 @@ impl Bundles {
     }
 
     /// Records that a bundle of another group has ended.
-    pub(crate) fn note_end(&mut self, id: BundleId) {
+    pub(crate) fn record_end(&mut self, id: BundleId) {
         let last = self.last.entry(id.home).or_insert(id);
         *last = id.max(*last);
     }

@@ -18,7 +18,7 @@ use crate::message::moves::HistoryCursor;
 use crate::model::Sides;
 use crate::planted::{Bug, planted};
 
-fn of_posted(row_owners: &RowOwners, position: u64, row: &PostedRow) -> GcDecision {
+fn decide_posting(row_owners: &RowOwners, position: u64, row: &PostedRow) -> GcDecision {
     let transfer = &row.posted.transfer;
     let sides = row.posted.sides;
     let counts = |account| row_owners.needs(account, row.origin(position));
@@ -33,21 +33,21 @@ fn of_posted(row_owners: &RowOwners, position: u64, row: &PostedRow) -> GcDecisi
     }
 }
 
-fn of_outcome(row_owners: &RowOwners, position: u64, (txn, row): &OutcomeWithId) -> GcDecision {
+fn decide_outcome(row_owners: &RowOwners, position: u64, (txn, row): &OutcomeWithId) -> GcDecision {
     if row.answers_lookups(*txn, position, row_owners) { GcDecision::Keep } else { GcDecision::Remove(hash(*txn, row)) }
 }
 
-fn of_balances(row_owners: &RowOwners, position: u64, row: &BalanceRow) -> GcDecision {
+fn decide_balances(row_owners: &RowOwners, position: u64, row: &BalanceRow) -> GcDecision {
     let counts = row_owners.needs(row.after.account, row.origin(position));
     if counts { GcDecision::Keep } else { GcDecision::Remove(row.digest(position)) }
 }
 
-fn of_transition(row_owners: &RowOwners, position: u64, row: &TransitionRow) -> GcDecision {
+fn decide_transition(row_owners: &RowOwners, position: u64, row: &TransitionRow) -> GcDecision {
     let counts = row.transition.restricted_to(|account| row_owners.needs(account, row.origin(position))).is_some();
     if counts { GcDecision::Keep } else { GcDecision::Remove(row.digest(position)) }
 }
 
-fn of_fragment(row_owners: &RowOwners, position: u64, row: &Fragment) -> GcDecision {
+fn decide_fragment(row_owners: &RowOwners, position: u64, row: &Fragment) -> GcDecision {
     if row_owners.needs(row.home, row.origin()) { GcDecision::Keep } else { GcDecision::Remove(row.digest(position)) }
 }
 
@@ -91,13 +91,19 @@ fn step_of_any(history: &mut History, free_bytes: u64) -> Option<GcStep> {
     // Each closure may run on a background thread, and needs its own reference.
     let [for_posted, for_outcomes, for_balances, for_transitions, for_records] =
         [(); 5].map(|()| history.row_owners.clone());
-    (history.posted.gc_step(free_bytes, move |position, row| of_posted(&for_posted, position, row)))
-        .or_else(|| history.outcomes.gc_step(free_bytes, move |position, row| of_outcome(&for_outcomes, position, row)))
+    (history.posted.gc_step(free_bytes, move |position, row| decide_posting(&for_posted, position, row)))
         .or_else(|| {
-            history.balances.gc_step(free_bytes, move |position, row| of_balances(&for_balances, position, row))
+            history.outcomes.gc_step(free_bytes, move |position, row| decide_outcome(&for_outcomes, position, row))
         })
         .or_else(|| {
-            history.transitions.gc_step(free_bytes, move |position, row| of_transition(&for_transitions, position, row))
+            history.balances.gc_step(free_bytes, move |position, row| decide_balances(&for_balances, position, row))
         })
-        .or_else(|| history.records.gc_step(free_bytes, move |position, row| of_fragment(&for_records, position, row)))
+        .or_else(|| {
+            history
+                .transitions
+                .gc_step(free_bytes, move |position, row| decide_transition(&for_transitions, position, row))
+        })
+        .or_else(|| {
+            history.records.gc_step(free_bytes, move |position, row| decide_fragment(&for_records, position, row))
+        })
 }

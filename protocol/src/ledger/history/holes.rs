@@ -46,7 +46,7 @@ impl HistoryFileSet<'_> {
     }
 
     /// The number of the damaged file that the current entry waits for.
-    pub fn awaited(self) -> Option<u64> {
+    pub fn awaited_file(self) -> Option<u64> {
         self.0.prefetch.hole()
     }
 
@@ -106,12 +106,12 @@ pub struct HistoryRepairs<'a>(pub(crate) &'a mut History);
 
 impl HistoryRepairs<'_> {
     /// Marks the file with this number for repair. Returns false if the history has no such file.
-    pub fn note_damage(self, number: u64) -> bool {
-        HistoryLog::ALL.into_iter().any(|log| in_log!(&*self.0, log, rows => rows.note_damage(number)))
+    pub fn record_damage(self, number: u64) -> bool {
+        HistoryLog::ALL.into_iter().any(|log| in_log!(&*self.0, log, rows => rows.record_damage(number)))
     }
 
     /// The damaged files, in ascending order. Cheap if there are none.
-    pub(crate) fn damaged(self) -> Vec<(HistoryLog, FileContent)> {
+    pub(crate) fn damaged_files(self) -> Vec<(HistoryLog, FileContent)> {
         let mut all = Vec::new();
         for log in HistoryLog::ALL {
             all.extend(in_log!(&mut *self.0, log, rows => rows.damaged()).iter().map(|part| (log, *part)));

@@ -92,7 +92,7 @@ impl OutcomeRow {
     }
 
     /// The row as the change stream has it.
-    pub(crate) fn decided(&self, id: TxnId, record: Option<Bytes>) -> OutcomeChange {
+    pub(crate) fn to_change(&self, id: TxnId, record: Option<Bytes>) -> OutcomeChange {
         OutcomeChange {
             id,
             outcome: self.outcome,
@@ -199,7 +199,7 @@ impl History {
         let with_id = (txn, OutcomeRow { footprint, ..new_row(self, txn, digest, rejection, stamp) });
         push(self, &with_id);
         let (_, row) = with_id;
-        let sum = checksum::of_outcome(row.at, row.within.unwrap_or(txn), &row.decided(txn, None));
+        let sum = checksum::of_outcome(row.at, row.within.unwrap_or(txn), &row.to_change(txn, None));
         sum.wrapping_add(record.map_or(0, |record| record.store(self, txn, &row)))
     }
 

@@ -137,7 +137,7 @@ pub(crate) struct EncodedRecord {
     decision: Decision,
     bytes: Bytes,
     /// The record's first ledger, or 0, and its index keys.
-    facets: (u32, RecordIndexKeys),
+    index_keys: (u32, RecordIndexKeys),
     checksum: u128,
 }
 
@@ -147,7 +147,7 @@ impl EncodedRecord {
         let mut bytes = Vec::with_capacity(record.note.len() + FRAGMENT_BYTES / 2);
         record.encode(&mut bytes);
         let checksum = checksum::of_record(&bytes);
-        EncodedRecord { decision: record.decision, bytes: bytes.into(), facets: facets(record), checksum }
+        EncodedRecord { decision: record.decision, bytes: bytes.into(), index_keys: index_keys(record), checksum }
     }
 
     /// Whether it was made for this decision.
@@ -157,18 +157,19 @@ impl EncodedRecord {
 
     /// Adds its rows. `outcome` is the last row of its log. Returns its [checksum].
     pub(super) fn store(&self, history: &mut History, txn: TxnId, outcome: &OutcomeRow) -> u128 {
-        push(history, txn, outcome, &self.bytes, Some(&self.facets));
+        push(history, txn, outcome, &self.bytes, Some(&self.index_keys));
         self.checksum
     }
 }
 
-fn facets(record: &Record) -> (u32, RecordIndexKeys) {
+fn index_keys(record: &Record) -> (u32, RecordIndexKeys) {
     (record.ledgers.first().copied().unwrap_or(0), RecordIndexKeys::of(record))
 }
 
 /// The encoded record of the outcome at a position, if it has one. `at` returns a fragment of a log with `len` rows.
 pub(crate) fn reassemble(
-    (position, outcome): (u64, &OutcomeRow),
+    position: u64,
+    outcome: &OutcomeRow,
     len: u64,
     mut at: impl FnMut(u64) -> Option<Fragment>,
 ) -> Option<Vec<u8>> {
@@ -187,7 +188,7 @@ impl History {
     /// The record of a name whose home is here, and the user of its outcome.
     pub(crate) fn record_of(&self, txn: TxnId) -> Option<(Record, UserNumber)> {
         let (position, row) = outcome_at_home(self, txn)?;
-        Some((from_slice(&encoded(self, position, &row)?).ok()?, row.by))
+        Some((from_slice(&read_encoded(self, position, &row)?).ok()?, row.by))
     }
 }
 
@@ -231,8 +232,8 @@ pub(super) fn head_positions(outcomes: &RowLog<OutcomeWithId>, txn: TxnId) -> Ve
 }
 
 /// The encoded record of the outcome at a position, if it has one.
-pub(crate) fn encoded(history: &History, position: u64, outcome: &OutcomeRow) -> Option<Vec<u8>> {
-    reassemble((position, outcome), history.records.len(), |at| history.records.at(at))
+pub(crate) fn read_encoded(history: &History, position: u64, outcome: &OutcomeRow) -> Option<Vec<u8>> {
+    reassemble(position, outcome, history.records.len(), |at| history.records.at(at))
 }
 
 /// Adds the encoded record of the outcome that has just arrived.
@@ -243,7 +244,7 @@ pub(crate) fn import(history: &mut History, txn: TxnId, bytes: Bytes) {
     let last = history.outcomes.len().checked_sub(1).and_then(|position| history.outcomes.at(position));
     let (_, outcome) = last.filter(|(id, row)| *id == txn && !row.is_pinned).expect("a record follows its outcome");
     let record = from_slice::<Record>(&bytes).ok();
-    push(history, txn, &outcome, &bytes, record.as_ref().map(facets).as_ref());
+    push(history, txn, &outcome, &bytes, record.as_ref().map(index_keys).as_ref());
 }
 
 /// Adds the rows of an encoded record. `outcome` is the last row of its log.

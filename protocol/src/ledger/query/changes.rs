@@ -63,7 +63,7 @@ pub(super) struct ScanBudget {
 
 impl ScanBudget {
     /// Enough to examine this many rows.
-    pub(super) fn of(rows: usize) -> ScanBudget {
+    pub(super) fn for_rows(rows: usize) -> ScanBudget {
         ScanBudget { steps: rows.saturating_mul(RUNS_PER_ROW), bytes: PAGE_BYTES, examined: Default::default() }
     }
 
@@ -106,8 +106,8 @@ pub(in crate::ledger) fn change_of_transition(
 
 /// The outcome at a position as a row of the stream.
 pub(in crate::ledger) fn change_of_outcome(state: &LedgerState, position: u64, id: TxnId, row: &OutcomeRow) -> Change {
-    let record = id.first.is_name_home().then(|| records::encoded(&state.history, position, row)).flatten();
-    let what = ChangeContent::Outcome(Box::new(row.decided(id, record.map(Into::into))));
+    let record = id.first.is_name_home().then(|| records::read_encoded(&state.history, position, row)).flatten();
+    let what = ChangeContent::Outcome(Box::new(row.to_change(id, record.map(Into::into))));
     change(state, (row.at, row.within.unwrap_or(id), row.by), what)
 }
 
@@ -226,7 +226,7 @@ impl Ledger {
             }
             ChangesCall::Rows(request) => {
                 check_reached(self, request.epoch, request.until)?;
-                ChangesAnswer::Rows(page(&self.state, request, by, ScanBudget::of(rows))?)
+                ChangesAnswer::Rows(page(&self.state, request, by, ScanBudget::for_rows(rows))?)
             }
             ChangesCall::Records(request) => {
                 check_reached(self, request.epoch, request.until)?;
@@ -240,7 +240,7 @@ impl Ledger {
                 if planted!(Bug::StaleScan => false, else request.watermark > timeline.watermark().timestamp) {
                     return Err(RefusalReason::Lagging);
                 }
-                ChangesAnswer::Keys(shard_keys(&self.state, request, ScanBudget::of(rows)))
+                ChangesAnswer::Keys(shard_keys(&self.state, request, ScanBudget::for_rows(rows)))
             }
         })
     }
@@ -290,7 +290,7 @@ fn page(
         }
         let has_gap = changes.dropped() >= wanted.start && changes.dropped() > Timestamp(0);
         if has_gap
-            && filter.keys.as_ref().is_some_and(|prefix| may_miss_changes(state, (at.0, changes.lost()), prefix, by))
+            && filter.keys.as_ref().is_some_and(|prefix| may_miss_changes(state, at.0, changes.lost(), prefix, by))
         {
             trimmed = trimmed.max(Some(changes.dropped()));
             lost.get_or_insert_with(|| changes.lost().clone()).add(changes.lost(), KeyParts::LIMIT);
@@ -333,7 +333,7 @@ fn page(
 }
 
 /// Whether a reader of the keys with a prefix may miss changes that a queue of a shard has dropped.
-fn may_miss_changes(state: &LedgerState, (shard, lost): (ShardId, &KeyParts), prefix: &[u8], by: &Grant) -> bool {
+fn may_miss_changes(state: &LedgerState, shard: ShardId, lost: &KeyParts, prefix: &[u8], by: &Grant) -> bool {
     let is_here = |part: &Key| state.shards.map().shard_of_key(part) == shard && lost.has(part);
     let is_wanted = |part: &Key| is_here(part) && KeyParts::of(part).has_prefix(prefix);
     // The readers of a ledger read its keys, whatever their parts are.

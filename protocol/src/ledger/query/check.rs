@@ -24,7 +24,7 @@ pub(crate) struct ChecksumScan {
     check: StateCheck,
     epoch: Epoch,
     /// The part of the history that has yet to be subtracted.
-    reading: Option<ChangeScan>,
+    history_scan: Option<ChangeScan>,
     accounts: AccountsSnapshot,
     holds: PendingSnapshot,
 }
@@ -41,7 +41,7 @@ impl ChecksumScan {
         ChecksumScan {
             check: StateCheck { cut, sums: Checksums { outcomes, ..Checksums::default() }, keys: keys_at(shards, cut) },
             epoch: shards.map().epoch,
-            reading: Some(ChangeScan {
+            history_scan: Some(ChangeScan {
                 wanted: cut..Timestamp(u64::MAX),
                 bookmark: from,
                 next: from,
@@ -58,13 +58,13 @@ impl ChecksumScan {
     /// If something moves before the history is read, because other rows count then.
     pub(crate) fn step(&mut self, state: &LedgerState, mut rows: usize) -> Result<Option<StateCheck>, RefusalReason> {
         let sums = &mut self.check.sums;
-        if let Some(history_scan) = &mut self.reading {
+        if let Some(history_scan) = &mut self.history_scan {
             if state.shards.map().epoch != self.epoch {
                 return Err(RefusalReason::Moved);
             }
             let mut beyond = Vec::new();
-            if history_scan.step(state, &mut ScanBudget::of(rows), &mut beyond) {
-                self.reading = None;
+            if history_scan.step(state, &mut ScanBudget::for_rows(rows), &mut beyond) {
+                self.history_scan = None;
             }
             for row in beyond.iter() {
                 sums.undo(row);

@@ -119,7 +119,7 @@ pub(super) struct AccountRows<'a, T> {
     pub(super) all: Range<u64>,
     /// The row at a position, unless it is from another ownership period.
     pub(super) row: &'a dyn Fn(u64) -> Option<T>,
-    pub(super) of: Attribute,
+    pub(super) attribute: Attribute,
     /// The generation of the account's shard. It grows with each move of the account.
     pub(super) generation: ShardGeneration,
     pub(super) fingerprint: fn(&T) -> u64,
@@ -138,7 +138,7 @@ impl<T: Indexed<Attribute = Attribute>> AccountRows<'_, T> {
         is_wanted: impl Fn(&T) -> bool,
         row_budget: &mut usize,
     ) -> (Vec<T>, Option<AccountCursor>) {
-        let AccountRows { index, of: attribute, generation, fingerprint, .. } = *self;
+        let AccountRows { index, attribute, generation, fingerprint, .. } = *self;
         let own = from.filter(|from| from.generation == generation);
         let last = from.map_or(0, |from| from.last);
         let mut search = index_query(list, attribute, self.all.clone(), own.map(|own| own.position));

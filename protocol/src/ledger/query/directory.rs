@@ -22,7 +22,7 @@ enum DirectoryCursor {
 }
 wire_enum!(DirectoryCursor { 1 => Opening, 2 => Row });
 
-fn live(state: &LedgerState, account: AccountId) -> Option<Account> {
+fn local_account(state: &LedgerState, account: AccountId) -> Option<Account> {
     let AccountLookup::Local(place) = state.shards.lookup(account) else { return None };
     Some(state.shards.scope(None).account(place))
 }
@@ -60,7 +60,7 @@ pub(super) fn accounts(
         DirectoryCursor::Opening(first) if (ledger, code.unwrap_or(OPENING.1)) == OPENING => {
             // Account 0 may be of any ledger, and a cursor may be forged.
             for id in first.max(1)..=accounts::opening(&state.shards) {
-                let found = within_budget(row_budget, || live(state, AccountId(id.into())));
+                let found = within_budget(row_budget, || local_account(state, AccountId(id.into())));
                 match found.filter(|found| found.is_none() || rows.len() < limit as usize) {
                     Some(found) => rows.extend(found.map(|account| (account, None))),
                     None => {
@@ -80,7 +80,7 @@ pub(super) fn accounts(
     let rest = List { limit: limit - rows.len() as u32, from: None, ..*list };
     let attribute = code.map_or(Attribute::Creation, Attribute::Code);
     let found = creations(state, attribute, Some(vec![ledger]), &rest, from, row_budget);
-    rows.extend(found.rows.into_iter().filter_map(|(new, label)| Some((live(state, new.id)?, label))));
+    rows.extend(found.rows.into_iter().filter_map(|(new, label)| Some((local_account(state, new.id)?, label))));
     Ok((
         ListedRows::Accounts(rows),
         found.next.map(|position| encode_cursor(&DirectoryCursor::Row(position))),

@@ -206,7 +206,8 @@ impl MoveExport {
         self.examined += 1;
         if let Some((row, next)) = state.replies.next(self.replies).filter(|(_, next)| *next <= round.replies) {
             self.replies = next;
-            if planted!(Bug::RepliesStay => false, else !row.replies.is_empty() && self.has(state, row.txn.first)) {
+            if planted!(Bug::RepliesStay => false, else !row.replies.is_empty() && self.is_moving(state, row.txn.first))
+            {
                 ShardRow::Replies(row.clone()).encode(&mut self.rows);
             }
         } else if self.changes.rows_left() == 0 {
@@ -220,7 +221,7 @@ impl MoveExport {
         true
     }
 
-    fn has(&self, state: &LedgerState, account: AccountId) -> bool {
+    fn is_moving(&self, state: &LedgerState, account: AccountId) -> bool {
         planted!(Bug::AccountRepliesStay => if self.stream.id.is_account_move() { return false }, else {});
         state.moves.payload(self.stream.id).has(&state.shards, account)
     }

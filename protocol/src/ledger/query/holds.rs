@@ -85,7 +85,7 @@ pub(super) fn all(
         index: log.index(),
         all: owner.period.since.transitions..log.len(),
         row: &|position| hold_created_at(state, position, |account| account == owner.account),
-        of: Attribute::Account(owner.account),
+        attribute: Attribute::Account(owner.account),
         generation: owner.generation,
         fingerprint: |row: &ListedHold| fingerprint(&TxnId::from(&row.0.transfer)),
     };

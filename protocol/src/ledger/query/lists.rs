@@ -47,7 +47,7 @@ fn belongs(list: &List, transfer: &Transfer) -> bool {
 }
 
 /// A page of the postings of an account.
-fn of_account(
+fn account_postings(
     state: &LedgerState,
     list: &List,
     owner: ListedAccount,
@@ -61,14 +61,14 @@ fn of_account(
     let row = &|at| log.at(at).filter(|row| period.is_none_or(|period| period.has(row.origin(at))));
     let all = period.map_or(0, |period| period.since.posted)..log.len();
     let of = Attribute::Account(owner.account);
-    let all = AccountRows { index: log.index(), all, row, of, generation: owner.generation, fingerprint };
+    let all = AccountRows { index: log.index(), all, row, attribute: of, generation: owner.generation, fingerprint };
     let (rows, next) = all.page(list, decode_cursor(list)?, |row| belongs(list, &row.posted.transfer), row_budget);
     let (rows, users) = rows.iter().map(|row| (row.posted, row.by)).unzip();
     Ok((ListedRows::Posted(rows), next.as_ref().map(encode_cursor), users))
 }
 
 /// A page of the transfers with an attribute that are posted in the shards of this group, and that the user may see.
-fn of_group(
+fn group_postings(
     state: &LedgerState,
     list: &List,
     by: &Grant,
@@ -98,7 +98,7 @@ fn page(state: &LedgerState, list: &List, by: &Grant, row_budget: &mut usize) ->
             ListOf::PendingWith(data) => holds::with_data(state, list, data, by, row_budget),
             ListOf::Accounts(of) => directory::accounts(state, list, of, row_budget),
             ListOf::Ledgers(_) => directory::ledgers(state, list, by, row_budget),
-            _ => of_group(state, list, by, row_budget),
+            _ => group_postings(state, list, by, row_budget),
         };
     };
     let here = |(shard, period)| {
@@ -114,7 +114,7 @@ fn page(state: &LedgerState, list: &List, by: &Grant, row_budget: &mut usize) ->
         ListOf::Balances(_) | ListOf::Entries(_) | ListOf::BalanceAt(_) => {
             statement::page(state, list, owner, row_budget)
         }
-        _ => of_account(state, list, owner, row_budget),
+        _ => account_postings(state, list, owner, row_budget),
     }
 }
 
@@ -145,7 +145,12 @@ fn awaits_ledger(state: &LedgerState, ledger: u32, requested_at: Date) -> bool {
 }
 
 /// Whether an operation of a transaction in doubt may change the rows of a list without an account.
-fn changes(state: &LedgerState, list: &List, operation: &Operation, is_listed: impl Fn(&Transfer) -> bool) -> bool {
+fn may_change_list(
+    state: &LedgerState,
+    list: &List,
+    operation: &Operation,
+    is_listed: impl Fn(&Transfer) -> bool,
+) -> bool {
     let reserved = |named| state.shards.scope(None).pending(named).map(|row| row.pending.transfer);
     let transfer = match (list.of, operation) {
         (ListOf::PendingWith(_), Operation::Hold(hold)) => Some(hold.transfer),
@@ -223,7 +228,7 @@ pub(super) fn awaits_decision(state: &LedgerState, list: &List, by: &Grant, requ
             PostedTransfer { transfer: *transfer, sides: Sides::Both, posted_at: requested_at, transaction: None };
         sees(transfer.ledger) && belongs(list, transfer) && posted.attributes().any(|indexed| indexed == of)
     };
-    let changes = |operation: &Operation| changes(state, list, operation, has);
+    let changes = |operation: &Operation| may_change_list(state, list, operation, has);
     commits.bundles.is_any_held(until, requested_at, |bundled| changes(&Operation::Transfer(bundled.transfer)))
         || commits.is_any_held(until, requested_at, |held| match &held.action {
             Action::Transfer(transfer) => changes(&Operation::Transfer(**transfer)),

@@ -26,7 +26,7 @@ const PAGE_LIMIT: usize = BATCH_LIMIT;
 const SCAN_LIMIT: usize = 16_384;
 
 /// Maximum number of transactions in doubt in a response.
-const PENDING_LIMIT: usize = 1000;
+const IN_DOUBT_LIMIT: usize = 1000;
 
 /// Maximum number of transactions in doubt whose actions are included in a response.
 const ACTIONS_LIMIT: usize = 100;
@@ -142,7 +142,7 @@ impl LedgerView<'_> {
     pub fn in_doubt_page(self) -> InDoubtPage {
         let mut held: Vec<_> = self.state.commits.participations().collect();
         held.sort_by_key(|held| held.since.date);
-        let held = held.into_iter().take(PENDING_LIMIT).map(|held| InDoubtRow {
+        let held = held.into_iter().take(IN_DOUBT_LIMIT).map(|held| InDoubtRow {
             txn: held.txn,
             attempt: held.attempt,
             since: held.since.date,
@@ -151,7 +151,7 @@ impl LedgerView<'_> {
             action: Some(held.action.clone()),
         });
         let bundles = &self.state.commits.bundles;
-        let bundled = bundles.transfers().take(PENDING_LIMIT).map(|(id, since, bundled)| InDoubtRow {
+        let bundled = bundles.transfers().take(IN_DOUBT_LIMIT).map(|(id, since, bundled)| InDoubtRow {
             txn: TxnId::from(&bundled.transfer),
             attempt: id.as_attempt(),
             since,
@@ -162,7 +162,7 @@ impl LedgerView<'_> {
 
         let mut rows: Vec<InDoubtRow> = held.chain(bundled).collect();
         rows.sort_by_key(|row| row.since);
-        rows.truncate(PENDING_LIMIT);
+        rows.truncate(IN_DOUBT_LIMIT);
 
         // Drop the actions that do not fit into the response.
         let mut budget = IN_DOUBT_BYTES;

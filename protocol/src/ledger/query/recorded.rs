@@ -62,7 +62,7 @@ impl Page<'_> {
 /// The first record of an id whose account is here.
 pub(super) fn one(view: LedgerView<'_>, txn: TxnId, row_budget: &mut usize) -> Option<IdRecord> {
     match view.state.history.find(txn)? {
-        StoredOutcome::Posted(row) => Some(recorded(txn, &row.posted)),
+        StoredOutcome::Posted(row) => Some(record_for_posting(txn, &row.posted)),
         StoredOutcome::Row(row) => records_for_outcome(view, txn, &row, row_budget).first().copied(),
     }
 }
@@ -87,7 +87,7 @@ pub(super) fn all(
     let posted = if from.is_multiple_of(2) {
         page.add(view.state.history.posted(), from / 2, |at, row, _| {
             row.answers_lookups(at, row_owners)
-                .then(|| recorded(TxnId::from(&row.posted.transfer), &row.posted))
+                .then(|| record_for_posting(TxnId::from(&row.posted.transfer), &row.posted))
                 .into_iter()
                 .collect::<Vec<_>>()
         })
@@ -146,7 +146,7 @@ fn records_for_outcome(view: LedgerView<'_>, txn: TxnId, row: &OutcomeRow, row_b
         // Compare the transaction, too: another one may have derived the same id for a posting.
         let is_own = TxnId::from(&posted.transfer) == txn && posted.transaction == row.within;
         if posted.transaction == Some(txn) || is_own {
-            records.push(recorded(txn, &posted));
+            records.push(record_for_posting(txn, &posted));
         }
         if posted.transaction.is_none() {
             break;
@@ -167,7 +167,7 @@ fn records_for_outcome(view: LedgerView<'_>, txn: TxnId, row: &OutcomeRow, row_b
     if records.is_empty() { vec![alone] } else { records }
 }
 
-fn recorded(txn: TxnId, posted: &PostedTransfer) -> IdRecord {
+fn record_for_posting(txn: TxnId, posted: &PostedTransfer) -> IdRecord {
     let PostedTransfer { transfer, posted_at, transaction, .. } = *posted;
     let transaction = transaction.filter(|whole| *whole != txn);
     IdRecord {

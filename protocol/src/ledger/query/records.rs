@@ -247,7 +247,7 @@ impl<'a> Search<'a> {
         }
         let len = self.fragments.len();
         let fragment = |at| self.fragments.once(at);
-        Some((row.at.timestamp, txn, records::reassemble((position, &row), len, fragment)?))
+        Some((row.at.timestamp, txn, records::reassemble(position, &row, len, fragment)?))
     }
 }
 

@@ -67,7 +67,7 @@ pub(crate) fn answer_report(
     let page = |grouping| Page::new(state, request, names, grouping, steps);
     let (page, next) = match &request.pass {
         ReportPass::Sorted(pass) => {
-            return Ok(sorted(state, names.ok_or(RefusalReason::Malformed)?, pass, request.from, steps));
+            return Ok(sorted_page(state, names.ok_or(RefusalReason::Malformed)?, pass, request.from, steps));
         }
         ReportPass::Accounts(grouping) => {
             let mut page = page(grouping);
@@ -115,7 +115,7 @@ type NextPage = Result<Option<u64>, AccountId>;
 /// A page of sums that is being computed.
 struct Page<'a> {
     state: &'a LedgerState,
-    question: &'a ReportPageRequest,
+    request: &'a ReportPageRequest,
     names: Option<&'a AccountNameCache>,
     grouping: &'a Grouping,
     needs_codes: bool,
@@ -142,20 +142,20 @@ impl<'a> Page<'a> {
         steps: usize,
     ) -> Page<'a> {
         let needs_codes = grouping.by == GroupBy::Code || grouping.chart.iter().any(|selector| selector.code.is_some());
-        Page { state, question: request, names, grouping, needs_codes, lines: BTreeMap::new(), steps }
+        Page { state, request, names, grouping, needs_codes, lines: BTreeMap::new(), steps }
     }
 
     fn spend(&mut self, steps: usize) {
         self.steps = self.steps.saturating_sub(steps);
     }
 
-    fn place(&mut self, account: AccountId) -> Result<AccountRef, AccountId> {
+    fn locate(&mut self, account: AccountId) -> Result<AccountRef, AccountId> {
         self.spend(FIND_STEPS);
         if let AccountLookup::Local(place) = self.state.shards.lookup(account) { Ok(place) } else { Err(account) }
     }
 
     /// Adds sums to the line of an account.
-    fn add(&mut self, (account, code): (AccountId, u16), sums: Turnover, is_during: bool) -> Result<(), AccountId> {
+    fn add(&mut self, account: AccountId, code: u16, sums: Turnover, is_during: bool) -> Result<(), AccountId> {
         let name =
             self.names.filter(|_| account.is_named()).map(|names| names.get(account).ok_or(account)).transpose()?;
         let before = self.lines.len();
@@ -174,16 +174,16 @@ impl<'a> Page<'a> {
     /// Sums the current posted balances of the ledger's accounts.
     fn accounts(&mut self) -> NextPage {
         let state = self.state;
-        for (place, row) in state.shards.accounts_from(AccountRef::from_number(self.question.from)) {
+        for (place, row) in state.shards.accounts_from(AccountRef::from_number(self.request.from)) {
             if self.steps == 0 {
                 return Ok(Some(place.number()));
             }
             self.spend(1);
             let debits = row.balances.debits_posted;
             let credits = row.balances.credits_posted;
-            if row.ledger == self.question.ledger && row.residence != Residence::Departed && (debits, credits) != (0, 0)
+            if row.ledger == self.request.ledger && row.residence != Residence::Departed && (debits, credits) != (0, 0)
             {
-                self.add((row.id, row.code), Turnover { debits: debits.into(), credits: credits.into() }, false)?;
+                self.add(row.id, row.code, Turnover { debits: debits.into(), credits: credits.into() }, false)?;
             }
         }
         Ok(None)
@@ -191,14 +191,14 @@ impl<'a> Page<'a> {
 
     /// Sums the postings at or above the cut that the pages of accounts have included.
     fn beyond(&mut self, pass: &BeyondPass, positions: Range<u64>) -> NextPage {
-        let timestamps = self.question.cut..Timestamp(u64::MAX);
+        let timestamps = self.request.cut..Timestamp(u64::MAX);
         let dates = Date(0)..=Date(u64::MAX);
         self.read(&Window { positions, timestamps, dates, dated: DateBasis::Posted }, &|page, position, posted| {
             for (account, sums) in sides(posted) {
-                let place = page.place(account)?;
+                let place = page.locate(account)?;
                 let earlier = &pass.readings[..pass.readings.partition_point(|(from, _)| *from <= place.number())];
                 if earlier.last().is_some_and(|(_, posted)| position < *posted) {
-                    page.add((account, page.state.shards.row(place).code), sums, false)?;
+                    page.add(account, page.state.shards.row(place).code, sums, false)?;
                 }
             }
             Ok(())
@@ -209,16 +209,16 @@ impl<'a> Page<'a> {
     fn postings(&mut self, pass: &PostingsPass) -> NextPage {
         let last = pass.until.filter(|_| !pass.with_later).map_or(u64::MAX, |until| until.0.saturating_sub(1));
         let window = Window {
-            positions: self.question.from..self.state.history.posted().len(),
-            timestamps: Timestamp(0)..planted!(Bug::ReportBeyondCut => Timestamp(u64::MAX), else self.question.cut),
+            positions: self.request.from..self.state.history.posted().len(),
+            timestamps: Timestamp(0)..planted!(Bug::ReportBeyondCut => Timestamp(u64::MAX), else self.request.cut),
             dates: pass.since..=Date(last),
             dated: pass.dated,
         };
         self.read(&window, &|page, _, posted| {
             let is_during = pass.until.is_none_or(|until| date(posted, pass.dated) < until);
             for (account, sums) in sides(posted) {
-                let place = page.needs_codes.then(|| page.place(account)).transpose()?;
-                page.add((account, place.map_or(0, |place| page.state.shards.row(place).code)), sums, is_during)?;
+                let place = page.needs_codes.then(|| page.locate(account)).transpose()?;
+                page.add(account, place.map_or(0, |place| page.state.shards.row(place).code), sums, is_during)?;
             }
             Ok(())
         })
@@ -245,7 +245,7 @@ impl<'a> Page<'a> {
             while next < run_end.min(end) && self.steps > 0 {
                 self.spend(DECODE_STEPS);
                 match scan.once(next) {
-                    Some(row) if row.posted.transfer.ledger != self.question.ledger => {}
+                    Some(row) if row.posted.transfer.ledger != self.request.ledger => {}
                     Some(row)
                         if window.timestamps.contains(&row.moment().timestamp)
                             && window.dates.contains(&date(&row.posted, window.dated)) =>
@@ -283,7 +283,13 @@ fn sides(
 }
 
 /// The first accounts by name among the next chunks of names.
-fn sorted(state: &LedgerState, names: &AccountNameCache, pass: &SortedPass, from: u64, steps: usize) -> ReportAnswer {
+fn sorted_page(
+    state: &LedgerState,
+    names: &AccountNameCache,
+    pass: &SortedPass,
+    from: u64,
+    steps: usize,
+) -> ReportAnswer {
     let limit = pass.limit.min(SORTED_LIMIT) as usize;
     let selector = &pass.selector;
     let after = pass.after.as_ref().map(AccountName::as_str);

@@ -342,7 +342,7 @@ impl SliceScanner<'_> {
             self.fragments += 1;
             self.records.at(at)
         };
-        records::reassemble((position, row), len, fragment).map(Bytes::from)
+        records::reassemble(position, row, len, fragment).map(Bytes::from)
     }
 
     /// Distributes the next posted transfer, the others of its transaction, and their outcomes. Returns whether there

@@ -114,7 +114,7 @@ pub(super) fn page(
     } else {
         (posted.index(), period.since.posted..posted.len(), &derived)
     };
-    let rows = AccountRows { index, all, row, of, generation, fingerprint };
+    let rows = AccountRows { index, all, row, attribute: of, generation, fingerprint };
 
     // Without a period, the stored balances can be listed as they are.
     if matches!(list.of, ListOf::Balances(_)) && list.since.is_none() && list.until.is_none() {
@@ -157,13 +157,13 @@ pub(super) fn page(
                 Err(next) => (list.of.no_rows(), Some(next)),
             }
         }
-        _ => listed(&rows, list, from.unwrap_or(start), row_budget),
+        _ => list_period(&rows, list, from.unwrap_or(start), row_budget),
     };
     Ok((rows, next.as_ref().map(encode_cursor), Vec::new()))
 }
 
 /// The next rows of the period, each with the totals after it, and where to continue.
-fn listed(
+fn list_period(
     rows: &AccountRows<'_, BalanceRow>,
     list: &List,
     from: StatementCursor,
@@ -226,7 +226,7 @@ fn search(
         StatementPhase::FindLast | StatementPhase::List => (None, None, true),
     };
     let among = List { since, until, newest, from: None, ..*list };
-    let mut search = RowQuery { limit: usize::MAX, ..index_query(&among, rows.of, all.clone(), Some(position)) };
+    let mut search = RowQuery { limit: usize::MAX, ..index_query(&among, rows.attribute, all.clone(), Some(position)) };
     // No row is after a period without an end, not even one with the greatest effective date.
     if since.is_some() && list.newest && list.until.is_none() {
         search.positions = 0..0;

@@ -135,7 +135,7 @@ impl<'a> Timeline<'a> {
         let mut scan =
             ChangeScan { wanted: Timestamp(0)..Timestamp(u64::MAX), bookmark: from, next: from, end: self.end() };
         let mut changes = Vec::new();
-        while !scan.step(self.state, &mut ScanBudget::of(usize::MAX), &mut changes) {}
+        while !scan.step(self.state, &mut ScanBudget::for_rows(usize::MAX), &mut changes) {}
         changes
     }
 

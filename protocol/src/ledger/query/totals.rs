@@ -166,7 +166,7 @@ impl LedgerState {
     }
 
     /// Flips a bit of the first account's balance, like faulty memory: for tests of the checks that must detect it.
-    pub(crate) fn damage(&mut self) {
+    pub(crate) fn corrupt_balance(&mut self) {
         let first = self.shards.accounts_from(AccountRef::default()).next().map(|(place, _)| place);
         if let Some(place) = first {
             self.shards.row_mut(place).balances.credits_posted ^= 1;

@@ -22,7 +22,7 @@ pub(super) fn page(
         index: log.index(),
         all: owner.period.since.transitions..log.len(),
         row: &|position| log.at(position).filter(|row: &TransitionRow| row.counted(position, row_owners).is_some()),
-        of: Attribute::Updates(owner.account),
+        attribute: Attribute::Updates(owner.account),
         generation: owner.generation,
         fingerprint: |row: &TransitionRow| fingerprint(&row.stamp.txn),
     };

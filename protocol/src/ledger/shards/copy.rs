@@ -171,7 +171,8 @@ impl CopySums {
         manifest: &MoveManifest,
         accounts: usize,
         (keys, changes): (KeySums, &KeyChanges),
-        (pending, outcomes): (u64, u128),
+        pending: u64,
+        outcomes: u128,
     ) -> ShardSummary {
         let mut added = self.added.clone();
         changes.summarise(&mut added);
@@ -305,7 +306,7 @@ impl ShardDiff {
             return Some(TableRow::Outcomes(self.new.outcomes));
         }
         let [at_old, at_new] = &mut self.keys;
-        match sorted::next_pair((&self.old.keys, at_old), (&self.new.keys, at_new))? {
+        match sorted::next_pair(&self.old.keys, at_old, &self.new.keys, at_new)? {
             [Some(old), Some(new)] if old.value == new.value && old.by == new.by => None,
             [_, Some(new)] => Some(TableRow::key(&new.key, Some(&new.value), new.by)),
             [old, None] => {
@@ -348,14 +349,14 @@ impl ShardDiff {
     pub(crate) fn summary(&self) -> ShardSummary {
         assert_eq!(self.rows_left(), 0, "the sums are those of the image at the end of its round");
         let keys = (self.new.key_sums, &self.new.key_changes);
-        self.sums.summary(&self.manifest, self.new.accounts.len(), keys, (self.new.open, self.new.outcomes))
+        self.sums.summary(&self.manifest, self.new.accounts.len(), keys, self.new.open, self.new.outcomes)
     }
 }
 
 /// Shows what has been sent.
 impl fmt::Debug for ShardDiff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let digest = self.sums.summary(&self.manifest, 0, (self.new.key_sums, &self.new.key_changes), (0, 0)).digest;
+        let digest = self.sums.summary(&self.manifest, 0, (self.new.key_sums, &self.new.key_changes), 0, 0).digest;
         f.debug_struct("Changes").field("rows_left", &self.rows_left()).field("digest", &digest).finish()
     }
 }
@@ -617,7 +618,8 @@ impl ShardCopy {
             &self.manifest,
             self.shard.accounts.len(),
             keys,
-            (self.shard.pending.len(), self.shard.outcomes),
+            self.shard.pending.len(),
+            self.shard.outcomes,
         )
     }
 

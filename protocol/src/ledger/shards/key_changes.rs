@@ -332,18 +332,18 @@ impl Retention {
     /// Counts the changes of a shard that arrives.
     pub(super) fn add(&mut self, id: ShardId, changes: &KeyChanges) {
         for (user, queue) in changes.queues() {
-            self.count((id, user), (0, None), (queue.bytes, queue.oldest()));
+            self.count(id, user, (0, None), (queue.bytes, queue.oldest()));
         }
     }
 
     /// Forgets the changes of a shard that leaves.
     pub(super) fn remove(&mut self, id: ShardId, changes: &KeyChanges) {
         for (user, queue) in changes.queues() {
-            self.count((id, user), (queue.bytes, queue.oldest()), (0, None));
+            self.count(id, user, (queue.bytes, queue.oldest()), (0, None));
         }
     }
 
-    fn count(&mut self, (id, user): (ShardId, UserNumber), before: Extent, after: Extent) {
+    fn count(&mut self, id: ShardId, user: UserNumber, before: Extent, after: Extent) {
         let (bytes, oldest) = self.users.entry(user).or_default();
         self.bytes = self.bytes - before.0 + after.0;
         *bytes = *bytes - before.0 + after.0;
@@ -372,20 +372,21 @@ impl Retention {
 /// Changes a user's queue in a shard of this group.
 fn update<R>(
     shards: &mut Shards,
-    (id, user): (ShardId, UserNumber),
+    id: ShardId,
+    user: UserNumber,
     change: impl FnOnce(&mut ChangeQueue, &ShardMap) -> R,
 ) -> R {
     let queue = shards.own.get_mut(id).expect("only keys of this group change").key_changes.0.entry(user).or_default();
     let before = (queue.bytes, queue.oldest());
     let result = change(queue, &shards.map);
-    shards.keys.retention.count((id, user), before, (queue.bytes, queue.oldest()));
+    shards.keys.retention.count(id, user, before, (queue.bytes, queue.oldest()));
     result
 }
 
 /// Records a change of a key in its shard.
 pub(super) fn record(shards: &mut Shards, id: ShardId, change: KeyChange) {
     let user = change.stamp.by;
-    update(shards, (id, user), |queue, _| queue.push(change));
+    update(shards, id, user, |queue, _| queue.push(change));
 }
 
 /// The changes of a shard, if it is in this group.
@@ -409,7 +410,7 @@ pub(crate) fn trim(shards: &mut Shards, limit: u64) -> bool {
     for _ in 0..DROPPED_PER_STEP {
         let next = (bytes(shards) > limit).then(|| shards.keys.retention.next_to_drop());
         let Some((id, user)) = next.flatten() else { break };
-        update(shards, (id, user), |queue, _| queue.drop_oldest(user));
+        update(shards, id, user, |queue, _| queue.drop_oldest(user));
     }
     was_over
 }
@@ -423,7 +424,7 @@ pub(crate) fn oldest(shards: &Shards) -> Option<Date> {
 pub(crate) fn expire_one(shards: &mut Shards, until: Date) -> bool {
     let first = shards.keys.retention.by_date.first().copied();
     let Some((_, id, user)) = first.filter(|(date, ..)| *date <= until) else { return false };
-    update(shards, (id, user), |queue, _| queue.drop_oldest(user));
+    update(shards, id, user, |queue, _| queue.drop_oldest(user));
     true
 }
 
@@ -458,5 +459,5 @@ pub(crate) fn load(shards: &mut Shards, (id, row): (ShardId, KeyChangeRow)) -> R
     if !shards.own.has(id) {
         return Err("changes of keys in a shard of another group");
     }
-    update(shards, (id, row.queue()), |queue, map| queue.load(map, id, row))
+    update(shards, id, row.queue(), |queue, map| queue.load(map, id, row))
 }

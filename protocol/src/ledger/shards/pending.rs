@@ -408,7 +408,7 @@ impl PendingTransfers {
 
     /// The number of sides that a user has reserved.
     pub(super) fn sides_of(&self, user: UserNumber) -> usize {
-        self.user_sides.of(user.owner())
+        self.user_sides.used_by(user.owner())
     }
 
     /// The number of rows.

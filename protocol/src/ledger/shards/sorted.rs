@@ -230,8 +230,10 @@ impl KeyCursor {
 /// Passes the next key of two frozen copies, or a piece that they share. Returns the key's rows in the old and the new
 /// copy; `None` after the last key.
 pub(crate) fn next_pair<'a>(
-    (old, at_old): (&'a [Arc<Piece>], &mut KeyCursor),
-    (new, at_new): (&'a [Arc<Piece>], &mut KeyCursor),
+    old: &'a [Arc<Piece>],
+    at_old: &mut KeyCursor,
+    new: &'a [Arc<Piece>],
+    at_new: &mut KeyCursor,
 ) -> Option<[Option<&'a Row>; 2]> {
     let before = at_old.row(old);
     let after = at_new.row(new);

@@ -93,7 +93,7 @@ pub trait SnapshotDevice {
     ) -> Result<usize, Self::Error>;
 
     /// Reports that [`read`] had to take a part from the other file. The replica should learn of it.
-    fn note_damaged(&mut self, group: GroupId, slot: Slot);
+    fn record_damaged(&mut self, group: GroupId, slot: Slot);
 }
 
 /// The size of the header in bytes.
@@ -170,7 +170,7 @@ impl SnapshotWriter {
 
     /// A writer for the first snapshot of its slot.
     pub fn new(cluster: ClusterId, group: GroupId, snapshot: Snapshot) -> SnapshotWriter {
-        SnapshotWriter::replacing(0, (cluster, group), snapshot)
+        SnapshotWriter::replacing(0, cluster, group, snapshot)
     }
 
     /// Begins a snapshot on a device, and returns its writer.
@@ -179,16 +179,17 @@ impl SnapshotWriter {
     /// If the device fails.
     pub fn begin<D: SnapshotDevice>(
         device: &mut D,
-        (cluster, group): (ClusterId, GroupId),
+        cluster: ClusterId,
+        group: GroupId,
         snapshot: Snapshot,
     ) -> Result<SnapshotWriter, D::Error> {
         let replaced = sources(device, Some(cluster), group, snapshot.slot())?.map_or(0, |all| all[0].header.edition);
-        let writer = SnapshotWriter::replacing(replaced, (cluster, group), snapshot);
+        let writer = SnapshotWriter::replacing(replaced, cluster, group, snapshot);
         device.begin_snapshot(group)?;
         Ok(writer)
     }
 
-    fn replacing(replaced: u32, (cluster, group): (ClusterId, GroupId), snapshot: Snapshot) -> SnapshotWriter {
+    fn replacing(replaced: u32, cluster: ClusterId, group: GroupId, snapshot: Snapshot) -> SnapshotWriter {
         let edition = replaced.saturating_add(1);
         let header = Header { name: SnapshotName { cluster, group, slot: snapshot.slot() }, edition };
         let files = snapshot.files().cloned().collect::<Vec<_>>().into_iter();
@@ -250,7 +251,7 @@ pub fn write<D: SnapshotDevice>(
 ) -> Result<Option<u64>, D::Error> {
     let slot = snapshot.slot();
     let mut bytes = 0;
-    let mut writer = SnapshotWriter::begin(device, (cluster, group), snapshot)?;
+    let mut writer = SnapshotWriter::begin(device, cluster, group, snapshot)?;
     while let Some(file) = writer.next_file() {
         device.link(group, slot, &*file)?;
     }
@@ -384,7 +385,7 @@ fn read_chunk<D: SnapshotDevice>(
     let chunk = sources[0].chunk(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into), offset)?;
     let lacks_header = sources.len() == 1 && sources[0].header.edition > 0;
     if chunk.as_ref().is_some_and(|(_, is_borrowed)| *is_borrowed || lacks_header) {
-        device.note_damaged(group, slot);
+        device.record_damaged(group, slot);
     }
     Ok(chunk.map(|(bytes, _)| bytes))
 }
@@ -395,7 +396,7 @@ fn sources<D: SnapshotDevice>(
     group: GroupId,
     slot: Slot,
 ) -> Result<Result<Vec<SnapshotSource>, SnapshotError>, D::Error> {
-    mirror::sources(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into), cluster, (group, slot))
+    mirror::sources(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into), cluster, group, slot)
 }
 
 /// The reason why a snapshot cannot be loaded.

@@ -91,7 +91,8 @@ pub(super) struct SnapshotSource {
 pub(super) fn sources<E>(
     read: ReadAt<'_, E>,
     cluster: Option<ClusterId>,
-    (group, slot): (GroupId, Slot),
+    group: GroupId,
+    slot: Slot,
 ) -> Result<Result<Vec<SnapshotSource>, SnapshotError>, E> {
     let mut found = Vec::new();
     for side in SnapshotCopy::BOTH {
@@ -200,7 +201,7 @@ impl SnapshotChecker {
     }
 
     fn begin<E>(&mut self, read: ReadAt<'_, E>) -> Result<Option<SnapshotHealth>, E> {
-        let sources = match sources(read, Some(self.name.cluster), (self.name.group, self.name.slot))? {
+        let sources = match sources(read, Some(self.name.cluster), self.name.group, self.name.slot)? {
             Ok(sources) => sources,
             Err(SnapshotError::Version(_)) => return Ok(Some(SnapshotHealth::default())),
             Err(_) => return Ok(Some(SnapshotHealth { is_bad: [true; 2], is_lost: true })),
@@ -218,7 +219,7 @@ impl SnapshotChecker {
 /// # Errors
 /// If `read` fails.
 pub fn linked_files<E>(read: ReadAt<'_, E>, name: SnapshotName) -> Result<Option<Vec<u64>>, E> {
-    let Ok(sources) = sources(read, Some(name.cluster), (name.group, name.slot))? else { return Ok(None) };
+    let Ok(sources) = sources(read, Some(name.cluster), name.group, name.slot)? else { return Ok(None) };
     let mut offset = HEADER_BYTES;
     let mut list = Vec::new();
     while let Some((bytes, _)) = sources[0].chunk(read, offset)?

@@ -9,7 +9,7 @@ use story::RandomHistory;
 use super::encode::SnapshotChunk;
 use super::{CHUNK_BYTES, CHUNK_LIMIT, LinkedRows, Snapshot, SnapshotDecodeError, SnapshotDecoder};
 use crate::ids::{AccountId, Epoch, GroupId, Slot, TxnId};
-use crate::ledger::tests::keys::{CrossGroupTxn, command, of};
+use crate::ledger::tests::keys::{CrossGroupTxn, command, transaction_of};
 use crate::ledger::tests::{G1, G2, LedgerFixture, genesis, move_money, transfers};
 use crate::ledger::{Ledger, LedgerLimits};
 use crate::lsm::attribute_index::SEARCH_BUDGET;
@@ -100,20 +100,20 @@ fn a_ledger_that_was_loaded_goes_on_like_the_one_that_was_not() {
                 assert_eq!(apply(copy, story.last_entry(), 1 + rng.below(9) as usize), outputs, "{what}");
             }
             if rng.chance(8) {
-                let snapshot = story.world.ledger.snapshot();
-                assert_eq!(snapshot.digest(), story.world.ledger.view().totals().digest, "{what}");
+                let snapshot = story.fixture.ledger.snapshot();
+                assert_eq!(snapshot.digest(), story.fixture.ledger.view().totals().digest, "{what}");
                 let bytes = chunks(snapshot);
                 for copy in &mut copies {
                     assert_eq!(chunks(copy.snapshot()), bytes, "{what}: snapshots at one slot are equal");
                 }
                 let copy = load(limits, rng.next_u64(), &bytes).expect("a snapshot can be loaded");
-                assert_alike(&copy, &story.world.ledger, &what);
+                assert_alike(&copy, &story.fixture.ledger, &what);
                 copies.truncate(1);
                 copies.push(copy);
             }
         }
         for copy in &copies {
-            assert_alike(copy, &story.world.ledger, &format!("seed {seed}"));
+            assert_alike(copy, &story.fixture.ledger, &format!("seed {seed}"));
         }
         seen.add(&story);
     }
@@ -128,8 +128,8 @@ fn a_totals_scan_shows_the_moment_when_it_began() {
             drop(story.step());
         }
         for _ in 0..20 {
-            let totals = story.world.ledger.view().totals();
-            let mut scan = story.world.ledger.scan_totals();
+            let totals = story.fixture.ledger.view().totals();
+            let mut scan = story.fixture.ledger.scan_totals();
             let scanned = loop {
                 match scan.step(3) {
                     Ok(scanned) => break scanned,
@@ -138,7 +138,7 @@ fn a_totals_scan_shows_the_moment_when_it_began() {
                 story.step();
             };
             assert_eq!(scanned, totals, "seed {seed}");
-            assert_ne!(scanned, story.world.ledger.view().totals(), "seed {seed}: the ledger went on");
+            assert_ne!(scanned, story.fixture.ledger.view().totals(), "seed {seed}: the ledger went on");
         }
     }
 }
@@ -251,7 +251,7 @@ fn transactions_wait_for_the_pages_of_their_own_ids_and_of_those_within() {
         let transaction = |(n, txn): (usize, &TxnId)| {
             let named = |id| Operation::Transfer(move_money(id, 1, 2, 1));
             let fresh = 10_000 + n as u128;
-            if within { of(fresh, &[named(txn.id.0)]) } else { of(txn.id.0, &[named(fresh)]) }
+            if within { transaction_of(fresh, &[named(txn.id.0)]) } else { transaction_of(txn.id.0, &[named(fresh)]) }
         };
         let waits =
             apply_and_wait(&mut fixture, ids.iter().enumerate().map(transaction).map(|t| command(&t)).collect());
@@ -261,7 +261,7 @@ fn transactions_wait_for_the_pages_of_their_own_ids_and_of_those_within() {
     let (mut fixture, ids) = settled();
     let over = |txn: &TxnId| {
         let operations = [move_money(txn.id.0, 1, 2, 1), move_money(0, 1, 11, 1)].map(Operation::Transfer);
-        CrossGroupTxn::new(of(20_000 + txn.id.0, &operations), 1).begin()
+        CrossGroupTxn::new(transaction_of(20_000 + txn.id.0, &operations), 1).begin()
     };
     let waits = apply_and_wait(&mut fixture, ids.iter().map(over).collect());
     assert!(waits > 0, "over groups");
@@ -321,9 +321,9 @@ fn a_snapshot_does_not_change_after_it_was_taken() {
         for _ in 0..60 {
             drop(story.step());
         }
-        let snapshot = story.world.ledger.snapshot();
+        let snapshot = story.fixture.ledger.snapshot();
         let slot = snapshot.slot();
-        let digest = story.world.ledger.view().totals().digest;
+        let digest = story.fixture.ledger.view().totals().digest;
         let before = chunks(snapshot.clone());
         let mut slow = snapshot.clone().encoder();
         let mut after = Vec::new();
@@ -334,7 +334,7 @@ fn a_snapshot_does_not_change_after_it_was_taken() {
         after.extend(std::iter::from_fn(|| slow.next_chunk()));
         assert_eq!(after, before, "seed {seed}");
         assert_eq!((snapshot.slot(), snapshot.digest(), slow.digest()), (slot, digest, Some(digest)), "seed {seed}");
-        assert_ne!(story.world.ledger.view().totals().digest, digest, "seed {seed}: the ledger went on");
+        assert_ne!(story.fixture.ledger.view().totals().digest, digest, "seed {seed}: the ledger went on");
     }
 }
 
@@ -344,7 +344,7 @@ fn sample() -> (LedgerLimits, Vec<Vec<u8>>) {
     for _ in 0..150 {
         drop(story.step());
     }
-    (LedgerLimits::default(), chunks(story.world.ledger.snapshot()))
+    (LedgerLimits::default(), chunks(story.fixture.ledger.snapshot()))
 }
 
 #[test]
@@ -377,7 +377,7 @@ fn a_chunk_left_out_doubled_or_out_of_place_is_refused() {
             for _ in 0..150 {
                 drop(story.step());
             }
-            super::tests::chunks(story.world.ledger.snapshot())
+            super::tests::chunks(story.fixture.ledger.snapshot())
         };
         (5..).map(snapshot).find(|others| others.len() >= chunks.len()).expect("stories never end")
     };

@@ -1,6 +1,6 @@
 //! Tests account moves: their orders, and their races with transactions and other moves.
 
-use super::keys::{CrossGroupTxn, of, pay};
+use super::keys::{CrossGroupTxn, pay, transaction_of};
 use super::lists::{ALL, ids, listed};
 use super::moving::{MoveDriver, S0, move_shard, moves, progress, reloaded};
 use super::phases::{capture_hold, create_hold, release_hold};
@@ -115,7 +115,7 @@ fn an_account_takes_along_its_money_history_outcomes_and_replies() {
     g1.create(&[account(101, Flags::HISTORY)]);
     let paid = move_money(1, 1, 101, 4);
     let failed = move_money(2, 1, 2, 99);
-    let read = of(3, &[Operation::Read(AccountId(1)), pay(2, 1, 1)]);
+    let read = transaction_of(3, &[Operation::Read(AccountId(1)), pay(2, 1, 1)]);
     let results = [g1.transfer(paid), g1.transfer(failed)];
     let replies = g1.transact(&read).expect("it does not wait").replies;
     move_accounts(&[1, 101], S1, &mut g1, &mut g2);
@@ -184,7 +184,7 @@ fn a_group_votes_moved_unless_each_account_is_in_the_shard_that_the_attempt_name
 #[test]
 fn a_group_votes_moved_although_it_has_the_other_accounts_of_a_transaction() {
     let (mut g1, mut g2) = pair();
-    let stale = CrossGroupTxn::new(of(1, &[pay(1, 12, 4), Operation::Read(AccountId(11))]), 1);
+    let stale = CrossGroupTxn::new(transaction_of(1, &[pay(1, 12, 4), Operation::Read(AccountId(11))]), 1);
     assert_eq!(votes(&g2.clone().run_one(stale.prepare())), [VoteKind::Yes]);
     move_accounts(&[12], S2, &mut g2, &mut g1);
     assert_eq!(votes(&g2.run_one(stale.prepare())), [VoteKind::Moved]);

@@ -1,6 +1,6 @@
 //! Tests bundles: voting, resolution, and visibility while they are in doubt.
 
-use super::keys::{CrossGroupTxn, of, pay};
+use super::keys::{CrossGroupTxn, pay, transaction_of};
 use super::phases::create_hold;
 use super::*;
 use crate::ids::BundleId;
@@ -246,10 +246,10 @@ fn a_malformed_bundle_of_another_group_has_no_effect() {
 #[test]
 fn a_bundle_of_transactions_has_the_effects_of_its_steps() {
     let all = [
-        CrossGroupTxn::new(of(1, &[pay(1, 11, 8), pay(12, 2, 8)]), 50),
+        CrossGroupTxn::new(transaction_of(1, &[pay(1, 11, 8), pay(12, 2, 8)]), 50),
         CrossGroupTxn::new(create_hold(2, 5, 15, 3, None), 51),
-        CrossGroupTxn::new(of(3, &[pay(1, 13, 5), pay(12, 3, 5)]), 40),
-        CrossGroupTxn::new(of(4, &[pay(4, 14, 11), pay(16, 6, 11)]), 52),
+        CrossGroupTxn::new(transaction_of(3, &[pay(1, 13, 5), pay(12, 3, 5)]), 40),
+        CrossGroupTxn::new(transaction_of(4, &[pay(4, 14, 11), pay(16, 6, 11)]), 52),
     ];
     for group in [G1, G2] {
         let prepares = all.iter().map(|over| if group == G1 { over.begin() } else { over.prepare() });

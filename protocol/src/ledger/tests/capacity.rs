@@ -1,6 +1,6 @@
 //! Tests the capacity limits for in-memory data, which the leader's configuration sets.
 
-use super::keys::{CrossGroupTxn, key_of, of, pair, pay, put, voted};
+use super::keys::{CrossGroupTxn, key_of, pair, pay, put, transaction_of, voted};
 use super::moving::{MoveDriver, progress, reloaded};
 use super::phases::{capture_hold, create_hold, release_hold};
 use super::*;
@@ -39,14 +39,14 @@ fn accounts_are_created_up_to_the_limit_and_more_when_it_is_raised() {
     let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
     let expected = [CreateResult::Created, CreateResult::Created, CreateResult::Limit, CreateResult::Exists];
     assert_eq!(output.result, CommandResult::Created(expected.to_vec()));
-    assert_eq!(result(&mut fixture, &of(1, &[Operation::Create(new(103)), pay(1, 2, 1)])), ACCOUNTS_LIMIT);
-    assert_eq!(result(&mut fixture, &of(2, &[Operation::Create(new(102)), pay(1, 2, 1)])), COMMITTED);
+    assert_eq!(result(&mut fixture, &transaction_of(1, &[Operation::Create(new(103)), pay(1, 2, 1)])), ACCOUNTS_LIMIT);
+    assert_eq!(result(&mut fixture, &transaction_of(2, &[Operation::Create(new(102)), pay(1, 2, 1)])), COMMITTED);
     fixture.lead_with(3, capacity(13));
     assert_eq!(
-        result(&mut fixture, &of(3, &[Operation::Create(new(103)), Operation::Create(new(104))])),
+        result(&mut fixture, &transaction_of(3, &[Operation::Create(new(103)), Operation::Create(new(104))])),
         ACCOUNTS_LIMIT
     );
-    assert_eq!(result(&mut fixture, &of(4, &[Operation::Create(new(103))])), COMMITTED);
+    assert_eq!(result(&mut fixture, &transaction_of(4, &[Operation::Create(new(103))])), COMMITTED);
     assert_eq!((fixture.ledger.view().used().accounts, fixture.ledger.view().capacity()), (13, capacity(13)));
 }
 
@@ -56,17 +56,17 @@ fn keys_grow_up_to_the_limit_and_can_still_be_changed_and_removed() {
     let [second, first] = [0, 1].map(|number| key_of(G1, number)); // The first key has at least the same length.
     let key_bytes = (KEY_OVERHEAD + first.as_bytes().len()) as u64 + 100;
     fixture.lead_with(2, Capacity { key_bytes, ..Capacity::default() });
-    assert_eq!(result(&mut fixture, &of(1, &[long(&first, 101)])), KEY_BYTES_LIMIT);
-    assert_eq!(result(&mut fixture, &of(2, &[long(&first, 100)])), COMMITTED);
+    assert_eq!(result(&mut fixture, &transaction_of(1, &[long(&first, 101)])), KEY_BYTES_LIMIT);
+    assert_eq!(result(&mut fixture, &transaction_of(2, &[long(&first, 100)])), COMMITTED);
     assert_eq!(fixture.ledger.view().used().key_bytes, key_bytes);
-    assert_eq!(result(&mut fixture, &of(3, &[put(&second, "")])), KEY_BYTES_LIMIT);
+    assert_eq!(result(&mut fixture, &transaction_of(3, &[put(&second, "")])), KEY_BYTES_LIMIT);
     let append = Operation::Append(Put { key: first.clone(), value: Value::new("x").expect("a value") });
-    assert_eq!(result(&mut fixture, &of(4, &[append])), KEY_BYTES_LIMIT);
-    assert_eq!(result(&mut fixture, &of(5, &[long(&first, 100)])), COMMITTED);
-    assert_eq!(result(&mut fixture, &of(6, &[pay(1, 2, 1), Operation::Get(first.clone())])), COMMITTED);
+    assert_eq!(result(&mut fixture, &transaction_of(4, &[append])), KEY_BYTES_LIMIT);
+    assert_eq!(result(&mut fixture, &transaction_of(5, &[long(&first, 100)])), COMMITTED);
+    assert_eq!(result(&mut fixture, &transaction_of(6, &[pay(1, 2, 1), Operation::Get(first.clone())])), COMMITTED);
     let swap = Operation::Swap(Swap { left: first.clone(), right: second.clone() });
-    assert_eq!(result(&mut fixture, &of(7, &[swap])), COMMITTED, "it moves what there is");
-    assert_eq!(result(&mut fixture, &of(8, &[Operation::Delete(second), put(&first, "a")])), COMMITTED);
+    assert_eq!(result(&mut fixture, &transaction_of(7, &[swap])), COMMITTED, "it moves what there is");
+    assert_eq!(result(&mut fixture, &transaction_of(8, &[Operation::Delete(second), put(&first, "a")])), COMMITTED);
 }
 
 #[test]
@@ -81,11 +81,11 @@ fn across_groups_each_group_checks_its_own_capacity() {
         (2, vec![put(&key_of(G1, 1), "a"), swap], VoteKind::No(Reason::KeyBytesLimit.into())),
         (3, vec![put(&here, "a"), long(&there, 50)], VoteKind::Yes),
     ] {
-        let over = CrossGroupTxn::new(of(counter.into(), &operations), counter);
+        let over = CrossGroupTxn::new(transaction_of(counter.into(), &operations), counter);
         assert_eq!(voted(&g2.run_one(over.prepare())).0, vote, "{operations:?}");
     }
     assert_eq!(g1.ledger.view().capacity(), Capacity::default());
-    assert_eq!(result(&mut g1, &of(9, &[long(&here, 200)])), COMMITTED);
+    assert_eq!(result(&mut g1, &transaction_of(9, &[long(&here, 200)])), COMMITTED);
 }
 
 fn with_holds(holds: u64) -> Capacity {
@@ -102,9 +102,12 @@ fn a_full_group_rejects_new_holds_and_ends_old_ones() {
     fixture.lead_with(3, with_holds(1));
     let exchange =
         [release_hold(6, (1, 1, 9)), create_hold(7, 1, 9, 1, None)].map(|request| request.operations[0].clone());
-    for passes in
-        [of(5, &exchange), capture_hold(8, (2, 2, 9), Some(1)), release_hold(9, (3, 3, 9)), of(10, &[pay(1, 2, 1)])]
-    {
+    for passes in [
+        transaction_of(5, &exchange),
+        capture_hold(8, (2, 2, 9), Some(1)),
+        release_hold(9, (3, 3, 9)),
+        transaction_of(10, &[pay(1, 2, 1)]),
+    ] {
         assert_eq!(result(&mut fixture, &passes), COMMITTED, "{passes:?}");
     }
     assert_eq!(result(&mut fixture, &create_hold(11, 1, 9, 1, None)), HOLDS_LIMIT);

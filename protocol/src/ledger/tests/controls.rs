@@ -2,7 +2,7 @@
 
 use super::account_moves::move_accounts;
 use super::bundles::{bundle, end, id, refusals};
-use super::keys::{CrossGroupTxn, done, of, pair, pay};
+use super::keys::{CrossGroupTxn, done, pair, pay, transaction_of};
 use super::lists::{ALL, listed};
 use super::moving::{MoveDriver, S0, reloaded};
 use super::names::{send, user};
@@ -42,7 +42,7 @@ fn only(transaction: Transaction) -> Operation {
 
 /// Runs operations under a new id.
 fn run(fixture: &mut LedgerFixture, operations: &[Operation]) -> TransferResult {
-    fixture.result(&of(1_000 + fixture.log.len() as u128, operations))
+    fixture.result(&transaction_of(1_000 + fixture.log.len() as u128, operations))
 }
 
 fn outcome(fixture: &LedgerFixture, id: u128, first: u128) -> Option<Outcome> {
@@ -154,7 +154,7 @@ fn a_freeze_waits_for_a_bundle_and_force_waits_for_a_debit_in_doubt() {
     let mut g1 = LedgerFixture::new(G1);
     let all = [move_money(1, 1, 11, 4)];
     g1.run_one(bundle(id(1, 1), &all));
-    assert_eq!(g1.transact(&of(2, &[freeze(1, Freeze::Debits)])), None);
+    assert_eq!(g1.transact(&transaction_of(2, &[freeze(1, Freeze::Debits)])), None);
     let refused = refusals(&g1.run_one(bundle(id(1, 2), &[move_money(3, 1, 11, 1)])));
     assert!(refused.is_some_and(|refusals| refusals.len() == 1), "new bundles must not starve the freeze");
     let outputs = g1.run_one(Command::BundleEnd(end(id(1, 1), &all, &[])));
@@ -162,7 +162,7 @@ fn a_freeze_waits_for_a_bundle_and_force_waits_for_a_debit_in_doubt() {
 
     let debit = move_money(4, 2, 11, 8);
     assert_eq!(g1.begin(debit, 1, 1), [VoteKind::Yes]);
-    assert_eq!(g1.transact(&of(5, &[force(2), pay(2, 3, 5)])), None);
+    assert_eq!(g1.transact(&transaction_of(5, &[force(2), pay(2, 3, 5)])), None);
     g1.ledger = reloaded(&mut g1);
     g1.decide(debit, 1, Verdict::Commit);
     assert_eq!((outcome(&g1, 5, 2), g1.balance(2)), (Some(Outcome::Committed), -3));
@@ -181,7 +181,7 @@ fn nothing_is_rejected_by_controls_that_an_update_in_doubt_may_replace() {
     for (before, change, reason) in cases {
         let (mut g1, mut g2) = pair();
         assert_eq!(run(&mut g1, &[before]), COMMITTED);
-        let over = CrossGroupTxn::new(of(1, &[change, pay(11, 12, 1)]), 1);
+        let over = CrossGroupTxn::new(transaction_of(1, &[change, pay(11, 12, 1)]), 1);
         let replies = over.prepare_both(&mut g1, &mut g2);
         g1.ledger = reloaded(&mut g1);
         assert_eq!(g1.transfer(move_money(2, 1, 2, 13)), None);
@@ -258,7 +258,7 @@ fn changing_needs_a_manager_and_forcing_needs_a_forcer() {
     ];
     for (roles, allowed) in cases {
         for (operation, is_allowed) in [limit(1, 5), force(1), both.clone()].into_iter().zip(allowed) {
-            let transaction = of(1, &[operation, pay(1, 2, 1)]);
+            let transaction = transaction_of(1, &[operation, pay(1, 2, 1)]);
             for ledger in [None, Some(1), Some(2)] {
                 let by = user(roles, ledger, None);
                 let is_allowed = is_allowed && ledger != Some(2);
@@ -272,7 +272,7 @@ fn changing_needs_a_manager_and_forcing_needs_a_forcer() {
             }
         }
     }
-    let claimed = of(1, &[Operation::Update(Update { ledger: 2, frozen: Some(Freeze::All), ..update(1) })]);
+    let claimed = transaction_of(1, &[Operation::Update(Update { ledger: 2, frozen: Some(Freeze::All), ..update(1) })]);
     assert_eq!(
         send(&mut LedgerFixture::new(G1), &user(&[Manager], Some(2), None), &claimed).result,
         TransferResult::Denied
@@ -283,7 +283,7 @@ fn changing_needs_a_manager_and_forcing_needs_a_forcer() {
 fn the_list_of_updates_names_their_authors_to_managers_and_a_retry_may_have_another() {
     let mut fixture = LedgerFixture::new(G1);
     let manager = user(&[Manager], Some(1), None);
-    let freezing = of(1, &[freeze(1, Freeze::Debits)]);
+    let freezing = transaction_of(1, &[freeze(1, Freeze::Debits)]);
     fixture.time = 10;
     assert_eq!(send(&mut fixture, &manager, &freezing).result, COMMITTED);
     assert!(send(&mut fixture, &Grant::UNRESTRICTED, &freezing).replayed);

@@ -1,6 +1,6 @@
 //! Tests that no result depends on which thread has decoded an entry, or when.
 
-use super::keys::{all_done, at_once, command, key_of, of, pay, put};
+use super::keys::{all_done, at_once, command, key_of, pay, put, transaction_of};
 use super::names::named;
 use super::*;
 use crate::ledger::admission::budget::STEPS_PER_USER;
@@ -38,7 +38,7 @@ fn mixed() -> Vec<Command> {
         transfers(&[move_money(1, 5, 6, 1)]),
         at_once(&payments(0..60)),
         // A repeat, a conflict, a rejection, and one without a name.
-        at_once(&[payments(0..1).remove(0), other, poor, of(2, &[put(&key_of(G1, 0), "value")])]),
+        at_once(&[payments(0..1).remove(0), other, poor, transaction_of(2, &[put(&key_of(G1, 0), "value")])]),
         command(&payment(901, &[], &[pay(3, 4, 1)])),
         at_once(&[payment(902, &[], &[pay(3, 4, 1)]), payment(903, &[held], &[pay(3, 4, 1)])]),
         with_body(at_once(&payments(60..66)), |body| body[..body.len() - 1].to_vec()),
@@ -142,7 +142,7 @@ fn decoding_ahead_takes_limited_memory_and_leaves_the_limit_of_steps_alone() {
     let text = "v".repeat(24);
     for (operation, is_all_ahead) in [(put(&key, &text), true), (Operation::Read(AccountId(1)), false)] {
         let count = STEPS_PER_USER / 256 + 8;
-        let batch: Vec<_> = (1..=count).map(|id| of(id as u128, &vec![operation.clone(); 1024])).collect();
+        let batch: Vec<_> = (1..=count).map(|id| transaction_of(id as u128, &vec![operation.clone(); 1024])).collect();
         // Applying never gets to the malformed end.
         let entry = encoded(60, vec![with_body(at_once(&batch), |body| [body, &[0]].concat())]);
         let mut ledger = bootstrapped();

@@ -1,6 +1,6 @@
 //! Tests that old values of keys leave the state by their age.
 
-use super::keys::{CrossGroupTxn, key_of, of, put};
+use super::keys::{CrossGroupTxn, key_of, put, transaction_of};
 use super::moving::{MoveDriver, S0, move_shard, reloaded};
 use super::*;
 use crate::ledger::{next_erasure, retained_since};
@@ -35,7 +35,7 @@ fn moving_key() -> Key {
 
 /// Writes a key, and stores a reply with its value.
 fn write(id: u128, key: &Key) -> Transaction {
-    of(id, &[put(key, "12 Old Street"), Operation::Get(key.clone())])
+    transaction_of(id, &[put(key, "12 Old Street"), Operation::Get(key.clone())])
 }
 
 /// Whether a group keeps a change, and whether a retry gets its replies.
@@ -60,7 +60,7 @@ fn an_entry_is_due_when_a_value_is_and_drops_it_no_earlier() {
     assert_eq!(kept(&mut fixture, &write(1, &key)), (false, false));
     assert_eq!((next_erasure(fixture.ledger.view()), retained_since(fixture.ledger.view())), (None, None));
     assert_eq!(
-        fixture.committed(&of(2, &[Operation::Get(key.clone())])),
+        fixture.committed(&transaction_of(2, &[Operation::Get(key.clone())])),
         fixture.committed(&write(3, &key))[1..],
         "the key stays"
     );
@@ -91,7 +91,7 @@ fn a_move_keeps_the_dates_of_replies_and_expires_no_newer_ones() {
 fn unfinished_transactions_and_moves_count_as_retained() {
     let mut g1 = group(G1);
     let mut g2 = group(G2);
-    let over = CrossGroupTxn::new(of(1, &[put(&key_of(G1, 0), "a"), put(&key_of(G2, 0), "b")]), 1);
+    let over = CrossGroupTxn::new(transaction_of(1, &[put(&key_of(G1, 0), "a"), put(&key_of(G2, 0), "b")]), 1);
     over.prepare_both(&mut g1, &mut g2);
     wait_until(&mut g2, 200 * SECOND);
     assert_eq!(retained_since(g2.ledger.view()), Some((Date(100 * SECOND), "an unfinished transaction")));

@@ -1,7 +1,7 @@
 //! Tests the fences of closed periods: at each place that admits a posting, in snapshots, and in moves.
 
 use super::bundles::{bundle, id, refusals};
-use super::keys::of;
+use super::keys::transaction_of;
 use super::moving::{MoveDriver, move_shard, reloaded};
 use super::phases::{capture_hold, release_hold};
 use super::*;
@@ -46,7 +46,7 @@ fn a_fence_rejects_only_earlier_effective_dates_of_its_ledger_also_after_a_snaps
     let results =
         [late_booking(2, 1, 2, 1), first_day, move_money(4, 1, 2, 1)].map(|transfer| fixture.transfer(transfer));
     assert_eq!(results, [CLOSED, COMMITTED, COMMITTED].map(Some));
-    assert_eq!(fixture.result(&of(5, &[Operation::Transfer(late_booking(0, 1, 2, 1))])), CLOSED);
+    assert_eq!(fixture.result(&transaction_of(5, &[Operation::Transfer(late_booking(0, 1, 2, 1))])), CLOSED);
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn a_group_does_not_confirm_a_fence_while_a_shard_may_leave_without_it() {
 fn a_retry_gets_its_stored_outcome() {
     let mut fixture = november(G1);
     let import = late_booking(1, 1, 2, 1);
-    let transaction = of(2, &[Operation::Transfer(late_booking(0, 1, 2, 1))]);
+    let transaction = transaction_of(2, &[Operation::Transfer(late_booking(0, 1, 2, 1))]);
     assert_eq!((fixture.transfer(import), fixture.result(&transaction)), (Some(COMMITTED), COMMITTED));
     fixture.fence(OCTOBER);
     assert_eq!((fixture.transfer(import), fixture.result(&transaction)), (Some(COMMITTED), COMMITTED));
@@ -132,7 +132,7 @@ fn what_has_waited_is_checked_again() {
     let mut fixture = november(G1);
     let all = move_money(1, 1, 11, 10);
     assert_eq!(fixture.begin(all, 1, 5), [VoteKind::Yes]);
-    let transaction = of(3, &[Operation::Transfer(late_booking(0, 1, 2, 1))]);
+    let transaction = transaction_of(3, &[Operation::Transfer(late_booking(0, 1, 2, 1))]);
     assert_eq!(fixture.transfer(late_booking(2, 1, 2, 1)), None);
     assert_eq!(fixture.transact(&transaction), None);
     assert_eq!(fixture.begin(late_booking(4, 1, 11, 1), 2, 1), []);
@@ -155,7 +155,8 @@ fn votes_and_bundles_are_checked() {
 #[test]
 fn a_hold_with_an_effective_date_in_a_closed_period_can_only_be_released() {
     let mut fixture = november(G1);
-    let hold = |id| of(id, &[Operation::Hold(PlaceHold { transfer: late_booking(id, 1, 2, 3), timeout: None })]);
+    let hold =
+        |id| transaction_of(id, &[Operation::Hold(PlaceHold { transfer: late_booking(id, 1, 2, 3), timeout: None })]);
     fixture.committed(&hold(1));
     fixture.fence(OCTOBER);
     let results =

@@ -1,6 +1,6 @@
 //! Tests the garbage collection of obsolete rows. A replica that collects must behave like one that does not.
 
-use super::keys::{of, pay};
+use super::keys::{pay, transaction_of};
 use super::lists::{ALL, listed};
 use super::moving::{MoveDriver, S0, moves};
 use super::*;
@@ -21,7 +21,7 @@ const IDS: u128 = 600;
 
 /// A group with small tables, and two replicas of it: one collects garbage, the other never does.
 struct Pair {
-    swept: LedgerFixture,
+    collected: LedgerFixture,
     other: LedgerFixture,
     device: MemoryDevice,
 }
@@ -30,14 +30,14 @@ impl Pair {
     fn new(group: GroupId) -> Pair {
         let ledger = Ledger::with_parts(3, &genesis(group, LedgerLimits::default()), 1);
         let fixture = LedgerFixture::bootstrap(FORMAT, ledger);
-        Pair { other: fixture.clone(), swept: fixture, device: MemoryDevice::default() }
+        Pair { other: fixture.clone(), collected: fixture, device: MemoryDevice::default() }
     }
 
     /// Does the same on both replicas, which must make no difference. Then one flushes and collects garbage.
     fn both<T: PartialEq + std::fmt::Debug>(&mut self, act: impl Fn(&mut LedgerFixture) -> T) -> T {
-        let result = act(&mut self.swept);
+        let result = act(&mut self.collected);
         assert_eq!(act(&mut self.other), result);
-        let ledger = &mut self.swept.ledger;
+        let ledger = &mut self.collected.ledger;
         ledger.begin_gc();
         loop {
             let step = ledger.next_task().map(GcStep::Run).or_else(|| ledger.gc_step(u64::MAX));
@@ -56,12 +56,12 @@ impl Pair {
     }
 
     fn order(&mut self, shard: ShardId, action: MoveAction) {
-        let generation = self.swept.ledger.view().map().generations[usize::from(shard.0)];
+        let generation = self.collected.ledger.view().map().generations[usize::from(shard.0)];
         self.step(&MoveCommand::Order((1, MoveOrder { shard, generation, action })));
     }
 
     fn file_bytes(&self) -> u64 {
-        self.swept.ledger.files().size().0
+        self.collected.ledger.files().size().0
     }
 
     /// Compares the histories of both replicas, and that of a copy of the collecting one.
@@ -83,8 +83,8 @@ impl Pair {
             (rest, view.totals(), view.posted_page(&all).rows, view.posted_digest(&all), lists, outcomes)
         };
         let expected = seen(&self.other);
-        assert!(seen(&self.swept) == expected, "garbage collection is visible");
-        let copy = LedgerFixture { ledger: fetched(&mut self.swept.ledger, None), ..self.other.clone() };
+        assert!(seen(&self.collected) == expected, "garbage collection is visible");
+        let copy = LedgerFixture { ledger: fetched(&mut self.collected.ledger, None), ..self.other.clone() };
         assert!(seen(&copy) == expected, "a snapshot with gaps differs");
     }
 }
@@ -111,10 +111,10 @@ fn fetched(ledger: &mut Ledger, known: Option<KnownRows>) -> Ledger {
 
 /// Orders a move, and copies its first round from the replica that collects garbage.
 fn copy(shard: ShardId, from: &mut Pair, to: &mut Pair) -> MoveDriver {
-    from.order(shard, MoveAction::Start(Destination::new(to.swept.ledger.shards.group())));
-    let mut moving = MoveDriver::offered(shard, &from.swept, Default::default());
+    from.order(shard, MoveAction::Start(Destination::new(to.collected.ledger.shards.group())));
+    let mut moving = MoveDriver::offered(shard, &from.collected, Default::default());
     to.step(&MoveCommand::Expect(moving.offer));
-    for piece in moving.pieces(&mut from.swept) {
+    for piece in moving.pieces(&mut from.collected) {
         drop(to.step(&MoveCommand::Import(piece)));
     }
     moving
@@ -122,7 +122,7 @@ fn copy(shard: ShardId, from: &mut Pair, to: &mut Pair) -> MoveDriver {
 
 fn finish(mut moving: MoveDriver, from: &mut Pair, to: &mut Pair) {
     from.step(&MoveCommand::Drain(moving.attempt(1)));
-    for piece in moving.pieces(&mut from.swept) {
+    for piece in moving.pieces(&mut from.collected) {
         drop(to.step(&MoveCommand::Import(piece)));
     }
     from.step(&MoveCommand::Commit((moving.attempt(1), moving.summary.clone())));
@@ -150,9 +150,9 @@ fn groups() -> (Pair, Pair) {
     g1.both(|fixture| fixture.create(&[new(101), new(102)]));
     for id in 1..=IDS {
         match id % 11 {
-            0 => {
-                g1.both(|fixture| fixture.committed(&of(id, &[pay(101, 2, 1), pay(102, 101, 1), pay(2, 102, 1)])).len())
-            }
+            0 => g1.both(|fixture| {
+                fixture.committed(&transaction_of(id, &[pay(101, 2, 1), pay(102, 101, 1), pay(2, 102, 1)])).len()
+            }),
             _ => g1.both(|fixture| fixture.transfer(transfer(id)).iter().len()),
         };
     }
@@ -162,7 +162,8 @@ fn groups() -> (Pair, Pair) {
 #[test]
 fn a_shard_that_leaves_and_returns_gives_its_space_back_and_keeps_its_ids_and_lists() {
     let (mut g1, mut g2) = groups();
-    let list = |pair: &Pair| listed(&pair.swept, List { of: ListOf::Balances(AccountId(101)), ..ALL }).unwrap().rows;
+    let list =
+        |pair: &Pair| listed(&pair.collected, List { of: ListOf::Balances(AccountId(101)), ..ALL }).unwrap().rows;
     let before = g1.file_bytes();
     let balances = list(&g1);
     // Each trip leaves some hundred bytes per file, which counts with compressed files of 64 rows.
@@ -178,7 +179,7 @@ fn a_shard_that_leaves_and_returns_gives_its_space_back_and_keeps_its_ids_and_li
     assert_eq!(list(&g1), balances);
     // The other shard of the transfers between both leaves, so only the rows that have returned know their ids.
     move_shard(S0, &mut g1, &mut g2);
-    let totals = g1.swept.ledger.view().totals().ledgers;
+    let totals = g1.collected.ledger.view().totals().ledgers;
     for transfer in (1..=IDS).filter(|id| id % 11 != 0).map(transfer).filter(|transfer| transfer.debit.0 > 100) {
         let expected = if transfer.amount == 0 { rejected(Reason::ZeroAmount) } else { COMMITTED };
         assert_eq!(g1.both(|fixture| fixture.transfer(transfer)), Some(expected));
@@ -187,7 +188,7 @@ fn a_shard_that_leaves_and_returns_gives_its_space_back_and_keeps_its_ids_and_li
             Some(rejected(Reason::IdConflict))
         );
     }
-    assert_eq!(g1.swept.ledger.view().totals().ledgers, totals, "no retry takes effect");
+    assert_eq!(g1.collected.ledger.view().totals().ledgers, totals, "no retry takes effect");
 }
 
 #[test]
@@ -199,7 +200,8 @@ fn a_cancelled_copy_is_removed_and_one_in_progress_is_not() {
     g1.order(S2, MoveAction::Cancel(Nothing {}));
     g2.step(&MoveCommand::End(MoveEnd { id: cancelled.id, committed: None, generation: ShardGeneration(0) }));
     assert!(g2.file_bytes() < before / 2, "{} of {before} bytes stay", g2.file_bytes());
-    let list = |pair: &Pair| listed(&pair.swept, List { of: ListOf::Account(AccountId(2)), ..ALL }).unwrap().rows.len();
+    let list =
+        |pair: &Pair| listed(&pair.collected, List { of: ListOf::Account(AccountId(2)), ..ALL }).unwrap().rows.len();
     let rows = list(&g1);
     finish(running, &mut g1, &mut g2);
     assert_eq!(list(&g2), rows);
@@ -219,12 +221,12 @@ fn what_a_group_did_for_another_outlives_garbage_collection() {
     for id in IDS + 3..IDS + 300 {
         assert!(g1.both(|fixture| fixture.transfer(transfer(id))).is_some());
     }
-    let balance = g1.swept.balance(1);
+    let balance = g1.collected.balance(1);
     for shard in [S0, S2] {
         move_shard(shard, &mut g1, &mut g2);
     }
     assert_eq!(
-        g1.swept.ledger.history.posted().rows(0..800).filter(|(_, row)| row.posted.transfer.debit.0 != 11).count(),
+        g1.collected.ledger.history.posted().rows(0..800).filter(|(_, row)| row.posted.transfer.debit.0 != 11).count(),
         0
     );
     assert!(
@@ -241,7 +243,7 @@ fn what_a_group_did_for_another_outlives_garbage_collection() {
             fixture.run_one(end.clone()),
         )
     });
-    assert_eq!(g1.swept.balance(1), balance);
+    assert_eq!(g1.collected.balance(1), balance);
 }
 
 #[test]
@@ -249,15 +251,15 @@ fn a_lagging_replica_continues_its_rows_with_a_collected_snapshot_and_collects_i
     let (mut g1, mut g2) = groups();
     for more in 0..4 {
         g1.both(|fixture| fixture.transfer(move_money(IDS + 1 + more, 101, 102, 1)));
-        let mut g1 = Pair { swept: g1.swept.clone(), other: g1.other.clone(), ..g1 };
+        let mut g1 = Pair { collected: g1.collected.clone(), other: g1.other.clone(), ..g1 };
         let mut g2 = Pair::new(G2);
         let known = g1.other.ledger.view().known_rows();
         for id in 1..70 {
             assert!(g1.both(|fixture| fixture.transfer(move_money(2 * IDS + id, 101, 102, 1))).is_some());
         }
         move_shard(S2, &mut g1, &mut g2);
-        let ledger = fetched(&mut g1.swept.ledger, Some(known));
-        assert!(ledger.needs_gc() && !g1.swept.ledger.needs_gc());
+        let ledger = fetched(&mut g1.collected.ledger, Some(known));
+        assert!(ledger.needs_gc() && !g1.collected.ledger.needs_gc());
         assert_eq!(ledger.view().totals(), g1.other.ledger.view().totals());
     }
     move_shard(S2, &mut g1, &mut g2);
@@ -275,8 +277,8 @@ fn transitions_and_records_are_removed_with_their_shards_and_return_with_them() 
         g1.both(|fixture| (fixture.committed(&phases::create_hold(id, 101, 1, 1, None)), fixture.committed(&ended)));
     }
     let all = |pair: &Pair| {
-        let view = pair.swept.ledger.view();
-        let mut names = pair.swept.ledger.view().names();
+        let view = pair.collected.ledger.view();
+        let mut names = pair.collected.ledger.view().names();
         names.sort_by_key(|(txn, ..)| *txn);
         (view.pending_transfers(), names)
     };

@@ -1,6 +1,6 @@
 //! Tests the handover of a shard, its failure modes, and move orders.
 
-use super::keys::{CrossGroupTxn, of, pay, put};
+use super::keys::{CrossGroupTxn, pay, put, transaction_of};
 use super::lists::{ALL, ids, listed};
 use super::moving::{MoveDriver, S0, move_shard, moves, progress, reloaded};
 use super::phases::{capture_hold, create_hold, release_hold};
@@ -248,11 +248,11 @@ fn the_source_serves_reads_until_the_commit_and_none_after_it() {
 fn versions_of_two_generations_differ() {
     let (mut g1, mut g2) = pair();
     let key = keys().next().unwrap();
-    g1.committed(&of(1, &[put(&key, "old")]));
+    g1.committed(&transaction_of(1, &[put(&key, "old")]));
     let version = found(&g1, Operation::Get(key.clone())).version;
     // Both groups have changed the key's bucket at the same slot.
     g2.ledger.state.shards.touch_key(&key, Slot(version.0 - 1));
-    g1.committed(&of(2, &[put(&key, "new")]));
+    g1.committed(&transaction_of(2, &[put(&key, "new")]));
     move_shard(S0, &mut g1, &mut g2);
     assert_eq!(g2.ledger.shards.versions().of_key(&key), version);
     assert_ne!(found(&g2, Operation::Get(key)).version, version);
@@ -272,7 +272,7 @@ fn nothing_that_is_applied_behind_the_freeze_changes_the_shard() {
     {
         assert_eq!(g1.transfer(transfer), RETRY, "{transfer:?}");
     }
-    assert_eq!(g1.transact(&of(5, &[put(&key, "v")])).map(|done| done.result), RETRY);
+    assert_eq!(g1.transact(&transaction_of(5, &[put(&key, "v")])).map(|done| done.result), RETRY);
     let new = NewAccount { id: AccountId(1), ledger: 1, code: 1, ..NewAccount::default() };
     for command in [cancel(move_money(6, 1, 2, 1)), create(session, 1, &[new])] {
         let outputs = g1.run_one(command);
@@ -318,7 +318,7 @@ fn values_that_come_back_and_deleted_keys_reach_the_copy() {
         };
         let operations: Vec<Operation> =
             keys.iter().filter_map(change).chain([pay(1 + id % 2, 2 - id % 2, 5)]).collect();
-        g1.committed(&of(id, &operations));
+        g1.committed(&transaction_of(id, &operations));
         moving.round(&mut g1, &mut g2);
     }
     let values = |fixture: &LedgerFixture| {
@@ -532,7 +532,7 @@ fn the_record_of_a_move_outlives_its_leader() {
 fn replies_and_the_records_of_ids_move_with_their_shard() {
     let (mut g1, mut g2) = pair();
     let key = keys().next().unwrap();
-    let transaction = of(7, &[Operation::Read(AccountId(1)), pay(1, 2, 4), pay(2, 3, 1), put(&key, "v")]);
+    let transaction = transaction_of(7, &[Operation::Read(AccountId(1)), pay(1, 2, 4), pay(2, 3, 1), put(&key, "v")]);
     let replies: Vec<Reply> = g1.committed(&transaction);
     g1.run_one(cancel(move_money(8, 1, 2, 1)));
     let records =

@@ -1,6 +1,6 @@
 //! Replays executions that would break the safety or liveness of a naive ledger.
 
-use super::keys::{of, pay};
+use super::keys::{pay, transaction_of};
 use super::*;
 use crate::ledger::users::UserNumber;
 use crate::message::client::RefusalReason;
@@ -274,7 +274,7 @@ fn a_prepare_never_waits_for_a_one_group_operation() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.begin(move_money(1, 2, 11, 4), 1, 1);
     // It also needs account 1 with nothing in doubt.
-    assert_eq!(fixture.transact(&of(2, &[pay(1, 3, 8), pay(2, 3, 8)])), None);
+    assert_eq!(fixture.transact(&transaction_of(2, &[pay(1, 3, 8), pay(2, 3, 8)])), None);
     let counter = fixture.ledger.view().age_counter();
     assert_eq!(fixture.begin(move_money(3, 1, 11, 5), 1, counter + 1), [VoteKind::Die], "it dies for an older one");
     assert_eq!(fixture.begin(move_money(4, 1, 11, 5), 1, 0), [VoteKind::Yes], "it passes a younger one");

@@ -51,7 +51,7 @@ pub(super) fn pay(debit: u128, credit: u128, amount: u128) -> Operation {
     Operation::Transfer(move_money(0, debit, credit, amount))
 }
 
-pub(crate) fn of(id: u128, operations: &[Operation]) -> Transaction {
+pub(crate) fn transaction_of(id: u128, operations: &[Operation]) -> Transaction {
     when(id, &[], operations)
 }
 
@@ -245,20 +245,23 @@ fn the_operations_on_keys_yield_what_they_do() {
     let append = |text: &str| Operation::Append(Put { key: a.clone(), value: value(text) });
     let add = |delta| Operation::Add(Add { key: b.clone(), delta });
     let done = Reply::Done(Nothing {});
-    assert_eq!(fixture.committed(&of(1, &[put(&a, "x"), add(5)])), [done.clone(), Reply::Number(5)]);
-    let replies = fixture.committed(&of(2, &[append("yz"), append("!"), add(-7), get(&a), get(&b)]));
+    assert_eq!(fixture.committed(&transaction_of(1, &[put(&a, "x"), add(5)])), [done.clone(), Reply::Number(5)]);
+    let replies = fixture.committed(&transaction_of(2, &[append("yz"), append("!"), add(-7), get(&a), get(&b)]));
     let before = |text| Reply::Value(Some(value(text)));
     // Reads see the state before the transaction; writes happen in order.
     assert_eq!(replies, [Reply::Length(3), Reply::Length(4), Reply::Number(-2), before("x"), before("5")]);
     assert!(fixture.holds(&a, Some("xyz!")) && fixture.holds(&b, Some("-2")));
     let left = Some(value("xyz!"));
     let right = Some(value("-2"));
-    assert_eq!(fixture.committed(&of(3, &[swap(&a, &b)])), [Reply::Swapped(SwappedValues { left, right })]);
+    assert_eq!(fixture.committed(&transaction_of(3, &[swap(&a, &b)])), [Reply::Swapped(SwappedValues { left, right })]);
     assert!(fixture.holds(&a, Some("-2")) && fixture.holds(&b, Some("xyz!")));
-    assert_eq!(fixture.committed(&of(4, &[Operation::Delete(a.clone()), put(&b, "")])), [done.clone(), done]);
+    assert_eq!(
+        fixture.committed(&transaction_of(4, &[Operation::Delete(a.clone()), put(&b, "")])),
+        [done.clone(), done]
+    );
     assert!(fixture.holds(&a, None) && fixture.holds(&b, Some("")));
     let swapped = Reply::Swapped(SwappedValues { left: None, right: Some(value("")) });
-    assert_eq!(fixture.committed(&of(5, &[swap(&a, &b)])), [swapped]);
+    assert_eq!(fixture.committed(&transaction_of(5, &[swap(&a, &b)])), [swapped]);
     assert!(fixture.holds(&a, Some("")) && fixture.holds(&b, None), "an absent key is swapped, too");
 }
 
@@ -268,7 +271,7 @@ fn what_a_write_cannot_do_rejects_the_whole_transaction() {
     let a = key_of(G1, 0);
     let b = key_of(G1, 1);
     let long = Value::new(vec![b'x'; VALUE_LIMIT]).expect("at the limit");
-    fixture.committed(&of(1, &[put(&a, "no number"), Operation::Put(Put { key: b.clone(), value: long })]));
+    fixture.committed(&transaction_of(1, &[put(&a, "no number"), Operation::Put(Put { key: b.clone(), value: long })]));
     let add = |key: &Key, delta| Operation::Add(Add { key: key.clone(), delta });
     let c = key_of(G1, 2);
     let cases = [
@@ -282,7 +285,7 @@ fn what_a_write_cannot_do_rejects_the_whole_transaction() {
         (vec![put(&c, "1"), Operation::Read(AccountId(105))], Reason::NoSuchAccount),
     ];
     for (id, (operations, reason)) in cases.iter().enumerate() {
-        let transaction = of(10 + id as u128, operations);
+        let transaction = transaction_of(10 + id as u128, operations);
         let result = fixture.transact(&transaction).expect("it does not wait");
         assert_eq!((result.result, result.replayed), (rejected(*reason), false), "{operations:?}");
         assert!(fixture.holds(&c, None), "{operations:?}: all or nothing");
@@ -296,13 +299,13 @@ fn what_a_write_cannot_do_rejects_the_whole_transaction() {
 fn a_transaction_takes_effect_once_and_a_copy_gets_the_same_replies() {
     let mut fixture = LedgerFixture::new(G1);
     let a = key_of(G1, 0);
-    let add = of(1, &[Operation::Add(Add { key: a.clone(), delta: 1 })]);
+    let add = transaction_of(1, &[Operation::Add(Add { key: a.clone(), delta: 1 })]);
     assert_eq!(fixture.committed(&add), [Reply::Number(1)]);
-    fixture.committed(&of(2, &[Operation::Add(Add { key: a.clone(), delta: 1 })]));
+    fixture.committed(&transaction_of(2, &[Operation::Add(Add { key: a.clone(), delta: 1 })]));
     let again = fixture.transact(&add).expect("it does not wait");
     let replies = Some(vec![Reply::Number(1)]);
     assert_eq!(again, TransactionDone { result: COMMITTED, replayed: true, replies, decision: None });
-    let other = fixture.transact(&of(1, &[put(&a, "x")])).expect("it does not wait");
+    let other = fixture.transact(&transaction_of(1, &[put(&a, "x")])).expect("it does not wait");
     assert_eq!(other.result, rejected(Reason::IdConflict));
     assert!(fixture.holds(&a, Some("2")));
 }
@@ -338,9 +341,9 @@ fn an_account_gives_what_it_gets_in_the_same_transaction() {
         flags: Flags::DEBITS_MUST_NOT_EXCEED_CREDITS,
         ..NewAccount::default()
     }]);
-    fixture.committed(&of(1, &[pay(101, 2, 7), pay(1, 101, 7)]));
+    fixture.committed(&transaction_of(1, &[pay(101, 2, 7), pay(1, 101, 7)]));
     assert_eq!((fixture.balance(101), fixture.balance(1), fixture.balance(2)), (0, 3, 17));
-    let short = fixture.transact(&of(2, &[pay(101, 2, 3), pay(1, 101, 2)])).expect("it does not wait");
+    let short = fixture.transact(&transaction_of(2, &[pay(101, 2, 3), pay(1, 101, 2)])).expect("it does not wait");
     assert_eq!(short.result, rejected(Reason::ExceedsCredits));
 }
 
@@ -349,7 +352,7 @@ fn over_groups_an_account_passes_on_what_it_gets() {
     let (mut g1, mut g2) = pair();
     let flags = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
     g1.create(&[NewAccount { id: AccountId(101), ledger: 1, code: 1, flags, ..NewAccount::default() }]);
-    let over = CrossGroupTxn::new(of(1, &[pay(1, 101, 10), pay(101, 11, 10)]), 1);
+    let over = CrossGroupTxn::new(transaction_of(1, &[pay(1, 101, 10), pay(101, 11, 10)]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
     let debit = move_money(2, 101, 2, 1);
     assert_eq!(g1.transfer(debit), Some(rejected(Reason::ExceedsCredits)), "it keeps nothing, whatever the decision");
@@ -366,15 +369,16 @@ fn a_scan_reads_its_part_in_order_and_says_where_to_go_on() {
     let part = part.expect("some part is g1's");
     let key = |rest: &str| Key::new(format!("{part}{rest}")).expect("a key");
     let rows: Vec<Operation> = ["", "/b", "/a", "/c/d"].iter().map(|rest| put(&key(rest), rest)).collect();
-    fixture.committed(&of(1, &rows));
+    fixture.committed(&transaction_of(1, &rows));
     let scan = |from: &str, to: Option<&str>, limit| Operation::Scan(Scan { from: key(from), to: to.map(key), limit });
-    let found = |fixture: &mut LedgerFixture, scan: Operation| match fixture.committed(&of(9, &[scan])).remove(0) {
-        Reply::Rows(ScanRows { rows, next }) => {
-            let texts = rows.iter().map(|(_, value)| String::from_utf8_lossy(value.as_bytes()).into_owned());
-            (texts.collect::<Vec<_>>(), next)
-        }
-        other => panic!("{other:?}"),
-    };
+    let found =
+        |fixture: &mut LedgerFixture, scan: Operation| match fixture.committed(&transaction_of(9, &[scan])).remove(0) {
+            Reply::Rows(ScanRows { rows, next }) => {
+                let texts = rows.iter().map(|(_, value)| String::from_utf8_lossy(value.as_bytes()).into_owned());
+                (texts.collect::<Vec<_>>(), next)
+            }
+            other => panic!("{other:?}"),
+        };
     assert_eq!(found(&mut fixture, scan("", None, 10)).0, ["", "/a", "/b", "/c/d"]);
     assert_eq!(found(&mut fixture, scan("/a", Some("/c"), 10)).0, ["/a", "/b"]);
     let (texts, next) = found(&mut fixture, scan("", None, 2));
@@ -387,11 +391,11 @@ fn a_swap_between_groups_writes_what_was_read_under_its_locks() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
-    g1.committed(&of(1, &[put(&a, "of g1")]));
-    g2.committed(&of(2, &[put(&x, "of g2")]));
-    let over = CrossGroupTxn::new(of(3, &[swap(&a, &x)]), 1);
+    g1.committed(&transaction_of(1, &[put(&a, "of g1")]));
+    g2.committed(&transaction_of(2, &[put(&x, "of g2")]));
+    let over = CrossGroupTxn::new(transaction_of(3, &[swap(&a, &x)]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
-    assert_eq!(g1.transact(&of(4, &[put(&a, "lost")])), None, "the key is locked from prepare to resolve");
+    assert_eq!(g1.transact(&transaction_of(4, &[put(&a, "lost")])), None, "the key is locked from prepare to resolve");
     over.commit(&mut g1, &mut g2, replies);
     assert!(g2.holds(&x, Some("of g1")));
     assert!(g1.holds(&a, Some("lost")), "the put follows the swap");
@@ -402,7 +406,7 @@ fn a_decision_without_the_values_to_write_is_not_acknowledged() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
-    let over = CrossGroupTxn::new(of(3, &[swap(&a, &x)]), 1);
+    let over = CrossGroupTxn::new(transaction_of(3, &[swap(&a, &x)]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
     assert!(!is_resolved(&g2.run_one(over.resolve(Verdict::Commit, Vec::new()))));
     over.commit(&mut g1, &mut g2, replies);
@@ -437,7 +441,11 @@ fn a_condition_locks_the_key_that_it_has_read_until_the_decision() {
     let tb = CrossGroupTxn::new(when(2, &[is(&x, None)], &[put(&a, "tb")]), 2);
     let replies = ta.prepare_both(&mut g1, &mut g2);
     assert_eq!(voted(&g1.run_one(tb.prepare())).0, VoteKind::Die);
-    assert_eq!(g1.transact(&of(3, &[put(&a, "late")])), None, "nor does a write of one group go before the decision");
+    assert_eq!(
+        g1.transact(&transaction_of(3, &[put(&a, "late")])),
+        None,
+        "nor does a write of one group go before the decision"
+    );
     assert!(g1.holds(&a, None), "it may be read meanwhile");
     ta.commit(&mut g1, &mut g2, replies);
     assert!(g1.holds(&a, Some("late")) && g2.holds(&x, Some("ta")));
@@ -447,12 +455,12 @@ fn a_condition_locks_the_key_that_it_has_read_until_the_decision() {
 fn a_read_of_accounts_in_two_groups_sees_no_mixture() {
     let (mut g1, mut g2) = pair();
     let read = |account| Operation::Read(AccountId(account));
-    let over = CrossGroupTxn::new(of(1, &[read(1), read(11)]), 5);
+    let over = CrossGroupTxn::new(transaction_of(1, &[read(1), read(11)]), 5);
     // T is in doubt at g2. The read waits there only if it is older; otherwise it dies.
     assert_eq!(g2.prepare(move_money(7, 2, 11, 3), 7, 1), [VoteKind::Yes]);
     assert_eq!(voted(&g1.run_one(over.begin())).0, VoteKind::Yes);
     assert_eq!(voted(&g2.run_one(over.prepare())).0, VoteKind::Die);
-    let older = CrossGroupTxn::new(of(2, &[read(1), read(11)]), 0);
+    let older = CrossGroupTxn::new(transaction_of(2, &[read(1), read(11)]), 0);
     assert_eq!(voted(&g1.run_one(older.begin())).0, VoteKind::Yes, "two may read it at once");
     assert!(votes(&g2.run_one(older.prepare())).is_empty(), "it waits for the younger one");
     let outputs = g2.resolve(move_money(7, 2, 11, 3), 7, Verdict::Commit);
@@ -468,16 +476,21 @@ fn what_is_scanned_does_not_grow_before_the_decision() {
     let x = key_of(G2, 0);
     let below = Key::new([x.as_bytes(), b"/new"].concat()).expect("a key");
     let scan = Operation::Scan(Scan { from: x.clone(), to: None, limit: 10 });
-    let over = CrossGroupTxn::new(of(1, &[put(&key_of(G1, 0), "1"), scan.clone()]), 1);
+    let over = CrossGroupTxn::new(transaction_of(1, &[put(&key_of(G1, 0), "1"), scan.clone()]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
-    assert_eq!(g2.transact(&of(2, &[put(&below, "phantom")])), None, "an absent key of the range is locked");
-    assert!(g2.transact(&of(3, &[put(&key_of(G2, 1), "elsewhere")])).is_some());
+    assert_eq!(
+        g2.transact(&transaction_of(2, &[put(&below, "phantom")])),
+        None,
+        "an absent key of the range is locked"
+    );
+    assert!(g2.transact(&transaction_of(3, &[put(&key_of(G2, 1), "elsewhere")])).is_some());
     over.commit(&mut g1, &mut g2, replies);
     assert!(g2.holds(&below, Some("phantom")));
     // The reverse: a scan waits for a possible insertion.
-    let insert = CrossGroupTxn::new(of(4, &[put(&key_of(G1, 0), "2"), Operation::Delete(below.clone())]), 2);
+    let insert =
+        CrossGroupTxn::new(transaction_of(4, &[put(&key_of(G1, 0), "2"), Operation::Delete(below.clone())]), 2);
     let replies = insert.prepare_both(&mut g1, &mut g2);
-    assert_eq!(g2.transact(&of(5, std::slice::from_ref(&scan))), None);
+    assert_eq!(g2.transact(&transaction_of(5, std::slice::from_ref(&scan))), None);
     assert_eq!(g2.ledger.query(&[scan], &Grant::UNRESTRICTED), LedgerQueryResult::InDoubt);
     insert.commit(&mut g1, &mut g2, replies);
     assert!(g2.holds(&below, None));
@@ -488,10 +501,10 @@ fn a_prepare_waits_for_younger_ones_only_and_never_for_one_group_operations() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
-    let over = |id, counter| CrossGroupTxn::new(of(id, &[put(&a, "v"), put(&x, "v")]), counter);
+    let over = |id, counter| CrossGroupTxn::new(transaction_of(id, &[put(&a, "v"), put(&x, "v")]), counter);
     let holder = over(1, 5);
     let replies = holder.prepare_both(&mut g1, &mut g2);
-    let local = of(2, &[put(&x, "local")]);
+    let local = transaction_of(2, &[put(&x, "local")]);
     assert_eq!(g2.transact(&local), None);
     // Older than the prepared transaction, but a one-group operation that waits is older than this one.
     let counter = g2.ledger.view().age_counter();
@@ -522,16 +535,16 @@ fn a_waiting_transaction_expires_and_a_copy_attaches_to_it() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
-    let over = CrossGroupTxn::new(of(1, &[put(&a, "v"), put(&x, "v")]), 1);
+    let over = CrossGroupTxn::new(transaction_of(1, &[put(&a, "v"), put(&x, "v")]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
-    let append = of(2, &[Operation::Append(Put { key: x.clone(), value: value("!") })]);
+    let append = transaction_of(2, &[Operation::Append(Put { key: x.clone(), value: value("!") })]);
     assert_eq!(g2.transact(&append), None);
     assert_eq!(g2.transact(&append), None, "s16: a copy waits with it");
     over.commit(&mut g1, &mut g2, replies);
     assert!(g2.holds(&x, Some("v!")), "once");
-    let over = CrossGroupTxn::new(of(3, &[put(&a, "w"), put(&x, "w")]), 3);
+    let over = CrossGroupTxn::new(transaction_of(3, &[put(&a, "w"), put(&x, "w")]), 3);
     over.prepare_both(&mut g1, &mut g2);
-    let late = of(4, &[put(&x, "late")]);
+    let late = transaction_of(4, &[put(&x, "late")]);
     assert_eq!(g2.transact(&late), None);
     g2.time += LONG.0 + 1;
     let outputs = g2.run(Vec::new());
@@ -542,14 +555,14 @@ fn a_waiting_transaction_expires_and_a_copy_attaches_to_it() {
 fn a_transfer_of_a_transaction_has_taken_effect_under_its_own_id_too() {
     let (mut g1, mut g2) = pair();
     let inner = Operation::Transfer(move_money(77, 1, 2, 3));
-    g1.committed(&of(1, std::slice::from_ref(&inner)));
+    g1.committed(&transaction_of(1, std::slice::from_ref(&inner)));
     assert_eq!(g1.ledger.view().outcome(TxnId::from(&move_money(77, 1, 2, 3))), Some(Outcome::Committed));
     assert_eq!(g1.transfer(move_money(77, 1, 2, 3)), Some(COMMITTED));
     assert_eq!(g1.balance(1), 7, "it is known");
-    let again = g1.transact(&of(2, &[inner])).expect("it does not wait");
+    let again = g1.transact(&transaction_of(2, &[inner])).expect("it does not wait");
     assert_eq!((again.result, g1.balance(1)), (rejected(Reason::IdConflict), 7));
     // While it is in doubt, its id is in progress.
-    let over = CrossGroupTxn::new(of(3, &[Operation::Transfer(move_money(78, 1, 11, 2))]), 1);
+    let over = CrossGroupTxn::new(transaction_of(3, &[Operation::Transfer(move_money(78, 1, 11, 2))]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
     assert_eq!(g1.transfer(move_money(78, 1, 2, 2)), Some(TransferResult::Retry));
     let cancelled = g1.run_one(cancel(move_money(78, 1, 2, 2)));
@@ -564,9 +577,9 @@ fn a_vote_is_repeated_with_the_same_values() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
-    g2.committed(&of(1, &[put(&x, "before")]));
+    g2.committed(&transaction_of(1, &[put(&x, "before")]));
     let add = Operation::Append(Put { key: x.clone(), value: value("+") });
-    let over = CrossGroupTxn::new(of(2, &[put(&a, "v"), get(&x), add]), 1);
+    let over = CrossGroupTxn::new(transaction_of(2, &[put(&a, "v"), get(&x), add]), 1);
     g1.run_one(over.begin());
     let first = voted(&g2.run_one(over.prepare()));
     assert_eq!(first, voted(&g2.run_one(over.prepare())));
@@ -585,14 +598,14 @@ fn a_read_of_keys_and_accounts_has_versions_that_every_change_moves() {
         other => panic!("{other:?}"),
     };
     let first = look(&g1);
-    g1.committed(&of(1, &[put(&key_of(G1, 1), "another"), pay(3, 4, 1)]));
+    g1.committed(&transaction_of(1, &[put(&key_of(G1, 1), "another"), pay(3, 4, 1)]));
     assert_eq!(look(&g1), first, "nothing of it has changed");
-    g1.committed(&of(2, &[put(&a, "v")]));
-    g1.committed(&of(3, &[Operation::Delete(a.clone())]));
+    g1.committed(&transaction_of(2, &[put(&a, "v")]));
+    g1.committed(&transaction_of(3, &[Operation::Delete(a.clone())]));
     let second = look(&g1);
     assert_eq!(second[0].reply, first[0].reply);
     assert_ne!(second[0].version, first[0].version, "it was another in between");
-    let over = CrossGroupTxn::new(of(4, &[put(&a, "w"), put(&x, "w")]), 1);
+    let over = CrossGroupTxn::new(transaction_of(4, &[put(&a, "w"), put(&x, "w")]), 1);
     over.prepare_both(&mut g1, &mut g2);
     assert_eq!(g1.ledger.query(&what, &Grant::UNRESTRICTED), LedgerQueryResult::InDoubt);
     g1.run_one(over.decide(Verdict::Abort, Vec::new()));
@@ -602,7 +615,7 @@ fn a_read_of_keys_and_accounts_has_versions_that_every_change_moves() {
 
 /// Runs transactions across both groups to completion, with their steps in random order.
 struct Driver {
-    worlds: [LedgerFixture; 2],
+    fixtures: [LedgerFixture; 2],
     rng: Rng,
     open: Vec<RunningTxn>,
     counter: u64,
@@ -616,8 +629,8 @@ struct RunningTxn {
 }
 
 impl Driver {
-    fn world(&mut self, group: GroupId) -> &mut LedgerFixture {
-        &mut self.worlds[usize::from(group.0) - 1]
+    fn fixture(&mut self, group: GroupId) -> &mut LedgerFixture {
+        &mut self.fixtures[usize::from(group.0) - 1]
     }
 
     fn start(&mut self, transaction: Transaction) {
@@ -646,7 +659,7 @@ impl Driver {
         if !running.sent[place] {
             running.sent[place] = true;
             let command = if place == 0 { running.over.begin() } else { running.over.prepare() };
-            let outputs = self.world(group).run_one(command);
+            let outputs = self.fixture(group).run_one(command);
             return self
                 .take_votes(&outputs, |running| usize::from(running.over.participants.coordinator() != Some(group)));
         }
@@ -672,7 +685,7 @@ impl Driver {
             }
             let command =
                 if place == 0 { over.decide(verdict, replies.clone()) } else { over.resolve(verdict, values.clone()) };
-            let outputs = self.world(group).run_one(command);
+            let outputs = self.fixture(group).run_one(command);
             self.take_votes(&outputs, |running| usize::from(running.over.participants.coordinator() != Some(group)));
         }
     }
@@ -686,14 +699,14 @@ fn a_ring_over_two_groups_stays_whole_under_random_interleavings() {
     for seed in 0..40 {
         let keys: Vec<Key> = (0..LENGTH).map(|n| key_of(if n % 2 == 0 { G1 } else { G2 }, n / 2)).collect();
         let worlds = [LedgerFixture::new(G1), LedgerFixture::new(G2)];
-        let mut driver = Driver { worlds, rng: Rng::new(seed), open: Vec::new(), counter: 0, committed: 0 };
+        let mut driver = Driver { fixtures: worlds, rng: Rng::new(seed), open: Vec::new(), counter: 0, committed: 0 };
         for (n, key) in keys.iter().enumerate() {
             let group = if n % 2 == 0 { G1 } else { G2 };
             let next = ((n + 1) % LENGTH).to_string();
-            driver.world(group).committed(&of(1000 + n as u128, &[put(key, &next)]));
+            driver.fixture(group).committed(&transaction_of(1000 + n as u128, &[put(key, &next)]));
         }
         let next = |driver: &Driver, n: usize| {
-            let found = driver.worlds[n % 2].ledger.query(&[get(&keys[n])], &Grant::UNRESTRICTED);
+            let found = driver.fixtures[n % 2].ledger.query(&[get(&keys[n])], &Grant::UNRESTRICTED);
             let LedgerQueryResult::Ready(found) = found else { return None };
             let Reply::Value(Some(value)) = &found[0].reply else { panic!("{found:?}") };
             value.number().map(|number| number as usize)
@@ -744,8 +757,9 @@ fn a_ring_over_two_groups_stays_whole_under_random_interleavings() {
 fn of_transactions_at_once_only_what_says_more_than_that_it_committed_is_listed() {
     let mut fixture = LedgerFixture::new(G1);
     let key = key_of(G1, 0);
-    let add = of(2, &[Operation::Add(Add { key: key.clone(), delta: 3 })]);
-    let batch = [of(1, &[put(&key, "4")]), add.clone(), when(3, &[is(&key, Some("4"))], &[put(&key, "x")]), add];
+    let add = transaction_of(2, &[Operation::Add(Add { key: key.clone(), delta: 3 })]);
+    let batch =
+        [transaction_of(1, &[put(&key, "4")]), add.clone(), when(3, &[is(&key, Some("4"))], &[put(&key, "x")]), add];
     let outputs = fixture.run_one(at_once(&batch));
     let item = |index, result, replayed, replies| {
         let done = TransactionDone { result, replayed, replies, decision: None };
@@ -766,8 +780,8 @@ fn of_transactions_at_once_no_more_are_carried_out_than_an_answer_has_room_for()
     let mut fixture = LedgerFixture::new(G1);
     let key = key_of(G1, 0);
     let large = Value::new(vec![b'x'; VALUE_LIMIT]).expect("a value may have so many bytes");
-    fixture.committed(&of(1, &[Operation::Put(Put { key: key.clone(), value: large })]));
-    let batch: Vec<Transaction> = (2..14).map(|id| of(id, &[get(&key)])).collect();
+    fixture.committed(&transaction_of(1, &[Operation::Put(Put { key: key.clone(), value: large })]));
+    let batch: Vec<Transaction> = (2..14).map(|id| transaction_of(id, &[get(&key)])).collect();
     let outputs = fixture.run_one(at_once(&batch));
     let items = all_done(&outputs);
     let results: Vec<_> = items.iter().map(|item| (item.done.result, item.done.replies.is_some())).collect();

@@ -1,6 +1,6 @@
 //! Tests lists: order, pages, dates, and contents.
 
-use super::keys::{of, pair};
+use super::keys::{pair, transaction_of};
 use super::*;
 use crate::ledger::LedgerQueryResult;
 use crate::model::{
@@ -31,7 +31,7 @@ pub(super) fn ids(fixture: &LedgerFixture, list: List) -> (Vec<u128>, Option<Lis
 }
 
 /// Nine transfers of 1, at dates 10 to 90, alternately from 1 and from 2, to 3. Every third has user data.
-fn world() -> LedgerFixture {
+fn new_fixture() -> LedgerFixture {
     let mut fixture = LedgerFixture::new(G1);
     for id in 1..=9u128 {
         fixture.time = id as u64 * 10;
@@ -50,7 +50,7 @@ fn world() -> LedgerFixture {
 
 #[test]
 fn an_account_a_code_and_user_data_have_their_lists() {
-    let fixture = world();
+    let fixture = new_fixture();
     let of = |of| ids(&fixture, List { of, ..ALL }).0;
     assert_eq!(of(ListOf::Account(AccountId(1))), [2, 4, 6, 8]);
     assert_eq!(of(ListOf::Account(AccountId(3))), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
@@ -67,7 +67,7 @@ fn an_account_a_code_and_user_data_have_their_lists() {
 
 #[test]
 fn pages_follow_each_other_in_both_directions_and_within_times() {
-    let fixture = world();
+    let fixture = new_fixture();
     let all = List { of: ListOf::Account(AccountId(3)), limit: 4, ..ALL };
     for newest in [false, true] {
         let mut found = Vec::new();
@@ -111,7 +111,7 @@ fn pages_follow_each_other_in_both_directions_and_within_times() {
 
 #[test]
 fn conditions_combine_and_pages_are_full() {
-    let fixture = world();
+    let fixture = new_fixture();
     let any = ListFilter::default();
     let account = |id| Some(AccountId(id));
     for (filter, expected) in [
@@ -250,7 +250,7 @@ fn pending_transfers_and_histories_of_balances_are_listed() {
     let credit = AccountId(101);
     let mut step = |time, id, operation| {
         fixture.time = time;
-        assert_eq!(fixture.transact(&of(id, &[operation])).map(|done| done.result), Some(COMMITTED));
+        assert_eq!(fixture.transact(&transaction_of(id, &[operation])).map(|done| done.result), Some(COMMITTED));
     };
     let new_hold = |id| PlaceHold { transfer: move_money(id, 1, 101, 5), timeout: Some(Span(100)) };
     step(10, 1, Operation::Hold(new_hold(1)));
@@ -276,7 +276,7 @@ fn pending_transfers_and_histories_of_balances_are_listed() {
 
 #[test]
 fn what_cannot_be_listed_is_told_from_what_is_empty() {
-    let fixture = world();
+    let fixture = new_fixture();
     let reply = |of| match fixture.ledger.query(&[Operation::List(List { of, ..ALL })], &Grant::UNRESTRICTED) {
         LedgerQueryResult::Ready(mut found) => found.remove(0).reply,
         other => panic!("{of:?}: {other:?}"),

@@ -1,7 +1,7 @@
 //! Tests clients that take derived ids, or ask for dates beyond the calendar. The test format version accepts both.
 
 use super::bundles::{bundle, id};
-use super::keys::{CrossGroupTxn, of, pay};
+use super::keys::{CrossGroupTxn, pay, transaction_of};
 use super::lists::{ALL, listed};
 use super::phases::{capture_hold, create_hold};
 use super::*;
@@ -17,7 +17,7 @@ pub(super) fn derived(id: u128) -> u128 {
 
 /// A transaction that pays 1 from account 1 under its derived id, and then an amount under the same id.
 pub(super) fn with_duplicate_id(id: u128, credit: u128, (other_credit, amount): (u128, u128)) -> Transaction {
-    of(id, &[pay(1, credit, 1), Operation::Transfer(move_money(derived(id), 1, other_credit, amount))])
+    transaction_of(id, &[pay(1, credit, 1), Operation::Transfer(move_money(derived(id), 1, other_credit, amount))])
 }
 
 /// Two groups that accept misleading requests.
@@ -70,7 +70,11 @@ fn no_operation_has_an_id_that_its_transaction_derives() {
         [pay(1, 2, 1), release(derived(2), 9)],
         [capture, Operation::Transfer(taken)],
     ] {
-        assert_eq!(result(&mut g1, &of(2, &operations)), (rejected(Reason::IdConflict), false), "{operations:?}");
+        assert_eq!(
+            result(&mut g1, &transaction_of(2, &operations)),
+            (rejected(Reason::IdConflict), false),
+            "{operations:?}"
+        );
     }
     let over = CrossGroupTxn::new(with_duplicate_id(2, 11, (11, 1)), 1);
     for vote in [votes(&g1.run_one(over.begin())), votes(&g2.run_one(over.prepare()))] {
@@ -85,9 +89,9 @@ fn another_transaction_under_a_derived_id_keeps_no_payment_out() {
     fixture.run_one(cancel(move_money(derived(2), 1, 2, 1)));
     fixture.committed(&create_hold(derived(3), 1, 2, 1, None));
     for id in 1..=4 {
-        fixture.committed(&of(id, &[pay(1, 3, 1)]));
+        fixture.committed(&transaction_of(id, &[pay(1, 3, 1)]));
     }
-    fixture.committed(&of(5, &[release(derived(4), derived(3))]));
+    fixture.committed(&transaction_of(5, &[release(derived(4), derived(3))]));
     assert_eq!(fixture.balance(3), 14);
     assert_eq!([1, 4].map(|id| amounts(&fixture, derived(id))), [[Some(2)], [None]], "lookups do not mix them up");
 }
@@ -120,8 +124,8 @@ fn dates_end_with_9998() {
     assert_eq!(g1.transfer(dated(6, 2, late)), Some(rejected(Reason::Overflow)));
     for transaction in [
         create_hold(7, 1, 2, 1, Span(late - 5)),
-        of(8, &[Operation::Transfer(dated(0, 2, late))]),
-        of(9, &[Operation::Hold(PlaceHold { transfer: dated(9, 2, late), timeout: None })]),
+        transaction_of(8, &[Operation::Transfer(dated(0, 2, late))]),
+        transaction_of(9, &[Operation::Hold(PlaceHold { transfer: dated(9, 2, late), timeout: None })]),
     ] {
         assert_eq!(result(&mut g1, &transaction), (rejected(Reason::Overflow), false));
     }

@@ -1,6 +1,6 @@
 //! Tests transactions that race with a shard move.
 
-use super::keys::{CrossGroupTxn, of, pay, put};
+use super::keys::{CrossGroupTxn, pay, put, transaction_of};
 use super::moving::{S0, move_shard, reloaded};
 use super::*;
 use crate::ids::ShardId;
@@ -106,7 +106,7 @@ fn over_three_shards() -> CrossGroupTxn {
     let keys = (0..).map(|n| Key::new(format!("k{n}")).expect("a key"));
     let key = keys.into_iter().find(|key| map.shard_of_key(key) == ShardId(2)).expect("there is one");
     let participants = vec![participant(G1, &[0]), participant(G2, &[1, 2])].into();
-    CrossGroupTxn { participants, ..CrossGroupTxn::new(of(7, &[pay(1, 11, 4), put(&key, "new")]), 1) }
+    CrossGroupTxn { participants, ..CrossGroupTxn::new(transaction_of(7, &[pay(1, 11, 4), put(&key, "new")]), 1) }
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn an_id_is_known_where_its_first_account_is() {
     let new = NewAccount { id: AccountId(101), ledger: 1, code: 1, ..NewAccount::default() };
     g1.create(&[new]);
     // Its first effect is at an account of another shard.
-    let transaction = of(7, &[Operation::Read(AccountId(1)), pay(101, 2, 4)]);
+    let transaction = transaction_of(7, &[Operation::Read(AccountId(1)), pay(101, 2, 4)]);
     let single = move_money(8, 1, 101, 3);
     assert_eq!(g1.transact(&transaction).map(|done| done.result), Some(COMMITTED));
     assert_eq!(g1.transfer(single), Some(COMMITTED));

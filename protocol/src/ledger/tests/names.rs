@@ -1,6 +1,8 @@
 //! Tests named transactions and accounts, definitions of ledgers, the causes of rejections, and conditions on holds.
 
-use super::keys::{CrossGroupTxn, all_done, at_least, at_once, command, done, key_of, of, pair, pay, put, when};
+use super::keys::{
+    CrossGroupTxn, all_done, at_least, at_once, command, done, key_of, pair, pay, put, transaction_of, when,
+};
 use super::*;
 use crate::ids::ShardId;
 use crate::ledger::LedgerQueryResult;
@@ -152,7 +154,8 @@ fn a_home_without_any_account_of_the_transaction_decides_it_and_repeats_the_deci
 fn a_name_without_operations_gets_an_outcome_and_a_batch_lists_every_decision() {
     let mut fixture = LedgerFixture::new(G1);
     let never = [at_least(77, 1), Condition::Never(Reason::NotAHold)];
-    let batch = [named(&name(0), &[], &[]), of(9, &[pay(1, 2, 1)]), named(&name(1), &never, &[pay(1, 1, 0)])];
+    let batch =
+        [named(&name(0), &[], &[]), transaction_of(9, &[pay(1, 2, 1)]), named(&name(1), &never, &[pay(1, 1, 0)])];
     let outputs = fixture.run_one(at_once(&batch));
     let decisions: Vec<_> = all_done(&outputs).iter().map(|item| (item.index, item.done.decision)).collect();
     let not_a_hold = Rejection::new(Reason::NotAHold).or(RejectionCause::Condition(1));
@@ -194,8 +197,8 @@ fn no_call_without_the_name_can_use_up_its_identity() {
     let void = ReleaseHold { id: txn.id, pending: TransferId(1), debit: txn.first, credit: AccountId(2) };
     for raw in [
         when(txn.id.0, &[at_least(txn.first.0, 0)], &[pay(1, 2, 1)]),
-        of(5, &[pay(1, 2, 1), Operation::Transfer(within)]),
-        of(txn.id.0, &[Operation::Release(void)]),
+        transaction_of(5, &[pay(1, 2, 1), Operation::Transfer(within)]),
+        transaction_of(txn.id.0, &[Operation::Release(void)]),
         named(&name(1), &[], &[Operation::Transfer(within)]),
     ] {
         assert_eq!(run(&mut g1, &raw).result, TransferResult::Denied, "{raw:?}");
@@ -286,7 +289,7 @@ fn a_conflict_of_a_transfers_own_id_leaves_the_name_free() {
 fn a_rejection_names_its_account_condition_or_operation() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.create(&[NewAccount::new(AccountId(101), 2)]);
-    fixture.committed(&of(1, &[Operation::Close(AccountId(9))]));
+    fixture.committed(&transaction_of(1, &[Operation::Close(AccountId(9))]));
     let account = |id| Some(RejectionCause::Account(AccountId(id)));
     let void = ReleaseHold { id: TransferId(0), pending: TransferId(5), debit: AccountId(1), credit: AccountId(2) };
     let add = Operation::Add(crate::model::Add { key: key_of(G1, 0), delta: 1 });
@@ -364,8 +367,12 @@ fn a_name_and_a_number_get_one_definition_which_nobody_changes() {
     }
     assert_eq!(run(&mut fixture, &define(9, definition(1, 1, 0))).result, COMMITTED, "a rejection took neither");
     let [by_name, by_number] = euro.accounts();
-    let replies =
-        send(&mut fixture, &user(&[Reader], Some(euro.number), None), &of(9, &[Operation::Read(by_name.id)])).replies;
+    let replies = send(
+        &mut fixture,
+        &user(&[Reader], Some(euro.number), None),
+        &transaction_of(9, &[Operation::Read(by_name.id)]),
+    )
+    .replies;
     let Some([Reply::Account(account)]) = replies.as_deref() else { panic!("{replies:?}") };
     assert_eq!([0, 1].map(|name| LedgerDefinition::in_account(&names[name], account)), [Some(euro.clone()), None]);
     let between = Transfer { debit: by_name.id, credit: by_number.id, ledger: euro.number, ..move_money(20, 0, 0, 1) };
@@ -388,7 +395,7 @@ fn conditions_on_pending_debits_ignore_the_rule() {
     let account = AccountId(101);
     let flags = Flags::CREDITS_MUST_NOT_EXCEED_DEBITS;
     fixture.create(&[NewAccount { id: account, ledger: 1, code: 1, flags, ..NewAccount::default() }]);
-    let hold = of(7, &[Operation::Hold(PlaceHold { transfer: move_money(7, 101, 2, 4), timeout: None })]);
+    let hold = transaction_of(7, &[Operation::Hold(PlaceHold { transfer: move_money(7, 101, 2, 4), timeout: None })]);
     assert_eq!(run(&mut fixture, &hold).result, COMMITTED);
     let held = |amount| HeldCondition { account, amount };
     for (condition, expected) in [
@@ -409,7 +416,10 @@ fn conditions_on_pending_debits_ignore_the_rule() {
 #[test]
 fn conditions_on_available_and_held_amounts_count_holds() {
     let mut fixture = LedgerFixture::new(G1);
-    fixture.committed(&of(7, &[Operation::Hold(PlaceHold { transfer: move_money(7, 1, 2, 4), timeout: None })]));
+    fixture.committed(&transaction_of(
+        7,
+        &[Operation::Hold(PlaceHold { transfer: move_money(7, 1, 2, 4), timeout: None })],
+    ));
     let account = AccountId(1);
     let is = |magnitude| BalanceCondition { account, balance: Balance { negative: false, magnitude } };
     let held = |amount| HeldCondition { account, amount };
@@ -428,7 +438,7 @@ fn conditions_on_available_and_held_amounts_count_holds() {
     }
     // A hold in doubt may still come.
     let hold = CrossGroupTxn::new(
-        of(8, &[Operation::Hold(PlaceHold { transfer: move_money(8, 3, 11, 4), timeout: None })]),
+        transaction_of(8, &[Operation::Hold(PlaceHold { transfer: move_money(8, 3, 11, 4), timeout: None })]),
         1,
     );
     assert_eq!(vote(&fixture.run_one(hold.begin())), VoteKind::Yes);
@@ -448,7 +458,7 @@ fn only_an_importer_sets_an_effective_date() {
         let (items, _) = transfers_done(&outputs[0]).unwrap();
         assert_eq!(items.first().map_or(COMMITTED, |item| item.result), expected);
         let hold = Operation::Hold(PlaceHold { transfer: dated(3), timeout: None });
-        for transaction in [of(2, &[Operation::Transfer(dated(0))]), of(3, &[hold])] {
+        for transaction in [transaction_of(2, &[Operation::Transfer(dated(0))]), transaction_of(3, &[hold])] {
             assert_eq!(send(&mut fixture, &by, &transaction).result, expected);
         }
     }

@@ -1,6 +1,6 @@
 //! Tests two-phase transfers, chains, both balance rules, and closed accounts.
 
-use super::keys::{CrossGroupTxn, command, done, of, pair, pay, voted};
+use super::keys::{CrossGroupTxn, command, done, pair, pay, transaction_of, voted};
 use super::*;
 use crate::model::{
     Account, Action, CaptureHold, Expire, Flags, Operation, PendingState, PlaceHold, ReleaseHold, Transaction,
@@ -16,14 +16,17 @@ pub(super) fn create_hold(
     amount: u128,
     timeout: impl Into<Option<Span>>,
 ) -> Transaction {
-    of(id, &[Operation::Hold(PlaceHold { transfer: move_money(id, debit, credit, amount), timeout: timeout.into() })])
+    transaction_of(
+        id,
+        &[Operation::Hold(PlaceHold { transfer: move_money(id, debit, credit, amount), timeout: timeout.into() })],
+    )
 }
 
 pub(super) fn capture_hold(id: u128, pending: (u128, u128, u128), amount: Option<u128>) -> Transaction {
     let debit = AccountId(pending.1);
     let credit = AccountId(pending.2);
     let pending = TransferId(pending.0);
-    of(
+    transaction_of(
         id,
         &[Operation::Capture(CaptureHold {
             id: TransferId(id),
@@ -40,15 +43,15 @@ pub(super) fn release_hold(id: u128, pending: (u128, u128, u128)) -> Transaction
     let debit = AccountId(pending.1);
     let credit = AccountId(pending.2);
     let pending = TransferId(pending.0);
-    of(id, &[Operation::Release(ReleaseHold { id: TransferId(id), pending, debit, credit })])
+    transaction_of(id, &[Operation::Release(ReleaseHold { id: TransferId(id), pending, debit, credit })])
 }
 
 fn close(id: u128, account: u128) -> Transaction {
-    of(id, &[Operation::Close(AccountId(account))])
+    transaction_of(id, &[Operation::Close(AccountId(account))])
 }
 
 fn open(id: u128, account: u128) -> Transaction {
-    of(id, &[Operation::Open(AccountId(account))])
+    transaction_of(id, &[Operation::Open(AccountId(account))])
 }
 
 /// A transfer of a chain, with its own id.
@@ -146,7 +149,7 @@ fn a_posting_says_what_it_is_or_what_the_pending_transfer_says() {
         for (counter, id, operation) in
             [(counter, posting.pending.0, hold_operation), (counter + 1, posting.id.0, Operation::Capture(posting))]
         {
-            let over = CrossGroupTxn::new(of(id, &[operation]), counter);
+            let over = CrossGroupTxn::new(transaction_of(id, &[operation]), counter);
             let replies = over.prepare_both(&mut g1, &mut g2);
             over.commit(&mut g1, &mut g2, replies);
         }
@@ -446,7 +449,8 @@ fn a_posting_that_is_aborted_leaves_the_pending_transfer_to_its_time() {
 fn an_account_that_is_read_in_a_transaction_is_released_afterwards() {
     let (mut g1, mut g2) = pair();
     assert_eq!(g1.result(&create_hold(1, 1, 2, 4, Span(100))), COMMITTED);
-    let reading = CrossGroupTxn::new(of(2, &[Operation::Read(AccountId(2)), Operation::Read(AccountId(11))]), 1);
+    let reading =
+        CrossGroupTxn::new(transaction_of(2, &[Operation::Read(AccountId(2)), Operation::Read(AccountId(11))]), 1);
     let replies = reading.prepare_both(&mut g1, &mut g2);
     g1.wait_until(200);
     assert_eq!(g1.state(1, 1), Some(PendingState::Open), "what is read does not change");
@@ -461,21 +465,24 @@ fn an_account_that_is_read_in_a_transaction_is_released_afterwards() {
 #[test]
 fn a_chain_takes_effect_as_a_whole_and_each_member_once() {
     let mut fixture = LedgerFixture::new(G1);
-    let chain = of(100, &[member(1, 1, 2, 10), member(2, 2, 3, 20), member(3, 3, 4, 30)]);
+    let chain = transaction_of(100, &[member(1, 1, 2, 10), member(2, 2, 3, 20), member(3, 3, 4, 30)]);
     assert_eq!(fixture.result(&chain), COMMITTED, "by its net effect");
     assert_eq!([1, 2, 3, 4].map(|account| fixture.balance(account)), [0, 0, 0, 40]);
-    let broken = of(101, &[member(4, 4, 1, 5), member(5, 1, 2, 6)]);
+    let broken = transaction_of(101, &[member(4, 4, 1, 5), member(5, 1, 2, 6)]);
     assert_eq!(fixture.result(&broken), rejected(Reason::ExceedsCredits));
     assert_eq!([1, 2, 3, 4].map(|account| fixture.balance(account)), [0, 0, 0, 40], "no part of it");
     assert_eq!(fixture.transfer(move_money(4, 4, 1, 5)), Some(COMMITTED), "its members' ids are open");
-    assert_eq!(fixture.result(&of(102, &[member(6, 1, 2, 1), member(2, 2, 3, 1)])), rejected(Reason::IdConflict));
+    assert_eq!(
+        fixture.result(&transaction_of(102, &[member(6, 1, 2, 1), member(2, 2, 3, 1)])),
+        rejected(Reason::IdConflict)
+    );
     assert_eq!(fixture.transfer(move_money(3, 3, 4, 30)).map(|_| ()), Some(()), "a member is a transfer");
     let parts = [
         Operation::Hold(PlaceHold { transfer: move_money(7, 4, 1, 2), timeout: FOR_EVER }),
         member(8, 4, 1, 1),
         Operation::Close(AccountId(9)),
     ];
-    assert_eq!(fixture.result(&of(103, &parts)), COMMITTED, "a chain may hold pending transfers");
+    assert_eq!(fixture.result(&transaction_of(103, &parts)), COMMITTED, "a chain may hold pending transfers");
     assert_eq!(fixture.totals_of(4)[0], 2);
     assert_eq!(fixture.result(&create_hold(7, 4, 1, 2, FOR_EVER)), rejected(Reason::IdConflict));
 }
@@ -484,7 +491,7 @@ fn a_chain_takes_effect_as_a_whole_and_each_member_once() {
 fn a_chain_may_span_groups() {
     let (mut g1, mut g2) = pair();
     let reserve = Operation::Hold(PlaceHold { transfer: move_money(2, 11, 1, 10), timeout: FOR_EVER });
-    let chain = CrossGroupTxn::new(of(100, &[member(1, 1, 11, 10), reserve, member(3, 11, 2, 10)]), 1);
+    let chain = CrossGroupTxn::new(transaction_of(100, &[member(1, 1, 11, 10), reserve, member(3, 11, 2, 10)]), 1);
     let replies = chain.prepare_both(&mut g1, &mut g2);
     chain.commit(&mut g1, &mut g2, replies);
     assert_eq!((g1.balance(1), g1.balance(2), g2.totals_of(11)), (0, 20, [10, 10, 0, 20]));
@@ -492,8 +499,10 @@ fn a_chain_may_span_groups() {
     let committed = Some(Outcome::Committed);
     assert_eq!((g1.ledger.view().outcome(id(1, 1)), g2.ledger.view().outcome(id(2, 11))), (committed, committed));
     // The other group is responsible for the pending transfer.
-    let posting =
-        CrossGroupTxn::new(of(101, &[pay(2, 1, 1), capture_hold(4, (2, 11, 1), Some(5)).operations[0].clone()]), 2);
+    let posting = CrossGroupTxn::new(
+        transaction_of(101, &[pay(2, 1, 1), capture_hold(4, (2, 11, 1), Some(5)).operations[0].clone()]),
+        2,
+    );
     let replies = posting.prepare_both(&mut g1, &mut g2);
     posting.commit(&mut g1, &mut g2, replies);
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([0, 10, 0, 16], [0, 15, 0, 20]));
@@ -559,7 +568,7 @@ fn an_account_is_not_closed_under_what_is_in_doubt() {
     assert_eq!(done(&outputs).map(|done| done.result), Some(COMMITTED));
     assert_eq!((g1.balance(1), g1.account(1).flags.has(Flags::CLOSED)), (15, true));
     // While reopening is in doubt, it is unknown whether the account is closed.
-    let opening = CrossGroupTxn::new(of(4, &[Operation::Open(AccountId(1)), pay(11, 12, 1)]), 20);
+    let opening = CrossGroupTxn::new(transaction_of(4, &[Operation::Open(AccountId(1)), pay(11, 12, 1)]), 20);
     let replies = opening.prepare_both(&mut g1, &mut g2);
     assert_eq!(g1.transfer(move_money(5, 1, 2, 1)), None);
     opening.commit(&mut g1, &mut g2, replies);
@@ -570,7 +579,7 @@ fn an_account_is_not_closed_under_what_is_in_doubt() {
 #[test]
 fn a_transfer_that_waits_while_its_account_is_closed_is_rejected() {
     let (mut g1, mut g2) = pair();
-    let closing = CrossGroupTxn::new(of(1, &[Operation::Close(AccountId(2)), pay(11, 12, 1)]), 1);
+    let closing = CrossGroupTxn::new(transaction_of(1, &[Operation::Close(AccountId(2)), pay(11, 12, 1)]), 1);
     let replies = closing.prepare_both(&mut g1, &mut g2);
     assert_eq!(g1.transfer(move_money(2, 1, 2, 1)), None);
     closing.commit(&mut g1, &mut g2, replies);
@@ -582,8 +591,10 @@ fn a_transfer_that_waits_while_its_account_is_closed_is_rejected() {
 fn two_ends_at_once_are_decided_one_after_the_other() {
     let (mut g1, mut g2) = pair();
     assert_eq!(g1.result(&create_hold(1, 1, 2, 4, FOR_EVER)), COMMITTED);
-    let posting =
-        CrossGroupTxn::new(of(2, &[capture_hold(3, (1, 1, 2), Some(1)).operations[0].clone(), pay(11, 12, 1)]), 1);
+    let posting = CrossGroupTxn::new(
+        transaction_of(2, &[capture_hold(3, (1, 1, 2), Some(1)).operations[0].clone(), pay(11, 12, 1)]),
+        1,
+    );
     let replies = posting.prepare_both(&mut g1, &mut g2);
     assert_eq!(g1.transact(&release_hold(4, (1, 1, 2))), None, "it waits for the decision");
     posting.commit(&mut g1, &mut g2, replies);
@@ -658,10 +669,10 @@ fn an_account_outside_all_ranges_rejects_every_operation_and_the_rest_of_its_tra
     for operation in operations {
         for both in [[pay(1, 2, 1), operation.clone()], [operation.clone(), pay(1, 2, 1)]] {
             let mut fixture = LedgerFixture::new(G1);
-            let result = fixture.transact(&of(7, &both)).map(|done| done.result);
+            let result = fixture.transact(&transaction_of(7, &both)).map(|done| done.result);
             assert_eq!((result, fixture.balance(2)), (rejected, 10), "{both:?}");
         }
-        let across = CrossGroupTxn::new(of(7, &[pay(1, 11, 1), operation.clone()]), 1);
+        let across = CrossGroupTxn::new(transaction_of(7, &[pay(1, 11, 1), operation.clone()]), 1);
         assert_eq!(
             votes(&LedgerFixture::new(G1).run_one(across.begin())),
             [VoteKind::No(Reason::NoSuchAccount.into())],

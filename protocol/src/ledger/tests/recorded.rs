@@ -1,6 +1,6 @@
 //! Tests the search for all records of an id.
 
-use super::keys::{CrossGroupTxn, key_of, of, pair, pay, put};
+use super::keys::{CrossGroupTxn, key_of, pair, pay, put, transaction_of};
 use super::*;
 use crate::ledger::LedgerQueryResult;
 use crate::lsm::MemoryDevice;
@@ -51,7 +51,7 @@ fn every_record_of_an_id_is_found_wherever_it_is_stored() {
         // Two accounts use the same ids, and every third transfer is rejected.
         let amount = u128::from(!n.is_multiple_of(3));
         fixture.run_one(transfers(&[move_money(id(n), 1, 2, amount), move_money(id(n), 2, 1, amount)]));
-        fixture.committed(&of(id(n), &[pay(3, 4, 2), pay(4, 3, 1), pay(4, 3, 1)]));
+        fixture.committed(&transaction_of(id(n), &[pay(3, 4, 2), pay(4, 3, 1), pay(4, 3, 1)]));
         while !n.is_multiple_of(7)
             && n < IDS - 40
             && let Some(task) = fixture.ledger.next_task()
@@ -83,7 +83,7 @@ fn a_large_transaction_is_found_though_much_has_to_be_looked_through() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.ledger = Ledger::with_parts(3, &genesis(G1, LedgerLimits::default()), 1);
     let parts: Vec<Operation> = (0..600).map(|n| if n % 2 == 0 { pay(1, 2, 1) } else { pay(2, 1, 1) }).collect();
-    fixture.committed(&of(1, &parts));
+    fixture.committed(&transaction_of(1, &parts));
     // Rejected, so that each has a row after that of the transaction.
     let refused: Vec<Transfer> = (2..4_000).map(|id| move_money(id, 1, 2, 0)).collect();
     fixture.run_one(transfers(&refused));
@@ -99,7 +99,7 @@ fn an_id_tells_what_was_reserved_and_what_has_become_of_it() {
     let pending = |id| TransferId(id);
     let mut step = |time, id, operation| {
         fixture.time = time;
-        fixture.committed(&of(id, &[operation]));
+        fixture.committed(&transaction_of(id, &[operation]));
     };
     for id in 1..=4 {
         let timeout = (id == 4).then_some(Span(10));
@@ -136,7 +136,7 @@ fn an_id_tells_what_was_reserved_and_what_has_become_of_it() {
 fn every_group_tells_its_part_of_what_went_over_groups_and_waits_for_what_is_in_doubt() {
     let (mut g1, mut g2) = pair();
     let inner = Operation::Transfer(move_money(77, 2, 12, 3));
-    let over = CrossGroupTxn::new(of(5, &[pay(1, 2, 1), pay(1, 11, 2), inner, pay(11, 12, 4)]), 1);
+    let over = CrossGroupTxn::new(transaction_of(5, &[pay(1, 2, 1), pay(1, 11, 2), inner, pay(11, 12, 4)]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
     let asked =
         |fixture: &LedgerFixture, id| fixture.ledger.query(&[Operation::List(list(id, None))], &Grant::UNRESTRICTED);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::account_moves::move_accounts;
-use super::keys::{CrossGroupTxn, of};
+use super::keys::{CrossGroupTxn, transaction_of};
 use super::moving::{S0, move_quickly, reloaded};
 use super::*;
 use crate::ids::ShardId;
@@ -29,7 +29,7 @@ const TODAY: Date = Date(1_000);
 
 /// Two groups, each with its names.
 struct Bank {
-    worlds: [LedgerFixture; 2],
+    fixtures: [LedgerFixture; 2],
     names: [AccountNameCache; 2],
     /// The accounts that were born in each group, with their names and codes.
     accounts: [Vec<(AccountId, AccountName, u16)>; 2],
@@ -45,8 +45,15 @@ impl Bank {
     /// A bank with this many customers.
     fn opened(worlds: [LedgerFixture; 2], customers: usize) -> Bank {
         let names = [1, 2].map(|seed| AccountNameCache::new(LEDGER, seed));
-        let mut bank =
-            Bank { worlds, names, accounts: Default::default(), ids: 0, pages: 0, alter: |_| {}, latecomers: 0 };
+        let mut bank = Bank {
+            fixtures: worlds,
+            names,
+            accounts: Default::default(),
+            ids: 0,
+            pages: 0,
+            alter: |_| {},
+            latecomers: 0,
+        };
         for number in 0..customers {
             bank.open(&format!("{}:{number}", ["customer", "shop:fees"][number % 2]), (number % 3) as u16 + 1);
         }
@@ -61,7 +68,7 @@ impl Bank {
         });
         let mut bank = Bank::opened(worlds, customers);
         for step in 1..=100u64 {
-            for fixture in bank.worlds.iter_mut() {
+            for fixture in bank.fixtures.iter_mut() {
                 fixture.time = 10 * step;
             }
             let effective_at = Date(if step.is_multiple_of(5) { step } else { 0 });
@@ -70,7 +77,7 @@ impl Bank {
                 _ => bank.pay(step as usize % 2, effective_at),
             }
         }
-        for fixture in &mut bank.worlds {
+        for fixture in &mut bank.fixtures {
             fixture.run_tasks();
         }
         bank
@@ -83,7 +90,7 @@ impl Bank {
         let labels = vec![Label::Account { ledger: LEDGER, name: name.clone() }];
         self.ids += 1;
         let creation = Transaction::new(TransferId(self.ids), Vec::new(), vec![Operation::Create(new)]);
-        self.worlds[at].committed(&Transaction { labels, ..creation });
+        self.fixtures[at].committed(&Transaction { labels, ..creation });
         self.accounts[at].push((new.id, name, code));
     }
 
@@ -98,13 +105,13 @@ impl Bank {
 
     fn pay(&mut self, group: usize, effective_at: Date) {
         let transfer = Transfer { effective_at, ..self.transfer(group, group) };
-        assert_eq!(self.worlds[group].transfer(transfer), Some(COMMITTED));
+        assert_eq!(self.fixtures[group].transfer(transfer), Some(COMMITTED));
     }
 
     fn pay_across(&mut self) {
         let transfer = Transfer { id: TransferId(0), ..self.transfer(0, 1) };
-        let over = CrossGroupTxn::new(of(self.ids, &[Operation::Transfer(transfer)]), 1);
-        let [g1, g2] = &mut self.worlds;
+        let over = CrossGroupTxn::new(transaction_of(self.ids, &[Operation::Transfer(transfer)]), 1);
+        let [g1, g2] = &mut self.fixtures;
         g1.run_one(over.begin());
         g2.run_one(over.prepare());
         let txn = over.txn;
@@ -118,7 +125,7 @@ impl Bank {
     }
 
     fn answer(&mut self, group: GroupId, question: ReporterRequest) -> Option<Response> {
-        let fixture = &mut self.worlds[usize::from(group == G2)];
+        let fixture = &mut self.fixtures[usize::from(group == G2)];
         let names = &mut self.names[usize::from(group == G2)];
         match question {
             ReporterRequest::Replica(call) => {
@@ -182,7 +189,7 @@ impl Bank {
 
     fn replay(&self, request: &SumsRequest, cut: Timestamp) -> BTreeMap<LineKey, LineSums> {
         let mut lines = BTreeMap::<LineKey, LineSums>::new();
-        for row in self.worlds.iter().flat_map(|fixture| fixture.ledger.timeline().changes(Default::default())) {
+        for row in self.fixtures.iter().flat_map(|fixture| fixture.ledger.timeline().changes(Default::default())) {
             let ChangeContent::Posted(posting) = row.what else { continue };
             let transfer = posting.transfer;
             let none = Turnover::default();
@@ -263,7 +270,7 @@ fn a_move_restarts_a_report_and_another_replica_continues_it() {
     let request = month(GroupBy::Name(255));
     let before = bank.check(&request, idle).lines;
     let moved = bank.check(&request, |bank, round| {
-        let [g1, g2] = &mut bank.worlds;
+        let [g1, g2] = &mut bank.fixtures;
         match round {
             8 => _ = move_quickly(S0, g1, g2),
             20 => _ = move_quickly(S0, g2, g1),
@@ -278,7 +285,7 @@ fn a_move_restarts_a_report_and_another_replica_continues_it() {
         bank.pay(number % 2, Date(0));
     }
     bank.check(&SumsRequest { since: None, until: None, ..request }, |bank, round| {
-        let [g1, g2] = &mut bank.worlds;
+        let [g1, g2] = &mut bank.fixtures;
         match round {
             6 => _ = move_accounts(&[moved_account.0], ShardId(2), g2, g1),
             _ => g1.ledger = reloaded(g1),
@@ -335,7 +342,7 @@ fn a_complete_report_never_changes() {
 #[test]
 fn opening_accounts_count_before_every_period() {
     let mut bank = Bank::new(16);
-    assert_eq!(bank.worlds[0].transfer(move_money(9_000, 1, 2, 3)), Some(COMMITTED));
+    assert_eq!(bank.fixtures[0].transfer(move_money(9_000, 1, 2, 3)), Some(COMMITTED));
     let mut total = |since, until| {
         let request = SumsRequest { ledger: 1, since, until, balances: true, ..month(GroupBy::Code) };
         let lines = bank.report(&request, idle).unwrap().lines;
@@ -366,12 +373,12 @@ fn an_account_whose_name_a_recovery_has_lost_counts_as_unnamed() {
     let mut ids = (0..).map(|number| format!("lost:{number}").parse::<AccountName>().unwrap().account(LEDGER));
     let id = ids.find(|id| names::map().owner_of(*id) == Some(G1)).unwrap();
     let new = NewAccount { id, ledger: LEDGER, code: 1, ..NewAccount::default() };
-    let ledger = &mut bank.worlds[0].ledger;
+    let ledger = &mut bank.fixtures[0].ledger;
     let stamp = Stamp::new(ledger.timeline().next(), UserNumber(0), TxnId { id: TransferId(0), first: id });
     ledger.state.shards.create(new.into(), Slot(0));
     ledger.state.history.add_transition(Transition::Created((new, None)), stamp);
     let transfer = Transfer { credit: id, ..bank.transfer(0, 0) };
-    assert_eq!(bank.worlds[0].transfer(transfer), Some(COMMITTED));
+    assert_eq!(bank.fixtures[0].transfer(transfer), Some(COMMITTED));
     let lines = bank.report(&SumsRequest { since: None, ..month(GroupBy::Name(1)) }, idle).unwrap().lines;
     assert_eq!(lines[&LineKey::Unassigned].during.credits.low, transfer.amount);
     let all = SortedRequest { ledger: LEDGER, selector: AccountSelector::default(), after: None, limit: 15 };
@@ -430,7 +437,7 @@ fn sorted_pages_have_each_account_once_whatever_moves() {
             let Ok(ReporterStep::Sorted(page)) = bank.run(reporter, idle) else { panic!("no page") };
             assert!(page.accounts.len() == limit as usize || !page.has_more);
             if found.is_empty() {
-                let [g1, g2] = &mut bank.worlds;
+                let [g1, g2] = &mut bank.fixtures;
                 if limit == 250 {
                     move_quickly(S0, g1, g2)
                 } else {

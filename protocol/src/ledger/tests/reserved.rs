@@ -1,6 +1,6 @@
 //! Tests the shards' reserved accounts, which balance the opening balances. No operation can use them.
 
-use super::keys::{CrossGroupTxn, all_done, at_least, at_once, key_of, of, pair, pay, put, voted, when};
+use super::keys::{CrossGroupTxn, all_done, at_least, at_once, key_of, pair, pay, put, transaction_of, voted, when};
 use super::*;
 use crate::ledger::{AccountReadResult, LedgerQueryResult};
 use crate::message::client::VersionedReply;
@@ -55,11 +55,17 @@ fn no_transaction_touches_a_reserved_account() {
         let id = 100 + 10 * index as u128;
         let result =
             |fixture: &mut LedgerFixture, transaction| fixture.transact(&transaction).expect("it does not wait").result;
-        assert_eq!(result(&mut fixture, of(id, std::slice::from_ref(&operation))), NO_SUCH_ACCOUNT, "{operation:?}");
-        let chain = of(id + 1, &[Operation::Transfer(move_money(id + 2, 1, 2, 1)), operation.clone()]);
+        assert_eq!(
+            result(&mut fixture, transaction_of(id, std::slice::from_ref(&operation))),
+            NO_SUCH_ACCOUNT,
+            "{operation:?}"
+        );
+        let chain = transaction_of(id + 1, &[Operation::Transfer(move_money(id + 2, 1, 2, 1)), operation.clone()]);
         assert_eq!(result(&mut fixture, chain), NO_SUCH_ACCOUNT, "in a chain: {operation:?}");
-        let outputs =
-            fixture.run_one(at_once(&[of(id + 3, std::slice::from_ref(&operation)), of(id + 4, &[pay(1, 2, 1)])]));
+        let outputs = fixture.run_one(at_once(&[
+            transaction_of(id + 3, std::slice::from_ref(&operation)),
+            transaction_of(id + 4, &[pay(1, 2, 1)]),
+        ]));
         assert_eq!(all_done(&outputs)[0].done.result, NO_SUCH_ACCOUNT, "in a batch: {operation:?}");
     }
     let is = BalanceCondition { account: AccountId(OWN), balance: crate::model::Balance::default() };
@@ -74,7 +80,7 @@ fn no_transaction_touches_a_reserved_account() {
     let post = CaptureHold { id: TransferId(3), pending, debit, credit, amount: None, ..CaptureHold::default() };
     let void = ReleaseHold { id: TransferId(4), pending, debit, credit };
     for (id, end) in [(3, Operation::Capture(post)), (4, Operation::Release(void))] {
-        let result = fixture.transact(&of(id, &[end])).expect("it does not wait");
+        let result = fixture.transact(&transaction_of(id, &[end])).expect("it does not wait");
         assert_eq!(result.result, rejected(Reason::PendingNotFound));
     }
     assert_eq!(fixture.ledger.view().totals().reserved_moved, 0);
@@ -86,9 +92,9 @@ fn over_groups_no_transaction_touches_a_reserved_account() {
     for operation in operations(500) {
         // As coordinator, and as participant, with a first account of the other group.
         let (mut g1, _) = pair();
-        let over = CrossGroupTxn::new(of(9, &[operation.clone(), elsewhere.clone()]), 1);
+        let over = CrossGroupTxn::new(transaction_of(9, &[operation.clone(), elsewhere.clone()]), 1);
         assert_eq!(voted(&g1.run_one(over.begin())).0, VoteKind::No(Reason::NoSuchAccount.into()), "{operation:?}");
-        let over = CrossGroupTxn::new(of(9, &[elsewhere.clone(), operation.clone()]), 1);
+        let over = CrossGroupTxn::new(transaction_of(9, &[elsewhere.clone(), operation.clone()]), 1);
         assert_eq!(voted(&g1.run_one(over.prepare())).0, VoteKind::No(Reason::NoSuchAccount.into()), "{operation:?}");
     }
 }
@@ -112,7 +118,7 @@ fn a_reserved_account_can_be_neither_read_nor_created() {
 #[test]
 fn a_transaction_that_begins_with_a_key_still_has_the_identity_of_its_shard() {
     let mut fixture = LedgerFixture::new(G1);
-    let transaction = of(1, &[put(&key_of(G1, 0), "a"), pay(1, 2, 1)]);
+    let transaction = transaction_of(1, &[put(&key_of(G1, 0), "a"), pay(1, 2, 1)]);
     let results = [0, 1].map(|_| fixture.transact(&transaction).expect("it does not wait"));
     assert_eq!(results.map(|done| (done.result, done.replayed)), [(COMMITTED, false), (COMMITTED, true)]);
 }

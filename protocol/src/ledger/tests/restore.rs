@@ -1,7 +1,7 @@
 //! Restores the rows of one group into two fresh ones.
 
 use super::controls::{force, freeze, limit};
-use super::keys::{key_of, of, pay, put};
+use super::keys::{key_of, pay, put, transaction_of};
 use super::lists::{ALL, listed};
 use super::moving::{moves, progress};
 use super::names::{found, name, named, record, run};
@@ -85,14 +85,14 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
     let decisions = at_homes.each_ref().map(|payment| run(source, payment).decision);
     for transaction in [
         payment.clone(),
-        of(4, &[put(&key_of(G1, 0), "a")]),
+        transaction_of(4, &[put(&key_of(G1, 0), "a")]),
         create_hold(5, 3, 101, 4, None),
         capture_hold(6, (5, 3, 101), Some(3)),
         create_hold(7, 101, 12, 1, None),
         release_hold(8, (7, 101, 12)),
         create_hold(9, 4, 5, 2, Span(1_000)),
         create_hold(10, 6, 101, 2, None),
-        of(11, &[limit(13, 5), freeze(14, Freeze::All), force(15), pay(15, 16, 12)]),
+        transaction_of(11, &[limit(13, 5), freeze(14, Freeze::All), force(15), pay(15, 16, 12)]),
     ] {
         source.committed(&transaction);
     }

@@ -34,7 +34,7 @@ fn account(id: u128, ledger: u32) -> NewAccount {
 }
 
 /// g1, where 101 and 102 are accounts of ledger 2.
-fn world() -> LedgerFixture {
+fn new_fixture() -> LedgerFixture {
     let mut fixture = LedgerFixture::new(G1);
     fixture.create(&[account(101, 2), account(102, 2)]);
     fixture
@@ -93,7 +93,7 @@ fn every_operation_needs_its_role_in_its_ledger_or_for_its_keys() {
     let debit = AccountId(1);
     let credit = AccountId(2);
     let pending = TransferId(7);
-    let mut before = world();
+    let mut before = new_fixture();
     let new_hold = |id| Operation::Hold(PlaceHold { transfer: move_money(id, 1, 2, 1), timeout: None });
     assert_eq!(transact(&mut before, &alice(), &transaction(7, &[new_hold(7)])), COMMITTED);
     let put = Put { key: own.clone(), value: Value::from(1) };
@@ -137,7 +137,7 @@ fn every_operation_needs_its_role_in_its_ledger_or_for_its_keys() {
 
 #[test]
 fn one_forbidden_operation_denies_the_whole_chain() {
-    let mut fixture = world();
+    let mut fixture = new_fixture();
     let own = Operation::Transfer(Transfer { ledger: 2, ..move_money(1, 101, 102, 5) });
     for other in
         [Operation::Transfer(move_money(2, 1, 2, 5)), Operation::Read(AccountId(1)), Operation::Get(key(0, "a"))]
@@ -152,7 +152,7 @@ fn one_forbidden_operation_denies_the_whole_chain() {
 fn no_user_uses_up_the_ids_of_another_ledger() {
     // An account of ledger 1, one that does not exist yet, and the ids of keys.
     for first in [1, 103, ShardMap::reserved(ShardId(0)).0] {
-        let mut fixture = world();
+        let mut fixture = new_fixture();
         let honest = move_money(5, first, 2, 1);
         let claimed = Transfer { ledger: 2, credit: AccountId(101), ..honest };
         for transfer in [honest, claimed, Transfer { amount: 0, ..claimed }] {
@@ -171,7 +171,7 @@ fn no_user_uses_up_the_ids_of_another_ledger() {
 
 #[test]
 fn a_retry_after_the_loss_of_a_right_is_denied_and_never_called_rejected() {
-    let mut fixture = world();
+    let mut fixture = new_fixture();
     let transfer = move_money(5, 1, 2, 1);
     let demoted = user("alice", &[Poster], 2, &[]);
     let results = [&demoted, &alice(), &demoted, &alice()].map(|by| pay(&mut fixture, by, transfer));
@@ -189,7 +189,7 @@ fn max_amount_bounds_every_transfer_hold_and_capture() {
     let capture = |amount| Operation::Capture(CaptureHold { pending, debit, credit, amount, ..CaptureHold::default() });
     let legs =
         |last| [(1, 2, 3), (2, 1, last)].map(|(from, to, amount)| Operation::Transfer(move_money(0, from, to, amount)));
-    let mut before = world();
+    let mut before = new_fixture();
     assert_eq!(transact(&mut before, &alice(), &transaction(7, &[hold(7, 2, 4)])), COMMITTED);
     let everywhere = Grant::new("owner".parse().unwrap(), &[Manager], None, None).unwrap();
     for (user, most) in [alice(), everywhere].iter().flat_map(|user| [(user, 3), (user, 4)]) {
@@ -211,7 +211,7 @@ fn max_amount_bounds_every_transfer_hold_and_capture() {
     }
 
     // The capture would wait for a hold in doubt, whose amount is not known yet.
-    let mut fixture = world();
+    let mut fixture = new_fixture();
     let across = move_money(7, 1, 11, 4);
     let Command::Begin(begun) = begin(across, 1, 1) else { panic!("no begin") };
     let action = Action::from(transaction(7, &[hold(7, 11, 4)])).into();
@@ -260,7 +260,7 @@ fn each_transfer_of_a_bundle_has_its_own_user() {
 
 #[test]
 fn a_transfer_that_waited_keeps_its_user() {
-    let mut fixture = world();
+    let mut fixture = new_fixture();
     let across = move_money(1, 1, 11, 8);
     fixture.run_one(sent_by(&user("bob", &[Poster], 1, &[]), begin(across, 1, 1)));
     fixture.run_one(sent_by(&alice(), transfers(&[move_money(2, 1, 2, 8)])));
@@ -272,7 +272,7 @@ fn a_transfer_that_waited_keeps_its_user() {
 
 #[test]
 fn lists_show_only_the_own_ledgers_and_only_operators_see_users() {
-    let mut fixture = world();
+    let mut fixture = new_fixture();
     pay(&mut fixture, &alice(), move_money(5, 1, 2, 1));
     pay(&mut fixture, &alice(), move_money(5, 3, 2, 99));
     pay(&mut fixture, &mallory(), Transfer { ledger: 2, ..move_money(5, 101, 102, 1) });
@@ -299,7 +299,7 @@ fn a_shard_brings_the_names_of_its_users_along() {
 
 #[test]
 fn a_session_belongs_to_the_user_who_registered_it() {
-    let mut fixture = world();
+    let mut fixture = new_fixture();
     let CommandResult::Registered(session) = result(&mut fixture, &alice(), register(1)) else { panic!("no session") };
     for sequence in [1, u64::MAX] {
         let stolen = result(&mut fixture, &mallory(), create(session, sequence, &[account(104, 2)]));
@@ -326,7 +326,7 @@ fn a_user_gets_only_its_share_of_the_sessions() {
 
 #[test]
 fn a_prepare_that_waited_holds_the_account_that_was_created_meanwhile() {
-    let mut fixture = world();
+    let mut fixture = new_fixture();
     let create = Operation::Create(account(103, 2));
     let other_group = Operation::Close(AccountId(11));
     let credit = |id, debit, amount| Transfer { ledger: 2, ..move_money(id, debit, 103, amount) };
@@ -345,9 +345,9 @@ fn a_prepare_that_waited_holds_the_account_that_was_created_meanwhile() {
 #[test]
 fn the_reads_of_a_reader_displace_no_stored_replies() {
     let over = CrossGroupTxn::new(transaction(1, &[1, 11].map(|id| Operation::Read(AccountId(id)))), 1);
-    let replies = over.prepare_both(&mut world(), &mut LedgerFixture::new(G2));
+    let replies = over.prepare_both(&mut new_fixture(), &mut LedgerFixture::new(G2));
     for (by, is_kept) in [(Grant::UNRESTRICTED, true), (user("reader", &[Reader], 1, &[]), false)] {
-        let mut fixture = world();
+        let mut fixture = new_fixture();
         fixture.run_one(sent_by(&by, over.begin()));
         assert_eq!(decided(&fixture.run_one(over.decide(Verdict::Commit, replies.clone()))), Some(Verdict::Commit));
         assert_eq!(fixture.ledger.replies.get(over.txn).is_some(), is_kept);
@@ -375,7 +375,7 @@ fn no_cursor_depends_on_the_transfers_of_other_ledgers() {
     };
     // Mallory has one transfer with the mark and the id 7. Alice has used them, too, or others.
     let [with, without] = [7, 8].map(|mark| {
-        let mut fixture = world();
+        let mut fixture = new_fixture();
         let own = Transfer { debit: AccountId(101), credit: AccountId(102), ledger: 2, ..marked(7, 7) };
         pay(&mut fixture, &alice(), marked(mark.into(), mark));
         pay(&mut fixture, &mallory(), own);
@@ -411,7 +411,7 @@ fn no_list_waits_for_the_transfers_of_other_ledgers() {
 #[test]
 fn no_vote_depends_on_the_pending_transfers_of_other_ledgers() {
     // Alice's hold from 11, in g2, to 103, in the shard of mallory's account.
-    let mut fixture = world();
+    let mut fixture = new_fixture();
     fixture.create(&[account(103, 1)]);
     let debit = AccountId(11);
     let credit = AccountId(101);

@@ -2,7 +2,7 @@
 //! memory.
 
 use super::account_moves::move_accounts;
-use super::keys::{CrossGroupTxn, command, of, pair, pay};
+use super::keys::{CrossGroupTxn, command, pair, pay, transaction_of};
 use super::lists::ALL;
 use super::moving::{MoveDriver, S0, move_quickly, move_shard, reloaded};
 use super::names::{decide_both, map, name, name_in, named, run};
@@ -102,9 +102,9 @@ fn every_change_of_an_account_or_hold_has_one_row_with_its_transaction() {
     fixture.create(&[new]);
     let close = Operation::Close(new.id);
     let open = Operation::Open(new.id);
-    fixture.committed(&of(1, &[Operation::Create(new)]));
+    fixture.committed(&transaction_of(1, &[Operation::Create(new)]));
     for (id, switch) in (2..).zip([&close, &close, &open, &open]) {
-        fixture.committed(&of(id, std::slice::from_ref(switch)));
+        fixture.committed(&transaction_of(id, std::slice::from_ref(switch)));
     }
     for transaction in
         [create_hold(6, 1, 101, 4, None), capture_hold(7, (6, 1, 101), Some(3)), create_hold(8, 1, 2, 1, Span(5))]
@@ -204,7 +204,7 @@ fn holds_are_listed_by_account_by_state_and_by_user_data() {
         let (debit, credit) = if id % 2 == 0 { (1, 2) } else { (2, 1) };
         // Ids fall while dates rise.
         let transfer = Transfer { user_data_128: 7 + id % 2, ..move_money(7 - id, debit, credit, 1) };
-        g1.committed(&of(7 - id, &[Operation::Hold(PlaceHold { transfer, timeout: None })]));
+        g1.committed(&transaction_of(7 - id, &[Operation::Hold(PlaceHold { transfer, timeout: None })]));
     }
     g1.committed(&release_hold(20, (5, 1, 2)));
     let everybody = Grant::UNRESTRICTED;
@@ -294,7 +294,7 @@ fn an_id_within_a_transaction_leads_to_its_transfer_and_transaction() {
     let (mut g1, mut g2) = pair();
     let slot = move_money(7, 1, 2, 3);
     let alone = move_money(8, 1, 2, 1);
-    g1.committed(&of(5, &[pay(3, 4, 1), Operation::Transfer(slot), pay(4, 3, 1)]));
+    g1.committed(&transaction_of(5, &[pay(3, 4, 1), Operation::Transfer(slot), pay(4, 3, 1)]));
     g1.transfer(alone);
     g1.run_one(cancel(move_money(9, 1, 2, 1)));
     let read = |fixture: &LedgerFixture, id, first| match reply(fixture, Operation::Outcome(txn(id, first))) {
@@ -310,7 +310,8 @@ fn an_id_within_a_transaction_leads_to_its_transfer_and_transaction() {
     assert_eq!([7, 8, 9, 10].map(|id| read(&g1, id, 1)), expected);
     assert_eq!(g1.ledger.query(&[Operation::Outcome(txn(7, 1))], &reader(2)), LedgerQueryResult::Denied);
     // What is prepared may have been acknowledged by its home.
-    let over = CrossGroupTxn::new(of(6, &[pay(1, 11, 1), Operation::Transfer(move_money(7, 11, 12, 1))]), 1);
+    let over =
+        CrossGroupTxn::new(transaction_of(6, &[pay(1, 11, 1), Operation::Transfer(move_money(7, 11, 12, 1))]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
     assert_eq!(g2.ledger.query(&[Operation::Outcome(txn(7, 11))], &Grant::UNRESTRICTED), LedgerQueryResult::InDoubt);
     over.commit(&mut g1, &mut g2, replies);
@@ -418,7 +419,7 @@ fn postings_are_packed_where_most_belong_to_transactions_and_the_ids_of_raw_tran
     let rows = 0..5 * 64 + 1;
     for row in rows.clone() {
         if is_within(row) {
-            fixture.committed(&of(1 + row, &[pay(1 + row % 2, 2 - row % 2, 1)]));
+            fixture.committed(&transaction_of(1 + row, &[pay(1 + row % 2, 2 - row % 2, 1)]));
         } else {
             assert_eq!(fixture.transfer(raw(row)), Some(COMMITTED));
         }

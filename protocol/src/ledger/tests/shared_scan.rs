@@ -1,6 +1,6 @@
 //! Tests the shared scan that reads the history for all moves of a group.
 
-use super::keys::{of, pay};
+use super::keys::{pay, transaction_of};
 use super::moving::MoveDriver;
 use super::*;
 use crate::ids::ShardId;
@@ -24,7 +24,7 @@ fn source(shards: u16) -> LedgerFixture {
         // Accounts with low ids have most of the transfers, so the shards differ in size.
         let [debit, credit] = [10, 40].map(|accounts| u128::from(1 + rng.below(accounts)));
         match id % 9 {
-            0 => drop(fixture.transact(&of(id, &[pay(debit, credit, 1), pay(credit, debit % 40 + 1, 1)]))),
+            0 => drop(fixture.transact(&transaction_of(id, &[pay(debit, credit, 1), pay(credit, debit % 40 + 1, 1)]))),
             _ => drop(fixture.transfer(move_money(id, debit, credit, 1))),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::keys::{CrossGroupTxn, of, pair, pay, put, voted};
+use super::keys::{CrossGroupTxn, pair, pay, put, transaction_of, voted};
 use super::moving::{move_shard, reloaded};
 use super::names::{map, send};
 use super::phases::{create_hold, release_hold};
@@ -117,12 +117,12 @@ fn a_greedy_user_stores_most_of_a_limit_and_leaves_room_also_after_a_restart_and
         let check = |fixture: &mut LedgerFixture, number| {
             assert_eq!(kind.add(fixture, number, &greedy), rejected(kind.reason()), "{kind:?}");
             assert_eq!(kind.add(fixture, number + 1, &honest), COMMITTED, "{kind:?}");
-            assert_eq!(send(fixture, &greedy.grant, &of(number + 2, &[pay(10, 1, 1)])).result, COMMITTED);
+            assert_eq!(send(fixture, &greedy.grant, &transaction_of(number + 2, &[pay(10, 1, 1)])).result, COMMITTED);
         };
         g1.ledger = reloaded(&mut g1);
         check(&mut g1, 60);
         // The users get other numbers in g2, which also has ten accounts of its own.
-        assert_eq!(send(&mut g2, &honest.grant, &of(1, &[pay(11, 12, 1)])).result, COMMITTED);
+        assert_eq!(send(&mut g2, &honest.grant, &transaction_of(1, &[pay(11, 12, 1)])).result, COMMITTED);
         g2.lead_with(3, Capacity { accounts: 61, ..g2.ledger.view().capacity() });
         for shard in [0, 2] {
             move_shard(ShardId(shard), &mut g1, &mut g2);
@@ -152,9 +152,10 @@ fn transactions_in_doubt_count_towards_a_share_until_they_abort() {
 #[test]
 fn a_user_gets_back_what_any_user_deletes_or_releases() {
     let greedy = tenant("greedy", 20);
-    for (kind, end) in
-        [(Stored::Keys, of(60, &[Operation::Delete(key(1))])), (Stored::Holds, release_hold(60, (1_001, 2, 10)))]
-    {
+    for (kind, end) in [
+        (Stored::Keys, transaction_of(60, &[Operation::Delete(key(1))])),
+        (Stored::Holds, release_hold(60, (1_001, 2, 10))),
+    ] {
         let (mut fixture, _) = small_groups();
         kind.flood(&mut fixture, &greedy);
         assert_eq!(send(&mut fixture, &tenant("honest", 10).grant, &end).result, COMMITTED);
@@ -172,11 +173,15 @@ fn two_users_do_not_fill_a_group_by_overwriting_each_others_keys() {
     let (mut fixture, _) = small_groups();
     for number in 1..=50 {
         Stored::Keys.add(&mut fixture, number, &greedy);
-        send(&mut fixture, &partner.grant, &of(100 + number, &[put(&key(number), "")]));
+        send(&mut fixture, &partner.grant, &transaction_of(100 + number, &[put(&key(number), "")]));
     }
     assert_eq!(fixture.ledger.view().used().key_bytes, 48 * KEY_COST);
     assert_eq!(Stored::Keys.add(&mut fixture, 60, &tenant("honest", 10)), COMMITTED);
-    assert_eq!(send(&mut fixture, &partner.grant, &of(61, &[put(&key(1), "")])).result, COMMITTED, "it is its own");
+    assert_eq!(
+        send(&mut fixture, &partner.grant, &transaction_of(61, &[put(&key(1), "")])).result,
+        COMMITTED,
+        "it is its own"
+    );
 }
 
 /// Sets the freeze of an account whose metadata is in g1, and a new pair of that metadata.
@@ -184,7 +189,7 @@ fn update(id: u128, frozen: Freeze, text: &str) -> Transaction {
     let metadata = |account| Key::of_account(1, account, &id.to_string()).unwrap();
     let account = (1..=10).map(AccountId).find(|account| map().shard_of_key(&metadata(*account)).0 == 0).unwrap();
     let update = Update { frozen: Some(frozen), metadata: true, ..Update::of(account, 1) };
-    of(id, &[Operation::Update(update), put(&metadata(account), text)])
+    transaction_of(id, &[Operation::Update(update), put(&metadata(account), text)])
 }
 
 #[test]

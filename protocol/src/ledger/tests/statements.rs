@@ -1,6 +1,6 @@
 //! Tests balance histories: at a date, within a period, and between the legs of a transaction.
 
-use super::keys::{of, pair, pay};
+use super::keys::{pair, pay, transaction_of};
 use super::lists::ALL;
 use super::*;
 use crate::ids::ShardId;
@@ -15,7 +15,7 @@ use crate::time::DateBasis;
 const KEPT: AccountId = AccountId(101);
 const HISTORY: List = List { of: ListOf::Balances(KEPT), ..ALL };
 
-fn world(rule: Flags) -> LedgerFixture {
+fn new_fixture(rule: Flags) -> LedgerFixture {
     let mut fixture = LedgerFixture::new(G1);
     let kept = NewAccount { flags: rule, ..NewAccount::new(KEPT, 1) }.with(Flags::HISTORY);
     fixture.create(&[kept, NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(102), 1) }]);
@@ -85,7 +85,7 @@ fn statement(changes: &[(u64, i128)], since: u64, until: u64) -> Vec<i128> {
 
 #[test]
 fn a_statement_begins_and_ends_with_the_balances_at_its_dates() {
-    let mut fixture = world(Flags::NONE);
+    let mut fixture = new_fixture(Flags::NONE);
     let changes = disordered(&mut fixture);
     let dates = || (0..60).step_by(3).map(Some).chain([None]);
     for (since, until) in dates().flat_map(|since| dates().map(move |until| (since, until))) {
@@ -105,7 +105,7 @@ fn a_statement_begins_and_ends_with_the_balances_at_its_dates() {
 #[test]
 fn a_statement_continues_wherever_the_shard_is() {
     for (newest, moves_after) in [false, true].into_iter().flat_map(|newest| [1, 3, 6].map(|after| (newest, after))) {
-        let mut g1 = world(Flags::NONE);
+        let mut g1 = new_fixture(Flags::NONE);
         let mut g2 = pair().1;
         let mut expected = statement(&disordered(&mut g1), 20, 40);
         g2.time = g1.time;
@@ -127,7 +127,7 @@ fn every_row_of_a_transaction_obeys_the_accounts_rule() {
     for (rule, [from, to]) in
         [(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, [101, 102]), (Flags::CREDITS_MUST_NOT_EXCEED_DEBITS, [102, 101])]
     {
-        let mut fixture = world(rule);
+        let mut fixture = new_fixture(rule);
         let debit = AccountId(from);
         let credit = AccountId(to);
         let spend = |amount| pay(from, to, amount);
@@ -136,10 +136,10 @@ fn every_row_of_a_transaction_obeys_the_accounts_rule() {
             |id, amount| Operation::Hold(PlaceHold { transfer: move_money(id, from, to, amount), timeout: None });
         let void = Operation::Release(ReleaseHold { pending: TransferId(20), debit, credit, ..ReleaseHold::default() });
         let post = CaptureHold { pending: TransferId(21), debit, credit, amount: Some(2), ..CaptureHold::default() };
-        fixture.committed(&of(1, &[spend(5), earn(5)]));
-        fixture.committed(&of(2, &[hold(20, 7), earn(7)]));
-        fixture.committed(&of(3, &[hold(21, 7), void]));
-        fixture.committed(&of(4, &[spend(5), Operation::Capture(post)]));
+        fixture.committed(&transaction_of(1, &[spend(5), earn(5)]));
+        fixture.committed(&transaction_of(2, &[hold(20, 7), earn(7)]));
+        fixture.committed(&transaction_of(3, &[hold(21, 7), void]));
+        fixture.committed(&transaction_of(4, &[spend(5), Operation::Capture(post)]));
         // What is held, spent and earned.
         let sides = |row: &BalancesAt| match from {
             101 => (row.debits_pending, row.debits_posted, row.credits_posted),
@@ -168,7 +168,7 @@ fn balance_at(fixture: &LedgerFixture, of: (AccountId, DateBasis), date: Option<
 
 #[test]
 fn entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_balances() {
-    let mut fixture = world(Flags::NONE);
+    let mut fixture = new_fixture(Flags::NONE);
     let mut rng = Rng::new(9);
     let mut changes = [Vec::new(), Vec::new()];
     for id in 1..=30 {
@@ -213,11 +213,11 @@ fn entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_bal
 
 #[test]
 fn an_entry_leads_to_its_transfer_and_money_arrives_before_it_leaves() {
-    let mut fixture = world(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
+    let mut fixture = new_fixture(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
     fixture.time = 7;
     let spent = Transfer { code: 9, effective_at: Date(3), ..move_money(20, 101, 1, 5) };
     let hold = Operation::Hold(PlaceHold { transfer: move_money(21, 101, 2, 1), timeout: None });
-    let transaction = of(1, &[Operation::Transfer(spent), hold, pay(102, 101, 6)]);
+    let transaction = transaction_of(1, &[Operation::Transfer(spent), hold, pay(102, 101, 6)]);
     fixture.committed(&transaction);
     let txn = TxnId { id: TransferId(1), first: KEPT };
     let earned = StatementEntry {

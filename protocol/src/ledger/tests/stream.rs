@@ -2,7 +2,7 @@
 
 use super::account_moves::move_accounts;
 use super::controls::{force, freeze, limit};
-use super::keys::{CrossGroupTxn, key_of, of, pair, pay, put};
+use super::keys::{CrossGroupTxn, key_of, pair, pay, put, transaction_of};
 use super::misleading::{lenient_pair, with_duplicate_id};
 use super::moving::{S0, move_shard, reloaded};
 use super::names::{name, named, run};
@@ -103,8 +103,8 @@ fn story() -> Cluster {
     g1.committed(&create_hold(5, 2, 1, 4, Span::from_millis(60_000)));
     g1.committed(&capture_hold(6, (4, 1, 101), Some(1)));
     run(&mut g1, &named(&name(0), &[], &[pay(3, 4, 1), pay(1, 4, 1), put(&key_of(G1, 0), "x")]));
-    g1.committed(&of(7, &[Operation::Close(AccountId(5))]));
-    let over = CrossGroupTxn::new(of(8, &[pay(1, 11, 1)]), 1);
+    g1.committed(&transaction_of(7, &[Operation::Close(AccountId(5))]));
+    let over = CrossGroupTxn::new(transaction_of(8, &[pay(1, 11, 1)]), 1);
     g1.run_one(over.begin());
     g2.run_one(over.prepare());
     let txn = over.txn;
@@ -231,7 +231,7 @@ fn rows_that_were_stored_before_any_reader_have_all_that_the_stream_needs() {
 fn no_cursor_falls_between_a_transaction_and_the_outcomes_of_its_transfers() {
     let mut cluster = story();
     let legs = [move_money(19, 6, 7, 1), move_money(21, 8, 9, 1)];
-    cluster[0].committed(&of(20, &legs.map(Operation::Transfer)));
+    cluster[0].committed(&transaction_of(20, &legs.map(Operation::Transfer)));
     let all = all_rows(&mut cluster);
     let is_outcome =
         |row: &Change, leg: &Transfer| matches!(&row.what, ChangeContent::Outcome(it) if it.id == TxnId::from(leg));
@@ -450,12 +450,12 @@ fn postings_with_one_id_find_their_own_sides_wherever_the_accounts_are() {
 fn story_of_controls(manager: &Grant) -> Cluster {
     let (mut g1, g2) = pair();
     g1.committed(&create_hold(10, 2, 3, 4, None));
-    names::send(&mut g1, manager, &of(1, &[limit(1, 5)]));
-    g1.committed(&of(2, &[freeze(2, Freeze::Debits), pay(2, 3, 1)]));
-    g1.committed(&of(3, &[force(2), pay(2, 3, 20)]));
-    g1.committed(&of(4, &[pay(1, 3, 15), limit(1, 0)]));
+    names::send(&mut g1, manager, &transaction_of(1, &[limit(1, 5)]));
+    g1.committed(&transaction_of(2, &[freeze(2, Freeze::Debits), pay(2, 3, 1)]));
+    g1.committed(&transaction_of(3, &[force(2), pay(2, 3, 20)]));
+    g1.committed(&transaction_of(4, &[pay(1, 3, 15), limit(1, 0)]));
     g1.committed(&capture_hold(5, (10, 2, 3), Some(3)));
-    g1.committed(&of(6, &[pay(3, 1, 2), pay(1, 2, 1)]));
+    g1.committed(&transaction_of(6, &[pay(3, 1, 2), pay(1, 2, 1)]));
     [g1, g2]
 }
 

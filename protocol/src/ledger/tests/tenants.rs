@@ -1,6 +1,6 @@
 //! Tests that one tenant can neither spoil another's service, nor learn its names.
 
-use super::keys::{CrossGroupTxn, command, of, put};
+use super::keys::{CrossGroupTxn, command, put, transaction_of};
 use super::moving::{move_shard, reloaded};
 use super::names::{map, send};
 use super::*;
@@ -61,10 +61,10 @@ fn flooded(good: &Key, flood: &Operation) -> LedgerFixture {
     let mut fixture = LedgerFixture::new(G1);
     let evil = key("evil", 0, "a");
     fixture.lead_with(2, Capacity { key_change_bytes: 10_000, ..Capacity::default() });
-    assert_eq!(send(&mut fixture, &tenant("good", good), &of(1, &[put(good, "paid")])).result, COMMITTED);
+    assert_eq!(send(&mut fixture, &tenant("good", good), &transaction_of(1, &[put(good, "paid")])).result, COMMITTED);
     for (id, operation) in (2..).zip([put(&evil, &"x".repeat(2_000))].iter().chain([flood; 60])) {
         assert_eq!(
-            send(&mut fixture, &tenant("evil", &evil), &of(id, std::slice::from_ref(operation))).result,
+            send(&mut fixture, &tenant("evil", &evil), &transaction_of(id, std::slice::from_ref(operation))).result,
             COMMITTED
         );
     }
@@ -115,7 +115,7 @@ fn a_flood_of_metadata_or_of_parts_leaves_no_gap_in_other_ledgers() {
         let mut fixture = LedgerFixture::new(G1);
         fixture.lead_with(2, Capacity { key_change_bytes: 2_000, ..Capacity::default() });
         for (id, key) in (1..).zip(&keys) {
-            assert_eq!(send(&mut fixture, &greedy, &of(id, &[put(key, "x")])).result, COMMITTED);
+            assert_eq!(send(&mut fixture, &greedy, &transaction_of(id, &[put(key, "x")])).result, COMMITTED);
         }
         let ledger = reloaded(&mut fixture);
         let lost = read_keys(&ledger, &Grant::UNRESTRICTED, b"").1.unwrap();
@@ -137,9 +137,9 @@ fn a_gap_in_the_changes_without_a_user_only_concerns_its_shard() {
     let idle = key("idle", 2, "a");
     let mut fixture = LedgerFixture::new(G1);
     fixture.lead_with(2, Capacity { key_change_bytes: 10_000, ..Capacity::default() });
-    fixture.committed(&of(1, &[put(&good, "paid")]));
+    fixture.committed(&transaction_of(1, &[put(&good, "paid")]));
     for id in 2..20 {
-        fixture.committed(&of(id, &[put(&key("evil", 0, "a"), &"x".repeat(2_000))]));
+        fixture.committed(&transaction_of(id, &[put(&key("evil", 0, "a"), &"x".repeat(2_000))]));
     }
     assert_eq!(read_keys(&fixture.ledger, &tenant("good", &good), b""), (Vec::new(), Some(KeyParts::default())));
     assert_eq!(read_keys(&fixture.ledger, &tenant("idle", &idle), b"idle"), (Vec::new(), None));
@@ -153,7 +153,7 @@ fn appending_nothing_changes_only_a_key_that_is_missing() {
     let evil = key("evil", 0, "a");
     let new = key("evil", 0, "new");
     let mut fixture = flooded(&good, &append(&evil, ""));
-    send(&mut fixture, &tenant("evil", &evil), &of(99, &[append(&new, "")]));
+    send(&mut fixture, &tenant("evil", &evil), &transaction_of(99, &[append(&new, "")]));
     assert_eq!(read_keys(&fixture.ledger, &Grant::UNRESTRICTED, b""), (vec![good, evil, new], None));
 }
 
@@ -170,7 +170,7 @@ fn a_user_leaves_half_of_the_queue_of_waiting_operations() {
         // A transfer, its repeat, and a transaction each take a place.
         let transfer = |id| transfers(&[move_money(id, 1, 2, 12)]);
         let commands = (first..first + 4)
-            .flat_map(|id| [transfer(id), transfer(id), command(&of(id + 50, &[keys::pay(1, 2, 12)]))]);
+            .flat_map(|id| [transfer(id), transfer(id), command(&transaction_of(id + 50, &[keys::pay(1, 2, 12)]))]);
         commands.filter(|command| waits(command.clone())).count()
     });
     assert_eq!(waiting, [4, 1]);
@@ -182,7 +182,7 @@ fn a_full_queue_of_waiting_operations_has_a_reserve_for_a_manager() {
     assert_eq!(fixture.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
     let mut waits = |id: u128, role| {
         let by = Grant::new(format!("user{id}").parse().unwrap(), &[role], None, None).unwrap();
-        keys::done(&fixture.run_one(sent_by(&by, command(&of(id, &[keys::pay(1, 2, 12)]))))).is_none()
+        keys::done(&fixture.run_one(sent_by(&by, command(&transaction_of(id, &[keys::pay(1, 2, 12)]))))).is_none()
     };
     assert_eq!((100..110).filter(|id| waits(*id, UserRole::Poster)).count(), 8);
     assert!(waits(200, UserRole::Manager) && !waits(201, UserRole::Manager));
@@ -209,10 +209,10 @@ fn with_and_without_secrets(group: GroupId) -> ([LedgerFixture; 2], [AccountId; 
     with.committed(&Transaction::define(TransferId(2), definition.clone()));
     // The same slots and timestamps.
     for id in 1..=2 {
-        without.committed(&of(id, &[keys::pay(own, own + 1, 1)]));
+        without.committed(&transaction_of(id, &[keys::pay(own, own + 1, 1)]));
     }
-    with.committed(&of(3, &[keys::pay(own, own + 1, 2)]));
-    without.committed(&of(3, &[Operation::Open(AccountId(own + 2))]));
+    with.committed(&transaction_of(3, &[keys::pay(own, own + 1, 2)]));
+    without.committed(&transaction_of(3, &[Operation::Open(AccountId(own + 2))]));
     ([with, without], [account, definition.name.account()])
 }
 

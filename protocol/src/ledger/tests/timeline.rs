@@ -1,7 +1,7 @@
 //! Tests timestamps, watermarks, complete periods, changes of keys, and sums at a cut.
 
 use super::account_moves::move_accounts;
-use super::keys::{CrossGroupTxn, key_of, of, pair, pay, put};
+use super::keys::{CrossGroupTxn, key_of, pair, pay, put, transaction_of};
 use super::moving::{S0, move_shard, reloaded};
 use super::*;
 use crate::ids::ShardId;
@@ -34,7 +34,7 @@ fn a_transaction_has_one_timestamp_above_all_earlier_ones() {
     fixture.time = 5;
     let mut last = Timestamp(0);
     for id in 1..=2 {
-        let transaction = of(id, &[pay(1, 2, 1), pay(3, 4, 1)]);
+        let transaction = transaction_of(id, &[pay(1, 2, 1), pay(3, 4, 1)]);
         fixture.committed(&transaction);
         let rows = moments(&fixture, transaction.txn(&names::map()));
         assert!(rows.len() >= 2 && rows.iter().all(|at| *at == rows[0]), "{rows:?}");
@@ -50,7 +50,7 @@ fn a_vote_holds_the_watermark_back_until_all_rows_get_its_moment() {
     let (mut g1, mut g2) = pair();
     g1.time = 20;
     g2.time = 50;
-    let over = CrossGroupTxn::new(of(1, &[pay(1, 11, 1)]), 1);
+    let over = CrossGroupTxn::new(transaction_of(1, &[pay(1, 11, 1)]), 1);
     g1.run_one(over.begin());
     let at = voted_at(&g2.run_one(over.prepare()));
     g2.time = 90;
@@ -102,7 +102,7 @@ fn the_oldest_changes_of_keys_are_dropped_and_reported_also_after_a_snapshot_and
     let key = key_of(G1, 0);
     let shard = names::map().shard_of_key(&key);
     let stamps = [1, 2, 3].map(|id| {
-        g1.committed(&of(id, &[put(&key, "x")]));
+        g1.committed(&transaction_of(id, &[put(&key, "x")]));
         g1.ledger.timeline().last()
     });
     let kept = |ledger: &Ledger| {

@@ -112,8 +112,9 @@ fn transactions_at_once_are_told_from_those_that_wait_and_their_replies_follow()
     let mut fixture = LedgerFixture::new(G1);
     assert_eq!(fixture.prepare(incoming(1, 1, 5), 1, 1), [VoteKind::Yes]);
     // The second one has to wait for the transaction in doubt.
-    let read = |id, account| keys::of(id, &[Operation::Read(AccountId(account))]);
-    let outputs = fixture.run_one(keys::at_once(&[keys::of(3, &[keys::pay(3, 2, 1)]), read(4, 1), read(5, 3)]));
+    let read = |id, account| keys::transaction_of(id, &[Operation::Read(AccountId(account))]);
+    let outputs =
+        fixture.run_one(keys::at_once(&[keys::transaction_of(3, &[keys::pay(3, 2, 1)]), read(4, 1), read(5, 3)]));
     let items = keys::all_done(&outputs);
     let results: Vec<_> = items.iter().map(|item| (item.index, item.done.result)).collect();
     assert_eq!(results, [(1, TransferResult::Waiting), (2, COMMITTED)]);

@@ -331,7 +331,7 @@ impl Candidate {
     /// applied length, `leader` the last leader whose first entry is applied.
     pub(super) fn on_members(&mut self, applied: Slot, leader: Ballot, cx: &mut Context<'_>) -> PhaseChange {
         // The adopted log must continue the state that these members come from.
-        self.note_applied(applied, applied, leader);
+        self.record_applied(applied, applied, leader);
         let membership = &cx.common.membership;
         self.promises.retain(|node, partial| membership.voter_id(*node, partial.promise.incarnation).is_some());
         self.try_to_win(cx)
@@ -339,11 +339,11 @@ impl Candidate {
 
     /// Handles progress of the local replica.
     pub(super) fn on_applied(&mut self, applied: &ApplyProgress, cx: &mut Context<'_>) -> PhaseChange {
-        self.note_applied(applied.applied, applied.chosen, applied.leader);
+        self.record_applied(applied.applied, applied.chosen, applied.leader);
         self.try_to_win(cx)
     }
 
-    fn note_applied(&mut self, applied: Slot, chosen: Slot, leader: Ballot) {
+    fn record_applied(&mut self, applied: Slot, chosen: Slot, leader: Ballot) {
         assert!(applied <= chosen, "only chosen entries are applied");
         self.applied = self.applied.max(applied);
         self.chosen = self.chosen.max(chosen);

@@ -79,7 +79,8 @@ impl StoredClaims {
     /// Handles the claim of a backup, or an operator's dismissal. The response waits for the disk.
     pub(super) fn on_call(
         &mut self,
-        (origin, by): (Origin, &Grant),
+        origin: Origin,
+        by: &Grant,
         call: ClaimsCall,
         ledger: &Ledger,
         acceptor: &mut Acceptor,

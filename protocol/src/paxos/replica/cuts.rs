@@ -92,7 +92,7 @@ struct Progress {
 }
 
 impl WaitingQuestion {
-    fn end(&self) -> Time {
+    fn deadline(&self) -> Time {
         self.since + self.ticket.call.deadline
     }
 
@@ -124,7 +124,7 @@ impl WaitingQuestion {
             }
             CutRequest::Reach(wanted) => {
                 let date = Some(wanted.date).filter(|date| *date <= self.today(now)).unwrap_or_default();
-                QuestionState::Wait(Moment { date, ..self.towards(wanted.timestamp, progress.announced, now) })
+                QuestionState::Wait(Moment { date, ..self.advance_target(wanted.timestamp, progress.announced, now) })
             }
             CutRequest::Sums(request) if by.has_in_ledger(UserRole::Reader, request.ledger) => {
                 match self.at_cut(ledger, request.cut, &request.bookmark, progress, has_capacity, now) {
@@ -168,7 +168,7 @@ impl WaitingQuestion {
     }
 
     /// The moment to which the group is advanced for a reader that waits for a timestamp.
-    fn towards(&self, timestamp: Timestamp, announced: Timestamp, now: Time) -> Moment {
+    fn advance_target(&self, timestamp: Timestamp, announced: Timestamp, now: Time) -> Moment {
         let limit = Timestamp::from(self.today(now) + ADVANCE_LIMIT).max(announced.next());
         if timestamp > limit { Moment::default() } else { Moment { timestamp, ..Moment::default() } }
     }
@@ -190,14 +190,14 @@ impl WaitingQuestion {
         if watermark >= cut && has_capacity {
             Ok(from)
         } else {
-            Err(QuestionState::Wait(self.towards(cut, announced, now)).into())
+            Err(QuestionState::Wait(self.advance_target(cut, announced, now)).into())
         }
     }
 }
 
 impl Cuts {
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.all().map(WaitingQuestion::end).chain(self.recheck_at).min()
+        self.all().map(WaitingQuestion::deadline).chain(self.recheck_at).min()
     }
 
     fn all(&self) -> impl Iterator<Item = &WaitingQuestion> {
@@ -303,12 +303,12 @@ impl Cuts {
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
         let now = cx.common.now;
         self.recheck_at = self.recheck_at.filter(|at| now < *at);
-        for origin in self.all().filter(|waiting| now >= waiting.end()).map(|waiting| waiting.ticket.origin) {
+        for origin in self.all().filter(|waiting| now >= waiting.deadline()).map(|waiting| waiting.ticket.origin) {
             cx.effects.timer(Timer::ReplicaReadDeadline);
             reply(origin, Err(RefusalReason::Expired), cx);
         }
-        self.waiting.retain(|waiting| now < waiting.end());
-        self.running.retain(|(waiting, _)| now < waiting.end());
+        self.waiting.retain(|waiting| now < waiting.deadline());
+        self.running.retain(|(waiting, _)| now < waiting.deadline());
     }
 
     /// The clients that wait.

@@ -96,7 +96,7 @@ impl Executor {
     /// Counts a finished storage task.
     pub(super) fn on_task_done(&mut self) {
         // Tasks that repair a hole are no progress of the entry: a leader that waits too long must step down.
-        self.finished_tasks += u64::from(self.ledger.files().awaited().is_none());
+        self.finished_tasks += u64::from(self.ledger.files().awaited_file().is_none());
         self.ledger.collect_finished();
     }
 

@@ -31,19 +31,19 @@ pub(super) struct Holes {
 #[derive(Clone, Debug, Default)]
 struct Refusals {
     count: u64,
-    of: BTreeMap<NodeId, (u64, u64)>,
+    by_node: BTreeMap<NodeId, (u64, u64)>,
 }
 
 impl Refusals {
     fn record(&mut self, node: NodeId) {
         self.count += 1;
-        self.of.entry(node).or_insert((self.count, 0)).1 = self.count;
+        self.by_node.entry(node).or_insert((self.count, 0)).1 = self.count;
     }
 
     /// Whether each node has refused again after all had refused once. A single round proves nothing: n2 refuses, gets
     /// the entry from n3, and then n3 is damaged and refuses.
     fn are_from_all(&self, nodes: &[NodeId]) -> bool {
-        let all: Option<Vec<(u64, u64)>> = nodes.iter().map(|node| self.of.get(node).copied()).collect();
+        let all: Option<Vec<(u64, u64)>> = nodes.iter().map(|node| self.by_node.get(node).copied()).collect();
         all.is_some_and(|all| all.iter().all(|(_, last)| all.iter().all(|(first, _)| last > first)))
     }
 }

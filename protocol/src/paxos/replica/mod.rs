@@ -151,9 +151,9 @@ impl Replica {
         &self.executor.ledger
     }
 
-    /// See [`Ledger::damage`].
+    /// See [`Ledger::corrupt_balance`].
     pub fn corrupt(&mut self) {
-        self.executor.ledger.damage();
+        self.executor.ledger.corrupt_balance();
     }
 
     /// Whether its promise counts towards a majority: as far as it knows, its log is not truncated, and it is a voter.
@@ -259,7 +259,7 @@ impl Replica {
             // knows better prevents it.
             return effects.trace(Event::IgnoreNotMember, || format!("an empty candidate on {node}"));
         }
-        if node == self.common.config.node && (self.is_restoring() || self.ledger().files().awaited().is_some()) {
+        if node == self.common.config.node && (self.is_restoring() || self.ledger().files().awaited_file().is_some()) {
             return; // The candidate could not lead, and the others would wait for it.
         }
 
@@ -349,7 +349,7 @@ impl Replica {
             if cx.common.is_witness() {
                 witness::on_kept(chosen_on_all_disks, acceptor, &self.learner.holes, &mut self.snapshots, cx.effects);
             } else {
-                self.scans.note_quiet(length, ledger, cx.common.now, cx.effects);
+                self.scans.record_quiet(length, ledger, cx.common.now, cx.effects);
             }
             let own = acceptor.log().length();
             // The list omits replicas without any acknowledgement. Heartbeats for reads have no list.
@@ -403,7 +403,7 @@ impl Replica {
         match request.call {
             Call::Operator(OperatorCall::Claims(call)) => {
                 let cx = &mut self.common.with(effects);
-                self.peers.claims.on_call((origin, &by), call, ledger, &mut self.acceptor, cx);
+                self.peers.claims.on_call(origin, &by, call, ledger, &mut self.acceptor, cx);
             }
             Call::Operator(call) => self.on_operator(origin, call, effects),
             _ if self.peers.claims.is_stopped() => effects.reply(origin, Response::refused(RefusalReason::NoQuorum)),
@@ -484,7 +484,7 @@ impl Role for Replica {
             Input::LogDamaged(damage) => self.learner.holes.add(damage, self.snapshots.start()),
             Input::SnapshotDue => self.snapshots.on_due(effects),
             Input::SnapshotRead { slot, offset, piece } => {
-                self.snapshots.on_read((slot, offset), piece, &self.executor.ledger, &mut self.common.with(effects));
+                self.snapshots.on_read(slot, offset, piece, &self.executor.ledger, &mut self.common.with(effects));
             }
             Input::Link { node, up } => {
                 if up {

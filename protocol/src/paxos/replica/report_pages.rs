@@ -66,7 +66,7 @@ impl Reports {
         self.trim(config, now);
         let has_lost_names = call.needs_names() && !self.names.contains_key(&call.ledger());
         let answer = answer.map(|answer| if has_lost_names { ReportAnswer::NoMemory(Nothing {}) } else { answer });
-        self.calls.answer((origin, &by), answer.map_or_else(Response::refused, Response::Report), spent, cx);
+        self.calls.answer(origin, &by, answer.map_or_else(Response::refused, Response::Report), spent, cx);
     }
 
     fn names_of(&mut self, ledger: u32, config: &ReplicaConfig, now: Time) -> &mut AccountNameCache {

@@ -48,7 +48,7 @@ pub(super) fn request_next(replica: &mut Replica, effects: &mut Effects) {
     }
     let leader = replica.common.leader_node().filter(|node| *node != own);
     let Some(other) = leader.or_else(|| holes::sources(replica).first().copied()) else { return };
-    if lacks_state(replica) && replica.snapshots.note_lost() {
+    if lacks_state(replica) && replica.snapshots.record_lost() {
         effects.notice(Event::Restore, format!("the snapshot at {start} is lost: other replicas have what it held"));
     }
     replica.learner.start(other, start.max(lacks.next()), lacks, &mut replica.common.with(effects));

@@ -140,7 +140,7 @@ impl RowRepair {
             is_asked.then(|| fetch.patch.offer(rows.first, &rows.pages, rows.collected_at <= ledger.applied()));
         let Some(used) = offered.flatten() else { return };
         fetch.responses.insert((rows.first, node), used);
-        if used == CopyOutcome::TooEarly && ledger.files().awaited().is_some() {
+        if used == CopyOutcome::TooEarly && ledger.files().awaited_file().is_some() {
             self.skip = Some(self.skip.map_or(rows.collected_at, |slot| slot.min(rows.collected_at)));
         } else if used == CopyOutcome::Invalid {
             effects.notice(Event::IgnoreMalformed, format!("{node}: other rows of {} at {}", log.name(), rows.first));
@@ -195,7 +195,7 @@ impl RowRepair {
     fn begin(&mut self, ledger: &Ledger, cx: &mut Context<'_>) {
         let now = cx.common.now;
         let files = ledger.files();
-        let is_awaited = |(log, part)| files.origin_of(log, part).map(|(number, _)| number) == files.awaited();
+        let is_awaited = |(log, part)| files.origin_of(log, part).map(|(number, _)| number) == files.awaited_file();
         let rows = self.open.iter().filter(|((_, part), _)| matches!(part, FileContent::Rows(_)));
         let next = rows.min_by_key(|(file, progress)| (progress.next.max(now), !is_awaited(**file), progress.next));
         let Some((&(log, FileContent::Rows(batch)), progress)) = next else { return };
@@ -336,7 +336,7 @@ pub(super) fn advance(replica: &mut Replica, effects: &mut Effects) {
     let ledger = &mut replica.executor.ledger;
     let cx = &mut replica.common.with(effects);
     repair.send_lent(cx);
-    let damaged = ledger.repairs().damaged();
+    let damaged = ledger.repairs().damaged_files();
     if damaged.is_empty() && repair.open.is_empty() && repair.replaced.is_none() {
         return;
     }
@@ -364,7 +364,7 @@ pub(super) fn advance(replica: &mut Replica, effects: &mut Effects) {
 
 /// Handles the scrubber's finding in a file that a snapshot links.
 pub(super) fn on_damaged(replica: &mut Replica, file: u64, effects: &mut Effects) {
-    if !replica.executor.ledger.repairs().note_damage(file) && !replica.common.is_witness() {
+    if !replica.executor.ledger.repairs().record_damage(file) && !replica.common.is_witness() {
         replica.snapshots.on_files_replaced(replica.transfer.is_idle(), effects);
     }
 }

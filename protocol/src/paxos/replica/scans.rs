@@ -62,7 +62,7 @@ impl TotalsScans {
 
     /// Handles the length of the leader's log. After a period without entries all replicas have applied the same ones,
     /// so they also compare their states then.
-    pub(super) fn note_quiet(&mut self, length: Slot, ledger: &mut Ledger, now: Time, effects: &mut Effects) {
+    pub(super) fn record_quiet(&mut self, length: Slot, ledger: &mut Ledger, now: Time, effects: &mut Effects) {
         let applied = ledger.applied();
         if length != applied || ledger.is_busy() || self.has(applied) {
             self.quiet = None;

@@ -46,7 +46,7 @@ struct SnapshotInfo {
 }
 
 impl SnapshotInfo {
-    fn of(ledger: &Ledger) -> SnapshotInfo {
+    fn from_ledger(ledger: &Ledger) -> SnapshotInfo {
         SnapshotInfo {
             format_version: ledger.format_version(),
             retained_since: retained_since(ledger.view()).map(|(date, _)| date),
@@ -80,7 +80,7 @@ struct SnapshotFetch {
 impl SnapshotTransfers {
     /// For a replica that starts with this state.
     pub(super) fn new(ledger: &Ledger) -> SnapshotTransfers {
-        SnapshotTransfers { stored: SnapshotInfo::of(ledger), ..SnapshotTransfers::default() }
+        SnapshotTransfers { stored: SnapshotInfo::from_ledger(ledger), ..SnapshotTransfers::default() }
     }
 
     /// [`retained_since`] for the snapshot at which the log begins.
@@ -108,7 +108,7 @@ impl SnapshotTransfers {
         assert!(self.is_idle(), "only one snapshot is written at a time");
         self.state = SnapshotTransfer::Writing(ledger.applied());
         self.known = None;
-        self.next = SnapshotInfo::of(ledger);
+        self.next = SnapshotInfo::from_ledger(ledger);
     }
 
     /// Handles a snapshot that has become durable. Returns whether it replaces the state, whose applied length is
@@ -253,7 +253,7 @@ impl SnapshotTransfers {
             self.state = SnapshotTransfer::Ready(ledger);
             return effects.push(Effect::Continue);
         }
-        self.next = SnapshotInfo::of(&ledger);
+        self.next = SnapshotInfo::from_ledger(&ledger);
         effects.push(Effect::Snapshot(ledger.snapshot()));
         self.state = SnapshotTransfer::Persisting(ledger);
     }

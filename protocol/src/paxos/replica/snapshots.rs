@@ -166,7 +166,7 @@ impl OwnSnapshots {
     }
 
     /// Records that the snapshot is lost and must be replaced; returns whether this is new.
-    pub(super) fn note_lost(&mut self) -> bool {
+    pub(super) fn record_lost(&mut self) -> bool {
         self.damage.record()
     }
 
@@ -336,7 +336,8 @@ impl OwnSnapshots {
     /// Sends a piece that was read from the disk to the replica that requested it.
     pub(super) fn on_read(
         &mut self,
-        (slot, offset): (Slot, u64),
+        slot: Slot,
+        offset: u64,
         piece: Option<Bytes>,
         ledger: &Ledger,
         cx: &mut Context<'_>,

@@ -79,7 +79,8 @@ impl<C> CallQueue<C> {
     /// Responds to a call, and charges its user for its effort.
     pub(super) fn answer(
         &mut self,
-        (origin, by): (Origin, &Grant),
+        origin: Origin,
+        by: &Grant,
         response: Response,
         nanoseconds: usize,
         cx: &mut Context<'_>,
@@ -106,6 +107,6 @@ impl Streams {
                 or_lagging(|| ledger.changes(&call, &by, &config.genesis, rows))
             }
         });
-        self.answer((origin, &by), answer.map_or_else(Response::refused, Response::Changes), spent, cx);
+        self.answer(origin, &by, answer.map_or_else(Response::refused, Response::Changes), spent, cx);
     }
 }

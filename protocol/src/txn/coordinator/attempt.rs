@@ -146,7 +146,7 @@ mod tests {
 
     const YES: Option<VoteKind> = Some(VoteKind::Yes);
     const CLOSED: Option<VoteKind> = Some(VoteKind::No(Rejection::new(Reason::Closed)));
-    const POOR: Option<VoteKind> = Some(VoteKind::No(Rejection::new(Reason::ExceedsCredits)));
+    const INSUFFICIENT_FUNDS: Option<VoteKind> = Some(VoteKind::No(Rejection::new(Reason::ExceedsCredits)));
     const DIE: Option<VoteKind> = Some(VoteKind::Die);
 
     fn attempt_with(votes: &[Option<VoteKind>]) -> AttemptState {
@@ -175,8 +175,8 @@ mod tests {
 
     #[test]
     fn the_rejection_is_the_first_in_the_transactions_order() {
-        assert_eq!(verdict(&[POOR, CLOSED]), Some(Verdict::Reject(Reason::ExceedsCredits.into())));
-        assert_eq!(verdict(&[POOR, None]), Some(Verdict::Reject(Reason::ExceedsCredits.into())));
+        assert_eq!(verdict(&[INSUFFICIENT_FUNDS, CLOSED]), Some(Verdict::Reject(Reason::ExceedsCredits.into())));
+        assert_eq!(verdict(&[INSUFFICIENT_FUNDS, None]), Some(Verdict::Reject(Reason::ExceedsCredits.into())));
         assert_eq!(verdict(&[None, CLOSED]), None);
         assert_eq!(verdict(&[YES, CLOSED]), Some(Verdict::Reject(Reason::Closed.into())));
     }

@@ -149,7 +149,7 @@ impl Decisions {
     }
 
     /// Handles a participant's acknowledgement.
-    pub(super) fn acknowledged(&mut self, key: AttemptKey, group: GroupId, peers: &mut Peers, now: Time) {
+    pub(super) fn on_acknowledged(&mut self, key: AttemptKey, group: GroupId, peers: &mut Peers, now: Time) {
         let Some((index, _, decisions)) = self.open.get_full_mut(&key.0) else { return };
         let Some(decision) = decisions.iter_mut().find(|decision| decision.attempt == key.1) else { return };
         let Some(position) = decision.unacknowledged.iter().position(|other| *other == group) else { return };
@@ -233,21 +233,22 @@ impl Decisions {
 
     /// Whether there is an attempt of the transaction.
     pub(super) fn has(&self, txn: TxnId) -> bool {
-        self.of(txn).next().is_some()
+        self.decisions_on(txn).next().is_some()
     }
 
     /// The outcome of the transaction, if it has one, and its decision.
     pub(super) fn outcome(&self, txn: TxnId) -> Option<(Outcome, &AppliedDecision)> {
-        let decided = self.of(txn).map(|decision| &decision.decided).find(|decided| decided.verdict.is_final())?;
+        let decided =
+            self.decisions_on(txn).map(|decision| &decision.decided).find(|decided| decided.verdict.is_final())?;
         Some((decided.verdict.outcome()?, decided))
     }
 
-    fn of(&self, txn: TxnId) -> impl Iterator<Item = &OpenDecision> {
+    fn decisions_on(&self, txn: TxnId) -> impl Iterator<Item = &OpenDecision> {
         self.open.get(&txn).into_iter().flatten()
     }
 
     fn get(&self, (txn, attempt): AttemptKey) -> Option<&OpenDecision> {
-        self.of(txn).find(|decision| decision.attempt == attempt)
+        self.decisions_on(txn).find(|decision| decision.attempt == attempt)
     }
 }
 

@@ -39,6 +39,6 @@ impl ServingCoordinator {
         }
         cx.effects.trace(Event::Expiry, || format!("{} {}", expire.named().txn, id.id));
         let participants = cx.shared.participants(&action);
-        self.open(id, (action, participants), Waiters::new(), cx);
+        self.open(id, action, participants, Waiters::new(), cx);
     }
 }

@@ -86,7 +86,7 @@ pub(super) fn on_command(
     let deadline = command.deadline.min(limit);
     let prepare_deadline = cx.now + Span(deadline.0 - deadline.0 / 4);
     let review = cx.now + cx.shared.inquire_after;
-    let items = serving.requests.open(origin, by.clone(), (prepare_deadline, review), command);
+    let items = serving.requests.open(origin, by.clone(), prepare_deadline, review, command);
     match body {
         CommandBody::Transactions(all) => {
             for (item, transaction) in items.zip(all) {

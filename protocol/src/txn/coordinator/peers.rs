@@ -79,7 +79,7 @@ impl Peers {
     }
 
     /// Records a message from a group's leader.
-    pub(super) fn heard(&mut self, group: GroupId, node: NodeId, cx: &mut Context<'_>) {
+    pub(super) fn on_leader_message(&mut self, group: GroupId, node: NodeId, cx: &mut Context<'_>) {
         let is_new_leader = cx.shared.leaders.heard(group, node, cx.now);
         let Some(peer) = self.0.get_mut(&group) else { return };
         peer.if_silent = cx.now + cx.shared.probe_after;
@@ -134,7 +134,7 @@ impl Peers {
     }
 
     /// Records that a part of the round was sent, and where the round continues.
-    pub(super) fn probed(&mut self, group: GroupId, next: Option<ProbeCursor>, cx: &Context<'_>) {
+    pub(super) fn on_probe_sent(&mut self, group: GroupId, next: Option<ProbeCursor>, cx: &Context<'_>) {
         if let Some(peer) = self.0.get_mut(&group) {
             peer.next = next;
             peer.if_silent = cx.now + cx.shared.probe_after;

@@ -43,13 +43,13 @@ impl ServingCoordinator {
         if cursor == ProbeCursor::FIRST {
             probe.bundles = self.bundles.owed(group);
         }
-        self.peers.probed(group, next, cx);
+        self.peers.on_probe_sent(group, next, cx);
         cx.send(group, None, TxnMessage::Probe(Probe { group: cx.shared.me.group, ..probe }));
     }
 
     /// Handles the response to a probe: sends again what is missing, and continues the round.
     pub(super) fn on_probe_reply(&mut self, from: Address, reply: ProbeReply, cx: &mut Context<'_>) {
-        self.peers.heard(reply.group, from.node, cx);
+        self.peers.on_leader_message(reply.group, from.node, cx);
         let missing = planted!(Bug::MissingIgnored => 0, else PROBE_LIMIT);
         for (id, attempt) in reply.missing.into_iter().take(missing) {
             if let Some(txn) = self.txns.get(&id).filter(|txn| txn.awaits(reply.group) == Some(attempt)) {

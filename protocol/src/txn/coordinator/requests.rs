@@ -39,7 +39,7 @@ struct OpenRequest {
     deadline: Time,
     count: usize,
     remaining: usize,
-    form: ResponseMode,
+    response_mode: ResponseMode,
     items: Vec<TransactionItem>,
     // The transfers without a result for which the response does not wait.
     deferred: BTreeSet<u32>,
@@ -75,12 +75,12 @@ impl OpenRequest {
         items.sort_unstable_by_key(|item| item.index);
         let plain =
             |TransactionItem { index, done }| ItemResult { index, result: done.result, replayed: done.replayed };
-        let response = match self.form {
+        let response = match self.response_mode {
             ResponseMode::Transactions => Response::Transactions(TransactionsDone { items }),
             _ => Response::Transfers(TransfersDone { items: items.into_iter().map(plain).collect() }),
         };
         effects.reply(self.origin, response);
-        self.form = ResponseMode::Late;
+        self.response_mode = ResponseMode::Late;
     }
 }
 
@@ -91,7 +91,8 @@ impl Requests {
         &mut self,
         origin: Origin,
         by: Grant,
-        (deadline, review): (Time, Time),
+        deadline: Time,
+        review: Time,
         command: &ClientCommand,
     ) -> impl Iterator<Item = RequestItem> + use<> {
         let (form, count) = match command.kind {
@@ -100,7 +101,7 @@ impl Requests {
             CommandKind::TransfersAcrossAtOnce => (ResponseMode::AtOnce, command.count),
             _ => (ResponseMode::Whole, command.count),
         };
-        let request = self.insert(origin, by, (deadline, review), count as usize, form);
+        let request = self.insert(origin, by, deadline, review, count as usize, form);
         (0..count).map(move |index| RequestItem { request, index, was_busy: false })
     }
 
@@ -108,7 +109,8 @@ impl Requests {
         &mut self,
         origin: Origin,
         by: Grant,
-        (deadline, review): (Time, Time),
+        deadline: Time,
+        review: Time,
         count: usize,
         form: ResponseMode,
     ) -> u64 {
@@ -125,8 +127,18 @@ impl Requests {
             has_result = vec![false; count];
             self.reviews.insert((review, self.last));
         }
-        let open =
-            OpenRequest { origin, by, deadline, count, remaining: count, form, items, deferred, has_result, review };
+        let open = OpenRequest {
+            origin,
+            by,
+            deadline,
+            count,
+            remaining: count,
+            response_mode: form,
+            items,
+            deferred,
+            has_result,
+            review,
+        };
         self.open.insert(self.last, open);
         self.last
     }
@@ -175,7 +187,7 @@ impl Requests {
         if let Some(has_result) = open.has_result.get_mut(waiter.index as usize) {
             *has_result = true;
         }
-        match open.form {
+        match open.response_mode {
             ResponseMode::Single => effects.reply(open.origin, Response::Transaction(done.clone())),
             ResponseMode::Late => effects.reply(open.origin, Response::Late(item())),
             ResponseMode::Whole | ResponseMode::AtOnce | ResponseMode::Transactions => {
@@ -197,7 +209,7 @@ impl Requests {
         if let Some(open) = self
             .open
             .get_mut(&waiter.request)
-            .filter(|open| matches!(open.form, ResponseMode::AtOnce | ResponseMode::Transactions))
+            .filter(|open| matches!(open.response_mode, ResponseMode::AtOnce | ResponseMode::Transactions))
         {
             open.deferred.insert(waiter.index);
             open.respond_if_ready(effects);
@@ -214,7 +226,7 @@ impl Requests {
             && let Some((_, request)) = self.reviews.pop_first()
         {
             let open = self.open.get_mut(&request).expect("only open requests are reviewed");
-            if open.form == ResponseMode::Late {
+            if open.response_mode == ResponseMode::Late {
                 continue;
             }
             if is_silent || open.remaining < open.count {

@@ -249,14 +249,15 @@ impl ServingCoordinator {
         if let Some(group) = self.peers.first_at_limit(participants.others(), cx.shared.limits.per_peer) {
             return self.queue_request(group, waiter, action, cx);
         }
-        self.open(id, (action, participants), smallvec![waiter], cx);
+        self.open(id, action, participants, smallvec![waiter], cx);
     }
 
     /// Begins the first attempt at a new transaction.
     pub(super) fn open(
         &mut self,
         id: TxnId,
-        (action, participants): (Action, Participants),
+        action: Action,
+        participants: Participants,
         waiters: Waiters,
         cx: &mut Context<'_>,
     ) {
@@ -369,7 +370,8 @@ impl ServingCoordinator {
         &mut self,
         id: TxnId,
         group: GroupId,
-        (vote, at): (VoteKind, Moment),
+        vote: VoteKind,
+        at: Moment,
         values: Vec<OperationReply>,
         cx: &mut Context<'_>,
     ) {
@@ -428,7 +430,9 @@ impl ServingCoordinator {
     fn on_decided(
         &mut self,
         key: AttemptKey,
-        (verdict, leader, at): (Verdict, Ballot, Moment),
+        verdict: Verdict,
+        leader: Ballot,
+        at: Moment,
         replies: Vec<Reply>,
         cx: &mut Context<'_>,
     ) {
@@ -536,7 +540,7 @@ impl ServingCoordinator {
         let counts = |attempt| planted!(Bug::OlderVoteCounted => true, else attempt == vote.attempt);
         let is_current = txn.current.as_ref().is_some_and(|current| counts(current.attempt));
         if is_current && txn.others().any(|group| group == vote.group) {
-            self.take_vote(vote.txn, vote.group, (vote.vote, vote.at), vote.values.clone(), cx);
+            self.take_vote(vote.txn, vote.group, vote.vote, vote.at, vote.values.clone(), cx);
         } else {
             self.on_stray_vote(from, vote, cx);
         }
@@ -547,12 +551,12 @@ impl ServingCoordinator {
         if reply.count() > STEPS_LIMIT {
             return ignore::<ServingCoordinator>("a bundle with too many steps", cx);
         }
-        self.peers.heard(reply.group, from.node, cx);
+        self.peers.on_leader_message(reply.group, from.node, cx);
         for vote in reply.votes() {
             self.on_vote(from, &vote, cx);
         }
         for key in reply.resolved.iter() {
-            self.decisions.acknowledged(*key, reply.group, &mut self.peers, cx.now);
+            self.decisions.on_acknowledged(*key, reply.group, &mut self.peers, cx.now);
         }
         for (txn, _) in reply.waiting.iter() {
             defer(self, *txn, cx);
@@ -668,11 +672,11 @@ impl ServingRole for ServingCoordinator {
             TxnOutput::Voted { txn, attempt, vote, counter, at, values } if attempt.home == cx.shared.me.group => {
                 self.counter = self.counter.max(counter);
                 if self.current_attempt(txn, attempt).is_some() {
-                    self.take_vote(txn, attempt.home, (vote, at), values, cx);
+                    self.take_vote(txn, attempt.home, vote, at, values, cx);
                 }
             }
             TxnOutput::Decided { txn, attempt, verdict, leader, at, replies } => {
-                self.on_decided((txn, attempt), (verdict, leader, at), replies, cx);
+                self.on_decided((txn, attempt), verdict, leader, at, replies, cx);
             }
             TxnOutput::Known { txn, attempt, outcome, replayed, replies, decision } => {
                 if self.abandon_attempt(txn, attempt, cx).is_some() {
@@ -713,13 +717,13 @@ impl ServingRole for ServingCoordinator {
     fn on_message(&mut self, from: Address, message: TxnMessage, cx: &mut Context<'_>) {
         match message {
             TxnMessage::Vote(vote) => {
-                self.peers.heard(vote.group, from.node, cx);
+                self.peers.on_leader_message(vote.group, from.node, cx);
                 self.on_vote(from, &vote, cx);
             }
             TxnMessage::TxnBundleReply(reply) => self.on_bundle_reply(from, &reply, cx),
             TxnMessage::Resolved(Resolved { txn, attempt, group }) => {
-                self.peers.heard(group, from.node, cx);
-                self.decisions.acknowledged((txn, attempt), group, &mut self.peers, cx.now);
+                self.peers.on_leader_message(group, from.node, cx);
+                self.decisions.on_acknowledged((txn, attempt), group, &mut self.peers, cx.now);
             }
             TxnMessage::Inquire(inquire) => self.on_inquire(from, &inquire, cx),
             TxnMessage::Redirect(redirect) => {
@@ -729,7 +733,7 @@ impl ServingRole for ServingCoordinator {
             }
             TxnMessage::ProbeReply(reply) => self.on_probe_reply(from, reply, cx),
             TxnMessage::BundleVote(vote) => {
-                self.peers.heard(vote.id.target, from.node, cx);
+                self.peers.on_leader_message(vote.id.target, from.node, cx);
                 if self.bundles.has_gap_before(vote.id) {
                     self.peers.probe_by(vote.id.target, cx.now + cx.shared.probe_after);
                 }
@@ -737,7 +741,7 @@ impl ServingRole for ServingCoordinator {
                 self.backlog.extend(alone);
             }
             TxnMessage::BundleEnded(BundleEnded { id }) => {
-                self.peers.heard(id.target, from.node, cx);
+                self.peers.on_leader_message(id.target, from.node, cx);
                 if self.bundles.on_ended_there(id, &mut self.peers) {
                     self.decisions.forget_bundle(id, cx.now);
                 }
@@ -837,7 +841,7 @@ impl ServingRole for ServingCoordinator {
     }
 
     fn summary(&self) -> RoleSummary {
-        let undecided = summarise(self.txns.len(), self.txns.iter().map(|(id, txn)| undecided((id, txn))));
+        let undecided = summarise(self.txns.len(), self.txns.iter().map(|(id, txn)| undecided(id, txn)));
         vec![
             ("undecided", undecided),
             ("to be acknowledged", self.decisions.summary()),
@@ -860,7 +864,7 @@ fn defer(serving: &mut ServingCoordinator, id: TxnId, cx: &mut Context<'_>) {
     }
 }
 
-fn undecided((txn, open): (&TxnId, &Txn)) -> String {
+fn undecided(txn: &TxnId, open: &Txn) -> String {
     let Some(current) = &open.current else { return format!("{txn}: between two tries") };
     let vote = |(group, vote): (_, &Option<_>)| match vote {
         Some(vote) => format!("{group} {vote:?}"),

@@ -425,7 +425,7 @@ impl ServingRole for ServingMover {
         self.send_held(cx);
         let mut may_close = !self.sources.values().any(OutgoingMove::is_closing);
         for source in self.sources.values_mut() {
-            source.advance((self.ballot, self.format_version), may_close, &mut self.proposals, cx);
+            source.advance(self.ballot, self.format_version, may_close, &mut self.proposals, cx);
             may_close &= !source.is_closing();
         }
     }

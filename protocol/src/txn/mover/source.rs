@@ -266,7 +266,8 @@ impl OutgoingMove {
     /// Does everything that is due. An attempt begins only if it `may_close`.
     pub(super) fn advance(
         &mut self,
-        (ballot, version): (Ballot, u8),
+        ballot: Ballot,
+        version: u8,
         may_close: bool,
         proposals: &mut Vec<MoveCommand>,
         cx: &mut Context<'_>,

@@ -86,7 +86,7 @@ struct World {
     is_brief: bool,
     lose: Vec<String>,
     written: u128,
-    said: Vec<String>,
+    trace: Vec<String>,
 }
 
 impl World {
@@ -118,7 +118,7 @@ impl World {
             is_brief: false,
             lose,
             written: 0,
-            said,
+            trace: said,
         };
         for group in 0..2 {
             world.lead(group);
@@ -128,7 +128,7 @@ impl World {
     }
 
     fn say(&mut self, group: usize, text: &str) {
-        self.said.push(format!("  {:>5} ms  g{} {text}", self.now.0 / 1000, group + 1));
+        self.trace.push(format!("  {:>5} ms  g{} {text}", self.now.0 / 1000, group + 1));
     }
 
     fn local(&mut self, group: usize, message: LocalMessage) {
@@ -427,7 +427,7 @@ impl World {
             other => panic!("no command {other}"),
         }
         self.settle();
-        std::mem::take(&mut self.said)
+        std::mem::take(&mut self.trace)
     }
 }
 

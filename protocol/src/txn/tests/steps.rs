@@ -11,7 +11,7 @@ use crate::model::{Outcome, Transfer, TransferResult};
 use crate::time::{Date, LogTime};
 
 const ROLES: [RoleKind; 2] = [RoleKind::Coordinator, RoleKind::Participant];
-const POOR: TransferResult = TransferResult::Done(Outcome::Rejected(Reason::ExceedsCredits));
+const INSUFFICIENT_FUNDS: TransferResult = TransferResult::Done(Outcome::Rejected(Reason::ExceedsCredits));
 
 fn leader(group: u16, role: RoleKind) -> Address {
     Address { node: NodeId(3 * group - 2), group: GroupId(group), role }
@@ -27,7 +27,7 @@ struct Cluster {
     inputs: BTreeMap<Address, Vec<Input>>,
     ledgers: BTreeMap<GroupId, Ledger>,
     /// A group that receives no messages.
-    lost: Option<GroupId>,
+    unreachable: Option<GroupId>,
     last_id: u128,
     logged: Vec<(GroupId, Command)>,
     /// The messages with their receivers.
@@ -52,7 +52,7 @@ impl Cluster {
             cluster.roles.insert(coordinator, Box::new(Coordinator::new(config(coordinator))));
             cluster.roles.insert(participant, Box::new(Participant::new(config(participant))));
             for me in [coordinator, participant] {
-                cluster.give(me, &format!("serve ballot=5 counter={counter}"));
+                cluster.queue_input(me, &format!("serve ballot=5 counter={counter}"));
             }
         }
         cluster.run(1);
@@ -60,7 +60,7 @@ impl Cluster {
     }
 
     /// Gives a role an input in the notation of the scripts.
-    fn give(&mut self, me: Address, command: &str) {
+    fn queue_input(&mut self, me: Address, command: &str) {
         self.inputs.entry(me).or_default().push(parse::input(me, command, &mut parse::Records::default()));
     }
 
@@ -110,7 +110,7 @@ impl Cluster {
         match effect {
             Effect::Send { to, message: Message::Txn(message) } => {
                 self.sent.push((to.group, message.clone()));
-                if self.lost != Some(to.group) {
+                if self.unreachable != Some(to.group) {
                     let input = Input::Message { from, message: Message::Txn(message) };
                     self.inputs.entry(leader(to.group.0, to.role)).or_default().push(input);
                 }
@@ -158,7 +158,7 @@ impl Cluster {
 }
 
 /// The expected response to a command. It lists only the transactions that have not simply committed, by index.
-fn listing(items: &[(u32, TransferResult)]) -> Response {
+fn response_with(items: &[(u32, TransferResult)]) -> Response {
     let items = items.iter().map(|&(index, result)| TransactionItem { index, done: result.into() }).collect();
     Response::Transactions(TransactionsDone { items })
 }
@@ -168,7 +168,7 @@ fn the_home_logs_one_bundle_and_each_target_gets_only_its_own_transactions() {
     let mut cluster = Cluster::new();
     cluster.pay(1, &[&[(1, 101, 1)], &[(1, 201, 1)], &[(1, 102, 1), (102, 202, 2)]]);
     cluster.run(10);
-    assert_eq!(cluster.responses, [listing(&[])]);
+    assert_eq!(cluster.responses, [response_with(&[])]);
     assert_eq!(cluster.log(1), ["Begin 1, Begin 2, Begin 3", "Decide 1, Decide 2, Decide 3"]);
     assert_eq!(cluster.log(2), ["Prepare 1, Prepare 3", "Resolve 1, Resolve 3"]);
     assert_eq!(cluster.log(3), ["Prepare 2, Prepare 3", "Resolve 2, Resolve 3"]);
@@ -184,7 +184,7 @@ fn a_refusal_beside_yes_votes_rejects_only_its_own_transaction() {
     cluster.pay(1, &[&[(1, 101, 1)], &[(2, 102, 1)], &[(3, 103, 1), (104, 4, 11)], &[(5, 105, 1)], &[(6, 106, 1)]]);
     cluster.run(10);
     assert_eq!(cluster.received(1)[..3], ["TxnBundleReply", "Vote", "TxnBundleReply"]);
-    assert_eq!(cluster.responses, [listing(&[(2, POOR)])]);
+    assert_eq!(cluster.responses, [response_with(&[(2, INSUFFICIENT_FUNDS)])]);
     assert_eq!(cluster.in_doubt(), [0; 3]);
 }
 
@@ -192,15 +192,18 @@ fn a_refusal_beside_yes_votes_rejects_only_its_own_transaction() {
 fn a_transaction_that_waits_at_home_or_at_a_target_delays_no_other() {
     for (contested, other) in [(9, 109), (109, 9)] {
         let mut cluster = Cluster::new();
-        cluster.lost = Some(GroupId(3));
+        cluster.unreachable = Some(GroupId(3));
         cluster.pay(3, &[&[(201, 202, 1), (contested, 203, 8)]]);
         cluster.run(5);
         cluster.pay(1, &[&[(1, 101, 1), (contested, other, 5)], &[(2, 102, 1)]]);
         cluster.run(10);
-        assert_eq!(std::mem::take(&mut cluster.responses), [listing(&[(0, TransferResult::Waiting)])]);
-        cluster.lost = None;
+        assert_eq!(std::mem::take(&mut cluster.responses), [response_with(&[(0, TransferResult::Waiting)])]);
+        cluster.unreachable = None;
         cluster.run(1200);
-        assert_eq!(cluster.responses, [listing(&[]), Response::Late(TransactionItem { index: 0, done: POOR.into() })]);
+        assert_eq!(
+            cluster.responses,
+            [response_with(&[]), Response::Late(TransactionItem { index: 0, done: INSUFFICIENT_FUNDS.into() })]
+        );
         assert_eq!(cluster.in_doubt(), [0; 3]);
     }
 }
@@ -208,16 +211,16 @@ fn a_transaction_that_waits_at_home_or_at_a_target_delays_no_other() {
 #[test]
 fn a_lost_group_holds_up_only_its_own_transactions_of_a_bundle() {
     let mut cluster = Cluster::new();
-    cluster.lost = Some(GroupId(3));
+    cluster.unreachable = Some(GroupId(3));
     cluster.pay(1, &[&[(1, 101, 1)]]);
     cluster.pay(1, &[&[(2, 102, 1), (2, 202, 1)]]);
     cluster.run(10);
     assert_eq!(cluster.log(2), ["Prepare 1, Prepare 2", "Resolve 1"]);
-    assert_eq!(std::mem::take(&mut cluster.responses), [listing(&[])]);
+    assert_eq!(std::mem::take(&mut cluster.responses), [response_with(&[])]);
     assert_eq!(cluster.in_doubt(), [1, 1, 0]);
     cluster.run(2000);
     let [first, Response::Late(late)] = &cluster.responses[..] else { panic!("{:?}", cluster.responses) };
-    assert_eq!(*first, listing(&[(0, TransferResult::Waiting)]), "the client may send its next command");
+    assert_eq!(*first, response_with(&[(0, TransferResult::Waiting)]), "the client may send its next command");
     assert!(matches!(late.done.result, TransferResult::Unknown | TransferResult::Unavailable), "{late:?}");
     assert_eq!(cluster.in_doubt(), [0; 3], "the deadline frees its money");
 }
@@ -228,11 +231,11 @@ fn a_lost_group_withholds_no_other_result_of_the_same_command() {
     let mut cluster = Cluster::new();
     cluster.pay(1, &[&[(3, 203, 1)]]);
     cluster.run(10);
-    cluster.lost = Some(GroupId(3));
+    cluster.unreachable = Some(GroupId(3));
     cluster.responses = Vec::new();
     cluster.pay(1, &[&[(1, 101, 1)], &[(2, 202, 1)], &[(4, 104, 11)]]);
     cluster.run(310);
-    assert_eq!(cluster.responses, [listing(&[(1, TransferResult::Waiting), (2, POOR)])]);
+    assert_eq!(cluster.responses, [response_with(&[(1, TransferResult::Waiting), (2, INSUFFICIENT_FUNDS)])]);
 }
 
 #[test]
@@ -240,13 +243,13 @@ fn a_command_that_is_only_slow_gets_one_response() {
     let mut cluster = Cluster::new();
     cluster.pay(1, &[&[(3, 103, 1)]]);
     cluster.run(10);
-    cluster.lost = Some(GroupId(2));
+    cluster.unreachable = Some(GroupId(2));
     cluster.responses = Vec::new();
     cluster.pay(1, &[&[(1, 101, 1)], &[(2, 102, 1)]]);
     cluster.run(400);
-    cluster.lost = None;
+    cluster.unreachable = None;
     cluster.run(400);
-    assert_eq!(cluster.responses, [listing(&[])]);
+    assert_eq!(cluster.responses, [response_with(&[])]);
 }
 
 /// If a probe or its reply overtook the collected steps, the receiver would conclude that they were lost.
@@ -255,7 +258,7 @@ fn collected_steps_leave_before_a_probe_and_its_reply() {
     let mut cluster = Cluster::new();
     cluster.pay(1, &[&[(1, 101, 1)], &[(2, 102, 1)]]);
     cluster.run(2);
-    cluster.give(leader(2, RoleKind::Participant), "probe n1");
+    cluster.queue_input(leader(2, RoleKind::Participant), "probe n1");
     cluster.run(2);
     assert_eq!(cluster.received(1), ["TxnBundleReply", "ProbeReply"]);
     // The decisions are applied, and g2 has been silent since.

@@ -51,7 +51,7 @@ impl ReplicaReader {
     /// have only a part.
     pub async fn groups(&self) -> Vec<FullReplicas> {
         self.client.refresh_map(self.timeout).await;
-        FullReplicas::of(&self.client.map())
+        FullReplicas::from_map(&self.client.map())
     }
 
     /// The totals of every replica, requested in parallel.

@@ -30,12 +30,12 @@ impl AuditFindings {
                 Difference::Missing(row) => {
                     let transfer = name(&row.transfer);
                     let finding = format!("{group}: {other} is missing {transfer}, which {reference} has posted");
-                    self.lost(&row.transfer, finding);
+                    self.report_missing(&row.transfer, finding);
                 }
                 Difference::Extra(row) => {
                     let transfer = name(&row.transfer);
                     let finding = format!("{group}: {other} has posted {transfer} more often than {reference}");
-                    self.posted_twice(&row.transfer, finding);
+                    self.report_posted_twice(&row.transfer, finding);
                 }
                 Difference::Changed { reference: expected, other: row } => {
                     let row = name(&row.transfer);
@@ -61,18 +61,18 @@ impl AuditFindings {
                 None => "does not know".to_owned(),
             };
             let transfer = &batch[index];
-            self.lost(transfer, format!("{group}: {node} {verb} {}, which was acknowledged", name(transfer)));
+            self.report_missing(transfer, format!("{group}: {node} {verb} {}, which was acknowledged", name(transfer)));
         }
     }
 
     /// Records that a transfer is missing somewhere.
-    pub(super) fn lost(&mut self, transfer: &Transfer, finding: String) {
+    pub(super) fn report_missing(&mut self, transfer: &Transfer, finding: String) {
         self.missing.insert(TxnId::from(transfer));
         self.report.violated(finding);
     }
 
     /// Records that a transfer took effect more than once.
-    pub(super) fn posted_twice(&mut self, transfer: &Transfer, finding: String) {
+    pub(super) fn report_posted_twice(&mut self, transfer: &Transfer, finding: String) {
         self.doubled.insert(TxnId::from(transfer));
         self.report.violated(finding);
     }

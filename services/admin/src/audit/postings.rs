@@ -16,7 +16,7 @@ fn key(row: &PostedTransfer) -> Key {
     (row.transfer.id, row.transfer.debit)
 }
 
-fn same(left: &PostedTransfer, right: &PostedTransfer) -> bool {
+fn is_same_posting(left: &PostedTransfer, right: &PostedTransfer) -> bool {
     (left.transfer, left.sides) == (right.transfer, right.sides)
 }
 
@@ -24,7 +24,7 @@ fn same(left: &PostedTransfer, right: &PostedTransfer) -> bool {
 /// differences take memory.
 #[derive(Debug, Default)]
 pub(super) struct Comparison {
-    open: HashMap<Key, Pair>,
+    unmatched: HashMap<Key, Pair>,
 }
 
 #[derive(Debug, Default)]
@@ -52,25 +52,25 @@ pub(super) enum Difference {
 impl Comparison {
     /// Adds a posting of the reference.
     pub(super) fn add_reference(&mut self, row: PostedTransfer) {
-        self.take(row, |pair| (&mut pair.other, &mut pair.reference));
+        self.match_or_keep(row, |pair| (&mut pair.other, &mut pair.reference));
     }
 
     /// Adds a posting of the other replica.
     pub(super) fn add_other(&mut self, row: PostedTransfer) {
-        self.take(row, |pair| (&mut pair.reference, &mut pair.other));
+        self.match_or_keep(row, |pair| (&mut pair.reference, &mut pair.other));
     }
 
-    fn take(
+    fn match_or_keep(
         &mut self,
         row: PostedTransfer,
         sides: fn(&mut Pair) -> (&mut Vec<PostedTransfer>, &mut Vec<PostedTransfer>),
     ) {
-        let mut entry = match self.open.entry(key(&row)) {
+        let mut entry = match self.unmatched.entry(key(&row)) {
             Entry::Occupied(entry) => entry,
             Entry::Vacant(entry) => entry.insert_entry(Pair::default()),
         };
         let (opposite, own) = sides(entry.get_mut());
-        match opposite.iter().position(|there| same(there, &row)) {
+        match opposite.iter().position(|there| is_same_posting(there, &row)) {
             Some(found) => {
                 opposite.swap_remove(found);
             }
@@ -83,7 +83,7 @@ impl Comparison {
 
     /// The differences after all postings were added, in the order of ids.
     pub(super) fn differences(self) -> Vec<Difference> {
-        let unmatched: BTreeMap<Key, Pair> = self.open.into_iter().collect();
+        let unmatched: BTreeMap<Key, Pair> = self.unmatched.into_iter().collect();
         let mut differences = Vec::new();
         for Pair { reference, other } in unmatched.into_values() {
             let common = reference.len().min(other.len());
@@ -234,7 +234,7 @@ impl PostingMatcher {
     pub(super) fn report(self, findings: &mut AuditFindings) {
         for (group, row) in self.doubled {
             let finding = format!("{group} has posted {} twice", name(&row.transfer));
-            findings.posted_twice(&row.transfer, finding);
+            findings.report_posted_twice(&row.transfer, finding);
         }
         let side = |row: &PostedTransfer| format!("the {} side of {}", side(row), name(&row.transfer));
         for halves in self.unpaired.into_iter().collect::<BTreeMap<_, _>>().into_values() {
@@ -244,7 +244,10 @@ impl PostingMatcher {
                 }
                 _ => {
                     for (group, row) in halves.iter() {
-                        findings.lost(&row.transfer, format!("{group} has posted {}, no group the other", side(row)));
+                        findings.report_missing(
+                            &row.transfer,
+                            format!("{group} has posted {}, no group the other", side(row)),
+                        );
                     }
                 }
             }

@@ -69,7 +69,7 @@ fn rows() -> Vec<PostedTransfer> {
     (1..=9).map(|id| posted(id, id, id + 1, 2, Sides::Both)).collect()
 }
 
-fn compared(reference: &[PostedTransfer], other: &[PostedTransfer]) -> Vec<Difference> {
+fn compare_postings(reference: &[PostedTransfer], other: &[PostedTransfer]) -> Vec<Difference> {
     let mut comparison = Comparison::default();
     for row in reference.iter() {
         comparison.add_reference(*row);
@@ -246,15 +246,15 @@ fn a_transaction_may_post_more_than_one_transfer_under_its_id() {
 fn equal_postings_in_any_order_have_no_difference() {
     let mut other = rows();
     other.reverse();
-    assert_eq!(compared(&rows(), &other), []);
+    assert_eq!(compare_postings(&rows(), &other), []);
 }
 
 #[test]
 fn a_planted_loss_is_named_with_its_node() {
     let mut other = rows();
     let lost = other.remove(3);
-    assert_eq!(compared(&rows(), &other), [Difference::Missing(lost)]);
-    let report = report_of(compared(&rows(), &other));
+    assert_eq!(compare_postings(&rows(), &other), [Difference::Missing(lost)]);
+    let report = report_of(compare_postings(&rows(), &other));
     assert_eq!((report.verdict, report.missing, report.doubled), (AuditVerdict::Violated, 1, 0));
     let id = "00000000000000000000000000000004";
     assert_eq!(report.findings, [format!("g1: n2 is missing transfer {id} of 2 from 4 to 5, which n1 has posted")]);
@@ -264,8 +264,8 @@ fn a_planted_loss_is_named_with_its_node() {
 fn a_planted_double_is_named_with_its_node() {
     let mut other = rows();
     other.insert(6, other[1]);
-    assert_eq!(compared(&rows(), &other), [Difference::Extra(rows()[1])]);
-    let report = report_of(compared(&rows(), &other));
+    assert_eq!(compare_postings(&rows(), &other), [Difference::Extra(rows()[1])]);
+    let report = report_of(compare_postings(&rows(), &other));
     assert_eq!((report.verdict, report.missing, report.doubled), (AuditVerdict::Violated, 0, 1));
     let id = "00000000000000000000000000000002";
     assert_eq!(report.findings, [format!("g1: n2 has posted transfer {id} of 2 from 2 to 3 more often than n1")]);
@@ -275,7 +275,7 @@ fn a_planted_double_is_named_with_its_node() {
 fn a_planted_change_of_an_amount_is_named_with_both_contents() {
     let mut other = rows();
     other[4].transfer.amount = 3;
-    let report = report_of(compared(&rows(), &other));
+    let report = report_of(compare_postings(&rows(), &other));
     assert_eq!((report.verdict, report.missing, report.doubled), (AuditVerdict::Violated, 0, 0));
     assert!(report.findings[0].contains("of 3 from 5 to 6, but n1"), "{report:?}");
 }
@@ -306,7 +306,7 @@ fn accounts_follow_from_the_opening_balances_and_the_postings() {
     assert!(found[2].starts_with("account 200: unchanged, but"));
 }
 
-fn matched(rows: &[(u16, PostedTransfer)]) -> AuditReport {
+fn match_postings(rows: &[(u16, PostedTransfer)]) -> AuditReport {
     let mut matcher = PostingMatcher::default();
     for (group, row) in rows.iter() {
         matcher.add(GroupId(*group), *row);
@@ -321,21 +321,21 @@ fn every_debit_side_has_its_credit_side_in_another_group() {
     let debit = posted(1, 1, 5, 2, Sides::Debit);
     let credit = posted(1, 1, 5, 2, Sides::Credit);
     let inside = posted(2, 1, 2, 1, Sides::Both);
-    assert_eq!(matched(&[(1, debit), (1, inside), (2, credit)]), AuditReport::default());
-    let half = matched(&[(1, debit), (1, inside)]);
+    assert_eq!(match_postings(&[(1, debit), (1, inside), (2, credit)]), AuditReport::default());
+    let half = match_postings(&[(1, debit), (1, inside)]);
     assert_eq!((half.verdict, half.missing), (AuditVerdict::Violated, 1));
     assert!(half.findings[0].starts_with("g1 has posted the debit side of transfer 0"), "{half:?}");
     let other_amount = posted(1, 1, 5, 3, Sides::Credit);
-    assert_eq!(matched(&[(1, debit), (2, other_amount)]).verdict, AuditVerdict::Violated);
-    assert_eq!(matched(&[(1, debit), (2, debit)]).verdict, AuditVerdict::Violated);
+    assert_eq!(match_postings(&[(1, debit), (2, other_amount)]).verdict, AuditVerdict::Violated);
+    assert_eq!(match_postings(&[(1, debit), (2, debit)]).verdict, AuditVerdict::Violated);
 }
 
 #[test]
 fn one_group_may_have_both_sides_as_two_rows_but_no_side_twice() {
     let [debit, credit, both] = [Sides::Debit, Sides::Credit, Sides::Both].map(|sides| posted(1, 1, 5, 2, sides));
-    assert_eq!(matched(&[(3, debit), (3, credit)]), AuditReport::default());
-    assert_eq!(matched(&[(1, both), (3, credit)]).doubled, 1);
-    assert_eq!(matched(&[(1, both), (3, both)]).doubled, 1);
+    assert_eq!(match_postings(&[(3, debit), (3, credit)]), AuditReport::default());
+    assert_eq!(match_postings(&[(1, both), (3, credit)]).doubled, 1);
+    assert_eq!(match_postings(&[(1, both), (3, both)]).doubled, 1);
 }
 
 #[test]
@@ -401,11 +401,11 @@ fn the_move_of_a_shard_leaves_the_accounts_of_other_shards_unaffected() {
 fn a_double_that_all_replicas_share_is_found_by_matching() {
     let debit = posted(1, 1, 5, 2, Sides::Debit);
     let credit = posted(1, 1, 5, 2, Sides::Credit);
-    let report = matched(&[(1, debit), (2, credit), (2, credit)]);
+    let report = match_postings(&[(1, debit), (2, credit), (2, credit)]);
     assert_eq!((report.verdict, report.doubled, report.missing), (AuditVerdict::Violated, 1, 0));
     // The same id under a different debit account is a different transfer.
     let other = posted(1, 2, 3, 2, Sides::Both);
-    assert_eq!(matched(&[(1, debit), (1, other), (2, credit)]).verdict, AuditVerdict::Clean);
+    assert_eq!(match_postings(&[(1, debit), (1, other), (2, credit)]).verdict, AuditVerdict::Clean);
 }
 
 #[test]
@@ -472,13 +472,13 @@ fn a_client_may_use_a_derived_id_once() {
     let within = |amount, sides| PostedTransfer { transaction: Some(txn), ..alone(amount, sides) };
     let across = |rows: &[PostedTransfer]| {
         let side = |group, sides| rows.iter().map(move |row| (group, PostedTransfer { sides, ..*row }));
-        matched(&side(1, Sides::Debit).chain(side(2, Sides::Credit).rev()).collect::<Vec<_>>())
+        match_postings(&side(1, Sides::Debit).chain(side(2, Sides::Credit).rev()).collect::<Vec<_>>())
     };
     let derived = within(1, Sides::Both);
     let namesake = within(2, Sides::Both);
     let separate = alone(2, Sides::Both);
     for rows in [[derived, separate], [separate, derived], [derived, namesake], [derived, derived]] {
-        assert_eq!((matched(&rows.map(|row| (1, row))), across(&rows)), Default::default(), "{rows:?}");
+        assert_eq!((match_postings(&rows.map(|row| (1, row))), across(&rows)), Default::default(), "{rows:?}");
     }
     let again = PostedTransfer { posted_at: Date(0), ..derived };
     let own = PostedTransfer { transaction: Some(txn), ..rows()[0] };
@@ -486,5 +486,5 @@ fn a_client_may_use_a_derived_id_once() {
         assert_eq!(across(rows).doubled, 1, "{rows:?}");
     }
     let half = [within(1, Sides::Debit), within(1, Sides::Debit), within(1, Sides::Credit)];
-    assert_eq!(matched(&half.map(|row| (1, row))).missing, 1);
+    assert_eq!(match_postings(&half.map(|row| (1, row))).missing, 1);
 }

@@ -106,7 +106,7 @@ impl EventWatcher {
     }
 
     async fn find(admin: &Admin, mut placement: PlacementClient, number: u64) -> Result<EventWatcher, Error> {
-        let EventPage { event, waits } = page(admin, &mut placement, number).await?;
+        let EventPage { event, waits } = fetch_page(admin, &mut placement, number).await?;
         let event = event.ok_or(Error::NoSuchEvent(number))?;
         Ok(EventWatcher { source: Source::Placer(placement), event, waits, is_repeated: false, is_stale: false })
     }
@@ -165,7 +165,7 @@ impl EventWatcher {
                 Source::Direct(direct) => Ok(direct.step(admin).await),
                 Source::Placer(placement) => {
                     sleep((changed_at.elapsed() / 10).clamp(SHORTEST_POLL, LONGEST_POLL)).await;
-                    page(admin, placement, number).await
+                    fetch_page(admin, placement, number).await
                 }
             };
             self.is_stale = polled.is_err();
@@ -205,7 +205,7 @@ fn check(request: &EventRequest) -> Result<(), Error> {
     if request.is_valid() { Ok(()) } else { Err(Error::EventInvalid) }
 }
 
-async fn page(admin: &Admin, placement: &mut PlacementClient, number: u64) -> Result<EventPage, Error> {
+async fn fetch_page(admin: &Admin, placement: &mut PlacementClient, number: u64) -> Result<EventPage, Error> {
     match placement.ask(admin, OperatorCall::Event(EventCall { number })).await? {
         OperatorAnswer::Event(page) => Ok(page),
         other => Err(Error::unexpected(&other)),

@@ -65,7 +65,7 @@ pub(super) async fn forecast(
     if steps.is_empty() {
         return Ok(None);
     }
-    let newest = newest(admin, survey).await?;
+    let newest = newest_transfers(admin, survey).await?;
     let routes = routes(survey, &steps, pace);
     let of_source =
         |source| routes.iter().filter(|((from, _), _)| *from == source).map(|(_, route)| route.seconds).sum::<f64>();
@@ -99,13 +99,13 @@ pub(super) async fn forecast(
 }
 
 /// Exchanges shards in a plan for others of the same groups, if the recent transfers favour them.
-pub(super) async fn improve(admin: &Admin, survey: &ShardSurvey, targets: &mut Targets) -> Result<(), Error> {
+pub(super) async fn refine_by_traffic(admin: &Admin, survey: &ShardSurvey, targets: &mut Targets) -> Result<(), Error> {
     let owners: Vec<GroupId> = survey.ids().map(|shard| survey.eventual_owner(shard)).collect();
     let planned: Vec<GroupId> =
         survey.ids().zip(&owners).map(|(shard, now)| *targets.get(&shard).unwrap_or(now)).collect();
     // A shard that is on its way cannot be given another target.
     if planned != owners && survey.ids().all(|shard| survey.undecided_move(shard).is_none()) {
-        let sample = sample(&reshard::locate(admin, survey).await?, newest(admin, survey).await?.values());
+        let sample = sample(&reshard::locate(admin, survey).await?, newest_transfers(admin, survey).await?.values());
         *targets = survey.ids().zip(choose_by_traffic(&owners, planned, &traffic(sample.as_deref()))).collect();
     }
     Ok(())
@@ -118,7 +118,7 @@ fn traffic(sample: Option<&[[ShardId; 3]]>) -> Traffic {
 }
 
 /// The newest transfers of each group that has shards and a leader.
-async fn newest(admin: &Admin, survey: &ShardSurvey) -> Result<BTreeMap<GroupId, PostedPage>, Error> {
+async fn newest_transfers(admin: &Admin, survey: &ShardSurvey) -> Result<BTreeMap<GroupId, PostedPage>, Error> {
     let mut pages = BTreeMap::new();
     for group in survey.map().owners.iter().copied().collect::<BTreeSet<_>>() {
         let Some(leader) = survey.leader(group) else { continue };

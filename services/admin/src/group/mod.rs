@@ -114,7 +114,7 @@ impl AdditionPlan {
             let version = map.bootstrap_format_version();
             checks::can_host(admin, &map, &order.founders.iter().map(|node| (*node, version)).collect::<Vec<_>>())
                 .await?;
-            checks::majority(admin, &map, group).await?;
+            checks::require_majority(admin, &map, group).await?;
         }
         if empty {
             return Ok(AdditionPlan { map, order, exists, rebalance: None });
@@ -127,7 +127,7 @@ impl AdditionPlan {
         survey.await_leaders(admin, groups.clone()).await.map_err(Error::NoLeader)?;
         groups.insert(group);
         let mut targets = shard::even_targets(&survey, &groups).unwrap_or_default();
-        forecast::improve(admin, &survey, &mut targets).await?;
+        forecast::refine_by_traffic(admin, &survey, &mut targets).await?;
         // Moves between other groups keep their rate, or stay paused.
         targets.retain(|shard, to| *to == group || survey.undecided_move(*shard).is_none());
         let rebalance = Some(Rebalance::new(map.data_groups().chain([&order]), survey, targets));
@@ -156,7 +156,7 @@ impl AdditionPlan {
         let mut goals: Vec<_> = is_needed.then(|| Goal::Bootstrap(Box::new(self.order.clone()))).into_iter().collect();
         goals.extend(self.rebalance.as_ref().map(Rebalance::goals).transpose()?.into_iter().flatten());
         let empty = if self.rebalance.is_none() { " (empty)" } else { "" };
-        let subject = format!("{} on {}{empty}", self.order.group, member::sorted(self.nodes()));
+        let subject = format!("{} on {}{empty}", self.order.group, member::sorted_list(self.nodes()));
         Ok((!goals.is_empty()).then(|| event::request(ClusterEventKind::ScaleUp, subject, goals)))
     }
 }
@@ -199,7 +199,8 @@ impl RemovalPlan {
         let mut targets = shard::even_targets(&survey, &groups).ok_or(Error::OnlyGroup(group))?;
         // The shards of other groups stay, however they are spread.
         targets.retain(|shard, _| [survey.owner(*shard).owner, survey.eventual_owner(*shard)].contains(&group));
-        let freed = fact.nodes().filter(|node| checks::hosted(&map, *node).all(|hosted| hosted == group)).collect();
+        let freed =
+            fact.nodes().filter(|node| checks::hosted_groups(&map, *node).all(|hosted| hosted == group)).collect();
         Ok(RemovalPlan::Working { rebalance: Rebalance::new(map.data_groups(), survey, targets), freed })
     }
 
@@ -237,6 +238,6 @@ pub async fn relocate(admin: &Admin, spec: &GroupSpec) -> Result<member::Members
     roles.extend(wanted.into_iter().map(|(node, role)| (node, Some(role))));
     let goal = MembersGoal { group: spec.group, roles: roles.into_iter().collect(), even: spec.even };
     let witnesses = spec.witnesses.iter().map(|node| format!(", {node} (witness)"));
-    let subject = format!("{} to {}{}", spec.group, member::sorted(&spec.nodes), witnesses.collect::<String>());
-    member::MembershipPlan::new(admin, &map, (ClusterEventKind::Relocate, subject), vec![(view, goal)]).await
+    let subject = format!("{} to {}{}", spec.group, member::sorted_list(&spec.nodes), witnesses.collect::<String>());
+    member::MembershipPlan::new(admin, &map, ClusterEventKind::Relocate, subject, vec![(view, goal)]).await
 }

@@ -79,7 +79,7 @@ pub fn placement_group(admin: &Admin, node: NodeId) -> Option<GroupId> {
 /// node for 5 s.
 pub async fn admit(admin: &Admin, group: GroupId, node: NodeId, deadline: Instant) -> Result<ReplaceDiskDone, Error> {
     let version = admin.cluster_map().await?.group(group).map_or(0, |fact| fact.format_version);
-    checks::upgraded(admin, &[node], version).await?;
+    checks::require_format_version(admin, &[node], version).await?;
     // The leader that does not hear the node, and since when. A new leader needs time, too.
     let mut unheard = None;
     let mut last_error = Error::NoLeader(group);

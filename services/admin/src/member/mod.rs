@@ -42,7 +42,8 @@ impl MembershipPlan {
         MembershipPlan::new(
             admin,
             &map,
-            (ClusterEventKind::Relocate, format!("{group}: add {} ({role})", sorted(nodes))),
+            ClusterEventKind::Relocate,
+            format!("{group}: add {} ({role})", sorted_list(nodes)),
             vec![(view, goal)],
         )
         .await
@@ -67,7 +68,8 @@ impl MembershipPlan {
         MembershipPlan::new(
             admin,
             &map,
-            (ClusterEventKind::Relocate, format!("{group}: remove {}", sorted(nodes))),
+            ClusterEventKind::Relocate,
+            format!("{group}: remove {}", sorted_list(nodes)),
             vec![(view, goal)],
         )
         .await
@@ -81,7 +83,7 @@ impl MembershipPlan {
     pub async fn replace(admin: &Admin, old: NodeId, new: NodeId) -> Result<MembershipPlan, Error> {
         let map = admin.cluster_map().await?;
         checks::nodes(&map, &[old, new])?;
-        let (groups, omitted) = affected(admin, &map, &[old]).await?;
+        let (groups, omitted) = affected_groups(admin, &map, &[old]).await?;
         let mut changes = Vec::new();
         for view in groups {
             let mut goal = removal_goal(view.group, &[old]);
@@ -89,9 +91,9 @@ impl MembershipPlan {
                 Some(MemberState::Member(_))
                     if view.members.nodes().any(|node| node == new) && map.is_placement(view.group) =>
                 {
-                    let mut others = checks::present(&map);
+                    let mut others = checks::present_nodes(&map);
                     others.remove(&old);
-                    let up = checks::eligible(admin, &map, &others).await;
+                    let up = checks::eligible_nodes(admin, &map, &others).await;
                     goal = leave_placement(&map, &view, &[old], &up)?;
                 }
                 Some(MemberState::Member(_)) if view.members.nodes().any(|node| node == new) => {
@@ -105,7 +107,7 @@ impl MembershipPlan {
             changes.push((view, goal));
         }
         let mut plan =
-            MembershipPlan::new(admin, &map, (ClusterEventKind::Replace, format!("{old} with {new}")), changes).await?;
+            MembershipPlan::new(admin, &map, ClusterEventKind::Replace, format!("{old} with {new}"), changes).await?;
         plan.omitted = omitted;
         Ok(plan)
     }
@@ -118,13 +120,13 @@ impl MembershipPlan {
     pub async fn drain(admin: &Admin, nodes: &[NodeId], to: &[NodeId]) -> Result<MembershipPlan, Error> {
         let map = admin.cluster_map().await?;
         checks::nodes(&map, &[nodes, to].concat())?;
-        let mut allowed = checks::present(&map);
+        let mut allowed = checks::present_nodes(&map);
         allowed.retain(|node| !nodes.contains(node) && (to.is_empty() || to.contains(node)));
-        checks::upgraded(admin, to, checks::highest_format_version(&map)).await?;
-        let up = checks::eligible(admin, &map, &allowed).await;
+        checks::require_format_version(admin, to, checks::highest_format_version(&map)).await?;
+        let up = checks::eligible_nodes(admin, &map, &allowed).await;
         let mut loads: BTreeMap<NodeId, usize> =
-            up.iter().map(|node| (*node, checks::hosted(&map, *node).count())).collect();
-        let (groups, omitted) = affected(admin, &map, nodes).await?;
+            up.iter().map(|node| (*node, checks::hosted_groups(&map, *node).count())).collect();
+        let (groups, omitted) = affected_groups(admin, &map, nodes).await?;
         let mut changes = Vec::new();
         for view in groups {
             if map.is_placement(view.group) {
@@ -145,14 +147,14 @@ impl MembershipPlan {
                     let roles = [&goal.roles[..], &[(node, Some(role))]].concat();
                     check_members_zones(&MembersGoal { roles, ..goal.clone() }, &view.members, &map).is_ok()
                 };
-                let new = choose(&mut loads, |node| is_free(node) && keeps_zones(node))
-                    .or_else(|| choose(&mut loads, is_free));
+                let new = assign_least_loaded(&mut loads, |node| is_free(node) && keeps_zones(node))
+                    .or_else(|| assign_least_loaded(&mut loads, is_free));
                 let new = new.ok_or(Error::NoSuccessor { node: *old, group: view.group })?;
                 goal.roles.push((new, Some(role)));
             }
             changes.push((view, goal));
         }
-        let mut plan = MembershipPlan::new(admin, &map, (ClusterEventKind::Drain, sorted(nodes)), changes).await?;
+        let mut plan = MembershipPlan::new(admin, &map, ClusterEventKind::Drain, sorted_list(nodes), changes).await?;
         plan.omitted = omitted;
         Ok(plan)
     }
@@ -160,7 +162,7 @@ impl MembershipPlan {
 
 /// The groups that have a replica on one of these nodes. If the placement group is among them but has no leader, it is
 /// returned separately.
-async fn affected(
+async fn affected_groups(
     admin: &Admin,
     map: &ClusterMap,
     nodes: &[NodeId],
@@ -181,7 +183,7 @@ fn removal_goal(group: GroupId, nodes: &[NodeId]) -> MembersGoal {
 }
 
 /// Nodes in an event's subject, which must be the same when a command is repeated.
-pub(crate) fn sorted(nodes: &[NodeId]) -> String {
+pub(crate) fn sorted_list(nodes: &[NodeId]) -> String {
     list(nodes.iter().collect::<BTreeSet<_>>())
 }
 
@@ -198,7 +200,7 @@ fn leave_placement(
     let staying: Vec<_> = view.members.nodes().filter(|node| future(node).is_some() && !old.contains(node)).collect();
     let roles: Vec<Role> = old.iter().filter_map(future).collect();
     let new = map.complete_placement(&staying, &up.iter().copied().filter(is_free).collect::<Vec<_>>(), roles.len());
-    if new.len() < roles.len().min(checks::present(map).into_iter().filter(is_free).count()) {
+    if new.len() < roles.len().min(checks::present_nodes(map).into_iter().filter(is_free).count()) {
         return Err(Error::NoSuccessor { node: old[0], group: view.group });
     }
     let even = new.len() < roles.len();
@@ -207,7 +209,7 @@ fn leave_placement(
 }
 
 /// The free node with the fewest replicas, which gets one more.
-fn choose(loads: &mut BTreeMap<NodeId, usize>, is_free: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+fn assign_least_loaded(loads: &mut BTreeMap<NodeId, usize>, is_free: impl Fn(NodeId) -> bool) -> Option<NodeId> {
     let suitable = loads.iter_mut().filter(|(node, load)| is_free(**node) && **load < GROUPS_PER_NODE_LIMIT);
     let (node, load) = suitable.min_by_key(|(_, load)| **load)?;
     *load += 1;
@@ -221,8 +223,8 @@ mod tests {
     #[test]
     fn replicas_go_to_the_free_nodes_with_the_fewest() {
         let mut loads = [(1, 0), (2, 1), (3, 0), (4, GROUPS_PER_NODE_LIMIT)].map(|(n, load)| (NodeId(n), load)).into();
-        let chosen = [(); 3].map(|()| choose(&mut loads, |node| node != NodeId(1)).unwrap().0);
+        let chosen = [(); 3].map(|()| assign_least_loaded(&mut loads, |node| node != NodeId(1)).unwrap().0);
         assert_eq!(chosen, [3, 2, 3]);
-        assert_eq!(choose(&mut loads, |node| node == NodeId(4)), None);
+        assert_eq!(assign_least_loaded(&mut loads, |node| node == NodeId(4)), None);
     }
 }

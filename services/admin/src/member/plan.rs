@@ -70,11 +70,12 @@ impl MembershipPlan {
     pub(crate) async fn new(
         admin: &Admin,
         map: &ClusterMap,
-        (kind, subject): (ClusterEventKind, String),
+        kind: ClusterEventKind,
+        subject: String,
         goals: Vec<(LeaderView, MembersGoal)>,
     ) -> Result<MembershipPlan, Error> {
         let old = goals.iter().flat_map(|(view, _)| view.members.nodes()).collect();
-        let up = checks::responding(admin, &old).await;
+        let up = checks::responding_nodes(admin, &old).await;
         let mut steps = Vec::new();
         let mut unchanged = Vec::new();
         let mut new = Vec::new();

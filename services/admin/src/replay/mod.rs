@@ -316,13 +316,14 @@ impl LogReplay {
                 }
             }
             TxnOutput::Decided { txn, verdict, replies, .. } => {
-                let swapped = replies.into_iter().enumerate().filter_map(|(position, reply)| swapped(position, reply));
+                let swapped =
+                    replies.into_iter().enumerate().filter_map(|(position, reply)| swapped_values(position, reply));
                 self.end(txn, Some(verdict), &swapped.collect(), records);
             }
             TxnOutput::Resolved { txn, attempt, .. } => {
                 let Some(resolve) = records.resolve(txn, attempt) else { return };
                 let values = resolve.values.iter();
-                let swapped = values.filter_map(|value| swapped(value.operation as usize, value.reply.clone()));
+                let swapped = values.filter_map(|value| swapped_values(value.operation as usize, value.reply.clone()));
                 let verdict = resolve.verdict;
                 let swapped = swapped.collect();
                 self.end(txn, Some(verdict), &swapped, records);
@@ -620,7 +621,7 @@ fn is_transaction(command: &Command) -> bool {
     matches!(command, Command::Client(client) if client.command.kind == CommandKind::Transaction)
 }
 
-fn swapped(index: usize, reply: Reply) -> Option<(usize, SwappedValues)> {
+fn swapped_values(index: usize, reply: Reply) -> Option<(usize, SwappedValues)> {
     match reply {
         Reply::Swapped(swapped) => Some((index, swapped)),
         _ => None,

@@ -226,13 +226,13 @@ fn transaction(id: u128, operations: Vec<Operation>) -> Transaction {
     Transaction::new(TransferId(id), Vec::new(), operations)
 }
 
-fn alone(transaction: &Transaction) -> Command {
+fn transaction_command(transaction: &Transaction) -> Command {
     let kind = CommandKind::Transaction;
     let body = to_vec(transaction).into();
     Command::client(ClientCommand { kind, session: None, body, ..empty() }, Grant::UNRESTRICTED)
 }
 
-fn at_once(batch: &[Transaction]) -> Command {
+fn batch_command(batch: &[Transaction]) -> Command {
     let kind = CommandKind::TransactionsAtOnce;
     let count = batch.len() as u32;
     let body = to_vec(&batch.to_vec()).into();
@@ -251,7 +251,7 @@ fn transactions_that_came_together_are_told_one_by_one() {
     let key = key(1, "a");
     let add = |id| transaction(id, vec![Operation::Add(Add { key: key.clone(), delta: 1 })]);
     let pay = |id, amount| transaction(id, vec![Operation::Transfer(transfer(0, 5, 6, amount))]);
-    let command = at_once(&[add(1), pay(2, 11), pay(3, 10), add(1)]);
+    let command = batch_command(&[add(1), pay(2, 11), pay(3, 10), add(1)]);
     let expected = [
         "<1, Start>",
         "<1, Update, k, 1>",
@@ -274,18 +274,21 @@ fn a_transaction_of_one_group_tells_each_new_value_and_balance_once() {
     let pay = |amount| Operation::Transfer(transfer(0, 5, 6, amount));
     let first = transaction(1, vec![put(&key, "4"), add(2), pay(3), pay(1)]);
     let expected = ["<1, Start>", "<1, Update, 5, 6>", "<1, Update, 6, 14>", "<1, Update, k, 6>", "<1, Commit>"];
-    assert_eq!(record_lines_for_key(&key, &mut replay, vec![alone(&first)]), expected);
+    assert_eq!(record_lines_for_key(&key, &mut replay, vec![transaction_command(&first)]), expected);
     assert_eq!(
-        record_lines_for_key(&key, &mut replay, vec![alone(&first)]),
+        record_lines_for_key(&key, &mut replay, vec![transaction_command(&first)]),
         Vec::<String>::new(),
         "it is reported once"
     );
     let second = transaction(2, vec![Operation::Append(Put { key: key.clone(), value: value("x") })]);
-    assert_eq!(record_lines_for_key(&key, &mut replay, vec![alone(&second)])[1], "<2, Update, k, 6x>");
+    assert_eq!(record_lines_for_key(&key, &mut replay, vec![transaction_command(&second)])[1], "<2, Update, k, 6x>");
     let wrong = transaction(3, vec![add(1)]);
-    assert_eq!(record_lines_for_key(&key, &mut replay, vec![alone(&wrong)]), ["<3, Start>", "<3, Abort>"]);
+    assert_eq!(
+        record_lines_for_key(&key, &mut replay, vec![transaction_command(&wrong)]),
+        ["<3, Start>", "<3, Abort>"]
+    );
     let gone = transaction(4, vec![Operation::Delete(key.clone())]);
-    assert_eq!(record_lines_for_key(&key, &mut replay, vec![alone(&gone)])[1], "<4, Update, k, (none)>");
+    assert_eq!(record_lines_for_key(&key, &mut replay, vec![transaction_command(&gone)])[1], "<4, Update, k, (none)>");
 }
 
 #[test]
@@ -302,7 +305,7 @@ fn a_swap_between_groups_tells_on_each_side_what_came_from_the_other() {
     let held = SwappedValues { left: Some(value("l")), right: Some(value("r")) };
 
     let mut coordinator = log(1);
-    record_lines(&mut coordinator, vec![alone(&transaction(8, vec![put(&left, "l")]))]);
+    record_lines(&mut coordinator, vec![transaction_command(&transaction(8, vec![put(&left, "l")]))]);
     let of = participants.clone();
     let deciding = action.clone();
     let begin = Begin {
@@ -321,7 +324,7 @@ fn a_swap_between_groups_tells_on_each_side_what_came_from_the_other() {
     assert_eq!(record_lines_for_key(&left, &mut coordinator, vec![Command::Decide(decide)]), expected);
 
     let mut participant = log(2);
-    record_lines(&mut participant, vec![alone(&transaction(9, vec![put(&right, "r")]))]);
+    record_lines(&mut participant, vec![transaction_command(&transaction(9, vec![put(&right, "r")]))]);
     let prepare =
         Prepare { txn, attempt: ATTEMPT, age, participants, action: action.into(), deadline, by: Grant::UNRESTRICTED };
     assert_eq!(record_lines(&mut participant, vec![Command::Prepare(prepare)]), ["<1, Start>"]);
@@ -352,19 +355,19 @@ fn what_waited_is_told_after_what_it_waited_for() {
         by: Grant::UNRESTRICTED,
     };
     assert_eq!(record_lines(&mut replay, vec![Command::Begin(begin)]), ["<1, Start>"]);
-    let early = alone(&transaction(2, vec![put(&here, "second")]));
+    let early = transaction_command(&transaction(2, vec![put(&here, "second")]));
     assert_eq!(record_lines(&mut replay, vec![early.clone()]), ["<2, Start>"], "it waits");
     assert_eq!(
         record_lines(&mut replay, vec![early]),
         Vec::<String>::new(),
         "and is reported once, however often it is sent"
     );
-    let again = at_once(&[transaction(2, vec![put(&here, "second")])]);
+    let again = batch_command(&[transaction(2, vec![put(&here, "second")])]);
     assert_eq!(record_lines(&mut replay, vec![again]), Vec::<String>::new(), "that it is to try again is not its end");
     let replies = vec![Reply::Done(drachma_protocol::wire::codec::Nothing {}); 2];
     let decide =
         Command::Decide(Decide { txn, attempt: ATTEMPT, verdict: Verdict::Commit, at: Date(1).into(), replies });
-    let late = alone(&transaction(3, vec![put(&here, "third")]));
+    let late = transaction_command(&transaction(3, vec![put(&here, "third")]));
     let expected = [
         "<1, Update, k, first>",
         "<1, Commit>",

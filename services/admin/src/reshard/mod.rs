@@ -1,8 +1,8 @@
 //! Plans and executes moves of single accounts.
 //!
-//! To make a plan, pass [`present`] and a [`sample()`] to the [planner](drachma_protocol::placement::plan::reshard). To
-//! apply one, [`check`] it, take a [`PlanReview`], and submit its [event](PlanReview::event). The next review shows
-//! what has moved, and why the rest has not.
+//! To make a plan, pass [`current_placement`] and a [`sample()`] to the
+//! [planner](drachma_protocol::placement::plan::reshard). To apply one, [`check`] it, take a [`PlanReview`], and submit
+//! its [event](PlanReview::event). The next review shows what has moved, and why the rest has not.
 
 mod review;
 mod sample;
@@ -26,7 +26,7 @@ use crate::{Admin, Error, account_locations};
 ///
 /// # Errors
 /// If a group with shards has no leader.
-pub async fn present(admin: &Admin) -> Result<CurrentPlacement, Error> {
+pub async fn current_placement(admin: &Admin) -> Result<CurrentPlacement, Error> {
     let mut survey = ShardSurvey::take(admin).await;
     let owners = survey.map().owners.iter().copied().collect();
     survey.await_leaders(admin, owners).await.map_err(Error::NoLeader)?;
@@ -67,7 +67,7 @@ pub struct InvalidMove {
     /// Its index in the plan.
     pub index: usize,
     /// Where it is wrong.
-    pub part: MoveField,
+    pub field: MoveField,
     /// What is wrong.
     pub message: String,
 }
@@ -101,7 +101,7 @@ pub fn check(map: &MapDone, moves: &[PlannedMove]) -> Result<(), InvalidMove> {
             }
             _ => continue,
         };
-        return Err(InvalidMove { index, part: field, message });
+        return Err(InvalidMove { index, field, message });
     }
     Ok(())
 }

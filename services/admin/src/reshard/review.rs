@@ -90,7 +90,7 @@ impl PlanReview {
     pub async fn take(admin: &Admin, plan: &[PlannedMove]) -> Result<PlanReview, Error> {
         let end = Instant::now() + admin.timeout.min(ELECTION_TIMEOUT);
         loop {
-            let found = find(admin, plan).await;
+            let found = locate_accounts(admin, plan).await;
             let is_between = |(_, state): &LocatedAccount| state.obstacle == Some(AccountSkipReason::NotHere);
             if found.as_ref().is_ok_and(|(_, found)| !found.values().any(is_between)) || Instant::now() >= end {
                 return found.map(|(map, found)| PlanReview::new(plan, &map, &found));
@@ -213,7 +213,10 @@ fn plan_account_move(
 }
 
 /// The shard map, and the state of each account according to the leader of its group.
-async fn find(admin: &Admin, plan: &[PlannedMove]) -> Result<(ShardMap, BTreeMap<AccountId, LocatedAccount>), Error> {
+async fn locate_accounts(
+    admin: &Admin,
+    plan: &[PlannedMove],
+) -> Result<(ShardMap, BTreeMap<AccountId, LocatedAccount>), Error> {
     let survey = ShardSurvey::take(admin).await;
     let present = super::locate(admin, &survey).await?;
     let mut by_group: BTreeMap<GroupId, Vec<AccountId>> = BTreeMap::new();

@@ -29,8 +29,8 @@ const PAGES_LIMIT: usize = 4 * SAMPLE_LIMIT / PAGE as usize;
 pub async fn sample(admin: &Admin, since: Date, mut progress: impl FnMut(usize)) -> Result<TrafficSample, Error> {
     let mut pages = Vec::new();
     for group in admin.client.map().map.owners.into_iter().collect::<BTreeSet<_>>() {
-        let (node, total) = reader(admin, group).await?;
-        let start = start(admin, node, group, total, since).await?;
+        let (node, total) = choose_replica(admin, group).await?;
+        let start = find_start(admin, node, group, total, since).await?;
         pages.extend((start..total).step_by(PAGE as usize).map(|from| (node, group, from)));
     }
     Rng::new(pages.len() as u64).shuffle(&mut pages);
@@ -49,7 +49,7 @@ pub async fn sample(admin: &Admin, since: Date, mut progress: impl FnMut(usize))
 }
 
 /// The follower with the longest history, or else the leader; with its number of rows.
-async fn reader(admin: &Admin, group: GroupId) -> Result<(NodeId, u64), Error> {
+async fn choose_replica(admin: &Admin, group: GroupId) -> Result<(NodeId, u64), Error> {
     let leader = admin.leader(group).await.map(|(node, _)| node);
     let replicas = admin.full_replicas(|other| other == group);
     let answers = admin.ask_replicas(&replicas, OperatorCall::Posted(PageCall { from: 0, limit: 0 })).await;
@@ -64,7 +64,7 @@ async fn reader(admin: &Admin, group: GroupId) -> Result<(NodeId, u64), Error> {
 ///
 /// A move appends old rows, so the dates are not sorted, and a binary search could stop at such a block. This probes
 /// the whole history, at distances that double.
-async fn start(admin: &Admin, node: NodeId, group: GroupId, total: u64, since: Date) -> Result<u64, Error> {
+async fn find_start(admin: &Admin, node: NodeId, group: GroupId, total: u64, since: Date) -> Result<u64, Error> {
     let mut span = NEWEST;
     let mut distance = NEWEST;
     while distance < total {

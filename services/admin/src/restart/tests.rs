@@ -117,21 +117,21 @@ fn replay(health: &mut Health, node: usize) {
 }
 
 /// The nodes that may stop.
-fn free(view: &RestartView) -> Vec<u16> {
+fn stoppable_nodes(view: &RestartView) -> Vec<u16> {
     (1..=5).filter(|node| view.obstacle(NodeId(*node), &[]).is_none()).collect()
 }
 
 #[test]
 fn a_node_stops_only_if_a_caught_up_majority_remains() {
-    assert_eq!(free(&view(&[VOTER; 3], |_| {})), [1, 2, 3, 4, 5]);
-    assert_eq!(free(&view(&[VOTER; 3], |health| stop(health, 3))), [3, 4, 5]);
-    assert_eq!(free(&view(&[VOTER; 3], |health| follower(health, 3).votes = false)), [3, 4, 5]);
-    assert_eq!(free(&view(&[VOTER; 5], |health| stop(health, 3))), [1, 2, 3, 4, 5]);
-    assert_eq!(free(&view(&[VOTER, VOTER, WITNESS, READER], |_| {})), [1, 2, 3, 4, 5]);
-    assert_eq!(free(&view(&[VOTER, VOTER, WITNESS, READER], |health| stop(health, 3))), [3, 4, 5]);
+    assert_eq!(stoppable_nodes(&view(&[VOTER; 3], |_| {})), [1, 2, 3, 4, 5]);
+    assert_eq!(stoppable_nodes(&view(&[VOTER; 3], |health| stop(health, 3))), [3, 4, 5]);
+    assert_eq!(stoppable_nodes(&view(&[VOTER; 3], |health| follower(health, 3).votes = false)), [3, 4, 5]);
+    assert_eq!(stoppable_nodes(&view(&[VOTER; 5], |health| stop(health, 3))), [1, 2, 3, 4, 5]);
+    assert_eq!(stoppable_nodes(&view(&[VOTER, VOTER, WITNESS, READER], |_| {})), [1, 2, 3, 4, 5]);
+    assert_eq!(stoppable_nodes(&view(&[VOTER, VOTER, WITNESS, READER], |health| stop(health, 3))), [3, 4, 5]);
     let replaying = view(&[VOTER; 3], |health| replay(health, 3));
     assert_eq!(replaying.obstacle(NodeId(2), &[]).unwrap(), "g1: it would have 1 of 3 voters, without n2, n3");
-    assert_eq!(free(&RestartView::new(cluster(&[VOTER; 3]))), [4, 5], "one survey proves nothing");
+    assert_eq!(stoppable_nodes(&RestartView::new(cluster(&[VOTER; 3]))), [4, 5], "one survey proves nothing");
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn the_placement_group_keeps_its_majority_too() {
         stop(health, 3);
         health.placement = health.groups.pop();
     });
-    assert_eq!(free(&view), [3, 4, 5]);
+    assert_eq!(stoppable_nodes(&view), [3, 4, 5]);
 }
 
 #[test]
@@ -150,12 +150,12 @@ fn a_change_of_members_is_waited_for_unless_its_learner_is_down() {
         members.change.add.push(NodeId(4));
         health.groups[0].members = Some(members);
     };
-    assert_eq!(free(&view(&[VOTER, VOTER, VOTER, LEARNER], changing)), [5]);
+    assert_eq!(stoppable_nodes(&view(&[VOTER, VOTER, VOTER, LEARNER], changing)), [5]);
     let stuck = view(&[VOTER, VOTER, VOTER, LEARNER], |health| {
         changing(health);
         stop(health, 4);
     });
-    assert_eq!(free(&stuck), [4, 5]);
+    assert_eq!(stoppable_nodes(&stuck), [4, 5]);
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn a_learner_that_is_too_old_for_its_group_is_restarted_first() {
             Problem { kind, impact: Impact::Replica, group: Some(G1), peer: None, text, advice, is_past: false };
         health.reports.0.insert(NodeId(4), vec![problem]);
     });
-    assert_eq!(free(&view), [4, 5]);
+    assert_eq!(stoppable_nodes(&view), [4, 5]);
     assert_eq!(view.plan(&[], false).unwrap().iter().map(|step| step.node.0).collect::<Vec<_>>(), [4, 1, 2, 3, 5]);
 }
 

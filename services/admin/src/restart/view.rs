@@ -130,7 +130,7 @@ impl RestartView {
                 // No majority counts on them, and a learner may copy for hours.
                 MemberState::Joining(_) | MemberState::Retired => return None,
             };
-            let why = match reports.of(node, group.id).find(|problem| problem.impact > Impact::Warning) {
+            let why = match reports.of_replica(node, group.id).find(|problem| problem.impact > Impact::Warning) {
                 Some(problem) => problem.text.as_str(),
                 None if group.leader().is_none() => "no leader",
                 None if !self.keeps_up(group, node) => "its replica has not caught up",

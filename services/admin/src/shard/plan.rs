@@ -107,7 +107,7 @@ impl ShardMovePlan {
 }
 
 fn groups(admin: &Admin) -> BTreeSet<GroupId> {
-    FullReplicas::of(&admin.client.map()).iter().map(|group| group.id).collect()
+    FullReplicas::from_map(&admin.client.map()).iter().map(|group| group.id).collect()
 }
 
 fn check_group(admin: &Admin, group: GroupId) -> Result<(), Error> {

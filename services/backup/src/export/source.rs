@@ -144,8 +144,8 @@ impl<'a> ExportSource<'a> {
     /// # Errors
     /// If the backup does not have that moment, or is damaged.
     pub async fn of_backup(backup: Backup, as_of: AsOf) -> Result<ExportSource<'a>, ExportError> {
-        if let Some(at) = as_of.checked_date()?.filter(|at| *at > backup.complete()) {
-            return Err(ExportError::DateAfterBackup { at, complete: backup.complete() });
+        if let Some(at) = as_of.checked_date()?.filter(|at| *at > backup.complete_before()) {
+            return Err(ExportError::DateAfterBackup { at, complete: backup.complete_before() });
         }
         let origin = backup.origin().clone();
         let cut = backup.end();

@@ -74,7 +74,7 @@ impl<W: Write> TableWriter<W> {
             FileFormat::Csv => {
                 for (index, cell) in cells.into_iter().enumerate() {
                     self.out.write_all(if index == 0 { b"" } else { b"," })?;
-                    self.out.write_all(field(cell, self.headers.get(index) == Some(&QUOTED))?.as_bytes())?;
+                    self.out.write_all(csv_field(cell, self.headers.get(index) == Some(&QUOTED))?.as_bytes())?;
                 }
             }
         }
@@ -89,7 +89,7 @@ impl<W: Write> TableWriter<W> {
 
 /// A field of CSV, as in RFC 4180, but without control characters. After a line break, psql may take the text for the
 /// end of the data, and DuckDB for a row.
-fn field(cell: Cell, is_quoted: bool) -> io::Result<String> {
+fn csv_field(cell: Cell, is_quoted: bool) -> io::Result<String> {
     let text = match cell {
         Cell::Absent | Cell::None => return Ok(String::new()),
         Cell::Number(digits) | Cell::Wide(digits) => return Ok(digits),

@@ -71,7 +71,7 @@ pub(super) struct AccountEntry {
     pub(super) created_at: Date,
     pub(super) is_reserved: bool,
     /// Whether a row of the report mentions it.
-    exists: bool,
+    is_included: bool,
 }
 
 /// The accounts and open holds at the moment of a report.
@@ -98,7 +98,7 @@ impl ExportTally {
             ancestors: Vec::new(),
         });
         let reserved =
-            |account| AccountEntry { account, name: None, created_at: Date(0), is_reserved: true, exists: true };
+            |account| AccountEntry { account, name: None, created_at: Date(0), is_reserved: true, is_included: true };
         let accounts = empty.accounts().map(|account| (account.id, reserved(*account))).collect();
         ExportTally {
             layout,
@@ -148,8 +148,7 @@ impl ExportTally {
                             if let Some(Label::Account { name, .. }) = label { Some(name.clone()) } else { None };
                         let is_reserved = self.layout.is_reserved(new.id);
                         let created_at = row.at.date;
-                        let entry =
-                            AccountEntry { account: (*new).into(), name, created_at, is_reserved, exists: is_included };
+                        let entry = AccountEntry { account: (*new).into(), name, created_at, is_reserved, is_included };
                         self.accounts.insert(new.id, entry);
                     }
                     Transition::Switched(switch) if is_included => {
@@ -207,7 +206,7 @@ impl ExportTally {
     /// Includes an account in the report, even if its creation is dated later.
     fn include_account(&mut self, id: AccountId) -> Result<&mut Account, ExportError> {
         let entry = self.accounts.get_mut(&id).ok_or(ExportError::UnknownAccount(id))?;
-        entry.exists = true;
+        entry.is_included = true;
         Ok(&mut entry.account)
     }
 
@@ -233,7 +232,7 @@ impl ExportTally {
         let mut all: Vec<_> = self
             .accounts
             .values()
-            .filter(|entry| entry.exists && (!entry.is_reserved || is_used(&entry.account)))
+            .filter(|entry| entry.is_included && (!entry.is_reserved || is_used(&entry.account)))
             .collect();
         all.sort_unstable_by_key(|entry| (entry.account.ledger, entry.name.clone(), entry.account.id));
         all
@@ -261,7 +260,7 @@ impl ExportTally {
     /// The number of a ledger's accounts by code. Reserved accounts add their code, but are not counted.
     pub(super) fn counts_by_code(&self, ledger: u32) -> BTreeMap<u16, u64> {
         let mut counts = BTreeMap::new();
-        for entry in self.entries(ledger).filter(|entry| entry.exists) {
+        for entry in self.entries(ledger).filter(|entry| entry.is_included) {
             *counts.entry(entry.account.code).or_default() += u64::from(!entry.is_reserved);
         }
         counts

@@ -117,7 +117,7 @@ pub(crate) enum AccountOrder {
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Listing {
+pub(crate) struct ListAccountsParams {
     ledger: LedgerId,
     code: Option<CodeFilter>,
     order: Option<AccountOrder>,
@@ -132,11 +132,11 @@ pub(crate) struct Listing {
 /// In no particular order, unless `order` or `match` is given. The balances are not those of one moment: for that, use
 /// `POST /v1/reads`.
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/ledgers/{ledger}/accounts", tag = "accounts", params(Listing),
+    get, path = "/v1/ledgers/{ledger}/accounts", tag = "accounts", params(ListAccountsParams),
     responses((status = 200, description = "A page.", body = AccountPage)),
 ))]
-pub(crate) async fn list_accounts(CallWith(call, params): CallWith<Listing>) -> HandlerResult {
-    let Listing { ledger, code, order, pattern, cursor, limit } = params;
+pub(crate) async fn list_accounts(CallWith(call, params): CallWith<ListAccountsParams>) -> HandlerResult {
+    let ListAccountsParams { ledger, code, order, pattern, cursor, limit } = params;
     let code = code.map(|code| code.0);
     let pattern = pattern.map(|pattern| pattern.0);
     let paging = paging(cursor, limit);
@@ -156,7 +156,7 @@ pub(crate) async fn list_accounts(CallWith(call, params): CallWith<Listing>) -> 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Holds {
+pub(crate) struct ListHoldsParams {
     ledger: LedgerId,
     name: AccountName,
     cursor: Option<Cursor>,
@@ -167,11 +167,11 @@ pub(crate) struct Holds {
 ///
 /// Those from the account and those for it, oldest first.
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/ledgers/{ledger}/accounts/{name}/holds", tag = "accounts", params(Holds),
+    get, path = "/v1/ledgers/{ledger}/accounts/{name}/holds", tag = "accounts", params(ListHoldsParams),
     responses((status = 200, description = "A page.", body = HoldPage)),
 ))]
 pub(crate) async fn list_holds(
-    CallWith(mut call, Holds { ledger, name, cursor, limit }): CallWith<Holds>,
+    CallWith(mut call, ListHoldsParams { ledger, name, cursor, limit }): CallWith<ListHoldsParams>,
 ) -> HandlerResult {
     let paging = paging(cursor, limit);
     call.reserve_records(paging.limit)?;
@@ -215,7 +215,7 @@ impl Format {
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Entries {
+pub(crate) struct ListEntriesParams {
     ledger: LedgerId,
     name: AccountName,
     /// The start of the period, inclusive.
@@ -234,15 +234,15 @@ pub(crate) struct Entries {
 /// Lists the posted transfers of a period, with the opening, running and closing balance. The first page in JSON also
 /// has the period's updates of the account.
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/ledgers/{ledger}/accounts/{name}/entries", tag = "accounts", params(Entries),
+    get, path = "/v1/ledgers/{ledger}/accounts/{name}/entries", tag = "accounts", params(ListEntriesParams),
     responses((
         status = 200, description = "A page.",
         content((Statement = "application/json"), (String = "text/csv")),
         headers(("Drachma-Next" = String, description = "With CSV: the cursor for the next page, unless this is the last.")),
     )),
 ))]
-pub(crate) async fn list_entries(CallWith(mut call, params): CallWith<Entries>) -> HandlerResult {
-    let Entries { ledger, name, since, until, dates, order, format, cursor, limit } = params;
+pub(crate) async fn list_entries(CallWith(mut call, params): CallWith<ListEntriesParams>) -> HandlerResult {
+    let ListEntriesParams { ledger, name, since, until, dates, order, format, cursor, limit } = params;
     let period = Period {
         since: since.map(|since| since.0),
         until: until.map(|until| until.0),
@@ -271,7 +271,7 @@ fn memory_of_statement(limit: u32, is_first_page: bool) -> usize {
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Updates {
+pub(crate) struct ListUpdatesParams {
     ledger: LedgerId,
     name: AccountName,
     /// The start of the period, inclusive.
@@ -288,11 +288,11 @@ pub(crate) struct Updates {
 /// Who has changed its freeze, its overdraft limit or its metadata, and when. Forced transfers are marked in its
 /// statement.
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/ledgers/{ledger}/accounts/{name}/updates", tag = "accounts", params(Updates),
+    get, path = "/v1/ledgers/{ledger}/accounts/{name}/updates", tag = "accounts", params(ListUpdatesParams),
     responses((status = 200, description = "A page.", body = UpdatePage)),
 ))]
-pub(crate) async fn list_updates(CallWith(mut call, params): CallWith<Updates>) -> HandlerResult {
-    let Updates { ledger, name, since, until, order, cursor, limit } = params;
+pub(crate) async fn list_updates(CallWith(mut call, params): CallWith<ListUpdatesParams>) -> HandlerResult {
+    let ListUpdatesParams { ledger, name, since, until, order, cursor, limit } = params;
     let since = since.map(|since| since.0);
     let until = until.map(|until| until.0);
     let newest = order.map(|order| order == Order::Desc);

@@ -15,7 +15,7 @@ const BYTES_PER_TRANSACTION: usize = 512;
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Listing {
+pub(crate) struct ListChangesParams {
     /// A `cursor` of an earlier response, `start` (the default), or `now`.
     from: Option<String>,
     limit: Option<ChangeLimit>,
@@ -38,15 +38,15 @@ pub(crate) struct Listing {
 /// cannot tell answers 503. With `Prefer: wait=SECONDS`, the request is a long poll: it waits up to that long for the
 /// first transaction.
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/changes", tag = "changes", params(Listing),
+    get, path = "/v1/changes", tag = "changes", params(ListChangesParams),
     responses(
         (status = 200, description = "The next transactions.", body = ChangePage),
         (status = 409, description = "The cluster has lost changes before the cursor, or the next transaction is unreadable."),
         (status = 410, description = "Changes of keys after the cursor are no longer kept."),
     ),
 ))]
-pub(crate) async fn list_changes(CallWith(mut call, params): CallWith<Listing>) -> HandlerResult {
-    let Listing { from, limit, ledger, account, code, keys } = params;
+pub(crate) async fn list_changes(CallWith(mut call, params): CallWith<ListChangesParams>) -> HandlerResult {
+    let ListChangesParams { from, limit, ledger, account, code, keys } = params;
     let limit = limit.map_or(DEFAULT_LIMIT, |limit| limit.0 as usize);
     let account = account.map(AccountFilter::Text);
     let query = StreamQuery { from, limit, bytes: limit * BYTES_PER_TRANSACTION, ledger, account, code, keys };

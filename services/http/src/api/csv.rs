@@ -14,8 +14,8 @@ pub(super) fn of_statement(entries: &[Entry]) -> String {
     let row = |Entry { at, effective_at, transaction, other, amount, balance, code, reference, .. }: &Entry| {
         let at = date::show(at.0);
         let effective_at = effective_at.map(|at| date::show(at.0)).unwrap_or_default();
-        let transaction = transaction.as_ref().map(name).unwrap_or_default();
-        let other = name(other);
+        let transaction = transaction.as_ref().map(name_cell).unwrap_or_default();
+        let other = name_cell(other);
         let reference = reference.as_deref().map(cell).unwrap_or_default();
         format!("{at},{effective_at},{transaction},{other},{amount},{balance},{code},{reference}\r\n")
     };
@@ -43,7 +43,7 @@ pub(super) fn respond(call: Call, disposition: &'static str, text: String) -> Ha
 }
 
 /// A name as a cell. It has no separators, but a spreadsheet would evaluate a leading `-` or `+`.
-fn name(name: &impl ToString) -> String {
+fn name_cell(name: &impl ToString) -> String {
     let name = name.to_string();
     if name.starts_with(['-', '+']) { cell(&name) } else { name }
 }
@@ -74,7 +74,7 @@ mod tests {
         ] {
             assert_eq!(cell(text), written);
         }
-        assert_eq!(["-A1", "_a", "~7"].map(|text| name(&text)), ["\"'-A1\"", "_a", "~7"]);
-        assert_eq!(name(&"+A1/B2"), "\"'+A1/B2\"");
+        assert_eq!(["-A1", "_a", "~7"].map(|text| name_cell(&text)), ["\"'-A1\"", "_a", "~7"]);
+        assert_eq!(name_cell(&"+A1/B2"), "\"'+A1/B2\"");
     }
 }

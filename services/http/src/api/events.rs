@@ -17,7 +17,7 @@ const BYTES_PER_EVENT: usize = 1024;
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Listing {
+pub(crate) struct ListEventsParams {
     /// A `cursor` of an earlier response or event, `start` (the default), or `now`.
     from: Option<String>,
     limit: Option<EventLimit>,
@@ -61,14 +61,14 @@ impl PageCollector for EventBatch {
 /// `has_more` is only false once everything that was acknowledged before the request has been returned. With
 /// `Prefer: wait=SECONDS`, the request is a long poll: it waits up to that long for the first event.
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/events", tag = "changes", params(Listing),
+    get, path = "/v1/events", tag = "changes", params(ListEventsParams),
     responses(
         (status = 200, description = "The next events.", body = EventPage),
         (status = 409, description = "The cluster has lost changes before the cursor, or the next transaction is unreadable."),
     ),
 ))]
-pub(crate) async fn list_events(CallWith(mut call, params): CallWith<Listing>) -> HandlerResult {
-    let Listing { from, limit, ledger, account, code, kinds, balances } = params;
+pub(crate) async fn list_events(CallWith(mut call, params): CallWith<ListEventsParams>) -> HandlerResult {
+    let ListEventsParams { from, limit, ledger, account, code, kinds, balances } = params;
     let limit = limit.map_or(DEFAULT_LIMIT, |limit| limit.0 as usize);
     let account = account.map(|name| AccountFilter::Named(name.0));
     let query = StreamQuery { from, limit, bytes: limit * BYTES_PER_EVENT, ledger, account, code, keys: None };

@@ -65,7 +65,7 @@ pub(crate) async fn get_ledger(CallWith(call, LedgerPath { ledger }): CallWith<L
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Listing {
+pub(crate) struct ListLedgersParams {
     cursor: Option<Cursor>,
     limit: Option<Limit>,
 }
@@ -74,10 +74,12 @@ pub(crate) struct Listing {
 ///
 /// Lists the defined ledgers that the user may read, by name.
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/ledgers", tag = "ledgers", params(Listing),
+    get, path = "/v1/ledgers", tag = "ledgers", params(ListLedgersParams),
     responses((status = 200, description = "A page.", body = LedgerPage)),
 ))]
-pub(crate) async fn list_ledgers(CallWith(call, Listing { cursor, limit }): CallWith<Listing>) -> HandlerResult {
+pub(crate) async fn list_ledgers(
+    CallWith(call, ListLedgersParams { cursor, limit }): CallWith<ListLedgersParams>,
+) -> HandlerResult {
     let page = call.books().await?.ledgers(&paging(cursor, limit), Some(call.time_left())).await?;
     call.ok(&LedgerPage::from(page))
 }
@@ -92,7 +94,7 @@ pub(crate) async fn list_ledgers(CallWith(call, Listing { cursor, limit }): Call
 ))]
 pub(crate) async fn get_trial_balance(CallWith(call, LedgerPath { ledger }): CallWith<LedgerPath>) -> HandlerResult {
     let books = call.books().await?.clone();
-    let permit = timeout_at(call.until, Arc::clone(&call.session().share.trial_balance).acquire_owned()).await;
+    let permit = timeout_at(call.deadline, Arc::clone(&call.session().share.trial_balance).acquire_owned()).await;
     let permit =
         permit.map_err(|_| kinds::OVERLOADED.because("a node computes one trial balance at a time for each user"))?;
     // The groups continue to compute after the caller has gone, so the permit is held until they have answered.
@@ -101,7 +103,7 @@ pub(crate) async fn get_trial_balance(CallWith(call, LedgerPath { ledger }): Cal
         drop(permit);
         sums
     });
-    let Ok(Ok(sums)) = timeout_at(call.until, adding).await else {
+    let Ok(Ok(sums)) = timeout_at(call.deadline, adding).await else {
         return Err(kinds::UNAVAILABLE.because("the cluster did not answer in time"));
     };
     call.ok(&TrialBalance::from(sums?))

@@ -138,10 +138,10 @@ async fn with_report_permit<T, F: Future<Output = Result<T, Error>>>(
     let shared = Arc::clone(&call.shared);
     let session = call.session();
     let computing = async {
-        let turn = timeout_at(call.until, session.share.report.acquire()).await;
+        let turn = timeout_at(call.deadline, session.share.report.acquire()).await;
         let _turn =
             turn.map_err(|_| kinds::OVERLOADED.because("a node computes one report at a time for each user"))?;
-        let memory = timeout_at(call.until, call.charge.add_report()).await;
+        let memory = timeout_at(call.deadline, call.charge.add_report()).await;
         let _memory = memory.map_err(|_| kinds::OVERLOADED.because("other requests use the memory for reports"))?;
         let books = call.books().await?.clone();
         work(books, Some(call.time_left())).await.map_err(|error| match error {

@@ -6,7 +6,7 @@ use drachma_client::books::{CursorKind, Error, Outcomes, TransactionFilter, Tran
 use serde::Deserialize;
 
 use super::accounts::Dates;
-use crate::call::{HandlerResult, WithPairs};
+use crate::call::{CallWithRawParams, HandlerResult};
 use crate::json::responses::TransactionPage;
 use crate::json::text::{AccountName, Amount, Cursor, DateTime, LedgerId, Limit, Reference, paging};
 use crate::problem::{Problem, kinds};
@@ -68,7 +68,7 @@ pub(crate) struct Search {
     )),
     responses((status = 200, description = "A page.", body = TransactionPage)),
 ))]
-pub(crate) async fn search_transactions(WithPairs(mut call, mut pairs): WithPairs) -> HandlerResult {
+pub(crate) async fn search_transactions(CallWithRawParams(mut call, mut pairs): CallWithRawParams) -> HandlerResult {
     let metadata = take_metadata(&mut pairs)?;
     let has_filter = !metadata.is_empty()
         || pairs.iter().any(|(name, _)| !matches!(name.as_str(), "reference" | "cursor" | "limit"));

@@ -88,7 +88,7 @@ pub(super) async fn read(
     match stopping.run_until_cancelled(follow(call, query, items, &mut reached)).await {
         Some(end) => end,
         // Only a long poll has a cursor, and it never waits once it has items.
-        None => Ok(empty(reached.ok_or_else(|| kinds::UNAVAILABLE.because("the node is stopping"))?, true)),
+        None => Ok(empty_page(reached.ok_or_else(|| kinds::UNAVAILABLE.because("the node is stopping"))?, true)),
     }
 }
 
@@ -112,7 +112,7 @@ async fn follow(
     loop {
         let read = Box::pin(async {
             let busy = || kinds::UNAVAILABLE.because("the token's earlier requests for changes have not ended");
-            let _turn = session.tail.acquire(memory, call.until).await.ok_or_else(busy)?;
+            let _turn = session.tail.acquire(memory, call.deadline).await.ok_or_else(busy)?;
             call.reserve(memory)?;
             let from = match *reached {
                 Some(cursor) => cursor,
@@ -129,35 +129,35 @@ async fn follow(
             if !call.prefers_to_wait() {
                 changes.stop_at(Some(current_cut(client, call).await?));
             }
-            page(changes, call, items, query.limit, bytes).await
+            fill_page(changes, call, items, query.limit, bytes).await
         });
         let position = match (read.await, *reached) {
             (Ok(ReadOutcome::Page(end)), _) => return Ok(end),
             (Ok(ReadOutcome::Idle(position)), _) => position,
             // It was woken too late to read.
-            (Err(_), Some(cursor)) if call.time_left().is_zero() => return Ok(empty(cursor, true)),
+            (Err(_), Some(cursor)) if call.time_left().is_zero() => return Ok(empty_page(cursor, true)),
             (Err(problem), _) => return Err(problem),
         };
         call.reserve(0)?;
         *reached = Some(position.cursor);
         let (PollPosition { cursor, current_at }, wake) =
-            session.tail.wait(client, &filter, source, position, call.until).await;
+            session.tail.wait(client, &filter, source, position, call.deadline).await;
         *reached = Some(cursor);
         match wake {
             WakeReason::Read => {}
-            _ if current_at.is_some_and(|at| at.elapsed() < CURRENT_FOR) => return Ok(empty(cursor, false)),
+            _ if current_at.is_some_and(|at| at.elapsed() < CURRENT_FOR) => return Ok(empty_page(cursor, false)),
             WakeReason::Stalled(error) if first == Some(cursor) => return Err(error.into()),
             WakeReason::TimedOut if first == Some(cursor) => {
                 return Err(kinds::UNAVAILABLE.because("the cluster did not answer in time"));
             }
             // Without the leaders' confirmation, the page must not claim to be current. If the problem lasts, the next
             // request reports it.
-            WakeReason::Stalled(_) | WakeReason::TimedOut => return Ok(empty(cursor, true)),
+            WakeReason::Stalled(_) | WakeReason::TimedOut => return Ok(empty_page(cursor, true)),
         }
     }
 }
 
-fn empty(cursor: ChangeCursor, has_more: bool) -> PageEnd {
+fn empty_page(cursor: ChangeCursor, has_more: bool) -> PageEnd {
     PageEnd { cursor, has_more, bytes: 0 }
 }
 
@@ -230,7 +230,7 @@ fn is_recent(window: &ChangeWindow) -> bool {
 
 /// Reads until the page has `limit` items or `bytes` of rows, the stream stops, or the time or the work of a request is
 /// used up. A long poll ends with its first items.
-async fn page(
+async fn fill_page(
     mut changes: Changes,
     call: &Call,
     items: &mut dyn PageCollector,

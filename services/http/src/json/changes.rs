@@ -62,7 +62,7 @@ impl ChangeTransaction {
             date: DateTime(first.at.date),
             id: first.txn.to_string(),
             name: record.map(|record| record.name.to_string()),
-            by: rows.iter().find_map(|row| row.by.as_ref()).and_then(text),
+            by: rows.iter().find_map(|row| row.by.as_ref()).and_then(some_string),
             changes: rows
                 .iter()
                 .flat_map(|row| [Change::forced(&row.what), Change::new(&row.what)])
@@ -187,7 +187,7 @@ const FLAGS: [(Flags, &str); 4] = [
     (Flags::HISTORY, "history"),
 ];
 
-fn text(value: impl ToString) -> Option<String> {
+fn some_string(value: impl ToString) -> Option<String> {
     Some(value.to_string())
 }
 
@@ -207,8 +207,8 @@ impl Change {
                 let Outcome::Rejected(reason) = decided.outcome else { return None };
                 Some(Change {
                     kind: ChangeType::Rejected,
-                    id: text(decided.id),
-                    reason: text(reason),
+                    id: some_string(decided.id),
+                    reason: some_string(reason),
                     ..Change::default()
                 })
             }
@@ -222,18 +222,18 @@ impl Change {
                 (account.id == AccountId::of_ledger(ledger.number)).then(|| Change {
                     kind: ChangeType::LedgerDefined,
                     ledger: Some(ledger.number),
-                    ledger_name: text(&ledger.name),
+                    ledger_name: some_string(&ledger.name),
                     scale: Some(ledger.scale),
                     ..Change::default()
                 })
             }
             Transition::Created((account, Some(Label::Account { name, .. }))) => {
-                Some(Change { account_name: text(name), ..Change::of_account(account) })
+                Some(Change { account_name: some_string(name), ..Change::of_account(account) })
             }
             Transition::Created((account, None)) => Some(Change::of_account(account)),
             Transition::Switched(switch) => Some(Change {
                 kind: if switch.is_closed { ChangeType::AccountClosed } else { ChangeType::AccountOpened },
-                account: text(switch.account),
+                account: some_string(switch.account),
                 ledger: Some(switch.ledger),
                 ..Change::default()
             }),
@@ -249,14 +249,14 @@ impl Change {
             Transition::Updated(updated @ AppliedUpdate { before, after, .. }) => Some(Change {
                 frozen: Some(after.frozen.into()),
                 previous_frozen: Some(before.frozen.into()),
-                overdraft_limit: text(after.overdraft_limit),
-                previous_overdraft_limit: text(before.overdraft_limit),
+                overdraft_limit: some_string(after.overdraft_limit),
+                previous_overdraft_limit: some_string(before.overdraft_limit),
                 ..Change::of_update(ChangeType::AccountUpdated, updated)
             }),
             Transition::Hold(hold) => {
                 let (kind, posted) = match hold.state {
                     PendingState::Open => (ChangeType::HoldBegun, None),
-                    PendingState::Posted => (ChangeType::HoldPosted, text(hold.posted)),
+                    PendingState::Posted => (ChangeType::HoldPosted, some_string(hold.posted)),
                     PendingState::Voided => (ChangeType::HoldVoided, None),
                     PendingState::Expired => (ChangeType::HoldExpired, None),
                 };
@@ -274,20 +274,20 @@ impl Change {
     }
 
     fn of_update(kind: ChangeType, updated: &AppliedUpdate) -> Change {
-        Change { kind, account: text(updated.account), ledger: Some(updated.ledger), ..Change::default() }
+        Change { kind, account: some_string(updated.account), ledger: Some(updated.ledger), ..Change::default() }
     }
 
     fn of_account(account: &NewAccount) -> Change {
         let flags = FLAGS.iter().filter(|(flag, _)| account.flags.has(*flag)).map(|(_, name)| (*name).to_owned());
         Change {
             kind: ChangeType::AccountCreated,
-            account: text(account.id),
+            account: some_string(account.id),
             flags: Some(flags.collect()),
             ledger: Some(account.ledger),
             code: Some(account.code),
-            user_data_128: text(account.user_data_128),
-            user_data_64: text(account.user_data_64),
-            user_data_32: text(account.user_data_32),
+            user_data_128: some_string(account.user_data_128),
+            user_data_64: some_string(account.user_data_64),
+            user_data_32: some_string(account.user_data_32),
             ..Change::default()
         }
     }
@@ -295,15 +295,15 @@ impl Change {
     fn of_transfer(kind: ChangeType, transfer: &Transfer) -> Change {
         Change {
             kind,
-            id: text(transfer.id),
-            debit: text(transfer.debit),
-            credit: text(transfer.credit),
-            amount: text(transfer.amount),
+            id: some_string(transfer.id),
+            debit: some_string(transfer.debit),
+            credit: some_string(transfer.credit),
+            amount: some_string(transfer.amount),
             ledger: Some(transfer.ledger),
             code: Some(transfer.code),
-            user_data_128: text(transfer.user_data_128),
-            user_data_64: text(transfer.user_data_64),
-            user_data_32: text(transfer.user_data_32),
+            user_data_128: some_string(transfer.user_data_128),
+            user_data_64: some_string(transfer.user_data_64),
+            user_data_32: some_string(transfer.user_data_32),
             effective_at: (transfer.effective_at != Date(0)).then_some(DateTime(transfer.effective_at)),
             ..Change::default()
         }

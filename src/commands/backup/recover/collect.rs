@@ -15,7 +15,7 @@ use drachma_protocol::time::Date;
 
 use super::file::{self, SalvageFile};
 use super::report::format_timestamp;
-use super::{StepProgress, begin_file, commit_rename, lock_directory, path_error, unfinished};
+use super::{StepProgress, begin_file, commit_rename, lock_directory, path_error, unfinished_path};
 use crate::cli::exit::Failure;
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::version::supported_format;
@@ -24,7 +24,7 @@ use crate::local::data;
 
 /// Locks the data directories that `--data` names. They belong to different nodes of one cluster, and there is at least
 /// one.
-pub(super) fn survivors(paths: &[PathBuf]) -> Result<Vec<SurvivingDirectory>, Failure> {
+pub(super) fn lock_survivors(paths: &[PathBuf]) -> Result<Vec<SurvivingDirectory>, Failure> {
     let mut survivors: Vec<SurvivingDirectory> = Vec::new();
     for path in paths {
         for directory in directories(path)? {
@@ -74,7 +74,7 @@ fn unusable(error: StorageError) -> Failure {
 
 /// The nodes of a cluster whose addresses accept connections. That is only a hint: another program may have taken a
 /// port.
-fn running(survivor: &SurvivingDirectory) -> Vec<NodeId> {
+fn listening_nodes(survivor: &SurvivingDirectory) -> Vec<NodeId> {
     let listens = |address: &str| {
         let mut resolved = address.to_socket_addrs().into_iter().flatten();
         resolved.any(|socket| TcpStream::connect_timeout(&socket, Duration::from_secs(1)).is_ok())
@@ -118,7 +118,7 @@ pub(super) fn collect(
     }
 
     let nodes = output::list(survivors.iter().map(|survivor| survivor.identity.node));
-    let running = survivors.first().map(running).unwrap_or_default();
+    let running = survivors.first().map(listening_nodes).unwrap_or_default();
     if !running.is_empty() {
         output::remark(format!(
             "warning: STILL RUNNING: something listens at the addresses of {}. Stop all nodes: the new cluster lacks whatever they \
@@ -168,7 +168,7 @@ fn report_losses(contents: &SalvagedState, name: &str) {
 
 /// Replays each replica of a node, and writes the results into one salvage file.
 fn save(mut survivor: SurvivingDirectory, path: &Path) -> Result<(), Failure> {
-    let mut file = SalvageFile::new(begin_file(path)?, &unfinished(path));
+    let mut file = SalvageFile::new(begin_file(path)?, &unfinished_path(path));
     let mut warnings = Vec::new();
     for replica in std::mem::take(&mut survivor.replicas) {
         let mut bar = StepProgress::new();

@@ -107,10 +107,10 @@ impl SalvageFile {
         file.length = file.file.metadata().map_err(path_error(path))?.len();
         let end = file.length.saturating_sub(8);
         let mut length = [0; 8];
-        length.copy_from_slice(&file.bytes(end, 8)?);
+        length.copy_from_slice(&file.read_at(end, 8)?);
         let length = u64::from_be_bytes(length);
         let offset = end.saturating_sub(length);
-        let (source, salvages): (NodeMetadata, _) = file.unseal(offset, &file.bytes(offset, length)?)?;
+        let (source, salvages): (NodeMetadata, _) = file.unseal(offset, &file.read_at(offset, length)?)?;
         source.1.check().map_err(|reason| file.corrupt(BackupCorruption::Invalid(reason)))?;
         Ok((SalvageFile { salvages, ..file }, source))
     }
@@ -120,7 +120,7 @@ impl SalvageFile {
         let extent = self.salvages.get(salvage).and_then(|(_, blocks)| blocks.get(usize::try_from(number).ok()?));
         let (offset, length, hash) =
             extent.ok_or_else(|| self.corrupt(BackupCorruption::Invalid("a block is missing")))?;
-        let bytes = self.bytes(*offset, *length)?;
+        let bytes = self.read_at(*offset, *length)?;
         if chain::hash_of(&bytes) == *hash {
             self.unseal(*offset, &bytes)
         } else {
@@ -128,7 +128,7 @@ impl SalvageFile {
         }
     }
 
-    fn bytes(&self, offset: u64, length: u64) -> Result<Bytes, Failure> {
+    fn read_at(&self, offset: u64, length: u64) -> Result<Bytes, Failure> {
         // LZ4 makes some data a little longer.
         let most = u64::from(limit(offset)) * 9 / 8;
         if length > most || offset.saturating_add(length) > self.length {

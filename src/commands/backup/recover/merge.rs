@@ -15,7 +15,7 @@ use drachma_protocol::stream::ReplayError;
 
 use super::file::{self, SalvageFile};
 use super::report::RecoveryReport;
-use super::{MergeArgs, StepProgress, begin_directory, commit_rename, lock_directory, path_error, unfinished};
+use super::{MergeArgs, StepProgress, begin_directory, commit_rename, lock_directory, path_error, unfinished_path};
 use crate::cli::confirm;
 use crate::cli::exit::Failure;
 use crate::cli::output::{self, Format};
@@ -44,14 +44,14 @@ impl From<MergeError> for Failure {
 
 /// Why a run of the merge has no result.
 enum Interruption {
-    WentBack(GroupRollback),
+    RolledBack(GroupRollback),
     Failed(Failure),
 }
 
 impl From<MergeError> for Interruption {
     fn from(error: MergeError) -> Interruption {
         match error {
-            MergeError::RolledBack(found) => Interruption::WentBack(found),
+            MergeError::RolledBack(found) => Interruption::RolledBack(found),
             error => Interruption::Failed(error.into()),
         }
     }
@@ -74,7 +74,7 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     let _lock = lock_directory(directory)?;
     let result = directory.join(BACKUP);
     let report_path = directory.join(REPORT);
-    if result.exists() || (report_path.exists() && !unfinished(&result).exists()) {
+    if result.exists() || (report_path.exists() && !unfinished_path(&result).exists()) {
         return Err(Failure::usage(format!("{} has the result of an earlier merge", directory.display())).hint(
             "restore it with `drachma backup restore`. To merge again, first move the backup and its report elsewhere",
         ));
@@ -82,7 +82,7 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if let Some(url) = &args.backup {
-        files.push(runtime.block_on(of_backup(url, args.key.as_deref(), directory, &mut users))?);
+        files.push(runtime.block_on(salvage_from_backup(url, args.key.as_deref(), directory, &mut users))?);
     }
 
     // Never fall back to an older access list than the nodes once had: it may admit revoked users.
@@ -100,7 +100,7 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     let salvages: Vec<_> = locations.iter().map(|(file, index)| file.salvages[*index].0.clone()).collect();
     salvages.iter().try_for_each(|salvage| drachma_backup::fits_memory(&salvage.origin))?;
     let total: usize = locations.iter().map(|(file, index)| file.salvages[*index].1.len()).sum();
-    let draft = unfinished(&result);
+    let draft = unfinished_path(&result);
 
     // If the merge finds that a group was rolled back, start over. That group then gets an earlier watermark, below the
     // first row that it lacks.
@@ -128,7 +128,7 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
         match merge.run(read, write) {
             Ok(resend_from) => break (report, builder, resend_from),
             Err(Interruption::Failed(failure)) => return Err(failure),
-            Err(Interruption::WentBack(found)) => {
+            Err(Interruption::RolledBack(found)) => {
                 warnings.push(format!(
                     "{} lacks its part of a transaction of {}, so it is merged as a group that went back in time. If \
                      its nodes have run since they were collected, collect them again instead",
@@ -217,7 +217,7 @@ fn open_all(directory: &Path) -> Result<SalvageSet, Failure> {
 }
 
 /// A backup as one more salvage, in a temporary file. Its users are merged into `users`.
-async fn of_backup(
+async fn salvage_from_backup(
     url: &str,
     key: Option<&Path>,
     directory: &Path,
@@ -230,7 +230,7 @@ async fn of_backup(
     if !backup.has_keys() {
         output::remark(format!("warning: {url} ends within a gap of its keys, so some keys may be lost"));
     }
-    output::remark(format!("{url} has all changes before {}", date::show(backup.complete().0)));
+    output::remark(format!("{url} has all changes before {}", date::show(backup.complete_before().0)));
     let mut collector = BackupCollector::new(backup.origin());
     let read = backup.each_part(|part, tip| collector.add(part, tip, |block| file.push(block)));
     with_progress(&backup, "read", read).await?;

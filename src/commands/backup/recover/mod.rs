@@ -92,7 +92,7 @@ struct MergeArgs {
 pub(crate) fn recover(args: &RecoverArgs, globals: &Globals) -> Outcome {
     match (&args.command, &args.into) {
         (Some(RecoverCommand::Collect { data, out, yes }), _) => {
-            collect::collect(collect::survivors(data)?, out, *yes, globals.output)?;
+            collect::collect(collect::lock_survivors(data)?, out, *yes, globals.output)?;
             let out = out.display();
             output::remark(format!(
                 "Collect every other surviving node, and copy all salvage files into one directory. Then run:\n  \
@@ -132,13 +132,13 @@ fn lock_directory(directory: &Path) -> Result<File, Failure> {
 }
 
 /// The temporary name under which a file or directory is written.
-fn unfinished(path: &Path) -> PathBuf {
+fn unfinished_path(path: &Path) -> PathBuf {
     path.with_added_extension("unfinished")
 }
 
 /// Deletes what an interrupted run has left of a directory. Returns the name under which to write it.
 fn begin_directory(path: &Path) -> Result<PathBuf, Failure> {
-    let path = unfinished(path);
+    let path = unfinished_path(path);
     if path.exists() {
         std::fs::remove_dir_all(&path).map_err(path_error(&path))?;
     }
@@ -147,13 +147,13 @@ fn begin_directory(path: &Path) -> Result<PathBuf, Failure> {
 
 /// Begins a private file, for reading and writing.
 fn begin_file(path: &Path) -> Result<File, Failure> {
-    let path = unfinished(path);
+    let path = unfinished_path(path);
     private::options().read(true).write(true).create(true).truncate(true).open(&path).map_err(path_error(&path))
 }
 
 /// Gives a file or directory its final name, durably.
 fn commit_rename(path: &Path) -> Result<(), Failure> {
-    let from = unfinished(path);
+    let from = unfinished_path(path);
     let sync = |path: &Path| File::open(path)?.sync_all();
     let renamed = sync(&from).and_then(|()| std::fs::rename(&from, path)).and_then(|()| std::path::absolute(path));
     let whole = renamed.map_err(path_error(path))?;

@@ -14,7 +14,7 @@ use drachma_protocol::ids::ClusterId;
 
 use super::merge::{self, BACKUP, REPORT};
 use super::{
-    RecoverArgs, begin_directory, begin_file, collect, commit_rename, file, lock_directory, path_error, unfinished,
+    RecoverArgs, begin_directory, begin_file, collect, commit_rename, file, lock_directory, path_error, unfinished_path,
 };
 use crate::cli::exit::Failure;
 use crate::cli::globals::Globals;
@@ -32,7 +32,7 @@ const RESTORER: &str =
 /// Runs the steps that are not finished, and says how to start the new cluster.
 pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Result<(), Failure> {
     let template = settings(globals)?;
-    let survivors = collect::survivors(&args.data)?;
+    let survivors = collect::lock_survivors(&args.data)?;
     if template.is_sample() && survivors.iter().any(|survivor| survivor.bootstrap_settings.name() != template.name()) {
         return Err(Failure::usage("the new cluster needs a configuration")
             .hint("name the old cluster.toml with --config, or one with other nodes and groups"));
@@ -78,7 +78,7 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
     if !config.exists() {
         if !data.exists() {
             block_on(build_cluster(&template, into, args.access.as_deref(), globals))?;
-        } else if !unfinished(&config).exists() || unfinished(&data).exists() {
+        } else if !unfinished_path(&config).exists() || unfinished_path(&data).exists() {
             return Err(Failure::usage(format!("{} is not from this recovery; move it elsewhere", data.display())));
         }
         commit_rename(&config)?;
@@ -138,7 +138,7 @@ async fn build_cluster(
     let url = merge::url(&location)?;
     let draft = begin_directory(&data)?;
     let backup = Backup::open(url, None).await?;
-    let mut text = template.for_restore((backup.cluster(), backup.end()), backup.origin(), crate::id::random()?);
+    let mut text = template.for_restore(backup.cluster(), backup.end(), backup.origin(), crate::id::random()?);
     if let Some(users) = users::choose(&backup.users().await?, access, template)? {
         text = users.add_to(&text);
     }

@@ -11,7 +11,7 @@ use drachma_protocol::recover::{GroupPlan, LostRows, NamedAccount, OmittedTransa
 use drachma_protocol::time::{Date, Timestamp};
 use serde_json::json;
 
-use super::{begin_file, path_error, unfinished};
+use super::{begin_file, path_error, unfinished_path};
 use crate::cli::exit::Failure;
 use crate::cli::output::{self, Cell, Format, Object};
 
@@ -38,7 +38,7 @@ impl RecoveryReport {
             warnings.push("the backup is not used, because it was continued after a group went back".to_owned());
         }
         let file = BufWriter::new(begin_file(path)?);
-        Ok(RecoveryReport { file, path: unfinished(path), plan: plan.clone(), warnings, kinds: BTreeMap::new() })
+        Ok(RecoveryReport { file, path: unfinished_path(path), plan: plan.clone(), warnings, kinds: BTreeMap::new() })
     }
 
     /// Shows what is known before the merge runs.

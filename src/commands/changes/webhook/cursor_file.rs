@@ -14,7 +14,7 @@ use crate::cli::exit::Failure;
 
 /// The size of the file. It is overwritten in place, so that its lock stays, and within one sector, so that no crash
 /// tears it.
-const BYTES: usize = 128;
+const FILE_BYTES: usize = 128;
 /// How long a stored cursor may stay unsynced while further ones are stored. Losing it only repeats events.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -42,8 +42,8 @@ impl CursorFile {
             TryLockError::Error(error) => failure(path, error),
         })?;
         let mut bytes = Vec::new();
-        (&file).take(BYTES as u64 + 1).read_to_end(&mut bytes).map_err(|error| failure(path, error))?;
-        let cursor = String::from_utf8_lossy(&bytes).trim().parse().ok().filter(|_| bytes.len() <= BYTES);
+        (&file).take(FILE_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(|error| failure(path, error))?;
+        let cursor = String::from_utf8_lossy(&bytes).trim().parse().ok().filter(|_| bytes.len() <= FILE_BYTES);
         if cursor.is_none() && !bytes.is_empty() {
             return Err(failure(path, "it contains no cursor")
                 .hint("check the path; if the file is damaged, delete it, and say with --from where to begin"));
@@ -61,7 +61,7 @@ impl CursorFile {
     /// Stores a cursor, which then survives the end of the process.
     pub(super) fn store(&mut self, cursor: ChangeCursor) -> Result<(), Failure> {
         if self.cursor != Some(cursor) {
-            let line = format!("{:1$}\n", cursor.to_string(), BYTES - 1);
+            let line = format!("{:1$}\n", cursor.to_string(), FILE_BYTES - 1);
             self.file.write_all_at(line.as_bytes(), 0).map_err(|error| failure(&self.path, error))?;
             self.cursor = Some(cursor);
             self.dirty_since.get_or_insert_with(Instant::now);
@@ -102,7 +102,9 @@ mod tests {
         file.file.unlock().unwrap();
 
         for (index, text) in
-            ["whsec_AAAA".to_owned(), short.to_string() + &" ".repeat(BYTES), "\0".repeat(BYTES)].iter().enumerate()
+            ["whsec_AAAA".to_owned(), short.to_string() + &" ".repeat(FILE_BYTES), "\0".repeat(FILE_BYTES)]
+                .iter()
+                .enumerate()
         {
             let path = path.with_extension(index.to_string());
             std::fs::write(&path, text).unwrap();

@@ -41,7 +41,7 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(600);
 )]
 pub(crate) struct WebhookArgs {
     /// The receiver: an http:// or https:// URL
-    #[arg(long, value_parser = receiver::url)]
+    #[arg(long, value_parser = receiver::parse_url)]
     url: Url,
     /// The file with the secret: `whsec_` and 24 to 64 bytes in base64. Each further line adds a signature
     #[arg(long, value_name = "FILE")]

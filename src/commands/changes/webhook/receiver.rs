@@ -28,7 +28,7 @@ const RESPONSE_BYTES: usize = 64 << 10;
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Parses the address of a receiver.
-pub(super) fn url(text: &str) -> Result<Url, String> {
+pub(super) fn parse_url(text: &str) -> Result<Url, String> {
     let url = Url::parse(text).map_err(|error| format!("{error}; write it like https://shop.example/hook"))?;
     if ["http", "https"].contains(&url.scheme()) { Ok(url) } else { Err("expected http:// or https://".to_owned()) }
 }
@@ -50,7 +50,7 @@ pub(super) struct DeliveryError {
 impl Receiver {
     /// Reads the secrets, and the certificates to trust. `timeout` bounds each attempt.
     pub(super) fn new(url: &Url, secrets: &Path, ca: Option<&Path>, timeout: Duration) -> Result<Receiver, Failure> {
-        let keys = keys(&read(secrets)?).ok_or_else(|| {
+        let keys = parse_keys(&read(secrets)?).ok_or_else(|| {
             let (least, most) = SECRET_BYTES.into_inner();
             let form = format!("1 to {MAX_SECRETS} lines, each with `whsec_` and {least} to {most} bytes in base64");
             Failure::usage(format!("{} must have {form}", secrets.display()))
@@ -132,7 +132,7 @@ fn cause(error: &(dyn Error + 'static)) -> String {
 }
 
 /// The keys in a file of secrets; `None` if it has none, or anything else.
-fn keys(text: &str) -> Option<Vec<hmac::Key>> {
+fn parse_keys(text: &str) -> Option<Vec<hmac::Key>> {
     let key = |secret: &str| {
         let bytes = BASE64_STANDARD.decode(secret.strip_prefix("whsec_")?).ok()?;
         SECRET_BYTES.contains(&bytes.len()).then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
@@ -159,7 +159,7 @@ mod tests {
     /// The signature is from the standard's library for Python.
     #[test]
     fn each_secret_signs_the_id_the_timestamp_and_the_body() {
-        let keys = keys(&secret(24).repeat(2)).unwrap();
+        let keys = parse_keys(&secret(24).repeat(2)).unwrap();
         assert_eq!(
             signatures(&keys, "evt_1", 1_800_000_000, b"{}"),
             ["v1,Z1cqy8dbmaEmEVGkoVLx0EhXsnSuXaYQ+CVmhdY8mgo="; 2].join(" ")
@@ -168,12 +168,12 @@ mod tests {
 
     #[test]
     fn a_weak_or_malformed_secret_is_refused() {
-        assert!(keys(&secret(64).repeat(MAX_SECRETS)).is_some());
+        assert!(parse_keys(&secret(64).repeat(MAX_SECRETS)).is_some());
         let unprefixed = secret(32).replace("whsec_", "");
         for text in
             [String::new(), secret(23), secret(65), secret(32).repeat(MAX_SECRETS + 1), secret(32) + "x", unprefixed]
         {
-            assert!(keys(&text).is_none(), "{text}");
+            assert!(parse_keys(&text).is_none(), "{text}");
         }
     }
 }

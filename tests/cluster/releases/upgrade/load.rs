@@ -28,7 +28,7 @@ const MOVE_RATE: &str = "1MiB";
 struct Worker {
     name: String,
     rounds: Arc<AtomicU64>,
-    is_over: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<u64>>,
 }
 
@@ -52,7 +52,7 @@ impl Worker {
             paid
         };
         let thread = thread::Builder::new().name(name.to_owned()).spawn(work).unwrap();
-        Worker { name: name.to_owned(), rounds, is_over: should_stop, thread: Some(thread) }
+        Worker { name: name.to_owned(), rounds, should_stop, thread: Some(thread) }
     }
 
     fn await_round(&self) {
@@ -65,14 +65,14 @@ impl Worker {
 
     /// Returns the amount of all its rounds.
     fn stop(mut self) -> u64 {
-        self.is_over.store(true, Ordering::SeqCst);
+        self.should_stop.store(true, Ordering::SeqCst);
         self.thread.take().unwrap().join().unwrap_or_else(|_| panic!("{} has failed", self.name))
     }
 }
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        self.is_over.store(true, Ordering::SeqCst);
+        self.should_stop.store(true, Ordering::SeqCst);
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
@@ -223,7 +223,7 @@ impl Load {
     }
 
     /// Calls a function while no request and no move is in progress.
-    pub(super) fn paused<T>(&self, call: impl FnOnce() -> T) -> T {
+    pub(super) fn while_paused<T>(&self, call: impl FnOnce() -> T) -> T {
         let _closed = self.gate.write().unwrap();
         call()
     }

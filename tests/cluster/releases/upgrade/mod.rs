@@ -164,7 +164,7 @@ fn check(cluster: &TestCluster, api: &Api, answers: &Answers, load: &Load, backu
     answers.check(cluster, api, |request| !is_run(request));
     reader.catch_up(api);
     backup.await_object();
-    load.paused(|| {
+    load.while_paused(|| {
         answers.check(cluster, api, is_run);
         // This also compares the digests of old and new replicas.
         cluster.run_cli(0, "cluster audit");
@@ -228,7 +228,7 @@ fn a_cluster_is_upgraded_under_load_and_all_features_work_on_its_old_data() {
 
     // The old commands keep working, because the test format version leaves the change stream as it is.
     cluster.program = BINARY.into();
-    load.paused(|| answers.check(&cluster, &api, |request| request.starts_with("drachma")));
+    load.while_paused(|| answers.check(&cluster, &api, |request| request.starts_with("drachma")));
     cluster.program = new.into();
 
     println!("== compare the books, and restore the backup");

@@ -9,7 +9,7 @@ use super::{REQUESTS, cursor_of_now};
 use crate::http::api::Api;
 use crate::releases::step::RecordedStep;
 use crate::releases::{ANSWERS, Release, await_expiry};
-use crate::scrub::named;
+use crate::scrub::entries_named;
 use crate::support::{TestCluster, wait_until};
 
 /// The first request of the second round, from which the last request reads the change stream.
@@ -82,7 +82,7 @@ fn pay_customers(api: &Api, batch: usize) {
 pub(super) fn force_snapshots(cluster: &TestCluster) {
     let has_history = |node: NodeId| {
         let snapshots = cluster.local.data().join(format!("{node}/snapshots"));
-        !named(&snapshots, &format!("g{}-", node.0.div_ceil(3)), ".history").is_empty()
+        !entries_named(&snapshots, &format!("g{}-", node.0.div_ceil(3)), ".history").is_empty()
     };
     let long = "x".repeat(100_000);
     let mut key = 0;

@@ -103,15 +103,15 @@ fn is_possible(outcome: &str, reason: &str, must_reject: bool, may_reject: bool)
     if outcome == reason { may_reject } else { outcome == COMMITTED && !must_reject }
 }
 
-struct Shared {
+struct BackOfficeState {
     site: HttpEndpoints,
     stop: AtomicBool,
-    seen: Mutex<Observations>,
+    observations: Mutex<Observations>,
 }
 
 /// Running clients.
 pub(super) struct BackOffice {
-    shared: Arc<Shared>,
+    shared: Arc<BackOfficeState>,
     clients: JoinSet<Result<(), String>>,
 }
 
@@ -132,7 +132,7 @@ impl BackOffice {
     /// If the ledger cannot be opened.
     pub(super) async fn start(site: HttpEndpoints, rng: &mut Rng) -> Result<BackOffice, Failure> {
         let mut first = Clerk::new(site, rng.fork());
-        first.open().await.map_err(Failure::failed)?;
+        first.create_ledger().await.map_err(Failure::failed)?;
         let mut clients = JoinSet::new();
         for task in [
             BackOfficeTask::Pay,
@@ -155,7 +155,7 @@ impl BackOffice {
             Ok(results) => results.into_iter().collect::<Result<(), String>>(),
             Err(_) => Err("a client still has no final answer".to_owned()),
         };
-        let observations = self.shared.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let observations = self.shared.observations.lock().unwrap_or_else(PoisonError::into_inner);
         let frozen = observations.debits.iter().filter(|(_, outcome)| outcome != COMMITTED).count();
         let late = observations.bookings.iter().filter(|booking| booking.outcome != COMMITTED).count();
         let freezes = observations.freezes.len();
@@ -222,7 +222,7 @@ fn update(account: &str, member: &str, value: &str) -> Value {
 
 /// One client.
 struct Clerk {
-    shared: Arc<Shared>,
+    shared: Arc<BackOfficeState>,
     rng: Rng,
     /// What the account `loan` owes, in cents. Only one client uses it.
     debt: u64,
@@ -230,11 +230,15 @@ struct Clerk {
 
 impl Clerk {
     fn new(site: HttpEndpoints, rng: Rng) -> Clerk {
-        Clerk { shared: Arc::new(Shared { site, stop: AtomicBool::new(false), seen: Mutex::default() }), rng, debt: 0 }
+        Clerk {
+            shared: Arc::new(BackOfficeState { site, stop: AtomicBool::new(false), observations: Mutex::default() }),
+            rng,
+            debt: 0,
+        }
     }
 
-    fn seen(&self) -> MutexGuard<'_, Observations> {
-        self.shared.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn observations(&self) -> MutexGuard<'_, Observations> {
+        self.shared.observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn run(mut self, task: BackOfficeTask) -> Result<(), String> {
@@ -244,7 +248,7 @@ impl Clerk {
                 BackOfficeTask::Freeze => self.freeze().await.map(|()| LONG_PAUSE),
                 BackOfficeTask::Lend => self.lend().await.map(|()| LONG_PAUSE),
                 BackOfficeTask::Book => self.book().await.map(|()| SHORT_PAUSE),
-                BackOfficeTask::Close => self.close().await.map(|()| LONG_PAUSE),
+                BackOfficeTask::Close => self.close_period().await.map(|()| LONG_PAUSE),
             }?;
             sleep(Duration::from_millis(self.rng.below(2 * mean_pause))).await;
         }
@@ -281,7 +285,7 @@ impl Clerk {
         }
     }
 
-    async fn open(&mut self) -> Result<(), String> {
+    async fn create_ledger(&mut self) -> Result<(), String> {
         self.send("PUT", PATH, &json!({ "number": 756, "scale": 2 })).await?;
         self.send("PUT", &format!("{PATH}/accounts/bank"), &json!({ "rule": "none" })).await?;
         for name in ["accruals", "card", "loan", "merchant"] {
@@ -298,7 +302,7 @@ impl Clerk {
 
     async fn pay(&mut self) -> Result<(), String> {
         let debit = self.transact(&payment("card", "merchant", 1)).await?;
-        self.seen().debits.push(debit);
+        self.observations().debits.push(debit);
         Ok(())
     }
 
@@ -310,7 +314,7 @@ impl Clerk {
         self.expect(forced(payment("card", "merchant", 1)), COMMITTED).await?;
         self.expect(payment("bank", "card", 1), credit).await?;
         let thaw = self.expect(update("card", "frozen", "no"), COMMITTED).await?;
-        self.seen().freezes.push([freeze, thaw]);
+        self.observations().freezes.push([freeze, thaw]);
         self.pay().await
     }
 
@@ -331,16 +335,16 @@ impl Clerk {
         let effective = date::now() - self.rng.below(2 * MARGIN);
         let cents = 1 + self.rng.below(10_000);
         let (during, outcome) = self.transact(&booking(effective, cents)).await?;
-        self.seen().bookings.push(Booking { during, effective, cents, outcome });
+        self.observations().bookings.push(Booking { during, effective, cents, outcome });
         Ok(())
     }
 
-    async fn close(&mut self) -> Result<(), String> {
+    async fn close_period(&mut self) -> Result<(), String> {
         let before = date::now() - MARGIN;
         let body = json!({ "before": date::show(before) });
         let (during, _) = self.send("POST", &format!("{PATH}/close-period"), &body).await?;
         let report = self.report(before, true).await?;
-        self.seen().periods.push(Period { during, before, report });
+        self.observations().periods.push(Period { during, before, report });
         Ok(())
     }
 

@@ -31,7 +31,7 @@ pub(super) enum FaultEvidence {
 
 impl FaultEvidence {
     /// The evidence that a verb of a step needs. Signals and simulated clocks act at once, and need none.
-    fn of(step: &ScriptStep, verb: Verb) -> Option<FaultEvidence> {
+    fn required_for(step: &ScriptStep, verb: Verb) -> Option<FaultEvidence> {
         use Verb::*;
         if let Some(Trigger::Point(point)) = step.on {
             return Some(if verb == Pause {
@@ -88,7 +88,7 @@ pub(super) fn check(
     }
     for (number, step) in (1..).zip(&script.steps) {
         let effects: BTreeSet<Option<FaultEvidence>> =
-            step.verbs.iter().map(|verb| FaultEvidence::of(step, *verb)).collect();
+            step.verbs.iter().map(|verb| FaultEvidence::required_for(step, *verb)).collect();
         is_every_attempt_certain &= effects.iter().all(Option::is_none);
         if missed.contains(&number) {
             problems.push(format!("step {number} never ran"));

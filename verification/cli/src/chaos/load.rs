@@ -23,12 +23,12 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// The state shared by all clients.
 pub(super) struct LoadState {
-    stage: WorkloadDriver,
+    driver: WorkloadDriver,
     began: Instant,
     stop: AtomicBool,
     /// The number of `committed` responses.
     committed: AtomicU64,
-    seen: Mutex<Observations>,
+    observations: Mutex<Observations>,
 }
 
 /// The observations of the clients.
@@ -66,15 +66,14 @@ impl Load {
         let stop = AtomicBool::new(false);
         let committed = AtomicU64::new(0);
         let observations = Mutex::default();
-        let shared = Arc::new(LoadState { stage: driver, began: Instant::now(), stop, committed, seen: observations });
+        let shared = Arc::new(LoadState { driver, began: Instant::now(), stop, committed, observations });
         let interval = Duration::from_secs(1) * script.clients / u32::try_from(script.rate).unwrap_or(u32::MAX).max(1);
         let mut clients = JoinSet::new();
         for number in 0..script.clients {
-            let workload = shared.stage.workload().for_client(shared.stage.map(), rng.next_u64());
+            let workload = shared.driver.workload().for_client(shared.driver.map(), rng.next_u64());
             let deadline = (number % 2 == 1).then_some(SHORT_DEADLINE);
             let start_delay = interval * number / script.clients;
-            let worker =
-                LoadClient { shared: shared.clone(), client: client.recorded(recorder), player: workload, deadline };
+            let worker = LoadClient { shared: shared.clone(), client: client.recorded(recorder), workload, deadline };
             clients.spawn(worker.run(interval, start_delay));
         }
         Ok(Load { shared, clients })
@@ -87,10 +86,10 @@ impl Load {
 
     /// The recent results of the clients, as text.
     pub(super) fn status_line(&self, now: Duration, window: Duration) -> String {
-        let observations = self.seen();
+        let observations = self.observations();
         let recent = observations.samples.iter().rev().take_while(|sample| sample.at + window > now);
         let mut latencies: Vec<Duration> =
-            recent.filter(|sample| sample.end != SampleOutcome::Unknown).map(|sample| sample.took).collect();
+            recent.filter(|sample| sample.end != SampleOutcome::Unknown).map(|sample| sample.latency).collect();
         latencies.sort_unstable();
         let median = latencies
             .get(latencies.len() / 2)
@@ -104,8 +103,8 @@ impl Load {
     }
 
     /// The observations so far.
-    pub(super) fn seen(&self) -> MutexGuard<'_, Observations> {
-        self.shared.seen()
+    pub(super) fn observations(&self) -> MutexGuard<'_, Observations> {
+        self.shared.observations()
     }
 
     /// Lets every client finish its operation, and returns how many are still busy after `timeout`.
@@ -118,25 +117,25 @@ impl Load {
 
     /// Checks the invariant of the workload after all writes have ended.
     pub(super) async fn check_end(&self, client: &Client) -> Result<(), WorkloadError> {
-        if let Some(violation) = self.seen().violations.first() {
+        if let Some(violation) = self.observations().violations.first() {
             return Err(violation.clone());
         }
-        let transfers = self.seen().transfers.clone();
-        let final_state = self.shared.stage.read_final_state(client).await?;
-        self.shared.stage.workload().check_end(&FinalData { transfers, ..final_state })
+        let transfers = self.observations().transfers.clone();
+        let final_state = self.shared.driver.read_final_state(client).await?;
+        self.shared.driver.workload().check_end(&FinalData { transfers, ..final_state })
     }
 }
 
 impl LoadState {
-    fn seen(&self) -> MutexGuard<'_, Observations> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn observations(&self) -> MutexGuard<'_, Observations> {
+        self.observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn record(&self, operation: CompletedOperation) {
-        let end = end_of(&operation.counts);
+        let end = outcome_of(&operation.counts);
         self.committed.fetch_add(u64::from(end == SampleOutcome::Committed), Ordering::Relaxed);
-        let mut observations = self.seen();
-        observations.samples.push(Sample { at: self.began.elapsed(), took: operation.latency, end });
+        let mut observations = self.observations();
+        observations.samples.push(Sample { at: self.began.elapsed(), latency: operation.latency, end });
         observations.violations.extend(operation.violation);
         let transfers = operation.observed.iter().flat_map(Observation::transfers);
         observations.transfers.extend(transfers.map(|(transfer, outcome)| (*transfer, outcome)));
@@ -147,7 +146,7 @@ impl LoadState {
 struct LoadClient {
     shared: Arc<LoadState>,
     client: Client,
-    player: ClientWorkload,
+    workload: ClientWorkload,
     deadline: Option<Duration>,
 }
 
@@ -162,7 +161,7 @@ impl LoadClient {
                 continue;
             }
             sleep_until(next).await;
-            match self.shared.stage.next(&mut self.player, &self.client, self.deadline).await {
+            match self.shared.driver.next(&mut self.workload, &self.client, self.deadline).await {
                 None => sleep(PAUSE).await,
                 Some(done) => self.shared.record(done),
             }
@@ -172,7 +171,7 @@ impl LoadClient {
     }
 }
 
-fn end_of(counts: &OutcomeCounts) -> SampleOutcome {
+fn outcome_of(counts: &OutcomeCounts) -> SampleOutcome {
     match *counts {
         OutcomeCounts { unknown: 1.., .. } => SampleOutcome::Unknown,
         OutcomeCounts { committed: 1.., .. } => SampleOutcome::Committed,

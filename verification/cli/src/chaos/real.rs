@@ -241,7 +241,7 @@ impl ChaosRun<'_> {
         let opening = Some(OpeningBalances { accounts: settings.accounts(), balance: settings.initial_balance() });
         let committed: Vec<_> = self
             .load
-            .seen()
+            .observations()
             .transfers
             .iter()
             .filter(|(_, outcome)| *outcome == Some(Outcome::Committed))
@@ -269,7 +269,7 @@ impl ChaosRun<'_> {
 
     fn report(self, verdicts: Vec<Verdict>) -> Report {
         let ChaosPlan { file, overrides, script, seed, .. } = self.plan;
-        let samples = std::mem::take(&mut self.load.seen().samples);
+        let samples = std::mem::take(&mut self.load.observations().samples);
         Report {
             script: file.clone(),
             overrides: overrides.clone(),

@@ -26,7 +26,7 @@ pub(super) struct Sample {
     /// The time since the beginning.
     pub(super) at: Duration,
     /// The latency of the operation.
-    pub(super) took: Duration,
+    pub(super) latency: Duration,
     pub(super) end: SampleOutcome,
 }
 
@@ -162,7 +162,7 @@ impl Report {
     /// A quantile of the latencies of final responses, in thousandths.
     fn quantile(&self, permille: usize) -> Duration {
         let done = self.samples.iter().filter(|sample| sample.end != SampleOutcome::Unknown);
-        let mut times: Vec<Duration> = done.map(|sample| sample.took).collect();
+        let mut times: Vec<Duration> = done.map(|sample| sample.latency).collect();
         times.sort_unstable();
         let last = times.len().saturating_sub(1);
         times.get((times.len() * permille / 1000).min(last)).copied().unwrap_or_default()
@@ -175,7 +175,7 @@ impl Report {
             self.samples.iter().filter(|sample| sample.end != SampleOutcome::Unknown && sample.at < self.length)
         {
             let place = sample.at.as_micros() * count as u128 / self.length.as_micros().max(1);
-            times[place as usize].push(sample.took);
+            times[place as usize].push(sample.latency);
         }
         let bucket = |mut times: Vec<Duration>| {
             times.sort_unstable();
@@ -301,7 +301,7 @@ pub(super) mod tests {
     /// Responses every 10 ms, except for a pause from 500 ms to 800 ms.
     pub(in super::super) fn report() -> Report {
         let times = (0..100).filter(|n| !(50..80).contains(n)).map(|n| Duration::from_millis(n * 10));
-        let sample = |at| Sample { at, took: Duration::from_millis(2), end: SampleOutcome::Committed };
+        let sample = |at| Sample { at, latency: Duration::from_millis(2), end: SampleOutcome::Committed };
         let kill = Event {
             at: Duration::from_millis(500),
             length: Some(Duration::from_millis(200)),

@@ -43,7 +43,7 @@ type Leg = (u64, u64, u64);
 const HOLD_ENDINGS: [&str; 2] = ["capture", "release"];
 
 /// Another key with the same home: `order-1.a@978:alice` for `order-1@978:alice`.
-fn related(key: &str, suffix: &str) -> String {
+fn related_key(key: &str, suffix: &str) -> String {
     let (local, home) = key.split_at(key.find('@').unwrap_or(key.len()));
     format!("{local}.{suffix}{home}")
 }
@@ -133,7 +133,7 @@ impl Observations {
             races += usize::from(!lost.is_empty());
         }
 
-        let ends = |hold: &str| HOLD_ENDINGS.iter().filter(|end| self.has_committed(&related(hold, end))).count();
+        let ends = |hold: &str| HOLD_ENDINGS.iter().filter(|end| self.has_committed(&related_key(hold, end))).count();
         if let Some(hold) = self.holds.iter().find(|hold| ends(hold) != 1) {
             return Err(format!("{} of the capture and the release of {hold} have committed", ends(hold)));
         }
@@ -159,7 +159,7 @@ impl Observations {
 }
 
 /// The state shared by the clients.
-struct Shared {
+struct ShopState {
     site: HttpEndpoints,
     stop: AtomicBool,
     observations: Mutex<Observations>,
@@ -178,7 +178,7 @@ impl Shop {
     /// If the accounts cannot be opened.
     pub(super) async fn start(site: HttpEndpoints, recorder: &Recorder, rng: &mut Rng) -> Result<Shop, Failure> {
         site.open_accounts(ACCOUNTS, OPENING_BALANCE).await.map_err(Failure::failed)?;
-        let shared = Arc::new(Shared { site, stop: AtomicBool::new(false), observations: Mutex::default() });
+        let shared = Arc::new(ShopState { site, stop: AtomicBool::new(false), observations: Mutex::default() });
         let mut service = || Service { shared: shared.clone(), recording: recorder.client(), rng: rng.fork() };
         let reader = service();
         let mut clients = JoinSet::new();
@@ -232,7 +232,7 @@ impl Shop {
 /// One client. A clone runs beside it.
 #[derive(Clone)]
 struct Service {
-    shared: Arc<Shared>,
+    shared: Arc<ShopState>,
     recording: Recording,
     rng: Rng,
 }
@@ -363,7 +363,7 @@ impl Service {
         let body = json!({ "transfers": transfers(&legs), "hold": { "expires": false } });
         if self.fork().post("/v1/transactions", &key, body.to_string(), &[]).await {
             let [capture, release] =
-                HOLD_ENDINGS.map(|end| (format!("/v1/transactions/{key}/{end}"), related(&key, end)));
+                HOLD_ENDINGS.map(|end| (format!("/v1/transactions/{key}/{end}"), related_key(&key, end)));
             tokio::join!(
                 self.fork().post(&capture.0, &capture.1, json!({ "full": true }).to_string(), &legs),
                 self.fork().post(&release.0, &release.1, "{}".to_owned(), &[]),
@@ -373,7 +373,7 @@ impl Service {
     }
 
     async fn refund(self, of: &str, (from, to, paid): Leg, suffix: &str, cents: u64) {
-        let refund = (related(of, suffix), cents);
+        let refund = (related_key(of, suffix), cents);
         {
             let mut observations = self.observations();
             let (_, refunds) = observations.refunds.entry(of.to_owned()).or_insert((paid, Vec::new()));

@@ -26,7 +26,7 @@ fn simulate(plan: &ChaosPlan, lines: usize) -> (world::RunOutcome, ScriptLog) {
     let shape = script::shape(plan.groups(), &settings.genesis(first), timers.heartbeat, timers.leader_timeout);
     let swarm = script::swarm(script, shape, &mut rng);
     let director = Director::new(script, plan.groups(), rng.next_u64());
-    let factory = (REAL.assembly)(&swarm);
+    let factory = (REAL.role_factory)(&swarm);
     World::new(&swarm, factory.as_ref(), (REAL.checkers)(), &mut rng, lines).run_script(director)
 }
 
@@ -36,7 +36,7 @@ pub(super) fn run(plan: &ChaosPlan) -> Report {
     let (outcome, performed) = simulate(plan, 0);
     let micros = Duration::from_micros;
     let event = |(at, length, text)| Event { at: micros(at), length: Some(micros(length)), text };
-    let simulator = match &outcome.ending {
+    let simulator = match &outcome.verdict {
         RunVerdict::Failed(_) => {
             // Formatting a trace takes a quarter of the time, so only a run that failed is repeated with one. Lines are
             // shortened, because long batches in hexadecimal are useless.
@@ -44,10 +44,10 @@ pub(super) fn run(plan: &ChaosPlan) -> Report {
             for line in again.lines.iter() {
                 eprintln!("{}", line.chars().take(400).collect::<String>());
             }
-            Verdict::of("simulator", Err(outcome.ending.to_string()))
+            Verdict::of("simulator", Err(outcome.verdict.to_string()))
         }
         RunVerdict::NotJudged(_) => {
-            Verdict { checker: "simulator", state: CheckStatus::Undecided, text: outcome.ending.to_string() }
+            Verdict { checker: "simulator", state: CheckStatus::Undecided, text: outcome.verdict.to_string() }
         }
         RunVerdict::Passed(_) => {
             let names = (REAL.checkers)().names().join(", ");
@@ -95,7 +95,7 @@ fn was_seen(coverage: &Coverage, effect: FaultEvidence) -> bool {
 fn samples(history: &History) -> Vec<Sample> {
     let sample = |invoked: u64, answered: Option<(u64, SampleOutcome)>| {
         let (at, end) = answered?;
-        Some(Sample { at: Duration::from_micros(at), took: Duration::from_micros(at - invoked), end })
+        Some(Sample { at: Duration::from_micros(at), latency: Duration::from_micros(at - invoked), end })
     };
     let end = |outcome: Outcome| {
         if outcome == Outcome::Committed { SampleOutcome::Committed } else { SampleOutcome::Rejected }

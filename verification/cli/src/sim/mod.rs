@@ -214,7 +214,7 @@ fn run_seed(args: &SimArgs, plan: &Plan, format: Format, stop: &AtomicBool) -> O
     let mut run = REAL.run_plan(plan, keep, u64::MAX);
     if let Some((path, file)) = file {
         // Writing a page takes the lines out of the run.
-        let remark = (run.left_out > 0).then(|| report::left_out(&run, args.trace_limit));
+        let remark = (run.dropped_lines > 0).then(|| report::left_out(&run, args.trace_limit));
         let written =
             if is_page { write_page(file, plan, &mut run) } else { write_trace(file, plan, &run, args.trace_limit) };
         written.map_err(|error| cannot_write(path, &error))?;
@@ -222,13 +222,13 @@ fn run_seed(args: &SimArgs, plan: &Plan, format: Format, stop: &AtomicBool) -> O
             eprintln!("{}: {remark}", path.display());
         }
     }
-    let Some(violation) = run.ending.violation() else {
+    let Some(violation) = run.verdict.violation() else {
         let shown = args.lines.unwrap_or(0).min(run.lines.len());
         output::line(report::run(plan, &run, &run.lines[run.lines.len() - shown..], format))?;
         if stop.load(Ordering::Relaxed) {
             return Ok(Exit::Interrupted);
         }
-        return Ok(if run.ending.has_passed() { Exit::Done } else { Exit::Unavailable });
+        return Ok(if run.verdict.has_passed() { Exit::Done } else { Exit::Unavailable });
     };
     // With `--with` the run was shrunk already or chosen by hand, so it is shown unchanged.
     let shrinking = limits(args).filter(|_| args.with.is_empty()).map(|limits| (limits, stop));
@@ -247,12 +247,12 @@ fn create(path: &Path) -> Result<File, Failure> {
 
 fn write_trace(file: File, plan: &Plan, run: &Run, limit: usize) -> std::io::Result<()> {
     let mut out = BufWriter::new(file);
-    if run.left_out > 0 {
+    if run.dropped_lines > 0 {
         writeln!(out, "# {}", report::left_out(run, limit))?;
     }
     writeln!(out, "# {plan}: {} events, trace {:016x}", run.events, run.hash)?;
     run.lines.iter().try_for_each(|line| writeln!(out, "{line}"))?;
-    writeln!(out, "# {}", run.ending)?;
+    writeln!(out, "# {}", run.verdict)?;
     out.flush()
 }
 

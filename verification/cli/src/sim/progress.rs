@@ -90,7 +90,7 @@ impl ProgressLine {
                 continue;
             }
             next = now + every;
-            let line = self.line(progress);
+            let line = self.progress_line(progress);
             if self.bar.is_hidden() {
                 eprintln!("{line}");
             } else {
@@ -101,7 +101,7 @@ impl ProgressLine {
         self.bar.finish_and_clear();
     }
 
-    fn line(&self, progress: &HuntProgress) -> String {
+    fn progress_line(&self, progress: &HuntProgress) -> String {
         let read = |number: &std::sync::atomic::AtomicU64| number.load(Ordering::Relaxed);
         let seeds = read(&progress.seeds);
         let seconds = self.began.elapsed().as_secs_f64();

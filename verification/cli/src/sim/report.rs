@@ -22,7 +22,7 @@ pub(super) struct Totals {
 
 /// The remark that a trace was larger than its limit.
 pub(super) fn left_out(run: &RunOutcome, limit: usize) -> String {
-    let left_out = run.left_out;
+    let left_out = run.dropped_lines;
     let kept = run.lines.len();
     format!(
         "the trace is larger than {limit} bytes (--trace-limit): the first {left_out} lines were dropped, the last \
@@ -108,8 +108,8 @@ pub(super) fn run(plan: &Plan, run: &RunOutcome, lines: &[String], format: Forma
         return json!({
             "kind": "run",
             "seed": plan.seed,
-            "passed": run.ending.has_passed(),
-            "verdict": run.ending.to_string(),
+            "passed": run.verdict.has_passed(),
+            "verdict": run.verdict.to_string(),
             "command": plan.to_string(),
             "events": run.events,
             "simulated_us": run.length,
@@ -129,7 +129,7 @@ pub(super) fn run(plan: &Plan, run: &RunOutcome, lines: &[String], format: Forma
     let _ = write!(
         text,
         "seed {}: {}; {events} events, {length:.6} simulated seconds, trace {hash:016x}",
-        plan.seed, run.ending
+        plan.seed, run.verdict
     );
     text
 }

@@ -176,7 +176,7 @@ fn collect(group: &Group, origin: &StreamOrigin, remains: SurvivingLog) -> Vec<(
 
 impl Backup {
     /// Stores and verifies some parts.
-    fn verified(origin: StreamOrigin, parts: Vec<BackupPart>) -> Backup {
+    fn store_and_verify(origin: StreamOrigin, parts: Vec<BackupPart>) -> Backup {
         let mut verifier = Verifier::new(&origin);
         let mut tip = BackupTip::EMPTY;
         let mut decided = Vec::new();
@@ -200,7 +200,7 @@ impl Backup {
         let accounts = genesis.accounts;
         let initial_balance = genesis.initial_balance;
         let origin = StreamOrigin { layout, accounts, initial_balance, ancestors: Vec::new() };
-        let backup = Backup::verified(origin, stream(cluster, None));
+        let backup = Backup::store_and_verify(origin, stream(cluster, None));
         for row in backup.rows() {
             assert_printable(row);
         }
@@ -305,7 +305,7 @@ impl Backup {
             Ok(())
         });
         assert_eq!(merged.err(), None, "a recovery from {remains:?}");
-        let recovered = Backup::verified(origin, parts);
+        let recovered = Backup::store_and_verify(origin, parts);
         let kept: Vec<TxnId> = recovered.rows().filter(|row| row.what.hold().is_none()).map(|row| row.txn).collect();
         let mut expected = self.postings();
         expected.retain(|(txn, _), _| kept.contains(txn));

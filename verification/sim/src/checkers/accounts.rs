@@ -52,7 +52,7 @@ impl Checker for Accounts {
             let mut own = BTreeSet::new();
             for (at, results) in &creation.answers {
                 for (new, result) in creation.accounts.iter().zip(results) {
-                    check_result(owners, &found, (creation, *at), new, *result)?;
+                    check_result(owners, &found, creation, *at, new, *result)?;
                     // A retry may get the response once more that this command created the account.
                     if *result == CreateResult::Created && own.insert(new.id) && !created.insert(new.id) {
                         return Err(format!("{} was created twice, as was answered at {at}: {creation:?}", new.id));
@@ -100,7 +100,8 @@ fn is_opened_by_clients(shape: &ClusterShape, id: AccountId) -> bool {
 fn check_result(
     owners: &OwnershipHistory,
     found: &BTreeMap<AccountId, Account>,
-    (creation, answered): (&CreationRecord, u64),
+    creation: &CreationRecord,
+    answered: u64,
     new: &NewAccount,
     result: CreateResult,
 ) -> Verdict {

@@ -32,7 +32,7 @@ pub struct Ballots {
 #[derive(Default)]
 struct ReplicaBallots {
     incarnation: Incarnation,
-    lives: u32,
+    boots: u32,
     written: BallotPair,
     durable: BallotPair,
     pending: VecDeque<(PersistToken, BallotPair)>,
@@ -104,7 +104,7 @@ impl Checker for Ballots {
     fn on_restart(&mut self, restarted: &ReplicaStart<'_>) -> Verdict {
         let ReplicaStart { node, group, recovered, damaged } = *restarted;
         let disk = self.disks.entry((node, group)).or_default();
-        disk.lives += 1;
+        disk.boots += 1;
         disk.pending.clear();
         let found = BallotPair { promise: recovered.promise, accepted: recovered.accepted };
         let durable = disk.durable;
@@ -204,7 +204,7 @@ impl Ballots {
         if self.members.get(&(group, ballot.replica)).is_none_or(|(owner, _)| *owner != node) {
             return Err(format!("{node} leads {group} under {ballot}, which is not its own"));
         }
-        let boot = self.disks.get(&(node, group)).map_or(0, |disk| disk.lives);
+        let boot = self.disks.get(&(node, group)).map_or(0, |disk| disk.boots);
         let (_, first_boot) = *self.leaders.entry((group, ballot)).or_insert((node, boot));
         if first_boot != boot {
             return Err(format!("{node} leads {group} under {ballot} again, though it was restarted since"));

@@ -74,7 +74,7 @@ impl Checker for Elections {
             }
             (RoleKind::Leader, PaxosMessage::Synchronise(message)) => {
                 let text = |text| format!("{node} leads {group} under {}, and {text}", message.ballot);
-                self.check_leader((group, message.ballot), sent.to.node).map_err(text)
+                self.check_leader(group, message.ballot, sent.to.node).map_err(text)
             }
             _ => Ok(()),
         }
@@ -83,7 +83,7 @@ impl Checker for Elections {
 
 impl Elections {
     /// A leader synchronises a replica.
-    fn check_leader(&mut self, (group, ballot): (GroupId, Ballot), to: NodeId) -> Verdict {
+    fn check_leader(&mut self, group: GroupId, ballot: Ballot, to: NodeId) -> Verdict {
         let promised: Vec<PromiseRecord> = self.promised.get(&(group, ballot)).into_iter().flatten().copied().collect();
         if !promised.iter().any(|promised| promised.node == to) {
             return Err(format!("makes {to} part of it, which has not promised"));

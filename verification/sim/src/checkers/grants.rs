@@ -154,7 +154,8 @@ impl Grants {
     fn allowed<P: Eq>(
         &self,
         rights: &Rights,
-        (transaction, map): (&Transaction, &ShardMap),
+        transaction: &Transaction,
+        map: &ShardMap,
         location_of: fn(&ShardMap, AccountId) -> P,
     ) -> Permission {
         let Transaction { conditions, operations, .. } = transaction;
@@ -293,9 +294,9 @@ impl Checker for Grants {
             Call::Command(command) | Call::Write(WriteCall { command, .. }) => {
                 let items = items_of(command);
                 let allowed: Vec<Permission> =
-                    items.iter().map(|item| self.allowed(rights, (item, map), ShardMap::owner_of)).collect();
+                    items.iter().map(|item| self.allowed(rights, item, map, ShardMap::owner_of)).collect();
                 for (index, item) in items.iter().enumerate() {
-                    if allowed[index] < self.allowed(rights, (item, map), |_, account| account) {
+                    if allowed[index] < self.allowed(rights, item, map, |_, account| account) {
                         may_separate.push((
                             index,
                             item.subjects().filter_map(Subject::account).chain([item.txn(map).first]).collect(),

@@ -59,7 +59,8 @@ impl Hostile {
     /// Checks the answers to all contents of one id against what was posted under it.
     fn check_id(
         &self,
-        (txn, contents): (TxnId, &[HostileRecord]),
+        txn: TxnId,
+        contents: &[HostileRecord],
         posted: &[(Transfer, bool)],
         holds: &BTreeMap<TxnId, Transfer>,
     ) -> Verdict {
@@ -109,7 +110,7 @@ impl Checker for Hostile {
         }
         for (txn, contents) in &end.history.hostile {
             let posted = sorted(posted.remove(txn).unwrap_or_default());
-            let verdict = self.check_id((*txn, contents), &posted, &holds);
+            let verdict = self.check_id(*txn, contents, &posted, &holds);
             verdict.map_err(|text| format!("{txn}: {text}; it has posted {posted:?}, and was sent as {contents:?}"))?;
         }
         posted.values().next().map_or(Ok(()), |sides| Err(format!("no client has asked for {sides:?}")))
@@ -132,7 +133,7 @@ mod tests {
             let operations = legs.iter().copied().map(Operation::Transfer).collect();
             let record = HostileRecord { operations, is_honest: legs.len() == 1, answers: vec![answer] };
             let posted = sorted([(duplicate, true), (duplicate, false)].repeat(postings));
-            Hostile { has_test_version }.check_id((txn, &[record]), &posted, &holds).is_ok()
+            Hostile { has_test_version }.check_id(txn, &[record], &posted, &holds).is_ok()
         };
         let committed = Outcome::Committed;
         let conflict = Outcome::Rejected(Reason::IdConflict);

@@ -60,7 +60,7 @@ impl Checker for Ownership {
 
     fn on_sample(&mut self, sample: &AccountSample<'_>) -> Verdict {
         let ids = sample.accounts.iter().map(|account| account.id);
-        check_owned((sample.map, sample.moved_accounts), sample.group, ids)
+        check_owned(sample.map, sample.moved_accounts, sample.group, ids)
             .map_err(|text| format!("{} on {} {text}", sample.group, sample.node))
     }
 
@@ -70,10 +70,10 @@ impl Checker for Ownership {
         for (group, replica) in end.furthest() {
             seen.insert(group);
             let sides = replica.posted.iter().flat_map(sides_of).map(|(account, _)| account);
-            check_owned((end.map, &end.account_shards), group, sides)
+            check_owned(end.map, &end.account_shards, group, sides)
                 .map_err(|text| format!("{group} counts a posting as if it {text}"))?;
             let ids = replica.accounts.iter().map(|account| account.id);
-            check_owned((end.map, &end.account_shards), group, ids).map_err(|text| format!("{group} {text}"))?;
+            check_owned(end.map, &end.account_shards, group, ids).map_err(|text| format!("{group} {text}"))?;
             for account in &replica.accounts {
                 if let Some(other) = holders.insert(account.id, group) {
                     return Err(format!("account {} is in {other} and in {group}, or twice in one", account.id));
@@ -91,7 +91,8 @@ impl Checker for Ownership {
 }
 
 fn check_owned(
-    (map, hosts): (&ShardMap, &impl AccountLocator),
+    map: &ShardMap,
+    hosts: &impl AccountLocator,
     group: GroupId,
     mut accounts: impl Iterator<Item = AccountId>,
 ) -> Verdict {

@@ -250,7 +250,7 @@ impl Index {
         let known = self.known.partition_point(|(at, ..)| *at < demand.invoked).checked_sub(1);
         let (known, least) = known.map_or(((0, 0), 0), |last| (self.known[last].1, self.known[last].2));
         let most = versions.max_version(demand.answered);
-        let justified = self.is_refused(demand, (least, most), known, &concurrent);
+        let justified = self.is_refused(demand, least, most, known, &concurrent);
         Rejection { txn, justified, forced: self.forced(demand, known.0, &concurrent, versions) }
     }
 
@@ -272,7 +272,8 @@ impl Index {
     fn is_refused(
         &self,
         demand: &Demand,
-        (least, most): (usize, usize),
+        least: usize,
+        most: usize,
         (gave, took): (u128, u128),
         concurrent: &[usize],
     ) -> bool {

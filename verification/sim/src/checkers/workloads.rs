@@ -12,7 +12,7 @@ use crate::faults::Swarm;
 #[derive(Default)]
 pub struct Workloads {
     /// The workload that the clients play exclusively, if any.
-    play: Option<WorkloadSpec>,
+    spec: Option<WorkloadSpec>,
 }
 
 impl Checker for Workloads {
@@ -21,11 +21,11 @@ impl Checker for Workloads {
     }
 
     fn on_begin(&mut self, swarm: &Swarm) {
-        self.play.clone_from(&swarm.clients.play);
+        self.spec.clone_from(&swarm.clients.play);
     }
 
     fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
-        if let Some(spec) = &self.play {
+        if let Some(spec) = &self.spec {
             // A workload that was never set up has no invariants at the end.
             return if end.history.opened && end.stuck.is_none() { spec.check_end(&closing(end)) } else { Ok(()) };
         }

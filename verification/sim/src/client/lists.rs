@@ -39,7 +39,7 @@ impl Client {
     }
 
     /// Handles a page that was requested at `sent`. Of several responses for the same page, the first counts.
-    pub(super) fn on_page(&mut self, (sent, now): (u64, u64), number: usize, done: &QueryDone, history: &mut History) {
+    pub(super) fn on_page(&mut self, sent: u64, now: u64, number: usize, done: &QueryDone, history: &mut History) {
         let RequestBody::Page { record, page, .. } = self.exchanges[number].body else { return };
         match done.found.as_deref().map(|found| found.first().map(|found| &found.reply)) {
             Some(Some(Reply::Listed(ListPage { rows: ListedRows::Posted(rows), next, .. }))) => {

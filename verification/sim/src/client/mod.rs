@@ -667,7 +667,7 @@ impl Client {
                 Vec::new()
             }
             (RequestBody::Page { .. }, Response::Queried(done)) => {
-                self.on_page((sent, now), number, done, history);
+                self.on_page(sent, now, number, done, history);
                 Vec::new()
             }
             (RequestBody::Create { record, accounts, .. }, Response::Created(done)) => {

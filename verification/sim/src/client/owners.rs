@@ -194,7 +194,7 @@ impl Client {
                 if transfers.iter().all(|transfer| self.route_of(transfer) == (group, kind.is_coordinated())) {
                     return false;
                 }
-                self.split_transfers(now, number, (&transfers, level), history);
+                self.split_transfers(now, number, &transfers, level, history);
             }
             RequestBody::Transaction { kind, txn, transaction, .. } => {
                 let participants = self.map.participants(&transaction);
@@ -263,7 +263,8 @@ impl Client {
         &mut self,
         now: u64,
         number: usize,
-        (transfers, level): (&[Transfer], Option<Level>),
+        transfers: &[Transfer],
+        level: Option<Level>,
         history: &mut History,
     ) {
         let part = self.exchanges[number].part.clone();

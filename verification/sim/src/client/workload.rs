@@ -20,7 +20,7 @@ const PAUSE: u64 = 10_000;
 
 /// A workload run by a client.
 pub(super) struct WorkloadRun {
-    play: WorkloadSpec,
+    spec: WorkloadSpec,
     player: ClientWorkload,
     /// Setup steps left to the first client before the workload can start.
     opening: VecDeque<SetupStep>,
@@ -43,7 +43,7 @@ impl WorkloadRun {
     pub(super) fn new(spec: &WorkloadSpec, shape: &ClusterShape, rng: &mut Rng) -> WorkloadRun {
         let opening = spec.setup(rng).into();
         WorkloadRun {
-            play: spec.clone(),
+            spec: spec.clone(),
             player: spec.for_client(&shape.map, rng.next_u64()),
             opening,
             awaits: Awaits::Nothing,
@@ -121,13 +121,13 @@ impl Client {
         if let ClientWorkload::Accounts(player) = &mut workload.player {
             player.on_result(observed);
         }
-        history.mismatched_responses.extend(workload.play.check_accounts(&observed.accounts()).err());
+        history.mismatched_responses.extend(workload.spec.check_accounts(&observed.accounts()).err());
     }
 
     /// A query has ended.
     pub(super) fn query_ended(&mut self, replies: &[Reply], history: &mut History) {
         if let Some(workload) = self.workload.as_mut().filter(|workload| workload.awaits == Awaits::Query) {
-            history.mismatched_responses.extend(workload.play.check_read(replies).err());
+            history.mismatched_responses.extend(workload.spec.check_read(replies).err());
             workload.end(&JobResult::Replies(replies.to_vec()));
         }
     }

@@ -146,7 +146,7 @@ fn play(seed: u64) -> BTreeSet<&'static str> {
         let summary = SegmentSummary::decode(OWNER, device.bytes(File::Summary)).unwrap();
         // A block that was unreadable may be readable again.
         for (file, _) in device.files().into_iter().filter(|_| run.rng.chance(20)) {
-            device.faults_mut(file).unwrap().0.retain(|fault| !matches!(fault.change, FaultEffect::Unreadable(_)));
+            device.faults_mut(file).unwrap().0.retain(|fault| !matches!(fault.effect, FaultEffect::Unreadable(_)));
         }
         let harm = run.harm(&mut device, summary.position);
         let what = format!("seed {seed}, round {round}, {harm:?}");

@@ -799,7 +799,7 @@ impl SnapshotDevice for Device {
         Ok(read.ok().filter(|read| !read.has_failed).map_or(0, |read| read.count))
     }
 
-    fn note_damaged(&mut self, _: GroupId, _: Slot) {
+    fn record_damaged(&mut self, _: GroupId, _: Slot) {
         self.has_unreported_damage = true;
     }
 }

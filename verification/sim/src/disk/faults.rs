@@ -105,7 +105,7 @@ pub struct DiskFault {
     /// Its number in the run.
     pub id: u64,
     /// What it does.
-    pub change: FaultEffect,
+    pub effect: FaultEffect,
     /// What it may cost.
     pub loss: PossibleLoss,
     /// What it may do to votes.
@@ -116,7 +116,7 @@ pub struct DiskFault {
 
 impl fmt::Display for DiskFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.change {
+        match &self.effect {
             FaultEffect::Bytes(at, bytes) if bytes.iter().all(|byte| *byte == 0) => {
                 write!(f, "{} zeros at {at}", bytes.len())
             }
@@ -144,12 +144,12 @@ pub struct FileFaults(pub Vec<DiskFault>);
 impl FileFaults {
     /// Whether the file has lost its name.
     pub fn is_missing(&self) -> bool {
-        self.0.iter().any(|fault| fault.change == FaultEffect::Missing)
+        self.0.iter().any(|fault| fault.effect == FaultEffect::Missing)
     }
 
     /// Looks the file up by its name; returns whether it is there.
     pub fn look_up(&mut self) -> bool {
-        for fault in self.0.iter_mut().filter(|fault| fault.change == FaultEffect::Missing) {
+        for fault in self.0.iter_mut().filter(|fault| fault.effect == FaultEffect::Missing) {
             fault.is_read = true;
         }
         !self.is_missing()
@@ -157,7 +157,7 @@ impl FileFaults {
 
     /// The size of a file that was written with `size` bytes.
     pub fn size(&self, size: usize) -> usize {
-        self.0.iter().fold(size, |size, fault| match &fault.change {
+        self.0.iter().fold(size, |size, fault| match &fault.effect {
             FaultEffect::Cut(left) => size.min(*left),
             FaultEffect::Stale(bytes) => bytes.len(),
             _ => size,
@@ -168,18 +168,18 @@ impl FileFaults {
     pub fn read(&mut self, written: &[u8], offset: usize, into: &mut [u8]) -> ReadResult {
         let stale =
             self.0.iter().rev().find_map(|fault| {
-                if let FaultEffect::Stale(bytes) = &fault.change { Some(bytes.clone()) } else { None }
+                if let FaultEffect::Stale(bytes) = &fault.effect { Some(bytes.clone()) } else { None }
             });
         let written = stale.as_deref().unwrap_or(written);
         let rest = written[..self.size(written.len())].get(offset..).unwrap_or_default();
         let mut read = ReadResult { count: rest.len().min(into.len()), has_failed: false };
         into[..read.count].copy_from_slice(&rest[..read.count]);
         for fault in &mut self.0 {
-            let range = fault.change.range(written.len());
+            let range = fault.effect.range(written.len());
             let from = range.start.max(offset);
             let until = range.end.min(offset + read.count);
             let part = if from < until { &mut into[from - offset..until - offset] } else { &mut [] };
-            fault.is_read |= match &fault.change {
+            fault.is_read |= match &fault.effect {
                 FaultEffect::Bytes(at, bytes) if from < until => {
                     part.copy_from_slice(&bytes[from - at..until - at]);
                     true
@@ -204,14 +204,14 @@ impl FileFaults {
     /// Ends the faults in bytes that are written again. `written` is the file afterwards.
     pub fn overwrite(&mut self, written: &[u8], range: &Range<usize>) {
         for fault in std::mem::take(&mut self.0) {
-            let own = fault.change.range(written.len());
+            let own = fault.effect.range(written.len());
             if range.end <= own.start {
                 self.0.push(fault);
                 continue;
             }
             let parts = [own.start..range.start.min(own.end), range.end.max(own.start)..own.end];
             for part in parts.into_iter().filter(|part| !part.is_empty()) {
-                let change = match &fault.change {
+                let change = match &fault.effect {
                     FaultEffect::Bytes(at, bytes) => {
                         FaultEffect::Bytes(part.start, bytes[part.start - at..part.end - at].into())
                     }
@@ -222,7 +222,7 @@ impl FileFaults {
                     }
                 };
                 if !matches!(&change, FaultEffect::Bytes(_, bytes) if *bytes == written[part]) {
-                    self.0.push(DiskFault { change, ..fault.clone() });
+                    self.0.push(DiskFault { effect: change, ..fault.clone() });
                 }
             }
         }
@@ -234,8 +234,13 @@ mod tests {
     use super::*;
 
     fn file_faults(changes: impl IntoIterator<Item = FaultEffect>) -> FileFaults {
-        let fault =
-            |change| DiskFault { id: 0, change, loss: PossibleLoss::Nothing, risk: VoteRisk::None, is_read: false };
+        let fault = |change| DiskFault {
+            id: 0,
+            effect: change,
+            loss: PossibleLoss::Nothing,
+            risk: VoteRisk::None,
+            is_read: false,
+        };
         FileFaults(changes.into_iter().map(fault).collect())
     }
 

@@ -80,7 +80,7 @@ impl Disk {
         let device = self.device();
         let mut faults = device.faults_of(copy).into_iter().flat_map(|faults| &faults.0);
         device.durable(copy).is_some_and(|bytes| Some(bytes) == device.durable(original))
-            && faults.all(|fault| harmless(&fault.change))
+            && faults.all(|fault| harmless(&fault.effect))
     }
 
     /// Whether the snapshot at which a group's log begins links a file with this row.
@@ -112,12 +112,12 @@ impl Disk {
     pub fn is_abandoned(&self, target: FaultTarget, fault: &DiskFault) -> bool {
         let (State::Up(store), FaultTarget::File(File::Segment(segment))) = (&self.state, target) else { return false };
         let is_missing =
-            self.faults().iter().any(|(other, known)| *other == target && known.change == FaultEffect::Missing);
+            self.faults().iter().any(|(other, known)| *other == target && known.effect == FaultEffect::Missing);
         let is_used = store.groups().values().any(|log| log.oldest().is_some_and(|oldest| oldest <= segment));
         if is_missing && !is_used && !store.damaged_segments().contains(&segment) {
             return true;
         }
-        store.outline().ends.get(&segment).is_some_and(|end| *end as usize <= fault.change.range(usize::MAX).start)
+        store.outline().ends.get(&segment).is_some_and(|end| *end as usize <= fault.effect.range(usize::MAX).start)
     }
 
     /// Whether the log knows that a segment is damaged, and so will delete it.
@@ -175,7 +175,7 @@ impl Disk {
         }
         let gone = found
             .iter()
-            .filter(|(target, fault)| fault.change == FaultEffect::Missing && !self.is_still_needed(*target, fault));
+            .filter(|(target, fault)| fault.effect == FaultEffect::Missing && !self.is_still_needed(*target, fault));
         let gone: Vec<_> = gone.map(|(target, _)| *target).into_iter().collect();
         found.retain(|(target, fault)| !gone.contains(target) && !self.is_like_torn(*target, fault));
         found

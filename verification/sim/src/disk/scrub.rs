@@ -23,12 +23,15 @@ impl Disk {
 impl ScrubDevice for Disk {
     fn inventory(&mut self) -> Result<FileInventory, TransientError> {
         let State::Up(store) = &self.state else { return Err(TransientError) };
-        Ok(FileInventory { small_files: SMALL.map(|(name, _)| name).to_vec(), ..FileInventory::of(store, self.owner) })
+        Ok(FileInventory {
+            metadata_files: SMALL.map(|(name, _)| name).to_vec(),
+            ..FileInventory::from_store(store, self.owner)
+        })
     }
 
     fn read(&mut self, file: DataFile, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64, ReadError> {
         let file = match file {
-            DataFile::Small(_) => unreachable!("the disk checks its small files itself"),
+            DataFile::Metadata(_) => unreachable!("the disk checks its small files itself"),
             DataFile::Promise(group) => File::Promise(group),
             DataFile::Summary => File::Summary,
             DataFile::Segment(number) => File::Segment(number),

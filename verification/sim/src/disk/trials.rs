@@ -160,7 +160,7 @@ pub(super) fn synchronise(round: u64, from: u64, entries: Vec<Bytes>) -> WalReco
 }
 
 pub(super) fn inject_fault(device: &mut Device, file: File, change: FaultEffect) {
-    let fault = DiskFault { id: 0, change, loss: PossibleLoss::Nothing, risk: VoteRisk::None, is_read: false };
+    let fault = DiskFault { id: 0, effect: change, loss: PossibleLoss::Nothing, risk: VoteRisk::None, is_read: false };
     device.faults_mut(file).expect("the file exists").0.push(fault);
 }
 

@@ -118,7 +118,7 @@ pub struct Injector {
     streams: Rng,
     rng: Rng,
     drawn: u64,
-    withheld: SkippedFaults,
+    skipped: SkippedFaults,
     kinds: Vec<FaultKind>,
     mean_gap: u64,
     mean_length: u64,
@@ -132,7 +132,7 @@ pub struct Injector {
     groups: Vec<Vec<NodeId>>,
     clients: u32,
     has_moves: bool,
-    has_changes: bool,
+    has_member_changes: bool,
 }
 
 impl Injector {
@@ -142,7 +142,7 @@ impl Injector {
             rng: streams.fork(),
             streams,
             drawn: 0,
-            withheld: swarm.withheld.clone(),
+            skipped: swarm.skipped.clone(),
             kinds: swarm.kinds.clone(),
             mean_gap: swarm.mean_gap,
             mean_length: swarm.mean_length,
@@ -156,7 +156,7 @@ impl Injector {
             groups: swarm.shape.groups.iter().map(|(_, nodes)| nodes.clone()).collect(),
             clients: swarm.client_count,
             has_moves: swarm.shard_moves.is_some(),
-            has_changes: swarm.members.is_some(),
+            has_member_changes: swarm.members.is_some(),
         }
     }
 
@@ -185,7 +185,7 @@ impl Injector {
         let kind = if let Some(kind) = at_point { kind } else { pick(&mut self.rng, &self.kinds) };
         let number = self.drawn;
         self.drawn += 1;
-        if self.withheld.covers(number, kind) {
+        if self.skipped.covers(number, kind) {
             return None;
         }
         let duration = exponential(&mut self.rng, self.mean_length).max(1);
@@ -195,26 +195,30 @@ impl Injector {
             FaultKind::ClientCut => Some(FaultAction::Cut(self.client_partition(), duration)),
             FaultKind::Clog => Some(FaultAction::Clog(self.clogs(duration))),
             FaultKind::Swizzle => Some(FaultAction::Swizzle(self.swizzle(duration))),
-            FaultKind::Kill => self.victim(view).map(|node| FaultAction::Crash(node, Crash::Kill, duration)),
-            FaultKind::PowerLoss => self.victim(view).map(|node| FaultAction::Crash(node, self.power_loss(), duration)),
-            FaultKind::CrashPoint => self.victim(view).map(|node| {
-                let crash = self.crash();
+            FaultKind::Kill => self.draw_victim(view).map(|node| FaultAction::Crash(node, Crash::Kill, duration)),
+            FaultKind::PowerLoss => {
+                self.draw_victim(view).map(|node| FaultAction::Crash(node, self.power_loss(), duration))
+            }
+            FaultKind::CrashPoint => self.draw_victim(view).map(|node| {
+                let crash = self.draw_crash_kind();
                 let skip = self.rng.below(4) as u32;
                 let node = self.rng.chance(30).then_some(node);
-                FaultAction::CrashAt(node, self.point(), skip, crash, duration)
+                FaultAction::CrashAt(node, self.draw_trap_point(), skip, crash, duration)
             }),
-            FaultKind::CrashLoop => {
-                self.victim(view).map(|node| FaultAction::CrashLoop(node, duration / 4 + 1, self.crash_loop(duration)))
+            FaultKind::CrashLoop => self
+                .draw_victim(view)
+                .map(|node| FaultAction::CrashLoop(node, duration / 4 + 1, self.crash_loop(duration))),
+            FaultKind::Pause => {
+                self.draw_victim(view).map(|node| FaultAction::Pause(node, self.pause_length(duration)))
             }
-            FaultKind::Pause => self.victim(view).map(|node| FaultAction::Pause(node, self.pause_length(duration))),
-            FaultKind::PausePoint => self.victim(view).map(|node| {
+            FaultKind::PausePoint => self.draw_victim(view).map(|node| {
                 let skip = self.rng.below(4) as u32;
                 let node = self.rng.chance(30).then_some(node);
                 // A leader has most to lose between a round and its responses.
                 let point = match self.rng.below(4) {
                     0 | 1 => TrapPoint::After(FaultPoint::Send(FailpointStep::Heartbeat)),
                     2 => TrapPoint::AfterRequest,
-                    _ => self.point(),
+                    _ => self.draw_trap_point(),
                 };
                 FaultAction::PauseAt(node, point, skip, self.pause_length(duration))
             }),
@@ -227,7 +231,7 @@ impl Injector {
                 let formatted = self.rng.chance(50);
                 self.disk_damage(view, DiskDamage::Wipe { formatted }, duration)
             }
-            FaultKind::Slow => self.victim(view).map(|node| {
+            FaultKind::Slow => self.draw_victim(view).map(|node| {
                 let step = pick(&mut self.rng, &[40, 200, 1_000, 4_000]);
                 FaultAction::Slow(node, step, duration)
             }),
@@ -249,11 +253,11 @@ impl Injector {
     }
 
     fn disk_damage(&mut self, view: &InjectorView<'_>, damage: DiskDamage, duration: u64) -> Option<FaultAction> {
-        self.victim(view).map(|node| FaultAction::Damage(node, damage, duration))
+        self.draw_victim(view).map(|node| FaultAction::Damage(node, damage, duration))
     }
 
     /// Draws a running node, often a leader, unless too many are down already.
-    fn victim(&mut self, view: &InjectorView<'_>) -> Option<NodeId> {
+    fn draw_victim(&mut self, view: &InjectorView<'_>) -> Option<NodeId> {
         if view.down >= self.max_down || view.running.is_empty() {
             return None;
         }
@@ -289,15 +293,16 @@ impl Injector {
         Crash::PowerLoss { torn: self.torn }
     }
 
-    fn crash(&mut self) -> Crash {
+    fn draw_crash_kind(&mut self) -> Crash {
         if self.rng.chance(50) { Crash::Kill } else { self.power_loss() }
     }
 
-    fn point(&mut self) -> TrapPoint {
+    fn draw_trap_point(&mut self) -> TrapPoint {
         let wants_move = self.has_moves && self.rng.chance(50);
-        let wants_reconfiguration = self.has_changes && !wants_move && self.rng.chance(25);
-        let is_wanted =
-            |point: &TrapPoint| (point.is_of_move(), point.is_of_growth()) == (wants_move, wants_reconfiguration);
+        let wants_reconfiguration = self.has_member_changes && !wants_move && self.rng.chance(25);
+        let is_wanted = |point: &TrapPoint| {
+            (point.is_move_step(), point.is_reconfiguration_step()) == (wants_move, wants_reconfiguration)
+        };
         let points: Vec<TrapPoint> = TrapPoint::all().into_iter().filter(is_wanted).collect();
         match pick(&mut self.rng, &points) {
             TrapPoint::Effects(_) => TrapPoint::Effects(between(&mut self.rng, 1, 40) as u32),
@@ -369,7 +374,7 @@ impl Injector {
     }
 
     fn blackout(&mut self, duration: u64, nodes: Vec<NodeId>) -> FaultAction {
-        let crash = self.crash();
+        let crash = self.draw_crash_kind();
         let downtimes = nodes.into_iter().map(|node| (node, duration + exponential(&mut self.rng, 100_000))).collect();
         FaultAction::Blackout(crash, downtimes)
     }

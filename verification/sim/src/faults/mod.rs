@@ -245,12 +245,12 @@ impl TrapPoint {
     }
 
     /// Whether this point is only reached while a shard moves.
-    fn is_of_move(self) -> bool {
+    fn is_move_step(self) -> bool {
         matches!(self, TrapPoint::Before(FaultPoint::Move(_)) | TrapPoint::After(FaultPoint::Move(_)))
     }
 
     /// Whether this point is rarely reached unless members or groups change.
-    fn is_of_growth(self) -> bool {
+    fn is_reconfiguration_step(self) -> bool {
         let (TrapPoint::Before(step) | TrapPoint::After(step)) = self else { return false };
         matches!(step, FaultPoint::SaveMap | FaultPoint::CreateReplica | FaultPoint::DeleteReplica)
     }
@@ -325,7 +325,7 @@ pub struct Swarm {
     /// The kinds of faults in this run.
     pub kinds: Vec<FaultKind>,
     /// The faults that are left out.
-    pub withheld: SkippedFaults,
+    pub skipped: SkippedFaults,
     /// The mean time between faults, in microseconds.
     pub mean_gap: u64,
     /// The mean duration of a fault, in microseconds.
@@ -416,14 +416,14 @@ const SAFETY: u64 = 60_000_000;
 impl Swarm {
     /// Draws a run.
     pub fn draw(rng: &mut Rng) -> Swarm {
-        let leader_transfers = moves(rng);
-        let repairs = repairs(rng);
-        let wrong_majority = wrong_majority(rng);
-        let rights = rights(rng);
-        let shard_moves = shard_moves(rng);
+        let leader_transfers = draw_leader_transfers(rng);
+        let repairs = draw_repairs(rng);
+        let wrong_majority = draw_wrong_majority(rng);
+        let rights = draw_rights(rng);
+        let shard_moves = draw_shard_moves(rng);
         let mut side_rng = Rng::new(rng.clone().next_u64() ^ 0x006d_656d_6265_7273);
-        let broken_links = broken_links(rng);
-        let account_moves = account_moves(rng);
+        let broken_links = draw_broken_links(rng);
+        let account_moves = draw_account_moves(rng);
         let groups = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 3]);
         let shape = ClusterShape::draw(rng, groups);
         let mut mean_gaps = [300_000, 1_000_000, 3_000_000];
@@ -440,7 +440,7 @@ impl Swarm {
         // The result is unused, but removing this draw would change the run of every known seed.
         rng.below(4);
         let mut swarm = Swarm {
-            network: network(rng),
+            network: draw_network_options(rng),
             disk: DiskOptions {
                 mean_sync: pick(rng, &[50, 300, 2_000, 10_000]),
                 slow: pick(rng, &[0, 0, 2, 20]),
@@ -448,16 +448,16 @@ impl Swarm {
             },
             bit_rot: BitRotOptions::default(),
             kinds,
-            withheld: SkippedFaults::default(),
+            skipped: SkippedFaults::default(),
             mean_gap: pick(rng, &mean_gaps),
             mean_length: pick(rng, &[100_000, 500_000, 2_000_000]),
             duplicate_proposals: pick(rng, &[0, 0, 10, 100]),
-            broadcast_inquiries: broadcast_inquiries(rng),
+            broadcast_inquiries: draw_broadcast_inquiries(rng),
             mean_duplicate_delay: pick(rng, &[200, 5_000, 500_000]),
             delayed_begins: pick(rng, &[0, 0, 0, 10, 100]),
             mean_begin_delay: pick(rng, &[5_000, 500_000]),
             max_down: pick(rng, &[1, 1, 2, shape.nodes().len()]),
-            clients: clients(rng, SAFETY),
+            clients: draw_client_options(rng, SAFETY),
             client_count: between(rng, 1, 5) as u32,
             safety: SAFETY,
             drift: pick(rng, &[Drift::None, Drift::Usual, Drift::Usual, Drift::Extreme]),
@@ -528,7 +528,7 @@ impl Swarm {
 
     /// Whether faults of this kind are carried out.
     pub fn has(&self, kind: FaultKind) -> bool {
-        self.kinds.contains(&kind) && !self.withheld.kinds.contains(&kind) && self.withheld.from != Some(0)
+        self.kinds.contains(&kind) && !self.skipped.kinds.contains(&kind) && self.skipped.from != Some(0)
     }
 
     /// Sets the mean time between two turns of the operator who moves shards, and prepares the clients for it.
@@ -637,67 +637,67 @@ const UPGRADE_TIME: u64 = 10_000_000;
 
 /// Draws from a separate stream without advancing `rng`, so that a seed's other choices do not depend on this one. The
 /// constant is an arbitrary salt.
-fn moves(rng: &Rng) -> Option<u64> {
+fn draw_leader_transfers(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x006d_6f76_6573);
     pick(&mut own, &[None, None, Some(5_000_000), Some(1_000_000), Some(200_000)])
 }
 
 /// Draws from a separate stream, without advancing `rng`.
-fn shard_moves(rng: &Rng) -> Option<u64> {
+fn draw_shard_moves(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x7368_6172_6473);
     pick(&mut own, &[None, Some(5_000_000), Some(2_000_000), Some(1_000_000), Some(400_000)])
 }
 
 /// Draws from a separate stream, without advancing `rng`.
-fn account_moves(rng: &Rng) -> u64 {
+fn draw_account_moves(rng: &Rng) -> u64 {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x6775_6573_7473);
     pick(&mut own, &[0, 30, 60, 100, 100])
 }
 
 /// Draws from a separate stream, without advancing `rng`.
-fn broken_links(rng: &Rng) -> Option<u64> {
+fn draw_broken_links(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x006c_696e_6b73);
     pick(&mut own, &[None, Some(2_000_000), Some(10_000_000)])
 }
 
 /// Draws from a separate stream, without advancing `rng`.
-fn repairs(rng: &Rng) -> Option<u64> {
+fn draw_repairs(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x7265_7061_6972);
     pick(&mut own, &[None, Some(200_000), Some(1_000_000), Some(5_000_000)])
 }
 
 /// Draws from a separate stream, without advancing `rng`.
-fn rights(rng: &Rng) -> Option<u64> {
+fn draw_rights(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x7269_6768_7473);
     pick(&mut own, &[None, Some(2_000), Some(50_000), Some(500_000)])
 }
 
 /// Draws from a separate stream, without advancing `rng`.
-fn wrong_majority(rng: &Rng) -> bool {
+fn draw_wrong_majority(rng: &Rng) -> bool {
     Rng::new(rng.clone().next_u64() ^ 0x636c_6f63_6b73).chance(20)
 }
 
 /// Draws from a separate stream, without advancing `rng`.
-fn broadcast_inquiries(rng: &Rng) -> u64 {
+fn draw_broadcast_inquiries(rng: &Rng) -> u64 {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x6172_6f75_6e64);
     pick(&mut own, &[0, 0, 200, 1000])
 }
 
 /// Draws from a separate stream, without advancing `rng`.
-fn levels(rng: &Rng) -> u64 {
+fn draw_levels(rng: &Rng) -> u64 {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x6c65_7665_6c73);
     pick(&mut own, &[0, 0, 20, 50])
 }
 
 /// The behaviour of the clients, with a number of operations in proportion to the length of the run.
-fn clients(rng: &mut Rng, safety: u64) -> ClientOptions {
+fn draw_client_options(rng: &mut Rng, safety: u64) -> ClientOptions {
     let mut options = ClientOptions::draw(rng);
     options.operations *= safety / 10_000_000;
-    options.levels = levels(rng);
+    options.levels = draw_levels(rng);
     options
 }
 
-fn network(rng: &mut Rng) -> NetworkOptions {
+fn draw_network_options(rng: &mut Rng) -> NetworkOptions {
     NetworkOptions {
         mean_delay: pick(rng, &[50, 300, 1_000, 5_000]),
         loss: pick(rng, &[0, 0, 5, 50, 150]),

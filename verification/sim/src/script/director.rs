@@ -61,7 +61,7 @@ pub struct Director {
     groups: Vec<(GroupId, Vec<NodeId>)>,
     /// The number of voters that they have lost.
     removals: usize,
-    growth: TopologyChanges,
+    topology: TopologyChanges,
     nodes: Vec<NodeId>,
     clients: u32,
     rng: Rng,
@@ -86,7 +86,7 @@ impl Director {
             steps,
             groups,
             removals: 0,
-            growth,
+            topology: growth,
             nodes: nodes.into_iter().collect(),
             clients: script.clients,
             rng: Rng::new(seed),
@@ -135,7 +135,7 @@ impl Director {
         let verb = pick(&mut self.rng, &step.verbs);
         let targets = self.select_nodes(&step.selector, verb, view)?;
         if verb.changes_topology() {
-            let (text, action) = self.growth.act(verb, &step.selector, &targets, &self.nodes, view, &mut self.rng)?;
+            let (text, action) = self.topology.act(verb, &step.selector, &targets, &self.nodes, view, &mut self.rng)?;
             return Some(DueStep { text: format!("{} {text}", verb.word()), length: 0, actions: vec![action] });
         }
         let names: Vec<String> = targets.iter().map(NodeId::to_string).collect();

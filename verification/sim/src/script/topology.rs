@@ -20,24 +20,24 @@ const VOTERS: usize = 3;
 /// The groups that a script has added, and the membership changes that it has requested.
 pub(super) struct TopologyChanges {
     /// The highest group id so far.
-    last: GroupId,
+    last_group: GroupId,
     /// The added groups whose removal has not begun.
     added: Vec<GroupId>,
     /// The group whose removal began last.
     removed: Option<GroupId>,
     /// For each group, the membership version on which its last requested change was based. A second request based on
     /// that version would be refused.
-    ordered: BTreeMap<GroupId, ReplicaId>,
+    requested_versions: BTreeMap<GroupId, ReplicaId>,
 }
 
 impl TopologyChanges {
     /// For a cluster that begins with these groups.
     pub(super) fn new(groups: impl Iterator<Item = GroupId>) -> TopologyChanges {
         TopologyChanges {
-            last: groups.max().unwrap_or_default(),
+            last_group: groups.max().unwrap_or_default(),
             added: Vec::new(),
             removed: None,
-            ordered: BTreeMap::new(),
+            requested_versions: BTreeMap::new(),
         }
     }
 
@@ -59,10 +59,10 @@ impl TopologyChanges {
         match verb {
             Verb::AddGroup => {
                 let founders = nodes.get(..VOTERS)?.to_vec();
-                self.last = GroupId(self.last.0.checked_add(1).filter(|id| GroupId(*id) != GroupId::NONE)?);
-                self.added.push(self.last);
-                let text = format!("{} on {}", self.last, list(&founders));
-                Some((text, FaultAction::AddGroup(GroupFact::bootstrap(self.last, founders, Vec::new()))))
+                self.last_group = GroupId(self.last_group.0.checked_add(1).filter(|id| GroupId(*id) != GroupId::NONE)?);
+                self.added.push(self.last_group);
+                let text = format!("{} on {}", self.last_group, format_nodes(&founders));
+                Some((text, FaultAction::AddGroup(GroupFact::bootstrap(self.last_group, founders, Vec::new()))))
             }
             Verb::RemoveGroup if self.removed.is_some_and(is_open) => None,
             Verb::RemoveGroup => {
@@ -78,13 +78,14 @@ impl TopologyChanges {
                 };
                 let is_settled =
                     |fact: &&GroupFact| !fact.may_bootstrap() && fact.joining.is_empty() && fact.retired.is_empty();
-                let has_no_request = |fact: &&GroupFact| self.ordered.get(&fact.group) != Some(&fact.version);
+                let has_no_request =
+                    |fact: &&GroupFact| self.requested_versions.get(&fact.group) != Some(&fact.version);
                 let groups: Vec<&GroupFact> =
                     view.groups.iter().filter(is_selected).filter(is_settled).filter(has_no_request).collect();
                 let fact = (!groups.is_empty()).then(|| pick(rng, &groups))?;
                 nodes.retain(|node| !fact.voters.contains(node));
-                let change = change(verb, fact, targets, &nodes)?;
-                self.ordered.insert(fact.group, fact.version);
+                let change = membership_change(verb, fact, targets, &nodes)?;
+                self.requested_versions.insert(fact.group, fact.version);
                 Some(change)
             }
         }
@@ -92,7 +93,12 @@ impl TopologyChanges {
 }
 
 /// Builds a change of a group's voters that removes `targets` before others, and adds the first of the `candidates`.
-fn change(verb: Verb, fact: &GroupFact, targets: &[NodeId], candidates: &[NodeId]) -> Option<(String, FaultAction)> {
+fn membership_change(
+    verb: Verb,
+    fact: &GroupFact,
+    targets: &[NodeId],
+    candidates: &[NodeId],
+) -> Option<(String, FaultAction)> {
     let size = fact.voters.len();
     let (remove, add) = match verb {
         Verb::Replace => (1, 1),
@@ -106,11 +112,11 @@ fn change(verb: Verb, fact: &GroupFact, targets: &[NodeId], candidates: &[NodeId
     let remove = voters[..remove].to_vec();
     let add = candidates.get(..add)?.to_vec();
     let parts = [("out", &remove), ("in", &add)].into_iter().filter(|(_, nodes)| !nodes.is_empty());
-    let parts: Vec<String> = parts.map(|(word, nodes)| format!("{} {word}", list(nodes))).collect();
+    let parts: Vec<String> = parts.map(|(word, nodes)| format!("{} {word}", format_nodes(nodes))).collect();
     let call = MembersCall { after: fact.version, add, remove, even: size.is_multiple_of(2), ..MembersCall::default() };
     Some((format!("{}: {}", fact.group, parts.join("; ")), FaultAction::ChangeMembers(fact.group, call)))
 }
 
-fn list(nodes: &[NodeId]) -> String {
+fn format_nodes(nodes: &[NodeId]) -> String {
     nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }

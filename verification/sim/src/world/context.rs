@@ -15,7 +15,7 @@ use crate::trace_event::TraceEvent;
 /// The configuration, clock, event queue and records of a run.
 pub(crate) struct Context<'a> {
     pub(crate) swarm: &'a Swarm,
-    pub(crate) assembly: &'a dyn SimulatedRoleFactory,
+    pub(crate) role_factory: &'a dyn SimulatedRoleFactory,
     /// The random stream of the parts that have none of their own.
     pub(crate) rng: Rng,
 
@@ -43,7 +43,7 @@ pub(crate) struct Context<'a> {
     pub(crate) trace: Trace,
     pub(crate) coverage: Coverage,
     /// The verdict, if the run were to stop now.
-    pub(crate) ending: RunVerdict,
+    pub(crate) verdict: RunVerdict,
 }
 
 impl<'a> Context<'a> {
@@ -56,7 +56,7 @@ impl<'a> Context<'a> {
     ) -> Self {
         Context {
             swarm,
-            assembly: role_factory,
+            role_factory,
             rng,
             now: 0,
             queue: EventQueue::default(),
@@ -71,7 +71,7 @@ impl<'a> Context<'a> {
             history: History { has_users: swarm.rights.is_some(), ..History::default() },
             trace: Trace::new(retention),
             coverage: Coverage::default(),
-            ending: RunVerdict::NotJudged(NotJudged::Unfinished),
+            verdict: RunVerdict::NotJudged(NotJudged::Unfinished),
         }
     }
 
@@ -109,10 +109,10 @@ impl<'a> Context<'a> {
     /// Fails the run on a violation. Only the first one is kept.
     pub(crate) fn check(&mut self, found: Result<(), Violation>) {
         if let Err(violation) = found
-            && !self.ending.has_failed()
+            && !self.verdict.has_failed()
         {
             self.trace.violation(self.now, &violation);
-            self.ending = RunVerdict::Failed(violation);
+            self.verdict = RunVerdict::Failed(violation);
         }
     }
 

@@ -57,7 +57,7 @@ pub(crate) fn on_frame(
     }
     stream.bytes.extend_from_slice(bytes);
     stream.tainted |= arrival.damage == FrameDamage::Corrupted;
-    drain_stream(ctx, cluster, runtime, clients, (link, number));
+    drain_stream(ctx, cluster, runtime, clients, link, number);
     if arrival.damage == FrameDamage::Truncated && cluster.transport.network.is_connected(link, connection) {
         ctx.count(CoverageKind::Wire, coverage::wire(Wire::Truncated));
         cluster.transport.close(ctx, &cluster.nodes, link, "in the middle of a frame");
@@ -70,7 +70,8 @@ fn drain_stream(
     cluster: &mut Cluster,
     runtime: &mut Runtime,
     clients: &mut Clients,
-    (link, number): (Link, u32),
+    link: Link,
+    number: u32,
 ) {
     loop {
         let (stream, connection) = cluster.transport.network.stream(link);
@@ -86,7 +87,7 @@ fn drain_stream(
         // correct.
         stream.tainted = tainted && !stream.bytes.is_empty();
         receive(ctx, cluster, runtime, clients, (link, number), &bytes[..frame_length], tainted);
-        if !cluster.transport.network.is_connected(link, connection) || ctx.ending.has_failed() {
+        if !cluster.transport.network.is_connected(link, connection) || ctx.verdict.has_failed() {
             return; // It was rejected.
         }
     }
@@ -145,7 +146,7 @@ fn receive(
             runtime.run_node(ctx, cluster, node);
         }
         (Received::Request(correlation, request), (Endpoint::Client(client), Endpoint::Node(node))) => {
-            let to = Address { node, group: request.group, role: ctx.assembly.role_for(&request) };
+            let to = Address { node, group: request.group, role: ctx.role_factory.role_for(&request) };
             ctx.record(bytes, || {
                 let content = TracedContent::Request(correlation, &request);
                 TraceEvent::Arrived(TracedMessage { from: link.0.into(), to: to.into(), number, content })

@@ -63,7 +63,7 @@ fn healthy_indexes(cluster: &Cluster) -> Vec<usize> {
 }
 
 fn heal_node(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, node: usize) {
-    cluster.nodes[node].slow = 0;
+    cluster.nodes[node].step_duration = 0;
     cluster.nodes[node].clocks.set_right(ctx.now);
     if ctx.swarm.drift == Drift::Extreme {
         // No bound is fair with clock rates that differ by a factor of four. Jumps are over anyway.
@@ -100,7 +100,7 @@ fn draw_healthy(
         };
         let can_begin =
             group.members.is_some() || group.is_first || !members.iter().any(|node| cluster.nodes.is_lost(*node));
-        let recovers = group.is_closed || (can_begin && group.deciding().all(can_decide));
+        let recovers = group.is_closed || (can_begin && group.deciding_sets().all(can_decide));
         cluster.is_unrecoverable |= !recovers;
         let mut able_voters: Vec<NodeId> = members.clone();
         able_voters.retain(|node| voters.contains(&(*node, id)) && cluster.admits(id, *node));
@@ -114,7 +114,7 @@ fn draw_healthy(
             healthy.extend(&able_voters[..members.len() / 2 + 1]);
         } else {
             let exists = |node: &NodeId| cluster.nodes.index_of(*node).is_some() && !cluster.nodes.is_lost(*node);
-            healthy.extend(group.involved().into_iter().filter(exists));
+            healthy.extend(group.involved_nodes().into_iter().filter(exists));
             if bit_rot.needs_read_only(id) {
                 healthy.extend(group.fact().read_only.into_iter().filter(exists));
             }
@@ -138,7 +138,7 @@ fn find_voters(ctx: &mut Context<'_>, cluster: &mut Cluster, upgrader: &mut Upgr
         }
         let id = host.id;
         let was_up = host.is_up();
-        if !was_up && let Err(error) = host.start(ctx.now, ctx.assembly) {
+        if !was_up && let Err(error) = host.start(ctx.now, ctx.role_factory) {
             runtime::on_start_refused(ctx, cluster, upgrader, node, &error);
             continue;
         }

@@ -47,11 +47,13 @@ impl<'a> World<'a> {
     /// A world that continues from these disks. `absent` nodes stay down, and a `damaged` one may refuse to start. The
     /// times of the swarm count from now on. If it does not recover, it is not judged.
     pub fn from_saved(
-        (swarm, past): (&'a Swarm, SavedWorld),
+        swarm: &'a Swarm,
+        past: SavedWorld,
         role_factory: &'a dyn SimulatedRoleFactory,
         checkers: Checkers,
         rng: &mut Rng,
-        (absent, damaged): (&BTreeSet<NodeId>, Option<NodeId>),
+        absent: &BTreeSet<NodeId>,
+        damaged: Option<NodeId>,
     ) -> World<'a> {
         let mut world = World::new(swarm, role_factory, checkers, rng, 0);
         world.ctx.now = past.now;

@@ -70,7 +70,7 @@ struct Traffic {
 pub fn measure(simulation: &Simulation<'_>, groups: u16, seed: u64) -> Result<Scale, String> {
     let mut rng = Rng::new(seed);
     let swarm = swarm(groups, &mut rng);
-    let role_factory = (simulation.assembly)(&swarm);
+    let role_factory = (simulation.role_factory)(&swarm);
     let mut world = World::new(&swarm, role_factory.as_ref(), Checkers::none(), &mut rng, 0).with_event_limit(0);
     world.run_events();
     run(&mut world, WARM_UP, false);
@@ -88,7 +88,7 @@ pub fn measure(simulation: &Simulation<'_>, groups: u16, seed: u64) -> Result<Sc
     peers.retain(|node, _| world.cluster.leaders.get(&GroupId(0)) != Some(node));
     let links = peers.values().map(|peers| peers.len() as u64).max().unwrap_or(0);
     let scale = Scale { nodes, idle: idle.all / (nodes * WINDOW), links, announced, lost };
-    world.ctx.ending.violation().map_or(Ok(scale), |violation| Err(violation.text.clone()))
+    world.ctx.verdict.violation().map_or(Ok(scale), |violation| Err(violation.text.clone()))
 }
 
 fn swarm(groups: u16, rng: &mut Rng) -> Swarm {
@@ -116,7 +116,7 @@ fn run(world: &mut World<'_>, length: u64, loses_announcements: bool) -> Traffic
     let mut traffic = Traffic::default();
     let mut committed = None;
     let mut has_crashed = false;
-    while world.ctx.queue.next_at().is_some_and(|at| at < end) && !world.ctx.ending.has_failed() {
+    while world.ctx.queue.next_at().is_some_and(|at| at < end) && !world.ctx.verdict.has_failed() {
         let Some((at, event)) = world.ctx.queue.pop() else { break };
         world.ctx.now = at;
         let is_save = matches!(event, Event::MapSaved { .. });

@@ -159,7 +159,7 @@ fn ping_pong() -> Fakes {
 #[test]
 fn what_is_sent_arrives_later_in_alternation() {
     let (outcome, diary) = run(&calm(), &ping_pong(), 5);
-    assert_eq!(outcome.ending.violation(), None);
+    assert_eq!(outcome.verdict.violation(), None);
     assert!(diary.len() > 10, "{}", diary.len());
     let expected = |index: usize| format!("n{} {} ", 2 - index % 2, index + 1);
     assert!(diary.iter().enumerate().all(|(index, line)| line.starts_with(&expected(index))), "{diary:?}");
@@ -216,7 +216,7 @@ fn crash_at(point: TrapPoint, crash: Crash, seed: u64) -> Vec<String> {
     let fakes = persister();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(seed), 0);
     world.cluster.traps.armed =
-        Some(Trap { node: 0, anyone: false, point, skip: 0, crash: Some(crash), length: 10_000 });
+        Some(Trap { node: 0, is_for_any_node: false, point, skip: 0, crash: Some(crash), duration: 10_000 });
     world.run();
     fakes.diary.take()
 }
@@ -224,7 +224,7 @@ fn crash_at(point: TrapPoint, crash: Crash, seed: u64) -> Vec<String> {
 #[test]
 fn a_role_is_told_when_its_records_are_durable() {
     let (outcome, diary) = run(&one_node(), &persister(), 1);
-    assert_eq!(outcome.ending.violation(), None);
+    assert_eq!(outcome.verdict.violation(), None);
     assert_eq!(diary, ["n1 found 0", "n1 persisted 1"]);
 }
 
@@ -263,7 +263,8 @@ fn a_pause_at_a_point_leaves_nothing_undone_and_ends() {
     let fakes = persister();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
     let point = TrapPoint::Before(FaultPoint::Append);
-    world.cluster.traps.armed = Some(Trap { node: 0, anyone: false, point, skip: 0, crash: None, length: 1_000_000 });
+    world.cluster.traps.armed =
+        Some(Trap { node: 0, is_for_any_node: false, point, skip: 0, crash: None, duration: 1_000_000 });
     world.runtime.start(&mut world.ctx, &mut world.cluster, 0);
     until(&mut world, 900_000);
     assert_eq!(*fakes.diary.borrow(), ["n1 found 0"]);
@@ -350,7 +351,7 @@ fn a_slow_node_does_one_thing_after_the_other() {
     let swarm = one_node();
     let fakes = clock();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
-    world.cluster.nodes[0].slow = 3_000;
+    world.cluster.nodes[0].step_duration = 3_000;
     world.runtime.start(&mut world.ctx, &mut world.cluster, 0);
     until(&mut world, 20_000);
     let times: Vec<u64> = fakes.diary.borrow().iter().map(|line| line.parse().unwrap()).collect();
@@ -372,7 +373,7 @@ fn damaged_frames_are_refused_and_connections_go_on() {
             }
         });
         let (outcome, _) = run(&swarm, &fakes, seed);
-        assert_eq!(outcome.ending.violation(), None, "seed {seed}");
+        assert_eq!(outcome.verdict.violation(), None, "seed {seed}");
         refused += outcome.coverage.count(CoverageKind::Wire, "Corrupted");
         cut += outcome.coverage.count(CoverageKind::Wire, "Truncated");
     }
@@ -438,5 +439,5 @@ fn what_roles_of_a_node_say_to_each_other_stays_on_it() {
         }
     });
     let (outcome, _) = run(&calm(), &fakes, 1);
-    assert_eq!(outcome.ending.violation().map(|violation| violation.checker), Some("wire"));
+    assert_eq!(outcome.verdict.violation().map(|violation| violation.checker), Some("wire"));
 }

@@ -129,14 +129,14 @@ fn retries_of_a_report_do_not_extend_the_time_to_recover() {
     let outcome = (0..40)
         .map(|seed| Plan { seed, with: with.parse().expect("it is allowed") })
         .map(|plan| REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX))
-        .find(|outcome| outcome.ending.violation().is_some_and(|found| found.text.contains("waits for its report")))
+        .find(|outcome| outcome.verdict.violation().is_some_and(|found| found.text.contains("waits for its report")))
         .expect("some seed leaves a report waiting");
-    assert_eq!(outcome.ending.violation().map(|found| found.checker), Some("liveness"));
+    assert_eq!(outcome.verdict.violation().map(|found| found.checker), Some("liveness"));
     assert!(
-        outcome.recovery_time < 5 * outcome.bound,
+        outcome.recovery_time < 5 * outcome.recovery_bound,
         "{} us, with a bound of {}",
         outcome.recovery_time,
-        outcome.bound
+        outcome.recovery_bound
     );
 }
 

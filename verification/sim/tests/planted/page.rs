@@ -24,7 +24,7 @@ fn page_of(bug: Bug, seed: u64) -> (PathBuf, String) {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}.html", bug.name()));
     let mut file = File::create(&path).expect("a file");
     run.page(&plan).write(&mut file).expect("a page");
-    let violation = run.ending.violation().expect("the seed shows the bug");
+    let violation = run.verdict.violation().expect("the seed shows the bug");
     (path, violation.checker.to_owned())
 }
 

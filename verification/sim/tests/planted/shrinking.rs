@@ -127,15 +127,16 @@ fn find_and_shrink(name: &str, simulation: &Simulation<'_>, gets_stuck: bool) ->
     let with = if gets_stuck { SMALL.parse().expect("it is allowed") } else { Overrides::default() };
     let found = (0..2000).map(|seed| Plan { seed, with: with.clone() }).find_map(|plan| {
         let outcome = simulation.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
-        outcome.ending.violation().is_some().then_some((plan, outcome))
+        outcome.verdict.violation().is_some().then_some((plan, outcome))
     });
     let Some((plan, outcome)) = found else { panic!("{name} was not found in 2000 seeds") };
     // Limited by runs and not by time, so that the result does not depend on the machine.
     let limits = ShrinkLimits { time: Duration::from_secs(3600), runs: 600 };
     let Some(shrunk) = shrink(simulation, &plan, &outcome, limits, &never) else { panic!("{name}: nothing to shrink") };
     let again = simulation.run_plan(&shrunk.plan, TraceRetention::NOTHING, u64::MAX);
-    let finding =
-        |outcome: &drachma_sim::world::RunOutcome| outcome.ending.violation().map(|found| (found.checker, found.class));
+    let finding = |outcome: &drachma_sim::world::RunOutcome| {
+        outcome.verdict.violation().map(|found| (found.checker, found.class))
+    };
     assert_eq!(finding(&again), finding(&outcome), "{name}: {}", shrunk.plan);
     println!(
         "{name}: {:?}, {} events of {} after {} runs: {}",
@@ -168,7 +169,7 @@ fn a_shrunk_failure_has_at_most_a_tenth_of_the_events() {
         let role_factory = |swarm: &Swarm| -> Box<dyn SimulatedRoleFactory> {
             Box::new(Mutants { real: RealRoles::new(swarm.shape.clone()), mutant })
         };
-        let simulation = Simulation { assembly: &role_factory, ..REAL };
+        let simulation = Simulation { role_factory: &role_factory, ..REAL };
         results.push((name, find_and_shrink(name, &simulation, mutant == Mutant::DecisionKept)));
     }
     let small = results.iter().filter(|(_, (events, before))| events * 10 <= *before).count();

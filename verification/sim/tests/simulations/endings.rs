@@ -44,7 +44,7 @@ fn an_imbalance_is_found_at_the_end_of_seeds_that_once_skipped_their_final_check
     let simulation = Simulation { checkers: &all_checkers_and_then_an_imbalance, ..REAL };
     for (seed, with) in [(36_762_087, "size=large"), (102, "size=medium"), (103, "size=large,groups=2,replicas=3")] {
         let plan = Plan { seed, with: with.parse().expect("valid overrides") };
-        let ending = simulation.run_plan(&plan, TraceRetention::NOTHING, u64::MAX).ending;
+        let ending = simulation.run_plan(&plan, TraceRetention::NOTHING, u64::MAX).verdict;
         let is_found = ending
             .violation()
             .is_some_and(|violation| violation.checker == NAME && violation.text.contains("the posted transfers make"));
@@ -59,8 +59,8 @@ fn a_move_that_waits_for_a_level_is_cancelled_and_the_run_passes() {
     for seed in 60_032..61_000 {
         let plan = Plan { seed, with: with.parse().expect("valid overrides") };
         let outcome = REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
-        assert!(!outcome.ending.has_failed(), "{plan}: {}", outcome.ending);
-        if outcome.ending.has_passed()
+        assert!(!outcome.verdict.has_failed(), "{plan}: {}", outcome.verdict);
+        if outcome.verdict.has_passed()
             && outcome.coverage.count(CoverageKind::Growth, "move blocked by a format version") > 0
         {
             return;

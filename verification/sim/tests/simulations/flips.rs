@@ -122,14 +122,20 @@ pub(super) fn swarm(groups: u16, operations: u64) -> Swarm {
     swarm
 }
 
-fn go(swarm: &Swarm, saved: SavedWorld, absent: &[NodeId], damaged: Option<NodeId>, seed: u64) -> (String, SavedWorld) {
+fn run_from_saved(
+    swarm: &Swarm,
+    saved: SavedWorld,
+    absent: &[NodeId],
+    damaged: Option<NodeId>,
+    seed: u64,
+) -> (String, SavedWorld) {
     let kept = Rc::new(saved.applied.clone());
     let roles = RealRoles::new(swarm.shape.clone());
     let absent: BTreeSet<NodeId> = absent.iter().copied().collect();
-    let world = World::from_saved((swarm, saved), &roles, checkers(&kept), &mut Rng::new(seed), (&absent, damaged));
+    let world = World::from_saved(swarm, saved, &roles, checkers(&kept), &mut Rng::new(seed), &absent, damaged);
     let (outcome, saved) = world.run_and_keep();
-    assert!(!saved.has_recovered || !matches!(outcome.ending, RunVerdict::NotJudged(_)), "{}", outcome.ending);
-    (outcome.ending.violation().map_or(String::new(), |found| format!("{}: {}", found.checker, found.text)), saved)
+    assert!(!saved.has_recovered || !matches!(outcome.verdict, RunVerdict::NotJudged(_)), "{}", outcome.verdict);
+    (outcome.verdict.violation().map_or(String::new(), |found| format!("{}: {}", found.checker, found.text)), saved)
 }
 
 /// The worlds in which bytes are changed: one completely recovered, and one in which `LAGGING` has missed the end.
@@ -137,16 +143,18 @@ fn prepare(groups: u16) -> (SavedWorld, SavedWorld) {
     let long = swarm(groups, 120);
     let roles = RealRoles::new(long.shape.clone());
     let world = World::from_saved(
-        (&long, SavedWorld::default()),
+        &long,
+        SavedWorld::default(),
         &roles,
         Checkers::none(),
         &mut Rng::new(7),
-        (&BTreeSet::new(), None),
+        &BTreeSet::new(),
+        None,
     );
     let (_, level) = world.run_and_keep();
     assert!(level.has_recovered, "the clients finish");
     assert!(level.history.settled() > 100, "there is data to lose");
-    let (found, behind) = go(&long, level.copy(), &[LAGGING], None, 8);
+    let (found, behind) = run_from_saved(&long, level.copy(), &[LAGGING], None, 8);
     assert_eq!(found, "");
     assert!(
         behind.has_recovered && behind.applied.values().zip(level.applied.values()).all(|(b, a)| b.len() > a.len())
@@ -155,7 +163,7 @@ fn prepare(groups: u16) -> (SavedWorld, SavedWorld) {
 }
 
 /// Positions on the disk of a node: every field of the headers, records and promise slots, and bytes in between.
-fn places(saved: &SavedWorld) -> Vec<(File, usize)> {
+fn flip_positions(saved: &SavedWorld) -> Vec<(File, usize)> {
     let device = saved.disks[&VICTIM].device();
     let mut places = Vec::new();
     for (file, size) in device.files() {
@@ -208,11 +216,12 @@ fn flip_everywhere(groups: u16) {
     let mut tried = 0;
     let mut rested = [0, 0];
     for (variant, (saved, absent)) in [(&level, &[][..]), (&behind, &[ABSENT][..])].into_iter().enumerate() {
-        let all = places(saved);
+        let all = flip_positions(saved);
         let count = all.len().min(TRIES);
         for (number, place) in (0..count).map(|number| (number, all[number * all.len() / count])) {
             let mask = 1 << (number % 8);
-            let (found, after) = go(&short, flip(saved, place, mask), absent, Some(VICTIM), 1000 + number as u64);
+            let (found, after) =
+                run_from_saved(&short, flip(saved, place, mask), absent, Some(VICTIM), 1000 + number as u64);
             assert_eq!(found, "", "{groups} groups, variant {variant}, {place:?} ^ {mask}");
             tried += 1;
             rested[variant] += u64::from(after.has_recovered);

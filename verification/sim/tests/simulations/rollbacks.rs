@@ -29,9 +29,8 @@ fn run(saved: SavedWorld, truth: &SavedWorld, absent: &[NodeId], operations: u64
     let absent = absent.iter().copied().collect();
     // The clients draw their ids, so no two runs of one history may have the same seed.
     let mut rng = Rng::new((saved.now << 8) + seed);
-    let (outcome, saved) =
-        World::from_saved((&swarm, saved), &roles, checkers, &mut rng, (&absent, None)).run_and_keep();
-    assert!(!outcome.ending.has_failed(), "seed {seed}: {}", outcome.ending);
+    let (outcome, saved) = World::from_saved(&swarm, saved, &roles, checkers, &mut rng, &absent, None).run_and_keep();
+    assert!(!outcome.verdict.has_failed(), "seed {seed}: {}", outcome.verdict);
     saved
 }
 

@@ -76,7 +76,7 @@ fn the_change_stream_is_followed_backed_up_and_restored() {
             TraceRetention::NOTHING,
             u64::MAX,
         );
-        assert!(outcome.ending.has_passed(), "{}", outcome.ending);
+        assert!(outcome.verdict.has_passed(), "{}", outcome.verdict);
         let count = |name| outcome.coverage.count(CoverageKind::Backup, name);
         assert!(count("check stored") > 0 && count("restored") + count("restored without keys") == 1);
         readings += outcome.coverage.count(CoverageKind::Books, "read after a restore");
@@ -98,8 +98,8 @@ fn groups_begin_although_founders_are_late_emptied_or_lost() {
             continue;
         }
         let outcome = REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
-        assert!(!outcome.ending.has_failed(), "{plan}: {}", outcome.ending);
-        missing.retain(|name| !outcome.ending.has_passed() || outcome.coverage.count(CoverageKind::Growth, name) == 0);
+        assert!(!outcome.verdict.has_failed(), "{plan}: {}", outcome.verdict);
+        missing.retain(|name| !outcome.verdict.has_passed() || outcome.coverage.count(CoverageKind::Growth, name) == 0);
         if missing.is_empty() {
             return;
         }
@@ -116,7 +116,7 @@ fn the_access_list_changes_with_and_without_users() {
             TraceRetention::NOTHING,
             u64::MAX,
         );
-        assert!(outcome.ending.has_passed(), "{}", outcome.ending);
+        assert!(outcome.verdict.has_passed(), "{}", outcome.verdict);
         assert!(outcome.coverage.count(CoverageKind::Growth, "access list stored") > 0, "{with}");
     }
 }
@@ -129,7 +129,7 @@ fn recoveries_keep_their_promises_and_do_not_disturb_the_run() {
     };
     let outcomes = [0, 1, 2].map(|seed| run(seed, 12));
     for outcome in outcomes.iter() {
-        assert!(outcome.ending.has_passed(), "{}", outcome.ending);
+        assert!(outcome.verdict.has_passed(), "{}", outcome.verdict);
     }
     assert_eq!(outcomes[0].hash, run(0, 0).hash);
     for name in ["nothing lost", "majority lost"] {
@@ -167,7 +167,7 @@ fn the_load_does_not_grow_without_end_where_all_is_fast() {
     // No faults, and delays of 50 us: each operation is answered at once and starts several others.
     let plan = Plan { seed: 988, with: "size=large,safety=15s".parse().expect("it is allowed") };
     let outcome = REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
-    assert!(outcome.ending.has_passed(), "{}", outcome.ending);
+    assert!(outcome.verdict.has_passed(), "{}", outcome.verdict);
     assert!(outcome.events < 1_000_000, "{} events", outcome.events);
 }
 
@@ -190,7 +190,7 @@ fn what_is_left_out_leaves_the_rest_as_it_was() {
     let few =
         REAL.run_plan(&plan(seed, "clients=1,operations=3,batch=1,safety=0.5s"), TraceRetention::NOTHING, u64::MAX);
     assert!(few.history.transfers.len() + few.history.reads.len() <= 20, "{:?}", few.history);
-    assert!(few.ending.has_passed(), "{}", few.ending);
+    assert!(few.verdict.has_passed(), "{}", few.verdict);
 }
 
 /// Very short runs, for tests of the hunt itself.
@@ -208,7 +208,7 @@ fn only_a_canary() -> Checkers {
 fn a_canary_is_reported_with_its_seed_and_how_to_see_it_again() {
     let simulation = Simulation { checkers: &only_a_canary, ..REAL };
     let outcome = simulation.run(4, 0);
-    let violation = outcome.ending.violation().expect("the canary always fails");
+    let violation = outcome.verdict.violation().expect("the canary always fails");
     let failure = simulation.explain(&Plan::of(4), &outcome, violation, LINES, None);
     assert_eq!((failure.seed, failure.violation.checker), (4, "canary"));
     assert!(failure.lines.len() > 50);
@@ -228,7 +228,7 @@ fn a_canary_is_shrunk_to_almost_nothing_and_fails_again_as_told() {
     let again = Plan { seed: 4, with: said.parse().expect("it is the reported run") };
     let outcome = simulation.run_plan(&again, TraceRetention::NOTHING, u64::MAX);
     assert_eq!(
-        (outcome.events, outcome.ending.violation().map(|found| found.checker)),
+        (outcome.events, outcome.verdict.violation().map(|found| found.checker)),
         (shrunk.events, Some("canary"))
     );
 }

@@ -40,7 +40,7 @@ pub(crate) fn item(index: u32, result: TransferResult) -> ItemResult {
 }
 
 pub(crate) fn committed() -> Reply {
-    Reply::Answer(done(Vec::new()))
+    Reply::Answer(transfers_response(Vec::new()))
 }
 
 /// A received request.
@@ -79,7 +79,7 @@ impl ReceivedRequest {
     }
 
     /// The same response for all its transactions.
-    pub(crate) fn transacted(&self, done: &TransactionDone) -> Reply {
+    pub(crate) fn reply_to_all(&self, done: &TransactionDone) -> Reply {
         if !self.command().kind.is_answered_at_once() {
             return Reply::Answer(Response::Transaction(done.clone()));
         }
@@ -127,11 +127,11 @@ impl FakeCluster {
         down: &[u16],
         handler: impl Fn(ReceivedRequest) -> Reply + Send + Sync + 'static,
     ) -> FakeCluster {
-        FakeCluster::watched(groups, down, unwatched(handler)).await
+        FakeCluster::start_with_leader_watch(groups, down, ignoring_leader_watch(handler)).await
     }
 
     /// The same, with a handler that also gets the calls for the next leader.
-    pub(crate) async fn watched(
+    pub(crate) async fn start_with_leader_watch(
         groups: &[&[u16]],
         down: &[u16],
         handler: impl Fn(ReceivedRequest) -> Reply + Send + Sync + 'static,
@@ -233,7 +233,7 @@ impl FakeCluster {
     /// Starts a node that was down.
     pub(crate) fn revive(&mut self, node: u16, handler: impl Fn(ReceivedRequest) -> Reply + Send + Sync + 'static) {
         let listener = self.down.remove(&node).unwrap().listen(1024).unwrap();
-        self.serve(node, listener, Arc::new(unwatched(handler)));
+        self.serve(node, listener, Arc::new(ignoring_leader_watch(handler)));
     }
 
     /// Makes a node that was down accept connections without ever responding, like a suspended process.
@@ -283,7 +283,7 @@ impl FakeCluster {
 }
 
 /// A handler that leaves calls for the next leader without a response, so that the client must find it by its requests.
-fn unwatched(
+fn ignoring_leader_watch(
     handler: impl Fn(ReceivedRequest) -> Reply + Send + Sync,
 ) -> impl Fn(ReceivedRequest) -> Reply + Send + Sync {
     move |received| if matches!(received.request.call, Call::Leader(_)) { Reply::Silence } else { handler(received) }
@@ -384,7 +384,7 @@ pub(crate) fn transfer(id: u128, debit: u128, credit: u128) -> Transfer {
 }
 
 /// All transfers committed, except for these.
-pub(crate) fn done(items: Vec<ItemResult>) -> Response {
+pub(crate) fn transfers_response(items: Vec<ItemResult>) -> Response {
     Response::Transfers(TransfersDone { items })
 }
 

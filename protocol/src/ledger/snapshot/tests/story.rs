@@ -28,7 +28,7 @@ use crate::wire::codec::{Nothing, to_vec};
 
 /// A group, and the operations tried so far.
 pub(super) struct RandomHistory {
-    pub(super) world: LedgerFixture,
+    pub(super) fixture: LedgerFixture,
     rng: Rng,
     map: ShardMap,
     sessions: Vec<Session>,
@@ -164,7 +164,7 @@ impl Coverage {
 impl RandomHistory {
     pub(super) fn new(seed: u64, limits: LedgerLimits) -> RandomHistory {
         RandomHistory {
-            world: LedgerFixture::with(G1, limits),
+            fixture: LedgerFixture::with(G1, limits),
             rng: Rng::new(seed),
             map: genesis(G1, limits).map,
             sessions: Vec::new(),
@@ -180,23 +180,23 @@ impl RandomHistory {
 
     /// The last applied entry.
     pub(super) fn last_entry(&self) -> &[u8] {
-        self.world.log.last().expect("there is an entry")
+        self.fixture.log.last().expect("there is an entry")
     }
 
     /// Applies another entry and returns its outputs.
     pub(super) fn step(&mut self) -> Vec<ApplyOutput> {
-        self.world.time += if self.rng.chance(3) { 2_000_000_000 } else { self.rng.below(60_000) };
+        self.fixture.time += if self.rng.chance(3) { 2_000_000_000 } else { self.rng.below(60_000) };
         let outputs = if self.rng.chance(2) {
             self.round += 1;
             let ballot = Ballot { round: self.round, replica: ReplicaId(1) };
-            self.world.entry(EntryContent::LeaderStart(LeaderStart {
+            self.fixture.entry(EntryContent::LeaderStart(LeaderStart {
                 ballot,
                 members: None,
                 capacity: crate::message::command::Capacity::default(),
             }))
         } else {
             let commands: Vec<Command> = (0..1 + self.rng.below(4)).map(|_| self.command()).collect();
-            self.world.run(commands)
+            self.fixture.run(commands)
         };
         for output in &outputs {
             match output {
@@ -209,7 +209,7 @@ impl RandomHistory {
                 _ => {}
             }
         }
-        self.seen.count(&self.world.ledger, &outputs);
+        self.seen.count(&self.fixture.ledger, &outputs);
         outputs
     }
 
@@ -271,7 +271,7 @@ impl RandomHistory {
 
     /// An end that fits the votes of this group, or one that has no bundle.
     fn end_of_bundle(&mut self) -> Command {
-        let bundles = self.world.ledger.bundles();
+        let bundles = self.fixture.ledger.bundles();
         let open = [bundles.prepared(G1, true), bundles.prepared(G1, false)].concat();
         let Some(PreparedBundle { bundle, vote }) = open.get(self.rng.below(1 + open.len() as u64) as usize) else {
             return Command::BundleEnd(BundleEnd::default());
@@ -410,7 +410,7 @@ impl RandomHistory {
     fn ending(&mut self) -> Operation {
         let late = |len: u64, back: u64| len.saturating_sub(1 + back);
         let back = self.rng.below(6);
-        let mut made = self.world.ledger.view().pending_transfers();
+        let mut made = self.fixture.ledger.view().pending_transfers();
         made.sort_by_key(|pending| pending.made_at);
         let pended = match made.get(late(made.len() as u64, back) as usize).filter(|_| self.rng.chance(85)) {
             Some(pending) => pending.transfer,
@@ -485,7 +485,7 @@ impl RandomHistory {
             (action, 1)
         };
         self.tried.push((action.clone(), number));
-        let counter = self.world.ledger.view().age_counter() + self.rng.below(4);
+        let counter = self.fixture.ledger.view().age_counter() + self.rng.below(4);
         begin_or_prepare(&self.map, action, number, counter, Span(self.rng.below(1_000_000)))
     }
 
@@ -494,7 +494,7 @@ impl RandomHistory {
         if let Some(expire) = self.due.pop() {
             return Action::from(expire);
         }
-        let mut made = self.world.ledger.view().pending_transfers().into_iter().rev();
+        let mut made = self.fixture.ledger.view().pending_transfers().into_iter().rev();
         let of_the_other = |row: &PendingTransfer| row.sides == Sides::Credit && row.state == PendingState::Open;
         match made.find(of_the_other).map(|row| row.transfer) {
             Some(Transfer { id: pending, debit, credit, .. }) => {

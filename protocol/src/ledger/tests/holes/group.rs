@@ -112,7 +112,7 @@ impl SnapshotDevice for Disk {
         Ok(count)
     }
 
-    fn note_damaged(&mut self, _: GroupId, _: Slot) {}
+    fn record_damaged(&mut self, _: GroupId, _: Slot) {}
 }
 
 pub(super) struct Node {

@@ -4,7 +4,7 @@ mod group;
 
 use group::{Disk, Group, PARTS};
 
-use super::keys::of;
+use super::keys::transaction_of;
 use super::lists::ALL;
 use super::moving::{MoveDriver, S0, move_quickly};
 use super::*;
@@ -37,7 +37,7 @@ fn payment(position: u128) -> Transfer {
 }
 
 /// A group of three members that has paid, and retried.
-fn world() -> LedgerFixture {
+fn new_fixture() -> LedgerFixture {
     let ledger = Ledger::with_parts(7, &genesis(G1, LedgerLimits::default()), PARTS);
     let mut fixture = LedgerFixture { ledger, time: 1, log: Vec::new() };
     let member = |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(n.into()) };
@@ -93,7 +93,7 @@ fn report(ledger: &Ledger) -> Call {
 
 #[test]
 fn three_replicas_wait_for_each_others_pages_and_pay_nothing_twice() {
-    let fixture = world();
+    let fixture = new_fixture();
     let mut group = paid(&fixture);
     for (node, page) in [0, 1, 0].into_iter().enumerate() {
         group.flip(node, rows(3 + node / 2), page);
@@ -102,7 +102,7 @@ fn three_replicas_wait_for_each_others_pages_and_pay_nothing_twice() {
     }
     group.choose(0..3, RETRIED);
     group.run(1_000);
-    assert!((0..3).all(|node| group.ledger(node).is_busy() && group.ledger(node).files().awaited().is_some()));
+    assert!((0..3).all(|node| group.ledger(node).is_busy() && group.ledger(node).files().awaited_file().is_some()));
     assert_eq!(group.holes(1), ["rows of postings 448 to 511"], "silent replicas may have them");
     for node in 0..3 {
         group.nodes[node].is_cut_off = false;
@@ -117,7 +117,7 @@ fn three_replicas_wait_for_each_others_pages_and_pay_nothing_twice() {
 
 #[test]
 fn every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair() {
-    let fixture = world();
+    let fixture = new_fixture();
     let mut group = paid(&fixture);
     let page = PageCall { from: 0, limit: 100 };
     let txn = TxnId::from(&payment(5));
@@ -181,7 +181,7 @@ fn listed(group: &mut Group, node: usize) -> Result<Vec<TxnId>, RefusalReason> {
 
 #[test]
 fn a_list_of_transactions_never_skips_a_hole() {
-    let mut fixture = world();
+    let mut fixture = new_fixture();
     let payment = |number| {
         let name = format!("n{number}@~1").parse().unwrap();
         keys::command(&names::named(&name, &[], &[keys::pay(1, 2, 1)]))
@@ -212,7 +212,7 @@ fn an_operation_never_meets_a_hole_whenever_the_disk_fails() {
     let in_doubt = move_money(5_000, 3, 11, 10);
     let late = move_money(5_001, 3, 4, 1);
     fixture.begin(in_doubt, 1, 1);
-    fixture.transact(&of(5_002, &[Operation::Transfer(late)]));
+    fixture.transact(&transaction_of(5_002, &[Operation::Transfer(late)]));
     let mut batch = vec![Transfer { amount: 0, ..late }];
     batch.extend((0..140).flat_map(|at| [payment(200 + at), payment(at * 37 % 200)]));
     let commands = vec![transfers(&batch), decide(in_doubt, 1, Verdict::Abort)];
@@ -233,7 +233,7 @@ fn an_operation_never_meets_a_hole_whenever_the_disk_fails() {
             for file in disk.files.values().filter(|_| *step >= last_good) {
                 file.overwrite(&[]);
             }
-            ledger.files().awaited().is_some() || ledger.apply(1, &mut outputs)
+            ledger.files().awaited_file().is_some() || ledger.apply(1, &mut outputs)
         });
         assert!(expected.starts_with(&outputs), "after {last_good} steps");
         waits += usize::from(ledger.is_busy());
@@ -246,7 +246,7 @@ fn an_operation_never_meets_a_hole_whenever_the_disk_fails() {
 
 /// The same group after its shard has left.
 fn moved() -> LedgerFixture {
-    let mut fixture = world();
+    let mut fixture = new_fixture();
     move_quickly(S0, &mut fixture, &mut LedgerFixture::new(G2));
     fixture
 }
@@ -289,7 +289,7 @@ fn a_repair_leaves_the_file_of_the_last_snapshot_as_it_is() {
 
 #[test]
 fn rows_without_their_attribute_file_stay_in_the_stream_until_it_is_rebuilt() {
-    let fixture = world();
+    let fixture = new_fixture();
     let mut group = paid(&fixture);
     let number = group.file(0, |part| part == FileContent::Attributes(0)).number;
     let call = stream(group.ledger(0));
@@ -309,7 +309,7 @@ fn rows_without_their_attribute_file_stay_in_the_stream_until_it_is_rebuilt() {
 
 #[test]
 fn runs_are_rebuilt_from_all_rows_or_not_yet() {
-    let fixture = world();
+    let fixture = new_fixture();
     for is_missing in [false, true] {
         let mut group = paid(&fixture);
         group.nodes[0].is_cut_off = true;
@@ -321,7 +321,7 @@ fn runs_are_rebuilt_from_all_rows_or_not_yet() {
         group.restart(0);
         group.choose(0..3, RETRIED);
         assert_eq!(group.holes(0), ["rows of postings 768 to 831", "the index of ids of postings"]);
-        assert_eq!(group.ledger(0).files().awaited(), Some(run));
+        assert_eq!(group.ledger(0).files().awaited_file(), Some(run));
         group.nodes[0].is_cut_off = false;
         group.run(1_000);
         group.assert_healed(&fixture);
@@ -343,7 +343,7 @@ fn a_collector_rebuilds_runs_on_its_callers_device_and_reports_a_full_one() {
             Err(())
         }
     }
-    let mut fixture = world();
+    let mut fixture = new_fixture();
     let mut disk = Disk::default();
     let mut ledger = fixture.ledger.clone();
     fixture.run_one(transfers(&(0..ROWS).map(payment).collect::<Vec<_>>()));
@@ -373,7 +373,7 @@ fn a_collector_rebuilds_runs_on_its_callers_device_and_reports_a_full_one() {
 
 #[test]
 fn a_merge_that_meets_a_hole_ends_and_a_readable_run_is_only_copied() {
-    let fixture = world();
+    let fixture = new_fixture();
     let mut group = paid(&fixture);
     let file = group.file(0, is_run).number;
     let before = group.nodes[0].disk.files.len();
@@ -395,7 +395,7 @@ fn a_merge_that_meets_a_hole_ends_and_a_readable_run_is_only_copied() {
 
 #[test]
 fn lost_rows_are_named_and_stop_only_what_needs_them() {
-    let mut fixture = world();
+    let mut fixture = new_fixture();
     fixture.log.truncate(PAID);
     fixture.run_one(transfers(&[move_money(5_000, 3, 4, 1)]));
     fixture.run_one(transfers(&[payment(130)]));
@@ -422,7 +422,7 @@ fn lost_rows_are_named_and_stop_only_what_needs_them() {
 
 #[test]
 fn a_snapshot_that_contains_rows_of_a_hole_is_taken_after_the_repair() {
-    let fixture = world();
+    let fixture = new_fixture();
     let mut group = Group::new(&fixture);
     group.nodes[0].is_cut_off = true;
     group.nodes[0].holds = &["ids"];
@@ -443,7 +443,7 @@ fn a_snapshot_that_contains_rows_of_a_hole_is_taken_after_the_repair() {
 
 #[test]
 fn a_new_replica_gets_a_snapshot_although_both_others_have_holes() {
-    let fixture = world();
+    let fixture = new_fixture();
     let mut group = Group::new(&fixture);
     group.choose(1..3, RETRIED);
     for node in 1..3 {
@@ -477,7 +477,7 @@ fn garbage_collection_waits_for_the_repair_of_a_batch() {
 
 #[test]
 fn a_move_reads_a_slice_with_a_hole_again_and_sends_every_row() {
-    let mut fixture = world();
+    let mut fixture = new_fixture();
     let mut disk = Disk::default();
     while let Some(task) = fixture.ledger.next_task() {
         task.execute(&mut disk).unwrap();
@@ -519,7 +519,7 @@ fn a_move_reads_a_slice_with_a_hole_again_and_sends_every_row() {
 
 #[test]
 fn requests_and_responses_that_make_no_sense_change_nothing() {
-    let fixture = world();
+    let fixture = new_fixture();
     let mut group = paid(&fixture);
     for (log, first) in [(9, 0), (0, 3), (0, u64::MAX), (0, u64::MAX - 63), (4, 0), (0, 1_024)] {
         let fetch = FetchRows { log, first, mark: None, snapshot: Some(Slot(u64::MAX)) };

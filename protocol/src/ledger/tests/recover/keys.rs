@@ -12,7 +12,7 @@ fn drop_changes(fixture: &mut LedgerFixture) {
 fn the_writes_of_a_transaction_that_is_left_out_are_undone_with_all_that_builds_on_them() {
     let (mut g1, mut g2) = pair();
     let [new, deleted, counter, replaced] = [0, 1, 2, 3].map(|number| key_of(G2, number));
-    g2.committed(&of(1, &[put(&deleted, "old"), add(&counter, 1)]));
+    g2.committed(&transaction_of(1, &[put(&deleted, "old"), add(&counter, 1)]));
     let writes = [
         put(&new, "sold"),
         Operation::Delete(deleted.clone()),
@@ -21,8 +21,8 @@ fn the_writes_of_a_transaction_that_is_left_out_are_undone_with_all_that_builds_
         put(&key_of(G1, 0), "sold"),
     ];
     finish(&mut g2, &mut g1, named(&name_in(G2, "tickets", 0), &[], &writes));
-    g2.committed(&of(2, &[add(&counter, 100), pay(11, 12, 1)]));
-    g2.committed(&of(3, &[put(&replaced, "second")]));
+    g2.committed(&transaction_of(2, &[add(&counter, 100), pay(11, 12, 1)]));
+    g2.committed(&transaction_of(3, &[put(&replaced, "second")]));
     let after = merge([survivor(&g1, 1), majority(&g2)]);
     assert_eq!((after.kinds(), after.balances([11])), (vec!["incomplete", "dependent"], [10]));
     let values = [&new, &deleted, &counter, &replaced].map(|key| after.value(key));
@@ -34,12 +34,12 @@ fn the_writes_of_a_transaction_that_is_left_out_are_undone_with_all_that_builds_
 fn an_earlier_value_that_was_dropped_comes_from_the_backup_or_the_key_is_lost() {
     let (mut g1, mut g2) = pair();
     let key = key_of(G2, 0);
-    g2.committed(&of(1, &[put(&key, "old")]));
+    g2.committed(&transaction_of(1, &[put(&key, "old")]));
     let saved = backup(rows_of(&g2), 10);
     drop_changes(&mut g2);
     g2.lead(3);
     g2.time = 20;
-    finish(&mut g1, &mut g2, of(2, &[pay(1, 2, 1), put(&key, "new")]));
+    finish(&mut g1, &mut g2, transaction_of(2, &[pay(1, 2, 1), put(&key, "new")]));
     let after = merge([survivor(&g1, 1), majority(&g2)]);
     assert_eq!(after.value(&key), None);
     assert_eq!(after.findings[1..], [RecoveryFinding::LostKey(key.clone(), Value::new("new"))]);
@@ -52,8 +52,8 @@ fn footprints_tell_of_writes_whose_changes_are_dropped() {
     let (mut g1, mut g2) = pair();
     let [good, bad] = [0, 1].map(|number| key_of(G2, number));
     drop_changes(&mut g2);
-    g2.committed(&of(1, &[add(&good, 1)]));
-    finish(&mut g1, &mut g2, of(2, &[pay(1, 2, 1), add(&bad, 1)]));
+    g2.committed(&transaction_of(1, &[add(&good, 1)]));
+    finish(&mut g1, &mut g2, transaction_of(2, &[pay(1, 2, 1), add(&bad, 1)]));
     let after = merge([survivor(&g1, 1), majority(&g2)]);
     assert_eq!([&good, &bad].map(|key| after.value(key)), [Some("1"), None]);
     assert_eq!(
@@ -67,7 +67,7 @@ fn a_shard_that_has_come_from_the_lost_group_may_have_writes_without_a_trace() {
     let (mut g1, mut g2) = pair();
     let key = (0..).map(|number| key_of(G1, number)).find(|key| names::map().shard_of_key(key) == ShardId(2)).unwrap();
     drop_changes(&mut g1);
-    g1.committed(&of(1, &[pay(1, 2, 1), add(&key, 1)]));
+    g1.committed(&transaction_of(1, &[pay(1, 2, 1), add(&key, 1)]));
     move_shard(ShardId(2), &mut g1, &mut g2);
     let after = merge([survivor(&g1, 1), majority(&g2)]);
     assert_eq!((after.value(&key), after.kinds()), (None, vec!["lost_key"; 2]), "resending would count twice");
@@ -77,8 +77,8 @@ fn a_shard_that_has_come_from_the_lost_group_may_have_writes_without_a_trace() {
 fn a_gap_in_a_backup_costs_only_the_keys_that_it_concerns() {
     let (mut g1, g2) = pair();
     let [flooded, other] = [0, 1].map(|number| key_of(G1, number));
-    g1.committed(&of(1, &[put(&flooded, "old")]));
-    g1.committed(&of(2, &[pay(1, 2, 1), put(&other, "paid")]));
+    g1.committed(&transaction_of(1, &[put(&flooded, "old")]));
+    g1.committed(&transaction_of(2, &[pay(1, 2, 1), put(&other, "paid")]));
     let saved = backup_with_gap(rows_of(&g1), 10, Some(KeyParts::of(&flooded)));
     let after = merge([survivor(&g1, 2), healthy(&g2), saved.clone()]);
     assert_eq!((after.balances([2]), after.value(&other), after.value(&flooded)), ([11], Some("paid"), None));

@@ -7,7 +7,7 @@ mod whole;
 use super::account_moves::move_accounts;
 use super::bundles::{bundle, id};
 use super::controls::{force, freeze, limit};
-use super::keys::{CrossGroupTxn, key_of, of, pair, pay, put};
+use super::keys::{CrossGroupTxn, key_of, pair, pay, put, transaction_of};
 use super::misleading::{derived, lenient_pair, with_duplicate_id};
 use super::moving::{MoveDriver, S0, move_shard};
 use super::names::{name_in, named};
@@ -253,8 +253,8 @@ fn what_a_healthy_group_has_applied_commits_although_its_home_has_lost_the_decis
     let (mut g1, mut g2) = pair();
     let own = key_of(G1, 0);
     let other = key_of(G2, 0);
-    commit_both(&mut g1, &mut g2, of(1, &[pay(1, 11, 4), pay(2, 3, 1), put(&own, "a"), put(&other, "b")]));
-    let undecided = CrossGroupTxn::new(of(2, &[pay(4, 12, 1)]), 9);
+    commit_both(&mut g1, &mut g2, transaction_of(1, &[pay(1, 11, 4), pay(2, 3, 1), put(&own, "a"), put(&other, "b")]));
+    let undecided = CrossGroupTxn::new(transaction_of(2, &[pay(4, 12, 1)]), 9);
     g1.run_one(undecided.begin());
     g2.run_one(undecided.prepare());
 
@@ -355,7 +355,7 @@ fn an_entry_that_panics_counts_up_to_the_step_before_and_nothing_after_it_does()
 #[test]
 fn rows_that_have_moved_with_an_account_do_not_show_that_their_transaction_is_whole() {
     let (mut g1, mut g2) = pair();
-    g1.committed(&of(1, &[pay(1, 2, 3)]));
+    g1.committed(&transaction_of(1, &[pay(1, 2, 3)]));
     g1.committed(&create_hold(2, 3, 2, 4, None));
     g1.committed(&capture_hold(3, (2, 3, 2), Some(1)));
     move_accounts(&[2], ShardId(1), &mut g1, &mut g2);
@@ -367,9 +367,9 @@ fn rows_that_have_moved_with_an_account_do_not_show_that_their_transaction_is_wh
 #[test]
 fn moved_rows_commit_no_other_content_under_their_id() {
     let (mut g1, mut g2) = pair();
-    g2.run_one(CrossGroupTxn::new(of(1, &[pay(1, 2, 1), pay(11, 12, 5)]), 1).prepare());
+    g2.run_one(CrossGroupTxn::new(transaction_of(1, &[pay(1, 2, 1), pay(11, 12, 5)]), 1).prepare());
     g1.time = 50;
-    g1.committed(&of(1, &[pay(1, 2, 3)]));
+    g1.committed(&transaction_of(1, &[pay(1, 2, 3)]));
     move_accounts(&[2], ShardId(1), &mut g1, &mut g2);
     assert_eq!(merge([survivor(&g1, 1), healthy(&g2)]).balances([1, 2, 11, 12]), [10; 4]);
 }
@@ -378,19 +378,19 @@ fn moved_rows_commit_no_other_content_under_their_id() {
 fn an_accepted_entry_is_adopted_until_something_shows_that_it_was_not_chosen() {
     let (mut g1, mut g2) = pair();
     let key = key_of(G1, 0);
-    g1.committed(&of(1, &[pay(2, 3, 1), put(&key, "adopted")]));
+    g1.committed(&transaction_of(1, &[pay(2, 3, 1), put(&key, "adopted")]));
     // A deposed leader goes on alone, and its successor uses the id for a transfer to g2.
     let mut deposed = g1.clone();
-    deposed.committed(&of(2, &[pay(1, 2, 5), put(&key, "dropped")]));
+    deposed.committed(&transaction_of(2, &[pay(1, 2, 5), put(&key, "dropped")]));
     deposed.transfer(move_money(3, 4, 5, 1));
     g1.time = 50;
-    commit_both(&mut g1, &mut g2, of(2, &[pay(1, 11, 2)]));
+    commit_both(&mut g1, &mut g2, transaction_of(2, &[pay(1, 11, 2)]));
     let after = merge([disks(&deposed, 1, (1, 4), None), healthy(&g2)]);
     assert_eq!(after.kinds(), ["undecided"]);
     assert_eq!((after.balances([1, 2, 3, 4, 11]), after.value(&key)), ([8, 9, 11, 10, 12], Some("adopted")));
 
     let (mut g1, mut g2) = pair();
-    commit(&mut g1, &mut g2, of(1, &[pay(1, 2, 1), put(&key_of(G2, 0), "x")]));
+    commit(&mut g1, &mut g2, transaction_of(1, &[pay(1, 2, 1), put(&key_of(G2, 0), "x")]));
     let decided = || disks(&g1, 1, (2, 3), None);
     let after = merge([decided(), healthy(&g2)]);
     assert_eq!((after.kinds(), after.value(&key_of(G2, 0))), (vec![], Some("x")));
@@ -403,8 +403,8 @@ fn keys_come_from_the_newest_copy_and_a_swap_needs_both_values() {
     let (mut g1, mut g2) = pair();
     let map = names::map();
     let key = (0..).map(|number| key_of(G1, number)).find(|key| map.shard_of_key(key) == S0).unwrap();
-    g1.committed(&of(1, &[put(&key, "old")]));
-    g1.committed(&of(2, &[put(&key, "new")]));
+    g1.committed(&transaction_of(1, &[put(&key, "old")]));
+    g1.committed(&transaction_of(2, &[put(&key, "new")]));
     move_shard(S0, &mut g1, &mut g2);
     assert_eq!(merge([survivor(&g1, 2), healthy(&g2)]).value(&key), Some("new"));
     let outcomes = merge([survivor(&g1, 1), survivor(&g2, g2.log.len())]).rows.len();
@@ -416,9 +416,10 @@ fn keys_come_from_the_newest_copy_and_a_swap_needs_both_values() {
     let (mut g1, mut g2) = pair();
     let left = key_of(G1, 0);
     let right = key_of(G2, 0);
-    g1.committed(&of(1, &[put(&left, "l")]));
-    g2.committed(&of(2, &[put(&right, "r")]));
-    let over = CrossGroupTxn::new(of(3, &[Operation::Swap(Swap { left: left.clone(), right: right.clone() })]), 1);
+    g1.committed(&transaction_of(1, &[put(&left, "l")]));
+    g2.committed(&transaction_of(2, &[put(&right, "r")]));
+    let over =
+        CrossGroupTxn::new(transaction_of(3, &[Operation::Swap(Swap { left: left.clone(), right: right.clone() })]), 1);
     g1.run_one(over.begin());
     g2.run_one(over.prepare());
     let value = |text: &'static str| Value::new(text);
@@ -477,8 +478,8 @@ fn a_group_is_healthy_if_the_collected_voters_could_elect_the_replica_in_use() {
 fn a_vote_on_an_id_that_has_committed_before_writes_nothing() {
     let (mut g1, mut g2) = pair();
     let key = key_of(G2, 0);
-    let again = |key| of(1, &[pay(1, 2, 1), put(key, "old")]);
-    g2.committed(&of(2, &[put(&key, "new")]));
+    let again = |key| transaction_of(1, &[pay(1, 2, 1), put(key, "old")]);
+    g2.committed(&transaction_of(2, &[put(&key, "new")]));
     let mut earlier = pair().1;
     commit_both(&mut g1, &mut earlier, again(&key));
     // As if the key's shard had come from a third group, which alone has the note of that commit.
@@ -549,7 +550,7 @@ fn postings_with_one_id_are_told_from_copies() {
 #[test]
 fn an_accepted_payment_is_adopted_although_a_client_has_used_its_derived_id() {
     let (mut g1, mut g2) = pair();
-    g1.committed(&of(1, &[pay(1, 2, 1)]));
+    g1.committed(&transaction_of(1, &[pay(1, 2, 1)]));
     g1.transfer(move_money(derived(1), 1, 3, 2));
     g2.run([]);
     let after = merge([disks(&g1, 1, (1, 3), None), healthy(&g2)]);
@@ -561,7 +562,7 @@ fn an_expiry_does_not_commit_a_transaction_under_its_id() {
     let (mut g1, mut g2) = pair();
     g1.committed(&create_hold(1, 1, 2, 1, Span(10)));
     let id = TxnId { id: TransferId(1), first: AccountId(1) }.expiry_id(Date(10));
-    let over = CrossGroupTxn::new(of(id.0, &[pay(1, 11, 3), pay(2, 11, 3)]), 1);
+    let over = CrossGroupTxn::new(transaction_of(id.0, &[pay(1, 11, 3), pay(2, 11, 3)]), 1);
     g2.run_one(over.prepare());
     g1.time = 10;
     g1.run([]);
@@ -576,7 +577,7 @@ fn a_transaction_that_finds_no_room_beside_a_hold_whose_end_is_lost_is_left_out(
     g1.committed(&create_hold(2, 101, 102, u128::MAX, None));
     let kept = g1.log.len();
     g1.committed(&release_hold(3, (2, 101, 102)));
-    commit_both(&mut g1, &mut g2, of(4, &[pay(101, 11, 1)]));
+    commit_both(&mut g1, &mut g2, transaction_of(4, &[pay(101, 11, 1)]));
     let after = merge([survivor(&g1, kept), healthy(&g2)]);
     assert_eq!((after.kinds(), after.books.holds().count()), (vec!["rule"], 1));
 }
@@ -584,12 +585,12 @@ fn a_transaction_that_finds_no_room_beside_a_hold_whose_end_is_lost_is_left_out(
 #[test]
 fn a_recovery_completes_updates_and_keeps_accounts_below_their_floors() {
     let (mut g1, mut g2) = pair();
-    g2.committed(&of(1, &[limit(12, 5)]));
+    g2.committed(&transaction_of(1, &[limit(12, 5)]));
     // g2 has only prepared it.
-    commit(&mut g1, &mut g2, of(2, &[pay(1, 2, 1), force(11), pay(11, 1, 30), freeze(13, Freeze::All)]));
-    g2.committed(&of(3, &[pay(12, 14, 15)]));
-    g1.committed(&of(4, &[force(3), pay(3, 4, 60)]));
-    g1.committed(&of(5, &[pay(4, 3, 10)]));
+    commit(&mut g1, &mut g2, transaction_of(2, &[pay(1, 2, 1), force(11), pay(11, 1, 30), freeze(13, Freeze::All)]));
+    g2.committed(&transaction_of(3, &[pay(12, 14, 15)]));
+    g1.committed(&transaction_of(4, &[force(3), pay(3, 4, 60)]));
+    g1.committed(&transaction_of(5, &[pay(4, 3, 10)]));
     let after = merge([healthy(&g1), healthy(&g2)]);
     assert_eq!((after.balances([11, 12, 3]), after.kinds()), ([-20, -5, -40], vec![]));
     assert_eq!(after.books.account(AccountId(13)).unwrap().controls.frozen, Freeze::All);
@@ -646,7 +647,7 @@ fn a_closing_after_the_first_loss_is_dropped_with_its_totals() {
         g2.time = now;
         g2.fence(fence);
         g2.committed(&fence.record(TransferId(now.into())));
-        g2.committed(&of(u128::from(now) + 1, &[put(&totals(ledger, date), "sums")]));
+        g2.committed(&transaction_of(u128::from(now) + 1, &[put(&totals(ledger, date), "sums")]));
     }
     g1.time = 200;
     g1.run([]);

@@ -23,7 +23,7 @@ fn any_lost_effect_takes_the_fee_along_unless_a_record_has_it() {
     ];
     for effect in effects {
         let operations = [pay(11, 12, 1), effect];
-        for transaction in [of(2, &operations), named(&name_in(G2, "sale", 0), &[], &operations)] {
+        for transaction in [transaction_of(2, &operations), named(&name_in(G2, "sale", 0), &[], &operations)] {
             let (mut g1, mut g2) = pair();
             g1.committed(&create_hold(1, 3, 4, 2, None));
             finish(&mut g2, &mut g1, transaction.clone());
@@ -43,7 +43,7 @@ fn any_lost_effect_takes_the_fee_along_unless_a_record_has_it() {
 fn a_chain_is_whole_with_one_side_of_each_transfer_and_without_rows_for_what_was_so_already() {
     let (mut g1, mut g2) = pair();
     let transfers = [move_money(7, 1, 11, 3), move_money(8, 12, 2, 1)].map(Operation::Transfer);
-    finish(&mut g1, &mut g2, of(1, &[&transfers[..], &[Operation::Open(AccountId(13))]].concat()));
+    finish(&mut g1, &mut g2, transaction_of(1, &[&transfers[..], &[Operation::Open(AccountId(13))]].concat()));
     finish(&mut g1, &mut g2, create_hold(2, 3, 14, 2, None));
     assert_eq!(merge([survivor(&g1, 1), healthy(&g2)]).rows, merge([healthy(&g1), healthy(&g2)]).rows);
 }
@@ -63,8 +63,8 @@ fn nothing_is_invented_for_a_payment_whose_funds_account_or_controls_are_lost() 
         ),
     ] {
         let (mut g1, mut g2) = pair();
-        g1.committed(&of(1, &[kept]));
-        g1.committed(&of(2, &[lost]));
+        g1.committed(&transaction_of(1, &[kept]));
+        g1.committed(&transaction_of(2, &[lost]));
         finish(&mut g2, &mut g1, named(&name_in(G2, "sale", 0), &[], &[payment]));
         let after = merge([survivor(&g1, 2), healthy(&g2)]);
         assert_eq!((after.kinds(), after.rows.len()), (vec!["rule"], 2));
@@ -75,9 +75,9 @@ fn nothing_is_invented_for_a_payment_whose_funds_account_or_controls_are_lost() 
 fn a_healthy_group_loses_only_what_depends_on_the_loss_and_keeps_its_rejections() {
     let (mut g1, mut g2) = pair();
     let hold = create_hold(7, 14, 15, 1, None).operations[0].clone();
-    finish(&mut g1, &mut g2, of(1, &[pay(1, 2, 1), pay(1, 11, 5), hold, limit(16, 5)]));
-    g2.committed(&of(2, &[pay(11, 12, 12)]));
-    g2.committed(&of(3, &[pay(11, 13, 3)]));
+    finish(&mut g1, &mut g2, transaction_of(1, &[pay(1, 2, 1), pay(1, 11, 5), hold, limit(16, 5)]));
+    g2.committed(&transaction_of(2, &[pay(11, 12, 12)]));
+    g2.committed(&transaction_of(3, &[pay(11, 13, 3)]));
     g2.transfer(move_money(4, 11, 12, 1));
     g2.run_one(cancel(move_money(5, 11, 12, 1)));
     g2.committed(&capture_hold(6, (7, 14, 15), None));

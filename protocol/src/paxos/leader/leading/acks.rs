@@ -98,7 +98,7 @@ impl PendingAcks {
 
     /// Responds to a request for the group's position when every replica has accepted the log up to `slot`, or at
     /// `until`.
-    pub(super) fn await_position(&mut self, (origin, user): (Origin, Option<UserName>), slot: Slot, until: Time) {
+    pub(super) fn await_position(&mut self, origin: Origin, user: Option<UserName>, slot: Slot, until: Time) {
         self.position_requests.add(user.as_ref(), 1);
         self.wait(slot, PendingAck { origin, until, request: AckRequest::Position(user) });
     }

@@ -51,7 +51,7 @@ pub(super) struct Commands {
     pub(super) is_memory_low: bool,
     pub(super) open: OpenShards,
     pub(super) shares: Shares,
-    pub(super) gathering: BatchDelay,
+    pub(super) batch_delay: BatchDelay,
 }
 
 /// A client that waits for the response to a command in the log.
@@ -207,7 +207,7 @@ impl Commands {
     /// The commands of the entry at `slot`; `None` if there are none, or they wait for more. Refuses clients' commands
     /// that have expired, or for which there is no space.
     pub(super) fn next_entry(&mut self, slot: Slot, now: Time, effects: &mut Effects) -> Option<Vec<Command>> {
-        if self.gathering.is_open() && !self.batch.has_bytes(ENOUGH_BYTES) {
+        if self.batch_delay.is_open() && !self.batch.has_bytes(ENOUGH_BYTES) {
             return None;
         }
 
@@ -271,7 +271,7 @@ impl Commands {
         if bytes >= LARGE_ENTRY {
             self.shares.on_proposed(slot, &commands, now);
         }
-        self.gathering.on_proposed(slot, &commands, now);
+        self.batch_delay.on_proposed(slot, &commands, now);
         if commands.is_empty() { None } else { Some(commands) }
     }
 

@@ -48,7 +48,7 @@ pub(super) struct Follower {
     chosen: Slot,
     pub(super) members: ReplicaId,
     // `None` until its process has responded to a heartbeat.
-    condition: Option<FollowerHealth>,
+    health: Option<FollowerHealth>,
     // When the connection to it last broke.
     connection_lost: Option<Time>,
     // The missing entries last sent to it, and when.
@@ -102,7 +102,7 @@ impl Follower {
             synchronised: false,
             accepted: Slot(0),
             last_heard: now,
-            condition: None,
+            health: None,
             connection_lost: None,
             resent: None,
             process: None,
@@ -116,20 +116,20 @@ impl Follower {
 
     /// Whether the follower needs a peer to repair its disk; `None` until it has reported.
     pub(super) fn has_hole(&self) -> Option<bool> {
-        self.condition.map(|health| health.has_hole)
+        self.health.map(|health| health.has_hole)
     }
 
     fn free_space(&self) -> Option<u64> {
-        self.condition.map(|health| health.free_space)
+        self.health.map(|health| health.free_space)
     }
 
     fn is_memory_full(&self) -> bool {
-        self.condition.is_some_and(|health| health.is_memory_full)
+        self.health.is_some_and(|health| health.is_memory_full)
     }
 
     /// How short its node is of disk space.
     pub(super) fn disk(&self) -> Pressure {
-        self.condition.map_or(Pressure::None, |condition| condition.disk)
+        self.health.map_or(Pressure::None, |condition| condition.disk)
     }
 
     /// How short its node is of memory or disk space.
@@ -415,7 +415,7 @@ impl Followers {
             follower.process.as_mut().filter(|process| process.formats.is_none_or(|last| last.round <= ack.round))
         {
             process.formats = Some(report);
-            follower.condition = Some(FollowerHealth {
+            follower.health = Some(FollowerHealth {
                 free_space: ack.free_space,
                 is_memory_full: ack.is_memory_full,
                 disk: ack.disk,

@@ -231,7 +231,7 @@ impl Leading {
                 cx.effects.reply(origin, Response::refused(RefusalReason::NoQuorum));
             }
             ClientCall::Command(pending) => self.commands.push(pending, cx.effects),
-            ClientCall::Position(call, by) => self.rounds.on_position((origin, &by), &call, &self.acks, cx),
+            ClientCall::Position(call, by) => self.rounds.on_position(origin, &by, &call, &self.acks, cx),
             ClientCall::Read(read) => self.rounds.on_read(read, cx.effects),
             ClientCall::Cut(call, by) => {
                 let ticket = CutTicket { origin, call, today: self.date(cx.common.now), by };
@@ -249,12 +249,12 @@ impl Leading {
         self.start_read_round(cx);
         self.propose(cx);
         self.expire(cx);
-        self.commands.gathering.after_turn(self.replication.log().chosen(), cx.effects);
+        self.commands.batch_delay.after_turn(self.replication.log().chosen(), cx.effects);
     }
 
     pub(super) fn next_deadline(&self) -> Time {
         let expiry = self.replication.clock.deadline().filter(|_| self.can_propose());
-        let gathering = self.commands.gathering.deadline();
+        let gathering = self.commands.batch_delay.deadline();
         [self.replication.deadline(), expiry, gathering, self.transfers.deadline(), self.acks.deadline()]
             .into_iter()
             .flatten()
@@ -263,7 +263,7 @@ impl Leading {
 
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) -> PhaseChange {
         let now = cx.common.now;
-        if self.commands.gathering.on_timer(now) {
+        if self.commands.batch_delay.on_timer(now) {
             self.propose(cx);
         }
         self.replication.on_timer(cx);

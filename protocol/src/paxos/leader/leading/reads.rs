@@ -106,7 +106,7 @@ impl ReadRound {
         }
         for Position { origin, user, everywhere, until } in positions {
             if everywhere {
-                acks.await_position((origin, user), at, until);
+                acks.await_position(origin, user, at, until);
             } else {
                 cx.effects.reply(origin, Response::Position(PositionDone { slot: at, everywhere: false }));
             }
@@ -138,7 +138,8 @@ impl ReadRounds {
     /// replica count, too.
     pub(super) fn on_position(
         &mut self,
-        (origin, by): (Origin, &Grant),
+        origin: Origin,
+        by: &Grant,
         call: &PositionCall,
         acks: &PendingAcks,
         cx: &mut Context<'_>,

@@ -110,7 +110,7 @@ impl Replication {
         let is_first = matches!(content, EntryContent::LeaderStart(_));
         assert!(self.is_serving() || is_first, "nothing is proposed before the first entry is applied");
         let now = cx.common.now;
-        self.note_idle_disk(now);
+        self.record_idle_disk(now);
 
         // Entries use the group's format version, not this build's, so that every replica can read them.
         let time = self.clock.log_time(now);
@@ -345,12 +345,12 @@ impl Replication {
 
     /// How long the local disk has had entries to write and has made no progress.
     pub(super) fn disk_stalled_for(&mut self, now: Time) -> Span {
-        self.note_idle_disk(now);
+        self.record_idle_disk(now);
         now.since(self.written_at)
     }
 
     /// A disk that has nothing to write does not stall.
-    fn note_idle_disk(&mut self, now: Time) {
+    fn record_idle_disk(&mut self, now: Time) {
         if self.followers.written() == self.log.length() {
             self.written_at = now;
         }

@@ -25,7 +25,7 @@ const MIN_PERCENT: usize = 80;
 
 struct Flip {
     node: NodeId,
-    part: &'static str,
+    subdirectory: &'static str,
     path: PathBuf,
     /// Kept open, so that the flip can be followed when the file is renamed or linked.
     file: File,
@@ -45,7 +45,7 @@ impl Flip {
         let mut bytes = vec![0; self.signature.len()];
         let start = self.offset + 1 - bytes.len() as u64;
         // A damaged segment may be set aside.
-        let is_used = self.link_count() > 0 && (self.part == "history" || self.path.exists());
+        let is_used = self.link_count() > 0 && (self.subdirectory == "history" || self.path.exists());
         is_used && self.file.read_exact_at(&mut bytes, start).is_ok() && bytes == self.signature
     }
 }
@@ -53,7 +53,7 @@ impl Flip {
 /// The flips of a run.
 #[derive(Default)]
 pub(in crate::chaos) struct BitRot {
-    open: Vec<Flip>,
+    outstanding: Vec<Flip>,
     /// The number of all flips.
     count: usize,
     /// The number of flips that the script has asked for.
@@ -71,7 +71,7 @@ impl BitRot {
         rng: &mut Rng,
     ) -> Option<String> {
         self.requested += 1;
-        self.open.retain(|flip| flip.is_unrepaired());
+        self.outstanding.retain(|flip| flip.is_unrepaired());
         let flip = (0..TRIES).find_map(|_| {
             let subdirectory = SUBDIRECTORIES[rng.below(SUBDIRECTORIES.len() as u64) as usize];
             let path = draw_file(directory, subdirectory, rng)
@@ -89,18 +89,11 @@ impl BitRot {
             // at the start of the block then differs. Only replicated files have several flips at once, which must not
             // hide each other.
             let start = if REPLICATED.contains(&subdirectory) { at } else { at - at % BLOCK };
-            Some(Flip {
-                node,
-                part: subdirectory,
-                path,
-                file,
-                offset: at as u64,
-                signature: bytes[start..=at].to_vec(),
-            })
+            Some(Flip { node, subdirectory, path, file, offset: at as u64, signature: bytes[start..=at].to_vec() })
         })?;
         let description =
             format!("flipped a bit of byte {} of {}", flip.offset, flip.path.strip_prefix(directory).ok()?.display());
-        self.open.push(flip);
+        self.outstanding.push(flip);
         self.count += 1;
         Some(description)
     }
@@ -109,9 +102,11 @@ impl BitRot {
     /// unit, and so does its history. A file and its mirror have the same name.
     fn keeps_a_copy(&self, node: NodeId, subdirectory: &str, path: &Path, groups: &[Vec<NodeId>]) -> bool {
         if !REPLICATED.contains(&subdirectory) {
-            return !self.open.iter().any(|flip| flip.node == node && flip.path.file_name() == path.file_name());
+            return !self.outstanding.iter().any(|flip| flip.node == node && flip.path.file_name() == path.file_name());
         }
-        let is_intact = |peer: &NodeId| !self.open.iter().any(|flip| flip.node == *peer && flip.part == subdirectory);
+        let is_intact = |peer: &NodeId| {
+            !self.outstanding.iter().any(|flip| flip.node == *peer && flip.subdirectory == subdirectory)
+        };
         groups.iter().all(|peers| peers.iter().any(is_intact))
     }
 
@@ -128,8 +123,8 @@ impl BitRot {
     /// The files that still have a flipped bit. A history file that no snapshot links ends with its process, and is not
     /// scrubbed.
     pub(in crate::chaos) fn unrepaired(&self) -> Vec<String> {
-        let is_unlinked = |flip: &Flip| flip.part == "history" && flip.link_count() == 1 && flip.path.exists();
-        let open = self.open.iter().filter(|flip| flip.is_unrepaired() && !is_unlinked(flip));
+        let is_unlinked = |flip: &Flip| flip.subdirectory == "history" && flip.link_count() == 1 && flip.path.exists();
+        let open = self.outstanding.iter().filter(|flip| flip.is_unrepaired() && !is_unlinked(flip));
         open.map(|flip| format!("byte {} of {}", flip.offset, flip.path.display())).collect()
     }
 }

@@ -67,9 +67,9 @@ impl ScheduledAction {
 
 /// A failpoint, and for how many microseconds the node that triggers it stays down or paused.
 #[derive(Clone, Copy, Debug)]
-struct ArmedTrap {
+struct ArmedFailpoint {
     node: NodeId,
-    trap: Failpoint,
+    failpoint: Failpoint,
     length: u64,
 }
 
@@ -87,9 +87,9 @@ pub(super) struct Nodes {
     incarnations: BTreeMap<NodeId, u64>,
     rules: Vec<Rule>,
     last_rule: u64,
-    trap: Option<ArmedTrap>,
+    failpoint: Option<ArmedFailpoint>,
     /// Nodes that may still trigger an earlier failpoint.
-    armed: BTreeMap<NodeId, ArmedTrap>,
+    armed: BTreeMap<NodeId, ArmedFailpoint>,
     effects: BTreeSet<FaultEvidence>,
     /// Orders to move a leader or a shard, each with its effect if it succeeds.
     orders: JoinSet<Option<FaultEvidence>>,
@@ -135,7 +135,7 @@ impl Nodes {
             incarnations: BTreeMap::new(),
             rules: Vec::new(),
             last_rule: 0,
-            trap: None,
+            failpoint: None,
             armed: BTreeMap::new(),
             effects: BTreeSet::new(),
             orders: JoinSet::new(),
@@ -205,8 +205,8 @@ impl Nodes {
             }
             FaultAction::Crash(node, _, length) => self.kill(&[(node, length)])?,
             FaultAction::Blackout(_, nodes) => self.kill(&nodes)?,
-            FaultAction::CrashAt(node, point, _, _, length) => self.set_trap(node, point, false, length),
-            FaultAction::PauseAt(node, point, _, length) => self.set_trap(node, point, true, length),
+            FaultAction::CrashAt(node, point, _, _, length) => self.arm_failpoint(node, point, false, length),
+            FaultAction::PauseAt(node, point, _, length) => self.arm_failpoint(node, point, true, length),
             FaultAction::Pause(node, length) => self.pause(node, length)?,
             FaultAction::Resume(node) => self.resume(node)?,
             FaultAction::Restart(node) => {
@@ -256,7 +256,7 @@ impl Nodes {
     }
 
     /// Makes a node end or pause at a point of its work. Without a given node, one that will reach it soon is chosen.
-    fn set_trap(&mut self, node: Option<NodeId>, point: TrapPoint, pause: bool, length: u64) {
+    fn arm_failpoint(&mut self, node: Option<NodeId>, point: TrapPoint, pause: bool, length: u64) {
         let Some((step, before)) = point.step() else { return };
         let leaders = self.leaders.known();
         let needs_follower = matches!(step, FailpointStep::Promise | FailpointStep::Accepted);
@@ -267,20 +267,22 @@ impl Nodes {
         } else {
             Some(candidates[self.rng.below(candidates.len() as u64) as usize])
         };
-        self.trap = node.or(drawn).map(|node| ArmedTrap { node, trap: Failpoint { step, before, pause }, length });
-        self.armed.extend(self.trap.map(|armed| (armed.node, armed)));
+        self.failpoint =
+            node.or(drawn).map(|node| ArmedFailpoint { node, failpoint: Failpoint { step, before, pause }, length });
+        self.armed.extend(self.failpoint.map(|armed| (armed.node, armed)));
     }
 
-    fn on_trap_triggered(&mut self, triggered: ArmedTrap) {
-        let is_same_point = |point: &TrapPoint| point.step() == Some((triggered.trap.step, triggered.trap.before));
+    fn on_failpoint_triggered(&mut self, triggered: ArmedFailpoint) {
+        let is_same_point =
+            |point: &TrapPoint| point.step() == Some((triggered.failpoint.step, triggered.failpoint.before));
         let point = TrapPoint::all().into_iter().find(is_same_point).map(TrapPoint::name);
-        self.effects.extend(point.map(if triggered.trap.pause {
+        self.effects.extend(point.map(if triggered.failpoint.pause {
             FaultEvidence::PausedAt
         } else {
             FaultEvidence::KilledAt
         }));
         self.armed.remove(&triggered.node);
-        self.trap = self.trap.filter(|armed| armed.node != triggered.node);
+        self.failpoint = self.failpoint.filter(|armed| armed.node != triggered.node);
     }
 
     fn kill(&mut self, nodes: &[(NodeId, u64)]) -> Result<(), Failure> {
@@ -424,7 +426,7 @@ impl Nodes {
         self.scheduled.clear();
         self.slow.clear();
         self.paused.clear();
-        self.trap = None;
+        self.failpoint = None;
         let full: Vec<(NodeId, u64)> = self.full_disks.keys().map(|node| (*node, FOREVER)).collect();
         self.kill(&full)?;
         for node in self.all() {

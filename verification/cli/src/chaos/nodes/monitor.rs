@@ -57,12 +57,12 @@ impl Nodes {
 
     /// A node that is paused without a signal from here has triggered a failpoint.
     fn detect_pauses(&mut self) {
-        for armed in self.armed.values().copied().filter(|armed| armed.trap.pause).collect::<Vec<_>>() {
+        for armed in self.armed.values().copied().filter(|armed| armed.failpoint.pause).collect::<Vec<_>>() {
             let node = armed.node;
             if !self.slow.contains_key(&node) && self.local.is_paused(node) && self.paused.insert(node) {
                 self.notes.push(format!("{node} is paused"));
                 self.schedule(armed.length, ScheduledAction::Resume(node));
-                self.on_trap_triggered(armed);
+                self.on_failpoint_triggered(armed);
             }
         }
     }
@@ -77,7 +77,7 @@ impl Nodes {
             let status = self.local.exit_status(node);
             let code = status.and_then(|s| s.code());
             let signal = status.and_then(|s| s.signal());
-            let failpoint = self.armed.get(&node).copied().filter(|armed| !armed.trap.pause);
+            let failpoint = self.armed.get(&node).copied().filter(|armed| !armed.failpoint.pause);
             // A full disk is a limit on the size of files. A node that is still starting does not yet handle the signal
             // for that.
             let is_full = code == Some(EXIT_DISK) || signal == Some(Signal::XFSZ.as_raw());
@@ -91,7 +91,7 @@ impl Nodes {
                 (_, Some(armed)) if signal == Some(Signal::KILL.as_raw()) => {
                     self.notes.push(format!("{node} was killed"));
                     self.mark_down(node, armed.length);
-                    self.on_trap_triggered(armed);
+                    self.on_failpoint_triggered(armed);
                 }
                 _ if refuses && self.damaged.contains(&node) => {
                     let message = self.local.log_tail(node);
@@ -150,14 +150,14 @@ impl Nodes {
     fn deliver_faults(&mut self) {
         for node in self.delivery.collect_confirmations() {
             // Unless there is a new failpoint, which the node will learn of.
-            if self.trap.is_none_or(|armed| armed.node != node) {
+            if self.failpoint.is_none_or(|armed| armed.node != node) {
                 self.armed.remove(&node);
             }
         }
         for node in self.running().into_iter().filter(|node| !self.starting.contains(node)).collect::<Vec<_>>() {
-            let armed = self.trap.filter(|armed| armed.node == node);
+            let armed = self.failpoint.filter(|armed| armed.node == node);
             self.armed.extend(armed.map(|armed| (node, armed))); // It may have been killed and restarted since.
-            let failpoint = armed.map(|armed| armed.trap);
+            let failpoint = armed.map(|armed| armed.failpoint);
             self.delivery.deliver(node, FaultsCall { trap: failpoint, ..rules::call(&self.rules, node) });
         }
     }

@@ -62,9 +62,9 @@ pub(super) fn check(all: &[Change], opening: &ReplayState, history: &History) ->
             BooksRead::Accounts(request, page) => {
                 books.check_accounts_page(request, page).map_err(|error| format!("{request:?}: {error}"))
             }
-            BooksRead::Transactions { filter, limit, cut, pages } => books
-                .check_list((filter, rights), (*limit, *cut), pages)
-                .map_err(|error| format!("{filter:?}: {error}")),
+            BooksRead::Transactions { filter, limit, cut, pages } => {
+                books.check_list(filter, rights, *limit, *cut, pages).map_err(|error| format!("{filter:?}: {error}"))
+            }
             BooksRead::Period { request, chart, report } => {
                 let mut known =
                     history.closings.iter().filter(|closing| closing.closed.is_some_and(|at| at < *invoked));
@@ -348,8 +348,10 @@ impl<'a> Books<'a> {
     /// first.
     fn check_list(
         &self,
-        (filter, rights): (&TransactionFilter, &Rights),
-        (limit, cut): (u32, Timestamp),
+        filter: &TransactionFilter,
+        rights: &Rights,
+        limit: u32,
+        cut: Timestamp,
         pages: &[ListedPage],
     ) -> Verdict {
         let visible =

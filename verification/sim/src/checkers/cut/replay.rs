@@ -144,7 +144,7 @@ impl SerialOrder {
                 state.check_trial_balance(audit, end)?;
             }
             let record = history.transactions.get(txn).or_else(|| history.pending_accounts.get(txn));
-            check_whole((*timestamp, *txn), rows, &outcomes)
+            check_whole(*timestamp, *txn, rows, &outcomes)
                 .and_then(|()| record.map_or(Ok(()), |record| state.check_reads(*txn, record, rows)))
                 .and_then(|()| state.apply(rows, *date))
                 .and_then(|changed| histories.add(*txn, rows, &changed))
@@ -158,7 +158,8 @@ impl SerialOrder {
 
 /// All rows of a transaction have its timestamp, and the outcome of an operation names the transaction.
 fn check_whole(
-    (timestamp, txn): (Timestamp, TxnId),
+    timestamp: Timestamp,
+    txn: TxnId,
     rows: &[ChangeContent],
     outcomes: &BTreeMap<TxnId, (Timestamp, Outcome)>,
 ) -> Verdict {

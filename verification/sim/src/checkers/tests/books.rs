@@ -98,5 +98,5 @@ fn every_lie_about_the_books_is_found() {
     let with = format!("{calm},payments=100000,controls=100000,books=2000,safety=3s").parse().unwrap();
     let outcome =
         Simulation { checkers: &checkers, ..REAL }.run_plan(&Plan { seed: 2, with }, TraceRetention::NOTHING, u64::MAX);
-    assert_eq!(outcome.ending.violation().unwrap().text, "all were found");
+    assert_eq!(outcome.verdict.violation().unwrap().text, "all were found");
 }

@@ -113,5 +113,5 @@ fn every_lie_about_a_payment_is_found() {
     let with = format!("{calm},payments=30000,controls=0,safety=3s").parse().unwrap();
     let outcome =
         Simulation { checkers: &checkers, ..REAL }.run_plan(&Plan { seed: 1, with }, TraceRetention::NOTHING, u64::MAX);
-    assert_eq!(outcome.ending.violation().unwrap().text, "all were found");
+    assert_eq!(outcome.verdict.violation().unwrap().text, "all were found");
 }

@@ -176,7 +176,7 @@ impl DisasterDrills {
         let merge = Merge::new(&salvages, &[])?;
         let plan = merge.plan().clone();
         let origin = merge.origin();
-        let Some(used) = surviving.used(cluster, &plan)? else { return Ok(()) };
+        let Some(used) = surviving.used_replicas(cluster, &plan)? else { return Ok(()) };
         let mut parts = Vec::new();
         let mut findings = Vec::new();
         let read = |salvage: usize, block: u64| -> Result<SalvageBlock, Failure> {
@@ -205,7 +205,8 @@ impl DisasterDrills {
         let stop = surviving.poisoned.as_ref().map(|(.., stop)| stop);
         let has_all = |group| used.iter().any(|own| own.group == group && own.log.starts_with(chosen(cluster, group)));
         let is_covered = plan.missing.is_empty() && plan.awaited.is_empty();
-        let is_current = stop.is_none() && is_covered && cluster.memberships.data().all(|group| has_all(group.id()));
+        let is_current =
+            stop.is_none() && is_covered && cluster.memberships.data_groups().all(|group| has_all(group.id()));
         let disaster = Disaster {
             at: ctx.now,
             plan: &plan,
@@ -220,7 +221,7 @@ impl DisasterDrills {
             findings,
         };
         ctx.notify_checkers(|checker| checker.on_disaster(&disaster));
-        count(ctx, &disaster);
+        count_coverage(ctx, &disaster);
         self.result = Some((BackupHeader { id: 2, cluster: ClusterId(2), origin }, parts));
         Ok(())
     }
@@ -272,7 +273,7 @@ impl Survivor {
 impl Survivors {
     fn draw(ctx: &Context<'_>, cluster: &Cluster, disasters: &DisasterDrills, rng: &mut Rng) -> Survivors {
         let mut surviving = Survivors::default();
-        let mut groups: Vec<_> = cluster.memberships.data().collect();
+        let mut groups: Vec<_> = cluster.memberships.data_groups().collect();
         shuffle(rng, &mut groups);
         let lost = pick(rng, &[0, 1, 1, 1, 2]);
         for (number, group) in groups.into_iter().enumerate() {
@@ -280,16 +281,16 @@ impl Survivors {
                 (0..cluster.nodes.len()).filter_map(|node| survivor(&cluster.nodes, node, group.id())).collect();
             shuffle(rng, &mut all);
             if number < lost {
-                surviving.lose(ctx, disasters, group, all, rng)
+                surviving.lose_majority(ctx, disasters, group, all, rng)
             } else {
-                surviving.keep(group, all, rng)
+                surviving.keep_majority(group, all, rng)
             }
         }
         surviving
     }
 
     /// Keeps a majority of the voters, as far as their disks are good, and sometimes another replica.
-    fn keep(&mut self, group: &Membership, all: Vec<Survivor>, rng: &mut Rng) {
+    fn keep_majority(&mut self, group: &Membership, all: Vec<Survivor>, rng: &mut Rng) {
         let voters = group.voters();
         let majority = group.voters().len() / 2 + 1;
         let (mut kept, others): (Vec<_>, Vec<_>) =
@@ -308,7 +309,7 @@ impl Survivors {
         self.survivors.extend(kept.into_iter().chain(others.into_iter().take(usize::from(rng.chance(30)))));
     }
 
-    fn lose(
+    fn lose_majority(
         &mut self,
         ctx: &Context<'_>,
         disasters: &DisasterDrills,
@@ -378,7 +379,11 @@ impl Survivors {
     ///
     /// A group that the plan calls healthy must have every entry that any replica has applied, and the plan must call
     /// every `sound` group healthy.
-    fn used<'a>(&'a self, cluster: &Cluster, plan: &RecoveryPlan) -> Result<Option<Vec<UsedReplica<'a>>>, Failure> {
+    fn used_replicas<'a>(
+        &'a self,
+        cluster: &Cluster,
+        plan: &RecoveryPlan,
+    ) -> Result<Option<Vec<UsedReplica<'a>>>, Failure> {
         let mut used = Vec::new();
         for planned in &plan.groups {
             let group = planned.group;
@@ -404,7 +409,8 @@ impl Survivors {
         // No disk tells a closed group from a lost one, so anything that still waits for one makes the plan cautious.
         let awaits_closed =
             cluster.memberships.all().any(|membership| membership.is_closed && plan.awaited.contains(&membership.id()));
-        if plan.exact_until.is_some() && !awaits_closed && self.sound.len() == cluster.memberships.data().count() {
+        if plan.exact_until.is_some() && !awaits_closed && self.sound.len() == cluster.memberships.data_groups().count()
+        {
             return Err(format!("all groups are healthy, but the plan is {plan:?}").into());
         }
         Ok(Some(used))
@@ -455,7 +461,7 @@ fn collect_backup(ctx: &Context<'_>) -> Result<(Option<SalvagedState>, Vec<Vec<u
     Ok((Some(collector.finish(store(&mut blocks))?), blocks))
 }
 
-fn count(ctx: &mut Context<'_>, Disaster { plan, stop, has_backup, is_current, findings, .. }: &Disaster<'_>) {
+fn count_coverage(ctx: &mut Context<'_>, Disaster { plan, stop, has_backup, is_current, findings, .. }: &Disaster<'_>) {
     let cases = [
         ("nothing lost", plan.exact_until.is_none()),
         ("majority lost", plan.exact_until.is_some()),

@@ -70,7 +70,7 @@ impl ErasureCheck {
     /// Returns false if there is no deadline: without the setting, or while a wrong clock has left dates in the future.
     pub(crate) fn begin_waiting(&mut self, ctx: &mut Context<'_>, cluster: &Cluster) -> bool {
         let is_set = |(_, ledger, _): (_, &Ledger, _)| ledger.view().capacity().retention().is_some();
-        if ctx.swarm.shape.erasure == 0 || !ctx.ending.has_passed() {
+        if ctx.swarm.shape.erasure == 0 || !ctx.verdict.has_passed() {
             return false;
         }
         let entries = || cluster.chosen.values().flatten();

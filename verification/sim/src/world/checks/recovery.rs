@@ -68,7 +68,7 @@ impl Watchdog {
         }
         match final_verdict(ctx, cluster, runtime, self, stuck.as_deref()) {
             RunVerdict::Failed(violation) => ctx.check(Err(violation)),
-            ending => ctx.ending = ending,
+            ending => ctx.verdict = ending,
         }
         true
     }
@@ -199,14 +199,14 @@ fn final_verdict(
     watchdog: &Watchdog,
     stuck: Option<&str>,
 ) -> RunVerdict {
-    if ctx.ending.has_failed() {
-        return ctx.ending.clone();
+    if ctx.verdict.has_failed() {
+        return ctx.verdict.clone();
     }
     // A group that need not recover often does all the same. An idle one is at rest even without a quorum, and its
     // replicas may then lack what it has acknowledged, so it must also have a leader.
     let dates = leader_dates(ctx, cluster);
     let has_leader = |group: &Membership| dates.iter().any(|(led, ..)| *led == group.id());
-    let has_recovered = stuck.is_none() && cluster.memberships.open().all(has_leader);
+    let has_recovered = stuck.is_none() && cluster.memberships.open_groups().all(has_leader);
     if cluster.is_unrecoverable && !has_recovered {
         return RunVerdict::NotJudged(NotJudged::TooManyDisksLost);
     }
@@ -224,10 +224,10 @@ fn final_verdict(
     }
     let mut end = FinalState::new(&ctx.swarm.shape, &ctx.history, &groups, stuck);
     end.map = &cluster.shards.map;
-    end.local_transfers = Some(&cluster.shards.whole);
+    end.local_transfers = Some(&cluster.shards.single_group_transfers);
     end.dates = dates;
     end.account_shards = runtime.shard_operator.mover.accounts.named.clone();
-    end.facts = cluster.memberships.open().map(Membership::fact).collect();
+    end.facts = cluster.memberships.open_groups().map(Membership::fact).collect();
     RunVerdict::from_final_checks(&mut ctx.checkers, &end)
 }
 

@@ -69,7 +69,7 @@ impl Auditor {
         }
         let map = &cluster.shards.map;
         let groups =
-            cluster.memberships.data().map(|group| group.id()).filter(|group| !map.shards_of(*group).is_empty());
+            cluster.memberships.data_groups().map(|group| group.id()).filter(|group| !map.shards_of(*group).is_empty());
         let known = self.audit.take().filter(|audit| now < audit.invoked + TIMEOUT);
         let mut audit = known.unwrap_or_else(|| {
             let created = ctx.history.creations.last().and_then(|record| record.accounts.first());

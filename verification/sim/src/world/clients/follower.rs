@@ -156,7 +156,7 @@ impl Follower {
     /// Begins a scan, a check or a window.
     fn next_step(&mut self, ctx: &mut Context<'_>, cluster: &Cluster, rng: &mut Rng, process: &mut Process) {
         if process.groups.is_empty() {
-            let groups = cluster.memberships.data().map(|group| group.id());
+            let groups = cluster.memberships.data_groups().map(|group| group.id());
             process.groups = groups.filter(|group| !cluster.shards.map.shards_of(*group).is_empty()).collect();
         }
         if let Mode::Backup(writer) = &process.work

@@ -149,7 +149,7 @@ impl Clients {
             return self.follower.on_response(ctx, cluster, correlation, response);
         }
         if bookkeeper::rights_of(ctx, client).is_some() {
-            return self.bookkeeper.on_response(ctx, cluster, (from, correlation), response);
+            return self.bookkeeper.on_response(ctx, cluster, from, correlation, response);
         }
         if self.shop.owns_correlation(client, correlation) {
             self.shop.on_response(ctx.now, (from, correlation), response, &mut ctx.history);
@@ -238,7 +238,7 @@ impl Clients {
         let rights = if ctx.healed || client > ctx.swarm.client_count {
             Rights::all(client)
         } else {
-            Rights::at(self.rights_seed, period, (client, node), ctx.now, &ctx.swarm.shape)
+            Rights::at(self.rights_seed, period, client, node, ctx.now, &ctx.swarm.shape)
         };
         ctx.notify_checkers(|checker| checker.on_arrival(origin, request, &rights));
         if let (Call::Query(query), Some(ledger)) = (&request.call, rights.only_readable_ledger()) {

@@ -127,14 +127,14 @@ pub(crate) fn after_run(
             outcome.coverage.merge(&second.coverage);
             outcome.hash ^= second.hash;
             outcome.events += second.events;
-            outcome.ending = second.ending;
-            if let RunVerdict::Failed(violation) = &mut outcome.ending {
+            outcome.verdict = second.verdict;
+            if let RunVerdict::Failed(violation) = &mut outcome.verdict {
                 violation.text = format!("in the restored cluster: {}", violation.text);
                 outcome.lines.extend(second.lines);
             }
         }
         Err(text) => {
-            outcome.ending = RunVerdict::Failed(Violation { checker: "restore", class: ViolationClass::Safety, text })
+            outcome.verdict = RunVerdict::Failed(Violation { checker: "restore", class: ViolationClass::Safety, text })
         }
     }
 }
@@ -184,7 +184,7 @@ fn restore(
     world.clients.restorer = Some(Box::new(restorer));
     world.ctx.schedule_in(TURN, Event::Restore);
     world.run_catching_panics();
-    if let Some(restorer) = world.clients.restorer.take().filter(|_| world.ctx.ending.has_passed()) {
+    if let Some(restorer) = world.clients.restorer.take().filter(|_| world.ctx.verdict.has_passed()) {
         let ledgers = world.cluster.healthy_replicas().map(|(_, ledger, group)| (group, ledger)).collect();
         if let Err(text) = expected.check(&swarm.shape, &ledgers, &restorer.answers, &world.ctx.history) {
             world.ctx.fail("restore", ViolationClass::Safety, format!("at {cut:?}: {text}"));
@@ -307,7 +307,7 @@ impl Restorer {
             Invocation { copies: RestoreProgress::default(), next: Phase::Offers(now + self.rng.below(RETRY_AFTER)) };
     }
 
-    fn on_obstacle(&mut self, ctx: &mut Context<'_>, blocker: &RestoreBlocker) {
+    fn on_blocker(&mut self, ctx: &mut Context<'_>, blocker: &RestoreBlocker) {
         match blocker {
             RestoreBlocker::Copy(copy) if matches!(copy.state, CopyState::DatesDiffer | CopyState::DiskFull) => {
                 ctx.count(CoverageKind::Backup, "restore hindered");
@@ -400,7 +400,7 @@ impl Restorer {
                 let Ok(progress) = done.decoded() else { return false };
                 self.complete.extend(progress.filter(|progress| progress.state == CopyState::Complete).map(|_| shard));
                 if let Err(blocker) = self.run.copies.on_progress(shard, progress) {
-                    self.on_obstacle(ctx, &blocker);
+                    self.on_blocker(ctx, &blocker);
                 }
                 self.disturb(ctx, cluster, shard);
                 return true;
@@ -454,7 +454,7 @@ impl Restorer {
                         self.queue(Purpose::Copy(shard), Request { group: map.owner(shard), call });
                     }
                 }
-                Err(blocker) => self.on_obstacle(ctx, &blocker),
+                Err(blocker) => self.on_blocker(ctx, &blocker),
             }
         }
         if matches!(self.run.next, Phase::Exit) {

@@ -31,7 +31,7 @@ pub(crate) struct Membership {
     /// Whether a replica has applied the entry that closes the group.
     pub(crate) is_closed: bool,
     /// The voters before each removal that is not complete. They may be the only ones who know that it is chosen.
-    earlier: Vec<Vec<Member>>,
+    earlier_voters: Vec<Vec<Member>>,
     /// Newer members in entries that may be chosen.
     proposed: Vec<Members>,
     /// The voters that orders ask for, which a leader may still put into its log; with the number of each request.
@@ -63,13 +63,13 @@ impl Memberships {
         self.groups.values()
     }
 
-    pub(crate) fn open(&self) -> impl Iterator<Item = &Membership> {
+    pub(crate) fn open_groups(&self) -> impl Iterator<Item = &Membership> {
         self.all().filter(|group| !group.is_closed)
     }
 
     /// The open groups without the placement group.
-    pub(crate) fn data(&self) -> impl Iterator<Item = &Membership> {
-        self.open().filter(|group| group.initial.is_data())
+    pub(crate) fn data_groups(&self) -> impl Iterator<Item = &Membership> {
+        self.open_groups().filter(|group| group.initial.is_data())
     }
 
     /// The members of a group, once it has begun.
@@ -90,7 +90,7 @@ impl Membership {
             is_first: false,
             members: None,
             is_closed: false,
-            earlier: Vec::new(),
+            earlier_voters: Vec::new(),
             proposed: Vec::new(),
             ordered: Vec::new(),
             reported: BTreeMap::new(),
@@ -115,8 +115,8 @@ impl Membership {
     /// Records new members, when the first replica applies them.
     pub(crate) fn apply(&mut self, members: Members) {
         match self.members.take() {
-            _ if members.retired.is_empty() => self.earlier.clear(),
-            Some(old) if old.voters != members.voters => self.earlier.push(old.voters),
+            _ if members.retired.is_empty() => self.earlier_voters.clear(),
+            Some(old) if old.voters != members.voters => self.earlier_voters.push(old.voters),
             _ => {}
         }
         self.proposed.retain(|proposed| proposed.last > members.last);
@@ -159,7 +159,7 @@ impl Membership {
     /// Records an order that has reached a node. Returns whether it could change the voters.
     pub(crate) fn order(&mut self, request: u64, call: &MembersCall) -> bool {
         let Some(members) = self.members.as_ref().filter(|members| members.last == call.after) else { return false };
-        let wanted = changed(members, call.add.iter().chain(&call.add_witnesses).copied(), &call.remove);
+        let wanted = voters_after_change(members, call.add.iter().chain(&call.add_witnesses).copied(), &call.remove);
         let changes_voters = !wanted.is_empty() && wanted != self.voters();
         if changes_voters {
             self.ordered.push((request, wanted));
@@ -180,33 +180,34 @@ impl Membership {
     }
 
     /// The sets of voters of which the group may need a majority to make progress. None before it has begun.
-    pub(crate) fn deciding(&self) -> impl Iterator<Item = &[Member]> {
+    pub(crate) fn deciding_sets(&self) -> impl Iterator<Item = &[Member]> {
         let logged = self.members.iter().chain(&self.proposed).map(|members| members.voters.as_slice());
-        logged.chain(self.earlier.iter().map(Vec::as_slice))
+        logged.chain(self.earlier_voters.iter().map(Vec::as_slice))
     }
 
     /// The nodes of each set of voters that may decide, now or later.
-    fn sets(&self) -> impl Iterator<Item = Vec<NodeId>> {
-        self.deciding().map(nodes).chain(self.wanted())
+    fn voter_sets(&self) -> impl Iterator<Item = Vec<NodeId>> {
+        self.deciding_sets().map(nodes).chain(self.target_sets())
     }
 
     /// The nodes of the current voters, and of each set that it may end up with.
-    pub(crate) fn wanted(&self) -> impl Iterator<Item = Vec<NodeId>> {
+    pub(crate) fn target_sets(&self) -> impl Iterator<Item = Vec<NodeId>> {
         let logged = self.members.iter().chain(&self.proposed);
-        let wanted = logged.map(|members| changed(members, members.change.joining(), &members.change.remove));
+        let wanted =
+            logged.map(|members| voters_after_change(members, members.change.joining(), &members.change.remove));
         let ordered = self.ordered.iter().map(|(_, nodes)| nodes.clone());
         [self.voters()].into_iter().chain(wanted).chain(ordered)
     }
 
     /// Every node that is in some set of voters that may decide, now or later.
-    pub(crate) fn involved(&self) -> BTreeSet<NodeId> {
-        self.sets().flatten().collect()
+    pub(crate) fn involved_nodes(&self) -> BTreeSet<NodeId> {
+        self.voter_sets().flatten().collect()
     }
 
     /// Whether every set of voters has a majority without the bad nodes.
     pub(crate) fn tolerates(&self, is_bad: impl Fn(NodeId) -> bool) -> bool {
-        let bad = self.involved().into_iter().filter(|node| is_bad(*node)).count();
-        self.sets().all(|set| 2 * bad < set.len())
+        let bad = self.involved_nodes().into_iter().filter(|node| is_bad(*node)).count();
+        self.voter_sets().all(|set| 2 * bad < set.len())
     }
 }
 
@@ -215,7 +216,7 @@ fn nodes(voters: &[Member]) -> Vec<NodeId> {
 }
 
 /// The nodes of the voters after a change.
-fn changed(members: &Members, add: impl Iterator<Item = NodeId>, remove: &[NodeId]) -> Vec<NodeId> {
+fn voters_after_change(members: &Members, add: impl Iterator<Item = NodeId>, remove: &[NodeId]) -> Vec<NodeId> {
     let mut voters = nodes(&members.voters);
     voters.retain(|node| !remove.contains(node));
     for node in add {

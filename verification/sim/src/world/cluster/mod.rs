@@ -91,7 +91,7 @@ impl Cluster {
     /// The groups in which a node votes, or may come to. A closed group counts until its undamaged nodes know that.
     pub(crate) fn groups_with(&self, node: NodeId) -> impl Iterator<Item = &Membership> {
         self.memberships.all().filter(move |group| {
-            let involved = group.involved();
+            let involved = group.involved_nodes();
             let is_done = |node: &NodeId| self.nodes.is_damaged(*node) || self.nodes.knows_closed(*node, group.id());
             involved.contains(&node) && !(group.is_closed && involved.iter().all(is_done))
         })
@@ -152,11 +152,11 @@ impl Cluster {
         ctx.count(CoverageKind::Point, trap.point.name());
         match trap.crash {
             Some(crash) => {
-                self.crash(ctx, trap.node, crash, trap.length);
+                self.crash(ctx, trap.node, crash, trap.duration);
                 let crashes = std::mem::take(&mut self.traps.crash_loop);
-                self.schedule_next_crash(ctx, trap.node, trap.length, crashes);
+                self.schedule_next_crash(ctx, trap.node, trap.duration, crashes);
             }
-            None => self.nodes.pause(ctx, trap.node, trap.length),
+            None => self.nodes.pause(ctx, trap.node, trap.duration),
         }
         trap.crash.is_some()
     }
@@ -218,7 +218,7 @@ impl Cluster {
         let keeps_quorum = |group: &Membership| {
             let can_vote = |node| self.voters_at_healing.contains(&(node, group.id())) && self.healthy.contains(&node);
             group.members.is_some()
-                && group.deciding().all(|set| healing::has_quorum(&self.nodes, group.id(), set, can_vote))
+                && group.deciding_sets().all(|set| healing::has_quorum(&self.nodes, group.id(), set, can_vote))
         };
         let is_stuck = self.groups_with(id).any(|group| !group.is_closed && !keeps_quorum(group));
         self.is_unrecoverable |= is_stuck;
@@ -242,7 +242,7 @@ impl Cluster {
             Some(members) => members.voter(node).is_some_and(|member| self.nodes.has_replica(group, member)),
             // The first leader of an added group accepts any replica on a founder's node.
             None => self.memberships.get(group).is_some_and(|group| {
-                let is_bound = self.nodes.index_of(node).is_some_and(|node| !self.nodes[node].replaced());
+                let is_bound = self.nodes.index_of(node).is_some_and(|node| !self.nodes[node].has_replaced_disk());
                 group.voters().contains(&node) && (is_bound || !group.is_first)
             }),
         }

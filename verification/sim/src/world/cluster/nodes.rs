@@ -51,9 +51,9 @@ impl Nodes {
         let host = &self[node];
         let Some(deadline) = host.role_slots[role_slot].role.deadline() else { return };
         let at = host.clocks.when_reaches(deadline).max(ctx.now + 1);
-        if host.role_slots[role_slot].armed.is_none_or(|armed| at < armed) {
+        if host.role_slots[role_slot].timer_at.is_none_or(|armed| at < armed) {
             let boot = host.boot;
-            self[node].role_slots[role_slot].armed = Some(at);
+            self[node].role_slots[role_slot].timer_at = Some(at);
             ctx.schedule_at(at, Event::Timer { node, boot, role_slot });
         }
     }

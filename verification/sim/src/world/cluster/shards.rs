@@ -20,7 +20,7 @@ pub(crate) struct ShardTracker {
     /// The owners according to all commits.
     pub(crate) map: ShardMap,
     /// The transfers that one group has posted as a whole.
-    pub(crate) whole: BTreeSet<TxnId>,
+    pub(crate) single_group_transfers: BTreeSet<TxnId>,
     groups: BTreeMap<GroupId, GroupShards>,
     /// The account locations that each node knows, by its index and boot.
     directories: BTreeMap<(usize, u32), AccountDirectory>,
@@ -53,7 +53,7 @@ impl ShardTracker {
     pub(crate) fn new(shape: &ClusterShape) -> ShardTracker {
         ShardTracker {
             map: shape.map.clone(),
-            whole: BTreeSet::new(),
+            single_group_transfers: BTreeSet::new(),
             groups: shape.groups.iter().map(|(id, _)| (*id, GroupShards::new(shape))).collect(),
             directories: BTreeMap::new(),
         }
@@ -102,7 +102,7 @@ impl ShardTracker {
 
     /// The transfers that a replica has posted before any other. Rows of a copy do not count yet when they are first
     /// seen: the move is committed only after a replica has applied them.
-    pub(crate) fn posted(&mut self, group: GroupId, ledger: &Ledger) -> Vec<PostedTransfer> {
+    pub(crate) fn take_newly_posted(&mut self, group: GroupId, ledger: &Ledger) -> Vec<PostedTransfer> {
         let Some(known) = self.groups.get_mut(&group) else { return Vec::new() };
         let mut posted = Vec::new();
         while known.rows < ledger.view().posted_page(&PageCall { from: 0, limit: 0 }).total {
@@ -110,13 +110,14 @@ impl ShardTracker {
             known.rows = page.next;
             posted.extend(page.rows);
         }
-        self.whole.extend(posted.iter().filter(|row| row.sides == Sides::Both).map(|row| TxnId::from(&row.transfer)));
+        self.single_group_transfers
+            .extend(posted.iter().filter(|row| row.sides == Sides::Both).map(|row| TxnId::from(&row.transfer)));
         posted
     }
 
     /// Records the account locations that a coordinator has passed to its node, as the gateway does. `node` is the
     /// node's index and boot.
-    pub(crate) fn learn_guests(&mut self, node: (usize, u32), list: MovedAccountList) {
+    pub(crate) fn learn_account_locations(&mut self, node: (usize, u32), list: MovedAccountList) {
         self.directories.retain(|other, _| other.0 != node.0 || *other == node);
         self.directories.entry(node).or_default().learn(&self.map, list);
     }

@@ -12,14 +12,14 @@ use crate::faults::{LoopCrash, TrapPoint};
 pub(crate) struct Trap {
     pub(crate) node: usize,
     /// It catches the first node that reaches the point, instead of `node`.
-    pub(crate) anyone: bool,
+    pub(crate) is_for_any_node: bool,
     pub(crate) point: TrapPoint,
     /// How many times the point is passed before the trap fires.
     pub(crate) skip: u32,
     /// How the node crashes. With `None` it is paused instead, after the step that reached the point.
     pub(crate) crash: Option<Crash>,
     /// How long the node stays down or paused, in microseconds.
-    pub(crate) length: u64,
+    pub(crate) duration: u64,
 }
 
 /// Holds the trap that is set. A new one replaces it.
@@ -45,18 +45,18 @@ impl Traps {
         let is_for_any_node = index.is_none();
         let node = index.unwrap_or(0);
         self.crash_loop.clear();
-        self.armed = Some(Trap { node, anyone: is_for_any_node, point, skip, crash, length: duration });
+        self.armed = Some(Trap { node, is_for_any_node, point, skip, crash, duration });
     }
 
     /// Whether a node will crash or be paused at some point of its work.
     pub(crate) fn is_set_for(&self, node: usize) -> bool {
-        self.armed.is_some_and(|trap| trap.anyone || trap.node == node)
+        self.armed.is_some_and(|trap| trap.is_for_any_node || trap.node == node)
     }
 
     /// Whether the trap is set for this point; counts down the times that the point is passed.
     pub(crate) fn is_due_at(&mut self, node: usize, point: TrapPoint) -> bool {
         match &mut self.armed {
-            Some(trap) if (trap.anyone || trap.node == node) && trap.point == point => {
+            Some(trap) if (trap.is_for_any_node || trap.node == node) && trap.point == point => {
                 let is_due = trap.skip == 0;
                 trap.node = node;
                 trap.skip = trap.skip.saturating_sub(1);
@@ -69,7 +69,7 @@ impl Traps {
     /// Counts down the effects of a node that will crash in the middle of its work.
     pub(crate) fn is_due_at_effect(&mut self, node: usize) -> bool {
         match &mut self.armed {
-            Some(Trap { node: trapped, anyone, point: TrapPoint::Effects(left), .. })
+            Some(Trap { node: trapped, is_for_any_node: anyone, point: TrapPoint::Effects(left), .. })
                 if *anyone || *trapped == node =>
             {
                 *left = left.saturating_sub(1);

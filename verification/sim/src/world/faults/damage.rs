@@ -118,7 +118,7 @@ pub(crate) fn may_damage(ctx: &Context<'_>, cluster: &Cluster, node: usize) -> b
     }
     let id = cluster.nodes[node].id;
     cluster.groups_with(id).all(|group| {
-        let involved = group.involved();
+        let involved = group.involved_nodes();
         let voters = group.voters();
         let is_undamaged =
             |other: &&Node| other.id != id && !other.may_have_lost_votes() && involved.contains(&other.id);
@@ -137,7 +137,7 @@ pub(crate) fn may_damage(ctx: &Context<'_>, cluster: &Cluster, node: usize) -> b
 pub(crate) fn has_damaged_group(cluster: &Cluster, node: usize) -> bool {
     cluster
         .groups_with(cluster.nodes[node].id)
-        .any(|group| group.involved().into_iter().any(|other| cluster.nodes.is_damaged(other)))
+        .any(|group| group.involved_nodes().into_iter().any(|other| cluster.nodes.is_damaged(other)))
 }
 
 /// The crash without torn writes if a group could not tolerate the resulting doubt.
@@ -180,7 +180,7 @@ fn misdirect_write(nodes: &mut Nodes, node: usize) -> bool {
         .collect();
     let file = pick(&mut host.rng, &segments);
     let bytes = host.disk.device().bytes(file).to_vec();
-    let records = records(&bytes);
+    let records = record_extents(&bytes);
     let Some(end) = records.last().map(|(start, length)| start + length) else { return false };
     let (from, length) = pick(&mut host.rng, &records);
     // Within the records, or immediately after them.
@@ -231,7 +231,7 @@ fn wipe(
     host.damaged = true;
     host.has_latent_damage = false;
     host.is_at_risk = false;
-    host.copy = None;
+    host.disk_copy = None;
     host.outdated.clear();
     if formatted {
         host.directory = DirectoryId(u128::from(host.rng.next_u64()) | 1 << 100);
@@ -269,7 +269,7 @@ fn may_tear(cluster: &Cluster, node: usize) -> bool {
 }
 
 /// The offset and length of each record in a segment.
-pub(crate) fn records(bytes: &[u8]) -> Vec<(usize, usize)> {
+pub(crate) fn record_extents(bytes: &[u8]) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     let mut at = SEGMENT_HEADER_BYTES as usize;
     while let Some(length) = bytes.get(at..).and_then(claimed_length) {

@@ -61,7 +61,7 @@ impl BrokenLink {
         ctx.count(CoverageKind::Wire, coverage::wire(Wire::Broken));
         ctx.record(b"break", || TraceEvent::World("FAULT", format!("{kind:?}: the link from {a} to {b}")));
         if is_noticed {
-            notify_ends(ctx, cluster, (a, b), LinkChange::Down);
+            notify_ends(ctx, cluster, a, b, LinkChange::Down);
         }
     }
 
@@ -69,7 +69,7 @@ impl BrokenLink {
         let Some((a, b)) = self.ends.take() else { return };
         cluster.transport.network.heal_cut(&std::mem::take(&mut self.cut));
         ctx.record(b"mend", || TraceEvent::World("HEALED", format!("the link from {a} to {b}")));
-        notify_ends(ctx, cluster, (a, b), LinkChange::Up);
+        notify_ends(ctx, cluster, a, b, LinkChange::Up);
     }
 
     /// Breaks the link again after all faults were healed, and extends the recovery deadline so that the cluster can
@@ -114,7 +114,7 @@ impl BrokenLink {
         is_alive
             && cluster.healthy.contains(&a)
             && cluster.healthy.contains(&b)
-            && cluster.memberships.open().all(can_do_without)
+            && cluster.memberships.open_groups().all(can_do_without)
     }
 
     /// What has not recovered while a link is still broken. When there is nothing, repairs the link, and the time for
@@ -146,7 +146,7 @@ impl BrokenLink {
     }
 }
 
-fn notify_ends(ctx: &mut Context<'_>, cluster: &Cluster, (a, b): (NodeId, NodeId), change: LinkChange) {
+fn notify_ends(ctx: &mut Context<'_>, cluster: &Cluster, a: NodeId, b: NodeId, change: LinkChange) {
     for (watcher, peer) in [(a, b), (b, a)] {
         if let Some(watcher) = cluster.nodes.index_of(watcher) {
             cluster.transport.schedule_link_change(ctx, &cluster.nodes, watcher, peer, change);

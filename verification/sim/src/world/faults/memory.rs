@@ -10,7 +10,7 @@ use crate::world::context::Context;
 const PERIOD: u64 = 700_000;
 
 /// The state of a node's memory, as reported to its roles.
-pub(crate) fn of_node(ctx: &Context<'_>, node: usize) -> MemoryState {
+pub(crate) fn memory_state(ctx: &Context<'_>, node: usize) -> MemoryState {
     let percent = if ctx.healed || ctx.is_scripted { 0 } else { ctx.swarm.shape.lacks_memory };
     let drawn = Rng::new((ctx.now / PERIOD) << 16 | node as u64).below(100);
     let is_low = drawn < 2 * percent;

@@ -25,7 +25,7 @@ use crate::trace_event::TraceEvent;
 use damage::RESTART_DELAY;
 
 /// Time that a process takes to restart, in microseconds.
-const RESTART: u64 = 20_000;
+const RESTART_DURATION: u64 = 20_000;
 
 pub(crate) fn schedule_next(ctx: &mut Context<'_>, injector: &mut Injector) {
     if let Some(gap) = injector.next_gap() {
@@ -40,8 +40,9 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mu
     }
     schedule_next(ctx, injector);
     // A node without replicas is not a target, and does not count as down.
-    let is_used =
-        |node: &&Node| cluster.memberships.open().any(|group| group.fact().nodes().any(|other| other == node.id));
+    let is_used = |node: &&Node| {
+        cluster.memberships.open_groups().any(|group| group.fact().nodes().any(|other| other == node.id))
+    };
     let used = || cluster.nodes.iter().filter(is_used);
     let running: Vec<NodeId> = used().filter(|n| n.is_up() && !n.paused).map(|n| n.id).collect();
     let leaders: Vec<NodeId> = cluster.leaders.values().copied().collect();
@@ -93,7 +94,7 @@ fn inject(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, a
         }
         FaultAction::Slow(node, step, duration) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
-            cluster.nodes[node].slow = step;
+            cluster.nodes[node].step_duration = step;
             ctx.schedule_in(duration, Event::EndSlowdown { node, slow: step });
         }
         FaultAction::Blackout(crash, downtimes) => {
@@ -123,10 +124,10 @@ fn inject(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, a
         FaultAction::Restart(node) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
             if cluster.nodes[node].is_up() {
-                cluster.crash(ctx, node, Crash::Kill, RESTART);
+                cluster.crash(ctx, node, Crash::Kill, RESTART_DURATION);
             } else {
                 let boot = cluster.nodes[node].boot;
-                ctx.schedule_in(RESTART, Event::Start { node, boot });
+                ctx.schedule_in(RESTART_DURATION, Event::Start { node, boot });
             }
         }
         FaultAction::Resume(node) => {

@@ -57,7 +57,7 @@ impl ScriptRunner {
         let up = || cluster.nodes.iter().filter(|node| node.is_up());
         let running: Vec<NodeId> = up().filter(|node| !node.paused).map(|node| node.id).collect();
         let paused: Vec<NodeId> = up().filter(|node| node.paused).map(|node| node.id).collect();
-        let groups: Vec<GroupFact> = cluster.memberships.data().map(Membership::fact).collect();
+        let groups: Vec<GroupFact> = cluster.memberships.data_groups().map(Membership::fact).collect();
         let view =
             DirectorView { groups: &groups, leaders: &cluster.leaders, running: &running, paused: &paused, committed };
 

@@ -32,24 +32,24 @@ const WIPE_EVERY: u64 = 150_000;
 
 /// The creation of a run's cluster.
 pub(crate) struct Creation {
-    site: BootstrapSimulation,
+    bootstrap: BootstrapSimulation,
     rng: Rng,
 }
 
 impl Creation {
     pub(crate) fn new(shape: &ClusterShape, mut rng: Rng) -> Creation {
-        Creation { site: BootstrapSimulation::new(shape.cluster(), rng.fork()), rng }
+        Creation { bootstrap: BootstrapSimulation::new(shape.cluster(), rng.fork()), rng }
     }
 
     /// The first access list: that of the run of `init` which has won.
     pub(crate) fn users(&self) -> String {
-        self.site.spec().and_then(|spec| spec.users.clone()).unwrap_or_default()
+        self.bootstrap.spec().and_then(|spec| spec.users.clone()).unwrap_or_default()
     }
 
     /// Creates the cluster on at least one founder. It starts no node.
     pub(crate) fn begin(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster) -> Result<(), Violation> {
         let swarm = ctx.swarm;
-        let Creation { site: bootstrap, rng } = self;
+        let Creation { bootstrap, rng } = self;
         bootstrap.create()?;
         let cluster_id = bootstrap.spec().expect("the cluster is created").cluster;
         for host in cluster.nodes.iter_mut() {
@@ -78,7 +78,7 @@ impl Creation {
             cluster.nodes.iter().any(|host| host.is_waiting) || cluster.memberships.all().any(is_unstarted);
         let Some(mean) = ctx.swarm.late_founders.filter(|_| is_unfinished && !ctx.healed) else { return };
         let founders = self.founders(&cluster.nodes);
-        let Creation { site: bootstrap, rng } = self;
+        let Creation { bootstrap, rng } = self;
         let pause = 1 + exponential(rng, mean);
         let node = pick(rng, &founders);
         let peer = pick(rng, &founders);
@@ -102,7 +102,7 @@ impl Creation {
 
     /// Completes the creation when the faults end. The healing decides which nodes start.
     pub(crate) fn heal(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster) {
-        let finished = self.site.finish();
+        let finished = self.bootstrap.finish();
         ctx.check(finished);
         let founders = self.founders(&cluster.nodes);
         let peer = founders.iter().copied().find(|peer| !cluster.nodes[*peer].is_waiting).expect("the cluster exists");
@@ -117,14 +117,14 @@ impl Creation {
     }
 
     fn founders(&self, nodes: &Nodes) -> Vec<usize> {
-        (0..nodes.len()).filter(|node| self.site.disk(nodes[*node].id).is_some()).collect()
+        (0..nodes.len()).filter(|node| self.bootstrap.disk(nodes[*node].id).is_some()).collect()
     }
 
     /// Gives a founder, if it waits, the map of a peer.
     fn discover_cluster(&mut self, ctx: &mut Context<'_>, nodes: &Nodes, node: usize, peer: usize) {
         if nodes[node].is_waiting {
             let disk = &nodes[peer].disk;
-            let verdict = self.site.discover_cluster(nodes[node].id, disk.cluster(), disk.map.clone());
+            let verdict = self.bootstrap.discover_cluster(nodes[node].id, disk.cluster(), disk.map.clone());
             ctx.check(verdict);
         }
     }
@@ -133,7 +133,7 @@ impl Creation {
     fn format_disks(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster) -> Vec<usize> {
         let cluster_id = cluster.nodes.cluster_id();
         let mut formatted = Vec::new();
-        for (id, PendingFormat { binding, map }) in std::mem::take(&mut self.site.pending_formats) {
+        for (id, PendingFormat { binding, map }) in std::mem::take(&mut self.bootstrap.pending_formats) {
             let node = cluster.nodes.index_of(id).expect("founders are nodes");
             let mut replicas = Vec::new();
             for action in map.reconcile_actions(id, []) {
@@ -146,7 +146,7 @@ impl Creation {
             host.directory = DirectoryId(binding.disk);
             host.disk = Disk::new(cluster_id, id, host.directory, &replicas, map);
             host.is_waiting = false;
-            if !host.replaced() && cluster.groups_with(id).any(|group| group.members.is_some()) {
+            if !host.has_replaced_disk() && cluster.groups_with(id).any(|group| group.members.is_some()) {
                 ctx.count(CoverageKind::Growth, "founder late");
             }
             formatted.push(node);
@@ -160,7 +160,7 @@ impl Creation {
         let is_bad = |other: NodeId| {
             other == id || cluster.nodes.iter().any(|host| host.id == other && host.may_have_lost_votes())
         };
-        self.site.survives(id)
+        self.bootstrap.survives(id)
             && !cluster.nodes[node].damaged
             && !cluster.nodes.iter().any(budget::is_doubtful)
             && cluster.groups_with(id).next().is_some()
@@ -171,7 +171,7 @@ impl Creation {
         cluster.crash(ctx, node, Crash::Kill, 0);
         let host = &mut cluster.nodes[node];
         let id = host.id;
-        self.site.wipe(id);
+        self.bootstrap.wipe(id);
         host.disk.wipe();
         host.damaged = true;
         host.lost = self.rng.chance(30);
@@ -184,7 +184,7 @@ impl Creation {
 
 /// Checks that no other disk than the bound one has a first member of a group that was created with the cluster.
 pub(crate) fn check(cluster: &Cluster) -> Result<(), Violation> {
-    for host in cluster.nodes.iter().filter(|host| host.replaced()) {
+    for host in cluster.nodes.iter().filter(|host| host.has_replaced_disk()) {
         for group in cluster.memberships.all().filter(|group| group.is_first) {
             let Some(member) = group.members.as_ref().and_then(|members| members.voter(host.id)) else { continue };
             if member.replica.0 as usize <= group.initial.founders.len()

@@ -39,7 +39,7 @@ use crate::world::runtime::maps::ClusterMaps;
 
 /// How long a node that has applied the admission of a new disk stays down, so that no other node knows of it: mean in
 /// microseconds.
-const ABSENCE: u64 = 1_000_000;
+const MEAN_DOWNTIME: u64 = 1_000_000;
 
 /// The operator checks the disks and repairs one.
 pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mut ClusterMaps) {
@@ -59,7 +59,7 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mut C
         return;
     }
     let node = pick(&mut ctx.rng, &broken);
-    if cluster.nodes[node].lost || cluster.nodes[node].old_disk {
+    if cluster.nodes[node].lost || cluster.nodes[node].runs_on_old_disk {
         cluster.crash(ctx, node, Crash::Kill, RESTART_DELAY);
         replace_disk(ctx, &mut cluster.nodes, maps, node);
         return;
@@ -67,7 +67,7 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mut C
     let id = cluster.nodes[node].id;
     let unadmitted: Vec<GroupId> = cluster
         .memberships
-        .open()
+        .open_groups()
         .filter(|membership| membership.voters().contains(&id) && !cluster.admits(membership.id(), id))
         .map(|membership| membership.id())
         .collect();
@@ -86,9 +86,9 @@ fn replace_disk(ctx: &mut Context<'_>, nodes: &mut Nodes, maps: &mut ClusterMaps
     let old = (std::mem::replace(&mut host.directory, directory), std::mem::replace(&mut host.disk, disk));
     host.lost = false;
     host.has_latent_damage = false;
-    host.old_disk = false;
+    host.runs_on_old_disk = false;
     host.spare = None;
-    host.copy = None;
+    host.disk_copy = None;
     host.outdated = BTreeMap::new();
     let id = host.id;
     ctx.count(CoverageKind::Damage, "disk replaced");
@@ -111,7 +111,7 @@ fn make_a_mistake(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mut Clust
 
 /// Restores an old copy of a disk, if there is one that the groups must notice; otherwise makes a copy.
 fn copy_or_roll_back(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &ClusterMaps, node: usize) {
-    let noticed = (0..cluster.nodes.len()).find_map(|node| Some((node, must_notice(ctx, cluster, node)?)));
+    let noticed = (0..cluster.nodes.len()).find_map(|node| Some((node, groups_that_must_notice(ctx, cluster, node)?)));
     let (node, outdated) = noticed.unwrap_or((node, BTreeMap::new()));
     cluster.crash(ctx, node, Crash::Kill, RESTART_DELAY);
     let host = &mut cluster.nodes[node];
@@ -120,10 +120,10 @@ fn copy_or_roll_back(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &Cluste
     }
     let id = host.id;
     if outdated.is_empty() {
-        host.copy = Some(host.disk.copy());
+        host.disk_copy = Some(host.disk.copy());
         return ctx.count(CoverageKind::Damage, "disk copied");
     }
-    let Some(mut copy) = host.copy.take() else { return };
+    let Some(mut copy) = host.disk_copy.take() else { return };
     maps.prevent_second_bootstrap(&cluster.nodes, id, &mut copy.map);
     let host = &mut cluster.nodes[node];
     copy.share_faults(&host.disk);
@@ -137,9 +137,9 @@ fn copy_or_roll_back(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &Cluste
 
 /// The groups that must notice if a node is restored from the copy of its disk, with its replica id in the copy.
 /// Nothing if there is none, or if some other member might not know that it had more.
-fn must_notice(ctx: &Context<'_>, cluster: &Cluster, node: usize) -> Option<BTreeMap<GroupId, ReplicaId>> {
+fn groups_that_must_notice(ctx: &Context<'_>, cluster: &Cluster, node: usize) -> Option<BTreeMap<GroupId, ReplicaId>> {
     let host = &cluster.nodes[node];
-    let copy = host.copy.as_ref().filter(|_| {
+    let copy = host.disk_copy.as_ref().filter(|_| {
         host.is_up() && damage::may_damage(ctx, cluster, node) && !damage::has_damaged_group(cluster, node)
     })?;
     let mut outdated = BTreeMap::new();
@@ -156,7 +156,7 @@ fn must_notice(ctx: &Context<'_>, cluster: &Cluster, node: usize) -> Option<BTre
     for group in cluster.groups_with(host.id).map(Membership::id) {
         let now = host.disk.acknowledged(group)?;
         let then = recovered.get(&group)?;
-        if (now.promise, reached(now)) == (then.promise, reached(then)) {
+        if (now.promise, log_progress(now)) == (then.promise, log_progress(then)) {
             continue;
         }
         let replica = cluster.replica_of(group, host.id)?;
@@ -164,7 +164,8 @@ fn must_notice(ctx: &Context<'_>, cluster: &Cluster, node: usize) -> Option<BTre
             let known = cluster.nodes.index_of(*other).and_then(|other| cluster.nodes[other].disk.acknowledged(group));
             known.is_some_and(|known| {
                 let mut rows = known.remembered.iter().filter(|row| row.replica == replica);
-                reached(known) > reached(then) && rows.any(|row| (row.ballot, row.length) > reached(then))
+                log_progress(known) > log_progress(then)
+                    && rows.any(|row| (row.ballot, row.length) > log_progress(then))
             })
         };
         if !cluster.memberships.voters(group).iter().filter(|other| **other != host.id).all(knows) {
@@ -216,8 +217,8 @@ pub(crate) fn put_back(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &Clus
     host.damaged = true;
     host.has_latent_damage = false;
     host.lost = false;
-    host.old_disk = true;
-    host.copy = None;
+    host.runs_on_old_disk = true;
+    host.disk_copy = None;
     let id = host.id;
     ctx.count(CoverageKind::Damage, "old disk put back");
     ctx.record(b"put back", || TraceEvent::Node(id, "gets its old disk back", String::new()));
@@ -264,7 +265,7 @@ pub(crate) fn maybe_put_back(ctx: &mut Context<'_>, cluster: &mut Cluster, first
         }
         // The other nodes do not know yet that the change is chosen, and will not for a while.
         2 => {
-            let length = exponential(&mut ctx.rng, ABSENCE);
+            let length = exponential(&mut ctx.rng, MEAN_DOWNTIME);
             cluster.traps.set(
                 &cluster.nodes,
                 Some(cluster.nodes[first].id),
@@ -285,11 +286,11 @@ pub(crate) fn clear_damage_if_readmitted(ctx: &mut Context<'_>, cluster: &mut Cl
     // An old disk may still be a member's while its replacement is in progress, so it must not be relied on.
     let id = host.id;
     let is_another = if host.outdated.is_empty() {
-        host.replaced()
+        host.has_replaced_disk()
     } else {
         host.outdated.iter().all(|(group, was)| cluster.replica_of(*group, id) != Some(*was))
     };
-    if !host.damaged || !host.is_up() || host.has_latent_damage || host.old_disk || !is_another {
+    if !host.damaged || !host.is_up() || host.has_latent_damage || host.runs_on_old_disk || !is_another {
         return;
     }
     let votes = |group: GroupId| {
@@ -306,6 +307,6 @@ pub(crate) fn clear_damage_if_readmitted(ctx: &mut Context<'_>, cluster: &mut Cl
 }
 
 /// The progress of a log: the last ballot under which it accepted entries, and its length.
-fn reached(state: &RecoveredLog) -> (Ballot, Slot) {
+fn log_progress(state: &RecoveredLog) -> (Ballot, Slot) {
     (state.accepted, state.reached)
 }

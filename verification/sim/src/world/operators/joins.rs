@@ -77,7 +77,7 @@ fn join(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mut ClusterMaps, no
 
 fn begin_removal(ctx: &mut Context<'_>, cluster: &mut Cluster, member_operator: &MemberOperator, node: NodeId) {
     let is_free = |group: &Membership| group.is_steady() && !group.fact().has(node);
-    if !member_operator.is_bootstrapping() && cluster.memberships.open().all(is_free) {
+    if !member_operator.is_bootstrapping() && cluster.memberships.open_groups().all(is_free) {
         cluster.outsiders.removed = Some(node);
         ctx.record(b"remove", || TraceEvent::Node(node, "is to be removed", String::new()));
     }

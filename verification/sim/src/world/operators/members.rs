@@ -73,9 +73,9 @@ impl MemberOperator {
         let Some(mean) = ctx.swarm.members.filter(|_| !ctx.healed) else { return };
         let pause = 1 + exponential(&mut self.rng, mean);
         ctx.schedule_in(pause, Event::MemberTurn);
-        let open: Vec<GroupId> = cluster.memberships.open().map(Membership::id).collect();
+        let open: Vec<GroupId> = cluster.memberships.open_groups().map(Membership::id).collect();
         let group = pick(&mut self.rng, &open);
-        let data: Vec<GroupId> = cluster.memberships.data().map(Membership::id).collect();
+        let data: Vec<GroupId> = cluster.memberships.data_groups().map(Membership::id).collect();
         let has_groups = ctx.swarm.new_groups > 0 && ctx.swarm.shard_moves.is_some();
         let added =
             cluster.memberships.all().filter(|group| group.initial.is_data()).count() - ctx.swarm.shape.groups.len();
@@ -213,8 +213,8 @@ impl MemberOperator {
 
     /// Updates the topology and the targets of shard moves after a change of groups or voters.
     fn update_topology(&self, ctx: &Context<'_>, cluster: &mut Cluster, shard_operator: &mut ShardOperator) {
-        cluster.topology.groups = cluster.memberships.data().map(|group| (group.id(), group.voters())).collect();
-        let groups = cluster.memberships.data().map(Membership::id);
+        cluster.topology.groups = cluster.memberships.data_groups().map(|group| (group.id(), group.voters())).collect();
+        let groups = cluster.memberships.data_groups().map(Membership::id);
         let targets: Vec<GroupId> = groups.filter(|group| Some(*group) != self.closing).collect();
         cluster.shards.add_groups(&targets, &ctx.swarm.shape);
         shard_operator.mover.set_groups(targets);
@@ -255,7 +255,7 @@ impl MemberOperator {
         for (group, call) in self.repeated.clone() {
             self.order_members(ctx, cluster, group, call);
         }
-        for group in cluster.memberships.open().cloned().collect::<Vec<_>>() {
+        for group in cluster.memberships.open_groups().cloned().collect::<Vec<_>>() {
             match &group.members {
                 None => self.send_bootstrap_order(ctx, cluster, maps, &group.initial),
                 Some(members)
@@ -361,7 +361,7 @@ impl MemberOperator {
     fn continue_closing(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, shard_operator: &mut ShardOperator) {
         let Some(group) = self.closing else { return };
         let others: Vec<GroupId> =
-            cluster.memberships.data().map(Membership::id).filter(|other| *other != group).collect();
+            cluster.memberships.data_groups().map(Membership::id).filter(|other| *other != group).collect();
         let shards = cluster.shards.map.shards_of(group).len();
         // Moves may take any time to end, for example while dates differ.
         let gives_up = ctx.healed && !ctx.is_scripted && shards > 0;
@@ -455,7 +455,8 @@ fn is_within_budgets(ctx: &Context<'_>, cluster: &Cluster, group: &Membership) -
         cluster.nodes.index_of(node).is_some_and(|index| bad(&cluster.nodes[index]))
     };
     // Only the current members remember what an old copy of a disk has forgotten.
-    let has_old_copy = group.involved().into_iter().any(|node| node_matches(node, &|host| !host.outdated.is_empty()));
+    let has_old_copy =
+        group.involved_nodes().into_iter().any(|node| node_matches(node, &|host| !host.outdated.is_empty()));
     !has_old_copy
         && group.tolerates(|node| node_matches(node, &Node::may_have_lost_votes))
         && budget::keeps_copies(ctx, cluster, group, None)

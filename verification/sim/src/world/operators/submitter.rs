@@ -46,22 +46,22 @@ const FIRST_GROUP: u16 = 60;
 pub(crate) struct Submitter {
     rng: Rng,
     /// The mean interval between its turns, in microseconds.
-    mean: u64,
+    mean_interval: u64,
     last_correlation: u64,
     /// The number of groups that it has planned.
     planned: u16,
-    last: Option<EventRequest>,
+    last_request: Option<EventRequest>,
 }
 
 impl Submitter {
     pub(crate) fn new(mut rng: Rng) -> Submitter {
         let mean = pick(&mut rng, &[200_000, 700_000, 2_000_000]);
-        Submitter { rng, mean, last_correlation: 0, planned: 0, last: None }
+        Submitter { rng, mean_interval: mean, last_correlation: 0, planned: 0, last_request: None }
     }
 
     /// May change the access list, and then changes settings, or submits, pauses, resumes or cancels an event.
     pub(crate) fn on_turn(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime) {
-        let Submitter { rng, mean, .. } = self;
+        let Submitter { rng, mean_interval: mean, .. } = self;
         let mut rng = rng.fork();
         let mean = *mean;
         let pause = if ctx.healed { FINISH_EVERY } else { 1 + exponential(&mut rng, mean).min(4 * FINISH_EVERY) };
@@ -138,11 +138,11 @@ impl Submitter {
     ) -> Option<EventRequest> {
         let moves = ctx.swarm.shard_moves.is_some();
         let changes = ctx.swarm.members.is_some();
-        let data: Vec<_> = cluster.memberships.data().map(Membership::id).collect();
+        let data: Vec<_> = cluster.memberships.data_groups().map(Membership::id).collect();
         let grows = moves && changes && ctx.swarm.new_groups > 0;
         let group = pick(rng, &data);
         let (kind, goals) = match rng.below(100) {
-            0..10 => return self.last.clone(),
+            0..10 => return self.last_request.clone(),
             10..16 if grows && self.planned == 0 => {
                 (ClusterEventKind::ScaleUp, self.scale_up(cluster, member_operator, rng)?)
             }
@@ -156,7 +156,7 @@ impl Submitter {
                 )
             }
             19..50 if changes => {
-                let all: Vec<_> = cluster.memberships.open().map(Membership::id).collect();
+                let all: Vec<_> = cluster.memberships.open_groups().map(Membership::id).collect();
                 let groups: Vec<_> = (0..between(rng, 1, 2)).map(|_| pick(rng, &all)).collect();
                 let kind = pick(rng, &[ClusterEventKind::Relocate, ClusterEventKind::Replace, ClusterEventKind::Drain]);
                 (
@@ -179,8 +179,8 @@ impl Submitter {
         let pace =
             MovePace { bytes_per_second: pick(rng, &[None, None, Some(5_000), Some(100_000)]), longest_pause: None };
         let request = EventRequest::new(rng.next_u128(), kind, format!("{group}"), goals);
-        self.last = Some(EventRequest { pace, force: rng.chance(50), ..request });
-        self.last.clone()
+        self.last_request = Some(EventRequest { pace, force: rng.chance(50), ..request });
+        self.last_request.clone()
     }
 
     fn scale_up(
@@ -213,8 +213,8 @@ impl Submitter {
             return;
         }
         abandon(ctx, cluster, maps);
-        let is_needed =
-            cluster.memberships.open().all(|group| group.initial.is_data()) && !member_operator.is_bootstrapping();
+        let is_needed = cluster.memberships.open_groups().all(|group| group.initial.is_data())
+            && !member_operator.is_bootstrapping();
         let nodes = intact_nodes(cluster);
         if is_needed && !ctx.healed && !nodes.is_empty() && self.planned < 20 && rng.chance(70) {
             let founders = cluster.nodes[0].map_sync.draft().placement_founders(&nodes);

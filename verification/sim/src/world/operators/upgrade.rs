@@ -38,7 +38,7 @@ use crate::world::events::Event;
 /// The operator's number, after those of the clients.
 const CLIENT: u32 = 9;
 /// Time that a process takes to restart, in microseconds.
-const RESTART: u64 = 20_000;
+const RESTART_DURATION: u64 = 20_000;
 /// Interval between orders once the cluster is healed, in microseconds.
 const FINISH_EVERY: u64 = 300_000;
 
@@ -55,7 +55,7 @@ pub(crate) struct Upgrader {
     /// The groups in which a leader has proposed to finalize.
     finalized: BTreeSet<GroupId>,
     /// The groups with which the cluster was bootstrapped.
-    first: BTreeSet<GroupId>,
+    initial_groups: BTreeSet<GroupId>,
 }
 
 impl Upgrader {
@@ -67,13 +67,13 @@ impl Upgrader {
             ordered: BTreeMap::new(),
             downgraded_at: BTreeMap::new(),
             finalized: BTreeSet::new(),
-            first: swarm.shape.cluster().groups.iter().map(|fact| fact.group).collect(),
+            initial_groups: swarm.shape.cluster().groups.iter().map(|fact| fact.group).collect(),
         }
     }
 
     /// Whether a group may have the new format version: it was finalized, or bootstrapped after another one was.
     fn may_have_next(&self, group: GroupId) -> bool {
-        self.finalized.contains(&group) || (!self.first.contains(&group) && !self.finalized.is_empty())
+        self.finalized.contains(&group) || (!self.initial_groups.contains(&group) && !self.finalized.is_empty())
     }
 
     /// Gives some nodes the new version before they first start.
@@ -145,7 +145,7 @@ impl Upgrader {
         if cluster.nodes[node].supported_format == format_version {
             return;
         }
-        cluster.crash(ctx, node, Crash::Kill, RESTART);
+        cluster.crash(ctx, node, Crash::Kill, RESTART_DURATION);
         cluster.nodes[node].supported_format = format_version;
         let is_old = format_version == FORMAT;
         if is_old {
@@ -284,7 +284,9 @@ impl Upgrader {
 
 /// The open groups that have begun, and lack the new format version.
 fn unfinalized_groups(memberships: &Memberships) -> impl Iterator<Item = &Membership> {
-    memberships.open().filter(|group| group.members.as_ref().is_some_and(|members| members.format_version < NEXT))
+    memberships
+        .open_groups()
+        .filter(|group| group.members.as_ref().is_some_and(|members| members.format_version < NEXT))
 }
 
 /// Whether all replicas of a group were healed. A voter that has lost its disk counts as missing if a retired one stays

@@ -115,7 +115,7 @@ pub(crate) fn on_start(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mut 
     let is_first_start = !maps.lists.stored.contains_key(&id);
     let stored = maps.lists.stored.entry(id).or_default();
     // The other runs stand for clusters that were created without TLS.
-    if is_first_start && submitter::is_active(ctx.swarm) && !cluster.nodes[node].replaced() {
+    if is_first_start && submitter::is_active(ctx.swarm) && !cluster.nodes[node].has_replaced_disk() {
         let first = maps.lists.first.get_or_insert_with(|| AccessList::first(maps.lists.initial_users.clone()).into());
         stored.push(first.clone());
     }

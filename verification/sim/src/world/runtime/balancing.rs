@@ -31,9 +31,9 @@ use crate::world::cluster::nodes::Nodes;
 use crate::world::context::Context;
 
 /// The time for which an operation keeps a group's thread busy, in microseconds.
-const OPERATION: u64 = 20_000;
+const OPERATION_TIME: u64 = 20_000;
 /// The shortest `dead_after` of any run.
-const LEAST_DEAD_AFTER: Span = Span::from_millis(500);
+const MIN_DEAD_AFTER: Span = Span::from_millis(500);
 /// The setting `rest_for` in the runs in which a shard may move twice, in microseconds.
 const SHORT_REST: u64 = 3_000_000;
 
@@ -55,7 +55,7 @@ pub(crate) fn node_report(ctx: &Context<'_>, nodes: &mut Nodes, node: usize) -> 
             .iter_mut()
             .find(|hosted| (hosted.address.group, hosted.address.role) == (group, RoleKind::Replica));
         let measurement = replica?.role.measure(now)?;
-        let worked = Span(measurement.load.operations * OPERATION);
+        let worked = Span(measurement.load.operations * OPERATION_TIME);
         GroupReport::of(group, &status, measurement, worked, |_| None)
     };
     NodeReport {
@@ -101,7 +101,7 @@ pub(crate) fn orders(ctx: &Context<'_>, cluster: &Cluster, catalog: &Catalog) ->
     let mut values = settings(ctx.swarm, ctx.healed);
     values.retain(|(name, value)| catalog.policy.get(*name) != *value);
     if !values.is_empty() && catalog.policy.get(Setting::DeadAfter) > 60_000_000 {
-        values.push((Setting::DeadAfter, LEAST_DEAD_AFTER.0));
+        values.push((Setting::DeadAfter, MIN_DEAD_AFTER.0));
     }
     // Any node that is in no group may serve.
     let nodes = cluster.nodes.iter().filter(|_| ctx.swarm.policies.is_some() && !ctx.healed).map(|node| node.id);
@@ -201,7 +201,7 @@ pub(crate) fn check_proposals(
             CatalogCommand::Order((CatalogOrder::Submit(request), EventAuthor::Placer(_))) => {
                 premature_repair(&cluster.nodes, placer_monitor, node, request)
             }
-            CatalogCommand::Advance(advance) => copy_to_full_disk(ctx, cluster, placer_monitor, (node, from), advance),
+            CatalogCommand::Advance(advance) => copy_to_full_disk(ctx, cluster, placer_monitor, node, from, advance),
             _ => None,
         },
         _ => None,
@@ -224,7 +224,7 @@ fn premature_repair(
     let host = &nodes[node];
     let watched = host.last_step_time.since(placer_monitor.first_polls.get(&host.id)?.1);
     let has_spare = goal.roles.iter().all(|(node, role)| role.is_none() || node.0 > 1);
-    (watched < LEAST_DEAD_AFTER || !has_spare)
+    (watched < MIN_DEAD_AFTER || !has_spare)
         .then(|| format!("replaces {} after watching for {watched:?}", request.subject))
 }
 
@@ -234,7 +234,8 @@ fn copy_to_full_disk(
     ctx: &Context<'_>,
     cluster: &Cluster,
     placer_monitor: &PlacerMonitor,
-    (node, placer): (usize, Address),
+    node: usize,
+    placer: Address,
     advance: &EventAdvance,
 ) -> Option<String> {
     let (_, catalog) = placer_monitor.catalog(&cluster.memberships).filter(|(group, _)| *group == placer.group)?;

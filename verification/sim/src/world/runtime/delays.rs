@@ -23,7 +23,7 @@ use crate::world::events::Event;
 /// The delayed proposals.
 #[derive(Default)]
 pub(crate) struct DelayedProposals {
-    last: u64,
+    last_number: u64,
     held: Vec<DelayedProposal>,
 }
 
@@ -43,8 +43,10 @@ impl DelayedProposals {
     pub(crate) fn intercept(
         &mut self,
         ctx: &mut Context<'_>,
-        (node, boot): (usize, u32),
-        (from, to): (Address, Address),
+        node: usize,
+        boot: u32,
+        from: Address,
+        to: Address,
         message: Message,
     ) -> Message {
         match message {
@@ -63,8 +65,8 @@ impl DelayedProposals {
                 }
                 let (begins, others): (Vec<_>, Vec<_>) = steps.into_iter().partition(is_begin);
                 let [begins, others] = [begins, others].map(|steps| bundle_commands(steps, from.group));
-                self.last += 1;
-                let number = self.last;
+                self.last_number += 1;
+                let number = self.last_number;
                 self.held.push(DelayedProposal { number, node, boot, from, to, begins, deposed: false });
                 let at = ctx.now + 1 + exponential(&mut ctx.rng, ctx.swarm.mean_begin_delay);
                 ctx.schedule_at(at, Event::DelayedProposal { number });

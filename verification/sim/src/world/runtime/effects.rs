@@ -82,16 +82,16 @@ impl Runtime {
                 if let Message::Local(LocalMessage::Propose(commands)) = &message {
                     space::check_proposals(ctx, &cluster.nodes, node, commands);
                     balancing::check_proposals(ctx, cluster, &self.placer_monitor, node, from, commands);
-                    duplicate_proposals(ctx, (node, boot), (from, to), commands);
+                    duplicate_proposals(ctx, node, boot, from, to, commands);
                 }
                 if matches!((&message, to.role), (Message::Local(LocalMessage::Serve(_)), RoleKind::Coordinator)) {
                     self.delayed.on_new_leadership(ctx, node, from.group);
                 }
-                let message = self.delayed.intercept(ctx, (node, boot), (from, to), message);
+                let message = self.delayed.intercept(ctx, node, boot, from, to, message);
                 if let Some(input) =
                     self.intercept_placer_call(ctx, cluster, node, to, Input::Message { from, message })
                 {
-                    cluster.nodes[node].put(to, input);
+                    cluster.nodes[node].enqueue_input(to, input);
                 }
             }
             Effect::Send { to, message } => {
@@ -111,7 +111,7 @@ impl Runtime {
                 }
                 let observed = LogWrite { node: from.node, group: from.group, token, records: &records };
                 ctx.notify_checkers(|checker| checker.on_persist(&observed));
-                cluster.nodes[node].unsynced.push((role_slot, token));
+                cluster.nodes[node].unsynced_writes.push((role_slot, token));
                 self.sync(ctx, cluster, node);
             }
             Effect::Fetch { from, until, bytes } => {
@@ -136,8 +136,8 @@ impl Runtime {
                 if is_damaged {
                     role.mailbox.push_back(Input::SnapshotDamaged(slot));
                 }
-                let at = (ctx.now + between(&mut ctx.rng, 1, LONGEST_FETCH)).max(role.fetched);
-                role.fetched = at;
+                let at = (ctx.now + between(&mut ctx.rng, 1, LONGEST_FETCH)).max(role.fetch_done_at);
+                role.fetch_done_at = at;
                 ctx.schedule_at(at, Event::SnapshotRead { node, boot, role_slot, slot, offset, piece });
             }
             // A snapshot or another flush may complete before it.
@@ -177,7 +177,9 @@ impl Runtime {
             }
             Effect::Owners(owners) => self.maps.with_sync(ctx, cluster, node, |sync, _| sync.on_own_owners(owners)),
             Effect::Access(list) => access::on_applied(ctx, cluster, &mut self.maps, node, list),
-            Effect::AccountLocations(list) => cluster.shards.learn_guests((node, cluster.nodes[node].boot), list),
+            Effect::AccountLocations(list) => {
+                cluster.shards.learn_account_locations((node, cluster.nodes[node].boot), list)
+            }
             Effect::Group(fact) => {
                 if let Some((group, replica)) =
                     cluster.memberships.get_mut(fact.group).zip(cluster.nodes[node].disk.incarnation(fact.group))
@@ -211,11 +213,11 @@ impl Runtime {
             .and_then(|()| self.maps.begin_reconcile(ctx, cluster, node))
         {
             Ok(true) => {}
-            Ok(false) if cluster.nodes[node].unsynced.is_empty() => return,
+            Ok(false) if cluster.nodes[node].unsynced_writes.is_empty() => return,
             Ok(false) => {
                 let host = &mut cluster.nodes[node];
                 host.syncs_started += 1;
-                host.in_sync = std::mem::take(&mut host.unsynced);
+                host.syncing_writes = std::mem::take(&mut host.unsynced_writes);
                 match host.disk.start_sync(ctx.swarm.shape.snapshot_every) {
                     Ok(None) => {}
                     Ok(Some(group)) => cluster.nodes.request_snapshot(node, group),
@@ -228,7 +230,7 @@ impl Runtime {
         let options = &ctx.swarm.disk;
         let slowness = if !ctx.healed && permille(&mut ctx.rng, options.slow) { 100 } else { 1 };
         // A slow node's disk is slow, too. But a sync in progress at the healing must still end within the bound.
-        let slowness = slowness.max(1 + cluster.nodes[node].slow / 20).min(100);
+        let slowness = slowness.max(1 + cluster.nodes[node].step_duration / 20).min(100);
         let at = ctx.now + 1 + exponential(&mut ctx.rng, options.mean_sync * slowness);
         let boot = cluster.nodes[node].boot;
         ctx.schedule_at(at, Event::Synced { node, boot });
@@ -252,7 +254,7 @@ impl Runtime {
         let boot = host.boot;
         let id = host.id;
         let mut verdict = Ok(());
-        for (role_slot, token) in std::mem::take(&mut host.in_sync) {
+        for (role_slot, token) in std::mem::take(&mut host.syncing_writes) {
             let group = host.role_slots[role_slot].address.group;
             verdict = verdict.and_then(|()| ctx.checkers.check_each(|checker| checker.on_durable(id, group, token)));
             host.role_slots[role_slot].mailbox.push_back(Input::Persisted(token));
@@ -390,8 +392,10 @@ fn start_snapshot(ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize, rol
 /// was forgotten.
 fn duplicate_proposals(
     ctx: &mut Context<'_>,
-    (node, boot): (usize, u32),
-    (from, to): (Address, Address),
+    node: usize,
+    boot: u32,
+    from: Address,
+    to: Address,
     commands: &[Command],
 ) {
     if ctx.healed || !permille(&mut ctx.rng, ctx.swarm.duplicate_proposals) {
@@ -438,8 +442,8 @@ fn serve_fetches(ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize) {
         };
         cluster.nodes[node].report_log_damage();
         let hosted = &mut cluster.nodes[node].role_slots[role_slot];
-        let at = (ctx.now + between(&mut ctx.rng, 1, LONGEST_FETCH)).max(hosted.fetched);
-        hosted.fetched = at;
+        let at = (ctx.now + between(&mut ctx.rng, 1, LONGEST_FETCH)).max(hosted.fetch_done_at);
+        hosted.fetch_done_at = at;
         ctx.schedule_at(at, Event::Fetched { node, boot, role_slot, start, entries });
     }
 }

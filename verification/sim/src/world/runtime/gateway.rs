@@ -56,7 +56,7 @@ impl Runtime {
     ) -> Option<Input> {
         match input {
             Input::Message { from, message: Message::Txn(TxnMessage::Call(call)) } if to.role == RoleKind::Placer => {
-                self.on_placer_call(ctx, cluster, node, (from.node, to.group), *call);
+                self.on_placer_call(ctx, cluster, node, from.node, to.group, *call);
                 None
             }
             other => Some(other),
@@ -68,7 +68,8 @@ impl Runtime {
         ctx: &mut Context<'_>,
         cluster: &mut Cluster,
         node: usize,
-        (from, group): (NodeId, GroupId),
+        from: NodeId,
+        group: GroupId,
         call: PlacerCall,
     ) {
         let Some(origin) = call.admit(cluster.nodes[node].map_sync.draft(), from, group) else { return };
@@ -76,7 +77,7 @@ impl Runtime {
         let paused = cluster.nodes[node].paused;
         let id = cluster.nodes[node].id;
         let request = Request { group, call: Call::Operator(call.call) };
-        let to = Address { node: id, group, role: ctx.assembly.role_for(&request) };
+        let to = Address { node: id, group, role: ctx.role_factory.role_for(&request) };
         let response = match request.call {
             _ if paused && (!is_allowed || group == GroupId::NONE) => return,
             _ if !is_allowed => Response::refused(RefusalReason::Malformed),
@@ -93,7 +94,7 @@ impl Runtime {
                 }
             }
             _ if cluster.nodes[node]
-                .put(to, Input::Request { origin, request: request.clone(), by: Grant::UNRESTRICTED }) =>
+                .enqueue_input(to, Input::Request { origin, request: request.clone(), by: Grant::UNRESTRICTED }) =>
             {
                 return;
             }
@@ -154,7 +155,7 @@ impl Runtime {
         let message = Message::Txn(TxnMessage::Answer(Box::new(answer)));
         match cluster.nodes.index_of(to.node) {
             Some(node) if to.node == from.node => {
-                cluster.nodes[node].put(to, Input::Message { from, message });
+                cluster.nodes[node].enqueue_input(to, Input::Message { from, message });
             }
             _ => self.send(ctx, cluster, from, to, &message),
         }
@@ -241,7 +242,8 @@ impl Runtime {
             _ => {}
         }
 
-        if !cluster.nodes[node].put(to, Input::Request { origin, request, by }) && !cluster.nodes[node].paused {
+        if !cluster.nodes[node].enqueue_input(to, Input::Request { origin, request, by }) && !cluster.nodes[node].paused
+        {
             return reply(ctx, cluster, to, origin, &Response::refused(RefusalReason::WrongNode));
         }
         self.run_node(ctx, cluster, node);

@@ -86,7 +86,7 @@ impl Runtime {
         to: Address,
         input: Input,
     ) {
-        cluster.nodes[node].put(to, input);
+        cluster.nodes[node].enqueue_input(to, input);
         self.run_node(ctx, cluster, node);
     }
 
@@ -115,10 +115,10 @@ impl Runtime {
         let host = &mut cluster.nodes[node];
         let clock = host.clock(now);
         let hosted = &mut host.role_slots[role_slot];
-        if hosted.armed != Some(now) {
+        if hosted.timer_at != Some(now) {
             return; // It was rearmed for an earlier time.
         }
-        hosted.armed = None;
+        hosted.timer_at = None;
         if host.paused {
             return; // It is rearmed when the node resumes.
         }
@@ -139,7 +139,7 @@ impl Runtime {
         while cluster.nodes.is_current(node, boot)
             && !cluster.nodes[node].paused
             && !cluster.nodes[node].busy
-            && !ctx.ending.has_failed()
+            && !ctx.verdict.has_failed()
         {
             let Some(role_slot) = cluster.nodes[node].next_role_slot() else { return };
             let waiting = cluster.nodes[node].role_slots[role_slot].mailbox.len();
@@ -162,7 +162,7 @@ impl Runtime {
     fn step(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize, role_slot: usize, input: Input) {
         let now = ctx.now;
         let space = space::free_space(ctx, &cluster.nodes, node);
-        let memory = memory::of_node(ctx, node);
+        let memory = memory::memory_state(ctx, node);
         let host = &mut cluster.nodes[node];
         let clock = host.clock(now);
         let boot = host.boot;
@@ -174,8 +174,8 @@ impl Runtime {
         let mut effects = std::mem::replace(&mut hosted.effects, Effects::new(hosted.address));
 
         // Replicas and leaders get readings from their node at regular intervals.
-        if matches!(hosted.address.role, RoleKind::Replica | RoleKind::Leader) && clock >= hosted.clock_at {
-            hosted.clock_at = clock + CLOCK_INTERVAL;
+        if matches!(hosted.address.role, RoleKind::Replica | RoleKind::Leader) && clock >= hosted.next_readings_at {
+            hosted.next_readings_at = clock + CLOCK_INTERVAL;
             if hosted.address.role == RoleKind::Replica {
                 hosted.role.step(clock, Input::Clock(Date(host.clocks.wall(now))), &mut effects);
                 hosted.role.step(clock, Input::Space(space), &mut effects);
@@ -183,7 +183,7 @@ impl Runtime {
             hosted.role.step(clock, Input::Memory(memory), &mut effects);
         }
 
-        let trigger = RemovalTrigger::of(&input);
+        let trigger = RemovalTrigger::from_input(&input);
         let mut answered = Vec::new();
         hosted.role.step(clock, input, &mut effects);
         if ctx.trace.has_states() {
@@ -191,7 +191,7 @@ impl Runtime {
         }
         if applies && let Some(ledger) = hosted.role.ledger() {
             work.operations = ledger.last_work() as u64;
-            work.of_entry = ledger.recent_cost() as u64;
+            work.entry_steps = ledger.recent_cost() as u64;
         }
 
         // The checkers must see what the step has applied before any of its effects.
@@ -212,12 +212,12 @@ impl Runtime {
             trigger.check(ctx, cluster, &mut self.member_operator, &mut self.bit_rot, (node, role_slot), &answered);
         }
 
-        if work.is_too_much(ctx.swarm.is_greedy()) {
+        if work.exceeds_limit(ctx.swarm.is_greedy()) {
             let who = role_name(cluster.nodes[node].role_slots[role_slot].address);
             ctx.fail("work", ViolationClass::Liveness, format!("{who} did too much in one step: {work:?}"));
         }
         cluster.nodes.arm_timer(ctx, node, role_slot);
-        let slow = cluster.nodes[node].slow;
+        let slow = cluster.nodes[node].step_duration;
         if slow > 0 {
             cluster.nodes[node].busy = true;
             ctx.schedule_in(slow, Event::StepDone { node, boot });
@@ -235,7 +235,7 @@ impl Runtime {
         if damage::interrupts_start(ctx, cluster, node) {
             return cluster.nodes.start_later(ctx, node);
         }
-        match cluster.nodes[node].start(ctx.now, ctx.assembly) {
+        match cluster.nodes[node].start(ctx.now, ctx.role_factory) {
             Ok(logs) => check_recovered(ctx, &mut cluster.nodes, node, &logs),
             Err(error) => return on_start_refused(ctx, cluster, &mut self.upgrader, node, &error),
         }
@@ -342,7 +342,7 @@ impl Runtime {
         let named = &mut self.shard_operator.mover.accounts.named;
         let shards = if is_first { cluster.shards.observe(group, ledger, named, ctx.now) } else { None };
         let verdict = shards.map_or(Ok(()), |shards| ctx.checkers.check_each(|checker| checker.on_shards(&shards)));
-        let posted = cluster.shards.posted(group, ledger);
+        let posted = cluster.shards.take_newly_posted(group, ledger);
         let applied = AppliedEntries {
             node: host.id,
             group,

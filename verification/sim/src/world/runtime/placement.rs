@@ -38,7 +38,7 @@ pub(crate) struct PlacerMonitor {
 impl PlacerMonitor {
     /// The open placement group with its newest catalog.
     pub(crate) fn catalog(&self, memberships: &Memberships) -> Option<(GroupId, &Catalog)> {
-        let group = memberships.open().find(|group| !group.initial.is_data())?.id();
+        let group = memberships.open_groups().find(|group| !group.initial.is_data())?.id();
         Some((group, &self.catalogs.get(&group)?.1))
     }
 

@@ -15,13 +15,13 @@ const MAX_STEP_COST: u64 = 1_000_000;
 /// The most steps of costly operations in one entry: a few budgets of users, each exceeded by the largest transaction.
 const MAX_ENTRY_STEPS: u64 = 65_536;
 /// The cost of a ledger operation, in nanoseconds.
-const OPERATION: u64 = 1_000;
+const OPERATION_COST: u64 = 1_000;
 /// The cost of creating, queueing and encoding a message, record or response.
-const MESSAGE: u64 = 500;
+const MESSAGE_COST: u64 = 500;
 /// The cost of passing an entry, command or row from one role to another.
-const ITEM: u64 = 50;
+const ITEM_COST: u64 = 50;
 /// Bytes copied per nanosecond.
-const BYTES: u64 = 4;
+const BYTES_PER_NANOSECOND: u64 = 4;
 
 /// The work of one step.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -35,7 +35,7 @@ pub(crate) struct StepCost {
     /// Bytes of entries.
     pub(crate) bytes: u64,
     /// The steps of costly operations in a whole entry, for which later entries wait.
-    pub(crate) of_entry: u64,
+    pub(crate) entry_steps: u64,
 }
 
 impl StepCost {
@@ -74,15 +74,18 @@ impl StepCost {
 
     /// Whether it exceeds a limit. An entry cannot be split, so if there are `large_entries`, a step may copy two of
     /// the largest size to each follower besides.
-    pub(crate) fn is_too_much(&self, large_entries: bool) -> bool {
+    pub(crate) fn exceeds_limit(&self, large_entries: bool) -> bool {
         let allowed = if large_entries { 2 * REPLICAS_LIMIT * LIMIT_PEER } else { 0 };
         StepCost { bytes: self.bytes.saturating_sub(allowed as u64), ..*self }.cost() > MAX_STEP_COST
-            || self.of_entry > MAX_ENTRY_STEPS
+            || self.entry_steps > MAX_ENTRY_STEPS
     }
 
     /// The total cost in nanoseconds.
     fn cost(&self) -> u64 {
-        self.operations * OPERATION + self.messages * MESSAGE + self.items * ITEM + self.bytes / BYTES
+        self.operations * OPERATION_COST
+            + self.messages * MESSAGE_COST
+            + self.items * ITEM_COST
+            + self.bytes / BYTES_PER_NANOSECOND
     }
 }
 

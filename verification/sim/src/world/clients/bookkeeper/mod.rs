@@ -276,7 +276,8 @@ impl Bookkeeper {
         &mut self,
         ctx: &mut Context<'_>,
         cluster: &mut Cluster,
-        (from, correlation): (NodeId, u64),
+        from: NodeId,
+        correlation: u64,
         response: &Response,
     ) {
         isolation::on_response(ctx, self, correlation, response);
@@ -400,7 +401,7 @@ impl Job {
         rng: &mut Rng,
         answers: Option<Vec<Response>>,
     ) -> Result<NextStep, String> {
-        let groups = cluster.memberships.data().map(|group| group.id());
+        let groups = cluster.memberships.data_groups().map(|group| group.id());
         let groups: Vec<_> = groups.filter(|group| !cluster.shards.map.shards_of(*group).is_empty()).collect();
         let answers = answers.map(|answers| answers.into_iter().map(Some).collect::<Vec<_>>());
         let step = match &mut self.machine {

@@ -34,7 +34,7 @@ struct MissingData {
 }
 
 impl MissingData {
-    fn of(host: &Node, group: GroupId) -> MissingData {
+    fn on_node(host: &Node, group: GroupId) -> MissingData {
         let mut missing = MissingData::default();
         let start = host.disk.acknowledged(group).map_or(Slot(0), |state| state.start);
         for (_, fault) in host.disk_faults() {
@@ -85,7 +85,7 @@ pub(crate) fn allows(ctx: &Context<'_>, cluster: &Cluster, node: usize, fault: &
         // An election may then need every replica.
         VoteRisk::Doubt => !damage::has_damaged_group(cluster, node),
         VoteRisk::Loss => {
-            !host.is_at_risk && damage::may_damage(ctx, cluster, node) && leaves_a_trace(host, fault, &faults)
+            !host.is_at_risk && damage::may_damage(ctx, cluster, node) && is_detectable(host, fault, &faults)
         }
     };
     // The log of a node that is at risk gets no more damage: the last vote that it can recover may be older than it
@@ -94,20 +94,20 @@ pub(crate) fn allows(ctx: &Context<'_>, cluster: &Cluster, node: usize, fault: &
     let keeps_copies = || {
         cluster
             .memberships
-            .open()
-            .filter(|membership| concerns(fault, membership.id()))
+            .open_groups()
+            .filter(|membership| affects_group(fault, membership.id()))
             .all(|membership| keeps_copies(ctx, cluster, membership, None))
     };
-    let keeps_node = fault.loss != PossibleLoss::Node && keeps_a_floor(host, &faults);
+    let keeps_node = fault.loss != PossibleLoss::Node && keeps_vote_bound(host, &faults);
     keeps_node && !(is_log && host.is_at_risk) && keeps_promises && keeps_votes && keeps_copies()
 }
 
 /// Whether the node can still recover a lower bound of its votes. That bound is stored twice: in the log's summary, and
 /// in the base records at the beginning of the last segment. Without both, a log may have no record left.
-fn keeps_a_floor(host: &Node, faults: &[(FaultTarget, DiskFault)]) -> bool {
+fn keeps_vote_bound(host: &Node, faults: &[(FaultTarget, DiskFault)]) -> bool {
     let takes_bases = |(location, fault): &(FaultTarget, DiskFault)| {
         matches!(location, FaultTarget::File(File::Segment(segment)) if host.disk.is_last(*segment))
-            && fault.change.range(usize::MAX).start <= SEGMENT_HEADER_BYTES as usize
+            && fault.effect.range(usize::MAX).start <= SEGMENT_HEADER_BYTES as usize
     };
     !(faults.iter().any(|(location, _)| *location == FaultTarget::File(File::Summary))
         && faults.iter().any(takes_bases))
@@ -115,9 +115,9 @@ fn keeps_a_floor(host: &Node, faults: &[(FaultTarget, DiskFault)]) -> bool {
 
 /// Whether recovery can notice the fault. Writes after the last summary that vanish without a trace look like writes
 /// never made.
-fn leaves_a_trace(host: &Node, fault: &DiskFault, faults: &[(FaultTarget, DiskFault)]) -> bool {
+fn is_detectable(host: &Node, fault: &DiskFault, faults: &[(FaultTarget, DiskFault)]) -> bool {
     let Some((location, _)) = faults.iter().find(|(_, other)| other.id == fault.id) else { return false };
-    match (location, &fault.change) {
+    match (location, &fault.effect) {
         (FaultTarget::File(File::Segment(_)), FaultEffect::Bytes(at, bytes)) => {
             let mut after = host.disk.written(*location).into_iter().skip(at + bytes.len());
             bytes.last() != Some(&0) || after.any(|byte| byte != 0)
@@ -128,7 +128,7 @@ fn leaves_a_trace(host: &Node, fault: &DiskFault, faults: &[(FaultTarget, DiskFa
     }
 }
 
-fn concerns(fault: &DiskFault, group: GroupId) -> bool {
+fn affects_group(fault: &DiskFault, group: GroupId) -> bool {
     match &fault.loss {
         PossibleLoss::Rows(owner, ..) | PossibleLoss::State(owner, _) => *owner == group,
         PossibleLoss::Entries(all) => all.iter().any(|(owner, _)| *owner == group),
@@ -148,7 +148,7 @@ pub(crate) fn has_single_promise(host: &Node) -> bool {
 
 /// Whether a replica of a group may need another one for a repair.
 pub(crate) fn needs_peers(nodes: &Nodes, group: GroupId) -> bool {
-    nodes.iter().any(|host| !MissingData::of(host, group).is_empty() || host.damage(group).open > 0)
+    nodes.iter().any(|host| !MissingData::on_node(host, group).is_empty() || host.damage(group).open > 0)
 }
 
 /// Whether each unit that a replica of a group may lack has a holder, also without the node that is `gone`, and
@@ -156,7 +156,7 @@ pub(crate) fn needs_peers(nodes: &Nodes, group: GroupId) -> bool {
 pub(crate) fn keeps_copies(ctx: &Context<'_>, cluster: &Cluster, group: &Membership, gone: Option<NodeId>) -> bool {
     let id = group.id();
     let hosts = cluster.nodes.iter().filter(|host| host.disk.incarnation(id).is_some());
-    let replicas: Vec<_> = hosts.map(|host| (host, MissingData::of(host, id))).collect();
+    let replicas: Vec<_> = hosts.map(|host| (host, MissingData::on_node(host, id))).collect();
     let is_sound = |host: &Node| Some(host.id) != gone && !host.damaged && !host.is_at_risk && !host.lost;
     let is_full = |host: &Node| host.disk.incarnation(id).is_some_and(|replica| !replica.is_witness());
     let chosen = |host: &Node| host.disk.acknowledged(id).map_or(Slot(0), |state| state.chosen);
@@ -177,7 +177,7 @@ pub(crate) fn keeps_copies(ctx: &Context<'_>, cluster: &Cluster, group: &Members
             !ctx.swarm.witnesses && set.len() >= voters.len() && new.all(will_hold)
         };
         !holders.is_empty()
-            && group.wanted().all(|set| set.iter().any(|node| holders.contains(node)) || is_exchange(&set))
+            && group.target_sets().all(|set| set.iter().any(|node| holders.contains(node)) || is_exchange(&set))
     };
     let has_rows = |(log, rows, slot): &(HistoryLog, Range<u64>, Slot)| {
         // Without a link it needs the log to get them back, and perhaps earlier rows to apply it.

@@ -30,11 +30,11 @@ use crate::world::faults::damage::{self, RESTART_DELAY};
 #[derive(Debug)]
 pub(crate) struct DestroyedUnit {
     pub(crate) group: GroupId,
-    pub(crate) place: DamageSite,
+    pub(crate) site: DamageSite,
     /// A row or slot that is lost on all replicas; nothing for the snapshots.
     position: Option<u64>,
     /// The rows or slots that may be lost with it.
-    around: Range<u64>,
+    extent: Range<u64>,
     /// The node index and the id of each disk fault.
     faults: Vec<(usize, u64)>,
 }
@@ -58,13 +58,16 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mu
     if is_reported || !destroyed.faults.iter().all(is_unrepaired) {
         ctx.count(CoverageKind::BitRot, if is_reported { "loss reported" } else { "saved from memory" });
         restore_unit(ctx, cluster, bit_rot);
-    } else if ctx.healed && is_hidden(cluster, destroyed) && unreplaced_snapshot(&cluster.nodes, destroyed).is_none() {
+    } else if ctx.healed
+        && is_loss_unconfirmable(cluster, destroyed)
+        && unreplaced_snapshot(&cluster.nodes, destroyed).is_none()
+    {
         restore_unit(ctx, cluster, bit_rot);
     }
 }
 
 fn destroy(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mut BitRot, rng: &mut Rng) {
-    let Some(group) = draw_whole_group(cluster, rng) else { return };
+    let Some(group) = draw_undamaged_group(cluster, rng) else { return };
     let site = pick(rng, &[DamageSite::Rows, DamageSite::Rows, DamageSite::Log, DamageSite::Snapshots]);
     if !ctx.swarm.bit_rot.sites.contains(&site) {
         return;
@@ -75,11 +78,11 @@ fn destroy(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mut BitRot, r
         _ => all_snapshots(&cluster.nodes, group).map(|flips| (None, flips)),
     };
     let Some((position, flips)) = found else { return };
-    let Some(faults) = flip(ctx, cluster, bit_rot, group, &flips, u64::MAX) else { return };
+    let Some(faults) = apply_flips(ctx, cluster, bit_rot, group, &flips, u64::MAX) else { return };
     let around = faults.iter().filter_map(|(_, fault)| extent(fault, group));
     let around = around.reduce(|one, other| one.start.min(other.start)..one.end.max(other.end)).unwrap_or(0..0);
     let faults = faults.into_iter().map(|(node, fault)| (node, fault.id)).collect();
-    let destroyed = DestroyedUnit { group, place: site, position, around, faults };
+    let destroyed = DestroyedUnit { group, site, position, extent: around, faults };
     ctx.record(b"destroy", || TraceEvent::World("FAULT", format!("{destroyed:?}")));
     bit_rot.destroys_at = None;
     bit_rot.destroyed = Some(destroyed);
@@ -93,9 +96,9 @@ fn destroy(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mut BitRot, r
 }
 
 /// Draws a data group whose members are not changing. Returns it unless a replica is damaged.
-pub(crate) fn draw_whole_group(cluster: &Cluster, rng: &mut Rng) -> Option<GroupId> {
+pub(crate) fn draw_undamaged_group(cluster: &Cluster, rng: &mut Rng) -> Option<GroupId> {
     let groups: Vec<_> =
-        cluster.memberships.data().filter(|membership| membership.is_steady()).map(Membership::id).collect();
+        cluster.memberships.data_groups().filter(|membership| membership.is_steady()).map(Membership::id).collect();
     let group = (!groups.is_empty()).then(|| pick(rng, &groups))?;
     let is_bad = |node: &usize| damage::has_damaged_group(cluster, *node) || cluster.nodes[*node].damaged;
     (!hosts(&cluster.nodes, group).iter().any(is_bad) && !budget::needs_peers(&cluster.nodes, group)).then_some(group)
@@ -103,7 +106,7 @@ pub(crate) fn draw_whole_group(cluster: &Cluster, rng: &mut Rng) -> Option<Group
 
 /// Flips the bits, and returns each fault with its node. Undoes them all if they may cost a vote, the last copy of
 /// another group's unit, or rows or slots of this group from `end` on.
-pub(crate) fn flip(
+pub(crate) fn apply_flips(
     ctx: &mut Context<'_>,
     cluster: &mut Cluster,
     bit_rot: &mut BitRot,
@@ -113,13 +116,13 @@ pub(crate) fn flip(
 ) -> Option<Vec<(usize, DiskFault)>> {
     let mut faults = Vec::new();
     for (node, target, at) in flips {
-        let effect = FaultEffect::Bytes(*at, vec![!cluster.nodes[*node].disk.written(target.spot)[*at]]);
+        let effect = FaultEffect::Bytes(*at, vec![!cluster.nodes[*node].disk.written(target.location)[*at]]);
         faults.push((*node, bit_rot.add_fault(&mut cluster.nodes, *node, target, effect)));
     }
     let is_spared = |other: &Membership| other.id() == group || budget::keeps_copies(ctx, cluster, other, None);
     let is_too_deep =
         |fault: &DiskFault| fault.risk > VoteRisk::None || extent(fault, group).is_some_and(|lost| lost.end > end);
-    if faults.iter().any(|(_, fault)| is_too_deep(fault)) || !cluster.memberships.open().all(is_spared) {
+    if faults.iter().any(|(_, fault)| is_too_deep(fault)) || !cluster.memberships.open_groups().all(is_spared) {
         for (node, fault) in faults {
             cluster.nodes[node].disk.remove_fault(fault.id);
         }
@@ -150,7 +153,7 @@ fn full_replicas(nodes: &Nodes, group: GroupId) -> impl Iterator<Item = (usize, 
 
 /// The first page of a batch that the snapshots of all full replicas link.
 fn draw_page(nodes: &Nodes, group: GroupId, rng: &mut Rng) -> Option<(u64, Flips)> {
-    let own = targets::find(full_replicas(nodes, group).next()?.1, group, DamageSite::Rows);
+    let own = targets::at_site(full_replicas(nodes, group).next()?.1, group, DamageSite::Rows);
     let label = own.get(rng.below(own.len().max(1) as u64) as usize)?.label.as_ref()?;
     let log = label.log;
     let first = label.first?;
@@ -162,7 +165,10 @@ fn draw_page(nodes: &Nodes, group: GroupId, rng: &mut Rng) -> Option<(u64, Flips
             return None;
         }
         flips.extend(
-            targets::find(host, group, DamageSite::Rows).into_iter().filter(has_page).map(|target| (node, target, 0)),
+            targets::at_site(host, group, DamageSite::Rows)
+                .into_iter()
+                .filter(has_page)
+                .map(|target| (node, target, 0)),
         );
     }
     Some((first, flips))
@@ -175,19 +181,20 @@ fn draw_entry(cluster: &Cluster, group: GroupId, rng: &mut Rng) -> Option<(Slot,
     let from = states().map(|state| state.start).max()?;
     let until = states().map(|state| state.chosen).min()?;
     let slot = (from < until).then(|| Slot(between(rng, from.0, until.0 - 1)))?;
-    Some((slot, copies(cluster, group, slot, &nodes)?))
+    Some((slot, find_entry_copies(cluster, group, slot, &nodes)?))
 }
 
 /// Every copy of a chosen entry in the logs of these nodes, if each has one.
-pub(crate) fn copies(cluster: &Cluster, group: GroupId, slot: Slot, nodes: &[usize]) -> Option<Flips> {
+pub(crate) fn find_entry_copies(cluster: &Cluster, group: GroupId, slot: Slot, nodes: &[usize]) -> Option<Flips> {
     let entry = cluster.chosen.get(&group)?.get(slot.0 as usize)?;
     let mut flips = Vec::new();
     for &node in nodes {
         let host = &cluster.nodes[node];
         let before = flips.len();
-        for target in [DamageSite::Log, DamageSite::Tail].into_iter().flat_map(|site| targets::find(host, group, site))
+        for target in
+            [DamageSite::Log, DamageSite::Tail].into_iter().flat_map(|site| targets::at_site(host, group, site))
         {
-            let written = host.disk.written(target.spot);
+            let written = host.disk.written(target.location);
             let find = |part: &Range<usize>| {
                 Some(part.start + written[part.clone()].windows(entry.len()).position(|bytes| bytes == entry)?)
             };
@@ -206,7 +213,7 @@ fn all_snapshots(nodes: &Nodes, group: GroupId) -> Option<Flips> {
         |node: &usize| nodes[*node].disk.acknowledged(group).is_some_and(|state| state.start > Slot(0));
     let mut flips = hosts(nodes, group).iter().all(has_begun_later).then(Vec::new)?;
     for (node, host) in full_replicas(nodes, group) {
-        let targets = Some(targets::find(host, group, DamageSite::Snapshots)).filter(|files| files.len() == 2)?;
+        let targets = Some(targets::at_site(host, group, DamageSite::Snapshots)).filter(|files| files.len() == 2)?;
         for target in targets {
             // Part 0 is the header.
             let first_chunk = target.parts[1].start;
@@ -223,8 +230,8 @@ fn all_snapshots(nodes: &Nodes, group: GroupId) -> Option<Flips> {
 pub(crate) fn covers(bit_rot: &BitRot, group: GroupId, hole: &Hole) -> bool {
     let is_within = |unit: &DestroyedUnit| {
         unit.position.is_none()
-            || (unit.around.contains(&hole.start) && (unit.place == DamageSite::Log || hole.end <= unit.around.end))
-            || (unit.place == DamageSite::Log && (hole.start..hole.end).contains(&unit.around.start))
+            || (unit.extent.contains(&hole.start) && (unit.site == DamageSite::Log || hole.end <= unit.extent.end))
+            || (unit.site == DamageSite::Log && (hole.start..hole.end).contains(&unit.extent.start))
     };
     bit_rot.destroyed.as_ref().is_some_and(|unit| unit.group == group && is_within(unit))
 }
@@ -242,9 +249,9 @@ fn is_reported_lost(nodes: &Nodes, destroyed: &DestroyedUnit) -> bool {
 /// `data_lost` sends the operator to a backup. A member that the healing has left dead or cut off never responds, so an
 /// open hole is the right report. Nothing else is excused: the hole must be reported, and the answers until now and the
 /// recovery are checked as in any other run.
-fn is_hidden(cluster: &Cluster, destroyed: &DestroyedUnit) -> bool {
+fn is_loss_unconfirmable(cluster: &Cluster, destroyed: &DestroyedUnit) -> bool {
     let (DamageSite::Rows, Some(row), Some(group)) =
-        (destroyed.place, destroyed.position, cluster.memberships.get(destroyed.group))
+        (destroyed.site, destroyed.position, cluster.memberships.get(destroyed.group))
     else {
         return false;
     };
@@ -268,7 +275,7 @@ fn unreplaced_snapshot(nodes: &Nodes, destroyed: &DestroyedUnit) -> Option<NodeI
         _ => false,
     };
     let mut hosts =
-        destroyed.faults.iter().map(|(node, _)| &nodes[*node]).filter(|_| destroyed.place == DamageSite::Rows);
+        destroyed.faults.iter().map(|(node, _)| &nodes[*node]).filter(|_| destroyed.site == DamageSite::Rows);
     hosts
         .find(|host| is_idle(host) && host.disk_faults().iter().any(|(location, _)| is_own(location)))
         .map(|host| host.id)

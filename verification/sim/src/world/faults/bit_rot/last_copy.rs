@@ -23,7 +23,7 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mu
         return;
     }
     let rng = &mut bit_rot.rng.fork();
-    let Some(group) = destroy::draw_whole_group(cluster, rng) else { return };
+    let Some(group) = destroy::draw_undamaged_group(cluster, rng) else { return };
     let mut nodes = hosts(&cluster.nodes, group);
     if nodes.len() < 3 || nodes.iter().any(|node| !cluster.nodes[*node].disk_faults().is_empty()) {
         return;
@@ -71,8 +71,8 @@ fn damage_other_copies(
     for node in others {
         between_commits(ctx, cluster, *node, |disk| disk.with_store(WalStore::write_summary));
     }
-    let Some(flips) = destroy::copies(cluster, group, slot, others) else { return };
-    if destroy::flip(ctx, cluster, bit_rot, group, &flips, length.0).is_some() {
+    let Some(flips) = destroy::find_entry_copies(cluster, group, slot, others) else { return };
+    if destroy::apply_flips(ctx, cluster, bit_rot, group, &flips, length.0).is_some() {
         // A running replica has its state in memory.
         for node in others {
             cluster.crash(ctx, *node, Crash::Kill, RESTART_DELAY);

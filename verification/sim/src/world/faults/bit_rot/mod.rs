@@ -50,7 +50,7 @@ const TRIES: usize = 4;
 pub(crate) struct BitRot {
     rng: Rng,
     /// The number of disk faults so far.
-    faults: u64,
+    fault_count: u64,
     /// From when a unit is to be destroyed.
     destroys_at: Option<u64>,
     destroyed: Option<DestroyedUnit>,
@@ -67,7 +67,7 @@ impl BitRot {
     pub(crate) fn new(rng: Rng) -> BitRot {
         BitRot {
             rng,
-            faults: 0,
+            fault_count: 0,
             destroys_at: None,
             destroyed: None,
             unread: BTreeMap::new(),
@@ -86,7 +86,7 @@ impl BitRot {
     /// responded, too, because each may have the last copy. For rows, `destroy` checks the report of a group that still
     /// waits for one.
     pub(crate) fn needs_read_only(&self, group: GroupId) -> bool {
-        self.destroyed.as_ref().is_some_and(|unit| unit.group == group && unit.place != DamageSite::Rows)
+        self.destroyed.as_ref().is_some_and(|unit| unit.group == group && unit.site != DamageSite::Rows)
     }
 
     /// Schedules the first round of damage, the scrubbers and the checks.
@@ -108,7 +108,7 @@ impl BitRot {
         let Some(gap) = options.gap.filter(|_| !ctx.healed) else { return };
         let rng = &mut self.rng.fork();
         ctx.schedule_in(1 + exponential(rng, gap), Event::BitRot);
-        targets::label(&mut cluster.nodes, self);
+        targets::register_new_files(&mut cluster.nodes, self);
         let group = draw_group(&cluster.memberships, rng);
         // The history and the log have most of the bytes, and most of the code.
         let weight = |site: &DamageSite| if matches!(site, DamageSite::Rows | DamageSite::Log) { 3 } else { 1 };
@@ -167,7 +167,7 @@ impl BitRot {
         rng: &mut Rng,
     ) -> bool {
         let host = &cluster.nodes[node];
-        let mut targets = if host.damaged || host.lost { Vec::new() } else { targets::find(host, group, site) };
+        let mut targets = if host.damaged || host.lost { Vec::new() } else { targets::at_site(host, group, site) };
         bias.order(&mut targets, rng);
         for target in targets.iter().take(TRIES) {
             let Some(effect) = target.draw_change(&cluster.nodes[node], kind, &targets, rng) else { continue };
@@ -193,10 +193,10 @@ impl BitRot {
     /// Adds a disk fault, whatever the budget says.
     fn add_fault(&mut self, nodes: &mut Nodes, node: usize, target: &Target, effect: FaultEffect) -> DiskFault {
         let host = &mut nodes[node];
-        self.faults += 1;
-        let (loss, risk) = target.cost(host, &effect);
-        let fault = DiskFault { id: self.faults, change: effect, loss, risk, is_read: false };
-        host.disk.inject_fault(target.spot, fault.clone());
+        self.fault_count += 1;
+        let (loss, risk) = target.possible_loss(host, &effect);
+        let fault = DiskFault { id: self.fault_count, effect, loss, risk, is_read: false };
+        host.disk.inject_fault(target.location, fault.clone());
         fault
     }
 
@@ -207,7 +207,7 @@ impl BitRot {
             let nodes = cluster.nodes.iter();
             2 * nodes.filter(|node| voters.contains(&node.id) && !node.disk_faults().is_empty()).count() > voters.len()
         };
-        if !self.has_hit_majority && cluster.memberships.open().any(is_hit) {
+        if !self.has_hit_majority && cluster.memberships.open_groups().any(is_hit) {
             self.has_hit_majority = true;
             ctx.count(CoverageKind::BitRot, "seeds with a damaged majority");
         }
@@ -226,7 +226,7 @@ pub(crate) fn inspect(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mu
             between_commits(ctx, cluster, node, |disk| disk.with_store(WalStore::write_summary));
         }
     }
-    targets::label(&mut cluster.nodes, &mut runtime.bit_rot);
+    targets::register_new_files(&mut cluster.nodes, &mut runtime.bit_rot);
     destroy::on_turn(ctx, cluster, &mut runtime.bit_rot);
     last_copy::on_turn(ctx, cluster, &mut runtime.bit_rot);
     repair_checks::on_turn(ctx, cluster, runtime, INSPECT_EVERY);
@@ -234,7 +234,7 @@ pub(crate) fn inspect(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mu
 
 /// Draws the group to damage, preferring data groups and groups whose members are changing.
 fn draw_group(memberships: &Memberships, rng: &mut Rng) -> GroupId {
-    let mut groups: Vec<_> = memberships.open().collect();
+    let mut groups: Vec<_> = memberships.open_groups().collect();
     shuffle(rng, &mut groups);
     if rng.chance(80) {
         groups.sort_by_key(|group| !group.initial.is_data());
@@ -277,5 +277,5 @@ fn between_commits(
 
 fn trace_fault(ctx: &mut Context<'_>, nodes: &Nodes, node: usize, target: &Target, fault: &DiskFault) {
     let id = nodes[node].id;
-    ctx.record(b"wound", || TraceEvent::Node(id, "gets a disk fault", format!("{}: {fault}", target.spot)));
+    ctx.record(b"wound", || TraceEvent::Node(id, "gets a disk fault", format!("{}: {fault}", target.location)));
 }

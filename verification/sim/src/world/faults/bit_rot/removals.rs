@@ -24,7 +24,7 @@ pub(crate) enum RemovalTrigger {
 }
 
 impl RemovalTrigger {
-    pub(crate) fn of(input: &Input) -> Option<RemovalTrigger> {
+    pub(crate) fn from_input(input: &Input) -> Option<RemovalTrigger> {
         match input {
             Input::Message { from, message: Message::Paxos(PaxosMessage::HeartbeatAck(ack)) } if ack.has_hole => {
                 Some(RemovalTrigger::Hole(from.node))

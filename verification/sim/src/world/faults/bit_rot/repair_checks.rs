@@ -63,7 +63,7 @@ fn read_unlinked(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Run
         let label = host.disk.history().get(file).and_then(|file| file.content().label.clone());
         if let Some(label) = label.filter(|_| !host.disk.is_needed(location)) {
             let replica = Address { node: host.id, group: label.group, role: RoleKind::Replica };
-            host.put(replica, Input::HistoryDamaged { file });
+            host.enqueue_input(replica, Input::HistoryDamaged { file });
         }
     }
     runtime.run_node(ctx, cluster, node);
@@ -72,7 +72,7 @@ fn read_unlinked(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Run
 /// A replica that reports `data_lost` for a unit that has a good copy.
 fn false_alarm(cluster: &Cluster, bit_rot: &BitRot) -> Option<String> {
     cluster.nodes.iter().filter(|host| !host.damaged).find_map(|host| {
-        host.disk.hosted().keys().filter(|group| is_covered(&cluster.memberships, **group)).find_map(|group| {
+        host.disk.hosted().keys().filter(|group| is_under_budget(&cluster.memberships, **group)).find_map(|group| {
             let mut lost = host.damage(*group).holes.into_iter().filter(|hole| hole.is_lost);
             let hole = lost.find(|hole| {
                 !destroy::covers(bit_rot, *group, hole) && !misses_voter(&cluster.memberships, host, *group, hole)
@@ -97,7 +97,7 @@ fn misses_voter(memberships: &Memberships, host: &Node, group: GroupId, hole: &H
 }
 
 /// Whether the budget holds for a group. The replicas of a closed one are deleted in any order.
-fn is_covered(memberships: &Memberships, group: GroupId) -> bool {
+fn is_under_budget(memberships: &Memberships, group: GroupId) -> bool {
     memberships.get(group).is_some_and(|group| !group.is_closed)
 }
 
@@ -113,8 +113,9 @@ fn undetected_fault(ctx: &Context<'_>, nodes: &Nodes, bit_rot: &mut BitRot, elap
         // fault in each. A fault in a segment that looks like a torn write is not listed, but may hide the segment's
         // other faults from every read. Those count as found once the log has marked the segment for deletion.
         let faults = host.disk_faults();
-        let is_read =
-            |location: FaultTarget| faults.iter().any(|(other, fault)| fault.is_read && unit(*other) == unit(location));
+        let is_read = |location: FaultTarget| {
+            faults.iter().any(|(other, fault)| fault.is_read && repair_unit(*other) == repair_unit(location))
+        };
         let is_found = |location: FaultTarget| is_read(location) || host.disk.awaits_deletion(location);
         // Only a snapshot names its history files, and a start that cannot read it drops them.
         let is_unnamed = |location: FaultTarget| {
@@ -141,7 +142,7 @@ fn undetected_fault(ctx: &Context<'_>, nodes: &Nodes, bit_rot: &mut BitRot, elap
 }
 
 /// Maps a mirror to its snapshot, because the two are repaired together.
-fn unit(location: FaultTarget) -> FaultTarget {
+fn repair_unit(location: FaultTarget) -> FaultTarget {
     if let FaultTarget::File(File::Mirror(group, slot)) = location {
         FaultTarget::File(File::Snapshot(group, slot))
     } else {

@@ -26,13 +26,13 @@ pub(crate) const TURN_EVERY: u64 = 50_000;
 /// The scrubbers, by node.
 #[derive(Default)]
 pub(crate) struct Scrubbers {
-    running: BTreeMap<usize, Process>,
+    running: BTreeMap<usize, RunningScrubber>,
     /// The nodes that have had damage since a check of all their files last passed.
     unclean: BTreeMap<usize, String>,
 }
 
 /// The scrubber of one process.
-struct Process {
+struct RunningScrubber {
     boot: u32,
     scrubber: Scrubber,
     /// The findings that wait for the end of the log's commit.
@@ -51,9 +51,9 @@ impl Scrubbers {
         let host = &mut nodes[node];
         let running = &mut self.running;
         running.retain(|owner, process| *owner != node || process.boot == host.boot);
-        let Process { scrubber, .. } = running.entry(node).or_insert_with(|| {
+        let RunningScrubber { scrubber, .. } = running.entry(node).or_insert_with(|| {
             let scrubber = Scrubber::new(every, Date(now), ScrubCursor::from_bytes(&host.disk.device().cursor));
-            Process { boot: host.boot, scrubber, for_log: Vec::new() }
+            RunningScrubber { boot: host.boot, scrubber, for_log: Vec::new() }
         });
         let mut findings = Vec::new();
         while scrubber.deadline() <= Date(now) {
@@ -80,9 +80,9 @@ impl Scrubbers {
         }
         let replica = |group| Address { node: id, group, role: RoleKind::Replica };
         match finding.file {
-            DataFile::Small(_) => host.disk.rewrite_own_files(),
-            DataFile::Snapshot(group, slot, _) => _ = host.put(replica(group), Input::SnapshotDamaged(slot)),
-            DataFile::History(group, _, file) => _ = host.put(replica(group), Input::HistoryDamaged { file }),
+            DataFile::Metadata(_) => host.disk.rewrite_own_files(),
+            DataFile::Snapshot(group, slot, _) => _ = host.enqueue_input(replica(group), Input::SnapshotDamaged(slot)),
+            DataFile::History(group, _, file) => _ = host.enqueue_input(replica(group), Input::HistoryDamaged { file }),
             DataFile::Promise(_) | DataFile::Summary | DataFile::Segment(_) => {
                 self.running.entry(node).and_modify(|process| process.for_log.extend(finding.as_log_damage()));
             }

@@ -19,7 +19,7 @@ use crate::draw::{between, pick, shuffle};
 use crate::faults::{DamageKind, DamageSite};
 use crate::node::Node;
 use crate::world::cluster::nodes::Nodes;
-use crate::world::faults::damage::records;
+use crate::world::faults::damage::record_extents;
 
 /// The bytes of a segment's header that store its version, in big-endian order.
 const SEGMENT_VERSION_BYTES: Range<usize> = 12..14;
@@ -29,7 +29,7 @@ const CHUNKS_PER_FILE: usize = 16;
 /// A file, or the part of it that belongs to a [`DamageSite`].
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
-    pub(crate) spot: FaultTarget,
+    pub(crate) location: FaultTarget,
     /// Its pages, chunks, records or slots, in order. There is at least one.
     pub(crate) parts: Vec<Range<usize>>,
     /// A description of the contents, if this is a history file.
@@ -63,7 +63,7 @@ impl TargetBias {
             TargetBias::Anywhere => {}
             TargetBias::Fresh => targets.sort_by_key(|target| {
                 let label = target.label.as_ref();
-                std::cmp::Reverse((label.map(|label| (label.is_rewritten, label.slot)), target.spot))
+                std::cmp::Reverse((label.map(|label| (label.is_rewritten, label.slot)), target.location))
             }),
             TargetBias::Near(log, position) => targets.sort_by_key(|target| {
                 let first = target.label.as_ref().filter(|label| label.log == log).and_then(|label| label.first);
@@ -82,18 +82,18 @@ impl Target {
         others: &[Target],
         rng: &mut Rng,
     ) -> Option<FaultEffect> {
-        let written = host.disk.written(self.spot);
+        let written = host.disk.written(self.location);
         let part = self.parts[rng.below(self.parts.len() as u64) as usize].clone();
         let at = between(rng, part.start as u64, part.end as u64 - 1) as usize;
         // The files are tiny, so some blocks are, too.
         let size = pick(rng, &[16, 512, 4096]);
-        let within = match self.spot {
+        let within = match self.location {
             FaultTarget::File(File::Promise(_)) => part.clone(), // Nothing reads the bytes between its slots.
             _ => self.parts[0].start..self.parts.last()?.end,
         };
         let block = (at / size * size).max(within.start)..((at / size + 1) * size).min(within.end);
         // A process goes on writing to a segment that has lost its name or its end, which would be a lost disk.
-        let is_open = match self.spot {
+        let is_open = match self.location {
             FaultTarget::File(File::Segment(segment)) => host.is_up() && host.disk.is_last(segment),
             _ => false,
         };
@@ -110,10 +110,10 @@ impl Target {
                 };
                 FaultEffect::Bytes(
                     to.start,
-                    host.disk.written(other.spot).into_iter().skip(from).take(to.len()).collect(),
+                    host.disk.written(other.location).into_iter().skip(from).take(to.len()).collect(),
                 )
             }
-            DamageKind::LostWrite => match host.disk.previous(self.spot) {
+            DamageKind::LostWrite => match host.disk.previous(self.location) {
                 Some(previous) => FaultEffect::Stale(previous.to_vec()),
                 None => FaultEffect::Bytes(part.start, vec![0; part.len()]),
             },
@@ -126,18 +126,18 @@ impl Target {
     }
 
     /// The data and the votes that the node may lose through a change of this target.
-    pub(crate) fn cost(&self, host: &Node, effect: &FaultEffect) -> (PossibleLoss, VoteRisk) {
-        let size = host.disk.written(self.spot).len();
+    pub(crate) fn possible_loss(&self, host: &Node, effect: &FaultEffect) -> (PossibleLoss, VoteRisk) {
+        let size = host.disk.written(self.location).len();
         let range = effect.range(size);
-        let file = match (self.spot, &self.label) {
+        let file = match (self.location, &self.label) {
             (FaultTarget::File(file), _) => file,
-            (_, Some(label)) => return (self.rows(label, &range), VoteRisk::None),
+            (_, Some(label)) => return (self.lost_rows(label, &range), VoteRisk::None),
             (_, None) => return (PossibleLoss::Nothing, VoteRisk::None),
         };
         match file {
             File::Segment(segment) => {
-                let written = host.disk.written(self.spot);
-                let used = records(&written).last().map_or(0, |(at, length)| at + length);
+                let written = host.disk.written(self.location);
+                let used = record_extents(&written).last().map_or(0, |(at, length)| at + length);
                 // Checksums of the first version have no seed, so no record after a damaged one is trusted.
                 let is_first_version = written[SEGMENT_VERSION_BYTES] == 1u16.to_be_bytes();
                 let end = if is_first_version { used } else { range.end.min(used) };
@@ -155,9 +155,9 @@ impl Target {
                     File::Mirror(group, slot)
                 };
                 // Nothing is lost as long as every chunk is intact in one of the two files.
-                let hit = |range: &Range<usize>| self.hit(range).collect::<Vec<_>>();
+                let hit = |range: &Range<usize>| self.parts_in(range).collect::<Vec<_>>();
                 let is_spared =
-                    |effect: &FaultEffect| !self.hit(&effect.range(size)).any(|part| hit(&range).contains(&part));
+                    |effect: &FaultEffect| !self.parts_in(&effect.range(size)).any(|part| hit(&range).contains(&part));
                 let is_covered = host.disk.is_copy(other, file, is_spared);
                 (if is_covered { PossibleLoss::Nothing } else { PossibleLoss::State(group, slot) }, VoteRisk::None)
             }
@@ -174,14 +174,14 @@ impl Target {
     }
 
     /// The numbers of the parts in a range of bytes.
-    fn hit(&self, range: &Range<usize>) -> impl Iterator<Item = usize> {
+    fn parts_in(&self, range: &Range<usize>) -> impl Iterator<Item = usize> {
         (0..self.parts.len()).filter(|part| self.parts[*part].start < range.end && range.start < self.parts[*part].end)
     }
 
     /// The rows in these bytes of a history file. Its last part is its index, which all pages need.
-    fn rows(&self, label: &FileDescription, range: &Range<usize>) -> PossibleLoss {
+    fn lost_rows(&self, label: &FileDescription, range: &Range<usize>) -> PossibleLoss {
         let Some(first) = label.first else { return PossibleLoss::Nothing };
-        let hit: Vec<_> = self.hit(range).collect();
+        let hit: Vec<_> = self.parts_in(range).collect();
         let pages = label.ends.len();
         let chunk = pages.div_ceil(CHUNKS_PER_FILE);
         let (from, until) = match hit.first().zip(hit.last()) {
@@ -195,16 +195,16 @@ impl Target {
 
 /// Labels the new history files of all running replicas with their contents. Each hole that a repair has left in such a
 /// file is registered as a disk fault that changes no bytes, so that the budget counts it.
-pub(crate) fn label(nodes: &mut Nodes, bit_rot: &mut BitRot) {
+pub(crate) fn register_new_files(nodes: &mut Nodes, bit_rot: &mut BitRot) {
     for host in nodes.iter_mut() {
         let kept: Vec<_> = host.ledgers().flat_map(|(group, ledger)| label_files(host, group, ledger)).collect();
         for (number, loss) in kept {
-            bit_rot.faults += 1;
-            let id = bit_rot.faults;
+            bit_rot.fault_count += 1;
+            let id = bit_rot.fault_count;
             let effect = FaultEffect::Bytes(0, Vec::new());
             host.disk.inject_fault(
                 FaultTarget::History(number),
-                DiskFault { id, change: effect, loss, risk: VoteRisk::None, is_read: true },
+                DiskFault { id, effect, loss, risk: VoteRisk::None, is_read: true },
             );
         }
     }
@@ -238,7 +238,7 @@ fn label_files(host: &Node, group: GroupId, ledger: &Ledger) -> Vec<(u64, Possib
 
 /// The targets at a damage site on a node. Until the node has mirrors and a log summary, it can only repair its history
 /// and snapshots.
-pub(crate) fn find(host: &Node, group: GroupId, site: DamageSite) -> Vec<Target> {
+pub(crate) fn at_site(host: &Node, group: GroupId, site: DamageSite) -> Vec<Target> {
     if matches!(site, DamageSite::Rows | DamageSite::Indexes) {
         return history_targets(host, group, site == DamageSite::Rows);
     }
@@ -255,7 +255,7 @@ pub(crate) fn find(host: &Node, group: GroupId, site: DamageSite) -> Vec<Target>
             }
             (DamageSite::Log | DamageSite::Tail, File::Segment(segment)) => {
                 let summary = summary?;
-                let mut parts: Vec<_> = records(bytes).into_iter().map(|(at, n)| at..at + n).collect();
+                let mut parts: Vec<_> = record_extents(bytes).into_iter().map(|(at, n)| at..at + n).collect();
                 if !parts.is_empty() {
                     parts.insert(0, 0..SEGMENT_HEADER_BYTES as usize);
                 }
@@ -272,7 +272,7 @@ pub(crate) fn find(host: &Node, group: GroupId, site: DamageSite) -> Vec<Target>
             | (DamageSite::Identity, File::Identity(_)) => Some(0..bytes.len()).into_iter().collect::<Vec<_>>(),
             _ => return None,
         };
-        (!parts.is_empty()).then_some(Target { spot: FaultTarget::File(file), parts, label: None })
+        (!parts.is_empty()).then_some(Target { location: FaultTarget::File(file), parts, label: None })
     };
     device.files().into_iter().filter_map(target).collect()
 }
@@ -284,7 +284,7 @@ fn history_targets(host: &Node, group: GroupId, has_rows: bool) -> Vec<Target> {
         let ends: Vec<_> = [0].into_iter().chain(label.ends.iter().map(|end| *end as usize)).collect();
         let mut parts: Vec<_> = ends.windows(2).map(|pair| pair[0]..pair[1]).collect();
         parts.push(*ends.last()?..content.bytes.len());
-        Some(Target { spot: FaultTarget::History(number), parts, label: Some(label) })
+        Some(Target { location: FaultTarget::History(number), parts, label: Some(label) })
     });
     targets.collect()
 }
