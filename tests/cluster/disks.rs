@@ -135,6 +135,12 @@ fn a_group_that_was_restored_alone_stops_and_is_recovered() {
 }
 
 #[test]
+fn the_audit_fails_on_lost_writes_although_the_books_balance() {
+    let cluster = g2_restored_alone("the_audit_fails_on_lost_writes", "transfer 51 52 4");
+    cluster.assert_cli(1, "cluster audit", "g2: the group has lost acknowledged writes");
+}
+
+#[test]
 fn a_dismissed_loss_of_one_side_of_a_transfer_stops_backups() {
     let mut cluster = g2_restored_alone("a_dismissed_loss", "transfer 6 56 4");
     cluster.run_cli(0, "group claims g2 --dismiss n1 --reason wrong --yes");

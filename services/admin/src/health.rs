@@ -117,7 +117,11 @@ pub struct ProblemReports(pub(crate) BTreeMap<NodeId, Vec<Problem>>);
 
 impl ProblemReports {
     async fn fetch(admin: &Admin) -> ProblemReports {
-        let answers = admin.ask_nodes(admin.nodes(), OperatorCall::Problems(NoArguments {})).await;
+        ProblemReports::fetch_from(admin, admin.nodes()).await
+    }
+
+    pub(crate) async fn fetch_from(admin: &Admin, nodes: Vec<NodeId>) -> ProblemReports {
+        let answers = admin.ask_nodes(nodes, OperatorCall::Problems(NoArguments {})).await;
         let report = |(node, answer)| match answer {
             OperatorAnswer::Problems(page) => Some((node, page.problems)),
             _ => None,

@@ -21,6 +21,8 @@
 //! All this counts only if each shard and each account is in exactly one group, and none moves meanwhile. Otherwise the
 //! audit begins again.
 //!
+//! Replicas that have all lost the same writes agree with each other, so the audit also asks for the nodes' problems.
+//!
 //! The verdict is `incomplete` if something could not be checked, and `violated` if something is wrong.
 
 mod fetch;
@@ -47,6 +49,8 @@ pub use fetch::{ReplicaError, ReplicaReader};
 pub use postings::OpeningBalances;
 pub use report::{AuditReport, AuditVerdict, FINDINGS_LIMIT};
 
+use crate::Admin;
+use crate::health::ProblemReports;
 use findings::AuditFindings;
 use placement::Placement;
 use postings::{Comparison, PostingMatcher, RecomputedTotals};
@@ -91,8 +95,36 @@ pub async fn audit(
         }
         passes += 1;
     };
+    check_problems(client, &round.groups, &mut findings.report).await;
     audit.check_acknowledged(round, acknowledged, settle, &mut findings).await;
     findings.finish()
+}
+
+/// Reports the groups that their own nodes know to be wrong.
+async fn check_problems(client: &Client, groups: &[GroupView], report: &mut AuditReport) {
+    let nodes: BTreeSet<NodeId> = groups.iter().flat_map(|view| view.responding()).map(|(node, _)| node).collect();
+    let admin = Admin::new(client.clone(), SETTLE_TIMEOUT);
+    let problems = ProblemReports::fetch_from(&admin, nodes.into_iter().collect()).await;
+    for view in groups.iter().filter(|view| view.reference().is_some()) {
+        let group = view.group;
+        let finding = |kind: &str, text: &str| {
+            let exists = problems.all().any(|(_, problem)| problem.kind == kind && problem.concerns(group));
+            exists.then(|| format!("{group}: {text}; follow `{kind}` in docs/operations/runbook.md"))
+        };
+        if let Some(text) = finding("writes_lost", "the group has lost acknowledged writes") {
+            report.violated(text);
+        }
+        if let Some(text) = finding("writing_stopped", "the group has stopped because its replicas differ") {
+            report.violated(text);
+        }
+        // A fork alone does not prove that an acknowledged write is lost.
+        if let Some(text) = finding("log_forked", "the replicas' logs contradict each other") {
+            report.incomplete(text);
+        }
+        if !view.responding().any(|(node, _)| problems.0.contains_key(&node)) {
+            report.incomplete(format!("{group}: no replica has reported whether the group is stopped"));
+        }
+    }
 }
 
 /// One replica's response about some of the transfers in a batch.
