@@ -183,14 +183,34 @@ pub(super) fn choose(
     Ok(Some(RestoredUsers { text, is_override: false }))
 }
 
-/// Names what the backup's list admits, but the list that this machine last saw does not. This is only a warning,
-/// because that copy has no version: it may be older, or belong to another cluster.
-pub(super) fn warn_of_later_revocations(users: &RestoredUsers, directory: &Directory) -> Result<(), Failure> {
-    let file = directory.last_list();
-    let Ok(last_seen) = directory.read_file(&file) else { return Ok(()) };
+/// The credentials that the backup's list admits, but the list that this machine last saw does not. That copy has no
+/// version: it may be older, or belong to another cluster.
+fn revived_credentials(users: &RestoredUsers, directory: &Directory) -> Result<Vec<String>, Failure> {
+    let Ok(last_seen) = directory.read_file(&directory.last_list()) else { return Ok(Vec::new()) };
     let restored = AccessText::parse(users.text.clone(), Path::new("the backup's access list"), directory.domain())?;
-    let revived = restored.access().admitted_beyond(last_seen.access());
+    Ok(restored.access().admitted_beyond(last_seen.access()))
+}
+
+/// Refuses the users of the backup at `url` if they may include revoked credentials.
+pub(super) fn refuse_later_revocations(users: &RestoredUsers, directory: &Directory, url: &str) -> Result<(), Failure> {
+    let revived = revived_credentials(users, directory)?;
+    if revived.is_empty() {
+        return Ok(());
+    }
+    let file = directory.last_list();
+    let file = file.display();
+    let reason = format!("the new cluster would admit these, although {file} does not: {}", revived.join(", "));
+    Err(Failure::usage(reason).hint(format!(
+        "if they were revoked, repeat this command with --access {file}. If that file is outdated or from another \
+         cluster, pass a checked copy of `drachma access export --backup {url}` instead"
+    )))
+}
+
+/// Names the credentials that may have been revoked. A warning is enough for `--prepare`, which creates no cluster.
+pub(super) fn warn_of_later_revocations(users: &RestoredUsers, directory: &Directory) -> Result<(), Failure> {
+    let revived = revived_credentials(users, directory)?;
     if !revived.is_empty() {
+        let file = directory.last_list();
         let file = file.display();
         output::remark(format!(
             "warning: the new cluster will admit these, although {file} does not: {}. If they were revoked after \

@@ -118,6 +118,17 @@ fn a_recovery_takes_the_newest_users_that_survive_and_never_an_outdated_list() {
     // The recovery must not depend on the rights of any listed user.
     cluster.edit_access(|list| list.replace("\"manager\", ", ""));
     cluster.local.stop_all().unwrap();
+
+    // This machine has seen a revocation that the survivor has missed.
+    let last_list = cluster.local.tls().last_list();
+    let seen = fs::read_to_string(&last_list).unwrap();
+    let serial = "1d".repeat(20);
+    files::write(&last_list, &format!("{seen}\n[[revoked]]\nserial = '{serial}'\n")).unwrap();
+    let refusal = cluster.run_cli(2, "backup recover --data data/n1 --backup earlier --into new --yes");
+    assert!(refusal.contains(&serial) && refusal.contains("--access"), "{refusal}");
+    assert!(!cluster.scratch.0.join("new/data").exists());
+    files::write(&last_list, &seen).unwrap();
+
     cluster.assert_cli(
         0,
         "backup recover --data data/n1 --backup earlier --into new --yes",

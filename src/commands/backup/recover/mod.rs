@@ -15,12 +15,14 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use drachma_actors::storage::private;
+use drachma_actors::storage::{SurvivingDirectory, private};
+use drachma_tls::Directory;
 
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
-use crate::cli::output;
 use crate::cli::progress::Progress;
+use crate::cli::{output, settings_without_warnings};
+use crate::local::tls;
 
 /// The arguments of `drachma backup recover`.
 #[derive(Args, Debug)]
@@ -111,6 +113,19 @@ pub(crate) fn recover(args: &RecoverArgs, globals: &Globals) -> Outcome {
         (None, None) => return Err(Failure::usage("name the new cluster's directory with --into")),
     }
     Ok(Exit::Done)
+}
+
+/// Where this machine may have the old cluster's TLS files: as configured, or beside the surviving directories.
+fn tls_directories(survivors: &[SurvivingDirectory], globals: &Globals) -> Vec<Directory> {
+    let mut directories = Vec::new();
+    if let Ok(settings) = settings_without_warnings(globals) {
+        directories.push(tls::directory(&settings, settings.data_dir()));
+    }
+    for survivor in survivors {
+        directories.extend(survivor.path.parent().map(|data| tls::directory(&survivor.bootstrap_settings, data)));
+    }
+    directories.dedup_by(|one, other| one.path() == other.path());
+    directories
 }
 
 /// Adds the path to the error of a file operation.

@@ -11,10 +11,12 @@ use drachma_backup::Backup;
 use drachma_client::Client;
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::ClusterId;
+use drachma_tls::Directory;
 
 use super::merge::{self, BACKUP, REPORT};
 use super::{
-    RecoverArgs, begin_directory, begin_file, collect, commit_rename, file, lock_directory, path_error, unfinished_path,
+    RecoverArgs, begin_directory, begin_file, collect, commit_rename, file, lock_directory, path_error,
+    tls_directories, unfinished_path,
 };
 use crate::cli::exit::Failure;
 use crate::cli::globals::Globals;
@@ -37,6 +39,7 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
         return Err(Failure::usage("the new cluster needs a configuration")
             .hint("name the old cluster.toml with --config, or one with other nodes and groups"));
     }
+    let old_tls = tls_directories(&survivors, globals);
     let backup = into.join(BACKUP);
     let config = into.join(CONFIG);
     let data = into.join(DATA);
@@ -77,7 +80,7 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
     // machines since.
     if !config.exists() {
         if !data.exists() {
-            block_on(build_cluster(&template, into, args.access.as_deref(), globals))?;
+            block_on(build_cluster(&template, into, args.access.as_deref(), &old_tls, globals))?;
         } else if !unfinished_path(&config).exists() || unfinished_path(&data).exists() {
             return Err(Failure::usage(format!("{} is not from this recovery; move it elsewhere", data.display())));
         }
@@ -130,6 +133,7 @@ async fn build_cluster(
     template: &Settings,
     into: &Path,
     access: Option<&Path>,
+    old_tls: &[Directory],
     globals: &Globals,
 ) -> Result<(), Failure> {
     let location = into.join(BACKUP);
@@ -140,6 +144,11 @@ async fn build_cluster(
     let backup = Backup::open(url, None).await?;
     let mut text = template.for_restore(backup.cluster(), backup.end(), backup.origin(), crate::id::random()?);
     if let Some(users) = users::choose(&backup.users().await?, access, template)? {
+        if !users.is_override && template.tls_mode() != TlsMode::Off {
+            for directory in old_tls {
+                users::refuse_later_revocations(&users, directory, url)?;
+            }
+        }
         text = users.add_to(&text);
     }
     let settings = Settings::parse(&text, &config.display().to_string())?;
