@@ -38,6 +38,9 @@ fn one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     cluster.local.stop(&NODES[2..]).unwrap();
     cluster.run_cli(0, lost);
     let late = cursor(&cluster);
+    for line in [recover, "backup recover collect --data data/n3 new"] {
+        cluster.assert_cli(2, &format!("{line} --yes"), "the old cluster is still running");
+    }
     cluster.local.kill_all(&NODES[..2]).unwrap();
     for node in NODES[..2].iter() {
         data::wipe(cluster.local.data(), *node).unwrap();

@@ -8,19 +8,24 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use drachma_actors::storage::{self, StorageError, SurvivingDirectory};
+use drachma_client::{Client, Identity, Options};
 use drachma_config::LogSettings;
-use drachma_protocol::ids::NodeId;
+use drachma_protocol::ids::{ClusterId, NodeId};
 use drachma_protocol::recover::{KnownLogMarks, LostRows, Salvage, SalvagedState};
 use drachma_protocol::time::Date;
 
 use super::file::{self, SalvageFile};
 use super::report::format_timestamp;
-use super::{StepProgress, begin_file, commit_rename, lock_directory, path_error, unfinished_path};
+use super::{StepProgress, begin_file, commit_rename, lock_directory, path_error, tls_directories, unfinished_path};
 use crate::cli::exit::Failure;
+use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::version::supported_format;
-use crate::cli::{confirm, logging};
+use crate::cli::{block_on, confirm, logging};
 use crate::local::data;
+
+/// How long a listener has to identify itself as a node of the old cluster.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Locks the data directories that `--data` names. They belong to different nodes of one cluster, and there is at least
 /// one.
@@ -87,13 +92,45 @@ fn listening_nodes(survivor: &SurvivingDirectory) -> Vec<NodeId> {
     })
 }
 
+/// Whether a node of this cluster responds at one of the addresses.
+fn responds(cluster: ClusterId, endpoints: Vec<String>, identity: Identity) -> Result<bool, Failure> {
+    let options = Options { endpoints, cluster: Some(cluster), deadline: Some(PROBE_TIMEOUT), identity, token: None };
+    block_on(async { Ok(Client::connect(options).await.is_ok()) })
+}
+
+/// Refuses while a node of the survivors' cluster responds, and warns of listeners that it cannot identify.
+fn check_stopped(survivors: &[SurvivingDirectory], globals: &Globals) -> Result<(), Failure> {
+    let Some(survivor) = survivors.first() else { return Ok(()) };
+    let listening = running(survivor);
+    if listening.is_empty() {
+        return Ok(());
+    }
+    let facts = survivor.map.present_nodes().filter(|fact| listening.contains(&fact.node));
+    let endpoints: Vec<String> = facts.map(|fact| fact.address.clone()).collect();
+    let nodes = output::list(&listening);
+    let owners = tls_directories(survivors, globals).into_iter().map(|directory| directory.owner());
+    let files = globals.identity.iter().cloned().chain(owners.filter(|file| file.exists()));
+    for identity in files.map(Identity::File).chain([Identity::None]) {
+        if responds(survivor.identity.cluster, endpoints.clone(), identity)? {
+            return Err(Failure::usage(format!("the old cluster is still running; check {nodes}"))
+                .hint("stop all nodes first, or the new cluster will lack the payments that they acknowledge"));
+        }
+    }
+    output::remark(format!(
+        "warning: STILL RUNNING: something listens at the addresses of {nodes}. Stop all nodes: the new cluster lacks \
+         whatever they acknowledge from now on. With TLS, pass --identity to check whether it is the old cluster"
+    ));
+    Ok(())
+}
+
 /// Lists the replicas, asks for confirmation, and writes their salvage files into `out`.
 pub(super) fn collect(
     survivors: Vec<SurvivingDirectory>,
     out: &Path,
     yes: bool,
-    format: Format,
+    globals: &Globals,
 ) -> Result<(), Failure> {
+    let format = globals.output;
     let rows = survivors.iter().flat_map(|survivor| {
         survivor.replicas.iter().map(|replica| {
             let doubt = replica.maybe_truncated.then_some("log tail may be lost");
@@ -118,14 +155,7 @@ pub(super) fn collect(
     }
 
     let nodes = output::list(survivors.iter().map(|survivor| survivor.identity.node));
-    let running = survivors.first().map(listening_nodes).unwrap_or_default();
-    if !running.is_empty() {
-        output::remark(format!(
-            "warning: STILL RUNNING: something listens at the addresses of {}. Stop all nodes: the new cluster lacks whatever they \
-             acknowledge from now on",
-            output::list(running)
-        ));
-    }
+    check_stopped(&survivors, globals)?;
     if !yes {
         confirm::confirm(&format!(
             "this saves the data of {nodes} in {}; these nodes then refuse to start",

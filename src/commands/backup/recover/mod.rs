@@ -94,7 +94,7 @@ struct MergeArgs {
 pub(crate) fn recover(args: &RecoverArgs, globals: &Globals) -> Outcome {
     match (&args.command, &args.into) {
         (Some(RecoverCommand::Collect { data, out, yes }), _) => {
-            collect::collect(collect::lock_survivors(data)?, out, *yes, globals.output)?;
+            collect::collect(collect::lock_survivors(data)?, out, *yes, globals)?;
             let out = out.display();
             output::remark(format!(
                 "Collect every other surviving node, and copy all salvage files into one directory. Then run:\n  \

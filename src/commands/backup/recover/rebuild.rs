@@ -69,7 +69,7 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
         let groups = template.groups().len();
         let origin = template.origin();
         output::remark(format!("The new cluster gets the {nodes} nodes and {groups} groups of {origin}"));
-        collect::collect(survivors, into, args.merge.yes, globals.output)?;
+        collect::collect(survivors, into, args.merge.yes, globals)?;
         begin_file(&inputs_file)?.write_all(inputs.as_bytes()).map_err(path_error(&inputs_file))?;
         commit_rename(&inputs_file)?;
         merge::merge(into, &args.merge, globals.output)?;
