@@ -129,7 +129,8 @@ fn a_group_that_was_restored_alone_stops_and_is_recovered() {
 
     cluster.local.stop_all().unwrap();
     cluster.run_cli(0, "backup recover collect --data data/n1 --data data/n2 out --yes");
-    cluster.assert_cli(0, "backup recover merge out --yes", "went back in time");
+    let merged = cluster.run_cli(0, "backup recover merge out --yes");
+    assert!(merged.contains("went back in time") && merged.contains("NO BACKUP"), "{merged}");
     let changes = cluster.run_cli(0, "changes --backup out/backup --account 56 --output json");
     assert!(changes.contains(r#""amount":"4""#), "{changes}");
 }

@@ -47,7 +47,7 @@ kinds! {
     REPEATED_ELECTIONS: "repeated_elections", Warning, logged_after(0), "if GROUP has no leader, start all its nodes; if it has one, give them more CPU time or raise `leader_timeout`";
     PLACEMENT_DOWN: "placement_down", Warning, shown_after(10), "start the nodes of the placement group; if they are lost for good, run `drachma cluster placement reset`";
     WRITING_STOPPED: "writing_stopped", Group, logged_after(0), "delete and replace nothing yet; follow `writing_stopped` in docs/operations/runbook.md";
-    WRITES_LOST: "writes_lost", Group, logged_after(0), "delete nothing; start the nodes of GROUP on their newest disks, or run `drachma backup recover`; see `writes_lost` in docs/operations/runbook.md";
+    WRITES_LOST: "writes_lost", Group, logged_after(0), "delete nothing; start the nodes of GROUP on their newest disks, or run `drachma backup recover`, with --backup if you have one; see `writes_lost` in docs/operations/runbook.md";
     LOG_FORKED: "log_forked", Warning, logged_after(0), "delete and replace nothing yet; follow `log_forked` in docs/operations/runbook.md";
     NOT_ADMITTED: "not_admitted", Replica, logged_after(2), "if its disk was replaced or restored, run `drachma group member replace-disk NODE`";
     LOG_TAIL_LOST: "log_tail_lost", Replica, logged_after(5), "start all nodes of GROUP, so that NODE can catch up; then check its disk";

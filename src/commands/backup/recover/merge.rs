@@ -24,6 +24,7 @@ use crate::cli::output::{self, Format};
 pub(super) const BACKUP: &str = "backup";
 /// The name of the report.
 pub(super) const REPORT: &str = "report.jsonl";
+const NO_BACKUP: &str = "NO BACKUP: if you have one, pass it with --backup. It may have payments that these disks lack";
 
 impl From<MergeError> for Failure {
     fn from(error: MergeError) -> Failure {
@@ -107,7 +108,11 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     let mut rollbacks = Vec::new();
     let (report, mut builder, resend_from) = loop {
         let merge = Merge::new(&salvages, &rollbacks)?;
-        let mut report = RecoveryReport::new(&report_path, merge.plan(), warnings.clone())?;
+        let mut all_warnings = warnings.clone();
+        if args.backup.is_none() && merge.plan().exact_until.is_some() {
+            all_warnings.push(NO_BACKUP.to_owned());
+        }
+        let mut report = RecoveryReport::new(&report_path, merge.plan(), all_warnings)?;
         begin_directory(&result)?;
         report.show_plan(format)?;
         let mut builder = runtime.block_on(BackupBuilder::create(url(&draft)?, merge.origin()))?;
