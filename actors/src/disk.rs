@@ -42,7 +42,12 @@ impl DiskWatch {
 /// reserve or the log's size. If a log keeps growing, as a witness's can, the operator then has twice as much time left
 /// as it has grown for.
 pub(crate) fn is_low(space: DiskSpace) -> bool {
-    space.free < (space.total / 10).clamp(GIB, 16 * GIB).max(space.log.max(space.reserve).saturating_mul(2))
+    space.free < low_threshold(space)
+}
+
+/// The free bytes below which the disk [is low](is_low).
+pub(crate) fn low_threshold(space: DiskSpace) -> u64 {
+    (space.total / 10).clamp(GIB, 16 * GIB).max(space.log.max(space.reserve).saturating_mul(2))
 }
 
 /// Measures until it is dropped.

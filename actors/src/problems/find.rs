@@ -134,12 +134,17 @@ fn check_node(health: &NodeHealth, found: &mut Findings) {
     if health.stalled >= STALLED_AFTER {
         found.add(&kinds::DISK_STALLED, format!("the disk has not responded for {} s", health.stalled.0 / 1_000_000));
     }
-    if let Some(DiskSpace { free, total, reserve, .. }) = health.space.filter(|space| disk::is_low(*space)) {
+    if let Some(space) = health.space.filter(|space| disk::is_low(*space)) {
+        let DiskSpace { free, total, reserve, .. } = space;
+        let describe = |needed: u64| match free {
+            // The storage also reports a lack of inodes, and a refused write, as zero bytes.
+            0 => "out of space, inodes or quota".to_owned(),
+            _ => format!("{} of {} MiB free, should have {} MiB", free >> 20, total >> 20, needed.div_ceil(1 << 20)),
+        };
         if (FreeSpace { free, reserve }).pressure().is_full() {
-            let text = format!("the disk has {} MiB free, and needs {}", free >> 20, reserve.div_ceil(1 << 20));
-            found.add(&kinds::DISK_FULL, format!("its groups may refuse writes: {text}"));
+            found.add(&kinds::DISK_FULL, format!("its groups may refuse writes: disk full: {}", describe(reserve)));
         }
-        found.add(&kinds::DISK_LOW, format!("disk nearly full: {} of {} MiB free", free >> 20, total >> 20));
+        found.add(&kinds::DISK_LOW, format!("disk nearly full: {}", describe(disk::low_threshold(space))));
     }
     if let Some(memory) = &health.memory {
         check_memory(memory, found);

@@ -89,6 +89,17 @@ fn each_fault_is_one_problem() {
 }
 
 #[test]
+fn a_low_disk_names_its_threshold_or_the_possible_causes() {
+    let text = |free: u64| {
+        let space = DiskSpace { log: 1, free, total: 1088 << 20, reserve: 8 };
+        let problems = after(0, |health, _, _| health.space = Some(space)).current();
+        problems.into_iter().find(|problem| problem.kind == "disk_low").unwrap().text
+    };
+    assert_eq!(text(1014 << 20), "disk nearly full: 1014 of 1088 MiB free, should have 1024 MiB");
+    assert_eq!(text(0), "disk nearly full: out of space, inodes or quota");
+}
+
+#[test]
 fn a_node_warns_before_it_would_lower_a_limit_to_what_its_group_has() {
     let found = |mebibytes: u64, groups: &[u16]| {
         let mut health = NodeHealth::default();
