@@ -647,6 +647,7 @@ impl GatewayActor {
             links: links.states(),
             certificate_expires: security.as_ref().map(|security| security.expires_in()),
             certificate_due: security.as_ref().and_then(|security| security.due()),
+            is_revoked: security.as_ref().is_some_and(|security| security.is_revoked()),
             has_lost_lines: self.lost_lines.has_grown(crate::logging::dropped(), now),
             reload_fails: security.as_ref().is_some_and(|security| security.reload_fails()),
             has_duplicates: self.duplicates.has_grown(duplicates, now),

@@ -256,6 +256,12 @@ groups:
         annotations:
           summary: "the certificate of {{ $labels.instance }} has expired"
           runbook: docs/operations/runbook.md#certificate_expired
+      - alert: DrachmaCertificateRevoked
+        expr: drachma_problem{kind="certificate_revoked"}
+        labels: { severity: critical }
+        annotations:
+          summary: "the certificate of {{ $labels.instance }} is revoked"
+          runbook: docs/operations/runbook.md#certificate_revoked
       - alert: DrachmaReloadFailed
         expr: drachma_problem{kind="reload_failed"}
         labels: { severity: warning }

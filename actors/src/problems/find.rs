@@ -46,6 +46,8 @@ pub(crate) struct NodeHealth {
     pub(crate) certificate_expires: Option<u64>,
     /// Seconds left of a certificate in use that is due for renewal.
     pub(crate) certificate_due: Option<u64>,
+    /// Whether the node's own certificate is revoked.
+    pub(crate) is_revoked: bool,
     /// Whether log lines were dropped recently.
     pub(crate) has_lost_lines: bool,
     /// Whether the identity file or `access.toml` cannot be reloaded.
@@ -154,6 +156,7 @@ fn check_node(health: &NodeHealth, found: &mut Findings) {
         found.add_for(*peer, &kinds::LINK_DOWN, format!("cannot reach {peer}"));
     }
 
+    found.add_if(health.is_revoked, &kinds::CERTIFICATE_REVOKED, "its certificate is revoked, so its peers refuse it");
     let has_expired = health.certificate_expires == Some(0);
     found.add_if(has_expired, &kinds::CERTIFICATE_EXPIRED, "new connections fail: the certificate has expired");
     if let Some(left) = health.certificate_due.filter(|_| !has_expired) {

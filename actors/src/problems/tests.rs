@@ -57,6 +57,7 @@ fn each_fault_is_one_problem() {
     assert_eq!(found(|health, _, _| health.links = vec![(NodeId(2), false), (NodeId(3), true)]), "link_down");
     assert_eq!(found(|health, _, _| health.certificate_expires = Some(0)), "certificate_expired");
     assert_eq!(found(|health, _, _| health.certificate_due = Some(5)), "certificate_due");
+    assert_eq!(found(|health, _, _| health.is_revoked = true), "certificate_revoked");
     assert_eq!(found(|health, _, _| health.has_lost_lines = true), "log_lines_lost");
     assert_eq!(found(|_, leader, _| leader.leader = None), "no_leader");
     assert_eq!(found(|_, leader, _| (leader.leader, leader.no_quorum) = (None, true)), "no_quorum");

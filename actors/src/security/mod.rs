@@ -118,6 +118,11 @@ impl Security {
         u64::try_from(first - drachma_tls::now()).unwrap_or(0)
     }
 
+    /// Whether the node's own certificate is revoked.
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.rules().revokes(&self.credentials().certificate().serial)
+    }
+
     /// The seconds left of the most urgent certificate that is due for renewal, if any.
     pub(crate) fn due(&self) -> Option<u64> {
         self.credentials().due().into_iter().chain(self.https().and_then(|https| https.due())).min()

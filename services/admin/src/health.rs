@@ -129,11 +129,22 @@ impl ProblemReports {
         ProblemReports(answers.into_iter().filter_map(report).collect())
     }
 
-    /// All problems with their nodes, except those which only repeat that another node or the placement group is down.
+    /// All problems with their nodes, except those which only repeat that another node or the placement group is down,
+    /// or that a node's certificate is revoked.
     pub fn all(&self) -> impl Iterator<Item = (NodeId, &Problem)> {
         let all = self.0.iter().flat_map(|(node, problems)| problems.iter().map(|problem| (*node, problem)));
         all.filter(|(_, problem)| problem.kind != PLACEMENT_DOWN)
             .filter(|(_, problem)| problem.peer.is_none_or(|peer| self.0.contains_key(&peer)))
+            .filter(|(node, problem)| !self.follows_from_revocation(*node, problem))
+    }
+
+    /// Whether a problem is only a symptom of a revoked certificate, so that its advice would mislead.
+    fn follows_from_revocation(&self, node: NodeId, problem: &Problem) -> bool {
+        let is_revoked = |node: NodeId| {
+            self.0.get(&node).is_some_and(|problems| problems.iter().any(|other| other.kind == "certificate_revoked"))
+        };
+        matches!(problem.kind.as_str(), "link_down" | "member_down" | "no_quorum" | "no_leader")
+            && (is_revoked(node) || problem.peer.is_some_and(is_revoked))
     }
 
     /// The problems of a replica, including those of its node.
