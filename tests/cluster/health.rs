@@ -210,6 +210,7 @@ fn lost_redundancy_and_a_lost_majority_are_reported() {
     monitored.local.kill(N2).unwrap();
     monitored.await_output(3, "status", "g1 does not serve: no quorum");
     monitored.await_output(3, HEALTH, "unavailable");
+    monitored.await_output(3, HEALTH, "start n2; if a majority of a group's disks is lost");
     monitored.assert_reports(N1, "no_quorum", "DrachmaNoQuorum");
     for line in ["status", "status --actors", HEALTH] {
         monitored.await_output(3, line, "no quorum: 1 of 3 voters, without n2, n3");

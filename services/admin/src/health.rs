@@ -66,8 +66,12 @@ impl Health {
             Some(group) => self.outage(group)?,
             None => "the cluster has no placement group".to_owned(),
         };
-        let advice = "requests are not affected. Start the nodes of the placement group; if they are lost for good, run `drachma \
-                      cluster placement reset`";
+        let advice = if self.groups.iter().any(|group| self.reports.outage(group).is_some()) {
+            "bring the data groups back first, then the placement group"
+        } else {
+            "requests are not affected. Start the nodes of the placement group; if they are lost for good, run \
+             `drachma cluster placement reset`"
+        };
         let group = self.placement.as_ref().map(|group| group.id);
         Some(HealthFinding {
             kind: PLACEMENT_DOWN.to_owned(),
@@ -274,8 +278,16 @@ fn redundancy_finding(group: &SurveyedGroup, reports: &ProblemReports) -> Option
 }
 
 fn node_findings(Health { nodes, groups, reports, .. }: &Health) -> Vec<HealthFinding> {
+    // A group without a majority cannot replace a member.
+    let is_needed = |node: NodeId| {
+        groups.iter().any(|group| voters(group).any(|voter| voter == node) && reports.outage(group).is_some())
+    };
     let silent = nodes.iter().filter(|(node, _)| !reports.0.contains_key(node)).map(|(node, address)| {
         let (kind, advice) = match replicas::absence(groups, *node) {
+            Absence::Down if is_needed(*node) => (
+                "node_down",
+                format!("start {node}; if a majority of a group's disks is lost, follow docs/operations/recover.md"),
+            ),
             Absence::Down => (
                 "node_down",
                 format!("start {node}; if it is lost for good, replace it, and remove it from the cluster"),
