@@ -67,9 +67,9 @@ kinds! {
     WRONG_CLOCK: "wrong_clock", Warning, logged_after(5), "synchronise the clocks with NTP";
     LINK_DOWN: "link_down", Warning, shown_after(3), "start PEER if it is down; otherwise check its address, name resolution, its certificate and the network";
     DISK_STALLED: "disk_stalled", Replica, logged_after(0), "check the disk of NODE; if it does not recover, run `drachma group member replace NODE NEW`";
-    DISK_DAMAGED: "disk_damaged", Warning, logged_after(0), "start all peers of NODE, which repairs itself from them; delete nothing, and read its kernel's log";
-    DISK_DAMAGED_STOPS: "disk_damaged", Replica, logged_after(0), "start all peers of NODE, which repairs itself from them; delete nothing, and read its kernel's log";
-    DISK_REPAIRED: "disk_damaged", Warning, past(0), "read the kernel's log of NODE and the counters of its disk; this warning ends a day after the last repair";
+    DISK_DAMAGED: "disk_damaged", Warning, logged_after(0), "start all peers of NODE, which repairs itself from them; delete nothing. Its log says if another program changed the files; otherwise read the kernel's log";
+    DISK_DAMAGED_STOPS: "disk_damaged", Replica, logged_after(0), "start all peers of NODE, which repairs itself from them; delete nothing. Its log says if another program changed the files; otherwise read the kernel's log";
+    DISK_REPAIRED: "disk_damaged", Warning, past(0), "the log of NODE says if another program changed its files; otherwise read the kernel's log and the disk's counters; this warning ends a day after the last repair";
     DATA_LOST: "data_lost", Warning, logged_after(0), "keep all disks of GROUP as they are, and follow `data_lost` in docs/operations/runbook.md";
     DATA_LOST_STOPS: "data_lost", Group, logged_after(0), "keep all disks of GROUP as they are, and follow `data_lost` in docs/operations/runbook.md";
     DISK_FAILING: "disk_failing", Warning, logged_after(0), "keep NODE running; provide a spare with `drachma node mark NEW --spare`, or run `drachma group member replace NODE NEW`";
