@@ -223,6 +223,13 @@ fn what_is_pending_as_debits_must_be_pending_as_credits() {
 }
 
 #[test]
+fn one_transaction_is_reported_in_the_singular() {
+    let mut groups = cluster();
+    change(&mut groups, 1, 0, |totals| totals.in_doubt = 1);
+    assert!(check_totals(&groups).findings.iter().any(|finding| finding.ends_with(": 1 transaction is in doubt")));
+}
+
+#[test]
 fn something_in_doubt_is_counted_once_a_group_and_keeps_the_audit_incomplete() {
     let mut groups = cluster();
     for replica in 0..3 {

@@ -71,11 +71,11 @@ pub(super) fn check(groups: &[GroupView], is_stable: bool, report: &mut AuditRep
         let in_doubt = group.responding().map(|(_, totals)| totals.in_doubt).max().unwrap_or(0);
         if in_doubt > 0 {
             report.in_doubt += in_doubt;
-            report.incomplete(format!("{}: {in_doubt} transactions are in doubt", group.group));
+            report.incomplete(format!("{}: {} in doubt", group.group, transactions_are(in_doubt)));
         }
         let waiting = group.responding().map(|(_, totals)| totals.waiting).max().unwrap_or(0);
         if waiting > 0 && in_doubt == 0 {
-            report.incomplete(format!("{}: {waiting} transactions are waiting to be prepared", group.group));
+            report.incomplete(format!("{}: {} waiting to be prepared", group.group, transactions_are(waiting)));
         }
     }
     if is_stable {
@@ -83,6 +83,10 @@ pub(super) fn check(groups: &[GroupView], is_stable: bool, report: &mut AuditRep
     } else {
         report.skipped("the groups kept changing, so their sums were not compared");
     }
+}
+
+fn transactions_are(count: u64) -> String {
+    if count == 1 { "1 transaction is".to_owned() } else { format!("{count} transactions are") }
 }
 
 fn check_visibility(group: &GroupView, report: &mut AuditReport) {

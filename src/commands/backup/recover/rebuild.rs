@@ -7,6 +7,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use drachma_actors::storage::{self, SurvivingDirectory};
+use drachma_admin::count;
 use drachma_backup::Backup;
 use drachma_client::Client;
 use drachma_config::{Settings, TlsMode};
@@ -65,10 +66,10 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
         return Err(Failure::usage(format!("{} already has a cluster; choose a new directory", into.display())));
     } else {
         check_sources(args, &survivors, into)?;
-        let nodes = template.nodes().len();
-        let groups = template.groups().len();
+        let nodes = count(template.nodes().len(), "node");
+        let groups = count(template.groups().len(), "group");
         let origin = template.origin();
-        output::remark(format!("The new cluster gets the {nodes} nodes and {groups} groups of {origin}"));
+        output::remark(format!("The new cluster gets the {nodes} and {groups} of {origin}"));
         collect::collect(survivors, into, args.merge.yes, globals)?;
         begin_file(&inputs_file)?.write_all(inputs.as_bytes()).map_err(path_error(&inputs_file))?;
         commit_rename(&inputs_file)?;

@@ -132,7 +132,10 @@ impl RecoveryReport {
                 .map(|(kind, (count, examples))| vec![Cell::text(kind), Cell::number(*count), Cell::list(examples)]);
             output::print(format, &["finding", "count", "first"], &rows.collect::<Vec<_>>())?;
         }
-        output::line(format!("The result is verified: it has {} transactions.", verified.transactions))?;
+        output::line(format!(
+            "The result is verified: it has {}.",
+            drachma_admin::count(verified.transactions, "transaction")
+        ))?;
         let Some(resend) = resend.map(date::show) else { return Ok(output::line("Nothing is lost.")?) };
         Ok(output::line(format!(
             "Transactions from {resend} on may be missing, in any group, and some have left no trace.\n\
