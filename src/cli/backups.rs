@@ -87,9 +87,10 @@ pub(crate) fn warn_of_late_postings(late: Option<LatePostings>) {
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         match error {
-            Error::Store { .. } | Error::KeysTooFast | Error::Changes(ChangesError::Waiting(_)) => {
-                Failure::unavailable(error)
+            Error::Changes(ChangesError::Waiting(_)) => {
+                Failure::unavailable(error).hint("`drachma cluster health` shows why, and what to do")
             }
+            Error::Store { .. } | Error::KeysTooFast => Failure::unavailable(error),
             Error::Changes(ChangesError::Denied) => {
                 Failure::failed("denied: a backup needs a user who may read everything")
                     .hint("`drachma access whoami` shows your rights")
@@ -100,5 +101,16 @@ impl From<Error> for Failure {
             }
             _ => Failure::usage(error),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_that_waits_for_a_group_has_a_hint() {
+        let failure = Failure::from(Error::Changes(ChangesError::Waiting(Vec::new())));
+        assert!(failure.to_string().contains("drachma cluster health"), "{failure}");
     }
 }
