@@ -101,7 +101,7 @@ fn responds(cluster: ClusterId, endpoints: Vec<String>, identity: Identity) -> R
 /// Refuses while a node of the survivors' cluster responds, and warns of listeners that it cannot identify.
 fn check_stopped(survivors: &[SurvivingDirectory], globals: &Globals) -> Result<(), Failure> {
     let Some(survivor) = survivors.first() else { return Ok(()) };
-    let listening = running(survivor);
+    let listening = listening_nodes(survivor);
     if listening.is_empty() {
         return Ok(());
     }
