@@ -693,7 +693,7 @@ impl GatewayActor {
                 self.context.account_locations.host(account)
             });
             let response = Response::Operator(OperatorAnswer::Load(report));
-            for origin in poll.reports.iter() {
+            for origin in &poll.reports {
                 self.answer(*origin, &response);
             }
         }

@@ -32,7 +32,7 @@ pub(crate) struct GroupView {
 
 /// Whether a replica leads its group, or follows a leader.
 pub(crate) fn has_leader(leader: &LeaderStatus) -> bool {
-    leader.phase == LeaderPhase::Serving || leader.phase == LeaderPhase::Following && leader.leader.is_some()
+    leader.phase == LeaderPhase::Serving || (leader.phase == LeaderPhase::Following && leader.leader.is_some())
 }
 
 /// The age of the oldest transaction in doubt. If the leader's date is known, it is more accurate than the one of the

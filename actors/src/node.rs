@@ -362,12 +362,12 @@ async fn assemble(
     tasks.spawn(map_sync.clone().store_access(log.clone(), security.clone()));
 
     // The gateway.
-    let about = node_context(config, &environment, map_sync.clone(), links.clone());
+    let gateway_context = node_context(config, &environment, map_sync.clone(), links.clone());
     let clients = Clients::default();
-    let is_cut_off = about.is_cut_off.clone();
-    tasks.spawn(disk::watch(log.clone(), clock, about.disk.clone()));
+    let is_cut_off = gateway_context.is_cut_off.clone();
+    tasks.spawn(disk::watch(log.clone(), clock, gateway_context.disk.clone()));
     context.run(GatewayActor::new(
-        about,
+        gateway_context,
         registry.clone(),
         clients.clone(),
         gauge.clone(),
@@ -505,8 +505,8 @@ fn sink(registry: MailboxRegistry) -> LogEventSink {
     })
 }
 
-// Binds the address for metrics or HTTP. The returned function starts listening, so that callers do not wait for the
-// recovery.
+// Binds the address for metrics or HTTP. Listening begins only when the returned function is called, so that
+// connections are refused during recovery instead of waiting for it.
 pub(crate) fn bind(
     what: &'static str,
     address: &str,

@@ -100,9 +100,9 @@ mod tests {
     #[test]
     fn every_transfer_of_a_batch_counts_once() {
         let committed = Outcome::Committed;
-        let poor = Outcome::Rejected(Reason::ExceedsCredits);
+        let insufficient_funds = Outcome::Rejected(Reason::ExceedsCredits);
         let results = [
-            (TransferResult::Done(poor), false),
+            (TransferResult::Done(insufficient_funds), false),
             (TransferResult::Done(committed), true),
             (TransferResult::Waiting, false),
         ];

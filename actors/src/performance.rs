@@ -201,14 +201,14 @@ mod tests {
     use drachma_protocol::message::client::{ReadDone, RefusalReason};
 
     #[test]
-    fn kinds_stand_at_their_numbers() {
+    fn the_table_of_kinds_is_in_discriminant_order() {
         for (index, (kind, name)) in KINDS.into_iter().enumerate() {
             assert_eq!(kind as usize, index, "{name}");
         }
     }
 
     #[test]
-    fn quantiles_are_those_since_the_last_question() {
+    fn quantiles_cover_the_time_since_the_last_query() {
         let mut recorder = LatencyRecorder::new(Time(0));
         let good = Response::Read(ReadDone { account: None, slot: Slot(0) });
         for latency in 1..=100 {
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn totals_are_those_since_the_start_whoever_asked_meanwhile() {
+    fn queries_do_not_reset_the_totals() {
         let mut recorder = LatencyRecorder::new(Time(0));
         let good = Response::Read(ReadDone { account: None, slot: Slot(0) });
         for latency in [1, 100, 101, 10_000, 2_000_000] {

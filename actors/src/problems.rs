@@ -43,6 +43,7 @@ pub(crate) struct ProblemTracker {
     damage: DamageTracker,
 }
 
+/// Identifies a problem by its group, the name of its kind, and its peer.
 type Key = (Option<GroupId>, &'static str, Option<NodeId>);
 
 #[derive(Debug)]

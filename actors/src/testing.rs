@@ -43,7 +43,7 @@ use crate::storage::{LogClosed, LogFull};
 /// Ends a test that hangs. It is no bound on speed: on a busy machine, threads of low priority hardly run.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A log that records its requests, and confirms them on command.
+/// A log that only records its requests. It never confirms them.
 pub(crate) struct TestLog {
     pub(crate) appended: Mutex<Vec<(GroupId, PersistToken)>>,
     pub(crate) credit: AtomicUsize,

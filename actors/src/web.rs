@@ -2,7 +2,8 @@
 //! silent ones.
 //!
 //! `axum::serve` does none of that, so slow headers would hold connections forever. At the limit, a new connection
-//! replaces one of the largest party, so neither anonymous callers nor one user can lock the others out.
+//! replaces one of the largest *party* (the connections of one user, or the anonymous ones in one stage), so neither
+//! anonymous callers nor one user can lock the others out.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -117,7 +118,8 @@ impl HttpListener {
         }
     }
 
-    /// Serves a connection. Holds `turn` until it begins, and `file` until the connection is closed.
+    /// Serves a connection. `turn` limits the connections whose task has not started yet, and is released at once.
+    /// `file` limits the file descriptors, and is held until the connection is closed.
     async fn serve(
         self: Arc<Self>,
         stream: TcpStream,
@@ -146,6 +148,7 @@ impl HttpListener {
         drop(file);
     }
 
+    /// Chooses between TLS and plain HTTP by the connection's first byte, and then serves its requests.
     async fn negotiate(&self, mut stream: TcpStream, caller: &Caller) -> io::Result<()> {
         stream.set_nodelay(true)?;
         let mut first = [0];
@@ -189,7 +192,7 @@ impl HttpListener {
         let service = service_fn(|mut request: Request<hyper::body::Incoming>| {
             let is_anonymous = caller.on_request();
             let has_token = is_api && request.headers().contains_key(AUTHORIZATION);
-            // The pages that need no token accept any, so they prove nothing.
+            // Check the token here: a successful response would not prove it, because public pages accept any token.
             if has_token
                 && is_anonymous
                 && let Some(user) = self.user_of(&request)
@@ -214,7 +217,7 @@ impl HttpListener {
         builder.keep_alive(is_api).half_close(!is_api).title_case_headers(true).header_read_timeout(None);
         builder.max_buf_size(if is_api { 64 * 1024 } else { 8 * 1024 });
         let mut connection = builder.serve_connection(TokioIo::new(&mut stream), service);
-        // A token is locked whenever it is polled, so the threads must not share one.
+        // A cancellation token takes a lock whenever it is polled, so each connection gets its own.
         let stopping = self.tasks.stopping.child_token();
         let Some(ended) = stopping.run_until_cancelled(&mut connection).await else {
             Pin::new(&mut connection).graceful_shutdown();
@@ -275,6 +278,7 @@ struct HttpConnection {
 #[derive(Default)]
 struct Callers {
     connections: BTreeMap<u64, HttpConnection>,
+    /// The number of the newest connection.
     last: u64,
 }
 
@@ -403,12 +407,13 @@ mod tests {
         ConnectionStage::Identified(Some(name.parse().unwrap()))
     }
 
+    /// The number of these connections that have not been displaced.
     fn left(callers: &[Caller]) -> usize {
         callers.iter().filter(|caller| !caller.displaced.is_cancelled()).count()
     }
 
     #[test]
-    fn strangers_that_have_asked_displace_neither_newcomers_nor_users() {
+    fn anonymous_requests_displace_neither_handshakes_nor_users() {
         for is_idle in [true, false] {
             let callers = Arc::default();
             let users = open(&callers, 8, || user("shop"), is_idle);
@@ -429,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn one_user_cannot_take_the_places_of_others() {
+    fn one_user_cannot_displace_the_connections_of_others() {
         let callers = Arc::default();
         let before = open(&callers, 3, || user("shop"), true);
         let greedy = open(&callers, 100, || user("greedy"), false);

@@ -110,7 +110,7 @@ impl Streams {
             (WorkloadSpec::Ycsb(settings), None) => {
                 ClientWorkload::Keys(Box::new(ycsb::Ycsb::new(ycsb::Settings { client, ..settings.clone() }, seed)))
             }
-            (play, None) => play.for_client(self.driver.map(), seed),
+            (workload, None) => workload.for_client(self.driver.map(), seed),
         }
     }
 }
@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn whoever_is_held_up_waits_since_the_request_was_due() {
+    async fn the_latency_of_a_delayed_request_counts_from_when_it_was_due() {
         let mean = Duration::from_micros(10);
         let mut arrivals = Arrivals { mean, next: Instant::now(), rng: Rng::new(1) };
         let begun = arrivals.arrival().await;
@@ -273,6 +273,7 @@ mod tests {
         let mut arrivals = Arrivals { mean: Duration::from_millis(1), next: Instant::now(), rng: Rng::new(7) };
         let begun = arrivals.next;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        // Start in the past, so that no arrival has to be awaited.
         arrivals.next -= Duration::from_secs(60);
         runtime.block_on(async {
             for _ in 0..20_000 {

@@ -243,7 +243,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts an operator's command, with paths after its words. Dropping the process kills it.
+    /// Starts an operator's command, whose arguments are `words` followed by `paths`. Dropping the process kills it.
     ///
     /// # Errors
     /// If it cannot be started.
@@ -281,27 +281,30 @@ fn embedded_options() -> LocalOptions {
     LocalOptions { executable: std::env::var_os(OTHER_NODE).map(PathBuf::from), ..LocalOptions::embedded() }
 }
 
-/// Waits for the [process](Cluster::spawn) of a command, and returns its remarks and its output.
+/// Waits for the [process](Cluster::spawn) of a command, and returns its standard error followed by its standard
+/// output.
 ///
 /// # Errors
 /// If it fails.
 pub(crate) async fn output(words: &str, child: Child) -> Result<String, Failure> {
     let output = child.wait_with_output().await?;
-    let remarks = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
+    let printed = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
     if output.status.success() {
-        Ok(remarks)
+        Ok(printed)
     } else {
-        Err(Failure::failed(format!("`drachma {words}` has failed: {remarks}")))
+        Err(Failure::failed(format!("`drachma {words}` has failed: {printed}")))
     }
 }
 
-/// Groups whose replicas run on separate nodes, and where every account exists. `placement` has the keys of that table.
+/// The `cluster.toml` of a cluster whose replicas run on separate nodes, and in which every account exists. `placement`
+/// is the content of the `[placement]` table.
 pub(crate) fn configuration(groups: u64, replicas: u64, accounts: u64, placement: &str) -> String {
     let mut text = format!(
         "[cluster]\nname = \"bench\"\n[placement]\n{placement}\n\
          [data_set]\naccounts = {accounts}\ninitial_balance = {BALANCE}\n"
     );
-    // The defaults follow from the machine's memory and the number of nodes, and so would the results.
+    // Set the limits, because the defaults depend on the machine's memory and the number of nodes, which would affect
+    // the results.
     text.push_str("[limits]\naccounts = 10000000\nkey_bytes = 1073741824\nkey_change_bytes = 67108864\n");
     for group in 0..groups {
         let nodes: Vec<String> = (1..=replicas).map(|node| format!("\"n{}\"", group * replicas + node)).collect();

@@ -28,7 +28,7 @@ pub(crate) struct ProcessUsage {
 /// The counts of a node since its start.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 struct NodeUsage {
-    /// Nothing if it is on another machine.
+    /// The process id; `None` if the node is on another machine.
     process: Option<u32>,
     used: Option<ProcessUsage>,
     syncs: u64,
@@ -43,7 +43,7 @@ pub(crate) struct Cost {
     pub(crate) user_us: f64,
     pub(crate) system_us: f64,
     pub(crate) context_switches: f64,
-    /// Nothing if they could not be counted.
+    /// `None` if they could not be counted.
     pub(crate) system_calls: Option<f64>,
     pub(crate) syncs: f64,
     /// Log entries per sync.
@@ -193,7 +193,8 @@ fn is_node(process: u32, node: NodeId) -> bool {
 /// Reads the usage of a process from `/proc`; `None` if it does not exist.
 pub(crate) fn process_usage(process: &str) -> Option<ProcessUsage> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // The name before it may have any characters, including brackets, but the last bracket ends it.
+    // The fields follow the process name, which is in parentheses and may contain some itself. So split at the last
+    // one.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
     let tick = 1_000_000 / rustix::param::clock_ticks_per_second();
     let time = |field: usize| fields.get(field)?.parse::<u64>().ok().map(|ticks| ticks * tick);
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn costs_are_told_for_one_operation() {
+    fn costs_are_reported_per_operation() {
         let node = |user, syncs, slots| NodeUsage {
             process: None,
             used: Some(ProcessUsage { user, ..ProcessUsage::default() }),

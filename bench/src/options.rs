@@ -314,16 +314,16 @@ impl Options {
     }
 
     fn check(&self) -> Result<(), String> {
-        let drawn =
+        let population =
             if self.workload == WorkloadName::Smallbank { self.customers.unwrap_or(1_000_000) } else { self.accounts };
-        let most_connections = self.clients.min(10_000);
+        let max_connections = self.clients.min(10_000);
         let numbers = [
             ("groups", Some(self.groups), 1, 64),
             ("replicas", Some(self.replicas), 1, 7),
             ("accounts", Some(self.accounts), 2, 1_000_000_000),
             ("preload", Some(self.preload), 0, u64::MAX),
             ("clients", Some(self.clients), 1, 100_000),
-            ("connections", self.connections, 1, most_connections),
+            ("connections", self.connections, 1, max_connections),
             ("in-flight", Some(self.in_flight), 1, 1000),
             ("rate", self.rate, 1, 100_000_000),
             ("count", self.count, 1, u64::MAX),
@@ -332,15 +332,15 @@ impl Options {
             ("across", self.across, 0, 100),
             ("pending", self.pending, 0, 100),
             ("reads", self.reads, 0, 100),
-            ("hot", self.hot, 1, drawn.saturating_sub(1)),
+            ("hot", self.hot, 1, population.saturating_sub(1)),
             ("hot-share", self.hot_share, 1, 100),
             ("records", self.records, 3, 10_000_000),
             ("scale", self.scale, 1, 10_000),
             ("customers", self.customers, 2, 10_000_000),
         ];
-        for (name, value, least, most) in numbers {
-            if let Some(value) = value.filter(|value| !(least..=most).contains(value)) {
-                return Err(format!("--{name} must be {least} to {most}, got {value}"));
+        for (name, value, min, max) in numbers {
+            if let Some(value) = value.filter(|value| !(min..=max).contains(value)) {
+                return Err(format!("--{name} must be {min} to {max}, got {value}"));
             }
         }
         if self.duration.is_zero() {
@@ -367,10 +367,10 @@ impl Options {
             ("scale", self.scale.is_some(), &[Tpcb]),
             ("customers", self.customers.is_some(), &[Smallbank]),
         ];
-        match own.into_iter().find(|(_, is_there, of)| *is_there && !of.contains(&self.workload)) {
+        match own.into_iter().find(|(_, is_set, workloads)| *is_set && !workloads.contains(&self.workload)) {
             None => Ok(()),
-            Some((name, _, of)) => {
-                let names: Vec<&str> = of.iter().map(|name| name.as_str()).collect();
+            Some((name, _, workloads)) => {
+                let names: Vec<&str> = workloads.iter().map(|name| name.as_str()).collect();
                 Err(format!("--{name} works with {}, not with {}", names.join(" and "), self.workload.as_str()))
             }
         }
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_impossible_is_refused_and_says_which_option_it_is() {
+    fn an_invalid_option_is_refused_and_named_in_the_error() {
         for (line, part) in [
             ("transfer --clients 0", "--clients must be 1 to 100000, got 0"),
             ("transfer --across 101", "--across must be 0 to 100"),

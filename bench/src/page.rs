@@ -101,6 +101,7 @@ fn sweeps(runs: &[RunResult]) -> BTreeMap<String, Vec<(f64, f64)>> {
     sweeps
 }
 
+/// The latency distribution of each run and kind of request: at `x`, the latency that one in `2^x` requests exceeds.
 fn distributions(runs: &[RunResult]) -> Vec<Curve> {
     let mut curves = Vec::new();
     for run in runs {
@@ -160,17 +161,17 @@ enum Scale {
 
 fn diagram(text: &mut String, title: &str, curves: &[Curve], scale: Scale) -> Result<(), String> {
     let points = || curves.iter().flat_map(|curve| &curve.points);
-    let most = |of: fn(&(f64, f64)) -> f64| points().map(of).fold(0.0, f64::max);
-    let right = most(|point| point.0);
-    let top = most(|point| point.1);
+    let maximum = |of: fn(&(f64, f64)) -> f64| points().map(of).fold(0.0, f64::max);
+    let right = maximum(|point| point.0);
+    let top = maximum(|point| point.1);
     if right <= 0.0 || top <= 0.0 {
         return Ok(()); // There is nothing to draw.
     }
-    let least = points().map(|point| point.1).fold(top, f64::min);
+    let bottom = points().map(|point| point.1).fold(top, f64::min);
     let _ = write!(text, "<h2>{title}</h2>");
     let drawn = match scale {
         Scale::Linear => draw(text, curves, right, 0.0..top * 1.05),
-        Scale::Logarithmic => draw(text, curves, right, (least / 1.2..top * 1.2).log_scale()),
+        Scale::Logarithmic => draw(text, curves, right, (bottom / 1.2..top * 1.2).log_scale()),
     };
     drawn.map_err(|error| format!("{title}: {error}"))
 }
@@ -228,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_has_every_run_and_needs_nothing_else() {
+    fn a_page_shows_every_run_and_is_self_contained() {
         let text = page(&[run("a <run>"), run("clients 10"), run("clients 1")]).expect("it can be drawn");
         assert_eq!(text.matches("<svg").count(), 4);
         assert!(text.contains("Operations per second, by clients"));

@@ -44,7 +44,7 @@ impl ResultFile {
     }
 }
 
-/// The result of a measurement. It uses the same names as the summary of `drachma run`, as far as that has them.
+/// The result of a measurement. Fields that the summary of `drachma run` also has use the same names.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct RunResult {
     pub(crate) name: String,
@@ -68,7 +68,7 @@ pub(crate) struct RunResult {
     /// By kind of operation.
     pub(crate) latency_us: BTreeMap<String, Latencies>,
     pub(crate) longest_gap_ms: f64,
-    /// Nothing if the measurement was interrupted.
+    /// The resources used per operation; `None` if the measurement was interrupted.
     pub(crate) per_operation: Option<Cost>,
     pub(crate) over_time: Vec<ResultPoint>,
     pub(crate) silent_clients: usize,
@@ -315,13 +315,14 @@ impl RunMeasurement {
         if self.silent > 0 {
             let _ = write!(text, "\n{} had no response at the end", count(self.silent, "client"));
         }
-        for finding in findings.iter() {
+        for finding in findings {
             let _ = write!(text, "\n{finding}");
         }
         text
     }
 }
 
+/// Rounds to a multiple of `1 / parts`.
 fn rounded(value: f64, parts: f64) -> f64 {
     (value * parts).round() / parts
 }

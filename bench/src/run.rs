@@ -34,9 +34,9 @@ const PRELOAD_CONCURRENCY: usize = 4;
 /// # Errors
 /// If the options are invalid, or there is no cluster.
 pub(crate) fn main(options: &Options) -> Outcome {
-    let each = options.measurements().map_err(Failure::usage)?;
+    let measurements = options.measurements().map_err(Failure::usage)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let results = runtime.block_on(measure_all(options, each))?;
+    let results = runtime.block_on(measure_all(options, measurements))?;
     let runs: Vec<RunResult> = results.iter().map(RunMeasurement::result).collect();
     if let Some(path) = &options.html {
         write(path, &page::page(&runs).map_err(Failure::failed)?)?;
@@ -59,7 +59,7 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<(), Failure> {
     std::fs::write(path, text).map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
 }
 
-async fn measure_all(options: &Options, each: Vec<(String, Options)>) -> Result<Vec<RunMeasurement>, Failure> {
+async fn measure_all(options: &Options, measurements: Vec<(String, Options)>) -> Result<Vec<RunMeasurement>, Failure> {
     let cluster = Cluster::open(options).await?;
     let client = cluster.connect().await?;
     let seed = options.seed.map_or_else(|| id::random().map(|random| u64::from(random as u32)), Ok);
@@ -79,7 +79,7 @@ async fn measure_all(options: &Options, each: Vec<(String, Options)>) -> Result<
     driver.set_up(&client, &mut rng).await.map_err(Failure::failed)?;
 
     let mut results = Vec::new();
-    for (number, (name, options)) in each.into_iter().enumerate() {
+    for (number, (name, options)) in measurements.into_iter().enumerate() {
         // The first measurement uses the seed itself, so that it can be repeated alone.
         let seed = seed + number as u64;
         let runner = MeasurementRunner { cluster: &cluster, client: &client, history: history.as_ref(), seed };
@@ -112,6 +112,7 @@ pub(crate) async fn preload(client: &Client, options: &Options, seed: u64) -> Re
     let mut transfers = Transfers::new(settings, client.map().map, !seed);
     let started_at = Instant::now();
     let mut done = 0;
+    // The progress bar measures time, so each transfer counts as one millisecond.
     let mut progress = Progress::new(Duration::from_millis(options.preload));
     let mut running = tokio::task::JoinSet::new();
     let mut left = options.preload;
@@ -187,18 +188,18 @@ impl MeasurementRunner<'_> {
 
     /// Runs ramp-up, warm-up and the measurement; returns the resources used.
     async fn measure(&self, options: &Options, clients: &Clients) -> Cost {
-        let ready = options.ramp_up + options.warmup;
+        let unmeasured = options.ramp_up + options.warmup;
         let length = if options.count.is_some() { Duration::ZERO } else { options.duration };
-        let mut progress = Progress::new(ready + length);
+        let mut progress = Progress::new(unmeasured + length);
         let warmup_start = Instant::now();
         let mut recent = clients.stats().point();
         let mut draw = |point| {
             recent = point;
-            progress.draw(warmup_start.elapsed(), |_| progress_line(&recent, warmup_start.elapsed() < ready));
+            progress.draw(warmup_start.elapsed(), |_| progress_line(&recent, warmup_start.elapsed() < unmeasured));
         };
         let mut next = Instant::now() + SAMPLE_INTERVAL;
-        while warmup_start.elapsed() < ready {
-            tokio::time::sleep(POLL_INTERVAL.min(ready.saturating_sub(warmup_start.elapsed()))).await;
+        while warmup_start.elapsed() < unmeasured {
+            tokio::time::sleep(POLL_INTERVAL.min(unmeasured.saturating_sub(warmup_start.elapsed()))).await;
             if Instant::now() >= next {
                 next += SAMPLE_INTERVAL;
                 draw(clients.stats().point());
@@ -245,8 +246,8 @@ impl MeasurementRunner<'_> {
         if matches!(driver.workload(), WorkloadSpec::Transfer(_)) {
             return Ok(()); // Covered by the audit.
         }
-        let left = driver.read_final_state(self.client).await?;
-        driver.workload().check_end(&FinalData { transfers, ..left })
+        let final_state = driver.read_final_state(self.client).await?;
+        driver.workload().check_end(&FinalData { transfers, ..final_state })
     }
 }
 

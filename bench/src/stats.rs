@@ -37,7 +37,7 @@ pub(crate) struct Stats {
     /// The longest time without a commit or read.
     pub(crate) longest_gap: Duration,
     last_answer: Instant,
-    /// Since the last point.
+    /// The time of the last point, and the counts and latencies since.
     recent: (Instant, OutcomeCounts, Histogram<u64>),
     /// Responses that cannot be correct.
     pub(crate) violations: Vec<String>,
@@ -130,8 +130,9 @@ impl Stats {
             return;
         }
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).clamp(1, LATENCY_LIMIT);
-        self.recent.1.add(&done.counts);
-        self.recent.2.saturating_record(micros);
+        let (_, recent_counts, recent_latencies) = &mut self.recent;
+        recent_counts.add(&done.counts);
+        recent_latencies.saturating_record(micros);
         if self.began.is_none() {
             return;
         }
@@ -144,7 +145,7 @@ impl Stats {
         }
     }
 
-    /// The results since the last point.
+    /// Ends the current interval, and returns its results.
     pub(crate) fn point(&mut self) -> Point {
         let now = Instant::now();
         let (since, counts, latencies) =
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_before_the_measurement_or_after_it_does_not_count() {
+    fn operations_that_end_outside_the_measurement_are_not_counted() {
         let mut stats = Stats::new(false);
         stats.add(completed_operation(5), Duration::from_secs(9));
         stats.begin();

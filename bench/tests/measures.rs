@@ -33,7 +33,7 @@ impl Run {
         let stderr = BufReader::new(self.child.stderr.take().unwrap());
         let mut lines = stderr.lines().map_while(Result::ok);
         assert!(lines.any(|line| line.contains("/s, p50")), "it has ended");
-        // Its further output must be read.
+        // Keep draining the pipe, so that the process does not block on it.
         std::thread::spawn(move || for _line in lines {});
     }
 
@@ -144,7 +144,8 @@ fn pauses_of_a_node_cost_neither_its_leadership_nor_copies_of_requests() {
     });
 }
 
-// If only requests in flight were measured, there would be a single slow one per client.
+// Guards against coordinated omission: if only requests in flight were measured, each client would have a single slow
+// one.
 #[test]
 fn requests_that_were_due_while_the_cluster_stood_still_are_slow() {
     let stall = Duration::from_secs(1);
@@ -187,34 +188,34 @@ fn scale(line: &str) -> Option<String> {
     let child = command.spawn().unwrap();
     let cgroup = format!("drachma-bench-{}", child.id());
     let output = child.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    if ["as root", "`cpu` controller"].iter().any(|part| said.contains(part)) {
-        assert_eq!(output.status.code(), Some(2), "{said}");
-        skip::skip(&said);
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    if ["as root", "`cpu` controller"].iter().any(|part| printed.contains(part)) {
+        assert_eq!(output.status.code(), Some(2), "{printed}");
+        skip::skip(&printed);
         return None;
     }
     // So few clients need not saturate the nodes, and on a busy machine so short a run may look like a collapse.
-    assert!(matches!(output.status.code(), Some(0 | 3)) || said.contains("/s in its slower half"), "{said}");
+    assert!(matches!(output.status.code(), Some(0 | 3)) || printed.contains("/s in its slower half"), "{printed}");
     for root in ["/sys/fs/cgroup", "/sys/fs/cgroup/cpu"] {
         assert!(!std::path::Path::new(root).join(&cgroup).exists(), "{cgroup} was left in {root}");
     }
-    Some(said)
+    Some(printed)
 }
 
 #[test]
 #[ignore = "slow: ./check.sh slow-tests"]
-fn capped_groups_are_measured_in_parts_and_drawn() {
+fn scale_accumulates_results_over_invocations_and_plots_them() {
     let directory = tempfile::TempDir::new().unwrap();
     let [results, svg] = ["runs.jsonl", "capacity.svg"].map(|name| directory.path().join(name).display().to_string());
     if scale(&format!("batches holds named-hash http --partners random --results {results}")).is_none() {
         return;
     }
-    let said = scale(&format!("singles named --partners local,communities --results {results}")).unwrap();
+    let printed = scale(&format!("singles named --partners local,communities --results {results}")).unwrap();
     for row in ["http, random, 2 groups", "singles, local, 2 groups", "named, communities, 2 groups", "holds, 1 group"]
     {
-        assert!(said.contains(&format!("| {row} |")), "no `{row}` in:\n{said}");
+        assert!(printed.contains(&format!("| {row} |")), "no `{row}` in:\n{printed}");
     }
-    // Both kinds of partners share their run of one group.
+    // Four workloads have a baseline and one run each. Two have a baseline and a run for each kind of partners.
     let runs = std::fs::read_to_string(&results).unwrap();
     assert_eq!(runs.lines().count(), 4 * 2 + 2 * 3);
     // Only saturated runs are drawn, and these were too small for that.

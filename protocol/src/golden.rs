@@ -51,7 +51,7 @@ pub(crate) fn script(path: &str, mut run: impl FnMut(char, &str) -> Vec<String>)
         match (line.chars().next(), line.get(2..)) {
             (Some(mark @ ('>' | '+')), Some(command)) => {
                 show(line);
-                for line in run(mark, command).iter() {
+                for line in &run(mark, command) {
                     show(line);
                 }
             }

@@ -59,9 +59,9 @@ pub struct NewestCopy<'a> {
 impl MirrorFormat {
     /// Encodes a copy. The counter 0 gives the [`single_version`](Self::single_version), if there is one.
     pub fn encode(&self, counter: u64, contents: &[u8]) -> Vec<u8> {
-        let body = match self.single_version.filter(|_| counter == 0) {
-            Some(version) => [&version.to_be_bytes()[..], contents].concat(),
-            None => [&self.version.to_be_bytes()[..], &counter.to_be_bytes(), contents].concat(),
+        let body = match self.single_version {
+            Some(version) if counter == 0 => [&version.to_be_bytes()[..], contents].concat(),
+            _ => [&self.version.to_be_bytes()[..], &counter.to_be_bytes(), contents].concat(),
         };
         [self.title, &checksum(&body).to_be_bytes(), &body].concat()
     }
@@ -143,9 +143,13 @@ mod tests {
         let found = |needs_rewrite| Ok((2, b"new!".to_vec(), needs_rewrite));
         assert_eq!(newest(Some(&new), Some(&new)), found([false, false]));
         assert_eq!(newest(Some(&single), None), Ok((0, b"zero".to_vec(), [false, false])));
+
+        // Only a mirror that is exactly one replacement behind looks like a crash.
         let is_interrupted = |first, mirror| FORMAT.newest([Some(first), mirror], |_| Ok(())).unwrap().is_interrupted;
         assert!(is_interrupted(&new[..], Some(&old[..])) && is_interrupted(&old[..], None));
         assert!(!is_interrupted(&old[..], Some(&new[..])) && !is_interrupted(&new[..], None));
+
+        // A damaged, older, foreign or missing copy loses, in either position.
         let flipped = (0..new.len() * 8).map(|bit| {
             let mut bad = new.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
@@ -156,15 +160,18 @@ mod tests {
             assert_eq!(newest(bad.as_deref(), Some(&new)), found([true, false]));
             assert_eq!(newest(Some(&new), bad.as_deref()), found([false, true]));
         }
+
+        // Two unusable copies are an error, and so is one of an unknown version.
         assert_eq!(newest(None, Some(b"rubbish")), Err(CopyError::Damaged("missing")));
         let later = MirrorFormat { version: 9, ..FORMAT }.encode(3, b"later");
         assert_eq!(newest(Some(&new), Some(&later)), Err(CopyError::Version(9)));
     }
 
     #[test]
-    fn new_files_wait_for_a_group_that_has_begun() {
+    fn mirrors_are_needed_once_a_group_is_bootstrapped() {
         let mut map = ClusterMap::bootstrap([], [GroupFact::bootstrap(GroupId(1), vec![NodeId(1)], Vec::new())]);
         assert!(!needs_mirrors(&map));
+        // The group has logged its first members.
         map.groups[0].version = ReplicaId(1);
         assert!(needs_mirrors(&map));
     }

@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wrong_usage_says_what_is_wrong_before_what_is_right() {
+    fn a_usage_error_has_the_usage_line_as_its_hint() {
         let command = clap::Command::new("x").arg(clap::Arg::new("id").required(true));
         let failure = Failure::from(command.try_get_matches_from(["x"]).unwrap_err());
         assert!(failure.message.starts_with("the following required arguments"), "{failure:?}");

@@ -81,7 +81,7 @@ pub(crate) fn is_printable(character: char) -> bool {
     }
 }
 
-/// A value as JSON in one line. Invisible characters are escaped, which makes no difference to a parser.
+/// Formats a value as JSON in one line. Invisible characters are escaped, which makes no difference to a parser.
 ///
 /// # Errors
 /// If it cannot be represented in JSON.
@@ -107,7 +107,7 @@ fn escape_unprintable(json: String) -> String {
     text
 }
 
-/// One row as a JSON object with the headers as keys.
+/// Formats one row as a JSON object with the headers as keys.
 pub fn object(headers: &[&str], row: &[Cell]) -> String {
     json(&Object(headers.iter().zip(row).collect())).expect("every cell has a representation in JSON")
 }
@@ -123,7 +123,7 @@ pub fn rows(out: &mut impl Write, format: Format, headers: &[&str], rows: &[Vec<
     }
 }
 
-/// A table of text without lines between its columns.
+/// Formats rows as a table without lines between its columns.
 pub fn table(headers: &[&str], rows: &[Vec<Cell>]) -> String {
     let mut table = comfy_table::Table::new();
     table.load_style(TableStyle::new()).set_header(headers.iter().map(|header| header.replace('_', " ")));
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_a_text_for_people_and_a_number_beside_it_for_programs() {
+    fn a_date_is_shown_as_text_and_json_adds_its_microseconds() {
         let row = [Cell::moment(Date(1_793_491_200_000_001)), Cell::text("x")];
         assert_eq!(
             object(&["posted_at", "id"], &row),
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_others_would_round_are_texts_in_json_whatever_their_size() {
+    fn wide_integer_types_are_json_strings_even_for_small_values() {
         let balance = Balance { negative: true, magnitude: 5 };
         for (cell, json) in [
             (Cell::number(AccountId(5)), "\"5\""),
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn json_has_every_value_itself_and_each_another_text() {
+    fn json_preserves_utf8_values_and_encodes_others_as_hex() {
         let values: [&[u8]; 9] = [
             b"a\nb",
             b"a\\nb",
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_shows_letters_as_they_are_and_nothing_that_acts_on_a_terminal() {
+    fn a_table_escapes_control_characters_but_not_letters() {
         for (text, shown) in [
             ("a \"b\" \u{eb} e\u{308} \u{1f600}", "a \"b\" \u{eb} e\u{308} \u{1f600}"),
             ("\u{1b}]0;title\u{7}", "\\u{1b}]0;title\\u{7}"),
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_has_no_colour_and_numbers_stand_right() {
+    fn a_table_has_no_colour_and_right_aligns_numbers() {
         let cells = vec![vec![Cell::text("n1"), Cell::number(5_u64)], vec![Cell::text("n10"), Cell::number(1234_u128)]];
         let text = table(&["node", "log_length"], &cells);
         assert!(!text.contains('\u{1b}'), "{text:?}");

@@ -110,7 +110,7 @@ pub(crate) async fn pay(context: &Context, name: &TxnName, payment: &Payment) ->
     let (status, receipt) = status(&result).map_err(|refusal| Error::Refused(refusal.clone()))?;
     let culprit = receipt.and_then(|receipt| receipt.culprit.account.as_ref()).map(ToString::to_string);
     tables::print_outcome(context.format, tables::PAYMENT, [PaymentResponse::new(name, result)])?;
-    let word = text::quoted(name.as_str());
+    let quoted_name = text::quoted(name.as_str());
     match status {
         Status::Committed => {}
         Status::Rejected(reason) => {
@@ -126,14 +126,16 @@ pub(crate) async fn pay(context: &Context, name: &TxnName, payment: &Payment) ->
         }
         Status::IdConflict(_) => {
             output::remark(format!("{name} is the name of another transaction. This one did not take effect."));
-            output::remark(format!("Before you try again under a new name, see what it did: drachma txn show {word}"));
+            output::remark(format!(
+                "Before you try again under a new name, see what it did: drachma txn show {quoted_name}"
+            ));
         }
         _ => {
             rights::explain(context, status, &[]).await;
             output::remark("No final answer; `drachma cluster health` may show why.");
             output::remark("Outcome unknown. Repeat the command under the same name: it never pays twice.");
             output::remark("Or get a final answer (cancels the transaction if it has not committed):");
-            output::remark(format!("  drachma txn cancel --name {word}"));
+            output::remark(format!("  drachma txn cancel --name {quoted_name}"));
         }
     }
     Ok(exit(status))

@@ -34,6 +34,7 @@ pub(crate) async fn report_transfer(
         output::remark("Accepted, not final yet. To see the outcome:");
         output::remark(format!("  drachma txn show --id {id} --account {first}"));
     }
+    // A denied request wrote nothing, so it cannot have missed its consistency level.
     Ok(requests.exit(exit, done.level_met || done.answer.status == Status::Denied))
 }
 
@@ -150,18 +151,18 @@ mod tests {
 
     #[test]
     fn every_outcome_has_its_exit_status() {
-        let of = |status| {
+        let json_and_exit = |status| {
             let row = row(TransferId(255), &Answer { status, replayed: false, attempts: 2 }, Optional(None));
             (output::json(&row).unwrap(), exit(status).status())
         };
         let id = "\"id\":\"000000000000000000000000000000ff\"";
-        assert_eq!(of(Status::Committed), (format!("{{{id},\"outcome\":\"committed\",\"attempts\":2}}"), 0));
+        assert_eq!(json_and_exit(Status::Committed), (format!("{{{id},\"outcome\":\"committed\",\"attempts\":2}}"), 0));
         let rejected = format!("{{{id},\"outcome\":\"rejected\",\"code\":\"exceeds_credits\",\"attempts\":2}}");
-        assert_eq!(of(Status::Rejected(Reason::ExceedsCredits)), (rejected, 1));
-        assert_eq!(of(Status::Accepted), (format!("{{{id},\"outcome\":\"accepted\",\"attempts\":2}}"), 0));
+        assert_eq!(json_and_exit(Status::Rejected(Reason::ExceedsCredits)), (rejected, 1));
+        assert_eq!(json_and_exit(Status::Accepted), (format!("{{{id},\"outcome\":\"accepted\",\"attempts\":2}}"), 0));
         let conflict = format!("{{{id},\"outcome\":\"id_conflict\",\"attempts\":2,\"other_outcome\":\"unknown\"}}");
-        assert_eq!(of(Status::IdConflict(None)), (conflict, 6));
-        assert_eq!(of(Status::Unavailable).1, 3);
-        assert_eq!(of(Status::Unknown).1, 3);
+        assert_eq!(json_and_exit(Status::IdConflict(None)), (conflict, 6));
+        assert_eq!(json_and_exit(Status::Unavailable).1, 3);
+        assert_eq!(json_and_exit(Status::Unknown).1, 3);
     }
 }

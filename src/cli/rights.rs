@@ -38,14 +38,16 @@ pub(crate) async fn explain(context: &Context, status: Status, operations: &[Ope
     if status == Status::Denied
         && let Ok(grant) = context.client.grant(context.timeout).await
     {
-        let unknown = || match operations {
+        // The grant alone may not explain the denial. Then the message names the possible causes.
+        let possible_causes = || match operations {
             [Operation::Create(new)] => format!("create account {}: that number is taken in another ledger", new.id),
-            [Operation::Capture(post)] if post.amount.is_none() && grant.max_amount().is_some() => {
+            [Operation::Capture(capture)] if capture.amount.is_none() && grant.max_amount().is_some() => {
                 "use one of these accounts, or post more than its max_amount".to_owned()
             }
             _ => "use one of these accounts or keys, or debit an account that does not exist".to_owned(),
         };
-        let action = operations.iter().find_map(|operation| missing_right(&grant, operation)).unwrap_or_else(unknown);
+        let action =
+            operations.iter().find_map(|operation| missing_right(&grant, operation)).unwrap_or_else(possible_causes);
         output::remark(format!("{} may not {action}\nhint: {HINT}", name(&grant)));
     }
 }

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pointer_is_a_part_counted_from_one() {
+    fn a_json_pointer_is_described_with_a_one_based_index() {
         for (pointer, expected) in [
             ("/transfers/0", Some("transfer 1")),
             ("/transfers/1/amount", Some("transfer 2")),

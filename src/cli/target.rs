@@ -133,16 +133,16 @@ mod tests {
         let text = "[[node]]\nid = \"n1\"\n[[node]]\nid = \"n2\"\n[[group]]\nid = \"g1\"\nnodes = [\"n1\", \"n2\"]\n\
             [[group]]\nid = \"g2\"\nnodes = [\"n2\"]\n[placement]\nmode = \"hash\"\n";
         let settings = Settings::parse(text, "a").unwrap();
-        let of = |target| -> Vec<(u16, u16)> {
+        let replicas_of = |target| -> Vec<(u16, u16)> {
             replicas(target, &Topology::from(&settings))
                 .unwrap()
                 .iter()
                 .map(|(group, node)| (group.0, node.0))
                 .collect()
         };
-        assert_eq!(of("g1"), [(1, 1), (1, 2)]);
-        assert_eq!(of("n2"), [(1, 2), (2, 2)]);
-        assert_eq!(of("g2,n1"), [(1, 1), (2, 2)]);
-        assert_eq!(of("all"), [(1, 1), (1, 2), (2, 2)]);
+        assert_eq!(replicas_of("g1"), [(1, 1), (1, 2)]);
+        assert_eq!(replicas_of("n2"), [(1, 2), (2, 2)]);
+        assert_eq!(replicas_of("g2,n1"), [(1, 1), (2, 2)]);
+        assert_eq!(replicas_of("all"), [(1, 1), (1, 2), (2, 2)]);
     }
 }

@@ -78,6 +78,7 @@ pub(crate) fn split_header(text: &str) -> (Option<&str>, &str) {
 
 /// Names the direct revocations that a cluster with only this list would undo.
 pub(crate) fn warn_of_direct_revocations(list: &str, denials: impl IntoIterator<Item = String>) {
+    // A list names the tokens that it admits, but the certificates that it revokes.
     let is_admitted = |denial: &String| match denial.parse() {
         Ok(Denial::Token(id)) => list.contains(&id),
         Ok(Denial::Certificate(serial)) => !list.contains(serial.as_str()),
@@ -213,6 +214,7 @@ impl<'a> UserStore<'a> {
                     current(admin).await?
                 }
             };
+            // Either the change was stored, or the current list has the wanted text anyway.
             if list.text == users.text() {
                 self.directory.save_last_list(&list.text);
                 return Ok(AccessChange { result, users, version: Some(list.version) });

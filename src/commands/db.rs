@@ -73,16 +73,16 @@ pub(crate) async fn db(context: &Context, target: &str) -> Outcome {
             }
         }
         Format::Table => {
-            print_table(&replicas, "account", &accounts, |account, held| account_cell(context, *account, held))?;
+            print_table(&replicas, "account", &accounts, |account, state| account_cell(context, *account, state))?;
             if !keys.is_empty() {
-                print_table(&replicas, "key", &keys, |_, held| key_cell(held))?;
+                print_table(&replicas, "key", &keys, |_, state| key_cell(state))?;
             }
         }
     }
     Ok(Exit::Done)
 }
 
-/// The findings on each replica of a group.
+/// The changed accounts or keys on each replica of a group.
 type Replicas<K, V> = Vec<(NodeId, ReplicaChanges<K, V>)>;
 
 /// Everything that differs from its opening state on one of these replicas, in order.
@@ -96,13 +96,13 @@ fn side_by_side<K: Clone + Ord, V: Clone>(replicas: &[(NodeId, ReplicaChanges<K,
     let mut all: Vec<&K> = replicas.iter().filter_map(|(_, found)| found.as_ref()).flat_map(BTreeMap::keys).collect();
     all.sort_unstable();
     all.dedup();
-    let held = |subject: &K, found: &ReplicaChanges<K, V>| match found {
+    let state_of = |subject: &K, found: &ReplicaChanges<K, V>| match found {
         None => ReplicaValue::Down,
         Some(found) => found.get(subject).map_or(ReplicaValue::Opening, |value| ReplicaValue::Current(value.clone())),
     };
     let row = |subject: &K| ComparisonRow {
         subject: subject.clone(),
-        replicas: replicas.iter().map(|(node, found)| (*node, held(subject, found))).collect(),
+        replicas: replicas.iter().map(|(node, found)| (*node, state_of(subject, found))).collect(),
     };
     all.into_iter().map(row).collect()
 }
@@ -139,8 +139,8 @@ async fn keys_on(context: &Context, group: GroupId, node: NodeId) -> ReplicaChan
     Some(found)
 }
 
-fn account_cell(context: &Context, account: AccountId, held: &ReplicaValue<Balance>) -> Cell {
-    match held {
+fn account_cell(context: &Context, account: AccountId, state: &ReplicaValue<Balance>) -> Cell {
+    match state {
         ReplicaValue::Current(balance) => Cell::number(balance),
         ReplicaValue::Down => Cell::text("down"),
         ReplicaValue::Opening if !context.verified => Cell::text("opening"),
@@ -148,13 +148,14 @@ fn account_cell(context: &Context, account: AccountId, held: &ReplicaValue<Balan
     }
 }
 
+/// An account's balance when the cluster was created.
 fn opening(context: &Context, account: AccountId) -> u128 {
-    let made = (1..=u128::from(context.settings.accounts())).contains(&account.0);
-    if made { context.settings.initial_balance() } else { 0 }
+    let is_initial = (1..=u128::from(context.settings.accounts())).contains(&account.0);
+    if is_initial { context.settings.initial_balance() } else { 0 }
 }
 
-fn key_cell(held: &ReplicaValue<Value>) -> Cell {
-    match held {
+fn key_cell(state: &ReplicaValue<Value>) -> Cell {
+    match state {
         ReplicaValue::Current(value) => Cell::Text(text::brief(value.as_bytes())),
         ReplicaValue::Opening => Cell::Absent,
         ReplicaValue::Down => Cell::text("(down)"),
@@ -180,21 +181,21 @@ struct Values {
 }
 
 fn balances(context: &Context, row: &ComparisonRow<AccountId, Balance>) -> Balances {
-    let replicas = by_node(row, |held| account_cell(context, row.subject, held));
+    let replicas = by_node(row, |state| account_cell(context, row.subject, state));
     Balances { kind: "balances", account: Cell::number(row.subject), replicas }
 }
 
 fn values(row: &ComparisonRow<Key, Value>) -> Values {
-    let replicas = by_node(row, |held| match held {
+    let replicas = by_node(row, |state| match state {
         ReplicaValue::Current(value) => Cell::Bytes(value.as_bytes().to_vec()),
         ReplicaValue::Opening | ReplicaValue::Down => Cell::None,
     });
-    let down = row.replicas.iter().filter(|(_, held)| **held == ReplicaValue::Down).map(|(node, _)| node.to_string());
+    let down = row.replicas.iter().filter(|(_, state)| **state == ReplicaValue::Down).map(|(node, _)| node.to_string());
     Values { kind: "values", replicas, key: row.subject.name(), down: down.collect() }
 }
 
 fn by_node<K, V>(row: &ComparisonRow<K, V>, cell: impl Fn(&ReplicaValue<V>) -> Cell) -> Object<NodeId, Cell> {
-    Object(row.replicas.iter().map(|(node, held)| (*node, cell(held))).collect())
+    Object(row.replicas.iter().map(|(node, state)| (*node, cell(state))).collect())
 }
 
 fn print_table<K: RowLabel, V>(
@@ -209,8 +210,8 @@ fn print_table<K: RowLabel, V>(
     let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     let headers: Vec<&str> = std::iter::once(kind).chain(names.iter().map(String::as_str)).collect();
     let row = |row: &ComparisonRow<K, V>| {
-        let held = nodes.iter().map(|node| row.replicas.get(node));
-        let cells = held.map(|held| held.map_or(Cell::None, |held| cell(&row.subject, held)));
+        let state = nodes.iter().map(|node| row.replicas.get(node));
+        let cells = state.map(|state| state.map_or(Cell::None, |state| cell(&row.subject, state)));
         std::iter::once(row.subject.name()).chain(cells).collect()
     };
     let rows: Vec<Vec<Cell>> = changed.iter().map(row).collect();
@@ -240,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_one_replica_changed_is_shown_on_all() {
+    fn an_account_changed_on_one_replica_is_shown_for_all() {
         let ten = Balance { negative: false, magnitude: 10 };
         let changed = side_by_side(&[
             (NodeId(1), Some(BTreeMap::from([(AccountId(5), ten)]))),
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_shown_with_who_has_it_who_does_not_and_who_is_down() {
+    fn a_key_is_shown_as_present_absent_or_down_on_each_replica() {
         let key = |name: &'static str| Key::new(name).unwrap();
         let value = |text: &'static str| Value::new(text).unwrap();
         let g1 = vec![

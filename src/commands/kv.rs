@@ -303,6 +303,7 @@ async fn get(context: &Context, key: &Key, request: &ReadArgs) -> Outcome {
     if context.format == Format::Json {
         Page::of(vec![(key, Some(value))], request).print(context.format, requests.freshness(&read))?;
     } else {
+        // This prints the age of a read at the level `any`.
         requests.freshness(&read);
         let bytes = value.as_bytes();
         if request.hex { output::line(to_hex(bytes)) } else { output::value(bytes) }?;
@@ -344,6 +345,7 @@ impl<'a> Page<'a> {
             return output::print_table(format, Table::of(entries).with(freshness));
         }
         for (index, &(key, value)) in self.entries.iter().enumerate() {
+            // Only the last entry says where the next page begins.
             let next = self.next.filter(|_| index + 1 == self.entries.len()).map(Key::as_bytes);
             let mut parts = [Some(key.as_bytes()), value.map(Value::as_bytes), next].into_iter().flatten();
             let is_hex = self.hex_keys || self.hex_values || parts.any(|bytes| str::from_utf8(bytes).is_err());
@@ -389,7 +391,7 @@ async fn query(requests: &RequestSender<'_>, operations: Vec<Operation>) -> Resu
     if let Some(fault) = raw::validation_error(&transaction) {
         return Err(Failure::usage(fault));
     }
-    let read = requests.query(&transaction.operations).await.map_err(|unread| match unread {
+    let read = requests.query(&transaction.operations).await.map_err(|error| match error {
         ReadFailure::Status(status) => raw::read_failure(status),
         ReadFailure::Failure(failure) => failure,
     })?;

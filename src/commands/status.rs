@@ -96,10 +96,10 @@ async fn show_replicas(context: &Context) -> Outcome {
         output::remark(format!("hint: {unfinished}"));
     }
     let versions = groups.iter().chain(&placement).filter_map(|group| Some(group.members.as_ref()?.format_version));
-    if let Some((lowest, known)) = versions.min().zip(nodes.values().map(|status| status.supported_format).max())
-        && lowest < known
+    if let Some((lowest, supported)) = versions.min().zip(nodes.values().map(|status| status.supported_format).max())
+        && lowest < supported
     {
-        output::remark(advice::unfinished_upgrade(known));
+        output::remark(advice::unfinished_upgrade(supported));
     }
     for hint in replacement_hints(context, &groups, &nodes).await {
         output::remark(hint);
@@ -118,7 +118,8 @@ async fn show_replicas(context: &Context) -> Outcome {
     Ok(report_outages(&groups, &reports, context.format))
 }
 
-/// How far the cluster has erased, and which nodes that does not cover. `None` if no node erases.
+/// The date, in microseconds, before which replaced values of keys are erased, and the nodes that report no such date.
+/// `None` if no node reports one.
 fn erasure(nodes: &[(NodeId, Option<&NodeStatus>)]) -> Option<(u64, Vec<NodeId>)> {
     let before = |status: &Option<&NodeStatus>| Some((*status)?.erasure.as_ref()?.before.0).filter(|date| *date > 0);
     let date = nodes.iter().filter_map(|(_, status)| before(status)).min()?;
@@ -162,9 +163,9 @@ async fn replacement_hints(
     } else {
         None
     };
-    let is_apart = |one: NodeId, other: NodeId| map.as_ref().is_some_and(|map| map.zone(one) != map.zone(other));
+    let zones_differ = |one: NodeId, other: NodeId| map.as_ref().is_some_and(|map| map.zone(one) != map.zone(other));
     let hint = |node: NodeId| {
-        let best = (0..spares.len()).min_by_key(|at| is_apart(node, spares[*at]));
+        let best = (0..spares.len()).min_by_key(|at| zones_differ(node, spares[*at]));
         let how = match best.map(|at| spares.remove(at)) {
             Some(spare) => format!("run `drachma group member replace {node} {spare}`"),
             None => format!("let a new node join, and run `drachma group member replace {node} NEW`"),
@@ -302,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_placement_group_is_told_to_grow_once_there_are_three_nodes() {
+    fn a_small_placement_group_gets_a_growth_hint_once_there_are_three_nodes() {
         let hint = |voters: u16, nodes: u16| {
             let member = |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(1) };
             let members = Some(Members::initial((1..=voters).map(member).collect()));

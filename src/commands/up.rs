@@ -66,18 +66,18 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
         return join(LocalCluster::attach(settings, data)?, &args, globals);
     }
 
-    let written = Settings::load(globals.config.as_deref())?;
-    let data = data_dir(globals, &written);
+    let configured = Settings::load(globals.config.as_deref())?;
+    let data = data_dir(globals, &configured);
     let lock = DirectoryLock::create(&data)?;
-    let variant = config_overrides(&written, &data, &args)?;
-    let settings = variant.apply(written.clone()).inspect(print_config_warnings)?;
+    let overrides = config_overrides(&configured, &data, &args)?;
+    let settings = overrides.apply(configured.clone()).inspect(print_config_warnings)?;
     // With --port the user expects HTTP at that port. Otherwise the cluster can do without.
-    let needs_http = variant.port.is_some();
+    let needs_http = overrides.port.is_some();
     let mut cluster =
         LocalCluster::create(settings, data, LocalOptions::detached())?.with_identity(globals.identity.clone());
     check_ports_free(cluster.settings(), needs_http)?;
     let old = prepare(&mut cluster, &args)?;
-    variant.save(&written, cluster.data())?;
+    overrides.save(&configured, cluster.data())?;
     if args.port.is_some() {
         cluster.move_joined()?;
     }
@@ -170,6 +170,8 @@ fn config_overrides(written: &Settings, data: &Path, args: &UpArgs) -> Result<Co
     if overrides.port != Some(0) {
         return Ok(overrides);
     }
+
+    // `--port 0`: search for a base port at which all the cluster's ports are free.
     let unmoved = ConfigOverrides { port: None, ..overrides }.apply(written.clone())?;
     let needed = |port| {
         let all = listeners(&unmoved.clone().at_port(port).ok()?, true).ok()?;
@@ -182,8 +184,8 @@ fn config_overrides(written: &Settings, data: &Path, args: &UpArgs) -> Result<Co
     })
 }
 
-/// The addresses on which the nodes listen, each with its purpose. Unless the configuration has HTTP, that needs
-/// `with_http`.
+/// The addresses on which the nodes listen, each with what fails if it is taken, such as `n1 cannot listen`.
+/// `with_http` adds the default HTTP ports of nodes that have none configured.
 fn listeners(settings: &Settings, with_http: bool) -> Result<Vec<(String, String)>, Failure> {
     let mut all = Vec::new();
     for node in settings.nodes() {
@@ -255,7 +257,8 @@ fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure
     Ok(OldData::Kept)
 }
 
-/// Volumes that are not mounted must not lead to a new, empty ledger.
+/// Fails if a cluster's id is recorded here although no node has data. Volumes that are not mounted must not lead to a
+/// new, empty ledger.
 fn refuse_if_recorded(cluster: &LocalCluster) -> Result<(), Failure> {
     let settings = cluster.settings();
     let mut recorded = settings.known_id().map(|id| (id, settings.origin().into()));
@@ -292,7 +295,10 @@ async fn define_demo(cluster: &LocalCluster) -> bool {
     let has_accounts = settings.accounts() > 0;
     // A restored cluster has the ledgers of its backup, and does not serve before it is filled.
     let is_sample = settings.name() == "sample" && !settings.is_restored();
-    let (true, Ok(name)) = (is_sample && has_accounts, "demo".parse()) else { return false };
+    if !is_sample || !has_accounts {
+        return false;
+    }
+    let Ok(name) = "demo".parse() else { return false };
     let Ok(client) = Client::connect(cluster.client_options(Some(READY_TIMEOUT))).await else { return false };
     Books::new(client).define(&LedgerDefinition { name, number: 1, scale: 0 }, None).await.is_ok()
 }

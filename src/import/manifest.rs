@@ -208,6 +208,7 @@ impl<'a> Manifest<'a> {
         self.is_complete = is_last;
     }
 
+    /// Whether the run has rows, and either one of them is not listed or the last revision is unfinished.
     fn needs_revision(&self) -> bool {
         self.is_listed.values().any(|is_listed| !is_listed || !self.is_complete)
     }

@@ -9,6 +9,7 @@ use super::manifest::{ManifestEntry, Page, decode_page};
 use super::*;
 use crate::cli::exit::Failure;
 
+/// The canonical text of each row of a payment file, from which the row's name is derived.
 fn contents(text: &str) -> Result<Vec<String>, Failure> {
     let mut files = TransactionFiles::default();
     files.add("f", text.to_owned(), &PaymentOptions::default())?;
@@ -28,7 +29,7 @@ fn a_named_row_keeps_its_name_however_it_is_written() {
 }
 
 #[test]
-fn whatever_a_named_row_says_makes_it_another_one() {
+fn every_field_of_a_named_row_affects_its_identity() {
     let csv = "ledger,from,to,amount,code,effective_at,reference,metadata.a,metadata.b\n\
         EUR,a,b,1.0\nUSD,a,b,1.0\nEUR,b,a,1.0\nEUR,a,b,10.0\nEUR,a,b,1.0,2\nEUR,a,b,1.0,,2020-01-01\n\
         EUR,a,b,1.0,,,x\nEUR,a,b,1.0,,,,x\nEUR,a,b,1.0,,,,,x\nEUR,~1,b,1.0\nEUR,1,b,1.0\n";
@@ -37,7 +38,7 @@ fn whatever_a_named_row_says_makes_it_another_one() {
 }
 
 #[test]
-fn the_content_of_every_member_stays_as_clusters_have_stored_it() {
+fn the_canonical_text_of_every_field_is_stable() {
     let text = r#"{
         "transfers": [{"ledger": "L", "from": "a", "to": "b", "sweep": true, "force": true}],
         "effective_at": "1970-01-01T00:00:01Z", "reference": "r", "metadata": {"k": "v"}, "hold": {"seconds": 9},
@@ -52,6 +53,7 @@ fn the_content_of_every_member_stays_as_clusters_have_stored_it() {
             {"key": "k", "put": "v"}, {"key": "k", "append": "v"}, {"key": "k", "add": 1}, {"key": "k", "delete": true}
         ]
     }"#;
+    // The hexadecimal parts are MessagePack: `92c4016bc40176` is `["k", "v"]`, and `c0` is nil.
     let expected = "pay L a b all 1 force;at 1000000;reference 1 r;metadata 1 k 1 v;hold 9;create L b 00 1 true;\
         update L b c0 1.5;metadata 1 k 0 ;at_least L a balance 1;at_most L a held 2;is 92c4016bc40176;\
         is_not 92c4016bc0;committed n;put 92c4016bc40176;append 92c4016bc40176;add 92c4016b01;delete c4016b;";

@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_empty_and_what_is_not_is_told_apart() {
+    fn empty_and_used_directories_are_distinguished() {
         let scratch = tempfile::tempdir().unwrap();
         let data = scratch.path().join("data");
         let settings = Settings::sample();

@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_temporary_directory_is_private_and_goes_with_its_value() {
+    fn a_temporary_directory_is_private_and_deleted_on_drop() {
         let directory = temporary_directory().unwrap();
         let path = directory.path().to_owned();
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o700);

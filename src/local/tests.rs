@@ -67,7 +67,7 @@ fn a_node_is_ready_when_it_says_so_and_gone_when_kill_returns() {
 }
 
 #[test]
-fn a_node_that_does_not_start_tells_why() {
+fn a_failed_start_reports_the_latest_error_of_the_node() {
     let scratch = temporary_directory().unwrap();
     let mut cluster = scripted(&scratch, "echo old words >&2; exit 2");
     cluster.start(N1).unwrap();
@@ -79,7 +79,7 @@ fn a_node_that_does_not_start_tells_why() {
 }
 
 #[test]
-fn a_node_that_is_never_ready_is_waited_for_no_longer_than_told() {
+fn waiting_for_a_node_that_is_never_ready_times_out() {
     let scratch = temporary_directory().unwrap();
     let mut cluster = scripted(&scratch, "exec sleep 1000");
     cluster.start(N1).unwrap();
@@ -118,14 +118,14 @@ fn owned_nodes_end_with_their_cluster() {
 }
 
 #[test]
-fn a_process_that_only_has_the_id_of_a_node_is_let_alone() {
+fn a_process_that_reuses_the_pid_of_a_node_is_not_killed() {
     let scratch = temporary_directory().unwrap();
     let data = scratch.path().join("data");
     let options = LocalOptions { free_ports: true, ..LocalOptions::detached() };
     let mut cluster = LocalCluster::create(Settings::sample(), data.clone(), options).unwrap();
     cluster.save_state().unwrap();
     let settings = cluster.settings().clone();
-    // This process plays another one that got the process id of an ended node.
+    // The test's own process stands in for an unrelated one that has reused the process id of a dead node.
     super::state::save_pid(&data, N1, std::process::id()).unwrap();
     let mut attached = LocalCluster::attach(settings, data).unwrap();
     assert_eq!(attached.running(), []);
@@ -176,7 +176,7 @@ fn embedded_clusters_have_ports_of_their_own_and_write_their_configuration() {
 }
 
 #[test]
-fn links_in_a_data_directory_lead_nowhere_and_one_that_is_open_to_all_is_refused() {
+fn symlinks_are_not_followed_and_a_world_writable_directory_is_refused() {
     let scratch = temporary_directory().unwrap();
     let [data, victim] = ["data", "victim"].map(|name| scratch.path().join(name));
     std::fs::create_dir(&data).unwrap();

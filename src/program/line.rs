@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_is_known_and_some_words_more() {
+    fn the_shell_parses_commands_and_builtins() {
         let defaults = Globals::default();
         assert!(matches!(parse("exit", &defaults), Ok(ParsedLine::Builtin(_))));
         assert!(matches!(parse("node ping", &defaults), Ok(ParsedLine::Command(_))));

@@ -18,7 +18,7 @@ fn the_command_line_is_consistent() {
 }
 
 #[test]
-fn the_documented_words_are_understood() {
+fn valid_command_lines_parse_and_invalid_ones_are_usage_errors() {
     for line in [
         "up --detach --fresh",
         "up --fresh --yes",
@@ -149,6 +149,8 @@ fn the_documented_words_are_understood() {
     ] {
         assert!(understand(line).is_ok(), "{line}: {:?}", understand(line));
     }
+
+    // Each of these is a usage error.
     for line in [
         "",
         "node",
@@ -255,7 +257,7 @@ fn every_reason_is_documented() {
 }
 
 #[test]
-fn a_wrong_command_line_is_answered_as_it_asks() {
+fn json_output_is_detected_in_an_invalid_command_line() {
     let wants = |line: &str| wants_json(line.split(' ').map(OsString::from));
     assert!(wants("balance x --output json") && wants("--output=json frobnicate"));
     assert!(!wants("balance x") && !wants("kv put a -- --output json") && !wants("--output table json"));

@@ -69,6 +69,7 @@ impl RunCluster {
         };
         let local = match local {
             Err(reason) if plan.scenario.needs_control() => {
+                // With `--embedded`, the run starts its own nodes, so it needs no cluster from `drachma up`.
                 return Err(Failure::usage(format!("the file stops or starts nodes: {reason}; --embedded needs none")));
             }
             local => local.ok().map(|local| local.with_identity(plan.globals.identity.clone())),
@@ -108,7 +109,7 @@ impl RunCluster {
     }
 
     /// The nodes that are known not to be running.
-    pub(super) fn down(&mut self) -> Vec<NodeId> {
+    pub(super) fn stopped_nodes(&mut self) -> Vec<NodeId> {
         let Some(local) = &mut self.local else { return Vec::new() };
         let running = local.running();
         local.local_nodes().into_iter().filter(|node| !running.contains(node)).collect()
@@ -215,7 +216,7 @@ impl RunCluster {
     }
 
     /// Kills a node and waits for the end of its process.
-    pub(super) fn fail(&mut self, node: NodeId) -> Result<(), Failure> {
+    pub(super) fn kill(&mut self, node: NodeId) -> Result<(), Failure> {
         self.local.as_mut().map_or(Ok(()), |local| local.kill(node).map_err(Failure::from))
     }
 

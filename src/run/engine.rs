@@ -1,5 +1,5 @@
 //! Sends the rows in file order, with a limited number in flight. The beginning of a set and rows that stop or start
-//! nodes are barriers.
+//! nodes are *barriers*: they wait until all earlier rows have their responses.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -134,7 +134,7 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// The connection.
+    /// The client and session for rows. An embedded cluster must have been started first.
     pub(super) fn connection(&self) -> &RunConnection {
         self.connection.as_ref().expect("connected before the first row")
     }
@@ -216,7 +216,7 @@ impl<'a> Engine<'a> {
 
     async fn run_control_row(&mut self, row: &Row<'_>) -> Result<(), Failure> {
         let node = match row.action {
-            Action::Fail(node) => self.cluster.fail(node).map(|()| Some(node))?,
+            Action::Fail(node) => self.cluster.kill(node).map(|()| Some(node))?,
             Action::Recover(node) => self.cluster.recover(node).await.map(|()| Some(node))?,
             _ => self.cluster.fail_leader().await?,
         };
@@ -232,8 +232,9 @@ impl<'a> Engine<'a> {
         let mut next = range.start;
         let mut barrier = range.end;
         let default_deadline = self.deadline();
+        // The level `all` needs every replica, so a single stopped node is an outage for it.
         let level_all_deadline =
-            if self.cluster.down().is_empty() { default_deadline } else { self.plan.outage_deadline };
+            if self.cluster.stopped_nodes().is_empty() { default_deadline } else { self.plan.outage_deadline };
         self.stats.start(self.started_at.elapsed());
         loop {
             while tasks.len() < self.plan.clients && next < barrier {

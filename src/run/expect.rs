@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn each_compared_field_shows() {
+    fn a_difference_in_any_compared_field_is_reported() {
         let cases = [
             ("\"set\": 1, \"row\": \"(1)\"", "\"set\": 2, \"row\": \"(1)\"", "row 2 `(1)`: set is 1, expected 2"),
             ("F(n3)", "F(n4)", "row 1 `F(n3)`: row is F(n3), expected F(n4)"),
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_json_has_its_place() {
+    fn invalid_json_is_reported_with_line_and_column() {
         let error = Expectation::parse("[{\"set\": 1},\n {\"set\": }]").expect_err("not fine");
         assert_eq!((error.line, error.column), (2, 10));
         assert!(Expectation::parse("[{\"groups\": \"g1\"}]").is_err());

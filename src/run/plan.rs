@@ -36,9 +36,11 @@ const OUTAGE_DEADLINE: Duration = Duration::from_secs(5);
 /// A run that is ready to start.
 pub(super) struct RunPlan {
     pub(super) scenario: Scenario,
+    /// The options with which `reshard plan` reads the same scenario.
     pub(super) reshard_options: String,
     pub(super) settings: Settings,
     pub(super) embedded: bool,
+    /// Whether each set runs on a new cluster (`--isolate-sets`).
     pub(super) isolate: bool,
     pub(super) clients: usize,
     pub(super) deadline: Option<Duration>,
@@ -48,8 +50,10 @@ pub(super) struct RunPlan {
     /// Whether the user gave the run id, so that rows may have been executed before. Otherwise a replayed response is
     /// only due to a retry within this run.
     pub(super) may_be_rerun: bool,
+    /// Whether to continue a run whose earlier rows were not recorded in the cluster (`--adopt`).
     pub(super) adopt: bool,
     pub(super) expectation: Option<Expectation>,
+    /// Whether to open the shell after each set (`--step`).
     pub(super) step: bool,
     pub(super) recorder: Option<Recorder>,
     pub(super) format: Format,
@@ -237,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_go_together_is_wrong_usage() {
+    fn invalid_run_options_are_usage_errors() {
         let status = |args: &RunArgs| check(args).map_err(|failure| failure.exit.status());
         assert_eq!(status(&args()), Ok(()));
         assert_eq!(status(&RunArgs { isolate_sets: true, ..args() }), Err(2));

@@ -270,7 +270,8 @@ impl RunReport {
     }
 }
 
-/// The first line of the table. It has the run id, unless the cluster is temporary, so that the run cannot be repeated.
+/// The first line of the table. It has the run id, which is needed to repeat the run. A temporary cluster allows no
+/// repeat, and is described instead.
 fn heading(plan: &RunPlan) -> String {
     if !plan.is_temporary() {
         return format!("run {}", plan.row_ids.run_id);
@@ -415,10 +416,11 @@ mod tests {
     #[test]
     fn the_table_names_replicas_only_if_they_differ() {
         let shown = |amounts: [Option<u128>; 3]| {
-            let held = amounts.map(|amount| {
+            let balances = amounts.map(|amount| {
                 amount.map_or(ReplicaBalance::Down, |units| ReplicaBalance::Amount(balance(false, units)))
             });
-            let (balance, replicas) = agreement(&["n1", "n2", "n3"].map(str::to_owned).into_iter().zip(held).collect());
+            let (balance, replicas) =
+                agreement(&["n1", "n2", "n3"].map(str::to_owned).into_iter().zip(balances).collect());
             format!("{balance}: {replicas}")
         };
         assert_eq!(shown([Some(9), Some(9), Some(9)]), "9: 3 agree");
@@ -436,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_have_the_names_of_the_contract() {
+    fn rows_have_stable_json_keys() {
         let line = RowLine {
             index: 0,
             set: 1,
@@ -464,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn balances_are_texts_of_digits_and_stopped_nodes_down() {
+    fn json_has_balances_as_strings_and_stopped_nodes_as_down() {
         let replicas =
             [("n1".to_owned(), ReplicaBalance::Amount(balance(false, 9))), ("n2".to_owned(), ReplicaBalance::Down)];
         let line = BalancesLine::new(3, u128::MAX.to_string(), replicas.into());

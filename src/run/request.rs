@@ -148,7 +148,10 @@ impl RowOutcome {
         let (name, reason, value) = match account {
             Ok(Some(account)) => ("ok", None, Some(Amount(books::Amount::signed(account.balance(), 0)))),
             Ok(None) => ("rejected", Some("no_such_account".to_owned()), None),
-            Err(status) => (name_and_reason(status).0, name_and_reason(status).1, None),
+            Err(status) => {
+                let (name, reason) = name_and_reason(status);
+                (name, reason, None)
+            }
         };
         RowOutcome { name, reason, value, ..RowOutcome::default() }
     }
@@ -171,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_told_in_one_vocabulary() {
+    fn reads_and_writes_share_their_outcome_names() {
         let write = |status| RowOutcome::from(&RowReply::Write(Answer { status, replayed: true, attempts: 2 }));
         let rejected = write(Status::Rejected(Reason::ExceedsCredits));
         assert_eq!((rejected.name, rejected.reason.as_deref()), ("rejected", Some("exceeds_credits")));

@@ -101,9 +101,9 @@ mod tests {
 
     /// The id of each row that writes, with the transfer.
     fn ids(files: &[&str]) -> BTreeMap<TransferId, String> {
-        let (scenario, identities) = parse_with_ids(files).expect("fine");
+        let (scenario, row_ids) = parse_with_ids(files).expect("fine");
         let rows = (0..scenario.len()).map(|index| scenario.row(index));
-        let transfers = rows.filter_map(|row| identities.transfer(&row));
+        let transfers = rows.filter_map(|row| row_ids.transfer(&row));
         transfers.map(|transfer| (transfer.id, content::of_transfer(&transfer))).collect()
     }
 
@@ -114,7 +114,7 @@ mod tests {
     const PAY: &str = "from,to,amount\n301,302,1\n303,304,1\n305,306,1\n";
 
     #[test]
-    fn rows_keep_their_ids_wherever_they_stand() {
+    fn reordered_rows_keep_their_ids() {
         let pay = keys(&[PAY]);
         assert_eq!(pay.len(), 3);
         let more = keys(&["from,to,amount\n307,308,1\n301,302,1\n303,304,1\n305,306,1\n"]);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_rows_are_as_many_payments() {
+    fn equal_rows_are_separate_payments() {
         let one = keys(&["1,2,3\n"]);
         let three = keys(&["1,2,3\n4,5,6\n1,2,3\n", "1,2,3\n"]);
         assert_eq!(three.len(), 4);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_a_payment_says_makes_it_another_one() {
+    fn every_field_of_a_payment_affects_its_id() {
         let all = "from,to,amount,ledger,code,user_data_128,user_data_64,user_data_32\n1,2,3,1,1,0,0,0\n2,1,3,1,1,0,0,0\n1,2,4,1,1,0,0,0\n1,2,3,2,1,0,0,0\n1,2,3,1,2,0,0,0\n1,2,3,1,1,1,0,0\n1,2,3,1,1,0,1,0\n1,2,3,1,1,0,0,1\n";
         let first = keys(&["1,2,3\n"]);
         let all = ids(&[all]);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_column_of_ids_wins() {
+    fn explicit_ids_replace_derived_ones() {
         let rows = "id,from,to,amount\na1,1,2,3\na2,1,2,3\na1,1,2,3\n";
         assert_eq!(keys(&[rows]), BTreeSet::from([TransferId(0xa1), TransferId(0xa2)]));
         let error =
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_build_repeats_the_runs_of_an_earlier_one() {
+    fn derived_row_ids_are_stable_across_builds() {
         let ids: Vec<String> = ids(&["1,2,3\n1,2,3\n"]).into_keys().map(|id| id.to_string()).collect();
         assert_eq!(ids, ["2cb71a9012a0fa721701bac53e1075f2", "3597dd6123a11283fd2197f2bf3670ee"]);
     }

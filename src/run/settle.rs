@@ -1,5 +1,5 @@
-//! The end of a set or run: prints balances, and runs the audit. A rehearsal first restarts all nodes, and gets the
-//! final outcomes of open transfers.
+//! The end of a set or run: prints balances, and runs the audit. A rehearsal (see `RunPlan::is_rehearsal`) first
+//! restarts all nodes, and forces the outcomes of *open* transfers, which have had no final answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -47,13 +47,13 @@ impl Engine<'_> {
 
         let settings = self.cluster.settings();
         let opening = OpeningBalances { accounts: settings.accounts(), balance: settings.initial_balance() };
-        let answered = self.committed.len() as u64;
+        let committed_count = self.committed.len() as u64;
         let plan = self.plan;
         let committed = std::mem::take(&mut self.committed);
         let client = self.connection().client.clone();
         let acknowledged = committed.into_iter().filter_map(|index| plan.transfer(index));
         let mut report = audit::audit(&client, Some(opening), acknowledged, audit::SETTLE_TIMEOUT).await;
-        report.acknowledged = answered;
+        report.acknowledged = committed_count;
         for index in unsettled {
             report.incomplete(format!("row {index} has no final outcome"));
         }
@@ -81,7 +81,7 @@ impl Engine<'_> {
             }
             let rows = side_by_side(opening, &replicas);
             let rows = rows.into_iter().filter(|(account, _)| named.contains(account));
-            lines.extend(rows.map(|(account, held)| BalancesLine::new(set, account.to_string(), held)));
+            lines.extend(rows.map(|(account, balances)| BalancesLine::new(set, account.to_string(), balances)));
         }
         self.report.print_balances(&lines);
         self.report.flush();
@@ -212,15 +212,16 @@ mod tests {
     }
 
     #[test]
-    fn replicas_stand_side_by_side() {
+    fn changed_balances_are_listed_for_every_replica() {
         let replicas = BTreeMap::from([
             (NodeId(1), Some(vec![account(1, 1, 10), account(500, 7, 0)])),
             (NodeId(2), Some(vec![])),
             (NodeId(3), None),
         ]);
         let rows = side_by_side(OpeningBalances { accounts: 100, balance: 10 }, &replicas);
-        let row =
-            |cells: &[(&str, ReplicaBalance)]| cells.iter().map(|(node, held)| ((*node).to_owned(), *held)).collect();
+        let row = |cells: &[(&str, ReplicaBalance)]| {
+            cells.iter().map(|(node, balance)| ((*node).to_owned(), *balance)).collect()
+        };
         let expected = BTreeMap::from([
             (
                 AccountId(1),

@@ -41,7 +41,7 @@ impl Engine<'_> {
     }
 
     fn announce(&mut self, done: &Set, next: Option<&Set>) {
-        let nodes = match self.cluster.down().as_slice() {
+        let nodes = match self.cluster.stopped_nodes().as_slice() {
             [] => String::new(),
             [node] => format!("; {node} is down"),
             nodes => format!("; {} are down", output::list(nodes)),
@@ -62,6 +62,7 @@ impl Engine<'_> {
                 scenario: &plan.scenario,
                 reshard_options: &plan.reshard_options,
                 is_temporary: plan.is_temporary(),
+                // The shell gets the nodes only if they belong to this process.
                 embedded: self.cluster.local().filter(|_| plan.embedded),
             };
             match shell.step(Some(run)).await? {

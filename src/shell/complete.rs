@@ -144,9 +144,9 @@ impl Completer for Completion {
         if files {
             return self.files.complete_path(line, at);
         }
-        let only = words.len() == 1;
+        let is_unique = words.len() == 1;
         let pair = |word: String| {
-            let replacement = if only { format!("{} ", quoted(&word)) } else { quoted(&word) };
+            let replacement = if is_unique { format!("{} ", quoted(&word)) } else { quoted(&word) };
             Pair { display: word, replacement }
         };
         Ok((start, words.into_iter().map(pair).collect()))
@@ -179,7 +179,7 @@ mod tests {
         assert_eq!(found("account", "cl"), Candidates::of(["close"]));
         assert_eq!(found("balance 5", "--lev"), Candidates::of(["--level"]));
         assert_eq!(found("balance 5", "--out"), Candidates::of(["--output"]), "global options, too");
-        assert_eq!(found("", "she"), Candidates::default(), "it is one already");
+        assert_eq!(found("", "she"), Candidates::default(), "`shell` is not offered within a shell");
     }
 
     #[test]

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn only_its_owner_may_read_it() {
+    fn only_the_owner_may_read_the_history_file() {
         let scratch = tempfile::tempdir().unwrap();
         let path = scratch.path().join(FILE);
         History::open(&path).unwrap().0.add("put a b").unwrap();
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_lines_as_the_limit_are_kept_and_older_ones_go() {
+    fn the_history_drops_its_oldest_lines_beyond_the_limit() {
         let scratch = tempfile::tempdir().unwrap();
         let path = scratch.path().join(FILE);
         let mut history = History::open(&path).unwrap().0;
@@ -125,6 +125,7 @@ mod tests {
         let path = scratch.path().join(FILE);
         drop(History::open(&path).unwrap());
         let line = "x".repeat(LINE_LIMIT);
+        // Fewer than 256 such lines fit into `BYTES_LIMIT`.
         std::fs::write(&path, format!("{line}\n").repeat(300)).unwrap();
         let kept = History::open(&path).unwrap().1;
         assert!(kept.len() < 256 && kept.iter().all(|kept| *kept == line), "{}", kept.len());

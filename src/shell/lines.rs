@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_ends_with_its_file_and_bytes_that_are_no_text_are_told() {
+    fn the_last_line_needs_no_newline_and_invalid_utf8_is_reported() {
         let text = |text: &str| Line::Text(text.to_owned());
         assert_eq!(all(b"a\r\n\nb"), [text("a"), text(""), text("b")]);
         assert_eq!(all(b"\xff\na"), [Line::NotText, text("a")]);

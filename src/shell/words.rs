@@ -15,7 +15,7 @@ pub(super) fn unfinished(line: &str) -> Option<Continuation> {
     if is_complete_with("") {
         None
     } else if is_complete_with("\n") {
-        // Within a word, `#` starts no comment.
+        // `''` keeps the next line within the current word, so that a leading `#` does not start a comment.
         let is_between_words = line == "\\" || line.ends_with(" \\") || line.ends_with("\t\\");
         Some(Continuation { opening: if is_between_words { "" } else { "''" }, is_joined: true })
     } else {
@@ -33,9 +33,10 @@ pub(super) fn split(command: &str) -> Result<Vec<String>, String> {
     let mut open: Option<Continuation> = None;
     for line in command.split('\n') {
         open = unfinished(&format!("{}{line}", open.map_or("", |open| open.opening)));
-        match line.strip_suffix('\\').filter(|_| open.is_some_and(|open| open.is_joined)) {
-            Some(rest) => joined += rest,
-            None => joined.extend([line, "\n"]),
+        let is_joined = open.is_some_and(|open| open.is_joined);
+        match line.strip_suffix('\\') {
+            Some(rest) if is_joined => joined += rest,
+            _ => joined.extend([line, "\n"]),
         }
     }
     let words = match open {
@@ -61,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn blanks_part_words_and_quotes_keep_them() {
+    fn words_are_split_at_unquoted_whitespace() {
         assert_eq!(words("  put a/b\t1 "), ["put", "a/b", "1"]);
         assert_eq!(words("put 'a b' \"c 'd'\" e\\ f g'h'\"i\""), ["put", "a b", "c 'd'", "e f", "ghi"]);
         assert_eq!(words("put a ''"), ["put", "a", ""]);
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_open_at_the_end_is_an_error() {
+    fn an_unclosed_quote_or_trailing_backslash_is_an_error() {
         assert!(split("put 'a").unwrap_err().contains("quote '"));
         assert!(split("put \"a\\\"").unwrap_err().contains("quote \""));
         assert!(split("put a\\").unwrap_err().contains("backslash"));
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_quoted_for_a_shell_is_read_as_it_was() {
+    fn shell_quoting_round_trips() {
         for word in ["a", "", "a b", "it's", "-x", "\"", "\\", "#", "$'", "ä'\\''", "a\tb'\\\n", "\u{1b}1\u{202e}"] {
             assert_eq!(words(&quoted(word)), [word]);
         }

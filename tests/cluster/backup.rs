@@ -23,8 +23,7 @@ use crate::support::{KillOnDrop, TIMEOUT, TestCluster, configuration, skip, text
 impl TestCluster {
     /// Pays 1 from each of these accounts of g1 to one of g2.
     fn pay_across(&self, accounts: std::ops::Range<u128>) {
-        let transfers: Vec<_> =
-            accounts.map(|account| transfer(account, account, account + 1000, 1)).into_iter().collect();
+        let transfers: Vec<_> = accounts.map(|account| transfer(account, account, account + 1000, 1)).collect();
         let answers = self.block_on(self.client.transfers(&transfers, Some(TIMEOUT)));
         assert!(answers.iter().all(|answer| answer.status == Status::Committed), "{answers:?}");
     }
@@ -64,10 +63,10 @@ fn wrapped_command(cluster: &TestCluster, program: &[&str], line: &str) -> Comma
 }
 
 #[test]
-fn a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stopped() {
+fn a_continuous_backup_reports_a_missing_object_and_flushes_on_shutdown() {
     let cluster = TestCluster::start("backup-follow", &configuration(1, &[&[1], &[1]]));
-    let taken = ports::reserve(1, drachma::id::random().unwrap() as u64).unwrap();
-    let port = taken.ports[0];
+    let reserved = ports::reserve(1, drachma::id::random().unwrap() as u64).unwrap();
+    let port = reserved.ports[0];
     let [log, first, aside] = ["log", "b/changes/000000000001", "aside"].map(|name| cluster.scratch.0.join(name));
     let logged = || fs::read_to_string(&log).unwrap();
     let start = |program: &[&str], line: &str| {
@@ -83,6 +82,7 @@ fn a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stoppe
         cluster.pay_across(paid..paid + 1);
         paid as u64
     };
+    // Pays once more, sends the signal, and checks that the backup stored that payment before it exited.
     let mut stop = |mut follower: KillOnDrop, process: Pid, signal| {
         let paid = pay();
         kill_process(process, signal).unwrap();
@@ -91,10 +91,10 @@ fn a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stoppe
         assert_eq!(verified["transactions"], paid);
         assert!(logged().contains(verified["hash"].as_str().unwrap()), "{}", logged());
     };
-    let has_stored = || wait_until("the backup has stored its check", || metric(port, "bytes_total") > 0.0);
+    let wait_until_stored = || wait_until("the backup has stored its check", || metric(port, "bytes_total") > 0.0);
 
     let follower = start(&["env"], &follow);
-    has_stored();
+    wait_until_stored();
     fs::rename(&first, &aside).unwrap();
     // The cluster is idle, so no write notices it.
     wait_until("the object is missed", || logged().contains("000000000001 is missing"));
@@ -105,14 +105,15 @@ fn a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stoppe
     stop(follower, process, Signal::INT);
 
     if has_namespaces() {
-        // The tests may run under `nohup`.
+        // In a container the command is process 1, for which the kernel has no default signal actions. SIGHUP is reset
+        // because the tests may run under `nohup`.
         let unshare = ["env", "--default-signal=HUP", "unshare", "-pf", "--kill-child"];
         let first_process = |unshare: &KillOnDrop| crate::run::children(unshare.0.id())[0];
         let follower = start(&unshare, &follow);
-        has_stored();
+        wait_until_stored();
         let process = first_process(&follower);
         stop(follower, process, Signal::TERM);
-        // These leave the signals to the system.
+        // These commands have no graceful shutdown. They exit with 128 plus the signal's number.
         for (line, signal, status) in [
             ("changes --follow", Signal::TERM, 143),
             ("changes --follow", Signal::HUP, 129),
@@ -167,8 +168,10 @@ fn a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
     let verified = cluster.backup_json("verify b --key key");
     assert_eq!((&verified["hash"], &verified["checks"]), (&last["hash"], &2.into()));
     let sums = verified["ledgers"].as_array().unwrap().iter().find(|sums| sums["ledger"] == "1").unwrap();
+    // The opening balances (2,000 accounts of 10), plus 150 transfers of 1.
     assert_eq!((&sums["debits"], &sums["held"]), (&"20150".into(), &"3".into()));
 
+    // A missing or wrong key, and then a damaged, a foreign and a missing object.
     cluster.assert_cli(2, "backup verify b", "is encrypted");
     cluster.assert_cli(2, "backup verify b --key wrong", "another key");
     cluster.assert_cli(2, "backup b --key wrong", "another key");
@@ -188,7 +191,7 @@ fn a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
 }
 
 #[test]
-fn two_writers_make_one_chain_and_another_cluster_is_refused() {
+fn concurrent_writers_make_one_chain_and_another_cluster_is_refused() {
     let cluster = TestCluster::small("backup-writers");
     cluster.pay_across(1..101);
     let writers = [(); 3].map(|()| cluster.spawn("backup b --timeout 30s"));
@@ -204,7 +207,7 @@ fn two_writers_make_one_chain_and_another_cluster_is_refused() {
     let other = TestCluster::start("backup-other", &configuration(1, &[&[1], &[1]]));
     other.assert_cli(2, &format!("backup {}", cluster.scratch.path("b")), "has a backup of cluster");
     every_object_and_its_name_are_synced(&other);
-    a_full_store_keeps_what_it_has(&other);
+    a_full_store_leaves_the_backup_intact(&other);
 }
 
 fn every_object_and_its_name_are_synced(cluster: &TestCluster) {
@@ -248,7 +251,7 @@ fn every_object_and_its_name_are_synced(cluster: &TestCluster) {
     assert_eq!(cluster.backup_json("verify share")["checks"], 2);
 }
 
-fn a_full_store_keeps_what_it_has(cluster: &TestCluster) {
+fn a_full_store_leaves_the_backup_intact(cluster: &TestCluster) {
     let directory = cluster.scratch.0.join("small");
     fs::create_dir(&directory).unwrap();
     if !mount("size=256k", &directory) {
@@ -286,10 +289,10 @@ fn keys_are_scanned_after_the_cluster_has_dropped_their_changes() {
     let in_gap = ChangeCursor::before(from.cluster, Timestamp(from.timestamp.0 - 1));
     cluster.assert_cli(2, &format!("backup restore b --cursor {in_gap} --prepare gap.toml"), "no valid keys at 20");
     cluster.run_cli(0, &format!("backup restore b --cursor {in_gap} --prepare gap.toml --without-keys"));
-    a_restore_outlasts_its_own_death_and_that_of_a_leader(&cluster);
+    a_restore_resumes_after_a_kill_and_survives_a_failover(&cluster);
 }
 
-fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &TestCluster) {
+fn a_restore_resumes_after_a_kill_and_survives_a_failover(old: &TestCluster) {
     old.pay_across(1..101);
     old.run_cli(0, "backup b");
     old.scratch.file("shape.toml", &configuration(4, &[&[1, 2, 3], &[4]]));
@@ -312,6 +315,7 @@ fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &TestCluster) {
         wait_until("the restore has reached g1", || applied() > before);
         run
     };
+    // The first restore is killed. During the second, the leader of g1 is killed.
     drop(begin());
     let mut run = begin();
     new.local.kill(leader).unwrap();
@@ -340,6 +344,7 @@ fn a_cluster_on_older_disks_does_not_continue_its_backup() {
     cluster.start_all();
     cluster.pay_across(11..21);
 
+    // Put the old copy of the disk back while a continuous backup runs.
     let objects = cluster.scratch.0.join("b/changes");
     let log = cluster.scratch.0.join("backup.log");
     let mut follow = cluster.command(&["backup", "b", "--follow", "--timeout", "30s"]);
@@ -363,7 +368,7 @@ fn a_cluster_on_older_disks_does_not_continue_its_backup() {
     cluster.pay_across(21..41);
     cluster.assert_cli(2, "backup b", "old disks");
     assert_eq!(cluster.backup_json("verify b")["transactions"], 20);
-    // This one has nothing that was lost.
+    // The early backup contains none of the lost transfers, so it can be continued.
     cluster.run_cli(0, "backup early");
     assert_eq!(cluster.backup_json("verify early")["transactions"], 30);
 }
@@ -418,7 +423,10 @@ fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
         assert_eq!(follower.0.try_wait().unwrap(), None, "{logged}");
         logged
     };
-    wait_until("the first object is stored", || (logged(), metric("changes_total")).1 >= 100.0);
+    wait_until("the first object is stored", || {
+        logged(); // Fails if the backup has exited.
+        metric("changes_total") >= 100.0
+    });
 
     drop(server);
     let stored = metric("changes_total");
@@ -426,8 +434,12 @@ fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
     wait_until("the backup waits", || logged().contains("waiting for the store"));
     assert!(metric("age_seconds") > 1.0);
     let _server = start_seaweedfs(&directory, ports).unwrap();
-    wait_until("the backup continues", || (logged(), metric("changes_total")).1 >= stored + 100.0);
+    wait_until("the backup continues", || {
+        logged();
+        metric("changes_total") >= stored + 100.0
+    });
 
+    // Verify over TLS, with an AWS profile: first with the wrong CA, then with the right one.
     let mut profile = cluster.command(&["backup", "verify", "s3://bucket/ledger", "--output", "json"]);
     let settings = format!(
         "[profile books]\naws_access_key_id = test\naws_secret_access_key = test\nendpoint_url = https://127.0.0.1:{}\n",

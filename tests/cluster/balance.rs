@@ -60,11 +60,11 @@ fn a_dead_node_is_replaced_from_a_spare_without_a_command() {
         output.contains(why) && output.contains("`drachma group member replace n3 n5`")
     });
     cluster.run_cli(0, "node mark n5 --spare");
-    let members = |output: &str| !output.contains("n3") && output.matches("n5").count() >= 2;
+    let is_replaced = |output: &str| !output.contains("n3") && output.matches("n5").count() >= 2;
     cluster.await_output("cluster events", |output| {
         has_line(output, &["replace", "done", "placer", "n3 silent for", "spare n5"])
     });
-    cluster.await_output("group member list", members);
+    cluster.await_output("group member list", is_replaced);
     // From here on a stalled test machine must not look like another death.
     cluster.run_cli(0, "cluster placement set repair=off dead_after=10m");
     // Only n2 and the spare are left to form the majorities.
@@ -77,7 +77,7 @@ fn a_dead_node_is_replaced_from_a_spare_without_a_command() {
 #[test]
 fn a_skewed_load_is_advised_on_and_then_balanced() {
     let mut cluster = start("a_skewed_load_is_advised_on_and_then_balanced", "abc");
-    // Both groups on one node would have a leader moved first.
+    // A manual move exempts a group from leader balancing. Otherwise the placer might move a leader before any shard.
     cluster.await_output("leader move g1 n1", |output| output.contains("ballot"));
     cluster.await_output("leader move g2 n1", |output| output.contains("ballot"));
     let load =

@@ -185,16 +185,20 @@ fn concurrent_payments_and_holds_across_three_groups_travel_in_bundles() {
     let held = |n| Payment { hold: Some(Hold::Forever), ..legs(n) };
     let first: Vec<_> = (1..=COUNT).flat_map(|n| [(name("pay", n), legs(n)), (name("hold", n), held(n))]).collect();
     let captures: Vec<_> = (1..=COUNT).map(|n| (name("capture", n), capture(&name("hold", n), ""))).collect();
+    // The last round repeats the first, and must move no money.
     for payments in [first.clone(), captures, first] {
         let results = caller.race(payments);
         assert!(results.iter().all(|amounts| amounts == "1 2"), "{results:?}");
     }
+    // Each account began with 10. The payment and the capture each change the three balances by -1, -1 and +2.
     for (first, expected) in [(0, "8"), (3000, "8"), (6000, "14")] {
         for account in (1..=COUNT).map(|n| parse(&format!("~{}", first + n))) {
             let found = cluster.block_on(caller.books.account(&parse("demo"), &account, None)).unwrap();
             assert_eq!(found.available.to_string(), expected, "{account}");
         }
     }
+
+    // Every group's log has each step of two-phase commit in some bundle.
     cluster.run_cli(0, "cluster audit");
     for group in cluster.groups() {
         let leader = cluster.await_leader(group, None);
@@ -271,6 +275,7 @@ fn a_name_has_one_outcome(caller @ BlockingBooks { cluster, books }: &BlockingBo
     assert_eq!(cluster.block_on(books.get(&parse("late"), None)).unwrap().receipt.kind, ReceiptKind::Other);
     assert_eq!(code(cluster.block_on(books.get(&parse("never-sent"), None))), Some(Code::NoSuchTransaction));
 
+    // Conditions.
     let key = Key::new("order/7").unwrap();
     let value = Value::from(1);
     let at_least = |ledger, account, amount| {
@@ -297,6 +302,7 @@ fn a_name_has_one_outcome(caller @ BlockingBooks { cluster, books }: &BlockingBo
         [ReadValue::Account(None), ReadValue::Value(Some(_)), ReadValue::Account(Some(alice))] if alice.balance == parse("79.00")
     ));
 
+    // Of four different payments that race for one name, exactly one commits.
     for round in 0..5 {
         let bodies = ["alice bob 0.01", "bob fees 0.02", "bank alice 0.03", "fees bank 0.04"];
         let results = caller.race(bodies.map(|body| (format!("race-{round}"), pay(body))));
@@ -361,7 +367,8 @@ fn reversals(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     caller.expect("spent", &pay("vendor bank sweep"), "20.00");
     caller.expect("refund-broke", &reverse("sale", "3.00"), "exceeds_credits /amounts/0 vendor");
     caller.expect("refill", &pay("bank vendor 500.00"), "500.00");
-    // The rejected reversal shows the id of the first slot. A raw client cancels that.
+    // Each reversal of a payment takes the next of a series of ids, called slots. The rejected reversal reveals the
+    // first, and a raw client cancels it. Later reversals must skip it.
     let slot = record(caller, "refund-broke").operations[0].1.own_id().unwrap();
     assert_eq!(cluster.block_on(cluster.client.settle(slot, None)).status, Status::Rejected(Reason::Cancelled));
     let refunds = || caller.race((0..10).map(|index| (format!("refund-{index}"), reverse("sale", "3.00"))));
@@ -387,7 +394,7 @@ fn record(caller: &BlockingBooks<'_>, name: &str) -> drachma_protocol::model::Re
     }
 }
 
-/// A transaction with the note of another request, and less money.
+/// A forgery copies the note of a genuine payment, but moves less money. It must not pass for that payment.
 fn forgeries(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     caller.expect("genuine", &pay("bank bob 50.00"), "50.00");
     let genuine = record(caller, "genuine");
@@ -417,9 +424,9 @@ fn rights(BlockingBooks { cluster, .. }: &BlockingBooks<'_>) {
 
 fn lists(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     caller.open("payer a b c");
-    let with = |payment| Payment { reference: Some("inv-88".to_owned()), ..payment };
-    let since = caller.pay("inv-1", &with(pay("payer a 1.00, payer a 1.00, a b 2.00, b c 2.00"))).unwrap().at;
-    caller.expect("inv-2", &with(hold("payer b 5.00, payer c 5.00", 600)), "5.00 5.00");
+    let with_reference = |payment| Payment { reference: Some("inv-88".to_owned()), ..payment };
+    let since = caller.pay("inv-1", &with_reference(pay("payer a 1.00, payer a 1.00, a b 2.00, b c 2.00"))).unwrap().at;
+    caller.expect("inv-2", &with_reference(hold("payer b 5.00, payer c 5.00", 600)), "5.00 5.00");
     caller.expect("inv-3", &capture("inv-2", "0.00 4.00"), "0.00 4.00");
     let end = caller.pay("old", &Payment { effective_at: Some(Date(1000)), ..pay("payer c 10.00") }).unwrap().at;
     let found =
@@ -469,6 +476,7 @@ fn moves(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     let accounts = |cursor| cluster.block_on(books.accounts(&parse("EUR"), None, &Paging { cursor, limit: 1 }, None));
     let cursor = accounts(None).unwrap().next;
     let before = cluster.block_on(books.get(&parse("sale"), None)).unwrap();
+    // Swap the shards of g1 and g2.
     for (shard, owner) in cluster.client.map().map.owners.iter().enumerate() {
         cluster.run_cli(0, &format!("shard move s{shard} g{}", 3 - owner.0));
     }

@@ -30,7 +30,7 @@ fn read(cluster: &TestCluster, options: &[&str]) -> Vec<Value> {
     text(&output.stdout).lines().map(parse).collect()
 }
 
-fn word<'a>(object: &'a Value, member: &str) -> &'a str {
+fn string_field<'a>(object: &'a Value, member: &str) -> &'a str {
     object[member].as_str().unwrap()
 }
 
@@ -65,34 +65,38 @@ fn every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
 
     // After the opening accounts, the postings are exactly the acknowledged transfers.
     let opening = whole.iter().take_while(|transaction| transaction["timestamp"] == "0").count();
-    let posted = |change: &Value| ["id", "debit", "credit", "amount"].map(|member| word(change, member)).join(" ");
+    let posted =
+        |change: &Value| ["id", "debit", "credit", "amount"].map(|member| string_field(change, member)).join(" ");
     let mut found: Vec<_> = postings(&whole[opening..]).map(posted).collect();
     let committed = answers.iter().filter(|answer| answer.status == Status::Committed).map(|answer| answer.transfer);
-    let mut expected: Vec<_> = committed
-        .map(|sent| format!("{} {} {} {}", sent.id, sent.debit, sent.credit, sent.amount))
-        .into_iter()
-        .collect();
+    let mut expected: Vec<_> =
+        committed.map(|sent| format!("{} {} {} {}", sent.id, sent.debit, sent.credit, sent.amount)).collect();
     found.sort_unstable();
     expected.sort_unstable();
     assert_eq!(found, expected);
 
+    // A reader can start from a cursor, from a date, or from now.
     for index in [opening / 2, opening - 1, (opening + whole.len()) / 2, whole.len() - 1] {
-        assert!(read(&cluster, &["--from", word(&whole[index], "cursor")]) == whole[index + 1..], "after line {index}");
+        assert!(
+            read(&cluster, &["--from", string_field(&whole[index], "cursor")]) == whole[index + 1..],
+            "after line {index}"
+        );
     }
     assert!(read(&cluster, &["--from", "2001-01-01"]) == whole[opening..]);
     assert!(read(&cluster, &["--from", "now"]).is_empty());
 
-    let account = word(postings(&whole).last().unwrap(), "credit");
+    // Filters, and invalid cursors.
+    let account = string_field(postings(&whole).last().unwrap(), "credit");
     let own = postings(&whole).filter(|change| change["debit"] == account || change["credit"] == account);
     assert_eq!(
-        postings(&read(&cluster, &["--account", account])).into_iter().collect::<Vec<_>>(),
+        postings(&read(&cluster, &["--account", account])).collect::<Vec<_>>(),
         own.into_iter().collect::<Vec<_>>()
     );
     assert!(read(&cluster, &["--ledger", "7"]).is_empty());
     cluster.assert_cli(2, &format!("changes --from {}", ChangeCursor::start(ClusterId(7))), "another cluster");
     cluster.assert_cli(
         2,
-        &format!("changes --from {}-{:x}", &word(&whole[0], "cursor")[..32], u64::MAX),
+        &format!("changes --from {}-{:x}", &string_field(&whole[0], "cursor")[..32], u64::MAX),
         "not a cursor",
     );
 
@@ -107,6 +111,7 @@ fn a_reader_leaves_a_replica_that_is_cut_off() {
     let more = "[limits]\nthread_per_group = true\n[chaos]\nallowed = true\n";
     let mut cluster = TestCluster::start("b31_a_reader_leaves", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + more));
     let leaders = [cluster.leader(1), cluster.leader(2)];
+    // Choose a node that leads no group to be cut off.
     let (others, alone): (Vec<_>, Vec<_>) = cluster.nodes().into_iter().partition(|node| leaders.contains(node));
     let others = [&others[..], &alone[1..]].concat();
     let alone = alone[0];
@@ -120,12 +125,13 @@ fn a_reader_leaves_a_replica_that_is_cut_off() {
         assert_eq!(postings(&[parse(&followed.recv_timeout(TIMEOUT).unwrap())]).count(), 1);
     };
     pay(1);
+    // Cut its links in both directions.
     for (from, to) in others.iter().map(|other| (*other, vec![alone])).chain([(alone, others.clone())]) {
         let links = to.into_iter().map(|to| LinkFaults { to, cut: true, ..LinkFaults::default() }).collect();
         cluster.ask(from, 0, OperatorCall::Faults(FaultsCall { links, ..FaultsCall::default() }));
     }
     pay(2);
-    // Now that replica also has the shards of an earlier epoch.
+    // After this move, the isolated replica also has an outdated shard map.
     cluster.run_cli(0, &format!("shard move s0 g2 --endpoints {}", cluster.address(others[0])));
     pay(3);
 }
@@ -152,7 +158,7 @@ fn a_closed_pipe_ends_it_quietly(cluster: &TestCluster) {
 fn it_waits_for_a_group_that_is_down(cluster: &mut TestCluster, expected: &[Value]) {
     let members = cluster.members(GroupId(3));
     cluster.local.kill_all(&members).unwrap();
-    let mut reader = cluster.spawn(&format!("changes --from {} --timeout 1s", word(&expected[0], "cursor")));
+    let mut reader = cluster.spawn(&format!("changes --from {} --timeout 1s", string_field(&expected[0], "cursor")));
     let remarks = lines(reader.stderr.take().unwrap());
     while !remarks.recv_timeout(TIMEOUT).unwrap().contains("g3") {}
     cluster.start_all();

@@ -107,16 +107,16 @@ fn every_command_works_on_a_cluster_that_up_has_started() {
     assert_eq!(up.run("up --detach").status.code(), Some(2), "it runs already");
     shows_its_state(&up);
     moves_money(&up);
-    shows_what_was_moved(&up);
+    shows_the_transfers_in_state_and_logs(&up);
     keeps_accounts(&up);
-    says_what_cannot_be_listed(&up);
+    refuses_invalid_list_requests(&up);
     shows_what_is_available(&up);
     finds_ids(&up);
     moves_a_leader(&up);
     stops_and_starts_nodes(&up);
     replaces_a_disk(&up);
-    ends_with_its_reader(&up);
-    tells_whether_a_file_was_paid(&up);
+    exits_cleanly_on_a_closed_pipe(&up);
+    exit_status_shows_whether_a_file_was_paid(&up);
     goes_down_and_comes_back(&up);
 }
 
@@ -145,7 +145,7 @@ fn shows_its_state(up: &DetachedCluster) {
 }
 
 /// A wrong request is an error and not an empty list.
-fn says_what_cannot_be_listed(up: &DetachedCluster) {
+fn refuses_invalid_list_requests(up: &DetachedCluster) {
     for (line, status, part) in [
         ("account statement ~9001 --ledger 1", 1, "has no account ~9001"),
         ("account holds ~9001 --ledger 1", 1, "has no account ~9001"),
@@ -181,9 +181,10 @@ fn shows_what_is_available(up: &DetachedCluster) {
         "{}",
         text(&balance.stderr)
     );
-    let of = |line: &str| (up.rows(1, line)[0]["balance"].clone(), up.rows(1, line)[0]["available"].clone());
-    assert_eq!(of("balance 500"), ("10".into(), "5".into()));
-    assert_eq!(of("account show 501"), ("10".into(), "10".into()), "what comes in is not there yet");
+    let posted_and_available =
+        |line: &str| (up.rows(1, line)[0]["balance"].clone(), up.rows(1, line)[0]["available"].clone());
+    assert_eq!(posted_and_available("balance 500"), ("10".into(), "5".into()));
+    assert_eq!(posted_and_available("account show 501"), ("10".into(), "10".into()), "what comes in is not there yet");
     let payees = |rows: &[Value]| rows.iter().map(|row| row["to"].clone()).collect::<Vec<_>>();
     let all = up.rows(2, "account holds --ledger 1");
     assert_eq!(payees(&all), ["~501", "~3500"]);
@@ -191,12 +192,12 @@ fn shows_what_is_available(up: &DetachedCluster) {
     assert_eq!(payees(&up.rows(1, "account holds ~3500 --ledger 1")), ["~3500"]);
     up.commit(single_transaction(release(0xc3, within)));
     up.commit(single_transaction(release(0xc4, across)));
-    assert_eq!(of("balance 500"), ("10".into(), "10".into()));
+    assert_eq!(posted_and_available("balance 500"), ("10".into(), "10".into()));
     up.rows(0, "account holds --ledger 1");
 }
 
 /// For a script that pays salaries and checks the exit status.
-fn tells_whether_a_file_was_paid(up: &DetachedCluster) {
+fn exit_status_shows_whether_a_file_was_paid(up: &DetachedCluster) {
     let file = up.scratch.0.join("pay.csv");
     for (status, rows) in [
         (0, "b1,600,601,1"),
@@ -210,7 +211,7 @@ fn tells_whether_a_file_was_paid(up: &DetachedCluster) {
 }
 
 /// Lists just end if their reader has gone away; the outcome of a change goes to standard error.
-fn ends_with_its_reader(up: &DetachedCluster) {
+fn exits_cleanly_on_a_closed_pipe(up: &DetachedCluster) {
     let run = |line: &str| {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
@@ -243,8 +244,8 @@ fn shows_its_actors(up: &DetachedCluster) {
     for number in 1..=9 {
         let node = format!("n{number}");
         let group = format!("g{}", (number - 1) / 3 + 1);
-        let of = actors.iter().filter(|row| row["node"] == *node && row["group"] == *group);
-        let roles: Vec<&Value> = of.collect();
+        let own_actors = actors.iter().filter(|row| row["node"] == *node && row["group"] == *group);
+        let roles: Vec<&Value> = own_actors.collect();
         let names: BTreeSet<&str> = roles.iter().map(|row| row["role"].as_str().unwrap()).collect();
         assert_eq!(names, ["coordinator", "leader", "mover", "participant", "replica"].into(), "{node}: {actors:?}");
         assert_eq!(roles.len(), 5, "{node}");
@@ -323,7 +324,7 @@ fn finds_ids(up: &DetachedCluster) {
     assert_eq!(both, [["500", "3500", "3", "committed"], ["500", "501", "1", "committed"]]);
 }
 
-fn shows_what_was_moved(up: &DetachedCluster) {
+fn shows_the_transfers_in_state_and_logs(up: &DetachedCluster) {
     // A follower learns a little later that an entry is chosen; the audit waits for that.
     let audit = up.rows(1, "cluster audit");
     assert_eq!((&audit[0]["verdict"], &audit[0]["replicas"]), (&"clean".into(), &9.into()), "{audit:?}");
@@ -486,7 +487,7 @@ fn goes_down_and_comes_back(up: &DetachedCluster) {
 }
 
 #[test]
-fn an_audit_without_a_still_moment_is_not_clean() {
+fn an_audit_without_stable_totals_is_incomplete() {
     use drachma_admin::audit::{AuditVerdict, audit};
 
     let cluster = crate::support::TestCluster::small("not_still");

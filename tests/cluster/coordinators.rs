@@ -33,12 +33,12 @@ fn a_coordinator_killed_between_prepare_and_decide_leaves_nothing_half_done() {
         let coordinator = groups[first];
         let participant = groups[(first + 1) % groups.len()];
         let killed = cluster.await_leader(coordinator, None);
-        let witness = cluster.await_leader(participant, None);
-        until_one_has_voted(&cluster, (participant, witness), coordinator);
+        let participant_leader = cluster.await_leader(participant, None);
+        wait_for_a_prepared_transaction(&cluster, (participant, participant_leader), coordinator);
         cluster.local.kill(killed).unwrap();
-        let orphans = prepared_transactions(&cluster, (participant, witness), coordinator);
+        let orphans = prepared_transactions(&cluster, (participant, participant_leader), coordinator);
         let next = cluster.await_leader(coordinator, Some(killed));
-        let undecided = orphans.difference(&decided_by_the_last(&cluster, coordinator, next)).count();
+        let undecided = orphans.difference(&decided_by_earlier_leaders(&cluster, coordinator, next)).count();
         println!("{coordinator}: {killed} was killed; of {} that had voted {undecided} were undecided", orphans.len());
         hits += u64::from(undecided > 0);
         load.wait_committed(50);
@@ -69,10 +69,11 @@ fn a_coordinator_lost_before_begin_is_chosen_ends_the_attempt_but_not_the_transf
     cluster.verify(&sent);
 }
 
-/// A client on its own thread, so that its time does not depend on the test.
-fn impatient(cluster: &TestCluster, sending: Transfer) -> (mpsc::Sender<()>, JoinHandle<(Status, Duration)>) {
+/// Prepares a client that sends the transfer with a deadline of 50 ms when it is signalled. It has its own thread, so
+/// that the test cannot delay it.
+fn impatient_client(cluster: &TestCluster, sending: Transfer) -> (mpsc::Sender<()>, JoinHandle<(Status, Duration)>) {
     let options = cluster.local.client_options(None);
-    let (go, gone) = mpsc::channel();
+    let (start, start_signal) = mpsc::channel();
     let (ready, is_ready) = mpsc::channel();
     let thread = std::thread::spawn(move || {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
@@ -80,13 +81,13 @@ fn impatient(cluster: &TestCluster, sending: Transfer) -> (mpsc::Sender<()>, Joi
         // Let the client find the leader before the other nodes are paused.
         assert!(runtime.block_on(client.read(sending.debit, Some(TIMEOUT))).account.is_ok());
         ready.send(()).unwrap();
-        gone.recv().unwrap();
+        start_signal.recv().unwrap();
         let sent = Instant::now();
         let status = runtime.block_on(client.transfer(sending, Some(Duration::from_millis(50)))).status;
         (status, sent.elapsed())
     });
     is_ready.recv().unwrap();
-    (go, thread)
+    (start, thread)
 }
 
 #[test]
@@ -97,7 +98,7 @@ fn a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_fo
     let mut cancelled = Vec::new();
     for round in 0..env_number("DRACHMA_ROUNDS", 2) {
         let sending = transfer(cluster.rng.next_u128(), 1 + u128::from(round), 3001, 1);
-        let (go, thread) = impatient(&cluster, sending);
+        let (go, thread) = impatient_client(&cluster, sending);
         lose_coordinator(&mut cluster, &sending, |_, _| go.send(()).unwrap());
         let (status, took) = thread.join().unwrap();
         assert!(matches!(status, Status::Unknown | Status::Unavailable), "{status:?}");
@@ -110,18 +111,18 @@ fn a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_fo
         assert!(text(&settled.stdout).contains("cancelled"), "{settled:?}");
         cancelled.push(sending);
     }
-    let refused = |cluster: &TestCluster| {
+    let assert_still_cancelled = |cluster: &TestCluster| {
         for sending in &cancelled {
             let again = cluster.block_on(cluster.client.transfer(*sending, Some(TIMEOUT)));
             assert_eq!(again.status, Status::Rejected(Reason::Cancelled), "{again:?}");
         }
     };
-    refused(&cluster);
+    assert_still_cancelled(&cluster);
     for node in cluster.nodes() {
         cluster.local.kill(node).unwrap();
     }
     cluster.start_all();
-    refused(&cluster);
+    assert_still_cancelled(&cluster);
     sent.extend(cancelled.iter().map(|sending| (*sending, Status::Rejected(Reason::Cancelled))));
     cluster.verify(&sent);
 }
@@ -136,9 +137,9 @@ fn a_coordinator_lost_together_with_its_client_leaves_nothing_in_doubt() {
         lose_coordinator(&mut cluster, &sending, |cluster, leader| {
             cluster.raw_client(leader).send_request(1, COORDINATOR.0, batch(CommandKind::TransfersAcross, &[sending]));
         });
-        let witness = cluster.await_leader(PARTICIPANT, None);
+        let participant_leader = cluster.await_leader(PARTICIPANT, None);
         let end = Instant::now() + TIMEOUT;
-        while !prepared_transactions(&cluster, (PARTICIPANT, witness), COORDINATOR).is_empty() {
+        while !prepared_transactions(&cluster, (PARTICIPANT, participant_leader), COORDINATOR).is_empty() {
             assert!(Instant::now() < end, "{sending:?} stays in doubt");
         }
         let settled = cluster.block_on(cluster.client.settle((&sending).into(), None)).status;
@@ -213,7 +214,7 @@ fn prepared_transactions(
     rows.map(|row| (row.txn, row.attempt)).collect()
 }
 
-fn until_one_has_voted(cluster: &TestCluster, at: (GroupId, NodeId), coordinator: GroupId) {
+fn wait_for_a_prepared_transaction(cluster: &TestCluster, at: (GroupId, NodeId), coordinator: GroupId) {
     let end = Instant::now() + TIMEOUT;
     while prepared_transactions(cluster, at, coordinator).is_empty() {
         assert!(Instant::now() < end, "no transaction was in doubt");
@@ -221,13 +222,13 @@ fn until_one_has_voted(cluster: &TestCluster, at: (GroupId, NodeId), coordinator
 }
 
 /// The decisions of the previous leader, according to the group's log.
-fn decided_by_the_last(cluster: &TestCluster, group: GroupId, leader: NodeId) -> BTreeSet<(TxnId, Attempt)> {
+fn decided_by_earlier_leaders(cluster: &TestCluster, group: GroupId, leader: NodeId) -> BTreeSet<(TxnId, Attempt)> {
     let mut decided = BTreeSet::new();
-    let mut before = BTreeSet::new();
+    let mut before_last_leader = BTreeSet::new();
     for entry in cluster.entries(leader, group) {
         match entry.content {
             EntryContent::Members(_) => {}
-            EntryContent::LeaderStart(_) => before = decided.clone(),
+            EntryContent::LeaderStart(_) => before_last_leader = decided.clone(),
             EntryContent::Commands(commands) => {
                 decided.extend(commands.iter().flat_map(Command::steps).filter_map(|step| match step {
                     Command::Decide(decide) => Some((decide.txn, decide.attempt)),
@@ -236,5 +237,5 @@ fn decided_by_the_last(cluster: &TestCluster, group: GroupId, leader: NodeId) ->
             }
         }
     }
-    before
+    before_last_leader
 }

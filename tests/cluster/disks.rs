@@ -25,7 +25,7 @@ fn start(test: &str, groups: &[&[&str]]) -> TestCluster {
     let mut text =
         "[placement]\nmode = \"range\"\nshards = 2\n[data_set]\naccounts = 100\ninitial_balance = 10\n".to_owned();
     for (group, nodes) in (1..).zip(groups) {
-        for node in nodes.iter() {
+        for node in *nodes {
             writeln!(text, "[[node]]\nid = \"{node}\"").unwrap();
         }
         writeln!(text, "[[group]]\nid = \"g{group}\"\nnodes = {nodes:?}").unwrap();
@@ -54,6 +54,7 @@ pub(super) fn is_stopped(cluster: &TestCluster, node: NodeId, group: GroupId) ->
 #[test]
 fn a_group_that_has_lost_acknowledged_transfers_stops_and_names_who_has_them() {
     let mut cluster = start("a_group_that_has_lost_acknowledged_transfers", &[&["n1", "n2", "n3"]]);
+    // n1 and n2 commit transfers while n3 is down.
     cluster.local.stop_all().unwrap();
     let copy = back_up(&cluster, N1);
     for node in [N1, N2] {
@@ -64,6 +65,8 @@ fn a_group_that_has_lost_acknowledged_transfers_stops_and_names_who_has_them() {
     for _ in 0..2 {
         cluster.assert_cli(0, "transfer 1 2 1", "committed");
     }
+
+    // With n1 rolled back, n1 and n3 form a majority that lacks the transfers. n2 reveals the loss when it returns.
     cluster.local.stop_all().unwrap();
     put_back(&cluster, N1, &copy);
     for node in [N1, N3] {
@@ -78,6 +81,7 @@ fn a_group_that_has_lost_acknowledged_transfers_stops_and_names_who_has_them() {
         _ => false,
     });
 
+    // The group stays stopped across a restart, until an operator dismisses n2's claim.
     cluster.local.stop_all().unwrap();
     for node in [N1, N3] {
         cluster.local.start(node).unwrap();
@@ -91,7 +95,7 @@ fn a_group_that_has_lost_acknowledged_transfers_stops_and_names_who_has_them() {
     cluster.assert_cli(0, "group claims g1", "resent");
 }
 
-/// Waits until a node has on its disk what another node's group has written so far.
+/// Waits until `node` has stored the log position of the last write of `group`, which runs on `other`.
 fn await_remembered(cluster: &TestCluster, node: NodeId, (other, group): (NodeId, GroupId)) {
     let status = cluster.replica(other, group.0);
     let written = status.lineage.last_write(status.lineage.mark(status.applied).unwrap()).length;
@@ -103,7 +107,7 @@ fn await_remembered(cluster: &TestCluster, node: NodeId, (other, group): (NodeId
     });
 }
 
-/// Two groups, of which g2 has forgotten this command, and has stopped.
+/// Starts two groups, runs the command `forgotten`, rolls g2's disk back to before it, and waits until g2 stops.
 fn g2_restored_alone(name: &str, forgotten: &str) -> TestCluster {
     let mut cluster = start(name, &[&["n1"], &["n2"]]);
     cluster.local.stop(&[N2]).unwrap();
@@ -171,7 +175,7 @@ fn copied_before(name: &str, commands: &[&str]) -> (TestCluster, PathBuf) {
 }
 
 #[test]
-fn a_group_that_was_added_after_the_copy_stops_it() {
+fn an_old_disk_copy_is_detected_by_a_group_added_later() {
     let (mut cluster, copy) = copied_before("added_after_the_copy", &["transfer 1 2 1", "group add g2 n2"]);
     await_remembered(&cluster, N2, (N1, G1));
     await_remembered(&cluster, N2, (N1, GroupId(0)));
@@ -221,7 +225,7 @@ pub(super) fn move_to_small_disk(cluster: &TestCluster, node: NodeId, mebibytes:
     Some(mounted)
 }
 
-/// Lets the file `filler` grow until only so much of a running node's disk is free.
+/// Grows the file `filler` until at most `mebibytes` of a running node's disk are free.
 pub(super) fn fill(directory: &Path, mebibytes: u64) {
     let path = directory.join("filler");
     wait_until("the node has a ballast", || path.exists() || directory.join("ballast").exists());
@@ -255,7 +259,7 @@ fn a_full_disk_refuses_writes_serves_the_rest_and_needs_no_restart() {
 }
 
 #[test]
-fn a_start_serves_reads_although_its_history_has_no_room() {
+fn a_node_starts_and_serves_reads_without_disk_space_for_history() {
     let settings = configuration(1, &[&[1], &[1]]) + "[chaos]\nallowed = true\nsmall_tables = true\n";
     let mut cluster = TestCluster::start("a_start_serves_reads_although_its_history", &settings);
     let transfers: Vec<_> = (0..4_001).map(|number| transfer(number + 1, 1 + number % 2, 2 - number % 2, 1)).collect();

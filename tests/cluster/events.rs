@@ -1,4 +1,5 @@
-//! Events: their order, their control, and what happens to them when the placement group fails.
+//! Placement events (the queued jobs that change a cluster, such as shard moves): their order, pausing and cancelling
+//! them, and failures of the placement group.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ const G0: GroupId = GroupId(0);
 
 /// g1 and g3 on n1, g2 and g4 on n2, and g0 on the other three nodes. At 1 KiB a second, s0 of g1 takes minutes to
 /// move.
-fn apart(name: &str) -> TestCluster {
+fn start_cluster(name: &str) -> TestCluster {
     let placement = "[placement]\nnodes = [\"n3\", \"n4\", \"n5\"]\n";
     let text = configuration(5, &[&[1], &[2], &[1], &[2]]).replace("[placement]\n", placement);
     let text = text
@@ -36,10 +37,10 @@ impl TestCluster {
 
     #[track_caller]
     fn await_event(&self, number: u64, field: &str, part: &str) {
-        let is_so = || {
+        let has_part = || {
             self.first(&format!("cluster events show {number}"))[field].as_str().is_some_and(|text| text.contains(part))
         };
-        self.wait_until(&format!("the {field} of event {number} has `{part}`"), is_so);
+        self.wait_until(&format!("the {field} of event {number} has `{part}`"), has_part);
     }
 
     fn shard_of(&self, group: u16) -> String {
@@ -49,7 +50,7 @@ impl TestCluster {
 
 #[test]
 fn events_on_other_groups_run_together_and_the_rest_in_order() {
-    let cluster = apart("events-order");
+    let cluster = start_cluster("events-order");
     cluster.assert_cli(0, "shard move s0 g2 --rate 1KiB --detach --reason testing", "Event 1 continues");
     cluster.assert_cli(0, "shard move s0 g2 --rate 1KiB --detach", "Following event 1");
     cluster.assert_cli(0, &format!("shard move {} g4", cluster.shard_of(3)), "moved");
@@ -88,7 +89,7 @@ fn events_on_other_groups_run_together_and_the_rest_in_order() {
 
 #[test]
 fn an_event_outlives_its_command_and_the_leader_of_the_placement_group() {
-    let mut cluster = apart("events-leader");
+    let mut cluster = start_cluster("events-leader");
     let removing = cluster.spawn("group remove g1 --rate 1KiB");
     cluster.await_event(1, "detail", "copying s0");
     assert!(interrupt(removing).contains("Interrupted"));
@@ -98,7 +99,8 @@ fn an_event_outlives_its_command_and_the_leader_of_the_placement_group() {
     cluster.local.kill(leader).unwrap();
     cluster.await_leader(G0, Some(leader));
     cluster.await_event(1, "detail", "copying s0");
-    // The last repetition sets the pace, and that of `following` may come at any time.
+    // Repeating a move without `--rate` lifts its limit. `following` may set the limit again at any time, so keep
+    // repeating.
     cluster.wait_until("the event is done", || {
         cluster.cli(&["shard", "move", "s0", &target_of_s0(&cluster), "--detach"]);
         cluster.first("cluster events show 1")["state"] == "done"
@@ -117,7 +119,7 @@ fn target_of_s0(cluster: &TestCluster) -> String {
 
 #[test]
 fn a_step_whose_target_dies_is_cancelled_and_says_so() {
-    let mut cluster = apart("events-dead");
+    let mut cluster = start_cluster("events-dead");
     cluster.run_cli(0, "cluster placement set repair=off");
     let moving = cluster.spawn("shard move s0 g3 --rate 1KiB");
     cluster.await_event(1, "detail", "copying");
@@ -149,7 +151,7 @@ fn a_second_reset_counts_a_node_that_has_missed_the_first() {
 
 #[test]
 fn without_the_placement_group_changes_run_directly_and_a_reset_replaces_it() {
-    let mut cluster = apart("events-lost");
+    let mut cluster = start_cluster("events-lost");
     cluster.assert_cli(1, "cluster placement reset --yes", "the placement group g0 is not lost");
     cluster.run_cli(0, "cluster placement set balance=off");
     cluster.local.kill_all(&[NodeId(4), NodeId(5)]).unwrap();

@@ -65,6 +65,7 @@ fn a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
     let at =
         format!("--at {}", rows(&cluster, "account statement shop --ledger EUR")[0]["data"][0]["at"].as_str().unwrap());
 
+    // As of a moment before the capture, the hold is still pending.
     cluster.run_cli(0, &format!("ledger export dated {at} --as jsonl"));
     let dated = files(&cluster, "dated");
     let accounts = "name balance debits_pending";
@@ -82,6 +83,7 @@ fn a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
     refuses_bad_input(&cluster, &cursor);
     escapes_text_in_files_and_output(&cluster);
 
+    // With the cluster down, the backup alone gives the same results.
     for node in cluster.nodes() {
         cluster.local.kill(node).unwrap();
     }
@@ -100,7 +102,8 @@ fn a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
     refuses_wrong_books(&cluster, &at);
 }
 
-/// Adds a check that the books do not match to the last object, which stays intact.
+/// Appends a state check with wrong sums to the backup's last object, and reseals the object so that its checksum is
+/// valid.
 fn refuses_wrong_books(cluster: &TestCluster, at: &str) {
     let last = fs::read_dir(cluster.scratch.0.join("saved/changes"))
         .unwrap()
@@ -119,7 +122,7 @@ fn refuses_wrong_books(cluster: &TestCluster, at: &str) {
 }
 
 fn escapes_text_in_files_and_output(cluster: &TestCluster) {
-    // As TOML, in CSV, and in JSON.
+    // Each reference as written in the request, as exported to CSV, and as exported to JSON.
     let references = [
         (r"a\u0000b", r"a\u{0}b", r"a\u{0}b"),
         (r"a\r\n\\.\nb", r"a\u{d}\u{a}\.\u{a}b", "a\r\n\\.\nb"),
@@ -192,17 +195,19 @@ fn refuses_bad_input(cluster: &TestCluster, cursor: &str) {
     }
 
     // This export cannot end by itself, so it is killed while it runs.
-    let left = || {
+    let leftovers = || {
         let names =
             fs::read_dir(&cluster.scratch.0).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
         names.filter(|name| name.starts_with("bad")).collect::<Vec<_>>()
     };
-    assert!(left().is_empty(), "a failed export leaves nothing: {:?}", left());
+    assert!(leftovers().is_empty(), "a failed export leaves nothing: {:?}", leftovers());
     let mut export = cluster.spawn(&format!("ledger export bad {unreached} --timeout 10m"));
-    cluster.wait_until("the export has begun", || !left().is_empty());
+    cluster.wait_until("the export has begun", || !leftovers().is_empty());
     export.kill().unwrap();
     export.wait().unwrap();
     assert!(
-        left().iter().all(|name| name.starts_with("bad.partial-") && !files(cluster, name).contains_key("export.json"))
+        leftovers()
+            .iter()
+            .all(|name| name.starts_with("bad.partial-") && !files(cluster, name).contains_key("export.json"))
     );
 }

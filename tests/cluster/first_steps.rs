@@ -42,8 +42,8 @@ impl UserDirectory {
         up["http"].as_array().unwrap().iter().map(port).collect()
     }
 
-    /// Lets commands begin at the same moment, once each has found the data directory in use. Returns their exit
-    /// statuses, and their standard errors.
+    /// Races commands: holds the data directory's lock until all of them wait for it, then releases it. Returns the
+    /// exit status and standard error of each.
     fn race<const N: usize>(&self, lines: [&str; N]) -> [(i32, String); N] {
         let lock = DirectoryLock::create(self.0.0.join("data").as_path()).unwrap();
         let waiting = lines.map(|line| {
@@ -78,7 +78,7 @@ impl Drop for UserDirectory {
     }
 }
 
-/// The first of `count` ports in a row, which stay reserved while the first value exists.
+/// Reserves `count` consecutive ports. Returns the reservation, which lasts until it is dropped, and the first port.
 pub(crate) fn row_of_ports(count: usize) -> (ports::Ports, u16) {
     let taken = ports::reserve(45, drachma::id::random().unwrap() as u64).unwrap();
     let is_row = |row: &&[u16]| row.windows(2).all(|pair| pair[1] == pair[0] + 1);
@@ -151,7 +151,7 @@ fn commands_that_start_and_stop_a_cluster_take_turns() {
 }
 
 #[test]
-fn a_directory_keeps_single_and_port_until_it_is_fresh() {
+fn a_directory_remembers_the_single_and_port_options_until_up_fresh() {
     let workdir = UserDirectory::new("kept");
     let (_ports, port) = row_of_ports(6);
     let nodes = "[[node]]\nid = 'n1'\n[[node]]\nid = 'n2'\n[[node]]\nid = 'n3'\n[[group]]\nid = 'g1'\nnodes = ['n1', 'n2', 'n3']";
@@ -174,6 +174,7 @@ fn a_directory_keeps_single_and_port_until_it_is_fresh() {
     assert_eq!(workdir.up(&format!("--port {}", port + 4)), [port + 4]);
     assert!(workdir.assert_prints("kv get a").contains('b'));
     workdir.assert_prints("down");
+    // `--fresh` forgets both options. The HTTP ports of the three nodes count down from below `base_port`.
     assert_eq!(workdir.up("--fresh --yes"), [port + 2, port + 1, port]);
     workdir.assert_prints("down");
     workdir.refuses("up --single", 2, "add --fresh to delete it");
@@ -264,6 +265,7 @@ fn the_usual_mistakes_say_what_to_do() {
     );
     assert!(problem["code"] == "wrong_cluster" && problem["title"] == "Wrong port", "{problem}");
 
+    // With the cluster down, no token can be created, and the access list stays unchanged.
     workdir.assert_prints("down");
     let words = [
         "access",

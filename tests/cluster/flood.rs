@@ -35,6 +35,7 @@ const GARBAGE: u64 = 32 * MIB;
 /// Responses that clients have not read, and waiting requests, doubled for the allocator's overhead.
 const UNREAD: u64 = 2 * 512 * MIB;
 
+/// Whether `DRACHMA_FLOOD=full` asks for floods of full size.
 pub(crate) fn full() -> bool {
     std::env::var("DRACHMA_FLOOD").is_ok_and(|size| size == "full")
 }
@@ -53,7 +54,8 @@ pub(crate) fn raise_file_limit() {
     rustix::process::setrlimit(rustix::process::Resource::Nofile, limit).expect("a limit");
 }
 
-/// g1 on n1 to n3, g2 on n4 to n6. Each node runs on one thread, so that delays are visible.
+/// Starts g1 on n1 to n3, and g2 on n4 to n6. Each node runs on one thread, so that delays are visible. Also returns
+/// the leader of g1 and its process id.
 fn start(name: &str) -> (TestCluster, NodeId, u32) {
     raise_file_limit();
     let mut cluster = TestCluster::start(name, &configuration(6, &[&[1, 2, 3], &[4, 5, 6]]));
@@ -66,6 +68,7 @@ fn start(name: &str) -> (TestCluster, NodeId, u32) {
 /// The observations during a flood.
 #[derive(Debug, Default)]
 struct FloodStats {
+    /// The node's peak resident memory, in bytes.
     peak: u64,
     transfers: u64,
     slowest: Duration,
@@ -73,52 +76,52 @@ struct FloodStats {
 
 /// Runs `flood` on another thread. Meanwhile transfers are made one after the other, and memory is monitored.
 fn while_serving(cluster: &TestCluster, pid: u32, flood: impl FnOnce() + Send) -> FloodStats {
-    let over = AtomicBool::new(false);
+    let is_finished = AtomicBool::new(false);
     let peak = AtomicU64::new(0);
-    let mut seen = FloodStats::default();
+    let mut stats = FloodStats::default();
     let options = cluster.local.client_options(Some(TIMEOUT));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             flood();
-            over.store(true, Ordering::Release);
+            is_finished.store(true, Ordering::Release);
         });
         scope.spawn(|| {
-            while !over.load(Ordering::Acquire) {
+            while !is_finished.load(Ordering::Acquire) {
                 peak.fetch_max(resident(pid), Ordering::Relaxed);
                 std::thread::sleep(Duration::from_millis(2));
             }
         });
         cluster.block_on(async {
             let client = Client::connect(options).await.expect("a new client is accepted");
-            while !over.load(Ordering::Acquire) {
+            while !is_finished.load(Ordering::Acquire) {
                 // There and back, within g1 and across groups.
-                let (debit, credit) = [(11, 12), (12, 11), (13, 1013), (1013, 13)][seen.transfers as usize % 4];
+                let (debit, credit) = [(11, 12), (12, 11), (13, 1013), (1013, 13)][stats.transfers as usize % 4];
                 let started_at = Instant::now();
                 let answer =
-                    client.transfer(transfer(1 << 80 | u128::from(seen.transfers), debit, credit, 1), None).await;
+                    client.transfer(transfer(1 << 80 | u128::from(stats.transfers), debit, credit, 1), None).await;
                 assert_eq!(answer.status, Status::Committed, "{answer:?}");
-                seen.slowest = seen.slowest.max(started_at.elapsed());
-                seen.transfers += 1;
+                stats.slowest = stats.slowest.max(started_at.elapsed());
+                stats.transfers += 1;
             }
         });
     });
-    seen.peak = peak.into_inner().max(resident(pid));
-    assert!(seen.transfers > 0);
-    seen
+    stats.peak = peak.into_inner().max(resident(pid));
+    assert!(stats.transfers > 0);
+    stats
 }
 
 #[track_caller]
-fn assert_bound(what: &str, before: u64, seen: &FloodStats, bound: u64) {
-    let grown = seen.peak.saturating_sub(before);
+fn assert_bound(what: &str, before: u64, stats: &FloodStats, bound: u64) {
+    let grown = stats.peak.saturating_sub(before);
     println!(
         "{what}: {:.1} MiB before, {:.1} MiB at most, {:.1} MiB more; the bound is {:.1} MiB more; meanwhile {} transfers, \
          the slowest {:?}",
         before as f64 / MIB as f64,
-        seen.peak as f64 / MIB as f64,
+        stats.peak as f64 / MIB as f64,
         grown as f64 / MIB as f64,
         bound as f64 / MIB as f64,
-        seen.transfers,
-        seen.slowest
+        stats.transfers,
+        stats.slowest
     );
     assert!(grown <= bound, "{what}: the node has grown by {grown} bytes; {bound} were allowed");
 }
@@ -145,18 +148,18 @@ fn connections_that_never_read_cost_little_and_the_cluster_serves() {
     let before = resident(pid);
     let address = cluster.address(leader);
     let mut connections = Vec::new();
-    let asked = requests(4, 0, &Call::Operator(OperatorCall::NodeStatus(NoArguments {})));
-    let seen = while_serving(&cluster, pid, || {
+    let request_bytes = requests(4, 0, &Call::Operator(OperatorCall::NodeStatus(NoArguments {})));
+    let stats = while_serving(&cluster, pid, || {
         for _ in 0..count {
             let mut connection = RawConnection::open(&address);
             connection.hello();
-            connection.send_bytes(&asked);
+            connection.send_bytes(&request_bytes);
             connections.push(connection);
         }
         // They stay connected, send nothing more, and never read.
         std::thread::sleep(Duration::from_millis(500));
     });
-    assert_bound(&format!("{count} connections"), before, &seen, 16 * MIB + count * PER_CONNECTION);
+    assert_bound(&format!("{count} connections"), before, &stats, 16 * MIB + count * PER_CONNECTION);
     assert!(cluster.counter(leader, "clients_open") >= count, "all of them are still connected");
     drop(connections);
     cluster.assert_unharmed();
@@ -171,7 +174,7 @@ fn garbage_takes_no_memory_and_the_cluster_serves() {
     let seed = u64::from(std::process::id());
     println!("seed {seed}");
     let mut connections = 0u64;
-    let seen = while_serving(&cluster, pid, || {
+    let stats = while_serving(&cluster, pid, || {
         let mut rng = Rng::new(seed);
         let mut garbage: Vec<u8> = (0..MIB / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
         let mut sent = 0;
@@ -195,12 +198,12 @@ fn garbage_takes_no_memory_and_the_cluster_serves() {
         }
     });
     println!("{connections} connections");
-    assert_bound(&format!("{} MiB of garbage", total / MIB), before, &seen, GARBAGE);
+    assert_bound(&format!("{} MiB of garbage", total / MIB), before, &stats, GARBAGE);
     cluster.assert_unharmed();
 }
 
 #[test]
-fn pages_that_nobody_reads_are_bounded_and_the_cluster_serves() {
+fn unread_responses_take_bounded_memory_and_the_cluster_serves() {
     let count = if full() { 400 } else { 40 };
     let (mut cluster, leader, pid) = start("pages");
     let new: Vec<NewAccount> = (0..8_000)
@@ -221,26 +224,26 @@ fn pages_that_nobody_reads_are_bounded_and_the_cluster_serves() {
     let deadline = Span::from_millis(10_000);
     let lists = QueryCall { operations: vec![Operation::List(list); 7], confirmed, deadline, epoch: Epoch(1) };
     for (what, call) in [("pages", Call::Operator(OperatorCall::Accounts(page))), ("lists", Call::Query(lists))] {
-        let asked = requests(5_000, 1, &call);
-        let seen = while_serving(&cluster, pid, || ask_and_never_read(&address, &asked, count));
-        assert_bound(&format!("{count} x 5000 {what}"), before, &seen, UNREAD);
+        let request_bytes = requests(5_000, 1, &call);
+        let stats = while_serving(&cluster, pid, || ask_and_never_read(&address, &request_bytes, count));
+        assert_bound(&format!("{count} x 5000 {what}"), before, &stats, UNREAD);
     }
     cluster.assert_unharmed();
 }
 
-fn ask_and_never_read(address: &str, asked: &[u8], count: usize) {
-    let lines: Vec<RawConnection> = (0..count)
+fn ask_and_never_read(address: &str, request_bytes: &[u8], count: usize) {
+    let connections: Vec<RawConnection> = (0..count)
         .map(|_| {
             let mut connection = RawConnection::open(address);
             connection.hello();
             connection.stream().set_write_timeout(Some(Duration::from_millis(200))).expect("a timeout");
-            let _ = connection.stream().write(asked);
+            let _ = connection.stream().write(request_bytes);
             connection
         })
         .collect();
     // They are disconnected after reading nothing for long enough, which is short here.
     std::thread::sleep(Duration::from_secs(1));
-    for connection in &lines {
+    for connection in &connections {
         connection.stream().set_read_timeout(Some(Duration::from_millis(1))).expect("a timeout");
         let _ = connection.stream().read(&mut [0; 16]);
     }
@@ -277,13 +280,15 @@ fn silent_connections_keep_out_neither_a_restarted_node_nor_a_client() {
     let address = cluster.address(leader);
     let cluster_id = Some(cluster.local.settings().cluster_id());
     let peer = Hello { cluster: cluster_id, caller: Caller::Peer, directory: Some(DirectoryId(1)), ..client_hello() };
+    // Open more connections than the node has file descriptors: some without a Hello, and some that claim to be peers.
     let mut silent: Vec<RawConnection> = (0..600).map(|_| RawConnection::open(&address)).collect();
     for node in followers.iter().cycle().take(600) {
         let mut connection = RawConnection::open(&address);
         connection.send_bytes(&hello_frame(&Hello { node: Some(*node), ..peer.clone() }));
         silent.push(connection);
     }
-    // The client that was there before has been idle for longer, so it is disconnected before the first of these.
+    // Add idle clients until the node evicts `first`. The test's own client has been idle for longer, so it is evicted
+    // too.
     let first = cluster.raw_client(leader);
     first.stream().set_nonblocking(true).expect("a socket");
     while first.stream().peek(&mut [0]).is_err() {
@@ -294,9 +299,9 @@ fn silent_connections_keep_out_neither_a_restarted_node_nor_a_client() {
         }
     }
 
-    // The leader needs one of them to continue.
+    // Restart both followers. The leader can only commit if one of them gets a connection.
     cluster.local.kill_all(&followers).expect("killed");
-    for node in followers.iter() {
+    for node in &followers {
         cluster.local.start(*node).expect("started");
     }
     let options = Options { endpoints: vec![address], ..cluster.local.client_options(Some(TIMEOUT)) };

@@ -66,7 +66,7 @@ fn shards_that_leave_give_their_space_back_and_return_with_their_ids_and_lists()
     cluster.start_node(late);
     let read: u64 = nodes.iter().map(|node| history(&cluster, *node).rows_read).sum();
     assert!(read >= TRANSFERS as u64, "the moves have read {read} rows");
-    // A third of the rows still counts, and the last chunk is not swept.
+    // A third of the rows is still live, and garbage collection skips the last chunk.
     for node in &nodes {
         let is_clean = |status: HistoryStatus| !status.is_collecting_garbage && status.disk_bytes < limit;
         wait_until("the space is back", || {
@@ -74,6 +74,7 @@ fn shards_that_leave_give_their_space_back_and_return_with_their_ids_and_lists()
         });
     }
 
+    // After the shards return, lists are complete and old ids are still recognized, also after a restart.
     cluster.run_cli(0, "shard move s0-s5 g1");
     let sent: Vec<_> = sent.into_iter().step_by(37).collect();
     for is_restarted in [false, true] {

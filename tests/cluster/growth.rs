@@ -111,8 +111,8 @@ fn a_live_leader_and_a_dead_node_are_replaced_under_load() {
 
 /// A removed disk that is plugged in again neither votes nor serves, and its node deletes the replica.
 #[test]
-fn a_replaced_node_that_comes_back_has_no_say() {
-    let mut cluster = start("a_replaced_node_that_comes_back_has_no_say", 4, &["n1 n2 n3"]);
+fn a_replaced_node_that_returns_deletes_its_replica() {
+    let mut cluster = start("a_replaced_node_that_returns_deletes_its_replica", 4, &["n1 n2 n3"]);
     let load = start_patient_load(&mut cluster);
     load.wait_committed(100);
     cluster.local.kill(NodeId(3)).unwrap();
@@ -176,7 +176,7 @@ fn a_node_is_killed_while_it_creates_and_deletes_replicas() {
     let mut cluster = start("a_node_is_killed_while_it_creates_and_deletes_replicas", 4, &["n1 n2 n3"]);
     let load = start_patient_load(&mut cluster);
     load.wait_committed(100);
-    for (step, order) in
+    for (step, old_and_new) in
         [("cluster map", "n3 n4"), ("cluster map", "n4 n3"), ("created", "n3 n4"), ("deleted", "n4 n3")]
     {
         // A node that is added again before it has heard of its removal keeps its replica.
@@ -190,11 +190,11 @@ fn a_node_is_killed_while_it_creates_and_deletes_replicas() {
         let path = cluster.local.data().join("n4.log");
         let count = || std::fs::read_to_string(&path).unwrap().matches(step).count();
         let before = count();
-        cluster.run_cli(0, &format!("group member replace {order} --detach"));
+        cluster.run_cli(0, &format!("group member replace {old_and_new} --detach"));
         cluster.wait_until(step, || count() > before);
         cluster.local.kill(NodeId(4)).unwrap();
         cluster.start_all();
-        cluster.run_cli(0, &format!("group member replace {order}"));
+        cluster.run_cli(0, &format!("group member replace {old_and_new}"));
     }
     assert_eq!(cluster.roles(), "n1 voter, n2 voter, n3 voter");
     cluster.finish(load, 3);
@@ -211,7 +211,7 @@ fn a_group_is_relocated_under_load_and_survives_a_restart() {
     load.wait_committed(100);
     let all = cluster.nodes();
     cluster.local.kill_all(&all).unwrap();
-    for node in all[3..].iter() {
+    for node in &all[3..] {
         cluster.local.start(*node).unwrap();
     }
     cluster.finish(load, 3);
@@ -300,8 +300,8 @@ fn groups_are_added_and_removed_under_load() {
 }
 
 #[test]
-fn bad_orders_are_refused_and_change_nothing() {
-    let mut cluster = start("bad_orders_are_refused_and_change_nothing", 5, &["n1 n2 n3"]);
+fn invalid_membership_changes_are_refused() {
+    let mut cluster = start("invalid_membership_changes_are_refused", 5, &["n1 n2 n3"]);
     cluster.run_cli(0, "leader move g1 n1");
     cluster.local.kill_all(&[NodeId(3), NodeId(5)]).unwrap();
     let shape = |cluster: &TestCluster| cluster.roles() + &cluster.columns("node list", &["node", "state", "groups"]);
@@ -333,10 +333,10 @@ fn bad_orders_are_refused_and_change_nothing() {
     assert_eq!(shape(&cluster), before);
 }
 
-/// A new voter that is down keeps the change open, so that further orders meet it.
+/// A new voter that is down keeps the membership change open, so that further changes conflict with it.
 #[test]
-fn an_open_change_keeps_other_orders_out_until_it_is_cancelled() {
-    let mut cluster = start("an_open_change_keeps_other_orders_out_until_it_is_cancelled", 5, &["n1 n2 n3"]);
+fn an_open_membership_change_blocks_others_until_it_is_cancelled() {
+    let mut cluster = start("an_open_membership_change_blocks_others_until_it_is_cancelled", 5, &["n1 n2 n3"]);
     cluster.local.kill(NodeId(4)).unwrap();
     let (leader, status) = cluster.block_on(cluster.client.leader(G1, TIMEOUT)).unwrap();
     let after = status.members.unwrap().last;

@@ -118,6 +118,7 @@ impl MonitoredCluster {
     }
 }
 
+/// Retries `attempt` until it succeeds. Panics with its last error after the timeout.
 #[track_caller]
 fn until<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
     let end = Instant::now() + TIMEOUT;
@@ -198,6 +199,7 @@ fn lost_redundancy_and_a_lost_majority_are_reported() {
     let counted = r#"drachma_outcomes_total{outcome="rejected",reason="exceeds_credits"} 1"#;
     assert!([N1, N2, N3].iter().any(|node| monitored.page(*node, "/metrics").1.contains(counted)));
 
+    // One node is down: redundancy is lost.
     monitored.local.kill(N3).unwrap();
     monitored.await_output(1, HEALTH, "2 of 3 voters, without n3");
     monitored.await_output(1, "cluster health --may-stop n2", "still_needed");
@@ -207,6 +209,7 @@ fn lost_redundancy_and_a_lost_majority_are_reported() {
     let leader = monitored.leader();
     monitored.assert_reports(leader, "member_down", "DrachmaMemberDown");
 
+    // Two nodes are down: the majority is lost.
     monitored.local.kill(N2).unwrap();
     monitored.await_output(3, "status", "g1 does not serve: no quorum");
     monitored.await_output(3, HEALTH, "unavailable");

@@ -17,7 +17,7 @@ const CLIENTS: u64 = 64;
 fn many_clients_pay_out_of_one_account_and_none_waits() {
     let mut cluster = TestCluster::by_range("many_clients_pay_out_of_one_account_and_none_waits");
     let each = env_number("DRACHMA_PAYMENTS", 20);
-    // Ten from each of as many accounts of all groups as necessary.
+    // Fund account 1 for all payments, by emptying other accounts, which have 10 each.
     let funding: Vec<Transfer> = (0..u128::from(CLIENTS * each / 10 + 1))
         .map(|n| transfer(cluster.rng.next_u128(), 101 + n * 5, 1, 10))
         .collect();
@@ -31,14 +31,16 @@ fn many_clients_pay_out_of_one_account_and_none_waits() {
     let watching = cluster.runtime.spawn({
         let done = Arc::clone(&done);
         async move {
-            let mut most = (0, 0);
+            let mut max_waiting = 0;
+            let mut max_in_doubt = 0;
             while !done.load(Ordering::SeqCst) {
                 let call = OperatorCall::InDoubt(NoArguments {});
                 let page = client.operator(leader, GroupId(1), call, crate::support::TIMEOUT).await;
                 let Ok(OperatorAnswer::InDoubt(page)) = page else { panic!("{page:?}") };
-                most = (most.0.max(page.waiting), most.1.max(page.total));
+                max_waiting = page.waiting.max(max_waiting);
+                max_in_doubt = page.total.max(max_in_doubt);
             }
-            most
+            (max_waiting, max_in_doubt)
         }
     });
     let mut clients = JoinSet::new();

@@ -1,4 +1,7 @@
 //! A file that is repeated under its run id pays nothing twice, however it was changed.
+//!
+//! Before it pays, a run stores a *manifest* of its rows in the cluster, in pages named `RUN:manifest:N`. It also
+//! cancels a name `RUN:sent:...` in each group, as a *marker* that reveals a lost manifest.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -12,7 +15,7 @@ use crate::support::{TIMEOUT, TestCluster, configuration, text};
 
 const CHANGED: &str = "changed or went missing";
 
-fn books(name: &str, extra: &str) -> TestCluster {
+fn cluster_with_accounts(name: &str, extra: &str) -> TestCluster {
     let cluster = TestCluster::start(name, &(configuration(2, &[&[1], &[2]]) + extra));
     for (ledger, number) in [("EUR", 978), ("USD", 840)] {
         cluster.run_cli(0, &format!("ledger define {ledger} --scale 2 --number {number}"));
@@ -45,7 +48,7 @@ fn assert_balances(cluster: &TestCluster, expected: &str) {
 
 #[test]
 fn a_corrected_word_or_another_mapping_is_refused() {
-    let cluster = books("import-corrected", "");
+    let cluster = cluster_with_accounts("import-corrected", "");
     let file = "from,to,amount,Memo\nbank,a,310.00,wages\n";
     import(&cluster, 0, "one --column ignore=Memo", file);
     for options in [
@@ -71,7 +74,7 @@ fn a_corrected_word_or_another_mapping_is_refused() {
 
 #[test]
 fn rows_may_be_added_moved_and_saved_differently_but_not_removed() {
-    let cluster = books("import-saved", "");
+    let cluster = cluster_with_accounts("import-saved", "");
     import(&cluster, 0, "r", "bank,a,5.00\nbank,a,5.00\nbank,b,1.00\n");
     let saved = "\u{feff}Amount;Payee;Payer\r\n2.0;c;bank\r\n\"1.0\";\"b\";bank\r\n5.0;a;bank\r\n\r\n5.0;a;bank";
     import(&cluster, 0, "r", saved);
@@ -87,7 +90,7 @@ fn rows_may_be_added_moved_and_saved_differently_but_not_removed() {
 
 #[test]
 fn a_copy_of_a_file_is_refused() {
-    let cluster = books("import-copy", "");
+    let cluster = cluster_with_accounts("import-copy", "");
     import(&cluster, 0, "r", "bank,a,5.00\n");
     cluster.scratch.file("copy", "bank,a,5.00\n");
     cluster.assert_cli(2, "txn run pay copy --ledger EUR --run-id r", "unexpected argument");
@@ -100,8 +103,8 @@ fn a_copy_of_a_file_is_refused() {
 }
 
 #[test]
-fn edited_names_and_rejected_rows_count_too() {
-    let cluster = books("import-names", "");
+fn editing_a_name_or_a_rejected_row_is_refused() {
+    let cluster = cluster_with_accounts("import-names", "");
     import(&cluster, 0, "named", "id,from,to,amount\n007,bank,a,1.00\n");
     for file in ["id,from,to,amount\n7,bank,a,1.00\n", "id,from,to,amount\n007,bank,a,2.00\n", "bank,a,1.00\n"] {
         assert_refused(&cluster, "named", file, "line 2: 007, committed");
@@ -115,7 +118,7 @@ fn edited_names_and_rejected_rows_count_too() {
 
 #[test]
 fn a_file_is_checked_before_anything_is_recorded() {
-    let cluster = books("import-checked", "");
+    let cluster = cluster_with_accounts("import-checked", "");
     let first = "id,from,to,amount,ledger,effective_at,reference\nx,bank,a,1.00\n";
     for (row, part) in [
         ("y,bank,a,100", "100 needs a point"),
@@ -156,7 +159,7 @@ fn long_file(last_row: &str) -> String {
 
 #[test]
 fn a_killed_import_has_recorded_every_row_before_its_first_payment() {
-    let mut cluster = books("import-killed", "");
+    let mut cluster = cluster_with_accounts("import-killed", "");
     cluster.scratch.file("pay", &long_file("last,bank,b,1.00"));
     let mut command = cluster.command(&["txn", "run", "pay", "--ledger", "EUR", "--run-id", "r", "--timeout", "60s"]);
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
@@ -174,8 +177,8 @@ fn a_killed_import_has_recorded_every_row_before_its_first_payment() {
 }
 
 #[test]
-fn of_concurrent_imports_with_different_rows_only_one_pays() {
-    let cluster = books("import-concurrent", "");
+fn only_one_of_several_conflicting_imports_pays() {
+    let cluster = cluster_with_accounts("import-concurrent", "");
     for round in 0..5 {
         let children = [0, 1, 2].map(|version| {
             let file = format!("pay-{version}");
@@ -190,8 +193,8 @@ fn of_concurrent_imports_with_different_rows_only_one_pays() {
 }
 
 #[test]
-fn a_user_with_few_rights_is_protected_too() {
-    let cluster = books("import-rights", TLS);
+fn manifests_also_protect_a_restricted_user() {
+    let cluster = cluster_with_accounts("import-rights", TLS);
     cluster.add_users(&["shop --role poster --ledgers 1,978 --names shop --keys orders"]);
     let identity = format!("--identity {}", cluster.identity("shop").display());
     assert!(import(&cluster, 1, &format!("may {identity}"), "bank,a,1.00\n").contains("must begin with a prefix"));
@@ -232,7 +235,7 @@ fn restore_into_one_group(cluster: &TestCluster) -> TestCluster {
 
 #[test]
 fn a_manifest_has_no_texts_and_survives_a_restore_into_another_layout() {
-    let cluster = books("import-restored", "");
+    let cluster = cluster_with_accounts("import-restored", "");
     let file = r#"{"writes": [{"key": "people/alice", "append": "secret"}]}"#;
     import(&cluster, 0, "r", file);
     let client = cluster.connect(0, Some(TIMEOUT));
@@ -253,7 +256,7 @@ fn a_manifest_has_no_texts_and_survives_a_restore_into_another_layout() {
 fn a_restored_run_that_lacks_pages_pays_nothing_new_until_it_is_adopted() {
     let first = "id,from,to,amount\n007,bank,a,1.00\n";
     let second = format!("{first}008,bank,b,1.00\n");
-    let whole = books("import-whole", "");
+    let whole = cluster_with_accounts("import-whole", "");
     import(&whole, 0, "lost", first);
     import(&whole, 0, "grown", first);
     import(&whole, 0, "grown", &second);
@@ -269,7 +272,7 @@ fn a_restored_run_that_lacks_pages_pays_nothing_new_until_it_is_adopted() {
     }
 
     // This history has the payments and the markers, but only the first page of one manifest.
-    let partial = books("import-lossy", "");
+    let partial = cluster_with_accounts("import-lossy", "");
     import(&partial, 0, "grown", first);
     partial.run_cli(0, "pay bank b 1.00 --ledger EUR --name 008");
     for marker in markers {
@@ -290,7 +293,7 @@ fn a_restored_run_that_lacks_pages_pays_nothing_new_until_it_is_adopted() {
 
 #[test]
 fn an_edited_scenario_is_refused_also_under_a_generated_run_id() {
-    let cluster = books("import-scenario", "");
+    let cluster = cluster_with_accounts("import-scenario", "");
     cluster.scratch.file("rows.csv", "1,(1),\n,\"(1, 1001, 1)\",\n");
     let output = cluster.run_cli(0, "run rows.csv --deadline 60s");
     let run_id = output.split_whitespace().nth(1).unwrap();

@@ -34,7 +34,7 @@ fn start_elsewhere(machine: &ScratchDir, arguments: &[&str]) -> KillOnDrop {
     node
 }
 
-/// Two free addresses, which stay reserved while the first value exists.
+/// Two free addresses, and their reservation, which lasts until it is dropped.
 fn addresses() -> (ports::Ports, [String; 2]) {
     let taken = ports::reserve(2, drachma::id::random().unwrap() as u64).unwrap();
     let addresses = [0, 1].map(|index| format!("127.0.0.1:{}", taken.ports[index]));
@@ -42,8 +42,8 @@ fn addresses() -> (ports::Ports, [String; 2]) {
 }
 
 #[test]
-fn a_new_node_at_the_address_of_a_dead_one_is_told_a_way_that_works() {
-    let mut cluster = three("join-dead", "");
+fn joining_at_the_address_of_a_dead_node_fails_with_working_advice() {
+    let mut cluster = start_three_nodes("join-dead", "");
     let machine = ScratchDir::new("dead");
     let seed = cluster.address(N1);
     let address = cluster.address(N3);
@@ -57,7 +57,7 @@ fn a_new_node_at_the_address_of_a_dead_one_is_told_a_way_that_works() {
     assert!(run(&cluster, "group member replace-disk n3").contains("admitted"));
 }
 
-fn three(name: &str, more: &str) -> TestCluster {
+fn start_three_nodes(name: &str, more: &str) -> TestCluster {
     TestCluster::start(name, &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + more))
 }
 
@@ -84,23 +84,23 @@ fn incarnation(cluster: &mut TestCluster, group: u16, node: NodeId) -> Incarnati
 }
 
 /// The groups of which a data directory has a replica.
-fn replicas(directory: &Path) -> usize {
+fn replica_count(directory: &Path) -> usize {
     std::fs::read_dir(directory.join("promises")).unwrap().count()
 }
 
 #[test]
 fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
-    let mut cluster = three("join", "");
+    let mut cluster = start_three_nodes("join", "");
     let machine = ScratchDir::new("join-n10");
     let (_ports, [first, second]) = addresses();
-    // This one gets to know the new node although it is down.
+    // n3 is down during the join, and must learn of the new node afterwards.
     cluster.local.kill(N3).unwrap();
     let seed = cluster.address(N1);
     let node = start_elsewhere(&machine, &["--endpoints", &seed, "--address", &first]);
     cluster.restart(N3);
     wait_until("n3 knows n10", || cluster.map_of(N3).node(N10).is_some());
     run(&cluster, "group member replace n3 n10");
-    wait_until("n3 has deleted its replicas", || replicas(&data::directory(cluster.local.data(), N3)) == 0);
+    wait_until("n3 has deleted its replicas", || replica_count(&data::directory(cluster.local.data(), N3)) == 0);
     let settings = std::fs::read_to_string(machine.0.join("data/n10/cluster.toml")).unwrap();
     assert!(settings.contains("leader_timeout = \"1s\""), "{settings}");
 
@@ -122,7 +122,7 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
 
 #[test]
 fn a_node_joins_with_only_the_file_from_cert_join() {
-    let cluster = three("join-tls", TLS);
+    let cluster = start_three_nodes("join-tls", TLS);
     let machine = ScratchDir::new("join-tls-n10");
     let (_ports, [address, _]) = addresses();
     let seed = cluster.address(N1);
@@ -160,8 +160,8 @@ fn an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
     let other = ScratchDir::new("twice-b");
     let (_ports, [first, second]) = addresses();
     let seed = cluster.address(N1);
-    // Both machines have formatted their directories, and the cluster has agreed to the first, which has not heard
-    // that.
+    // Simulate an interrupted join: both machines have formatted a directory as n10. The cluster has accepted the first
+    // machine, but the response was lost.
     let begin = |machine: &ScratchDir| {
         data::format_with(cluster.local.settings(), &cluster.map_of(N1), &machine.0.join("data"), N10).unwrap();
         JoiningDirectory::resume(&machine.0.join("data/n10"), N10).unwrap().unwrap().directory()
@@ -193,14 +193,14 @@ fn an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
 
 #[test]
 fn a_node_that_returns_to_a_group_is_a_new_replica() {
-    let mut cluster = three("g35", "");
+    let mut cluster = start_three_nodes("g35", "");
     add_node(&mut cluster, N10);
     cluster.assert_serves(1);
     let old = incarnation(&mut cluster, 1, N3);
     let directory = data::directory(cluster.local.data(), N3);
     run(&cluster, "group member replace n3 n10");
     wait_until("n3 has deleted its replicas", || cluster.counter(N3, "replicas_deleted") == 3);
-    assert_eq!(replicas(&directory), 0);
+    assert_eq!(replica_count(&directory), 0);
     cluster.assert_serves(2);
     run(&cluster, "group member replace n10 n3");
     assert_ne!(incarnation(&mut cluster, 1, N3), old);
@@ -213,7 +213,7 @@ fn a_node_that_returns_to_a_group_is_a_new_replica() {
 
 #[test]
 fn an_old_disk_deletes_its_replicas_or_learns_that_its_node_was_removed() {
-    let mut cluster = three("old-disk", "");
+    let mut cluster = start_three_nodes("old-disk", "");
     add_node(&mut cluster, N10);
     cluster.local.kill(N3).unwrap();
     let directory = data::directory(cluster.local.data(), N3);
@@ -221,7 +221,7 @@ fn an_old_disk_deletes_its_replicas_or_learns_that_its_node_was_removed() {
     super::members::copy_all(&directory, &copy);
     run(&cluster, "group member replace n3 n10");
     cluster.restart(N3);
-    wait_until("n3 has deleted its replicas", || replicas(&directory) == 0);
+    wait_until("n3 has deleted its replicas", || replica_count(&directory) == 0);
 
     cluster.local.kill(N3).unwrap();
     run(&cluster, "node remove n3");
@@ -294,7 +294,7 @@ fn a_group_is_bootstrapped_with_a_witness_which_restarts_without_a_snapshot() {
         start(&cluster) > Slot(0)
     });
     cluster.restart(N3);
-    // It is a full replica of g0.
+    // n3 has snapshots only of g0, of which it is a full replica.
     let mut snapshots = std::fs::read_dir(cluster.local.data().join("n3/snapshots")).unwrap();
     assert!(snapshots.all(|file| file.unwrap().file_name().to_string_lossy().starts_with("g0-")));
     let leader = cluster.leader(1);

@@ -89,7 +89,7 @@ fn expected_statements(journal: &[Entry]) -> Statements {
             let months = *month..if is_change { month + 1 } else { MONTHS };
             for (name, amount) in [(line, amount), (kind, amount), ("earnings", if is_change { -debit } else { 0 })] {
                 let row = all.entry(name.to_owned()).or_insert_with(|| vec![0; MONTHS]);
-                for sum in row[months.clone()].iter_mut() {
+                for sum in &mut row[months.clone()] {
                     *sum += amount;
                 }
             }
@@ -98,7 +98,7 @@ fn expected_statements(journal: &[Entry]) -> Statements {
     all
 }
 
-fn of_hledger(cluster: &TestCluster, journal: &[Entry]) -> Option<Statements> {
+fn hledger_statements(cluster: &TestCluster, journal: &[Entry]) -> Option<Statements> {
     let mut file = String::new();
     for Entry { at, legs, .. } in journal {
         writeln!(file, "\n{}", &at[.."2019-01-01".len()]).unwrap();
@@ -129,7 +129,7 @@ fn of_hledger(cluster: &TestCluster, journal: &[Entry]) -> Option<Statements> {
     Some(all)
 }
 
-fn of_drachma(cluster: &TestCluster) -> Statements {
+fn drachma_statements(cluster: &TestCluster) -> Statements {
     let books = Books::new(cluster.client.clone());
     let ledger = "USD".parse().unwrap();
     let mut all = Statements::new();
@@ -163,8 +163,8 @@ fn import(cluster: &TestCluster, journal: &[Entry]) {
         let legs = legs.iter().map(|(from, to, cents)| Leg::parse("USD", from, to, &decimal(*cents)).unwrap());
         (format!("old:{index}").parse().unwrap(), Payment { effective_at: Some(moment(at)), ..Payment::of(legs) })
     };
-    for some in journal.iter().enumerate().map(payment).collect::<Vec<_>>().chunks(20) {
-        assert!(cluster.block_on(books.pay_all(some, wait)).iter().all(Result::is_ok));
+    for batch in journal.iter().enumerate().map(payment).collect::<Vec<_>>().chunks(20) {
+        assert!(cluster.block_on(books.pay_all(batch, wait)).iter().all(Result::is_ok));
     }
     let lines = LINES.map(|(line, kind)| json!({"label": line, "type": kind, "match": format!("{line}:*")}));
     cluster.scratch.file("chart.json", &json!({"lines": lines}).to_string());
@@ -192,7 +192,7 @@ fn check_commands(cluster: &TestCluster, journal: &[Entry]) {
     cluster.scratch.file("french.json", &chart.to_string());
     cluster.assert_cli(0, "ledger report --ledger USD --as jsonl --backup saved --chart french.json", label);
     let legs = || journal.iter().filter(|entry| entry.month < 12).flat_map(|entry| &entry.legs);
-    let total = format!(",{0},{0},0.00\n", decimal(legs().map(|leg| leg.2).sum()));
+    let total = format!(",{0},{0},0.00\n", decimal(legs().map(|(_, _, cents)| *cents).sum()));
     for (index, source) in ["", " --backup saved"].into_iter().enumerate() {
         let line = format!("ledger trial-balance --ledger USD --at 2020-01-01 --as csv{source}");
         cluster.assert_cli(0, &line, "imported later");
@@ -207,17 +207,17 @@ fn every_month_of_an_imported_journal_has_the_statements_of_hledger() {
     let mut cluster = TestCluster::start("journal", &shape(3));
     let journal = journal(&mut cluster.rng);
     let expected = expected_statements(&journal);
-    match of_hledger(&cluster, &journal) {
+    match hledger_statements(&cluster, &journal) {
         Some(found) => assert_eq!(found, expected, "hledger"),
         None => skip("there is no hledger"),
     }
     import(&cluster, &journal);
-    assert_eq!(of_drachma(&cluster), expected);
+    assert_eq!(drachma_statements(&cluster), expected);
 
     for line in ["account move assets:bank:0 income:fees:1 g3 --ledger USD", "shard move s0-s11 g2", "backup saved"] {
         cluster.run_cli(0, line);
     }
-    assert_eq!(of_drachma(&cluster), expected, "after moves");
+    assert_eq!(drachma_statements(&cluster), expected, "after moves");
     check_commands(&cluster, &journal);
 
     let saved = cluster.scratch.path("saved");
@@ -227,5 +227,5 @@ fn every_month_of_an_imported_journal_has_the_statements_of_hledger() {
     let restored =
         TestCluster::start("journal_restored", &std::fs::read_to_string(cluster.scratch.path("new.toml")).unwrap());
     restored.run_cli(0, &format!("backup restore {saved}"));
-    assert_eq!(of_drachma(&restored), expected, "after a restore");
+    assert_eq!(drachma_statements(&restored), expected, "after a restore");
 }

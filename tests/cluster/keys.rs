@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::support::{TestCluster, configuration, text, wait_until};
 
-/// The first key with this prefix that belongs to the group, in its own part.
+/// The first key of the form `{beginning}{number}` that belongs to the group.
 pub(crate) fn key_of(cluster: &TestCluster, group: GroupId, beginning: &str) -> String {
     let map = cluster.local.settings().shard_map();
     let mut names = (0..).map(|n| format!("{beginning}{n}"));
@@ -37,7 +37,7 @@ fn rows(cluster: &TestCluster, status: i32, words: &[&str]) -> Vec<Value> {
     out.lines().map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))).collect()
 }
 
-/// Its standard output and standard error.
+/// Runs a command, which must end with this status.
 #[track_caller]
 fn stdout_and_stderr(cluster: &TestCluster, status: i32, words: &[&str]) -> (String, String) {
     let output = cluster.cli(&[words, &["--timeout", "30s"]].concat());
@@ -55,8 +55,8 @@ fn every_command_for_keys_does_what_it_says() {
     single_keys(&cluster, a);
     compare_and_set(&cluster, b);
     counters_and_scans(&cluster);
-    programs_get_what_was_put(&cluster);
-    pages_go_on_at_any_key(&cluster);
+    json_output_preserves_keys_and_values(&cluster);
+    a_scan_can_continue_from_any_key(&cluster);
     several_keys(&cluster, [a, b, c]);
     lookups(&cluster, c);
     cluster.verify(&[]);
@@ -115,7 +115,7 @@ fn counters_and_scans(cluster: &TestCluster) {
 }
 
 /// Different values and keys are also different in JSON.
-fn programs_get_what_was_put(cluster: &TestCluster) {
+fn json_output_preserves_keys_and_values(cluster: &TestCluster) {
     for value in ["name: Zo\u{eb}\nport: 5", "a\\nb", "\u{1b}[31mred", "\u{202e}fdp", "\t\r", "{\"hex\":\"ff\"}"] {
         rows(cluster, 0, &["kv", "put", "v/1", value]);
         assert_eq!(rows(cluster, 0, &["kv", "get", "v/1"])[0]["value"], value);
@@ -131,7 +131,7 @@ fn programs_get_what_was_put(cluster: &TestCluster) {
 }
 
 /// Each page says where the next one begins, in a form that can be pasted into a shell.
-fn pages_go_on_at_any_key(cluster: &TestCluster) {
+fn a_scan_can_continue_from_any_key(cluster: &TestCluster) {
     let keys: [&[u8]; 8] =
         [b"p/\0", b"p/\t1", b"p/\t2", b"p/\n", b"p/ 'b' $x", b"p/\\t1", "p/\u{202e}".as_bytes(), b"p/\xff"];
     let writes = keys.map(|key| json!({"key": to_hex(key), "put": "76", "hex": true}));
@@ -152,7 +152,9 @@ fn pages_go_on_at_any_key(cluster: &TestCluster) {
         // As `eval` reads it.
         let shell = std::process::Command::new("bash").args(["-c", &format!("printf %s {from}")]).output().unwrap();
         words = vec![text(&shell.stdout)];
-        words.extend(how.contains("--hex-keys").then(|| "--hex-keys".to_owned()));
+        if how.contains("--hex-keys") {
+            words.push("--hex-keys".to_owned());
+        }
         assert!(!row["next"].is_null(), "{row}");
     }
     assert_eq!(seen, sorted);

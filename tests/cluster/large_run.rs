@@ -38,6 +38,7 @@ impl Model {
         items[self.rng.below(items.len() as u64) as usize]
     }
 
+    /// A random account of the group other than `not`. No account has the number 0, so that excludes none.
     fn account_of(&mut self, group: u64, not: u64) -> u64 {
         self.pick(
             &self
@@ -89,8 +90,8 @@ impl Model {
         let is_served = self.has_majority(from) && self.has_majority(to);
         let mut debit = self.account_of(from, 0);
         let mut amount = 1 + self.rng.below(8);
-        // A transfer that lacks funds may be rejected even during an outage. The rows before one cannot empty all
-        // accounts.
+        // A transfer that lacks funds may be rejected even during an outage, so choose one that is covered. The loop
+        // ends because the few rows before an outage cannot empty all accounts.
         while !is_served && self.balances[&debit] < amount {
             debit = self.account_of(from, 0);
             amount = 1;
@@ -136,7 +137,7 @@ impl Model {
         self.row(&format!("R(n{node})"), json!({"kind": "recover"}));
     }
 
-    /// Rows for the groups that have a majority. They keep it.
+    /// Adds random rows for the groups that have a majority. No fault among them takes a majority away.
     fn traffic(&mut self, rows: u64, percent_of_faults: u64) {
         let groups: Vec<_> = GROUPS.into_iter().filter(|group| self.has_majority(*group)).collect();
         for _ in 0..rows {

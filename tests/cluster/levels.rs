@@ -15,7 +15,7 @@ const GROUP: GroupId = GroupId(1);
 const TRIES: usize = 20;
 
 /// A client that contacts this node first.
-fn near(cluster: &TestCluster, node: NodeId) -> Client {
+fn client_near(cluster: &TestCluster, node: NodeId) -> Client {
     let settings = cluster.local.settings();
     // And one of another group, in case the first does not respond.
     let other = cluster.members(GroupId(2))[0];
@@ -24,6 +24,7 @@ fn near(cluster: &TestCluster, node: NodeId) -> Client {
     cluster.block_on(Client::connect(options)).unwrap()
 }
 
+/// The group's leader, and its followers.
 fn followers(cluster: &mut TestCluster) -> (NodeId, Vec<NodeId>) {
     let leader = cluster.await_leader(GROUP, None);
     (leader, cluster.members(GROUP).into_iter().filter(|node| *node != leader).collect())
@@ -36,15 +37,17 @@ fn a_write_that_was_accepted_at_level_any_is_lost_in_a_failover() {
     let lost = (0..TRIES).find_map(|_| {
         let moving = transfer(cluster.rng.next_u128(), 1, 2, 1);
         sent.push((moving, cluster.block_on(cluster.client.transfer(moving, None)).status));
+
+        // The leader accepts a write while both followers are down, and is killed before they return.
         let (leader, others) = followers(&mut cluster);
-        for node in others.iter() {
+        for node in &others {
             cluster.local.kill(*node).unwrap();
         }
         let moving = transfer(cluster.rng.next_u128(), 1, 2, 1);
         let session = cluster.client.session();
         let done = cluster.block_on(session.transfer(moving, Level::Any, Some(Duration::from_millis(200)))).unwrap();
         cluster.local.kill(leader).unwrap();
-        for node in others.iter() {
+        for node in &others {
             cluster.local.start(*node).unwrap();
         }
         for node in &others {
@@ -62,8 +65,8 @@ fn a_write_that_was_accepted_at_level_any_is_lost_in_a_failover() {
 }
 
 #[test]
-fn level_any_says_beforehand_what_it_does_and_is_not_to_be_had_over_groups() {
-    let cluster = TestCluster::by_range("level_any_says_beforehand_what_it_does_and_is_not_to_be_had_over_groups");
+fn level_any_warns_of_loss_and_is_refused_across_groups() {
+    let cluster = TestCluster::by_range("level_any_warns_of_loss_and_is_refused_across_groups");
     let done = cluster.cli(&["transfer", "1", "2", "1", "--id", "a1", "--level", "ANY", "--output", "json"]);
     assert_eq!(done.status.code(), Some(0), "{done:?}");
     assert!(text(&done.stdout).contains("\"outcome\":\"accepted\""), "{done:?}");
@@ -94,6 +97,8 @@ fn level_all_with_a_replica_down_is_committed_and_not_met() {
     }
     let (code, out) = all(&cluster, &["balance", "1"], time_limit(short));
     assert_eq!((code, out.contains("\"balance\":\"8\"")), (Some(0), true), "{out}");
+
+    // With a follower down, requests take effect, but report that the level was not met.
     let (_, others) = followers(&mut cluster);
     cluster.local.kill(others[0]).unwrap();
     for (credit, id) in [("2", "b3"), ("3001", "b4")] {
@@ -114,7 +119,7 @@ fn a_session_that_reads_through_a_follower_that_lags_waits_or_moves_on() {
     let mut sent = Vec::new();
     let (_, others) = followers(&mut cluster);
     let slow = others[0];
-    let reader = near(&cluster, slow).session();
+    let reader = client_near(&cluster, slow).session();
     let balance = |cluster: &TestCluster, level| {
         let (account, read) = cluster.block_on(reader.read(AccountId(2), level, None)).unwrap();
         (account.unwrap().balance().magnitude, read)
@@ -128,12 +133,12 @@ fn a_session_that_reads_through_a_follower_that_lags_waits_or_moves_on() {
     };
     pay(&mut cluster, &mut sent, 2);
     assert_eq!(balance(&cluster, Level::Session).0, 11);
-    // It is paused, so the next node is asked.
+    // The follower is paused, so the client asks the next node.
     let process = cluster.process(slow);
     kill_process(process, Signal::STOP).unwrap();
     pay(&mut cluster, &mut sent, 2);
     assert_eq!(balance(&cluster, Level::Session).0, 12);
-    // It has resumed but lacks entries: it waits until it has them, or says so.
+    // The follower resumes but lacks entries. It must not return an old balance.
     for round in 0..20 {
         pay(&mut cluster, &mut sent, 2);
         if round == 0 {
@@ -151,7 +156,7 @@ fn a_session_that_reads_through_a_follower_that_lags_waits_or_moves_on() {
         sent.push((moving, done.answer.status));
         let token: SessionToken = reader.token().to_string().parse().unwrap();
         let node = other[round % other.len()];
-        let resumed = near(&cluster, node).resume(token).unwrap();
+        let resumed = client_near(&cluster, node).resume(token).unwrap();
         let read = cluster.block_on(resumed.read(AccountId(3002), Level::Session, None)).unwrap();
         assert_eq!(read.0.unwrap().balance().magnitude, 11 + round as u128, "through {node}");
     }
@@ -159,38 +164,37 @@ fn a_session_that_reads_through_a_follower_that_lags_waits_or_moves_on() {
 }
 
 #[test]
-fn a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds() {
-    let mut cluster =
-        TestCluster::by_range("a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds");
+fn an_isolated_follower_never_understates_the_age_of_a_read() {
+    let mut cluster = TestCluster::by_range("an_isolated_follower_never_understates_the_age_of_a_read");
     let (leader, others) = followers(&mut cluster);
     let alone = others[0];
     let other = others[1];
-    let reader = near(&cluster, alone).session();
+    let reader = client_near(&cluster, alone).session();
     let read = |cluster: &TestCluster| cluster.block_on(reader.read(AccountId(5), Level::Any, Some(TIMEOUT))).unwrap();
     let is_fresh = || read(&cluster).1.age.is_some_and(|age| age < Duration::from_secs(2));
     wait_until("the follower has heard from the new leader", is_fresh);
     let processes = [leader, other].map(|node| cluster.process(node));
-    for process in processes.iter() {
+    for process in &processes {
         kill_process(*process, Signal::STOP).unwrap();
     }
-    let cut = Instant::now();
+    let cut_off_at = Instant::now();
     // The test needs the node to be disconnected for this long.
     std::thread::sleep(Duration::from_secs(3));
-    let least = cut.elapsed();
+    let min_age = cut_off_at.elapsed();
     let (account, old) = read(&cluster);
-    for process in processes.iter() {
+    for process in &processes {
         kill_process(*process, Signal::CONT).unwrap();
     }
     let age = old.age.expect("it has known it before");
-    println!("after {least:?}: {age:?}");
-    assert!(age >= least && matches!(old.replies[..], [Reply::Account(_)]), "{old:?}");
+    println!("after {min_age:?}: {age:?}");
+    assert!(age >= min_age && matches!(old.replies[..], [Reply::Account(_)]), "{old:?}");
     assert_eq!(account.unwrap().balance().magnitude, 10);
     wait_until("its state is up to date again", is_fresh);
 }
 
 #[test]
-fn a_session_is_kept_in_a_file_and_is_its_own_clusters() {
-    let cluster = TestCluster::by_range("a_session_is_kept_in_a_file_and_is_its_own_clusters");
+fn a_session_file_persists_and_is_valid_only_for_its_cluster() {
+    let cluster = TestCluster::by_range("a_session_file_persists_and_is_valid_only_for_its_cluster");
     let file = cluster.local.data().join("session");
     let path = file.display().to_string();
     let paid = cluster.cli(&["transfer", "1", "3001", "4", "--session", &path]);

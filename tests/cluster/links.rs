@@ -33,7 +33,7 @@ fn inject(cluster: &TestCluster, node: NodeId, links: impl IntoIterator<Item = L
     );
 }
 
-/// All frames are lost, and no connection shows it.
+/// A link that loses every frame (1,000 per mille), while its connection stays open.
 fn silent(to: NodeId) -> LinkFaults {
     LinkFaults { to, lost: 1_000, ..LinkFaults::default() }
 }
@@ -97,11 +97,12 @@ fn a_tunnel_needs_a_certificate_and_leads_only_to_another_node() {
     assert!(matches!(tunnel.receive(), Received::Closed), "a removed user loses the tunnel");
 }
 
-/// A network of its own, in which one port is forwarded to the cluster. The test runs there a second time.
+/// A network namespace, in which one port is forwarded to the cluster. A test starts its cluster, and then runs itself
+/// again in the namespace, where it acts as a client outside the cluster's network.
 struct NetworkNamespace {
     /// The test cluster's directory.
     directory: PathBuf,
-    /// The port. It is n1's address, although it leads elsewhere.
+    /// The forwarded port. It has n1's address, but may lead to any node.
     endpoint: String,
     identity: String,
     runtime: tokio::runtime::Runtime,
@@ -122,13 +123,13 @@ impl NetworkNamespace {
             skip("it needs `unshare`, `ip`, and the right to create a network namespace");
             return false;
         }
-        let reported =
+        let parameters =
             format!("{}\n{}\n{}", cluster.scratch.0.display(), cluster.address(N1), cluster.identity(user).display());
         let mut again = unshare();
         again
             .arg(std::env::current_exe().unwrap())
             .args(["--exact", &format!("links::{test}")])
-            .env(Self::VARIABLE, reported);
+            .env(Self::VARIABLE, parameters);
         let output = cluster.block_on(async {
             let listener = UnixListener::bind(cluster.scratch.0.join("port")).unwrap();
             let addresses: Vec<String> = nodes.iter().map(|node| cluster.address(*node)).collect();
@@ -149,8 +150,10 @@ impl NetworkNamespace {
 
     /// Opens the port, if this is the second run.
     fn here() -> Option<NetworkNamespace> {
-        let reported = std::env::var(Self::VARIABLE).ok()?;
-        let [directory, endpoint, identity] = reported.lines().collect::<Vec<_>>()[..] else { panic!("{reported}") };
+        let parameters = std::env::var(Self::VARIABLE).ok()?;
+        let [directory, endpoint, identity] = parameters.lines().collect::<Vec<_>>()[..] else {
+            panic!("{parameters}")
+        };
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let listener = runtime.block_on(TcpListener::bind(endpoint)).unwrap();
         let port = Path::new(directory).join("port");
@@ -225,7 +228,7 @@ fn an_operator_behind_a_load_balancer_reaches_every_node() {
 fn a_node_that_only_the_others_reach_is_not_called_down() {
     let Some(outside) = NetworkNamespace::here() else {
         let cluster = TestCluster::start("unreachable", &(configuration(4, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + CHAOS));
-        // Only n1 and n2 can tell, by following n3.
+        // Make n3 the leader, so that its followers n1 and n2 can report that it is up.
         for group in ["g1", "g2"] {
             wait_until("the leader moves", || cluster.cli(&["leader", "move", group, "n3"]).status.success());
         }

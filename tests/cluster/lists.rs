@@ -17,11 +17,11 @@ fn page(cluster: &TestCluster, line: &str, column: &str) -> (Vec<String>, Option
     (items.iter().filter_map(|row| text(row, column)).collect(), rows.iter().find_map(|row| text(row, "next")))
 }
 
-/// Checks that the pages of a list together are the list, which has `count` rows.
+/// Checks that the list has `count` rows, and that reading it page by page gives the same rows.
 #[track_caller]
 fn check_pages(cluster: &TestCluster, line: &str, column: &str, count: usize) {
-    let (all, none) = page(cluster, &format!("{line} --limit 100000"), column);
-    assert_eq!((all.len(), none), (count, None), "{line}");
+    let (all, last_cursor) = page(cluster, &format!("{line} --limit 100000"), column);
+    assert_eq!((all.len(), last_cursor), (count, None), "{line}");
     let line = format!("{line} --limit {}", count / 3 + 1);
     let (mut found, mut next) = page(cluster, &line, column);
     while let Some(cursor) = next {
@@ -35,13 +35,16 @@ fn check_pages(cluster: &TestCluster, line: &str, column: &str, count: usize) {
 #[test]
 fn every_list_has_a_cursor_and_conditions_combine() {
     let cluster = TestCluster::by_range("every_list_has_a_cursor_and_conditions_combine");
-    // Twice 600 transfers of one moment, more than one request returns, from two groups to a third.
+    // g1 and g2 each pay account 6001 of g3 with one transaction of 600 transfers. The transfers of a transaction share
+    // a date, and do not fit into one page.
     for first in [1, 3001] {
         let marked = |id| Transfer { code: 9, user_data_32: 1 + id as u32 % 2, ..transfer(id, id, 6001, 1) };
         let operations = (first..first + 600).map(marked).map(Operation::Transfer).collect();
         let transaction = Transaction::new(TransferId(10_000), Vec::new(), operations);
         assert_eq!(cluster.block_on(cluster.client.transact(&transaction, Some(TIMEOUT))).status, Status::Committed);
     }
+
+    // The conditions of a filter combine.
     for (filter, count) in [
         (with_code(9), 1200),
         (ListFilter { user_data_32: 2, ledger: Some(1), ..with_code(9) }, 600),
@@ -52,6 +55,7 @@ fn every_list_has_a_cursor_and_conditions_combine() {
     let filter = ListFilter { account: Some(AccountId(6001)), user_data_32: 1, ..ListFilter::default() };
     assert_eq!(cluster.pages_of(ListOf::Matching(filter)).iter().map(|page| page.rows.len()).sum::<usize>(), 600);
 
+    // Every list of the command line can be read in pages.
     cluster.run_cli(0, "ledger define one --number 1 --scale 0");
     for number in 1..=5 {
         cluster.run_cli(0, &format!("pay ~9000 ~2 1 --ledger one --hold forever --name hold-{number}"));
@@ -70,6 +74,7 @@ fn every_list_has_a_cursor_and_conditions_combine() {
         (vec!["~3001".into(), "~3002".into()], Some("~3002".into()))
     );
 
+    // A cursor stays valid when its account moves, but only for its own list.
     let (first, cursor) = page(&cluster, &format!("{statement} --limit 100"), "balance");
     let cursor = cursor.unwrap();
     cluster.run_cli(0, "account move 6001 g1");

@@ -51,8 +51,8 @@ fn replace_disk(cluster: &TestCluster, node: NodeId) {
 /// A node is restored from an old copy of its disk while the leader is down. The third replica must not elect a leader
 /// with it: everything acknowledged by the first two would be lost.
 #[test]
-fn an_old_copy_of_a_disk_elects_nobody() {
-    let mut cluster = TestCluster::by_range("an_old_copy_of_a_disk_elects_nobody");
+fn an_old_copy_of_a_disk_cannot_help_elect_a_leader() {
+    let mut cluster = TestCluster::by_range("an_old_copy_of_a_disk_cannot_help_elect_a_leader");
     let group = GroupId(1);
     let leader = cluster.await_leader(group, None);
     let [node, other] = *cluster.members(group).into_iter().filter(|node| *node != leader).collect::<Vec<_>>() else {
@@ -112,8 +112,8 @@ fn an_old_copy_of_a_disk_is_noticed_by_a_leader_that_goes_on() {
 
 /// One disk after the other is lost, under load. Without readmission the second one would make a majority.
 #[test]
-fn every_disk_of_a_group_is_lost_once_and_nothing_else() {
-    let mut cluster = TestCluster::by_range("every_disk_of_a_group_is_lost_once_and_nothing_else");
+fn losing_every_disk_of_a_group_in_turn_loses_no_transfer() {
+    let mut cluster = TestCluster::by_range("losing_every_disk_of_a_group_in_turn_loses_no_transfer");
     let group = GroupId(1);
     let load = Load::start(&mut cluster, LoadPlan::default());
     load.wait_committed(200);

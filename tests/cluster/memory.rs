@@ -18,7 +18,7 @@ use crate::support::{BINARY, ScratchDir, TIMEOUT, TestCluster, skip, text, trans
 const LIMIT: u64 = 512 << 20;
 const CLUSTER: &str = "[[node]]\nid = 'n1'\n[[node]]\nid = 'n2'\n[[node]]\nid = 'n3'\n[[group]]\nid = 'g1'\nnodes = ['n1', 'n2', 'n3']\n\
                        [data_set]\naccounts = 100\ninitial_balance = 1000000000\n[timers]\nleader_timeout = '2s'\n";
-/// With these, only the safety net is left.
+/// Limits so high that only a node's check of its own memory can stop a flood.
 const NO_LIMITS: &str = "[limits]\naccounts = 1000000000\nholds = 1000000000\nkey_bytes = 100000000000\n";
 /// Operations in a transaction, and transactions under way.
 const SIZE: u128 = 500;
@@ -68,7 +68,7 @@ impl Cgroups {
 
 impl Drop for Cgroups {
     fn drop(&mut self) {
-        for path in self.0.iter() {
+        for path in &self.0 {
             drop(fs::remove_dir(path));
         }
     }
@@ -98,8 +98,8 @@ fn resident(cluster: &TestCluster, node: NodeId) -> u64 {
     status.memory.resident
 }
 
-/// Floods a new cluster until nothing commits, and for a while longer. `reason` is that of the rejections, if a limit
-/// is to end it.
+/// Floods a new cluster until nothing commits, and for a while longer. `reason` is the rejection expected from a
+/// configured limit. With `None` the limits are lifted, and the flood runs until memory is full.
 fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: Option<Reason>) {
     let mut cluster =
         TestCluster::start_as(launcher, "memory", &[CLUSTER, if reason.is_some() { "" } else { NO_LIMITS }].concat());
@@ -114,22 +114,22 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     assert!(commits(&cluster, 10, vec![hold(1), hold(2), put::<1>(1)]));
     let warning = if reason.is_some() { "near_limit" } else { "memory_low" };
     let problems = |cluster: &TestCluster| text(&cluster.cli(&["cluster", "health"]).stdout);
-    let mut next = 1 << 20;
+    let mut last_id = 1 << 20;
     let mut refused = 0;
     let mut most = 0;
     let started_at = Instant::now();
-    let mut done = Vec::new();
+    let mut committed_ids = Vec::new();
     let mut is_warned = false;
-    // A limit rejects finally, so each round ends before the next begins. Without memory, clients retry until their
+    // A limit rejects at once and finally. A node that is out of memory does not, so clients retry until their
     // deadline.
     let deadline = if reason.is_some() { TIMEOUT } else { Duration::from_secs(1) };
     while refused < REFUSED_ROUNDS {
         assert!(started_at.elapsed() < 10 * TIMEOUT, "{what}: nothing is refused");
-        let ids = (next + SIZE + 1..).step_by(SIZE as usize + 1);
+        let ids = (last_id + SIZE + 1..).step_by(SIZE as usize + 1);
         let sent: Vec<_> = (0..UNDER_WAY)
             .map(|_| {
-                next += SIZE + 1;
-                send(&cluster, next, (1..=SIZE).map(|offset| operation(next + offset)).collect(), deadline)
+                last_id += SIZE + 1;
+                send(&cluster, last_id, (1..=SIZE).map(|offset| operation(last_id + offset)).collect(), deadline)
             })
             .collect();
         let statuses: Vec<_> = sent.into_iter().map(|task| cluster.block_on(task).unwrap()).collect();
@@ -139,7 +139,8 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
         // The last fifth of a limit takes several rounds, so the warning was seen after an earlier one.
         assert!(is_warned || !statuses.iter().any(is_rejected), "{what}: a rejection before the warning");
         let committed = statuses.iter().filter(|status| **status == Status::Committed).count();
-        done.extend(statuses.iter().zip(ids).filter(|(status, _)| **status == Status::Committed).map(|(_, id)| id));
+        committed_ids
+            .extend(statuses.iter().zip(ids).filter(|(status, _)| **status == Status::Committed).map(|(_, id)| id));
         most = cluster.nodes().into_iter().map(|node| resident(&cluster, node)).fold(most, u64::max);
         let needs_report = if reason.is_some() { !is_warned } else { committed == 0 };
         let report = if needs_report { problems(&cluster) } else { String::new() };
@@ -153,6 +154,8 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
         refused = if is_refused { refused + 1 } else { 0 };
     }
     assert!(problems(&cluster).contains(warning), "{what}: {}", problems(&cluster));
+
+    // Operations that free memory must still commit.
     let release = |number| {
         let Operation::Hold(PlaceHold { transfer, .. }) = hold(number) else { unreachable!() };
         let id = TransferId(RELEASES + number);
@@ -179,7 +182,7 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     );
     if matches!(operation(1), Operation::Hold(_)) {
         // Oldest first, so that the table cannot just shrink at its end.
-        for id in done {
+        for id in committed_ids {
             assert!(
                 commits(&cluster, RELEASES + id, (1..=SIZE).map(|offset| release(id + offset)).collect()),
                 "{what}"

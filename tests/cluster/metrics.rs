@@ -48,16 +48,16 @@ fn scrape(address: SocketAddr) -> Scrape {
     let (status, body) = ask(address, "GET /metrics HTTP/1.1\r\nHost: test\r\n\r\n");
     assert_eq!(status, 200, "{body}");
     let mut scraped = Scrape::default();
-    let mut helped = BTreeSet::new();
+    let mut names_with_help = BTreeSet::new();
     let lines: Vec<&str> = body.lines().collect();
     assert_eq!(lines.last(), Some(&"# EOF"));
     for line in &lines[..lines.len() - 1] {
         if let Some(rest) = line.strip_prefix("# HELP ") {
             let (name, help) = rest.split_once(' ').unwrap();
-            assert!(help.len() > 5 && helped.insert(name.to_owned()), "{line}");
+            assert!(help.len() > 5 && names_with_help.insert(name.to_owned()), "{line}");
         } else if let Some(rest) = line.strip_prefix("# TYPE ") {
             let (name, kind) = rest.split_once(' ').unwrap();
-            assert!(helped.contains(name), "{line}: no help before");
+            assert!(names_with_help.contains(name), "{line}: no help before");
             assert_eq!(scraped.types.insert(name.to_owned(), kind.to_owned()), None, "{line}");
         } else {
             let (name, value) = line.rsplit_once(' ').unwrap_or_else(|| panic!("no sample: {line}"));
@@ -101,7 +101,7 @@ fn exposed_metrics(scraped: &Scrape) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn a_node_tells_what_is_documented_and_its_counts_move() {
+fn a_node_exports_the_documented_metrics_and_updates_them() {
     let scratch = ScratchDir::new("metrics");
     let (_ports, config, address) = configuration(&scratch);
     let path = scratch.0.join("cluster.toml");
@@ -154,17 +154,17 @@ fn a_node_tells_what_is_documented_and_its_counts_move() {
         "`performance` does not reset the counters"
     );
     assert_eq!(value("drachma_apply_lag_entries{group=\"g1\"}"), 0.0);
-    silent_callers_give_way(address);
+    idle_connections_are_evicted(address);
     assert_eq!(ask(address, "GET /health HTTP/1.1\r\n\r\n"), (200, "healthy\n".to_owned()));
     assert_eq!(ask(address, "GET /ready HTTP/1.1\r\n\r\n"), (200, "ready\n".to_owned()));
     assert_eq!(ask(address, "GET / HTTP/1.1\r\n\r\n").0, 404);
     assert_eq!(ask(address, "POST /metrics HTTP/1.1\r\n\r\n").0, 405);
     assert_eq!(ask(address, &format!("GET /{} HTTP/1.1\r\n", "a".repeat(8192))).0, 431);
-    private(local.data());
+    assert_private(local.data());
 }
 
 /// Sixteen connections may be open at a time: the next one replaces the one that has been idle longest.
-fn silent_callers_give_way(address: SocketAddr) {
+fn idle_connections_are_evicted(address: SocketAddr) {
     let mut callers: Vec<TcpStream> = (0..17).map(|_| TcpStream::connect(address).unwrap()).collect();
     callers[0].set_read_timeout(Some(TIMEOUT)).unwrap();
     assert!(!callers[0].read(&mut [0; 16]).is_ok_and(|count| count > 0), "the first one was not closed");
@@ -176,18 +176,18 @@ fn silent_callers_give_way(address: SocketAddr) {
 
 /// Only the node's user may read anything in its directory.
 #[track_caller]
-fn private(path: &Path) {
+fn assert_private(path: &Path) {
     let found = std::fs::symlink_metadata(path).unwrap();
     assert_eq!(found.mode() & 0o077, 0, "{} is open to others: {:o}", path.display(), found.mode());
     if found.is_dir() {
         for entry in std::fs::read_dir(path).unwrap() {
-            private(&entry.unwrap().path());
+            assert_private(&entry.unwrap().path());
         }
     }
 }
 
 #[test]
-fn a_port_that_another_program_has_is_named() {
+fn a_metrics_port_in_use_is_reported() {
     let scratch = ScratchDir::new("metrics-port");
     let (ports, config, address) = configuration(&scratch);
     let _taken = TcpListener::bind(address).unwrap();

@@ -30,18 +30,20 @@ struct Shared {
     keys: Vec<Key>,
     // One key per group. All of them are replaced together, on the condition of their previous values.
     chain: Vec<Key>,
+    /// The next value to write to all of `keys`.
     next: AtomicU64,
     stop: AtomicBool,
     puts: AtomicU64,
     swaps: AtomicU64,
+    /// The number of committed replacements of `chain`.
     links: AtomicU64,
     reads: AtomicU64,
 }
 
 #[test]
 #[ignore = "slow: ./check.sh slow-clusters"]
-fn nobody_sees_a_mixture_of_values_that_were_written_together() {
-    let mut cluster = TestCluster::by_range("nobody_sees_a_mixture_of_values_that_were_written_together");
+fn no_read_sees_part_of_a_multi_key_write() {
+    let mut cluster = TestCluster::by_range("no_read_sees_part_of_a_multi_key_write");
     let seconds = env_number("DRACHMA_SECONDS", 5);
     let groups = cluster.groups();
     let shape = shape(&cluster);
@@ -123,7 +125,7 @@ fn check_history(cluster: &mut TestCluster, shape: &ClusterShape, text: &str) {
     let verdict = |history: &History| Keys.at_end(&FinalState::new(shape, history, &groups, None));
     println!("{} transactions and {} queries were recorded", history.transactions.len(), history.queries.len());
     assert_eq!(verdict(&history), Ok(()));
-    // The checker would find an error: a read that began at the end but returned the first state.
+    // Test the checker itself: it must reject a read that began at the end but returned the first state.
     let mut old = history.clone();
     let chain = |query: &&QueryRecord| query.replies.iter().all(|reply| matches!(reply, Reply::Value(Some(_))));
     let links = old.queries.iter().filter(chain).filter(|query| query.operations.iter().any(is_link));
@@ -182,7 +184,7 @@ async fn run_client(client: Client, shared: Arc<Shared>, mut rng: Rng) {
 async fn set(client: &Client, shared: &Shared, rng: &mut Rng) {
     let value = Value::from(shared.next.fetch_add(1, Ordering::SeqCst) as i64);
     let put = |key: &Key| Operation::Put(Put { key: key.clone(), value: value.clone() });
-    let transaction = of(rng, shared.keys.iter().map(put).collect());
+    let transaction = new_transaction(rng, shared.keys.iter().map(put).collect());
     let done = client.transact(&transaction, None).await;
     assert_eq!(done.status, Status::Committed, "{transaction:?}");
     shared.puts.fetch_add(1, Ordering::SeqCst);
@@ -193,7 +195,7 @@ async fn swap(client: &Client, shared: &Shared, rng: &mut Rng) {
     let second = (first + 1 + rng.below(shared.keys.len() as u64 - 1) as usize) % shared.keys.len();
     let left = shared.keys[first].clone();
     let right = shared.keys[second].clone();
-    let transaction = of(rng, vec![Operation::Swap(Swap { left, right })]);
+    let transaction = new_transaction(rng, vec![Operation::Swap(Swap { left, right })]);
     let done = client.transact(&transaction, None).await;
     assert_eq!(done.status, Status::Committed, "{transaction:?}");
     match done.replies.as_deref() {
@@ -216,7 +218,7 @@ async fn link(client: &Client, shared: &Shared, rng: &mut Rng) {
     let token = Value::new(rng.next_u64().to_be_bytes()[..TOKEN_BYTES].to_vec()).unwrap();
     let put = |key: &Key| Operation::Put(Put { key: key.clone(), value: token.clone() });
     let operations = shared.chain.iter().map(put).collect();
-    let transaction = Transaction { conditions: vec![condition], ..of(rng, operations) };
+    let transaction = Transaction { conditions: vec![condition], ..new_transaction(rng, operations) };
     let done = client.transact(&transaction, None).await;
     match done.status {
         Status::Committed => drop(shared.links.fetch_add(1, Ordering::SeqCst)),
@@ -233,6 +235,6 @@ async fn read(client: &Client, shared: &Shared) {
     shared.reads.fetch_add(1, Ordering::SeqCst);
 }
 
-fn of(rng: &mut Rng, operations: Vec<Operation>) -> Transaction {
+fn new_transaction(rng: &mut Rng, operations: Vec<Operation>) -> Transaction {
     Transaction::new(TransferId(rng.next_u128()), Vec::new(), operations)
 }

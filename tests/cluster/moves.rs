@@ -24,8 +24,8 @@ impl TestCluster {
     }
 
     /// Waits until the move of a shard from g1 is as wanted.
-    fn await_move(&mut self, shard: u16, is_so: impl Fn(&MoveStatus) -> bool) {
-        self.await_moves(|moves| moves.iter().any(|status| status.shard == ShardId(shard) && is_so(status)));
+    fn await_move(&mut self, shard: u16, is_wanted: impl Fn(&MoveStatus) -> bool) {
+        self.await_moves(|moves| moves.iter().any(|status| status.shard == ShardId(shard) && is_wanted(status)));
     }
 
     /// Waits until s0 is being copied, and some shard has sent data. The shards share the rate, and any of them may go
@@ -38,12 +38,12 @@ impl TestCluster {
     }
 
     /// Waits until the moves from g1 are as wanted.
-    fn await_moves(&mut self, are_so: impl Fn(&[MoveStatus]) -> bool) {
+    fn await_moves(&mut self, are_wanted: impl Fn(&[MoveStatus]) -> bool) {
         let end = std::time::Instant::now() + TIMEOUT;
         loop {
             let leader = self.await_leader(G1, None);
             let found = self.try_ask(leader, G1, OperatorCall::Moves(NoArguments {}));
-            if matches!(&found, Some(OperatorAnswer::Moves(page)) if are_so(&page.moves)) {
+            if matches!(&found, Some(OperatorAnswer::Moves(page)) if are_wanted(&page.moves)) {
                 return;
             }
             assert!(std::time::Instant::now() < end, "{found:?}");
@@ -56,7 +56,7 @@ impl TestCluster {
     }
 }
 
-/// A key of shard s0, and the part of further ones.
+/// A key of shard s0. Every key of the form `{key}/...` is in that shard too.
 pub(super) fn part_in_s0(cluster: &TestCluster) -> String {
     let map = cluster.client.map().map;
     (0..)
@@ -162,7 +162,7 @@ fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_i
     let (_, cursor) = page(&cluster, &cluster.client, None, 2);
     let key = part_in_s0(&cluster);
     cluster.run_cli(0, &format!("kv add {key} 40"));
-    // Each has to find out about the move by itself.
+    // These clients connect before the move, so each has a stale map and must discover the move by itself.
     let clients: [Client; 8] = std::array::from_fn(|first| cluster.connect(first, Some(TIMEOUT)));
 
     cluster.run_cli(0, "shard move s0 g3");
@@ -195,6 +195,7 @@ fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_i
     assert_eq!(page(&cluster, &clients[3], cursor, 10), (vec![3, 4, 5, 8], None));
     cluster.assert_cli(0, "cluster audit", "clean");
 
+    // Clients with a stale map find the shard even when its former group is down.
     cluster.run_cli(0, "shard move s0 g2");
     cluster.kill_all(G1);
     assert_eq!(cluster.block_on(clients[6].transfer(paid(10), None)).status, Status::Committed);
@@ -287,9 +288,9 @@ fn a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled() {
 }
 
 #[test]
-fn a_file_and_balance_place_shards_and_a_full_group_takes_none() {
+fn shard_load_and_shard_balance_move_shards_except_to_a_full_group() {
     let settings = Settings::parse(&format!("{SMALL}[limits]\naccounts = 450\n"), "small").unwrap();
-    let cluster = TestCluster::start_with("a_file_and_balance_place_shards_and_a_full_group_takes_none", settings);
+    let cluster = TestCluster::start_with("shard_load_and_shard_balance_move_shards_except_to_a_full_group", settings);
     let file = cluster.local.data().join("shards.csv");
     let load = format!("shard load {}", file.display());
     std::fs::write(&file, "Shard,Cluster,Range\nD1,C2,1-150\n").unwrap();

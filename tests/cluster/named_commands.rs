@@ -18,12 +18,12 @@ fn rows(cluster: &TestCluster, status: i32, line: &str) -> Vec<Value> {
 
 /// Checks some members of each object that a command prints; `null` stands for a missing one.
 #[track_caller]
-fn prints(cluster: &TestCluster, status: i32, line: &str, expected: Value) {
+fn assert_prints(cluster: &TestCluster, status: i32, line: &str, expected: Value) {
     assert_has(&json!(rows(cluster, status, line)), &expected);
 }
 
 #[track_caller]
-fn balances(cluster: &TestCluster, accounts: &str, expected: &str) {
+fn assert_balances(cluster: &TestCluster, accounts: &str, expected: &str) {
     let found = rows(cluster, 0, &format!("balance {accounts} --ledger EUR"));
     assert_eq!(found.iter().map(|row| row["balance"].as_str().unwrap()).collect::<Vec<_>>().join(" "), expected);
 }
@@ -52,7 +52,7 @@ fn commands_take_names() {
     defines_ledgers_and_accounts(&cluster);
     pays_once_under_a_name(&cluster);
     refuses_amounts_with_two_meanings(&cluster);
-    blames_the_cause(&cluster);
+    a_rejection_names_its_cause(&cluster);
     holds_and_reverses(&cluster);
     looks_up_and_cancels(&cluster);
     lists(&cluster);
@@ -66,31 +66,46 @@ fn commands_take_names() {
 fn defines_ledgers_and_accounts(cluster: &TestCluster) {
     cluster.assert_cli(2, "account create bank --ledger EUR", "`drachma ledger define` adds one");
     for result in ["created", "exists"] {
-        prints(cluster, 0, "ledger define EUR --number 978 --scale 2", json!([{"name": "EUR", "result": result}]));
+        assert_prints(
+            cluster,
+            0,
+            "ledger define EUR --number 978 --scale 2",
+            json!([{"name": "EUR", "result": result}]),
+        );
     }
     cluster.assert_cli(1, "ledger define EUR --number 978 --scale 3", "never changes");
     cluster.run_cli(0, "ledger define one --number 1 --scale 1");
-    prints(cluster, 0, "ledger list", json!([{"name": "EUR", "number": 978, "scale": 2}, {"name": "one"}]));
+    assert_prints(cluster, 0, "ledger list", json!([{"name": "EUR", "number": 978, "scale": 2}, {"name": "one"}]));
     cluster.run_cli(0, "account create bank --ledger EUR --rule none --code 2");
     let results = json!([{"result": "exists_different"}, {"name": "customer:alice", "result": "created"}, {}, {}]);
-    prints(cluster, 1, "account create bank customer:alice fees 42 --ledger EUR", results);
+    assert_prints(cluster, 1, "account create bank customer:alice fees 42 --ledger EUR", results);
     let alice = json!([{"rule": "no_overdraft", "history": true, "closed": false, "balance": "0.00", "ledger": "EUR"}]);
-    prints(cluster, 0, "account show customer:alice --ledger EUR", alice);
+    assert_prints(cluster, 0, "account show customer:alice --ledger EUR", alice);
     cluster.assert_cli(1, "account show ~42 --ledger EUR", "ledger EUR has no account ~42");
 }
 
 fn pays_once_under_a_name(cluster: &TestCluster) {
     let line = "pay bank customer:alice 100.0 --ledger EUR --name top-up";
     // Even the first answer may be a replay, if the client has sent a copy.
-    prints(cluster, 0, line, json!([{"id": "top-up", "outcome": "committed", "transfers": [{"amount": "100.00"}]}]));
-    prints(cluster, 0, line, json!([{"outcome": "committed", "transfers": [{"amount": "100.00"}], "replayed": true}]));
+    assert_prints(
+        cluster,
+        0,
+        line,
+        json!([{"id": "top-up", "outcome": "committed", "transfers": [{"amount": "100.00"}]}]),
+    );
+    assert_prints(
+        cluster,
+        0,
+        line,
+        json!([{"outcome": "committed", "transfers": [{"amount": "100.00"}], "replayed": true}]),
+    );
     cluster.assert_cli(6, "pay customer:alice fees 1.00 --ledger EUR --name top-up", "txn show top-up");
     let order = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/transactions/order.json");
     write(cluster, "order.json", &std::fs::read_to_string(order).unwrap());
-    prints(cluster, 0, "txn run order.json", json!([{"id": "order-4711", "outcome": "committed"}]));
+    assert_prints(cluster, 0, "txn run order.json", json!([{"id": "order-4711", "outcome": "committed"}]));
     cluster.assert_cli(0, "kv get orders/4711", "paid");
-    balances(cluster, "customer:alice seller:bob fees", "79.80 20.00 0.20");
-    // With an id, each order of the transfers would pay.
+    assert_balances(cluster, "customer:alice seller:bob fees", "79.80 20.00 0.20");
+    // A name also conflicts if the transfers are reordered. A raw id would not: it belongs to the first debit account.
     for (status, payers, outcome) in [(0, ["~1", "~1001"], "committed"), (6, ["~1001", "~1"], "conflict")] {
         let transfers = payers.map(|from| json!({"ledger": "one", "from": from, "to": "~2", "amount": "0.1"}));
         write(cluster, "swap.json", &json!({"id": "swap", "transfers": transfers}).to_string());
@@ -101,7 +116,7 @@ fn pays_once_under_a_name(cluster: &TestCluster) {
         ("12\n".into(), "1.2\n".into())
     );
     for _ in 0..2 {
-        prints(
+        assert_prints(
             cluster,
             0,
             "pay fees 42 --sweep --ledger EUR --name sweep",
@@ -119,13 +134,13 @@ fn refuses_amounts_with_two_meanings(cluster: &TestCluster) {
         cluster.assert_cli(2, &format!("pay {words} --name free"), part);
     }
     cluster.assert_cli(2, "balance bank --ledger EUR --level any", "always linearizable");
-    prints(cluster, 1, "txn show free", json!([{"code": "no_such_transaction", "final": false}]));
+    assert_prints(cluster, 1, "txn show free", json!([{"code": "no_such_transaction", "final": false}]));
 }
 
-fn blames_the_cause(cluster: &TestCluster) {
+fn a_rejection_names_its_cause(cluster: &TestCluster) {
     let poor = json!([{"outcome": "rejected", "code": "exceeds_credits", "account": "fees"}]);
-    prints(cluster, 1, "pay fees bank 9.00 --ledger EUR --name poor", poor);
-    prints(cluster, 1, "txn show poor", json!([{"code": "exceeds_credits", "account": "fees"}]));
+    assert_prints(cluster, 1, "pay fees bank 9.00 --ledger EUR --name poor", poor);
+    assert_prints(cluster, 1, "txn show poor", json!([{"code": "exceeds_credits", "account": "fees"}]));
     cluster.assert_cli(1, "txn show poor", "none");
     cluster.assert_cli(1, "pay ~1 2 0.1 --ledger one --name digits", "Here, 2 is a name");
     let guarded = json!({
@@ -135,12 +150,12 @@ fn blames_the_cause(cluster: &TestCluster) {
     });
     write(cluster, "guarded.json", &guarded.to_string());
     cluster.assert_cli(1, "txn run guarded.json", "rejected: condition, at /conditions/1");
-    // The first account of these is innocent.
-    prints(cluster, 1, "transfer 3 100001 1 --id b1", json!([{"code": "no_such_account", "account": "100001"}]));
+    // The rejection names the account that caused it, which here is not the first one.
+    assert_prints(cluster, 1, "transfer 3 100001 1 --id b1", json!([{"code": "no_such_account", "account": "100001"}]));
     let transfers = [transfer(0, 3, 4, 1), transfer(0, 1003, 4, 11)].map(Operation::Transfer);
     cluster.block_on(cluster.client.transact(&Transaction::new(TransferId(0xb2), Vec::new(), transfers.into()), None));
     for line in ["txn show --id b2", "txn show --id b2 --account 3"] {
-        prints(cluster, 1, line, json!([{"code": "exceeds_credits", "account": "1003"}]));
+        assert_prints(cluster, 1, line, json!([{"code": "exceeds_credits", "account": "1003"}]));
     }
 }
 
@@ -149,23 +164,43 @@ fn holds_and_reverses(cluster: &TestCluster) {
     cluster.run_cli(0, "pay customer:alice fees 1.00 --ledger EUR --hold forever --name auth-2");
     cluster.assert_cli(0, "balance customer:alice --ledger EUR", "79.80\navailable: 63.80");
     let first = json!({"transaction": "auth-1", "from": "customer:alice", "to": "seller:bob", "amount": "15.00"});
-    prints(cluster, 0, "account holds --ledger EUR", json!([first, {"transaction": "auth-2", "expires_at": null}]));
-    prints(cluster, 0, "account holds seller:bob --ledger EUR", json!([first]));
-    prints(cluster, 0, "txn capture auth-1 12.00 --name capture-1", json!([{"transfers": [{"amount": "12.00"}]}]));
+    assert_prints(
+        cluster,
+        0,
+        "account holds --ledger EUR",
+        json!([first, {"transaction": "auth-2", "expires_at": null}]),
+    );
+    assert_prints(cluster, 0, "account holds seller:bob --ledger EUR", json!([first]));
+    assert_prints(
+        cluster,
+        0,
+        "txn capture auth-1 12.00 --name capture-1",
+        json!([{"transfers": [{"amount": "12.00"}]}]),
+    );
     cluster.assert_cli(1, "txn reverse auth-2 --full --name undo-2", "`drachma txn release`");
     cluster.run_cli(0, "txn release auth-2 --name release-2");
-    prints(cluster, 1, "txn capture auth-2 --full --name capture-2", json!([{"code": "pending_already_voided"}]));
+    assert_prints(
+        cluster,
+        1,
+        "txn capture auth-2 --full --name capture-2",
+        json!([{"code": "pending_already_voided"}]),
+    );
     let captured =
         json!({"hold": {"state": "captured", "ended_by": "capture-1"}, "transfers": [{"captured": "12.00"}]});
-    prints(cluster, 0, "txn show auth-1", json!([captured]));
+    assert_prints(cluster, 0, "txn show auth-1", json!([captured]));
     cluster.run_cli(0, "txn reverse capture-1 5.00 --name refund-1");
     let excess = json!([{"code": "exceeds_reversible", "pointer": "#/amounts/0"}]);
-    prints(cluster, 1, "txn reverse capture-1 7.01 --name excess", excess);
-    prints(cluster, 0, "txn reverse capture-1 --full --name refund-2", json!([{"transfers": [{"amount": "7.00"}]}]));
+    assert_prints(cluster, 1, "txn reverse capture-1 7.01 --name excess", excess);
+    assert_prints(
+        cluster,
+        0,
+        "txn reverse capture-1 --full --name refund-2",
+        json!([{"transfers": [{"amount": "7.00"}]}]),
+    );
     let capture =
         json!({"captures": "auth-1", "reversals": ["refund-1", "refund-2"], "transfers": [{"reversed": "12.00"}]});
-    prints(cluster, 0, "txn show capture-1", json!([capture]));
-    balances(cluster, "customer:alice seller:bob", "79.80 20.00");
+    assert_prints(cluster, 0, "txn show capture-1", json!([capture]));
+    assert_balances(cluster, "customer:alice seller:bob", "79.80 20.00");
 }
 
 fn looks_up_and_cancels(cluster: &TestCluster) {
@@ -176,13 +211,13 @@ fn looks_up_and_cancels(cluster: &TestCluster) {
         "transfers": [{"to": "seller:bob"}, {"to": "fees", "code": 2}],
         "by": "owner",
     });
-    prints(cluster, 0, "txn show order-4711", json!([order]));
+    assert_prints(cluster, 0, "txn show order-4711", json!([order]));
     cluster.assert_cli(1, "txn cancel order-4711", "Nothing was undone");
-    prints(cluster, 0, "txn cancel late", json!([{"outcome": "rejected", "code": "cancelled"}]));
-    prints(cluster, 1, "pay bank fees 1.00 --ledger EUR --name late", json!([{"code": "cancelled"}]));
+    assert_prints(cluster, 0, "txn cancel late", json!([{"outcome": "rejected", "code": "cancelled"}]));
+    assert_prints(cluster, 1, "pay bank fees 1.00 --ledger EUR --name late", json!([{"code": "cancelled"}]));
     let uuid = "550e8400-e29b-41d4-a716-446655440000";
     cluster.run_cli(0, &format!("pay bank fees 0.00 --ledger EUR --name {uuid}"));
-    prints(cluster, 0, &format!("txn show {uuid}"), json!([{"id": uuid, "outcome": "committed"}]));
+    assert_prints(cluster, 0, &format!("txn show {uuid}"), json!([{"id": uuid, "outcome": "committed"}]));
     cluster.assert_cli(2, &format!("txn cancel {uuid}"), "may be an id or a name");
     cluster.run_cli(1, &format!("txn cancel --name {uuid}"));
     cluster.assert_cli(1, "txn show b1", "txn show --id b1");
@@ -191,36 +226,56 @@ fn looks_up_and_cancels(cluster: &TestCluster) {
 
 fn lists(cluster: &TestCluster) {
     let names = json!([{"name": "42"}, {"name": "customer:alice"}, {"name": "fees", "next": "fees"}]);
-    prints(cluster, 0, "account list --ledger EUR --code 1 --limit 3", names);
-    prints(cluster, 0, "account list --ledger EUR --from fees", json!([{"name": "seller:bob", "balance": "20.00"}]));
-    prints(cluster, 0, "account list --ledger 978 --code 2", json!([{"name": "bank", "balance": "-100.00"}]));
+    assert_prints(cluster, 0, "account list --ledger EUR --code 1 --limit 3", names);
+    assert_prints(
+        cluster,
+        0,
+        "account list --ledger EUR --from fees",
+        json!([{"name": "seller:bob", "balance": "20.00"}]),
+    );
+    assert_prints(cluster, 0, "account list --ledger 978 --code 2", json!([{"name": "bank", "balance": "-100.00"}]));
     let order = json!({"id": "order-4711", "transfers": [{"amount": "20.00"}, {"amount": "0.20"}]});
-    prints(cluster, 0, "txn list --reference inv-88", json!([order]));
-    prints(cluster, 0, "txn list --metadata basket=b7", json!([order]));
+    assert_prints(cluster, 0, "txn list --reference inv-88", json!([order]));
+    assert_prints(cluster, 0, "txn list --metadata basket=b7", json!([order]));
     let capture = json!({"id": "capture-1", "captures": "auth-1", "transfers": [{"effect": "captured"}]});
     let first = rows(cluster, 0, "txn list --text auth-1 --limit 1");
-    prints(cluster, 0, "txn list --text auth-1", json!([capture, {"id": "auth-1", "transfers": [{"effect": "held"}]}]));
-    prints(cluster, 0, &format!("txn list --from {}", first[0]["next"].as_str().unwrap()), json!([{"id": "auth-1"}]));
+    assert_prints(
+        cluster,
+        0,
+        "txn list --text auth-1",
+        json!([capture, {"id": "auth-1", "transfers": [{"effect": "held"}]}]),
+    );
+    assert_prints(
+        cluster,
+        0,
+        &format!("txn list --from {}", first[0]["next"].as_str().unwrap()),
+        json!([{"id": "auth-1"}]),
+    );
     let poor = json!([{"id": "poor", "code": "exceeds_credits"}]);
-    prints(cluster, 0, "txn list --ledger EUR --account fees --outcome rejected --amount 9.00", poor);
-    prints(cluster, 0, "txn list --text late --outcome any", json!([{"code": "cancelled", "transfers": []}]));
+    assert_prints(cluster, 0, "txn list --ledger EUR --account fees --outcome rejected --amount 9.00", poor);
+    assert_prints(cluster, 0, "txn list --text late --outcome any", json!([{"code": "cancelled", "transfers": []}]));
     cluster.assert_cli(2, "txn list --metadata basket", "KEY=VALUE");
     cluster.assert_cli(0, "txn list --text auth --outcome any", "not a part of one");
     cluster.assert_cli(0, "txn list --until 2020-01-01", "add --effective");
-    prints(cluster, 0, "txn show auth-2", json!([{"hold": {"state": "released"}}]));
+    assert_prints(cluster, 0, "txn show auth-2", json!([{"hold": {"state": "released"}}]));
     let first = rows(cluster, 0, "account statement seller:bob --ledger EUR --limit 2").remove(0);
     let line = format!("account statement seller:bob --ledger EUR --from {}", first["next"].as_str().unwrap());
     let refunds = json!([{"transaction": "refund-1", "amount": "-5.00", "balance": "27.00"}, {}]);
     let rest = json!({"opening": "0.00", "closing": "20.00", "complete": false, "data": refunds, "next": null});
-    prints(cluster, 0, &line, json!([rest]));
+    assert_prints(cluster, 0, &line, json!([rest]));
     let date_of = |entry: usize| first["data"][entry]["at"].as_str().unwrap();
     let line = format!("account statement seller:bob --ledger EUR --until {}", date_of(1));
-    prints(cluster, 0, &line, json!([{"closing": "20.00", "complete": true, "data": [{"other": "customer:alice"}]}]));
+    assert_prints(
+        cluster,
+        0,
+        &line,
+        json!([{"closing": "20.00", "complete": true, "data": [{"other": "customer:alice"}]}]),
+    );
     assert_eq!(cluster.run_cli(0, &format!("balance seller:bob --ledger EUR --at {}", date_of(0))), "0.00\n");
     assert_eq!(cluster.run_cli(0, "balance 2 --at 2001-01-01"), "10\n");
     let sums = json!({"codes": [{"code": 1, "accounts": 4, "balance": "100.00"}, {"code": 2}], "balance": "0.00"});
     for ledger in ["EUR", "978"] {
-        prints(cluster, 0, &format!("ledger trial-balance --ledger {ledger}"), json!([sums]));
+        assert_prints(cluster, 0, &format!("ledger trial-balance --ledger {ledger}"), json!([sums]));
     }
 }
 
@@ -280,12 +335,22 @@ fn imports(cluster: &TestCluster) {
     write(cluster, "old.csv", &format!("{header}{first}"));
     cluster.assert_cli(0, line, "1 row: 1 committed");
     write(cluster, "old.csv", &format!("{header}{first}old:2;2020-02-01;old:a;old:b;0.5;;y\n"));
-    prints(cluster, 0, line, json!([{"id": "old:1", "replayed": true}, {"id": "old:2", "outcome": "committed"}]));
-    balances(cluster, "old:a", "10.00");
+    assert_prints(
+        cluster,
+        0,
+        line,
+        json!([{"id": "old:1", "replayed": true}, {"id": "old:2", "outcome": "committed"}]),
+    );
+    assert_balances(cluster, "old:a", "10.00");
     let line = "account statement old:a --ledger EUR --effective --since 2020-02-01 --until 2020-03-01";
     let entry = json!({"transaction": "old:2", "effective_at": "2020-02-01T00:00:00.000000Z"});
-    prints(cluster, 0, line, json!([{"opening": "10.50", "closing": "10.00", "complete": false, "data": [entry]}]));
-    prints(cluster, 0, "txn show old:1", json!([{"metadata": {"memo": "wages"}}]));
+    assert_prints(
+        cluster,
+        0,
+        line,
+        json!([{"opening": "10.50", "closing": "10.00", "complete": false, "data": [entry]}]),
+    );
+    assert_prints(cluster, 0, "txn show old:1", json!([{"metadata": {"memo": "wages"}}]));
 
     // Without ids: reordered, written differently, and with one more row.
     let line = "txn run pay.csv --ledger EUR --run-id may";
@@ -299,13 +364,13 @@ fn imports(cluster: &TestCluster) {
     cluster.assert_cli(1, line, "rejected: exceeds_credits, account old:a");
     write(cluster, "pay.csv", "old:a,old:b,8.00\n");
     cluster.run_cli(0, "txn run pay.csv --ledger EUR --run-id june");
-    balances(cluster, "old:a old:b", "0.00 12.50");
+    assert_balances(cluster, "old:a old:b", "0.00 12.50");
     cluster.assert_cli(0, "reshard plan plan.txt --from pay.csv --ledger EUR", "on 1 transactions");
 
     write(cluster, "raw.csv", "id,from,to,amount,effective_at\nc1,5,6,1,2020-01-31\n");
     cluster.run_cli(0, "run raw.csv --deadline 30s");
     let entry = json!({"effective_at": "2020-01-31T00:00:00.000000Z"});
-    prints(cluster, 0, "account statement ~5 --ledger one", json!([{"data": [entry]}]));
+    assert_prints(cluster, 0, "account statement ~5 --ledger one", json!([{"data": [entry]}]));
 }
 
 fn serves_a_tenant(cluster: &TestCluster) {
@@ -316,10 +381,10 @@ fn serves_a_tenant(cluster: &TestCluster) {
     for line in ["account list --ledger EUR", "account holds --ledger EUR", "ledger trial-balance --ledger EUR"] {
         cluster.run_cli(0, &shop(line));
     }
-    prints(cluster, 1, &shop("txn show top-up"), json!([{"code": "no_such_transaction", "final": false}]));
+    assert_prints(cluster, 1, &shop("txn show top-up"), json!([{"code": "no_such_transaction", "final": false}]));
     // The names of others are hidden.
     let line = shop("account statement 42 --ledger EUR");
-    prints(cluster, 0, &line, json!([{"data": [{"transaction": null, "other": "fees", "amount": "0.20"}]}]));
+    assert_prints(cluster, 0, &line, json!([{"data": [{"transaction": null, "other": "fees", "amount": "0.20"}]}]));
 }
 
 fn moves_and_closes(cluster: &TestCluster) {
@@ -328,14 +393,14 @@ fn moves_and_closes(cluster: &TestCluster) {
     }
     cluster.assert_cli(1, "account close old:a --ledger EUR", "pay out its balance first");
     cluster.run_cli(0, "pay old:a bank --sweep --ledger EUR --name empty");
-    prints(cluster, 0, "account close old:a --ledger EUR", json!([{"closed": true}]));
-    prints(
+    assert_prints(cluster, 0, "account close old:a --ledger EUR", json!([{"closed": true}]));
+    assert_prints(
         cluster,
         1,
         "pay bank old:a 1.00 --ledger EUR --name closed",
         json!([{"code": "closed", "account": "old:a"}]),
     );
-    prints(cluster, 0, "account open old:a --ledger EUR", json!([{"closed": false}]));
+    assert_prints(cluster, 0, "account open old:a --ledger EUR", json!([{"closed": false}]));
 }
 
 fn says_how_to_end_an_unknown_outcome(cluster: &mut TestCluster) {
@@ -346,5 +411,5 @@ fn says_how_to_end_an_unknown_outcome(cluster: &mut TestCluster) {
     });
     cluster.start_all();
     cluster.run_cli(0, "pay bank old:a 1.00 --ledger EUR --name lost");
-    balances(cluster, "old:a", "1.00");
+    assert_balances(cluster, "old:a", "1.00");
 }

@@ -14,8 +14,8 @@ use crate::support::{RawConnection, Received, TIMEOUT, TestCluster, env_number, 
 const READS: usize = 50;
 
 #[test]
-fn a_leader_that_wakes_up_after_its_succession_serves_nothing_old() {
-    let mut cluster = TestCluster::by_range("a_leader_that_wakes_up_after_its_succession_serves_nothing_old");
+fn a_deposed_leader_that_resumes_serves_no_stale_read() {
+    let mut cluster = TestCluster::by_range("a_deposed_leader_that_resumes_serves_no_stale_read");
     let group = GroupId(1);
     let account = AccountId(7);
     let mut sent = Vec::new();
@@ -39,20 +39,20 @@ fn a_leader_that_wakes_up_after_its_succession_serves_nothing_old() {
         sent.push((paying, status));
         load.wait_committed(100);
         kill_process(process, Signal::CONT).unwrap();
-        let now = u128::from(10 + round + 1);
+        let new_balance = u128::from(10 + round + 1);
         let mut answers = receive_balances(&mut connection, READS);
         answers.extend(read_balances(&mut connection, group, account, READS));
         let served = answers.iter().flatten().count();
         println!("{sleeper} slept, {next} leads; {served} of {} reads were served by the sleeper", answers.len());
-        assert!(answers.iter().flatten().all(|value| *value == now), "an old balance: {answers:?}");
-        steps_down(&cluster, group, sleeper);
+        assert!(answers.iter().flatten().all(|value| *value == new_balance), "an old balance: {answers:?}");
+        await_step_down(&cluster, group, sleeper);
         load.wait_committed(100);
         sent.extend(outcomes(&load.stop()));
     }
     cluster.verify(&sent);
 }
 
-/// The balance as returned by this node, this many times; nothing if it refuses.
+/// Reads the balance this many times over the connection. A refused read gives `None`.
 fn read_balances(
     connection: &mut RawConnection,
     group: GroupId,
@@ -87,7 +87,7 @@ fn receive_balances(connection: &mut RawConnection, count: usize) -> Vec<Option<
 }
 
 /// Waits until the node knows that it does not lead, unless it has been elected again.
-fn steps_down(cluster: &TestCluster, group: GroupId, node: NodeId) {
+fn await_step_down(cluster: &TestCluster, group: GroupId, node: NodeId) {
     let status = |node| match cluster.ask(node, group.0, OperatorCall::LeaderStatus(NoArguments {})) {
         OperatorAnswer::LeaderStatus(status) => status,
         other => panic!("{node}: {other:?}"),

@@ -8,7 +8,7 @@ use crate::support::{TestCluster, configuration, text, wait_until};
 const HEALTH: &str = "cluster health --ignore disk_low";
 
 /// Two groups on n1 alone, and g0 on the other three nodes.
-fn apart(name: &str) -> TestCluster {
+fn start_cluster(name: &str) -> TestCluster {
     let text =
         configuration(4, &[&[1], &[1]]).replace("[placement]\n", "[placement]\nnodes = [\"n2\", \"n3\", \"n4\"]\n");
     TestCluster::start(name, &text.replace("id = \"n2\"\n", "id = \"n2\"\nzone = \"east\"\n"))
@@ -26,7 +26,7 @@ fn members(cluster: &TestCluster) -> Vec<String> {
 
 #[test]
 fn without_the_placement_group_requests_are_served_and_only_health_fails() {
-    let mut cluster = apart("placement-down");
+    let mut cluster = start_cluster("placement-down");
     wait_until("the cluster is healthy", || is_healthy(&cluster));
     cluster.assert_cli(0, HEALTH, "nodes: 4, groups: 2");
     for line in ["leader", "group list", "status"] {
@@ -49,7 +49,7 @@ fn without_the_placement_group_requests_are_served_and_only_health_fails() {
 
 #[test]
 fn a_node_that_has_only_the_placement_group_is_removed_without_a_drain() {
-    let cluster = apart("placement-moves");
+    let cluster = start_cluster("placement-moves");
     cluster.assert_cli(0, "node remove n4", "removed");
     assert_eq!(members(&cluster), ["n2", "n3", "n1"]);
     // No node is left to take over, so the group shrinks.

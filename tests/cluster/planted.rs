@@ -26,7 +26,8 @@ const COPY: TransferId = TransferId(0xc0b1_0002);
 fn transfers_that_begin_during_an_audit_are_no_violation() {
     let cluster = TestCluster::start("audit_and_transfers", &configuration(1, &[&[1], &[1]]));
     let mut payers = 1..;
-    // Whenever the audit wakes up after its first `quiet` steps, another transfer has crossed the groups.
+    // Runs an audit, and returns its report and the number of polls. After the first `quiet` polls, a transfer across
+    // groups commits before each of the next twelve.
     let mut disturb = |quiet: usize, wait: Duration| {
         let mut audit = pin!(audit(&cluster.client, None, std::iter::empty(), wait));
         let mut steps = 0;
@@ -124,6 +125,8 @@ fn rewrite(log: &Path, group: GroupId, change: fn(&mut Vec<Transfer>)) -> usize 
     files.sort();
     // The new log has the first format, and no summary.
     std::fs::remove_file(log.with_file_name("summary")).unwrap();
+
+    // Read all records, and delete the old segments.
     let mut entered = Vec::new();
     let mut records = Vec::new();
     let mut owner = None;
@@ -163,6 +166,8 @@ fn rewrite(log: &Path, group: GroupId, change: fn(&mut Vec<Transfer>)) -> usize 
             offset += head.length;
         }
     }
+
+    // Write the records, with the change, to one new segment.
     let owner = owner.expect("the log has a segment");
     let (mut appender, header) = Appender::new(owner, u32::try_from(size + (1 << 20)).unwrap());
     let mut bytes = header.encode();
@@ -171,11 +176,11 @@ fn rewrite(log: &Path, group: GroupId, change: fn(&mut Vec<Transfer>)) -> usize 
         appender.push_enter(group, incarnation).unwrap();
     }
     let mut changed = 0;
-    for (of, mut record) in records {
-        if of == group {
+    for (record_group, mut record) in records {
+        if record_group == group {
             changed += entries(&mut record).into_iter().map(|entry| usize::from(alter(entry, change))).sum::<usize>();
         }
-        appender.push(of, &record).unwrap();
+        appender.push(record_group, &record).unwrap();
     }
     let pending = appender.pending();
     let start = pending.position.offset as usize;

@@ -29,10 +29,10 @@ pub(super) fn poison(cluster: &TestCluster) -> Slot {
     let bad = to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content }).into();
     let entries: Vec<_> = opened.groups[&GroupId(1)].tail.iter().cloned().chain([bad]).collect();
     let slot = start.plus(entries.len() - 1);
-    let (tell, reported) = mpsc::channel();
-    let log = opened.log.start(Arc::new(move |event| drop(tell.send(event))));
+    let (sender, events) = mpsc::channel();
+    let log = opened.log.start(Arc::new(move |event| drop(sender.send(event))));
     log.append(GroupId(1), PersistToken(1), vec![WalRecord::Learn(LearnRecord { start, entries })]).unwrap();
-    reported.recv().unwrap();
+    events.recv().unwrap();
     log.close();
     slot
 }
@@ -80,6 +80,7 @@ fn after_two_panics_the_other_group_runs_and_the_entry_can_be_read_offline() {
         );
     }
 
+    // The node now starts with g1 quarantined, and g2 serves. It does so again after a failed `group resume`.
     for id in [7, 8] {
         start(&mut cluster, N1);
         let answer = cluster.block_on(cluster.client.transfer(transfer(id, 1900, 1901, 1), Some(TIMEOUT)));
@@ -99,7 +100,7 @@ fn after_two_panics_the_other_group_runs_and_the_entry_can_be_read_offline() {
                 let (status, output) = status_and_output(&cluster, &line);
                 assert!(matches!(status, Some(1 | 3)) && output.contains(&stop), "{line}: {status:?}: {output}");
             }
-            // This build is not corrected.
+            // The entry still panics in this build, so resuming fails.
             assert_eq!(status_and_output(&cluster, "group resume g1").0, Some(1));
             await_panic(&mut cluster, 3);
         }

@@ -36,8 +36,8 @@ fn holds_and_chains_span_groups_and_outlast_a_leader() {
 }
 
 #[test]
-fn holds_and_chains_have_levels() {
-    let cluster = TestCluster::small("holds_and_chains_have_levels");
+fn holds_and_chains_support_consistency_levels() {
+    let cluster = TestCluster::small("holds_and_chains_support_consistency_levels");
     let session = cluster.client.session();
     let send = |transaction, level| cluster.block_on(session.transact(&transaction, level, Some(TIMEOUT)));
     let held = transfer(1, 1, 2, 1);

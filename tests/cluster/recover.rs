@@ -20,7 +20,7 @@ fn summary(directory: &Path) -> serde_json::Value {
 }
 
 #[test]
-fn one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
+fn one_command_recovers_a_group_from_one_disk_and_old_nodes_cannot_restart() {
     let mut cluster = TestCluster::start("recover_one", &configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\""));
     let kept = "transfer 1 2 3 --id a1";
     let lost = "transfer 1 2 4 --id a2";
@@ -35,6 +35,8 @@ fn one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     cluster.run_cli(0, "kv put greeting hello");
     cluster.quiescent_state();
     cluster.assert_cli(2, &format!("{recover} --yes"), "stop all nodes");
+
+    // n3 misses the second transfer. Then n1 and n2 lose their disks.
     cluster.local.stop(&NODES[2..]).unwrap();
     cluster.run_cli(0, lost);
     let late = cursor(&cluster);
@@ -42,7 +44,7 @@ fn one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
         cluster.assert_cli(2, &format!("{line} --yes"), "the old cluster is still running");
     }
     cluster.local.kill_all(&NODES[..2]).unwrap();
-    for node in NODES[..2].iter() {
+    for node in &NODES[..2] {
         data::wipe(cluster.local.data(), *node).unwrap();
     }
 
@@ -53,6 +55,7 @@ fn one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     cluster.assert_cli(2, recover, "--yes");
     assert!(files() == before && !new.exists(), "a refusal changes nothing");
 
+    // Collecting only marks the survivor's directory, which keeps its node from starting again.
     cluster.run_cli(0, "backup recover collect --data data new --yes");
     assert!(files().into_iter().filter(|(path, _)| !path.ends_with("collected")).eq(before));
     for start in ["node --id n3", "up --detach"] {
@@ -60,6 +63,8 @@ fn one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
         cluster.scratch.refused(&words, 2, &["must not start again", "docs/operations/recover.md"]);
     }
     cluster.assert_cli(2, "backup recover merge new", "NOT COLLECTED: n1, n2");
+
+    // A damaged salvage file is refused. It consists of blocks, a head, and the head's length.
     let whole = std::fs::read(new.join("n3.salvage")).unwrap();
     let (rest, length) = whole.split_last_chunk().unwrap();
     let head = rest.len() - u64::from_be_bytes(*length) as usize;
@@ -74,7 +79,7 @@ fn one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     }
     assert!(!new.join("backup").exists());
 
-    // It starts again over the remains of these runs, and of a restore that was killed.
+    // The recovery starts afresh despite the leftovers of these runs, and of a restore that was killed.
     std::fs::create_dir_all(new.join("data.unfinished/n1/segments")).unwrap();
     std::fs::copy(new.join("n3.salvage"), new.join("n1.salvage")).unwrap();
     cluster.assert_cli(2, &format!("{recover} --yes"), "may be outdated");
@@ -90,6 +95,7 @@ fn one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     std::fs::rename(new.join("moved"), new.join("data")).expect("no second cluster is created");
     assert!(content(&new) == done, "nothing is overwritten");
 
+    // The new cluster has only the first transfer. Resending both pays only the lost one, once.
     let old = cluster.start_recovered(&new);
     assert!(cluster.block_on(Client::connect(old.client_options(Some(Duration::from_millis(500))))).is_err());
     assert_eq!(cluster.run_cli(0, "balance 2"), "13\n");
@@ -138,7 +144,7 @@ chaos = { allowed = true, small_tables = true }
 fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_lost_rows() {
     let mut cluster = TestCluster::start("recover_damaged", SMALL);
     let pay = |cluster: &TestCluster, ids: std::ops::Range<u128>| {
-        let sent: Vec<_> = ids.map(|id| transfer(1000 + id * 77 % 211, 1, 2, 1)).into_iter().collect();
+        let sent: Vec<_> = ids.map(|id| transfer(1000 + id * 77 % 211, 1, 2, 1)).collect();
         assert!(
             cluster
                 .block_on(cluster.client.transfers(&sent, Some(TIMEOUT)))
@@ -158,7 +164,8 @@ fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_los
     }
     wait_until("the log begins at a snapshot", || cluster.replica(NODES[0], 1).start.0 > 0);
     pay(&cluster, 81..91);
-    // The hole also takes the entry that only the damaged record shows as chosen.
+    // The record of the second write will be damaged. That also loses the first, since only that record shows it as
+    // chosen.
     cluster.run_cli(0, "kv put marker before");
     cluster.run_cli(0, "kv put marker amid-the-log");
     pay(&cluster, 91..96);
@@ -186,6 +193,8 @@ fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_los
     };
     let mut history = files("rows");
     history.retain(|path| path.starts_with(directory.join("snapshots")));
+
+    // Damage each history file in turn. Indexes are rebuilt, but lost rows must come from a backup.
     let mut lost = Vec::new();
     for path in &history {
         flip(path, 9);
@@ -211,14 +220,15 @@ fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_los
     assert!(report["lost_rows"][0]["count"] == 64 && report["groups"][0]["state"] == "stopped at damage", "{report}");
 
     // Without the dates of the index, the backup must reach the snapshot.
-    for path in history.iter() {
+    for path in &history {
         flip(path, std::fs::metadata(path).unwrap().len() - 12);
     }
     cluster.assert_cli(2, &format!("backup recover merge {} --backup late --yes", collect().0), "no backup has them");
-    for path in history.iter() {
+    for path in &history {
         flip(path, std::fs::metadata(path).unwrap().len() - 12);
     }
 
+    // Damage a record in the middle of the log.
     let marker = |path: &PathBuf| std::fs::read(path).unwrap().windows(12).position(|window| window == b"amid-the-log");
     let segments = files("segment");
     let (segment, offset) = segments.iter().find_map(|path| Some((path, marker(path)?))).unwrap();

@@ -56,7 +56,8 @@ impl TestCluster {
     }
 }
 
-fn lines(accounts: RangeInclusive<u128>, groups: &str) -> String {
+/// Lines of a plan that move these accounts. `groups` is the old group and the new one, such as `g1 g2`.
+fn plan_lines(accounts: RangeInclusive<u128>, groups: &str) -> String {
     accounts.map(|account| format!("{account} {groups}\n")).collect()
 }
 
@@ -65,7 +66,7 @@ fn lines(accounts: RangeInclusive<u128>, groups: &str) -> String {
 struct StateBeforeMove {
     token: SessionToken,
     cursor: Option<ListCursor>,
-    /// Each has to find out about the move by itself.
+    /// Clients with a stale map, each of which must discover the move by itself.
     clients: [Client; 7],
     /// The cursor that the command line has printed. Its session token is in the file `session`.
     printed: String,
@@ -161,9 +162,13 @@ fn a_plan_is_applied_under_load_while_leaders_are_killed() {
         &mut cluster,
         LoadPlan { clients: 8, deadline: TIMEOUT, spare: Some(AccountId(1)), ..LoadPlan::default() },
     );
-    cluster.write("plan", lines(1..=600, "g1 g2") + &lines(3001..=3300, "g2 g3") + &lines(6001..=6300, "g3 g1"));
+    cluster.write(
+        "plan",
+        plan_lines(1..=600, "g1 g2") + &plan_lines(3001..=3300, "g2 g3") + &plan_lines(6001..=6300, "g3 g1"),
+    );
     load.wait_committed(300);
 
+    // While a throttled move runs, the source, the target and the placement group each lose their leader.
     let slow = cluster.spawn("reshard apply plan --rate 1KiB --timeout 30s");
     for group in [G1, GroupId(2), GroupId(0)] {
         cluster.await_accounts(MovePhase::Copying);
@@ -190,7 +195,7 @@ fn a_plan_is_applied_under_load_while_leaders_are_killed() {
 }
 
 /// Three groups of one node, each with two shards of 100 accounts.
-fn small(name: &str, limits: &str) -> TestCluster {
+fn small_cluster(name: &str, limits: &str) -> TestCluster {
     let text = r#"
         node = [{ id = "n1" }, { id = "n2" }, { id = "n3" }]
         group = [{ id = "g1", nodes = ["n1"] }, { id = "g2", nodes = ["n2"] }, { id = "g3", nodes = ["n3"] }]
@@ -203,7 +208,7 @@ fn small(name: &str, limits: &str) -> TestCluster {
 
 #[test]
 fn after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts() {
-    let cluster = small("after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts", "");
+    let cluster = small_cluster("after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts", "");
     // Nine circles, each with an account in every group.
     let circle = |n: u32| format!("{n},{0},1\n{0},{1},1\n{1},{n},1\n", n + 200, n + 400);
     cluster.write("pay.csv", (0..90).map(|round| circle(round % 9 + 1)).collect::<String>());
@@ -252,7 +257,7 @@ fn after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts(
 
 #[test]
 fn a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group() {
-    let mut cluster = small("a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group", "");
+    let mut cluster = small_cluster("a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group", "");
     let name = |number: u32| format!("order-{number}@~1").parse::<TxnName>().unwrap();
     let pay = |cluster: &TestCluster, client: &Client, number| {
         let operations = vec![Operation::Transfer(transfer(0, 1, 201, 1))];
@@ -273,13 +278,13 @@ fn a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group() 
     assert!(matches!(cancelled, Ok(Cancellation::AlreadyCommitted)), "{cancelled:?}");
 
     let others = [NodeId(1), NodeId(3)];
-    for node in others.iter() {
+    for node in &others {
         cluster.local.kill(*node).unwrap();
     }
     for number in 1..10 {
         assert_eq!(pay(&cluster, &payer, number), (Status::Committed, false));
     }
-    for node in others.iter() {
+    for node in &others {
         cluster.start_node(*node);
     }
     assert_eq!(cluster.columns("balance 1 201", &["number", "balance"]), "1 9990, 201 10010");
@@ -288,14 +293,14 @@ fn a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group() 
 
 #[test]
 fn lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move() {
-    let cluster = small("lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move", "");
+    let cluster = small_cluster("lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move", "");
     let paid: Vec<Transfer> = (1..=200).map(|id| transfer(id, id, id + 200, 1)).collect();
     assert!(
         cluster.block_on(cluster.client.transfers(&paid, None)).iter().all(|answer| answer.status == Status::Committed)
     );
     let count = |line: &str| cluster.columns(line, &["ledger"]).split(", ").count();
     for groups in ["g1 g3", "g3 g2", "g2 g1"] {
-        cluster.write("plan", lines(1..=150, groups));
+        cluster.write("plan", plan_lines(1..=150, groups));
         let mut moving = cluster.spawn("reshard apply plan --timeout 30s");
         wait_until("the accounts have moved", || {
             let audit = cluster.spawn("cluster audit --timeout 30s");
@@ -309,7 +314,7 @@ fn lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move()
 
 #[test]
 fn a_wrong_plan_is_refused_and_each_account_that_stays_is_named() {
-    let cluster = small("a_wrong_plan_is_refused_and_each_account_that_stays_is_named", "accounts = 250");
+    let cluster = small_cluster("a_wrong_plan_is_refused_and_each_account_that_stays_is_named", "accounts = 250");
     for (plan, error) in [
         ("1 g1 g2\n2 g1 2", "plan:2:6: expected the account's new group"),
         ("1 g1 g2\n1 g1 g3", "plan:2:1: account 1 is already in line 1"),
@@ -327,6 +332,7 @@ fn a_wrong_plan_is_refused_and_each_account_that_stays_is_named() {
     cluster.assert_cli(2, "reshard apply none", "none");
     cluster.assert_cli(2, "account move 1 g4", "there is no group g4");
 
+    // Give account 5 too many open holds to be moved.
     cluster.block_on(async {
         let send_hold = |id| {
             let client = cluster.client.clone();
@@ -350,7 +356,8 @@ fn a_wrong_plan_is_refused_and_each_account_that_stays_is_named() {
     assert_eq!(skips, ["2 elsewhere", "3 no_host", "5 too_many_holds"]);
     assert_eq!(summary.to_string(), r#"{"in_place":1,"moved":1,"skipped":3}"#);
 
-    cluster.write("plan", lines(101..=200, "g1 g2") + "10 g1 g3");
+    // With 100 more accounts, g2 would exceed its limit of 250.
+    cluster.write("plan", plan_lines(101..=200, "g1 g2") + "10 g1 g3");
     let output = cluster.run_cli(1, "reshard apply plan");
     assert!(output.contains("g2 has no room for it") && output.contains("1 account moved, 100 skipped"), "{output}");
     assert_eq!(cluster.columns("group list", &["group", "accounts"]), "g1 197, g2 201, g3 202");
@@ -359,7 +366,7 @@ fn a_wrong_plan_is_refused_and_each_account_that_stays_is_named() {
 
 #[test]
 fn pausing_and_cancelling_all_moves_include_the_plans_that_wait() {
-    let cluster = small("pausing_and_cancelling_all_moves_include_the_plans_that_wait", "");
+    let cluster = small_cluster("pausing_and_cancelling_all_moves_include_the_plans_that_wait", "");
     cluster.lengthen_history();
     cluster.assert_cli(0, "account move 1 g2 --rate 1KiB --detach", "1 account moving");
     cluster.assert_cli(0, "account move 3 g2 --detach", "continues after event 1");
@@ -370,7 +377,7 @@ fn pausing_and_cancelling_all_moves_include_the_plans_that_wait() {
 
 #[test]
 fn applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target() {
-    let mut cluster = small("applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target", "");
+    let mut cluster = small_cluster("applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target", "");
     cluster.lengthen_history();
     cluster.write("plan", "1 g1 g2");
     cluster.assert_cli(0, "reshard apply plan --rate 1KiB --detach", "1 account moving");

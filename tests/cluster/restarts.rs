@@ -31,7 +31,7 @@ fn a_cluster_that_is_killed_whole_comes_back_with_all_it_acknowledged() {
     println!("{rounds} rounds took {:?}", started_at.elapsed());
 }
 
-/// One node after the other, in random order, up to 20 ms apart. In every second round all at once.
+/// Kills all nodes in random order: with equal chance at once, or up to 20 ms apart.
 fn kill_all(cluster: &mut TestCluster) {
     let mut nodes = cluster.nodes();
     let at_once = cluster.rng.chance(50);
@@ -52,20 +52,20 @@ fn a_client_that_restarts_with_the_same_ids_gets_the_same_answers() {
     let mut cluster = TestCluster::by_range("a_client_that_restarts_with_the_same_ids_gets_the_same_answers");
     let key = |text: &str| Key::new(text.to_owned()).unwrap();
     let add = |text| Operation::Add(Add { key: key(text), delta: 1 });
-    let poor = transfer(cluster.rng.next_u128(), 1, 3001, 11);
-    let rich = transfer(cluster.rng.next_u128(), 1, 3001, 3);
-    let one = Transaction::new(TransferId(71), Vec::new(), vec![add("a"), add("b"), add("c")]);
+    let overdrawing = transfer(cluster.rng.next_u128(), 1, 3001, 11);
+    let covered = transfer(cluster.rng.next_u128(), 1, 3001, 3);
+    let increments = Transaction::new(TransferId(71), Vec::new(), vec![add("a"), add("b"), add("c")]);
     let mut answers = Vec::new();
     let mut sent = Vec::new();
     for round in 0..3 {
         let client = cluster.connect(round, Some(crate::support::TIMEOUT));
-        let moved = [poor, rich].map(|moving| cluster.block_on(client.transfer(moving, None)));
-        let done = cluster.block_on(client.transact(&one, None));
+        let moved = [overdrawing, covered].map(|moving| cluster.block_on(client.transfer(moving, None)));
+        let done = cluster.block_on(client.transact(&increments, None));
         assert!(moved.iter().all(|answer| round == 0 || answer.replayed), "{moved:?}");
         assert_eq!(done.replayed, round > 0, "{done:?}");
         answers.push((moved.map(|answer| answer.status), done.status, done.replies));
         if round == 0 {
-            sent.extend([poor, rich].into_iter().zip(moved.map(|answer| answer.status)));
+            sent.extend([overdrawing, covered].into_iter().zip(moved.map(|answer| answer.status)));
             // One leader of each group is killed and restarted.
             for group in cluster.groups() {
                 let leader = cluster.await_leader(group, None);

@@ -26,7 +26,7 @@ const PAYMENTS: [(i32, &str); 8] = [
 const READS: [&str; 6] =
     ["balance 1", "balance 1001", "balance 3", "balance 2000", "balance alice --ledger EUR", "kv get greeting"];
 
-/// Does what a run does before it is killed between two commits: all copies are complete, and the first shard serves.
+/// Simulates a restore that was killed midway: all shards are copied, but only the first is committed.
 fn restore_partially(cluster: &mut TestCluster, url: &str, cut: Timestamp) {
     let backup = cluster.block_on(Backup::open(url, None)).unwrap();
     let mut restore = Restore::new(&backup.origin().layout, cut);
@@ -52,7 +52,7 @@ fn restore_partially(cluster: &mut TestCluster, url: &str, cut: Timestamp) {
     send(ShardId(0), MoveMessage::End(restore.end(ShardId(0))));
 }
 
-/// The last transaction of the backup has the name `late`.
+/// Checks each option that chooses the point to restore to. The last transaction of the backup has the name `late`.
 fn every_option_finds_its_cut(old: &TestCluster, url: &str) {
     let output = old.run_cli(0, &format!("changes --backup {url} --from 2001-01-01 --output json"));
     let all = super::shell::objects(&output);
@@ -96,7 +96,7 @@ fn three_groups_are_restored_into_two() {
         old.run_cli(0, line);
     }
     old.run_cli(0, "txn cancel cancelled");
-    for (status, line) in PAYMENTS.iter() {
+    for (status, line) in &PAYMENTS {
         drop(old.run_cli(*status, line));
     }
     let before = READS.map(|line| old.run_cli(0, line));
@@ -117,6 +117,7 @@ fn three_groups_are_restored_into_two() {
     let output = crate::support::command(&old.scratch.0, &words).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 
+    // The new cluster serves nothing until its restore is complete.
     let mut new = TestCluster::start("restore_new", &std::fs::read_to_string(&prepared).unwrap());
     let origin = new.block_on(new.client.origin(Some(TIMEOUT))).unwrap();
     let [(ancestor, cut)] = origin.ancestors[..] else { panic!("{origin:?}") };
@@ -144,7 +145,7 @@ fn three_groups_are_restored_into_two() {
     new.run_cli(0, &format!("backup restore {url}"));
     new.assert_cli(2, &format!("backup restore {url}"), "already restored");
 
-    for (status, line) in PAYMENTS.iter() {
+    for (status, line) in &PAYMENTS {
         drop(new.run_cli(*status, line));
     }
     new.assert_cli(1, PAYMENTS[6].1, "cancelled");
@@ -155,10 +156,11 @@ fn three_groups_are_restored_into_two() {
     new.assert_cli(0, "balance alice --ledger EUR", "43.00");
     new.run_cli(0, "cluster audit");
 
+    // Cursors of the old cluster are valid up to the cut.
     let open = |at| new.block_on(new.client.changes(ChangeCursor::before(ancestor, at), ChangeFilter::ALL, None));
     assert!(open(cut).is_ok());
     assert!(matches!(open(Timestamp(cut.0 + 1)), Err(ChangesError::Cursor(CursorError::Diverged(_)))));
-    // The digests of its live state agree with a replay of its rows.
+    // The digests of the new cluster's live state agree with a replay of its rows.
     let again = path("again");
     new.run_cli(0, &format!("backup {again}"));
     new.run_cli(0, &format!("backup verify {again}"));
@@ -196,6 +198,7 @@ fn a_backup_that_a_newer_version_has_continued_is_only_restored_up_to_a_cut() {
 
     let new = TestCluster::start("continued_new", &std::fs::read_to_string(&prepared).unwrap());
     new.assert_cli(0, &format!("backup restore {url}"), "reads the backup only up to");
+    // a1 was restored, so another amount conflicts with it. a2 was not, so its id is free.
     new.run_cli(6, "transfer 1 2 1 --id a1");
     new.run_cli(0, "transfer 1 2 1 --id a2");
 }

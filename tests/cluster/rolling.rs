@@ -106,6 +106,7 @@ fn a_rolling_restart_fails_no_request_and_ends_at_a_node_that_does_not_return() 
     assert_eq!(up.nodes_with_changed_pid(&before), [1, 2, 3, 4]);
     assert!(rows.iter().any(|row| row["transferred"].is_array()), "{rows:?}");
 
+    // An unusable binary stops no node. One that fails at its start leaves only one node down.
     up.assert_refused(2, &["--binary", "missing"], "cannot use", &[]);
     up.assert_refused(2, &["--binary", &up.script("foreign", "echo no such libc >&2")], "says: no such libc", &[]);
     up.assert_refused(2, &["--binary", &up.script("hanging", "exec sleep 60"), "--wait", "1s"], "has not ended", &[]);
@@ -115,6 +116,7 @@ fn a_rolling_restart_fails_no_request_and_ends_at_a_node_that_does_not_return() 
     up.assert_refused(1, &["n1", "--wait", "1s"], "n1 cannot stop: g1", &[]);
     assert_eq!(up.restart(&["n1", "n2", "--binary", BINARY]), ["n2", "n1"], "the node that is down comes first");
 
+    // An operator's own restart command.
     up.assert_refused(1, &["n4", "--command", "true", "--wait", "5s"], "n4 was not restarted", &[]);
     up.assert_refused(1, &["--command", "false {node}"], "the command for n1 has failed", &[]);
     let before = up.pids();

@@ -66,8 +66,8 @@ fn an_unreadable_row_is_named_and_nothing_is_started() {
     assert_refused(&["--embedded", &file], &format!("{file}:1:3: expected a node of the configuration"));
     assert_refused(&["--embedded", &scratch.path("absent.csv")], "absent.csv: No such file");
     let file = scratch.file("chain.csv", "1,\"VOID(1, 1, 2) + VOID(1, 1, 2)\",\n");
-    let output = format!("{file}:1:4: expected no chains in a scenario");
-    assert_refused(&["--embedded", &file], &output);
+    let expected = format!("{file}:1:4: expected no chains in a scenario");
+    assert_refused(&["--embedded", &file], &expected);
     let file = scratch.file("columns.csv", "from,to,note,amount\n1,2,3,4\n");
     assert_refused(&["--embedded", &file], &format!("{file}:1:9: expected a column of payments"));
     let file = scratch.file("cents.csv", "from,to,amount\n1,2,3\n1,2,4.00\n");
@@ -77,7 +77,7 @@ fn an_unreadable_row_is_named_and_nothing_is_started() {
 /// The reader of standard output goes away before the first line: every payment is made, and the user is informed. Then
 /// the file is run again under the same run id, with an additional first row and different columns.
 #[test]
-fn payments_are_made_once_whoever_reads_and_however_they_are_ordered() {
+fn payments_are_made_once_despite_a_closed_pipe_or_reordered_rows() {
     let scratch = ScratchDir::new("once");
     let data = scratch.path("data");
     let small = sample("../clusters/1x1.toml");
@@ -145,9 +145,9 @@ fn a_group_without_a_majority_is_unavailable_and_the_audit_is_clean() {
     assert_eq!(settled.len(), 1, "{settled:?}");
     assert_eq!((settled[0]["index"].as_u64(), settled[0]["outcome"].is_string()), (Some(4), true));
     let balances = of_kind(&lines, &["balances"]);
-    let of_1001 = balances.iter().find(|line| line["account"] == "1001").expect("account 1001 changed");
-    assert_eq!(of_1001["replicas"]["n3"], "down");
-    assert_eq!(of_1001["replicas"]["n1"], "5");
+    let account_1001 = balances.iter().find(|line| line["account"] == "1001").expect("account 1001 changed");
+    assert_eq!(account_1001["replicas"]["n3"], "down");
+    assert_eq!(account_1001["replicas"]["n1"], "5");
     let summary = lines.last().expect("a summary");
     assert_eq!((&summary["kind"], &summary["run_id"]), (&Value::from("summary"), &lines[0]["run_id"]));
     assert_eq!((&summary["rows"], &summary["interrupted"]), (&Value::from(10), &Value::from(false)));
@@ -168,7 +168,7 @@ fn a_difference_from_the_expectation_is_exit_status_1() {
 }
 
 #[test]
-fn a_repeated_run_answers_as_it_did_and_moves_nothing() {
+fn a_repeated_run_replays_its_outcomes_and_moves_no_money() {
     let scratch = ScratchDir::new("replay");
     let data = scratch.path("data");
     let arguments = ["--embedded", "--data", &data, "--run-id", "again", "--clients", "4", &sample("plain.csv")];
@@ -209,7 +209,7 @@ fn every_isolated_set_begins_with_the_data_set() {
 }
 
 /// A run that waits between two sets: its process, its nodes, and its output so far.
-fn waiting(scratch: &ScratchDir) -> (Child, Vec<Pid>, BufReader<std::process::ChildStdout>) {
+fn start_paused_run(scratch: &ScratchDir) -> (Child, Vec<Pid>, BufReader<std::process::ChildStdout>) {
     let file = scratch.file("two.csv", "1,\"(1, 2, 1)\",\n2,(1),\n");
     let mut command = drachma(&["--embedded", "--step", &file]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -259,7 +259,7 @@ fn assert_gone(nodes: &[Pid]) {
 #[test]
 fn the_nodes_end_with_a_run_that_is_killed() {
     let scratch = ScratchDir::new("killed");
-    let (mut child, nodes, _out) = waiting(&scratch);
+    let (mut child, nodes, _out) = start_paused_run(&scratch);
     child.kill().expect("SIGKILL");
     child.wait().expect("it ended");
     assert_gone(&nodes);
@@ -268,7 +268,7 @@ fn the_nodes_end_with_a_run_that_is_killed() {
 #[test]
 fn an_interrupted_run_prints_its_summary_and_stops_its_nodes() {
     let scratch = ScratchDir::new("interrupted");
-    let (mut child, nodes, mut out) = waiting(&scratch);
+    let (mut child, nodes, mut out) = start_paused_run(&scratch);
     kill_process(Pid::from_child(&child), Signal::INT).expect("SIGINT");
     let mut rest = String::new();
     out.read_to_string(&mut rest).expect("the rest");
@@ -280,7 +280,7 @@ fn an_interrupted_run_prints_its_summary_and_stops_its_nodes() {
 }
 
 #[test]
-fn transfers_have_levels() {
+fn transfer_rows_can_set_a_consistency_level() {
     let scratch = ScratchDir::new("levels");
     let rows = "(1, 2, 1, all)\n(1, 2, 1, session)\n(2, 3001, 1, any)\n(2, 3, 1, any)\n";
     let output = run(&["--embedded", "--deadline", "20s", &scratch.file("levels.csv", rows)]);
@@ -295,13 +295,13 @@ fn transfers_have_levels() {
 }
 
 #[test]
-fn steps_take_commands_and_go_on() {
+fn step_mode_runs_shell_commands_between_sets() {
     use std::io::Write;
     let scratch = ScratchDir::new("steps");
-    let (mut child, _, mut out) = waiting(&scratch);
-    let mut keys = child.stdin.take().expect("a pipe");
-    keys.write_all(b"leader\nbalance 1\nnonsense\nnext\n").expect("written");
-    drop(keys);
+    let (mut child, _, mut out) = start_paused_run(&scratch);
+    let mut stdin = child.stdin.take().expect("a pipe");
+    stdin.write_all(b"leader\nbalance 1\nnonsense\nnext\n").expect("written");
+    drop(stdin);
     let mut rest = String::new();
     out.read_to_string(&mut rest).expect("the rest");
     assert_eq!(child.wait().expect("it ended").code(), Some(0), "{rest}");
@@ -332,11 +332,14 @@ fn the_shell_of_a_run_controls_its_nodes_and_bench_avoids_its_accounts() {
     let output = step("1,(1),\n2,(2),\n,(9000),\n", &[], commands);
     assert_exit(&output, 0);
     let lines = lines(&output);
+    // The shell refuses only the fourth line, `down`, as a usage error.
     assert_eq!(statuses(&lines), [0, 0, 0, 2, 0, 0, 0], "{}", stderr(&output));
     assert!(stderr(&output).contains("g1 is left out"), "{}", stderr(&output));
     assert_eq!(of_kind(&lines, &["transfer across groups"])[0]["count"], 80);
+    // The typed transfer changes 1 and 2. `bench` takes the last two accounts of g2 and g3 that the file does not use.
     let changed: Vec<&Value> = of_kind(&lines, &["balances"]).iter().map(|line| &line["account"]).collect();
     assert_eq!(changed, ["1", "2", "5999", "6000", "8998", "8999"]);
+    // Account 2 began with 10, and received 3.
     assert_eq!(of_kind(&lines, &["balance"])[1]["value"], "13");
 }
 
@@ -361,7 +364,8 @@ fn payments_that_met_an_outage_are_paid_by_repeating_the_run() {
     let scratch = ScratchDir::new("outage");
     let file = scratch.file("pay.csv", "1,2,1\n1001,1002,1\n");
     cluster.local.kill(NodeId(2)).unwrap();
-    // Under a new run id it starts even if its manifest belongs to the stopped group.
+    // A run with a new run id starts even if its manifest (the record of the run that is stored in the cluster) belongs
+    // to the stopped group.
     cluster.assert_cli(3, &format!("run {file} --deadline 2s"), "to pay the open rows");
     cluster.assert_cli(
         3,

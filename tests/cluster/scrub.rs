@@ -45,18 +45,19 @@ pub(crate) fn history(cluster: &TestCluster, node: NodeId) -> Vec<PathBuf> {
     linked.into_iter().max_by_key(slot).map_or_else(Vec::new, |directory| entries_named(&directory, "", ".rows"))
 }
 
+/// Flips one bit of the byte at `offset`.
 pub(crate) fn flip(path: &Path, offset: u64) {
     let file = fs::File::options().read(true).write(true).open(path).unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).unwrap();
     let modified = file.metadata().unwrap().modified().unwrap();
     file.write_all_at(&[byte[0] ^ 4], offset).unwrap();
-    // A failing disk leaves the time alone, so only a read finds this.
+    // Bit rot does not change the modification time, so only a read can find the damage.
     file.set_modified(modified).unwrap();
 }
 
 /// Damages a file, and waits until the node has replaced it, or no longer has it.
-fn repair(path: &Path, offset: u64) {
+fn damage_and_await_repair(path: &Path, offset: u64) {
     flip(path, offset);
     let damaged = fs::read(path).ok();
     wait_until(&format!("{} is repaired", path.display()), || damaged.is_none() || fs::read(path).ok() != damaged);
@@ -96,16 +97,16 @@ fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() 
     assert!(cluster.log(NODES[0]).lines().any(|line| line.contains("WARN") && line.contains("disk_damaged")));
 
     for name in ["identity", "twins/identity", "map", "twins/map", "summary", "promises/g1"] {
-        repair(&n1.join(name), 40);
+        damage_and_await_repair(&n1.join(name), 40);
     }
     for folder in ["snapshots", "twins"] {
         wait_until("a snapshot is complete", || cluster.replica(NODES[0], 1).damage.open == 0);
-        repair(&entries_named(&n1.join(folder), "g1-", ".snapshot").pop().unwrap(), 100);
+        damage_and_await_repair(&entries_named(&n1.join(folder), "g1-", ".snapshot").pop().unwrap(), 100);
     }
     // Rows, attributes and ids: first in their pages, then as missing files.
     let damaged = history(&cluster, NODES[0]);
     assert_eq!(damaged.len(), 3, "{damaged:?}");
-    for path in damaged.iter() {
+    for path in &damaged {
         flip(path, 9);
     }
     let is_whole = || {
@@ -114,12 +115,13 @@ fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() 
         files.len() == 3 && files.iter().all(is_new) && cluster.replica(NODES[0], 1).damage.open == 0
     };
     wait_until("the history is repaired", is_whole);
-    for path in history(&cluster, NODES[0]).iter() {
+    for path in &history(&cluster, NODES[0]) {
         fs::remove_file(path).unwrap();
     }
     wait_until("the history is back", is_whole);
     pay(&cluster, true);
 
+    // After so many repairs n1's disk counts as failing, and the placer replaces the node once there is a spare.
     cluster.await_output(HEALTH, |output| has_line(output, &["disk_failing", "n1"]));
     cluster.run_cli(0, "cluster placement set report_every=200ms up_for=0s");
     cluster.await_output("status", |output| {
@@ -144,7 +146,7 @@ fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() 
     let members = [NODES[1], NODES[2], NodeId(4)];
     let rows = history(&cluster, members[0]);
     let mirror = directory(&cluster, members[0]).join("twins/map");
-    for path in rows.iter() {
+    for path in &rows {
         flip(path, 9);
     }
     fs::remove_file(&mirror).unwrap();
@@ -158,7 +160,7 @@ fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() 
     cluster.start_all();
     wait_until("n2 has repaired its history", || history(&cluster, members[0]).iter().all(|path| !rows.contains(path)));
 
-    // The same rows on all replicas.
+    // Rows that are damaged on all replicas are reported as lost. Balances can still be read.
     for node in members {
         if history(&cluster, node).is_empty() {
             repair_log(&cluster, node);

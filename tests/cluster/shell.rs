@@ -178,10 +178,10 @@ fn a_session_outlives_its_nodes() {
     let home = ScratchDir::new("shell-nodes");
     let mut command = shell(&cluster, &home, &["--timeout", "30s", "--keep-going"]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let mut keys = child.stdin.take().unwrap();
+    let mut stdin = child.stdin.take().unwrap();
     let mut out = child.stdout.take().unwrap();
-    let mut answer = |line: &str, part: &str| {
-        keys.write_all(line.as_bytes()).unwrap();
+    let mut send_and_expect = |line: &str, part: &str| {
+        stdin.write_all(line.as_bytes()).unwrap();
         let mut reported = String::new();
         let mut byte = [0];
         while !reported.contains(part) {
@@ -189,14 +189,14 @@ fn a_session_outlives_its_nodes() {
             reported.push(char::from(byte[0]));
         }
     };
-    answer("kv put o/1 before\n", "committed");
+    send_and_expect("kv put o/1 before\n", "committed");
     for node in cluster.nodes() {
         cluster.local.kill(node).unwrap();
     }
     cluster.start_all();
-    answer("kv get o/1\n", "before\n");
-    answer("kv put o/1 after\n", "committed");
-    drop(keys);
+    send_and_expect("kv get o/1\n", "before\n");
+    send_and_expect("kv put o/1 after\n", "committed");
+    drop(stdin);
     assert_eq!(child.wait().unwrap().code(), Some(0));
     cluster.verify(&[]);
 }
@@ -276,8 +276,8 @@ fn ctrl_c_in_the_shell_of_a_run_ends_only_the_command() {
 }
 
 #[test]
-fn a_person_edits_lines_drops_them_and_finds_them_again() {
-    let cluster = TestCluster::by_range("a_person_edits_lines_drops_them_and_finds_them_again");
+fn the_terminal_shell_has_completion_cancelling_and_history() {
+    let cluster = TestCluster::by_range("the_terminal_shell_has_completion_cancelling_and_history");
     let home = ScratchDir::new("shell-hand");
     for visit in [1, 2] {
         let (mut child, mut user) = at_terminal(&shell(&cluster, &home, &["--timeout", "30s"]), &home);
@@ -296,7 +296,7 @@ fn a_person_edits_lines_drops_them_and_finds_them_again() {
             user.types("kv put h/2 typed\r");
             user.sees("committed");
         } else {
-            // The line before the last one of the previous session.
+            // Arrow up twice recalls the second last line of the previous session.
             user.types("\u{1b}[A\u{1b}[A\r");
             user.sees("key h/1 does not exist");
             user.types("kv get h/2\r");

@@ -96,7 +96,7 @@ fn snapshots_bound_the_log_and_everything_comes_back() {
         });
     }
     let leader = cluster.await_leader(G1, None);
-    log_tells_what_is_left(&cluster, leader);
+    assert_log_reports_its_start(&cluster, leader);
     for node in cluster.nodes() {
         cluster.local.kill(node).unwrap();
     }
@@ -111,7 +111,7 @@ fn snapshots_bound_the_log_and_everything_comes_back() {
 }
 
 /// The command line reports where the remaining log begins.
-fn log_tells_what_is_left(cluster: &TestCluster, leader: NodeId) {
+fn assert_log_reports_its_start(cluster: &TestCluster, leader: NodeId) {
     let call = OperatorCall::Log(PageCall { from: 0, limit: 10 });
     let OperatorAnswer::Log(page) = cluster.ask(leader, G1.0, call) else { panic!("no page") };
     assert!(page.from.0 > 0 && !page.entries.is_empty(), "{:?} of {:?}", page.from, page.chosen);
@@ -212,8 +212,8 @@ fn a_damaged_or_missing_snapshot_is_made_anew_from_the_others() {
         let before = std::fs::metadata(&log).unwrap().len() as usize;
         cluster.start_node(node);
         let reported = std::fs::read_to_string(&log).unwrap();
-        let is_told = |path: &Path| reported[before..].contains(&format!("{}: damaged at offset ", path.display()));
-        assert!(bad.iter().any(|(path, _)| is_told(path)), "{}", &reported[before..]);
+        let is_reported = |path: &Path| reported[before..].contains(&format!("{}: damaged at offset ", path.display()));
+        assert!(bad.iter().any(|(path, _)| is_reported(path)), "{}", &reported[before..]);
         cluster.verify(&batches.sent);
         // It has written a new one, and starts from that.
         let is_new = |path: &Path| std::fs::read(path).is_ok_and(|bytes| bad.iter().all(|(_, bad)| bytes != *bad));
@@ -239,6 +239,8 @@ fn damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_
     }
     wait_until("all logs begin at a snapshot", || nodes.iter().all(|node| cluster.replica(*node, 1).start.0 > 0));
     cluster.local.stop(&nodes).unwrap();
+
+    // Damage one copy of each file: a bit flip in the original on n1 and in the mirror on n2, and a read error on n3.
     let mut small = Vec::new();
     for (place, node) in nodes.iter().enumerate() {
         let directory = cluster.local.data().join(node.to_string());
@@ -270,11 +272,11 @@ fn damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_
     // Only the loss of all snapshots needs an operator.
     cluster.local.stop(&nodes).unwrap();
     for (_, path) in nodes.iter().flat_map(|node| snapshots(&cluster, *node)) {
-        for path in [mirror_of(&path), path].iter() {
+        for path in &[mirror_of(&path), path] {
             std::fs::write(path, "lost").unwrap();
         }
     }
-    for node in nodes.iter() {
+    for node in &nodes {
         cluster.local.start(*node).unwrap();
     }
     cluster.await_output("cluster health", |output| has_line(output, &["data_lost", "g1", "the snapshot"]));

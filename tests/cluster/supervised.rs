@@ -55,6 +55,7 @@ impl Deployment {
         site
     }
 
+    /// Replaces each `@N` by its address.
     fn fill(&self, text: &str) -> String {
         let fill = |text: String, (at, port)| text.replace(&format!("@{at}"), &format!("127.0.0.1:{port}"));
         self.ports.ports.iter().enumerate().fold(text.to_owned(), fill)
@@ -82,7 +83,7 @@ impl Deployment {
         self.shell(&format!("drachma {line}"))
     }
 
-    /// Starts a script whose standard error is appended to the site's log.
+    /// Starts a script whose standard error is appended to the deployment's log.
     fn spawn(&self, script: &str) -> KillOnDrop {
         let log = File::options().create(true).append(true).open(self.scratch.0.join("log")).unwrap();
         KillOnDrop(self.script(script).stdout(Stdio::piped()).stderr(log).spawn().unwrap())
@@ -155,11 +156,11 @@ pub(super) fn has_namespaces() -> bool {
 fn versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_nothing() {
     let site = Deployment::new("levels", &[1, 2, 3], "");
     let new = |node: &str| site.start(&format!("exec env DRACHMA_NEXT_FORMAT=1 drachma node --id {node}"));
-    let says = |line: &str| {
+    let status_and_stderr = |line: &str| {
         let output = site.script(&format!("drachma {line} --timeout 30s")).output().unwrap();
         (output.status.code(), text(&output.stderr))
     };
-    let levels = || {
+    let format_versions = || {
         let rows = site.run("cluster upgrade status --output json --timeout 30s");
         let rows = rows.lines().map(|row| serde_json::from_str::<serde_json::Value>(row).unwrap());
         let groups = rows.filter(|row| row["group"].is_string());
@@ -169,10 +170,10 @@ fn versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_nothi
     let n2 = new("n2");
     let n3 = site.node("n3");
     site.pay(1, "");
-    let (status, printed) = says("cluster upgrade finish");
+    let (status, printed) = status_and_stderr("cluster upgrade finish");
     assert!(status == Some(1) && printed.contains(&format!("format version {NEXT} is unknown to n3")), "{printed}");
-    assert!(says("status").1.contains("`drachma cluster upgrade finish`"));
-    assert_eq!(levels(), BTreeSet::from([FORMAT.into()]));
+    assert!(status_and_stderr("status").1.contains("`drachma cluster upgrade finish`"));
+    assert_eq!(format_versions(), BTreeSet::from([FORMAT.into()]));
 
     // The old version reads what the new one has written.
     drop(n2);
@@ -183,16 +184,17 @@ fn versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_nothi
     let n3 = new("n3");
     site.pay(3, "");
     for _ in 0..2 {
-        let (status, printed) = says("cluster upgrade finish");
+        let (status, printed) = status_and_stderr("cluster upgrade finish");
         assert!(
             status == Some(0) && printed.contains(&format!("All groups are at format version {NEXT}")),
             "{printed}"
         );
     }
-    assert_eq!(levels(), BTreeSet::from([NEXT.into()]));
-    assert!(!says("status").1.contains("upgrade"));
+    assert_eq!(format_versions(), BTreeSet::from([NEXT.into()]));
+    assert!(!status_and_stderr("status").1.contains("upgrade"));
     site.pay(4, "");
 
+    // After the upgrade is finalized, the old version refuses to start.
     drop(n3);
     // The lock has the id of the last process, and an unfinished segment has no data.
     let data = || {
@@ -211,7 +213,7 @@ fn versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_nothi
 }
 
 #[test]
-fn a_founder_moves_with_address_and_stays_there() {
+fn a_founder_keeps_a_changed_address_across_restarts() {
     let site = Deployment::new("moves", &[1, 2], "");
     let _n1 = site.node("n1");
     let n2 = site.node("n2");
@@ -246,7 +248,7 @@ fn nodes_that_all_move_at_once_find_each_other() {
     let nodes = start("", "");
     site.pay(1, "");
     drop(nodes);
-    // Each calls itself at the other's address.
+    // The nodes swap addresses, so each reaches itself when it first dials the other.
     let nodes = start("--address @2", "--address @1");
     site.pay(2, "");
     drop(nodes);
@@ -333,9 +335,9 @@ fn lines_that_cannot_be_written_are_counted() {
 #[test]
 fn a_signal_ends_a_node_that_waits_for_its_seed_also_as_process_1() {
     let site = Deployment::new("signals", &[1], "");
-    for is_first in [false, true].into_iter().filter(|is_first| !is_first || has_namespaces()) {
+    for is_process_1 in [false, true].into_iter().filter(|is_process_1| !is_process_1 || has_namespaces()) {
         let seed = TcpListener::bind("127.0.0.1:0").unwrap();
-        let prefix = if is_first { "unshare -pf --kill-child" } else { "" };
+        let prefix = if is_process_1 { "unshare -pf --kill-child" } else { "" };
         let line = format!("node --id n2 --address @2 --timeout 60s --endpoints {}", seed.local_addr().unwrap());
         let mut node = site.spawn(&format!("exec {prefix} drachma {line}"));
         let _call = seed.accept().unwrap();
@@ -343,7 +345,7 @@ fn a_signal_ends_a_node_that_waits_for_its_seed_also_as_process_1() {
         // The child of `unshare` is the only process with this seed.
         let is_node = |pid: &u32| {
             let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            (*pid != id) == is_first && text(&words).replace('\0', " ").contains(&site.fill(&line))
+            (*pid != id) == is_process_1 && text(&words).replace('\0', " ").contains(&site.fill(&line))
         };
         let mut pids =
             fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
@@ -402,7 +404,7 @@ fn founders_and_joined_nodes_use_and_reload_the_identity_that_they_are_given() {
 }
 
 #[test]
-fn only_certificates_in_use_are_due_and_only_late_in_their_lives() {
+fn only_certificates_in_use_are_due_for_renewal_and_only_near_expiry() {
     let scratch = ScratchDir::new("supervised-due");
     let company = CompanyCa::new();
     let hours = |hours: i64| {
@@ -439,7 +441,7 @@ fn only_certificates_in_use_are_due_and_only_late_in_their_lives() {
 }
 
 #[test]
-fn format_never_takes_the_built_in_sample() {
+fn node_and_init_never_use_the_built_in_sample() {
     let scratch = ScratchDir::new("supervised-sample");
     scratch.refused(&["node", "--id", "n1"], 2, &["no configuration", "--config"]);
     scratch.refused(&["cluster", "init", "--endpoints", "127.0.0.1:1"], 2, &["no configuration"]);

@@ -209,7 +209,7 @@ async fn load_initial_data(
     let created = client.create_accounts(&bank.new_accounts(), None).await;
     assert!(created.iter().all(|result| *result == Ok(CreateResult::Created)), "{created:?}");
     let funding: Vec<Transfer> = (0..bank.customers).flat_map(|customer| bank.funding(customer)).collect();
-    for answer in client.transfers(&funding, None).await.iter() {
+    for answer in &client.transfers(&funding, None).await {
         assert_committed(answer.status, answer);
     }
 }
@@ -227,7 +227,7 @@ async fn sum_branches(client: &Client, branches: &tpcb::Settings) -> tpcb::Sums 
             let scan = Operation::Scan(Scan { from, to: None, limit: 1000 });
             let replies = client.query(&[scan], None).await.unwrap();
             let Reply::Rows(page) = &replies[0] else { panic!("{replies:?}") };
-            for (key, value) in page.rows.iter() {
+            for (key, value) in &page.rows {
                 sums.add(key, value).unwrap();
             }
             next = page.next.clone();

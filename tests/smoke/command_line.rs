@@ -63,7 +63,7 @@ fn no_command_takes_a_remote_location_for_a_local_path() {
 fn programs_read_errors_as_json_whatever_is_wrong() {
     let scratch = ScratchDir::new("json");
     std::fs::write(scratch.0.join("bad.toml"), "[cluster]\n\"n\\u001b[31m\\u202e\" = 1\n").unwrap();
-    for (line, status, error, other) in [
+    for (line, status, error, (member, part)) in [
         ("frobnicate --output json", 2, "unrecognized subcommand 'frobnicate'", ("hint", "Usage: drachma")),
         ("balance x --output=json", 2, "invalid value 'x'", ("hint", "")),
         (
@@ -81,14 +81,14 @@ fn programs_read_errors_as_json_whatever_is_wrong() {
             serde_json::from_str(&printed).unwrap_or_else(|wrong| panic!("{wrong}: {printed}"));
         assert_eq!((output.status.code(), &object["exit_status"]), (Some(status), &status.into()), "{printed}");
         assert!(object["error"].as_str().unwrap().contains(error), "{line}: {printed}");
-        assert!(object[other.0].as_str().unwrap_or_default().contains(other.1), "{line}: {printed}");
+        assert!(object[member].as_str().unwrap_or_default().contains(part), "{line}: {printed}");
         assert!(!printed.contains(['\u{1b}', '\u{202e}']), "{printed:?}");
     }
     refused(&scratch, "cluster config check --config bad.toml", 2, "unknown field `n\\u{1b}[31m\\u{202e}`");
 }
 
 #[test]
-fn an_empty_environment_variable_is_none() {
+fn an_empty_environment_variable_counts_as_unset() {
     let scratch = ScratchDir::new("empty");
     let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
     command.current_dir(&scratch.0).env("DRACHMA_CONFIG", "").env("DRACHMA_ENDPOINTS", "");
@@ -112,7 +112,7 @@ fn a_cluster_that_up_has_not_started_is_neither_stopped_nor_started() {
 
 /// A wiped disk is not formatted again like a new one.
 #[test]
-fn a_partly_formatted_set_of_directories_is_refused_with_which() {
+fn up_refuses_a_partial_set_of_directories_and_names_the_missing_ones() {
     let scratch = ScratchDir::new("partly");
     std::fs::create_dir_all(scratch.0.join("data/n2/something")).unwrap();
     refused(&scratch, "up", 2, "found data of n2, but none of n1, n3, n4");
@@ -121,7 +121,7 @@ fn a_partly_formatted_set_of_directories_is_refused_with_which() {
 }
 
 #[test]
-fn nobody_is_told_to_delete_data_because_the_configuration_has_grown() {
+fn adding_nodes_to_the_configuration_never_advises_deleting_data() {
     let scratch = ScratchDir::new("grown");
     let write = |nodes: usize| {
         let node = |number| format!("[[node]]\nid = \"n{number}\"\n");

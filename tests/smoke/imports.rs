@@ -234,7 +234,7 @@ fn crates_depend_only_on_what_is_below_them() {
         // The first `cargo run` builds no test tools.
         ("drachma", &["drachma-sim", "drachma-workload"]),
     ] {
-        for other in forbidden.iter() {
+        for other in forbidden {
             assert!(!uses(package, other), "{package} depends on {other}");
         }
     }

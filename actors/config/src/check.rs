@@ -107,7 +107,7 @@ pub(super) fn settings(source: &ConfigSource<'_>) -> Result<Settings, SettingsEr
         facts.iter().map(|fact| GroupSettings { id: fact.group, nodes: fact.voters.clone() }).collect();
     let zones = zones(source, &raw)?;
     let mut initial_map = ClusterMap::bootstrap(nodes.iter().map(|node| (node.id, node.address.clone())), facts);
-    for fact in initial_map.nodes.iter_mut() {
+    for fact in &mut initial_map.nodes {
         fact.zone = zones.get(&fact.node).cloned();
     }
     let initial_map = with_placement_group(source, &raw.placement, &nodes, initial_map)?;

@@ -9,7 +9,7 @@ use toml::Spanned;
 
 use super::{ConfigSource, Settings, SettingsError, placement, raw, shape};
 
-/// How the lines of a restore begin in a shape.
+/// The prefix of a restore's lines in a *shape*, the text that lists the settings that are fixed at bootstrap.
 pub(super) const RESTORED: &str = "restored";
 
 /// Where a cluster's data comes from. Part of the bootstrap record.

@@ -1,4 +1,5 @@
-//! Serialises a configuration canonically, either whole or only its immutable part.
+//! Serialises a configuration canonically, either whole or only its immutable part. The *shape* is that part as lines
+//! of plain text, for comparing configurations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

@@ -21,6 +21,7 @@ accounts = 30
 initial_balance = 10
 "#;
 
+/// Parses `SMALL`, followed by `more`.
 fn small(more: &str) -> Result<Settings, super::SettingsError> {
     Settings::parse(&format!("{SMALL}{more}"), "test.toml")
 }
@@ -48,8 +49,8 @@ fn the_sample_is_three_groups_of_three_with_the_documented_defaults() {
 #[test]
 fn scenarios_have_accounts_by_range() {
     let settings = Settings::by_range();
-    let of = |settings: &Settings| settings.groups().to_vec();
-    assert_eq!(of(&settings), of(&Settings::sample()));
+    let groups_of = |settings: &Settings| settings.groups().to_vec();
+    assert_eq!(groups_of(&settings), groups_of(&Settings::sample()));
     let map = settings.shard_map();
     for (account, group) in [(1, 1), (3000, 1), (3001, 2), (6000, 2), (6001, 3), (9000, 3)] {
         assert_eq!(map.owner_of(AccountId(account)), Some(GroupId(group)), "account {account}");
@@ -60,7 +61,7 @@ fn scenarios_have_accounts_by_range() {
 }
 
 #[test]
-fn the_sample_says_the_defaults() {
+fn the_sample_spells_out_the_default_values() {
     let bare = small("").unwrap();
     let sample = Settings::sample();
     assert_eq!(bare.timers().heartbeat, sample.timers().heartbeat);
@@ -77,7 +78,7 @@ fn the_sample_says_the_defaults() {
 }
 
 #[test]
-fn the_other_samples_are_good() {
+fn the_example_clusters_parse_without_warnings() {
     for (file, text, nodes, groups) in [
         ("4x5.toml", include_str!("../../../examples/clusters/4x5.toml"), 20, 4),
         ("1x1.toml", include_str!("../../../examples/clusters/1x1.toml"), 1, 1),
@@ -165,7 +166,7 @@ fn any_account_can_be_created_unless_there_are_ranges() {
 }
 
 #[test]
-fn there_are_more_shards_than_groups_and_groups_meet_at_the_same_accounts() {
+fn the_default_shard_count_does_not_change_which_group_owns_an_account() {
     let settings = |groups: u16, accounts: u64, more: &str| {
         let mut text = format!("[[node]]\nid = \"n1\"\n[data_set]\naccounts = {accounts}\n[placement]\n{more}");
         for group in 1..=groups {
@@ -229,7 +230,7 @@ fn the_limits_hold_and_one_past_them_is_refused() {
 }
 
 #[test]
-fn what_is_unwise_is_warned_about() {
+fn risky_settings_get_a_warning() {
     let warned = |more: &str, part: &str| {
         let settings = small(more).unwrap();
         assert!(settings.warnings().iter().any(|w| w.contains(part)), "{more}: {:?}", settings.warnings());
@@ -275,7 +276,7 @@ fn a_wildcard_is_listened_on_and_not_connected_to() {
 }
 
 #[test]
-fn the_shape_is_what_may_not_change_and_nothing_else() {
+fn the_shape_covers_exactly_the_immutable_settings() {
     let base = small("").unwrap();
     for allowed in [
         "[cluster]\nbase_port = 8000\n",
@@ -370,17 +371,17 @@ fn settings_survive_being_written_and_read_again() {
         let settings = small(more).unwrap();
         let again = Settings::parse(&settings.to_toml(), "again").unwrap_or_else(|error| panic!("{more}: {error}"));
         assert_eq!(again.to_toml(), settings.to_toml());
-        let initial_map = Settings::parse(&settings.bootstrap_toml(), "founding").unwrap();
-        assert_eq!(initial_map.shape(), settings.shape());
+        let bootstrapped = Settings::parse(&settings.bootstrap_toml(), "founding").unwrap();
+        assert_eq!(bootstrapped.shape(), settings.shape());
         assert_eq!(again.shape(), settings.shape());
         assert_eq!(again.log(), settings.log());
-        let of = |s: &Settings| format!("{:?}", s.node_config(NodeId(1), "d".into()));
-        assert_eq!(of(&again), of(&settings));
+        let config_of = |s: &Settings| format!("{:?}", s.node_config(NodeId(1), "d".into()));
+        assert_eq!(config_of(&again), config_of(&settings));
     }
 }
 
 #[test]
-fn other_ports_are_the_same_cluster() {
+fn changing_ports_keeps_the_shape() {
     let base = small("[tls]\nmode = \"off\"\n[cluster]\nlisten = \"0.0.0.0\"\n").unwrap();
     let moved = base.clone().with_ports(vec![(NodeId(2), "127.0.0.1:9999".to_owned())]);
     assert_eq!(moved.node_address(NodeId(2)), Some("127.0.0.1:9999"));

@@ -26,10 +26,10 @@ fn nodes() -> [(u16, String); 2] {
 }
 
 fn peer(node: &TestNode, id: u16) -> RawConnection {
-    let mut line = node.caller();
-    line.hello(&peer_hello(id));
-    assert!(matches!(line.receive(), ConnectionEvent::Welcome));
-    line
+    let mut connection = node.caller();
+    connection.hello(&peer_hello(id));
+    assert!(matches!(connection.receive(), ConnectionEvent::Welcome));
+    connection
 }
 
 /// A map in which a group has these voters.
@@ -62,7 +62,7 @@ fn map_of(node: &TestNode) -> ClusterMap {
 
 /// The map without the versions of its nodes, which depend on when they started.
 fn without_versions(mut map: ClusterMap) -> ClusterMap {
-    for fact in map.nodes.iter_mut() {
+    for fact in &mut map.nodes {
         fact.version = 0;
     }
     map
@@ -84,14 +84,19 @@ fn groups_stop_and_start_with_the_map_and_waiting_requests_are_answered() {
         let mut client = node.client();
         let mut peer = peer(&node, 2);
         for round in 1..=2 {
+            // Request 1 stays unanswered; the response to request 2 shows that it has arrived.
             client.read(1, 0);
             client.read(2, 3);
             assert_eq!(client.response(), (2, response_of_size(3)));
+
+            // Take the group away from this node: the waiting request and new ones are refused.
             peer.send_frame(FrameKind::Report, 0, &voters(1, 10 * round, &[2]));
             assert_eq!(client.response(), (1, Response::refused(RefusalReason::WrongNode)));
             client.request(3, 1, read(3));
             assert_eq!(client.response(), (3, Response::refused(RefusalReason::WrongNode)));
             node.await_count("replicas_deleted", round.into());
+
+            // Give it back.
             peer.send_frame(FrameKind::Cluster, 0, &voters(1, 10 * round + 1, &[2, 1]));
             await_group(&node, 1);
         }
@@ -196,9 +201,9 @@ fn the_placement_group_shares_the_main_thread_and_serves_only_operators() {
 fn a_node_is_admitted_when_it_has_joined_and_dismissed_when_it_is_removed() {
     let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), echo_roles());
     let refusal = || {
-        let mut line = node.caller();
-        line.hello(&peer_hello(3));
-        line.refusal()
+        let mut connection = node.caller();
+        connection.hello(&peer_hello(3));
+        connection.refusal()
     };
     let listed = || match ask(&node, Call::Map(MapCall::default())) {
         Response::Map(map) => map.nodes.len(),

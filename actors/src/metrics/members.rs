@@ -81,7 +81,7 @@ mod tests {
     use crate::group_view::GroupView;
 
     #[test]
-    fn learners_have_their_lag() {
+    fn member_metrics_include_the_lag_of_learners() {
         let voter = |node, is_witness| Member {
             replica: ReplicaId(1),
             node: NodeId(node),

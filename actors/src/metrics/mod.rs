@@ -294,10 +294,10 @@ impl MetricsSnapshot {
         &self,
         writer: &mut MetricsWriter<'_>,
         descriptor: (&str, &str),
-        of: fn(&GroupView) -> Option<&T>,
+        select: fn(&GroupView) -> Option<&T>,
         value: fn(&T) -> f64,
     ) -> fmt::Result {
-        let rows = self.groups.iter().filter_map(|(group, view)| Some((group.to_string(), value(of(view)?))));
+        let rows = self.groups.iter().filter_map(|(group, view)| Some((group.to_string(), value(select(view)?))));
         let rows: Vec<(String, f64)> = rows.collect();
         let rows = rows.iter().map(|(group, value)| (vec![("group", group.as_str())], *value));
         match descriptor.0.strip_suffix("_total") {

@@ -46,11 +46,11 @@ pub(crate) fn check(
 }
 
 /// Whether the node reaches no data group's majority, so that it can serve no request. `problems` must only contain
-/// lasting ones. In a large cluster it has no `links` to most groups, and decides by the others.
+/// lasting ones. In a large cluster the node has no `links` to most groups, and decides by those to which it has.
 pub(crate) fn is_cut_off(node: NodeId, map: &ClusterMap, links: &[(NodeId, bool)], problems: &[Problem]) -> bool {
     let is_lost =
         |peer: NodeId| problems.iter().any(|problem| problem.kind == "link_down" && problem.peer == Some(peer));
-    let is_reached = |peer: NodeId| peer == node || !is_lost(peer) && links.iter().any(|(to, _)| *to == peer);
+    let is_reached = |peer: NodeId| peer == node || (!is_lost(peer) && links.iter().any(|(to, _)| *to == peer));
     let has_majority = |fact: &GroupFact, counts: &dyn Fn(NodeId) -> bool| {
         Quorum::new(fact.voters.len()).is_quorum(fact.voters.iter().filter(|voter| counts(**voter)).count())
     };
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named_with_the_group() {
+    fn an_unready_replica_is_reported_with_its_group_and_the_reason() {
         let unready = |what: &str| Err(format!("not ready: g1 {what}\n"));
         assert_eq!(readiness_after(|leader, _| leader.leader = None), unready("has no leader"));
         assert_eq!(readiness_after(|leader, _| leader.phase = LeaderPhase::Leading), unready("has no leader"));

@@ -20,6 +20,8 @@ pub(crate) struct ProblemKind {
     pub(crate) advice: &'static str,
 }
 
+/// Defines the kinds. `logged_after(n)` is shown at once and logged after n seconds; `shown_after(n)` is routine, and
+/// also shown only then; `past(n)` reports something that is over.
 macro_rules! kinds {
     ($($kind:ident: $name:literal, $impact:ident, $when:ident($seconds:literal), $advice:literal;)+) => {
         $(pub(super) const $kind: ProblemKind = ProblemKind {

@@ -34,6 +34,7 @@ fn names(problems: Vec<Problem>) -> String {
     problems.into_iter().map(|problem| problem.kind).collect::<Vec<_>>().join(" ")
 }
 
+/// A memory status from sizes in MiB.
 fn memory(resident: u64, budget: u64, is_full: bool) -> drachma_protocol::message::memory::MemoryStatus {
     let resident = resident << 20;
     let budget = budget << 20;
@@ -208,7 +209,7 @@ fn a_placement_group_without_a_leader_is_a_problem_of_its_own_kind() {
 }
 
 #[test]
-fn a_leader_names_the_member_and_the_command() {
+fn a_leader_reports_a_lagging_or_silent_member_with_advice() {
     let leads = |is_heard, lag| {
         let problems = after(60, |_, leader, _| {
             leader.phase = LeaderPhase::Serving;
@@ -294,6 +295,8 @@ fn elections_are_a_problem_if_they_keep_failing_or_keep_being_needed() {
     };
     assert_eq!([check(0, 3, false), check(1, 4, false)], ["", "3 elections in a row have failed"]);
     assert_eq!(check(2, 40, true), "", "the problem ends with the outage");
+    // That outage and three more failovers stay below the threshold. A fifth reaches it, until the first is two minutes
+    // old.
     assert_eq!([41, 42, 43, 43].map(|count| check(50, count, true)), [""; 4]);
     assert!(check(121, 44, true).contains("5 times in two minutes"));
     assert_eq!(check(122, 44, true), "");

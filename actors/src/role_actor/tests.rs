@@ -46,7 +46,7 @@ impl Handler<MapDiscovery> for NullGateway {
 }
 
 // Starts a group whose replica behaves as `act` defines.
-fn begin<A>(act: A) -> (Mailbox, Vec<Recipient<Halt>>)
+fn start_replica<A>(act: A) -> (Mailbox, Vec<Recipient<Halt>>)
 where
     A: FnMut(Time, Input, &mut Effects, &mut Option<Time>) + Clone + Send + Sync + 'static,
 {
@@ -87,52 +87,52 @@ fn in_system<T>(test: impl Future<Output = T>) -> T {
     actix_rt::System::new().block_on(async { tokio::time::timeout(TIMEOUT, test).await.unwrap() })
 }
 
-async fn hear<T>(seen: &mpsc::Receiver<T>) -> T {
+async fn receive<T>(seen: &mpsc::Receiver<T>) -> T {
     loop {
-        if let Ok(heard) = seen.try_recv() {
-            return heard;
+        if let Ok(value) = seen.try_recv() {
+            return value;
         }
         tokio::task::yield_now().await;
     }
 }
 
 #[test]
-fn a_turn_ends_behind_everything_that_has_arrived() {
+fn a_turn_ends_after_all_queued_inputs() {
     in_system(async {
-        let (tell, seen) = mpsc::channel();
-        let (replica, _) = begin(move |_, input, _, _| {
-            let word = match input {
+        let (sender, seen) = mpsc::channel();
+        let (replica, _) = start_replica(move |_, input, _, _| {
+            let code = match input {
                 Input::Persisted(token) => token.0,
                 Input::Turn => 0,
                 _ => panic!("nothing else was sent"),
             };
-            tell.send(word).unwrap();
+            sender.send(code).unwrap();
         });
-        assert_eq!(hear(&seen).await, 0, "the first turn");
+        assert_eq!(receive(&seen).await, 0, "the first turn");
         for number in [1, 3, 5] {
             replica
                 .deliver(vec![Input::Persisted(PersistToken(number)), Input::Persisted(PersistToken(number + 1))], 0);
         }
         for expected in [1, 2, 3, 4, 5, 6, 0] {
-            assert_eq!(hear(&seen).await, expected);
+            assert_eq!(receive(&seen).await, expected);
         }
         replica.deliver(vec![Input::Persisted(PersistToken(7))], 0);
-        assert_eq!((hear(&seen).await, hear(&seen).await), (7, 0), "a turn for the next input");
+        assert_eq!((receive(&seen).await, receive(&seen).await), (7, 0), "a turn for the next input");
     });
 }
 
 #[test]
-fn slices_of_work_let_others_pass() {
+fn other_tasks_run_between_slices_of_work() {
     in_system(async {
-        let (tell, seen) = mpsc::channel();
+        let (sender, seen) = mpsc::channel();
         let mut slices = 0;
-        let (replica, _) = begin(move |_, input, effects, _| match input {
+        let (replica, _) = start_replica(move |_, input, effects, _| match input {
             Input::Turn if slices < 1_000_000 => {
                 slices += 1;
                 effects.push(Effect::Continue);
             }
             Input::Persisted(_) => {
-                tell.send(slices).unwrap();
+                sender.send(slices).unwrap();
                 slices = 1_000_000;
             }
             _ => {}
@@ -142,7 +142,7 @@ fn slices_of_work_let_others_pass() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         replica.deliver(vec![Input::Persisted(PersistToken(0))], 0);
-        let done = hear(&seen).await;
+        let done = receive(&seen).await;
         assert!(done > 0 && done < 1_000_000, "{done} slices");
     });
 }
@@ -150,19 +150,19 @@ fn slices_of_work_let_others_pass() {
 #[test]
 fn the_timer_is_set_anew_when_the_deadline_comes_earlier() {
     in_system(async {
-        let (tell, seen) = mpsc::channel();
-        let (replica, _) = begin(move |now, input, _, deadline| match input {
+        let (sender, seen) = mpsc::channel();
+        let (replica, _) = start_replica(move |now, input, _, deadline| match input {
             Input::Turn if deadline.is_none() => *deadline = Some(now + Span::from_millis(3_600_000)),
             Input::Persisted(_) => *deadline = Some(now + Span::from_millis(2)),
             Input::Timer => {
-                tell.send((now, deadline.unwrap())).unwrap();
+                sender.send((now, deadline.unwrap())).unwrap();
                 *deadline = Some(now + Span::from_millis(3_600_000));
             }
             _ => {}
         });
         for _ in 0..3 {
             replica.deliver(vec![Input::Persisted(PersistToken(0))], 0);
-            let (now, deadline) = hear(&seen).await;
+            let (now, deadline) = receive(&seen).await;
             assert!(now >= deadline);
         }
     });
@@ -171,33 +171,33 @@ fn the_timer_is_set_anew_when_the_deadline_comes_earlier() {
 #[test]
 fn the_timer_does_not_fire_before_a_deadline_that_moved_away() {
     in_system(async {
-        let (tell, seen) = mpsc::channel();
+        let (sender, seen) = mpsc::channel();
         let mut moved = 0;
-        let (replica, _) = begin(move |now, input, _, deadline| match input {
+        let (replica, _) = start_replica(move |now, input, _, deadline| match input {
             Input::Persisted(_) => {
                 moved += 1;
                 *deadline = Some(now + Span::from_millis(5 * moved));
             }
             Input::Timer => {
-                tell.send((now, deadline.take().unwrap())).unwrap();
+                sender.send((now, deadline.take().unwrap())).unwrap();
             }
             _ => {}
         });
         for _ in 0..4 {
             replica.deliver(vec![Input::Persisted(PersistToken(0))], 0);
         }
-        let (now, deadline) = hear(&seen).await;
+        let (now, deadline) = receive(&seen).await;
         assert!(now >= deadline, "{now:?} {deadline:?}");
     });
 }
 
 #[test]
-fn what_was_halted_takes_nothing_more() {
+fn a_halted_actor_handles_no_more_inputs() {
     in_system(async {
-        let (tell, seen) = mpsc::channel();
-        let (replica, halts) = begin(move |_, input, _, _| {
+        let (sender, seen) = mpsc::channel();
+        let (replica, halts) = start_replica(move |_, input, _, _| {
             if let Input::Persisted(token) = input {
-                tell.send(token.0).unwrap();
+                sender.send(token.0).unwrap();
             }
         });
         replica.deliver(vec![Input::Persisted(PersistToken(1))], 0);

@@ -42,6 +42,7 @@ mod tests {
         assert_eq!(lines(Event::IgnoreMalformed, Time(1)), [0; 5]);
         assert_eq!(lines(Event::Lead, Time(1)), [0; 20]);
         assert!(lines(Event::IgnoreNotMember, Time(0) + PERIOD).is_empty());
+        // The first line of the next period reports the 15 + 20 omitted ones.
         assert_eq!(lines(Event::IgnoreNotMember, Time(1) + PERIOD), [35, 0, 0, 0, 0]);
     }
 }

@@ -66,7 +66,8 @@ fn me(role: RoleKind) -> Address {
     Address { node: NodeId(1), group: GROUP, role }
 }
 
-fn surround(role: RoleKind, pure: Box<dyn Role>, log: &Arc<TestLog>) -> (RoleDriver, Deliveries) {
+/// A driver for the role `pure`, with probes in place of all other actors.
+fn driver_for(role: RoleKind, pure: Box<dyn Role>, log: &Arc<TestLog>) -> (RoleDriver, Deliveries) {
     let seen = Deliveries::default();
     let probe = |name| Probe(name, seen.clone()).start();
     let mailbox = |name| Mailbox::new(probe(name).recipient(), Arc::new(MailboxGauge::default()));
@@ -98,7 +99,8 @@ fn in_system<T>(test: impl Future<Output = T>) -> T {
     actix_rt::System::new().block_on(test)
 }
 
-async fn run_task() {
+/// Lets the other actors handle their messages.
+async fn run_actors() {
     for _ in 0..10 {
         tokio::task::yield_now().await;
     }
@@ -116,13 +118,13 @@ fn one_handler_run_is_one_message_to_each_sibling_and_to_the_gateway_in_order() 
             effects.reply(origin(number as u64), response_of_size(1));
             effects.send_local(RoleKind::Participant, propose(10 + number));
         });
-        let (mut driver, seen) = surround(RoleKind::Replica, pure, &log);
+        let (mut driver, seen) = driver_for(RoleKind::Replica, pure, &log);
         driver.on_inputs(vec![Input::Turn, Input::Turn, Input::Turn]);
         assert_eq!(log.tokens(), [1, 2, 3], "records are sent at once");
-        run_task().await;
+        run_actors().await;
         assert!(seen.lock().unwrap().is_empty(), "messages are sent at the end");
         assert!(!driver.finish());
-        run_task().await;
+        run_actors().await;
         let mut deliveries = seen.lock().unwrap().clone();
         deliveries.sort();
         assert_eq!(deliveries, ["gateway [1, 2, 3]", "leader [1, 2, 3]", "participant [11, 12, 13]"]);
@@ -130,7 +132,7 @@ fn one_handler_run_is_one_message_to_each_sibling_and_to_the_gateway_in_order() 
 }
 
 #[test]
-fn snapshots_do_not_wait_for_what_the_log_refuses() {
+fn snapshots_do_not_wait_behind_refused_appends() {
     in_system(async {
         let log = TestLog::new();
         let pure = closure_role(|_, _, effects, _| {
@@ -147,7 +149,7 @@ fn snapshots_do_not_wait_for_what_the_log_refuses() {
             effects.push(Effect::Snapshot(Ledger::new(0, &genesis).snapshot()));
             effects.push(Effect::ReadSnapshot { slot: Slot(7), offset: 64 });
         });
-        let (mut driver, _) = surround(RoleKind::Replica, pure, &log);
+        let (mut driver, _) = driver_for(RoleKind::Replica, pure, &log);
         log.refusals.store(1, Ordering::SeqCst);
         driver.on_inputs(vec![Input::Turn]);
         assert_eq!(log.snapshots.lock().unwrap()[..], [(GROUP, Slot(0), None), (GROUP, Slot(7), Some(64))]);
@@ -167,7 +169,7 @@ fn another_turn_is_asked_for_once() {
                 effects.push(Effect::Continue);
             }
         });
-        let (mut driver, _) = surround(RoleKind::Replica, pure, &TestLog::new());
+        let (mut driver, _) = driver_for(RoleKind::Replica, pure, &TestLog::new());
         driver.turn();
         assert!(driver.finish());
         driver.turn();
@@ -176,7 +178,7 @@ fn another_turn_is_asked_for_once() {
 }
 
 #[test]
-fn what_the_log_refuses_is_kept_and_offered_again_in_order() {
+fn refused_appends_are_retried_in_order() {
     in_system(async {
         let log = TestLog::new();
         let mut token = 0;
@@ -184,7 +186,7 @@ fn what_the_log_refuses_is_kept_and_offered_again_in_order() {
             token += 1;
             effects.push(Effect::Persist { token: PersistToken(token), records: record() });
         });
-        let (mut driver, _) = surround(RoleKind::Replica, pure, &log);
+        let (mut driver, _) = driver_for(RoleKind::Replica, pure, &log);
         // Refuses the first append, its repetition before the second one, and the one at the end of the run.
         log.refusals.store(3, Ordering::SeqCst);
         driver.on_inputs(vec![Input::Turn, Input::Turn]);
@@ -221,7 +223,7 @@ fn without_credit_entries_of_other_nodes_are_dropped_and_counted_and_nothing_els
         let count = taken.clone();
         let pure =
             closure_role(move |_, input, _, _| *count.lock().unwrap() += i32::from(!matches!(input, Input::Turn)));
-        let (mut driver, _) = surround(RoleKind::Replica, pure, &log);
+        let (mut driver, _) = driver_for(RoleKind::Replica, pure, &log);
         log.credit.store(LOG_RESERVE + 1_000, Ordering::SeqCst);
         driver.on_inputs(vec![accept(2, 600), accept(2, 400), accept(2, 1)]);
         assert_eq!(*taken.lock().unwrap(), 2, "entries accepted since the last turn count");
@@ -245,7 +247,7 @@ fn while_records_wait_for_the_log_no_entries_are_let_in() {
                 effects.push(Effect::Persist { token: PersistToken(1), records: record() });
             }
         });
-        let (mut driver, _) = surround(RoleKind::Replica, pure, &log);
+        let (mut driver, _) = driver_for(RoleKind::Replica, pure, &log);
         log.refusals.store(1, Ordering::SeqCst);
         driver.turn();
         driver.on_inputs(vec![accept(2, 10)]);

@@ -79,7 +79,7 @@ impl Security {
         self.has_started.store(true, Ordering::Release);
     }
 
-    /// Whether that wait has ended.
+    /// Whether the wait for the newest access list has ended.
     pub(crate) fn has_started(&self) -> bool {
         self.has_started.load(Ordering::Acquire)
     }

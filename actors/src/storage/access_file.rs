@@ -1,5 +1,5 @@
-//! The file with the cluster's access list and the node's denials. It has a mirror, and exists once the map names a
-//! list, or the node has had either.
+//! The file with the cluster's access list and the node's *denials*: the tokens and certificates that it refuses. The
+//! file has a mirror. It exists once the map names a list, or the node has stored a list or a denial.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -38,7 +38,7 @@ impl NodeDamage {
         let DamagedFiles { unrepaired, repaired } = &*self.files();
         let mut status =
             DamageStatus { found: repaired + unrepaired.len() as u64, repaired: *repaired, ..DamageStatus::default() };
-        for path in unrepaired.iter() {
+        for path in unrepaired {
             status.add(Hole::covered(path.display().to_string()));
         }
         status

@@ -98,7 +98,7 @@ impl RowDevice for HistoryFiles {
     }
 
     fn finish(&mut self, file: &mut HistoryFile) -> Result<(), StorageError> {
-        // One reference is the count itself.
+        // Subtract the reference of the static itself, which stands for no file.
         file.finish(Arc::strong_count(self.open) - 1 <= self.max_open)
     }
 }

@@ -29,7 +29,7 @@ fn transfer(number: u128) -> Transfer {
     let account = |number: u128| AccountId(number % u128::from(ACCOUNTS) + 1);
     let debit = account(number);
     let credit = account(number + 1);
-    // In a different order than the ids.
+    // Scrambled, so that the transfers do not arrive in the order of their ids.
     let id = TransferId(number * 77 % 211 + 1);
     Transfer { id, debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
 }
@@ -109,7 +109,7 @@ fn a_panic_while_decoding_ahead_is_left_to_the_replica() {
 }
 
 #[test]
-fn a_log_that_is_closed_waits_for_no_history() {
+fn closing_the_log_abandons_history_tasks_without_losing_rows() {
     let directory = Directory::formatted();
     let log = Log::start(directory.open().unwrap());
     let mut ledger = ledger();
@@ -122,7 +122,7 @@ fn a_log_that_is_closed_waits_for_no_history() {
 }
 
 #[test]
-fn a_node_that_starts_removes_what_another_process_has_left() {
+fn startup_removes_the_history_files_of_the_previous_process() {
     let directory = Directory::formatted();
     let log = Log::start(directory.open().unwrap());
     let mut ledger = ledger();
@@ -173,15 +173,18 @@ fn a_snapshot_links_files_that_are_opened_again_and_linked_by_the_next_one() {
     drop((ledger, loaded));
     log.handle.crash();
 
+    // After a restart, the files come back from the snapshot's links.
     let opened = directory.open().unwrap();
     assert_eq!(directory.files("history"), [""; 0]);
     let mut ledger = load(&directory).unwrap();
     check(&ledger);
     assert_eq!(directory.files("history").len(), LINKED, "only the missing rows were read");
     let mut log = Log::start(opened);
-    // Another snapshot of the same slot replaces the damaged one.
+    // A snapshot of the same slot replaces the existing one.
     log.snapshot(G1, &mut ledger);
     assert_eq!(directory.files("snapshots"), ["g1-1.history", "g1-1.snapshot"]);
+
+    // Later snapshots link the same files, and the older snapshots are deleted in the background.
     for slot in [2, 3] {
         apply(&mut ledger, &[]);
         log.snapshot(G1, &mut ledger);
@@ -230,6 +233,7 @@ fn damaged_missing_and_unreadable_files_become_holes_and_are_linked_as_they_are(
         fault(&directory.0.join("snapshots/g1-1.history").join(rows_file(layout[0].1.number)));
         let mut files = SnapshotFiles::new(DataLayout::new(&directory.0));
         assert_eq!(file::read(&mut files, G1, Slot(1), 1 << 63).unwrap(), None, "case {case}: a peer gets no rows");
+        // The second round loads the snapshot that the first one wrote with the hole in it.
         for _ in 0..2 {
             let mut ledger = load(&directory).unwrap();
             let outcome = |number| catch_holes(|| ledger.view().outcome(TxnId::from(&transfer(number))));
@@ -244,7 +248,7 @@ fn damaged_missing_and_unreadable_files_become_holes_and_are_linked_as_they_are(
 }
 
 #[test]
-fn a_running_node_reads_by_the_names_in_its_snapshot_when_its_own_are_lost() {
+fn deleted_history_files_are_restored_from_the_snapshots_links() {
     let directory = Directory::formatted();
     let (mut log, mut ledger) = with_snapshot(&directory);
     fs::remove_dir_all(directory.0.join("history")).unwrap();

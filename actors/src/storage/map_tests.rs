@@ -33,9 +33,10 @@ fn a_missing_access_file_is_damage_if_the_map_names_a_list() {
     adopted.access = Some(AccessVersion { group: GroupId(0), number: 1 });
     format(&directory.0, &identity(), &adopted).unwrap();
     let file = AccessFile::new(&DataLayout::new(&directory.0), identity().cluster);
+    // `open` takes whether the map names a list, and returns the contents and the repaired paths.
     assert!(file.open(true).unwrap().1.is_empty(), "a new directory has lost nothing");
     let copies = ["access", "twins/access"].map(|name| directory.0.join(name));
-    for path in copies.iter() {
+    for path in &copies {
         fs::remove_file(path).unwrap();
     }
     assert_eq!(file.open(false).unwrap().0, None);
@@ -44,15 +45,15 @@ fn a_missing_access_file_is_damage_if_the_map_names_a_list() {
 }
 
 #[test]
-fn from_format_version_2_on_either_copy_of_the_map_and_the_identity_is_enough() {
+fn once_mirrored_either_copy_of_the_map_and_the_identity_is_enough() {
     let directory = Directory::formatted();
-    let mut raised = map(&[1, 2]);
+    let mut started = map(&[1, 2]);
     let damaged = || damaged_metadata_files(&directory.0, false, |path| fs::read(path).ok()).unwrap();
     let log = Log::start(directory.open().unwrap());
-    log.handle.save_map(&raised).unwrap();
+    log.handle.save_map(&started).unwrap();
     assert!(!log.handle.has_mirrors() && !directory.0.join("twins").exists() && damaged().is_empty());
-    raised.groups[0].version = ReplicaId(1);
-    log.handle.save_map(&raised).unwrap();
+    started.groups[0].version = ReplicaId(1);
+    log.handle.save_map(&started).unwrap();
     assert!(log.handle.has_mirrors());
     let older = fs::read(directory.0.join("map")).unwrap();
     // A mirror that lacks the last replacement is damage only if no crash explains it.
@@ -63,8 +64,10 @@ fn from_format_version_2_on_either_copy_of_the_map_and_the_identity_is_enough() 
     for _ in 0..2 {
         log.handle.save_map(&map(&[1, 2, 3])).unwrap();
     }
+
+    // A running node repairs even both copies, from memory.
     let both = ["map", "twins/map"].map(|name| directory.0.join(name));
-    for path in both.iter() {
+    for path in &both {
         flip(path, 30);
     }
     assert_eq!(damaged(), both);
@@ -74,8 +77,9 @@ fn from_format_version_2_on_either_copy_of_the_map_and_the_identity_is_enough() 
     }
     log.handle.crash();
 
+    // At startup, any fault of one copy is repaired from the other.
     let other = Directory::new();
-    format(&other.0, &DirectoryIdentity { node: NodeId(2), ..identity() }, &raised).unwrap();
+    format(&other.0, &DirectoryIdentity { node: NodeId(2), ..identity() }, &started).unwrap();
     for name in ["map", "twins/map", "identity", "twins/identity"] {
         let path = directory.0.join(name);
         let faults: [&dyn Fn(); 6] = [
@@ -94,15 +98,18 @@ fn from_format_version_2_on_either_copy_of_the_map_and_the_identity_is_enough() 
             assert!(damaged().is_empty(), "{name}, fault {number}");
         }
     }
+
+    // So is the loss of all mirrors, but not damage to both copies of the map.
     fs::remove_dir_all(directory.0.join("twins")).unwrap();
     assert_eq!(directory.open().unwrap().log.damage.status().repaired, 2);
-    for path in both.iter() {
+    for path in &both {
         flip(path, 30);
     }
     assert!(matches!(directory.refusal(), StorageError::BadMap { .. }));
 }
 
-/// Replaces a file by one whose reads fail with EIO: no process maps its lowest addresses.
+/// Replaces a file by one whose reads fail with EIO: a link to the process's memory, whose lowest addresses are never
+/// mapped.
 pub(super) fn make_unreadable(path: &Path) {
     fs::remove_file(path).unwrap();
     std::os::unix::fs::symlink("/proc/self/mem", path).unwrap();
@@ -149,7 +156,7 @@ fn a_replica_that_is_created_again_has_nothing_of_the_old_one() {
 }
 
 #[test]
-fn what_a_crash_leaves_of_a_deleted_replica_is_removed_at_the_next_start() {
+fn leftover_files_of_a_deleted_replica_are_removed_at_startup() {
     let directory = Directory::formatted();
     let log = Log::start(directory.open().unwrap());
     log.handle.delete_replica(G1).unwrap();

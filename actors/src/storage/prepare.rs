@@ -61,8 +61,9 @@ impl SegmentPreparer {
             {
                 return Ok((file, size));
             }
-            // It is missing, damaged or too small for the record, so create one with the same name. The log waits for
-            // it, so it is small: a new node has no spare when its first large record arrives.
+            // The spare is missing, damaged or too small for the record, so create another with the same name. The log
+            // has to wait meanwhile, so keep the segment small. This happens when a new node gets its first large
+            // record.
             self.spare = None;
             let was_prepared = self.busy;
             if !was_prepared {

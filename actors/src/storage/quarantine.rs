@@ -15,7 +15,7 @@ fn path(layout: &DataLayout, group: GroupId) -> PathBuf {
     layout.quarantine().join(group.to_string())
 }
 
-/// An unreadable note counts as none: the next panic replaces it.
+/// The slot and its number of panics. An unreadable file counts as missing: the next panic replaces it.
 fn read(layout: &DataLayout, group: GroupId) -> Option<(Slot, u32)> {
     let text = fs::read_to_string(path(layout, group)).ok()?;
     let (slot, panics) = text.trim().strip_prefix("slot ")?.split_once(", panics ")?;
@@ -45,7 +45,7 @@ pub(super) fn end(layout: &DataLayout, group: GroupId) -> Result<(), StorageErro
     slot(layout, group).map_or(Ok(()), |slot| write(layout, group, slot, PANIC_LIMIT - 1))
 }
 
-/// Deletes the note of a replica that leaves, so that it does not stop a later one.
+/// Deletes the file of a replica that leaves, so that a later replica of the group is not quarantined.
 pub(super) fn forget(layout: &DataLayout, group: GroupId) -> Result<(), StorageError> {
     files::remove_file(&path(layout, group))
 }

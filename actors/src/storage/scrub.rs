@@ -81,8 +81,8 @@ pub(super) fn path(layout: &DataLayout, file: DataFile) -> PathBuf {
 
 impl<F: FnMut() -> Option<FileInventory>> ScrubDevice for ScrubFiles<F> {
     fn inventory(&mut self) -> Result<FileInventory, TransientError> {
-        let small_files = vec!["identity", "twins/identity", "map", "twins/map", "access", "twins/access"];
-        Ok(FileInventory { metadata_files: small_files, ..(self.inventory)().ok_or(TransientError)? })
+        let metadata_files = vec!["identity", "twins/identity", "map", "twins/map", "access", "twins/access"];
+        Ok(FileInventory { metadata_files, ..(self.inventory)().ok_or(TransientError)? })
     }
 
     fn read(&mut self, file: DataFile, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64, ReadError> {

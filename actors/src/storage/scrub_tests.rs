@@ -81,6 +81,7 @@ impl ScrubDevice for HookedDevice<'_> {
     }
 }
 
+/// The history files that the snapshot of g1 links, sorted.
 fn linked(directory: &Directory) -> Vec<PathBuf> {
     let mut files = entries(&directory.0.join("snapshots/g1-1.history")).unwrap();
     files.sort();
@@ -117,11 +118,12 @@ fn listing_the_history_does_not_change_when_the_check_of_a_snapshot_began() {
         }
         (files.begun[&G1], scrubber.status(end).history.bytes)
     };
-    let before = run_until(100);
-    let listed = run_until(115);
-    let checked = run_until(125);
-    assert!(listed.1 > before.1 && listed.0 == before.0, "{before:?}, {listed:?}");
-    assert!(checked.0 > before.0);
+    let (first_check, bytes_before) = run_until(100);
+    let (check_after_history_pass, bytes_after) = run_until(115);
+    let (check_after_log_pass, _) = run_until(125);
+    assert!(bytes_after > bytes_before, "{bytes_before}, {bytes_after}");
+    assert_eq!(check_after_history_pass, first_check);
+    assert!(check_after_log_pass > first_check);
 }
 
 #[test]
@@ -136,15 +138,16 @@ fn damage_at_the_start_or_the_end_of_any_file_is_found_in_a_running_and_in_a_sto
     let snapshot = directory.0.join("snapshots/g1-1.snapshot");
     let damaged: BTreeSet<PathBuf> = all[1..].iter().cloned().collect();
     let flip_last = || {
-        for path in damaged.iter() {
+        for path in &damaged {
             flip(path, size(path) - 1);
         }
     };
     let flip_first = || {
-        for path in damaged.iter() {
+        for path in &damaged {
             flip(path, if *path == snapshot { size(path) / 2 } else { 9 });
         }
     };
+    // Flipping the same bytes again restores the files.
     for change in [&flip_last as &dyn Fn(), &flip_first] {
         change();
         assert_eq!(paths(device.pass()), damaged);
@@ -156,6 +159,7 @@ fn damage_at_the_start_or_the_end_of_any_file_is_found_in_a_running_and_in_a_sto
     drop(device);
     log.handle.close();
 
+    // The offline check finds the same damage.
     assert!(check(&directory.0, FORMAT).unwrap().damaged.is_empty());
     flip_last();
     assert_eq!(check(&directory.0, FORMAT).unwrap().damaged.into_keys().collect::<BTreeSet<_>>(), damaged);
@@ -170,13 +174,15 @@ fn damage_at_the_start_or_the_end_of_any_file_is_found_in_a_running_and_in_a_sto
 }
 
 #[test]
-fn a_read_error_is_damage_of_its_page_and_a_passing_failure_is_none() {
+fn only_a_persistent_read_error_marks_its_page_as_damaged() {
     let directory = Directory::formatted();
     let (log, _ledger) = with_snapshot(&directory);
     let is_page = |file, offset| matches!(file, DataFile::History(..)) && offset == 0;
     let unreadable = |file, offset| if is_page(file, offset) { Err(ReadError::Unreadable) } else { Ok(()) };
     let expected: Vec<_> = linked(&directory).into_iter().map(|path| (path, FileCorruption::Pages(vec![0]))).collect();
     assert_eq!(HookedDevice::new(&directory, &log, unreadable).pass(), expected);
+
+    // An error that occurs only at the first read of a file is not reported.
     for error in [ReadError::Busy, ReadError::Unreadable, ReadError::Missing] {
         let mut seen = BTreeSet::new();
         let mut reads = 0;
@@ -238,14 +244,15 @@ fn a_node_that_keeps_restarting_reaches_the_end_of_its_history() {
     let mut device = HookedDevice::new(&directory, &log, |_, _| Ok(()));
     // Each process runs for a sixth of the period, and reads a few files after its pause.
     let every = Span(48_000);
-    let life = 8_000;
-    let mut found = |start: u64| device.run(every, Date(start * life), life).0.iter().any(|(path, _)| *path == last);
+    let uptime = 8_000;
+    let mut found =
+        |start: u64| device.run(every, Date(start * uptime), uptime).0.iter().any(|(path, _)| *path == last);
     let starts = (0..LINKED as u64 * 2).position(&mut found);
     assert!(starts.is_some_and(|starts| starts > 0), "found after {starts:?} restarts");
 }
 
 #[test]
-fn passes_keep_their_periods_and_damage_hurries_them() {
+fn passes_keep_their_periods_and_start_early_on_request() {
     let directory = Directory::formatted();
     let (log, _ledger) = with_snapshot(&directory);
     let mut reads = [0, 0];
@@ -272,5 +279,6 @@ fn passes_keep_their_periods_and_damage_hurries_them() {
     let status = scrubber.status(early + soon);
     assert!(status.log.age <= soon && status.history.age <= soon);
     drop(device);
+    // The log had four regular passes, one after the restart, and one on request. The history had two.
     assert_eq!(reads, [4 + 1 + 1, 2 * LINKED]);
 }

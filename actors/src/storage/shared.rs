@@ -24,8 +24,8 @@ pub(super) enum LogRequest {
     Fetch(FetchRequest),
     /// Create an empty replica; the channel gets its state when that is durable.
     CreateReplica(GroupId, Incarnation, Sender<RecoveredLog>),
-    /// Link the files of a replica, whose removal is confirmed or not; the channel gets their directory if it is to be
-    /// kept.
+    /// Move a replica aside by hard-linking its files. The flag says whether its removal is confirmed. The channel gets
+    /// the directory of the links, if that is to be kept.
     MoveAside(GroupId, bool, Sender<Option<PathBuf>>),
     /// Delete a replica; the channel gets a value when that is durable.
     DeleteReplica(GroupId, Sender<()>),

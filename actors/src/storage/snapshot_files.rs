@@ -38,7 +38,9 @@ pub(super) struct SnapshotFiles {
 /// The last snapshot of a group, as this process has left it.
 struct WatchedSnapshot {
     slot: Slot,
+    /// The stamps of the snapshot file and its mirror.
     sides: FileStamps,
+    /// The stamps of its links to history files.
     links: FileStamps,
     /// The stamp of the links' folder when they were last compared. Deleting a link changes it, which saves checking
     /// thousands of links each time.
@@ -94,9 +96,9 @@ impl SnapshotFiles {
     /// Deletes the files that only deleted snapshots link: there may be thousands, which would delay the log. `writing`
     /// is an unfinished snapshot. Returns whether the log has yet to delete a snapshot.
     pub(super) fn remove_orphans(&self, writing: Option<(GroupId, Slot)>) -> Result<bool, StorageError> {
-        let whole = self.layout.complete_snapshots()?;
+        let complete = self.layout.complete_snapshots()?;
         self.layout.remove_orphans(writing)?;
-        Ok(whole.iter().map(|(group, ..)| group).collect::<BTreeSet<_>>().len() < whole.len())
+        Ok(complete.iter().map(|(group, ..)| group).collect::<BTreeSet<_>>().len() < complete.len())
     }
 
     /// Deletes the unfinished snapshot of a group.

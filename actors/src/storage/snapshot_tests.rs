@@ -129,6 +129,7 @@ fn a_snapshot_takes_the_place_of_the_log_before_it() {
     assert_eq!(log.fetch(G1, 600, 700, usize::MAX).len(), 100);
     log.handle.crash();
 
+    // After a restart, the log begins at the snapshot.
     let opened = directory.open().unwrap();
     let recovered = &opened.groups[&G1];
     assert_eq!((recovered.start, recovered.chosen), (Slot(600), Slot(700)));
@@ -141,7 +142,7 @@ fn a_snapshot_takes_the_place_of_the_log_before_it() {
 }
 
 #[test]
-fn a_group_that_is_far_behind_keeps_what_it_needs_and_no_more() {
+fn a_segment_is_kept_while_a_group_without_a_snapshot_needs_it() {
     let directory = Directory::formatted();
     let mut log = Log::start(directory.open().unwrap());
     log.fill(G2, 0, 3);
@@ -157,7 +158,7 @@ fn a_group_that_is_far_behind_keeps_what_it_needs_and_no_more() {
 }
 
 #[test]
-fn a_quiet_group_is_asked_for_a_snapshot_when_the_log_is_long_for_its_sake() {
+fn a_quiet_group_that_pins_old_segments_is_asked_for_a_snapshot() {
     let directory = Directory::formatted();
     let config = StorageConfig { snapshot_every_bytes: 1 << 20, ..CONFIG };
     let mut log = Log::start(directory.open_with(config).unwrap());
@@ -166,6 +167,8 @@ fn a_quiet_group_is_asked_for_a_snapshot_when_the_log_is_long_for_its_sake() {
     assert!(log.due.borrow().is_empty(), "four segments of 1 MiB are enough for two groups");
     log.fill(G1, 200, 700);
     assert!(log.due.take().contains(&G1), "the group is busy");
+
+    // Once g1 has a snapshot, only the three entries of g2 keep the first segment.
     log.snapshot(G1, &mut ledger(10, 690));
     log.due.take();
     log.fill(G1, 700, 800);
@@ -179,7 +182,7 @@ fn a_quiet_group_is_asked_for_a_snapshot_when_the_log_is_long_for_its_sake() {
 }
 
 #[test]
-fn what_a_crash_leaves_of_a_snapshot_is_removed() {
+fn incomplete_and_unrecorded_snapshots_are_removed_after_a_crash() {
     let directory = Directory::formatted();
     let mut log = Log::start(directory.open().unwrap());
     log.fill(G1, 0, 20);
@@ -247,6 +250,7 @@ fn a_damaged_or_missing_snapshot_is_refused_with_file_and_offset() {
     log.fill(G1, 0, 20);
     log.snapshot(G1, &mut ledger(20_000, 20));
     log.handle.close();
+    // Without its mirror, any damage makes the snapshot unusable.
     fs::remove_file(DataLayout::new(&directory.0).snapshot_side(G1, Slot(20), SnapshotCopy::Mirror)).unwrap();
     let path = directory.snapshot(20);
     let good = fs::read(&path).unwrap();
@@ -325,6 +329,7 @@ fn each_chunk_of_a_snapshot_comes_from_either_file() {
     let (paths, good) = directory.write_mirrors(7);
     assert_eq!(directory.read_mirrors(), (Some(7), SnapshotHealth::default()));
     let last = good.len() as u64 - 1;
+    // Any fault in one of the two files is survived.
     for (side, path) in paths.iter().enumerate() {
         let faults: [&dyn Fn(); 8] = [
             &|| flip(path, 13),
@@ -343,6 +348,8 @@ fn each_chunk_of_a_snapshot_comes_from_either_file() {
             put(path, &good);
         }
     }
+
+    // So is damage in both files, until it hits the same chunk.
     for (side, at) in [(0, 20), (1, HEADER_BYTES + 30), (0, last)] {
         flip(&paths[side], at);
     }
@@ -352,7 +359,7 @@ fn each_chunk_of_a_snapshot_comes_from_either_file() {
 }
 
 #[test]
-fn two_editions_of_one_slot_are_noticed_and_never_mixed() {
+fn two_different_snapshots_of_one_slot_are_detected_and_never_mixed() {
     let directory = Directory::formatted();
     let (_, old) = directory.write_mirrors(7);
     let (paths, new) = directory.write_mirrors(8);
@@ -385,6 +392,8 @@ fn a_running_node_reports_a_damaged_mirror_and_deletes_both_files() {
     };
     flip(&directory.snapshot(1), HEADER_BYTES + 30);
     assert!(log.piece(1, HEADER_BYTES).is_some() && is_reported(&log), "a peer gets the mirror's chunk");
+
+    // With the primary file deleted, the mirror loads, and the next snapshot restores both.
     fs::remove_dir_all(directory.0.join("snapshots")).unwrap();
     log.handle.crash();
     let mut log = Log::start(directory.open().unwrap());
@@ -406,6 +415,7 @@ fn damage_of_a_snapshot_is_not_reported_for_its_replacement() {
     log.snapshot(G1, &mut begun(7));
     let before = Instant::now();
     log.snapshot(G1, &mut begun(7));
+    // The first report is from before the replacement, and is dropped. The second one only ends the wait below.
     log.handle.snapshots.report_damage(G1, Slot(1), before);
     log.handle.snapshots.report_damage(G1, Slot(2), Instant::now());
     let first = loop {

@@ -322,7 +322,9 @@ impl SnapshotThread {
         let verdict = checker.step(&mut |side, at, into| self.files.read_snapshot((group, slot, side), at, into))?;
         if let Some(verdict) = verdict {
             self.comparing.pop_front();
-            self.files.damaged.extend(verdict.is_damaged().then_some((group, slot)));
+            if verdict.is_damaged() {
+                self.files.damaged.insert((group, slot));
+            }
         }
         Ok(())
     }

@@ -34,7 +34,7 @@ impl FileStamp {
         FileStamp { modified: None, ..self }
     }
 
-    /// Whether the file is unchanged, and still at this path. An error that says nothing about it counts as yes.
+    /// Whether the file is unchanged, and still at this path. Also true after an error other than "not found".
     pub(super) fn is_at(self, path: &Path) -> bool {
         match FileStamp::read(CWD, path, self.modified.is_some()) {
             Ok(found) => found == self,

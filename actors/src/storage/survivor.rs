@@ -21,10 +21,11 @@ use crate::{factory, panics};
 
 const COLLECTED_NOTICE: &str = "`drachma backup recover` has collected this directory, so no node starts from it. See docs/operations/recover.md\n";
 
-/// Checks that no recovery has collected a directory. Its node would acknowledge what the new cluster lacks.
+/// Checks that `drachma backup recover` has not collected this directory's data for a new cluster. A node that started
+/// from it could acknowledge transfers that the new cluster lacks.
 ///
 /// # Errors
-/// If one has.
+/// If the directory has been collected.
 pub fn refuse_collected(data: &Path) -> Result<(), StorageError> {
     let path = DataLayout::new(data).collected();
     if path.try_exists().map_err(StorageError::io(&path))? { Err(StorageError::Collected { path }) } else { Ok(()) }

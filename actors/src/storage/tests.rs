@@ -64,12 +64,14 @@ impl Directory {
         open(&self.0, CLUSTER, NODE, config)
     }
 
+    /// The error with which opening fails.
     pub(super) fn refusal(&self) -> StorageError {
         self.open().map(|_| ()).expect_err("to be refused")
     }
 }
 
-/// The position of the first record after formatting, which writes three: both groups enter, and the log is closed.
+/// The offset of the first record after formatting, which writes three: one of 18 bytes that adds each group, and an
+/// empty one that closes the log.
 const FIRST: u64 = (SEGMENT_HEADER_BYTES + 3 * RECORD_HEAD_BYTES + 2 * 18) as u64;
 
 /// The map of a cluster of this node, with these groups.
@@ -111,6 +113,7 @@ impl Log {
         event
     }
 
+    /// Appends records without waiting.
     pub(super) fn send(&mut self, group: GroupId, records: Vec<WalRecord>) -> PersistToken {
         self.token += 1;
         self.handle.append(group, PersistToken(self.token), records).unwrap();
@@ -157,6 +160,7 @@ fn synchronise(round: u64, from: u64, entries: &[&'static [u8]], chosen: u64) ->
     WalRecord::Synchronise(SynchroniseRecord { ballot: ballot(round), from: Slot(from), entries, chosen: Slot(chosen) })
 }
 
+/// Flips one bit of the byte at this offset. A second call restores it.
 pub(super) fn flip(path: &Path, at: u64) {
     let file = fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
     let mut byte = [0];
@@ -171,7 +175,7 @@ fn end_of(path: &Path) -> u64 {
 }
 
 #[test]
-fn what_was_persisted_comes_back_after_a_crash_and_after_a_clean_stop() {
+fn persisted_records_survive_a_crash_and_a_clean_stop() {
     let directory = Directory::formatted();
     for (round, clean) in [(1, false), (2, true), (3, false)] {
         let opened = directory.open().unwrap();
@@ -228,7 +232,7 @@ fn formatting_is_done_once_and_draws_another_id_each_time() {
 }
 
 #[test]
-fn a_directory_that_is_not_this_nodes_is_refused_and_told_why() {
+fn a_missing_empty_or_foreign_directory_is_refused_with_the_reason() {
     let missing = Directory::new();
     assert!(matches!(missing.refusal(), StorageError::Missing { .. }));
     fs::create_dir(&missing.0).unwrap();
@@ -322,11 +326,14 @@ fn a_torn_tail_stays_possibly_truncated_over_restarts_until_a_synchronisation() 
     log.append(G1, vec![accept(2, 1, b"c")]);
     log.handle.crash();
     flip(&directory.segment(1), end_of(&directory.segment(1)) - 1);
+    // Any group may have had a record in the torn tail.
     for _ in 0..3 {
         let opened = directory.open().unwrap();
         assert!(opened.groups.values().all(|group| group.maybe_truncated));
         assert_eq!(opened.groups[&G1].tail, ["b"]);
     }
+
+    // An accept does not clear the flag (g2), but a synchronisation does (g1).
     let mut log = Log::start(directory.open().unwrap());
     assert_eq!(log.fetch(G1, 0, 9, 1000), ["a", "b"]);
     log.append(G2, vec![accept(1, 0, b"y")]);
@@ -352,6 +359,7 @@ fn a_promise_survives_the_truncated_tail_that_had_it() {
     // Damages both records, because the second one needs the first.
     flip(&directory.segment(1), FIRST + 4);
     let bytes = fs::read(directory.segment(1)).unwrap();
+    // The flip has hit the first record's length; undo it here to find the second record.
     let length = u32::from_be_bytes(bytes[FIRST as usize + 4..][..4].try_into().unwrap()) ^ 0x2000_0000;
     flip(&directory.segment(1), FIRST + u64::from(length) + 12);
     let opened = directory.open().unwrap();
@@ -366,13 +374,15 @@ fn a_replica_that_may_have_lost_both_copies_of_a_promise_is_refused() {
     let mut log = Log::start(directory.open().unwrap());
     log.append(G1, vec![WalRecord::Promise(ballot(3))]);
     log.handle.crash();
-    // With an intact log, a damaged slot is repaired, and the other one remains valid.
+    // The promise file has two blocks of 4096 bytes. With an intact log, either one is repaired, as is a missing file.
     for at in [20, 4096 + 20] {
         flip(&directory.0.join("promises/g1"), at);
         assert_eq!(directory.open().unwrap().groups[&G1].promise, ballot(3));
     }
     fs::remove_file(directory.0.join("promises/g1")).unwrap();
     assert_eq!(directory.open().unwrap().groups[&G1].promise, ballot(3));
+
+    // With both the file and the log's tail damaged, the latest promise is unknown.
     flip(&directory.0.join("promises/g1"), 4096 + 20);
     flip(&directory.segment(1), end_of(&directory.segment(1)) - 1);
     for _ in 0..2 {
@@ -436,6 +446,8 @@ fn credit_is_used_up_and_given_back() {
     log.append(G1, PersistToken(1), vec![accept(0, 0, &vec![7; 20 << 20])]).unwrap();
     assert!(matches!(events.recv().unwrap(), LogEvent::Persisted(G1, PersistToken(1))));
     assert_eq!(log.credit(), all, "a large request is admitted when there is no other, and its credit comes back");
+
+    // While the thread is blocked, three appends of 5 MiB use up most of the 16 MiB.
     for slot in 1..=3 {
         log.append(G1, PersistToken(1 + slot), large(slot)).unwrap();
     }
@@ -457,10 +469,11 @@ fn credit_is_used_up_and_given_back() {
 }
 
 #[test]
-fn what_is_queued_is_synced_together_and_each_group_is_notified_once_with_its_last_token() {
+fn queued_appends_share_one_sync_and_each_group_gets_only_its_last_token() {
     let directory = Directory::formatted();
     let (send, events) = unbounded();
     let (release, released) = bounded::<()>(0);
+    // Blocks the thread in its first event, so that the later appends queue up.
     let sink = move |event| {
         let _ = send.send(event);
         let _ = released.recv();
@@ -485,6 +498,7 @@ fn a_fetch_finds_what_was_appended_before_it_however_much_is_queued() {
     let directory = Directory::formatted();
     let (send, events) = unbounded();
     let (release, released) = bounded::<()>(0);
+    // Blocks the thread in its first event, so that the later appends queue up.
     let sink = move |event| {
         let _ = send.send(event);
         let _ = released.recv();
@@ -536,7 +550,7 @@ fn under_a_relaxed_policy_a_restarted_machine_counts_as_a_wiped_disk() {
 }
 
 #[test]
-fn an_interval_is_synced_without_further_work() {
+fn the_interval_policy_syncs_an_idle_log() {
     let directory = Directory::formatted();
     let config = StorageConfig { fsync: Fsync::Interval(Span::from_millis(2)), ..CONFIG };
     let mut log = Log::start(directory.open_with(config).unwrap());
@@ -549,14 +563,14 @@ fn an_interval_is_synced_without_further_work() {
     log.handle.close();
 }
 
-/// A directory whose log has the second format, with nine entries in its second segment.
+/// A directory whose log has the second format (the one with a summary), with nine entries in its second segment.
 pub(super) fn second_format() -> (Directory, Log) {
     let directory = Directory::formatted();
     let mut log = Log::start(directory.open().unwrap());
-    let mut raised = map(&[1, 2]);
-    raised.groups[0].version = ReplicaId(1);
+    let mut upgraded = map(&[1, 2]);
+    upgraded.groups[0].version = ReplicaId(1);
     assert!(!directory.0.join("summary").exists());
-    log.handle.save_map(&raised).unwrap();
+    log.handle.save_map(&upgraded).unwrap();
     for slot in 0..9 {
         log.append(G1, vec![accept(slot, slot, &[slot as u8 + 1; 1000])]);
     }
@@ -566,6 +580,7 @@ pub(super) fn second_format() -> (Directory, Log) {
 #[test]
 fn a_damaged_entry_is_a_hole_and_the_log_goes_on() {
     let (directory, mut log) = second_format();
+    // The entries have 1000 bytes each, so this hits the third from the end: slot 6.
     flip(&directory.segment(2), end_of(&directory.segment(2)) - 2500);
     log.handle.fetch(G1, Slot(6), Slot(9), usize::MAX);
     assert!(matches!(log.event(), LogEvent::LogDamaged(G1, damage) if damage.until == Slot(8)));
@@ -646,6 +661,7 @@ fn a_replica_that_may_have_lost_a_promise_is_moved_aside() {
 fn a_read_error_costs_its_block_and_other_errors_are_no_damage() {
     use rustix::io::Errno;
     let read = |errno: Errno| {
+        // A file of 10,000 zeros whose second block of 4096 bytes is unreadable.
         let disk = |at: u64, into: &mut [u8]| {
             if at < 8192 && at + into.len() as u64 > 4096 {
                 return Err(errno.into());

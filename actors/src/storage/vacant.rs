@@ -84,7 +84,8 @@ impl VacantDirectory {
     pub fn lock(data: &Path) -> Result<VacantDirectory, StorageError> {
         let directory =
             private::make_directory(data).and_then(|()| File::open(data)).map_err(StorageError::io(data))?;
-        // Some file systems cannot lock directories. One process at a time works there, too.
+        // Some file systems cannot lock directories. Continue without the lock there: it only matters if two processes
+        // start at once.
         let _ = directory.lock();
         if !is_vacant(data)? {
             return Err(StorageError::NotEmpty { path: data.to_owned() });
@@ -153,6 +154,7 @@ mod tests {
         let bound = DiskBinding::unbound(NodeId(1), 7);
         VacantDirectory::lock(&data).unwrap().bind(bound.clone()).unwrap();
         let mark = fs::read(data.join(BOOTSTRAP)).unwrap();
+        // Putting the marker file back imitates a crash just before its deletion.
         for _ in 0..2 {
             assert_eq!(binding(&data, NodeId(1)).unwrap(), Some(bound.clone()));
             format().unwrap();
@@ -160,11 +162,15 @@ mod tests {
             fs::write(data.join(BOOTSTRAP), &mark).unwrap();
         }
         assert!(matches!(binding(&data, NodeId(2)), Err(StorageError::OtherNode { .. })));
+
+        // Any sign that a node has run here prevents formatting.
         for foreign in ["lock", "summary", "log.bak", "snapshots/g1-1.snapshot"] {
             fs::write(data.join(foreign), "42").unwrap();
             assert!(matches!(format(), Err(StorageError::BadBinding { .. })) && data.join("identity").exists());
             fs::remove_file(data.join(foreign)).unwrap();
         }
+
+        // A truncated marker file is detected.
         for length in 0..mark.len() {
             fs::write(data.join(BOOTSTRAP), &mark[..length]).unwrap();
             assert!(binding(&data, NodeId(1)).is_err());

@@ -153,12 +153,12 @@ impl Volume {
     /// Frees some bytes of the ballast, and in the end its inode. Returns false if there is none.
     fn shrink_ballast(&self, bytes: u64) -> bool {
         let path = self.layout.ballast();
-        let shed = |file: File| match file.metadata()?.len().checked_sub(bytes) {
+        let shrink = |file: File| match file.metadata()?.len().checked_sub(bytes) {
             // Some file systems reuse the blocks only once the change is durable.
             Some(rest) => file.set_len(rest).and_then(|()| file.sync_all()),
             None => fs::remove_file(&path),
         };
-        private::options().write(true).open(&path).and_then(shed).is_ok()
+        private::options().write(true).open(&path).and_then(shrink).is_ok()
     }
 
     /// Restores the ballast to its full size, if there is space. The node also works without one.
@@ -285,7 +285,8 @@ impl PostponedWrite {
     /// passed.
     pub(super) fn is_due(&self) -> bool {
         let paused = self.since.elapsed();
-        paused >= LONGEST_PAUSE || paused >= SHORTEST_PAUSE && self.attempt.available() > self.attempt.requested / 4 * 5
+        paused >= LONGEST_PAUSE
+            || (paused >= SHORTEST_PAUSE && self.attempt.available() > self.attempt.requested / 4 * 5)
     }
 }
 
@@ -302,16 +303,17 @@ mod tests {
         let volume = Volume::new(DataLayout::new(directory.path()), 1 << 20);
         let ballast = volume.layout.ballast();
         File::create(&ballast).unwrap().set_len(BALLAST).unwrap();
-        let shed = || BALLAST - fs::metadata(&ballast).map_or(0, |file| file.len());
+        let freed = || BALLAST - fs::metadata(&ballast).map_or(0, |file| file.len());
         let write = |bytes: u64, errno: Errno| {
             volume.retry_until_written(|| {
-                if shed() >= bytes { Ok(()) } else { Err(StorageError::io(&ballast)(errno.into())) }
+                if freed() >= bytes { Ok(()) } else { Err(StorageError::io(&ballast)(errno.into())) }
             })
         };
         assert!(write(1, Errno::IO).is_err());
-        assert_eq!((shed(), volume.space().pressure()), (0, Pressure::None));
+        assert_eq!((freed(), volume.space().pressure()), (0, Pressure::None));
+        // The step doubles, so the ballast gives one step and then two.
         write(2 * BALLAST_STEP, Errno::DQUOT).unwrap();
-        assert_eq!(shed(), 3 * BALLAST_STEP);
+        assert_eq!(freed(), 3 * BALLAST_STEP);
         volume.stop_waiting();
         assert!(write(BALLAST + 1, Errno::NOSPC).is_err());
         assert_eq!((ballast.exists(), volume.space().pressure()), (false, Pressure::Exhausted));

@@ -47,14 +47,14 @@ fn replace(path: &Path, older: &Path) {
     copy(older, path);
 }
 
-/// Harms a file or folder, of which there is an older copy.
+/// Tampers with the file or folder at the first path. The second path has an older copy of it.
 type Tampering = fn(&Path, &Path);
 
 const SEGMENT: &str = "segments/00000002.segment";
 
 #[test]
 fn an_entry_is_only_acknowledged_in_a_segment_that_a_start_finds() {
-    let harms: [(&str, Tampering); 7] = [
+    let tamperings: [(&str, Tampering); 7] = [
         (SEGMENT, |path, _| delete(path)),
         (SEGMENT, |path, _| fs::rename(path, path.with_extension("1")).unwrap()),
         (SEGMENT, |path, _| fs::write(path, "").unwrap()),
@@ -63,11 +63,11 @@ fn an_entry_is_only_acknowledged_in_a_segment_that_a_start_finds() {
         ("", |path, _| delete(path)),
         ("", replace),
     ];
-    for (case, (name, harm)) in harms.into_iter().enumerate() {
+    for (case, (name, tamper)) in tamperings.into_iter().enumerate() {
         let (directory, mut log) = second_format();
         let older = directory.0.with_file_name("older");
         copy(&directory.0, &older);
-        harm(&directory.0.join(name), &older.join(name));
+        tamper(&directory.0.join(name), &older.join(name));
         log.append(G1, vec![accept(9, 9, b"acknowledged")]);
         assert!(matches!(directory.refusal(), StorageError::InUse { .. }), "case {case}");
         log.handle.crash();

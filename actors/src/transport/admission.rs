@@ -26,7 +26,7 @@ pub(crate) fn authenticate(
     hello: &Hello,
 ) -> Result<(AdmittedCaller, Welcome), Goodbye> {
     let Some(security) = &server.security else {
-        // Ignoring it would give its user every right.
+        // Refuse a token: ignoring it would give its user every right.
         let refused = || Err(unauthorized("this node has no TLS, and so no users or tokens".to_owned()));
         return if hello.token.is_some() { refused() } else { server.identity.check_hello(hello) };
     };

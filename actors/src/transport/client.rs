@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_holds_capacity_for_its_answer_and_the_next_ones_come_in_turn() {
+    fn a_page_request_reserves_memory_until_it_is_answered() {
         let shared = shared(NodeLimits::default());
         let client = client(&shared);
         let page = |limit| {
@@ -585,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_does_not_read_is_bounded_by_its_budget_and_one_answer() {
+    fn unread_responses_exceed_a_clients_budget_by_at_most_one() {
         let limits = NodeLimits { answer_bytes_per_client: 10_000, ..NodeLimits::default() };
         let shared = shared(limits);
         let client = client(&shared);
@@ -622,6 +622,7 @@ mod tests {
         let shared = shared(NodeLimits { request_bytes: 100, ..NodeLimits::default() });
         let client = client(&shared);
         assert_eq!(ask(&client, 1, 80, 1), RequestAdmission::Admitted);
+        // The first request is abandoned after 600 s.
         assert_eq!(ask(&client, 2, 80, 500_000_000), RequestAdmission::Overloaded);
         assert_eq!(ask(&client, 3, 80, 601_000_000), RequestAdmission::Admitted);
         assert_eq!(shared.requests.used(), 80);

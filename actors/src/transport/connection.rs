@@ -555,8 +555,8 @@ enum Wakeup {
     Deadline,
 }
 
-async fn wait_for_capacity(of: Option<Rc<OwnerUsage>>) {
-    match of {
+async fn wait_for_capacity(usage_of_owner: Option<Rc<OwnerUsage>>) {
+    match usage_of_owner {
         Some(usage) => usage.has_capacity.notified().await,
         None => std::future::pending().await,
     }

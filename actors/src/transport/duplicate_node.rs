@@ -83,12 +83,12 @@ mod tests {
     }
 
     #[test]
-    fn three_are_detected_as_well() {
+    fn three_processes_of_one_node_are_detected() {
         assert_eq!(verdicts([(1, 0), (2, 1), (3, 2), (1, 3), (2, 4), (3, 5)])[4..], [Duplicate, Duplicate]);
     }
 
     #[test]
-    fn a_node_that_always_gives_another_name_takes_no_more_memory() {
+    fn the_remembered_processes_of_a_node_are_bounded() {
         let mut processes = PeerProcesses::default();
         for id in 0..100 {
             assert_ne!(processes.on_hello(NodeId(2), ProcessId(id), Time(0)), Duplicate);

@@ -22,7 +22,7 @@ use crate::testing::{ClosureFactory, RawConnection, TestNode, closure_role, conf
 struct Pair {
     first: TestNode,
     second: TestNode,
-    got: Receiver<u64>,
+    received: Receiver<u64>,
 }
 
 fn pair(allowed: bool) -> Pair {
@@ -31,13 +31,13 @@ fn pair(allowed: bool) -> Pair {
     let nodes = [(1, address(0)), (2, address(1))];
     drop(free);
     let config = |id| NodeConfig { faults: allowed, ..config(id, &nodes) };
-    let (tell, got) = mpsc::channel();
-    let tell = Mutex::new(tell);
+    let (sender, received) = mpsc::channel();
+    let sender = Mutex::new(sender);
     let hears = ClosureFactory(move |_| {
-        let tell = tell.lock().unwrap().clone();
+        let sender = sender.lock().unwrap().clone();
         let hear = closure_role(move |_, input, _, _| {
             if let Input::Message { message: Message::Paxos(PaxosMessage::FetchChosen(fetch)), .. } = input {
-                let _ = tell.send(fetch.from.0);
+                let _ = sender.send(fetch.from.0);
             }
         });
         roles_with(RoleKind::Replica, hear)
@@ -54,13 +54,13 @@ fn pair(allowed: bool) -> Pair {
     let second = TestNode::start(config(2), NodeLimits::default(), Arc::new(hears));
     let first = TestNode::start(config(1), NodeLimits::default(), Arc::new(asks));
     first.await_count("links_made", 1);
-    Pair { first, second, got }
+    Pair { first, second, received }
 }
 
 /// Requests faults; returns whether the node allows them.
-fn let_fail(line: &mut RawConnection, call: FaultsCall) -> bool {
-    line.request(u64::MAX, GroupId::NONE.0, Call::Operator(OperatorCall::Faults(call)));
-    match line.response() {
+fn set_faults(client: &mut RawConnection, call: FaultsCall) -> bool {
+    client.request(u64::MAX, GroupId::NONE.0, Call::Operator(OperatorCall::Faults(call)));
+    match client.response() {
         (u64::MAX, Response::Operator(OperatorAnswer::Faults(done))) => done.allowed,
         other => panic!("{other:?}"),
     }
@@ -72,32 +72,33 @@ fn to_second(faults: LinkFaults) -> FaultsCall {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn a_node_that_does_not_allow_it_refuses_and_goes_on() {
-    let Pair { first, second: _second, got } = pair(false);
-    let mut line = first.client();
-    assert!(!let_fail(&mut line, to_second(LinkFaults { cut: true, ..LinkFaults::default() })));
-    line.read(1, 1);
-    assert_eq!(got.recv_timeout(Duration::from_secs(20)), Ok(1));
+fn fault_injection_is_refused_unless_it_is_enabled() {
+    let Pair { first, second: _second, received } = pair(false);
+    let mut client = first.client();
+    assert!(!set_faults(&mut client, to_second(LinkFaults { cut: true, ..LinkFaults::default() })));
+    client.read(1, 1);
+    assert_eq!(received.recv_timeout(Duration::from_secs(20)), Ok(1));
 }
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn frames_are_lost_doubled_held_and_late_as_was_asked_and_pass_again_after_that() {
-    let Pair { first, second: _second, got } = pair(true);
-    let mut line = first.client();
+fn frames_are_dropped_duplicated_held_and_delayed_on_request() {
+    let Pair { first, second: _second, received } = pair(true);
+    let mut client = first.client();
     let mut send = |correlation| {
-        line.read(correlation, 1);
-        assert_eq!(line.response().0, correlation, "clients do not wait for a peer");
+        client.read(correlation, 1);
+        assert_eq!(client.response().0, correlation, "clients do not wait for a peer");
     };
     let mut other = first.client();
-    let mut fail = |faults| assert!(let_fail(&mut other, to_second(faults)));
+    let mut fail = |faults| assert!(set_faults(&mut other, to_second(faults)));
     fail(LinkFaults { cut: true, ..LinkFaults::default() });
     send(1);
+    // Rates are per thousand, so this affects every frame.
     fail(LinkFaults { lost: 1_000, ..LinkFaults::default() });
     send(2);
     fail(LinkFaults { doubled: 1_000, ..LinkFaults::default() });
     send(3);
-    let next = || got.recv_timeout(Duration::from_secs(20)).expect("the message arrives");
+    let next = || received.recv_timeout(Duration::from_secs(20)).expect("the message arrives");
     assert_eq!([next(), next()], [3, 3], "the first two were lost, the third came twice");
     fail(LinkFaults { held: true, ..LinkFaults::default() });
     for number in 4..8 {
@@ -112,18 +113,18 @@ fn frames_are_lost_doubled_held_and_late_as_was_asked_and_pass_again_after_that(
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn what_is_broken_or_corrupt_is_refused_by_the_other_side_and_the_link_is_made_again() {
-    let Pair { first, second, got } = pair(true);
-    let mut line = first.client();
+fn truncated_and_corrupt_frames_are_refused_and_the_link_reconnects() {
+    let Pair { first, second, received } = pair(true);
+    let mut client = first.client();
     let mut other = first.client();
     for faults in [
         LinkFaults { broken: 1_000, ..LinkFaults::default() },
         LinkFaults { corrupted: 1_000, ..LinkFaults::default() },
     ] {
-        assert!(let_fail(&mut other, to_second(faults)));
+        assert!(set_faults(&mut other, to_second(faults)));
         let made = first.count("links_made");
-        line.read(1, 1);
-        line.response();
+        client.read(1, 1);
+        client.response();
         first.await_count("links_made", made + 1);
     }
     // The cluster map that is sent on each new link is corrupted, too.
@@ -134,11 +135,11 @@ fn what_is_broken_or_corrupt_is_refused_by_the_other_side_and_the_link_is_made_a
         assert!(std::time::Instant::now() < end, "a corrupted frame is refused");
         std::thread::yield_now();
     }
-    assert!(let_fail(&mut other, FaultsCall::default()));
+    assert!(set_faults(&mut other, FaultsCall::default()));
     let arrived = std::iter::repeat_with(|| {
-        line.read(9, 1);
-        line.response();
-        got.recv_timeout(Duration::from_millis(100)).ok()
+        client.read(9, 1);
+        client.response();
+        received.recv_timeout(Duration::from_millis(100)).ok()
     });
     assert_eq!(arrived.take(200).flatten().next(), Some(9), "all corrupted messages were refused");
 }
@@ -146,16 +147,16 @@ fn what_is_broken_or_corrupt_is_refused_by_the_other_side_and_the_link_is_made_a
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn clients_lose_requests_and_answers_and_operators_do_not() {
-    let Pair { first, second: _second, got } = pair(true);
-    let mut line = first.client();
+    let Pair { first, second: _second, received } = pair(true);
+    let mut client = first.client();
     let mut other = first.client();
-    assert!(let_fail(&mut other, FaultsCall { requests_lost: true, ..FaultsCall::default() }));
-    line.read(1, 1);
-    // The next response on the same connection is read next.
-    assert!(let_fail(&mut line, FaultsCall { answers_lost: true, ..FaultsCall::default() }));
-    line.read(2, 1);
-    assert_eq!(got.recv_timeout(Duration::from_secs(20)), Ok(2), "the first request was lost");
-    assert!(let_fail(&mut line, FaultsCall::default()));
-    line.read(3, 1);
-    assert_eq!(line.response().0, 3, "the response to the second was lost");
+    assert!(set_faults(&mut other, FaultsCall { requests_lost: true, ..FaultsCall::default() }));
+    client.read(1, 1);
+    // Use the same connection, so that the node reads the request above before the faults change.
+    assert!(set_faults(&mut client, FaultsCall { answers_lost: true, ..FaultsCall::default() }));
+    client.read(2, 1);
+    assert_eq!(received.recv_timeout(Duration::from_secs(20)), Ok(2), "the first request was lost");
+    assert!(set_faults(&mut client, FaultsCall::default()));
+    client.read(3, 1);
+    assert_eq!(client.response().0, 3, "the response to the second was lost");
 }

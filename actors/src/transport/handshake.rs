@@ -69,7 +69,7 @@ impl TlsAcceptor {
         let tls = match first {
             [FIRST_BYTE] => self.handshake(&mut stream, permit).await.map(Some),
             _ if self.security.allows_plain => Ok(None),
-            // The first letter of a method. As the length of a frame, it would exceed every limit.
+            // The first letter of an HTTP method. As the first byte of a frame's length, it would exceed every limit.
             [b'A'..=b'Z'] => Err(refuse_http(&mut stream, self.cluster).await),
             _ => Err(refuse_plain(&mut stream).await),
         };

@@ -114,7 +114,7 @@ pub(crate) fn removed(node: NodeId) -> Goodbye {
     goodbye(ConnectionRefusal::Removed, format!("{node} was removed from this cluster"))
 }
 
-/// Creates a typed error.
+/// The final message with which a connection is refused or closed.
 pub(crate) fn goodbye(refusal: ConnectionRefusal, text: impl Into<String>) -> Goodbye {
     Goodbye { refusal, text: text.into() }
 }

@@ -30,20 +30,20 @@ enum LinkEvent {
 }
 
 // A replica that reports what it receives, and greets the replica of a node when the link to it goes up.
-fn greeter(tell: Sender<LinkEvent>) -> Arc<dyn RoleFactory> {
-    let tell = Mutex::new(tell);
+fn greeter(sender: Sender<LinkEvent>) -> Arc<dyn RoleFactory> {
+    let sender = Mutex::new(sender);
     Arc::new(ClosureFactory(move |_| {
-        let tell = tell.lock().unwrap().clone();
+        let sender = sender.lock().unwrap().clone();
         let greet = closure_role(move |_, input, effects, _| match input {
             Input::Link { node, up } => {
-                let _ = tell.send(LinkEvent::Link(node.0, up));
+                let _ = sender.send(LinkEvent::Link(node.0, up));
                 if up {
                     let greeting = PaxosMessage::FetchChosen(FetchChosen { from: Slot(42), mark: None });
                     effects.send_paxos(node, RoleKind::Replica, greeting);
                 }
             }
             Input::Message { from, message: Message::Paxos(PaxosMessage::FetchChosen(fetch)) } => {
-                let _ = tell.send(LinkEvent::Message(from, fetch.from.0));
+                let _ = sender.send(LinkEvent::Message(from, fetch.from.0));
             }
             _ => {}
         });
@@ -63,8 +63,8 @@ fn next(seen: &Receiver<LinkEvent>) -> LinkEvent {
 }
 
 fn start(id: u16, nodes: &[(u16, String)]) -> (TestNode, Receiver<LinkEvent>) {
-    let (tell, seen) = mpsc::channel();
-    (TestNode::start(config(id, nodes), NodeLimits::default(), greeter(tell)), seen)
+    let (sender, seen) = mpsc::channel();
+    (TestNode::start(config(id, nodes), NodeLimits::default(), greeter(sender)), seen)
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn links_go_up_and_down_with_the_peers_process_and_come_back() {
 }
 
 // A leader that sends the replica of node 2 an accept of 1 MiB for each request.
-fn generous() -> Arc<dyn RoleFactory> {
+fn bulk_sender() -> Arc<dyn RoleFactory> {
     Arc::new(ClosureFactory(|_| {
         let give = closure_role(|_, input, effects, _| {
             let Input::Request { origin, .. } = input else { return };
@@ -105,7 +105,7 @@ fn generous() -> Arc<dyn RoleFactory> {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn frames_for_a_peer_that_is_down_are_dropped_and_counted() {
-    let node = TestNode::start(config(1, &addresses()), NodeLimits::default(), generous());
+    let node = TestNode::start(config(1, &addresses()), NodeLimits::default(), bulk_sender());
     let mut client = node.client();
     client.read(1, 1);
     assert_eq!(client.response().0, 1);
@@ -118,7 +118,7 @@ fn frames_for_a_peer_that_does_not_read_are_dropped_beyond_the_budget() {
     let peer = TcpListener::bind("127.0.0.1:0").unwrap();
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, peer.local_addr().unwrap().to_string())];
     let limits = NodeLimits { link_bytes: 2 << 20, ..NodeLimits::default() };
-    let node = TestNode::start(config(1, &nodes), limits, generous());
+    let node = TestNode::start(config(1, &nodes), limits, bulk_sender());
     let (mut deaf, _) = peer.accept().unwrap();
     let mut out = Vec::new();
     frame::encode(
@@ -148,7 +148,7 @@ fn a_link_is_opened_for_the_first_frame_and_closed_when_it_is_idle() {
     let mut map = map(&nodes, &[]);
     map.groups.extend([1, 2].map(|group| GroupFact::bootstrap(GroupId(group), vec![NodeId(1)], Vec::new())));
     let limits = NodeLimits { link_idle: Span::from_millis(20), ..NodeLimits::default() };
-    let node = TestNode::start_with(map, config(1, &nodes), limits, generous());
+    let node = TestNode::start_with(map, config(1, &nodes), limits, bulk_sender());
     let accept = || {
         let mut stream = peer.accept().unwrap().0;
         let mut out = Vec::new();
@@ -174,8 +174,8 @@ fn a_link_is_opened_for_the_first_frame_and_closed_when_it_is_idle() {
 fn a_link_to_the_wrong_node_stays_down() {
     let peer = TcpListener::bind("127.0.0.1:0").unwrap();
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, peer.local_addr().unwrap().to_string())];
-    let (tell, seen) = mpsc::channel();
-    let node = TestNode::start(config(1, &nodes), NodeLimits::default(), greeter(tell));
+    let (sender, seen) = mpsc::channel();
+    let node = TestNode::start(config(1, &nodes), NodeLimits::default(), greeter(sender));
     let (mut wrong, _) = peer.accept().unwrap();
     let mut out = Vec::new();
     frame::encode(
@@ -198,24 +198,24 @@ fn tunnels_are_bounded_in_number_and_memory() {
     // It accepts connections, and never reads.
     let peer = TcpListener::bind("127.0.0.1:0").unwrap();
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, peer.local_addr().unwrap().to_string())];
-    let node = TestNode::start(config(1, &nodes), NodeLimits { tunnels: 4, ..NodeLimits::default() }, generous());
-    let ask = || {
-        let mut line = node.client();
-        line.send_frame(FrameKind::Tunnel, 0, &NodeId(2));
-        line
+    let node = TestNode::start(config(1, &nodes), NodeLimits { tunnels: 4, ..NodeLimits::default() }, bulk_sender());
+    let request_tunnel = || {
+        let mut connection = node.client();
+        connection.send_frame(FrameKind::Tunnel, 0, &NodeId(2));
+        connection
     };
     let mut open = Vec::new();
     for _ in 0..2 {
-        let mut line = ask();
-        assert!(matches!(line.receive(), ConnectionEvent::Other));
-        open.push(line);
+        let mut connection = request_tunnel();
+        assert!(matches!(connection.receive(), ConnectionEvent::Other));
+        open.push(connection);
     }
-    assert_eq!(ask().refusal(), ConnectionRefusal::Overloaded, "one owner gets half of them");
+    assert_eq!(request_tunnel().refusal(), ConnectionRefusal::Overloaded, "one owner gets half of them");
     drop(open.pop());
     while node.count("tunnels_open") > 1 {
         std::thread::yield_now();
     }
-    assert!(matches!(ask().receive(), ConnectionEvent::Other), "a closed tunnel frees its place");
+    assert!(matches!(request_tunnel().receive(), ConnectionEvent::Other), "a closed tunnel frees its place");
 
     let stream = &mut open[0].stream;
     stream.set_write_timeout(Some(Duration::from_millis(200))).unwrap();

@@ -7,7 +7,7 @@ use drachma_config::NodeLimits;
 use drachma_protocol::model::UserName;
 use tokio::sync::Notify;
 
-/// An owner may have as many unanswered requests as this number of connections.
+/// All connections of an owner together may have this many times the unanswered requests that one connection may.
 const CONNECTIONS: usize = 8;
 
 /// The owner of a client's connection.

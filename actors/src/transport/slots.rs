@@ -423,11 +423,11 @@ mod tests {
             used.touch(Time(now), false);
             enter(&slots, peer, HERE, now).unwrap();
         }
-        let of = |node| {
+        let connections_of = |node| {
             let taken = slots.taken.borrow();
             taken.peers[&NodeId(node)].0.values().map(|slot| slot.connection).collect::<Vec<u64>>()
         };
-        assert_eq!((of(2), of(3)), (vec![1, 9], vec![2]));
+        assert_eq!((connections_of(2), connections_of(3)), (vec![1, 9], vec![2]));
     }
 
     #[test]
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_counts_as_one_address() {
+    fn an_ipv6_subnet_counts_as_one_address() {
         let same = |a: &str, b: &str| network(a.parse().unwrap()) == network(b.parse().unwrap());
         assert!(same("2001:db8::1", "2001:db8::ffff:1") && !same("2001:db8::1", "2001:db8:0:1::1"));
         assert!(same("::ffff:10.0.0.1", "10.0.0.1") && !same("10.0.0.1", "10.0.0.2"));

@@ -54,8 +54,8 @@ fn command_frame(total: usize) -> Vec<u8> {
         frame::encode(&mut out, frame::NEWEST, FrameKind::Request, 5, &request);
         out
     };
-    let cluster = frame(100 * KIB).len() - 100 * KIB;
-    let out = frame(total - cluster);
+    let overhead = frame(100 * KIB).len() - 100 * KIB;
+    let out = frame(total - overhead);
     assert_eq!(out.len(), total);
     out
 }
@@ -71,12 +71,13 @@ fn accept_frame(total: usize) -> Vec<u8> {
         peer::encode(&mut out, frame::NEWEST, address(2, RoleKind::Leader), address(1, RoleKind::Replica), &message);
         out
     };
-    let cluster = frame(100 * KIB).len() - 100 * KIB;
-    let out = frame(total - cluster);
+    let overhead = frame(100 * KIB).len() - 100 * KIB;
+    let out = frame(total - overhead);
     assert_eq!(out.len(), total);
     out
 }
 
+/// Node 1 of a cluster of two. Node 2 does not run, so that a test can play it.
 fn pair() -> TestNode {
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, "127.0.0.1:1".to_owned())];
     TestNode::start(config(1, &nodes), NodeLimits::default(), echo_roles())
@@ -98,6 +99,7 @@ fn before_hello_a_frame_has_at_most_4_kib() {
     {
         let mut caller = node.caller();
         let mut out = Vec::new();
+        // The frame's header and the length prefix of the bytes take 23 bytes.
         frame::encode(&mut out, frame::NEWEST, FrameKind::Hello, 0, &Bytes::from(vec![0; total - 23]));
         assert_eq!(out.len(), total);
         caller.send(&out);
@@ -121,7 +123,7 @@ fn a_clients_frame_has_at_most_4_mib() {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn a_peers_frame_has_64_kib_more() {
+fn a_peers_frame_may_be_64_kib_larger_than_a_clients() {
     let node = pair();
     let mut peer = peer_of(&node);
     peer.send(&accept_frame(LIMIT_PEER));
@@ -134,7 +136,7 @@ fn a_peers_frame_has_64_kib_more() {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn too_many_bytes_of_peers_frames_in_part_are_refused() {
+fn partial_peer_frames_beyond_the_memory_limit_are_refused() {
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, "127.0.0.1:1".to_owned())];
     let limits = NodeLimits { peer_bytes: 2048 * KIB, ..NodeLimits::default() };
     let node = TestNode::start(config(1, &nodes), limits, echo_roles());
@@ -153,7 +155,7 @@ fn too_many_bytes_of_peers_frames_in_part_are_refused() {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn what_peers_say_to_a_role_that_is_behind_is_dropped_beyond_the_limit_and_counted() {
+fn peer_messages_to_a_full_mailbox_are_dropped_and_counted() {
     let (sender, receiver) = mpsc::channel::<()>();
     let wait = Arc::new(Mutex::new(receiver));
     let factory = ClosureFactory(move |_| {
@@ -221,7 +223,7 @@ fn garbage_is_refused_at_any_point_and_the_node_serves_on() {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn well_formed_frames_of_another_state_are_malformed() {
+fn frames_that_do_not_fit_the_connection_state_are_refused() {
     let node = pair();
     let mut early = node.caller();
     early.read(1, 1);
@@ -248,6 +250,7 @@ fn a_frame_of_another_version_than_agreed_is_malformed() {
     let node = TestNode::echo(NodeLimits::default());
     let mut client = node.client();
     let mut out = command_frame(100 * KIB);
+    // Byte 10 is the version. Bytes 4 to 7 are the checksum of everything after them.
     out[10] = frame::NEWEST - 1;
     let checksum = {
         // A frame that is valid except for its version.
@@ -294,7 +297,7 @@ fn other_clusters_other_versions_and_non_members_are_refused() {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn whoever_says_nothing_is_sent_away() {
+fn a_connection_without_a_hello_times_out() {
     let node = TestNode::echo(NodeLimits { hello: Span::from_millis(500), ..NodeLimits::default() });
     let mut silent = node.caller();
     assert_eq!(silent.refusal(), ConnectionRefusal::Malformed);
@@ -387,9 +390,10 @@ fn a_connection_that_has_said_hello_does_not_give_way_to_those_that_arrive_with_
     });
     let limits = NodeLimits { before_hello: 32, ..NodeLimits::default() };
     let node = TestNode::start(config(1, &[(1, "127.0.0.1:0".to_owned())]), limits, Arc::new(factory));
+    // Block the node's thread, so that all connections and their Hellos are waiting when it resumes.
     node.client().read(1, 1);
     let mut callers: Vec<RawConnection> = (0..500).map(|_| node.caller()).collect();
-    for caller in callers.iter_mut() {
+    for caller in &mut callers {
         caller.hello(&client_hello());
     }
     drop(sender);
@@ -489,19 +493,20 @@ fn a_client_with_too_much_unanswered_is_not_read() {
     let limits = NodeLimits { requests_per_client: 10, ..NodeLimits::default() };
     let node = TestNode::start(config(1, &[(1, "127.0.0.1:0".to_owned())]), limits, Arc::new(factory));
     let mut client = node.client();
-    let hear = || receiver.recv_timeout(Duration::from_secs(20)).unwrap();
+    let next_request = || receiver.recv_timeout(Duration::from_secs(20)).unwrap();
     for correlation in 0..10 {
         client.read(correlation, 1);
-        assert_eq!(hear(), correlation);
+        assert_eq!(next_request(), correlation);
     }
     client.read(10, 1);
     let mut other = node.client();
+    // These round trips give the node time to read the request, if it were going to.
     for _ in 0..100 {
         other.status();
     }
     assert!(receiver.try_recv().is_err(), "the eleventh request is not read");
     other.read(1000, 99);
-    assert_eq!((hear(), hear()), (1000, 10), "until there is room again");
+    assert_eq!((next_request(), next_request()), (1000, 10), "until there is room again");
 }
 
 #[test]
@@ -512,7 +517,7 @@ fn too_many_bytes_of_requests_are_refused_early() {
     client.request(1, 1, command(60 * KIB));
     assert_eq!(refused(&client.response().1), None, "answering it frees its bytes");
     let silent = Arc::new(ClosureFactory(|_| Vec::from(RoleKind::ALL.map(|role| (role, idle())))));
-    // One owner gets about half of it.
+    // This node never answers. One client address gets about half of the limit: enough for two of these requests.
     let limits = NodeLimits { request_bytes: 170 * KIB, ..NodeLimits::default() };
     let node = TestNode::start(config(1, &[(1, "127.0.0.1:0".to_owned())]), limits, silent);
     let mut client = node.client();
@@ -536,8 +541,8 @@ fn unfinished_frames_take_no_capacity_from_requests() {
     let node = TestNode::echo(limits);
     let frame = command_frame(300 * KIB);
     let mut slow: Vec<RawConnection> = (0..8).map(|_| node.client()).collect();
-    for line in slow.iter_mut() {
-        line.send(&frame[..200 * KIB]);
+    for connection in &mut slow {
+        connection.send(&frame[..200 * KIB]);
     }
     let mut client = node.client();
     for correlation in 0..100 {
@@ -551,6 +556,7 @@ fn unfinished_frames_take_no_capacity_from_requests() {
 fn a_correlation_id_that_is_in_use_is_malformed() {
     let node = TestNode::echo(NodeLimits::default());
     let mut client = node.client();
+    // A read of size 0 is never answered, so its id stays in use.
     client.read(1, 0);
     client.read(1, 0);
     assert_eq!(client.refusal(), ConnectionRefusal::Malformed);
@@ -563,7 +569,7 @@ fn a_correlation_id_that_is_in_use_is_malformed() {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn what_is_not_here_is_refused_and_the_nodes_own_is_answered() {
+fn requests_for_other_groups_are_refused_and_node_requests_are_answered() {
     let node = TestNode::echo(NodeLimits::default());
     let mut client = node.client();
     client.request(1, 2, read(1));
@@ -618,12 +624,13 @@ fn each_of_several_groups_answers() {
         client.request(correlation, 1 + (correlation % 2) as u16, read(50));
         assert_eq!(client.response().0, correlation);
     }
+    // Five roles per group, and the gateway.
     assert_eq!(client.status().actors.len(), 11);
 }
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn a_node_that_stops_says_so() {
+fn a_stopping_node_sends_its_clients_a_goodbye() {
     let mut node = TestNode::echo(NodeLimits::default());
     let mut client = node.client();
     client.read(1, 1);
@@ -646,7 +653,7 @@ fn answers_of_a_defective_role_that_exceed_a_frame_are_refusals() {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn a_reply_to_nobody_is_counted() {
+fn a_reply_without_a_pending_request_is_counted() {
     let factory = ClosureFactory(|_| {
         let twice = closure_role(|_, input, effects, _| {
             if let Input::Request { origin, .. } = input {

@@ -170,7 +170,8 @@ impl Server {
             return Err(goodbye(ConnectionRefusal::Version, "`cluster init` must have the same version as the nodes"));
         }
         let Some(security) = &self.security else { return Ok(()) };
-        // Even where plain connections are allowed, because such a caller brings no users.
+        // Require a certificate even where plain connections are allowed, because an `init` without TLS supplies no
+        // users for the new cluster.
         let proof = proof.ok_or_else(|| goodbye(ConnectionRefusal::Stranger, TLS_REQUIRED))?;
         let why = match security.rules().file.access().identify(proof) {
             Ok(Principal::User(grant)) if grant.has(UserRole::Admin) && grant.has(UserRole::Operator) => return Ok(()),

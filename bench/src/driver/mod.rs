@@ -103,7 +103,8 @@ impl WorkloadDriver {
         let mut violation = None;
         let (kind, groups, ended) = match &job {
             Job::Query(reads) => {
-                let groups = self.distinct(client, reads.iter().flat_map(|read| read.subjects().into_iter().flatten()));
+                let groups =
+                    self.count_groups(client, reads.iter().flat_map(|read| read.subjects().into_iter().flatten()));
                 let ended = match client.query(reads, timeout).await {
                     Ok(replies) => {
                         violation = self.workload.check_read(&replies).err();
@@ -115,7 +116,7 @@ impl WorkloadDriver {
                 (OperationKind::Query, groups, ended)
             }
             Job::Transact(transaction) => {
-                let groups = self.distinct(client, transaction.subjects());
+                let groups = self.count_groups(client, transaction.subjects());
                 let done = client.transact(transaction, timeout).await;
                 counts.retries = u64::from(done.attempts.saturating_sub(1));
                 let ended = match done.status {
@@ -146,20 +147,20 @@ impl WorkloadDriver {
 
     fn groups_of(&self, client: &Client, operation: &Operation) -> usize {
         match operation {
-            Operation::Transfers(transfers) => self.distinct(
+            Operation::Transfers(transfers) => self.count_groups(
                 client,
                 transfers.iter().flat_map(|transfer| [transfer.debit, transfer.credit]).map(Subject::Account),
             ),
             Operation::CreateAccounts(accounts) => {
-                self.distinct(client, accounts.iter().map(|account| Subject::Account(account.id)))
+                self.count_groups(client, accounts.iter().map(|account| Subject::Account(account.id)))
             }
             Operation::Read(_) => 1,
-            Operation::Snapshot(accounts) => self.distinct(client, accounts.iter().copied().map(Subject::Account)),
+            Operation::Snapshot(accounts) => self.count_groups(client, accounts.iter().copied().map(Subject::Account)),
         }
     }
 
     /// The number of groups that own these. Stops early, since most batches soon involve all groups.
-    fn distinct<'a>(&self, client: &Client, mut subjects: impl Iterator<Item = Subject<'a>>) -> usize {
+    fn count_groups<'a>(&self, client: &Client, mut subjects: impl Iterator<Item = Subject<'a>>) -> usize {
         let mut seen: Vec<GroupId> = Vec::with_capacity(self.groups);
         while seen.len() < self.groups {
             let Some(subject) = subjects.next() else { break };

@@ -27,8 +27,8 @@ impl WorkloadDriver {
     /// If that fails.
     pub async fn set_up(&self, client: &Client, rng: &mut Rng) -> Result<(), WorkloadError> {
         let mut transactions = Vec::new();
-        for opening in self.workload.setup(rng) {
-            match opening {
+        for step in self.workload.setup(rng) {
+            match step {
                 SetupStep::Accounts(accounts) => {
                     for result in client.create_accounts(&accounts, None).await {
                         if !matches!(result, Ok(CreateResult::Created | CreateResult::Exists)) {
@@ -65,17 +65,17 @@ impl WorkloadDriver {
     /// # Errors
     /// If there is no response, or an account is missing.
     pub async fn read_final_state(&self, client: &Client) -> Result<FinalData, WorkloadError> {
-        let mut closing = FinalData::default();
+        let mut data = FinalData::default();
         match self.workload.final_reads() {
             FinalReads::Accounts(ids) => {
                 let reads: Vec<Operation> = ids.iter().copied().map(Operation::Read).collect();
                 for reply in query(client, &reads).await? {
                     if let Reply::Account(account) = reply {
-                        closing.accounts.insert(account.id, account);
+                        data.accounts.insert(account.id, account);
                     }
                 }
                 // A sum over the remaining accounts could still be right.
-                if let Some(missing) = ids.iter().find(|id| !closing.accounts.contains_key(id)) {
+                if let Some(missing) = ids.iter().find(|id| !data.accounts.contains_key(id)) {
                     return Err(format!("account {missing} of the workload does not exist at the end"));
                 }
             }
@@ -83,17 +83,17 @@ impl WorkloadDriver {
                 let reads: Vec<Operation> = keys.iter().cloned().map(Operation::Get).collect();
                 for (key, reply) in keys.into_iter().zip(query(client, &reads).await?) {
                     if let Reply::Value(Some(value)) = reply {
-                        closing.keys.insert(key, value);
+                        data.keys.insert(key, value);
                     }
                 }
             }
             FinalReads::Parts(parts) => {
                 for part in parts {
-                    scan(client, part, &mut closing).await?;
+                    scan(client, part, &mut data).await?;
                 }
             }
         }
-        Ok(closing)
+        Ok(data)
     }
 }
 
@@ -127,14 +127,14 @@ fn require_committed(status: Status) -> Result<(), WorkloadError> {
 }
 
 /// Reads all keys from one on, page by page.
-async fn scan(client: &Client, from: Key, closing: &mut FinalData) -> Result<(), WorkloadError> {
+async fn scan(client: &Client, from: Key, data: &mut FinalData) -> Result<(), WorkloadError> {
     let mut next = Some(from);
     while let Some(from) = next {
         let scan = Operation::Scan(Scan { from, to: None, limit: 1000 });
         let Some(Reply::Rows(page)) = query(client, &[scan]).await?.into_iter().next() else {
             return Err("unexpected response to a scan".to_owned());
         };
-        closing.keys.extend(page.rows);
+        data.keys.extend(page.rows);
         next = page.next;
     }
     Ok(())

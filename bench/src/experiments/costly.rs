@@ -34,6 +34,7 @@ use crate::cluster::{Cluster, configuration};
 const GROUP: GroupId = GroupId(1);
 const PLACEMENT: &str =
     r#"ranges = [{ first = 1, last = 20000, group = "g1" }, { first = 20001, last = 30000, group = "g2" }]"#;
+/// The labels of the two sets of timed transfers.
 const SETS: [&str; 2] = ["within g1", "g1 and g2"];
 /// The timeout of a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -86,6 +87,7 @@ impl CostlyRequest {
         let mut body = Vec::new();
         let mut count = 1;
         if kind == CommandKind::TransactionsAtOnce {
+            // Leave 1,024 bytes for the envelope, and 20 for each transaction's id and array headers.
             count = ((LIMIT_CLIENT - 1024) / (operations.len() + 20)).min(BATCH_LIMIT);
             encode_array_len(&mut body, count);
         }
@@ -110,6 +112,7 @@ fn put(key: Key, bytes: usize) -> Put {
 
 /// The operations that store what the requests read, and the kinds of requests with their names.
 fn kinds(map: &ShardMap) -> ([Vec<Operation>; 2], Vec<(&'static str, CostlyRequest)>) {
+    // `near` is a key prefix that the loaded group owns, and `far` one that the other group owns.
     let part = |group| (0..).map(|n| format!("{n:x}")).find(|part| map.owner_of_key(&key(part.clone())) == group);
     let [near, far] = [GROUP, GroupId(2)].map(|group| part(group).unwrap_or_default());
     let named = |name: &str| key(format!("{near}/{name}"));

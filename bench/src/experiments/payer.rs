@@ -80,7 +80,7 @@ pub(crate) struct Payer {
 }
 
 impl Payer {
-    /// Work over HTTP needs a `site`, where `turn` selects the node.
+    /// Payments over HTTP need the endpoints in `site`, among which `turn` selects the node.
     pub(crate) async fn new(
         kind: PaymentKind,
         draw: &AccountSampler,
@@ -88,15 +88,16 @@ impl Payer {
         site: Option<&HttpEndpoints>,
         turn: u64,
     ) -> Result<Payer, Failure> {
-        let http = match site.filter(|_| matches!(kind, PaymentKind::Http(_))) {
-            Some(site) => Some(site.connect(turn).await?),
-            None => None,
+        let http = match (kind, site) {
+            (PaymentKind::Http(_), Some(site)) => Some(site.connect(turn).await?),
+            _ => None,
         };
         let rng = Rng::new(drachma::id::random()? as u64);
         Ok(Payer { kind, books: books.clone(), http, draw: draw.clone(), rng, retries: 0, acknowledged: Vec::new() })
     }
 
-    /// How often it has sent a payment again. Of named ones it sees only replays, and repeats after a 429 or 503.
+    /// How often this client has resent a payment. For named payments, only replayed results and retries after a 429 or
+    /// 503 are counted.
     pub(crate) fn retries(&self) -> u64 {
         self.retries + self.http.as_ref().map_or(0, Connection::repeats)
     }

@@ -37,7 +37,7 @@ const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The steps that two builds are compared by, as their lines begin.
+/// The steps by which two builds are compared, as the prefixes of their output lines.
 const COMPARED: [&str; 5] = ["catching up", "backup", "backup verify", "backup restore --prepare", "backup restore"];
 
 /// The options of `drachma-bench stream`.
@@ -163,6 +163,7 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
     let client = cluster.connect().await?;
     let mut bench = Bench { cluster: &mut cluster, client, seed: 0 };
 
+    // Measure a live subscriber under a steady load.
     line(format!("{:<44}{HEADER}", "latencies"))?;
     let subscriber = bench.cluster.connect().await?;
     let load = bench.load(&steady).await?;
@@ -170,12 +171,14 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
     finish("clients beside a subscriber", load).await?;
     latencies("from a change's date to the subscriber", &delays, options.duration)?;
 
+    // Write a long history, then time reading it, backing it up and verifying the backup.
     preload(&bench.client, &steady, 0).await?;
     let changes = bench.catch_up("catching up").await?;
     bench.command("backup", &[&full]).await?;
     bench.command("backup verify", &[&full]).await?;
     bench.command("backup restore --prepare", &[&config, &full]).await?;
 
+    // Find the capacity, then measure half of that rate, without and with a running backup.
     let mut rate = None;
     for name in ["clients at full capacity", "clients at half of it"] {
         let load = bench.load(&options.load(rate)?).await?;
@@ -195,15 +198,16 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
     finish("clients beside the continuous backup", load).await?;
     drop(cluster);
 
+    // Restore into a new cluster, and compare it with the original.
     let mut cluster = Cluster::of(&std::fs::read_to_string(config)?, data("restored"), TlsMode::Off).await?;
     let client = cluster.connect().await?;
     let mut bench = Bench { cluster: &mut cluster, client, seed: 0 };
     bench.command("backup restore", &[&full]).await?;
-    let is_whole = bench.catch_up("catching up, restored").await? == changes;
+    let is_complete = bench.catch_up("catching up, restored").await? == changes;
     let audit = audit::audit(&bench.client, bench.cluster.opening(), std::iter::empty(), SETTLE_TIMEOUT).await;
     audit.findings.iter().try_for_each(line)?;
-    line(format!("the restored cluster has the same number of changes: {is_whole}; audit: {:?}", audit.verdict))?;
-    Ok(if is_whole && audit.verdict == AuditVerdict::Clean { Exit::Done } else { Exit::Failed })
+    line(format!("the restored cluster has the same number of changes: {is_complete}; audit: {:?}", audit.verdict))?;
+    Ok(if is_complete && audit.verdict == AuditVerdict::Clean { Exit::Done } else { Exit::Failed })
 }
 
 struct Bench<'a> {

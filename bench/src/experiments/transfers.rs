@@ -1,4 +1,7 @@
-//! Sends transfers while a cluster changes, and records throughput and latency per phase.
+//! Sends transfers while a cluster changes, and records throughput and latency.
+//!
+//! A *set* is a class of clients with its own range of accounts. A *period* is a phase of the experiment. Results are
+//! kept for each set in each period.
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
@@ -88,7 +91,7 @@ impl Load {
 
     /// Spreads the ids over all numbers, so that they cost as much as random ones. Otherwise they ascend.
     pub(crate) fn with_scattered_ids(mut self) -> Load {
-        for set in self.transfers.iter_mut() {
+        for set in &mut self.transfers {
             set.stride = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
         }
         self

@@ -68,8 +68,8 @@ enum UpgradeStep {
     DowngradeTooLate,
 }
 
-/// The caller says whether the format version changes. If the programs were asked, a build that lacks its new format
-/// would pass.
+/// The steps, with their labels. The caller says whether the format version changes: if that were taken from the
+/// programs, a build that wrongly lacks its new format would pass.
 fn steps(same_format: bool) -> [(&'static str, UpgradeStep); 7] {
     [
         ("nothing", UpgradeStep::Nothing),
@@ -104,10 +104,10 @@ async fn run(options: &UpgradeOptions) -> Outcome {
     let load = Rc::new(RefCell::new(Load::new(KINDS.map(|_| 1..=ACCOUNTS))));
     let books = Books::new(client.clone());
     let mut clients = JoinSet::new();
-    for (set, (_, work, is_local)) in KINDS.into_iter().enumerate() {
-        let draw = draw(client.map().map, work, is_local);
+    for (set, (_, payment_kind, is_local)) in KINDS.into_iter().enumerate() {
+        let draw = draw(client.map().map, payment_kind, is_local);
         for _ in 0..options.clients {
-            let payer = Payer::new(work, &draw, &books, None, 0).await?;
+            let payer = Payer::new(payment_kind, &draw, &books, None, 0).await?;
             clients.spawn_local(transfers::payments(payer, set, load.clone()));
         }
     }
@@ -143,11 +143,11 @@ async fn run(options: &UpgradeOptions) -> Outcome {
 }
 
 /// Draws two accounts that are in the same group, or in different ones, or anywhere.
-fn draw(map: ShardMap, work: PaymentKind, is_local: Option<bool>) -> AccountSampler {
+fn draw(map: ShardMap, payment_kind: PaymentKind, is_local: Option<bool>) -> AccountSampler {
     Rc::new(move |rng| {
         loop {
             let drawn = pair(rng, ACCOUNTS);
-            let [from, to] = drawn.map(|index| map.owner_of(work.account(index)));
+            let [from, to] = drawn.map(|index| map.owner_of(payment_kind.account(index)));
             if is_local.is_none_or(|is_local| is_local == (from == to)) {
                 return drawn;
             }
@@ -155,7 +155,7 @@ fn draw(map: ShardMap, work: PaymentKind, is_local: Option<bool>) -> AccountSamp
     })
 }
 
-/// The old program runs the restarts, so it must also understand the new nodes.
+/// Runs the command of a step. The old program runs the restarts, so it must also understand the new nodes.
 async fn execute(step: UpgradeStep, cluster: &mut Cluster, old: &Path, new: &Path) -> Result<(), Failure> {
     const RESTART: &str = "cluster rolling-restart --wait 30s --binary";
     let child = match step {

@@ -67,7 +67,7 @@ pub(crate) async fn between_moves<T, E, F: Future<Output = Result<T, E>>>(
 async fn settled_map(inner: &Inner, until: Option<Instant>) -> Result<Arc<MapDone>, Status> {
     let mut backoff = Backoff::for_moves();
     loop {
-        let map = inner.router.map().0;
+        let (map, _) = inner.router.map();
         if map.map.has_each_account_once() {
             return Ok(map);
         }
@@ -95,13 +95,13 @@ async fn await_arrivals(inner: &Inner, map: &ShardMap, until: Option<Instant>) -
 pub(crate) async fn refresh_from_all_leaders(inner: &Inner, until: Option<Instant>) -> Result<Epoch, Status> {
     let mut asked = BTreeSet::new();
     loop {
-        let (map, seen) = inner.router.map();
+        let (map, routing) = inner.router.map();
         let owners = map.map.owners.iter().copied();
-        // A closed group has passed the shard on.
+        // An owner that is closed has passed its shards on, so keep asking until the map names their new owners.
         let next: BTreeSet<GroupId> =
             owners.filter(|group| !asked.contains(group) || map.closed.contains(group)).collect();
         if next.is_empty() {
-            return Ok(seen.epoch);
+            return Ok(routing.epoch);
         }
         let learned = join_all(next.iter().map(|group| refresh_from_leader(inner, *group, until))).await;
         learned.into_iter().collect::<Result<(), Status>>()?;

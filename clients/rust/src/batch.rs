@@ -75,7 +75,7 @@ struct ChunkResult {
 
 /// Executes all transfers. Returns one answer for each, in order.
 pub(crate) async fn transfers(inner: &Arc<Inner>, transfers: &[Transfer], deadline: Option<Instant>) -> Vec<Answer> {
-    // Boxed, because futures are moved, and the one for a separate transfer is large and rarely needed.
+    // `execute_batch` is boxed, because its future is large, and a single transfer rarely needs it.
     let [transfer] = transfers else { return Box::pin(execute_batch(inner, transfers, deadline)).await };
     let ([home, target], routed_at) = inner.router.groups_of([transfer.debit, transfer.credit]);
     let lane = home.zip(target).and_then(|(home, target)| Lane::of(home, [target]));
@@ -86,7 +86,7 @@ pub(crate) async fn transfers(inner: &Arc<Inner>, transfers: &[Transfer], deadli
         (Some(answer), _) => vec![answer],
         (None, sent) => {
             let mut answers = Box::pin(execute_batch(inner, transfers, deadline)).await;
-            for answer in answers.iter_mut() {
+            for answer in &mut answers {
                 answer.attempts += sent.attempts;
             }
             answers
@@ -241,7 +241,7 @@ async fn retry(
             retries.next_response(&|deadline| Call::Command(ClientCommand { deadline, ..sent.clone() })).await;
         let attempts = retries.attempts() - counted;
         counted = retries.attempts();
-        for item in items.iter_mut() {
+        for item in &mut items {
             item.attempts += attempts;
         }
         match attempt {
@@ -288,11 +288,14 @@ async fn retry(
             }
         }
     }
-    report.node = retries.last_node().filter(|_| !report.moved.is_empty());
+    if !report.moved.is_empty() {
+        report.node = retries.last_node();
+    }
     report
 }
 
-/// One result per transfer; those that are not listed committed now. `None` if the response does not match the request.
+/// For each transfer, its result and whether that is a replay. A response omits those that have just committed. `None`
+/// if the response does not match the request.
 pub(crate) fn results(count: usize, done: &TransfersDone) -> Option<Vec<(TransferResult, bool)>> {
     let mut listed = vec![None; count];
     for item in &done.items {
@@ -340,7 +343,7 @@ pub(crate) async fn join_all<T, F: Future<Output = T>>(futures: impl IntoIterato
     let mut results: Vec<Option<T>> = (0..running.len()).map(|_| None).collect();
     while let Some((index, value)) = running.next().await {
         results[index] = Some(value);
-        // Otherwise all others that are ready would be polled in vain.
+        // Once the task's cooperative budget is spent, the other futures would only return `Pending`.
         if !coop::has_budget_remaining() {
             yield_now().await;
         }

@@ -42,8 +42,8 @@ struct LaneLoad {
 }
 
 impl LaneLoad {
-    /// Whether this many collected requests are sent now. Busy callers return one by one, so with a command for the
-    /// first of them, most commands would be tiny.
+    /// Whether this many collected requests are sent now. After a response, its callers submit their next requests one
+    /// by one; sending the first of them at once would make most commands tiny.
     fn admits(self, collected: usize) -> bool {
         self.commands < MAX_COMMANDS_IN_FLIGHT
             && (self.requests < MAX_COMMANDS_IN_FLIGHT || collected >= self.requests.min(WORTHWHILE_BATCH))
@@ -284,8 +284,8 @@ impl<T: Batchable> SendPermit<T> {
         let mut late = BTreeSet::new();
         if let AttemptResult::Answer(response) = &attempt {
             late.extend(response.waiting_indexes());
-            // Count this attempt as refused for now. `Attempts::reply` decides from each request's result whether it
-            // was.
+            // Count this attempt as refused for now. `Attempts::reply` decides for each request, from its result,
+            // whether the attempt may have had an effect.
             retries.count_refusal();
         }
         let attempts =
@@ -318,7 +318,7 @@ impl<T: Batchable> SendPermit<T> {
             } else if has_moved && reply.answer.is_none() {
                 moved.push((caller, reply));
             } else {
-                // Callers that no longer wait have their answer.
+                // Sending only fails if the caller has stopped waiting.
                 let _ = caller.send(reply);
             }
         }
@@ -388,7 +388,8 @@ pub(crate) async fn execute_batched<T: Batchable>(
             (is_final.then_some(denial), sent)
         }
         Some(Ok(BatchedAnswer { answer, sent })) => (answer.map(|(answer, _)| answer), sent),
-        Some(Err(_)) => (None, PriorAttempts { attempts: 1, is_in_doubt: true }), // The task that executed its command ended.
+        // The task that executed its command has ended.
+        Some(Err(_)) => (None, PriorAttempts { attempts: 1, is_in_doubt: true }),
         None => {
             let attempts = u32::from(!T::batcher(inner).withdraw(lane, &item));
             (
@@ -404,10 +405,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_few_callers_never_wait_and_many_wait_for_as_many() {
-        let least = |(commands, requests)| (1..1000).find(|count| LaneLoad { commands, requests }.admits(*count));
-        assert_eq!([(0, 0), (1, 1), (3, 3)].map(least), [Some(1); 3]);
-        assert_eq!([(1, 4), (2, 30), (3, 512)].map(least), [Some(4), Some(30), Some(WORTHWHILE_BATCH)]);
-        assert_eq!(least((MAX_COMMANDS_IN_FLIGHT, MAX_COMMANDS_IN_FLIGHT)), None);
+    fn the_minimum_batch_grows_with_the_requests_in_flight() {
+        let min_batch = |(commands, requests)| (1..1000).find(|count| LaneLoad { commands, requests }.admits(*count));
+        assert_eq!([(0, 0), (1, 1), (3, 3)].map(min_batch), [Some(1); 3]);
+        assert_eq!([(1, 4), (2, 30), (3, 512)].map(min_batch), [Some(4), Some(30), Some(WORTHWHILE_BATCH)]);
+        assert_eq!(min_batch((MAX_COMMANDS_IN_FLIGHT, MAX_COMMANDS_IN_FLIGHT)), None);
     }
 }

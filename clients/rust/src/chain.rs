@@ -126,12 +126,12 @@ pub(crate) async fn execute_linked(client: &Client, batch: &[Linked], deadline: 
     let chained = async {
         let mut done = Vec::with_capacity(others.len());
         for chunk in others.chunks(MAX_CONCURRENT_CHAINS) {
-            let calls = chunk.iter().map(|(_, transaction)| client.record_transaction(transaction, deadline));
+            let calls = chunk.iter().map(|(_, transaction)| client.execute_transaction(transaction, deadline));
             done.extend(join_all(calls).await);
         }
         done
     };
-    let (single, chained) = tokio::join!(client.record_transfers(&transfers, deadline), chained);
+    let (single, chained) = tokio::join!(client.execute_transfers(&transfers, deadline), chained);
 
     for ((index, _), answer) in plain.iter().zip(single) {
         answers[*index] = answer;
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_that_its_batch_leaves_open_is_not_sent() {
+    fn an_open_or_oversized_chain_or_one_with_duplicate_ids_is_refused() {
         let open = [member(1, 1, true), member(2, 1, true)];
         assert_eq!(refusal(&open, &transaction(&open)), Some(Reason::LinkedEventChainOpen));
         let whole = [member(1, 1, true), member(2, 1, false)];
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn one_member_is_told_the_reason_and_the_others_that_another_failed() {
+    fn one_member_gets_the_reason_and_the_others_linked_event_failed() {
         let chain = [member(1, 1, true), member(2, 0, true), member(3, 1, false)];
         let reasons = |reason| {
             let answer = Answer { status: Status::Rejected(reason), replayed: false, attempts: 1 };

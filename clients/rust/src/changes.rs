@@ -1,5 +1,8 @@
 //! Reads the change stream. It verifies that the cluster has the transaction before the reader's cursor, and asks the
 //! leaders to confirm that the reader has caught up.
+//!
+//! A *window* contains the changes of all groups in a range of timestamps. To *prove* a cursor is to find the
+//! transaction before it in the stream, which detects a cluster that has lost changes since it delivered them.
 
 mod fetch;
 mod prefetch;
@@ -295,7 +298,9 @@ impl Changes {
         }
         let read = within(self.fetcher.client.until(deadline), self.read()).await;
         let Some(mut window) = read.unwrap_or_else(|| Err(self.fetcher.waiting_error()))? else { return Ok(None) };
-        if let Some(trimmed) = window.trimmed.filter(|_| !self.allows_gaps) {
+        if !self.allows_gaps
+            && let Some(trimmed) = window.trimmed
+        {
             self.trimmed = Some(trimmed);
             return Err(ChangesError::KeysTrimmed(trimmed));
         }
@@ -336,9 +341,12 @@ impl Changes {
             self.fetcher.prove(self.cursor).await?;
         }
         self.is_proved = true;
-        // Every change of a key has a permanent row beside it. Without one after the cursor, the gap has nothing for
-        // this reader.
-        if let Some(trimmed) = window.trimmed.filter(|_| !self.allows_gaps && self.cursor.is_through()) {
+        // Changes of keys are trimmed, but their transactions also leave permanent rows. If no such row lies between
+        // the cursor and the end of the gap, this reader has missed nothing.
+        if !self.allows_gaps
+            && let Some(trimmed) = window.trimmed
+            && self.cursor.is_through()
+        {
             let newest = self.cursor.timestamp;
             if trimmed <= newest || self.fetcher.newest_before(trimmed.next()).await? <= newest {
                 window.trimmed = None;

@@ -124,7 +124,8 @@ async fn between_moves<T, F: Future<Output = Result<T, GroupError>>>(
     }
 }
 
-/// The first round: a cut, and the bookmark of each group.
+/// The first round of a read: returns a cut, and each group's *bookmark*, a position in its history that the second
+/// round passes back.
 async fn choose_cut(
     inner: &Inner,
     route: &Route,

@@ -86,7 +86,8 @@ impl Dialer {
         opened
     }
 
-    /// The addresses of a name may be different nodes, so the first to respond counts, not the first to accept.
+    /// Connects to one of the addresses of a host name. They may be different nodes, so the first to complete the
+    /// handshake wins, not the first to accept.
     async fn open_any(
         &self,
         sockets: Vec<SocketAddr>,
@@ -111,7 +112,7 @@ impl Dialer {
     }
 
     /// Connects to `node` through another one, which is not at the address `except`. On failure returns the reason if
-    /// all entries refuse the client's identity.
+    /// all entry points refuse the client's identity.
     pub(crate) async fn tunnel(
         &self,
         node: NodeId,
@@ -136,7 +137,7 @@ impl Dialer {
         ended.inspect(|_| self.entry_points.set_used()).map_err(|mut errors| {
             tracing::debug!(%node, ?errors, "no tunnel");
             let is_refused = errors.iter().all(|error| matches!(error, ConnectionError::Identity(_)));
-            errors.pop().filter(|_| is_refused)
+            if is_refused { errors.pop() } else { None }
         })
     }
 

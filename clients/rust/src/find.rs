@@ -104,12 +104,12 @@ async fn check_other_accounts(inner: &Inner, txn: TxnId, until: Option<Instant>)
 }
 
 async fn find(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<Vec<IdRecord>, Status> {
-    let before = inner.router.map().1.epoch;
+    let (_, before) = inner.router.map();
     let (found, is_complete) = find_once(inner, id, until).await?;
     // An id that moves meanwhile may be missed in both groups. And a hold whose shard is still arriving looks like a
     // transaction without transfers.
-    let map = inner.router.map().0;
-    let is_moving = map.map.epoch != before || !map.map.has_each_account_once();
+    let (map, _) = inner.router.map();
+    let is_moving = map.map.epoch != before.epoch || !map.map.has_each_account_once();
     let lacks_transfer = found.iter().any(|row| row.outcome == Outcome::Committed && row.transfer.is_none());
     if !is_complete || !(is_moving || lacks_transfer) {
         return Ok(found);

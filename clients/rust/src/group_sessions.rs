@@ -1,5 +1,8 @@
 //! Per-group sessions, and account creation, which needs them.
 //!
+//! These sessions let a group recognize a repeated command. They are unrelated to the public `Session`, which provides
+//! consistency levels.
+//!
 //! A session is registered in a group when the first command there needs it. A command keeps its session and sequence
 //! number in all attempts. A group that does not know the session has not executed the command under it, but may have
 //! executed an earlier attempt under a previous session. Registering again and resending is still right, because
@@ -66,8 +69,8 @@ impl Sessions {
         deadline: Option<Instant>,
     ) -> Result<Session, GroupError> {
         let cell = self.cell(group);
-        let over = || crate::request::status(&inner.router, [&group]);
-        let mut session = within(deadline, cell.lock()).await.ok_or_else(over)?;
+        let timeout_status = || crate::request::status(&inner.router, [&group]);
+        let mut session = within(deadline, cell.lock()).await.ok_or_else(timeout_status)?;
         if let Some(session) = *session
             && Some(session) != lost
         {
@@ -126,14 +129,14 @@ struct ChunkResult {
 /// Creates all accounts. Returns one result for each, in order.
 pub(crate) async fn create(inner: &Inner, accounts: &[NewAccount], deadline: Option<Instant>) -> Vec<CreationResult> {
     let mut results = vec![Ok(CreateResult::Moved); accounts.len()];
-    let mut open: Vec<(usize, NewAccount)> = accounts.iter().copied().enumerate().collect();
+    let mut pending: Vec<(usize, NewAccount)> = accounts.iter().copied().enumerate().collect();
     let mut rerouter = Rerouter::new();
     let mut running = Vec::new();
     // A group's `Moved` is never final, however often it repeats: during a handover, no group has the shard.
     loop {
-        let route = inner.router.route(ids(&open));
+        let route = inner.router.route(ids(&pending));
         let routed_at = route.routed.routed_at;
-        for chunk in split(&route, open) {
+        for chunk in split(&route, pending) {
             let mut rerouter = rerouter.clone();
             running.push(Box::pin(async move {
                 let report = execute_chunk(inner, chunk, deadline).await;
@@ -158,7 +161,7 @@ pub(crate) async fn create(inner: &Inner, accounts: &[NewAccount], deadline: Opt
         for (index, result) in report.results {
             results[index] = result;
         }
-        open = report.moved;
+        pending = report.moved;
     }
 }
 
@@ -170,11 +173,15 @@ fn ids(items: &[(usize, NewAccount)]) -> Vec<AccountId> {
 /// `Moved`.
 fn split(route: &Route, items: Vec<(usize, NewAccount)>) -> Vec<Chunk> {
     let mut chunks: Vec<Chunk> = Vec::new();
+    // For each group, the index of the chunk that is being filled.
     let mut filling: BTreeMap<GroupId, usize> = BTreeMap::new();
     for item in items {
         let id = item.1.id;
         let is_reserved = route.shards().layout.is_reserved(id) || id.needs_label();
-        let Some(group) = route.owner_of(id).filter(|_| !is_reserved) else { continue };
+        let Some(group) = route.owner_of(id) else { continue };
+        if is_reserved {
+            continue;
+        }
         let chunk_index = filling.entry(group).or_insert(usize::MAX);
         if chunks.get(*chunk_index).is_none_or(|chunk| chunk.items.len() == BATCH_LIMIT) {
             *chunk_index = chunks.len();
@@ -192,18 +199,18 @@ async fn execute_chunk(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -
     let epoch = routed_at.epoch;
     let mut body = Vec::with_capacity(8 + items.len() * 16);
     encode_array_len(&mut body, items.len());
-    for (_, account) in items.iter() {
+    for (_, account) in &items {
         account.encode(&mut body);
     }
     let body = Bytes::from(body);
     let count = u32::try_from(items.len()).unwrap_or(u32::MAX);
-    let all = |result: CreationResult, node| ChunkResult {
+    let same_for_all = |result: CreationResult, node| ChunkResult {
         results: items.iter().map(|(index, _)| (*index, result)).collect(),
         moved: Vec::new(),
         node,
     };
     let Some(_permit) = within(deadline, inner.sessions.window.acquire()).await else {
-        return all(Err(Status::Unknown), None);
+        return same_for_all(Err(Status::Unknown), None);
     };
     let mut lost = None;
     let mut sequence = inner.sessions.sequence();
@@ -212,7 +219,7 @@ async fn execute_chunk(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -
         let session = match inner.sessions.in_group(inner, group, &routed, lost, deadline).await {
             Ok(session) => session,
             Err(GroupError::Moved(node)) => return ChunkResult { results: Vec::new(), moved: items, node },
-            Err(GroupError::Failed(status)) => return all(Err(status), None),
+            Err(GroupError::Failed(status)) => return same_for_all(Err(status), None),
         };
         let call = |deadline| {
             let kind = CommandKind::CreateAccounts;
@@ -239,10 +246,10 @@ async fn execute_chunk(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -
             }
             AttemptResult::Refused(RefusalReason::Malformed) => {
                 tracing::error!(%group, "a node rejected a command as malformed");
-                return all(Err(Status::Unknown), None);
+                return same_for_all(Err(Status::Unknown), None);
             }
             AttemptResult::Refused(_) => retries.retry(false),
-            AttemptResult::GaveUp => return all(Err(retries.status()), None),
+            AttemptResult::GaveUp => return same_for_all(Err(retries.status()), None),
         }
     }
 }

@@ -308,6 +308,7 @@ struct Inner {
     router: Arc<Router>,
     // Keeps the router's map fresh.
     _refreshing: AbortOnDropHandle<()>,
+    // For recognizing repeated commands; unrelated to the public `Session`.
     sessions: Sessions,
     transfers: Batcher<Transfer>,
     transactions: Batcher<SmallTransaction>,
@@ -364,7 +365,7 @@ impl Client {
     /// order; if one does not respond for some tens of milliseconds, the next one is tried concurrently.
     ///
     /// # Errors
-    /// If none responds within the deadline (5 s by default), or all that respond refuse.
+    /// If none responds within `Options::deadline` (10 s by default; 5 s if it is `None`), or all that respond refuse.
     pub async fn connect(options: impl Into<Options>) -> Result<Client, ClientError> {
         let options = options.into();
         let token = options.token.as_ref().map(|token| token.as_str().to_owned());
@@ -414,7 +415,8 @@ impl Client {
     /// client connected. Requests with a deadline then end at once as [`Status::Unavailable`]. The client recovers by
     /// itself when its file or its access is renewed.
     pub fn refusal(&self) -> Option<String> {
-        self.inner.router.map().0.groups.iter().find_map(|group| self.inner.router.refusal(group.group))
+        let (map, _) = self.inner.router.map();
+        map.groups.iter().find_map(|group| self.inner.router.refusal(group.group))
     }
 
     /// The shard map of this client. It may lack recent changes: see [`Client::current_map`] and
@@ -426,7 +428,8 @@ impl Client {
     /// The group of an account, as far as this client knows; `None` if the id is outside all ranges. It knows that an
     /// account has moved after a request that needed to, or after [`Client::locate`].
     pub fn group_of(&self, account: AccountId) -> Option<GroupId> {
-        self.inner.router.groups_of([account]).0[0]
+        let (groups, ..) = self.inner.router.groups_of([account]);
+        groups[0]
     }
 
     /// Finds out which of these accounts have moved, as far as a node knows. Requests do not need this; it only saves
@@ -465,10 +468,10 @@ impl Client {
 
     /// Executes many independent transfers, concurrently and in any order. Returns one answer for each, in order.
     pub async fn transfers(&self, transfers: &[Transfer], deadline: Option<Duration>) -> Vec<Answer> {
-        self.record_transfers(transfers, self.until(deadline)).await
+        self.execute_transfers(transfers, self.until(deadline)).await
     }
 
-    async fn record_transfers(&self, transfers: &[Transfer], until: Option<Instant>) -> Vec<Answer> {
+    async fn execute_transfers(&self, transfers: &[Transfer], until: Option<Instant>) -> Vec<Answer> {
         let begin = |transfer| self.record_start(Invocation::Transfer(transfer), Level::Linearizable);
         let recording: Vec<Option<RecordedCall>> = match self.recording {
             Some(_) => transfers.iter().map(begin).collect(),
@@ -522,10 +525,10 @@ impl Client {
     /// the transaction may have the id 0, and then get derived ones. [`Transaction::validation_error`] returns what
     /// else makes a transaction invalid, such as a duplicate id; an invalid transaction ends as `Unknown`.
     pub async fn transact(&self, transaction: &Transaction, deadline: Option<Duration>) -> TransactionAnswer {
-        self.record_transaction(transaction, self.until(deadline)).await
+        self.execute_transaction(transaction, self.until(deadline)).await
     }
 
-    async fn record_transaction(&self, transaction: &Transaction, until: Option<Instant>) -> TransactionAnswer {
+    async fn execute_transaction(&self, transaction: &Transaction, until: Option<Instant>) -> TransactionAnswer {
         let recording = self.record_start(Invocation::Transact(transaction), Level::Linearizable);
         let done = self.transact_until(transaction, until).await;
         recording.end_transaction(&done);
@@ -596,9 +599,9 @@ impl Client {
 
     /// Creates accounts. Returns one result for each, or the status if there is none.
     ///
-    /// Each command has a session and a sequence number, which a retry repeats. If a group has lost the session
-    /// meanwhile, a new one is registered, and an account that an earlier attempt created then returns `Exists`; so it
-    /// does if it has moved meanwhile. Only an id that is outside all ranges or reserved returns `Moved`.
+    /// A retry repeats the command's sequence number, so that the group returns the original results. If the group has
+    /// forgotten this client meanwhile, or the account has moved, an account that an earlier attempt created returns
+    /// `Exists` instead. Only an id that is outside all ranges or reserved returns `Moved`.
     pub async fn create_accounts(
         &self,
         accounts: &[NewAccount],

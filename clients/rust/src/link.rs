@@ -111,7 +111,8 @@ impl Link {
             }
         }
         if now && self.shared.dialer.entry_points.is_used() {
-            self.shared.tunnels().0 = Instant::now();
+            let (next_tunnel_at, _) = &mut *self.shared.tunnels();
+            *next_tunnel_at = Instant::now();
         }
         let mut changes = self.shared.state.subscribe();
         self.start(now);
@@ -170,7 +171,8 @@ async fn run(shared: Arc<LinkState>) {
     };
     let (error, has_responded) = driver.run(on_end).await;
     if way == ConnectionPath::Direct {
-        shared.tunnels().0 = Instant::now() + FAILOVER_GRACE;
+        let (next_tunnel_at, _) = &mut *shared.tunnels();
+        *next_tunnel_at = Instant::now() + FAILOVER_GRACE;
     }
     shared.set_down(error, !has_responded);
 }

@@ -127,7 +127,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_map_that_would_make_routing_fail_is_not_believed() {
+    fn a_map_that_would_make_routing_fail_is_rejected() {
         assert_eq!(check(&map()), Ok(()));
         let change = |change: fn(&mut MapDone)| {
             let mut map = map();

@@ -55,12 +55,12 @@ impl Rerouter {
         let is_optimistic = self.rounds < OPTIMISTIC_ROUNDS;
         self.rounds = self.rounds.wrapping_add(1);
         // Ask other nodes, too: one that is cut off from an account's new group never learns the account's location.
-        let node = node.filter(|_| is_optimistic || self.rounds.is_multiple_of(2));
+        let node = if is_optimistic || self.rounds.is_multiple_of(2) { node } else { None };
         within(until, inner.router.refresh(routed, node)).await;
-        // Other requests may raise the version all the time, so after the first rounds only a new epoch skips the
-        // pause.
-        let now = inner.router.map().1;
-        if now.epoch == routed.routed_at.epoch && (now.version == routed.routed_at.version || !is_optimistic) {
+        // The epoch rises when data moves. The version also rises when the client learns an account's location, which
+        // other requests may cause all the time. So after the first rounds, only a new epoch skips the pause.
+        let (_, current) = inner.router.map();
+        if current.epoch == routed.routed_at.epoch && (current.version == routed.routed_at.version || !is_optimistic) {
             within(until, sleep(self.backoff.pause())).await;
         }
     }

@@ -147,8 +147,11 @@ impl Client {
         }
         // The group may be new, or have other members.
         timeout_at(until, router.probe_map(group)).await.ok()?;
-        let now = Some(router.voters(group)).filter(|now| *now != voters)?;
-        self.leader_among(now, group, until.saturating_duration_since(Instant::now())).await
+        let new_voters = router.voters(group);
+        if new_voters == voters {
+            return None;
+        }
+        self.leader_among(new_voters, group, until.saturating_duration_since(Instant::now())).await
     }
 
     async fn leader_among(

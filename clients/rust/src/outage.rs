@@ -27,7 +27,7 @@ struct Outage {
 /// A request's part in an outage.
 pub(crate) struct Waiter {
     outage: Arc<Mutex<Outage>>,
-    // Between two rounds: the outage's answers when the last one failed.
+    // Between two rounds: the value of `Outage::answers` when the last round failed.
     failed_at: Option<u64>,
     /// Whether the request has an answer. It may not be final, so it counts only if the request ends with it.
     pub(crate) is_answered: bool,
@@ -60,10 +60,12 @@ impl Waiter {
 
     /// Whether the request may make an attempt now.
     pub(crate) fn may_try(&mut self) -> bool {
-        self.failed_at.take_if(|answers| {
+        if let Some(answers) = self.failed_at {
             let mut outage = lock(&self.outage);
-            outage.answers > *answers || outage.rounds.take()
-        });
+            if outage.answers > answers || outage.rounds.take() {
+                self.failed_at = None;
+            }
+        }
         self.failed_at.is_none()
     }
 }

@@ -16,9 +16,10 @@ use crate::route::RoutingContext;
 use crate::single::on_unexpected_response;
 use crate::{Inner, Status};
 
-/// Gets the position of a group, which includes everything acknowledged before, and the leader that has reported it. If
-/// the group was chosen by a route, it ends if the group is down and has lost a shard or an account since. It ends in
-/// any case if the group is closed.
+/// Gets the position of a group, which includes everything acknowledged before, and the leader that has reported it.
+/// With `everywhere`, the response also says whether every replica has reached that position.
+///
+/// Fails with `Moved` if the group is closed, or if it is down and has lost a shard or an account since `routed`.
 pub(crate) async fn leader_position(
     inner: &Inner,
     group: GroupId,

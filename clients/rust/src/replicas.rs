@@ -128,12 +128,13 @@ async fn read_from_one(
     after: Slot,
     until: Option<Instant>,
 ) -> Result<Option<ReplicaReadDone>, GroupError> {
+    let (group, node) = at;
     let mut backoff = Backoff::for_requests();
     loop {
         match ask(inner, at, operations, after, true, until).await {
             Some(Response::ReplicaRead(done)) if done.slot >= after => return Ok(Some(done)),
             Some(Response::Refused(refused)) if refused.why == RefusalReason::Moved => {
-                return Err(GroupError::Moved(Some(at.1)));
+                return Err(GroupError::Moved(Some(node)));
             }
             Some(Response::Refused(refused))
                 if matches!(refused.why, RefusalReason::Malformed | RefusalReason::Denied) =>
@@ -142,7 +143,7 @@ async fn read_from_one(
             }
             _ if until.is_some_and(|until| until <= Instant::now()) => return Ok(None),
             // The replica was replaced, so the read begins again with the new members.
-            _ if !inner.router.nodes(at.0).contains(&at.1) => return Err(GroupError::Moved(None)),
+            _ if !inner.router.nodes(group).contains(&node) => return Err(GroupError::Moved(None)),
             answer => {
                 if answer.is_none() && inner.router.take_probe_turn() {
                     inner.router.request_refresh(None);

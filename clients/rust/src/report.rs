@@ -21,8 +21,8 @@ use crate::race::within;
 use crate::route::Route;
 use crate::{Client, Inner, Status, cut, replicas, request, single};
 
-/// How long a replica may lag before the next one is asked. That one would have to load the names, and may be the
-/// leader.
+/// How long a replica may lag before the next one is asked. Switching is costly: the next replica has to load the
+/// ledger's account names, and may be the leader.
 const LAG_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Why a report or a sorted page has no result.
@@ -133,8 +133,9 @@ async fn ask(
     }
 }
 
-/// The replicas of a group: the one that has answered last, the read-only members, the followers, and the leader.
-/// Otherwise all clients use the same order, so that only one replica keeps the names.
+/// The replicas of a group, in this order: the one that has answered last, the read-only members, the followers, and
+/// the leader. Ties are broken by id, so that all clients choose the same replica, and only that one caches the account
+/// names.
 fn replica_order(inner: &Inner, group: GroupId, last: Option<NodeId>) -> Vec<NodeId> {
     let mut nodes = inner.router.readers(group);
     let voters = inner.router.nodes(group);

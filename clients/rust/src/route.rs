@@ -16,9 +16,11 @@ use drachma_types::placement::map::ShardMap;
 /// The version of the client's routing information when it routed a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RoutingVersion {
+    /// The epoch of the shard map.
     pub(crate) epoch: Epoch,
     /// Grows whenever the client learns of a move, of a shard or an account.
     pub(crate) version: u64,
+    /// How often requests have refreshed the map.
     pub(crate) refreshes: u64,
 }
 
@@ -54,7 +56,8 @@ impl Route {
     }
 }
 
-/// The accounts whose locations are to be looked up with the next requests for the map.
+/// The accounts whose locations are to be looked up with the next requests for the map. Those requests are called
+/// *questions* here, and are numbered.
 #[derive(Default)]
 pub(crate) struct LocateQueue {
     /// Each with the number of the first question that may name it.
@@ -95,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_question_names_its_own_accounts_first_and_the_rest_waits_for_the_next() {
+    fn the_callers_accounts_are_located_first_and_the_overflow_stays_queued() {
         let many: Vec<AccountId> = (0..LOCATE_LIMIT as u128).map(AccountId).collect();
         let own = [AccountId(u128::MAX)];
         let mut wanted = LocateQueue::default();

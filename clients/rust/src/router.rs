@@ -430,7 +430,7 @@ impl Router {
     /// node that was down may lead by now.
     pub(crate) fn connect_groups(&self, groups: &BTreeSet<GroupId>) {
         let links = self.state().links_of(groups.iter());
-        for link in links.iter() {
+        for link in &links {
             link.start_connecting();
         }
     }
@@ -441,7 +441,7 @@ impl Router {
             let state = self.state();
             state.links_of(groups.iter().filter(|group| state.routes.unavailable(**group)))
         };
-        for link in links.iter() {
+        for link in &links {
             link.start_connecting();
         }
     }
@@ -568,7 +568,7 @@ impl Router {
         for group in merged.all_groups() {
             state.routes.set(group.group, &group.nodes, &group.witnesses);
         }
-        for group in merged.closed.iter() {
+        for group in &merged.closed {
             state.routes.remove(*group);
         }
         state.map = Arc::new(merged);

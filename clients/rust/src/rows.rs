@@ -84,7 +84,7 @@ impl Client {
         let until = self.until(deadline);
         let mut list = List { of, newest: true, since: None, until: date, from: None, limit: 1 };
         loop {
-            // The list goes to the account's owner; no group has the number 0.
+            // The group is only a placeholder: an account's list goes to the account's owner.
             let page = transaction::list(&self.inner, GroupId(0), list.clone(), until).await?;
             match (page.rows, page.next) {
                 (_, Some(next)) => list.from = Some(next),
@@ -108,7 +108,7 @@ async fn read(inner: &Inner, reads: Vec<Operation>, until: Option<Instant>) -> R
         let batch: Vec<Operation> = unanswered.iter().map(|at| reads[*at].clone()).collect();
         let route = route(inner, subjects_of(&batch));
         let mut found = vec![None; batch.len()];
-        let mut missed = None;
+        let mut last_error = None;
         let shares = split_by_group(&route, &batch, &mut found);
         let answers =
             shares.iter().map(|(group, (_, share))| read_when_settled(inner, (*group, &route.routed), share, until));
@@ -119,14 +119,14 @@ async fn read(inner: &Inner, reads: Vec<Operation>, until: Option<Instant>) -> R
                         found[*index] = Some(row.reply);
                     }
                 }
-                Err(miss) => missed = Some(miss),
+                Err(error) => last_error = Some(error),
             }
         }
         for (at, reply) in unanswered.into_iter().zip(found) {
             replies[at] = reply.filter(|reply| !matches!(reply, Reply::Later(_)));
         }
-        if let Some(miss) = missed {
-            rerouter.on_error(inner, &route.routed, miss, until).await?;
+        if let Some(error) = last_error {
+            rerouter.on_error(inner, &route.routed, error, until).await?;
         }
     }
 }

@@ -175,7 +175,7 @@ impl Session {
         deadline: Option<Duration>,
     ) -> Result<WithLevel<Answer>, LevelError> {
         let until = self.client.until(deadline);
-        let map = self.inner().router.map().0;
+        let (map, _) = self.inner().router.map();
         // The id 0 is invalid, and refused without sending the transfer.
         let is_sent = map.map.shard_of(transfer.debit).is_some() && transfer.id != TransferId(0);
         let subjects: Vec<_> =
@@ -220,7 +220,7 @@ impl Session {
         deadline: Option<Duration>,
     ) -> Result<WithLevel<TransactionAnswer>, LevelError> {
         let until = self.client.until(deadline);
-        let map = self.inner().router.map().0;
+        let (map, _) = self.inner().router.map();
         let is_sent = map.map.shard_of(transaction.txn(&map.map).first).is_some() && transaction.id != TransferId(0);
         let subjects: Vec<Subject<'_>> = transaction.subjects().filter(|_| is_sent).collect();
         let body = Bytes::from(to_vec(transaction));
@@ -236,7 +236,8 @@ impl Session {
         Ok(WithLevel { answer: TransactionAnswer { replies, ..done }, level_met })
     }
 
-    /// Sends a write to the group of its accounts and keys; returns `None` if there are several groups, or none.
+    /// Sends a write to the group of its accounts and keys, and returns the answer and whether the level was met.
+    /// Returns `None` if there are several groups, or none.
     async fn write(
         &self,
         subjects: &[Subject<'_>],
@@ -258,7 +259,7 @@ impl Session {
                 if level != Level::Any || !is_first {
                     return Ok(None);
                 }
-                // A move may have brought them together.
+                // A move may have brought them together, so refresh the map once before refusing the write.
                 if std::mem::replace(&mut has_refreshed, true)
                     || !(router.has_moved_accounts() || router.take_probe_turn())
                 {
@@ -394,8 +395,10 @@ impl Session {
                 }
                 let (reached, leader) = leader_position(inner, *group, everywhere, Some(&before.routed), until).await?;
                 self.record_position(*group, reached.slot, shards.iter().copied());
-                // The replicas of an earlier owner do not count.
-                if let Some(leader) = leader.filter(|_| everywhere && reached.everywhere)
+                // Learn the leader's map, to notice if this group is only a former owner, whose replicas do not count.
+                if everywhere
+                    && reached.everywhere
+                    && let Some(leader) = leader
                     && within(until, inner.router.learn_from(leader)).await != Some(true)
                 {
                     refresh_from_leader(inner, *group, until).await?;
@@ -406,12 +409,14 @@ impl Session {
                     Ok((*group, reached.slot))
                 }
             });
-            let now = || shards_by_group(&route(inner, subjects.iter().copied()), subjects.iter().copied());
+            let current_groups = || shards_by_group(&route(inner, subjects.iter().copied()), subjects.iter().copied());
             match join_all(requests).await.into_iter().collect() {
-                Ok(_) if everywhere && (now() != groups || inner.router.has_moved_accounts() != has_moved_accounts) => {
-                }
+                // The data may have moved meanwhile, so ask again.
+                Ok(_)
+                    if everywhere
+                        && (current_groups() != groups || inner.router.has_moved_accounts() != has_moved_accounts) => {}
                 Ok(slots) => return Some(slots),
-                Err(miss) => rerouter.on_error(inner, &before.routed, miss, until).await.ok()?,
+                Err(error) => rerouter.on_error(inner, &before.routed, error, until).await.ok()?,
             }
         }
     }
@@ -489,8 +494,8 @@ impl Session {
             });
             let responses: Vec<_> = match join_all(requests).await.into_iter().collect() {
                 Ok(responses) => responses,
-                Err(miss) => {
-                    rerouter.on_error(self.inner(), &route.routed, miss, until).await?;
+                Err(error) => {
+                    rerouter.on_error(self.inner(), &route.routed, error, until).await?;
                     continue;
                 }
             };
@@ -504,7 +509,7 @@ impl Session {
         }
     }
 
-    /// Reads from one replica of each group.
+    /// Reads from one replica of each group. `settled` is true at level `session`, and false at level `any`.
     async fn query_replicas(
         &self,
         operations: &[Operation],
@@ -520,8 +525,8 @@ impl Session {
                 shares.iter().map(|(group, (_, share))| self.query_one(&route, *group, share, settled, until));
             let response: Vec<_> = match join_all(requests).await.into_iter().collect() {
                 Ok(response) => response,
-                Err(miss) => {
-                    rerouter.on_error(self.inner(), &route.routed, miss, until).await?;
+                Err(error) => {
+                    rerouter.on_error(self.inner(), &route.routed, error, until).await?;
                     continue;
                 }
             };
@@ -572,7 +577,7 @@ impl Session {
         self.record_position(group, answer.slot, shards.iter().copied());
         if let Some(before) = before {
             self.with_token(|token| {
-                for shard in shards.iter() {
+                for shard in &shards {
                     token.confirm_shard(*shard, group, &before);
                 }
             });
@@ -581,7 +586,7 @@ impl Session {
     }
 }
 
-/// The groups of some accounts and keys, each with the shards by which a token names those that it has.
+/// The groups that own some accounts and keys, each with their original shards, by which a token identifies them.
 fn shards_by_group<'a>(
     route: &Route,
     subjects: impl Iterator<Item = Subject<'a>>,
@@ -600,8 +605,8 @@ fn shards_by_group<'a>(
     groups
 }
 
-/// Checks that a group has the accounts that a route expects there. A coordinator finds a moved partner by itself, so
-/// even a write that has committed does not prove that.
+/// Checks that a group has the accounts that a route expects there. Even a committed write does not prove that, because
+/// a coordinator finds moved accounts by itself.
 async fn confirm_owner(inner: &Inner, route: &Route, group: GroupId, until: Option<Instant>) -> Result<(), GroupError> {
     let own = route.routed.accounts.iter().filter(|account| route.owner_of(**account) == Some(group));
     let reads: Vec<Operation> = own.map(|account| Operation::Read(*account)).collect();

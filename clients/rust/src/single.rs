@@ -44,7 +44,7 @@ pub(crate) async fn ask<T>(
         let routed = &route.routed;
         let epoch = route.routed.routed_at.epoch;
         let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(routed);
-        let moved = loop {
+        let reporting_node = loop {
             match retries.next_response(&|remaining| call(remaining, epoch)).await {
                 AttemptResult::Answer(response) => match accept(response) {
                     Some(value) => {
@@ -80,7 +80,7 @@ pub(crate) async fn ask<T>(
         };
         attempts += retries.attempts();
         is_in_doubt |= !retries.all_refused();
-        rerouter.await_new_route(inner, routed, moved, deadline).await;
+        rerouter.await_new_route(inner, routed, reporting_node, deadline).await;
     }
 }
 

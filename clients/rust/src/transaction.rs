@@ -49,7 +49,7 @@ pub(crate) struct SmallTransaction(Bytes, Vec<AccountId>);
 /// Maximum encoded size of a transaction that is combined with others. Such a transaction cannot exceed the limit of
 /// operations.
 const SMALL_TRANSACTION_BYTES: usize = 1000;
-const _: () = assert!(SMALL_TRANSACTION_BYTES / 3 < OPERATIONS_LIMIT); // An array of two, a tag, and a number.
+const _: () = assert!(SMALL_TRANSACTION_BYTES / 3 < OPERATIONS_LIMIT); // An operation takes at least three bytes.
 
 impl Encode for SmallTransaction {
     fn encode(&self, out: &mut Vec<u8>) {
@@ -275,9 +275,9 @@ pub(crate) fn split_by_group(route: &Route, operations: &[Operation], replies: &
         let owner = operation.subjects()[0].and_then(|subject| route.owner(subject));
         match owner {
             Some(group) => {
-                let share = shares.entry(group).or_default();
-                share.0.push(index);
-                share.1.push(operation.clone());
+                let (indexes, reads) = shares.entry(group).or_default();
+                indexes.push(index);
+                reads.push(operation.clone());
             }
             None => replies[index] = Some(Reply::Done(Nothing {})),
         }
@@ -297,7 +297,7 @@ pub(crate) async fn query(
         match read_optimistically(inner, &route, operations, deadline).await {
             Ok(Some(replies)) => return Ok(replies),
             Ok(None) => return read_with_locks(inner, operations, deadline).await,
-            Err(miss) => rerouter.on_error(inner, &route.routed, miss, deadline).await?,
+            Err(error) => rerouter.on_error(inner, &route.routed, error, deadline).await?,
         }
     }
 }
@@ -380,7 +380,7 @@ pub(crate) async fn list(
         }
         match list_in(inner, (group, &route.routed), list.clone(), deadline).await {
             Ok(listed) => return Ok(listed),
-            Err(miss) => rerouter.on_error(inner, &route.routed, miss, deadline).await?,
+            Err(error) => rerouter.on_error(inner, &route.routed, error, deadline).await?,
         }
     }
 }
@@ -400,8 +400,8 @@ async fn list_in(
     }
 }
 
-/// Reads the history of one group, and repeats that while some of the data is in doubt. The first read is always
-/// answered.
+/// Reads the history of one group, and repeats that while some of the data is in doubt. The group may defer any of the
+/// reads with `Reply::Later`, except for the first.
 pub(crate) async fn read_when_settled(
     inner: &Inner,
     (group, routed): (GroupId, &RoutingContext),

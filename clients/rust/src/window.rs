@@ -48,7 +48,7 @@ pub(crate) struct SendWindow {
     capacity: Arc<Semaphore>,
     size: AtomicUsize,
     /// Duration of the fastest batch and of the last one, in microseconds.
-    quickest: AtomicU64,
+    fastest: AtomicU64,
     last: AtomicU64,
     was_narrowed: AtomicBool,
 }
@@ -64,7 +64,7 @@ impl SendWindow {
         SendWindow {
             capacity: Arc::new(Semaphore::new(INITIAL_WINDOW)),
             size: AtomicUsize::new(INITIAL_WINDOW),
-            quickest: AtomicU64::new(u64::MAX),
+            fastest: AtomicU64::new(u64::MAX),
             last: AtomicU64::new(0),
             was_narrowed: AtomicBool::new(false),
         }
@@ -79,8 +79,8 @@ impl SendWindow {
         }
         let permit = within(deadline, Arc::clone(&self.capacity).acquire_many_owned(cost)).await?.ok()?;
         let since = Instant::now();
-        let takes = Duration::from_micros(self.last.load(Ordering::Relaxed)) * 2;
-        if let Some(deadline) = deadline.filter(|deadline| since + takes > *deadline) {
+        let time_needed = Duration::from_micros(self.last.load(Ordering::Relaxed)) * 2;
+        if let Some(deadline) = deadline.filter(|deadline| since + time_needed > *deadline) {
             drop(permit);
             sleep_until(deadline).await;
             return None;
@@ -97,9 +97,9 @@ impl SendWindow {
     /// Shrinks the window after a slow batch, and grows it after a fast one.
     fn adjust(&self, mut reserved: WindowPermit, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let quickest = self.quickest.fetch_min(micros, Ordering::Relaxed).min(micros);
+        let fastest = self.fastest.fetch_min(micros, Ordering::Relaxed).min(micros);
         self.last.store(micros, Ordering::Relaxed);
-        if took > Duration::from_micros(quickest) * 2 + SLOW_MARGIN {
+        if took > Duration::from_micros(fastest) * 2 + SLOW_MARGIN {
             self.was_narrowed.store(true, Ordering::Relaxed);
             let half = reserved.permit.num_permits() / 2;
             if self.try_resize(|size| size.checked_sub(half).filter(|size| *size >= MIN_WINDOW)) {
@@ -138,10 +138,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_doubles_while_batches_are_quick_and_shrinks_with_slow_ones_to_no_less_than_one() {
+    async fn the_window_grows_with_fast_batches_and_shrinks_with_slow_ones_within_its_bounds() {
         let window = SendWindow::new();
         run_batches(&window, 7, Duration::from_millis(20)).await;
         assert_eq!(size(&window), INITIAL_WINDOW + 7 * BATCH);
+        // A batch is slow above 2 * 20 + 300 = 340 ms. After a slow one, each fast one adds an eighth of its size.
         run_batches(&window, 1, Duration::from_millis(341)).await;
         assert_eq!(size(&window), INITIAL_WINDOW + 7 * BATCH - BATCH / 2);
         run_batches(&window, 8, Duration::from_millis(340)).await;

@@ -19,7 +19,7 @@ const MICROSECONDS_DIGITS: usize = 16;
 /// Formats a time given in microseconds since 1970: `2026-11-01T10:00:00.000000Z`, always with six digits of a second,
 /// so that texts sort in the order of time. RFC 3339 ends with the year 9999, so any later time is its last second.
 pub fn show(micros: u64) -> String {
-    // A `Timestamp` ends a day earlier, to leave room for offsets.
+    // This uses `DateTime`, because the range of jiff's `Timestamp` ends a day before the year 9999 does.
     let since = SignedDuration::from_micros(micros.min(LAST_SECOND) as i64);
     let at = DateTime::constant(1970, 1, 1, 0, 0, 0, 0).saturating_add(since);
     let [month, day, hour, minute, second] = [at.month(), at.day(), at.hour(), at.minute(), at.second()].map(i32::from);
@@ -58,7 +58,7 @@ fn parse_at(text: &str, now: u64) -> Result<u64, String> {
         )
     };
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        if text.len() == MICROSECONDS_DIGITS && !text.starts_with('0') || text == "0" {
+        if (text.len() == MICROSECONDS_DIGITS && !text.starts_with('0')) || text == "0" {
             return text.parse().map_err(|_| invalid());
         }
         return Err(format!(
@@ -81,14 +81,20 @@ fn parse_at(text: &str, now: u64) -> Result<u64, String> {
 
 /// Reads a date or a time that means the same whenever it is read, in microseconds since 1970.
 pub(crate) fn parse_fixed(text: &str) -> Option<u64> {
-    let timestamp = text.parse::<Timestamp>().ok().or_else(|| civil(text))?;
     // Without hyphens, the digits may be in another order.
-    u64::try_from(timestamp.as_microsecond()).ok().filter(|_| text.get(4..5) == Some("-"))
+    if text.get(4..5) != Some("-") {
+        return None;
+    }
+    let timestamp = text.parse::<Timestamp>().ok().or_else(|| civil(text))?;
+    u64::try_from(timestamp.as_microsecond()).ok()
 }
 
 /// A date, or a time without an offset, in UTC. A time zone's name would be ignored, so it is refused.
 fn civil(text: &str) -> Option<Timestamp> {
-    let moment: DateTime = text.parse().ok().filter(|_| !text.contains('['))?;
+    if text.contains('[') {
+        return None;
+    }
+    let moment: DateTime = text.parse().ok()?;
     TimeZone::UTC.to_timestamp(moment).ok()
 }
 
@@ -141,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_moment_is_refused() {
+    fn malformed_dates_are_refused() {
         for wrong in ["", "x", "-5", "2026-13-01", "2026-02-29", "01.11.2026", "3 d", "1.5h"] {
             assert!(parse(wrong).unwrap_err().contains("expected a date (2026-11-01,"), "{wrong}");
         }

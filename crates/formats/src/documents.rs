@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_stand_on_lines_of_their_own_over_several_or_in_a_list() {
+    fn documents_may_be_concatenated_multiline_or_in_an_array() {
         for text in [
             "{\"a\":1}\n{\"a\":2}",
             "\n{\"a\":1}\n\n{\"a\":2}\n",
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_has_its_place_in_the_file() {
+    fn an_invalid_document_is_reported_with_its_position() {
         for (text, place) in [
             ("{\"a\":1}\n{\"a\":}", "2:6: expected value"),
             ("{\"a\":1}\n{\n\"b\":1}", "3:"),

@@ -45,6 +45,7 @@ pub fn csv_quoted(text: &str) -> String {
 mod tests {
     use super::*;
 
+    /// Undoes `escape`.
     fn original(text: &str) -> String {
         let mut parts = text.split("\\u{");
         let first = parts.next().unwrap().to_owned();
@@ -57,6 +58,7 @@ mod tests {
     fn every_text_can_be_recovered() {
         assert_eq!(escape("C:\\users \u{eb}", char::is_control), "C:\\users \u{eb}");
         let letters = ['\\', 'u', '{', '0', '}', '\0', '\u{9b}'];
+        // Every text of five of these letters.
         for number in 0..letters.len().pow(5) {
             let text: String = (0..5).map(|at| letters[number / letters.len().pow(at) % letters.len()]).collect();
             let escaped = escape(&text, char::is_control);

@@ -7,8 +7,8 @@
 //! 2002       -     -   s30     # From wherever it is, to the group of s30.
 //! ```
 //!
-//! Words are separated by blanks, and `#` begins a comment. A host of `-` is the same as none. The number of transfers
-//! is only for the reader.
+//! The *host* is the shard that the account moves to; `-` leaves the choice open. Words are separated by blanks, and
+//! `#` begins a comment. The number of transfers is only informational.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -45,7 +45,8 @@ pub struct PlanFile {
     starts: Vec<usize>,
 }
 
-/// Both groups of a line that names only a host. No other line has the same group twice.
+/// The placeholder for both groups in a line that names only a host. It is unambiguous, because no other line may have
+/// the same group twice.
 const UNSPECIFIED: GroupId = GroupId::NONE;
 
 /// A byte offset, and what is wrong there.
@@ -138,17 +139,18 @@ fn words(text: &str, start: usize) -> impl Iterator<Item = (usize, &str)> {
 fn parse_line(text: &str, start: usize) -> Result<PlannedMove, ParseError> {
     let found: Vec<(usize, &str)> = words(text, start).take(6).collect();
     let end = found.last().map_or(start, |(at, word)| at + word.len());
-    let word = |column: usize| found.get(column).copied().unwrap_or((end, ""));
+    let word = |column: usize| found.get(column).map_or("", |(_, word)| *word);
     let invalid = |column: usize, expected: &str| {
-        (word(column).0, format!("expected {expected}, found {}", excerpt(word(column).1)))
+        let offset = found.get(column).map_or(end, |(at, _)| *at);
+        (offset, format!("expected {expected}, found {}", excerpt(word(column))))
     };
-    let account = AccountId::parse(word(0).1).ok_or_else(|| invalid(0, AccountId::EXPECTED))?;
-    let is_unspecified = word(1).1 == "-" && word(2).1 == "-";
+    let account = AccountId::parse(word(0)).ok_or_else(|| invalid(0, AccountId::EXPECTED))?;
+    let is_unspecified = word(1) == "-" && word(2) == "-";
     let group = |column: usize, expected| {
         if is_unspecified {
             Ok(UNSPECIFIED)
         } else {
-            GroupId::from_str(word(column).1).map_err(|_| invalid(column, expected))
+            GroupId::from_str(word(column)).map_err(|_| invalid(column, expected))
         }
     };
     let from = group(1, "the account's present group, such as g1")?;
@@ -156,12 +158,12 @@ fn parse_line(text: &str, start: usize) -> Result<PlannedMove, ParseError> {
     if from == to && !is_unspecified {
         return Err(invalid(2, "another group than the present one"));
     }
-    let host = match word(3).1 {
+    let host = match word(3) {
         "" | "-" if is_unspecified => return Err(invalid(3, "a shard, such as s30, because the line names no groups")),
         "" | "-" => None,
         host => Some(ShardId::from_str(host).map_err(|_| invalid(3, "a shard of the new group, such as s30, or `-`"))?),
     };
-    if found.len() > 4 && u64::parse(word(4).1).is_none() {
+    if found.len() > 4 && u64::parse(word(4)).is_none() {
         return Err(invalid(4, "a number of transfers, or `#` before a comment"));
     }
     if found.len() > 5 {

@@ -77,6 +77,7 @@ fn read_stream(name: &str, stream: impl Read, limit: usize) -> Result<String, Te
     let mut file = stream.take(limit as u64 + 1);
     let mut bytes = Vec::new();
     (&mut file).take(PROBE_BYTES as u64).read_to_end(&mut bytes).map_err(failed)?;
+    // An error without a length only means that the probe ends within a character.
     let is_invalid = str::from_utf8(&bytes).is_err_and(|error| error.error_len().is_some());
     if !is_invalid && !is_utf16(&bytes) {
         file.read_to_end(&mut bytes).map_err(failed)?;
@@ -110,7 +111,7 @@ pub fn decode(file: &str, mut bytes: Vec<u8>) -> Result<String, TextError> {
     })
 }
 
-/// By its byte order mark, or because one of the first two bytes is 0, which no valid file here begins with.
+/// Detects UTF-16 by its byte order mark, or by a zero among the first two bytes, which no valid text file has.
 fn is_utf16(bytes: &[u8]) -> bool {
     bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") || bytes.iter().take(2).any(|byte| *byte == 0)
 }
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_and_line_ends_do_not_matter() {
+    fn byte_order_marks_and_line_endings_are_normalized() {
         for bytes in [&b"a\nb\n\nc"[..], b"a\r\nb\r\n\r\nc", b"a\rb\r\rc", b"\xef\xbb\xbfa\nb\r\n\rc"] {
             assert_eq!(text(bytes).as_deref(), Ok("a\nb\n\nc"), "{bytes:?}");
         }
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_not_there_is_named() {
+    fn the_error_for_a_missing_file_has_its_path() {
         let error = read(Path::new("/no/such/file.csv")).unwrap_err();
         assert!(error.to_string().starts_with("/no/such/file.csv: No such file"), "{error}");
     }

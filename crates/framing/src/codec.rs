@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_the_end_cuts_off_is_the_end() {
+    fn a_truncated_last_frame_counts_as_a_closed_connection() {
         let mut stream = stream(2);
         stream.truncate(stream.len() - 1);
         let mut codec = FrameCodec::new(LIMIT_HELLO);

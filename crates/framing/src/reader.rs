@@ -23,7 +23,7 @@ pub const READ_BYTES: usize = 256 * 1024;
 pub struct ReadBuffer(RefCell<Vec<u8>>);
 
 impl ReadBuffer {
-    /// Reads once, and passes the bytes to `take`; none at the end of the stream.
+    /// Reads once, and passes the bytes to `take`. An empty slice means the end of the stream.
     pub fn poll_read<T>(
         &self,
         cx: &mut Context<'_>,
@@ -68,13 +68,13 @@ impl Assembler {
     pub fn feed<S: FrameSink>(&mut self, mut bytes: &[u8], sink: &mut S) -> Result<(), S::Stop> {
         if !self.partial.is_empty() {
             // Only copy the bytes that complete the frame.
-            let Some(whole) = self.complete(&mut bytes, sink.limit())? else { return Ok(()) };
+            let Some(length) = self.complete(&mut bytes, sink.limit())? else { return Ok(()) };
             let partial = std::mem::take(&mut self.partial);
-            sink.on_frame(frame::decode(&partial[..whole])?)?;
+            sink.on_frame(frame::decode(&partial[..length])?)?;
         }
-        while let Some(whole) = frame::length(bytes, sink.limit())? {
-            let Some((one, rest)) = bytes.split_at_checked(whole) else { break };
-            sink.on_frame(frame::decode(one)?)?;
+        while let Some(length) = frame::length(bytes, sink.limit())? {
+            let Some((encoded, rest)) = bytes.split_at_checked(length) else { break };
+            sink.on_frame(frame::decode(encoded)?)?;
             bytes = rest;
         }
         self.partial.extend_from_slice(bytes);
@@ -93,12 +93,12 @@ impl Assembler {
             self.partial.push(*first);
             *bytes = rest;
         }
-        let Some(whole) = frame::length(&self.partial, limit)? else { return Ok(None) };
-        let missing = whole.saturating_sub(self.partial.len()).min(bytes.len());
+        let Some(length) = frame::length(&self.partial, limit)? else { return Ok(None) };
+        let missing = length.saturating_sub(self.partial.len()).min(bytes.len());
         let (head, rest) = bytes.split_at(missing);
         self.partial.extend_from_slice(head);
         *bytes = rest;
-        Ok((self.partial.len() == whole).then_some(whole))
+        Ok((self.partial.len() == length).then_some(length))
     }
 }
 
@@ -129,7 +129,7 @@ mod tests {
 
     fn frame_of(total: usize, correlation: u64) -> Vec<u8> {
         let mut out = Vec::new();
-        // A byte string of 256 to 65,535 bytes has a head of 3 bytes, the frame one of 20.
+        // 23 bytes are overhead: 20 for the frame header, and 3 for the header of a byte string of 256 to 65,535 bytes.
         frame::encode(
             &mut out,
             frame::NEWEST,
@@ -174,7 +174,7 @@ mod tests {
         let mut sink = Collected { limit: 4 << 20, frames: Vec::new() };
         let mut assembler = Assembler::default();
         let mut announced = frame_of(300, 1);
-        // The length and its guard.
+        // Announce 3 MiB, and adjust the header's check byte for the length to match.
         announced[..4].copy_from_slice(&(3u32 << 20).to_be_bytes());
         announced[11] = 0x30;
         assembler.feed(&announced[..4], &mut sink).unwrap();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn no_stream_of_garbage_is_taken_for_long_or_panics() {
+    fn random_bytes_are_refused_early_without_a_panic() {
         for seed in 0..2000 {
             let mut rng = drachma_types::rng::Rng::new(seed);
             let mut assembler = Assembler::default();

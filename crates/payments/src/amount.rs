@@ -26,7 +26,7 @@ const PLACES_LIMIT: u8 = 38;
 pub struct Amount {
     digits: u128,
     places: u8,
-    // Never for zero.
+    // Always false for zero.
     is_negative: bool,
 }
 
@@ -119,7 +119,8 @@ impl FromStr for Amount {
 
 impl fmt::Display for Amount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // From the last digit on, and in one piece: every receipt has amounts. Any scale fits, with `-0.` before it.
+        // Every receipt formats amounts, so the text is built on the stack, from the last digit backwards. The buffer
+        // fits the largest scale with `-0.` before it.
         let mut text = [0; u8::MAX as usize + 3];
         let mut start = text.len();
         let mut rest = self.digits;

@@ -65,7 +65,7 @@ pub struct TransactionFilter {
     pub max_amount: Option<Amount>,
 }
 
-/// A filter as a cursor has it. Texts are hashed, so that any filter fits.
+/// A filter in the form that cursors store. Texts are hashed, so that any filter fits into a cursor.
 #[derive(Eq, PartialEq)]
 pub(crate) struct Criteria {
     filter: RecordFilter,

@@ -47,6 +47,7 @@ impl Cursor {
 
     /// Whether it belongs to this kind of list.
     pub fn has_kind(&self, kind: CursorKind) -> bool {
+        // The kind follows the one-byte array header.
         self.0.get(1) == Some(&(kind as u8))
     }
 

@@ -25,7 +25,7 @@ use crate::view::{ControlsChange, Effect, Ledger, Ledgers, Line, Receipt, Title}
 /// Identifies an event in its cluster, and in those that are restored from it. Its text is `evt_` and 32 hexadecimal
 /// digits.
 ///
-/// It never depends on when the event happened, so a payment that is sent again after a restore has the same.
+/// It never depends on when the event happened, so a payment that is sent again after a restore has the same id.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct EventId(u128);
 
@@ -109,8 +109,8 @@ impl FromStr for EventKind {
 pub struct Event {
     /// Its id, by which a consumer recognises a repeat.
     pub id: EventId,
-    /// Where to continue after it. A cursor cannot point into a transaction, so all its events but the last have the
-    /// place before it: they may be repeated, but none is lost.
+    /// Where to continue after this event. A cursor cannot point into a transaction, so all events of a transaction but
+    /// the last point before it: they may be repeated, but none is lost.
     pub cursor: ChangeCursor,
     /// When it happened.
     pub at: Date,
@@ -249,7 +249,7 @@ impl EventLookupResults {
 /// An event before the lookups.
 enum Draft {
     Named(Box<VerifiedRecord>),
-    /// With the accounts whose debits are forced.
+    /// The transaction, its transfers, and the accounts whose debits it forces.
     Raw(TxnId, Vec<(Effect, Transfer)>, Vec<AccountId>),
     Expired(Box<PendingTransfer>),
     Created(NewAccount, AccountRef),
@@ -273,7 +273,8 @@ impl Draft {
     fn id(&self, txn: TxnId) -> EventId {
         let (account, txn) = match self {
             Draft::Named(_) | Draft::Raw(..) => (None, Some(txn)),
-            // These two happen once, but each attempt may have an id of its own.
+            // An expiry or a creation happens only once, but any of several transactions may cause it, so the
+            // transaction's id is left out.
             Draft::Expired(hold) => (None, Some(TxnId::from(&hold.transfer))),
             Draft::Created(new, _) => (Some(new.id), None),
             Draft::Switched(switch) => (Some(switch.account), Some(txn)),
@@ -287,36 +288,38 @@ impl Draft {
         EventId::of(self.kind().name(), account, txn)
     }
 
-    fn finish(self, known: &EventLookupResults) -> EventContent {
+    fn finish(self, lookups: &EventLookupResults) -> EventContent {
         match self {
-            Draft::Named(stored) => EventContent::Named(Box::new(stored.receipt(&known.ledgers, false))),
+            Draft::Named(stored) => EventContent::Named(Box::new(stored.receipt(&lookups.ledgers, false))),
             Draft::Raw(txn, moves, forced) => {
                 let line = |(effect, transfer): &(Effect, Transfer)| Line {
                     forced: *effect != Effect::Released && forced.contains(&transfer.debit),
-                    ..known.line(*effect, transfer)
+                    ..lookups.line(*effect, transfer)
                 };
                 EventContent::Raw { txn, transfers: moves.iter().map(line).collect() }
             }
             Draft::Updated(update) => {
                 let (raw, transaction) = *update;
-                let ledger = known.ledgers.by_number(raw.updated.ledger);
-                let name = known.name(raw.updated.account);
+                let ledger = lookups.ledgers.by_number(raw.updated.ledger);
+                let name = lookups.name(raw.updated.account);
                 EventContent::Updated { change: Box::new(ControlsChange::of(&ledger, raw, transaction)), ledger, name }
             }
             Draft::Closed(PeriodFence { ledger, before }, by) => {
-                EventContent::PeriodClosed { ledger: known.ledgers.by_number(ledger), before, by }
+                EventContent::PeriodClosed { ledger: lookups.ledgers.by_number(ledger), before, by }
             }
             Draft::Expired(hold) => EventContent::Expired {
                 hold: TxnId::from(&hold.transfer),
-                transfer: Box::new(known.line(Effect::Released, &hold.transfer)),
-                title: known.titles.get(&hold.begun_by).cloned(),
+                transfer: Box::new(lookups.line(Effect::Released, &hold.transfer)),
+                title: lookups.titles.get(&hold.begun_by).cloned(),
             },
             Draft::Created(account, name) => {
-                EventContent::Created { ledger: known.ledgers.by_number(account.ledger), name, account }
+                EventContent::Created { ledger: lookups.ledgers.by_number(account.ledger), name, account }
             }
-            Draft::Switched(AccountClosure { account, ledger, is_closed }) => {
-                EventContent::Switched { ledger: known.ledgers.by_number(ledger), name: known.name(account), is_closed }
-            }
+            Draft::Switched(AccountClosure { account, ledger, is_closed }) => EventContent::Switched {
+                ledger: lookups.ledgers.by_number(ledger),
+                name: lookups.name(account),
+                is_closed,
+            },
         }
     }
 }
@@ -347,8 +350,8 @@ impl EventBatch {
         self.filter.clone_from(filter);
     }
 
-    /// The filter by which to read the stream for the events of a filter; the reader must also keep all commits. Nodes
-    /// do not look into notes, so by account or code they would miss a doomed payment.
+    /// The wider filter to send to the nodes; the reader must also keep all commits. Nodes do not look into notes, so a
+    /// filter by account or code would miss a payment that was rejected without operations.
     pub fn source(filter: &ChangeFilter) -> ChangeFilter {
         ChangeFilter { account: None, code: None, keys: None, ..filter.clone() }
     }
@@ -360,7 +363,8 @@ impl EventBatch {
         stored.subjects().collect()
     }
 
-    /// Where to read for the events after a cursor. The opening accounts are no events, and there may be millions.
+    /// Where to start reading for the events after a cursor. This skips the accounts that the cluster was created with:
+    /// they are not events, and there may be millions.
     pub fn start(from: ChangeCursor) -> ChangeCursor {
         if from.timestamp == Timestamp(0) { ChangeCursor::before(from.cluster, Timestamp(1)) } else { from }
     }
@@ -406,8 +410,8 @@ impl EventBatch {
         rows.iter().filter_map(draft).collect()
     }
 
-    /// A rejection without a name is no event. It stores no content, and an expiry that loses against a capture leaves
-    /// one, too.
+    /// The event of the transaction itself. A rejection without a name has none: its content is not stored, and an
+    /// expiry that loses a race against a capture leaves such a rejection, too.
     fn transaction(&self, txn: TxnId, rows: &[Change], selected: &[&ChangeContent]) -> Option<Draft> {
         let record = rows.iter().find_map(|row| match &row.what {
             ChangeContent::Outcome(decided) if decided.id == txn => decided.decode_record(),
@@ -461,10 +465,10 @@ impl EventBatch {
     }
 
     /// Its events, in the order of the stream.
-    pub fn finish(self, known: &EventLookupResults) -> Vec<Event> {
+    pub fn finish(self, lookups: &EventLookupResults) -> Vec<Event> {
         self.drafts
             .into_iter()
-            .map(|(id, cursor, at, draft)| Event { id, cursor, at, what: draft.finish(known) })
+            .map(|(id, cursor, at, draft)| Event { id, cursor, at, what: draft.finish(lookups) })
             .collect()
     }
 }

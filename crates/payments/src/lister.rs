@@ -1,9 +1,9 @@
 //! Reads one page of a list of transactions from all groups, newest first.
 //!
-//! A record is whole at the home of its name, so there are no sides to join. The page is the merge of each group's
+//! A record is stored completely in one group, the home of its name, so a page is simply the merge of each group's
 //! records:
 //!
-//! 1. A new list begins at a cut that the leaders give, so it has everything that was acknowledged.
+//! 1. A new list begins at a cut: a timestamp, obtained from the leaders, that follows everything acknowledged so far.
 //! 2. The watermarks of all groups must have passed the list's position, and cover each shard and account once.
 //! 3. Each group is searched backwards, in the epoch of its watermark. A row counts once all groups have been searched
 //!    back to its timestamp.
@@ -68,9 +68,10 @@ pub struct Lister {
     shards: usize,
     criteria: Criteria,
     limit: u32,
-    /// The candidates that did not match. Each request may return as many more, or a short page could take a request
-    /// for each.
+    /// The number of candidates that did not match. It is added to the limit of each request; otherwise a page with a
+    /// small limit could need one request per false positive.
     false_positives: u32,
+    /// The number of rounds of requests that are left for this page.
     rounds: u32,
     /// The page has the records before this position.
     start: ListPosition,
@@ -106,9 +107,10 @@ fn before(timestamp: Timestamp) -> ListPosition {
     (timestamp, TxnId::default())
 }
 
-/// The least timestamp of which no transaction is before a position.
-fn end_of(place: ListPosition) -> Timestamp {
-    if place == before(place.0) { place.0 } else { place.0.next() }
+/// The exclusive upper bound on the timestamps of the transactions before a position.
+fn end_of(position: ListPosition) -> Timestamp {
+    let (timestamp, _) = position;
+    if position == before(timestamp) { timestamp } else { timestamp.next() }
 }
 
 impl Lister {
@@ -131,14 +133,16 @@ impl Lister {
         let mut criteria = Criteria::new(filter, ledger)?;
         let mut start = before(Timestamp(u64::MAX));
         if let Some(cursor) = &paging.cursor {
-            let fits = |(stored, (of, _)): &(Criteria, (ClusterId, ListPosition))| {
-                *of == cluster && stored.is_valid() && (*stored == criteria || *filter == TransactionFilter::default())
+            let fits = |(stored, (cursor_cluster, _)): &(Criteria, (ClusterId, ListPosition))| {
+                *cursor_cluster == cluster
+                    && stored.is_valid()
+                    && (*stored == criteria || *filter == TransactionFilter::default())
             };
             let foreign =
                 || Error::refused(Code::Invalid, "the cursor belongs to another list, filter or cluster").at("cursor");
-            let (stored, (_, place)) = cursor.open(CursorKind::Transactions).filter(fits).ok_or_else(foreign)?;
+            let (stored, (_, position)) = cursor.open(CursorKind::Transactions).filter(fits).ok_or_else(foreign)?;
             criteria = stored;
-            start = place;
+            start = position;
         }
         Ok(Lister {
             cluster,
@@ -233,7 +237,9 @@ impl Lister {
             let latest = best.unwrap_or(new);
             *group = GroupSearch { watermark: Some(latest), searched: until, position: None };
             checksum = checksum.wrapping_add(latest.ownership_checksum);
-            behind.extend((latest.watermark.timestamp < until).then_some(*id));
+            if latest.watermark.timestamp < until {
+                behind.push(*id);
+            }
         }
         Ok(if checksum != self.ownership_checksum {
             ListStep::Remap
@@ -252,14 +258,15 @@ impl Lister {
     /// The lowest timestamp that a record of this page may have.
     fn since(&self) -> Timestamp {
         let filter = self.criteria.filter();
-        // No timestamp is below its date.
+        // A transaction's timestamp is never earlier than its posting date, so that date bounds the search. An
+        // effective date does not.
         let first = filter.since.filter(|_| filter.dated == DateBasis::Posted).map_or(Timestamp(0), Timestamp::from);
         self.oldest().map_or(first, |(timestamp, _)| timestamp)
     }
 
     /// The position of the last row, if the page is full.
     fn oldest(&self) -> Option<ListPosition> {
-        self.found.keys().next().copied().filter(|_| self.is_full)
+        if self.is_full { self.found.keys().next().copied() } else { None }
     }
 
     fn request_records(&mut self, until: Timestamp) -> ListStep {
@@ -272,7 +279,10 @@ impl Lister {
         }
         let limit = self.limit.saturating_add(self.false_positives).min(PAGE_LIMIT);
         let question = |(id, group): (&GroupId, &GroupSearch)| {
-            let epoch = group.watermark.filter(|_| group.searched > since)?.epoch;
+            if group.searched <= since {
+                return None;
+            }
+            let epoch = group.watermark?.epoch;
             let filter = self.criteria.filter().clone();
             let position = group.position.clone();
             let question = RecordsRequest { epoch, since, until, filter, limit, position };
@@ -303,7 +313,7 @@ impl Lister {
         // Keep only the newest records that fit the page.
         let mut bytes: usize = self.found.values().map(|(_, bytes)| bytes).sum();
         self.is_full |= self.found.len() >= self.limit as usize || bytes > PAGE_BYTES;
-        while self.found.len() > self.limit as usize || bytes > PAGE_BYTES && self.found.len() > 1 {
+        while self.found.len() > self.limit as usize || (bytes > PAGE_BYTES && self.found.len() > 1) {
             bytes -= self.found.pop_first().map_or(0, |(_, (_, bytes))| bytes);
         }
         let group = self.groups.entry(group).or_default();
@@ -312,13 +322,14 @@ impl Lister {
         Ok(())
     }
 
-    /// Ends the page at a position, or with the list.
+    /// Ends the page. `next` is where the list continues, or `None` at its end.
     fn finish(&mut self, next: Option<ListPosition>) -> ListStep {
         let rows = self.found.split_off(&next.unwrap_or_default());
         ListStep::Done(Listing {
-            rows: rows.into_iter().rev().map(|(place, (stored, _))| (place, stored)).collect(),
+            rows: rows.into_iter().rev().map(|(position, (stored, _))| (position, stored)).collect(),
             below: end_of(self.start),
-            next: next.map(|place| Cursor::new(CursorKind::Transactions, &self.criteria, &(self.cluster, place))),
+            next: next.map(|position| Cursor::new(CursorKind::Transactions, &self.criteria, &(self.cluster, position))),
+            // A timestamp has 1,000 ticks per microsecond.
             searched_to: next.map(|(timestamp, _)| Date(timestamp.0 / 1000)),
         })
     }

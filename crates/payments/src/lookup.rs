@@ -1,4 +1,4 @@
-//! Finds the record of a name, and what has happened to its transfers since, one question at a time.
+//! Finds the record of a transaction name, and what has happened to its transfers since, one request at a time.
 
 use std::collections::BTreeSet;
 
@@ -53,7 +53,8 @@ impl Lookup {
         let Some((found, phase)) = &self.found else { return DriverRequest::Record(&self.name) };
         match phase {
             Phase::Slots(scan) => DriverRequest::Outcomes(scan.ids(&found.slots)),
-            // A record that a recovery by version 0.3.0 has rebuilt does not have the true name.
+            // The ids derive from the requested name, because a record rebuilt by the recovery of version 0.3.0 lacks
+            // the true one.
             Phase::Holds => DriverRequest::Holds(found.reserved().map(|step| step.hold(&self.name)).collect()),
             Phase::Titles => DriverRequest::Titles(found.reversals().chain(found.ended_by()).collect()),
             Phase::Ledger(wanted) => DriverRequest::Ledger(wanted.clone()),
@@ -142,13 +143,14 @@ impl LookupState {
 
     fn details(self) -> Details {
         let name_of = |txn: TxnId| self.titles.get(&txn).map(|title| title.name.clone());
+        // If the held transfers are in different states, the first of these is reported.
         let states = [PendingState::Posted, PendingState::Expired, PendingState::Voided, PendingState::Open];
         let hold = states.into_iter().find(|state| self.holds.iter().any(|hold| hold.state == *state)).map(|state| {
             let expires_at = self.holds.iter().filter_map(|hold| hold.expires_at).min();
             HoldState { state, expires_at, ended_by: self.ended_by().and_then(name_of) }
         });
         let reversals = self.reversals().filter_map(name_of).collect();
-        // Each with the index of its transfer.
+        // The captured and the reversed amounts, each with the index of its transfer.
         let posted =
             |leg| self.reserved().zip(&self.holds).find(|(step, _)| step.leg == leg).map_or(0, |(_, hold)| hold.posted);
         let captured: Vec<_> =
@@ -157,8 +159,8 @@ impl LookupState {
 
         let receipt = self.stored.receipt(&self.ledgers, false);
         let [captured, reversed] = [captured, reversed].map(|units| {
-            let of = |index: u32| units.iter().find(|(leg, _)| *leg == index).map(|(_, units)| *units);
-            (0..).zip(&receipt.transfers).map(|(index, line)| Some(line.ledger.amount(of(index)?))).collect()
+            let units_at = |index: u32| units.iter().find(|(leg, _)| *leg == index).map(|(_, units)| *units);
+            (0..).zip(&receipt.transfers).map(|(index, line)| Some(line.ledger.amount(units_at(index)?))).collect()
         });
         Details { receipt, hold, captured, reversed, reversals, groups: Vec::new(), by: self.by }
     }

@@ -59,13 +59,13 @@ pub(crate) struct Fields<'a>(pub(crate) &'a [&'a dyn Encode]);
 impl Encode for Fields<'_> {
     fn encode(&self, out: &mut Vec<u8>) {
         encode_array_len(out, self.0.len());
-        for field in self.0.iter() {
+        for field in self.0 {
             field.encode(out);
         }
     }
 }
 
-/// Bytes that are encoded as such.
+/// Bytes that are encoded as a binary string instead of an array of numbers.
 pub(crate) struct Bin<'a>(pub(crate) &'a [u8]);
 
 impl Encode for Bin<'_> {
@@ -209,8 +209,11 @@ impl Note {
 
     /// The operations of the payment with this name, each with the index of its step.
     pub(crate) fn operations(&self, name: &TxnName) -> Vec<(usize, Operation)> {
+        if self.is_doomed {
+            return Vec::new();
+        }
         let user_data_128 = self.reference.as_deref().map_or(0, reference_hash);
-        let steps = self.steps.iter().enumerate().filter(|_| !self.is_doomed);
+        let steps = self.steps.iter().enumerate();
         steps.filter_map(|(index, step)| Some((index, self.operation(name, step, user_data_128)?))).collect()
     }
 
@@ -272,7 +275,7 @@ impl Encode for Note {
     fn encode(&self, out: &mut Vec<u8>) {
         let Note { digest, kind, steps, hold, reference, metadata, effective_at, is_doomed, culprit } = self;
         let (tag, of, _) = kind_parts(kind);
-        let metadata: Vec<_> = metadata.into_iter().collect();
+        let metadata: Vec<_> = metadata.iter().collect();
         let digest = Bin(digest);
         let hold = hold_seconds(*hold);
         Fields(&[&VERSION, &digest, &tag, &of, steps, &hold, reference, &metadata, effective_at, is_doomed, culprit])

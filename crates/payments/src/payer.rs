@@ -41,7 +41,7 @@ struct Call<'a> {
 
 /// What a payer waits for. The large parts are boxed, because it is moved at every step, and with its driver's future.
 enum Stage {
-    /// A ledger of the request, or else of the earlier payment, whose record it then has.
+    /// A ledger of the request; or, if the earlier payment's record is given, a ledger of that payment.
     Ledger(LedgerRef, Option<Box<VerifiedRecord>>),
     /// The record of the earlier payment.
     Original(TxnName),
@@ -65,10 +65,12 @@ enum Phase {
     Swept,
     /// The result of this transaction.
     Sent(Box<(Transaction, Note)>),
-    /// The record of its own name. Without one, it ends with this refusal, or else tries again.
+    /// The record under the payment's own name. If there is none, the call ends with the given refusal, or retries if
+    /// no refusal is given.
     ExistingRecord(Option<Error>),
     /// A ledger of that record.
     ExistingRecordLedger(LedgerRef, Box<VerifiedRecord>),
+    /// The end of the backoff after a lost race.
     Pause,
 }
 

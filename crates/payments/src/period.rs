@@ -1,4 +1,6 @@
 //! The state machines that close a period, keep its totals, and report on it.
+//!
+//! A closing first sets a *fence* in every group, which rejects new transfers dated in the period.
 //! `docs/internals/payments.md#closing-a-period` says why each step is needed.
 
 use std::collections::BTreeMap;
@@ -107,15 +109,18 @@ enum Stage {
     Ledger,
     /// Asks all groups whether they would take a fence from this user.
     Probe,
+    /// Reads the ledger's current closing date.
     Definition,
     /// Waits until the date has come in all groups.
     Ended,
+    /// Sets the fence in all groups.
     Fence,
     /// Waits until every vote below this timestamp is decided, because a transaction that was prepared before the fence
     /// may still post into the period.
     Drain(Timestamp),
     /// Advances all groups to this timestamp, so that the closing follows those decisions in the stream.
     Advance(Timestamp),
+    /// Commits the transaction that records the closing.
     Record,
 }
 
@@ -131,6 +136,7 @@ impl PeriodCloser {
         let reach = |moment| PeriodQuestion::Leaders(CutRequest::Reach(moment));
         Continue(match stage {
             Stage::Ledger => {
+                // The id is inverted, so that `id` itself stays free for the record of the closing.
                 PeriodQuestion::Transact(Transaction::of_ledger(TransferId(!self.id.0), ledger, Vec::new()))
             }
             Stage::Probe => PeriodQuestion::Leaders(CutRequest::Fence(PeriodFence { ledger, before: Date(0) })),
@@ -207,8 +213,8 @@ impl PeriodMachine for PeriodCloser {
     }
 }
 
-/// Computes and stores the totals of a ledger's chart at its closing date. Its result is false if the ledger lacks
-/// either.
+/// Computes and stores the totals of a ledger's chart at its closing date. The result is false if the ledger has no
+/// chart or no closed period.
 #[derive(Clone, Debug)]
 pub struct TotalsWriter {
     closing: PeriodFence,

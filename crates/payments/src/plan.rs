@@ -4,6 +4,10 @@
 //! the rest: available amounts, and earlier reversals. They may be out of date when the transaction arrives, and that
 //! is safe. A sweep that has read too much is rejected by a condition. A reversal that has missed another one finds its
 //! slot taken.
+//!
+//! A *step* is one transfer in the payment's note. *Derived* steps capture, release or reverse the transfers of an
+//! earlier payment. A *sweep* transfers an account's whole available amount. A *slot* is the number from which the id
+//! of a hold or reversal is derived.
 
 use std::collections::BTreeSet;
 
@@ -38,8 +42,8 @@ pub(crate) struct PlanInputs {
     pub(crate) round: u32,
     /// The slot of its holds: 0 at first, and a random one after each such attempt.
     pub(crate) slot: u32,
-    /// Whether conditions on held amounts are sent as conditions on pending debits. The digest
-    /// always has the older form.
+    /// Whether conditions on held amounts are sent as conditions on pending debits. The digest always covers the held
+    /// amounts, so that older records still match.
     pub(crate) bounds_pending_debits: bool,
     /// Whether each sweep has a condition on the amount that it has read. Payments in old backups lack it.
     pub(crate) guards_sweeps: bool,
@@ -182,7 +186,7 @@ impl PaymentPlan {
         plan.add_accounts(payment, ledgers)?;
         plan.updates = update::operations(payment, &plan.note.steps, ledgers)?;
         plan.note.digest = plan.digest(payment, amounts);
-        // A cut of the history must not have this transaction without the earlier one.
+        // With this condition, no consistent snapshot of the history contains this transaction without the earlier one.
         plan.conditions.extend(payment.action.of().cloned().map(Condition::Committed));
         Ok(plan)
     }
@@ -320,10 +324,11 @@ impl PaymentPlan {
         encode_array_len(&mut bytes, 1 + rest.len() + usize::from(updates.is_some()));
         encode_array_len(&mut bytes, self.note.own_steps().len());
         for step in self.note.own_steps() {
-            let amount = Some(step.amount).filter(|_| !self.sweeps.contains(&(step.leg as usize)));
+            let is_sweep = self.sweeps.contains(&(step.leg as usize));
+            let amount = (!is_sweep).then_some(step.amount);
             Fields(&[&step.ledger, &step.from.id, &step.to.id, &amount, &step.code]).encode(&mut bytes);
         }
-        for field in rest.iter() {
+        for field in &rest {
             field.encode(&mut bytes);
         }
         if let Some(updates) = updates {
@@ -438,7 +443,7 @@ impl PaymentPlan {
                 );
                 return Err(bad_amount(format!("/transfers/{own}/amount"))(detail));
             }
-            // Holds that end here were not available before.
+            // Captures and releases are not subtracted, because their amounts are already part of `held`.
             let uses_funds = |step: &&NoteStep| {
                 step.from.id == from.id && !matches!(step.effect, Effect::Captured | Effect::Released)
             };

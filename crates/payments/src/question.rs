@@ -63,7 +63,8 @@ pub enum DriverResponse {
         /// The decision, if it has an outcome.
         decision: Option<Decision>,
     },
-    /// The pause is over. With a random number, so that no other client can foresee the next ids of a hold.
+    /// The pause is over. The driver supplies a random number, so that no other client can predict the next ids of a
+    /// hold.
     Paused(u32),
 }
 

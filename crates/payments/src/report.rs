@@ -12,7 +12,7 @@ use crate::amount::Sum;
 use crate::error::{Code, Error};
 use crate::view::Ledger;
 
-/// In a report by name, the label of the accounts that have none. No name has a blank.
+/// In a report by name, the label of the accounts without a name. It cannot collide, because names contain no spaces.
 const UNNAMED: &str = "unnamed accounts";
 
 /// Asks for the sums of a ledger's accounts in a period.
@@ -158,11 +158,14 @@ impl Report {
         let only = chart.iter().find(|line| Some(&line.label) == request.line.as_ref()).map(|line| line.kind);
         // An account that is created later must not change a past report.
         sums.retain(|_, line| !line.during.is_zero() || (request.balances && !line.before.is_zero()));
-        for (line, index) in chart.iter().zip(0u8..).filter(|_| is_by_chart) {
-            if request.line.as_ref().is_none_or(|label| *label == line.label) {
-                sums.entry(LineKey::Chart(index)).or_default();
+        if is_by_chart {
+            for (line, index) in chart.iter().zip(0u8..) {
+                if request.line.as_ref().is_none_or(|label| *label == line.label) {
+                    sums.entry(LineKey::Chart(index)).or_default();
+                }
             }
         }
+
         let figures = |sums, kind| Figures::of(sums, kind, ledger.scale, request.balances);
         let line = |(key, sums): (&LineKey, &LineSums)| {
             let other = |label: &str, code| (label.to_owned(), only, AccountSelector { pattern: None, code });
@@ -228,6 +231,7 @@ mod tests {
 
     /// The lines and totals of a small bank, each with its opening amount, its change and its closing amount.
     fn report(request: &ReportRequest) -> Vec<String> {
+        // The debits and credits before the period, and then those during it.
         let accounts: [(&str, [u128; 4]); 7] = [
             ("bank", [100, 0, 900, 50]),
             ("customer:a", [0, 100, 20, 895]),

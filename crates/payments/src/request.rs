@@ -98,8 +98,8 @@ impl AccountRef {
 /// that account, wherever the account moves. Choose the payer. `ledger` is the ledger's number; a raw account ignores
 /// it.
 ///
-/// The result is another name than `name`, and than `name` with another home. Use the same text to retry, look up and
-/// cancel.
+/// The home is part of the name: the result differs from `name` itself, and from `name` with any other home. Use the
+/// same text to retry, look up and cancel.
 ///
 /// # Errors
 /// If `name` has a home already, the result exceeds 255 bytes, or a raw account is not from 1 to 2^96 - 1.

@@ -15,8 +15,10 @@ use crate::question::UNKNOWN;
 /// Maximum number of reversals of one transfer. Each further one reads them all. Slots that raw clients have used for
 /// anything else do not count, or they could get a refund rejected.
 pub const REVERSALS_LIMIT: u32 = 1000;
-/// The number of slots of each transfer in the first read, and the most in later ones.
-const SLOTS_AT_ONCE: (u32, u32) = (2, 128);
+/// The number of slots of each transfer in the first read.
+const FIRST_READ_SLOTS: u32 = 2;
+/// Each later read is four times as large, up to this many slots.
+const MAX_READ_SLOTS: u32 = 128;
 
 /// The reversals of one posted transfer, as far as they have been read.
 #[derive(Clone, Debug)]
@@ -31,7 +33,7 @@ pub(crate) struct ReversalSlots {
     pub(crate) cap: u128,
     /// The sum in the slots before `next`.
     pub(crate) reversed: u128,
-    /// The number of those slots that count towards it.
+    /// The number of those slots that contain a reversal.
     pub(crate) count: u32,
     /// The first slot that is not known to be taken.
     pub(crate) next: u32,
@@ -77,7 +79,8 @@ impl ReversalSlots {
             Some(transfer) if (transfer.id, transfer.debit, transfer.credit) == (id, self.debit, self.credit) => {
                 transfer.amount
             }
-            // It may be a reversal. Paying back too little can be repaired, paying twice cannot.
+            // A named transaction has used the slot, but its transfer is unknown. Assume a full reversal: paying back
+            // too little can be repaired, paying twice cannot.
             None if is_named => self.cap,
             _ => return,
         };
@@ -100,7 +103,7 @@ impl SlotScan {
     /// `None` if no further slot could matter.
     pub(crate) fn new(all: &[ReversalSlots]) -> Option<SlotScan> {
         let open: Vec<_> = (0..all.len()).filter(|index| all[*index].is_open()).collect();
-        (!open.is_empty()).then_some(SlotScan { open, count: SLOTS_AT_ONCE.0 })
+        (!open.is_empty()).then_some(SlotScan { open, count: FIRST_READ_SLOTS })
     }
 
     /// The ids to read next.
@@ -109,7 +112,7 @@ impl SlotScan {
         open.flat_map(|slots| (0..self.count).map(|more| slots.id(slots.next + more))).collect()
     }
 
-    /// Takes their outcomes; returns `None` if the scan is complete.
+    /// Takes the outcomes of the ids that were read. Returns `None` if the scan is complete.
     pub(crate) fn take(
         mut self,
         all: &mut [ReversalSlots],
@@ -127,7 +130,7 @@ impl SlotScan {
             }
             slots.next == end && slots.is_open()
         });
-        self.count = (self.count * 4).min(SLOTS_AT_ONCE.1);
+        self.count = (self.count * 4).min(MAX_READ_SLOTS);
         Ok((!self.open.is_empty()).then_some(self))
     }
 }

@@ -212,8 +212,11 @@ impl VerifiedRecord {
     }
 
     fn account_updates(&self, ledgers: &Ledgers) -> Vec<AccountUpdate> {
-        // Finding the names hashes every label.
-        let Some(name_of) = self.changes().next().map(|_| self.names()) else { return Vec::new() };
+        // Finding the names hashes every label, so skip it if there is no update.
+        if self.changes().next().is_none() {
+            return Vec::new();
+        }
+        let name_of = self.names();
         let update = |raw: &Update| {
             let ledger = ledgers.by_number(raw.ledger);
             let frozen = raw.frozen;
@@ -291,7 +294,8 @@ impl VerifiedRecord {
             Some(RejectionCause::Operation(index)) => match (index as usize).checked_sub(self.creations().count()) {
                 None => return creation(index as usize),
                 Some(index) if index < step_of_operation.len() => Some(step_of_operation[index]),
-                // The updates follow the writes. The record has the former, but not the keys of metadata.
+                // The record stores updates but not writes. An operation that it lacks is a write of the request if it
+                // precedes the updates, and a write of account metadata if it follows them.
                 Some(own) => match self.record.operations.iter().rfind(|(before, _)| *before <= index) {
                     Some((found, Operation::Update(change))) if *found == index => {
                         return update(change.account).unwrap_or(without_field);

@@ -1,4 +1,7 @@
-//! Plans, notes and receipts, without a cluster.
+//! Tests plans, notes and receipts, without a cluster.
+//!
+//! A plan turns a payment request into a transaction. The note is the client's description of the request, which is
+//! stored in the transaction's record. The receipt is built from that record.
 
 mod events;
 mod lists;
@@ -26,6 +29,7 @@ fn parse<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
     text.parse().unwrap()
 }
 
+/// The named ones of the two test ledgers: EUR (number 978, two decimals) and JPY (number 392, no decimals).
 fn ledgers(names: &[&str]) -> Ledgers {
     let all = [("EUR", 978, 2), ("JPY", 392, 0)].into_iter().filter(|ledger| names.contains(&ledger.0));
     Ledgers(all.map(|(name, number, scale)| Ledger { name: Some(parse(name)), number, scale }).collect())
@@ -51,6 +55,7 @@ fn hold(text: &str) -> Payment {
     Payment { hold: Some(Hold::Seconds(60)), ..pay(text) }
 }
 
+/// Parses amounts that are separated by spaces, one for each transfer. An empty text means the full amounts.
 fn amounts(text: &str) -> Amounts {
     if text.is_empty() { Amounts::Full } else { Amounts::Each(text.split(' ').map(parse).collect()) }
 }
@@ -73,11 +78,11 @@ fn plan(name: &str, payment: &Payment, original: Option<&VerifiedRecord>) -> Pay
     try_plan(name, payment, original).unwrap()
 }
 
-/// The transaction of a plan, as a node decodes it.
-fn sent(plan: &PaymentPlan, learn: impl FnOnce(&mut PlanInputs)) -> Transaction {
-    let mut facts = plan.initial_inputs();
-    learn(&mut facts);
-    let (transaction, note) = plan.transaction(&facts).unwrap();
+/// The transaction of a plan, as a node decodes it. `fill_inputs` supplies what a client would read from the cluster.
+fn sent(plan: &PaymentPlan, fill_inputs: impl FnOnce(&mut PlanInputs)) -> Transaction {
+    let mut inputs = plan.initial_inputs();
+    fill_inputs(&mut inputs);
+    let (transaction, note) = plan.transaction(&inputs).unwrap();
     assert_eq!(from_slice::<Note>(&transaction.naming.as_ref().unwrap().note), Ok(note));
     from_slice(&to_vec(&transaction)).unwrap()
 }
@@ -86,7 +91,7 @@ fn decided(transaction: &Transaction, outcome: Outcome, blame: Option<RejectionC
     Record::of(transaction, Decision { outcome, blame, at: Date(7) }).unwrap().into()
 }
 
-/// The record of a transaction whose conditions hold, unless one never does.
+/// The record of a transaction: committed, or rejected if its only condition is `Never`.
 fn stored(transaction: &Transaction) -> VerifiedRecord {
     match transaction.conditions[..] {
         [Condition::Never(reason)] => {
@@ -96,6 +101,7 @@ fn stored(transaction: &Transaction) -> VerifiedRecord {
     }
 }
 
+/// Plans a payment and returns its record. `original` is the record that a capture, release or reversal refers to.
 fn made(name: &str, payment: &Payment, original: Option<&VerifiedRecord>) -> VerifiedRecord {
     stored(&sent(&plan(name, payment, original), |_| {}))
 }
@@ -125,22 +131,25 @@ fn account(name: &str, rule: Rule, balance: u128, held: u128) -> Option<model::A
     Some(model::Account { credits_posted: balance, debits_pending: held, ..new.into() })
 }
 
-/// Lets the facts of a reversal see the transfers of an earlier one.
-fn see(facts: &mut PlanInputs, earlier: &Transaction) {
+/// Adds the transfers of an earlier reversal to the inputs of a new one. Each occupies a slot: one of the sequence of
+/// transfer ids that all reversals of a transfer compete for.
+fn see(inputs: &mut PlanInputs, earlier: &Transaction) {
     let transaction = Some(TxnId { id: earlier.id, first: AccountId::name_home(ShardId(0)) });
     for transfer in earlier.transfers() {
-        let slots = facts.slots.iter_mut().find(|leg| leg.id(leg.next) == transfer.into()).unwrap();
+        let slots = inputs.slots.iter_mut().find(|leg| leg.id(leg.next) == transfer.into()).unwrap();
         let record = Record::of(earlier, Decision::of(None, Date(7))).unwrap();
         assert!(slots.next == 0 || record.earlier_reversals().contains(&slots.id(slots.next - 1)));
         slots.take(&IdRecord { transaction, ..used(Outcome::Committed, Some(*transfer)) });
     }
 }
 
+/// The record of a transfer id that has been used.
 fn used(outcome: Outcome, transfer: Option<Transfer>) -> IdRecord {
     let txn = TxnId { id: TransferId(1), first: AccountId(1) };
     IdRecord { txn, outcome, at: Date(7), transfer, state: None, blame: None, transaction: None }
 }
 
+/// The code and the field of a refusal, as text. Panics on any other result.
 fn refusal<T>(result: Result<T, Error>) -> String {
     match result.err() {
         Some(Error::Refused(refusal)) => format!("{} {}", refusal.code.name(), refusal.field.unwrap_or_default()),
@@ -177,7 +186,7 @@ const AMOUNTS: [(&str, u8, Option<u128>); 21] = [
 fn no_amount_is_guessed_or_rounded() {
     for (text, scale, units) in AMOUNTS {
         assert_eq!(text.parse().and_then(|amount: Amount| amount.units(scale)).ok(), units, "{text}");
-        for units in units.iter() {
+        if let Some(units) = &units {
             assert_eq!(parse::<Amount>(&Amount::of(*units, scale).to_string()).units(scale), Ok(*units))
         }
     }
@@ -292,7 +301,7 @@ fn a_forged_note_counts_for_nothing() {
         forged.note.as_mut().unwrap().digest = digest;
         assert!(!honest.is_answered_by(&forged), "{other}");
     }
-    // A committed note that claims to have no operations.
+    // A committed record whose note claims that the payment was sent only to be rejected, without operations.
     let mut forged = Transaction { operations: Vec::new(), ..genuine.clone() };
     forged.naming.as_mut().unwrap().note = to_vec(&Note { is_doomed: true, ..stored(&genuine).note.unwrap() }).into();
     assert!(stored(&forged).note.is_none());
@@ -301,9 +310,11 @@ fn a_forged_note_counts_for_nothing() {
 #[test]
 fn no_damaged_note_panics() {
     let record = made("a", &everything(), None).record;
-    for (place, byte) in (0..record.note.len()).flat_map(|place| [0, 3, 0x90, 0xc0, 0xc3].map(|byte| (place, byte))) {
+    // In MessagePack these bytes are 0, 3, an empty array, nil and true.
+    for (offset, byte) in (0..record.note.len()).flat_map(|offset| [0, 3, 0x90, 0xc0, 0xc3].map(|byte| (offset, byte)))
+    {
         let mut note = record.note.to_vec();
-        note[place] = byte;
+        note[offset] = byte;
         let decision = Decision {
             outcome: Outcome::Rejected(Reason::Closed),
             blame: Some(RejectionCause::Operation(2)),
@@ -316,9 +327,10 @@ fn no_damaged_note_panics() {
 #[test]
 fn a_sweep_takes_what_is_available_and_is_replayed_with_its_first_amount() {
     let plan = plan("a", &pay("bob fees 1.00, bob bank sweep, alice bob 5.00"), None);
-    let sweep = |account| stored(&sent(&plan, |facts| facts.swept = vec![account]));
+    let sweep = |account| stored(&sent(&plan, |inputs| inputs.swept = vec![account]));
     let swept =
         |balance, held| receipt(sweep(account("bob", Rule::NoOverdraft, balance, held))).transfers[1].amount.digits();
+    // 7400 is the balance of 10,000, less 2500 held and the fee of 100.
     assert_eq!([swept(10_000, 2500), swept(100, 0), swept(50, 0)], [7400, 0, 0]);
     assert!(plan.is_answered_by(&sweep(account("bob", Rule::NoOverdraft, 10_000, 0))));
     assert_eq!(shown(sweep(None)), "no_such_account /transfers/1 bob");
@@ -337,8 +349,8 @@ fn a_capture_ends_every_transfer_of_a_hold() {
     );
     let partial = end(&capture("h", "12.00 0.00 0.00")).record.operations;
     let ids: Vec<_> = held.record.operations.iter().map(|(_, operation)| operation.own_id().unwrap().id).collect();
-    assert!(matches!(&partial[..], [(_, Operation::Capture(post)), (_, Operation::Release(void))]
-        if (post.pending, post.amount, void.pending) == (ids[0], Some(1200), ids[1])));
+    assert!(matches!(&partial[..], [(_, Operation::Capture(captured)), (_, Operation::Release(released))]
+        if (captured.pending, captured.amount, released.pending) == (ids[0], Some(1200), ids[1])));
     assert_eq!(shown(end(&capture("h", "1.00 1.00 1.00"))), "exceeds_pending_amount /amounts/2");
     assert_eq!(refusal(try_plan("c", &capture("h", "1.00"), Some(&held))), "invalid /amounts");
     assert_eq!(refusal(try_plan("c", &capture("h", "1.00 1 0.00"), Some(&held))), "invalid_amount /amounts/1");
@@ -354,22 +366,22 @@ fn a_capture_ends_every_transfer_of_a_hold() {
 fn reversals_share_slots_and_never_exceed_their_payment() {
     let paid =
         made("p", &Payment { reference: Some("inv-88".to_owned()), ..pay("alice bob 20.00, alice fees 0.20") }, None);
-    let after = |name, amounts, earlier: &[&Transaction]| {
-        sent(&plan(name, &reverse("p", amounts), Some(&paid)), |facts| {
+    let reversal_after = |name, amounts, earlier: &[&Transaction]| {
+        sent(&plan(name, &reverse("p", amounts), Some(&paid)), |inputs| {
             for reversal in earlier.iter() {
-                see(facts, reversal);
+                see(inputs, reversal);
             }
         })
     };
-    let first = after("r1", "15.00 0.00", &[]);
-    let racing = after("r2", "15.00 0.00", &[]);
+    let first = reversal_after("r1", "15.00 0.00", &[]);
+    let racing = reversal_after("r2", "15.00 0.00", &[]);
     assert_eq!(first.operations, racing.operations, "both want the same slot");
     assert_eq!(first.conditions, [Condition::Committed(parse("p"))]);
     assert_eq!(receipt(stored(&first)).reference.as_deref(), Some("inv-88"));
-    assert_eq!(shown(stored(&after("r2", "5.01 0.00", &[&first]))), "exceeds_reversible /amounts/0");
-    let rest = after("r3", "", &[&first]);
+    assert_eq!(shown(stored(&reversal_after("r2", "5.01 0.00", &[&first]))), "exceeds_reversible /amounts/0");
+    let rest = reversal_after("r3", "", &[&first]);
     assert_eq!(shown(stored(&rest)), "Reversed bob alice 5.00, Reversed fees alice 0.20");
-    assert_eq!(shown(stored(&after("r4", "", &[&first, &rest]))), "exceeds_reversible");
+    assert_eq!(shown(stored(&reversal_after("r4", "", &[&first, &rest]))), "exceeds_reversible");
     assert!(plan("r3", &reverse("p", ""), Some(&paid)).is_answered_by(&stored(&rest)));
     assert!(!plan("r1", &reverse("p", ""), Some(&paid)).is_answered_by(&stored(&first)));
 }
@@ -384,14 +396,16 @@ fn a_slot_that_holds_no_reversal_is_skipped() {
         used(Outcome::Committed, Some(Transfer { credit: AccountId(9), ..genuine })),
         IdRecord { state: Some(PendingState::Open), ..used(Outcome::Committed, Some(genuine)) },
     ] {
-        let next = *sent(&plan, |facts| facts.slots[0].take(&other)).transfers().next().unwrap();
+        let next = *sent(&plan, |inputs| inputs.slots[0].take(&other)).transfers().next().unwrap();
         assert!(next.id != genuine.id && next.amount == 2000);
     }
-    assert_eq!(shown(stored(&sent(&plan, |facts| facts.slots[0].count = REVERSALS_LIMIT))), "too_large /amounts/0");
+
+    // Only real reversals count towards the limit.
+    assert_eq!(shown(stored(&sent(&plan, |inputs| inputs.slots[0].count = REVERSALS_LIMIT))), "too_large /amounts/0");
     let cancelled = used(Outcome::Rejected(Reason::Cancelled), None);
-    let past = sent(&plan, |facts| {
+    let past = sent(&plan, |inputs| {
         for _ in 0..=REVERSALS_LIMIT {
-            facts.slots[0].take(&cancelled);
+            inputs.slots[0].take(&cancelled);
         }
     });
     assert_eq!(past.transfers().count(), 1, "no number of cancelled slots gets it rejected");
@@ -444,6 +458,8 @@ fn limits_are_refused_with_their_field_and_the_largest_payments_fit() {
     ] {
         assert_eq!(refusal(try_plan("a", &payment, None)), format!("invalid {field}"));
     }
+
+    // The largest payment is a reversal with transfers of its own, of a capture that also had some.
     let long = |index| format!("{index:0255}");
     let large = |action, hold| Payment {
         action,
@@ -465,6 +481,7 @@ fn a_cursor_is_only_accepted_whole_and_by_its_list() {
     let text = Cursor::new(CursorKind::Search, &"r".repeat(REFERENCE_LIMIT), &7u8).to_string();
     assert_eq!(parse::<Cursor>(&text).open(CursorKind::Search), Some(("r".repeat(REFERENCE_LIMIT), 7u8)));
     assert_eq!(parse::<Cursor>(&text).open::<String, u8>(CursorKind::Holds), None);
+    // The last case changes each `r` (hexadecimal 72) to an `s`.
     assert!(["", "00", &text[2..], &text.replace("72", "73")].iter().all(|text| text.parse::<Cursor>().is_err()));
 }
 
@@ -510,11 +527,11 @@ fn the_vectors_are_current() {
         ("seizure", "the transfers of sweep, forced and with guards", forced("bob fees 1.00, bob bank sweep")),
     ] {
         let plan = plan(name, &payment, payment.action.of().map(|of| &records[of.as_str()]));
-        let transaction = sent(&plan, |facts| {
-            facts.swept = vec![account("bob", Rule::NoOverdraft, 10_000, 2500)];
-            facts.guards_sweeps = name == "seizure";
-            for part in earlier.iter().filter(|_| payment.action.of().is_some()) {
-                see(facts, part);
+        let transaction = sent(&plan, |inputs| {
+            inputs.swept = vec![account("bob", Rule::NoOverdraft, 10_000, 2500)];
+            inputs.guards_sweeps = name == "seizure";
+            if let (Some(partial_reversal), Some(_)) = (&earlier, payment.action.of()) {
+                see(inputs, partial_reversal);
             }
         });
         transactions.push(json!({ "name": name, "what": what, "hex": to_hex(&transaction) }));

@@ -70,8 +70,8 @@ pub(crate) fn operations(payment: &Payment, steps: &[NoteStep], ledgers: &Ledger
     Ok(updates.into_iter().map(Operation::Update).chain(writes).collect())
 }
 
-/// Marks the payers of forced transfers. The exemption covers the account, so no unforced transfer may leave it. A
-/// capture may: its money was reserved before.
+/// Marks the paying accounts of forced transfers. Forcing exempts the whole account from its limits, so the payment
+/// must have no unforced transfer from it. A capture is allowed, because its money was reserved before.
 fn force(payment: &Payment, steps: &[NoteStep], updates: &mut Vec<Update>) -> Result<(), Error> {
     let (derived, own) = steps.split_at(steps.len() - payment.transfers.len());
     let reversed = derived.iter().filter(|step| step.effect == Effect::Reversed);

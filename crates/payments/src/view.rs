@@ -433,8 +433,8 @@ pub struct Statement {
     pub complete: bool,
     /// The entries.
     pub page: Page<Entry>,
-    /// In the first page: the account's updates in the period, by their own dates. Their cursor is for the list of
-    /// updates.
+    /// On the first page only: the updates of the account that took effect in the period. Their cursor continues the
+    /// list of updates, not the statement.
     pub updates: Page<ControlsChange>,
 }
 

@@ -32,10 +32,11 @@ pub struct Access {
     domain: Domain,
     // By the name in the certificate.
     grants: BTreeMap<String, Grant>,
-    // With the places where another token and another serial number go.
+    // For each user: where in the text to insert another token, and another revoked serial number.
     users: BTreeMap<UserName, [InsertionPoint; 2]>,
+    // The users with `rescue = true`, whom a node admits by its own file even if the cluster's list does not.
     rescuers: BTreeSet<UserName>,
-    // With their places in the text.
+    // For each token: its user's rights, and its position in the text.
     tokens: BTreeMap<TokenHash, (Grant, Range<usize>)>,
     // One set for all entries, so that a serial number under the wrong name is still revoked.
     revoked: BTreeSet<String>,
@@ -120,7 +121,7 @@ struct LedgerEntry {
     number: u32,
 }
 
-/// The text that tells nodes the number of a ledger. It can be appended to a list.
+/// The `[[ledger]]` table that maps a ledger's name to its number. It can be appended to a list.
 pub fn ledger_entry(name: &str, number: u32) -> String {
     format!("\n[[ledger]]\nname = {}\nnumber = {number}\n", Value::from(name))
 }
@@ -225,7 +226,9 @@ impl Access {
             .and_then(|grant| grant.with_names(user.names.clone()))
             .map_err(|form| wrong(format!("the rights of {name}: expected {form}")))?
             .with_max_amount(user.max_amount.as_ref().map(max_amount).transpose()?.and_then(|amount| amount.0));
-        self.bounded.extend(user.max_amount.is_some().then(|| name.clone()));
+        if user.max_amount.is_some() {
+            self.bounded.insert(name.clone());
+        }
         let certified = match &user.certificate {
             Some(other) => self.other_name(other)?,
             None => self.domain.user(&name),
@@ -234,18 +237,17 @@ impl Access {
         for written in user.revoked.iter().flat_map(Spanned::get_ref) {
             self.revoked_of_users.push((name.clone(), Serial(serial(written)?)));
         }
-        self.rescuers.extend(user.rescue.then(|| name.clone()));
-        let gaps = [("tokens", &user.tokens), ("revoked", &user.revoked)];
-        if self
-            .users
-            .insert(name.clone(), gaps.map(|(key, list)| InsertionPoint::new(text, user, key, list.as_ref())))
-            .is_some()
-        {
+        if user.rescue {
+            self.rescuers.insert(name.clone());
+        }
+        let lists = [("tokens", &user.tokens), ("revoked", &user.revoked)];
+        let insertion_points = lists.map(|(key, list)| InsertionPoint::new(text, user, key, list.as_ref()));
+        if self.users.insert(name.clone(), insertion_points).is_some() {
             return Err(wrong(format!("{name} is defined twice")));
         }
 
         for written in user.tokens.iter().flat_map(Spanned::get_ref) {
-            // Not quoted, because it may be the token itself.
+            // The error does not quote the text, because that may be the secret token instead of its hash.
             let hash = written.get_ref().parse().map_err(|form| (written.span(), format!("expected {form}")))?;
             if self.tokens.insert(hash, (grant.clone(), written.span())).is_some() {
                 return Err((written.span(), format!("token {} is listed twice", hash.id())));
@@ -270,20 +272,20 @@ impl Access {
     ///
     /// # Errors
     /// The reason, if the certificate is revoked, or does not name exactly one node or listed user.
-    pub fn identify(&self, proof: &VerifiedIdentity) -> Result<Principal, String> {
-        self.identify_in(proof, "access.toml")
+    pub fn identify(&self, identity: &VerifiedIdentity) -> Result<Principal, String> {
+        self.identify_in(identity, "access.toml")
     }
 
-    /// The same, for contents that the reasons call `place`.
-    pub(crate) fn identify_in(&self, proof: &VerifiedIdentity, place: &str) -> Result<Principal, String> {
-        let Some(first) = proof.names.first() else {
+    /// Like `identify`, but error messages call this list `place`.
+    pub(crate) fn identify_in(&self, identity: &VerifiedIdentity, place: &str) -> Result<Principal, String> {
+        let Some(first) = identity.names.first() else {
             return Err("the certificate has no DNS name; its common name does not count".to_owned());
         };
-        // The texts must fit in a Goodbye.
-        if self.revoked.contains(&proof.serial) {
-            return Err(format!("certificate {} of {first:.253} is revoked in {place}", proof.serial));
+        // Names are cut to the 253 characters that DNS allows, so that each error fits in a Goodbye frame.
+        if self.revoked.contains(&identity.serial) {
+            return Err(format!("certificate {} of {first:.253} is revoked in {place}", identity.serial));
         }
-        let mut owners = proof.names.iter().filter_map(|name| match self.domain.node_of(name) {
+        let mut owners = identity.names.iter().filter_map(|name| match self.domain.node_of(name) {
             Some(node) => Some(Principal::Node(node)),
             None => self.grants.get(name).cloned().map(Principal::User),
         });
@@ -323,8 +325,8 @@ impl Access {
         self.revoked_of_users.iter().filter(move |(user, _)| !next.has(user)).map(|(_, serial)| serial.clone())
     }
 
-    /// Describes a bound that its user could get around. Parsing allows it, so that no node fails to start because of
-    /// it.
+    /// Describes a restriction that one of its user's roles overrides. Parsing allows this, so that no node fails to
+    /// start because of it.
     pub(crate) fn ineffective_bound(&self) -> Option<String> {
         self.grants.values().find_map(ineffective_bound)
     }
@@ -362,7 +364,8 @@ impl Access {
 
     /// The `text` that this was parsed from, with another token for a user; `None` if the user is not listed.
     pub(crate) fn with_token(&self, text: &str, user: &UserName, token: TokenHash) -> Option<String> {
-        Some(self.users.get(user)?[0].insert(text, token))
+        let [tokens, _] = self.users.get(user)?;
+        Some(tokens.insert(text, token))
     }
 
     /// The `text` that this was parsed from, with a revoked certificate of a node or user; `None` if the user is not
@@ -370,7 +373,7 @@ impl Access {
     pub(crate) fn with_revoked(&self, text: &str, owner: &UserName, serial: &Serial) -> Option<String> {
         match owner.as_str().parse::<NodeId>() {
             Ok(node) => Some(format!("{text}\n[[node]]\nid = \"{node}\"\nrevoked = [\"{serial}\"]\n")),
-            Err(_) => Some(self.users.get(owner)?[1].insert(text, serial)),
+            Err(_) => self.users.get(owner).map(|[_, revoked]| revoked.insert(text, serial)),
         }
     }
 
@@ -492,7 +495,7 @@ pub enum AllowedKeys {
 pub struct MaxAmount(pub Option<u128>);
 
 impl MaxAmount {
-    /// That of a new user.
+    /// The limit of a new user.
     pub const DEFAULT: MaxAmount = MaxAmount(Some(DEFAULT_MAX_AMOUNT));
 }
 

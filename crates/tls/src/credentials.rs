@@ -55,7 +55,8 @@ pub struct VerifiedIdentity {
 }
 
 impl VerifiedIdentity {
-    /// Whether the certificate is new enough for its node to join a cluster. It begins a day before it is created.
+    /// Whether the certificate is new enough for its node to join a cluster. One day is added, because certificates are
+    /// backdated by a day.
     pub fn may_join(&self) -> bool {
         now() - self.not_before <= (i64::from(JOIN_DAYS) + 1) * DAY
     }
@@ -149,7 +150,7 @@ impl Credentials {
     /// # Errors
     /// If one does not trust the other's CA.
     pub fn check_replaces(&self, old: &Credentials) -> Result<(), String> {
-        if old.expires() < now() || self.trusts(old) && old.trusts(self) {
+        if old.expires() < now() || (self.trusts(old) && old.trusts(self)) {
             return Ok(());
         }
         Err("it changes the CA in one step, which would cut this node off from its peers: put the previous file back, \
@@ -173,7 +174,10 @@ impl Credentials {
 
     /// The result of a handshake with one of these configurations; `None` unless it is complete.
     pub fn proof(&self, connection: &CommonState) -> Option<VerifiedIdentity> {
-        let chain = connection.peer_certificates().filter(|_| !connection.is_handshaking())?;
+        if connection.is_handshaking() {
+            return None;
+        }
+        let chain = connection.peer_certificates()?;
         let mut chain = chain.iter().map(Certificate::parse).collect::<Result<Vec<_>, _>>().ok()?.into_iter();
         let own = chain.next()?;
         let due = own.renewal_due_at();
@@ -191,10 +195,11 @@ impl Credentials {
         })
     }
 
-    /// Whether the CA behind a proof, which may be from an earlier version of the file, is still trusted.
-    pub fn still_trusts(&self, proof: &VerifiedIdentity) -> bool {
+    /// Whether the CA behind an identity is still trusted. The identity may have been verified with an earlier version
+    /// of the file.
+    pub fn still_trusts(&self, identity: &VerifiedIdentity) -> bool {
         let is_trusted = |hash: &u128| self.authorities.iter().any(|authority| authority.key_hash() == *hash);
-        !proof.authorities.is_empty() && proof.authorities.iter().all(is_trusted)
+        !identity.authorities.is_empty() && identity.authorities.iter().all(is_trusted)
     }
 }
 

@@ -82,8 +82,8 @@ impl Directory {
         self.path.join("access.toml")
     }
 
-    /// The file with the access list as this machine last saw it. It also shows that the cluster exists, while that is
-    /// down.
+    /// The file with the access list as this machine last saw it. Its presence also shows that the cluster has been
+    /// created, even while the cluster is down.
     pub fn last_list(&self) -> PathBuf {
         self.path.join("access.last")
     }
@@ -243,7 +243,7 @@ impl Directory {
         self.read_file(&self.access())
     }
 
-    /// The same for any file in that format.
+    /// Reads any file in the format of `access.toml`.
     ///
     /// # Errors
     /// If it is missing, unprotected or invalid.

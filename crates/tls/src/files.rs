@@ -16,11 +16,11 @@ const ROOT: u32 = 0;
 /// What other users must not be able to do with a file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Protection {
-    /// Neither read nor change it: it contains a key.
+    /// Other users must neither read nor change it, because it contains a key.
     Secret,
-    /// Change it: it grants rights.
+    /// Other users must not change it, because it grants rights.
     Trusted,
-    /// It is only displayed.
+    /// No protection is needed, because the file is only displayed.
     None,
 }
 

@@ -94,7 +94,7 @@ impl RecordLayer {
         Ok(count)
     }
 
-    /// The number of bytes taken by [`seal`](RecordLayer::seal), until all of them are sent.
+    /// The number of bytes that the last [`seal`](RecordLayer::seal) took, or 0 once all of them are sent.
     pub fn unsent(&self) -> usize {
         self.unsent
     }

@@ -60,7 +60,8 @@ pub type CallerCredentials<'a> = (&'a VerifiedIdentity, Option<TokenHash>);
 pub struct AccessRules {
     /// The node's `access.toml`. Only its `revoked` counts, and the certificates of its users with `rescue = true`.
     pub file: Arc<AccessText>,
-    /// The cluster's access list. Without it the node admits no users, because its file may still have revoked ones.
+    /// The cluster's access list. Without it the node admits only rescue users, because its file may list users who
+    /// have since been revoked.
     pub list: Option<Arc<AccessText>>,
     /// The node's denials.
     pub denials: Arc<BTreeSet<Denial>>,
@@ -94,23 +95,23 @@ impl AccessRules {
     ///
     /// # Errors
     /// The reason, if the certificate is revoked, or does not name exactly one node or listed user.
-    pub fn identify(&self, proof: &VerifiedIdentity) -> Result<Principal, String> {
+    pub fn identify(&self, identity: &VerifiedIdentity) -> Result<Principal, String> {
         let file = self.file.access();
-        if self.denials.contains(&Denial::Certificate(Serial(proof.serial.clone()))) {
-            return Err(format!("certificate {} is revoked on this node", proof.serial));
+        if self.denials.contains(&Denial::Certificate(Serial(identity.serial.clone()))) {
+            return Err(format!("certificate {} is revoked on this node", identity.serial));
         }
-        let by_file = file.identify(proof);
+        let by_file = file.identify(identity);
         let is_rescuer = |grant: &Grant| grant.user().is_some_and(|user| file.rescuers().contains(user));
         // The file only decides about nodes, rescue users and its own revocations. A revocation in the list overrides
         // it.
         let file_decides = match &by_file {
             Ok(Principal::Node(_)) => true,
             Ok(Principal::User(grant)) => is_rescuer(grant),
-            Err(_) => file.revokes(&proof.serial),
+            Err(_) => file.revokes(&identity.serial),
         };
         match &self.list {
-            Some(list) if !file_decides || list.access().revokes(&proof.serial) => {
-                list.access().identify_in(proof, LIST)
+            Some(list) if !file_decides || list.access().revokes(&identity.serial) => {
+                list.access().identify_in(identity, LIST)
             }
             None if !file_decides => Err(format!("this node lacks {LIST}")),
             _ => by_file,
@@ -120,7 +121,7 @@ impl AccessRules {
     /// The rights of the user with a token.
     pub fn bearer(&self, token: TokenHash) -> Option<Grant> {
         let is_denied = !self.denials.is_empty() && self.denials.contains(&Denial::Token(token.id()));
-        self.list.as_ref()?.access().bearer(token).filter(|_| !is_denied)
+        if is_denied { None } else { self.list.as_ref()?.access().bearer(token) }
     }
 
     /// These rules with a list.

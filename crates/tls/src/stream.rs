@@ -52,9 +52,9 @@ pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
     let protocols = if purpose == Purpose::Peer { vec![PEER_PROTOCOL.to_vec()] } else { Vec::new() };
     let mut stream = TlsConnector::from(credentials.client()).with_alpn(protocols).connect(server, stream).await?;
     stream.get_mut().1.set_buffer_limit(Some(MAX_SEAL_BYTES));
-    // `rustls` also accepts wildcards.
-    let proof = credentials.proof(stream.get_ref().1).filter(|proof| proof.names.contains(&name));
-    Ok((stream, proof.ok_or_else(|| invalid(CertificateError::NotValidForName))?))
+    // Require the exact name, because `rustls` also accepts wildcards.
+    let identity = credentials.proof(stream.get_ref().1).filter(|identity| identity.names.contains(&name));
+    Ok((stream, identity.ok_or_else(|| invalid(CertificateError::NotValidForName))?))
 }
 
 /// A caller whose first message has arrived, and has cost no cryptography yet.
@@ -81,8 +81,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Incoming<S> {
     /// If the caller has no valid certificate of a trusted CA, or the connection ends.
     pub async fn accept(self, credentials: &Credentials) -> io::Result<(ServerStream<S>, VerifiedIdentity)> {
         let stream = self.0.into_stream(credentials.server()).await?;
-        let proof = credentials.proof(stream.get_ref().1).ok_or_else(|| invalid(CertificateError::BadEncoding))?;
-        Ok((stream, proof))
+        let identity = credentials.proof(stream.get_ref().1).ok_or_else(|| invalid(CertificateError::BadEncoding))?;
+        Ok((stream, identity))
     }
 
     /// Completes the handshake without asking for a certificate.

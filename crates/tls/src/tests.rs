@@ -22,24 +22,25 @@ fn access(text: &str) -> Result<Access, String> {
 
 type Pipe = tokio::io::DuplexStream;
 
-/// Connects the user `pay` to n1. Returns the user's side, the node's side, and what the node has learned.
+/// Connects the user `pay` to n1. Returns the user's side, the node's side, and the identity that the node verified.
 async fn connected() -> (ClientStream<Pipe>, (Pipe, RecordLayer), VerifiedIdentity) {
     let authority = Authority::generate().unwrap();
     let domain = Domain::default();
     let user = Credentials::parse(&authority.user(&domain, "pay.user.drachma", 1).unwrap()).unwrap();
     let node = Credentials::parse(&authority.node(&domain, NodeId(1), 1).unwrap()).unwrap();
-    let (near, far) = tokio::io::duplex(1 << 20);
-    let accept = async { Incoming::read(far).await?.accept(&node).await };
-    let ((client, _), (server, proof)) =
-        tokio::try_join!(crate::connect(near, &user, Some(NodeId(1)), Purpose::Client), accept).unwrap();
+    let (client_pipe, server_pipe) = tokio::io::duplex(1 << 20);
+    let accept = async { Incoming::read(server_pipe).await?.accept(&node).await };
+    let ((client, _), (server, identity)) =
+        tokio::try_join!(crate::connect(client_pipe, &user, Some(NodeId(1)), Purpose::Client), accept).unwrap();
     let (pipe, connection) = server.into_inner();
-    (client, (pipe, RecordLayer::new(connection)), proof)
+    (client, (pipe, RecordLayer::new(connection)), identity)
 }
 
 #[tokio::test]
 async fn a_user_has_all_ledgers_and_no_keys_unless_the_entry_says_otherwise() {
-    let (.., proof) = connected().await;
-    let rights = |more: &str| match access(&format!("{USER}{more}")).unwrap().identify(&proof) {
+    let (.., identity) = connected().await;
+    // Whether the user may post in ledger 3, write `orders/1` and write `stock/1`; `None` if it is not admitted.
+    let rights = |more: &str| match access(&format!("{USER}{more}")).unwrap().identify(&identity) {
         Ok(Principal::User(grant)) => {
             let has = |key| grant.has_for_key(UserRole::Poster, &Key::new(key).unwrap());
             Some([grant.has_in_ledger(UserRole::Poster, 3), has("orders/1"), has("stock/1")])
@@ -54,7 +55,7 @@ async fn a_user_has_all_ledgers_and_no_keys_unless_the_entry_says_otherwise() {
     assert_eq!(rights("ledgers = []\nkeys = ['orders']"), Some([false, true, false]));
     assert_eq!(rights(&format!("keys = 'all'\ntokens = ['sha256:{:064}']", 0)), Some([true; 3]));
     assert_eq!(rights("certificate = 'pay.example.com'"), None, "the other name replaces the usual one");
-    assert_eq!(rights(&format!("revoked = ['00:{}']", proof.serial.to_uppercase())), None);
+    assert_eq!(rights(&format!("revoked = ['00:{}']", identity.serial.to_uppercase())), None);
 }
 
 #[test]
@@ -82,6 +83,7 @@ fn a_mistake_in_access_toml_is_reported_with_its_line() {
 
 #[test]
 fn a_key_belongs_to_the_user_alone_or_to_root_and_a_group() {
+    // Whether user 7 accepts a file as a secret, and as a trusted file. Owner 0 is root.
     let allowed = |mode, owner| {
         [Protection::Secret, Protection::Trusted].map(|protection| check(protection, mode, owner, 7).is_ok())
     };
@@ -126,6 +128,7 @@ async fn data_arrives_whole_through_a_socket_that_accepts_little() {
         taken += sender.seal(&data[taken..]).unwrap();
         let count = sender.send(&mut &mut socket[..]).unwrap();
         receiver.open(&socket[..count], &mut received).unwrap();
+        // At most one incomplete TLS record is buffered: 16 KiB and its overhead.
         assert!(receiver.held() < 17 * 1024);
     }
     assert!(received == data && receiver.held() == 0);
@@ -188,90 +191,97 @@ fn rules(file: &str) -> AccessRules {
 }
 
 #[tokio::test]
-async fn beside_a_list_the_file_only_revokes_and_rescues() {
-    let (.., proof) = connected().await;
+async fn with_a_cluster_list_the_local_file_only_adds_revocations_and_rescue_users() {
+    let (.., identity) = connected().await;
     let token = Token::generate().unwrap().digest();
     let user = format!("{USER}tokens = ['{token}']\n");
-    let revoked = format!("revoked = ['{}']\n", proof.serial);
-    let admits = |rules: AccessRules| [rules.identify(&proof).is_ok(), rules.bearer(token).is_some()];
+    let revoked = format!("revoked = ['{}']\n", identity.serial);
+    // Whether the certificate and the token are accepted. `file` is the node's access.toml, `list` the cluster's access
+    // list.
+    let admits = |rules: AccessRules| [rules.identify(&identity).is_ok(), rules.bearer(token).is_some()];
     let with = |file: &str, list: &str| rules(file).with_list(list.to_owned()).unwrap();
     assert_eq!(admits(with("", &user)), [true; 2]);
     assert_eq!(admits(with(&user, "")), [false; 2]);
     assert_eq!(admits(rules(&user)), [false; 2]);
     assert_eq!(admits(with(&format!("{USER}{revoked}"), &user)), [false, true]);
 
+    // A rescue user in the file is admitted by certificate only, and can still be revoked or denied.
     let rescuer = format!("{user}rescue = true");
     assert_eq!(admits(with(&rescuer, "")), [true, false]);
     assert_eq!(admits(rules(&rescuer)), [true, false]);
     assert_eq!(admits(with(&rescuer, &format!("{USER}{revoked}"))), [false; 2]);
-    let denials = [format!("token {}", token.id()), format!("certificate {}", proof.serial)];
+    let denials = [format!("token {}", token.id()), format!("certificate {}", identity.serial)];
     let denials = Arc::new(denials.iter().map(|denial| denial.parse().unwrap()).collect());
     assert_eq!(admits(AccessRules { denials, ..with(&rescuer, &user) }), [false; 2]);
 }
 
 #[tokio::test]
 async fn a_change_must_leave_its_caller_an_admin() {
-    let (.., proof) = connected().await;
+    let (.., identity) = connected().await;
     let token = Token::generate().unwrap().digest();
     let admin = USER.replace("poster", "admin");
     let other = USER.replace("poster", "admin").replace("pay", "other");
     let with_token = format!("{admin}tokens = ['{token}']\n");
-    let now = rules("").with_list(with_token.clone()).unwrap();
-    let mut http_server = proof.clone();
+    let current = rules("").with_list(with_token.clone()).unwrap();
+    let mut http_server = identity.clone();
     http_server.names = vec!["n1.node.drachma".to_owned()];
     let padded = |bytes: usize| format!("{admin}{}", "#".repeat(bytes - admin.len()));
     for (list, caller, expected) in [
-        (padded(ACCESS_LIMIT), (&proof, None), ""),
+        (padded(ACCESS_LIMIT), (&identity, None), ""),
         (with_token.clone(), (&http_server, Some(token)), ""),
-        (padded(ACCESS_LIMIT + 1), (&proof, None), "the limit"),
-        (format!("{USER}{other}"), (&proof, None), "your own"),
-        (format!("{admin}revoked = ['{}']", proof.serial), (&proof, None), "your own"),
+        (padded(ACCESS_LIMIT + 1), (&identity, None), "the limit"),
+        (format!("{USER}{other}"), (&identity, None), "your own"),
+        (format!("{admin}revoked = ['{}']", identity.serial), (&identity, None), "your own"),
         (admin.clone(), (&http_server, Some(token)), "your own"),
         (admin.clone(), (&http_server, None), "needs the role admin"),
-        (USER.to_owned(), (&proof, None), "needs a user with the role admin"),
-        (format!("{admin}rescue = true"), (&proof, None), "belongs in a node's access.toml"),
-        (format!("{admin}ledger = 1"), (&proof, None), "the access list:4: unknown field"),
+        (USER.to_owned(), (&identity, None), "needs a user with the role admin"),
+        (format!("{admin}rescue = true"), (&identity, None), "belongs in a node's access.toml"),
+        (format!("{admin}ledger = 1"), (&identity, None), "the access list:4: unknown field"),
     ] {
-        let why = now.check_list(&list, caller).err().unwrap_or_default();
+        let why = current.check_list(&list, caller).err().unwrap_or_default();
         assert!(why.contains(expected) && why.is_empty() == expected.is_empty(), "`{expected}`: {why}");
     }
+
+    // At the limit, an existing denial can be repeated but no new one added.
     let denial = |number: usize| Denial::Token(format!("{number:012}"));
-    let full = AccessRules { denials: Arc::new((0..DENIALS_LIMIT).map(denial).collect()), ..now.clone() };
+    let full = AccessRules { denials: Arc::new((0..DENIALS_LIMIT).map(denial).collect()), ..current.clone() };
     assert_eq!(
-        [0, DENIALS_LIMIT].map(|number| full.check_denial(&denial(number), (&proof, None)).is_ok()),
+        [0, DENIALS_LIMIT].map(|number| full.check_denial(&denial(number), (&identity, None)).is_ok()),
         [true, false]
     );
-    assert!(now.check_denial(&Denial::Token(token.id()), (&http_server, Some(token))).is_err());
+    // The caller cannot deny its own token.
+    assert!(current.check_denial(&Denial::Token(token.id()), (&http_server, Some(token))).is_err());
 }
 
 #[tokio::test]
 async fn a_certificate_is_revoked_under_its_user_or_node() {
-    let (.., proof) = connected().await;
+    let (.., identity) = connected().await;
     for (owner, more) in [("pay", ""), ("pay", "revoked = ['1']"), ("n3", "[[node]]\nid = 'n3'\nrevoked = []")] {
         let mut text = AccessText::clone(&rules(&format!("{USER}{more}")).file);
-        text.revoke_certificate(&owner.parse().unwrap(), &proof.serial.parse().unwrap()).unwrap();
-        assert!(text.access().identify(&proof).unwrap_err().contains("revoked"), "{}", text.text());
+        text.revoke_certificate(&owner.parse().unwrap(), &identity.serial.parse().unwrap()).unwrap();
+        assert!(text.access().identify(&identity).unwrap_err().contains("revoked"), "{}", text.text());
     }
 }
 
 #[tokio::test]
 async fn a_nodes_own_revocations_can_be_written_into_a_list() {
-    let (.., proof) = connected().await;
+    let (.., identity) = connected().await;
     let [denied, kept] = [(); 2].map(|()| Token::generate().unwrap().digest());
-    let file = format!("[[revoked]]\nserial = '{}'", proof.serial);
+    let file = format!("[[revoked]]\nserial = '{}'", identity.serial);
     let mut node = rules(&file).with_list(format!("{USER}tokens = ['{denied}', '{kept}']")).unwrap();
     node.denials = Arc::new([Denial::Token(denied.id())].into());
     let mut list = AccessText::clone(node.list.as_ref().unwrap());
     for newly_revoked in [2, 0] {
         assert_eq!(list.revoke_denied(&node.own_revocations()).unwrap(), newly_revoked);
     }
-    assert!(list.access().identify(&proof).unwrap_err().contains("revoked"));
+    assert!(list.access().identify(&identity).unwrap_err().contains("revoked"));
     assert_eq!([denied, kept].map(|token| list.access().bearer(token).is_some()), [false, true]);
 }
 
 #[test]
-fn a_list_with_a_bound_that_does_not_bind_is_refused() {
+fn a_restriction_that_a_role_overrides_is_refused() {
     let bounds = ["ledgers = [2]", "ledgers = []", "names = ['shop']", "keys = ['shop']", "max_amount = 5"];
+    // Each role overrides the first `refused` of these restrictions.
     for (role, refused) in [("admin", 5), ("operator", 4), ("backup", 4), ("forcer", 0)] {
         for (index, bound) in bounds.into_iter().enumerate() {
             let admin = USER.replace("poster", "admin");
@@ -286,6 +296,7 @@ fn a_list_with_a_bound_that_does_not_bind_is_refused() {
 #[test]
 fn no_step_of_replacing_the_ca_can_be_skipped() {
     let [old, new] = [(); 2].map(|()| Authority::generate().unwrap());
+    // Each step is the issuer of the node's certificate and the CA that the node trusts in addition.
     let steps = [(&old, ""), (&old, new.certificates()), (&new, old.certificates()), (&new, "")];
     let files = steps.map(|(issuer, trusted)| {
         Credentials::parse(&(issuer.node(&Domain::default(), NodeId(1), 1).unwrap() + trusted)).unwrap()

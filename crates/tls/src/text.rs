@@ -35,7 +35,7 @@ impl AccessText {
         &self.text
     }
 
-    /// The file, or what else errors call it.
+    /// The name of this text in error messages, usually its file.
     pub fn place(&self) -> &Path {
         &self.place
     }
@@ -48,7 +48,7 @@ impl AccessText {
     /// Checks that it can be a cluster's access list.
     ///
     /// # Errors
-    /// If it is too large, has a rescue user or a bound that does not bind, or has no admin.
+    /// If it is too large, has a rescue user or a restriction that one of the user's roles overrides, or has no admin.
     pub fn check_as_list(&self) -> Result<(), FileError> {
         if self.text.len() > ACCESS_LIMIT {
             return Err(self.error(format!("it has {} bytes; the limit is {ACCESS_LIMIT}", self.text.len())));

@@ -193,7 +193,7 @@ impl Description {
             EntryContent::Commands(commands) if commands.is_empty() => Description::new("time passes"),
             EntryContent::Commands(commands) => {
                 let mut description = Description::default();
-                for command in commands.iter() {
+                for command in commands {
                     description.add_command(command);
                 }
                 description.titled(String::new())
@@ -216,7 +216,7 @@ impl Description {
             Command::Decide(decide) => self.add(decide.txn.id, format!("decide {}: {:?}", decide.txn, decide.verdict)),
             Command::Resolve(end) => self.add(end.txn.id, format!("resolve {}: {:?}", end.txn, end.verdict)),
             Command::Forget(forget) => {
-                for (txn, _) in forget.ended.iter() {
+                for (txn, _) in &forget.ended {
                     self.add(txn.id, format!("forget {txn}"));
                 }
             }
@@ -227,7 +227,7 @@ impl Description {
             Command::Bundle(bundle) => {
                 let transfers: Vec<Transfer> = from_slice(&bundle.body).unwrap_or_default();
                 let text = |one: &Transfer| format!("{} of bundle {}", transfer(one), bundle.id);
-                for one in transfers.iter() {
+                for one in &transfers {
                     self.add(one.id, text(one));
                 }
             }
@@ -249,7 +249,7 @@ impl Description {
             | CommandKind::TransfersAcross
             | CommandKind::TransfersAcrossAtOnce => {
                 let transfers: Vec<Transfer> = from_slice(&command.body).unwrap_or_default();
-                for transfer in transfers.iter() {
+                for transfer in &transfers {
                     self.add(transfer.id, self::transfer(transfer));
                 }
             }
@@ -260,7 +260,7 @@ impl Description {
             },
             CommandKind::TransactionsAtOnce | CommandKind::TransactionsAcrossAtOnce => {
                 let transactions: Vec<Transaction> = from_slice(&command.body).unwrap_or_default();
-                for transaction in transactions.iter() {
+                for transaction in &transactions {
                     self.add(transaction.id, self::transaction(transaction));
                 }
             }
@@ -371,7 +371,7 @@ fn of_txn(message: &TxnMessage) -> Description {
             for (attempts, verb) in
                 [(&m.yes, "votes Yes on"), (&m.resolved, "has resolved"), (&m.waiting, "has queued")]
             {
-                for (txn, _) in attempts.iter() {
+                for (txn, _) in attempts {
                     description.add(txn.id, format!("{} {verb} {txn}", m.group));
                 }
             }
@@ -406,12 +406,12 @@ fn of_local(message: &LocalMessage) -> Description {
     let mut description = Description::default();
     match message {
         LocalMessage::Propose(commands) => {
-            for command in commands.iter() {
+            for command in commands {
                 description.add_command(command);
             }
         }
         LocalMessage::Events(events) => {
-            for event in events.iter() {
+            for event in events {
                 description.add_event(event);
             }
         }
@@ -425,7 +425,7 @@ fn of_local(message: &LocalMessage) -> Description {
         }
         LocalMessage::Applied(to) => return Description::new(format!("{} of {} chosen", to.applied, to.chosen)),
         LocalMessage::Answers(answers) => {
-            for answer in answers.iter() {
+            for answer in answers {
                 description.add_part(format!("slot {}: {:?}", answer.command.slot, answer.result));
             }
         }

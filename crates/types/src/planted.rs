@@ -559,7 +559,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_bug_has_a_name_of_its_own_in_small_letters() {
+    fn every_bug_has_a_unique_lowercase_name() {
         let names: BTreeSet<&str> = Bug::ALL.iter().map(|bug| bug.name()).collect();
         assert_eq!(names.len(), Bug::ALL.len());
         for bug in Bug::ALL {

@@ -5,7 +5,7 @@
 //! rest, seven users would fill a queue of 64, and thirty would use up a gigabyte. The rule needs no setting and no
 //! list of users.
 //!
-//! - A user above its share gets no more. It only [loses](gives_way) what it can simply acquire again.
+//! - A user above its share gets no more. It only [loses](eviction_victim) what it can simply acquire again.
 //! - While one unit is free, a user that holds nothing gets it.
 //! - Ordinary requests never exceed the limit. A reserve lies beyond it, for the work that must always get through.
 
@@ -54,6 +54,7 @@ impl Pool {
         let Some(free) = self.limit.checked_sub(self.used.saturating_add(more)) else { return more == 0 };
         let Some(own) = self.own else { return true };
         let wanted = own.saturating_add(more) as u128;
+        // The last term is `wanted <= factor * free² / limit`, without the division.
         more == 0 || wanted == 1 || wanted * self.limit as u128 <= (free as u128).pow(2).saturating_mul(factor)
     }
 }

@@ -57,12 +57,12 @@ impl Settings {
     pub fn funding(&self) -> Vec<Transfer> {
         let count = self.accounts.len() as u128;
         let each = self.total / count;
-        let more = self.total % count;
+        let remainder = self.total % count;
         let fund = |(index, account): (usize, &AccountId)| Transfer {
             id: TransferId(self.first_id + index as u128),
             debit: self.source,
             credit: *account,
-            amount: each + u128::from((index as u128) < more),
+            amount: each + u128::from((index as u128) < remainder),
             ledger: self.ledger,
             code: self.code,
             ..Transfer::default()
@@ -73,8 +73,11 @@ impl Settings {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Phase {
+    /// The accounts are being created.
     Opening,
+    /// The accounts are receiving their initial balances.
     Funding,
+    /// The setup is complete; transfers and reads run.
     Open,
 }
 
@@ -84,7 +87,7 @@ pub struct Bank {
     settings: Settings,
     rng: Rng,
     phase: Phase,
-    // An operation of the phase is in progress.
+    // A setup operation is in progress.
     busy: bool,
 }
 
@@ -189,6 +192,7 @@ mod tests {
         bank.on_result(&observed(fund, Answer::Transfers(vec![Some(Outcome::Committed); 8])));
     }
 
+    /// A read of accounts 1, 2, ... with these debits and credits.
     fn read(balances: &[(u128, u128)]) -> Vec<(AccountId, Option<Account>)> {
         let account = |(index, (debits, credits)): (usize, &(u128, u128))| {
             let id = AccountId(index as u128 + 1);
@@ -230,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_right_read_passes() {
+    fn a_read_with_the_correct_total_passes() {
         let mut balances = vec![(0, 13); 4];
         balances.extend([(0, 12), (5, 17), (0, 0), (0, 24)]);
         assert_eq!(check(&settings(), &read(&balances)), Ok(()));

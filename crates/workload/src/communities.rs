@@ -16,7 +16,7 @@ pub struct Settings {
     pub noise_percent: u64,
 }
 
-/// An endless sequence of partners. Ids say nothing about communities.
+/// An endless sequence of debit and credit accounts. An account's id does not reveal its community.
 #[derive(Clone, Debug)]
 pub struct Communities {
     settings: Settings,

@@ -14,7 +14,7 @@ use crate::jobs::{Job, JobGenerator, JobResult, key, put, transaction};
 pub struct Settings {
     /// The number of keys, at least four.
     pub length: u64,
-    /// The prefix of their names. Each key is a part of its own, so that they are spread over all groups.
+    /// The prefix of their names. Each key is placed independently, so they spread over all groups.
     pub prefix: String,
 }
 
@@ -83,10 +83,10 @@ impl JobGenerator for Cycle {
         Some(Job::Query(vec![Operation::Get(self.settings.key(self.path[self.path.len() - 1]))]))
     }
 
-    fn on_result(&mut self, ended: &JobResult) {
+    fn on_result(&mut self, result: &JobResult) {
         self.busy = false;
         let complete = self.path.len() == 4;
-        match ended {
+        match result {
             JobResult::Replies(replies) if !complete => match successor(replies.first()) {
                 // Reads at different times may go round in a circle; then the client starts again.
                 Some(next) if next < self.settings.length && !self.path.contains(&next) => self.path.push(next),
@@ -109,18 +109,22 @@ fn successor(reply: Option<&Reply>) -> Option<u64> {
 /// # Errors
 /// Where the ring is broken.
 pub fn check(settings: &Settings, replies: &[Reply]) -> Result<(), String> {
-    let mut at = 0;
-    let mut seen = vec![false; settings.length as usize];
+    let mut node = 0;
+    let mut visited = vec![false; settings.length as usize];
     for step in 0..settings.length {
-        if std::mem::replace(&mut seen[at as usize], true) {
-            return Err(format!("the ring closes after {step} of {} keys, at {:?}", settings.length, settings.key(at)));
+        if std::mem::replace(&mut visited[node as usize], true) {
+            return Err(format!(
+                "the ring closes after {step} of {} keys, at {:?}",
+                settings.length,
+                settings.key(node)
+            ));
         }
-        at = match successor(replies.get(at as usize)) {
+        node = match successor(replies.get(node as usize)) {
             Some(next) if next < settings.length => next,
-            _ => return Err(format!("{:?} has no successor: {:?}", settings.key(at), replies.get(at as usize))),
+            _ => return Err(format!("{:?} has no successor: {:?}", settings.key(node), replies.get(node as usize))),
         };
     }
-    if at == 0 { Ok(()) } else { Err(format!("after {} keys the ring does not close", settings.length)) }
+    if node == 0 { Ok(()) } else { Err(format!("after {} keys the ring does not close", settings.length)) }
 }
 
 #[cfg(test)]
@@ -145,20 +149,21 @@ mod tests {
         }
     }
 
-    /// Several clients on one store, which ignores conditions unless `checked`.
+    /// Runs several clients on one store, which ignores conditions unless `checked`. Returns the result of the ring
+    /// check and the number of commits.
     fn run(seed: u64, checked: bool) -> (Result<(), String>, usize) {
         let settings = settings();
         let mut store = BTreeMap::new();
         let mut committed = 0;
-        for piece in settings.setup(3).iter() {
-            write(&mut store, piece);
+        for batch in &settings.setup(3) {
+            write(&mut store, batch);
         }
         assert_eq!(check(&settings, &all(&settings, &store)), Ok(()));
         let mut clients: Vec<Cycle> = (0..4).map(|n| Cycle::new(settings.clone(), seed * 10 + n)).collect();
         let mut rng = Rng::new(seed);
         for _ in 0..2000 {
             let client = &mut clients[rng.below(4) as usize];
-            let ended = match client.next().expect("the last one has ended") {
+            let result = match client.next().expect("the last one has ended") {
                 Job::Query(reads) => {
                     let [Operation::Get(key)] = &reads[..] else { panic!("{reads:?}") };
                     JobResult::Replies(vec![Reply::Value(store.get(key).cloned())])
@@ -178,13 +183,13 @@ mod tests {
                     }
                 }
             };
-            client.on_result(&ended);
+            client.on_result(&result);
         }
         (check(&settings, &all(&settings, &store)), committed)
     }
 
     #[test]
-    fn the_ring_stays_whole_if_conditions_hold_and_breaks_if_nobody_looks_at_them() {
+    fn the_ring_stays_whole_only_if_conditions_are_enforced() {
         let mut broken = 0;
         for seed in 0..20 {
             let (whole, committed) = run(seed, true);

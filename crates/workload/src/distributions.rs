@@ -12,14 +12,16 @@ const THETA: f64 = 0.99;
 const YCSB_ITEMS: u64 = 10_000_000_000;
 /// The sum of `1 / k^0.99` over these items, as in YCSB.
 const YCSB_ZETA: f64 = 26.469_028_201_783_02;
-/// `0.5^0.99` and `(2 / YCSB_ITEMS)^0.01`.
+/// `0.5^THETA`, the weight of the second item.
 const HALF: f64 = 0.503_477_775_028_359_4;
+/// `(2 / YCSB_ITEMS)^(1 - THETA)`.
 const YCSB_TWO: f64 = 0.799_853_224_522_371_3;
 
 /// Approximately exponentially distributed with this mean: -log2 of a uniform number, linear between powers of two.
 pub fn exponential(rng: &mut Rng, mean: u64) -> u64 {
     let uniform = rng.next_u64() | 1;
     let zeros = uniform.leading_zeros();
+    // The logarithm is computed in fixed point, with 24 fractional bits.
     let fraction = (uniform << zeros << 1) >> 40;
     let halvings = (u64::from(zeros + 1) << 24) - fraction;
     // The natural logarithm of two is 693 thousandths.
@@ -63,7 +65,7 @@ impl Zipfian {
     }
 }
 
-/// `rank^-0.99`, computed as `rank^0.01 / rank`.
+/// `rank^-0.99`, computed as `rank^0.01 / rank` with the Taylor series of `exp`. `logarithm` is `ln(rank)`.
 fn weight(rank: u64, logarithm: f64) -> f64 {
     let exponent = (1.0 - THETA) * logarithm;
     let mut term = 1.0;
@@ -155,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn scrambled_zipfian_has_the_same_hottest_share_at_any_size_and_elsewhere_than_in_front() {
+    fn scrambled_zipfian_scatters_the_hottest_item_and_keeps_its_share_at_any_size() {
         for items in [100, 1000, 10_000] {
             let shares = shares(items, 200_000, |rng| scrambled_zipfian(rng, items));
             let (hottest, share) = shares.iter().enumerate().max_by(|a, b| a.1.total_cmp(b.1)).unwrap();
@@ -167,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_constants_are_what_they_say() {
+    fn the_precomputed_constants_match_their_formulas() {
         assert!((HALF - 0.5f64.powf(THETA)).abs() < 1e-12);
         assert!(
             (YCSB_TWO - (2.0 / YCSB_ITEMS as f64).powf(1.0 - THETA)).abs() < 1e-12,

@@ -1,5 +1,8 @@
 //! A hostile client: it reuses the ids that the engine derives, and sends extreme values in every field.
 //!
+//! The engine derives an id for each transfer that has none, and for each expiry of a hold. A *theft* is a request that
+//! uses such an id itself, and its *victim* is the transfer that the id belongs to.
+//!
 //! Every reader must cope with whatever the ledger accepts: the change stream, statements, audits, backups, restores,
 //! exports and recoveries. The simulator, the fuzzer `history` and a test on real processes all run this client. It
 //! only uses named accounts in a ledger of its own, so it works on any cluster and beside any other workload.
@@ -17,12 +20,13 @@ use drachma_types::wire::codec::{Encode, encode_array_len};
 /// The ledger of all its accounts and transfers.
 pub const LEDGER: u32 = u32::MAX;
 
+/// An average Gregorian year, in microseconds.
 const YEAR: u64 = 31_556_952_000_000;
 /// The shortest timeout that no run outlasts.
 pub const CENTURY: Span = Span(100 * YEAR);
 /// Its longest timeout that still ends within the calendar.
 const LONGEST_TIMEOUT: Span = Span(7_800 * YEAR);
-/// The timeout of the holds whose expiries it aims at.
+/// The timeout of the holds whose expiry ids the client steals.
 const SHORT_TIMEOUT: Span = Span::from_millis(300);
 /// The first microsecond of the year 10000.
 const YEAR_10000: Date = Date(253_402_300_800_000_000);
@@ -87,8 +91,8 @@ pub fn accounts() -> [(NewAccount, AccountName); RULES.len()] {
     })
 }
 
-/// The limit that these operations of `txn` break, if any. Only a ledger at the test format version may commit them
-/// then. This shares no code with the ledger's own check.
+/// The limit that these operations of `txn` exceed, if any. Only a ledger at the test format version may commit such
+/// operations. This deliberately shares no code with the ledger's own check.
 pub fn excess(txn: TxnId, operations: &[Operation]) -> Option<&'static str> {
     let posts = |operation: &Operation| {
         matches!(operation, Operation::Transfer(_) | Operation::Capture(_)) && operation.own_id().is_none()
@@ -97,7 +101,7 @@ pub fn excess(txn: TxnId, operations: &[Operation]) -> Option<&'static str> {
         |id| operations.iter().enumerate().any(|(index, operation)| posts(operation) && txn.posting_id(index) == id);
     operations.iter().find_map(|operation| match operation {
         _ if operation.own_id().is_some_and(|own| is_derived(own.id)) => Some("two operations with one derived id"),
-        Operation::Hold(pend) if pend.timeout > Some(LONGEST_TIMEOUT) => {
+        Operation::Hold(hold) if hold.timeout > Some(LONGEST_TIMEOUT) => {
             Some("a hold that expires beyond the calendar")
         }
         Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. })
@@ -154,27 +158,32 @@ impl<'a> Hostile<'a> {
     /// A few requests that belong together. They may arrive in any order.
     pub fn draw(&mut self) -> Vec<Request> {
         match self.below(13) {
+            // An honest payment, and the theft of one of its ids.
             0..3 => {
                 let legs = (0..=self.below(3)).map(|_| Operation::Transfer(self.transfer())).collect();
                 let payment = self.transaction(legs);
                 self.with_theft(payment)
             }
+            // Two operations with the same id in one transaction.
             3 | 4 => {
                 let victim = self.transfer();
                 vec![self.colliding_ids(Operation::Transfer(victim), victim)]
             }
+            // A hold with extreme values.
             5..8 => {
                 let id = self.id();
                 let transfer = self.extreme_transfer();
                 let hold = self.hold(Transfer { id, ..transfer });
                 vec![Request::Transaction(self.transaction(vec![hold]))]
             }
+            // Transfers with extreme values, and a condition or a write.
             8 | 9 => {
                 let legs = (0..=self.below(2)).map(|_| Operation::Transfer(self.extreme_transfer())).collect();
                 let mut transaction = self.transaction(legs);
                 self.decorate(&mut transaction);
                 vec![Request::Transaction(transaction)]
             }
+            // A single transfer or its cancellation, sometimes with an invalid id or account.
             10 => {
                 let new = self.id().0;
                 let transfer = self.extreme_transfer();
@@ -184,6 +193,7 @@ impl<'a> Hostile<'a> {
                 let single = Transfer { id, credit, ..transfer };
                 vec![if self.once_in(4) { Request::Cancel(TxnId::from(&single)) } else { Request::Transfer(single) }]
             }
+            // A named transaction with a forged note and no operations.
             11 => {
                 let name = self.name();
                 let note = self.forged_note().into();
@@ -210,7 +220,9 @@ impl<'a> Hostile<'a> {
         });
         let Some(PlaceHold { transfer, timeout }) = hold else { return Vec::new() };
         let Transfer { id: pending, debit, credit, amount, .. } = transfer;
-        if let Some(at) = at.filter(|_| timeout == Some(SHORT_TIMEOUT)) {
+        if let Some(at) = at
+            && timeout == Some(SHORT_TIMEOUT)
+        {
             return vec![self.theft(Transfer { id: TxnId::from(&transfer).expiry_id(at + SHORT_TIMEOUT), ..transfer })];
         }
         let posting = CaptureHold {
@@ -292,8 +304,8 @@ impl<'a> Hostile<'a> {
         name.parse().expect("a valid name")
     }
 
-    /// The note of a payment that its client has doomed. That has no operations, so the engine bounds nothing that the
-    /// note claims.
+    /// The note of a payment that its client sends only to record a rejection. Such a payment has no operations, so
+    /// none of the engine's limits apply to the values in its note.
     fn forged_note(&mut self) -> Vec<u8> {
         let text = self.pick(&["", "\0", "\\.\r\n\"", "=1+1\u{1b}[2K\u{202e}"]).repeat(self.pick(&[1, 300]));
         let seconds = self.pick(&[None, Some(0), Some(u32::MAX)]);
@@ -304,17 +316,19 @@ impl<'a> Hostile<'a> {
         let kind = self.pick(&[1u8, 1, 2, 3, 4]);
         let mut array = |count, fields: &[&dyn Encode]| {
             encode_array_len(&mut note, count);
-            for field in fields.iter() {
+            for field in fields {
                 field.encode(&mut note);
             }
         };
         let digest = Value::new(&[0; 32][..]).expect("a short value");
+        // Encoded by hand like a note of the payments crate: 11 fields, of which the fifth is a list with one step of 8
+        // fields.
         array(11, &[&1u8, &digest, &kind, &(kind > 1).then(|| self.name())]);
         array(1, &[]);
         array(8, &[&effect, &ledger, &"1", &"~0", &u128::MAX, &u16::MAX, &0u32, &0u32]);
         let metadata = vec![(text.clone(), text.clone())];
         let rest: [&dyn Encode; 6] = [&seconds, &text, &metadata, &Date(u64::MAX), &true, &culprit];
-        for field in rest.iter() {
+        for field in &rest {
             field.encode(&mut note);
         }
         note
@@ -353,7 +367,7 @@ impl<'a> Hostile<'a> {
         }
     }
 
-    /// Like `victim` and under its id: the very same, or with another amount or credit account.
+    /// A transfer with the id of `victim`: either identical, or with another amount or credit account.
     fn imitation(&mut self, victim: Transfer) -> Transfer {
         let Transfer { credit, .. } = self.transfer();
         match self.below(4) {
@@ -363,7 +377,8 @@ impl<'a> Hostile<'a> {
         }
     }
 
-    /// A transaction of an operation without an id, which posts `victim`, and of another one with its derived id.
+    /// A transaction with two operations: `operation`, which has no id and posts `victim`, and a second one that uses
+    /// the id derived for the first.
     fn colliding_ids(&mut self, operation: Operation, victim: Transfer) -> Request {
         let duplicate = if self.once_in(5) { self.transfer() } else { self.imitation(victim) };
         let mut operations = vec![operation];
@@ -378,7 +393,7 @@ impl<'a> Hostile<'a> {
 
     /// An honest payment, and a request that takes the id of one of its transfers.
     fn with_theft(&mut self, payment: Transaction) -> Vec<Request> {
-        let legs: Vec<_> = payment.transfers().copied().into_iter().collect();
+        let legs: Vec<_> = payment.transfers().copied().collect();
         let index = self.below(legs.len());
         let theft = self.theft(Transfer { id: payment.txn(self.map).posting_id(index), ..legs[index] });
         self.in_any_order(Request::Honest(payment), theft)
@@ -430,6 +445,7 @@ mod tests {
             excesses.insert(excess(transaction.txn(&map), &transaction.operations));
             requests.extend(hostile.follow_ups(&transaction.operations, Some(Date(1))));
         }
+        // The three limits, and `None`.
         assert_eq!(excesses.len(), 4, "{excesses:?}");
     }
 }

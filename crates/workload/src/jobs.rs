@@ -31,7 +31,7 @@ pub trait JobGenerator {
     fn next(&mut self) -> Option<Job>;
 
     /// Passes in the result of the job that [`JobGenerator::next`] returned last. Called once for each.
-    fn on_result(&mut self, ended: &JobResult);
+    fn on_result(&mut self, result: &JobResult);
 }
 
 /// A transaction with a random id.

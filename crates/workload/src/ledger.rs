@@ -220,7 +220,8 @@ mod tests {
             assert_eq!(ledger.next(), None, "withdrawals wait for the deposit");
             ledger.on_result(&Observation { operation: deposit, answer: Answer::Unknown });
             let mut withdrawals = 0;
-            while let Some(operation) = (!ledger.rest.is_empty()).then(|| ledger.next()).flatten() {
+            while !ledger.rest.is_empty() {
+                let operation = ledger.next().unwrap();
                 match operation {
                     Operation::Transfers(items) => {
                         assert_eq!((items[0].debit, items[0].amount), (account, WITHDRAWAL));

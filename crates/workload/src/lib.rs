@@ -1,8 +1,8 @@
 //! Workloads: seeded generators of client operations without I/O, shared by the load generator and the simulator.
 //!
 //! A generator has settings and a seed and returns an endless sequence of operations; it knows neither clocks nor
-//! connections. The caller sends the operations and passes in the results. It may keep both, since each workload has an
-//! invariant that is a function of everything [`Observation`].
+//! connections. The caller sends the operations and passes in the results. If it keeps each pair as an [`Observation`],
+//! it can check the workload's invariant afterwards.
 //!
 //! | file | workload | invariant |
 //! |---|---|---|

@@ -134,19 +134,19 @@ impl Settings {
         })
     }
 
-    /// Without an id, since that of its transaction is sufficient.
+    /// A transfer without an id of its own; the id of its transaction is sufficient.
     fn transfer(&self, debit: AccountId, credit: AccountId, amount: u128) -> Transfer {
         Transfer { debit, credit, amount, ledger: self.ledger, code: self.code, ..Transfer::default() }
     }
 }
 
-/// The data read for a transaction.
+/// The transaction in progress, between the customers `from` and `to`.
 #[derive(Clone, Copy, Debug)]
 struct Plan {
     kind: TransactionKind,
     from: u64,
     to: u64,
-    /// Savings and checking of the first customer.
+    /// The savings and checking balances of `from`, once they have been read.
     seen: Option<[Balance; 2]>,
 }
 
@@ -262,12 +262,12 @@ impl JobGenerator for Smallbank {
         Some(self.job(plan))
     }
 
-    fn on_result(&mut self, ended: &JobResult) {
+    fn on_result(&mut self, result: &JobResult) {
         self.busy = false;
         let Some(plan) = self.plan.take() else { return };
-        let depends = matches!(plan.kind, TransactionKind::Amalgamate | TransactionKind::WriteCheck);
-        self.plan = match (ended, plan.seen) {
-            (JobResult::Replies(replies), None) if depends => match replies[..] {
+        let needs_balances = matches!(plan.kind, TransactionKind::Amalgamate | TransactionKind::WriteCheck);
+        self.plan = match (result, plan.seen) {
+            (JobResult::Replies(replies), None) if needs_balances => match replies[..] {
                 [Reply::Account(savings), Reply::Account(checking)] => {
                     Some(Plan { seen: Some([savings.balance(), checking.balance()]), ..plan })
                 }
@@ -309,6 +309,7 @@ pub fn check(settings: &Settings, accounts: impl IntoIterator<Item = Account>) -
     for account in accounts {
         let balance = signed(account.balance());
         let offset = account.id.0.wrapping_sub(settings.first.0);
+        // Savings accounts are at the even offsets after cash and fees.
         if offset >= 2 && offset.is_multiple_of(2) && balance < 0 {
             return Err(format!("savings account {} is below zero: {balance}", account.id));
         }
@@ -337,8 +338,8 @@ mod tests {
         let all = settings.new_accounts().into_iter();
         let mut bank: BTreeMap<AccountId, Account> =
             all.map(|new| (new.id, Account { id: new.id, flags: new.flags, ..Account::default() })).collect();
-        for t in (0..settings.customers).flat_map(|customer| settings.funding(customer)) {
-            post(&mut bank, &t);
+        for transfer in (0..settings.customers).flat_map(|customer| settings.funding(customer)) {
+            post(&mut bank, &transfer);
         }
         bank
     }
@@ -392,9 +393,9 @@ mod tests {
                 counts[KINDS.iter().position(|other| *other == kind).expect("a kind")] += 1;
             }
             let seen = client.plan.is_some_and(|plan| plan.seen.is_some());
-            let ended = carry_out(&mut bank, &job);
-            stale += u64::from(seen && ended == JobResult::Rejected(Reason::Condition));
-            client.on_result(&ended);
+            let result = carry_out(&mut bank, &job);
+            stale += u64::from(seen && result == JobResult::Rejected(Reason::Condition));
+            client.on_result(&result);
             check(&settings, bank.values().copied()).expect("money is conserved");
         }
         // Five degrees of freedom: 20.5 is exceeded once in a thousand.
@@ -405,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hot_customers_have_nine_of_ten() {
+    fn the_hot_customers_get_90_percent_of_the_draws() {
         let mut client = Smallbank::new(Settings::hot(AccountId(1)), 4);
         let hot = (0..20_000).filter(|_| client.customer() < 4_000).count();
         assert!((17_800..18_200).contains(&hot), "{hot} of 20,000");

@@ -122,7 +122,7 @@ pub enum FinalReads {
     Accounts(Vec<AccountId>),
     /// These keys.
     Keys(Vec<Key>),
-    /// All keys from each of these on, within the same shard.
+    /// All keys from each of these on that have the same part (the text before the first `/`).
     Parts(Vec<Key>),
 }
 
@@ -283,24 +283,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_end_is_reported() {
+    fn the_final_check_reports_missing_or_corrupt_data() {
         for name in [WorkloadName::Bank, WorkloadName::Cycle] {
-            let play = WorkloadSpec::new(name, 10);
-            assert!(play.check_end(&FinalData::default()).is_err(), "{}", name.as_str());
+            let spec = WorkloadSpec::new(name, 10);
+            assert!(spec.check_end(&FinalData::default()).is_err(), "{}", name.as_str());
         }
         let ring = WorkloadSpec::new(WorkloadName::Cycle, 10);
         let mut keys = BTreeMap::new();
-        for opening in ring.setup(&mut Rng::new(1)) {
-            let SetupStep::Transaction(operations) = opening else { panic!("{opening:?}") };
+        for step in ring.setup(&mut Rng::new(1)) {
+            let SetupStep::Transaction(operations) = step else { panic!("{step:?}") };
             for operation in operations {
                 let Operation::Put(put) = operation else { panic!("{operation:?}") };
                 keys.insert(put.key, put.value);
             }
         }
-        let mut closing = FinalData { keys, ..FinalData::default() };
-        assert_eq!(ring.check_end(&closing), Ok(()));
-        let first = closing.keys.keys().next().cloned().expect("a ring has keys");
-        closing.keys.insert(first, Value::from(0));
-        assert!(ring.check_end(&closing).is_err());
+        let mut data = FinalData { keys, ..FinalData::default() };
+        assert_eq!(ring.check_end(&data), Ok(()));
+        let first = data.keys.keys().next().cloned().expect("a ring has keys");
+        data.keys.insert(first, Value::from(0));
+        assert!(ring.check_end(&data).is_err());
     }
 }

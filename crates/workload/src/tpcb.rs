@@ -1,8 +1,8 @@
 //! The pattern of TPC-B as run by pgbench: one transaction adds the same amount to an account, its teller and its
 //! branch, and appends a row to the history.
 //!
-//! The keys of a branch have the same part, so they are in the same shard. Only an account of another branch can be in
-//! another shard.
+//! The keys of a branch have the same part (the text before the first `/`), so they are in the same shard. Only an
+//! account of another branch can be in another shard.
 
 use drachma_types::model::{Add, Key, Operation, Value};
 use drachma_types::rng::Rng;
@@ -74,14 +74,15 @@ impl JobGenerator for Tpcb {
         let rng = &mut self.rng;
         let branch = rng.below(settings.branches);
         let remote = settings.branches > 1 && rng.chance(settings.remote_percent);
-        let home = if remote { (branch + 1 + rng.below(settings.branches - 1)) % settings.branches } else { branch };
+        let account_branch =
+            if remote { (branch + 1 + rng.below(settings.branches - 1)) % settings.branches } else { branch };
         let teller = rng.below(settings.tellers);
         let account = rng.below(settings.accounts);
         let delta = rng.below(2 * MAX_DELTA as u64 + 1) as i64 - MAX_DELTA;
         let add = |key| Operation::Add(Add { key, delta });
         let row = settings.key(branch, &format!("h/{:032x}", rng.next_u128()));
         let operations = vec![
-            add(settings.key(home, &format!("a/{account}"))),
+            add(settings.key(account_branch, &format!("a/{account}"))),
             add(settings.key(branch, &format!("t/{teller}"))),
             add(settings.key(branch, "sum")),
             put(row, delta),
@@ -113,8 +114,8 @@ impl Sums {
     pub fn add(&mut self, key: &Key, value: &Value) -> Result<(), String> {
         let wrong = || format!("{key:?} has {value:?}, which is not a row of this workload");
         let number = i128::from(value.number().ok_or_else(wrong)?);
-        let below = &key.as_bytes()[(key.part().len() + 1).min(key.as_bytes().len())..];
-        let sum = match below {
+        let suffix = &key.as_bytes()[(key.part().len() + 1).min(key.as_bytes().len())..];
+        let sum = match suffix {
             b"sum" => &mut self.branches,
             [b'a', b'/', ..] => &mut self.accounts,
             [b't', b'/', ..] => &mut self.tellers,
@@ -175,7 +176,7 @@ mod tests {
         assert!(deltas.iter().all(|delta| delta.abs() <= MAX_DELTA));
         let sums = |store: &BTreeMap<Key, i64>| {
             let mut sums = Sums::default();
-            for (key, number) in store.iter() {
+            for (key, number) in store {
                 sums.add(key, &Value::from(*number)).expect("a row");
             }
             sums

@@ -11,7 +11,7 @@ use drachma_types::rng::Rng;
 use crate::distributions::{Zipfian, exponential, scrambled_zipfian};
 use crate::{Observation, Operation, Workload};
 
-/// The code of two-phase transfers: the client only reserves the amount.
+/// The code that marks a transfer as a hold: the client only reserves the amount.
 pub const HOLD_CODE: u16 = 2;
 
 /// How often an account is drawn again to find one in the wanted group; after that the last draw is used.
@@ -118,8 +118,8 @@ pub struct Transfers {
     map: ShardMap,
     rng: Rng,
     zipfian: Option<Zipfian>,
-    // The number of ids generated; the time in milliseconds; the last id by time.
     ids_generated: u128,
+    // The time for `Ids::ByTime`, in milliseconds, and the last id that was derived from it.
     time: u64,
     last_time_id: u128,
     // The last id with its debit account, if the id was new.
@@ -276,10 +276,9 @@ impl Transfers {
 
 impl Workload for Transfers {
     fn next(&mut self) -> Option<Operation> {
-        let reads = self.settings.reads_percent;
-        let batch = self.settings.batch;
-        let reads = reads > 0 && self.rng.chance(reads);
-        Some(if reads { Operation::Read(self.account()) } else { Operation::Transfers(self.batch(batch)) })
+        let Settings { reads_percent, batch, .. } = self.settings;
+        let is_read = reads_percent > 0 && self.rng.chance(reads_percent);
+        Some(if is_read { Operation::Read(self.account()) } else { Operation::Transfers(self.batch(batch)) })
     }
 
     fn on_result(&mut self, _observed: &Observation) {}
@@ -302,8 +301,9 @@ pub fn check<'a>(
         let sure = if outcome == Some(Outcome::Committed) { transfer.amount } else { 0 };
         let most = if matches!(outcome, Some(Outcome::Rejected(_))) { 0 } else { transfer.amount };
         for (side, account) in [transfer.debit, transfer.credit].into_iter().enumerate() {
-            let bounds = &mut moved.entry(account).or_default()[side];
-            *bounds = (bounds.0.saturating_add(sure), bounds.1.saturating_add(most));
+            let (lower, upper) = &mut moved.entry(account).or_default()[side];
+            *lower = lower.saturating_add(sure);
+            *upper = upper.saturating_add(most);
         }
     }
     for before in opening {
@@ -381,14 +381,14 @@ mod tests {
     }
 
     #[test]
-    fn the_share_of_two_phases_is_kept() {
+    fn the_percentage_of_holds_matches_the_setting() {
         let mut stream = transfers(Settings { pending_percent: 30, ..Settings::default() });
         let reserved = stream.batch(1000).iter().filter(|transfer| transfer.code == HOLD_CODE).count();
         assert!((250..350).contains(&reserved), "{reserved} of 1000");
     }
 
     #[test]
-    fn a_batch_stays_where_it_was_asked_for() {
+    fn draw_in_debits_the_requested_group() {
         let mut stream = transfers(Settings::default());
         for across in [false, true] {
             for _ in 0..100 {
@@ -465,19 +465,19 @@ mod tests {
     }
 
     #[test]
-    fn what_was_answered_explains_every_account() {
+    fn account_totals_must_match_the_outcomes_of_the_transfers() {
         let transfer = |amount| Transfer { debit: AccountId(1), credit: AccountId(2), amount, ..Transfer::default() };
         let rejected = Some(Outcome::Rejected(drachma_types::model::Reason::ExceedsCredits));
-        let asked = [(transfer(5), Some(Outcome::Committed)), (transfer(3), None), (transfer(50), rejected)];
-        let ends = |debits, credits| {
+        let requested = [(transfer(5), Some(Outcome::Committed)), (transfer(3), None), (transfer(50), rejected)];
+        let check_totals = |debits, credits| {
             let opening = [account(1, 0, 10), account(2, 0, 10)];
             let closing = [account(1, debits, 10), account(2, 0, credits)];
-            check(&opening, &closing, asked.iter().map(|(transfer, outcome)| (transfer, *outcome)))
+            check(&opening, &closing, requested.iter().map(|(transfer, outcome)| (transfer, *outcome)))
         };
-        assert_eq!(ends(5, 15), Ok(()));
-        assert_eq!(ends(8, 18), Ok(()), "the unknown one may have taken effect");
-        assert!(ends(4, 15).is_err(), "a committed transfer is missing");
-        assert!(ends(9, 15).is_err(), "more was debited than ever requested");
-        assert!(ends(5, 65).is_err(), "a rejected transfer was credited");
+        assert_eq!(check_totals(5, 15), Ok(()));
+        assert_eq!(check_totals(8, 18), Ok(()), "the unknown one may have taken effect");
+        assert!(check_totals(4, 15).is_err(), "a committed transfer is missing");
+        assert!(check_totals(9, 15).is_err(), "more was debited than ever requested");
+        assert!(check_totals(5, 65).is_err(), "a rejected transfer was credited");
     }
 }

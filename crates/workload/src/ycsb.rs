@@ -1,9 +1,11 @@
 //! YCSB, workloads A to F: records of ten fields of 100 bytes.
 //!
 //! A record is ten keys, one for each field. Like in YCSB, reads get all fields, by a scan, and updates write one.
-//! Records are stored in a few parts, so that a scan of the next records finds them in order; the parts are spread over
-//! the groups. "Zipfian" means YCSB's scrambled distribution: the hottest record has 3.78 % of the draws for any number
-//! of records. Workload D uses an unscrambled zipfian over the latest records: mention this with every result.
+//! Keys with the same *part*, the text before the first `/`, are stored together and in order. The records use only a
+//! few parts, so that a scan finds many consecutive ones; the parts are spread over the groups.
+//!
+//! "Zipfian" means YCSB's scrambled distribution: the hottest record has 3.78 % of the draws for any number of records.
+//! Workload D uses an unscrambled zipfian over the latest records: mention this with every result.
 
 use drachma_types::model::{Key, Operation, Reply, Scan, ScanRows, Value};
 use drachma_types::rng::Rng;
@@ -80,8 +82,8 @@ impl Settings {
     /// The key of a field.
     pub fn key(&self, record: u64, field: u64) -> Key {
         let part = record % self.parts;
-        let place = record / self.parts;
-        key(format!("{}{part}/{place:016x}.{field}", self.prefix))
+        let index = record / self.parts;
+        key(format!("{}{part}/{index:016x}.{field}", self.prefix))
     }
 
     /// The operations that insert a record.
@@ -187,9 +189,9 @@ impl JobGenerator for Ycsb {
         })
     }
 
-    fn on_result(&mut self, ended: &JobResult) {
+    fn on_result(&mut self, result: &JobResult) {
         self.busy = false;
-        if !matches!(ended, JobResult::Replies(_)) {
+        if !matches!(result, JobResult::Replies(_)) {
             self.modifies = None; // Not written, because the read failed.
         }
     }
@@ -230,7 +232,7 @@ mod tests {
         Settings { mix, records: 1000, parts: 8, clients: 3, client: 1, prefix: "y".to_owned() }
     }
 
-    /// Executes a job; returns the number of rows read, or nothing for a write.
+    /// Executes a job. Returns its result and, unless it is a write, the number of rows read.
     fn carry_out(settings: &Settings, store: &mut BTreeMap<Key, Value>, job: &Job) -> (JobResult, Option<usize>) {
         match job {
             Job::Query(reads) => {
@@ -252,6 +254,7 @@ mod tests {
         }
     }
 
+    /// Runs 10,000 operations of a mix. Returns how many only read, and how many wrote.
     fn run(mix: Mix) -> [u64; 2] {
         let settings = settings(mix);
         let mut store = BTreeMap::new();
@@ -268,9 +271,9 @@ mod tests {
         while counts[0] + counts[1] < 10_000 {
             let job = client.next().expect("the last one has ended");
             let modifies = client.modifies.is_some();
-            let (ended, read) = carry_out(&settings, &mut store, &job);
+            let (result, read) = carry_out(&settings, &mut store, &job);
             assert_eq!(client.next(), None, "one after the other");
-            client.on_result(&ended);
+            client.on_result(&result);
             counts[usize::from(read.is_none() || modifies)] += 1;
             if modifies {
                 let write = client.next().expect("what was read is written");

@@ -130,7 +130,9 @@ impl Cluster {
                 }
                 Effect::Persist { token, .. } => self.inbox.push_back((to, Input::Persisted(token))),
                 Effect::Reply { response, .. } => self.committed += usize::from(is_committed(&response)),
-                Effect::Continue => drop(self.awake.insert(to)),
+                Effect::Continue => {
+                    self.awake.insert(to);
+                }
                 Effect::RunTask(task) => {
                     let Ok(()) = task.execute(&mut MemoryDevice::default());
                     self.inbox.push_back((to, Input::TaskDone));

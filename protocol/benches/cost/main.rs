@@ -252,6 +252,7 @@ fn holds_across(rounds: usize) -> usize {
     rounds * SINGLES
 }
 
+/// A name, a default number of rounds, and a function that runs some rounds and returns the number of transfers.
 type Benchmark = (&'static str, usize, fn(usize) -> usize);
 
 /// The parts, each with a number of rounds that takes a moment.

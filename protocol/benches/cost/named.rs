@@ -19,7 +19,8 @@ const LEDGER: u32 = 978;
 /// Payments in a round, no two of which share an account, and in a command.
 const PAYMENTS: usize = 256;
 const TOGETHER: usize = 128;
-/// Payments are planned for a multiple of this many rounds, so that planning costs the same in runs of 8 and of 16.
+/// Payments are planned for a multiple of this many rounds, so that planning cancels out when a run of 8 rounds is
+/// subtracted from one of 16.
 const PLANNED: usize = 16;
 
 /// The payments of a part.
@@ -41,7 +42,7 @@ pub(crate) fn pay(rounds: usize, Shape { groups, legs, is_tagged }: Shape) -> us
         let group = all[party / 2 % groups];
         let names = (0..).map(|number: u32| format!("party-{party}:{number}").parse().expect("it is valid"));
         let names = names.filter(|name: &AccountRef| map.owner_of(name.id(LEDGER)) == Some(group));
-        let mut accounts: Vec<_> = names.take(PAYMENTS + 1).into_iter().collect();
+        let mut accounts: Vec<_> = names.take(PAYMENTS + 1).collect();
         let bank = accounts.pop().expect("there are enough names");
         open(&mut cluster, group, &bank, &accounts);
         accounts

@@ -108,7 +108,7 @@ fn move_leader(
     input: &BalancerInput<'_>,
 ) -> Option<BalancerProposal> {
     let mut led: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for (_, state) in groups.iter() {
+    for (_, state) in groups {
         *led.entry(state.leader).or_default() += 1;
     }
     let count = |node: NodeId| led.get(&node).copied().unwrap_or_default();

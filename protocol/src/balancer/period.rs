@@ -1,4 +1,5 @@
-//! A group's load over the last `skew_for`, in a fixed number of slices.
+//! A group's load over the last *period*, whose length is the setting `skew_for`. The period is divided into slices, so
+//! that a lasting overload can be distinguished from a spike.
 
 use std::collections::VecDeque;
 
@@ -10,7 +11,8 @@ use crate::time::Span;
 /// A period has about this many slices, however long it is. By default, each has one report.
 const SLICES: u64 = 12;
 
-/// The cost of one group's side of a transfer across groups, relative to a transfer within a group.
+/// The cost of one group's side of a transfer across groups, relative to a transfer within a group. `COST_OF_SINGLES`
+/// is the cost of both sides together, for transfers that are not sent in batches.
 pub(super) const SIDE_COST: f64 = COST_OF_SINGLES / 2.0;
 
 /// A group's mean load over an interval.
@@ -23,7 +25,8 @@ pub(super) struct LoadSlice {
     pub(super) rate: f64,
     /// The operations, weighted by their cost.
     pub(super) load: f64,
-    /// The largest sample among its reports.
+    /// The largest sample of operations among its reports. Each pair has the two shards of one operation, the first of
+    /// which belongs to this group.
     pub(super) pairs: Vec<(ShardId, ShardId)>,
     /// The most frequent account in that sample, with its number of operations there.
     hottest: Option<(AccountId, u32)>,
@@ -35,11 +38,12 @@ impl LoadSlice {
         let load = &report.load;
         let is_own = |shard: &ShardId| load.shards.binary_search_by_key(shard, |size| size.shard).is_ok();
         let pairs: Vec<_> = load.pairs.iter().copied().filter(|(own, _)| is_own(own)).collect();
-        let across = pairs.iter().filter(|(_, other)| !is_own(other)).count() as f64 / pairs.len().max(1) as f64;
+        let cross_group_share =
+            pairs.iter().filter(|(_, other)| !is_own(other)).count() as f64 / pairs.len().max(1) as f64;
         let rate = load.operations as f64 * 1e6 / load.span.0.max(1) as f64;
         let busy = report.busy.min(100).into();
         let hottest = load.hottest;
-        LoadSlice { span, busy, rate, load: rate * (1.0 + across * (SIDE_COST - 1.0)), pairs, hottest }
+        LoadSlice { span, busy, rate, load: rate * (1.0 + cross_group_share * (SIDE_COST - 1.0)), pairs, hottest }
     }
 
     fn merge(&mut self, next: LoadSlice) {
@@ -58,7 +62,9 @@ impl LoadSlice {
 /// Consecutive reports of one leader about the same shards.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LoadPeriod {
+    /// The complete slices, oldest first.
     slices: VecDeque<LoadSlice>,
+    /// The slice that still collects reports.
     open: LoadSlice,
 }
 

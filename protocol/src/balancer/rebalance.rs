@@ -9,9 +9,9 @@ use crate::ids::{GroupId, ShardId};
 use crate::message::load::ShardSize;
 use crate::placement::map::ShardMap;
 
-/// Maximum number of shards in one step of balancing: the first if that gains enough, else the second. With random
-/// partners, the first shards that leave a large group turn as many of its transfers into costlier ones across groups
-/// as they take away.
+/// Maximum number of shards in one step of balancing: the lower limit if that gains enough, else the higher. With
+/// random partners, the first shards that leave a large group turn as many of its transfers into costlier ones across
+/// groups as they take away.
 pub(super) const SHARD_LIMITS: [usize; 2] = [8, CANDIDATES];
 /// The search considers this many of the source's busiest shards, and of the idlest targets. That bounds its time.
 const CANDIDATES: usize = 24;
@@ -234,6 +234,8 @@ impl Search {
         let with_source = all().map(|shard| shard.with_source).sum::<f64>() - 2.0 * between;
         let with_target = all().map(|shard| shard.with_target[target]).sum::<f64>();
         let with_others = all().map(|shard| shard.outside - shard.with_source).sum::<f64>() - with_target;
+        // Transfers with the source's other shards begin to cross groups, and those with the target's shards stop
+        // crossing. Transfers within the members, and those with third groups, take their cost along to the target.
         let source_load =
             self.load - within + with_source * (SIDE_COST - 1.0) - (with_target + with_others) * SIDE_COST;
         let (Target { load, .. }, bytes) = self.targets[target];

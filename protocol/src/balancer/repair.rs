@@ -51,7 +51,7 @@ pub(super) fn propose(
             None => choose_spare(observer, dead, &status.spares, input).map(Some),
         };
 
-        // After a repair that failed or was cancelled, the next one would only fail again.
+        // After a repair that failed or was cancelled, wait for `dead_after`: an immediate retry would fail again.
         let has_waited =
             observer.node(dead).and_then(|state| state.was_replaced).is_none_or(|at| now.since(at) >= dead_after);
         let is_next = proposal.is_none() && has_waited && input.replaced.values().all(|is_paused| *is_paused);

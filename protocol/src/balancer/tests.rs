@@ -30,14 +30,17 @@ fn ids(nodes: impl IntoIterator<Item = u16>) -> Vec<NodeId> {
 
 /// Three groups of three, g0 on n3, n6 and n9, and n10 and n11 in no group. Shard s belongs to group s % 3 + 1.
 struct Cluster {
+    /// The current time.
     seconds: u64,
     policy: Policy,
     map: ClusterMap,
     shards: ShardMap,
+    /// Each group's leader, with the round of its ballot.
     leaders: BTreeMap<GroupId, (NodeId, u64)>,
     /// Transfers per second between two shards.
     traffic: Vec<(u16, u16, f64)>,
     hottest: Option<(AccountId, u32)>,
+    /// The second at which a node last started, if not 0.
     started: BTreeMap<NodeId, u64>,
     /// Nodes that nothing hears, and those that only the placer or only the leaders do not hear.
     down: Vec<NodeId>,
@@ -46,7 +49,7 @@ struct Cluster {
     /// Used GiB of 100; a shard has 1 GiB.
     disks: BTreeMap<NodeId, u64>,
     spares: Vec<NodeId>,
-    /// Nodes that do not know the format version of the test.
+    /// Nodes that do not support the format version `NEXT`.
     old: Vec<NodeId>,
     failing: Vec<NodeId>,
     maintenance: Vec<NodeId>,
@@ -70,7 +73,7 @@ impl Cluster {
         let map = ClusterMap::bootstrap((1..=11).map(|node| (NodeId(node), format!("host:{node}"))), facts);
         let map = map.with_placement_group();
         let mut policy = Policy::default();
-        policy.set(Setting::Balance, 2);
+        policy.set(Setting::Balance, 2); // 0 is off, 1 only advises, 2 is on.
         let owners = (0..SHARDS).map(|shard| GroupId(shard % groups.len() as u16 + 1)).collect();
         Cluster {
             seconds: HOUR,
@@ -126,6 +129,7 @@ impl Cluster {
         self.traffic = (0..SHARDS).map(|shard| (shard, shard, 1_000.0 * rate(shard))).collect();
     }
 
+    /// Assigns a zone to each node: one letter per node, starting at n1.
     fn set_zones(&mut self, zones: &str) {
         for (fact, zone) in self.map.nodes.iter_mut().zip(zones.chars()) {
             fact.zone = Some(zone.to_string());
@@ -154,6 +158,7 @@ impl Cluster {
 
     fn group_report(&mut self, group: GroupId) -> GroupReport {
         let transfers = self.transfers_of(group);
+        // Sample the transfers in proportion to their rates, by drawing points in the cumulative sums.
         let mut sum = 0.0;
         let add = |(.., rate): &(ShardId, ShardId, f64)| {
             sum += rate;
@@ -277,6 +282,7 @@ impl Cluster {
         self.status.obstacle.as_deref().unwrap_or_default()
     }
 
+    /// The dead nodes, each with the reason why it is not being replaced, or an empty string.
     fn dead(&self) -> Vec<(u16, &str)> {
         self.status.dead.iter().map(|dead| (dead.node.0, dead.obstacle.as_deref().unwrap_or_default())).collect()
     }
@@ -314,7 +320,7 @@ fn a_group_with_most_shards_is_relieved_although_partners_are_random() {
 }
 
 #[test]
-fn advice_is_what_on_would_do_and_changes_nothing() {
+fn advisory_mode_reports_the_same_moves_without_executing_them() {
     let mut on = Cluster::skewed();
     let mut advised = Cluster::skewed();
     let mut off = Cluster::skewed();
@@ -330,7 +336,7 @@ fn advice_is_what_on_would_do_and_changes_nothing() {
 }
 
 #[test]
-fn the_search_predicts_what_the_cost_model_of_new_groups_does() {
+fn the_predicted_load_agrees_with_the_capacity_model() {
     let mut cluster = Cluster::new();
     // The shards of g1 form pairs that pay each other, and also pay a shard of g2 and one of g3.
     let pair = |at: u16| [(6 * at, 6 * at + 3, 70.0), (6 * at, 1, 5.0), (6 * at + 3, 2, 5.0)];
@@ -341,6 +347,7 @@ fn the_search_predicts_what_the_cost_model_of_new_groups_does() {
     assert!(moves.len() == 8 && moves.iter().all(|(shard, to)| moves.get(&partner(*shard)) == Some(to)), "{moves:?}");
     let pairs = cluster.traffic.iter().flat_map(|flow| vec![(ShardId(flow.0), ShardId(flow.1)); flow.2 as usize]);
     let capacity = Traffic::Sampled(pairs.collect()).load(&cluster.shards.owners).capacity(COST_OF_SINGLES);
+    // The reason ends with "busiest afterwards N %; copies 8.0 GiB". Extract N.
     let promised = cluster.done[0].1.reason.split(' ').rev().nth(4).unwrap().parse::<f64>().unwrap();
     assert!((promised - 80.0 / capacity).abs() < 4.0, "{promised} % promised, capacity {capacity}");
 }
@@ -361,6 +368,7 @@ fn a_load_that_changes_sides_moves_shards_ever_more_rarely() {
     };
     let rates = [per_hour(0, 2), per_hour(2, 8), per_hour(8, 32)];
     assert!(rates[0] > 1.5 * rates[1] && rates[1] > 1.5 * rates[2] && rates[2] > 0.0, "{rates:?}");
+    // A shard's cooldown doubles each time that it moves back.
     for shard in (0..SHARDS).map(ShardId) {
         let times: Vec<u64> = moves.iter().filter(|moved| moved.1 == shard).map(|moved| moved.0).collect();
         assert!(times.windows(2).zip(0..).all(|(two, returns)| two[1] - two[0] >= HOUR << returns), "{times:?}");
@@ -369,13 +377,16 @@ fn a_load_that_changes_sides_moves_shards_ever_more_rarely() {
 
 #[test]
 fn bursts_idle_groups_and_small_gains_move_nothing() {
+    // Each burst is shorter than the period of one minute.
     let mut bursts = Cluster::new();
     for turn in 0..20 {
         bursts.heat(G1, [0.9, 0.3][turn % 2]);
         assert_eq!(bursts.run(45), []);
     }
+
+    // The load is skewed, but even g1 is only 40 % busy.
     let mut idle = Cluster::skewed();
-    for flow in idle.traffic.iter_mut() {
+    for flow in &mut idle.traffic {
         flow.2 /= 2.0;
     }
     assert!(idle.run(5 * MINUTE).is_empty() && idle.status.overloaded.is_none());
@@ -445,15 +456,20 @@ fn a_missing_report_is_not_a_load_of_zero() {
 #[test]
 fn no_copy_fills_a_disk() {
     let mut cluster = Cluster::skewed();
+    // With a limit of 80 %, g2 (n5) has space for one shard, and g3 (n9) for none.
     cluster.disks = [(NodeId(5), 79), (NodeId(9), 81)].into();
     assert_eq!(cluster.run(2 * MINUTE), [], "one shard gains too little");
     assert_eq!(
         cluster.obstacle().split_once(" would be").map(|parts| parts.0.starts_with("the disk of n")),
         Some(true)
     );
+
+    // Now g2 has space for five shards.
     cluster.disks.insert(NodeId(5), 75);
     cluster.run(5);
     assert_eq!(cluster.moves().iter().map(|(.., to)| *to).collect::<Vec<_>>(), [G2; 5]);
+
+    // `disk_limit` prevents new copies, and `disk_cancel` ends running ones.
     let check = |cluster: &mut Cluster| cluster.with(|observer, input| observer.check_copy(&ids([8, 9]), 0, input));
     assert_eq!(check(&mut cluster), Err("the disk of n9 would be 81 % full; disk_limit is 80 %".into()));
     cluster.policy.set(Setting::DiskLimit, 85);
@@ -461,7 +477,7 @@ fn no_copy_fills_a_disk() {
     let overflows = [90, 91].map(|used| {
         cluster.disks.insert(NodeId(9), used);
         cluster.run(5);
-        cluster.with(|observer, situation| observer.overflow(&ids([8, 9]), situation))
+        cluster.with(|observer, input| observer.overflow(&ids([8, 9]), input))
     });
     assert_eq!(overflows, [None, Some("the disk of n9 is 91 % full; disk_cancel is 90 %".to_owned())]);
     cluster.observer = LoadObserver::default();
@@ -526,10 +542,10 @@ fn a_dead_node_is_replaced_in_all_its_groups_after_dead_after() {
 
 #[test]
 fn a_spare_must_know_the_format_version_of_its_groups() {
-    let repair = |level, old| {
+    let repair = |version, old| {
         let mut cluster = Cluster::new();
         for fact in cluster.map.groups.iter_mut() {
-            fact.format_version = level;
+            fact.format_version = version;
         }
         cluster.disks.insert(NodeId(10), 40);
         cluster.down = ids([6]);
@@ -567,7 +583,7 @@ fn a_repair_that_cannot_begin_says_why() {
 }
 
 #[test]
-fn one_observer_a_reboot_or_maintenance_is_no_death() {
+fn a_partly_reachable_rebooting_or_maintained_node_is_not_declared_dead() {
     let faults: [fn(&mut Cluster); 4] = [
         |cluster| cluster.cut_from_placer = ids([5]),
         |cluster| cluster.cut_from_leaders = ids([5]),
@@ -591,7 +607,7 @@ fn one_observer_a_reboot_or_maintenance_is_no_death() {
 }
 
 #[test]
-fn a_new_or_stalled_placer_counts_from_zero() {
+fn a_new_or_stalled_placer_waits_a_full_dead_after() {
     let changes: [fn(&mut Cluster); 2] =
         [|cluster| cluster.observer = LoadObserver::default(), |cluster| cluster.seconds += 20 * MINUTE];
     for change in changes {
@@ -707,6 +723,7 @@ fn only_a_full_voter_is_believed_about_a_group_and_no_report_panics() {
         wild(Vec::new(), huge.clone()),
         wild(vec![(ShardId(u16::MAX), ShardId(0)), (ShardId(0), ShardId(0)), (ShardId(3), ShardId(3))], huge),
     ];
+    // n4 is not in g1 and n99 is unknown, so n1 stays the leader. n2 is a voter, and is believed.
     for (from, leader) in [(4, 1), (99, 1), (2, 2)] {
         for report in reports.iter().flat_map(|report| [report; 14]) {
             let disk = Some(DiskUse { free: u64::MAX, total: 0 });
@@ -717,7 +734,7 @@ fn only_a_full_voter_is_believed_about_a_group_and_no_report_panics() {
                 supported_format: u8::MAX,
                 is_disk_failing: false,
             };
-            cluster.with(|observer, situation| observer.on_report(NodeId(from), &report, situation));
+            cluster.with(|observer, input| observer.on_report(NodeId(from), &report, input));
             assert_eq!(cluster.run(5), []);
             let believed = cluster.with(|observer, input| observer.group(G1, input).map(|state| state.leader));
             assert_eq!(believed, Some(NodeId(leader)));

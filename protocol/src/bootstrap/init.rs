@@ -1,4 +1,7 @@
 //! The decisions of `drachma cluster init`.
+//!
+//! The *record* is the cluster id that `init` has stored. A node's *shape* is the part of its configuration that never
+//! changes once the cluster exists.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +75,8 @@ impl Init {
     /// Adds the id in the record, and that of a cluster which the operator has given up.
     #[must_use]
     pub fn with_record(self, recorded: Option<ClusterId>, replaces: Option<ClusterId>) -> Init {
-        Init { recorded: recorded.filter(|_| recorded != replaces), replaces, ..self }
+        let recorded = if recorded == replaces { None } else { recorded };
+        Init { recorded, replaces, ..self }
     }
 
     /// Decides on the answers to one round of questions, all of which were asked after the previous step.
@@ -80,7 +84,8 @@ impl Init {
         let step = self.decide(&answers).unwrap_or_else(InitStep::Refuse);
         if let InitStep::Create(spec, _) = &step {
             self.recorded = Some(spec.cluster);
-            // The cluster that was given up may never have left the state of being bound.
+            // The abandoned cluster may only have been bound, never created. The same disks then yield the same id
+            // again, and its members must not be refused.
             self.replaces = None;
         }
         self.previous = answers;

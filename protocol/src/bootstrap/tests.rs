@@ -1,3 +1,7 @@
+//! Tests `init` against three founders, with runs that stall, race and repeat.
+//!
+//! An undisturbed run returns `Create` after five other steps, and has ended after ten.
+
 use std::collections::BTreeMap;
 
 use super::*;
@@ -57,6 +61,7 @@ fn a_run_that_stalls_at_any_step_agrees_with_another_on_id_and_users() {
     for first in 0..8 {
         for second in 0..8 {
             let mut fixture = InitFixture::new(7);
+            // Two runs stall before they send their orders, which then arrive late. A third run completes.
             let late = fixture.run(init("a"), first);
             let later = fixture.run(init("b"), second);
             fixture.deliver(late);
@@ -91,6 +96,7 @@ fn a_record_allows_only_its_own_cluster_until_that_is_replaced() {
     assert_eq!(fixture.run(again(None), 10), InitStep::Done(old));
     assert_eq!(fixture.run(again(Some(old)), 10), InitStep::Refuse(InitRefusal::NotEmpty(NODES[0], old)));
 
+    // All founders have new, empty disks. Only naming the recorded cluster allows replacing it.
     let mut fixture = InitFixture::new(8);
     for replaces in [None, Some(ClusterId(1))] {
         assert_eq!(fixture.run(again(replaces), 10), InitStep::Refuse(InitRefusal::Recorded(old)));

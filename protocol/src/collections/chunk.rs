@@ -34,7 +34,7 @@ impl<T: Clone> Chunk<T> {
         }
         match self {
             Chunk::Owned(rows) => rows,
-            Chunk::Shared(_) => unreachable!("the chunk was just made `Own`"),
+            Chunk::Shared(_) => unreachable!("the chunk was just made `Owned`"),
         }
     }
 

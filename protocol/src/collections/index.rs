@@ -11,7 +11,7 @@ use foldhash::quality::FixedState;
 pub(crate) struct CacheLine(pub(crate) [u64; 8]);
 
 /// An index from keys to rows that are stored elsewhere. Each entry is one word: the row's number in the lower `BITS`
-/// bits, and as much of the key's hash as fits above them.
+/// bits (plus one, so that 0 means free), and as much of the key's hash as fits above them.
 #[derive(Clone)]
 pub struct HashIndex<const BITS: u32> {
     hasher: FixedState,
@@ -131,18 +131,18 @@ mod tests {
     use super::HashIndex;
 
     #[test]
-    fn what_was_added_is_found_and_nothing_else() {
+    fn only_inserted_keys_are_found() {
         fn check<const BITS: u32>(rows: u64, parts: usize) {
             let key = |row: u64| row * 7;
             let mut index = HashIndex::<BITS>::new(5, parts);
-            let find = |index: &HashIndex<BITS>, of: u64| index.find(&of, |row| key(row) == of);
+            let find = |index: &HashIndex<BITS>, wanted: u64| index.find(&wanted, |row| key(row) == wanted);
             for row in 0..rows {
                 assert_eq!(find(&index, key(row)), None, "{row} of {rows}");
                 index.insert(&key(row), row);
                 assert_eq!(find(&index, key(row / 2)), Some(row / 2), "{row} of {rows}");
             }
-            for of in 0..key(rows) {
-                assert_eq!(find(&index, of), of.is_multiple_of(7).then_some(of / 7), "{of} of {rows}");
+            for wanted in 0..key(rows) {
+                assert_eq!(find(&index, wanted), wanted.is_multiple_of(7).then_some(wanted / 7), "{wanted} of {rows}");
             }
         }
         check::<32>(20_000, 8);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_one_hash_is_told_apart() {
+    fn rows_with_the_same_hash_are_distinguished() {
         let mut index = HashIndex::<44>::new(5, 1);
         for row in 0..100 {
             index.insert(&1, row);

@@ -120,7 +120,7 @@ mod tests {
     use crate::rng::Rng;
 
     #[test]
-    fn it_does_what_a_tree_does_with_few_entries_and_with_many() {
+    fn a_small_map_agrees_with_a_btree_map_at_any_size() {
         for seed in 0..200 {
             let mut rng = Rng::new(seed);
             let mut small = SmallMap::default();

@@ -46,8 +46,8 @@ pub(super) enum AccessError {
 }
 
 impl From<AccessError> for TransferResult {
-    fn from(barred: AccessError) -> TransferResult {
-        match barred {
+    fn from(error: AccessError) -> TransferResult {
+        match error {
             AccessError::Denied => TransferResult::Denied,
             AccessError::Undecided => TransferResult::Retry,
             AccessError::Elsewhere => TransferResult::Moved,
@@ -56,8 +56,8 @@ impl From<AccessError> for TransferResult {
 }
 
 impl From<AccessError> for VoteKind {
-    fn from(barred: AccessError) -> VoteKind {
-        match barred {
+    fn from(error: AccessError) -> VoteKind {
+        match error {
             AccessError::Denied => VoteKind::Denied,
             AccessError::Undecided => VoteKind::Expired,
             AccessError::Elsewhere => VoteKind::Moved,
@@ -66,8 +66,8 @@ impl From<AccessError> for VoteKind {
 }
 
 impl From<AccessError> for RefusalReason {
-    fn from(barred: AccessError) -> RefusalReason {
-        match barred {
+    fn from(error: AccessError) -> RefusalReason {
+        match error {
             AccessError::Denied => RefusalReason::Denied,
             AccessError::Undecided => RefusalReason::Overloaded,
             AccessError::Elsewhere => RefusalReason::Moved,
@@ -161,18 +161,18 @@ impl<'a> AccessCheck<'a> {
 
     /// Checks the amount of an operation. For a full capture, the debit account's group checks the amount of the hold.
     fn amount(self, operation: &Operation) -> Result<(), AccessError> {
-        let Operation::Capture(post @ CaptureHold { amount: None, .. }) = operation else {
+        let Operation::Capture(capture @ CaptureHold { amount: None, .. }) = operation else {
             return require(operation.amount().is_none_or(|amount| self.grant.may_move(amount)));
         };
         let LedgerState { shards, admission, .. } = self.state;
-        let hold = post.named().txn;
+        let hold = capture.named().txn;
         if !matches!(
             visible_to(shards, Some(self.grant), hold.first, shards.lookup(hold.first)),
             AccountLookup::Local(_)
         ) {
             return Ok(());
         }
-        match shards.scope(None).pending(post.named()) {
+        match shards.scope(None).pending(capture.named()) {
             Some(row) => require(self.grant.may_move(row.pending.transfer.amount)),
             // The capture would wait for the hold, and waiting operations are not checked again.
             None if admission.is_locked(&Lock::Pending(hold)) || admission.queue().position_of(hold).is_some() => {
@@ -238,7 +238,10 @@ impl<'a> AccessCheck<'a> {
         let Some(name) = name else { return self.ids(role, txn.first) };
         require(name.txn(self.state.shards.map()) == txn)?;
         self.subject(role, Subject::Name(name))?;
-        raw_home(name).filter(|_| role != Reader).map_or(Ok(()), |home| self.ids(role, home))
+        match raw_home(name) {
+            Some(home) if role != Reader => self.ids(role, home),
+            _ => Ok(()),
+        }
     }
 
     /// Checks the use of the ids under an account.
@@ -277,6 +280,7 @@ impl<'a> AccessCheck<'a> {
         }
     }
 
+    /// Checks the use of an account's ids. A missing account requires the role in all ledgers.
     fn owner(self, role: UserRole, account: AccountId, found: AccountLookup) -> Result<(), AccessError> {
         let map = self.state.shards.map();
         if !matches!(found, AccountLookup::Local(_)) && self.state.shards.is_reserved(account) {
@@ -289,6 +293,7 @@ impl<'a> AccessCheck<'a> {
         require(matches!(found, AccountLookup::Local(_) | AccountLookup::Remote) || self.grant.has_in_all_ledgers(role))
     }
 
+    /// Checks that the user has the role in the account's ledger. A missing account passes, unless it is being created.
     fn account(self, role: UserRole, account: AccountId, found: AccountLookup) -> Result<(), AccessError> {
         require(self.grant.has(role))?;
         match visible_to(&self.state.shards, Some(self.grant), account, found) {

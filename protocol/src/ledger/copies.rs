@@ -70,7 +70,9 @@ impl RestoreProgress {
             let shard = piece.stream.id.shard;
             let is_last = piece.seal.is_some();
             let Some(copy) = self.copies.get(&shard) else { continue };
-            self.sealed.extend(is_last.then(|| MovePiece { rows: Bytes::new(), ..piece.clone() }));
+            if is_last {
+                self.sealed.push(MovePiece { rows: Bytes::new(), ..piece.clone() });
+            }
             if piece.number >= copy.pieces {
                 messages.push((shard, MoveMessage::Piece(piece)));
             } else if piece.number + 1 == copy.pieces && piece.history != copy.history {

@@ -79,6 +79,8 @@ impl LoadMeter {
         self.left = 1;
         self.counted = 1;
         self.gap = 1;
+
+        // Turn each sample into a pair of shards, the local one first, and count the samples of each local account.
         let mut pairs = Vec::new();
         let mut partners = Vec::new();
         let mut counts = BTreeMap::<AccountId, u32>::new();

@@ -211,7 +211,7 @@ impl Moves {
     /// The order-independent digest of all records and copies.
     pub(crate) fn sum(&self) -> u128 {
         let mut sum = DigestSum::default();
-        for record in self.records().iter() {
+        for record in &self.records() {
             sum.row(b'm', &[record]);
         }
         for arrival in self.arrivals.values() {
@@ -292,18 +292,19 @@ impl Moves {
 
     /// Loads the next row of a copy, from a snapshot taken before `slot`.
     pub(crate) fn load_row(&mut self, shards: &mut Shards, row: (u64, TableRow), slot: Slot) -> Result<(), InvalidRow> {
-        let arrival = self.arrivals.values_mut().find(|arrival| arrival.copy.period().number == row.0);
+        let (period, row) = row;
+        let arrival = self.arrivals.values_mut().find(|arrival| arrival.copy.period().number == period);
         let arrival = arrival.ok_or("a row of a shard that is not arriving")?;
-        arrival.copy.import(shards, row.1, slot)
+        arrival.copy.import(shards, row, slot)
     }
 
     /// Asserts the invariants that hold between two entries.
     pub(crate) fn check(&self, shards: &Shards) {
         for Departure { id, phase, .. } in self.undecided() {
             if let MovePayload::Accounts(all) = self.payload(*id) {
-                let is_closed =
+                let is_restricted =
                     all.iter().all(|moving| shards.account_restriction([moving.account]) == restriction_in(*phase));
-                assert!(!all.is_empty() && is_closed, "accounts are closed as their move says");
+                assert!(!all.is_empty() && is_restricted, "accounts are closed as their move says");
                 continue;
             }
             assert_eq!(

@@ -4,6 +4,9 @@
 //! Every account goes to its birth shard. The pieces depend only on the changes, so a restore that was interrupted
 //! makes the same ones again, and leaves out those that the cluster has. Each piece carries a hash of all rows up to
 //! it, which the target repeats in its progress: the seal covers only the tables, and this covers the history.
+//!
+//! The *cut* is the timestamp up to which changes are restored. The *seal* is the summary in a shard's last piece,
+//! against which the target checks its copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,7 +45,7 @@ const PIECE_BYTES: usize = 32 * 1024;
 
 /// Makes the pieces of all shards: first the history, transaction by transaction, then the tables, shard by shard.
 pub struct Restore {
-    /// No group has a shard in it.
+    /// A map in which no group owns a shard. It only locates accounts and keys.
     map: ShardMap,
     cut: Timestamp,
     /// The latest date so far.
@@ -105,7 +108,7 @@ impl Restore {
         MoveOffer { stream: StreamId { id, format_version: FORMAT, ..StreamId::default() }, size: Capacity::ZERO }
     }
 
-    /// Makes a complete copy serve. Send the first one when all copies are complete.
+    /// The decision that puts a shard's complete copy into service. Send none before all copies are complete.
     pub fn end(&self, shard: ShardId) -> MoveEnd {
         let committed = Some(Moment { date: self.date, timestamp: self.cut });
         MoveEnd { id: Restore::offer(shard).stream.id, committed, generation: ShardGeneration(0) }
@@ -216,7 +219,9 @@ impl Restore {
         let mut fences = Vec::new();
         for (account, has_posted) in accounts {
             let before = account.controls.closed_before;
-            fences.extend((before > Date(0)).then_some(PeriodFence { ledger: account.ledger, before }));
+            if before > Date(0) {
+                fences.push(PeriodFence { ledger: account.ledger, before });
+            }
             let Some(shard) = self.map.shard_of(account.id) else { continue };
             let status = if has_posted { AccountRowStatus::Posted } else { AccountRowStatus::Unused };
             all[usize::from(shard.0)].accounts.push((account, status));
@@ -233,7 +238,7 @@ impl Restore {
         }
 
         let fences = Arc::<[PeriodFence]>::from(fences);
-        for tables in all.iter_mut() {
+        for tables in &mut all {
             tables.fences = Arc::clone(&fences);
         }
         all

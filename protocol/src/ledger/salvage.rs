@@ -310,13 +310,13 @@ fn salvage_log<T: Clone + Decode + Encode + Indexed, E>(
         // The row is unreadable. Bound its timestamp, and merge it with an adjacent lost range.
         let (from, to) = known.map_or_else(|| log.index().timestamps_of(position), |at| (at, at));
         let follows = last_lost.replace(position).is_some_and(|last| last + 1 == position);
-        match holes.last_mut().filter(|_| follows) {
-            Some(last) => {
+        match holes.last_mut() {
+            Some(last) if follows => {
                 last.count += 1;
                 last.from = last.from.min(from);
                 last.to = last.to.max(to);
             }
-            None => holes.push(LostRows { what: name.name().to_owned(), count: 1, from, to }),
+            _ => holes.push(LostRows { what: name.name().to_owned(), count: 1, from, to }),
         }
     }
     Ok(holes)

@@ -37,10 +37,12 @@ struct SessionRow {
     session: Session,
     owner: UserNumber,
     last_used: LogTime,
+    /// The number of the session's operations in the wait queue.
     waiting: u32,
     highest_sequence: u64,
     /// In an `Arc`, so that copying a session after a snapshot does not copy its responses.
     answers: Arc<BTreeMap<u64, Vec<CreateResult>>>,
+    /// The number of results in `answers`.
     results: usize,
 }
 
@@ -304,7 +306,7 @@ impl SectionRows for SessionsSnapshot {
         };
         encode_array_len(out, 6);
         let head: [&dyn Encode; 5] = [session, owner, last_used, waiting, highest_sequence];
-        for field in head.iter() {
+        for field in &head {
             field.encode(out);
         }
         encode_array_len(out, answers.len());
@@ -383,7 +385,7 @@ fn hash(session: Session, sequence: u64, results: &[CreateResult]) -> u128 {
     session.encode(&mut row);
     sequence.encode(&mut row);
     encode_array_len(&mut row, results.len());
-    for result in results.iter() {
+    for result in results {
         result.encode(&mut row);
     }
     xxhash_rust::xxh3::xxh3_128(&row)

@@ -102,7 +102,7 @@ impl Users {
 
     /// Adds all users to a digest.
     pub(crate) fn digest(&self, sum: &mut DigestSum) {
-        for row in self.snapshot().iter() {
+        for row in &self.snapshot() {
             row.digest(sum);
         }
     }

@@ -277,7 +277,7 @@ pub(crate) fn within_budget<T>(budget: &mut usize, examine: impl FnOnce() -> T) 
 }
 
 impl AttributeIndex {
-    /// An index without rows. `run` is the number of rows per run, at most [`RUN`].
+    /// An index without rows. `run` is the number of rows per run, at most `MAX_RUN_ROWS`.
     pub(crate) fn new(seed: u64, run: usize) -> AttributeIndex {
         assert!((1..=MAX_RUN_ROWS).contains(&run), "a row's number in its run fits an index entry");
         let hasher = FixedState::with_seed(seed);
@@ -440,8 +440,8 @@ impl AttributeIndex {
         row: impl Fn(u64) -> Option<T>,
         is_wanted: impl Fn(&T) -> bool,
     ) -> RowMatches<T> {
-        let RowQuery { attribute: of, ledgers, mut positions, dates, dated, newest_first, limit } = query;
-        let entries = entries(self.hash(&of), ledgers.as_deref());
+        let RowQuery { attribute: wanted, ledgers, mut positions, dates, dated, newest_first, limit } = query;
+        let entries = entries(self.hash(&wanted), ledgers.as_deref());
         let is_in_ledgers = |row: &T| ledgers.as_ref().is_none_or(|ledgers| ledgers.contains(&row.ledger()));
         let mut rows = Vec::new();
         while !positions.is_empty() {
@@ -474,7 +474,7 @@ impl AttributeIndex {
                 };
                 let Some(found) = found else { continue };
                 let date = if dated == DateBasis::Posted { found.date() } else { found.effective() };
-                if !dates.contains(&date) || found.attributes().all(|attribute| attribute != of) {
+                if !dates.contains(&date) || found.attributes().all(|attribute| attribute != wanted) {
                     continue;
                 }
                 if !is_in_ledgers(&found) || !is_wanted(&found) {
@@ -579,7 +579,7 @@ impl FlushedAttributes {
         let mut page = Vec::with_capacity(ENTRIES_PER_PAGE * size_of::<u64>());
         for attributes in attributes.chunks(ENTRIES_PER_PAGE) {
             page.clear();
-            for attribute in attributes.iter() {
+            for attribute in attributes {
                 page.extend_from_slice(&attribute.to_be_bytes());
             }
             writer.push(&page)?;
@@ -674,6 +674,7 @@ mod tests {
         )
     }
 
+    /// The positions of all matching rows, fetched page by page with this budget for each page.
     fn pages_of(index: &AttributeIndex, query: RowQuery<u64>, budget: usize) -> Vec<u64> {
         let newest_first = query.newest_first;
         let limit = query.limit;
@@ -748,7 +749,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_stops_when_it_has_looked_at_enough() {
+    fn a_search_stops_when_its_budget_is_spent() {
         let index = index();
         let absent = |newest_first| RowQuery {
             attribute: 7,

@@ -85,7 +85,7 @@ mod tests {
     use super::BloomFilter;
 
     #[test]
-    fn it_forgets_nothing_and_is_seldom_wrong() {
+    fn the_filter_has_no_false_negatives_and_few_false_positives() {
         let hasher = FixedState::with_seed(1);
         let ids = 100_000u64;
         let mut filter = BloomFilter::with_bits(12 * ids as usize);

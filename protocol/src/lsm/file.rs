@@ -612,7 +612,7 @@ mod tests {
     fn written(pages: &[&[u8]], is_compressed: bool) -> PagedFile {
         let mut device = MemoryDevice::default();
         let mut writer = PageWriter::new(&mut device, is_compressed).unwrap();
-        for page in pages.iter() {
+        for page in pages {
             writer.push(page).unwrap();
         }
         writer.finish(&7u64).unwrap()
@@ -687,7 +687,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_damaged_or_another_file_s_is_never_read() {
+    fn damaged_pages_and_pages_of_another_file_are_rejected() {
         let pages = written(&[b"one", b"two"], false);
         let mut bytes = vec![0; pages.file().size() as usize];
         pages.file().read(0, &mut bytes);

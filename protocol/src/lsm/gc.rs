@@ -432,6 +432,7 @@ mod tests {
                 push(&mut log);
             }
             for is_removed in rules {
+                // A pass covers only full chunks. Here a chunk has 4 rows, and a batch 64.
                 let end = log.len() / 4 * 4;
                 collect_garbage(&mut log, is_removed, &mut rng, &mut device);
                 for position in 0..log.len() {
@@ -497,31 +498,31 @@ mod tests {
         {
             let mut own = own;
             let mut device = MemoryDevice::after(100);
-            let (read, patch) = own.begin_repair(0);
-            let (lend, copy) = peer.stored().read_for_peer(0);
-            for task in [read, lend].iter() {
+            let (read, repair) = own.begin_repair(0);
+            let (read_for_peer, copy) = peer.stored().read_for_peer(0);
+            for task in &[read, read_for_peer] {
                 task.execute(&mut device).unwrap();
             }
-            let mut patch = patch.get().unwrap().clone().unwrap();
+            let mut repair = repair.get().unwrap().clone().unwrap();
             let copy = copy.get().unwrap().clone().unwrap();
             let swapped = [copy[1].clone(), copy[0].clone()];
             assert!(
-                case != 2 || patch.offer(0, &swapped, true) == Some(CopyOutcome::Invalid),
+                case != 2 || repair.offer(0, &swapped, true) == Some(CopyOutcome::Invalid),
                 "other rows are refused"
             );
-            assert_eq!(patch.offer(0, &copy, true), Some(expected), "case {case}");
-            let Some((task, patching)) = patch.finish(&BTreeSet::new()) else {
+            assert_eq!(repair.offer(0, &copy, true), Some(expected), "case {case}");
+            let Some((task, pending)) = repair.finish(&BTreeSet::new()) else {
                 assert_eq!(expected, CopyOutcome::Damaged, "case {case}");
                 continue;
             };
             task.execute(&mut device).unwrap();
-            own.end_repair(patching);
+            own.end_repair(pending);
             assert_eq!(fetched(&own, 0).sums(), own.sums(), "case {case}");
         }
     }
 
     #[test]
-    fn a_rebuild_that_a_merge_has_ended_leaves_no_run_to_the_next_one() {
+    fn a_rebuild_discards_the_runs_of_an_earlier_one_that_a_merge_made_obsolete() {
         let mut device = MemoryDevice::default();
         let [mut log, merged] = [(); 2].map(|()| {
             let mut log: RowLog<Row> = RowLog::new(1, 1);

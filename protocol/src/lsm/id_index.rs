@@ -408,7 +408,7 @@ impl IdIndex {
             let first = ids.partition_point(|entry| entry.0.id < id);
             add(&mut ids[first..].iter().copied().take_while(|entry| entry.0.id == id));
         }
-        for run in self.runs.iter() {
+        for run in &self.runs {
             add(&mut run.entries_with(id));
         }
         found.sort_unstable();
@@ -761,7 +761,7 @@ mod tests {
     }
 
     #[test]
-    fn one_great_id_does_not_have_new_ones_looked_for_in_ever_more_runs() {
+    fn the_number_of_runs_stays_bounded_after_one_very_large_id() {
         let mut fixture = IndexFixture::new(1);
         fixture.add(u128::MAX, 1);
         for id in 1..BATCH_ROWS as u128 * 2 * 150 {
@@ -797,7 +797,7 @@ mod tests {
     }
 
     #[test]
-    fn of_an_id_that_very_many_accounts_share_a_run_tells_some() {
+    fn a_search_by_id_returns_a_bounded_number_of_accounts_per_run() {
         const ALL: u128 = 8 * MAX_ACCOUNTS_PER_ID as u128;
         let mut fixture = IndexFixture::new(1);
         for n in 0..ALL {

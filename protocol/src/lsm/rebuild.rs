@@ -60,7 +60,7 @@ pub struct RowFileDamage {
 /// The damaged files of a log, and the work on its indexes.
 #[derive(Clone, Default)]
 pub(super) struct RebuildState {
-    /// The process's [`findings`] at the last search for damaged files.
+    /// The value of `damaged_file_count` at the last search for damaged files.
     searched: Option<u64>,
     parts: Vec<FileContent>,
     attributes: Option<Arc<Job<RebuildAttributes>>>,
@@ -184,8 +184,8 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// The damaged files. Cheap if there are none.
     #[inline]
     pub(crate) fn damaged(&mut self) -> &[FileContent] {
-        let findings = damaged_file_count();
-        if self.damage.searched.replace(findings) != Some(findings) {
+        let damaged_count = damaged_file_count();
+        if self.damage.searched.replace(damaged_count) != Some(damaged_count) {
             self.damage.parts = self.files().filter(|(_, pages)| pages.is_damaged()).map(|(part, _)| part).collect();
         } else if !self.damage.parts.is_empty() {
             let mut parts = std::mem::take(&mut self.damage.parts);

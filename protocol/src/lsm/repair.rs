@@ -1,4 +1,4 @@
-//! Fills the holes in a file of rows with the pages of other replicas.
+//! Fills the *holes* (unreadable pages) in a file of rows with the pages of other replicas.
 //!
 //! A position has the same row on every replica, or a gap that [garbage collection](super::gc) has left. One gap of
 //! a chunk carries the sums of all its removed rows, so the pages of different replicas only fit together if none of
@@ -112,7 +112,7 @@ pub(crate) struct FileRepair {
     /// For each page, a copy without gaps.
     gapless: Vec<Option<Bytes>>,
     per_chunk: usize,
-    /// Whether a new file would be better than the old one.
+    /// Whether the file is worth rewriting: a new one would have fewer holes, or none.
     is_better: bool,
     is_row: fn(&[u8]) -> bool,
 }
@@ -227,9 +227,9 @@ impl Runnable for FileRepair {
 
 /// The planted bug: writes the new pages over the old file.
 #[cfg(any(feature = "planted", debug_assertions))]
-fn in_place(patch: &FileRepair) -> Option<PagedFile> {
-    let file = patch.file.file();
-    let Ok(new) = patch.write(&mut super::MemoryDevice::after(file.number().wrapping_sub(1)));
+fn in_place(repair: &FileRepair) -> Option<PagedFile> {
+    let file = repair.file.file();
+    let Ok(new) = repair.write(&mut super::MemoryDevice::after(file.number().wrapping_sub(1)));
     let mut bytes = vec![0; new.bytes() as usize];
     new.file().read(0, &mut bytes);
     file.overwrite(&bytes);

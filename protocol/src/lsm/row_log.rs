@@ -25,7 +25,7 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Reader, from_slice, to_vec
 
 /// Rows per page of a file: a few thousand bytes. A row has less than 1 KiB, so limits in rows are limits in bytes.
 pub(super) const ROWS_PER_PAGE: usize = 64;
-/// Rows in memory that can be searched in the time of one examined row of a list.
+/// Scanning this many rows in memory costs one unit of a search's budget, as does examining one row of a list.
 const ROWS_PER_UNIT: usize = 32;
 
 /// The content of a position in a log. A gap is encoded as nil, followed by its sums or another nil.
@@ -849,10 +849,10 @@ mod tests {
     fn check(log: &RowLog<Row>, rows: u64) {
         assert!(log.rows(0..u64::MAX).map(|(_, row)| row).eq((0..rows).map(row)), "{rows} rows");
         for newest_first in [false, true] {
-            let of = 3;
+            let residue = 3;
             let dates = Date(0)..=Date(rows);
             let query = RowQuery {
-                attribute: of,
+                attribute: residue,
                 ledgers: None,
                 dated: DateBasis::Posted,
                 positions: 1..rows,
@@ -898,6 +898,7 @@ mod tests {
         for position in 0..batch - 1 {
             log.push(&row(position), position.into());
         }
+        // Reading decompresses the chunks, so the second round compresses them all again.
         for _ in 0..2 {
             check(&log, batch - 1);
             assert_eq!((0..2 * CHUNKS_PER_BATCH).filter(|_| log.compress_chunk()).count(), CHUNKS_PER_BATCH - 1);

@@ -13,7 +13,7 @@ use super::rebuild::{RebuildAttributes, RebuildRun};
 use super::repair::FileRepair;
 use super::row_log::FlushBatch;
 
-/// A page to read before it is needed.
+/// A page to read before it is needed: its file, its number, and why it is not available yet.
 #[derive(Clone)]
 pub(crate) struct PageRef(pub(super) Arc<PagedFile>, pub(super) usize, pub(super) PageMiss);
 

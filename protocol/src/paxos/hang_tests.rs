@@ -28,7 +28,7 @@ fn a_leader_whose_history_hangs_on_its_disk_steps_down() {
 }
 
 #[test]
-fn a_leader_that_waits_for_a_page_for_ever_is_followed() {
+fn a_leader_whose_history_read_hangs_is_replaced() {
     let mut group = TestGroup::new(3);
     let n2 = NodeId(2);
     let n3 = NodeId(3);
@@ -43,19 +43,22 @@ fn a_leader_that_waits_for_a_page_for_ever_is_followed() {
         send(&mut group, batch * 1_000 + 1..=(batch + 1) * 1_000);
     }
     assert_eq!((group.answers().len(), group.leads(N1)), (8, true));
+
     group.command("history n1 hold");
-    // The first rows are in files by now. The entry begins with ids that are not.
+    // Reads of n1's history now hang. Repeating recent ids needs no read, but the oldest rows are in files by now.
     send(&mut group, 7_500..=8_000);
     assert_eq!(group.answers().len(), 1, "new rows are in memory");
     send(&mut group, 1..=1_000);
     group.command("run 1500");
     assert_eq!((group.leads(N1), group.leads(n2) || group.leads(n3)), (false, true));
+
+    // Once the disk responds again, n1 catches up.
     for line in ["history n1 go", "run 500"] {
         group.command(line);
     }
-    let one = group.applied(N1);
+    let old_leader = group.applied(N1);
     let other = group.applied(n2);
-    assert_eq!(one, other, "the entry continued where it had stopped");
+    assert_eq!(old_leader, other, "the entry continued where it had stopped");
 }
 
 fn group_led_by_n1(replicas: u16) -> TestGroup {

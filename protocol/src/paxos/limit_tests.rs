@@ -40,7 +40,7 @@ fn assert_queue_limit(limit: usize, call: &Call) {
 }
 
 #[test]
-fn questions_how_far_a_group_is_are_bounded() {
+fn waiting_position_requests_are_bounded() {
     let everywhere = false;
     let deadline = Span::from_millis(1_000);
     let epoch = Epoch(1);
@@ -62,6 +62,7 @@ fn a_user_leaves_half_of_each_queue_of_a_leader_to_the_others() {
         for line in ["quiet", "run 1000"] {
             group.command(line);
         }
+        // One request more than half of the queue of 65,536, so exactly one is refused.
         for _ in 0..=32_768 {
             group.submit_as(node, RoleKind::Leader, call.clone(), greedy.clone());
         }
@@ -84,7 +85,7 @@ fn commands_that_wait_for_a_place_in_the_log_are_bounded() {
 }
 
 #[test]
-fn nothing_is_proposed_while_the_own_replica_has_enough_to_apply() {
+fn a_leader_proposes_nothing_while_its_replica_lags_in_applying() {
     let mut group = TestGroup::new(1);
     for line in ["quiet", "run 1000"] {
         group.command(line);
@@ -100,7 +101,7 @@ fn nothing_is_proposed_while_the_own_replica_has_enough_to_apply() {
 }
 
 #[test]
-fn large_entries_that_have_waited_leave_one_after_the_other() {
+fn queued_large_commands_are_proposed_one_per_step() {
     let mut group = TestGroup::new(1);
     for line in ["quiet", "run 1000"] {
         group.command(line);
@@ -118,7 +119,7 @@ fn large_entries_that_have_waited_leave_one_after_the_other() {
 }
 
 /// The response to the last of 65 operators who make the same request, which cannot complete yet.
-fn the_65th(group: &mut TestGroup, call: OperatorCall) -> OperatorAnswer {
+fn answer_beyond_limit(group: &mut TestGroup, call: OperatorCall) -> OperatorAnswer {
     for _ in 0..64 {
         group.submit(N1, RoleKind::Leader, Call::Operator(call.clone()));
     }
@@ -138,7 +139,7 @@ fn waiting_requests_of_operators_are_bounded() {
     }
     // Nothing is delivered, so no request completes.
     let target = Some(NodeId(2));
-    let answer = the_65th(&mut group, OperatorCall::LeaderTransfer(LeaderTransferCall { target }));
+    let answer = answer_beyond_limit(&mut group, OperatorCall::LeaderTransfer(LeaderTransferCall { target }));
     assert!(
         matches!(answer, OperatorAnswer::LeaderTransfer(done) if done.end == LeaderTransferResult::Busy),
         "{answer:?}"
@@ -148,6 +149,6 @@ fn waiting_requests_of_operators_are_bounded() {
     for line in ["quiet", "run 1000", "crash n3", "wipe n3", "start n3", "run 300"] {
         group.command(line);
     }
-    let answer = the_65th(&mut group, OperatorCall::ReplaceDisk(ReplaceDiskCall { node: NodeId(3) }));
+    let answer = answer_beyond_limit(&mut group, OperatorCall::ReplaceDisk(ReplaceDiskCall { node: NodeId(3) }));
     assert!(matches!(answer, OperatorAnswer::ReplaceDisk(done) if done.end == ReplaceDiskResult::Busy), "{answer:?}");
 }

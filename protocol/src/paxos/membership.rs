@@ -225,7 +225,7 @@ mod tests {
         to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content }).into()
     }
 
-    fn of(ids: &[u32]) -> impl Fn(ReplicaId) -> bool {
+    fn among(ids: &[u32]) -> impl Fn(ReplicaId) -> bool {
         move |replica| ids.contains(&replica.0)
     }
 
@@ -233,7 +233,10 @@ mod tests {
     fn a_change_needs_a_majority_of_the_old_and_of_the_new_members() {
         let mut group = Membership::new(NodeId(1), (1..=3).map(NodeId).collect());
         let first: Vec<Member> = (1..=3).map(|n| member(n, n as u16, u128::from(n))).collect();
-        assert!(group.is_quorum(of(&[1, 2, 3])) && !group.is_quorum(of(&[1, 2])), "a new group needs all members");
+        assert!(
+            group.is_quorum(among(&[1, 2, 3])) && !group.is_quorum(among(&[1, 2])),
+            "a new group needs all members"
+        );
 
         let start = LeaderStart {
             ballot: Ballot::default(),
@@ -241,15 +244,16 @@ mod tests {
             capacity: crate::message::command::Capacity::default(),
         };
         group.set_pending(&[entry(EntryContent::LeaderStart(start))]);
-        assert!(group.is_quorum(of(&[1, 2])), "the first entry lists the admitted replicas");
+        assert!(group.is_quorum(among(&[1, 2])), "the first entry lists the admitted replicas");
 
         group.apply(Members { last: ReplicaId(3), voters: first.clone(), ..Members::default() });
         let changed =
             Members { last: ReplicaId(4), voters: vec![first[0], member(4, 2, 22), first[2]], ..Members::default() };
         group.set_pending(&[entry(EntryContent::Members(changed.clone()))]);
-        assert!(!group.is_quorum(of(&[1, 2])), "1 and 2 are a majority of the old members alone");
-        assert!(!group.is_quorum(of(&[1, 4])), "1 and 4 of the new ones alone");
-        assert!(group.is_quorum(of(&[1, 3])) && group.is_quorum(of(&[1, 2, 4])));
+        assert!(!group.is_quorum(among(&[1, 2])), "1 and 2 are a majority of the old members alone");
+        assert!(!group.is_quorum(among(&[1, 4])), "1 and 4 of the new ones alone");
+        assert!(group.is_quorum(among(&[1, 3])) && group.is_quorum(among(&[1, 2, 4])));
+        // Replicas 1 to 4 have 9, 8, 4 and 9 entries: a majority of the old members has 8, one of the new members 9.
         let accepted = |member: &Member| Slot([0, 9, 8, 4, 9][member.replica.0 as usize]);
         assert_eq!(group.quorum_length(accepted), Slot(8));
         assert_eq!(group.applied_voter_id(NodeId(2), Incarnation(22)), None, "it may stand once the change is applied");
@@ -262,7 +266,7 @@ mod tests {
             None,
             "a replaced member does not count any more"
         );
-        assert!(group.is_quorum(of(&[1, 4])) && !group.is_quorum(of(&[1, 2])));
+        assert!(group.is_quorum(among(&[1, 4])) && !group.is_quorum(among(&[1, 2])));
     }
 
     #[test]

@@ -116,7 +116,7 @@
 //! # Snapshots
 //!
 //! To bound its log, a replica periodically writes its state to disk in the background. Once the snapshot is durable,
-//! the log begins there ([`Record::Snapshot`]). A snapshot contains only applied and therefore chosen entries, so
+//! the log begins there ([`WalRecord::Snapshot`]). A snapshot contains only applied and therefore chosen entries, so
 //! nothing undecided is lost: the promise, the accepted ballot and all entries after the chosen length stay.
 //!
 //! A replica that needs entries which the others have already deleted receives a snapshot instead ([`SnapshotPiece`]).
@@ -179,7 +179,7 @@
 //! [`PreVoteRequest`]: crate::message::paxos::PreVoteRequest
 //! [`StartElection`]: crate::message::paxos::StartElection
 //! [`SnapshotPiece`]: crate::message::paxos::SnapshotPiece
-//! [`Record::Snapshot`]: crate::wal::record::Record::Snapshot
+//! [`WalRecord::Snapshot`]: crate::wal::record::WalRecord::Snapshot
 //! [`LeaderStart`]: crate::message::command::LeaderStart
 //! [`Members`]: crate::model::Members
 

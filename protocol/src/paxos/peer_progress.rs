@@ -53,7 +53,7 @@ impl PeerProgress {
         reached: AcceptedPosition,
         own: AcceptedPosition,
     ) -> bool {
-        let known = self.0.get(&replica).filter(|known| known.0 < promised);
+        let known = self.0.get(&replica).filter(|(ballot, _)| *ballot < promised);
         planted!(Bug::OldCopyVotes => false, else known.is_some_and(|known| reached < (*known).min(own)))
     }
 
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_are_forgotten_that_were_replaced_and_not_those_that_came_later() {
+    fn replaced_replicas_are_forgotten_and_newer_ones_kept() {
         let mut progress = PeerProgress::default();
         for replica in 1..=5 {
             progress.record(ReplicaId(replica), (ballot(3), Slot(10)));

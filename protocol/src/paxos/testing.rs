@@ -62,8 +62,11 @@ pub(super) struct TestGroup {
     first_members: Option<Vec<Member>>,
 
     now: Time,
+    // The messages in flight, each with its sender and its receiver.
     wires: VecDeque<(Address, Address, PaxosMessage)>,
+    // The links that lose all messages, in both directions.
     cut: BTreeSet<(NodeId, NodeId)>,
+    // The nodes that are cut off from all others.
     lost: BTreeSet<NodeId>,
     requests: u64,
     answers: Vec<Response>,
@@ -236,7 +239,9 @@ impl TestGroup {
             }
             Effect::RunTask(task) => {
                 let unread = self.nodes.get_mut(&me.node).and_then(|node| node.disk.unread.as_mut());
-                if let Some(unread) = unread.filter(|_| task.priority() == TaskPriority::Urgent) {
+                if task.priority() == TaskPriority::Urgent
+                    && let Some(unread) = unread
+                {
                     return unread.push(task);
                 }
                 let Ok(()) = task.execute(&mut MemoryDevice::default());
@@ -340,7 +345,8 @@ impl TestGroup {
         std::mem::take(&mut self.answers)
     }
 
-    /// Completes all writes that may complete.
+    /// Completes the pending snapshot and the oldest log write of each disk that is not held. Returns whether any log
+    /// was written.
     fn disks(&mut self) -> bool {
         let ready: Vec<NodeId> = self
             .nodes
@@ -561,7 +567,7 @@ impl TestGroup {
                 ledger.view().totals().posted,
             ));
         }
-        for line in lines.iter() {
+        for line in &lines {
             self.say(line);
         }
     }

@@ -122,7 +122,9 @@ impl LogWindow {
 
     /// Moves the start to `slot`, because everything before it is chosen and in a snapshot. Later entries stay.
     pub(super) fn skip_to(&mut self, slot: Slot) {
-        self.leadership = self.leadership.filter(|_| slot <= self.chosen);
+        if slot > self.chosen {
+            self.leadership = None;
+        }
         while self.start < slot {
             match self.entries.pop_front() {
                 Some(entry) => {
@@ -198,7 +200,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "chosen entries are never removed")]
-    fn what_is_chosen_is_never_cut() {
+    fn truncating_chosen_entries_panics() {
         let mut window = LogWindow::new(Slot(0), Ballot::default(), vec![entry(1), entry(1)]);
         window.choose(Slot(2));
         window.truncate(Slot(1));

@@ -60,9 +60,9 @@ impl EventDriver {
     /// response to an earlier driver is mistaken for an answer.
     pub fn new(map: Arc<ClusterMap>, shards: ShardMap, first: u64) -> EventDriver {
         let routes = Routes::new([]);
-        let watches = BTreeMap::new();
+        let progress = BTreeMap::new();
         let mut driver =
-            EventDriver { map: map.clone(), shards, routes, progress: watches, last_request: first, last_run: Time(0) };
+            EventDriver { map: map.clone(), shards, routes, progress, last_request: first, last_run: Time(0) };
         driver.on_map(map);
         driver
     }
@@ -96,8 +96,9 @@ impl EventDriver {
     /// Takes in a node's response to the request with this number. Ignores it unless that node was asked, or is a
     /// member of the group whose leader was.
     pub fn on_response(&mut self, now: Time, node: NodeId, number: u64, response: Response) {
-        let mut watches = self.progress.values_mut();
-        let Some(EventProgress { reports, .. }) = watches.find(|watch| watch.reports.request(number).is_some()) else {
+        let mut events = self.progress.values_mut();
+        let Some(EventProgress { reports, .. }) = events.find(|progress| progress.reports.request(number).is_some())
+        else {
             return;
         };
         let may_lead = |group: GroupId| self.routes.nodes(group).contains(&node);
@@ -152,8 +153,8 @@ impl EventDriver {
 
     /// When to run again if nothing happens.
     pub fn deadline(&self) -> Option<Time> {
-        let calls = self.progress.values().filter_map(|watch| watch.reports.deadline());
-        let is_waiting = self.progress.values().any(|watch| !watch.waits.is_empty());
+        let calls = self.progress.values().filter_map(|progress| progress.reports.deadline());
+        let is_waiting = self.progress.values().any(|progress| !progress.waits.is_empty());
         calls.chain(is_waiting.then(|| self.last_run + RECHECK_INTERVAL)).min()
     }
 
@@ -164,7 +165,8 @@ impl EventDriver {
 
     /// An event in one row.
     pub fn summary(&self, event: &ClusterEvent) -> EventSummary {
-        let silences = self.progress.get(&event.number).into_iter().flat_map(|watch| watch.reports.silences.values());
+        let silences =
+            self.progress.get(&event.number).into_iter().flat_map(|progress| progress.reports.silences.values());
         EventSummary {
             silence: silences.max().copied().unwrap_or_default(),
             ..summary(event, self.waits(event).next())
@@ -172,7 +174,7 @@ impl EventDriver {
     }
 
     fn waits<'a>(&'a self, event: &'a ClusterEvent) -> impl Iterator<Item = &'a StepWait> {
-        let waits = self.progress.get(&event.number).into_iter().flat_map(|watch| &watch.waits);
+        let waits = self.progress.get(&event.number).into_iter().flat_map(|progress| &progress.waits);
         waits.filter(|wait| event.steps.get(wait.step as usize).is_some_and(|step| !step.stage.has_ended()))
     }
 }
@@ -214,7 +216,7 @@ fn unlogged_requests(
     reports: &RequestTracker,
 ) -> Vec<super::StepRequest> {
     let mut event = event.clone();
-    for (index, stage) in stages.iter() {
+    for (index, stage) in stages {
         event.steps[*index as usize].stage = stage.clone();
     }
     next_steps(&event, cluster, reports).requests

@@ -25,7 +25,7 @@ pub struct StepRequest {
     pub call: OperatorCall,
 }
 
-/// A request to send. Its response goes to [`Driver::on_response`](super::Driver::on_response).
+/// A request to send. Its response goes to [`EventDriver::on_response`](super::EventDriver::on_response).
 #[derive(Clone, Debug, PartialEq)]
 pub struct OutgoingCall {
     /// The receiver.
@@ -93,11 +93,10 @@ impl RequestTracker {
             if self.entries.iter().all(|entry| entry.request != request) {
                 *number = number.wrapping_add(1);
                 let number = *number;
-                let report = RequestState::Pending;
                 self.entries.push(TrackedRequest {
                     request,
                     number,
-                    state: report,
+                    state: RequestState::Pending,
                     since: now,
                     due: now,
                     awaited: None,
@@ -150,7 +149,7 @@ impl RequestTracker {
         let Some(entry) = self.entries.iter_mut().find(|entry| entry.number == number) else { return };
         let group = entry.request.group;
         let is_for_leader = entry.request.node.is_none();
-        let (report, (leader, no_quorum)) = match response {
+        let (new_state, (leader, no_quorum)) = match response {
             Response::Operator(OperatorAnswer::LeaderStatus(status)) if status.phase != LeaderPhase::Serving => {
                 (RequestState::Silent, (status.leader, status.no_quorum))
             }
@@ -163,7 +162,7 @@ impl RequestTracker {
             }
             _ => (RequestState::Silent, (None, false)),
         };
-        let is_miss = report == RequestState::Silent;
+        let is_miss = new_state == RequestState::Silent;
         // A late refusal says nothing about the node that is being asked now.
         if is_miss && entry.awaited != Some(node) {
             return;
@@ -181,7 +180,7 @@ impl RequestTracker {
         entry.awaited = None;
         entry.due = if is_first_redirect { now } else { now + pause };
         if !is_first_redirect {
-            entry.state = report;
+            entry.state = new_state;
         }
     }
 

@@ -29,6 +29,7 @@ use crate::time::LogTime;
 const ME: Address = Address { node: NodeId(1), group: GroupId(0), role: RoleKind::Placer };
 const G1: GroupId = GroupId(1);
 const G2: GroupId = GroupId(2);
+/// In milliseconds.
 const DEAD_AFTER: u64 = 5_000;
 
 struct PlacerFixture {
@@ -49,7 +50,9 @@ struct PlacerFixture {
     disks: BTreeMap<NodeId, u64>,
     /// What n2 reports about g1.
     reported: Vec<GroupReport>,
+    /// The orders that have reached a leader or node, without queries.
     orders: Vec<OperatorCall>,
+    /// The placer's last reply to an operator.
     answer: Option<Response>,
 }
 
@@ -184,7 +187,9 @@ impl PlacerFixture {
                 after: Span(0),
             });
         }
-        self.orders.extend(call.is_change().then(|| call.clone()));
+        if call.is_change() {
+            self.orders.push(call.clone());
+        }
         Response::Operator(match call {
             OperatorCall::Moves(_) => {
                 let moves = if group == G1 { self.moves.clone() } else { Vec::new() };
@@ -331,6 +336,7 @@ impl PlacerFixture {
 #[test]
 fn a_step_is_logged_before_it_is_ordered_and_the_next_placer_continues_it() {
     let mut fixture = PlacerFixture::new();
+    // Keep g1's leader down until the log is stalled. The placer then proposes the step, and orders nothing.
     fixture.down.insert(NodeId(2));
     fixture.submit(ClusterEventKind::Move, vec![shard(0)]);
     fixture.stalled = Some(Vec::new());
@@ -343,7 +349,7 @@ fn a_step_is_logged_before_it_is_ordered_and_the_next_placer_continues_it() {
     fixture.apply(proposals);
     fixture.run(100);
     assert_eq!(fixture.phases(), [MovePhase::Copying]);
-    // The placer is lost before it has logged that the order was accepted, and the move ends without one.
+    // The placer is lost before it has logged that the order was accepted, and the move completes without a placer.
     fixture.complete_moves();
     fixture.stalled = None;
     fixture.moves = Vec::new();
@@ -359,6 +365,7 @@ fn moves_out_of_a_group_run_in_waves() {
     let mut fixture = PlacerFixture::new();
     fixture.submit(ClusterEventKind::Move, (0..MOVES_LIMIT as u16 + 2).map(shard).collect());
     assert_eq!(fixture.moves.len(), MOVES_LIMIT);
+    // One unfinished move holds back the second wave.
     fixture.moves[0].phase = MovePhase::Draining;
     fixture.complete_moves();
     assert_eq!(fixture.moves.len(), MOVES_LIMIT);
@@ -416,6 +423,8 @@ fn a_copy_is_refused_at_the_disk_limit_and_cancelled_beyond_it() {
     );
     fixture.submit(ClusterEventKind::Replace, vec![replace(G1, 3, 5)]);
     assert_eq!((fixture.event(2).0, fixture.orders.len()), (EventState::Failed, 0));
+
+    // Under a higher limit the copy begins, and runs until the disk passes `disk_cancel`.
     fixture.order(CatalogOrder::Set(vec![(Setting::DiskLimit, 85)]));
     fixture.submit(ClusterEventKind::Move, vec![shard(0)]);
     for (used, phase) in [(90, MovePhase::Copying), (91, MovePhase::Cancelled)] {
@@ -456,8 +465,8 @@ fn only_a_forced_event_puts_a_majority_into_one_zone() {
         fact.zone = Some(zone.into());
     }
     fixture.fail_over();
-    let found = Goal::Bootstrap(GroupFact::bootstrap(GroupId(3), nodes(&[4, 5, 6]), Vec::new()).into());
-    fixture.submit(ClusterEventKind::ScaleUp, vec![found]);
+    let new_group = Goal::Bootstrap(GroupFact::bootstrap(GroupId(3), nodes(&[4, 5, 6]), Vec::new()).into());
+    fixture.submit(ClusterEventKind::ScaleUp, vec![new_group]);
     fixture.expect(1, EventState::Failed, "a majority of g3 would be in zone a; --force allows that");
     let request = EventRequest::new(1, ClusterEventKind::Replace, String::new(), vec![replace(G1, 3, 5)]);
     fixture.order(CatalogOrder::Submit(request.clone().into()));
@@ -494,6 +503,7 @@ fn a_step_whose_target_dies_is_cancelled_and_a_new_or_stalled_placer_counts_afre
     fixture.submit(ClusterEventKind::Move, vec![shard(0)]);
     fixture.moves[0].phase = MovePhase::Waiting;
     fixture.moves[0].waits_for = Some(G2);
+    // Neither the silence under the old placer nor the new one's long stall counts in full.
     fixture.run(DEAD_AFTER - 1_000);
     fixture.fail_over();
     fixture.run(DEAD_AFTER - 2_000);
@@ -542,9 +552,9 @@ fn a_repair_does_not_wait_for_ever_behind_a_direct_change_whose_learner_is_dead(
 #[test]
 fn a_group_is_bootstrapped_only_when_a_majority_has_reserved_its_id() {
     let mut fixture = PlacerFixture::new();
-    let found = |node| Goal::Bootstrap(GroupFact::bootstrap(GroupId(3), nodes(&[node]), Vec::new()).into());
+    let new_group = |node| Goal::Bootstrap(GroupFact::bootstrap(GroupId(3), nodes(&[node]), Vec::new()).into());
     fixture.down.extend(nodes(&[1, 2, 3]));
-    fixture.submit(ClusterEventKind::ScaleUp, vec![found(5)]);
+    fixture.submit(ClusterEventKind::ScaleUp, vec![new_group(5)]);
     fixture.expect(1, EventState::Running, "only 3 of 6 nodes have agreed to create g3");
     assert_eq!(fixture.map.open_groups().count(), 2);
     fixture.down.remove(&NodeId(1));
@@ -552,7 +562,7 @@ fn a_group_is_bootstrapped_only_when_a_majority_has_reserved_its_id() {
     fixture.step(Input::Map(Arc::new(fixture.map.clone())));
     fixture.run(1_000);
     fixture.expect(1, EventState::Done, "");
-    fixture.submit(ClusterEventKind::ScaleUp, vec![found(6)]);
+    fixture.submit(ClusterEventKind::ScaleUp, vec![new_group(6)]);
     fixture.expect(2, EventState::Failed, "another order has reserved g3 for other nodes; choose another id");
 }
 

@@ -463,7 +463,7 @@ impl Collector {
 
         let mut lost = salvager.rows(end, |row, period, is_tail| writer.write_row(row, period, is_tail, &mut emit))?;
         // The index of the lost rows may be lost too, but they cannot be newer than the files that held them.
-        for rows in lost.iter_mut() {
+        for rows in &mut lost {
             rows.to = rows.to.min(Timestamp(self.files_end.0.saturating_sub(1)));
         }
         writer.contents.is_at_hole = self.is_at_hole;

@@ -1,4 +1,4 @@
-//! Effects: the actions that a role requests from its shell.
+//! Effects: the actions that a role requests from its *shell*, the node or the simulator that runs it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -26,7 +26,8 @@ pub struct ScrubFinding {
 }
 
 impl ScrubFinding {
-    /// This finding as input for [`Store::report`](crate::wal::store::Store::report), if the file belongs to the log.
+    /// This finding as input for [`WalStore::report`](crate::wal::store::WalStore::report), if the file belongs to the
+    /// log.
     pub fn as_log_damage(&self) -> Option<DamagedFile> {
         let offset = if let FileCorruption::At(offset) = self.corruption {
             u32::try_from(offset).unwrap_or(u32::MAX)

@@ -143,6 +143,6 @@ pub trait ScrubDevice {
     /// If that is not known at the moment.
     fn is_intact(&mut self, name: &'static str) -> Result<bool, TransientError>;
 
-    /// Stores the [cursor](super::Cursor::to_bytes) for the next process. Losing it only repeats some reads.
+    /// Stores the [cursor](super::ScrubCursor::to_bytes) for the next process. Losing it only repeats some reads.
     fn save_cursor(&mut self, bytes: &[u8]);
 }

@@ -14,7 +14,8 @@ const FAILING_FILES: usize = 10;
 /// The recent damage on a node's disk.
 #[derive(Clone, Debug, Default)]
 pub struct DiskHealth {
-    /// The damaged files and the relapses that each part has last reported.
+    /// The counts of damaged files and of *relapses* (repaired files that were damaged again) that each replica, and
+    /// the node itself, has last reported.
     counted: BTreeMap<GroupId, (u64, u64)>,
     /// When the last [`FAILING_FILES`] were found, oldest first.
     found: VecDeque<Time>,
@@ -66,6 +67,7 @@ mod tests {
     #[test]
     fn ten_damaged_files_in_a_day_or_one_relapse_are_a_failing_disk_for_a_day() {
         let mut health = DiskHealth::default();
+        // Returns whether there is new damage, whether there is recent damage, and whether the disk is failing.
         let mut note = |hour: u64, group: u16, found, relapses| {
             let status = DamageStatus { found, relapses, ..DamageStatus::default() };
             let now = Time(hour * HOUR);

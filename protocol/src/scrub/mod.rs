@@ -200,7 +200,7 @@ struct PassState {
     was_missing: bool,
     /// The files that the pass has yet to finish.
     queue: VecDeque<DataFile>,
-    /// The check of the first of them, and whether it is the second one.
+    /// The check of the first queued file, and whether it is a second read that confirms corruption.
     check: Option<(FileCheck, bool)>,
     bytes: u64,
 }
@@ -280,9 +280,9 @@ impl PassState {
             self.next = now + self.retry();
             // A snapshot of the same slot may have replaced the one that was listed. A run of missing files lists only
             // once.
-            self.inventory.take_if(|_| {
-                self.kind == PassKind::History && corruption == FileCorruption::Missing && !self.was_missing
-            });
+            if self.kind == PassKind::History && corruption == FileCorruption::Missing && !self.was_missing {
+                self.inventory = None;
+            }
             return Ok(None);
         }
         self.finish_file();
@@ -352,6 +352,8 @@ mod tests {
             let cursor = ScrubCursor { begun: Date(4_000), verified: Date(verified), after: None };
             Scrubber::new(Span(8_000), Date(4_100), Some(cursor)).history.next
         };
+        // An unfinished pass resumes after the start delay, an eighth of the period. After a finished one, the next
+        // begins half a period after it.
         assert_eq!((next(0), next(4_000)), (Date(5_100), Date(8_000)));
     }
 }

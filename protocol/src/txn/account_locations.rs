@@ -53,7 +53,9 @@ impl Context<'_> {
         for ownership in directory.sync_with(&self.shared.map) {
             let new = || MissingLists { shards: Vec::new(), asked: Vec::new(), due: self.now, tries: 0 };
             let shards = &mut missing.entry(ownership.owner).or_insert_with(new).shards;
-            shards.extend((shards.len() < REQUESTED_LISTS_LIMIT).then_some((ownership.shard, ownership.generation)));
+            if shards.len() < REQUESTED_LISTS_LIMIT {
+                shards.push((ownership.shard, ownership.generation));
+            }
         }
         for (group, MissingLists { asked, due, tries, .. }) in before {
             // While a response is outstanding, further shards wait for it.

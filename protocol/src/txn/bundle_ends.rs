@@ -1,4 +1,5 @@
-//! Buffers `BundleEnd` commands until the next proposal.
+//! Buffers `BundleEnd` commands (*ends*: the decisions of bundles) until the next proposal, so that they rarely need an
+//! entry of their own.
 
 use crate::message::command::{BundleEnd, Command};
 use crate::time::{Span, Time};

@@ -22,11 +22,13 @@
 //! relies on nothing else:
 //!
 //! **As a participant** the group held each yes vote until it had applied the decision. So every commit that involves
-//! it is applied there, and acknowledging is true. `Moved` can only abort an attempt, which gives no id an outcome.
+//! it is applied there, and may be acknowledged on its behalf. `Moved` can only abort an attempt, which gives no id an
+//! outcome.
 //!
-//! **As the target of a bundle** it kept its votes until it had applied the end, and an end is only sent once it is
-//! applied at home, or the bundle is void. So if the group has ever voted on a bundle, these other votes come too late
-//! to change it. They can reach a deposed leader, whose clients then get `Moved`, which is not final.
+//! **As the target of a bundle** it kept its votes until it had applied the decision, `BundleEnd`, which is only sent
+//! once the home has applied it, or the bundle is void. So if the group has ever voted on a bundle, the `Moved` votes
+//! made on its behalf come too late to change the decision. They can reach a deposed leader, whose clients then get
+//! `Moved`, which is not final.
 //!
 //! **As a home** it kept each commit, and each end of a bundle, until all participants had applied it. So whatever
 //! another group still holds for it has not committed, and never will: a late `Prepare` or `Bundle` that got a yes.

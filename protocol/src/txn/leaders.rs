@@ -15,8 +15,8 @@ use crate::time::{Span, Time};
 #[derive(Clone, Debug)]
 pub(super) struct LeaderTracker {
     routes: Routes,
-    // The nodes of each open group that have a replica, voters or not. A map may lag: any of them may lead by now, or
-    // still.
+    // The nodes of each open group that have a replica, voters or not. The map may be outdated, so any of them may
+    // lead.
     hosts: BTreeMap<GroupId, Vec<NodeId>>,
     closed: BTreeSet<GroupId>,
     format_versions: BTreeMap<GroupId, u8>,
@@ -33,9 +33,10 @@ struct Contact {
     last: Option<NodeId>,
     // The node that last spoke for the group, and when.
     heard: Option<(NodeId, Time)>,
-    // The earliest time at which a redirection may cause everything for the group to be resent, and how often that has
-    // happened since its leader responded.
-    resend_backoff: (Time, u32),
+    // The earliest time at which a redirection may cause everything for the group to be resent.
+    next_resend: Time,
+    // The number of such resends since the group's leader last responded.
+    resends: u32,
     // Whether the timeout has run out since the last response, so that the next hint is not followed.
     timed_out: bool,
     // Counts the nodes contacted against the hints.
@@ -87,7 +88,7 @@ impl LeaderTracker {
         self.paths.retain(group, self.hosts.get(&group).map_or(&[], Vec::as_slice));
     }
 
-    /// Whether all open groups are known to have a format version.
+    /// Whether all open groups are known to have at least this format version.
     pub(super) fn all_have_format(&self, version: u8) -> bool {
         self.hosts.keys().all(|group| self.format_versions.get(group).is_some_and(|has| *has >= version))
     }
@@ -162,7 +163,7 @@ impl LeaderTracker {
         let contact = self.contacts.entry(group).or_default();
         contact.asked = None;
         contact.timed_out = false;
-        contact.resend_backoff.1 = 0;
+        contact.resends = 0;
         let before = contact.heard.replace((node, now));
         self.routes.confirm(group, node);
         before.is_some_and(|(before, _)| before != node)
@@ -207,11 +208,11 @@ impl LeaderTracker {
             contact.asked = Some(now);
         }
         self.routes.redirect(redirect.group, from, hint, redirect.no_quorum);
-        let (next, times) = contact.resend_backoff;
-        if now < next {
+        if now < contact.next_resend {
             return false;
         }
-        contact.resend_backoff = (now + Span(RESEND_INTERVAL.0 << times.min(DOUBLINGS)), times + 1);
+        contact.next_resend = now + Span(RESEND_INTERVAL.0 << contact.resends.min(DOUBLINGS));
+        contact.resends += 1;
         true
     }
 
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_redirection_hurries_but_not_all_the_time() {
+    fn resends_after_redirections_are_rate_limited() {
         let mut leaders = leaders();
         let g = GroupId(2);
         let redirect = |leader| Redirect { group: g, leader: Some(NodeId(leader)), no_quorum: false };
@@ -277,6 +278,7 @@ mod tests {
         let g = GroupId(2);
         let asked = (0..20).map(|round| {
             let node = leaders.next_contact(g, at(round * 50)).expect("the group has nodes");
+            // Nodes 4 and 5 name each other.
             let redirect = Redirect { group: g, leader: Some(NodeId(9 - node.0)), no_quorum: false };
             leaders.redirected(node, &redirect, at(round * 50 + 5));
             node
@@ -285,21 +287,22 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_cannot_be_reached_is_followed_seldomer_each_time() {
+    fn resends_to_an_unreachable_leader_back_off() {
         let mut leaders = leaders();
         let g = GroupId(2);
         let redirect = Redirect { group: g, leader: Some(NodeId(6)), no_quorum: false };
-        let mut hurried = |from, until| {
+        let mut resends = |from, until| {
             (from..until).filter(|now| leaders.redirected(NodeId(4 + *now as u16 % 2), &redirect, at(*now))).count()
         };
-        assert_eq!((hurried(0, 100), hurried(100, 1_100)), (5, 4));
+        // Resends at 0, 5, 15, 35 and 75 ms, then at 155, 315, 635 and 955 ms.
+        assert_eq!((resends(0, 100), resends(100, 1_100)), (5, 4));
         leaders.heard(g, NodeId(6), at(1_100));
-        let hurried = (1_500..1_600).filter(|now| leaders.redirected(NodeId(4), &redirect, at(*now))).count();
-        assert_eq!(hurried, 5, "a response of the leader resets the interval");
+        let resends = (1_500..1_600).filter(|now| leaders.redirected(NodeId(4), &redirect, at(*now))).count();
+        assert_eq!(resends, 5, "a response of the leader resets the interval");
     }
 
     #[test]
-    fn who_was_named_when_it_was_too_soon_to_ask_is_asked_next() {
+    fn a_hint_received_during_the_backoff_is_followed_next() {
         let mut leaders = leaders();
         let g = GroupId(2);
         let redirect = |leader| Redirect { group: g, leader, no_quorum: false };
@@ -328,6 +331,7 @@ mod tests {
             if target == NodeId(6) {
                 return;
             }
+            // Nodes 4 and 5 name each other.
             let leader = Some(NodeId(9 - target.0));
             leaders.redirected(target, &Redirect { group: g, leader, no_quorum: false }, at(now));
             target = leaders.next_contact(g, at(now)).unwrap();

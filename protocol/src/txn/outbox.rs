@@ -12,7 +12,7 @@ use crate::message::bundle::{STEPS_LIMIT, TxnBundleBuilder, TxnBundleReply, bund
 use crate::message::command::Command;
 use crate::message::local::LocalMessage;
 
-/// The steps for each receiver: a coordinator collects the first kind, a participant the second.
+/// The pending steps for each receiver: a coordinator's prepares and decisions, or a participant's replies.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outbox(BTreeMap<Address, (TxnBundleBuilder, TxnBundleReply)>);
 

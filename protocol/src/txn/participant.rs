@@ -105,7 +105,7 @@ impl ServingParticipant {
             return;
         }
         let latest = self.attempts.iter().rev().take(MAX_PER_STEP);
-        let left = latest.filter(|(key, entry)| key.1.home == from.group && !entry.resolving);
+        let left = latest.filter(|((_, attempt), entry)| attempt.home == from.group && !entry.resolving);
         // Two leaders may speak in turns for a moment, so inquiries keep their shortest interval.
         let earliest = |entry: &OpenAttempt| {
             if entry.inquiries == 0 { cx.now } else { entry.due.min(entry.since + cx.shared.inquire_after) }
@@ -125,7 +125,8 @@ impl ServingParticipant {
         let key = (prepare.txn, prepare.attempt);
         if let Some(entry) = self.attempts.get_mut(&key) {
             entry.node = Some(from.node);
-            // In the log or in the queue: the vote will follow. Voted: repeat the vote. Being resolved: too late.
+            // A repeated `Prepare`. If the decision is here, no vote is needed. Otherwise repeat the vote, or let it
+            // follow when the first `Prepare` is applied.
             if entry.resolving {
                 return;
             }
@@ -465,7 +466,9 @@ impl OpenAttempt {
 
     // Sends the vote, if there is one and it contains no values, which are not stored.
     fn send_vote(&self, (txn, attempt): AttemptKey, cx: &mut Context<'_>) {
-        if let Some((vote, counter, at)) = self.vote.filter(|_| !self.has_values) {
+        if !self.has_values
+            && let Some((vote, counter, at)) = self.vote
+        {
             let group = cx.shared.me.group;
             let values = Vec::new();
             let vote = Vote { txn, attempt, group, vote, counter, at, values };

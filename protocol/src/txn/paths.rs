@@ -68,13 +68,15 @@ impl Paths {
             return Vec::new();
         }
         self.down.insert(node);
-        let through = self.paths.iter_mut().filter(|(_, path)| path.relay.is_some_and(|relay| relay.node == node));
-        through
-            .map(|((_, to), path)| {
+        let mut affected = Vec::new();
+        for ((_, to), path) in &mut self.paths {
+            if path.relay.is_some_and(|relay| relay.node == node) {
+                // With a miss, the next round of pings tries every relay.
                 *path = Path { misses: 1, ..Path::default() };
-                *to
-            })
-            .collect()
+                affected.push(*to);
+            }
+        }
+        affected
     }
 
     /// Forgets the paths to a group, except for those to these nodes.
@@ -100,7 +102,8 @@ impl Context<'_> {
         self.transmit(relay, to, message);
         self.check_path(to);
         if !self.shared.leaders.paths.down.is_empty() {
-            // Any of them may lead, or be needed to see that the group has a majority.
+            // Look for relays to the group's disconnected voters. Any of them may lead, or be needed to see that the
+            // group has a majority.
             let leaders = &self.shared.leaders;
             let down: Vec<NodeId> = leaders.voters(to.group).filter(|node| leaders.paths.down.contains(node)).collect();
             for node in down {

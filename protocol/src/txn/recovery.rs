@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_newer_ballot_nothing_is_said() {
+    fn an_inquiry_about_a_newer_ballot_gets_no_answer() {
         assert_eq!(answer(ballot(5), ballot(6), AttemptStatus::Unknown), ("I1", InquiryAnswer::Silence));
         assert_eq!(answer(ballot(5), ballot(6), AttemptStatus::Replaced), ("I1", InquiryAnswer::Silence));
     }
@@ -157,13 +157,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_under_way_is_waited_for() {
+    fn an_inquiry_about_an_undecided_attempt_gets_no_answer() {
         assert_eq!(older(AttemptStatus::InProgress), ("I2", InquiryAnswer::Silence));
         assert_eq!(own(AttemptStatus::InProgress), ("I2", InquiryAnswer::Silence));
     }
 
     #[test]
-    fn what_is_decided_is_told() {
+    fn an_inquiry_about_a_decided_attempt_gets_the_decision() {
         for verdict in [Verdict::Commit, Verdict::Abort, REJECT] {
             assert_eq!(older(AttemptStatus::Decided(verdict)), ("I3", InquiryAnswer::Resolve(verdict)));
             assert_eq!(own(AttemptStatus::Decided(verdict)), ("I3", InquiryAnswer::Resolve(verdict)));
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn an_undecided_record_is_asked_for_again() {
+    fn the_votes_of_an_undecided_record_are_requested_again() {
         assert_eq!(recovery_action(None, Span(7), 1), ("T2", RecoveryAction::RequestVotes(Span(7))));
         assert_eq!(recovery_action(None, Span(7), 0), ("T2", RecoveryAction::RequestVotes(Span(7))));
     }
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_decided_record_is_told_again_however_late() {
+    fn a_decided_record_is_announced_again_even_after_its_deadline() {
         for verdict in [Verdict::Commit, Verdict::Abort, REJECT] {
             assert_eq!(recovery_action(Some(verdict), Span(0), 2), ("T4", RecoveryAction::Announce(verdict)));
             assert_eq!(recovery_action(Some(verdict), Span(7), 1), ("T4", RecoveryAction::Announce(verdict)));

@@ -208,7 +208,8 @@ fn learn_owners(owners: Vec<Ownership>, cx: &mut Context<'_>) {
     }
 }
 
-/// Takes in owners from the node's map. One that is not known yet is left out: it comes again with the next groups.
+/// Takes in owners from the node's map. An owner whose group is not known yet is skipped, because the node sends all
+/// owners again after each change of the groups.
 fn learn_known_owners(mut owners: Vec<Ownership>, cx: &mut Context<'_>) {
     owners.retain(|ownership| cx.shared.leaders.has(ownership.owner));
     learn_owners(owners, cx);
@@ -433,6 +434,6 @@ impl<S: ServingRole> Role for GroupRole<S> {
             RolePhase::Following(_) => None,
             RolePhase::Serving(serving) => serving.deadline(),
         };
-        self.shared.locations.deadline().map_or(serving, |due| Some(serving.map_or(due, |other| other.min(due))))
+        self.shared.locations.deadline().into_iter().chain(serving).min()
     }
 }

@@ -84,6 +84,7 @@ impl RoleFixture {
         RoleFixture { me, role, now: Time(0), deadline: None, serve: parse::Records::default() }
     }
 
+    /// Runs one command of a script, followed by a turn if `turn`, and returns its lines of the trace.
     fn run(&mut self, turn: bool, command: &str) -> Vec<String> {
         let mut lines = Vec::new();
         let mut words = Words::new(command);
@@ -126,13 +127,13 @@ impl RoleFixture {
 }
 
 fn play(name: &str) {
-    let mut bench = None;
-    golden::script(&format!("txn/scripts/{name}.txt"), |mark, command| match &mut bench {
+    let mut fixture = None;
+    golden::script(&format!("txn/scripts/{name}.txt"), |mark, command| match &mut fixture {
         None => {
-            bench = Some(RoleFixture::new(command));
+            fixture = Some(RoleFixture::new(command));
             Vec::new()
         }
-        Some(bench) => bench.run(mark == '>', command),
+        Some(fixture) => fixture.run(mark == '>', command),
     });
 }
 
@@ -276,7 +277,7 @@ fn applied(command: Command) -> Vec<TxnOutput> {
 /// A batch takes seconds, because each group applies only two commands per millisecond, and one of them applies nothing
 /// for a while. No message is sent twice.
 #[test]
-fn a_loaded_group_gets_no_copies() {
+fn a_slow_group_causes_no_resends() {
     const BATCH: usize = 2000;
     let at = |group: u16, role| Address { node: NodeId(3 * group - 2), group: GroupId(group), role };
     let ends = [at(1, RoleKind::Coordinator), at(2, RoleKind::Participant)];
@@ -290,6 +291,8 @@ fn a_loaded_group_gets_no_copies() {
     inputs[0].push(parse::input(ends[0], &request, &mut parse::Records::default()));
     let mut proposed = [VecDeque::new(), VecDeque::new()];
     let mut sent = BTreeMap::<&str, usize>::new();
+
+    // Side 0 is the coordinator, and side 1 the participant. Run both until the client gets its response.
     for millis in 0.. {
         let now = Time(0) + Span::from_millis(millis);
         for side in 0..2 {
@@ -374,6 +377,8 @@ fn decision_on(reads: [usize; 2]) -> Verdict {
     else {
         panic!("a transaction begins")
     };
+
+    // Both groups vote yes, each with the values that it has read.
     let txn = begin.txn;
     let attempt = begin.attempt;
     let vote = VoteKind::Yes;
@@ -390,9 +395,10 @@ fn decision_on(reads: [usize; 2]) -> Verdict {
     }
 }
 
-/// A decided transaction must get a response.
+/// A decided transaction must get a response. That has at most 2 MiB of replies: seven values of 256 KiB fit, and nine
+/// do not.
 #[test]
-fn what_no_answer_has_room_for_is_rejected_before_the_decision() {
+fn a_transaction_whose_replies_exceed_a_response_is_rejected() {
     assert_eq!(decision_on([4, 3]), Verdict::Commit);
     assert_eq!(
         decision_on([5, 4]),

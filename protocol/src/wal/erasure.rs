@@ -15,7 +15,8 @@ const DAY: Span = Span::from_millis(86_400_000);
 /// A leader whose clocks have not agreed yet dates its entries in 1970. Those before this date, in 2000, age from the
 /// first step of erasure that sees them. A restart loses that age, so they are due at once after it.
 const UNDATED: Date = Date(946_684_800_000_000);
-/// The rounds in a grace period. An idle log needs three, and a witness one more.
+/// The number of erasure rounds that fit in a grace period. An idle log needs three to delete an entry, and a witness's
+/// log four.
 const ROUNDS: u64 = 16;
 
 /// How long files may keep a value after its group has dropped it. `period` is `key_change_seconds`.
@@ -40,7 +41,7 @@ pub(crate) struct EntryAges {
     /// The last segment with [undated](UNDATED) entries. A leader's first one does not count: it has no values, and
     /// every group begins with one.
     undated: Option<u32>,
-    /// They share one date, because a new segment may repeat them.
+    /// The date from which the undated entries age. They share one, because a new segment may repeat them.
     undated_since: Option<Date>,
     /// Whether some of them are from before the node's start.
     is_age_lost: bool,

@@ -73,7 +73,7 @@ impl ChosenEntryFinder {
             self.open = EntryIndex::starting_at(from);
         }
         self.open.truncate(from);
-        for _ in record.entries().iter() {
+        for _ in record.entries() {
             self.open.push(position);
         }
         self.choose(record.chosen());
@@ -228,7 +228,7 @@ impl Group {
         let index = match position {
             Some(position) => {
                 let mut index = EntryIndex::starting_at(base.chosen);
-                for _ in base.tail.iter() {
+                for _ in &base.tail {
                     index.push(position);
                 }
                 index

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_let_go_at_the_front_at_and_around_the_edges_of_chunks() {
+    fn slots_are_released_at_and_around_the_edges_of_chunks() {
         let at = |n: usize| RecordPosition { segment: 1, offset: n as u32 };
         for start in [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 2 * CHUNK, 2 * CHUNK + 5, 3 * CHUNK] {
             let mut index = EntryIndex::default();

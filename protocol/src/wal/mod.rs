@@ -24,7 +24,7 @@
 //! | 20..28 | sequence number, from 1, over all groups |
 //! | 28..36 | the sequence number up to which everything was synced when this record was written |
 //! | 36..38, 38, 39 | group; version of the format; [kind](segment::RecordKind) |
-//! | 40.. | the body, usually a [`record::Record`] of the group |
+//! | 40.. | the body, usually a [`record::WalRecord`] of the group |
 //!
 //! # Invariants
 //!

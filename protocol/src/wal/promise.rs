@@ -1,4 +1,5 @@
-//! The second copy of a group's promise: two slots, written alternately, so that one is always intact.
+//! The second copy of a group's promise: a file with two *slots* (fixed areas, unrelated to log slots), written
+//! alternately, so that one is always intact.
 //!
 //! If only the log had the promise, truncating the log's tail would lose it, and the replica could break its promise. A
 //! slot is written after the log is synced, so a crash damages at most one of the two copies. A damaged slot together

@@ -155,7 +155,9 @@ impl Model {
                 let mut learned = entries(rng, count);
                 for (at, entry) in learned.iter_mut().enumerate() {
                     // Mostly the entries that the log has already.
-                    if let Some(own) = self.log.get(start + at).filter(|_| rng.chance(85)) {
+                    if let Some(own) = self.log.get(start + at)
+                        && rng.chance(85)
+                    {
                         *entry = own.clone();
                     }
                 }
@@ -198,7 +200,7 @@ struct World {
     records: Vec<Written>,
     synced: usize,
     /// Whether groups leave, and enter again.
-    restless: bool,
+    groups_may_leave: bool,
 }
 
 impl World {
@@ -214,7 +216,7 @@ impl World {
             states: vec![State::new()],
             records: vec![],
             synced: 0,
-            restless: true,
+            groups_may_leave: true,
         };
         for group in GROUPS {
             world.push_to(group);
@@ -247,6 +249,7 @@ impl World {
         self.synced = self.records.len();
     }
 
+    /// Ends the segment, and begins one of at least `least` bytes with a base of each group.
     fn roll(&mut self, least: u32) {
         if !self.appender.is_ended() {
             let at = self.appender.position();
@@ -278,13 +281,14 @@ impl World {
         self.push_to(group);
     }
 
+    /// Appends a random record of a group, or the one with which it enters if it is absent.
     fn push_to(&mut self, group: GroupId) {
         let Some(mut model) = self.models.get(&group).cloned() else {
             let incarnation = Incarnation(self.rng.next_u64().into());
             self.append(|log| log.push_enter(group, incarnation));
             return self.note_last(group, Some(Model { incarnation, ..Model::default() }));
         };
-        if self.restless && self.rng.chance(3) {
+        if self.groups_may_leave && self.rng.chance(3) {
             self.append(|log| log.push_leave(group));
             return self.note_last(group, None);
         }
@@ -295,8 +299,8 @@ impl World {
     }
 
     fn append(&mut self, push: impl Fn(&mut Appender) -> Result<(), SegmentFull>) {
-        while let Err(no_room) = push(&mut self.appender) {
-            self.roll(no_room.size);
+        while let Err(full) = push(&mut self.appender) {
+            self.roll(full.size);
         }
     }
 
@@ -335,7 +339,7 @@ impl World {
     }
 
     /// Checks that every required entry is where the index says.
-    fn check_entries(&self, recovery: &Recovery, what: &str) {
+    fn check_entries(&self, recovery: &Recovery, case: &str) {
         for (group, model) in &self.models {
             for (slot, entry) in model.log.iter().enumerate().skip(model.start) {
                 let at = recovery.appender.locate(*group, Slot(slot as u64)).expect("every entry is indexed");
@@ -343,9 +347,9 @@ impl World {
                 let (head, body) =
                     segment::decode(bytes, ChecksumSeed::NONE, at.segment, at.offset).expect("a record is there");
                 let (start, entries) = state::entries(codec::from_slice(body).unwrap()).expect("it has entries");
-                assert_eq!((head.group, &entries[slot - start.0 as usize]), (*group, entry), "{what}");
+                assert_eq!((head.group, &entries[slot - start.0 as usize]), (*group, entry), "{case}");
             }
-            assert_eq!(recovery.appender.locate(*group, Slot(model.log.len() as u64)), None, "{what}");
+            assert_eq!(recovery.appender.locate(*group, Slot(model.log.len() as u64)), None, "{case}");
         }
     }
 
@@ -384,7 +388,7 @@ fn maybe_truncated(state: &State) -> State {
 
 /// The result of recovering a damaged log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Taken {
+enum RecoveryOutcome {
     Whole,
     /// With this many records left.
     MaybeTruncated(usize),
@@ -392,20 +396,20 @@ enum Taken {
 }
 
 /// Recovers a log that was damaged, and checks that the result is a state that the log once had.
-fn taken(world: &World, disk: &[Vec<u8>], what: &str) -> Taken {
-    let Ok(recovery) = recover(disk) else { return Taken::Refused };
+fn recover_damaged(world: &World, disk: &[Vec<u8>], case: &str) -> RecoveryOutcome {
+    let Ok(recovery) = recover(disk) else { return RecoveryOutcome::Refused };
     let state = state_of(&recovery);
     if recovery.maybe_truncated.is_none() {
-        assert_eq!(&state, world.last(), "{what}: recovered a different state without noticing");
-        return Taken::Whole;
+        assert_eq!(&state, world.last(), "{case}: recovered a different state without noticing");
+        return RecoveryOutcome::Whole;
     }
     let records = recovery.appender.sequence() as usize;
-    assert_eq!(state, maybe_truncated(&world.states[records]), "{what}: recovered a state that never existed");
-    Taken::MaybeTruncated(records)
+    assert_eq!(state, maybe_truncated(&world.states[records]), "{case}: recovered a state that never existed");
+    RecoveryOutcome::MaybeTruncated(records)
 }
 
 #[test]
-fn any_sequence_of_records_comes_back() {
+fn any_sequence_of_records_is_recovered() {
     for seed in 0..300 {
         let mut world = World::new(seed);
         for round in 0..4 {
@@ -436,22 +440,24 @@ fn every_flipped_byte_gives_the_same_state_or_a_possibly_truncated_prefix_or_is_
             for at in 0..disk[number].len() {
                 let mask = 1 << ((at * 7 + seed as usize) % 8);
                 disk[number][at] ^= mask;
-                let what = format!("seed {seed}, segment {}, byte {at}", number + 1);
-                let taken = taken(&world, &disk, &what);
+                let case = format!("seed {seed}, segment {}, byte {at}", number + 1);
+                let outcome = recover_damaged(&world, &disk, &case);
                 disk[number][at] ^= mask;
                 let hit = world.records.iter().position(|record| {
                     record.at.segment as usize == number + 1 && (record.at.offset..record.end).contains(&(at as u32))
                 });
                 match hit {
                     // Later records prove that this one was synced.
-                    Some(record) if record < synced => assert_eq!(taken, Taken::Refused, "{what}"),
-                    Some(record) => assert_eq!(taken, Taken::MaybeTruncated(record), "{what}"),
-                    None if at < SEGMENT_HEADER_BYTES as usize => assert_eq!(taken, Taken::Refused, "{what}"),
+                    Some(record) if record < synced => assert_eq!(outcome, RecoveryOutcome::Refused, "{case}"),
+                    Some(record) => assert_eq!(outcome, RecoveryOutcome::MaybeTruncated(record), "{case}"),
+                    None if at < SEGMENT_HEADER_BYTES as usize => {
+                        assert_eq!(outcome, RecoveryOutcome::Refused, "{case}")
+                    }
                     // After the last record.
                     None if number + 1 == disk.len() => {
-                        assert_eq!(taken, Taken::MaybeTruncated(world.records.len()), "{what}");
+                        assert_eq!(outcome, RecoveryOutcome::MaybeTruncated(world.records.len()), "{case}");
                     }
-                    None => assert_eq!(taken, Taken::Whole, "{what}"),
+                    None => assert_eq!(outcome, RecoveryOutcome::Whole, "{case}"),
                 }
             }
         }
@@ -477,20 +483,20 @@ fn a_segment_of_another_size_is_refused_wherever_it_is_cut() {
 }
 
 #[test]
-fn a_segment_that_went_away_is_missed_if_anything_of_it_is_needed() {
+fn a_missing_segment_is_detected_if_it_is_still_needed() {
     let mut missed = 0;
     for seed in 0..40 {
         let mut world = World::new(seed);
         world.fill(150);
         for gone in 1..=world.disk.len() as u32 {
-            let what = format!("seed {seed}, without segment {gone}");
+            let case = format!("seed {seed}, without segment {gone}");
             match recover_without(&world.disk, &BTreeSet::from([gone])) {
                 Ok(recovery) => {
-                    assert_eq!(&state_of(&recovery), world.last(), "{what}");
-                    world.check_entries(&recovery, &what);
+                    assert_eq!(&state_of(&recovery), world.last(), "{case}");
+                    world.check_entries(&recovery, &case);
                 }
                 Err(damage) => {
-                    assert_eq!((damage.segment, damage.corruption), (gone, Corruption::Missing), "{what}");
+                    assert_eq!((damage.segment, damage.corruption), (gone, Corruption::Missing), "{case}");
                     missed += 1;
                 }
             }
@@ -502,7 +508,7 @@ fn a_segment_that_went_away_is_missed_if_anything_of_it_is_needed() {
 /// Removing the segments that busy groups no longer need loses nothing of an idle group; and a crash may
 /// restore any of the removed segments.
 #[test]
-fn segments_that_nothing_needs_may_go_in_any_choice() {
+fn any_subset_of_the_released_segments_may_be_deleted() {
     let mut removed = 0;
     for seed in 0..200 {
         let mut world = World::new(seed);
@@ -512,13 +518,13 @@ fn segments_that_nothing_needs_may_go_in_any_choice() {
             let oldest = world.appender.release();
             let gone: BTreeSet<u32> = (1..oldest).filter(|_| world.rng.chance(70)).collect();
             removed += gone.len();
-            let what = format!("seed {seed}, round {round}, without {gone:?} of {}", world.disk.len());
-            let recovery = recover_without(&world.disk, &gone).unwrap_or_else(|damage| panic!("{what}: {damage}"));
-            assert_eq!(&state_of(&recovery), world.last(), "{what}");
-            world.check_entries(&recovery, &what);
+            let case = format!("seed {seed}, round {round}, without {gone:?} of {}", world.disk.len());
+            let recovery = recover_without(&world.disk, &gone).unwrap_or_else(|damage| panic!("{case}: {damage}"));
+            assert_eq!(&state_of(&recovery), world.last(), "{case}");
+            world.check_entries(&recovery, &case);
             world.appender = recovery.appender;
             world.synced = world.records.len();
-            assert_eq!(world.appender.release(), oldest, "{what}");
+            assert_eq!(world.appender.release(), oldest, "{case}");
         }
     }
     assert!(removed > 200, "only {removed} segments could go");
@@ -527,7 +533,7 @@ fn segments_that_nothing_needs_may_go_in_any_choice() {
 /// A crash while the last batch is written: any subset of its sectors may be on disk.
 #[test]
 fn a_torn_write_is_never_taken_for_damage_and_loses_nothing_that_was_synced() {
-    let mut doubts = 0;
+    let mut truncated = 0;
     for seed in 0..400 {
         let mut world = World::new(seed);
         world.fill(20);
@@ -551,9 +557,9 @@ fn a_torn_write_is_never_taken_for_damage_and_loses_nothing_that_was_synced() {
         let state = &world.states[records];
         let expected = if recovery.maybe_truncated.is_some() { maybe_truncated(state) } else { state.clone() };
         assert_eq!(state_of(&recovery), expected, "seed {seed}");
-        doubts += usize::from(recovery.maybe_truncated.is_some());
+        truncated += usize::from(recovery.maybe_truncated.is_some());
     }
-    assert!(doubts > 100, "only {doubts} torn writes left a possibly truncated log");
+    assert!(truncated > 100, "only {truncated} torn writes left a possibly truncated log");
 }
 
 #[test]
@@ -569,7 +575,7 @@ fn a_write_that_was_lost_or_went_elsewhere_is_refused_once_something_was_synced_
         for batch in &batches {
             let mut lost = world.disk.clone();
             lost[batch.at.segment as usize - 1][range(batch)].fill(0);
-            assert_eq!(taken(&world, &lost, "lost"), Taken::Refused, "seed {seed}: {batch:?}");
+            assert_eq!(recover_damaged(&world, &lost, "lost"), RecoveryOutcome::Refused, "seed {seed}: {batch:?}");
 
             let other = &batches[world.rng.below(batches.len() as u64) as usize];
             if other.at == batch.at {
@@ -581,7 +587,11 @@ fn a_write_that_was_lost_or_went_elsewhere_is_refused_once_something_was_synced_
             let end = (other.at.offset as usize + bytes.len()).min(target.len());
             target[other.at.offset as usize..end].copy_from_slice(&bytes[..end - other.at.offset as usize]);
             // The write may have destroyed everything that proved the loss; then the log counts as possibly truncated.
-            assert_ne!(taken(&world, &misdirected, "misdirected"), Taken::Whole, "seed {seed}: {batch:?}");
+            assert_ne!(
+                recover_damaged(&world, &misdirected, "misdirected"),
+                RecoveryOutcome::Whole,
+                "seed {seed}: {batch:?}"
+            );
         }
     }
 }
@@ -601,9 +611,9 @@ fn tear(world: &mut World) -> usize {
 }
 
 #[test]
-fn doubt_outlives_restarts_until_a_synchronisation_cures_it_in_its_group() {
+fn a_possible_truncation_survives_restarts_until_its_group_synchronises() {
     let mut world = World::new(5);
-    world.restless = false;
+    world.groups_may_leave = false;
     world.fill(30);
     let left = tear(&mut world);
     let before = maybe_truncated(&world.states[left]);
@@ -622,8 +632,8 @@ fn doubt_outlives_restarts_until_a_synchronisation_cures_it_in_its_group() {
     assert_eq!(world.appender.take_promised(), vec![(GROUPS[0], ballot), (GROUPS[1], ballot)]);
     world.sync();
     let state = state_of(&recover(&world.disk).unwrap());
-    let doubts: Vec<bool> = state.values().map(|(_, recovered)| recovered.maybe_truncated).collect();
-    assert_eq!(doubts, [false, true, true]);
+    let truncated: Vec<bool> = state.values().map(|(_, recovered)| recovered.maybe_truncated).collect();
+    assert_eq!(truncated, [false, true, true]);
 }
 
 #[test]
@@ -688,9 +698,12 @@ fn after_a_clean_stop_every_flipped_byte_of_a_record_is_refused() {
         for at in record.at.offset..record.end {
             let mut disk = world.disk.clone();
             disk[record.at.segment as usize - 1][at as usize] ^= 4;
-            let expected =
-                if record.at == closing.at { Taken::MaybeTruncated(world.records.len() - 1) } else { Taken::Refused };
-            assert_eq!(taken(&world, &disk, "closed"), expected, "byte {at} of {record:?}");
+            let expected = if record.at == closing.at {
+                RecoveryOutcome::MaybeTruncated(world.records.len() - 1)
+            } else {
+                RecoveryOutcome::Refused
+            };
+            assert_eq!(recover_damaged(&world, &disk, "closed"), expected, "byte {at} of {record:?}");
         }
     }
     // Continues after the final record.
@@ -709,8 +722,8 @@ fn records_and_segments_of_another_history_are_refused() {
         for slot in 0..60 {
             let entry = Bytes::from(vec![letter; 100]);
             let record = AcceptRecord { slot: Slot(slot), chosen: Slot(0), entry };
-            while let Err(no_room) = world.appender.push(GROUPS[0], &WalRecord::Accept(record.clone())) {
-                world.roll(no_room.size);
+            while let Err(full) = world.appender.push(GROUPS[0], &WalRecord::Accept(record.clone())) {
+                world.roll(full.size);
             }
             let at = world.last_position();
             world.note_record(at);

@@ -97,13 +97,14 @@ impl WalReader {
     ) -> Result<Option<(Slot, Vec<Bytes>)>, D::Error> {
         self.load(device, appender, at, RECORD_HEAD_BYTES as usize)?;
         let Some(length) = segment::claimed_length(self.loaded(at)) else { return Ok(None) };
-        // A damaged length must not take a gigabyte of memory.
+        // A damaged length must not take a gigabyte of memory, so first check that a long record's last byte exists.
         let last = RecordPosition { offset: at.offset.saturating_add(length - 1), ..at };
         if length as usize > 16 * READ_AHEAD && device.read(last, &mut [0])? == 0 {
             return Ok(None);
         }
         self.load(device, appender, at, length as usize)?;
         let decode = |seed| segment::decode(self.loaded(at), seed, at.segment, at.offset);
+        // The segment may have either version of the format.
         let record = decode(ChecksumSeed::for_owner(appender.owner)).or_else(|| decode(ChecksumSeed::NONE));
         let record = record.filter(|(head, _)| head.group == group);
         Ok(record.and_then(|(_, body)| state::entries(codec::from_slice::<WalRecord>(body).ok()?)))

@@ -79,8 +79,8 @@ pub struct SegmentHeader {
     pub maybe_truncated: bool,
     /// Whether the segment has version 2 of the format.
     pub is_seeded: bool,
-    /// The number of groups, each of which has a [`Record::Base`](super::record::Record::Base) at the beginning of the
-    /// segment. Zero in the first one.
+    /// The number of groups, each of which has a `WalRecord::Base` at the beginning of the segment. Zero in the first
+    /// one.
     pub bases: u16,
 }
 
@@ -159,7 +159,7 @@ impl SegmentHeader {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[repr(u8)]
 pub enum RecordKind {
-    /// A [`super::record::Record`] of a group.
+    /// A `WalRecord` of a group.
     Data = 1,
     /// The log was closed gracefully; everything before was synced.
     Closed = 2,
@@ -245,8 +245,9 @@ pub fn claimed_length(bytes: &[u8]) -> Option<u32> {
 /// As [`claimed_length`], if the head says that it belongs at `offset` of `segment`.
 pub fn length_at(bytes: &[u8], seed: ChecksumSeed, segment: u32, offset: u32) -> Option<u32> {
     let head = bytes.get(..RECORD_HEAD_BYTES as usize)?;
-    claimed_length(head)
-        .filter(|_| field(head, 12) == (segment ^ seed.mask).to_be_bytes() && field(head, 16) == offset.to_be_bytes())
+    let belongs_here =
+        field(head, 12) == (segment ^ seed.mask).to_be_bytes() && field(head, 16) == offset.to_be_bytes();
+    if belongs_here { claimed_length(head) } else { None }
 }
 
 /// Decodes the record at the start of `bytes`, if it is intact and says that it belongs at `offset` of `segment`. The
@@ -319,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_size_that_no_segment_has_is_not_taken() {
+    fn a_header_with_an_impossible_size_is_rejected() {
         for size in [0, SEGMENT_HEADER_BYTES, SEGMENT_HEADER_BYTES + RECORD_HEAD_BYTES - 1, MAX_SEGMENT + 1] {
             let bytes = SegmentHeader { size, ..header() }.encode();
             assert_eq!(SegmentHeader::decode(&bytes), Err(HeaderError::Bad), "{size}");
@@ -331,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_comes_back_and_every_flipped_byte_is_seen() {
+    fn a_header_round_trips_and_every_flipped_byte_is_detected() {
         let bytes = header().encode();
         assert_eq!(bytes.len(), SEGMENT_HEADER_BYTES as usize);
         assert_eq!(SegmentHeader::decode(&bytes), Ok(header()));
@@ -346,7 +347,7 @@ mod tests {
     #[test]
     fn the_format_is_the_documented_one() {
         let mut out = Vec::new();
-        let place = HeadFields {
+        let fields = HeadFields {
             seed: ChecksumSeed::NONE,
             segment: 1,
             offset: 4096,
@@ -355,7 +356,7 @@ mod tests {
             synced: 1,
         };
         let (checksum, length) =
-            encode(&mut out, place, GroupId(3), RecordKind::Data, |out| out.extend_from_slice(b"body"));
+            encode(&mut out, fields, GroupId(3), RecordKind::Data, |out| out.extend_from_slice(b"body"));
         assert_eq!(length, out.len());
         let rest = "0000002c0a0b0c0d00000001000010000000000000000002000000000000000100030101626f6479";
         let hex: String = out.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -364,11 +365,11 @@ mod tests {
     }
 
     #[test]
-    fn a_record_comes_back_at_its_own_place_only_and_every_flipped_bit_is_seen() {
+    fn a_record_decodes_only_intact_and_at_its_own_position() {
         let mut out = Vec::new();
         let seed = ChecksumSeed::for_owner(header().owner);
-        let place = HeadFields { seed, segment: 5, offset: 8192, chain: 9, sequence: 77, synced: 70 };
-        encode(&mut out, place, GroupId(2), RecordKind::Data, |out| out.extend_from_slice(b"some entry"));
+        let fields = HeadFields { seed, segment: 5, offset: 8192, chain: 9, sequence: 77, synced: 70 };
+        encode(&mut out, fields, GroupId(2), RecordKind::Data, |out| out.extend_from_slice(b"some entry"));
         let (head, body) = decode(&out, seed, 5, 8192).unwrap();
         assert_eq!((head.chain, head.sequence, head.synced, head.group), (9, 77, 70, GroupId(2)));
         assert_eq!(body, b"some entry");

@@ -1,5 +1,8 @@
 //! Interprets the records of a group. The writer and recovery share this code, so they agree on the result.
 //!
+//! A *base* is a record with a replica's whole voting state. Recovery starts from the newest intact base, the group's
+//! *floor*, which may come from the summary file instead of a segment (see `floors.rs`).
+//!
 //! # Invariants
 //!
 //! - The promise and the chosen length never decrease, and no record replaces a chosen entry.
@@ -45,9 +48,13 @@ pub struct GroupLog {
     leadership: Option<Leadership>,
     // The greatest length at which the log was accepted under its ballot. Entries that were only learned do not count.
     reached: Slot,
+    // The lengths that the other replicas have acknowledged, as far as this one knows.
     remembered: Vec<RememberedAck>,
+    // The progress of the other groups, as far as this replica knows.
     neighbours: Vec<NeighbourProgress>,
+    // The open and the dismissed claims about this group.
     claims: Claims,
+    // For a witness: the point of a full replica's log from which it continued without the earlier entries.
     skipped: LogStart,
     index: EntryIndex,
     // Runs of chosen entries, in ascending order. None is empty.
@@ -78,13 +85,13 @@ impl GroupLog {
             WalRecord::Synchronise(synchronise) => self.synchronise(synchronise, position)?,
             WalRecord::Learn(learn) => self.learn(learn, position)?,
             WalRecord::Chosen(chosen) => self.choose(*chosen)?,
-            WalRecord::Doubt(doubt) => self.mark_truncated(doubt.lost_tail),
+            WalRecord::Doubt(truncation) => self.mark_truncated(truncation.lost_tail),
             WalRecord::Base(base) => self.rebase(base, position)?,
             WalRecord::Snapshot(slot) => self.snapshot(*slot)?,
             WalRecord::Remember(rows) => self.remembered.clone_from(rows),
             WalRecord::Neighbours(rows) => self.neighbours.clone_from(rows),
             WalRecord::Claims(claims) => self.claims.clone_from(claims),
-            WalRecord::Skip(other) => self.skipped = *other,
+            WalRecord::Skip(start) => self.skipped = *start,
         }
         assert_eq!(self.index.len(), self.len(), "the index covers the log");
         Ok(())
@@ -95,7 +102,7 @@ impl GroupLog {
         check(inside, "a synchronisation begins outside the part of the log that may be replaced")?;
 
         self.truncate(record.from);
-        for entry in record.entries.iter() {
+        for entry in &record.entries {
             self.push(entry, position);
         }
         self.accepted = record.ballot;
@@ -115,17 +122,20 @@ impl GroupLog {
         let overlap = self.tail.len().min(record.entries.len());
         if self.tail.iter().zip(&record.entries).any(|(mine, chosen)| mine != chosen) {
             self.truncate(record.start);
-            for entry in record.entries.iter() {
+            for entry in &record.entries {
                 self.push(entry, position);
             }
         } else {
-            // After a floor from the summary, this may be the only record of entries that the log has already.
+            // Entries that came from a floor in the summary have no position in a segment, so this may be their only
+            // record.
             let mut run = EntryIndex::starting_at(record.start);
             for _ in 0..self.index.start().distance_from(record.start).min(overlap) {
                 run.push(position);
             }
-            self.earlier.extend((!run.is_empty()).then_some(run));
-            for entry in record.entries[overlap..].iter() {
+            if !run.is_empty() {
+                self.earlier.push(run);
+            }
+            for entry in &record.entries[overlap..] {
                 self.push(entry, position);
             }
         }
@@ -142,7 +152,7 @@ impl GroupLog {
         check(same, "a base contradicts the records before it")?;
         self.promise = base.promise;
         self.cut_index(self.chosen);
-        for _ in base.tail.iter() {
+        for _ in &base.tail {
             self.index.push(position);
         }
         Ok(())
@@ -155,7 +165,9 @@ impl GroupLog {
         let known = slot.distance_from(self.chosen).min(self.tail.len());
         self.drop_chosen(known);
         // The snapshot may be another replica's, with other entries than these.
-        self.leadership = self.leadership.filter(|_| slot <= self.chosen);
+        if slot > self.chosen {
+            self.leadership = None;
+        }
         self.chosen = self.chosen.max(slot);
         self.start = slot;
         self.index.release(slot);
@@ -252,7 +264,10 @@ impl GroupLog {
 
     /// An entry that is not known to be chosen.
     pub(super) fn unchosen(&self, slot: Slot) -> Option<&Bytes> {
-        self.tail.get(slot.distance_from(self.chosen)).filter(|_| slot >= self.chosen)
+        if slot < self.chosen {
+            return None;
+        }
+        self.tail.get(slot.distance_from(self.chosen))
     }
 
     fn runs(&self) -> impl DoubleEndedIterator<Item = &EntryIndex> {
@@ -273,9 +288,16 @@ impl GroupLog {
 
     /// The chosen entries from the start on whose records recovery has not found, in ascending order.
     pub fn holes(&self) -> Vec<Range<Slot>> {
-        let mut next = self.start;
-        let before = |run: &EntryIndex| std::mem::replace(&mut next, run.len())..run.start().min(self.chosen);
-        self.runs().map(before).filter(|hole| !hole.is_empty()).collect()
+        let mut holes = Vec::new();
+        let mut previous_end = self.start;
+        for run in self.runs() {
+            let gap = previous_end..run.start().min(self.chosen);
+            if !gap.is_empty() {
+                holes.push(gap);
+            }
+            previous_end = run.len();
+        }
+        holes
     }
 
     /// The segment of the oldest required entry, if there is one.
@@ -448,7 +470,8 @@ mod tests {
         Ok(state)
     }
 
-    /// Accepted length, chosen length, tail as words, and the record of each slot.
+    /// After these records: the accepted ballot's round, the chosen length, the tail as words, and for each slot the
+    /// number of its record.
     fn shape(records: &[WalRecord]) -> (u64, u64, String, Vec<u32>) {
         let state = after(records).unwrap();
         let recovered = state.recovered();
@@ -481,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn a_synchronisation_promises_and_cures_doubt() {
+    fn a_synchronisation_raises_the_promise_and_clears_a_possible_truncation() {
         let records = [
             WalRecord::Promise(ballot(3)),
             WalRecord::Promise(ballot(2)),
@@ -496,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_follow_is_refused() {
+    fn a_record_that_contradicts_the_log_is_refused() {
         let old = [synchronise(1, 0, &["a", "b", "c"], 1)];
         let wrong = [
             accept(2, 1, "x"),

@@ -56,8 +56,10 @@ impl SegmentSummary {
     pub fn decode(owner: LogOwner, bytes: &[u8]) -> Result<SegmentSummary, HeaderError> {
         let (checksum, rest) =
             bytes.strip_prefix(&MAGIC).and_then(<[u8]>::split_first_chunk).ok_or(HeaderError::Bad)?;
-        let is_intact = u32::from_be_bytes(*checksum) == crc32c::crc32c(rest);
-        let (version, body) = rest.split_first_chunk().filter(|_| is_intact).ok_or(HeaderError::Bad)?;
+        if u32::from_be_bytes(*checksum) != crc32c::crc32c(rest) {
+            return Err(HeaderError::Bad);
+        }
+        let (version, body) = rest.split_first_chunk().ok_or(HeaderError::Bad)?;
         if u16::from_be_bytes(*version) != VERSION {
             return Err(HeaderError::Version(u16::from_be_bytes(*version)));
         }

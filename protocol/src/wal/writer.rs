@@ -59,12 +59,16 @@ pub struct Appender {
     pub(crate) state: SegmentState,
     /// The sequence number of the last record.
     pub(crate) sequence: u64,
+    /// The checksum of the last record.
     pub(crate) chain: u32,
+    /// The sequence number of the last record that is on disk.
     pub(crate) synced: u64,
     pub(crate) groups: BTreeMap<GroupId, GroupLog>,
     pub(crate) buffer: Vec<u8>,
+    /// The groups whose promise has risen, and still needs its second copy.
     pub(crate) promised: BTreeSet<GroupId>,
-    /// The segments at which reading can begin: the first one, and those that begin with a base of each group.
+    /// The segments at which reading can begin: the first one, and those that begin with a *base* of each group, a
+    /// record with its whole voting state.
     pub(crate) base_segments: BTreeSet<u32>,
     /// Where the unbroken records of each earlier segment end.
     pub(crate) ends: BTreeMap<u32, u32>,
@@ -164,7 +168,7 @@ impl Appender {
         self.append(GroupId::NONE, RecordKind::Closed, 0, |_| {})
     }
 
-    /// Adds the end record of a segment, unless it gets none. There is always space for it.
+    /// Adds the end record of the segment, if it is still open. There is always space for it.
     pub fn end_segment(&mut self) {
         if self.state == SegmentState::Open {
             self.append(GroupId::NONE, RecordKind::Continued, RECORD_HEAD_BYTES, |_| {})

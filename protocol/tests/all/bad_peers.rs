@@ -95,7 +95,7 @@ fn synchronise(entries: Vec<Bytes>) -> PaxosMessage {
 }
 
 #[test]
-fn a_query_that_writes_is_malformed_whoever_leads_and_confirmed_or_not() {
+fn a_query_that_writes_is_refused_as_malformed() {
     let key = Key::new("k").unwrap();
     for confirmed in [false, true] {
         let operations = vec![Operation::Put(Put { key: key.clone(), value: Value::from(1) })];
@@ -120,10 +120,11 @@ fn a_query_that_writes_is_malformed_whoever_leads_and_confirmed_or_not() {
 /// Entries that no replica of this version could apply.
 fn malformed() -> Vec<Bytes> {
     let good = entry(FORMAT);
-    let cut = good.slice(..good.len() - 1);
+    let truncated = good.slice(..good.len() - 1);
     let longer = Bytes::from([&good[..], &[0]].concat());
-    let command = Bytes::from_static(&[0x94, 1, 0, 0, 0x92, 2, 0x91, 0x92, 99, 0]);
-    vec![Bytes::new(), Bytes::from_static(b"?"), cut, longer, command, entry(0)]
+    // A well-formed entry whose command has the unknown tag 99.
+    let unknown_command = Bytes::from_static(&[0x94, 1, 0, 0, 0x92, 2, 0x91, 0x92, 99, 0]);
+    vec![Bytes::new(), Bytes::from_static(b"?"), truncated, longer, unknown_command, entry(0)]
 }
 
 #[test]
@@ -136,7 +137,7 @@ fn an_entry_of_a_newer_version_is_refused_and_not_called_malformed() {
 }
 
 #[test]
-fn bytes_that_are_no_entry_are_not_synchronised() {
+fn a_malformed_entry_is_not_synchronised() {
     for bad in malformed() {
         let mut replica = replica();
         assert_eq!(
@@ -151,7 +152,7 @@ fn bytes_that_are_no_entry_are_not_synchronised() {
 }
 
 #[test]
-fn bytes_that_are_no_entry_are_not_accepted() {
+fn a_malformed_entry_is_not_accepted() {
     for bad in malformed() {
         let mut replica = replica();
         deliver(&mut replica, synchronise(vec![entry(FORMAT)]));
@@ -164,7 +165,7 @@ fn bytes_that_are_no_entry_are_not_accepted() {
 }
 
 #[test]
-fn what_came_early_is_looked_at_when_its_turn_comes() {
+fn an_out_of_order_entry_is_validated_when_the_gap_closes() {
     for bad in malformed() {
         let mut replica = replica();
         deliver(&mut replica, synchronise(vec![entry(FORMAT)]));
@@ -176,7 +177,7 @@ fn what_came_early_is_looked_at_when_its_turn_comes() {
 }
 
 #[test]
-fn bytes_that_are_no_entry_are_not_learned() {
+fn a_malformed_entry_is_not_learned() {
     for bad in malformed() {
         let mut replica = replica();
         let entries = vec![entry(FORMAT), bad.clone()];
@@ -220,6 +221,7 @@ fn campaigns_with(leader: &mut Leader, incoming: Option<PaxosMessage>, effects: 
     leader.ballot()
 }
 
+/// A ballot of the highest possible round, which no candidate could exceed.
 const LAST: Ballot = Ballot { round: u64::MAX, replica: ReplicaId(2) };
 
 #[test]
@@ -259,16 +261,7 @@ fn prepare(ballot: Ballot) -> PaxosMessage {
     let length = Slot(0);
     let incarnation = Incarnation(2);
     let reached = Some(length);
-    let question = 0;
-    PaxosMessage::Prepare(Prepare {
-        ballot,
-        accepted,
-        length,
-        chosen: length,
-        incarnation,
-        reached,
-        request_number: question,
-    })
+    PaxosMessage::Prepare(Prepare { ballot, accepted, length, chosen: length, incarnation, reached, request_number: 0 })
 }
 
 fn heartbeat(ballot: Ballot) -> PaxosMessage {
@@ -300,8 +293,9 @@ fn no_candidate_or_leader_uses_up_the_ballots() {
 }
 
 #[test]
-fn a_group_that_is_far_ahead_for_a_reason_is_followed_after_a_few_tries() {
+fn a_ballot_far_ahead_is_promised_after_repeated_prepares() {
     let mut replica = replica();
+    // Each message raises the highest plausible round by 2^32.
     let far = Ballot { round: 5 << 32, ..BALLOT };
     let tries = (1..100).find(|_| {
         deliver(&mut replica, prepare(far));
@@ -311,7 +305,7 @@ fn a_group_that_is_far_ahead_for_a_reason_is_followed_after_a_few_tries() {
 }
 
 #[test]
-fn a_ballot_is_spoken_for_by_its_own_node_alone() {
+fn only_the_owner_of_a_ballot_may_send_under_it() {
     let mut replica = replica();
     let accept = |slot| PaxosMessage::Accept(Accept { ballot: BALLOT, slot, chosen: slot, entry: entry(FORMAT) });
     let commit = || PaxosMessage::Commit(Commit { ballot: BALLOT, chosen: Slot(1) });
@@ -336,7 +330,7 @@ fn start(ballot: Ballot) -> Bytes {
 }
 
 #[test]
-fn leaders_that_do_not_follow_each_other_get_into_no_log() {
+fn a_leader_start_with_an_older_or_implausible_ballot_is_refused() {
     let bad = [Ballot::default(), LAST];
     let chosen = |start: u64, entries: Vec<Bytes>| {
         let chosen = Slot(start + entries.len() as u64);
@@ -372,7 +366,7 @@ fn a_replica_that_has_applied_nothing_yet_knows_the_last_leader_of_its_log() {
 
 /// Messages of another group are only accepted from nodes with a replica of that group.
 #[test]
-fn a_group_is_spoken_for_by_its_own_nodes_alone() {
+fn only_nodes_of_a_group_may_send_in_its_name() {
     let range = |first: u128| AccountRange { first: AccountId(first), last: AccountId(first + 99) };
     let layout = Layout::Range(vec![range(1), range(101)]);
     let map = ShardMap::new(layout, vec![GROUP, GroupId(2)]);

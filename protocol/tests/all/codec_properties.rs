@@ -322,7 +322,7 @@ fn request(body: Vec<u8>) -> Request {
 fn sizes_are_counted_exactly_where_the_encoding_changes_its_form() {
     for len in [0, 15, 16, 31, 32, 255, 256, 65_535, 65_536] {
         let values: [&dyn Encode; 3] = [&vec![true; len], &"x".repeat(len), &bytes::Bytes::from(vec![0; len])];
-        for value in values.iter() {
+        for value in &values {
             assert_eq!(value.encoded_len(), to_vec(value).len(), "{len}");
         }
     }

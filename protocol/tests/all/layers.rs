@@ -46,10 +46,11 @@ const LEDGER: &[&[&str]] = &[
     &["salvage", "copies"],
 ];
 
-/// Files of tests that have the names of modules.
-const TESTS: &[&str] = &["golden.rs", "paxos/testing.rs", "paxos/hangs.rs", "paxos/limits.rs", "wal/properties.rs"];
+/// Test code outside `tests.rs` files and `tests` folders, which is exempt.
+const TESTS: &[&str] =
+    &["golden.rs", "paxos/testing.rs", "paxos/hang_tests.rs", "paxos/limit_tests.rs", "wal/properties.rs"];
 
-/// Removes comments, string contents and unit tests.
+/// Removes comments and unit tests.
 fn code(text: &str) -> String {
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let line = |line: &str| match line.find("//") {
@@ -70,16 +71,16 @@ fn names_after(code: &str, prefix: &str) -> BTreeSet<String> {
             continue;
         };
         let mut depth = 1;
-        let mut fresh = true;
+        let mut expects_name = true;
         for (at, letter) in group.char_indices() {
             match letter {
                 '{' => depth += 1,
                 '}' if depth == 1 => break,
                 '}' => depth -= 1,
-                ',' if depth == 1 => fresh = true,
-                letter if fresh && !letter.is_whitespace() => {
+                ',' if depth == 1 => expects_name = true,
+                letter if expects_name && !letter.is_whitespace() => {
                     names.insert(name(&group[at..]));
-                    fresh = false;
+                    expects_name = false;
                 }
                 _ => {}
             }

@@ -163,7 +163,7 @@ fn named<T: std::fmt::Debug>(all: &[(T, u64)]) -> Vec<(String, u64)> {
     all.iter().map(|(value, tag)| (format!("{value:?}"), *tag)).collect()
 }
 
-/// The fields of a type that `serde` has derived: what it asks for.
+/// The field names of a type that derives `Deserialize`, captured by a deserializer that only records them.
 fn fields_of<T: DeserializeOwned>() -> &'static [&'static str] {
     struct FieldNames(&'static [&'static str]);
 
@@ -190,9 +190,9 @@ fn fields_of<T: DeserializeOwned>() -> &'static [&'static str] {
         }
     }
 
-    let mut asked = FieldNames(&[]);
-    assert!(T::deserialize(&mut asked).is_err());
-    asked.0
+    let mut recorder = FieldNames(&[]);
+    assert!(T::deserialize(&mut recorder).is_err());
+    recorder.0
 }
 
 macro_rules! records {
@@ -340,7 +340,7 @@ fn every_definition_matches_the_code() {
     checked.extend(["TransferResult".to_owned(), "Outcome".to_owned()]);
     // Its fields are private; a test vector has them.
     checked.insert("Grant".to_owned());
-    // A pair of both.
+    // These are tuples in the code, so they have no field names to compare.
     assert_eq!(definitions["Row"], "[key: Key, value: Value]");
     assert_eq!(definitions["KeyPlace"], "[shard: ShardId, key: Key]");
     assert_eq!(definitions["SeenShard"], "[shard: ShardId, group: GroupId]");

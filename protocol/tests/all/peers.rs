@@ -54,7 +54,7 @@ fn framed(name: String, message: &Message) -> Sample {
     (name, bytes)
 }
 
-fn of_txn(message: TxnMessage) -> Sample {
+fn txn_sample(message: TxnMessage) -> Sample {
     let name = match &message {
         TxnMessage::Move(inner) => format!("Txn/Move/{}", inner.kind()),
         other => format!("Txn/{}", other.kind()),
@@ -63,7 +63,7 @@ fn of_txn(message: TxnMessage) -> Sample {
 }
 
 /// An entry for each command of this one.
-fn of_entry(Entry { time, date, content, .. }: Entry) -> Vec<Sample> {
+fn entry_samples(Entry { time, date, content, .. }: Entry) -> Vec<Sample> {
     let sample = |name: &str, content: EntryContent| {
         (format!("Entry/{name}"), to_vec(&Entry { format: FORMAT, time, date, content }))
     };
@@ -85,7 +85,7 @@ fn of_entry(Entry { time, date, content, .. }: Entry) -> Vec<Sample> {
 }
 
 /// Arbitrary maps are rarely valid, so this one is made by hand.
-fn of_maps() -> [Sample; 8] {
+fn map_samples() -> [Sample; 8] {
     let nodes = [1, 2, 3].map(NodeId);
     let groups = [
         GroupFact::bootstrap_placement(GroupId(0), nodes.to_vec()),
@@ -115,11 +115,11 @@ fn of_maps() -> [Sample; 8] {
 
 /// The file's text: a line for each sample, with its name and its bytes in hexadecimal.
 fn document() -> String {
-    let of_paxos = |message: PaxosMessage| framed(format!("Paxos/{}", message.kind()), &Message::Paxos(message));
-    let mut samples = Vec::from(of_maps());
-    samples.extend(draw(values::paxos_message()).map(of_paxos));
-    samples.extend(draw(values::txn_message()).map(of_txn));
-    samples.extend(draw(values::entry()).flat_map(of_entry));
+    let paxos_sample = |message: PaxosMessage| framed(format!("Paxos/{}", message.kind()), &Message::Paxos(message));
+    let mut samples = Vec::from(map_samples());
+    samples.extend(draw(values::paxos_message()).map(paxos_sample));
+    samples.extend(draw(values::txn_message()).map(txn_sample));
+    samples.extend(draw(values::entry()).flat_map(entry_samples));
     let mut kinds: BTreeMap<String, Vec<Vec<u8>>> = BTreeMap::new();
     for (name, bytes) in samples {
         kinds.entry(name).or_default().push(bytes);
@@ -174,8 +174,9 @@ fn the_peer_vectors_have_every_kind_of_message_and_command() {
         ("Entry/Commands/Catalog", CatalogCommand::KINDS),
     ];
     let cases = unions.iter().flat_map(|(outer, kinds)| kinds.iter().map(move |(kind, _)| format!("{outer}/{kind}")));
-    let of_peers = FrameKind::ALL.into_iter().filter(|kind| *kind >= FrameKind::Paxos).map(|kind| format!("{kind:?}"));
-    for name in cases.chain(of_peers) {
+    let peer_frames =
+        FrameKind::ALL.into_iter().filter(|kind| *kind >= FrameKind::Paxos).map(|kind| format!("{kind:?}"));
+    for name in cases.chain(peer_frames) {
         let is_one = |line: &str| line.strip_prefix(name.as_str()).is_some_and(|rest| rest.starts_with([' ', '/']));
         assert!(text.lines().any(is_one), "no {name} is drawn; add it in protocol/tests/all/values/");
     }

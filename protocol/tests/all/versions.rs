@@ -1,4 +1,7 @@
-//! Tests that programs of different versions understand each other's tolerant messages.
+//! Tests that programs of different versions understand each other's *tolerant* messages: those that may gain fields.
+//!
+//! Literal bytes are MessagePack: `0x9N` begins an array (a record or a list) of N items, `0xaN` a string of N bytes,
+//! `0xc0` is nil, and a byte below 128 is that number.
 
 use drachma_protocol::ids::{Ballot, ClusterId, GroupId, NodeId, ReplicaId};
 use drachma_protocol::message::client::{MapDone, NodeAddress};
@@ -152,6 +155,7 @@ fn a_newer_program_does_without_the_fields_that_an_older_one_lacks() {
 
 #[test]
 fn fields_without_a_default_must_be_there_and_be_of_their_type() {
+    // `[1, 2]` lacks the node, and `[1, 2, "3"]` has a string for it.
     assert_eq!(from_slice::<Welcome>(&[0x92, 1, 2]), Err(DecodeError::Field));
     assert_eq!(from_slice::<Welcome>(&[0x93, 1, 2, 0xa1, b'3']), Err(DecodeError::Field));
     assert_eq!(
@@ -162,11 +166,12 @@ fn fields_without_a_default_must_be_there_and_be_of_their_type() {
 }
 
 #[test]
-fn unknown_fields_need_no_stack_and_announced_ones_no_memory() {
+fn deep_nesting_and_huge_lengths_exhaust_neither_stack_nor_memory() {
+    // A `Welcome` with an unknown fourth field, which nests four million arrays.
     let deep = [&[0x94, 1, 2, 3][..], &vec![0x91; 4 << 20], &[0xc0]].concat();
     assert!(from_slice::<Welcome>(&deep).is_ok());
     assert_eq!(from_slice::<Welcome>(&deep[..deep.len() - 1]), Err(DecodeError::Truncated));
-    // 2^32 - 1 nodes, and as many fields.
+    // `0xdd` begins an array with a 32-bit length: first a list, then the record itself, claims 2^32 - 1 items.
     for bytes in [
         &[0x94, 0x95, 1, 0x92, 2, 0x92, 1, 0, 0x90, 0x90, 0x90, 0xdd, 255, 255, 255, 255][..],
         &[0xdd, 255, 255, 255, 255],
@@ -215,7 +220,7 @@ proptest! {
         may_grow(&welcome, 0, &field)?;
         may_grow(&goodbye, 0, &field)?;
         may_grow(&map, 0, &field)?;
-        // After the tag.
+        // These are `[tag, record]`, so the record begins at byte 2.
         may_grow::<OperatorCall>(&call, 2, &field)?;
         may_grow::<OperatorAnswer>(&answer, 2, &field)?;
     }
@@ -223,6 +228,7 @@ proptest! {
 
 #[test]
 fn a_call_without_arguments_may_get_some() {
+    // `[9, [true]]`: the tag of `Totals`, and one unknown argument.
     assert_eq!(from_slice(&[0x92, 9, 0x91, 0xc3]), Ok(OperatorCall::Totals(NoArguments {})));
 }
 
@@ -230,6 +236,7 @@ fn a_call_without_arguments_may_get_some() {
 fn records_in_lists_may_grow() {
     let address = |node, text: &str| NodeAddress { node: NodeId(node), address: text.to_owned() };
     let map = [0x95, 1, 0x92, 2, 0x92, 1, 0, 0x90, 0x90, 0x90];
+    // `[[1, "a", nil], [2, "b"]]`: the first address has an unknown third field.
     let nodes = [0x92, 0x93, 1, 0xa1, b'a', 0xc0, 0x92, 2, 0xa1, b'b'];
     let bytes = [&[0x94][..], &map, &[0x90], &nodes, &[0xa0]].concat();
     assert_eq!(from_slice::<MapDone>(&bytes).map(|map| map.nodes), Ok(vec![address(1, "a"), address(2, "b")]));

@@ -51,6 +51,7 @@ impl Health {
     pub fn tolerance(&self, group: &SurveyedGroup) -> usize {
         let in_sync = self.reports.in_sync_voters(group);
         let full = group.nodes(Role::Voter).filter(|node| in_sync.contains(node)).count();
+        // A majority must remain, and so must one full replica.
         in_sync.len().saturating_sub(voters(group).count() / 2 + 1).min(full.saturating_sub(1))
     }
 
@@ -181,7 +182,8 @@ impl ProblemReports {
         let is_symptom =
             |problem: &Problem| problem.impact == Impact::Warning || LEADERLESS.contains(&problem.kind.as_str());
         let is_ready = |node: &NodeId| self.0.contains_key(node) && self.of_replica(*node, group.id).all(is_symptom);
-        // Without a leader, a new directory does not know that it lacks an admission.
+        // A replica with an empty log has a new disk, and cannot vote until it is admitted. Without a leader it does
+        // not know that, and so reports no such problem.
         let is_blank = |node: &NodeId| {
             let mut replicas = group.replicas.iter().filter(|replica| replica.node == *node);
             group.members.is_some()

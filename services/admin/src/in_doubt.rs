@@ -111,6 +111,7 @@ mod tests {
             groups: [1, 2, 3].map(GroupId).to_vec(),
             action: None,
         };
+        // g1 is the home. `holders` have the transaction in doubt, and `down` is the group that does not serve, or 0.
         let waits_for = |holders: &[u16], down: u16| {
             let page = InDoubtPage { rows: vec![row.clone()], total: 1, waiting: 0, date: Date(9) };
             let pages = holders.iter().map(|group| (GroupId(*group), page.clone())).collect();

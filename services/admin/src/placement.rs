@@ -141,7 +141,8 @@ impl ResetPlan {
         let up = checks::require_majority(admin, &map, group).await?;
         let eligible: Vec<_> = checks::eligible_nodes(admin, &map, &up).await.into_iter().collect();
         let mut founders = map.placement_founders(&eligible);
-        // A leader with a stale access list refuses the successor's first one.
+        // Prefer nodes with a current access list, because a leader with a stale one would refuse the new group's first
+        // list.
         let current = map.placement_founders(&access::without_stale(admin, eligible).await);
         if current.len() == founders.len() {
             founders = current;

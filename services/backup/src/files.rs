@@ -85,8 +85,9 @@ fn rename_once(staged: &Path, path: &Path) -> io::Result<bool> {
     let mut is_own = false;
     let mut failure = claimed.err();
     for entry in fs::read_dir(&claim).into_iter().flatten().flatten() {
-        // Names are unique. If the rename finds this one, it was the claim's file during the check, so the target is
-        // still absent.
+        // Two writers cannot both get past this check and rename. File names are unique, so a rename succeeds only if
+        // its file has been the claim's only file since before the check. No other file can have become the target
+        // meanwhile.
         if path.try_exists()? {
             let _ = fs::remove_file(entry.path());
         } else {
@@ -140,9 +141,9 @@ mod tests {
     fn the_claim_of_a_killed_writer_is_finished_or_dropped() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("object");
-        for left in ["first", "too late"] {
+        for abandoned in ["first", "too late"] {
             fs::create_dir(temporary_path(&path, 0)).unwrap();
-            fs::write(temporary_path(&path, 0).join("7"), left).unwrap();
+            fs::write(temporary_path(&path, 0).join("7"), abandoned).unwrap();
             assert!(!create_with(&path, b"own", no_link).unwrap());
             assert_eq!(fs::read_to_string(&path).unwrap(), "first");
             assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);

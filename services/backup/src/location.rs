@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_forms_of_other_tools_are_not_directories() {
+    fn remote_locations_are_not_mistaken_for_directories() {
         let remote = r"s3:/vault s3:vault s3:store.example/vault S3://vault s3a://vault s3//vault gs://vault https://host/vault
             sftp:keeper@host:/x keeper@host:x host:/x host::module 10.0.0.12:22/x nas-01:2049/x nas-01:20/x [::1]:x rclone: C:\x \\host\share
             //no-such-host/share ~ ~/x file:/x file://host/x s3:// s3:///vault s3://host:9000/vault s3://id:secret@vault";

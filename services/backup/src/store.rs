@@ -165,8 +165,8 @@ impl BackupStore {
     }
 
     /// Checks that this machine can decode a part of this size. The rows of one timestamp cannot be divided, and grow
-    /// with the number of groups. So a fixed limit would end a large cluster's backup, and none would let a forged
-    /// object take any amount of memory.
+    /// with the number of groups. A fixed limit would therefore stop a large cluster's backup, while without any limit
+    /// a forged object could exhaust the memory.
     fn check_part_size(&self, bytes: u64) -> Result<(), BackupCorruption> {
         if bytes > LARGEST_PART.into() {
             return Err(BackupCorruption::Invalid("it is too large"));
@@ -279,7 +279,8 @@ impl BackupStore {
         found.await?.map_err(|corruption| self.corrupt(number, corruption))
     }
 
-    /// Writes an object unless it exists, and returns whether it did. After a lost response, it may find its own.
+    /// Writes an object unless it exists, and returns whether it did. After a lost response, the retry finds the object
+    /// that this call has written, and returns false.
     pub(crate) async fn create(&self, number: u64, bytes: &Bytes) -> Result<bool, Error> {
         self.retry(self.object_url(number), || async {
             // Check that the previous object exists. Otherwise a deleted or unmounted directory would be created again,

@@ -77,6 +77,7 @@ fn paid(at: u64, id: u128, amount: u128) -> Change {
     posted(at, id, amount, PostingKind::Alone)
 }
 
+/// A part with the changes before the timestamp `until`.
 fn changes(until: u64, rows: Vec<Change>) -> BackupPart {
     BackupPart::Changes(ChangeBatch {
         until: Timestamp(until),
@@ -87,6 +88,7 @@ fn changes(until: u64, rows: Vec<Change>) -> BackupPart {
     })
 }
 
+/// Parts that end at the timestamps 15, 25 and 35, with one payment each, at 10, 20 and 30.
 fn three_parts() -> [BackupPart; 3] {
     [1, 2, 3].map(|n| changes(10 * n + 5, vec![paid(10 * n, n.into(), 1)]))
 }
@@ -155,7 +157,8 @@ async fn the_scan_reports_a_missing_object_until_it_is_back_and_checks_a_page_pe
         fs::hard_link(object(&directory, 1), object(&directory, number)).unwrap();
     }
     let mut scan = MissingObjectScan::new(&backup);
-    // Both ends are missed at once, wherever the pages are.
+    // Each case has a file to remove, and the rounds that pass before the scan notices. Every round checks the first,
+    // the last and the bootstrap object.
     for (path, rounds) in [
         (object(&directory, PAGE + 7), 1),
         (object(&directory, 1), 0),
@@ -183,18 +186,18 @@ async fn the_scan_reports_a_missing_object_until_it_is_back_and_checks_a_page_pe
 
 #[tokio::test]
 async fn a_forged_bootstrap_object_does_not_exhaust_the_memory() {
-    let founded = async |accounts, initial_balance| {
+    let create = async |accounts, initial_balance| {
         let directory = tempfile::tempdir().unwrap();
         let origin = StreamOrigin { layout: Layout::hash(2), accounts, initial_balance, ancestors: Vec::new() };
         Backup::create_in(BackupStore::open(url(directory.path()), None, true)?, ClusterId(1), origin).await
     };
     for (accounts, balance) in [(u64::MAX, 0), (2, u128::MAX)] {
         assert!(matches!(
-            founded(accounts, balance).await,
+            create(accounts, balance).await,
             Err(Error::Object { corruption: BackupCorruption::Invalid(_), .. })
         ));
     }
-    let largest = founded(StreamOrigin::ACCOUNTS_LIMIT, 1).await.unwrap();
+    let largest = create(StreamOrigin::ACCOUNTS_LIMIT, 1).await.unwrap();
     let fits = |memory| crate::read::fits(largest.origin().accounts, Some(memory));
     assert!(matches!(fits(64 << 30), Err(Error::TooLarge(_))) && fits(1 << 40).is_ok());
     assert!(crate::store::machine_memory().is_some() || !cfg!(target_os = "linux"));
@@ -256,10 +259,12 @@ fn put(at: u64, (key, value): (Key, Value)) -> Change {
     row(at, at.into(), ChangeContent::Key((key, Some(value))))
 }
 
+/// The only page of one shard in a scan of the keys. A whole scan takes two, because there are two shards.
 fn page(rows: Vec<(Key, Value)>, last: u64) -> BackupPart {
     BackupPart::Keys(ShardKeys { rows, next: None, last: Timestamp(last) })
 }
 
+/// Like `changes`, but the cluster had already discarded changes of the `lost` keys.
 fn gap(until: u64, lost: KeyParts, rows: Vec<Change>) -> BackupPart {
     BackupPart::Changes(ChangeBatch {
         until: Timestamp(until),
@@ -302,7 +307,7 @@ async fn ledger_rows_of_one_timestamp_may_exceed_a_part_on_a_machine_with_the_me
     let window = ChangeWindow { until: Timestamp(6), rows: rows.clone(), ..ChangeWindow::default() };
     let (_directory, mut backup) = write_backup(&[window.into()]).await;
 
-    // The first refuses the object, and the second its part.
+    // With 4 GiB of memory, the stored object is too large to read. With 8 GiB, its part is too large to unpack.
     for (gib, needed) in [(4, 7), (8, 9)] {
         backup.store.memory = gib << 30;
         let refused = backup.windows(FIRST_TIMESTAMP).next().await.err();

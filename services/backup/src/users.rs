@@ -1,4 +1,5 @@
-//! The users in a backup: the newest access list, and all that any node has revoked directly.
+//! The users in a backup: the newest access list, and the *denials*, which are the tokens and certificates that were
+//! revoked directly at a node.
 
 use std::collections::BTreeSet;
 

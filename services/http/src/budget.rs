@@ -138,13 +138,15 @@ mod tests {
     fn a_user_has_one_share_of_the_memory_and_greedy_users_leave_capacity() {
         let budget = Budget::new(BUDGET);
         let reader = |user: &str| charge(&budget, user, UserRole::Reader);
+        // One user gets at most half of the budget, over all its requests.
         let mut first = reader("greedy");
         assert!(!first.resize(BUDGET / 2 + 1) && first.resize(BUDGET / 2));
         assert!(!reader("greedy").resize(1));
 
+        // Twenty more users take all they can. Small requests, operators and one report still fit.
         let mut others: Vec<Charge> = (0..20).map(|number| reader(&format!("greedy{number}"))).collect();
-        for polls in &mut others {
-            while polls.resize(polls.bytes + (16 << 10)) {}
+        for greedy_charge in &mut others {
+            while greedy_charge.resize(greedy_charge.bytes + (16 << 10)) {}
         }
         assert!(reader("modest").resize(256 << 10));
         assert!(charge(&budget, "operator", UserRole::Operator).resize(12 << 20));
@@ -159,14 +161,14 @@ mod tests {
     }
 
     #[test]
-    fn a_user_has_one_turn_and_takes_none_from_the_others() {
+    fn a_user_runs_one_report_at_a_time_without_blocking_others() {
         let budget = Budget::new(BUDGET);
-        let of = |user: &str| budget.share_of(Some(&user.parse().unwrap()));
-        let shop = of("shop");
+        let share = |user: &str| budget.share_of(Some(&user.parse().unwrap()));
+        let shop = share("shop");
         let running = shop.report.try_acquire().unwrap();
-        assert!(of("shop").report.try_acquire().is_err() && of("bank").report.try_acquire().is_ok());
+        assert!(share("shop").report.try_acquire().is_err() && share("bank").report.try_acquire().is_ok());
         drop(running);
-        assert!(of("shop").report.try_acquire().is_ok());
+        assert!(share("shop").report.try_acquire().is_ok());
         assert_eq!(budget.shares.lock().unwrap().len(), 1, "idle users are forgotten");
     }
 

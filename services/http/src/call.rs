@@ -162,6 +162,7 @@ impl Call {
     /// Lets the caller wait longer than other requests may: up to this many seconds.
     pub(crate) fn allow_wait(&mut self, longest: u64) {
         let seconds = preferred_seconds(&self.headers).unwrap_or(DEFAULT_WAIT_SECS).min(longest);
+        // The deadline already covers the first `MAX_WAIT_SECS`.
         self.deadline += Duration::from_secs(seconds.saturating_sub(MAX_WAIT_SECS));
     }
 

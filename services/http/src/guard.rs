@@ -68,7 +68,10 @@ impl Guard {
 /// Whether a `Host` can only mean this machine. This prevents DNS rebinding, in which a hostile page points a name of
 /// its own at a loopback address.
 fn is_loopback(host: &[u8]) -> bool {
-    let Some(authority) = Authority::try_from(host).ok().filter(|_| !host.contains(&b'@')) else { return false };
+    if host.contains(&b'@') {
+        return false;
+    }
+    let Ok(authority) = Authority::try_from(host) else { return false };
     let name = authority.host();
     name.eq_ignore_ascii_case("localhost")
         || name.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())

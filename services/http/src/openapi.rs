@@ -60,6 +60,7 @@ fn document() -> Value {
     document["components"]["responses"] =
         PROBLEMS.iter().map(|&(status, name, description)| (name, problem_response(status, description))).collect();
 
+    // An event's data also has those members of a transaction that never change.
     let schemas = object(&mut document["components"]["schemas"]);
     let is_fixed = |member: &Value| !member.to_string().contains("*Current");
     let mut members = object(&mut schemas["Transaction"]["properties"]).clone();
@@ -216,7 +217,7 @@ fn simplify(value: &mut Value, scalars: &Map<String, Value>, may_be_null: bool) 
             members.entry(name).or_insert_with(|| value.clone());
         }
     }
-    if let Some(Value::Array(types)) = members.get("type").filter(|_| !may_be_null) {
+    if !may_be_null && let Some(Value::Array(types)) = members.get("type") {
         members.insert("type".to_owned(), types.iter().find(|kind| *kind != "null").unwrap().clone());
     }
     let required = members.get("required").and_then(Value::as_array).cloned().unwrap_or_default();

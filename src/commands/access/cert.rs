@@ -209,10 +209,11 @@ fn show(files: &[PathBuf], format: Format) -> Outcome {
     let mut exit = Exit::Done;
     for file in files {
         let all = certificates(file)?;
+        // An identity file uses only the chain from its own certificate to a root.
         // A file without an owner, such as ca.pem, uses all its certificates.
-        let path = all.first().filter(|own| !own.is_authority).map(|own| own.path(all[1..].iter()));
+        let chain = all.first().filter(|own| !own.is_authority).map(|own| own.path(all[1..].iter()));
         for certificate in &all {
-            let is_used = path.as_ref().is_none_or(|path| path.iter().any(|link| std::ptr::eq(*link, certificate)));
+            let is_used = chain.as_ref().is_none_or(|chain| chain.iter().any(|link| std::ptr::eq(*link, certificate)));
             let Certificate { names, title, serial, not_before, expires, is_authority, .. } = certificate.clone();
             // Every file contains the CA.
             if is_authority && !seen.insert((title.clone(), serial.clone(), is_used)) {

@@ -59,11 +59,7 @@ pub(crate) fn token(args: TokenArgs, globals: &Globals) -> Outcome {
             }
             TokenCommand::List => {
                 let users = UserStore::find(&directory, globals).await?.read().await?;
-                output::print(
-                    globals.output,
-                    &["user", "id"],
-                    &users.access().tokens().map(row).into_iter().collect::<Vec<_>>(),
-                )?;
+                output::print(globals.output, &["user", "id"], &users.access().tokens().map(row).collect::<Vec<_>>())?;
                 Ok(Exit::Done)
             }
             TokenCommand::Revoke { id } => revoke(&directory, &id, globals).await,

@@ -114,14 +114,14 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
     output::line(headline(page, configuration.number))?;
     output::print(context.format, &columns, &rows)?;
     // A spare keeps its mark after a repair, but cannot serve for another.
-    let spare = |(node, _): &(NodeId, NodeMarker)| {
+    let spare_label = |(node, _): &(NodeId, NodeMarker)| {
         if is_newest && open.clone().any(|fact| fact.has(*node)) {
             format!("{node} (in use)")
         } else {
             node.to_string()
         }
     };
-    let spares: Vec<_> = page.marks.iter().filter(|(_, mark)| *mark == NodeMarker::Spare).map(spare).collect();
+    let spares: Vec<_> = page.marks.iter().filter(|(_, mark)| *mark == NodeMarker::Spare).map(spare_label).collect();
     for (title, nodes) in [("Spares", spares), ("In maintenance", maintenance)] {
         if !nodes.is_empty() {
             output::line(format!("{title}: {}", output::list(nodes)))?;

@@ -87,9 +87,9 @@ pub(crate) fn rolling_restart(args: &RollingRestartArgs, globals: &Globals) -> O
         let mut restarter = match local {
             Some(cluster) => Restarter::local(cluster, &steps)?,
             None => {
-                let all: Vec<_> =
+                let addresses: Vec<_> =
                     context.client.map().nodes.into_iter().map(|entry| (entry.node, entry.address)).collect();
-                Restarter::Commands(commands(args.command.as_deref().unwrap_or_default(), &steps, &all)?)
+                Restarter::Commands(commands(args.command.as_deref().unwrap_or_default(), &steps, &addresses)?)
             }
         };
         if args.dry_run {

@@ -112,7 +112,7 @@ const QUIET_SECONDS: u64 = 2;
 /// Exit status 2 if a node or group does not exist, 1 if the change or a move is refused, 3 if a group has no leader or
 /// nodes do not respond, 130 if it is interrupted.
 pub(crate) async fn group(context: &Context, command: &GroupCommand, globals: &Globals) -> Outcome {
-    let moving = |pace: &RateLimitArgs, dry_run: &bool, event: &EventOptions| MoveOptions {
+    let move_options = |pace: &RateLimitArgs, dry_run: &bool, event: &EventOptions| MoveOptions {
         pace: *pace,
         detach: false,
         dry_run: *dry_run,
@@ -122,10 +122,10 @@ pub(crate) async fn group(context: &Context, command: &GroupCommand, globals: &G
         GroupCommand::List => list(context).await,
         GroupCommand::Member(command) => member::member(context, command, globals).await,
         GroupCommand::Add { place, empty, pace, dry_run, event } => {
-            add(context, place, *empty, moving(pace, dry_run, event)).await
+            add(context, place, *empty, move_options(pace, dry_run, event)).await
         }
         GroupCommand::Remove { group, pace, dry_run, event } => {
-            remove(context, *group, moving(pace, dry_run, event)).await
+            remove(context, *group, move_options(pace, dry_run, event)).await
         }
         GroupCommand::Resume { group } => resume(context, *group).await,
         GroupCommand::Relocate { place, options } => {
@@ -183,6 +183,7 @@ async fn add(context: &Context, group_nodes: &GroupNodesArgs, is_empty: bool, op
     let is_balanced =
         addition.rebalance.is_some() && request.iter().all(|request| !request.goals.iter().any(Goal::is_move));
     let report = |event: &ClusterEvent| {
+        // The group exists once all steps other than the shard moves are done.
         if event.goals().all(|(goal, step)| goal.is_move() || matches!(step.stage, StepStage::Done(_))) {
             report_group();
         }

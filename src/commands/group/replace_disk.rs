@@ -63,13 +63,13 @@ pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globa
     let mut rows = Vec::new();
     for group in groups {
         let begun = Instant::now();
-        let done = disk::admit(admin, group, args.node, deadline).await.map_err(advice::failure_after_retries)?;
-        let state = if done.end == ReplaceDiskResult::Already { "already a member" } else { "admitted" };
+        let admission = disk::admit(admin, group, args.node, deadline).await.map_err(advice::failure_after_retries)?;
+        let state = if admission.end == ReplaceDiskResult::Already { "already a member" } else { "admitted" };
         rows.push(vec![
             Cell::text(group),
             Cell::text(args.node),
             Cell::text(state),
-            Cell::text(done.replica.unwrap_or(ReplicaId(0))),
+            Cell::text(admission.replica.unwrap_or(ReplicaId(0))),
             Cell::number(begun.elapsed().as_millis() as u64),
         ]);
     }
@@ -87,7 +87,7 @@ async fn prepare(admin: &Admin, args: ReplaceDiskArgs, globals: &Globals) -> Res
     let (lock, mut cluster) = match attached {
         Ok(attached) => attached,
         Err(error) if args.discard => return Err(error.into()),
-        Err(_) => return Ok(()), // It runs elsewhere and gets the request.
+        Err(_) => return Ok(()), // The node is not part of a local cluster, so its operator must have started it.
     };
     if data::is_remote(cluster.settings(), &root, node) {
         let failure =

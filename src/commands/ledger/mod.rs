@@ -98,7 +98,7 @@ pub(crate) async fn ledger(context: &Context, command: &LedgerCommand, globals: 
     let timeout = Some(context.timeout);
     match command {
         LedgerCommand::Define { name, number, scale } => {
-            let made = match *number {
+            let defined = match *number {
                 Some(number) => {
                     books.define(&LedgerDefinition { name: name.clone(), number, scale: *scale }, timeout).await?
                 }
@@ -106,7 +106,11 @@ pub(crate) async fn ledger(context: &Context, command: &LedgerCommand, globals: 
             };
             let columns =
                 [Column::text("ledger", "/name"), Column::number("scale", "/scale"), Column::text("result", "/result")];
-            tables::print_outcome(context.format, &columns, [Created::new(made.is_new, Ledger::from(made.value))])?;
+            tables::print_outcome(
+                context.format,
+                &columns,
+                [Created::new(defined.is_new, Ledger::from(defined.value))],
+            )?;
         }
         LedgerCommand::List => {
             let ledgers = paging::all(async |page| books.ledgers(page, timeout).await).await?;

@@ -239,13 +239,16 @@ async fn of_cluster(
         }
         found => found?,
     };
+
+    // An empty period may mean that its history was imported later. A report by effective dates shows that.
     let is_empty = |report: &Report| report.all.debits.units == Total::ZERO && report.all.credits.units == Total::ZERO;
     if is_empty(&found) && request.until.is_some() && request.dates == DateBasis::Posted {
-        let other =
+        let by_effective_date =
             ReportRequest { by: GroupBy::Code, dates: DateBasis::Effective, balances: false, ..request.clone() };
-        // If it takes long, it has many transfers to read, but perhaps none of these accounts.
-        match context.books.report(ledger, &other, Some(context.timeout)).await {
-            Ok(other) if is_empty(&other) => {}
+        // A timeout suggests many transfers in the period, but they may be of other accounts, so that hint is less
+        // definite.
+        match context.books.report(ledger, &by_effective_date, Some(context.timeout)).await {
+            Ok(by_effective_date) if is_empty(&by_effective_date) => {}
             Ok(_) => output::remark(IMPORTED_LATER),
             Err(_) => {
                 output::remark("hint: nothing was posted then; if the history was imported later, add --effective")
@@ -302,7 +305,7 @@ pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, glob
     if !yes && Some(Date(*before)) > context.books.closed_before(&ledger, timeout).await? {
         confirm::confirm(&format!("this closes {name} before {} for good", date::show(*before)))?;
     }
-    let made = context.books.close_period(&ledger, Date(*before), timeout).await.map_err(|error| match error {
+    let closing = context.books.close_period(&ledger, Date(*before), timeout).await.map_err(|error| match error {
         Error::Unknown(_) => Failure::unavailable("the closing has not finished in time").hint(
             "repeat it; until then, some groups may reject late transfers, and reports may not be final. It needs every group, and \
              waits for transactions in doubt: see `drachma status`",
@@ -316,10 +319,10 @@ pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, glob
     };
     let totals_kept = kept == Ok(true);
     if context.format == Format::Json {
-        output::json_line(&reports::ClosedPeriod { closed_before: DateTime(made.value), totals_kept })?;
+        output::json_line(&reports::ClosedPeriod { closed_before: DateTime(closing.value), totals_kept })?;
     } else {
-        let result = Cell::text(if made.is_new { "closed" } else { "already closed" });
-        let row = vec![Cell::text(name), Cell::moment(made.value), Cell::Bool(totals_kept), result];
+        let result = Cell::text(if closing.is_new { "closed" } else { "already closed" });
+        let row = vec![Cell::text(name), Cell::moment(closing.value), Cell::Bool(totals_kept), result];
         output::print(context.format, &["ledger", "closed_before", "totals_kept", "result"], &[row])?;
     }
     kept.map(drop).map_err(|error| {

@@ -83,7 +83,7 @@ pub(crate) async fn log(context: &Context, args: &LogArgs) -> Outcome {
         return Err(Failure::usage(message));
     }
     let replicas = target::replicas(&args.target, &context.topology()).map_err(Failure::usage)?;
-    let several = replicas.len() > 1;
+    let has_several_replicas = replicas.len() > 1;
     let reader = |(group, node): (GroupId, NodeId)| {
         ReplicaLogReader::new(node, context.settings.genesis(group), supported_format())
     };
@@ -93,10 +93,10 @@ pub(crate) async fn log(context: &Context, args: &LogArgs) -> Outcome {
     // With `--follow`, a replica's failure is reported once for as long as it lasts.
     let mut failures = vec![None; readers.len()];
     loop {
-        for ((reader, printed), last) in readers.iter_mut().zip(&mut counts).zip(&mut failures) {
-            let failure = print_new_records(context, args, reader, printed, several).await.err();
-            let before = std::mem::replace(last, failure.as_ref().map(|failure| failure.message.clone()));
-            if before != *last
+        for ((reader, printed), last_failure) in readers.iter_mut().zip(&mut counts).zip(&mut failures) {
+            let failure = print_new_records(context, args, reader, printed, has_several_replicas).await.err();
+            let before = std::mem::replace(last_failure, failure.as_ref().map(|failure| failure.message.clone()));
+            if before != *last_failure
                 && let Some(failure) = failure
             {
                 exit = failure.report(context.format);
@@ -134,9 +134,9 @@ async fn print_new_records(
     args: &LogArgs,
     reader: &mut ReplicaLogReader,
     printed: &mut u64,
-    several: bool,
+    has_several_replicas: bool,
 ) -> Result<(), Failure> {
-    let mut heading = several && context.format == Format::Table;
+    let mut needs_heading = has_several_replicas && context.format == Format::Table;
     let admin = context.admin();
     let node = reader.node();
     let group = reader.group();
@@ -151,7 +151,7 @@ async fn print_new_records(
                     if args.limit.is_some_and(|limit| *printed >= limit) {
                         return Ok(());
                     }
-                    if std::mem::take(&mut heading) {
+                    if std::mem::take(&mut needs_heading) {
                         output::line(format!("# {group} on {node}"))?;
                     }
                     *printed += 1;

@@ -63,20 +63,20 @@ pub(crate) fn log(directory: &Path, args: &LogArgs, format: Format) -> Outcome {
 
 fn print(format: Format, group: GroupId, slot: Slot, is_chosen: bool, bytes: &[u8]) -> Result<(), Failure> {
     let entry = from_stored::<Entry>(bytes);
-    let words: Vec<Description> = match &entry {
+    let descriptions: Vec<Description> = match &entry {
         Ok(Entry { content: EntryContent::Commands(all), .. }) if !all.is_empty() => {
             all.iter().map(Description::of_command).collect()
         }
         Ok(entry) => vec![Description::of_entry(entry)],
         Err(error) => vec![Description::new(format!("not an entry: {error}"))],
     };
-    let lines = words
+    let lines = descriptions
         .into_iter()
         .flat_map(|description| if description.parts.len() < 2 { vec![description.text] } else { description.parts });
     if format == Format::Table {
-        let doubt = if is_chosen { "" } else { " (not known to be chosen)" };
+        let caveat = if is_chosen { "" } else { " (not known to be chosen)" };
         for line in lines {
-            output::line(format!("{group} slot {slot}{doubt}: {}", output::printable_bytes(line.as_bytes())))?;
+            output::line(format!("{group} slot {slot}{caveat}: {}", output::printable_bytes(line.as_bytes())))?;
         }
         return Ok(());
     }

@@ -138,7 +138,8 @@ impl JoiningNode<'_> {
 
     /// The node's address, if its command line or configuration has one.
     pub(super) fn address(&self) -> Option<&str> {
-        self.own.address.as_deref().or(self.settings.listed_address(self.node).filter(|_| self.is_configured()))
+        let configured = if self.is_configured() { self.settings.listed_address(self.node) } else { None };
+        self.own.address.as_deref().or(configured)
     }
 
     /// Whether the configuration lists the node, so that `init` would need it.
@@ -178,7 +179,7 @@ impl JoiningNode<'_> {
         !self.settings.is_sample()
     }
 
-    /// The node's identity file: the one that `--identity` names, else the one in its place.
+    /// The node's identity file: the one that `--identity` names, or else its file in the TLS directory.
     fn identity_file(&self) -> Option<PathBuf> {
         let own = tls::directory(self.settings, self.root).identity(self.node);
         let may_use_tls = !self.is_configured() || self.settings.tls_mode() != TlsMode::Off;

@@ -59,7 +59,7 @@ fn select(cluster: &LocalCluster, args: &TargetArgs) -> Result<Vec<NodeId>, Fail
 /// # Errors
 /// Exit status 1 if a group would lose its majority, 3 if the cluster was not started by `up`.
 pub(crate) fn stop(args: &StopArgs, globals: &Globals) -> Outcome {
-    // Two commands at once would each count on the other's node.
+    // Without the lock, two concurrent commands could each rely on the node that the other is stopping.
     let _lock = DirectoryLock::wait(&data_dir(globals, &settings(globals)?))?;
     let mut cluster = attach(&args.nodes, globals)?;
     let mut nodes = select(&cluster, &args.nodes)?;

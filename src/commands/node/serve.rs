@@ -83,17 +83,17 @@ pub(crate) fn serve(args: ServeArgs, globals: &Globals) -> Outcome {
     let id = args.id;
     let own = OwnAddresses { address: args.address, listen: args.listen, metrics: args.metrics, http: args.http };
     let globals = &Globals { identity: identity(globals), ..globals.clone() };
-    let written = settings_without_warnings(globals)?.with_node_identity(globals.identity.clone());
-    let root = data_dir(globals, &written);
-    let joiner = JoiningNode { node: id, settings: &written, root: &root, own: &own, globals };
+    let configured = settings_without_warnings(globals)?.with_node_identity(globals.identity.clone());
+    let root = data_dir(globals, &configured);
+    let joiner = JoiningNode { node: id, settings: &configured, root: &root, own: &own, globals };
     // A node without a configuration finds its settings for logging in its data directory.
     if joiner.is_configured() {
-        start_logging(written.log())?;
+        start_logging(configured.log())?;
     }
     block_on(Box::pin(joiner.ensure_data_directory()))?;
 
     // Combine the configuration, the stored cluster map and the command line.
-    let settings = settings_of(id, written.clone(), &root)?.with_node_identity(globals.identity.clone());
+    let settings = settings_of(id, configured.clone(), &root)?.with_node_identity(globals.identity.clone());
     let settings = settings.of_node(id, &own)?;
     let directory = data::directory(&root, id);
     let Some(config) = settings.node_config(id, directory.clone()) else {
@@ -104,10 +104,10 @@ pub(crate) fn serve(args: ServeArgs, globals: &Globals) -> Outcome {
     };
     let zone = args.zone.or(config.zone.clone()).or(joiner.zone_in_file()?);
     let storage = StorageConfig { supported_format: crate::cli::version::supported_format(), ..config.storage };
-    let sharing = std::env::var(crate::local::NODES_VARIABLE).ok().and_then(|nodes| nodes.parse().ok());
-    let memory = config.memory.on_this_machine(sharing.unwrap_or(1));
+    let local_node_count = std::env::var(crate::local::NODES_VARIABLE).ok().and_then(|nodes| nodes.parse().ok());
+    let memory = config.memory.on_this_machine(local_node_count.unwrap_or(1));
     // The nodes of a local cluster start together, so one that is missing was stopped on purpose.
-    let start_wait = config.timers.start_wait.or(sharing.map(|_| drachma_protocol::time::Span(0)));
+    let start_wait = config.timers.start_wait.or(local_node_count.map(|_| drachma_protocol::time::Span(0)));
     let timers = Timers { start_wait, ..config.timers };
     let config = NodeConfig { seeds: joiner.given_seeds(), timers, zone, storage, memory, ..config };
 
@@ -118,7 +118,7 @@ pub(crate) fn serve(args: ServeArgs, globals: &Globals) -> Outcome {
         tracing::info!("this is a debug build; for production, use a package or `cargo build --release`");
     }
     let unused = settings.unused_http(config.http.is_some());
-    for warning in written.warnings().iter().chain(settings.warnings()).chain(&unused).collect::<BTreeSet<_>>() {
+    for warning in configured.warnings().iter().chain(settings.warnings()).chain(&unused).collect::<BTreeSet<_>>() {
         tracing::warn!("{}: {warning}", settings.origin());
     }
 

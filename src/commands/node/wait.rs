@@ -123,6 +123,7 @@ impl JoiningNode<'_> {
                 // A founder keeps waiting after any error from a peer, because `cluster init` must still be able to
                 // reach it.
                 (Err(failure), _) if failure.exit == Exit::Unavailable || self.is_founder() => {
+                    // Unreachable peers are normal for a founder before `cluster init`, so that error is not shown.
                     if failure.exit != Exit::Unavailable || !self.is_founder() {
                         detail = format!(". Its last attempt: {}", failure.message);
                     }

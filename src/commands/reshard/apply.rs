@@ -46,12 +46,12 @@ pub(super) async fn apply(context: &Context, ApplyArgs { plan, options }: &Apply
 }
 
 /// `drachma reshard pause` and `cancel`.
-pub(super) async fn stop(context: &Context, how: StopAction) -> Outcome {
-    let result = if how == StopAction::Pause { "paused" } else { "cancelled" };
+pub(super) async fn stop(context: &Context, action: StopAction) -> Outcome {
+    let result = if action == StopAction::Pause { "paused" } else { "cancelled" };
     let mut rows = Vec::new();
     let admin = &context.admin();
     let mut events = Vec::new();
-    let waiting = reshard::stop_waiting(admin, how, |number| events.push(number)).await;
+    let waiting = reshard::stop_waiting(admin, action, |number| events.push(number)).await;
     for number in &events {
         output::remark(format!("Event {number} is {result}"));
     }
@@ -63,7 +63,7 @@ pub(super) async fn stop(context: &Context, how: StopAction) -> Outcome {
             Cell::text(result),
         ]);
     };
-    let outcome = reshard::stop(admin, how, stopped).await.and(waiting);
+    let outcome = reshard::stop(admin, action, stopped).await.and(waiting);
     if !rows.is_empty() {
         output::print(context.format, &["from", "to", "accounts", "result"], &rows)?;
     } else if outcome.is_ok() && events.is_empty() {

@@ -72,10 +72,14 @@ fn shards((first, last): (u128, u128), layout: &Layout) -> Result<RangeInclusive
 }
 
 /// The shard with this boundary, or else the nearest boundaries below and above.
-fn find_boundary(ranges: &[AccountRange], id: u128, of: fn(&AccountRange) -> u128) -> Result<usize, Vec<u128>> {
+fn find_boundary(
+    ranges: &[AccountRange],
+    id: u128,
+    boundary_of: fn(&AccountRange) -> u128,
+) -> Result<usize, Vec<u128>> {
     ranges
-        .binary_search_by_key(&id, of)
-        .map_err(|above| ranges.iter().take(above + 1).skip(above.saturating_sub(1)).map(of).collect())
+        .binary_search_by_key(&id, boundary_of)
+        .map_err(|above| ranges.iter().take(above + 1).skip(above.saturating_sub(1)).map(boundary_of).collect())
 }
 
 fn misaligned(verb: &str, id: u128, nearest: &[u128]) -> String {
@@ -110,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_line_is_refused_with_what_would_be_right() {
+    fn an_invalid_line_is_refused_with_the_valid_values() {
         for (text, layout, line, expected) in [
             ("a,g1,1-250", by_range(), Some(1), "no shard ends at 250; the nearest ends at 200 or 300"),
             ("a,g1,150-200", by_range(), Some(1), "no shard begins at 150; the nearest begins at 101 or 201"),

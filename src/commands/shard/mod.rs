@@ -60,12 +60,12 @@ fn groups(context: &Context) -> BTreeSet<GroupId> {
 }
 
 /// Exit status 3 if a group has no leader, so that its moves are unknown.
-async fn list(context: &Context, moving: bool) -> Outcome {
+async fn list(context: &Context, only_moving: bool) -> Outcome {
     let survey = ShardSurvey::take(&context.admin()).await;
     let is_json = context.format == Format::Json;
     let mut rows = Vec::new();
     for SurveyedShard { id: shard, ownership: owner, size, last_move: status } in survey.shards() {
-        if moving && !status.is_some_and(shard::is_in_progress) {
+        if only_moving && !status.is_some_and(shard::is_in_progress) {
             continue;
         }
         let range = match &survey.map().layout {
@@ -134,7 +134,7 @@ fn show(context: &Context, plan: &ShardMovePlan) -> Outcome {
 }
 
 /// Pauses or cancels moves. Exit status 1 if a shard that is named is not moving.
-async fn stop(context: &Context, selections: &[ShardSelection], how: StopAction) -> Outcome {
+async fn stop(context: &Context, selections: &[ShardSelection], action: StopAction) -> Outcome {
     let mut exit = Exit::Done;
     let warn = |StoppedMove { shard, from, result, .. }: &StoppedMove| {
         if result.is_none() {
@@ -142,7 +142,7 @@ async fn stop(context: &Context, selections: &[ShardSelection], how: StopAction)
             exit = Exit::Failed;
         }
     };
-    let stopped = shard::stop(&context.admin(), selections, how, warn).await?;
+    let stopped = shard::stop(&context.admin(), selections, action, warn).await?;
     if stopped.moves.is_empty() {
         output::remark("No shard is moving");
         return Ok(Exit::Done);

@@ -81,6 +81,8 @@ fn not_found(context: &Context, id: TransferId) -> Outcome {
     Ok(Exit::Failed)
 }
 
+/// Fails if an id was not found or was rejected under an account that does not exist.
+///
 /// An id is only known at its own account, so the user has named the wrong one if that does not exist.
 async fn require_account(context: &Context, txn: TxnId, settled: Option<Settled>) -> Result<(), Failure> {
     let TxnId { id, first: account } = txn;

@@ -150,7 +150,7 @@ async fn list(context: &Context, args: &ListArgs, filter: &TransactionFilter) ->
         let is_late = page.rows.is_empty() && begun.elapsed() >= context.timeout;
         found.extend(page.rows.into_iter().map(Transaction::from));
         if cursor.is_none() || remaining == 0 || is_late {
-            break searched_to.filter(|_| is_late);
+            break if is_late { searched_to } else { None };
         }
     };
     if let Some(Date(at)) = stopped_at {

@@ -71,15 +71,15 @@ fn every_call_to_every_group_with_every_deadline_is_answered() {
                 for call in every_call(Span(deadline)) {
                     let response = connection.call(group, call.clone());
                     // The placement group serves only operators.
-                    let here = matches!((group, &call), (1 | 2, _) | (0, Call::Operator(_)));
-                    let own = matches!(
+                    let is_served_by_group = matches!((group, &call), (1 | 2, _) | (0, Call::Operator(_)));
+                    let is_served_by_node = matches!(
                         &call,
                         Call::Map(_)
                             | Call::Operator(
                                 OperatorCall::NodeStatus(_) | OperatorCall::Performance(_) | OperatorCall::Activity(_)
                             )
                     );
-                    if !here && !own {
+                    if !is_served_by_group && !is_served_by_node {
                         assert_eq!(
                             refusal_reason(&response),
                             Some(RefusalReason::WrongNode),
@@ -119,7 +119,7 @@ fn refusal_reason(response: &Response) -> Option<RefusalReason> {
 }
 
 #[test]
-fn a_request_that_is_cut_off_or_has_a_rest_or_an_unknown_tag_is_malformed() {
+fn a_request_with_missing_or_trailing_bytes_or_an_unknown_tag_is_malformed() {
     let mut cluster = TestCluster::small("requests");
     let before = cluster.quiescent_state();
     let leader = cluster.leader(1);
@@ -154,6 +154,9 @@ fn a_request_that_is_cut_off_or_has_a_rest_or_an_unknown_tag_is_malformed() {
 }
 
 /// Bodies that are not lists of `item`, with the count to send with them.
+///
+/// In MessagePack, `0x9N` begins an array of N items, `0xdc` and `0xdd` one with a 16-bit or 32-bit length, and `0x8N`
+/// a map. `0xc0` is nil, and `0xc1` is never used.
 fn bad_bodies(item: &[u8]) -> Vec<(&'static str, u32, Vec<u8>)> {
     let list = |head: &[u8], items: usize| [head, &item.repeat(items)].concat();
     let cut = |at: usize| list(&[0x91], 1)[..at].to_vec();

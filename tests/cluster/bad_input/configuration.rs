@@ -65,8 +65,8 @@ fn a_port_in_use_is_named_and_nothing_is_changed_or_left_running() {
     scratch.initialize();
     let before = scratch.content();
     assert!(before.len() > 3, "formatted");
-    let output = format!("cannot listen on {address}");
-    scratch.refused(&["node", "--id", "n1"], 2, &[&output, "is the node already running?"]);
+    let expected = format!("cannot listen on {address}");
+    scratch.refused(&["node", "--id", "n1"], 2, &[&expected, "is the node already running?"]);
     assert_eq!(scratch.content(), before);
     let taken = [
         &format!("{address} is in use, so n1 cannot listen on it"),

@@ -7,7 +7,7 @@ use drachma::local::ports;
 
 use crate::support::{KillOnDrop, ScratchDir, command, content, wait_until};
 
-/// Two nodes with a group each. The port is not part of the shape.
+/// A configuration of two nodes with a group each. The port does not affect the cluster's identity.
 fn text(port: u16, name: &str, balance: u32) -> String {
     let mut text = format!("[cluster]\nname = \"{name}\"\nbase_port = {port}\n");
     for n in [1, 2] {
@@ -59,9 +59,9 @@ fn the_directory_of_another_cluster_is_refused() {
     assert_refused(&scratch, &["up", "--detach", "--config", "other.toml"], &names);
 }
 
-/// A cluster stays one for nodes and clients, whatever becomes of the file.
+/// Editing the configuration file does not change the identity of an existing cluster, for nodes or for clients.
 #[test]
-fn an_edited_configuration_shuts_nobody_out() {
+fn an_edited_configuration_locks_out_no_node_or_client() {
     let scratch = formatted_nodes("edited");
     let port = free_port();
     let output = |arguments: &[&str]| {
@@ -86,7 +86,7 @@ fn an_edited_configuration_shuts_nobody_out() {
     assert_eq!(output(&["balance", "1", "--data", "elsewhere"]).0, "10\n");
     scratch.file("other.toml", &text(port, "other", 10));
     scratch.refused(&["balance", "1", "--config", "other.toml"], 2, &["belong to cluster `one`, not to `other`"]);
-    // A node whose disk was replaced gets the id of the others, and what was decided with it.
+    // A node whose disk was replaced gets the cluster id and the bootstrap settings from the others, not from the file.
     output(&["node", "stop", "n1", "--allow-downtime"]);
     std::fs::remove_dir_all(scratch.0.join("data/n1")).unwrap();
     let _n1 = KillOnDrop(command(&scratch.0, N1).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());

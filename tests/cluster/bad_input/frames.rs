@@ -27,8 +27,8 @@ fn request_of(total: usize) -> Vec<u8> {
         frame::encode(&mut out, frame::NEWEST, FrameKind::Request, 5, &Request { group: GroupId(1), call });
         out
     };
-    let around = frame(100_000).len() - 100_000;
-    let out = frame(total - around);
+    let overhead = frame(100_000).len() - 100_000;
+    let out = frame(total - overhead);
     assert_eq!(out.len(), total);
     out
 }
@@ -74,7 +74,7 @@ fn a_frame_at_each_limit_passes_and_one_byte_more_is_too_large() {
 }
 
 #[test]
-fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_are_counted() {
+fn bad_frames_close_the_connection_with_a_goodbye_and_are_counted() {
     let mut cluster = TestCluster::small("frames");
     let before = cluster.quiescent_state();
     let map = to_vec(&Request { group: GroupId::NONE, call: Call::Map(MapCall::default()) });
@@ -124,14 +124,14 @@ fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_ar
     }
     // Two requests with the same correlation id: the second cannot be distinguished from the first.
     let mut connection = cluster.raw_client(N1);
-    let read = |connection: &mut RawConnection| {
+    let send_transfer = |connection: &mut RawConnection| {
         let body = to_vec(&vec![transfer(1, 199_999, 199_998, 1)]);
         connection.send_request(3, 1, Call::Command(raw_command(CommandKind::Transfers, 1, body)));
     };
     let leader = cluster.leader(1);
     if leader == N1 {
-        read(&mut connection);
-        read(&mut connection);
+        send_transfer(&mut connection);
+        send_transfer(&mut connection);
         loop {
             match connection.receive() {
                 Received::Answer(3, _) => {}
@@ -172,10 +172,10 @@ fn garbage_on_the_port_is_refused_before_and_after_hello() {
             connection.stream().shutdown(std::net::Shutdown::Write).ok();
             match connection.receive() {
                 Received::Closed => {}
-                Received::Goodbye(word) => {
+                Received::Goodbye(goodbye) => {
                     assert!(
-                        matches!(word.refusal, ConnectionRefusal::TooLarge | ConnectionRefusal::Malformed),
-                        "{n}: {word:?}"
+                        matches!(goodbye.refusal, ConnectionRefusal::TooLarge | ConnectionRefusal::Malformed),
+                        "{n}: {goodbye:?}"
                     );
                 }
                 other => panic!("{n}: {other:?}"),
@@ -285,23 +285,24 @@ fn a_client_that_never_reads_is_cut_off_and_nobody_else_notices() {
     }
     // The node continues to read until too many responses are waiting; then it closes the connection.
     let started_at = Instant::now();
-    let mut output = 0u64;
-    let one = frames.len() / 1_000;
+    let mut sent = 0u64;
+    let frame_bytes = frames.len() / 1_000;
     loop {
-        for at in frames.chunks_exact_mut(one) {
-            let correlation = u64::from_be_bytes(at[12..20].try_into().unwrap()) + 1_000;
-            at[12..20].copy_from_slice(&correlation.to_be_bytes());
-            update_checksum(at);
+        // Give each request a new correlation id, which is at bytes 12 to 19 of its frame.
+        for request in frames.chunks_exact_mut(frame_bytes) {
+            let correlation = u64::from_be_bytes(request[12..20].try_into().unwrap()) + 1_000;
+            request[12..20].copy_from_slice(&correlation.to_be_bytes());
+            update_checksum(request);
         }
         if connection.stream().write_all(&frames).is_err() {
             break;
         }
-        output += 1_000;
-        assert!(started_at.elapsed() < TIMEOUT, "after {output} requests it is still listened to");
-        if output.is_multiple_of(10_000) {
-            cluster.assert_serves(u128::from(output));
+        sent += 1_000;
+        assert!(started_at.elapsed() < TIMEOUT, "after {sent} requests it is still listened to");
+        if sent.is_multiple_of(10_000) {
+            cluster.assert_serves(u128::from(sent));
         }
     }
-    assert_eq!(cluster.counter(leader, "slow_clients_disconnected"), 1, "after {output} requests");
+    assert_eq!(cluster.counter(leader, "slow_clients_disconnected"), 1, "after {sent} requests");
     cluster.assert_unharmed();
 }

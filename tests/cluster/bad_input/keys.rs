@@ -33,12 +33,12 @@ fn pay(debit: u128, credit: u128, amount: u128) -> Operation {
     Operation::Transfer(transfer(0, debit, credit, amount))
 }
 
-fn of(id: u128, operations: Vec<Operation>) -> Transaction {
+fn new_transaction(id: u128, operations: Vec<Operation>) -> Transaction {
     Transaction::new(TransferId(id), Vec::new(), operations)
 }
 
-fn when(id: u128, conditions: Vec<Condition>, operations: Vec<Operation>) -> Transaction {
-    Transaction { conditions, ..of(id, operations) }
+fn conditional(id: u128, conditions: Vec<Condition>, operations: Vec<Operation>) -> Transaction {
+    Transaction { conditions, ..new_transaction(id, operations) }
 }
 
 impl TestCluster {
@@ -53,7 +53,7 @@ impl TestCluster {
         done.replies.unwrap()
     }
 
-    /// Final: the same id gets the same response again.
+    /// Asserts a rejection, and that a retry gets the same one.
     #[track_caller]
     fn rejects(&self, transaction: &Transaction, reason: Reason) {
         for _ in 0..2 {
@@ -96,30 +96,32 @@ fn replaced(bytes: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
 fn keys_and_values_at_their_limits_are_kept_and_one_byte_more_is_refused() {
     let mut cluster = TestCluster::small("sizes");
     let name = "k".repeat(KEY_LIMIT);
-    cluster.commits(&of(1, vec![put(&name, "held")]));
+    cluster.commits(&new_transaction(1, vec![put(&name, "held")]));
     cluster.holds(&name, Some("held"));
-    let (mut line, group) = cluster.connection_to(&name);
-    let good = to_vec(&of(2, vec![put(&name, "other")]));
+    let (mut connection, group) = cluster.connection_to(&name);
+    let good = to_vec(&new_transaction(2, vec![put(&name, "other")]));
+    // `0xc4`, `0xc5` and `0xc6` begin a byte string with a length of one, two or four bytes: here 1,025 replaces 1,024.
     let long = [&[0xc5, 4, 1][..], name.as_bytes(), b"k"].concat();
     let bad = replaced(&good, &[&[0xc5, 4, 0][..], name.as_bytes()].concat(), &long);
-    assert_eq!(line.expect_refused(group, raw(bad)), RefusalReason::Malformed);
+    assert_eq!(connection.expect_refused(group, raw(bad)), RefusalReason::Malformed);
     assert_eq!(
-        line.expect_refused(group, raw(replaced(&good, &[0xc5, 4, 0], &[0xc4, 0]))),
+        connection.expect_refused(group, raw(replaced(&good, &[0xc5, 4, 0], &[0xc4, 0]))),
         RefusalReason::Malformed,
         "an empty key"
     );
     cluster.holds(&name, Some("held"));
 
     let large = "v".repeat(VALUE_LIMIT);
-    cluster.commits(&of(3, vec![put("large", &large)]));
+    cluster.commits(&new_transaction(3, vec![put("large", &large)]));
     cluster.holds("large", Some(&large));
-    let (mut line, group) = cluster.connection_to("large");
-    let good = to_vec(&of(4, vec![put("large", &large)]));
+    let (mut connection, group) = cluster.connection_to("large");
+    let good = to_vec(&new_transaction(4, vec![put("large", &large)]));
     let bad = replaced(&good, &[&[0xc6, 0, 4, 0, 0][..], large.as_bytes()].concat(), &{
         [&[0xc6, 0, 4, 0, 1][..], large.as_bytes(), b"v"].concat()
     });
-    assert_eq!(line.expect_refused(group, raw(bad)), RefusalReason::Malformed);
-    let append = |id, text: &str| of(id, vec![Operation::Append(Put { key: key("large"), value: value(text) })]);
+    assert_eq!(connection.expect_refused(group, raw(bad)), RefusalReason::Malformed);
+    let append =
+        |id, text: &str| new_transaction(id, vec![Operation::Append(Put { key: key("large"), value: value(text) })]);
     cluster.rejects(&append(5, "v"), Reason::TooLarge);
     assert_eq!(cluster.commits(&append(6, "")), [Reply::Length(VALUE_LIMIT as u64)]);
     cluster.holds("large", Some(&large));
@@ -146,23 +148,23 @@ fn keys_and_values_at_their_limits_are_kept_and_one_byte_more_is_refused() {
 fn as_many_operations_as_the_limit_are_carried_out_and_one_more_is_refused() {
     let mut cluster = TestCluster::small("operations");
     let add = || Operation::Add(Add { key: key("counter"), delta: 1 });
-    let replies = cluster.commits(&of(1, vec![add(); OPERATIONS_LIMIT]));
+    let replies = cluster.commits(&new_transaction(1, vec![add(); OPERATIONS_LIMIT]));
     assert_eq!(replies.last(), Some(&Reply::Number(OPERATIONS_LIMIT as i64)));
     let (mut connection, group) = cluster.connection_to("counter");
-    let over = of(2, vec![add(); OPERATIONS_LIMIT + 1]);
+    let over = new_transaction(2, vec![add(); OPERATIONS_LIMIT + 1]);
     assert_eq!(connection.expect_refused(group, raw(to_vec(&over))), RefusalReason::Malformed);
     assert_eq!(cluster.transact(&over).status, Status::Unknown, "the library only knows that it is malformed");
     let exists = || Condition::IsNot(KeyCondition { key: key("counter"), value: None });
-    let full = when(3, vec![exists(); OPERATIONS_LIMIT - 1], vec![add()]);
+    let full = conditional(3, vec![exists(); OPERATIONS_LIMIT - 1], vec![add()]);
     cluster.commits(&full);
-    let over = when(4, vec![exists(); OPERATIONS_LIMIT], vec![add()]);
+    let over = conditional(4, vec![exists(); OPERATIONS_LIMIT], vec![add()]);
     assert_eq!(connection.expect_refused(group, raw(to_vec(&over))), RefusalReason::Malformed, "conditions count, too");
     // Across both groups.
     let here = cluster.name_of(1);
     let there = cluster.name_of(2);
     let spread = |count: usize| (0..count).map(|n| put(if n % 2 == 0 { &here } else { &there }, "v")).collect();
-    cluster.commits(&of(5, spread(OPERATIONS_LIMIT)));
-    let over = to_vec(&of(6, spread(OPERATIONS_LIMIT + 1)));
+    cluster.commits(&new_transaction(5, spread(OPERATIONS_LIMIT)));
+    let over = to_vec(&new_transaction(6, spread(OPERATIONS_LIMIT + 1)));
     let leader = cluster.leader(1);
     let over = ClientCommand { kind: CommandKind::TransactionAcross, ..raw_command(CommandKind::Transaction, 1, over) };
     assert_eq!(cluster.raw_client(leader).expect_refused(1, Call::Command(over)), RefusalReason::Malformed);
@@ -197,10 +199,11 @@ fn small_transactions_across_groups_are_refused_together_beyond_their_limits() {
     let call =
         |count: usize, body| Call::Command(raw_command(CommandKind::TransactionsAcrossAtOnce, count as u32, body));
     let whole = |all: Vec<Transaction>| call(all.len(), to_vec(&all));
-    let payments = |count: usize| (1..=count as u128).map(|n| of(n, vec![pay(n, 1000 + n, 1)])).collect::<Vec<_>>();
-    let beside = |operations| whole([payments(1), vec![of(2, operations)]].concat());
+    let payments =
+        |count: usize| (1..=count as u128).map(|n| new_transaction(n, vec![pay(n, 1000 + n, 1)])).collect::<Vec<_>>();
+    let beside = |operations| whole([payments(1), vec![new_transaction(2, operations)]].concat());
     let sized = |bytes| vec![pay(900, 1900, 1), put("k", &"v".repeat(bytes))];
-    let fits = (0..).take_while(|bytes| of(2, sized(*bytes)).is_small()).last().unwrap();
+    let fits = (0..).take_while(|bytes| new_transaction(2, sized(*bytes)).is_small()).last().unwrap();
     let two = to_vec(&payments(2));
     let malformed = [
         whole(Vec::new()),
@@ -217,7 +220,7 @@ fn small_transactions_across_groups_are_refused_together_beyond_their_limits() {
         assert_eq!(connection.expect_refused(1, call), RefusalReason::Malformed, "{index}");
     }
     // None is listed as a replay, so nothing of the above took effect.
-    for valid in [payments(SMALL_TRANSACTIONS_LIMIT), vec![of(2, sized(fits))]] {
+    for valid in [payments(SMALL_TRANSACTIONS_LIMIT), vec![new_transaction(2, sized(fits))]] {
         let response = connection.call(1, whole(valid));
         // On a busy machine, some results follow later.
         let late = response.waiting_indexes().len();
@@ -232,7 +235,7 @@ fn small_transactions_across_groups_are_refused_together_beyond_their_limits() {
 }
 
 #[test]
-fn conditions_on_what_does_not_exist_have_one_meaning() {
+fn conditions_handle_missing_keys_and_accounts() {
     let mut cluster = TestCluster::small("conditions");
     let here = cluster.name_of(1);
     let there = cluster.name_of(2);
@@ -241,18 +244,23 @@ fn conditions_on_what_does_not_exist_have_one_meaning() {
         |name: &str, text: Option<&str>| Condition::IsNot(KeyCondition { key: key(name), value: text.map(value) });
     for (n, missing) in [(0, "missing"), (10, &there[..])] {
         let write = || vec![put(&here, "written")];
-        cluster.rejects(&when(n + 1, vec![is(missing, Some("x"))], write()), Reason::Condition);
-        cluster.rejects(&when(n + 2, vec![is(missing, Some(""))], write()), Reason::Condition);
-        cluster.rejects(&when(n + 3, vec![is_not(missing, None)], write()), Reason::Condition);
-        cluster.commits(&when(n + 4, vec![is(missing, None)], write()));
-        cluster.commits(&when(n + 5, vec![is_not(missing, Some("x"))], write()));
+        cluster.rejects(&conditional(n + 1, vec![is(missing, Some("x"))], write()), Reason::Condition);
+        cluster.rejects(&conditional(n + 2, vec![is(missing, Some(""))], write()), Reason::Condition);
+        cluster.rejects(&conditional(n + 3, vec![is_not(missing, None)], write()), Reason::Condition);
+        cluster.commits(&conditional(n + 4, vec![is(missing, None)], write()));
+        cluster.commits(&conditional(n + 5, vec![is_not(missing, Some("x"))], write()));
     }
     let balance = Balance { negative: false, magnitude: 0 };
     for (n, account) in [(20, 199_999), (21, 299_999), (22, 5_000)] {
         let least = Condition::AtLeast(BalanceCondition { account: AccountId(account), balance });
-        cluster
-            .rejects(&when(n, vec![is(&here, Some("written")), least], vec![put(&here, "x")]), Reason::NoSuchAccount);
-        cluster.rejects(&of(n + 10, vec![put(&here, "x"), Operation::Read(AccountId(account))]), Reason::NoSuchAccount);
+        cluster.rejects(
+            &conditional(n, vec![is(&here, Some("written")), least], vec![put(&here, "x")]),
+            Reason::NoSuchAccount,
+        );
+        cluster.rejects(
+            &new_transaction(n + 10, vec![put(&here, "x"), Operation::Read(AccountId(account))]),
+            Reason::NoSuchAccount,
+        );
     }
     cluster.holds(&here, Some("written"));
     cluster.assert_unharmed();
@@ -262,14 +270,14 @@ fn conditions_on_what_does_not_exist_have_one_meaning() {
 fn an_account_in_several_operations_counts_by_its_net_effect() {
     let mut cluster = TestCluster::small("net");
     // Account 1 has 10: within g1, and across both groups.
-    cluster.commits(&of(1, vec![pay(1, 2, 15), pay(2, 1, 10)]));
-    cluster.commits(&of(2, vec![pay(1, 1001, 15), pay(1001, 1, 15), pay(1, 2, 1)]));
-    cluster.rejects(&of(3, vec![pay(1, 2, 3), pay(1, 3, 2)]), Reason::ExceedsCredits);
-    cluster.rejects(&of(4, vec![pay(1, 2, 3), pay(1, 1001, 2)]), Reason::ExceedsCredits);
-    cluster.rejects(&of(5, vec![pay(1, 1, 1)]), Reason::SameAccount);
-    cluster.rejects(&of(6, vec![pay(1, 2, 0), pay(1, 1001, 1)]), Reason::ZeroAmount);
-    cluster.rejects(&of(7, vec![pay(1, 2, u128::MAX), pay(2, 1, u128::MAX)]), Reason::Overflow);
-    cluster.commits(&of(8, vec![pay(1, 1001, 4)]));
+    cluster.commits(&new_transaction(1, vec![pay(1, 2, 15), pay(2, 1, 10)]));
+    cluster.commits(&new_transaction(2, vec![pay(1, 1001, 15), pay(1001, 1, 15), pay(1, 2, 1)]));
+    cluster.rejects(&new_transaction(3, vec![pay(1, 2, 3), pay(1, 3, 2)]), Reason::ExceedsCredits);
+    cluster.rejects(&new_transaction(4, vec![pay(1, 2, 3), pay(1, 1001, 2)]), Reason::ExceedsCredits);
+    cluster.rejects(&new_transaction(5, vec![pay(1, 1, 1)]), Reason::SameAccount);
+    cluster.rejects(&new_transaction(6, vec![pay(1, 2, 0), pay(1, 1001, 1)]), Reason::ZeroAmount);
+    cluster.rejects(&new_transaction(7, vec![pay(1, 2, u128::MAX), pay(2, 1, u128::MAX)]), Reason::Overflow);
+    cluster.commits(&new_transaction(8, vec![pay(1, 1001, 4)]));
     let read = |id| match cluster.block_on(cluster.client.read(AccountId(id), Some(TIMEOUT))).account {
         Ok(Some(account)) => account.balance().magnitude,
         other => panic!("{other:?}"),
@@ -279,19 +287,19 @@ fn an_account_in_several_operations_counts_by_its_net_effect() {
 }
 
 #[test]
-fn counters_that_are_none_or_overflow_are_rejected_and_change_nothing() {
+fn an_add_that_overflows_or_finds_no_number_is_rejected() {
     let mut cluster = TestCluster::small("counters");
     let add = |name: &str, delta| Operation::Add(Add { key: key(name), delta });
     for (n, text) in [(1, "text"), (2, ""), (3, "007"), (4, "+1"), (5, "9223372036854775808"), (6, "1.5")] {
-        cluster.commits(&of(100 + n, vec![put("wrong", text)]));
-        cluster.rejects(&of(n, vec![put("beside", "x"), add("wrong", 1)]), Reason::NotANumber);
+        cluster.commits(&new_transaction(100 + n, vec![put("wrong", text)]));
+        cluster.rejects(&new_transaction(n, vec![put("beside", "x"), add("wrong", 1)]), Reason::NotANumber);
         cluster.holds("wrong", Some(text));
     }
     cluster.holds("beside", None);
-    assert_eq!(cluster.commits(&of(10, vec![add("top", i64::MAX)])), [Reply::Number(i64::MAX)]);
-    cluster.rejects(&of(11, vec![add("top", 1)]), Reason::Overflow);
-    cluster.commits(&of(12, vec![add("bottom", i64::MIN)]));
-    cluster.rejects(&of(13, vec![add("bottom", -1)]), Reason::Overflow);
+    assert_eq!(cluster.commits(&new_transaction(10, vec![add("top", i64::MAX)])), [Reply::Number(i64::MAX)]);
+    cluster.rejects(&new_transaction(11, vec![add("top", 1)]), Reason::Overflow);
+    cluster.commits(&new_transaction(12, vec![add("bottom", i64::MIN)]));
+    cluster.rejects(&new_transaction(13, vec![add("bottom", -1)]), Reason::Overflow);
     cluster.holds("top", Some("9223372036854775807"));
     cluster.holds("bottom", Some("-9223372036854775808"));
     let output = cluster.cli(&["kv", "add", "top", "1", "--output", "json"]);
@@ -316,15 +324,19 @@ fn transactions_that_contradict_themselves_are_malformed() {
         vec![with_id(9), with_id(9)],
     ];
     for (n, operations) in (1..).zip(faults) {
-        let (mut line, group) = cluster.connection_to("a");
-        let transaction = of(n, operations);
-        assert_eq!(line.expect_refused(group, raw(to_vec(&transaction))), RefusalReason::Malformed, "{transaction:?}");
+        let (mut connection, group) = cluster.connection_to("a");
+        let transaction = new_transaction(n, operations);
+        assert_eq!(
+            connection.expect_refused(group, raw(to_vec(&transaction))),
+            RefusalReason::Malformed,
+            "{transaction:?}"
+        );
     }
-    let (mut line, group) = cluster.connection_to("a");
+    let (mut connection, group) = cluster.connection_to("a");
     let deadline = Span(TIMEOUT.as_micros() as u64);
     let apart = QueryCall { operations: vec![scan("b/1")], confirmed: true, deadline, epoch: Epoch(1) };
     assert_eq!(
-        line.expect_refused(group, Call::Query(apart)),
+        connection.expect_refused(group, Call::Query(apart)),
         RefusalReason::Malformed,
         "a scan over what is placed apart"
     );
@@ -332,24 +344,27 @@ fn transactions_that_contradict_themselves_are_malformed() {
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("share the part before the first `/`"), "{output:?}");
     // Different content under a known id.
-    cluster.commits(&of(50, vec![put("a", "1")]));
-    cluster.commits(&of(50, vec![put("a", "1")]));
-    assert_eq!(cluster.transact(&of(50, vec![put("a", "2")])).status, Status::IdConflict(Some(Outcome::Committed)));
+    cluster.commits(&new_transaction(50, vec![put("a", "1")]));
+    cluster.commits(&new_transaction(50, vec![put("a", "1")]));
+    assert_eq!(
+        cluster.transact(&new_transaction(50, vec![put("a", "2")])).status,
+        Status::IdConflict(Some(Outcome::Committed))
+    );
     // Larger than a frame: no request is sent.
     let large = "v".repeat(VALUE_LIMIT);
-    let too_large = of(51, (0..17).map(|n| put(&format!("a/{n}"), &large)).collect());
+    let too_large = new_transaction(51, (0..17).map(|n| put(&format!("a/{n}"), &large)).collect());
     assert_eq!(cluster.transact(&too_large).status, Status::Rejected(Reason::TooLarge));
     cluster.holds("a", Some("1"));
     cluster.assert_unharmed();
 }
 
 #[test]
-fn more_than_a_reply_may_have_is_rejected() {
+fn an_oversized_reply_is_rejected_and_a_scan_is_paged() {
     let mut cluster = TestCluster::small("replies");
     let large = "v".repeat(VALUE_LIMIT);
     let names: Vec<String> = (0..9).map(|n| format!("large/{n}")).collect();
     for (n, half) in (1..).zip(names.chunks(5)) {
-        cluster.commits(&of(n, half.iter().map(|name| put(name, &large)).collect()));
+        cluster.commits(&new_transaction(n, half.iter().map(|name| put(name, &large)).collect()));
     }
     let gets: Vec<Operation> = names.iter().map(|name| get(name)).collect();
     assert_eq!(cluster.block_on(cluster.client.query(&gets[..7], Some(TIMEOUT))).map(|replies| replies.len()), Ok(7));

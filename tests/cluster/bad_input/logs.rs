@@ -55,11 +55,11 @@ fn the_log_of_another_directory_is_refused_and_left_as_it_is() {
 }
 
 #[test]
-fn lost_entries_are_named_and_what_is_put_back_is_all_there() {
+fn lost_entries_are_reported_and_restoring_the_segments_recovers_them() {
     let mut cluster = stopped_cluster("restored");
     let segments = content(&cluster.local.data().join("n1/segments"));
     let used: Vec<_> = segments.iter().filter(|(_, bytes)| bytes.starts_with(b"DRACHLOG")).collect();
-    for (path, _) in used.iter() {
+    for (path, _) in &used {
         write(path, "From: me\nTo: you\n");
     }
     cluster.local.start(N1).unwrap();
@@ -69,7 +69,7 @@ fn lost_entries_are_named_and_what_is_put_back_is_all_there() {
         status.damage.holes.iter().any(|hole| hole.is_lost && hole.what == "log entries")
     });
     cluster.local.stop_all().unwrap();
-    for (path, bytes) in used.iter() {
+    for (path, bytes) in &used {
         write(path, bytes);
     }
     cluster.start_node(N1);

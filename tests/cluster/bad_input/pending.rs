@@ -12,6 +12,7 @@ use drachma_protocol::time::Span;
 
 use crate::support::{TIMEOUT, TestCluster, transfer};
 
+/// `timeout` is in milliseconds; 0 means that the hold never expires.
 fn hold(id: u128, debit: u128, credit: u128, amount: u128, timeout: u64) -> Operation {
     Operation::Hold(PlaceHold {
         transfer: transfer(id, debit, credit, amount),
@@ -40,7 +41,7 @@ impl TestCluster {
         answers.into_iter().map(|answer| answer.status).collect()
     }
 
-    /// Final: the same operation gets the same response again.
+    /// Submits one operation, and checks that a retry gets the same response.
     fn one(&self, operation: Operation) -> Status {
         let first = self.submit_linked(vec![(operation.clone(), false)])[0];
         assert_eq!(self.submit_linked(vec![(operation, false)])[0], first);
@@ -96,7 +97,7 @@ fn a_pending_transfer_ends_once_within_what_was_reserved_and_its_time() {
 }
 
 #[test]
-fn chains_that_are_open_too_long_or_broken_take_no_effect() {
+fn unterminated_oversized_or_failing_chains_take_no_effect() {
     let cluster = TestCluster::small("chains");
     let pay = |id, amount| Operation::Transfer(transfer(id, 1, 2, amount));
     let open = rejected(Reason::LinkedEventChainOpen);

@@ -108,8 +108,8 @@ fn forged_messages_of_a_node_reach_no_role_without_its_certificate() {
         for (mut connection, expected) in callers {
             connection.send_bytes(&attack(&cluster.hello_of(leader), leader, victim, message));
             match (connection.receive(), expected) {
-                (Received::Goodbye(word), Some(text))
-                    if word.refusal == ConnectionRefusal::Stranger && word.text.contains(text) => {}
+                (Received::Goodbye(goodbye), Some(text))
+                    if goodbye.refusal == ConnectionRefusal::Stranger && goodbye.text.contains(text) => {}
                 (Received::Closed, None) => {}
                 wrong => panic!("{what}: {wrong:?}"),
             }

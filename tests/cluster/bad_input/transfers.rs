@@ -40,7 +40,7 @@ fn new_account(id: u128, ledger: u32, flags: Flags) -> NewAccount {
 }
 
 #[test]
-fn what_cannot_be_moved_is_rejected_with_its_reason_for_ever_and_moves_nothing() {
+fn an_invalid_transfer_gets_a_final_rejection_and_moves_no_money() {
     let mut cluster = TestCluster::small("rejected");
     cluster.create(&[
         new_account(100_001, 2, Flags::NONE),
@@ -123,9 +123,9 @@ fn the_command_line_says_the_reason_and_ends_with_1() {
 #[test]
 fn an_id_with_other_content_is_refused_and_the_first_content_still_answers() {
     let mut cluster = TestCluster::small("conflict");
-    let moved = |transfer| cluster.block_on(cluster.client.transfer(transfer, Some(TIMEOUT)));
+    let submit = |transfer| cluster.block_on(cluster.client.transfer(transfer, Some(TIMEOUT)));
     for first in [transfer(1, 1, 2, 3), transfer(2, 1, 1001, 3)] {
-        assert_eq!(moved(first).status, Status::Committed);
+        assert_eq!(submit(first).status, Status::Committed);
         let others = [
             Transfer { amount: 4, ..first },
             Transfer { credit: AccountId(3), ..first },
@@ -139,14 +139,14 @@ fn an_id_with_other_content_is_refused_and_the_first_content_still_answers() {
         ];
         let before = cluster.quiescent_state();
         for other in others {
-            assert_eq!(moved(other).status, Status::IdConflict(Some(Outcome::Committed)), "{other:?}");
+            assert_eq!(submit(other).status, Status::IdConflict(Some(Outcome::Committed)), "{other:?}");
             assert_eq!(cluster.outcome(first.id.0, 1), Some(Outcome::Committed));
         }
-        let again = moved(first);
+        let again = submit(first);
         assert_eq!((again.status, again.replayed), (Status::Committed, true));
         assert_eq!(cluster.quiescent_state(), before, "a conflict is not recorded");
         // The same id under a different debit account is a different id.
-        assert_eq!(moved(Transfer { debit: AccountId(4), ..first }).status, Status::Committed);
+        assert_eq!(submit(Transfer { debit: AccountId(4), ..first }).status, Status::Committed);
     }
     // Within one batch: one of the two takes effect, the other conflicts.
     let answers =
@@ -173,10 +173,10 @@ fn amounts_that_overflow_are_rejected_and_the_largest_fits() {
     let x = 200_011;
     let y = 200_012;
     cluster.create(&[a, b, x, y].map(|id| new_account(id, 3, Flags::NONE)));
-    let three = |id, debit, credit, amount| Transfer { ledger: 3, ..transfer(id, debit, credit, amount) };
-    let moved = |transfer| cluster.block_on(cluster.client.transfer(transfer, Some(TIMEOUT))).status;
-    assert_eq!(moved(three(1, a, b, ALL - 5)), Status::Committed);
-    assert_eq!(moved(three(2, x, y, ALL)), Status::Committed);
+    let in_ledger_3 = |id, debit, credit, amount| Transfer { ledger: 3, ..transfer(id, debit, credit, amount) };
+    let submit = |transfer| cluster.block_on(cluster.client.transfer(transfer, Some(TIMEOUT))).status;
+    assert_eq!(submit(in_ledger_3(1, a, b, ALL - 5)), Status::Committed);
+    assert_eq!(submit(in_ledger_3(2, x, y, ALL)), Status::Committed);
     let before = cluster.quiescent_state();
     for (n, (debit, credit, amount)) in [
         (a, b, ALL),
@@ -190,15 +190,15 @@ fn amounts_that_overflow_are_rejected_and_the_largest_fits() {
     .into_iter()
     .enumerate()
     {
-        cluster.assert_rejected(three(10 + n as u128, debit, credit, amount), Reason::Overflow);
+        cluster.assert_rejected(in_ledger_3(10 + n as u128, debit, credit, amount), Reason::Overflow);
     }
     let after = cluster.quiescent_state();
     for (group, state) in &after {
         assert_eq!((&state.changed, state.posted), (&before[group].changed, before[group].posted), "{group}");
         assert_eq!(state.ledgers, before[group].ledgers, "{group}");
     }
-    assert_eq!(moved(three(3, a, b, 5)), Status::Committed, "exactly full");
-    assert_eq!(moved(three(4, b, a, ALL)), Status::Committed, "and back");
+    assert_eq!(submit(in_ledger_3(3, a, b, 5)), Status::Committed, "exactly full");
+    assert_eq!(submit(in_ledger_3(4, b, a, ALL)), Status::Committed, "and back");
     cluster.assert_unharmed();
 }
 
@@ -289,7 +289,7 @@ fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
 }
 
 #[test]
-fn sessions_that_are_unknown_or_overtaxed_are_refused() {
+fn unknown_sessions_and_sequence_numbers_below_the_window_are_refused() {
     let mut cluster = TestCluster::small("sessions");
     let before = cluster.quiescent_state();
     let leader = cluster.leader(1);

@@ -42,6 +42,7 @@ pub(super) struct ModelClient {
     api: Api,
     /// The dates of the acknowledged payments. A payment that was lost and made again would get a new date.
     pub(super) dates: Vec<String>,
+    /// Numbers the padding writes, so that each has a new name.
     pads: usize,
 }
 

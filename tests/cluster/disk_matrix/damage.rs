@@ -75,8 +75,8 @@ fn classify(path: &Path) -> (TargetFile, u64) {
     }
 }
 
-/// The history files of a kind that g1's snapshot links, by size. Of rows, only each log's batch with the node's
-/// number.
+/// The history files of a kind that g1's snapshot links, sorted by size. For rows, node N gets only the Nth file of
+/// each sequence of rows, so that no two nodes lose the same ones.
 fn history(directory: &Path, file: TargetFile, node: NodeId) -> Vec<PathBuf> {
     let first = if file == TargetFile::Rows { 64 * u64::from(node.0 - 1) } else { 0 };
     let mut all = files(&snapshot(directory, "snapshots").with_extension("history"));
@@ -87,11 +87,11 @@ fn history(directory: &Path, file: TargetFile, node: NodeId) -> Vec<PathBuf> {
 }
 
 /// The file to damage, and its older contents.
-fn find(base: &Baseline, (node, directory): (NodeId, &Path), harm: &NodeDamage) -> (PathBuf, Vec<u8>) {
-    let path = match harm.file {
+fn find(base: &Baseline, (node, directory): (NodeId, &Path), damage: &NodeDamage) -> (PathBuf, Vec<u8>) {
+    let path = match damage.file {
         TargetFile::Rows | TargetFile::Attributes | TargetFile::Ids => {
-            let all = history(directory, harm.file, node);
-            let path = &all[all.len() * harm.position / 1000];
+            let all = history(directory, damage.file, node);
+            let path = &all[all.len() * damage.position / 1000];
             let other = files(path.parent().unwrap()).into_iter().find(|other| other != path).unwrap();
             return (path.clone(), fs::read(other).unwrap());
         }
@@ -117,7 +117,7 @@ pub(super) struct InjectedDamage {
     signature: Signature,
 }
 
-/// How to recognise it.
+/// How to recognise that the damage is still on the disk.
 enum Signature {
     /// The file is missing, and g1 has no snapshot after this slot, and no other of this slot. The snapshot stays open,
     /// so that no other gets its inode.
@@ -161,26 +161,26 @@ impl fmt::Display for InjectedDamage {
 pub(super) fn inject(
     base: &Baseline,
     (node, directory): (NodeId, &Path),
-    harm: &NodeDamage,
+    damage: &NodeDamage,
     disk: Option<&Disk>,
 ) -> InjectedDamage {
-    let (path, older) = find(base, (node, directory), harm);
+    let (path, older) = find(base, (node, directory), damage);
     let file = fs::File::options().read(true).write(true).open(&path).unwrap();
     let mut good = vec![0; file.metadata().unwrap().len() as usize];
     file.read_exact_at(&mut good, 0).unwrap();
 
     // In the tail only the trial's own small entries count. A large one could be hit on all replicas.
-    let is_old = |at: usize| harm.file == TargetFile::Tail && older.get(at) == Some(&good[at]);
+    let is_old = |at: usize| damage.file == TargetFile::Tail && older.get(at) == Some(&good[at]);
     let data: Vec<_> = (0..good.len()).filter(|at| good[*at] != 0 && !is_old(*at)).collect();
-    let at = data[data.len() * harm.position / 1000];
+    let at = data[data.len() * damage.position / 1000];
     let length = data[data.len() - 1] + 1;
     let size = BLOCK.min(length / 4);
     let start = (at / size * size).min(length - size);
     let injected = |signature| InjectedDamage { directory: directory.to_owned(), path: path.clone(), signature };
 
     let mut bad = good.clone();
-    match harm.kind {
-        DamageKind::Flip => bad[at] ^= 1 << (harm.position % 8),
+    match damage.kind {
+        DamageKind::Flip => bad[at] ^= 1 << (damage.position % 8),
         DamageKind::Zero => bad[start..start + size].fill(0),
         DamageKind::Truncate => bad.truncate(at),
         DamageKind::Swap => {

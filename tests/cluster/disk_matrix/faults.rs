@@ -78,7 +78,8 @@ pub(super) enum Accident {
     Fill,
 }
 
-/// Each accident, and the number of nodes that have it. History that loses all its names needs a peer.
+/// Each accident, and the number of nodes that suffer it. Deleting every hard link of the history files hits only one
+/// node, which must then repair them from a peer.
 const ACCIDENTS: [(Accident, usize); 14] = [
     (Accident::Delete("segments"), 3),
     (Accident::Delete("snapshots"), 3),
@@ -108,7 +109,7 @@ pub(super) struct Fault {
 
 impl Fault {
     pub(super) fn has(&self, kind: DamageKind) -> bool {
-        self.damage.iter().any(|harm| harm.kind == kind)
+        self.damage.iter().any(|damage| damage.kind == kind)
     }
 }
 
@@ -189,7 +190,7 @@ pub(super) fn all(rng: &mut Rng, random: u64) -> Vec<Fault> {
     for (kinds, files, counts, state) in blocks {
         let pairs = files.iter().flat_map(|file| kinds.iter().map(|kind| (*kind, *file)));
         for pair in pairs.filter(|(kind, file)| is_possible(*kind, *file)) {
-            for count in counts.iter() {
+            for count in counts {
                 add(vec![pair; *count], state);
             }
         }

@@ -59,7 +59,7 @@ const OUTCOMES: [(TrialOutcome, &str); 7] = [
     (TrialOutcome::NotTried, "not tried"),
 ];
 
-/// A failed trial, with the evidence.
+/// The result of a step of a trial. An error has the trial's outcome, and the evidence.
 type Checked<T = ()> = Result<T, (TrialOutcome, String)>;
 
 /// Two groups on three nodes, whose history files have 64 rows each.
@@ -214,7 +214,7 @@ impl Trial<'_> {
     }
 
     fn start(&mut self, nodes: &[NodeId]) -> Checked {
-        for node in nodes.iter() {
+        for node in nodes {
             self.cluster.local.start(*node).unwrap();
         }
         let TestCluster { local: cluster, runtime, .. } = &mut self.cluster;
@@ -234,7 +234,7 @@ impl Trial<'_> {
         if output.status.success() { Ok(printed) } else { Err(format!("`{line}`: {printed}")) }
     }
 
-    /// Keeps paying until `attempt` succeeds. That reads nothing old.
+    /// Keeps paying until `attempt` succeeds. New payments read no old data, so they do not reveal damage.
     fn eventually<T>(&mut self, attempt: impl Fn(&Self) -> Checked<T>) -> Checked<T> {
         let end = Instant::now() + TIMEOUT;
         loop {
@@ -328,16 +328,19 @@ fn every_fault_of_the_matrix_heals() {
 
     let base = Baseline::prepare().unwrap();
     let left = Mutex::new(faults.iter());
-    let ends = Mutex::new(Vec::new());
+    let outcomes = Mutex::new(Vec::new());
     let next = || left.lock().unwrap().next();
     let work = || {
         while let Some(fault) = next() {
             let started_at = Instant::now();
-            let (end, evidence) = try_fault(&base, fault).err().unwrap_or((TrialOutcome::Healed, String::new()));
+            let (outcome, evidence) = try_fault(&base, fault).err().unwrap_or((TrialOutcome::Healed, String::new()));
             let name = fault.to_string();
             let seconds = started_at.elapsed().as_secs();
-            println!("{}", format!("{name:<40} {seconds:>3} s  {} {evidence}", OUTCOMES[end as usize].1).trim_end());
-            ends.lock().unwrap().push(end);
+            println!(
+                "{}",
+                format!("{name:<40} {seconds:>3} s  {} {evidence}", OUTCOMES[outcome as usize].1).trim_end()
+            );
+            outcomes.lock().unwrap().push(outcome);
         }
     };
     let jobs = env_number("DRACHMA_JOBS", std::thread::available_parallelism().unwrap().get() as u64);
@@ -347,8 +350,9 @@ fn every_fault_of_the_matrix_heals() {
         }
     });
 
-    let ends = ends.into_inner().unwrap();
-    let counts = OUTCOMES.map(|(end, name)| format!("{} {name}", ends.iter().filter(|other| **other == end).count()));
-    println!("{} trials: {}", ends.len(), counts.join(", "));
-    assert!(ends.iter().all(|end| *end == TrialOutcome::Healed), "not every fault has healed");
+    let outcomes = outcomes.into_inner().unwrap();
+    let counts = OUTCOMES
+        .map(|(outcome, name)| format!("{} {name}", outcomes.iter().filter(|other| **other == outcome).count()));
+    println!("{} trials: {}", outcomes.len(), counts.join(", "));
+    assert!(outcomes.iter().all(|outcome| *outcome == TrialOutcome::Healed), "not every fault has healed");
 }

@@ -33,22 +33,22 @@ fn a_token_has_only_its_users_rights() {
 }
 
 fn the_rights_are_those_of_the_token(cluster: &TestCluster, api: &Api) {
-    let [till, reports] =
+    let [(till, till_token), (reports, _)] =
         cluster.tokens(["till --role poster", "reports --role reader"]).map(|token| (api.as_user(&token), token));
     let body = one("alice", "bank", "1.00");
-    reports.0.pay("h13", &body).assert_problem(403, "denied");
-    reports.0.cancel("h13").assert_problem(403, "denied");
-    till.0.put("/v1/ledgers/EUR/accounts/h13", json!({})).assert_problem(403, "denied");
+    reports.pay("h13", &body).assert_problem(403, "denied");
+    reports.cancel("h13").assert_problem(403, "denied");
+    till.put("/v1/ledgers/EUR/accounts/h13", json!({})).assert_problem(403, "denied");
     let dated = json!({"transfers": body["transfers"], "effective_at": "2020-01-01T00:00:00Z"});
-    till.0.pay("h13", &dated).assert_problem(403, "denied");
-    till.0.get("/v1/cluster").assert_problem(403, "denied");
-    till.0.get("/v1/whoami").assert_status(200).has(json!({"user": "till", "roles": ["poster"], "read_only": false}));
-    till.0.pay("h13", &body).assert_status(201);
+    till.pay("h13", &dated).assert_problem(403, "denied");
+    till.get("/v1/cluster").assert_problem(403, "denied");
+    till.get("/v1/whoami").assert_status(200).has(json!({"user": "till", "roles": ["poster"], "read_only": false}));
+    till.pay("h13", &body).assert_status(201);
     api.transaction("h13").has(json!({"by": "till"}));
-    reports.0.transaction("h13").assert_status(200).has(json!({"by": null}));
+    reports.transaction("h13").assert_status(200).has(json!({"by": null}));
 
-    cluster.run_cli(0, &format!("access token revoke {}", till.1));
-    let refused = till.0.pay("h13:revoked", &body).assert_problem(401, "unauthenticated");
+    cluster.run_cli(0, &format!("access token revoke {till_token}"));
+    let refused = till.pay("h13:revoked", &body).assert_problem(401, "unauthenticated");
     assert_eq!(refused.header("www-authenticate"), "Bearer");
     api.transaction("h13:revoked").assert_status(404);
 }
@@ -64,22 +64,22 @@ fn only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up(clust
     }
     let leg = |from, to, amount: u128| json!({"ledger": "HUGE", "from": from, "to": to, "amount": amount.to_string()});
     let to_and_fro = |from, to, amount| json!({"transfers": [leg(from, to, amount), leg(to, from, amount)]});
-    let most = 1 << 88;
-    let large = 1 << 89;
+    let default_limit = 1 << 88;
+    let above_limit = 1 << 89;
     new.get("/v1/whoami").has(json!({"max_amount": "309485009821345068724781056"}));
     api.pay("huge:1", &to_and_fro("a", "b", u128::MAX - 10))
         .assert_problem(403, "denied")
         .assert_contains("max_amount");
-    new.pay("huge:1", &to_and_fro("a", "b", most + 1)).assert_problem(403, "denied");
-    new.pay("huge:1", &to_and_fro("a", "b", most)).assert_status(201);
+    new.pay("huge:1", &to_and_fro("a", "b", default_limit + 1)).assert_problem(403, "denied");
+    new.pay("huge:1", &to_and_fro("a", "b", default_limit)).assert_status(201);
 
-    // These name no amount.
-    let hold = json!({"transfers": [leg("a", "b", large)], "hold": {"expires": false}});
+    // The limit also applies to a full capture, a full reversal and a sweep, which name no amount.
+    let hold = json!({"transfers": [leg("a", "b", above_limit)], "hold": {"expires": false}});
     new.pay("huge:hold", &hold).assert_problem(403, "denied");
     old.pay("huge:hold", &hold).assert_status(201);
     new.follow("huge:2", "huge:hold/capture", json!({"full": true})).assert_problem(403, "denied");
     new.follow("huge:2", "huge:hold/release", json!({})).assert_status(201);
-    old.pay("huge:paid", &json!({"transfers": [leg("a", "b", large)]})).assert_status(201);
+    old.pay("huge:paid", &json!({"transfers": [leg("a", "b", above_limit)]})).assert_status(201);
     new.follow("huge:3", "huge:paid/reverse", json!({"full": true})).assert_problem(403, "denied");
     let sweep = json!({"transfers": [{"ledger": "HUGE", "from": "b", "to": "a", "sweep": true}]});
     new.pay("huge:3", &sweep).assert_problem(403, "denied");
@@ -107,11 +107,12 @@ fn a_page_in_a_browser_cannot_pay(cluster: &TestCluster, api: &Api) {
     // Without CORS, the preflight fails.
     let page = api.without("Authorization").with("Origin", "https://evil.example");
     page.with("Access-Control-Request-Method", "POST").ask("OPTIONS", "/v1/transactions", "").assert_status(405);
+    // DNS rebinding: the request reaches this node under a foreign host name.
     for rebound in
         [api.with("Host", "evil.example:7100"), api.with("Host", "localhost.evil.example"), api.without("Host")]
     {
         rebound.pay("h14", &body).assert_problem(421, "wrong_host");
-        for path in ["/", "/v1/health"].iter() {
+        for path in &["/", "/v1/health"] {
             drop(rebound.get(path).assert_problem(421, "wrong_host"));
         }
     }
@@ -157,7 +158,7 @@ fn another_tenant_can_neither_use_up_a_name_nor_see_it(cluster: &TestCluster, ap
     let map = native.map().map;
     let txn = name.txn(&map);
     assert!(!cluster.block_on(native.settle(txn, Some(std::time::Duration::from_secs(2)))).status.is_final());
-    // This id is another one.
+    // The same id under the shard's reserved account is a different transaction, so cancelling it leaves the name free.
     let of_keys = TxnId { id: txn.id, first: ShardMap::reserved(map.shard_of(txn.first).unwrap()) };
     assert!(matches!(cluster.block_on(native.settle(of_keys, None)).status, Status::Rejected(_)));
     rival.cancel("shop:1").assert_problem(403, "denied");
@@ -256,10 +257,10 @@ fn a_name_of_another_ledger_looks_like_one_that_does_not_exist(cluster: &TestClu
         );
         let output =
             replies.iter().map(|reply| format!("{} {} {}", reply.status, reply.json["code"], reply.json["detail"]));
-        let general = |text: String| {
+        let anonymize = |text: String| {
             text.replace(&number, "~").replace(account, "name").to_lowercase().replace(&ledger.to_lowercase(), "?")
         };
-        output.map(general).into_iter().collect::<Vec<_>>()
+        output.map(anonymize).collect::<Vec<_>>()
     };
     assert_eq!(probe("EUR", "alice"), probe("XYZ", "nobody"));
     spy.get("/v1/ledgers/jpy").assert_problem(403, "denied").assert_contains("did you mean JPY?");

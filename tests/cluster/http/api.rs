@@ -1,4 +1,4 @@
-//! A small HTTP client that can also send what is wrong. It checks the rules that every response must obey.
+//! A small HTTP client that can also send invalid requests. It checks the rules that every response must obey.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};

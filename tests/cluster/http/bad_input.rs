@@ -23,6 +23,7 @@ fn bad_requests_get_their_problems_and_move_nothing() {
     // All bad payments share one key, which must stay free.
     let api = api.with("Idempotency-Key", "free");
     let body = one("alice", "bank", "1.00").to_string();
+    // This request lacks its last byte, and times out while the other checks run.
     let mut slow = api.begin("POST", PAYMENTS, &format!("Content-Length: {}", body.len() + 1));
     slow.write_all(body.as_bytes()).unwrap();
     run(
@@ -177,7 +178,7 @@ fn one_token_takes_only_its_share(cluster: &TestCluster, api: &Api) {
     };
     // Each is charged 48 MiB of the token's 128 MiB, so one of the three is refused.
     let streams: Vec<TcpStream> = (0..3).map(|_| stall()).collect();
-    for stream in streams.iter() {
+    for stream in &streams {
         stream.set_nonblocking(true).unwrap();
     }
     let answered = || streams.iter().find(|stream| stream.peek(&mut [0]).is_ok());

@@ -56,6 +56,8 @@ fn cursors_of_lost_changes_are_refused(cluster: &mut TestCluster, api: &Api) {
     let before = now(api);
     let body = one("bank", "alice", "5.00");
     api.pay("kept", &body).assert_status(201);
+    // Cursors of every kind just after the named payment: of a page, of the payment, of two pages that omit it, and
+    // `now`.
     let cursors = |name: &str| {
         let page = get(api, &format!("from={before}")).assert_status(200).json;
         let own =
@@ -99,6 +101,7 @@ fn cursors_of_lost_changes_are_refused(cluster: &mut TestCluster, api: &Api) {
         cluster.assert_cli(2, &format!("{command} {}", lost[0]), "old disks");
     }
 
+    // Cursors from before the loss stay valid, also after a move.
     cluster.run_cli(0, "shard move s0 g2");
     for from in kept {
         assert_eq!(names(&read(api, &from, "limit=10")), ["lost"]);
@@ -150,8 +153,8 @@ fn a_cursor_beyond_the_restored_cut_is_refused() {
         .assert_contains(&resumed.to_string());
 }
 
-/// Sends long polls, and returns when they have all given up their turns to read, for which the last request has
-/// waited.
+/// Sends long polls, and returns when they are all idle. A further large request shows that: it only gets its turn to
+/// read after the polls have given up theirs.
 fn idle_polls(api: &Api, queries: &[&str]) -> Vec<TcpStream> {
     let from = now(api);
     let polls: Vec<_> =
@@ -209,7 +212,7 @@ fn the_trial_balances_of_one_token_do_not_delay_those_of_another(cluster: &TestC
     let [greedy] =
         cluster.tokens(["greedy --role reader --ledgers 392 --names greedy"]).map(|token| api.as_user(&token));
     let sums: Vec<_> = (0..200).map(|_| greedy.send("GET", "/v1/ledgers/JPY/trial-balance", "")).collect();
-    for stream in sums.iter() {
+    for stream in &sums {
         stream.set_nonblocking(true).unwrap();
     }
     let answered = || sums.iter().filter(|stream| stream.peek(&mut [0]).is_ok()).count();
@@ -320,7 +323,7 @@ fn a_wrong_cursor_or_filter_is_refused(_: &TestCluster, api: &Api) {
     for (name, value) in [("from", &own[..48]), ("limit", "0"), ("account", "alice"), ("code", "65536")] {
         get(api, &format!("{name}={value}")).assert_problem(400, "invalid_request").has(json!({"parameter": name}));
     }
-    // Cut off within its transaction, it names another one.
+    // A cursor that lacks its last digit is well-formed, but names another transaction.
     get(api, &format!("from={}", &own[..own.len() - 1])).assert_problem(409, "cursor_diverged");
     // Forged ones: a transaction that never was, and a time that has not come.
     let forged = |timestamp| ChangeCursor { timestamp: Timestamp(timestamp), ..own.parse().unwrap() };

@@ -17,11 +17,11 @@ fn accounts_are_frozen_overdrawn_forced_and_annotated() {
         &cluster,
         &api,
         checks![
-            a_freeze_rejects_what_it_says,
+            a_freeze_rejects_debits_or_all_transfers,
             no_debit_that_is_sent_after_a_freeze_commits,
             a_limit_is_exact_and_may_be_below_the_debt,
             sweeps_never_use_the_limit,
-            a_late_copy_does_not_undo_the_next_freeze,
+            a_retried_unfreeze_does_not_undo_a_later_freeze,
             forcing_needs_its_own_role,
             metadata_belongs_to_its_ledger_and_is_in_no_record,
             every_update_shows_who_made_it,
@@ -59,7 +59,7 @@ fn get(api: &Api, rest: &str) -> Reply {
     reply
 }
 
-fn a_freeze_rejects_what_it_says(_: &TestCluster, api: &Api) {
+fn a_freeze_rejects_debits_or_all_transfers(_: &TestCluster, api: &Api) {
     api.open(&[("f:dana", "100.00")]);
     let hold = json!({"transfers": [leg("f:dana", "bank", "10.00")], "hold": {"expires": false}});
     for name in ["f:h1", "f:h2"] {
@@ -159,7 +159,7 @@ fn sweeps_never_use_the_limit(_: &TestCluster, api: &Api) {
     assert_eq!(api.balance("s:dana"), "0.00");
 }
 
-fn a_late_copy_does_not_undo_the_next_freeze(_: &TestCluster, api: &Api) {
+fn a_retried_unfreeze_does_not_undo_a_later_freeze(_: &TestCluster, api: &Api) {
     api.open(&[("c:dana", "1.00")]);
     let thaw = frozen("c:dana", "no");
     api.post("/v1/transactions", thaw.clone()).assert_problem(400, "idempotency_key_required");

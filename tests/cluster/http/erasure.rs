@@ -45,16 +45,16 @@ fn unpacked(path: &Path) -> Vec<u8> {
 }
 
 /// Each marker with each file under a path that contains it.
-fn found(path: &Path) -> Vec<(&'static str, PathBuf)> {
+fn find_markers(path: &Path) -> Vec<(&'static str, PathBuf)> {
     if let Ok(entries) = fs::read_dir(path) {
-        return entries.flatten().flat_map(|entry| found(&entry.path())).collect();
+        return entries.flatten().flat_map(|entry| find_markers(&entry.path())).collect();
     }
     let content = String::from_utf8_lossy(&unpacked(path)).into_owned();
     MARKERS.into_iter().filter(|marker| content.contains(marker)).map(|marker| (marker, path.to_owned())).collect()
 }
 
 fn has_all_markers(path: &Path) -> bool {
-    found(path).into_iter().map(|(marker, _)| marker).collect::<BTreeSet<_>>() == BTreeSet::from(MARKERS)
+    find_markers(path).into_iter().map(|(marker, _)| marker).collect::<BTreeSet<_>>() == BTreeSet::from(MARKERS)
 }
 
 /// In microseconds since 1970.
@@ -82,7 +82,8 @@ fn a_deleted_value_leaves_every_file_stream_and_new_backup() {
     }
     api.pay("document:1", &metadata(METADATA)).assert_status(201);
     for node in cluster.nodes() {
-        let has_snapshot = || found(&directory(node).join("snapshots")).iter().any(|(marker, _)| *marker == VALUE);
+        let has_snapshot =
+            || find_markers(&directory(node).join("snapshots")).iter().any(|(marker, _)| *marker == VALUE);
         wait_until("the markers are in the files", || has_snapshot() && has_all_markers(&directory(node)));
     }
     cluster.run_cli(0, "backup old");
@@ -97,6 +98,7 @@ fn a_deleted_value_leaves_every_file_stream_and_new_backup() {
     );
     assert!(cluster.nodes().into_iter().all(|node| erased_before(&cluster, node) < deleted));
 
+    // Shorten the retention of key changes to two seconds.
     let configuration = data.join("cluster.toml");
     let shortened =
         fs::read_to_string(&configuration).unwrap().replace("key_change_seconds = 3600", "key_change_seconds = 2");
@@ -108,7 +110,7 @@ fn a_deleted_value_leaves_every_file_stream_and_new_backup() {
     // once.
     for node in cluster.nodes() {
         wait_until("the node has erased", || erased_before(&cluster, node) > deleted + 2_000_000);
-        assert_eq!(found(&directory(node)), []);
+        assert_eq!(find_markers(&directory(node)), []);
     }
     cluster.assert_cli(0, "status", "are erased on all nodes.");
     cluster.assert_cli(0, "status --output json", r#""erased_before":"2"#);
@@ -123,12 +125,13 @@ fn a_deleted_value_leaves_every_file_stream_and_new_backup() {
     }
     cluster.run_cli(0, "backup new");
     cluster.run_cli(0, "backup verify new");
-    assert_eq!([found(&data), found(&cluster.scratch.0.join("new"))], [[], []]);
+    assert_eq!([find_markers(&data), find_markers(&cluster.scratch.0.join("new"))], [[], []]);
     assert!(has_all_markers(&cluster.scratch.0.join("old")), "existing backups keep everything");
     // The request's digest stays, so a late retry writes nothing.
     api.pay("address:1", &json!({"writes": [{"key": key, "put": VALUE}]})).has(json!({"outcome": "committed"}));
     assert!(!text(&cluster.cli(&["kv", "get", &key]).stdout).contains(VALUE));
 
+    // A removed replica that is still on disk stalls the erasure, which is reported.
     let aside = directory(NodeId(1)).join("aside/g9-1");
     let is_stalled = || {
         text(&cluster.cli(&["cluster", "health"]).stdout)

@@ -78,7 +78,7 @@ pub(super) fn events_have_names_and_decimals(cluster: &TestCluster, api: &Api) {
     assert_eq!(ids(&read(api, &from, "ledger=EUR&account=card:nobody")), ids(&all[6..7]));
     assert_eq!(ids(&read(api, &from, "ledger=978&account=card:nobody")), ids(&all[6..7]));
     assert_eq!(ids(&read(api, &from, "type=hold.expired,transaction.rejected&limit=1")), ids(&all[3..7]));
-    // The first event is not the last of its transaction.
+    // The first event is not the last of its transaction, so its cursor repeats that whole transaction.
     for (after, next) in [(0, 0), (1, 2), (9, 10)] {
         assert_eq!(ids(&read(api, all[after]["cursor"].as_str().unwrap(), "limit=3")), ids(&all[next..]));
     }
@@ -95,7 +95,7 @@ pub(super) fn events_have_names_and_decimals(cluster: &TestCluster, api: &Api) {
     api.pay("polled", &one("bank", "card:dana", "1.00")).assert_status(201);
     Reply::read(poll).assert_status(200).has(json!({"data": [{"data": {"id": "polled"}}]}));
 
-    // Neither of these has an operation.
+    // An excessive refund and a payment of zero have no ledger operation, yet their events match the account's filter.
     let from = now(api);
     for name in ["over-refund", "nothing"] {
         let poll = api.send("GET", &format!("/v1/events?from={}&ledger=EUR&account=card:dana", now(api)), "");

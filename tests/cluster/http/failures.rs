@@ -21,25 +21,25 @@ fn without_a_quorum_nothing_is_final_and_nothing_is_forgotten() {
     Reply::read(poll).assert_problem(503, "unavailable");
     the_console_needs_no_quorum(&api.as_user(&unused));
     a_request_is_charged_for_what_it_will_read(&api);
-    only_outcomes_are_stored_and_for_good(&mut cluster, &api, &first);
+    a_503_is_not_stored_and_outcomes_survive_a_crash(&mut cluster, &api, &first);
 }
 
 fn copies_of_a_running_request_wait(cluster: &mut TestCluster, api: &Api) {
     api.open(&[("bob", "0.00")]);
     let others = [NodeId(2), NodeId(3)];
     let body = one("bank", "bob", "1.00");
-    for node in others.iter() {
+    for node in &others {
         cluster.local.pause(*node).unwrap();
     }
     let copies = [(); 3].map(|()| api.with("Idempotency-Key", "h1").send("POST", "/v1/transactions", body.to_string()));
-    // The node has had the others for at least as long as this copy waits.
+    // When this fourth copy times out, the node has had the other three for at least a second.
     api.with("Prefer", "wait=1").pay("h1", &body).assert_problem(503, "unavailable");
     for copy in &copies {
         copy.set_nonblocking(true).unwrap();
         assert!(copy.peek(&mut [0]).is_err(), "a copy was answered before the outcome");
         copy.set_nonblocking(false).unwrap();
     }
-    for node in others.iter() {
+    for node in &others {
         cluster.local.resume(*node).unwrap();
     }
     let replies = copies.map(|copy| Reply::read(copy).assert_status(201));
@@ -65,7 +65,7 @@ fn a_node_that_is_cut_off_shows_nothing_as_current(api: &Api, cursor: &str) {
         &changes,
     ];
     let paths = account.iter().map(String::as_str).chain(others);
-    let mut sent: Vec<_> = paths.map(|path| hasty.send("GET", &format!("/v1/{path}"), "")).into_iter().collect();
+    let mut sent: Vec<_> = paths.map(|path| hasty.send("GET", &format!("/v1/{path}"), "")).collect();
     sent.push(hasty.send("POST", "/v1/reads", json!({"keys": [{"key": "k"}]}).to_string()));
     for stream in sent {
         drop(Reply::read(stream).assert_problem(503, "unavailable"));
@@ -87,7 +87,7 @@ fn the_console_needs_no_quorum(api: &Api) {
 fn a_request_is_charged_for_what_it_will_read(api: &Api) {
     // Each waits, and is charged over 8 MiB of an operator's 144 MiB: half of the budget and its reserve.
     let searches = [(); 18].map(|()| api.send("GET", "/v1/transactions?reference=a&limit=128", ""));
-    for stream in searches.iter() {
+    for stream in &searches {
         stream.set_nonblocking(true).unwrap();
     }
     let answered = || searches.iter().find(|stream| stream.peek(&mut [0]).is_ok());
@@ -97,7 +97,7 @@ fn a_request_is_charged_for_what_it_will_read(api: &Api) {
     Reply::read(refused).assert_problem(429, "overloaded");
 }
 
-fn only_outcomes_are_stored_and_for_good(cluster: &mut TestCluster, api: &Api, before: &Reply) {
+fn a_503_is_not_stored_and_outcomes_survive_a_crash(cluster: &mut TestCluster, api: &Api, before: &Reply) {
     let hasty = api.with("Prefer", "wait=1");
     let body = one("alice", "bank", "10.00");
     hasty.pay("during", &body).assert_problem(503, "unavailable").has(json!({"id": "during"}));

@@ -24,7 +24,7 @@ fn pay(api: &Api, key: &str, body: Value, status: u16) -> Value {
     api.pay(key, &body).assert_status(status).json
 }
 
-pub(super) fn support_finds_a_payment_by_what_it_knows(_: &TestCluster, api: &Api) {
+pub(super) fn payments_are_found_by_account_text_metadata_amount_and_date(_: &TestCluster, api: &Api) {
     api.open(&[("l:dana", "100.00"), ("l:hotel", "0.00")]);
     let stay = |amount: &str| {
         let transfers = [leg("l:dana", "l:hotel", amount)];
@@ -89,7 +89,7 @@ pub(super) fn support_finds_a_payment_by_what_it_knows(_: &TestCluster, api: &Ap
     api.get(&format!("{PATH}?ledger=XXX")).assert_problem(404, "no_such_ledger");
 }
 
-pub(super) fn a_reference_alone_only_finds_money(_: &TestCluster, api: &Api) {
+pub(super) fn a_search_by_reference_alone_omits_payments_of_zero(_: &TestCluster, api: &Api) {
     api.open(&[("r4:shop", "0.00")]);
     pay(api, "r4:zero", json!({"transfers": [leg("bank", "r4:shop", "0.00")], "reference": "r4"}), 201);
     finds(api, "reference=r4", "");

@@ -1,4 +1,5 @@
-//! Users need not adapt their keys to name a transaction, nor invent a number to name a ledger.
+//! Common generated keys (UUIDs, base64, ...) are valid transaction names as they are, and ledgers get their numbers
+//! automatically.
 
 use std::collections::BTreeSet;
 

@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use super::api::{Api, assert_has, count, leg, one};
 use super::strict::{
-    a_caller_cannot_misdate, a_caller_writes_out_what_takes_everything, held_is_what_leaves_an_account_under_every_rule,
+    a_caller_cannot_misdate, full_amounts_and_endless_holds_must_be_explicit,
+    held_counts_outgoing_holds_under_every_rule,
 };
 use super::{checks, run, start};
 use crate::support::{TestCluster, wait_until};
@@ -22,7 +23,7 @@ fn payments_over_http_never_pay_twice() {
             copies_of_a_request_get_the_same_answer,
             a_payment_is_found_or_cancelled_by_its_key,
             a_reused_key_is_a_conflict_on_every_path,
-            of_racing_bodies_under_one_key_one_pays,
+            only_one_of_several_racing_bodies_under_a_key_pays,
             the_first_response_that_arrives_may_be_a_replay,
             a_rejection_says_that_it_uses_up_the_key,
             racing_refunds_never_exceed_the_payment,
@@ -34,15 +35,15 @@ fn payments_over_http_never_pay_twice() {
             only_what_was_posted_can_be_reversed,
             a_cancel_is_no_refund,
             names_have_one_spelling,
-            a_taken_slot_is_no_conflict_of_the_key,
+            racing_partial_reversals_all_commit,
             a_forged_note_proves_nothing,
             names_may_begin_with_a_sign,
             a_name_with_a_home_pays_once,
             names_with_a_home_hold_capture_and_refund,
             a_malformed_home_shows_the_right_form,
-            a_caller_writes_out_what_takes_everything,
+            full_amounts_and_endless_holds_must_be_explicit,
             a_caller_cannot_misdate,
-            held_is_what_leaves_an_account_under_every_rule,
+            held_counts_outgoing_holds_under_every_rule,
         ],
     );
     api.get("/v1/ledgers/EUR/trial-balance").assert_status(200).has(json!({"balance": "0.00"}));
@@ -107,7 +108,7 @@ fn a_reused_key_is_a_conflict_on_every_path(_: &TestCluster, api: &Api) {
     assert_has(&api.account("h4:a"), &json!({"balance": "9.00", "held": "1.00"}));
 }
 
-fn of_racing_bodies_under_one_key_one_pays(_: &TestCluster, api: &Api) {
+fn only_one_of_several_racing_bodies_under_a_key_pays(_: &TestCluster, api: &Api) {
     let payers = ["h5:a", "h5:b", "h5:c", "h5:d", "h5:e", "h5:f"];
     api.open(&payers.map(|name| (name, "9.00")));
     api.open(&[("h5:to", "0.00")]);
@@ -136,13 +137,13 @@ fn the_first_response_that_arrives_may_be_a_replay(_: &TestCluster, api: &Api) {
 fn a_rejection_says_that_it_uses_up_the_key(_: &TestCluster, api: &Api) {
     api.open(&[("h7:a", "5.00"), ("h7:b", "0.00")]);
     let body = json!({"transfers": [leg("h7:a", "bank", "1.00"), leg("h7:b", "bank", "1.00")]});
-    let blame = json!({"id": "h7", "pointer": "#/transfers/1", "account": "h7:b"});
-    let first = api.pay("h7", &body).assert_problem(402, "exceeds_credits").has(blame.clone());
+    let cause = json!({"id": "h7", "pointer": "#/transfers/1", "account": "h7:b"});
+    let first = api.pay("h7", &body).assert_problem(402, "exceeds_credits").has(cause.clone());
     let first =
         first.assert_contains("h7:b has too little available. No money moved. Another attempt needs a new name.");
     api.pay("h7:top-up", &one("bank", "h7:b", "1.00")).assert_status(201);
     api.pay("h7", &body).assert_replays(&first);
-    api.transaction("h7").assert_status(200).has(blame).has(json!({"outcome": "rejected", "code": "exceeds_credits"}));
+    api.transaction("h7").assert_status(200).has(cause).has(json!({"outcome": "rejected", "code": "exceeds_credits"}));
     api.cancel("h7").assert_status(200).has(json!({"code": "exceeds_credits"}));
     api.pay("h7:again", &body).assert_status(201);
     api.get(first.json["type"].as_str().unwrap()).assert_status(200).assert_contains("Insufficient funds");
@@ -285,10 +286,10 @@ fn names_have_one_spelling(_: &TestCluster, api: &Api) {
     api.pay("h25", &one("bank", "7", "1.00")).assert_status(201);
 }
 
-fn a_taken_slot_is_no_conflict_of_the_key(_: &TestCluster, api: &Api) {
+fn racing_partial_reversals_all_commit(_: &TestCluster, api: &Api) {
     api.open(&[("h26:a", "0.00")]);
     api.pay("h26", &one("bank", "h26:a", "6.00")).assert_status(201);
-    // All begin with the first slot.
+    // Each reversal of a payment takes the next of a series of ids, called slots. All six try the first slot.
     api.race(6, |api, index| {
         api.follow(&format!("h26:{index}"), "h26/reverse", json!({"amounts": ["1.00"]})).assert_status(201)
     });
@@ -316,7 +317,7 @@ fn a_forged_note_proves_nothing(cluster: &TestCluster, api: &Api) {
         .has(json!({"transfers": [{"to": format!("~{}", credit.0), "amount": "5.00"}]}));
 }
 
-/// One in 32 keys in URL-safe base64 begins with a sign.
+/// One in 32 keys in URL-safe base64 begins with `-` or `_`.
 fn names_may_begin_with_a_sign(cluster: &TestCluster, api: &Api) {
     api.open(&[("-Xa", "9.00"), ("_Xb", "9.00")]);
     let body = one("-Xa", "_Xb", "1.00");

@@ -46,6 +46,7 @@ fn a_closed_period_rejects_late_bookings_and_its_report_is_final() {
     api.post("/v1/ledgers/USD/close-period", before("11-01")).assert_problem(404, "no_such_ledger");
     api.pay("refusals-set-no-fence", &booking("09-01", "1.00")).assert_status(201);
 
+    // A closing stores the period's totals only if the ledger has a chart.
     finance.post(CLOSE, before("10-01")).assert_status(200).has(json!({"totals_kept": false}));
     let chart = json!({"lines": [{"label": "Cash", "type": "asset", "match": "bank"}]});
     finance.put("/v1/ledgers/EUR/chart", chart).assert_status(200);

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use super::api::{Api, assert_has, leg, one};
 use super::lists::{
-    a_reference_alone_only_finds_money, a_tenant_lists_only_its_own, continues_across,
-    support_finds_a_payment_by_what_it_knows,
+    a_search_by_reference_alone_omits_payments_of_zero, a_tenant_lists_only_its_own, continues_across,
+    payments_are_found_by_account_text_metadata_amount_and_date,
 };
 use super::{checks, run, start};
 use crate::support::{TestCluster, skip, text};
@@ -25,14 +25,14 @@ fn the_resources_show_what_was_paid() {
             ledgers_and_accounts_are_created_once,
             a_statement_has_opening_running_and_closing_balances,
             a_search_finds_each_transaction_once,
-            support_finds_a_payment_by_what_it_knows,
-            a_reference_alone_only_finds_money,
+            payments_are_found_by_account_text_metadata_amount_and_date,
+            a_search_by_reference_alone_omits_payments_of_zero,
             a_tenant_lists_only_its_own,
             a_batch_has_a_result_for_each_transaction,
             keys_change_with_money_and_are_read_with_it,
             a_hold_is_raised_and_released,
             the_commands_of_the_guide_work,
-            a_move_voids_the_cursors_of_lists_over_groups,
+            a_move_expires_the_cursors_of_lists_over_groups,
         ],
     );
 }
@@ -61,7 +61,7 @@ fn ledgers_and_accounts_are_created_once(_: &TestCluster, api: &Api) {
     api.get("/v1/ledgers/silver/accounts").assert_problem(404, "no_such_ledger");
 
     let names = ["a@example.com", "b", "c", "d", "e"];
-    for name in names.iter() {
+    for name in &names {
         drop(api.ask("PUT", &format!("/v1/ledgers/gold/accounts/{name}"), "").assert_status(201));
     }
     assert_eq!(column(&api.list("/v1/ledgers/gold/accounts", "code=1", 2), "name"), names);
@@ -117,7 +117,7 @@ fn a_statement_has_opening_running_and_closing_balances(cluster: &TestCluster, a
     let newest = api.get(&format!("{path}?limit=1&order=desc")).json["next"].as_str().unwrap().to_owned();
     api.get(&format!("{path}?order=asc&cursor={newest}")).assert_problem(400, "invalid_request");
 
-    // Forged cursors have the right checksum, but no position of any list: a number would be one of a search.
+    // Forged cursors with a valid checksum, whose position cannot be decoded: MessagePack never uses the byte 0xc1.
     let id = AccountId(api.account("s:a")["number"].as_str().unwrap().parse().unwrap());
     let bad = ListCursor::new(&[0xc1]).unwrap();
     let dates = (None::<u64>, None::<u64>);
@@ -234,7 +234,7 @@ fn the_commands_of_the_guide_work(cluster: &TestCluster, api: &Api) {
     assert_eq!([api.balance("customer:alice"), api.balance("seller:bob")], ["42.80", "30.00"]);
 }
 
-fn a_move_voids_the_cursors_of_lists_over_groups(cluster: &TestCluster, api: &Api) {
+fn a_move_expires_the_cursors_of_lists_over_groups(cluster: &TestCluster, api: &Api) {
     let path = "/v1/ledgers/EUR/accounts";
     let before = api.transaction("s:1").assert_status(200);
     let accounts = api.list(path, "", 100);

@@ -35,7 +35,9 @@ fn ends(pattern: &Hir, text: &str, mut starts: BTreeSet<usize>) -> BTreeSet<usiz
         HirKind::Repetition(repetition) => {
             let mut all = BTreeSet::new();
             for count in 0..=repetition.max.unwrap_or(text.len() as u32) {
-                all.extend(starts.iter().filter(|_| count >= repetition.min));
+                if count >= repetition.min {
+                    all.extend(starts.iter());
+                }
                 starts = ends(&repetition.sub, text, starts);
             }
             all
@@ -94,7 +96,9 @@ fn validate(schema: &Value, value: &Value, place: &str, breaks: &mut Vec<String>
             }
             _ => panic!("{place}: the schema has `{keyword}`: {rule}"),
         };
-        breaks.extend((!holds).then(|| format!("{place}: {value} breaks `{keyword}`: {rule}")));
+        if !holds {
+            breaks.push(format!("{place}: {value} breaks `{keyword}`: {rule}"));
+        }
     }
     for (index, item) in items.into_iter().flatten().enumerate() {
         validate(&schema["items"], item, &format!("{place}/{index}"), breaks);

@@ -1,4 +1,5 @@
-//! Nothing that is missing, and no magic word, means the most. These checks run on the clusters of other tests.
+//! A request must be explicit: an omitted field or a word such as `all` never means the whole amount or an endless
+//! hold. These checks run on the clusters of other tests.
 
 use std::borrow::Cow;
 
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 use super::api::{Api, Reply, assert_has, count, leg, one};
 use crate::support::TestCluster;
 
-pub(super) fn a_caller_writes_out_what_takes_everything(cluster: &TestCluster, api: &Api) {
+pub(super) fn full_amounts_and_endless_holds_must_be_explicit(cluster: &TestCluster, api: &Api) {
     // No preference brings the short forms back.
     let callers = [api.clone(), api.with("prefer", "handling=strict"), api.with("prefer", "handling=lenient")];
     api.open(&[("x:a", "9.00"), ("x:b", "0.00")]);
@@ -19,19 +20,19 @@ pub(super) fn a_caller_writes_out_what_takes_everything(cluster: &TestCluster, a
     let send = |api: &Api, key, action: &str, body: &Value| {
         api.with("Idempotency-Key", key).post(&format!("/v1/transactions{action}"), body.clone())
     };
-    for (key, action, old, new, pointer) in [
+    for (key, action, implicit, explicit, pointer) in [
         ("x:sweep", "", one("x:a", "x:b", "all"), one("x:a", "x:b", "sweep"), "#/transfers/0/amount"),
         ("x:hold", "", hold(json!({})), hold(json!({"expires": false})), "#/hold"),
         ("x:capture", "/x:hold/capture", json!({}), json!({"full": true}), "#/amounts"),
         ("x:refund", "/x:capture/reverse", json!({}), json!({"full": true, "amounts": []}), "#/amounts"),
     ] {
         for caller in &callers {
-            send(caller, key, action, &old).assert_status(400).has(json!({"pointer": pointer}));
+            send(caller, key, action, &implicit).assert_status(400).has(json!({"pointer": pointer}));
         }
-        let first = send(api, key, action, &new).assert_status(201);
+        let first = send(api, key, action, &explicit).assert_status(201);
         for caller in &callers {
-            send(caller, key, action, &new).assert_replays(&first);
-            send(caller, key, action, &old).assert_status(400).has(json!({"final": false}));
+            send(caller, key, action, &explicit).assert_replays(&first);
+            send(caller, key, action, &implicit).assert_status(400).has(json!({"final": false}));
         }
     }
     assert_eq!([api.balance("x:a"), api.balance("x:b")], ["0.00", "9.00"]);
@@ -94,7 +95,7 @@ fn only_hold(ledger: &str, from: &str) -> Value {
     })
 }
 
-pub(super) fn held_is_what_leaves_an_account_under_every_rule(cluster: &TestCluster, api: &Api) {
+pub(super) fn held_counts_outgoing_holds_under_every_rule(cluster: &TestCluster, api: &Api) {
     for (name, rule, from, to) in [
         ("z:loan", "no_credit_balance", "z:loan", "bank"),
         ("z:wallet", "no_overdraft", "bank", "z:wallet"),

@@ -17,7 +17,8 @@ use crate::support::{TIMEOUT, TestCluster, configuration, content, text};
 /// The turns of the client.
 const TURNS: usize = 60;
 
-/// Returns the names that have got outcomes. The ledger must let no excess in.
+/// Sends the hostile client's requests, and returns the names that got outcomes. No request that `hostile::excess`
+/// objects to may commit.
 fn play(cluster: &TestCluster, hostile: &mut Hostile<'_>) -> Vec<TxnName> {
     let mut requests = VecDeque::from([hostile.setup()]);
     let mut names = Vec::new();
@@ -92,7 +93,7 @@ fn read_over_http(api: &Api, names: &[TxnName], restored: &str) {
         }
     }
     list("/v1/ledgers", "");
-    for name in names.iter() {
+    for name in names {
         drop(get(&format!("/v1/transactions/{name}")));
     }
 }
@@ -102,12 +103,12 @@ fn assert_documents(lines: &str) {
     fn assert_dates(name: &str, value: &Value) {
         match value {
             Value::Object(members) => {
-                for (name, member) in members.iter() {
+                for (name, member) in members {
                     assert_dates(name, member);
                 }
             }
             Value::Array(items) => {
-                for item in items.iter() {
+                for item in items {
                     assert_dates(name, item);
                 }
             }

@@ -48,7 +48,7 @@ fn history(cluster: &TestCluster, options: &str) -> Vec<Value> {
 /// Sends the recorded requests again, and new ones of their kinds, within a group and across groups.
 fn only_stored_outcomes_remain(cluster: &TestCluster) {
     const DAY: u64 = 24 * 60 * 60 * 1000;
-    let word =
+    let outcome_name =
         |status| if let Status::Rejected(reason) = status { reason.to_string() } else { status.name().to_owned() };
     let take_derived_id = |id, credit| {
         let derived = TxnId { id: TransferId(id), first: AccountId(1) }.posting_id(0);
@@ -65,10 +65,10 @@ fn only_stored_outcomes_remain(cluster: &TestCluster) {
     assert_eq!(take_derived_id(0xa1, 11), Status::Committed);
     cluster.must_commit(endless_hold(0xb2, 2));
     for (id, credit) in [(0x200, 2), (0x210, 11)] {
-        assert_eq!(word(take_derived_id(id, credit)), "id_conflict");
-        assert_eq!(word(cluster.submit(endless_hold(id + 1, credit))), "overflow");
+        assert_eq!(outcome_name(take_derived_id(id, credit)), "id_conflict");
+        assert_eq!(outcome_name(cluster.submit(endless_hold(id + 1, credit))), "overflow");
         let late = Transfer { effective_at: read("9999-06-01").unwrap(), ..transfer(id + 2, 1, credit, 1) };
-        assert_eq!(word(cluster.submit(Operation::Transfer(late))), "overflow");
+        assert_eq!(outcome_name(cluster.submit(Operation::Transfer(late))), "overflow");
     }
 }
 

@@ -131,7 +131,7 @@ impl Release {
     fn finish_its_work(&self, cluster: &mut TestCluster, api: &Api) {
         // The command below would also succeed if the move were forgotten.
         wait_until("the move continues", || copied_bytes(cluster).is_some());
-        // It sets the default rate.
+        // Repeating the command lifts the recorded move's rate limit.
         cluster.assert_cli(0, MOVE, "moved");
         cluster.quiescent_state();
         self.replay(DATA_ONLY, cluster, api);
@@ -264,7 +264,7 @@ fn the_backups_of_every_release_are_restored() {
 }
 
 #[test]
-fn the_backups_of_a_cluster_that_began_at_level_1_are_restored() {
+fn the_backups_of_a_cluster_that_began_at_format_version_1_are_restored() {
     Release::old_backup("upgraded").check_backups();
 }
 

@@ -71,7 +71,7 @@ allowed = true
 small_tables = true
 "#;
 
-/// The number of the ledger JPY. No stored answer adds it up, so it takes what happens after they are recorded.
+/// The number of the ledger JPY. No recorded answer includes its totals, so later writes can use it.
 const YEN: u32 = 392;
 /// Enough payments to new accounts that each kind of row fills a history file.
 const CUSTOMERS: usize = 200;

@@ -156,6 +156,7 @@ fn written_out(path: &str, mut body: Value) -> Value {
     body
 }
 
+/// Removes the `INCIDENTAL` members, at every depth.
 fn strip(value: &mut Value) {
     match value {
         Value::Array(items) => {

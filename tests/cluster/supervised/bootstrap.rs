@@ -58,7 +58,7 @@ impl Deployment {
 }
 
 #[test]
-fn the_commands_of_the_first_day_create_no_second_ledger_when_no_volume_is_mounted() {
+fn repeating_init_creates_no_second_cluster_when_no_volume_is_mounted() {
     let site = Deployment::empty("unmounted", &ALL, &format!("{TLS}dir = \"tls\"\n"));
     let nodes = ALL.map(|node| site.boot(node, "volumes"));
     assert!(site.run("cluster init").contains("created"));
@@ -68,6 +68,7 @@ fn the_commands_of_the_first_day_create_no_second_ledger_when_no_volume_is_mount
     site.refuses(&format!("cluster init --replace {id}"), 1, "still has the data");
     drop(nodes);
 
+    // The nodes restart on empty mount points.
     let nodes = ALL.map(|node| site.boot(node, "mount-points"));
     site.refuses("cluster init", 1, &format!("records cluster {id}, but none of its nodes has data"));
     site.refuses("cluster init --record other.id", 1, &format!("records cluster {id}"));
@@ -83,6 +84,7 @@ fn the_commands_of_the_first_day_create_no_second_ledger_when_no_volume_is_mount
     assert_eq!(site.run("balance 1"), "9\n");
     drop(nodes);
 
+    // Only `--replace` with the old id creates a new cluster.
     let _nodes = ALL.map(|node| site.boot(node, "new"));
     for state in ["created", "exists"] {
         assert!(site.run(&format!("cluster init --replace {id}")).contains(state));

@@ -1,4 +1,7 @@
 //! The cluster's access list: its changes, and nodes that miss them or lose it.
+//!
+//! The list lives in the placement group. A *direct* revocation bypasses that group, and goes to each node. A *rescuer*
+//! is a user with `rescue = true` in a node's own file, whom the node admits even without the list.
 
 use std::fs;
 use std::net::TcpStream;
@@ -42,7 +45,7 @@ fn new_token(cluster: &TestCluster, arguments: &str) -> String {
 
 /// Runs a change that some nodes miss. It waits for them as long as its timeout.
 #[track_caller]
-fn partly(cluster: &TestCluster, line: &str, parts: &[&str]) {
+fn assert_partly_applied(cluster: &TestCluster, line: &str, parts: &[&str]) {
     let output = cluster.cli(&line.split(' ').chain(["--timeout", "4s"]).collect::<Vec<_>>());
     let printed = text(&output.stderr);
     assert!(output.status.code() == Some(3) && parts.iter().all(|part| printed.contains(part)), "{line}: {output:?}");
@@ -70,16 +73,20 @@ fn one_command_changes_the_users_of_all_nodes() {
     let kept = new_token(&cluster, "shop");
     a_node_without_its_list_admits_only_a_rescuer(&mut cluster, [&in_file, &denied, &kept]);
 
-    // The new group counts from 1 again, and its list must still replace the old one.
-    partly(&cluster, &format!("access token revoke {denied}"), &["no leader", "directly: in force on 3 of 5 nodes"]);
+    // After a reset, the new placement group numbers its lists from 1 again. They must still replace the old list.
+    assert_partly_applied(
+        &cluster,
+        &format!("access token revoke {denied}"),
+        &["no leader", "directly: in force on 3 of 5 nodes"],
+    );
     assert_eq!(status(&cluster, N1, &denied), 401);
-    partly(
+    assert_partly_applied(
         &cluster,
         "cluster placement reset --yes",
         &["access list g1000/1: in force on 3 of 5 nodes", "n4: no response"],
     );
     assert_eq!(status(&cluster, N1, &kept), 200);
-    partly(&cluster, &format!("access token revoke {kept}"), &["g1000/2: in force on 3 of 5 nodes"]);
+    assert_partly_applied(&cluster, &format!("access token revoke {kept}"), &["g1000/2: in force on 3 of 5 nodes"]);
     assert_eq!([N1, N2, VOTERS[0]].map(|node| status(&cluster, node, &kept)), [401; 3]);
 }
 
@@ -187,7 +194,7 @@ fn a_node_that_is_cut_off_says_so_and_is_reached_directly(cluster: &TestCluster)
 fn a_start_waits_for_the_newest_list(cluster: &mut TestCluster) {
     let token = new_token(cluster, "shop");
     cluster.local.kill(N2).unwrap();
-    partly(cluster, &format!("access token revoke {token}"), &["n2: no response"]);
+    assert_partly_applied(cluster, &format!("access token revoke {token}"), &["n2: no response"]);
     start(cluster, N2);
     assert_eq!(status(cluster, N2, &token), 401);
 }
@@ -196,7 +203,7 @@ fn a_start_waits_for_the_newest_list(cluster: &mut TestCluster) {
 fn a_node_without_its_list_admits_only_a_rescuer(cluster: &mut TestCluster, [in_file, denied, kept]: [&String; 3]) {
     cluster.local.kill_all(&[&VOTERS[..], &[N1, N2]].concat()).unwrap();
     let copies = |node| ["access", "twins/access"].map(|name| data::directory(cluster.local.data(), node).join(name));
-    for path in copies(N1).iter() {
+    for path in &copies(N1) {
         fs::remove_file(path).unwrap();
     }
     let [damaged, mirror] = copies(N2);
@@ -208,7 +215,7 @@ fn a_node_without_its_list_admits_only_a_rescuer(cluster: &mut TestCluster, [in_
     let offline = format!("access export --offline {}", data::directory(cluster.local.data(), N2).display());
     let exported = cluster.run_cli(0, &offline);
     assert!(exported.contains("\"till\"") && exported.matches("is only revoked directly").count() == 1, "{exported}");
-    // An edit of the file would seem to work.
+    // The command must fail rather than edit the file, which would only seem to revoke the token.
     cluster.assert_cli(3, &format!("access token revoke {in_file}"), "cannot reach the cluster's access list");
 
     for node in [N1, N2] {

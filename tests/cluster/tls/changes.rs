@@ -24,9 +24,10 @@ fn a_revoked_or_removed_user_loses_open_connections_and_others_notice_nothing() 
     let mut cluster = TestCluster::secure("revoked", &["gone --role reader", "stolen --role poster"]);
     let payer = Payer::start(cluster.local.client_options(Some(TIMEOUT)));
     let client = cluster.client_as("stolen");
-    let lines = ["gone", "stolen"].map(|user| cluster.raw_client_as(user, N1));
+    let connections = ["gone", "stolen"].map(|user| cluster.raw_client_as(user, N1));
     let pay = |id| cluster.block_on(client.transfer(transfer(id, 1, 2, 1), None)).status;
 
+    // Broken files are not loaded, and the node continues with what it had.
     let access = cluster.local.tls().access();
     let own = cluster.identity("n1");
     files::write(&access, "[[user]]\nnmae = 1\n").unwrap();
@@ -44,7 +45,7 @@ fn a_revoked_or_removed_user_loses_open_connections_and_others_notice_nothing() 
     cluster.edit_access(|list| {
         format!("{}revoked = [\"{}\"]\n", list.replace("gone", "other"), serial(&cluster, "stolen"))
     });
-    assert_eq!(lines.map(|mut connection| connection.expect_goodbye()), [ConnectionRefusal::Stranger; 2]);
+    assert_eq!(connections.map(|mut connection| connection.expect_goodbye()), [ConnectionRefusal::Stranger; 2]);
     assert_refused(cluster.connect_with(&cluster.identity("stolen")), "is revoked");
     assert_eq!(cluster.cli_as("gone", &["balance", "1"]).status.code(), Some(2));
     let started_at = Instant::now();
@@ -89,6 +90,7 @@ fn the_ca_is_replaced_without_a_restart_or_a_failed_request() {
     });
     assert_eq!(connection.tls().handshake_kind(), Some(rustls::HandshakeKind::Full));
 
+    // The rotation has three steps: trust both CAs, reissue all certificates, and stop trusting the old CA.
     cluster.edit_identities(|_, text| text + new.certificates());
     cluster.edit_identities(|name, _| match name.parse() {
         Ok(node) => new.node(&Domain::default(), node, 30).unwrap() + &old,

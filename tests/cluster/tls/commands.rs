@@ -107,7 +107,7 @@ fn cert_creates_users_and_join_files_only_where_the_key_is() {
     home.run("access cert renew payments n10 --days 59");
     assert!(content(&home.tls("")) != before && home.run("access cert show").contains("payments.user.drachma"));
     assert!(fs::read_to_string(home.tls("n10.pem")).unwrap().starts_with("Seeds: 127.0.0.1:"));
-    for file in ["ca.key", "n1.pem"].iter() {
+    for file in &["ca.key", "n1.pem"] {
         fs::remove_file(home.tls(file)).unwrap();
     }
     home.assert_refused("access cert create", "n1.pem: cannot create it without");
@@ -118,6 +118,7 @@ fn a_companys_certificates_work_behind_links_and_without_its_key() {
     let text = configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + "domain = \"ledger.example.com\"\n";
     let home = UserDirectory::new("tls-company", &text);
     let company = CompanyCa::new();
+    // The layout of a Kubernetes secret volume.
     fs::create_dir_all(home.tls("..1")).unwrap();
     symlink("..1", home.tls("..data")).unwrap();
     let mount = |file: &str, text: &str| {

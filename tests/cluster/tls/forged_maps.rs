@@ -48,8 +48,8 @@ fn saved_map(cluster: &TestCluster) -> ClusterMap {
     cluster.map_of(N1)
 }
 
-/// A cluster whose groups have begun, as far as n1 knows.
-fn begun(name: &str, nodes: u16, groups: &[&[u16]]) -> TestCluster {
+/// Starts a cluster, and waits until n1 knows that all groups are bootstrapped.
+fn bootstrapped_cluster(name: &str, nodes: u16, groups: &[&[u16]]) -> TestCluster {
     let cluster = TestCluster::start(name, &(configuration(nodes, groups) + TLS));
     wait_until("n1 has the members", || cluster.map_of(N1).groups.iter().all(|fact| !fact.may_bootstrap()));
     cluster
@@ -57,12 +57,12 @@ fn begun(name: &str, nodes: u16, groups: &[&[u16]]) -> TestCluster {
 
 #[test]
 fn a_join_file_joins_once_and_changes_nothing_else() {
-    let cluster = begun("join-file", 1, &[&[1], &[1]]);
+    let cluster = bootstrapped_cluster("join-file", 1, &[&[1], &[1]]);
     assert!(cluster.cli(&["access", "cert", "join", "n9"]).status.success());
     let mut holder = cluster.raw_client_as("n9", N1);
     let add = MembersCall { after: ReplicaId(1), add_read_only: vec![N9], ..MembersCall::default() };
-    let found = ClusterOrder::BootstrapGroup(GroupFact::bootstrap(GroupId(3), vec![N1], Vec::new()));
-    let orders = [found, ClusterOrder::AdoptMap(cluster.map_of(N1)), ClusterOrder::RemoveNode(N1)].map(order);
+    let bootstrap = ClusterOrder::BootstrapGroup(GroupFact::bootstrap(GroupId(3), vec![N1], Vec::new()));
+    let orders = [bootstrap, ClusterOrder::AdoptMap(cluster.map_of(N1)), ClusterOrder::RemoveNode(N1)].map(order);
     let calls = [OperatorCall::ChangeMembers(add), OperatorCall::Close(NoArguments {})].map(Call::Operator);
     for call in orders.into_iter().chain(calls).chain([join(10, 1)]) {
         assert_eq!(holder.expect_refused(1, call.clone()), RefusalReason::Denied, "{call:?}");
@@ -75,9 +75,9 @@ fn a_join_file_joins_once_and_changes_nothing_else() {
 }
 
 #[test]
-fn a_node_that_is_no_member_is_not_believed() {
-    let mut cluster = begun("hearsay", 1, &[&[1], &[1]]);
-    for node in ["n9", "n10"].iter() {
+fn maps_and_entries_from_a_non_member_are_ignored() {
+    let mut cluster = bootstrapped_cluster("hearsay", 1, &[&[1], &[1]]);
+    for node in &["n9", "n10"] {
         assert!(cluster.cli(&["access", "cert", "join", node]).status.success());
     }
     cluster.raw_client_as("n9", N1).call(GroupId::NONE.0, join(9, 1));
@@ -116,10 +116,10 @@ fn a_node_that_is_no_member_is_not_believed() {
 
 #[test]
 fn a_members_map_stops_no_replica_and_one_with_a_shard_is_never_deleted() {
-    let mut cluster = begun("aside", 3, &[&[1, 2, 3], &[1, 2, 3]]);
+    let mut cluster = bootstrapped_cluster("aside", 3, &[&[1, 2, 3], &[1, 2, 3]]);
     cluster.assert_serves(1);
     cluster.quiescent_state();
-    // So that this test alone speaks for it.
+    // Stop the real n3, so that only this test sends messages in its name.
     cluster.local.kill(NodeId(3)).unwrap();
     let before = saved_map(&cluster);
     let mut closed = before.clone();

@@ -189,7 +189,7 @@ fn damaged_records_end_the_connection_and_are_never_executed() {
 fn frames_are_independent_of_records() {
     let mut cluster = TestCluster::secure("frames-in-records", &[]);
     let mut connection = cluster.raw_client(N1);
-    for byte in ping(7).iter() {
+    for byte in &ping(7) {
         assert!(connection.send_bytes(&[*byte]));
     }
     assert!(matches!(connection.receive(), Received::Answer(7, _)));

@@ -22,7 +22,7 @@ use drachma_protocol::wire::codec::{Nothing, to_vec};
 use super::N1;
 use crate::support::{TestCluster, raw_command, transfer};
 
-/// Accounts of ledger 2 in the first and in the second group. Those from the beginning are of ledger 1.
+/// Accounts of ledger 2 in the first and in the second group. The initial accounts are in ledger 1.
 const SECOND_LEDGER: [u128; 2] = [100_001, 200_001];
 
 /// One node with two groups, accounts in two ledgers, and these users.
@@ -39,7 +39,7 @@ fn transaction(id: u128, operations: Vec<Operation>) -> Transaction {
     Transaction::new(TransferId(id), Vec::new(), operations)
 }
 
-/// Every kind of call, with the first letters of the roles that may make it.
+/// Every kind of call, with the initials of the roles that may make it: reader, poster, manager and operator.
 fn calls() -> Vec<(&'static str, Call)> {
     let account = AccountId(1);
     let deadline = Span::from_millis(5_000);
@@ -99,7 +99,7 @@ fn calls() -> Vec<(&'static str, Call)> {
 }
 
 #[test]
-fn every_call_by_every_role() {
+fn each_role_may_make_exactly_its_own_calls() {
     let users = UserRole::DATA_ROLES.map(|role| format!("{role} --role {role}"));
     let cluster = start_cluster("roles", &users.each_ref().map(String::as_str));
     let mut denied = 0;
@@ -143,13 +143,18 @@ fn a_restore_needs_an_operator_who_manages_everything(cluster: &TestCluster) {
     let [offer, piece] = [MoveMessage::Offer(offer), MoveMessage::Piece(piece)]
         .map(|message| Call::Operator(OperatorCall::Restore(RestoreCall::new(&message))));
     for user in ["operator", "manager", "ledgers", "keys", "names", "both"] {
-        let mut line = cluster.raw_client_as(user, N1);
+        let mut connection = cluster.raw_client_as(user, N1);
         for call in [&piece, &offer] {
-            assert_eq!(line.call(1, call.clone()).has_denial(), user != "both", "{user}");
+            assert_eq!(connection.call(1, call.clone()).has_denial(), user != "both", "{user}");
         }
     }
-    let logged =
-        || cluster.log(N1).lines().filter(|line| line.contains("RestoreCall") && line.contains("both")).count();
+    let logged = || {
+        cluster
+            .log(N1)
+            .lines()
+            .filter(|connection| connection.contains("RestoreCall") && connection.contains("both"))
+            .count()
+    };
     cluster.wait_until("the offer is logged", || logged() > 0);
     assert_eq!(logged(), 1, "pieces are not logged");
 }

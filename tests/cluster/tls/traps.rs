@@ -75,7 +75,7 @@ fn a_leader_that_cannot_get_the_list_hands_over_to_a_voter_that_has_it() {
 }
 
 #[test]
-fn a_removed_user_is_told_so_and_does_not_bring_revoked_certificates_back() {
+fn a_removed_user_gets_a_clear_error_and_adding_it_again_keeps_its_revocations() {
     let cluster = TestCluster::start("removed-user", &one_node());
     cluster.assert_cli(
         2,

@@ -221,7 +221,7 @@ fn options(name: ModelName, args: &CheckArgs) -> Result<Options, Failure> {
         invariants: args.invariant.clone(),
         depth: args.depth,
         states: args.states.map(NonZeroUsize::get).or(args.simulate.then_some(SIMULATED_STATES)),
-        // With one thread, a bound of depth leaves nothing out.
+        // Several threads may skip states at a depth limit, so such a search has one thread by default.
         threads: args.threads.map_or(if args.depth.is_some() { 1 } else { defaults.threads }, usize::from),
         examples: args.verbose,
         search,
@@ -265,7 +265,9 @@ fn show(report: &SearchReport, options: &Options, verbose: bool) -> Result<(), F
     })?;
     for verdict in &report.verdicts {
         output::line(format!("  {}", describe_verdict(verdict, report.exhausted, verbose)))?;
-        if let Some(path) = verdict.path.as_ref().filter(|_| verdict.is_broken() || verbose) {
+        if let Some(path) = &verdict.path
+            && (verdict.is_broken() || verbose)
+        {
             show_path(path)?;
         }
     }

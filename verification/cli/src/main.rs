@@ -105,8 +105,8 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_words_are_understood() {
-        let understood = |line: &str| Cli::try_parse_from(std::iter::once("drachma").chain(line.split(' ')));
+    fn valid_command_lines_parse_and_invalid_ones_are_usage_errors() {
+        let parse = |line: &str| Cli::try_parse_from(std::iter::once("drachma").chain(line.split(' ')));
         for line in [
             "sim check paxos",
             "sim check commit --timers --lossy 2 --duplicating --crashes 1 --depth 5 --dfs --invariant votes-are-applied",
@@ -121,7 +121,7 @@ mod tests {
             "sim --seed 7 --planted same-attempt --trace page.html",
             "sim verify history.edn --timeout 1s",
         ] {
-            assert!(understood(line).is_ok(), "{line}: {:?}", understood(line).err());
+            assert!(parse(line).is_ok(), "{line}: {:?}", parse(line).err());
         }
         for line in [
             "sim --seed x",
@@ -136,7 +136,7 @@ mod tests {
             "sim --failovers 5 --seed 1",
             "sim check paxos --bfs --dfs",
         ] {
-            assert_eq!(understood(line).map(|_| ()).unwrap_err().exit_code(), 2, "{line}");
+            assert_eq!(parse(line).map(|_| ()).unwrap_err().exit_code(), 2, "{line}");
         }
     }
 }

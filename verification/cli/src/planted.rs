@@ -1,4 +1,5 @@
-//! `drachma sim --planted`: searches for known bugs.
+//! `drachma sim --planted`: checks that the simulator finds deliberately planted bugs. A *hunt* runs seeds until one
+//! fails.
 
 use drachma_protocol::planted::{self, Bug};
 use drachma_sim::plan::Overrides;

@@ -47,7 +47,7 @@ fn the_suggested_script_passes_on_real_processes_outside_the_repository() {
 }
 
 #[test]
-fn a_history_is_judged_and_one_that_cannot_be_is_told_apart() {
+fn verify_distinguishes_linearizable_violating_undecided_and_malformed_histories() {
     let scratch = tempfile::tempdir().unwrap();
     let drachma = |arguments: &str| {
         let program = env!("CARGO_BIN_EXE_drachma-verification");
@@ -62,29 +62,33 @@ fn a_history_is_judged_and_one_that_cannot_be_is_told_apart() {
     let event = |process: u64, kind: &str, function: &str, value: &str| {
         format!("{{:process {process}, :type :{kind}, :f :{function}, :value {value}}}\n")
     };
+
+    // A linearizable history passes, also with a byte order mark and Windows line endings.
     let mut good = String::new();
     for value in 0..1_000 {
         for (kind, function) in [("invoke", "write"), ("ok", "write"), ("invoke", "read"), ("ok", "read")] {
             good += &event(0, kind, function, &value.to_string());
         }
     }
-    let judge = |text: &str, arguments: &str| {
+    let verify = |text: &str, arguments: &str| {
         std::fs::write(scratch.path().join("history.edn"), text).unwrap();
         let output = drachma(&format!("sim verify history.edn {arguments}"));
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
     };
-    assert_eq!(judge(&good, ""), (Some(0), "2000 operations on 1 key\nlinearizable\n".to_owned()));
+    assert_eq!(verify(&good, ""), (Some(0), "2000 operations on 1 key\nlinearizable\n".to_owned()));
     let windows = format!("\u{feff}{}", good.replace('\n', "\r\n"));
-    assert_eq!(judge(&windows, "").0, Some(0));
+    assert_eq!(verify(&windows, "").0, Some(0));
+
+    // A stale read fails, and the output points to it.
     let stale = good.clone() + &event(1, "invoke", "read", "nil") + &event(1, "ok", "read", "7");
-    let (status, printed) = judge(&stale, "");
+    let (status, printed) = verify(&stale, "");
     assert_eq!(status, Some(1));
     assert!(
         printed.contains("not linearizable: no order explains these operations")
             && printed.contains("lines 4001 to 4002, process 1: :read 7"),
         "{printed}"
     );
-    let (status, printed) = judge(&stale, "--output json");
+    let (status, printed) = verify(&stale, "--output json");
     let printed: serde_json::Value = serde_json::from_str(&printed).unwrap();
     assert_eq!((status, &printed["verdict"]), (Some(1), &"not_linearizable".into()));
     assert_eq!(printed["part"][1]["return_line"], 4002);
@@ -95,14 +99,18 @@ fn a_history_is_judged_and_one_that_cannot_be_is_told_apart() {
         (0..24).map(|n| event(n, kind, "transfer", &transfer(n))).collect()
     };
     let read = |value: &str| event(99, "invoke", "read", "nil") + &event(99, "ok", "read", value);
-    let wild = read("{1 0, 2 0}") + &transfers("invoke") + &read("{1 -3, 2 3}") + &transfers("ok");
-    assert_eq!(judge(&wild, "--timeout 1ms").0, Some(3));
-    assert_eq!(judge(&event(0, "invoke", "read", "nil"), "").0, Some(3), "no operation has returned");
+    let concurrent = read("{1 0, 2 0}") + &transfers("invoke") + &read("{1 -3, 2 3}") + &transfers("ok");
+    assert_eq!(verify(&concurrent, "--timeout 1ms").0, Some(3));
+    assert_eq!(verify(&event(0, "invoke", "read", "nil"), "").0, Some(3), "no operation has returned");
+
+    // The verdict depends on the initial value, so `--initial` is required.
     let zero = event(0, "invoke", "write", "3") + &read("0") + &event(0, "ok", "write", "3");
-    assert_eq!((judge(&zero, "--initial 0").0, judge(&zero, "--initial nil").0), (Some(0), Some(1)));
+    assert_eq!((verify(&zero, "--initial 0").0, verify(&zero, "--initial nil").0), (Some(0), Some(1)));
     refused("sim verify history.edn", "history.edn: bad if the register held `nil` before the first operation");
+
+    // Nemesis events are skipped; malformed and missing files are refused.
     let nemesis = read("nil") + "{:process :nemesis, :type :info, :f :kill, :value nil}";
-    assert!(judge(&nemesis, "").1.contains("not checked: 1 events of the nemesis\n"));
+    assert!(verify(&nemesis, "").1.contains("not checked: 1 events of the nemesis\n"));
     std::fs::write(scratch.path().join("history.edn"), event(0, "ok", "read", "7")).unwrap();
     refused("sim verify history.edn", "history.edn:1: process 0 returns from what it has not called");
     refused("sim verify missing.edn", "missing.edn: No such file");

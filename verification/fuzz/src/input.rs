@@ -34,7 +34,7 @@ impl<'a> FuzzInput<'a> {
         self.below(parts) == parts - 1
     }
 
-    /// Usually small, sometimes extreme.
+    /// A 64-bit number: usually small, sometimes near `u64::MAX` or `2^63`, where arithmetic overflows.
     pub(crate) fn number(&mut self) -> u64 {
         match self.byte() {
             byte @ 0..=199 => u64::from(byte % 20),
@@ -45,7 +45,7 @@ impl<'a> FuzzInput<'a> {
         }
     }
 
-    /// Usually small, sometimes extreme.
+    /// Like `number`, with 128 bits.
     pub(crate) fn wide(&mut self) -> u128 {
         match self.byte() {
             byte @ 0..=209 => u128::from(byte % 24),

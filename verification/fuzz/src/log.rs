@@ -45,6 +45,7 @@ fn recover(disk: &[Vec<u8>]) -> Result<Recovery, WalDamage> {
 
 /// Segments with a header that may be valid, and arbitrary bytes instead of records.
 fn arbitrary_segments(mut draw: FuzzInput<'_>) -> Checked {
+    // 0: no segment has a valid header; 1: only the first one has; otherwise all have.
     let header = draw.below(4);
     let size = usize::from(draw.byte()) * 8;
     let rest = draw.rest();
@@ -120,7 +121,8 @@ impl Log {
         log
     }
 
-    fn note(&mut self, from: RecordPosition) {
+    /// Remembers the record just appended at `from`, and the state after it.
+    fn track_record(&mut self, from: RecordPosition) {
         self.written.push(WrittenRecord { from, end: self.appender.position().offset, synced: self.synced });
         self.states.push(states(&self.appender));
     }
@@ -139,17 +141,18 @@ impl Log {
             self.roll(full.size);
             from = self.appender.position();
         }
-        self.note(from);
+        self.track_record(from);
     }
 
-    fn roll(&mut self, least: u32) {
+    /// Ends the segment and begins the next one, which starts with a base record: the state of each group.
+    fn roll(&mut self, min_size: u32) {
         if !self.appender.is_ended() {
             let from = self.appender.position();
             self.appender.end_segment();
-            self.note(from);
+            self.track_record(from);
         }
         self.sync();
-        let header = self.appender.begin_segment(least.max(SEGMENT));
+        let header = self.appender.begin_segment(min_size.max(SEGMENT));
         let mut segment = header.encode();
         segment.resize(header.size as usize, 0);
         self.disk.push(segment);
@@ -212,6 +215,7 @@ fn record(draw: &mut FuzzInput<'_>, log: &GroupLog) -> WalRecord {
     }
 }
 
+/// Writes a random log, damages it in up to three places, and checks what is recovered.
 fn damaged_log(mut draw: FuzzInput<'_>) -> Checked {
     let mut log = Log::new();
     for _ in 0..draw.below(40) {
@@ -224,7 +228,7 @@ fn damaged_log(mut draw: FuzzInput<'_>) -> Checked {
     }
     if draw.once_in(4) && log.appender.push_closed().is_ok() {
         let RecordPosition { segment, offset } = log.appender.position();
-        log.note(RecordPosition { segment, offset: offset - segment::RECORD_HEAD_BYTES });
+        log.track_record(RecordPosition { segment, offset: offset - segment::RECORD_HEAD_BYTES });
     }
     log.write();
     let good = log.disk.clone();
@@ -266,19 +270,23 @@ fn damage(draw: &mut FuzzInput<'_>, disk: &mut Vec<Vec<u8>>) {
 /// Checks an accepted log.
 fn check_recovery(log: &Log, good: &[Vec<u8>], recovery: &Recovery) {
     let kept = recovery.appender.sequence();
-    let strip = |states: &States| -> States {
+    let without_truncation_flag = |states: &States| -> States {
         states.iter().map(|(group, state)| (*group, RecoveredLog { maybe_truncated: false, ..state.clone() })).collect()
     };
     let found = states(&recovery.appender);
     let expected = &log.states[kept as usize];
-    assert_eq!(strip(&found), strip(expected), "the recovered state is the written one");
-    let keeps_doubt =
+    assert_eq!(
+        without_truncation_flag(&found),
+        without_truncation_flag(expected),
+        "the recovered state is the written one"
+    );
+    let keeps_truncation_flag =
         |(found, expected): (&RecoveredLog, &RecoveredLog)| found.maybe_truncated || !expected.maybe_truncated;
-    assert!(found.values().zip(expected.values()).all(keeps_doubt), "doubt does not end by itself");
+    assert!(found.values().zip(expected.values()).all(keeps_truncation_flag), "doubt does not end by itself");
     if recovery.maybe_truncated.is_some() {
         assert!(found.values().all(|state| state.maybe_truncated), "every group has the doubt");
     }
-    // An undamaged record in a segment with its number, which says that more records had been synced.
+    // Recovery must not accept a shortened log if an intact later record proves that more records had been synced.
     let intact = |record: &&WrittenRecord| {
         let bytes = |disk: &[Vec<u8>]| {
             let segment = disk.get(record.from.segment as usize - 1)?;

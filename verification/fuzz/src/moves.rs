@@ -79,6 +79,7 @@ impl FuzzInput<'_> {
 
     /// A piece with manifests, accounts, posted transfers and any bytes; perhaps with the seal of an empty shard.
     fn piece(&mut self) -> MovePiece {
+        // Rows are built by hand, as nested (tag, content) pairs. In MessagePack, 0x9N begins an array of N elements.
         let mut rows = Vec::new();
         for _ in 0..self.below(4) {
             match self.below(6) {
@@ -113,7 +114,7 @@ impl FuzzInput<'_> {
                     rows.extend([0x92, 2, 0x95]); // The tag of the row, and the head of its five fields.
                     posted.encode(&mut rows);
                     self.once_in(2).encode(&mut rows);
-                    for number in [self.below(3), self.below(3), self.below(3)].iter() {
+                    for number in &[self.below(3), self.below(3), self.below(3)] {
                         number.encode(&mut rows);
                     }
                 }

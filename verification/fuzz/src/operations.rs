@@ -13,8 +13,8 @@ use drachma_protocol::wire::codec::{Nothing, to_vec};
 use crate::input::FuzzInput;
 use crate::values::shard_map;
 
-/// One of a few names. Some say their home: an account that exists, one that may be created, and one outside all
-/// ranges.
+/// One of a few transaction names. Some specify a home account after `@`: one that exists, one that may be created, or
+/// one outside all ranges.
 fn name(number: u128) -> TxnName {
     let names = ["a:1", "a:2@~1", "b:1", "b:2@~11", "c", "a:3@1:n0", "b:3@~999999"];
     names[number as usize % names.len()].parse().expect("a name")
@@ -60,6 +60,7 @@ impl FuzzInput<'_> {
 
     /// A cursor with the form of one of the lists, and any numbers.
     fn cursor(&mut self) -> Option<ListCursor> {
+        // In MessagePack, 0x94 begins an array of four elements.
         let position = [self.number(), self.number()];
         let position =
             [&[0x94][..], &to_vec(&position[0]), &to_vec(&position[1]), &to_vec(&self.once_in(2)), &[self.below(2)]]
@@ -182,6 +183,8 @@ impl FuzzInput<'_> {
         let mut transaction = Transaction::new(TransferId(id % 8), conditions, operations);
         let number = id as u32 % 2 + 1;
         let text = format!("n{}", id % 3);
+        // The same draw selects the kind: unnamed, a ledger definition, named and creating a named account, or just
+        // named.
         match id {
             ..20 => return transaction,
             20..22 => {

@@ -79,6 +79,7 @@ fn act(world: &mut World, draw: &mut FuzzInput<'_>, target: RoleKind) {
             world.advance_time(span);
         }
         11 => world.deliver(usize::from(draw.byte()), false),
+        // Deliver a duplicate: the message also stays in the network.
         12 => world.deliver(usize::from(draw.byte()), true),
         13 => drop(world.network.remove(usize::from(draw.byte()))),
         14 => world.persist(node, usize::from(draw.below(4))),
@@ -88,8 +89,8 @@ fn act(world: &mut World, draw: &mut FuzzInput<'_>, target: RoleKind) {
         }
         16 => {
             let kind = draw.pick(&RoleKind::ALL);
-            let input = draw.pick(&[true, false]);
-            world.step(node, kind, if input { Input::Turn } else { Input::Timer });
+            let is_turn = draw.pick(&[true, false]);
+            world.step(node, kind, if is_turn { Input::Turn } else { Input::Timer });
         }
         17 => {
             let peer = NodeId(draw.pick(&[1, 2, 3, 21, 31]));
@@ -132,8 +133,8 @@ fn inject(world: &mut World, draw: &mut FuzzInput<'_>, target: RoleKind) {
             let group = if draw.once_in(16) { draw.group() } else { OWN_GROUP };
             let role = if kind == RoleKind::Leader { RoleKind::Replica } else { RoleKind::Leader };
             let message = paxos_message(world, draw, node, kind);
-            // Paxos cannot tolerate lies about promises, accepted entries or leaders. Any node may be a member that
-            // this one has not heard of.
+            // Paxos cannot tolerate lies about promises, accepted entries or leaders, so agreement is no longer
+            // checked. That holds for any sender, because it may be a member that the receiver has not heard of.
             world.honest &= group != OWN_GROUP;
             (Address { node, group, role }, Message::Paxos(message))
         }
@@ -313,7 +314,8 @@ fn paxos_message(world: &World, draw: &mut FuzzInput<'_>, node: NodeId, to: Role
     }
 }
 
-/// A message that only the confirmation of a write can create, as received from the network.
+/// Forges a `Promise` (wire tag 4) or an `Accepted` (7). Only a confirmed write can construct these, so this decodes
+/// them from bytes, as if they came from the network.
 fn durable(tag: u64, content: &impl Encode) -> PaxosMessage {
     let mut bytes = Vec::new();
     encode_array_len(&mut bytes, 2);

@@ -96,6 +96,7 @@ fn corrupt(draw: &mut FuzzInput<'_>, mut chunks: Vec<Vec<u8>>) -> (Vec<Vec<u8>>,
             }
         }
     }
+    // Usually recompute the chain of checksums, so that the damage reaches the row decoders.
     if !draw.once_in(8) {
         let mut before = 0;
         for chunk in &mut chunks {
@@ -107,6 +108,7 @@ fn corrupt(draw: &mut FuzzInput<'_>, mut chunks: Vec<Vec<u8>>) -> (Vec<Vec<u8>>,
     (chunks, size)
 }
 
+/// Returns a chunk's number, section and rows, and skips its checksum.
 fn parse(chunk: &[u8]) -> Option<(u32, u64, &[u8])> {
     let mut reader = Reader::new(chunk);
     reader.array_of(4).ok()?;
@@ -116,6 +118,7 @@ fn parse(chunk: &[u8]) -> Option<(u32, u64, &[u8])> {
     Some((number, section, reader.bin().ok()?))
 }
 
+/// Encodes a chunk, and returns it with its checksum. `before` is the checksum of the previous chunk.
 fn sealed(number: u32, section: u64, before: u64, rows: &[u8]) -> (Vec<u8>, u64) {
     let mut hash = Xxh3::with_seed(before);
     hash.update(&to_vec(&(number, section)));

@@ -40,7 +40,7 @@ fn damage(bytes: &mut Vec<u8>, draw: &mut FuzzInput<'_>) {
         let end = bytes.len().min(at + usize::from(value));
         match kind % 5 {
             0 => {
-                for byte in bytes.iter_mut().skip(at).take(1) {
+                if let Some(byte) = bytes.get_mut(at) {
                     *byte ^= value;
                 }
             }
@@ -134,6 +134,8 @@ pub fn records(data: &[u8]) -> Checked {
     let mut draw = FuzzInput::new(data);
     let mut client = client(certificate());
     let (mut records, _) = accept(&mut client, |_| {}).expect("a genuine caller");
+
+    // Encrypt some data, with key updates in between.
     let mut sent = Vec::new();
     let mut sealed = Vec::new();
     for _ in 0..draw.byte() % 8 {
@@ -151,6 +153,8 @@ pub fn records(data: &[u8]) -> Checked {
         client.send_close_notify();
         sealed.extend(output(&mut client));
     }
+
+    // Damage the stream, and decrypt it in pieces.
     let mut arriving = sealed.clone();
     let mut received = Vec::new();
     damage(&mut arriving, &mut draw);

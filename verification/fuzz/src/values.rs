@@ -57,7 +57,7 @@ pub(crate) fn shard_map() -> ShardMap {
 pub(crate) fn genesis() -> Genesis {
     let limits =
         LedgerLimits { waiting: 6, sessions: 3, session_lifetime: Span::from_millis(500), in_doubt_per_group: 4 };
-    // One id of each range remains to be created.
+    // The last id of the last range remains to be created.
     Genesis {
         group: OWN_GROUP,
         map: shard_map(),
@@ -68,7 +68,7 @@ pub(crate) fn genesis() -> Genesis {
     }
 }
 
-/// The directory id of a node.
+/// The incarnation of a node's replica, which never changes here.
 pub(crate) fn incarnation(node: NodeId) -> Incarnation {
     Incarnation(0xd0 + u128::from(node.0))
 }
@@ -160,6 +160,7 @@ impl FuzzInput<'_> {
         }
     }
 
+    /// An encoded array, with the count that its envelope claims, which is sometimes wrong.
     fn array<T: Encode>(&mut self, item: fn(&mut Self) -> T) -> (u32, Bytes) {
         let count = if self.once_in(8) { self.below(64) } else { self.below(4) };
         let mut body = Vec::new();
@@ -508,7 +509,7 @@ impl FuzzInput<'_> {
         by
     }
 
-    /// One of a few bundles, so that messages and commands meet.
+    /// One of a few bundle ids, so that messages and commands often refer to the same bundle.
     fn bundle_id(&mut self) -> BundleId {
         let one = self.group();
         let other = self.group();

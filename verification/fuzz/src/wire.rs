@@ -96,7 +96,8 @@ pub fn frame(data: &[u8]) -> Checked {
     Checked::fully_if(!whole.frames.is_empty())
 }
 
-/// Sets the guard of the length and the checksum of every frame in the stream.
+/// Makes a stream pass the integrity checks. A frame begins with four bytes of length and four of checksum; its guard
+/// byte is the XOR of the length's bytes. This sets the guard and the checksum of every frame.
 fn set_checksums(stream: &mut [u8]) {
     let mut at = 0;
     while let Some(head) = stream.get(at..).and_then(<[u8]>::first_chunk::<4>) {

@@ -68,7 +68,7 @@ impl Disk {
         self.durable = 0;
         let records = std::mem::take(&mut self.records);
         let count = records.len();
-        for record in records.iter() {
+        for record in &records {
             self.append(over_the_wire(record));
         }
         self.confirm(count);
@@ -80,7 +80,8 @@ impl Disk {
             let fits = self.durable_log.apply(record, RecordPosition { segment: 1, offset: 0 });
             assert!(fits.is_ok(), "what was written fits");
             let accepted = self.durable_log.recovered().accepted;
-            let before = if self.reached.0 == accepted { self.reached.1 } else { Slot(0) };
+            let (reached_ballot, reached_length) = self.reached;
+            let before = if reached_ballot == accepted { reached_length } else { Slot(0) };
             self.reached = (accepted, self.durable_log.len().max(before));
         }
         self.durable = until;
@@ -107,7 +108,7 @@ impl Disk {
                 self.entries.extend(learn.entries.iter().skip(skip).cloned());
             }
             WalRecord::Snapshot(slot) => {
-                // Entries that were never here.
+                // Empty placeholders stand for the entries that this node only got through the snapshot.
                 self.entries.resize(old.max(slot.0 as usize), Bytes::new());
             }
             WalRecord::Promise(_)
@@ -199,7 +200,7 @@ pub(crate) struct World {
     chosen: Vec<Bytes>,
 }
 
-/// The other groups, whose messages are all invented by the fuzzer.
+/// The routes to this group and to g2 and g3, whose messages are all invented by the fuzzer.
 fn routes(members: &[NodeId]) -> Routes {
     let strangers = |group: u16| (GroupId(group), (1..=3).map(|n| NodeId(group * 10 + n)).collect());
     Routes::new([(OWN_GROUP, members.to_vec()), strangers(2), strangers(3)])
@@ -295,6 +296,7 @@ impl World {
         let mut effects = Effects::new(me);
         let role = self.nodes[node].role(kind);
         role.step(now, input, &mut effects);
+        // Computing the deadline must not panic either.
         let _ = role.deadline();
         while let Some(effect) = effects.pop() {
             self.carry_out(node, me, effect);
@@ -412,14 +414,14 @@ impl World {
 
     /// Checks that a message which promises durability is only sent after the write is on disk.
     fn check_promise(&self, node: usize, message: &Message) {
-        let safe = &self.nodes[node].disk.durable_log;
+        let durable = &self.nodes[node].disk.durable_log;
         match message {
             Message::Paxos(PaxosMessage::Promise(promise)) => {
-                assert!(safe.promise() >= promise.get().ballot, "a promise is on disk before it is sent");
+                assert!(durable.promise() >= promise.get().ballot, "a promise is on disk before it is sent");
             }
             Message::Paxos(PaxosMessage::Accepted(accepted)) => {
                 let acknowledged = accepted.get();
-                assert!(safe.promise() >= acknowledged.ballot, "accepted ballots were promised");
+                assert!(durable.promise() >= acknowledged.ballot, "accepted ballots were promised");
                 let (ballot, length) = self.nodes[node].disk.reached;
                 assert!(
                     ballot != acknowledged.ballot || length >= acknowledged.length,
@@ -443,11 +445,9 @@ impl World {
     /// Passes the next input to a role; false if there is none.
     pub(crate) fn next(&mut self, node: usize, kind: RoleKind) -> bool {
         let input = self.nodes[node].mailboxes.get_mut(&kind).and_then(VecDeque::pop_front);
-        let some = input.is_some();
-        if let Some(input) = input {
-            self.step(node, kind, input);
-        }
-        some
+        let Some(input) = input else { return false };
+        self.step(node, kind, input);
+        true
     }
 
     /// Runs a node until nothing is left: its inputs, its turns, its disk.
@@ -482,7 +482,7 @@ impl World {
         }
     }
 
-    /// Delivers the message at this index, if its receiver exists.
+    /// Delivers the message at this index, if its receiver exists. With `keep`, a duplicate stays in the network.
     pub(crate) fn deliver(&mut self, index: usize, keep: bool) {
         if self.network.is_empty() {
             return;
@@ -538,7 +538,7 @@ impl World {
         panic!("a new group without faults has elected no leader");
     }
 
-    /// Compares all chosen entries of all replicas, since the check after each step mostly looks at new ones.
+    /// Compares all chosen entries of all replicas, since the check after each step mostly looks at the last ones.
     pub(crate) fn finish(self) -> Checked {
         if !self.honest {
             return Checked::Partly;
@@ -566,7 +566,7 @@ impl World {
             return;
         }
         let shared = chosen.min(self.chosen.len());
-        // Usually only new entries are compared; all of them now and then.
+        // Compare all entries when a new one is chosen, and now and then; otherwise only the last two.
         let from = if chosen > self.chosen.len() || chosen.is_multiple_of(16) { 0 } else { shared.saturating_sub(2) };
         assert_eq!(node.disk.entries[from..shared], self.chosen[from..shared], "replicas agree on the chosen entries");
         self.chosen.extend(node.disk.entries[shared..chosen].iter().cloned());

@@ -71,13 +71,13 @@ fn change(bytes: &[u8], rng: &mut Rng) -> Vec<u8> {
     bytes
 }
 
-/// Random bytes make a whole history, so that target needs no coverage to get far.
+/// An input for the `history` target. Any bytes make a whole history, so it needs no coverage-guided corpus.
 fn random_history(seed: u64) -> Vec<u8> {
     let mut rng = Rng::new(seed);
     (0..HISTORY_BYTES).map(|_| rng.next_u64() as u8).collect()
 }
 
-/// `DRACHMA_HISTORIES` sets their number.
+/// `DRACHMA_HISTORIES` sets the number of histories.
 #[test]
 fn random_histories_pass_and_planted_bugs_do_not() {
     let _alone = ALONE.lock();

@@ -48,7 +48,7 @@ pub fn measure(simulation: &Simulation<'_>, from: u64, count: u64, threads: usiz
             if number >= count {
                 return;
             }
-            let loss = if number % 2 == 0 { LeaderLoss::Noticed } else { LeaderLoss::Silent };
+            let loss = if number.is_multiple_of(2) { LeaderLoss::Noticed } else { LeaderLoss::Silent };
             let length = measure_one(simulation, from.wrapping_add(number), loss);
             let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
             match (length, loss) {
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     #[ignore = "slow: ./check.sh slow-tests"]
-    fn a_lost_leader_is_followed_and_a_broken_connection_tells_sooner() {
+    fn failover_is_faster_after_a_broken_connection_than_after_silence() {
         const COUNT: u64 = test_rounds(48);
         let few = |threads| measure(&REAL, 7, COUNT, threads, &AtomicBool::new(false));
         let found = few(1);

@@ -72,6 +72,7 @@ impl GreedyClient {
     pub fn next_requests(&mut self, map: &ShardMap) -> (GroupId, Vec<(u64, Request)>) {
         self.turns += 1;
         let group = map.owner_of_key(&key(0));
+        // A key in another group, if there is one.
         let far = (1..100).find(|part| map.owner_of_key(&key(*part)) != group);
         // In every turn, because any request may be lost or denied.
         let stored = self.transaction(vec![Operation::Put(put(0, VALUE_LIMIT))]);

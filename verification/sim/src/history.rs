@@ -459,7 +459,7 @@ pub struct History {
     pub transfers: BTreeMap<TxnId, TransferRecord>,
     /// Transactions, by id and first account.
     pub transactions: BTreeMap<TxnId, TransactionRecord>,
-    /// Transactions on the accounts for pending transfers, likewise.
+    /// Transactions on the accounts reserved for holds, by id and first account.
     pub pending_accounts: BTreeMap<TxnId, TransactionRecord>,
     /// For each name of the shop, the transaction that was told its outcome.
     pub payments: BTreeMap<TxnId, TransactionRecord>,
@@ -467,7 +467,7 @@ pub struct History {
     pub hostile: BTreeMap<TxnId, Vec<HostileRecord>>,
     /// The calls of the shop, in the order in which they began.
     pub calls: Vec<CallRecord>,
-    /// The first answer to each of its requests without a name.
+    /// The first answer to each of the shop's requests without a name.
     pub raw_outcomes: BTreeMap<TxnId, Outcome>,
     /// In the order in which they began.
     pub closings: Vec<ClosingRecord>,
@@ -629,9 +629,9 @@ impl History {
 
     /// A transfer is sent whose id is also used with other content.
     pub fn invoke_rival(&mut self, now: u64, transfer: Transfer) {
-        let contest = self.id_conflicts.entry(TxnId::from(&transfer)).or_default();
-        if contest.rivals.iter().all(|rival| rival.transfer != transfer) {
-            contest.rivals.push(RivalRecord { transfer, invoked: now, answers: Vec::new() });
+        let conflict = self.id_conflicts.entry(TxnId::from(&transfer)).or_default();
+        if conflict.rivals.iter().all(|rival| rival.transfer != transfer) {
+            conflict.rivals.push(RivalRecord { transfer, invoked: now, answers: Vec::new() });
         }
     }
 
@@ -640,25 +640,25 @@ impl History {
         self.transfers.get(&TxnId::from(transfer)).is_some_and(|record| record.transfer == *transfer)
     }
 
-    /// Whether exactly this content was sent by a client that meant it.
+    /// Whether exactly this content was sent in a valid request, alone or as one of several under its id.
     pub fn was_requested(&self, transfer: &Transfer) -> bool {
-        let contest = self.id_conflicts.get(&TxnId::from(transfer));
+        let conflict = self.id_conflicts.get(&TxnId::from(transfer));
         self.is_sole(transfer)
-            || contest.is_some_and(|contest| contest.rivals.iter().any(|rival| rival.transfer == *transfer))
+            || conflict.is_some_and(|conflict| conflict.rivals.iter().any(|rival| rival.transfer == *transfer))
     }
 
     /// Records a final response to one of several contents that share an id.
     pub fn answer_rival(&mut self, now: u64, transfer: &Transfer, outcome: Outcome) {
-        let Some(contest) = self.id_conflicts.get_mut(&TxnId::from(transfer)) else { return };
-        if let Some(rival) = contest.rivals.iter_mut().find(|rival| rival.transfer == *transfer) {
+        let Some(conflict) = self.id_conflicts.get_mut(&TxnId::from(transfer)) else { return };
+        if let Some(rival) = conflict.rivals.iter_mut().find(|rival| rival.transfer == *transfer) {
             rival.answers.push((now, outcome));
         }
     }
 
     /// Records the outcome of a contested id learned by the id only.
     pub fn settle_id_conflict(&mut self, now: u64, txn: TxnId, outcome: Outcome) {
-        if let Some(contest) = self.id_conflicts.get_mut(&txn) {
-            contest.settled.push((now, outcome));
+        if let Some(conflict) = self.id_conflicts.get_mut(&txn) {
+            conflict.settled.push((now, outcome));
         }
     }
 

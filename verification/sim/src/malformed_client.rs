@@ -80,6 +80,7 @@ impl MalformedClient {
                 self.accounts = vec![new];
                 self.command(shape, CommandKind::CreateAccounts, 1, to_vec(&self.accounts))
             }
+            // 0xc1 is the one byte that MessagePack never uses.
             8 => self.command(shape, CommandKind::TransfersAcross, 7, vec![0xc1]),
             _ => self.command(shape, CommandKind::Transfers, 7, vec![0xc1]),
         }

@@ -177,10 +177,10 @@ impl Network {
         if state.cuts > 0 || now < state.broken_until || permille(rng, options.loss + u64::from(loss)) {
             return Delivery::default();
         }
-        let alone = |at| Some(Arrival { at, connection: None, damage: FrameDamage::None });
+        let outside_stream = |at| Some(Arrival { at, connection: None, damage: FrameDamage::None });
         let straggles = permille(rng, options.straggler);
         let first = if straggles {
-            alone(now + between(rng, 1, options.straggler_delay.max(1)))
+            outside_stream(now + between(rng, 1, options.straggler_delay.max(1)))
         } else {
             let mut at = now + 1 + exponential(rng, options.mean_delay + delay);
             if at < state.clogged_until {
@@ -202,7 +202,7 @@ impl Network {
         };
         let second = permille(rng, options.duplicate + u64::from(duplicate))
             .then(|| now + exponential(rng, options.mean_delay * 20) + 1);
-        Delivery { first, second: second.and_then(alone), straggles }
+        Delivery { first, second: second.and_then(outside_stream), straggles }
     }
 
     /// Whether a copy of this frame is delivered to the wrong role.
@@ -366,9 +366,9 @@ mod tests {
     #[test]
     fn messages_are_lost_and_doubled_at_their_rates() {
         let mut network = network(NetworkOptions { loss: 100, duplicate: 200, ..calm() });
-        let fates: Vec<Delivery> = (0..1000).map(|_| network.send(0, A, B)).collect();
-        let lost = fates.iter().filter(|delivery| delivery.first.is_none()).count();
-        let doubled = fates.iter().filter(|delivery| delivery.second.is_some()).count();
+        let deliveries: Vec<Delivery> = (0..1000).map(|_| network.send(0, A, B)).collect();
+        let lost = deliveries.iter().filter(|delivery| delivery.first.is_none()).count();
+        let doubled = deliveries.iter().filter(|delivery| delivery.second.is_some()).count();
         assert!((50..150).contains(&lost), "{lost}");
         assert!((130..230).contains(&doubled), "{doubled}");
     }
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn healing_leaves_cut_what_is_to_stay_cut() {
+    fn healing_keeps_the_given_links_cut() {
         let mut network = network(NetworkOptions { loss: 1000, ..calm() });
         network.cut(&BTreeSet::from([(A, B), (B, A)]));
         network.heal(0, &BTreeSet::from([(A, B)]));
@@ -399,9 +399,9 @@ mod tests {
     fn healing_does_not_wait_for_what_is_clogged() {
         let mut network = network(calm());
         network.clog((A, B), 1_000_000);
-        let life = network.send(0, A, B).first.and_then(|arrival| arrival.connection).unwrap();
+        let connection = network.send(0, A, B).first.and_then(|arrival| arrival.connection).unwrap();
         network.heal(5, &BTreeSet::new());
-        assert!(!network.is_connected((A, B), life));
+        assert!(!network.is_connected((A, B), connection));
         assert!(arrival(&mut network, 5).is_some_and(|at| at < 1_000_000));
     }
 
@@ -426,11 +426,11 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_breaks_takes_with_it_what_is_under_way_in_its_direction() {
+    fn a_broken_connection_loses_the_frames_in_flight_in_its_direction() {
         let mut network = network(calm());
-        let life = |delivery: Delivery| delivery.first.and_then(|arrival| arrival.connection).unwrap();
-        let there = life(network.send(0, A, B));
-        let back = life(network.send(0, B, A));
+        let connection_of = |delivery: Delivery| delivery.first.and_then(|arrival| arrival.connection).unwrap();
+        let there = connection_of(network.send(0, A, B));
+        let back = connection_of(network.send(0, B, A));
         network.disconnect(5, (A, B));
         assert!(!network.is_connected((A, B), there) && network.is_connected((B, A), back));
         assert_eq!(network.send(5, A, B), Delivery::default(), "not connected yet");
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_damaged_is_never_as_it_was() {
+    fn a_damaged_frame_always_differs_from_the_original() {
         let mut network = network(calm());
         let frame: Vec<u8> = (0..200).collect();
         for _ in 0..1000 {

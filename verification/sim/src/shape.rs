@@ -11,7 +11,7 @@ use drachma_protocol::time::{Span, Timestamp};
 use crate::draw::{between, pick};
 
 /// In range mode, the number of ids per group beyond the initial accounts, where clients create accounts.
-const FRESH: u64 = 4_000_000;
+const FRESH_IDS_PER_GROUP: u64 = 4_000_000;
 /// In hash mode, any group owns at least one of this many consecutive ids.
 const STRIDE: u64 = 256;
 
@@ -48,14 +48,14 @@ pub struct ClusterShape {
     pub inquire_after: Span,
     /// Log growth between two snapshots of a replica, in bytes.
     pub snapshot_every: u64,
-    /// The least limit of open holds. Each leader takes one, two or three times as much; 0 for no limit.
+    /// The base limit of open holds, or 0 for no limit. Each leader enforces one, two or three times this number.
     pub holds: u64,
     /// The percent of the time in which a node lacks memory, until the faults end. Its disk is full half as often.
     pub lacks_memory: u64,
     /// The age at which old values of keys are erased, in seconds; 0 for never.
     pub erasure: u64,
-    /// The number of parts of a ledger's tables, which is also that of the pages in a file of rows. A run has few rows,
-    /// and a thousand empty parts would cost more at each start of a replica than they save.
+    /// The number of parts into which a ledger splits each table; a file of rows has one page per part. It is small
+    /// here, because a run has few rows, and a thousand empty parts would only slow down each start of a replica.
     pub parts: usize,
 }
 
@@ -82,7 +82,8 @@ impl ClusterShape {
             heartbeat: Span::from_millis(heartbeat),
             leader_timeout: Span::from_millis(heartbeat * between(rng, 4, 7)),
             probe_after: Span::from_millis(between(rng, 20, 300)),
-            // So early that a paused leader that misses its own replacement is asked, too; or as late as in production.
+            // Either early enough to reach a paused leader that does not know of its successor, or as late as in
+            // production.
             inquire_after: Span::from_millis(if rng.chance(30) {
                 between(rng, 20, 100)
             } else {
@@ -101,7 +102,7 @@ impl ClusterShape {
     pub fn restrict(&mut self, groups: usize, replicas: usize) {
         let left = groups.clamp(1, self.groups.len());
         self.groups.truncate(left);
-        for (_, nodes) in self.groups.iter_mut() {
+        for (_, nodes) in &mut self.groups {
             nodes.truncate(replicas.max(1));
         }
         for owner in &mut self.map.owners {
@@ -141,13 +142,13 @@ impl ClusterShape {
                 .map(|node| (node, node.to_string())),
             self.groups.iter().map(bootstrap_fact),
         );
-        for fact in map.nodes.iter_mut() {
+        for fact in &mut map.nodes {
             fact.zone = self.zone(fact.node);
         }
         if self.has_placement { map.with_placement_group() } else { map }
     }
 
-    /// The zone of a node. The one that joins later has none, nor has one that does not exist.
+    /// The zone of a node. Only founders have one.
     pub fn zone(&self, node: NodeId) -> Option<String> {
         let is_founder = Some(&node) != self.spares.last() && self.nodes().contains(&node);
         let zone = node.0.checked_rem(self.zones).filter(|_| is_founder)?;
@@ -169,7 +170,7 @@ impl ClusterShape {
     /// An id beyond the initial accounts that belongs to a group, different for each `number` below 15,000.
     pub fn fresh_account(&self, group: GroupId, number: u64) -> AccountId {
         let index = self.groups.iter().position(|(g, _)| *g == group).unwrap_or(0) as u64;
-        let first = u128::from(self.accounts + FRESH * index + 1 + number * STRIDE);
+        let first = u128::from(self.accounts + FRESH_IDS_PER_GROUP * index + 1 + number * STRIDE);
         let mut ids = (first..first + u128::from(STRIDE)).map(AccountId);
         ids.find(|id| self.map.owner_of(*id) == Some(group)).unwrap_or(AccountId(first))
     }
@@ -206,8 +207,11 @@ fn shard_map(rng: &mut Rng, groups: u16, accounts: u64) -> ShardMap {
     let range = |shard| AccountRange { first: AccountId(bound(shard) + 1), last: AccountId(bound(shard + 1)) };
     let mut ranges: Vec<AccountRange> = (0..shards).map(range).collect();
     for group in 0..groups {
-        let first = u128::from(accounts + FRESH * u64::from(group) + 1);
-        ranges.push(AccountRange { first: AccountId(first), last: AccountId(first + u128::from(FRESH) - 1) });
+        let first = u128::from(accounts + FRESH_IDS_PER_GROUP * u64::from(group) + 1);
+        ranges.push(AccountRange {
+            first: AccountId(first),
+            last: AccountId(first + u128::from(FRESH_IDS_PER_GROUP) - 1),
+        });
         owners.push(GroupId(group + 1));
     }
     ShardMap::new(Layout::Range(ranges), owners)
@@ -235,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_shape_owns_everything() {
+    fn a_restricted_shape_has_an_owner_for_every_account() {
         let mut shape = ClusterShape::draw(&mut Rng::new(4), 3);
         shape.restrict(2, 2);
         assert_eq!(shape.groups.iter().map(|(_, nodes)| nodes.len()).collect::<Vec<_>>(), [2, 2]);

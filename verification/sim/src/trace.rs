@@ -170,7 +170,7 @@ mod tests {
     fn the_hash_sees_time_content_and_order() {
         let hash = |events: &[(u64, &[u8])]| {
             let mut trace = Trace::new(TraceRetention::NOTHING);
-            for (now, what) in events.iter() {
+            for (now, what) in events {
                 trace.event(*now, what, || unreachable!("nothing is kept"));
             }
             trace.hash()

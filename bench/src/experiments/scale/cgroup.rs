@@ -16,7 +16,8 @@ const PERIOD_MICROS: u64 = 20_000;
 /// The smallest quota that the kernel accepts.
 const MIN_QUOTA_MICROS: u64 = 1_000;
 /// How often, and at which interval, the removal of a cgroup is tried while its processes end.
-const REMOVALS: (u32, Duration) = (100, Duration::from_millis(20));
+const REMOVAL_RETRIES: u32 = 100;
+const REMOVAL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A share of a core, in percent.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +26,8 @@ pub(super) struct Quota(pub(super) u64);
 impl Quota {
     /// The period in which a process gets this share.
     pub(super) fn period(self) -> Duration {
-        Duration::from_micros(self.micros().1)
+        let (_, period) = self.micros();
+        Duration::from_micros(period)
     }
 
     /// The CPU time per period, and the period.
@@ -104,7 +106,8 @@ impl ParentCgroup {
                 write(path, "cgroup.type", "threaded")?;
             }
         }
-        // Each process weighs as much as any other on the machine, instead of all together as much as one.
+        // Give each node the weight of any other process on the machine; by default they would share one weight. The
+        // numbers are the kernel's default and maximum weights.
         match version {
             Version::V1 => write(&cgroups.top, "cpu.shares", (1024 * count).min(262_144))?,
             Version::V2 => {
@@ -151,14 +154,13 @@ impl Cgroups {
 
 impl Drop for Cgroups {
     fn drop(&mut self) {
-        let mut tries = 0..REMOVALS.0;
-        let pause = REMOVALS.1;
+        let mut tries = 0..REMOVAL_RETRIES;
         while let Err(error) = remove(&self.top) {
             if error.kind() != ErrorKind::ResourceBusy || tries.next().is_none() {
                 eprintln!("warning: cannot remove {}: {error}", self.top.display());
                 return;
             }
-            std::thread::sleep(pause);
+            std::thread::sleep(REMOVAL_INTERVAL);
         }
     }
 }
@@ -195,7 +197,7 @@ fn lists_cpu(file: &Path) -> bool {
     fs::read_to_string(file).is_ok_and(|text| text.split_whitespace().any(|word| word == "cpu"))
 }
 
-/// The kernel takes each write as one value.
+/// Sets a control file of a cgroup in a single write, because the kernel takes each write as one value.
 fn write(cgroup: &Path, file: &str, value: impl std::fmt::Display) -> Result<(), Failure> {
     let path = cgroup.join(file);
     let file = OpenOptions::new().append(true).create(true).open(&path);
@@ -231,7 +233,7 @@ mod tests {
     /// A directory with these files, in place of a hierarchy.
     fn tree(files: &[(&str, &str)]) -> TempDir {
         let root = TempDir::new().unwrap();
-        for (name, text) in files.iter() {
+        for (name, text) in files {
             fs::write(root.path().join(name), text).unwrap();
         }
         root
@@ -312,7 +314,7 @@ mod tests {
     fn the_cgroups_of_a_killed_run_are_removed_and_those_of_a_running_one_stay() {
         let root = tree(&[("cpu.cfs_quota_us", "-1")]);
         let [killed, running] = [u32::MAX, 1].map(|process| root.path().join(format!("{PREFIX}{process}")));
-        for top in [&killed, &running].iter() {
+        for top in &[&killed, &running] {
             fs::create_dir_all(top.join("n1")).unwrap();
         }
         drop(ParentCgroup::at(root.path().to_owned()).unwrap().create(1).unwrap());

@@ -158,7 +158,8 @@ struct Setup {
 }
 
 impl Setup {
-    /// The setup that it is compared with. In a single group all partners are local, so they share it.
+    /// The single-group baseline of this setup. In one group all partners are local, so all kinds of partners share a
+    /// baseline.
     fn with_one_group(self) -> Setup {
         Setup { groups: 1, partners: Partners::Random, ..self }
     }
@@ -199,8 +200,8 @@ pub(crate) async fn measure(options: &ScaleOptions) -> Outcome {
         return Err(Failure::usage("--duration must be more than 0"));
     }
     // Each HTTP client has a connection. If the limit stays too low, connecting says so.
-    let most = getrlimit(Resource::Nofile).maximum;
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most });
+    let hard_limit = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: hard_limit, maximum: hard_limit });
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let work = async { if options.overload { overload(options).await } else { compare(options).await } };

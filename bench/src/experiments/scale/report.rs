@@ -56,7 +56,7 @@ fn median(mut values: Vec<f64>) -> f64 {
 
 fn rows(records: &[Record]) -> BTreeMap<Setup, Row<'_>> {
     let mut rows = BTreeMap::new();
-    for record in records.iter() {
+    for record in records {
         rows.entry(record.setup).or_insert(Row(Vec::new())).0.push(record);
     }
     rows
@@ -93,6 +93,8 @@ pub(super) fn summary(setup: Setup, measured: &ScaleMeasurement) -> String {
 fn cost(setup: Setup, ratio: f64) -> Option<f64> {
     let groups = setup.groups as f64;
     let is_known = setup.groups > 1 && setup.partners == Partners::Random && setup.workload != Workload::NamedHash;
+    // Solves `ratio = groups / (1 + across * (cost - 1))`, where `across = 1 - 1 / groups` is the fraction of payments
+    // across groups.
     is_known.then(|| 1.0 + (groups / ratio - 1.0) / (1.0 - 1.0 / groups))
 }
 
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_those_within_a_round() {
+    fn each_run_is_compared_with_the_baseline_of_its_own_round() {
         let records = [record(2, 100.0, 100.0), record(2, 300.0, 200.0), record(2, 400.0, 800.0)];
         let text = table(&records);
         assert!(text.contains("| 3 | **300** (100 to 400) | **1.00** (0.50 to 1.50) | 3.0 |"), "{text}");

@@ -37,8 +37,8 @@ const EXEMPT_THREAD: &str = "log-prepare";
 const COMMUNITY: (u64, u64) = (10, 2);
 /// The payments per account from which the moves are planned.
 const SAMPLED: u64 = 10;
-/// From this percentage of a core on, the load generator limits the rate. Throttled nodes do not disprove that, because
-/// they spend any quota on smaller entries.
+/// From this percentage of a core on, the load generator limits the rate. The nodes may be throttled even then: under
+/// less load they write smaller log entries, and still use up their quota.
 const BUSY_GENERATOR: f64 = 75.0;
 /// A node is saturated if it uses up its quota in this percentage of the periods.
 const SATURATED: f64 = 80.0;
@@ -56,7 +56,7 @@ pub(super) struct ScaleMeasurement {
     pub(super) throttled: f64,
     /// The load generator's percentage of a core.
     pub(super) generator: f64,
-    /// In the whole run.
+    /// The number of retries in the whole run, including the warm-up.
     pub(super) sent_again: u64,
     /// Why a payment did not commit.
     #[serde(skip)]
@@ -237,6 +237,7 @@ async fn watch(
     let throttled = caps.throttled_periods()?;
     let nodes_cpu = CpuTimes::of(nodes);
     let own_cpu = CpuTimes::of(&own);
+    // The time and the number of committed payments at the start (0), in the middle (1) and at the end (2).
     let mut samples = vec![(Instant::now(), progress.committed.get())];
     for _ in 0..2 {
         sleep(duration / 2).await;
@@ -266,7 +267,7 @@ impl CpuTimes {
         CpuTimes(all.map(|thread| (thread.id, thread.cpu)).collect())
     }
 
-    /// In seconds.
+    /// The CPU time used since `before`, in seconds.
     fn since(&self, before: &CpuTimes) -> f64 {
         let used = |(id, cpu): (&u32, &Duration)| cpu.saturating_sub(before.0.get(id).copied().unwrap_or_default());
         self.0.iter().map(used).sum::<Duration>().as_secs_f64()

@@ -154,8 +154,8 @@ impl Books {
         Ok(Events { books: self.clone(), grant, filter, kinds: Vec::new(), changes, cursor, held: None })
     }
 
-    /// Looks up what an [`EventBatch`] needs, for callers that read the stream themselves. Without needs, it makes no
-    /// request.
+    /// Looks up what an [`EventBatch`] needs, for callers that read the stream themselves. If `needs` is empty, it
+    /// makes no request.
     ///
     /// # Errors
     /// [`Error::Unknown`] if a group does not respond; [`Code::Denied`] if the user has lost a right since it read the

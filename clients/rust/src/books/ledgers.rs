@@ -167,8 +167,9 @@ impl Books {
         Ok(definition.map(Ledger::from).inspect(|ledger| self.cache_ledger(ledger)))
     }
 
-    /// The error for an unknown name. A definition is permanent, so it must not advise one for `eur` if `EUR` exists.
-    /// It tries the usual spellings, because a list of all ledgers would let one wrong request ask every group.
+    /// The error for an unknown name. A definition is permanent, so the error must not suggest defining `eur` if `EUR`
+    /// exists. Only the usual spellings are tried, because listing all ledgers would let one wrong request query every
+    /// group.
     async fn unknown_ledger_error(&self, name: &LedgerName, until: CallDeadline) -> Error {
         let upper = name.as_str().to_ascii_uppercase();
         let lower = name.as_str().to_ascii_lowercase();

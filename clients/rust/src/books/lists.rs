@@ -86,7 +86,7 @@ impl Books {
         until: CallDeadline,
     ) -> Result<(Vec<ListedRows>, Option<WalkPosition>), Error> {
         let once = || async {
-            let map = self.client.inner.router.map().0;
+            let (map, _) = self.client.inner.router.map();
             let epoch = map.map.epoch;
             let groups: BTreeSet<_> = map.map.owners.iter().copied().collect();
             let (cursor_epoch, start, mut cursor) = from.clone().unwrap_or((epoch, (GroupId(0), 0), None));
@@ -103,15 +103,18 @@ impl Books {
             let mut remaining = &remaining[..];
             let mut pages = Vec::new();
             let mut left = limit;
-            while let Some(&(group, list)) =
-                remaining.first().filter(|_| left > 0 && pages.len() < MAX_REQUESTS_PER_PAGE)
+            while left > 0
+                && pages.len() < MAX_REQUESTS_PER_PAGE
+                && let Some(&(group, list)) = remaining.first()
             {
                 let list = List { from: cursor, limit: left, ..first_page(lists[usize::from(list)]) };
                 let listed = self.client.list(group, list, until.left()).await?;
                 left = left.saturating_sub(listed.rows.len() as u32);
                 cursor = listed.next;
                 pages.push(listed.rows);
-                remaining = &remaining[usize::from(cursor.is_none())..];
+                if cursor.is_none() {
+                    remaining = &remaining[1..];
+                }
             }
             Ok::<_, Status>(Some((pages, remaining.first().map(|place| (epoch, *place, cursor)))))
         };
@@ -175,6 +178,7 @@ impl Books {
                 let ListedRows::Ledgers(found) = rows_of_group else { return Err(unexpected_response()) };
                 rows.extend(found.into_iter().filter(|ledger| after.as_ref().is_none_or(|after| ledger.name > *after)));
             }
+            // Keep one row beyond the page, to know whether another page follows.
             rows = rows.into_iter().take(limit + 1).collect();
             from = next;
             if from.is_none() {
@@ -204,7 +208,8 @@ impl Books {
         let (filter, from) = decode_paging(paging, CursorKind::Accounts)?;
         let ledger = self.resolve(ledger, until).await?;
         let filter: (u32, Option<u16>) = filter.unwrap_or((ledger.number, code));
-        if filter.0 != ledger.number || !agrees(code, filter.1) {
+        let (filter_ledger, filter_code) = filter;
+        if filter_ledger != ledger.number || !agrees(code, filter_code) {
             return Err(cursor_mismatch());
         }
         let (pages, next) = self.walk(&[ListOf::Accounts(filter)], from, paging.limit, until).await?;
@@ -360,7 +365,8 @@ impl Books {
         };
         let ((opening, closing), updates) = tokio::try_join!(balances, updates)?;
         let [opening, closing] = [opening, closing].map(|amounts| Amount::signed(amounts.balance(), ledger.scale));
-        // A payment may have arrived since the entries were read.
+        // A payment may have arrived since the entries were read. So if this page has the period's newest entry, take
+        // the closing balance from that.
         let last = if newest {
             rows.first().filter(|_| paging.cursor.is_none())
         } else {
@@ -482,7 +488,7 @@ impl Books {
             Some(ledger) => Some(self.resolve(ledger, until).await?),
             None => None,
         };
-        let map = self.client.inner.router.map().0;
+        let (map, _) = self.client.inner.router.map();
         let mut lister = Lister::new(self.client.cluster(), &map.map.layout, filter, ledger.as_ref(), paging)?;
         let listed = Box::pin(changes::list(&self.client, &mut lister, until.0)).await;
         let Listing { rows: found, next, searched_to, .. } = listed.map_err(|error| match error {
@@ -497,8 +503,7 @@ impl Books {
     }
 
     /// The transactions with a reference that have posted or held money, each once, in no particular order. A page has
-    /// at most
-    /// 128. The reference may be `None` if there is a cursor.
+    /// at most 128 rows. The reference may be `None` if there is a cursor.
     ///
     /// # Errors
     /// [`Code::CursorExpired`] after a move.

@@ -141,7 +141,7 @@ impl Books {
     /// The transfers of a transaction that has no outcome yet, as its receipt will show them. Makes no request, so a
     /// ledger that is not cached appears as undefined. Empty if the transaction has no name.
     pub fn preview(&self, transaction: &Transaction) -> Vec<Line> {
-        let numbers: BTreeSet<_> = transaction.ledgers().into_iter().collect();
+        let numbers: BTreeSet<_> = transaction.ledgers().collect();
         let ledgers = numbers.into_iter().filter_map(|number| self.cached(&LedgerRef::Number(number)));
         preview(transaction, &Ledgers(ledgers.collect()))
     }

@@ -162,7 +162,7 @@ impl Fetcher {
                 ReaderStep::Deliver(window) => return Some((reader, window)),
                 ReaderStep::Ask(_) | ReaderStep::Wait | ReaderStep::Remap => return None,
             };
-            // Sorting takes milliseconds, in which the runtime must go on with other windows.
+            // Sorting takes milliseconds, so do it on another thread, while the runtime fetches other windows.
             let take = move || reader.on_answers(answers).ok().map(|step| (reader, step));
             (reader, step) = tokio::task::spawn_blocking(take).await.ok()??;
         }
@@ -317,7 +317,7 @@ async fn report_unreadable_row(client: &Client, error: StreamError) -> ChangesEr
     let inner = &*client.inner;
     let call = ChangesCall::Rows(RowsRequest::report_unreadable(row.at.timestamp));
     if let Some(group) = data_groups(inner).first() {
-        // The consumer learns of the row whether a node does or not.
+        // Best effort: the consumer gets the error even if no node gets the report.
         let _ = ask_any_replica(inner, *group, &call, false, Some(Instant::now() + REPORT_TIMEOUT)).await;
     }
     ChangesError::Unreadable { after: ChangeCursor::after(client.cluster(), &row), row }

@@ -111,7 +111,7 @@ async fn items_without_an_answer_are_sent_again_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_coordinators_last_word_counts_at_the_deadline() {
+async fn the_status_at_the_deadline_follows_the_coordinators_last_result() {
     let fake = FakeCluster::start(&[&[1], &[2]], &[], |received| {
         let results = [TransferResult::Unavailable, TransferResult::Unknown, TransferResult::Retry];
         let items =
@@ -126,7 +126,7 @@ async fn the_coordinators_last_word_counts_at_the_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_does_not_fit_the_question_is_not_believed() {
+async fn a_response_that_does_not_match_the_request_causes_a_retry() {
     let tries = AtomicU32::new(0);
     let fake = FakeCluster::start(&[&[1]], &[], move |_| {
         let rejected = TransferResult::Done(Outcome::Rejected(Reason::Closed));
@@ -187,7 +187,8 @@ async fn moved_items_are_split_anew() {
     assert_eq!(statuses, [(Status::Committed, 1), (Status::Committed, 2)]);
 }
 
-/// Transfer 7 waits. With the next command its result follows, or the connection is lost.
+/// Transfer 7 is answered with `Waiting`. When transfer 8 arrives, the node sends the result of 7, or hangs up if
+/// `is_lost`. Returns the answers to both.
 async fn a_transfer_that_waits(is_lost: bool) -> (Answer, Answer) {
     let waiting: Mutex<Option<u64>> = Mutex::default();
     let has_arrived = Arc::new(Notify::new());
@@ -238,7 +239,7 @@ async fn a_transfer_that_waits_is_sent_again_if_the_connection_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transfer_without_a_place_in_the_queue_goes_on_alone() {
+async fn a_batched_transfer_answered_with_retry_is_resent_in_its_own_command() {
     let kinds: Arc<Mutex<Vec<CommandKind>>> = Arc::default();
     let seen = Arc::clone(&kinds);
     let fake = FakeCluster::start(&[&[1]], &[], move |received| {
@@ -254,9 +255,10 @@ async fn a_transfer_without_a_place_in_the_queue_goes_on_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transfer_whose_time_is_over_before_it_is_sent_says_so() {
+async fn a_transfer_that_expires_in_the_queue_reports_zero_attempts() {
     let fake = FakeCluster::start(&[&[1]], &[], |_| Reply::Silence).await;
     let client = fake.client().await;
+    // Four unanswered commands occupy the batcher, so the fifth transfer expires in its queue.
     let ask = |id| {
         client.transfer(transfer(id, 1, 2), if id < 5 { SHORT_DEADLINE } else { SHORT_DEADLINE.map(|short| short / 4) })
     };
@@ -266,7 +268,7 @@ async fn a_transfer_whose_time_is_over_before_it_is_sent_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn callers_that_give_up_hold_nobody_up() {
+async fn dropped_callers_do_not_block_queued_transfers() {
     let asked = Arc::new(tokio::sync::Semaphore::new(0));
     let seen = Arc::clone(&asked);
     let fake = FakeCluster::start(&[&[1]], &[], move |received| {
@@ -283,13 +285,13 @@ async fn callers_that_give_up_hold_nobody_up() {
     let silent = [1, 2, 3, 4].map(ask);
     let last = ask(5);
     drop(asked.acquire_many(4).await.unwrap());
-    // It is polled once, so it joins the queue.
+    // Transfer 6 is polled once, so that it joins the queue, and is then dropped.
     tokio::select! {
         biased;
         answer = client.transfer(transfer(6, 1, 2), None) => panic!("{answer:?}"),
         () = std::future::ready(()) => {}
     }
-    for caller in silent.iter() {
+    for caller in &silent {
         caller.abort();
     }
     let last = last.await.unwrap();
@@ -297,10 +299,11 @@ async fn callers_that_give_up_hold_nobody_up() {
 }
 
 /// The number of batches that a node receives from twenty callers with a full batch each, given its answers.
-async fn batches_heard_of(answer: fn() -> Reply) -> usize {
+async fn count_received_batches(answer: fn() -> Reply) -> usize {
     let heard: Arc<Mutex<BTreeSet<u128>>> = Arc::default();
     let hears = Arc::clone(&heard);
     let fake = FakeCluster::start(&[&[1]], &[], move |received| {
+        // The top byte of an id identifies the caller.
         hears.lock().unwrap().insert(received.transfers()[0].id.0 >> 120);
         answer()
     })
@@ -321,13 +324,13 @@ async fn batches_heard_of(answer: fn() -> Reply) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_does_not_answer_is_not_sent_everything() {
-    let heard = batches_heard_of(|| Reply::Silence).await;
+    let heard = count_received_batches(|| Reply::Silence).await;
     assert!((1..10).contains(&heard), "{heard}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_overloaded_is_not_sent_everything_in_turn() {
-    let heard = batches_heard_of(|| refused(RefusalReason::Overloaded, None)).await;
+    let heard = count_received_batches(|| refused(RefusalReason::Overloaded, None)).await;
     assert!((1..10).contains(&heard), "{heard}");
 }
 

@@ -36,7 +36,7 @@ async fn hello_passes_and_the_map_is_learnt_from_any_endpoint() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_cluster_is_refused_and_nobody_is_unreachable() {
+async fn connecting_fails_for_another_cluster_or_without_a_reachable_endpoint() {
     let fake = FakeCluster::start(&[&[1]], &[], |_| committed()).await;
     let options = Options { cluster: Some(ClusterId(1)), ..fake.options() };
     assert!(matches!(Client::connect(options).await, Err(ClientError::Protocol(text)) if text.contains("Cluster")));
@@ -152,7 +152,7 @@ async fn silence_is_unknown_at_the_deadline() {
 
 /// The first copy may have arrived, and may commit later.
 #[tokio::test(start_paused = true)]
-async fn what_later_copies_are_refused_for_is_no_answer() {
+async fn refused_retries_after_a_lost_attempt_end_as_unknown() {
     for why in [RefusalReason::Overloaded, RefusalReason::Expired, RefusalReason::NotLeader] {
         let copies = AtomicU32::new(0);
         let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |_| match copies.fetch_add(1, Ordering::SeqCst) {
@@ -238,7 +238,7 @@ async fn a_frame_over_the_limit_closes_the_connection_before_memory_is_taken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wrong_checksum_or_an_answer_to_nobody_does_no_harm() {
+async fn a_wrong_checksum_causes_a_retry_and_an_unknown_correlation_id_is_ignored() {
     let tries = AtomicU32::new(0);
     let fake = FakeCluster::start(&[&[1]], &[], move |received| {
         let mut bytes = Vec::new();
@@ -357,14 +357,14 @@ async fn reads_cancels_and_lookups() {
     let cancelled = client.settle(txn(1, 1), None).await;
     assert_eq!((cancelled.status, cancelled.replayed), (Status::Rejected(Reason::Cancelled), false));
     assert_eq!(client.lookup(txn(1, 1), None).await, Ok(Some(Outcome::Committed)));
-    let nobody = Outcome::Rejected(Reason::NoSuchAccount);
-    assert_eq!(client.lookup(txn(1, 999), None).await, Ok(Some(nobody)));
-    assert_eq!(client.settle(txn(1, 999), None).await.status, nobody.into());
+    let no_such_account = Outcome::Rejected(Reason::NoSuchAccount);
+    assert_eq!(client.lookup(txn(1, 999), None).await, Ok(Some(no_such_account)));
+    assert_eq!(client.settle(txn(1, 999), None).await.status, no_such_account.into());
 }
 
 /// Account 101 belongs to the second group, and has a committed transfer with id 2.
 #[tokio::test(start_paused = true)]
-async fn no_cancel_denies_what_has_committed_under_another_account() {
+async fn cancel_and_lookup_fail_if_the_id_committed_under_another_account() {
     let txn = |id, first| TxnId { id: TransferId(id), first: AccountId(first) };
     let paid = move |id| {
         let paid = transfer(2, 101, 1);
@@ -427,12 +427,12 @@ async fn an_operator_call_goes_to_one_node_once() {
         members: None,
     };
     let answer = OperatorAnswer::LeaderStatus(status);
-    let told = answer.clone();
+    let response = answer.clone();
     let fake = FakeCluster::start(&[&[1, 2, 3]], &[3], move |received| {
         if received.node == 1 {
             refused(RefusalReason::WrongNode, None)
         } else {
-            Reply::Answer(Response::Operator(told.clone()))
+            Reply::Answer(Response::Operator(response.clone()))
         }
     })
     .await;
@@ -495,7 +495,7 @@ async fn connections_close_with_the_last_client() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_beyond_all_clocks_is_none() {
+async fn a_deadline_that_overflows_the_clock_means_no_deadline() {
     let fake = FakeCluster::start(&[&[1]], &[], |_| committed()).await;
     let answer = fake.client().await.transfer(transfer(1, 1, 2), Some(Duration::MAX)).await;
     assert_eq!(answer.status, Status::Committed);
@@ -525,9 +525,9 @@ async fn a_request_without_a_deadline_outlives_a_node_that_was_away() {
         let client = client.clone();
         async move { client.transfer(transfer(1, 101, 102), None).await }
     });
-    let (told, mut deadlines) = tokio::sync::mpsc::unbounded_channel();
+    let (deadline_sender, mut deadlines) = tokio::sync::mpsc::unbounded_channel();
     fake.revive(2, move |received| {
-        told.send(received.command().deadline).unwrap();
+        deadline_sender.send(received.command().deadline).unwrap();
         committed()
     });
     assert_eq!(asking.await.unwrap().status, Status::Committed);
@@ -535,7 +535,7 @@ async fn a_request_without_a_deadline_outlives_a_node_that_was_away() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_or_moved_creation_is_no_answer_and_a_reserved_id_is_one() {
+async fn account_creation_is_retried_after_moved_unless_the_id_is_reserved() {
     let tries = AtomicU32::new(0);
     let fake = FakeCluster::start(&[&[1]], &[], move |received| {
         if received.command().kind == CommandKind::Register {
@@ -557,7 +557,7 @@ async fn a_refused_or_moved_creation_is_no_answer_and_a_reserved_id_is_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_takes_its_time_is_not_asked_without_a_pause() {
+async fn retries_back_off_while_the_leader_is_silent() {
     let fake = FakeCluster::start(&[&[1, 2, 3]], &[3], |received| match received.node {
         1 => Reply::Silence,
         _ => refused(RefusalReason::NotLeader, Some(1)),

@@ -16,8 +16,9 @@ use crate::fake::{FakeCluster, ReceivedRequest, Reply, item, refused, transfer};
 
 const CONFLICT: TransferResult = TransferResult::Done(Outcome::Rejected(Reason::IdConflict));
 
-/// Transfer 1 committed, 2 was rejected, and others have no outcome. All ids belong to other content.
-fn taken(received: ReceivedRequest) -> Reply {
+/// Answers every write with an id conflict. Lookups find that id 1 committed, 2 was rejected, and others have no
+/// outcome.
+fn reply_with_conflict(received: ReceivedRequest) -> Reply {
     let done = |received: &ReceivedRequest| {
         let items = (0..received.command().count).map(|index| item(index, CONFLICT)).collect();
         TransfersDone { items }
@@ -34,8 +35,8 @@ fn taken(received: ReceivedRequest) -> Reply {
         }
         Call::Write(call) => {
             assert_eq!(call.command.kind, CommandKind::Transfers);
-            let told = WriteResult::Transfers(TransfersDone { items: vec![item(0, CONFLICT)] });
-            Response::Written(WriteDone { result: told, slot: Default::default(), level_met: true })
+            let result = WriteResult::Transfers(TransfersDone { items: vec![item(0, CONFLICT)] });
+            Response::Written(WriteDone { result, slot: Default::default(), level_met: true })
         }
         _ if matches!(
             received.command().kind,
@@ -52,8 +53,8 @@ fn taken(received: ReceivedRequest) -> Reply {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_id_that_belongs_to_another_transfer_is_no_rejection() {
-    let fake = FakeCluster::start(&[&[1], &[2]], &[], taken).await;
+async fn a_reused_id_returns_a_conflict_with_the_original_outcome() {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], reply_with_conflict).await;
     let client = fake.client().await;
     let expected = [
         Status::IdConflict(Some(Outcome::Committed)),
@@ -76,8 +77,8 @@ async fn an_id_that_belongs_to_another_transfer_is_no_rejection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_chain_the_member_is_named_whose_id_is_taken() {
-    let fake = FakeCluster::start(&[&[1], &[2]], &[], taken).await;
+async fn a_chain_reports_the_conflict_on_the_member_that_reuses_an_id() {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], reply_with_conflict).await;
     let client = fake.client().await;
     let member = |id, linked| Linked { operation: Operation::Transfer(transfer(id, 1, 2)), linked };
     let chain = [member(8, true), member(2, true), member(9, false)];
@@ -87,8 +88,8 @@ async fn of_a_chain_the_member_is_named_whose_id_is_taken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transaction_with_a_transfer_whose_id_is_taken_says_so() {
-    let fake = FakeCluster::start(&[&[1], &[2]], &[], taken).await;
+async fn a_transaction_that_reuses_a_transfer_id_returns_a_conflict() {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], reply_with_conflict).await;
     let client = fake.client().await;
     let put = Put { key: Key::new("a").unwrap(), value: Value::new("1").unwrap() };
     let operations = vec![Operation::Read(AccountId(1)), Operation::Transfer(transfer(1, 1, 2)), Operation::Put(put)];
@@ -98,7 +99,7 @@ async fn a_transaction_with_a_transfer_whose_id_is_taken_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid() {
+async fn a_denial_after_a_lost_attempt_is_reported_as_unknown() {
     type First = fn() -> Reply;
     let cases: [(First, Status); 3] = [
         (|| Reply::HangUp, Status::Unknown),
@@ -132,11 +133,11 @@ async fn a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_attempt_whose_data_has_moved_leaves_no_doubt() {
+async fn a_denial_after_moved_is_reported_unless_an_attempt_was_lost() {
     type Moved = fn(&ReceivedRequest) -> Reply;
     let forms: [Moved; 2] =
         [|received| received.reply_to_all(&TransferResult::Moved.into()), |_| refused(RefusalReason::Moved, None)];
-    // The large one gets a command of its own.
+    // A transaction with one operation goes through the batcher; one with 400 gets a command of its own.
     for (moved, count) in forms.into_iter().flat_map(|moved| [(moved, 1), (moved, 400)]) {
         for (lost, expected) in [(0, Status::Denied), (1, Status::Unknown)] {
             let asked = AtomicU32::new(0);
@@ -159,7 +160,7 @@ async fn a_denial_waits_for_the_copy_that_another_node_got() {
         other => other,
     };
     for (why, expected) in [(RefusalReason::NotLeader, Status::Denied), (RefusalReason::Deposed, Status::Unknown)] {
-        // The large one gets a command of its own.
+        // A transaction with one operation goes through the batcher; one with 400 gets a command of its own.
         for count in [1, 400] {
             let asked = AtomicU32::new(0);
             let deny_slowly = move |received: ReceivedRequest| {

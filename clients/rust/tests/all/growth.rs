@@ -32,6 +32,7 @@ fn map(fake: &FakeCluster) -> std::sync::MutexGuard<'_, MapDone> {
     fake.map.lock().unwrap()
 }
 
+/// Moves g1 to n3.
 fn relocate(fake: &FakeCluster) {
     map(fake).groups = vec![GroupNodes { version: ReplicaId(9), ..group(1, &[3]) }];
 }

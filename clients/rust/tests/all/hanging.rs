@@ -82,11 +82,11 @@ async fn a_new_client_has_its_answer_soon_whichever_node_hangs() {
     for hang in HANGS {
         for hanging in [1, 2, 3] {
             let fake = cluster(&[&[1, 2, 3]], &[hanging], hang).await;
-            let begin = async {
+            let first_transfer = async {
                 let client = connect(&fake, &[1, 2, 3]).await;
                 client.transfer(transfer(1, 1, 2), None).await.status
             };
-            let (status, took) = millis(begin).await;
+            let (status, took) = millis(first_transfer).await;
             assert_eq!(status, Status::Committed);
             assert!(took <= 150, "{hang:?}, node {hanging}: {took} ms");
         }
@@ -97,18 +97,18 @@ async fn a_new_client_has_its_answer_soon_whichever_node_hangs() {
 async fn two_of_five_that_hang_cost_no_more_than_a_moment_each() {
     for hang in HANGS {
         let fake = cluster(&[&[1, 2, 3, 4, 5]], &[1, 2], hang).await;
-        let begin = async {
+        let first_transfer = async {
             let client = connect(&fake, &[1, 2, 3, 4, 5]).await;
             client.transfer(transfer(1, 1, 2), None).await.status
         };
-        let (status, took) = millis(begin).await;
+        let (status, took) = millis(first_transfer).await;
         assert_eq!(status, Status::Committed);
         assert!(took <= 250, "{hang:?}: {took} ms");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_was_silent_is_asked_last_in_all_groups() {
+async fn a_silent_node_is_asked_last_in_all_groups() {
     for hang in HANGS {
         // The hanging node comes first in each group.
         let fake = cluster(&[&[1, 2, 3], &[1, 4, 5], &[1, 6, 7]], &[1], hang).await;
@@ -188,7 +188,7 @@ async fn all_requests_reach_the_successor_as_soon_as_it_is_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_hangs_after_it_has_answered_a_later_request_is_left_as_soon() {
+async fn failover_is_prompt_even_if_the_hanging_leader_answered_a_later_request() {
     let started_at = Instant::now();
     let fake = with_election(230, Arc::default()).await;
     let client = connect(&fake, &[1]).await;
@@ -198,7 +198,7 @@ async fn a_leader_that_hangs_after_it_has_answered_a_later_request_is_left_as_so
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hanging_endpoint_alone_is_named_at_the_deadline() {
+async fn the_connect_error_names_the_hanging_endpoint() {
     for hang in [Hang::Frozen, Hang::Gone] {
         let fake = cluster(&[&[1, 2]], &[1], hang).await;
         let options = Options { endpoints: vec![fake.address(1)], deadline: SHORT_DEADLINE, ..fake.options() };

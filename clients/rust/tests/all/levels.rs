@@ -47,7 +47,7 @@ fn confirmed(received: &ReceivedRequest, slot: u64) -> Option<Reply> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_says_how_far_it_is_and_moves_on_from_replicas_that_lag() {
+async fn a_session_read_carries_its_slot_and_skips_lagging_replicas() {
     let asked: Arc<Mutex<Vec<(u16, Slot, bool)>>> = Arc::default();
     let seen = Arc::clone(&asked);
     let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |received| match &received.request.call {
@@ -74,7 +74,7 @@ async fn a_session_says_how_far_it_is_and_moves_on_from_replicas_that_lag() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_no_replica_answers_for_a_session_is_asked_of_the_leader() {
+async fn a_session_read_falls_back_to_the_leader_if_all_replicas_lag() {
     let fake = FakeCluster::start(&[&[1, 2, 3]], &[], |received| match &received.request.call {
         Call::ReplicaRead(_) => refused(RefusalReason::Lagging, Some(1)),
         Call::Position(_) => position(50, false),
@@ -88,7 +88,7 @@ async fn what_no_replica_answers_for_a_session_is_asked_of_the_leader() {
 
 /// Otherwise a session could miss its own transfer in another group.
 #[tokio::test(start_paused = true)]
-async fn after_a_write_over_groups_each_group_tells_how_far_it_is() {
+async fn a_write_across_groups_adds_each_groups_position_to_the_token() {
     let fake = FakeCluster::start(&[&[1], &[2]], &[], |received| match &received.request.call {
         Call::Command(_) => committed(),
         Call::Position(call) => position(u64::from(received.node) * 10, call.everywhere && received.node == 1),
@@ -120,7 +120,7 @@ async fn a_write_without_an_outcome_meets_no_level() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn level_any_tells_the_age_and_that_a_write_is_only_accepted() {
+async fn level_any_reports_the_age_of_reads_and_only_accepts_writes() {
     let fake = FakeCluster::start(&[&[1, 2]], &[], |received| match &received.request.call {
         Call::Write(_) => {
             let result = WriteResult::Accepted(Nothing {});
@@ -144,16 +144,18 @@ async fn level_any_tells_the_age_and_that_a_write_is_only_accepted() {
     assert_eq!(session.query(&two, Level::Any, None).await.unwrap().age, None, "unknown");
 }
 
-/// Level `all` must define which replicas count, and what happens at the deadline.
+/// A lagging replica means that the level is not met; a replica with another value at the same version is an error.
 #[tokio::test(start_paused = true)]
-async fn level_all_asks_every_replica_and_compares_what_has_the_same_version() {
-    let start = async |bad: Option<u16>, down: Option<u16>| {
+async fn level_all_reads_every_replica_and_detects_divergence() {
+    let start = async |diverged: Option<u16>, lagging_node: Option<u16>| {
         FakeCluster::start(&[&[1, 2, 3]], &[], move |received| match &received.request.call {
-            Call::ReplicaRead(call) if down == Some(received.node) => {
+            Call::ReplicaRead(call) if lagging_node == Some(received.node) => {
                 assert_eq!(call.after, Slot(50));
                 refused(RefusalReason::Lagging, None)
             }
-            Call::ReplicaRead(call) => replica_reply(call, 51, if bad == Some(received.node) { 8 } else { 7 }, None),
+            Call::ReplicaRead(call) => {
+                replica_reply(call, 51, if diverged == Some(received.node) { 8 } else { 7 }, None)
+            }
             Call::Position(_) => position(50, false),
             _ => confirmed(&received, 49).unwrap(),
         })
@@ -171,7 +173,7 @@ async fn level_all_asks_every_replica_and_compares_what_has_the_same_version() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_goes_on_where_it_was_taken_but_not_in_another_cluster() {
+async fn a_token_resumes_a_session_only_in_its_own_cluster() {
     let fake = FakeCluster::start(&[&[1]], &[], |_| Reply::Silence).await;
     let client = fake.client().await;
     let mut token = SessionToken::new(CLUSTER);
@@ -206,13 +208,13 @@ async fn a_recorded_client_writes_the_beginning_and_the_end_of_each_operation() 
         }
     })
     .await;
-    let kept = SharedBuffer::default();
-    let recorder = Recorder::new(kept.clone());
+    let buffer = SharedBuffer::default();
+    let recorder = Recorder::new(buffer.clone());
     let client = fake.client().await.recorded(&recorder);
     client.transfer(transfer(7, 1, 2), None).await;
     client.transfer(transfer(8, 1, 2), SHORT_DEADLINE).await;
     recorder.flush().unwrap();
-    let text = String::from_utf8(kept.0.lock().unwrap().clone()).unwrap();
+    let text = String::from_utf8(buffer.0.lock().unwrap().clone()).unwrap();
     let lines: Vec<&str> = text.lines().collect();
     let has = |line: usize, part: &str| assert!(lines[line].contains(part), "{part} in {}", lines[line]);
     assert_eq!(lines.len(), 4, "{text}");
@@ -228,21 +230,21 @@ async fn a_recorded_client_writes_the_beginning_and_the_end_of_each_operation() 
 #[tokio::test(start_paused = true)]
 async fn batches_with_chains_are_recorded_as_they_are_sent() {
     let fake = FakeCluster::start(&[&[1]], &[], |_| Reply::Silence).await;
-    let kept = SharedBuffer::default();
-    let recorder = Recorder::new(kept.clone());
+    let buffer = SharedBuffer::default();
+    let recorder = Recorder::new(buffer.clone());
     let client = fake.client().await.recorded(&recorder);
     let member = |id, linked| Linked { operation: Operation::Transfer(transfer(id, 1, 2)), linked };
     let answers = client.linked(&[member(7, false), member(8, true), member(9, false)], SHORT_DEADLINE).await;
     assert!(answers.iter().all(|answer| answer.status == Status::Unknown), "{answers:?}");
     recorder.flush().unwrap();
-    let text = String::from_utf8(kept.0.lock().unwrap().clone()).unwrap();
+    let text = String::from_utf8(buffer.0.lock().unwrap().clone()).unwrap();
     let count = |part: &str| text.lines().filter(|line| line.contains(part)).count();
     assert_eq!((text.lines().count(), count(r#""kind":"info""#)), (4, 2), "{text}");
     assert_eq!((count(r#""f":"transfer""#), count(r#""f":"transact""#)), (1, 1), "{text}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_chain_does_not_wait_for_what_stands_beside_it() {
+async fn a_chain_does_not_wait_for_the_rest_of_its_batch() {
     let fake = FakeCluster::start(&[&[1]], &[], |received| match &received.request.call {
         Call::Command(command) if command.kind == CommandKind::TransactionsAtOnce => {
             let result = TransferResult::Done(Outcome::Committed);

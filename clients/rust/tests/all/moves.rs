@@ -125,6 +125,7 @@ async fn a_session_gets_the_position_of_the_new_owner_once() {
     for _ in 0..2 {
         session.read(AccountId(1), Level::Session, None).await.unwrap();
     }
+    // One request for the position (`None`), then two reads that require it.
     assert_eq!(*asked.lock().unwrap(), [None, Some(Slot(70)), Some(Slot(70))]);
     assert!(session.token().needs_position(ShardId(0), GroupId(2)));
 }
@@ -176,9 +177,11 @@ async fn a_read_of_all_groups_waits_while_accounts_are_between_two_groups() {
     let client = fake.client().await;
     let walks = Cell::new(0);
     let walk = async || Ok::<_, ()>(walks.replace(walks.get() + 1));
+    // Only one end of the move is visible, so the read does not start.
     fake.cross(0, 0, 1);
     client.current_map(None).await.unwrap();
     assert_eq!((client.between_moves(SHORT_DEADLINE, &walk).await, walks.get()), (Err(Status::Unknown), 0));
+    // The other end completes the move.
     fake.cross(1, 1, u64::MAX);
     assert_eq!(client.between_moves(None, &walk).await, Ok(Ok(0)));
 }

@@ -21,7 +21,7 @@ const OUTAGE: Duration = Duration::from_secs(4);
 /// By then, every request has had its first round, and only its pauses limit it.
 const SETTLED: Duration = Duration::from_secs(1);
 /// A round of three attempts every 10 ms, and some to spare.
-const MOST_ATTEMPTS: usize = 1000;
+const MAX_ATTEMPTS: usize = 1000;
 
 /// Two groups. During the outage, `during` responds to the requests that need the second one.
 async fn cluster(during: fn(&ReceivedRequest) -> Reply) -> (FakeCluster, Arc<AtomicUsize>) {
@@ -65,7 +65,7 @@ where
     // One pause until a request is answered, and one until all have noticed.
     assert!(started_at.elapsed() <= OUTAGE + Duration::from_millis(500), "{:?}", started_at.elapsed());
     let attempts = attempts.load(Ordering::SeqCst);
-    assert!((1..=MOST_ATTEMPTS).contains(&attempts), "{attempts} attempts");
+    assert!((1..=MAX_ATTEMPTS).contains(&attempts), "{attempts} attempts");
 }
 
 async fn read(client: Client, _: u128, deadline: Option<Duration>) -> bool {

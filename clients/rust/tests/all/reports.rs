@@ -36,6 +36,8 @@ async fn a_report_begins_on_a_read_only_member_and_continues_on_any_replica_with
             }
         };
         log.lock().unwrap().push(received.node);
+        // The ledger selects the scenario. Ledger 1 has four pages, only n3 and n4 have memory for it, and n4 hangs up
+        // at the third page. No node has memory for ledger 2. Ledger 4 is always moving.
         let answer = match (received.node, page.ledger, &page.pass) {
             (4, 1, _) if page.from == 2 => return Reply::HangUp,
             (3 | 4, 1, ReportPass::Accounts(_)) => {

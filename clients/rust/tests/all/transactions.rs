@@ -18,7 +18,7 @@ use drachma_types::placement::layout::Layout;
 use drachma_types::placement::map::ShardMap;
 use drachma_types::wire::codec::{Nothing, from_slice};
 
-/// A key of one of two groups; if there is only one group, any key.
+/// The `number`th key that `group` owns in a cluster of two groups. A cluster of one group owns all keys.
 fn key(group: u16, number: usize) -> Key {
     let owners = vec![GroupId(1), GroupId(2)];
     let map = ShardMap::new(Layout::hash(2), owners);
@@ -30,7 +30,7 @@ fn put(key: Key) -> Operation {
     Operation::Put(Put { key, value: Value::new("v").unwrap() })
 }
 
-fn of(operations: Vec<Operation>) -> Transaction {
+fn transaction_of(operations: Vec<Operation>) -> Transaction {
     Transaction::new(TransferId(7), Vec::new(), operations)
 }
 
@@ -47,7 +47,8 @@ fn query(received: &ReceivedRequest) -> Option<&QueryCall> {
     }
 }
 
-fn found(query: &QueryCall, version: u64) -> Reply {
+/// Answers every read with `version`, both as its version and as its value.
+fn query_reply(query: &QueryCall, version: u64) -> Reply {
     let one = |_: &Operation| VersionedReply {
         reply: Yielded::Value(Some(Value::from(version as i64))),
         version: Slot(version),
@@ -58,7 +59,7 @@ fn found(query: &QueryCall, version: u64) -> Reply {
 
 /// All attempts of a transaction must agree on the group that coordinates it.
 #[tokio::test(start_paused = true)]
-async fn a_transaction_goes_to_the_group_of_what_it_names_first() {
+async fn a_transaction_goes_to_the_group_of_its_first_account_or_key() {
     let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
     let fake = FakeCluster::start(&[&[1], &[2]], &[], move |received| {
@@ -77,23 +78,26 @@ async fn a_transaction_goes_to_the_group_of_what_it_names_first() {
     ];
     for (operations, expected) in cases {
         let count = operations.len();
-        let answer = client.transact(&of(operations), None).await;
+        let answer = client.transact(&transaction_of(operations), None).await;
         assert_eq!((answer.status, answer.attempts), (Status::Committed, 1));
         assert_eq!(answer.replies.map(|replies| replies.len()), Some(count));
         let received = seen.lock().unwrap().pop().unwrap();
         assert_eq!((received.request.group.0, received.command().kind), expected);
     }
-    let outside = client.transact(&of(vec![Operation::Read(AccountId(999)), put(key(1, 0))]), None).await;
+
+    // The client rejects these two without a request: an account outside all ranges, and a transaction larger than a
+    // frame.
+    let outside = client.transact(&transaction_of(vec![Operation::Read(AccountId(999)), put(key(1, 0))]), None).await;
     assert_eq!((outside.status, outside.attempts), (Status::Rejected(Reason::NoSuchAccount), 0));
     let large = Value::new(vec![0; VALUE_LIMIT]).unwrap();
     let puts = (0..17).map(|_| Operation::Put(Put { key: key(1, 0), value: large.clone() })).collect();
-    let too_large = client.transact(&of(puts), None).await;
+    let too_large = client.transact(&transaction_of(puts), None).await;
     assert_eq!((too_large.status, too_large.attempts), (Status::Rejected(Reason::TooLarge), 0));
     assert!(seen.lock().unwrap().is_empty(), "nobody was asked");
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_no_answer_is_sent_again_as_it_was() {
+async fn a_transaction_is_resent_unchanged_until_its_result_is_final() {
     let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
     let fake = FakeCluster::start(&[&[1]], &[], move |received| {
@@ -109,7 +113,7 @@ async fn what_is_no_answer_is_sent_again_as_it_was() {
     })
     .await;
     let client = fake.client().await;
-    let answer = client.transact(&of(vec![put(key(1, 0))]), None).await;
+    let answer = client.transact(&transaction_of(vec![put(key(1, 0))]), None).await;
     assert_eq!((answer.status, answer.attempts, answer.replies), (Status::Rejected(Reason::Condition), 4, None));
     let seen = seen.lock().unwrap();
     assert!(seen.iter().all(|received| received.transactions() == seen[0].transactions()), "under the same id");
@@ -119,27 +123,27 @@ async fn what_is_no_answer_is_sent_again_as_it_was() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_repeated_commit_that_yields_nothing_but_that_it_is_done_says_so() {
+async fn missing_replies_of_a_commit_are_filled_in_only_if_all_are_done() {
     let fake = FakeCluster::start(&[&[1]], &[], |received| transaction_reply(&received, COMMITTED, None)).await;
     let client = fake.client().await;
-    let answer = client.transact(&of(vec![put(key(1, 0)), Operation::Delete(key(1, 0))]), None).await;
+    let answer = client.transact(&transaction_of(vec![put(key(1, 0)), Operation::Delete(key(1, 0))]), None).await;
     assert_eq!((answer.status, answer.replies), (Status::Committed, Some(vec![Yielded::Done(Nothing {}); 2])));
-    let answer = client.transact(&of(vec![put(key(1, 0)), Operation::Get(key(1, 1))]), None).await;
+    let answer = client.transact(&transaction_of(vec![put(key(1, 0)), Operation::Get(key(1, 1))]), None).await;
     assert_eq!((answer.status, answer.replies), (Status::Committed, None), "what was read is not known any more");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_transaction_without_an_answer_is_unknown_at_its_deadline_and_a_malformed_one_at_once() {
     let fake = FakeCluster::start(&[&[1]], &[], |_| Reply::Silence).await;
-    let answer = fake.client().await.transact(&of(vec![put(key(1, 0))]), SHORT_DEADLINE).await;
+    let answer = fake.client().await.transact(&transaction_of(vec![put(key(1, 0))]), SHORT_DEADLINE).await;
     assert_eq!((answer.status, answer.replies), (Status::Unknown, None));
     let fake = FakeCluster::start(&[&[1]], &[], |_| refused(RefusalReason::Malformed, None)).await;
-    let answer = fake.client().await.transact(&of(vec![put(key(1, 0))]), None).await;
+    let answer = fake.client().await.transact(&transaction_of(vec![put(key(1, 0))]), None).await;
     assert_eq!((answer.status, answer.attempts), (Status::Unknown, 1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn transactions_of_many_callers_go_out_together_and_each_is_told_its_own() {
+async fn concurrent_transactions_are_batched_and_each_caller_gets_its_own_reply() {
     let counts: Arc<Mutex<Vec<u32>>> = Arc::default();
     let seen = Arc::clone(&counts);
     let fake = FakeCluster::start(&[&[1]], &[], move |received| {
@@ -161,7 +165,7 @@ async fn transactions_of_many_callers_go_out_together_and_each_is_told_its_own()
     for id in 1..=50 {
         let client = client.clone();
         let add = Operation::Add(Add { key: key(1, 0), delta: 1 });
-        let transaction = Transaction { id: TransferId(id), ..of(vec![add]) };
+        let transaction = Transaction { id: TransferId(id), ..transaction_of(vec![add]) };
         callers.spawn(async move { (id, client.transact(&transaction, None).await.replies) });
     }
     let answers = callers.join_all().await;
@@ -174,7 +178,7 @@ async fn transactions_of_many_callers_go_out_together_and_each_is_told_its_own()
 /// Pays from account 1 to each of these.
 fn payment(id: u128, credits: &[u128]) -> Transaction {
     let legs = credits.iter().map(|credit| Operation::Transfer(transfer(0, 1, *credit)));
-    Transaction { id: TransferId(id), ..of(legs.collect()) }
+    Transaction { id: TransferId(id), ..transaction_of(legs.collect()) }
 }
 
 #[tokio::test(start_paused = true)]
@@ -189,7 +193,7 @@ async fn small_transactions_across_groups_are_combined_for_each_set_of_groups() 
         let needs_g3: Vec<_> = received.transactions().iter().map(|transaction| transaction.id.0 <= 100).collect();
         assert!(needs_g3.iter().all(|needs| *needs == needs_g3[0]), "{needs_g3:?}");
         if needs_g3[0] {
-            return Reply::Working; // It is lost.
+            return Reply::Working; // g3 is down, so the coordinator keeps waiting.
         }
         seen.lock().unwrap().push(needs_g3.len());
         Reply::Answer(Response::Transactions(TransactionsDone { items: Vec::new() }))
@@ -234,6 +238,8 @@ async fn a_transaction_across_groups_goes_alone_if_it_is_large_or_has_to_be_retr
     let client = fake.client().await;
     let together = CommandKind::TransactionsAcrossAtOnce;
     let alone = CommandKind::TransactionAcross;
+    // The credited accounts, and the commands expected. Transaction 1 commits late, 2 must be retried, 3 needs three
+    // groups, 4 needs too many groups, and 5 has too many transfers.
     let cases: [(&[u128], &[CommandKind]); 5] = [
         (&[101], &[together]),
         (&[101], &[together, alone]),
@@ -258,7 +264,7 @@ async fn one_group_is_read_once_and_confirmed() {
         counter.fetch_add(1, Ordering::SeqCst);
         let query = query(&received).unwrap();
         assert!(query.confirmed);
-        found(query, 5)
+        query_reply(query, 5)
     })
     .await;
     let client = fake.client().await;
@@ -281,7 +287,7 @@ async fn several_groups_are_read_until_nothing_has_changed_between_two_reads() {
         let group = received.request.group;
         let before = asked.iter().filter(|known: &&ReceivedRequest| known.request.group == group).count();
         let version = if group == GroupId(2) && before > 0 { 2 } else { 1 };
-        let answer = found(query(&received).unwrap(), version);
+        let answer = query_reply(query(&received).unwrap(), version);
         asked.push(received);
         answer
     })
@@ -294,12 +300,12 @@ async fn several_groups_are_read_until_nothing_has_changed_between_two_reads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_in_doubt_or_does_not_come_to_rest_is_read_under_locks() {
+async fn data_that_is_in_doubt_or_keeps_changing_is_read_under_locks() {
     for in_doubt in [true, false] {
         let version = AtomicU32::new(0);
         let fake = FakeCluster::start(&[&[1], &[2]], &[], move |received| match query(&received) {
             Some(_) if in_doubt => Reply::Answer(Response::Queried(QueryDone { slot: Slot(1), found: None })),
-            Some(query) => found(query, u64::from(version.fetch_add(1, Ordering::SeqCst))),
+            Some(query) => query_reply(query, u64::from(version.fetch_add(1, Ordering::SeqCst))),
             None => {
                 assert_eq!(received.command().kind, CommandKind::TransactionAcross);
                 let transaction: Transaction = from_slice(&received.command().body).unwrap();

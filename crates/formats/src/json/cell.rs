@@ -50,7 +50,7 @@ impl Cell {
         if N::IS_WIDE { Cell::wide(value) } else { Cell::Number(value.to_string()) }
     }
 
-    /// A whole number that may be 2^53 or more, although others of its type are not.
+    /// A whole number that is a string in JSON regardless of its type, because it may be 2^53 or more.
     pub fn wide(value: impl Display) -> Cell {
         Cell::Wide(value.to_string())
     }

@@ -122,7 +122,7 @@ impl<F: Field> Field for Optional<F> {
     fn columns(name: &'static str, columns: &mut Vec<Column>) {
         let first = columns.len();
         F::columns(name, columns);
-        for column in columns[first..].iter_mut() {
+        for column in &mut columns[first..] {
             column.optional = column.optional.or(Some(name));
         }
     }
@@ -151,7 +151,7 @@ impl Table {
         let shown: Vec<bool> = columns.iter().map(|column| column.optional.is_none_or(is_used)).collect();
         let mut headers = columns.iter().map(|column| column.name).collect();
         keep(&mut headers, &shown);
-        for row in rows.iter_mut() {
+        for row in &mut rows {
             keep(row, &shown);
         }
         Table { headers, rows }
@@ -162,7 +162,7 @@ impl Table {
     pub fn with(mut self, shared: impl Row) -> Table {
         let Table { headers, rows } = Table::of([shared]);
         self.headers.extend(headers);
-        for row in self.rows.iter_mut() {
+        for row in &mut self.rows {
             row.extend_from_slice(&rows[0]);
         }
         self

@@ -5,6 +5,7 @@ use drachma_types::model::{self, Value};
 
 use super::{Age, Cell, Conflict, Entry, Freshness, Optional, Outcome, Table, Verdict};
 
+/// Serializes a row. The 30 leading zeros of its id are removed to keep the expected texts short.
 fn json(row: &impl serde::Serialize) -> String {
     serde_json::to_string(row).unwrap().replace(&"0".repeat(30), "")
 }

@@ -53,7 +53,7 @@ pub(super) fn has_verb(cell: &str) -> bool {
     cell.eq_ignore_ascii_case("LF") || verb.is_some_and(|verb| matches!(verb, "F" | "f" | "R" | "r") || is_hold(verb))
 }
 
-/// Checks that a row has the cells that it needs. Others may be left out at its end.
+/// Checks that a row has a cell for each required column. Trailing optional cells may be left out.
 pub(super) fn require_cells(cells: &[Range<usize>], layout: &Layout) -> Result<(), ParseError> {
     let needed = [Column::Debit, Column::Credit, Column::Amount, Column::Id, Column::Name];
     if needed.into_iter().filter_map(|column| layout.index_of(column)).any(|index| index >= cells.len()) {

@@ -85,7 +85,7 @@ impl Column {
             words
                 .iter()
                 .filter_map(rest)
-                .any(|rest| rest.is_empty() || is_account(*column) && ACCOUNT_SUFFIXES.contains(&rest))
+                .any(|rest| rest.is_empty() || (is_account(*column) && ACCOUNT_SUFFIXES.contains(&rest)))
         };
         COLUMN_NAMES.iter().find(fits).map(|(column, _)| *column)
     }
@@ -274,7 +274,7 @@ impl Layout {
 pub(super) fn is_header(text: &str, cells: &[Range<usize>]) -> bool {
     let is_name = |cell: &Range<usize>| {
         let cell = &text[cell.clone()];
-        cell.is_empty() || cell.starts_with(char::is_alphabetic) && !has_verb(cell)
+        cell.is_empty() || (cell.starts_with(char::is_alphabetic) && !has_verb(cell))
     };
     cells.iter().all(is_name)
 }

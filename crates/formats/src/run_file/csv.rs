@@ -76,7 +76,7 @@ pub(super) fn record(
 
 /// The position of the separator or line feed that ends a field, or else the end of the text.
 fn field_end(text: &str, start: usize, separator: u8) -> usize {
-    // At its start, the parser would skip these as a byte order mark and an empty line.
+    // The parser would skip a leading byte order mark or an empty line, so both are handled here.
     let mut end = text.len() - text[start..].trim_start_matches('\u{feff}').len();
     if text[end..].starts_with('\n') {
         return end;

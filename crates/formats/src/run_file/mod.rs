@@ -274,8 +274,11 @@ impl Scenario {
                     return Err(unknown(source, at, *node));
                 }
             }
-            // Only rows that stop or start nodes name nodes; a long file has none.
-            for index in set.rows.clone().filter(|_| self.has_control_rows) {
+            // Only control rows name nodes. Without any, there is no need to parse every row again.
+            if !self.has_control_rows {
+                continue;
+            }
+            for index in set.rows.clone() {
                 if let Action::Fail(node) | Action::Recover(node) = self.row(index).action
                     && !known.contains(&node)
                 {

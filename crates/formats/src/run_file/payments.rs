@@ -85,6 +85,7 @@ impl PaymentFile {
             } else if mappings.is_empty() {
                 Layout::payments(separator)
             } else {
+                // There is no header, and the mappings refer to columns by number.
                 let nameless: Vec<Range<usize>> = cells.iter().map(|cell| cell.start..cell.start).collect();
                 Layout::header(separator, text, &nameless, mappings)?
             };

@@ -39,10 +39,10 @@ impl<'a> Reader<'a> {
     fn records(&mut self) -> Result<(), ParseError> {
         let mut cells = Vec::with_capacity(4);
         let mut at = 0;
-        let mut begun = false;
+        let mut has_layout = false;
         while at < self.source.text.len() {
             let start = at;
-            if !begun {
+            if !has_layout {
                 let line = self.source.text[at..].split('\n').next().unwrap_or_default();
                 self.source.layout.separator = separator(line);
             }
@@ -50,8 +50,8 @@ impl<'a> Reader<'a> {
             if cells.iter().all(Range::is_empty) {
                 continue;
             }
-            if !begun {
-                begun = true;
+            if !has_layout {
+                has_layout = true;
                 let is_header = is_header(&self.source.text, &cells);
                 self.source.layout = self.layout(&cells, is_header)?;
                 if is_header {
@@ -115,7 +115,7 @@ impl<'a> Reader<'a> {
         self.transactions(transactions)
     }
 
-    /// Starts a set if the cell says so, or at the beginning of the file.
+    /// Starts a set if the cell has a new set number, or at the beginning of the file. Returns whether it did.
     fn set_cell(&mut self, cell: Range<usize>) -> Result<bool, ParseError> {
         let text = &self.source.text[cell.clone()];
         let first = self.scenario.sets.len() == self.first_set;
@@ -130,7 +130,7 @@ impl<'a> Reader<'a> {
             let expected = "a set number, or an empty cell, before the transactions";
             return Err(ParseError::new(cell.start, expected, text));
         };
-        let current = self.scenario.sets.last().filter(|_| !first).map(|set| set.number);
+        let current = if first { None } else { self.scenario.sets.last().map(|set| set.number) };
         if current == Some(number) {
             return Ok(false); // The number may be on every row of the set.
         }

@@ -17,6 +17,7 @@ fn try_read(text: &str) -> Result<Scenario, FileError> {
     scenario.add("f.csv", text).map(|()| scenario)
 }
 
+/// A transfer with the ledger and the code that `try_read` uses as defaults.
 fn of(debit: u128, credit: u128, amount: u128) -> Transfer {
     let debit = AccountId(debit);
     let credit = AccountId(credit);
@@ -35,11 +36,11 @@ fn actions(scenario: &Scenario) -> Vec<Action> {
     (0..scenario.len()).map(|index| scenario.row(index).action).collect()
 }
 
-/// The first error of a text: line, column, expected and actual text.
-fn error(text: &str) -> (usize, usize, String, String) {
+/// The first error in a text.
+fn error(text: &str) -> FileError {
     let error = try_read(text).expect_err("unreadable");
     assert_eq!(error.file, "f.csv");
-    (error.line, error.column, error.expected, error.found)
+    error
 }
 
 const ALL_KINDS: &str = "Set Number,Transactions,Live Nodes\n\
@@ -109,7 +110,7 @@ fn the_set_number_is_one_where_the_file_has_none() {
 }
 
 #[test]
-fn a_set_number_may_stand_on_every_row_and_an_empty_list_means_all_nodes() {
+fn a_set_number_may_repeat_on_every_row_and_an_empty_list_means_all_nodes() {
     let scenario = read("1,(1),[]\n1,(2),\n2,(3),\n");
     let sets: Vec<_> = scenario.sets().iter().map(|set| (set.number, set.live.clone(), set.rows.clone())).collect();
     assert_eq!(sets, [(1, Some(Vec::new()), 0..2), (2, None, 2..3)]);
@@ -157,7 +158,7 @@ fn a_header_names_the_columns_in_any_order() {
 }
 
 #[test]
-fn a_header_names_more_columns() {
+fn a_header_can_add_id_ledger_code_and_user_data_columns() {
     let text = "id,ledger,code,from,to,amount,user_data_128,user_data_64,user_data_32\n\
         a1,7,9,1,2,3,4,5,6\n550E8400-e29b-41d4-a716-446655440000,,,1,2,3\n";
     let scenario = read(text);
@@ -195,10 +196,10 @@ fn a_header_that_is_not_understood_is_refused() {
         ("from,to,amount,id\n1,2,3,pay-7\n", 2, 7, "an id", "`pay-7`"),
         ("from,to,amount,code\n1,2,3,65536\n", 2, 7, "a whole number from 0 to 65535", "`65536`"),
     ] {
-        let wrong = error(text);
-        assert_eq!((wrong.0, wrong.1), (line, column), "{text:?}: {wrong:?}");
-        assert!(wrong.2.starts_with(expected), "{text:?}: {wrong:?}");
-        assert_eq!(wrong.3, found, "{text:?}");
+        let actual = error(text);
+        assert_eq!((actual.line, actual.column), (line, column), "{text:?}: {actual:?}");
+        assert!(actual.expected.starts_with(expected), "{text:?}: {actual:?}");
+        assert_eq!(actual.found, found, "{text:?}");
     }
 }
 
@@ -208,18 +209,18 @@ fn an_amount_has_one_meaning_or_is_refused() {
         assert_eq!(actions(&read(&format!("1,2,{amount}\n"))), [transfer(1, 2, 1_000_000)], "{amount}");
     }
     for amount in ["5.00", "\"5,00\"", "-5", "+5"] {
-        let wrong = error(&format!("1,2,{amount}\n"));
-        assert_eq!(wrong.0, 1, "{amount}");
-        assert!(wrong.2.starts_with("an amount"), "{amount}: {wrong:?}");
+        let actual = error(&format!("1,2,{amount}\n"));
+        assert_eq!(actual.line, 1, "{amount}");
+        assert!(actual.expected.starts_with("an amount"), "{amount}: {actual:?}");
     }
-    assert!(error("1,\"(1, 2, 5.00)\",\n").2.contains("500 cents"));
+    assert!(error("1,\"(1, 2, 5.00)\",\n").expected.contains("500 cents"));
 }
 
 #[test]
 fn numbers_have_up_to_128_bits() {
     let scenario = read("1,2,340282366920938463463374607431768211455\n");
     assert_eq!(scenario.row(0).action, transfer(1, 2, u128::MAX));
-    let (line, column, expected, found) = error("1,2,340282366920938463463374607431768211456\n");
+    let FileError { line, column, expected, found, .. } = error("1,2,340282366920938463463374607431768211456\n");
     assert_eq!((line, column), (1, 5));
     assert!(expected.starts_with("an amount"), "{expected}");
     assert_eq!(found, "`340282366920938463463374607431768211456`");
@@ -247,7 +248,7 @@ fn several_files_are_carried_out_one_after_the_other() {
 }
 
 #[test]
-fn what_cannot_be_read_is_named_with_line_and_column() {
+fn a_parse_error_reports_its_line_and_column() {
     let cases: &[(&str, usize, usize, &str, &str)] = &[
         ("1,2,3\n1,x,3\n", 2, 3, "an account", "`x`"),
         ("from,to,amount\n1,x,3\n", 2, 3, "an account", "`x`"),
@@ -276,33 +277,33 @@ fn what_cannot_be_read_is_named_with_line_and_column() {
         ("1,\"(1,\n2, y)\",\n", 2, 4, "an amount", "`y`"),
     ];
     for (text, line, column, expected, found) in cases {
-        let wrong = error(text);
-        assert_eq!((wrong.0, wrong.1), (*line, *column), "{text:?}: {wrong:?}");
-        assert!(wrong.2.starts_with(expected), "{text:?}: {wrong:?}");
-        assert_eq!(wrong.3, *found, "{text:?}");
+        let actual = error(text);
+        assert_eq!((actual.line, actual.column), (*line, *column), "{text:?}: {actual:?}");
+        assert!(actual.expected.starts_with(expected), "{text:?}: {actual:?}");
+        assert_eq!(actual.found, *found, "{text:?}");
     }
 }
 
 #[test]
 fn columns_count_characters() {
-    assert_eq!(error("1,\"(1); ä\",\n").1, 9);
+    assert_eq!(error("1,\"(1); ä\",\n").column, 9);
 }
 
 #[test]
-fn a_node_that_does_not_exist_is_named_with_its_place() {
+fn an_unknown_node_is_reported_with_its_line_and_column() {
     let known = [NodeId(1), NodeId(2)];
     assert_eq!(read("1,(1),[n1]\n,F(n2),\n").check_nodes(&known), Ok(()));
-    let place = |text: &str| {
+    let error_position = |text: &str| {
         let error = read(text).check_nodes(&known).expect_err("unknown");
         (error.line, error.column, error.found)
     };
-    assert_eq!(place("1,(1),[n1]\n,F(n3),\n"), (2, 2, "`n3`".to_owned()));
-    assert_eq!(place("1,(1),\"[n1, n4]\"\n"), (1, 8, "`n4`".to_owned()));
-    assert_eq!(place("1,(1),[n1],[S5]\n"), (1, 12, "`n5`".to_owned()));
+    assert_eq!(error_position("1,(1),[n1]\n,F(n3),\n"), (2, 2, "`n3`".to_owned()));
+    assert_eq!(error_position("1,(1),\"[n1, n4]\"\n"), (1, 8, "`n4`".to_owned()));
+    assert_eq!(error_position("1,(1),[n1],[S5]\n"), (1, 12, "`n5`".to_owned()));
 }
 
 #[test]
-fn a_million_plain_rows_take_little_more_than_the_file() {
+fn a_plain_row_takes_eight_bytes_beyond_its_text() {
     let line = "123,4567,1\n";
     let scenario = read(&line.repeat(100_000));
     assert_eq!(scenario.len(), 100_000);
@@ -340,11 +341,11 @@ fn holds_and_chains_are_pointed_to_their_commands() {
         ("VOID(7, 1, 2)", "release"),
         ("(1, 2, 3) + (2, 3, 4)", "drachma txn run"),
     ] {
-        let (line, column, expected, _) = error(&format!("1,\"{row}\",\n"));
+        let FileError { line, column, expected, .. } = error(&format!("1,\"{row}\",\n"));
         assert_eq!((line, column), (1, 4), "{row}");
         assert!(expected.contains(command), "{row}: {expected}");
     }
-    assert!(error("from,to,amount,reference\n1,2,3\n").2.starts_with("no name, reference"));
+    assert!(error("from,to,amount,reference\n1,2,3\n").expected.starts_with("no name, reference"));
 }
 
 /// Reads a payment file for a ledger, with mappings that are separated by `|`.
@@ -375,8 +376,8 @@ fn a_payment_file_needs_no_header_and_a_row_may_name_its_ledger() {
     for words in [["1", "bob", "2.50"], ["-a", "_b", "2.50"], ["_a", "-b", "2.50"]] {
         assert_eq!(mapped("EUR", "", &words.join(",")), Ok(vec![payment(1, words)]));
     }
-    for usual in ["", "USD"] {
-        let rows = mapped(usual, "", "\namount;from;to;ledger\n;;\n2.50;1;bob;EUR\n");
+    for default_ledger in ["", "USD"] {
+        let rows = mapped(default_ledger, "", "\namount;from;to;ledger\n;;\n2.50;1;bob;EUR\n");
         assert_eq!(rows, Ok(vec![payment(4, ["1", "bob", "2.50"])]));
     }
 }
@@ -429,7 +430,7 @@ fn the_user_can_say_which_column_is_which() {
 }
 
 #[test]
-fn what_is_wrong_with_names_and_mappings_is_refused() {
+fn invalid_payment_files_and_column_mappings_are_refused() {
     for (ledger, mappings, text, part) in [
         ("EUR", "from=Payer", "from,to,amount\n", "1:15: expected a column of its own for `--column from=Payer`"),
         ("EUR", "from=1|to=1", "a,to,amount\n", "a column of its own for `--column to=1`"),

@@ -1,4 +1,4 @@
-//! Events, from rows that are made by hand.
+//! Tests how events are built from hand-made rows of the change stream.
 
 use drachma_types::ids::{AccountId, ClusterId, ShardId, TransferId, TxnId};
 use drachma_types::model::{
@@ -12,6 +12,7 @@ use drachma_types::wire::codec::to_vec;
 use super::{ledgers, made, parse, pay, reverse};
 use crate::{AccountRef, Effect, Event, EventBatch, EventContent, EventId, EventLookupResults, EventLookups};
 
+/// A raw transaction: one that has an id but no name, and therefore no record.
 const RAW: TxnId = TxnId { id: TransferId(5), first: AccountId(1) };
 
 fn start() -> ChangeCursor {
@@ -39,6 +40,7 @@ fn posted(id: u128, amount: u128) -> ChangeContent {
     ChangeContent::Posted(Posting { transfer: transfer(id, amount), sides: Sides::Both, kind: PostingKind::Within })
 }
 
+/// The id of the transaction `order-1`, if its name has its home in this shard.
 fn named(shard: u16) -> TxnId {
     TxnId { id: parse::<drachma_types::model::TxnName>("order-1").id(), first: AccountId::name_home(ShardId(shard)) }
 }
@@ -62,6 +64,7 @@ fn created(account: u128) -> ChangeContent {
     ChangeContent::Transition(Box::new(Transition::Created((NewAccount::new(AccountId(account), 978), None))))
 }
 
+/// The row for closing or reopening account 1.
 fn switched(is_closed: bool) -> ChangeContent {
     ChangeContent::Transition(Box::new(Transition::Switched(AccountClosure {
         account: AccountId(1),
@@ -85,24 +88,27 @@ fn the_id_of_an_event_follows_from_its_content() {
     let ids = |timestamp, txn, rows| events(timestamp, txn, rows).iter().map(|event| event.id).collect::<Vec<_>>();
     let other = TxnId { id: TransferId(6), ..RAW };
     let expiries = || vec![hold(1, PendingState::Expired, 0), hold(2, PendingState::Expired, 0)];
-    // Later, in a cluster with other shards; for a user who may not see the record; by other attempts.
+    // Each pair must have the same ids. The second of a pair is, in turn: later, in a cluster with other shards; read
+    // by a user who may not see the record; and (twice) caused by another transaction.
     let same = [
         (ids(1, named(0), vec![recorded(named(0))]), ids(2, named(3), vec![recorded(named(3))])),
         (ids(1, named(0), vec![recorded(named(0))]), ids(1, named(0), vec![posted(1, 100)])),
         (ids(1, RAW, expiries()), ids(2, other, expiries())),
         (ids(1, RAW, vec![created(1), created(2)]), ids(2, other, vec![created(1), created(2)])),
     ];
-    for (one, other) in same.iter() {
+    for (one, other) in &same {
         assert_eq!(one, other);
     }
 
+    // Different events have different ids: one payment, two expiries, two creations, and two events for each of three
+    // raw transactions.
     let mut all = [same[0].0.clone(), same[2].0.clone(), same[3].0.clone()].concat();
     for txn in [RAW, other, TxnId { first: AccountId(2), ..RAW }] {
         all.extend(ids(1, txn, vec![switched(true), posted(1, 100)]));
     }
     assert_eq!(all.iter().collect::<std::collections::BTreeSet<_>>().len(), 11, "{all:?}");
 
-    // Receivers store them.
+    // Receivers store event ids, so the derivation must never change.
     assert_eq!(all[0].to_string(), "evt_3afd21072769bff34b1859474e9d1cf3");
     assert_eq!(all[0].to_string().parse(), Ok(all[0]));
     assert!(["", "evt_1", &all[0].to_string()[4..]].iter().all(|text| text.parse::<EventId>().is_err()));
@@ -141,6 +147,7 @@ fn only_the_last_event_of_a_transaction_moves_the_cursor() {
 #[test]
 fn a_raw_capture_counts_once() {
     use PendingState::{Open, Posted, Voided};
+    // One of the two postings of 400 belongs to the capture of hold 2.
     let rows = vec![hold(1, Open, 0), hold(2, Posted, 400), hold(3, Voided, 0), posted(4, 400), posted(5, 400)];
     let [Event { what: EventContent::Raw { transfers, .. }, .. }] = &events(7, RAW, rows)[..] else { panic!() };
     assert_eq!(
@@ -175,6 +182,8 @@ fn a_filter_selects_a_record_by_the_transfers_that_its_event_shows() {
     let stranger = Grant::new(parse("u"), &[UserRole::Reader], Some(vec![392]), None).unwrap();
     let paid = made("paid", &pay("alice bob 1.00"), None);
     let code = paid.note.as_ref().unwrap().steps[0].code;
+
+    // Neither an excessive reversal nor a payment of zero has operations, so only the note names their accounts.
     let doomed = made("order-1", &reverse("paid", "2.00"), Some(&paid)).record;
     let zero = made("order-1", &pay("alice bob 0.00"), None).record;
     for record in [&doomed, &zero] {
@@ -188,9 +197,11 @@ fn a_filter_selects_a_record_by_the_transfers_that_its_event_shows() {
             assert_eq!(count(&filter, &Grant::UNRESTRICTED, &rows), 0, "{filter:?}");
         }
     }
+
+    // A note that was copied to another payment matches nothing.
     let forged = Record { note: zero.note, ..made("order-1", &pay("eve dana 0.01"), None).record };
     assert_eq!(count(&of("bob"), &Grant::UNRESTRICTED, &[outcome(named(0), &forged)]), 0);
-    // The stream is wider than the filter, also for other rows.
+    // Nodes send more than the filter selects, so rows without a record must be filtered here too.
     let raw = [created(2), posted(1, 100)];
     assert_eq!(
         [euros.clone(), of("bob"), of("eve")].map(|filter| count(&filter, &Grant::UNRESTRICTED, &raw)),

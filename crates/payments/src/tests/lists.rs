@@ -1,4 +1,4 @@
-//! Lists of transactions, on groups that return one record at a time, in no order.
+//! Tests listing transactions, against fake groups that return one record at a time, out of order.
 
 use drachma_types::ids::{ClusterId, Epoch, GroupId};
 use drachma_types::message::changes::{
@@ -17,6 +17,7 @@ use crate::criteria::Criteria;
 const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 const NOW: Timestamp = Timestamp(1000);
 
+/// Adds a reference and metadata to a payment.
 fn noted(payment: Payment, reference: &str, metadata: &[(&str, &str)]) -> Payment {
     let metadata = metadata.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
     Payment { reference: Some(reference.to_owned()), metadata, ..payment }
@@ -33,14 +34,14 @@ fn in_euros(account: Option<&str>, amount: Option<&str>) -> TransactionFilter {
     TransactionFilter { ledger, account, min_amount: amount, max_amount: amount, text: None, ..text("") }
 }
 
-/// Whether a node takes a record for a hit, and whether the reader does.
+/// Whether a node returns the record as a candidate, and whether the client then confirms the match.
 fn finds(filter: &TransactionFilter, stored: &VerifiedRecord) -> (bool, bool) {
     let criteria = Criteria::new(filter, filter.ledger.as_ref().and(ledgers(&["EUR"]).0.first())).unwrap();
     (criteria.filter().selects(&stored.record), criteria.confirm(stored))
 }
 
 #[test]
-fn nodes_find_what_a_note_says_and_the_reader_only_believes_a_true_one() {
+fn nodes_match_unverified_notes_and_the_client_confirms_only_genuine_ones() {
     let payment = noted(hold("dana hotel 87.50, -zero hotel 0.00"), "Stay-30", &[("merchant", "Hotel Aurora")]);
     let auth = made("-auth@978:dana", &payment, None);
     let pair = |key: &str, value: &str| TransactionFilter {
@@ -59,6 +60,8 @@ fn nodes_find_what_a_note_says_and_the_reader_only_believes_a_true_one() {
     for filter in by_note.iter().chain(&by_record) {
         assert_eq!(finds(filter, &auth), (true, true), "{filter:?}");
     }
+
+    // Near misses pass the nodes' coarser filter, and the client drops them.
     for near in
         [text("-auth@978:eve"), reference("stay-30"), pair("other", "Hotel Aurora"), pair("merchant", "Stay-30")]
     {
@@ -67,18 +70,23 @@ fn nodes_find_what_a_note_says_and_the_reader_only_believes_a_true_one() {
     for other in [text("hotel"), in_euros(Some("eve"), None), in_euros(None, Some("87.51"))] {
         assert_eq!(finds(&other, &auth), (false, false), "{other:?}");
     }
+
+    // A rejected capture is found by the name of its hold and by the amount that it asked for.
     let too_much = made("c", &capture("-auth@978:dana", "99.00 0.00"), Some(&auth));
     for filter in [text("-auth"), in_euros(Some("dana"), Some("99.00"))] {
         assert_eq!(finds(&filter, &too_much), (true, true), "{filter:?}");
     }
+
+    // Nodes do not verify notes, so only the client detects one that was copied to another payment.
     let forged =
         VerifiedRecord::from(Record { note: auth.record.note.clone(), ..made("f", &pay("eve bob 0.01"), None).record });
-    for filter in by_note.iter() {
+    for filter in &by_note {
         assert_eq!(finds(filter, &forged), (true, false), "{filter:?}");
     }
 }
 
-/// Answers for a group that has the records whose index has its parity. Two of each timestamp follow each other.
+/// Answers a request as a group would. The first group stores the records at even indexes, the second those at odd
+/// ones.
 fn answer(records: &[ListedRecord], (group, question): (GroupId, stream::StreamRequest)) -> Response {
     let map = ShardMap::new(Layout::hash(2), GROUPS.to_vec());
     let shards: Vec<_> = map.ownership(ShardId(u16::from(group == GROUPS[1]))).into_iter().collect();
@@ -103,6 +111,8 @@ fn answer(records: &[ListedRecord], (group, question): (GroupId, stream::StreamR
             return Response::Changes(ChangesAnswer::Watermark(watermark));
         }
     };
+
+    // Scan from the newest record, but reverse every three, so that the lister has to sort.
     let mut own: Vec<_> = records.iter().skip(usize::from(group == GROUPS[1])).step_by(2).rev().collect();
     for chunk in own.chunks_mut(3) {
         chunk.reverse();
@@ -123,12 +133,12 @@ fn lister(cluster: u128, filter: &TransactionFilter, cursor: Option<Cursor>, lim
 }
 
 /// Reads a page. Every 23rd answer is lost.
-fn page(records: &[ListedRecord], mut lister: Lister, asked: &mut usize) -> Listing {
+fn page(records: &[ListedRecord], mut lister: Lister, request_count: &mut usize) -> Listing {
     let mut step = lister.begin(&GROUPS);
     loop {
         let lossy = |question| {
-            *asked += 1;
-            (!asked.is_multiple_of(23)).then(|| answer(records, question))
+            *request_count += 1;
+            (!request_count.is_multiple_of(23)).then(|| answer(records, question))
         };
         step = match step {
             ListStep::Ask(questions) => lister.on_answers(questions.into_iter().map(lossy).collect()).unwrap(),
@@ -138,7 +148,8 @@ fn page(records: &[ListedRecord], mut lister: Lister, asked: &mut usize) -> List
     }
 }
 
-/// Payments with this many bytes of metadata. Every fourth has the reference `rare`.
+/// The records of `count` payments, two for each timestamp. Every fourth has the reference `rare`. If `bytes` is not 0,
+/// each note is replaced with that many zeros.
 fn history(count: u64, bytes: usize) -> Vec<ListedRecord> {
     let record = |index: u64| {
         let payment = noted(pay("a b 1.00"), if index.is_multiple_of(4) { "rare" } else { "other" }, &[]);
@@ -153,7 +164,7 @@ fn history(count: u64, bytes: usize) -> Vec<ListedRecord> {
 #[test]
 fn the_pages_have_each_match_once_and_newest_first_whatever_their_limits() {
     let records = history(30, 0);
-    let mut asked = 0;
+    let mut request_count = 0;
     for (filter, step) in [(TransactionFilter::default(), 1), (text("rare"), 4)] {
         for (limit, rounds) in [(1, 64), (3, 1), (4, 0), (5, 2), (100, 3), (100, 64)] {
             let mut cursor = None;
@@ -161,7 +172,7 @@ fn the_pages_have_each_match_once_and_newest_first_whatever_their_limits() {
             loop {
                 let mut lister = lister(1, &filter, cursor, limit).unwrap();
                 lister.set_rounds(rounds);
-                let Listing { rows, next, searched_to, .. } = page(&records, lister, &mut asked);
+                let Listing { rows, next, searched_to, .. } = page(&records, lister, &mut request_count);
                 assert!(rows.len() <= limit as usize && next.is_some() == searched_to.is_some());
                 found.extend(rows.into_iter().map(|((_, txn), _)| txn.id.0));
                 cursor = next;
@@ -214,9 +225,9 @@ fn a_cursor_holds_the_largest_filter_and_only_continues_its_own_list() {
         ..in_euros(Some("dana"), Some("1000000000000000000000000000.00"))
     };
     let criteria = Criteria::new(&largest, ledgers(&["EUR"]).0.first()).unwrap();
-    let place = (Timestamp(u64::MAX - 1), TxnId { id: TransferId(u128::MAX), first: AccountId(u128::MAX) });
+    let position = (Timestamp(u64::MAX - 1), TxnId { id: TransferId(u128::MAX), first: AccountId(u128::MAX) });
     let cursor: Cursor =
-        parse(&Cursor::new(CursorKind::Transactions, &criteria, &(ClusterId(u128::MAX), place)).to_string());
+        parse(&Cursor::new(CursorKind::Transactions, &criteria, &(ClusterId(u128::MAX), position)).to_string());
     let open = |cluster, filter: &TransactionFilter| lister(cluster, filter, Some(cursor.clone()), 1);
     assert!(cursor.has_kind(CursorKind::Transactions) && !cursor.has_kind(CursorKind::Search));
     assert_eq!([open(1, &largest).is_ok(), open(u128::MAX, &text("x")).is_ok()], [false; 2]);

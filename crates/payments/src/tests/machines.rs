@@ -1,4 +1,4 @@
-//! The state machines, with scripted answers.
+//! Tests the `Payer` and `Lookup` state machines with scripted responses.
 
 use std::borrow::Cow;
 
@@ -36,16 +36,18 @@ pub(super) fn payer(name: &str, payment: Payment, answers: impl IntoIterator<Ite
     payer
 }
 
+/// The transaction that the payer wants to send next. Panics if it requests anything else.
 pub(super) fn sending(payer: &Payer<'_>) -> Transaction {
     let DriverRequest::Transact(transaction) = payer.question() else { panic!("{:?}", payer.question()) };
     transaction.clone()
 }
 
+/// Gives the payer its last response and returns the result.
 pub(super) fn end(mut payer: Payer<'_>, answer: DriverResponse) -> Result<Receipt, Error> {
     payer.on_answer(Ok(answer)).unwrap()
 }
 
-/// The outcome of the slot that a reversal has taken.
+/// The record of the slot (the transfer id) that a reversal has used.
 fn taken(reversal: &Transaction) -> Option<IdRecord> {
     let transaction = Some(TxnId { id: reversal.id, first: AccountId::name_home(ShardId(0)) });
     Some(IdRecord { transaction, ..used(Outcome::Committed, reversal.transfers().next().copied()) })
@@ -61,7 +63,7 @@ fn a_payment_asks_once_for_each_ledger_and_sends_one_transaction() {
 }
 
 #[test]
-fn a_missing_ledger_or_payment_is_refused_with_its_place() {
+fn a_missing_ledger_or_original_payment_is_refused() {
     let mut missing = payer("p", everything(), [euros()]);
     let refused = missing.on_answer(Err(Error::refused(Code::NoSuchLedger, ""))).unwrap();
     assert_eq!(refusal(refused), "no_such_ledger /transfers/3/ledger");
@@ -102,7 +104,8 @@ fn the_record_tells_a_replay_from_a_reused_name() {
     let cancelled = Record::cancelled(parse("s"), Date(7)).into();
     assert!(matches!(end(conflicted(), found(&cancelled)), Err(Error::Rejected(_))));
     assert_eq!(conflicted().on_answer(Err(Status::Denied.into())), Some(Err(UNKNOWN)), "an earlier copy may have paid");
-    // The other request's ledger is only needed to show it.
+    // The conflicting payment's ledger is only needed for its receipt. If that lookup fails, the result is still a
+    // conflict.
     let mut foreign = conflicted();
     assert_eq!(foreign.on_answer(Ok(found(&made("s", &everything(), None)))), None);
     assert_eq!(foreign.question(), DriverRequest::Ledger(LedgerRef::Number(392)));
@@ -116,6 +119,7 @@ fn a_sweep_is_only_refused_if_its_name_is_free() {
         refusal(end(refused(), DriverResponse::Record(RecordReply::Absent))),
         "invalid_amount /transfers/0/amount"
     );
+    // An earlier request with this name was rejected because the account did not exist yet. That outcome stands.
     let early = stored(&sending(&payer("s", pay("bob bank sweep"), [euros(), DriverResponse::Accounts(vec![None])])));
     assert!(matches!(end(refused(), found(&early)), Err(Error::Rejected(_))));
 }
@@ -128,6 +132,7 @@ fn a_reversal_that_loses_its_slot_reads_on_and_takes_the_rest() {
     };
     let winner = sending(&start("r1", "15.00"));
     let mut loser = start("r2", "");
+    // A conflict without a record under the payer's own name means that another reversal took the slot.
     for answer in [CONFLICT, DriverResponse::Record(RecordReply::Absent)] {
         assert_eq!(loser.on_answer(Ok(answer)), None);
     }
@@ -191,7 +196,7 @@ fn a_raw_account_in_a_condition_must_be_in_its_ledger() {
 }
 
 #[test]
-fn an_answer_that_does_not_fit_decides_nothing() {
+fn an_unexpected_response_leaves_the_outcome_unknown() {
     assert_eq!(end(payer("p", pay("a b 1.00"), []), ended(Outcome::Committed)), Err(UNKNOWN));
     assert_eq!(end(payer("s", pay("a b sweep"), [euros()]), DriverResponse::Accounts(Vec::new())), Err(UNKNOWN));
     let reversal = payer("r", reverse("p", ""), [found(&made("p", &pay("a b 1.00"), None)), euros()]);
@@ -201,6 +206,8 @@ fn an_answer_that_does_not_fit_decides_nothing() {
 
 #[test]
 fn a_lookup_shows_what_was_reversed_and_captured_of_each_transfer() {
+    // `c` captures 5.00 of `h` and holds 10.00 again. `r` reverses 2.00 of the capture, and `d` captures 4.00 of the
+    // new hold.
     let held = made("h", &hold("alice bob 15.00"), None);
     let again = Payment { action: capture("h", "5.00").action, ..hold("alice tip 0.00, alice bob 10.00") };
     let first = made("c", &again, Some(&held));
@@ -255,6 +262,7 @@ fn a_mistaken_date_is_refused_unless_the_name_has_an_outcome() {
         }
         payer
     };
+    // Today is day 100. A date may be at most 366 days ahead, and a reversal may not be dated before its payment.
     for (payment, original, [right, wrong]) in [
         (pay("a b 1.00"), None, [466, 467]),
         (reverse("p", "1.00"), Some(&paid), [90, 89]),
@@ -274,13 +282,13 @@ fn a_mistaken_date_is_refused_unless_the_name_has_an_outcome() {
 }
 
 #[test]
-fn a_held_amount_is_that_of_the_holds_from_an_account() {
+fn a_condition_on_the_held_amount_checks_pending_debits() {
     let bound = Bound { ledger: parse("EUR"), account: parse("bob"), measure: Measure::Held, amount: parse("0.00") };
     let payment = Payment { conditions: vec![Check::AtMost(bound)], ..hold("bob shop 7.00") };
     let start = |answers: Vec<DriverResponse>| payer("h", payment.clone(), [euros()].into_iter().chain(answers));
     assert!(matches!(sending(&start(vec![])).conditions[..], [Condition::PendingDebitsAtMost(_)]));
 
-    // An old backup may have the payment with the other condition.
+    // A record from an old backup may use `HeldAtMost` instead. It still counts as the same payment.
     let old = sent(&plan("h", &payment, None), |_| {});
     assert!(matches!(old.conditions[..], [Condition::HeldAtMost(_)]));
     assert!(end(start(vec![CONFLICT]), found(&stored(&old))).unwrap().replayed);

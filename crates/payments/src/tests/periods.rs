@@ -1,4 +1,4 @@
-//! Closing a period and reporting on it, with scripted answers.
+//! Tests closing an accounting period and reporting on it, with scripted answers.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -23,12 +23,13 @@ use crate::{
 const OCTOBER: PeriodFence = PeriodFence { ledger: 978, before: Date(50) };
 const COMMITTED: PeriodAnswer = PeriodAnswer::Transacted(Status::Committed);
 
+/// The ledger's own account, which says that all dates before this one are closed.
 fn closed(before: u64) -> PeriodAnswer {
     let controls = AccountControls { closed_before: Date(before), ..AccountControls::default() };
     PeriodAnswer::Account(Some(Account { controls, ..Account::default() }))
 }
 
-/// The answers of groups with one shard each, and these timestamps.
+/// The answers of the leaders of groups with one shard each. `lasts` has each group's latest timestamp.
 fn leaders(lasts: &[u64]) -> PeriodAnswer {
     let now = |(shard, last): (u16, &u64)| {
         let tally = MovedAccountTally { count: 0, crossings: 0 };
@@ -56,6 +57,7 @@ fn code<T: Debug>(step: PeriodStep<T>) -> Option<Code> {
     step.break_value().expect("it has ended").unwrap_err().code()
 }
 
+/// Closes the EUR ledger before this date, in a cluster of two shards whose current date is 100.
 fn closer(before: u64) -> PeriodCloser {
     PeriodCloser::new(2, 978, Date(before), Date(100), TransferId(7))
 }
@@ -69,6 +71,8 @@ fn a_closing_is_recorded_after_all_earlier_votes_and_their_decisions() {
     assert_eq!(after(&mut closer, [COMMITTED, leaders(&[1, 1]), closed(0), leaders(&[1, 1])]), fence);
     assert_eq!(closer.on_answer(leaders(&[70])), Continue(PeriodQuestion::Remap), "a shard is on its way");
     assert_eq!(closer.on_answer(PeriodAnswer::Remapped), fence);
+    // Once all groups are fenced, they must twice pass the highest timestamp: first for earlier votes, then for their
+    // decisions.
     assert_eq!(closer.on_answer(leaders(&[70, 60])), reach(71));
     assert_eq!(closer.on_answer(leaders(&[75, 90])), reach(91));
     assert_eq!(closer.on_answer(leaders(&[91, 91])), Continue(PeriodQuestion::Transact(OCTOBER.record(TransferId(7)))));
@@ -78,6 +82,7 @@ fn a_closing_is_recorded_after_all_earlier_votes_and_their_decisions() {
 
 #[test]
 fn a_closing_that_is_refused_or_repeated_sets_no_fence() {
+    // A fence at date 0 blocks nothing. It only checks that every group would accept a fence.
     let probe = Continue(PeriodQuestion::Leaders(CutRequest::Fence(PeriodFence { before: Date(0), ..OCTOBER })));
     assert_eq!(after(&mut closer(50), [COMMITTED]), probe);
     let ends = |before| after(&mut closer(before), [COMMITTED, leaders(&[1, 1]), closed(50)]);
@@ -112,7 +117,7 @@ fn paid(amount: u128) -> PeriodAnswer {
     PeriodAnswer::Sums(ReportSums { cut: Timestamp(1), is_complete: false, lines })
 }
 
-/// What is stored at a closing.
+/// The write that stores the totals of a closing.
 fn kept(before: u64, amount: u128) -> Put {
     let step = after(&mut TotalsWriter::new(978, TransferId(7)), [closed(before), chart(), paid(amount)]);
     let Continue(PeriodQuestion::Transact(transaction)) = step else { panic!("{step:?}") };
@@ -154,6 +159,7 @@ fn a_report_between_two_closings_reads_their_totals_unless_these_are_missing_or_
     let amounts = [cash.opening, Some(cash.change), cash.closing].map(|sum| sum.unwrap().to_string());
     assert_eq!((found.complete, amounts.join(" ")), (true, "3.00 7.00 10.00".to_owned()));
 
+    // The report is recomputed if totals are missing, swapped or malformed.
     let nonsense = Value::from(7);
     for values in
         [[Some(&end.value), None], [Some(&start.value), Some(&end.value)], [Some(&nonsense), Some(&start.value)]]

@@ -1,4 +1,4 @@
-//! Updates of accounts, forced transfers, and the guards of sweeps.
+//! Tests account updates, forced transfers, and the conditions that guard a sweep (a transfer of all available funds).
 
 use drachma_types::model::{Freeze, Update};
 
@@ -17,6 +17,7 @@ fn limit(name: &str, amount: &str) -> AccountUpdate {
     AccountUpdate { overdraft_limit: Some(parse(amount)), ..update(name) }
 }
 
+/// An update that sets one metadata key. An empty value deletes the key.
 fn pair(name: &str, key: &str, value: &str) -> AccountUpdate {
     AccountUpdate { metadata: BTreeMap::from([(key.to_owned(), value.to_owned())]), ..update(name) }
 }
@@ -25,8 +26,9 @@ fn updating(update: impl Into<Vec<AccountUpdate>>) -> Payment {
     Payment { update: update.into(), ..Payment::default() }
 }
 
+/// Marks the transfers at these indexes as forced.
 fn forcing(mut payment: Payment, legs: &[usize]) -> Payment {
-    for index in legs.iter() {
+    for index in legs {
         payment.transfers[*index].force = true;
     }
     payment
@@ -50,6 +52,7 @@ fn an_account_has_one_update_and_its_metadata_stays_out_of_the_record() {
     ];
     assert_eq!(transaction.updates().copied().collect::<Vec<_>>(), expected);
     let key = |name| Key::of_account(978, id(name), "address").unwrap();
+    // The metadata writes follow the three transfers and the four updates.
     assert!(matches!(&transaction.operations[7..], [Operation::Put(put), Operation::Delete(gone)]
         if put.key == key("bob") && *gone == key("carol")));
 
@@ -64,7 +67,7 @@ fn an_account_has_one_update_and_its_metadata_stays_out_of_the_record() {
 }
 
 #[test]
-fn a_bad_update_is_refused_with_its_place() {
+fn an_invalid_update_is_refused_with_its_field() {
     let large = "x".repeat(METADATA_LIMIT / 2 - 1);
     assert!(try_plan("u", &updating([pair("a", "k", &large), pair("b", "k", &large)]), None).is_ok());
     assert!(try_plan("u", &updating([pair("a", &"k".repeat(METADATA_KEY_LIMIT), "v")]), None).is_ok());
@@ -103,12 +106,13 @@ fn a_rejection_points_at_the_update_or_the_frozen_debit() {
 }
 
 #[test]
-fn a_sweep_needs_what_it_has_read_and_fails_for_lack_of_funds() {
+fn a_sweep_is_rejected_if_the_funds_it_read_are_gone() {
     let conditions = vec![Check::Committed(parse("kyc"))];
     let payment = Payment { conditions, ..pay("alice fees 1.00, bob fees 1.00, bob bank sweep") };
     let sweep = |cents| sending(&payer("s", payment.clone(), [euros(), balance(cents, Rule::NoOverdraft)]));
     assert_eq!(sweep(100).conditions.len(), 1, "a sweep of zero takes nothing");
 
+    // Condition 3 guards the sweep: it fails if less is available than was read, even with an overdraft limit.
     let transaction = sweep(500);
     let failing = |cents, held| {
         let mut account = account("bob", Rule::NoOverdraft, cents, held).unwrap();
@@ -121,9 +125,9 @@ fn a_sweep_needs_what_it_has_read_and_fails_for_lack_of_funds() {
     assert_eq!(shown(rejected(3)), "exceeds_credits /transfers/2 bob");
     assert_eq!(shown(rejected(0)), "condition /conditions/0");
 
-    // An old backup may have it without the guard.
+    // A record from an old backup may lack the guard. It still counts as the same payment.
     let plan = plan("s", &payment, None);
-    let old = sent(&plan, |facts| facts.swept = vec![account("bob", Rule::NoOverdraft, 500, 0)]);
+    let old = sent(&plan, |inputs| inputs.swept = vec![account("bob", Rule::NoOverdraft, 500, 0)]);
     assert!(old != transaction && plan.is_answered_by(&stored(&old)) && plan.is_answered_by(&rejected(3)));
 }
 
@@ -147,7 +151,7 @@ fn a_request_forces_all_its_transfers_from_an_account_or_none() {
 }
 
 #[test]
-fn a_record_answers_a_request_only_with_its_updates() {
+fn a_request_is_a_replay_only_if_its_updates_match_the_record() {
     let with = |update: Vec<AccountUpdate>| Payment { update, ..pay("alice bob 1.00") };
     let requests = [
         with(Vec::new()),

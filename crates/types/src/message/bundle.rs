@@ -174,7 +174,7 @@ impl TxnBundleBuilder {
             self.body.reserve(TYPICAL_STEP_BYTES + 3 * self.body.len());
         }
         encode_array_len(&mut self.body, fields.len());
-        for field in fields.iter() {
+        for field in fields {
             field.encode(&mut self.body);
         }
     }

@@ -254,7 +254,7 @@ impl TrialBalance {
     /// The sums over all codes, under the code 0.
     pub fn total(&self) -> CodeTotals {
         let mut total = CodeTotals::default();
-        for row in self.codes.iter() {
+        for row in &self.codes {
             total.add(row);
         }
         total

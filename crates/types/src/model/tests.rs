@@ -105,13 +105,14 @@ fn signed_numbers_have_their_shortest_form_only() {
     for number in numbers {
         assert_eq!(from_slice::<i64>(&to_vec(&number)), Ok(number));
     }
+    // -1 as int8, -128 as int16, -32,768 as int32 and 5 as int8: each has a shorter encoding.
     for longer in [&[0xd0, 0xff][..], &[0xd1, 0xff, 0x80], &[0xd2, 0xff, 0xff, 0x80, 0x00], &[0xd0, 0x05]] {
         assert!(from_slice::<i64>(longer).is_err(), "{longer:x?}");
     }
 }
 
 #[test]
-fn a_name_says_what_is_wrong_with_it() {
+fn an_invalid_name_is_refused_with_the_reason() {
     use super::{AccountName, LedgerName, TxnName};
     let problem = |text: &str| text.parse::<TxnName>().unwrap_err().to_string();
     assert!(problem("").ends_with("1 to 255 characters, not 0") && problem(&"a".repeat(256)).ends_with("not 256"));

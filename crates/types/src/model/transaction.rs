@@ -71,7 +71,7 @@ impl Encode for Transaction {
     fn encode(&self, out: &mut Vec<u8>) {
         let (fields, count) = self.fields();
         encode_array_len(out, count);
-        for field in fields[..count].iter() {
+        for field in &fields[..count] {
             field.encode(out);
         }
     }

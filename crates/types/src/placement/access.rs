@@ -33,7 +33,7 @@ use crate::wire::codec::wire_struct;
 
 /// Maximum size of the list's text in bytes.
 pub const ACCESS_LIMIT: usize = 1_000_000;
-/// The number of rounds after which a version is forgotten that a majority of the voters does not have.
+/// A claim that a majority of the voters contradicts is dropped after it has not been repeated for this many rounds.
 const FORGET_ROUNDS: u32 = 10;
 /// The number of rounds in which a node must fetch a newer list, or stop serving users.
 const FETCH_ROUNDS: u32 = 2;
@@ -130,20 +130,21 @@ impl ClusterMap {
     }
 
     /// Whether a list of this version would replace the one that a node holds.
-    fn prefers(&self, version: AccessVersion, held: Option<AccessVersion>) -> bool {
+    fn is_upgrade(&self, version: AccessVersion, held: Option<AccessVersion>) -> bool {
         self.placement_group().is_some_and(|open| open.group == version.group)
             && held.is_none_or(|held| version.replaces(held))
     }
 
-    /// Like `prefers`, but also true for a list of a group that the node does not know, as after a missed
+    /// Like `is_upgrade`, but also true for a list of a group that the node does not know, as after a missed
     /// `cluster placement reset`.
-    fn may_prefer(&self, version: AccessVersion, held: Option<AccessVersion>) -> bool {
-        self.prefers(version, held) || self.group(version.group).is_none_or(|fact| fact.stage == GroupStage::Reserved)
+    fn may_be_upgrade(&self, version: AccessVersion, held: Option<AccessVersion>) -> bool {
+        self.is_upgrade(version, held)
+            || self.group(version.group).is_none_or(|fact| fact.stage == GroupStage::Reserved)
     }
 
     /// Whether the node has stored a newer list than this one.
     fn has_stored_newer(&self, version: AccessVersion) -> bool {
-        let is_later = |last: AccessVersion| last.includes(version) || self.prefers(last, Some(version));
+        let is_later = |last: AccessVersion| last.includes(version) || self.is_upgrade(last, Some(version));
         self.access.is_some_and(|last| last != version && is_later(last))
     }
 }
@@ -164,8 +165,9 @@ pub struct AccessListSync {
     node: NodeId,
     // The list on the node's disk.
     held: Option<Arc<AccessList>>,
-    // The version of the last list that the node was given to store.
-    taken: Option<AccessVersion>,
+    // The version of the last accepted list. It is ahead of `held` while that list is being written to disk.
+    accepted: Option<AccessVersion>,
+    // The claim of a newer list that the node is trying to fetch.
     claim: Option<VersionClaim>,
     // The last claim of a later list than `held`, also of a replaced group, whose lists the node can no longer take.
     missed: Option<VersionClaim>,
@@ -193,8 +195,8 @@ impl AccessListSync {
 
     /// Whether the node knows that the cluster has a list. Unverified claims do not count.
     pub fn knows_of_list(&self, map: &ClusterMap) -> bool {
-        let is_certain = |claim: VersionClaim| claim.from == self.node || map.access_sources().contains(&claim.from);
-        self.held.is_some() || map.access.is_some() || self.claim.is_some_and(is_certain)
+        let is_trusted = |claim: VersionClaim| claim.from == self.node || map.access_sources().contains(&claim.from);
+        self.held.is_some() || map.access.is_some() || self.claim.is_some_and(is_trusted)
     }
 
     /// Why the node's list is not the cluster's, as far as it knows.
@@ -203,11 +205,13 @@ impl AccessListSync {
         if held.is_none() && map.access.is_some() {
             return Some(AccessLag::Missing);
         }
-        let claim = self.claim.filter(|claim| map.may_prefer(claim.version, held));
-        let successor =
-            map.placement_group().map(|open| open.group).filter(|group| held.is_some_and(|of| of.group != *group));
+        let claim = self.claim.filter(|claim| map.may_be_upgrade(claim.version, held));
+        let successor = map
+            .placement_group()
+            .map(|open| open.group)
+            .filter(|group| held.is_some_and(|version| version.group != *group));
         let Some(claim) = claim else { return successor.map(AccessLag::Orphaned) };
-        let allowed_rounds = if self.taken == held { FETCH_ROUNDS } else { STORE_ROUNDS };
+        let allowed_rounds = if self.accepted == held { FETCH_ROUNDS } else { STORE_ROUNDS };
         if self.rounds_behind >= allowed_rounds {
             Some(AccessLag::Outdated(claim.from, claim.version))
         } else {
@@ -227,12 +231,14 @@ impl AccessListSync {
         let is_seeded = self.version().is_some_and(|held| held.group == open);
         let is_replaced =
             |fact: &GroupFact| !fact.is_data() && fact.group != open && fact.stage != GroupStage::Reserved;
-        let claim = self.missed.filter(|claim| !is_seeded && self.lacks(claim.version));
+        let claim = self.missed.filter(|claim| !is_seeded && self.is_later_than_held(claim.version));
         let claim = claim.filter(|claim| map.group(claim.version.group).is_some_and(is_replaced));
         claim.map(|claim| (claim.from, claim.version))
     }
 
-    fn lacks(&self, version: AccessVersion) -> bool {
+    /// Whether this version is later than the stored list, even if its group has been replaced and it cannot be
+    /// fetched.
+    fn is_later_than_held(&self, version: AccessVersion) -> bool {
         self.version().is_none_or(|held| held.rank() < version.rank())
     }
 
@@ -261,7 +267,7 @@ impl AccessListSync {
     /// Begins with the stored list, unless the map shows that the disk has lost a later one. Returns the peers to ask.
     pub(super) fn on_start(&mut self, map: &ClusterMap, stored: Option<Arc<AccessList>>) -> Vec<NodeId> {
         self.held = stored.filter(|list| !map.has_stored_newer(list.version));
-        self.taken = self.version();
+        self.accepted = self.version();
         self.other_sources(map)
     }
 
@@ -276,21 +282,22 @@ impl AccessListSync {
         let is_source = map.access_sources().contains(&from);
         if is_source && is_whole {
             self.heard.insert(from);
-            if !facts.access.is_some_and(|version| map.may_prefer(version, self.version())) {
+            if !facts.access.is_some_and(|version| map.may_be_upgrade(version, self.version())) {
                 self.heard_lately.insert(from);
             }
         }
-        let Some(version) = facts.access.filter(|_| map.is_in_any_group(from)) else {
+        let Some(version) = facts.access else { return Vec::new() };
+        if !map.is_in_any_group(from) {
             return Vec::new();
-        };
-        if self.lacks(version) {
+        }
+        if self.is_later_than_held(version) {
             self.missed = Some(VersionClaim { from, version, silence: 0 });
         }
-        if !map.may_prefer(version, self.version()) {
+        if !map.may_be_upgrade(version, self.version()) {
             return Vec::new();
         }
         self.record_claim(map, from, version);
-        if !map.prefers(version, self.taken) {
+        if !map.is_upgrade(version, self.accepted) {
             return Vec::new();
         }
         if is_source {
@@ -306,12 +313,14 @@ impl AccessListSync {
     pub(super) fn accept(&mut self, map: &ClusterMap, from: NodeId, list: &AccessList) -> bool {
         let is_source = map.access_sources().contains(&from);
         let is_trusted = planted!(Bug::AccessHearsayTaken => true, else is_source || from == self.node);
-        if !is_trusted || !map.prefers(list.version, self.taken) || map.has_stored_newer(list.version) {
+        if !is_trusted || !map.is_upgrade(list.version, self.accepted) || map.has_stored_newer(list.version) {
             return false;
         }
-        self.heard.extend(is_source.then_some(from));
+        if is_source {
+            self.heard.insert(from);
+        }
         self.record_claim(map, from, list.version);
-        self.taken = Some(list.version);
+        self.accepted = Some(list.version);
         true
     }
 
@@ -322,7 +331,7 @@ impl AccessListSync {
 
     /// The list for a peer that has this version, if it is better.
     pub(super) fn newer_than(&self, map: &ClusterMap, theirs: Option<AccessVersion>) -> Option<Arc<AccessList>> {
-        self.held.clone().filter(|list| map.prefers(list.version, theirs))
+        self.held.clone().filter(|list| map.is_upgrade(list.version, theirs))
     }
 
     /// Whether to send a peer this list: only once a round, because a request of a few bytes costs up to a megabyte.
@@ -345,27 +354,29 @@ impl AccessListSync {
         };
         let is_contradicted = self.claim.is_some_and(is_disputable) && self.is_majority(map, &self.heard_lately);
         self.heard_lately.clear();
-        self.claim.take_if(|claim| {
+
+        // Age the claims, and drop those that are satisfied or have expired.
+        for claim in [&mut self.claim, &mut self.missed].into_iter().flatten() {
             claim.silence = claim.silence.saturating_add(1);
-            !map.may_prefer(claim.version, held) || (is_contradicted && claim.silence > FORGET_ROUNDS)
+        }
+        self.claim.take_if(|claim| {
+            !map.may_be_upgrade(claim.version, held) || (is_contradicted && claim.silence > FORGET_ROUNDS)
         });
+        self.missed.take_if(|claim| claim.silence > FORGET_ROUNDS);
+
         let is_behind = self.claim.is_some() && !is_contradicted;
         self.rounds_behind = if is_behind { self.rounds_behind.saturating_add(1) } else { 0 };
-        self.missed.take_if(|claim| {
-            claim.silence += 1;
-            claim.silence > FORGET_ROUNDS
-        });
-        let is_missing = self.taken.is_none() && map.access.is_some();
-        self.has_asked = is_missing || self.claim.is_some_and(|claim| map.may_prefer(claim.version, self.taken));
+        let is_missing = self.accepted.is_none() && map.access.is_some();
+        self.has_asked = is_missing || self.claim.is_some_and(|claim| map.may_be_upgrade(claim.version, self.accepted));
         if self.has_asked { self.other_sources(map) } else { Vec::new() }
     }
 
     /// Records a claim, unless an open one from a trusted source already covers it.
     fn record_claim(&mut self, map: &ClusterMap, from: NodeId, version: AccessVersion) {
-        let is_certain = |node| node == self.node || map.access_sources().contains(&node);
+        let is_trusted = |node| node == self.node || map.access_sources().contains(&node);
         let stays = |claim: VersionClaim| {
-            let is_open = map.prefers(claim.version, self.version()) && is_certain(claim.from);
-            is_open && (!is_certain(from) || claim.version.includes(version))
+            let is_open = map.is_upgrade(claim.version, self.version()) && is_trusted(claim.from);
+            is_open && (!is_trusted(from) || claim.version.includes(version))
         };
         if !self.claim.is_some_and(stays) {
             self.claim = Some(VersionClaim { from, version, silence: 0 });

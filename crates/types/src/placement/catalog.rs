@@ -100,7 +100,7 @@ pub enum CatalogCommand {
     Advance(EventAdvance),
     /// Logs the next configuration, as a difference.
     Configure(Configuration),
-    /// Replaces the access list by the one with the next number.
+    /// Replaces the access list with one that has a higher number.
     Access((Arc<AccessList>, EventAuthor)),
 }
 wire_enum!(CatalogCommand { 1 => Order, 2 => Advance, 3 => Configure, 4 => Access });
@@ -167,8 +167,10 @@ pub struct Catalog {
     pub access: Option<Arc<AccessList>>,
     open: BTreeMap<u64, Arc<ClusterEvent>>,
     ended: BTreeMap<u64, Arc<ClusterEvent>>,
-    /// The encoded size of the ended events, and the sum of their hashes.
-    sealed: (usize, u128),
+    /// The encoded size of the ended events.
+    ended_bytes: usize,
+    /// The sum of their hashes. An ended event is *sealed*: it never changes, so it is hashed only once.
+    ended_digest: u128,
 }
 
 impl Catalog {
@@ -377,7 +379,7 @@ impl Catalog {
         DONE
     }
 
-    /// An open event, to be changed.
+    /// Returns an open event for modification, and increments its version.
     fn event_mut(&mut self, number: u64, date: Date) -> Option<&mut ClusterEvent> {
         let event = Arc::make_mut(self.open.get_mut(&number)?);
         event.version = event.version.wrapping_add(1);
@@ -430,7 +432,8 @@ impl Catalog {
 
     fn seal(&mut self, event: Arc<ClusterEvent>) {
         let bytes = to_vec(&event);
-        self.sealed = (self.sealed.0 + bytes.len(), self.sealed.1.wrapping_add(xxh3_128(&bytes)));
+        self.ended_bytes += bytes.len();
+        self.ended_digest = self.ended_digest.wrapping_add(xxh3_128(&bytes));
         self.ended.insert(event.number, event);
     }
 
@@ -458,9 +461,10 @@ impl Catalog {
             event.state = if waits_for.is_some() { EventState::Waiting } else { EventState::Running };
         }
         // The newest stays, so that its number is not used again.
-        while self.ended.len() > 1 && (self.ended.len() + self.open.len() > EVENTS_LIMIT || self.sealed.0 > ENDED_BYTES)
+        while self.ended.len() > 1
+            && (self.ended.len() + self.open.len() > EVENTS_LIMIT || self.ended_bytes > ENDED_BYTES)
         {
-            // By the time of their end, so that the submitter of a long event still finds it.
+            // Drop the event that ended first, so that the submitter of a long-running event still finds it.
             let newest = self.ended.keys().next_back().copied();
             let oldest = self
                 .ended()
@@ -470,7 +474,8 @@ impl Catalog {
             let Some(bytes) = oldest.and_then(|number| self.ended.remove(&number)).map(|event| to_vec(&event)) else {
                 break;
             };
-            self.sealed = (self.sealed.0 - bytes.len(), self.sealed.1.wrapping_sub(xxh3_128(&bytes)));
+            self.ended_bytes -= bytes.len();
+            self.ended_digest = self.ended_digest.wrapping_sub(xxh3_128(&bytes));
         }
     }
 
@@ -497,7 +502,7 @@ impl Catalog {
 
     /// The digest of all rows; 0 for an empty catalog.
     pub fn digest(&self) -> u128 {
-        self.unsealed_rows().map(|row| xxh3_128(&to_vec(&row))).fold(self.sealed.1, u128::wrapping_add)
+        self.unsealed_rows().map(|row| xxh3_128(&to_vec(&row))).fold(self.ended_digest, u128::wrapping_add)
     }
 
     /// Adds a row of a snapshot.

@@ -192,12 +192,13 @@ impl GroupFact {
 
     /// Whether the group needs the replica that a node has.
     pub(super) fn needs(&self, node: NodeId, replica: Incarnation) -> bool {
-        // The node was away while it was removed, and then added as the other kind. Or it has created the replica from
-        // an older map, such as the one in its configuration. No leader admits such a replica.
+        // A replica can be of the wrong kind (full or witness) if its node was down while it was removed and added
+        // again, or created it from an older map, such as the one in its configuration. No leader admits such a
+        // replica.
         let is_voter = self.voters.contains(&node) || self.joining.contains(&node);
-        let is_wrong_kind = is_voter && self.witnesses.contains(&node) != replica.is_witness()
-            || self.read_only.contains(&node) && replica.is_witness();
-        self.stage != GroupStage::Closed && (self.may_bootstrap() || self.has(node) && !is_wrong_kind)
+        let is_wrong_kind = (is_voter && self.witnesses.contains(&node) != replica.is_witness())
+            || (self.read_only.contains(&node) && replica.is_witness());
+        self.stage != GroupStage::Closed && (self.may_bootstrap() || (self.has(node) && !is_wrong_kind))
     }
 
     pub(super) fn is_valid(&self) -> bool {
@@ -393,10 +394,10 @@ impl ClusterMap {
     /// Merges the newer facts of a [valid](Self::check) map.
     pub fn merge(&mut self, other: &ClusterMap) -> MergeResult {
         let mut merged = MergeResult::default();
-        for fact in other.nodes.iter() {
+        for fact in &other.nodes {
             self.merge_node(fact, &mut merged);
         }
-        for fact in other.groups.iter() {
+        for fact in &other.groups {
             self.merge_group(fact, &mut merged);
         }
         merged.is_new |= self.learn_owners(other.owners.iter().copied());
@@ -567,8 +568,8 @@ impl ClusterMap {
         // The reservation of a minority gives way to the order that a majority has agreed to.
         let is_taken = |known: &GroupFact| {
             let gives_way = (known.stage, stage) == (GroupStage::Reserved, GroupStage::Open);
-            let differs = !known.is_same_group(&fact) || known.may_bootstrap() && known.witnesses != fact.witnesses;
-            known.stage == GroupStage::Closed || differs && !gives_way
+            let differs = !known.is_same_group(&fact) || (known.may_bootstrap() && known.witnesses != fact.witnesses);
+            known.stage == GroupStage::Closed || (differs && !gives_way)
         };
         if self.group(fact.group).is_some_and(is_taken) {
             return Err(ClusterResult::IdTaken(Nothing {}));
@@ -598,13 +599,13 @@ impl ClusterMap {
             let is_wanted = fact.has(node) && !fact.retired.contains(&node);
             is_wanted && !kept.iter().any(|(group, _)| *group == fact.group)
         };
-        let enter = |fact: &GroupFact| ReconcileAction::CreateReplica {
+        let create = |fact: &GroupFact| ReconcileAction::CreateReplica {
             group: fact.group,
             is_witness: fact.witnesses.contains(&node),
         };
         gone.iter()
             .map(|(group, _)| ReconcileAction::DeleteReplica(*group))
-            .chain(self.open_groups().filter(is_missing).map(enter))
+            .chain(self.open_groups().filter(is_missing).map(create))
             .collect()
     }
 }
@@ -623,6 +624,7 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
+    /// The order to bootstrap a data group on these nodes.
     fn order(group: u16, founders: &[u16]) -> GroupFact {
         GroupFact::bootstrap(GroupId(group), nodes(founders), Vec::new())
     }
@@ -634,9 +636,9 @@ mod tests {
 
     #[test]
     fn a_new_group_begins_at_the_oldest_format_version_of_the_others() {
-        for (levels, expected) in [([1, 2], 1), ([2, 2], 2)] {
-            let groups =
-                [1, 2].map(|group| GroupFact { format_version: levels[usize::from(group) - 1], ..order(group, &[1]) });
+        for (versions, expected) in [([1, 2], 1), ([2, 2], 2)] {
+            let groups = [1, 2]
+                .map(|group| GroupFact { format_version: versions[usize::from(group) - 1], ..order(group, &[1]) });
             let mut map = ClusterMap::bootstrap([(NodeId(1), "a:1".to_owned())], groups);
             assert_eq!(
                 map.order(ClusterOrder::BootstrapGroup(GroupFact { format_version: 7, ..order(3, &[1]) })),
@@ -646,6 +648,7 @@ mod tests {
         }
     }
 
+    /// The fact of g1 at this version of its members.
     fn at(version: u32, voters: &[u16]) -> GroupFact {
         GroupFact { version: ReplicaId(version), voters: nodes(voters), ..order(1, &[1, 2, 3]) }
     }
@@ -695,20 +698,20 @@ mod tests {
             map.learn_group(&fact);
             map.reconcile_actions(NodeId(4), hosted.map(|incarnation| (G1, incarnation)))
         };
-        let enter = |is_witness| ReconcileAction::CreateReplica { group: G1, is_witness };
+        let create = |is_witness| ReconcileAction::CreateReplica { group: G1, is_witness };
         let without = at(9, &[1, 2, 3]);
         let n4 = nodes(&[4]);
         let joining = GroupFact { joining: n4.clone(), ..without.clone() };
         let retired = GroupFact { retired: n4.clone(), ..without.clone() };
         assert_eq!(
             (actions(joining.clone(), None), actions(joining.clone(), Some(full))),
-            (vec![enter(false)], vec![])
+            (vec![create(false)], vec![])
         );
         assert_eq!((actions(retired.clone(), None), actions(retired, Some(full))), (vec![], vec![]));
         assert_eq!(actions(without, Some(witness)), [ReconcileAction::DeleteReplica(G1)]);
         assert_eq!(
             actions(GroupFact { witnesses: n4, ..joining }, Some(full)),
-            [ReconcileAction::DeleteReplica(G1), enter(true)]
+            [ReconcileAction::DeleteReplica(G1), create(true)]
         );
         assert_eq!(
             actions(GroupFact { stage: GroupStage::Closed, ..at(9, &[4]) }, Some(full)),
@@ -766,9 +769,13 @@ mod tests {
         );
         assert_eq!(two.order(ClusterOrder::ReserveGroup(second.clone())), DONE);
         assert_eq!((one.merge(&two), one.reconcile_actions(NodeId(4), [])), (MergeResult::default(), vec![]));
+
+        // Orders that differ only in their witnesses conflict, too.
         let mut third = initial_map();
         let orders = [order(2, &[3, 4, 5]), GroupFact { witnesses: nodes(&[5]), ..order(2, &[3, 4, 5]) }];
         assert_eq!(orders.map(|fact| third.order(ClusterOrder::ReserveGroup(fact))), [DONE, TAKEN]);
+
+        // If both orders are executed anyway, merging reports a conflict and changes nothing.
         let mut reckless = two.clone();
         assert_eq!(one.order(ClusterOrder::BootstrapGroup(first)), DONE);
         assert!(two.merge(&one).is_new && two == one, "the reservation of a minority gives way");

@@ -173,6 +173,7 @@ mod tests {
         (ClusterMap::bootstrap([], [group(1), group(2)]), ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]))
     }
 
+    /// Logs a configuration if the maps show anything new, and returns whether they did.
     fn log(all: &mut Configurations, (map, shards): &(ClusterMap, ShardMap)) -> bool {
         all.newest().difference(map, shards).is_some_and(|difference| all.push(difference, &Policy::default()))
     }

@@ -94,8 +94,8 @@ impl Layout {
         }
         match self {
             Layout::Range(ranges) => {
-                let place = ranges.partition_point(|range| range.last < account);
-                ranges.get(place).filter(|range| range.first <= account).map(|_| ShardId(place as u16))
+                let index = ranges.partition_point(|range| range.last < account);
+                ranges.get(index).filter(|range| range.first <= account).map(|_| ShardId(index as u16))
             }
             Layout::Hash(hash) => {
                 let prefix = account.0 >> hash.locality_bits;

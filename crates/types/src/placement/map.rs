@@ -23,7 +23,7 @@ wire_struct!(Ownership { shard, generation, owner, moved_accounts });
 /// The sums over the accounts that have moved to or from a shard. They only change with its generation.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct MovedAccountTally {
-    /// The number of its [moved accounts](super::moved_accounts).
+    /// The number of its [moved accounts](super::account_locations).
     pub count: u32,
     /// A hash of move and account for each departure, less the same for each arrival, modulo 2^64. Over all shards,
     /// they cancel out unless an account is in transit.
@@ -125,8 +125,8 @@ impl ShardMap {
         AccountId(u128::MAX - u128::from(shard.0))
     }
 
-    /// The birth shard of an account; `None` if the id is outside all ranges. For its present shard, see
-    /// [`AccountLocator`](super::account_locations::AccountLocator).
+    /// The *birth shard* of an account, which the layout assigns to it; `None` if the id is outside all ranges. An
+    /// account can move, so for its present shard see [`AccountLocator`](super::account_locations::AccountLocator).
     #[inline]
     pub fn shard_of(&self, account: AccountId) -> Option<ShardId> {
         self.layout.shard_of(account)

@@ -279,7 +279,10 @@ impl ClusterMapSync {
     /// Removes and returns the next output.
     pub fn pop(&mut self) -> Option<MapSyncOutput> {
         self.outputs.pop_front().or_else(|| {
-            let unsent = self.unsaved.take_if(|_| self.saving.is_none())?;
+            if self.saving.is_some() {
+                return None;
+            }
+            let unsent = self.unsaved.take()?;
             let map = Arc::new(self.draft.clone());
             self.saving = Some((map.clone(), unsent));
             Some(MapSyncOutput::Save(map))
@@ -349,7 +352,8 @@ impl ClusterMapSync {
                 Some(list) if self.access.should_send(from, list.version) => {
                     self.send(vec![from], MapMessage::AccessList(list))
                 }
-                // A map would make it ask again at once.
+                // The peer has already been sent the list in this round. Sending the map would make it ask again at
+                // once.
                 Some(_) => {}
                 None => self.send_map(vec![from]),
             },
@@ -535,7 +539,7 @@ mod tests {
         }
 
         fn round(&mut self) -> Vec<(FrameKind, usize)> {
-            for node in self.nodes.iter_mut() {
+            for node in &mut self.nodes {
                 node.next_round(|_| true);
             }
             self.settle()
@@ -619,6 +623,7 @@ mod tests {
         cluster.nodes[6].on_own_owners(vec![MOVED]);
         for _ in 0..5 {
             let messages: usize = cluster.round().into_iter().map(|(_, count)| count).sum();
+            // Six announcements, and for each of the seven digests at most a map and news in return.
             assert!(messages <= 6 + 3 * 7, "maps that stay different cause no endless exchange");
         }
         assert!(cluster.nodes[..6].iter().all(|node| node.draft.owners.is_empty()));

@@ -208,8 +208,8 @@ impl Subject<'_> {
         if let Subject::Account(account) = self { Some(account) } else { None }
     }
 
-    /// The account with which it moves, if any: itself, or the home that a name says. That account's host decides where
-    /// it is.
+    /// The account that it moves with, if any: the account itself, or the explicit home of a name. That account's host
+    /// decides where it is.
     pub fn anchor(self) -> Option<AccountId> {
         match self {
             Subject::Account(account) => Some(account.anchor()),

@@ -180,20 +180,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rest_doubles_when_a_shard_returns_or_circles() {
+    fn the_cooldown_doubles_when_a_shard_returns_or_circles() {
         let policy = Policy::default();
         let hour = 3600 * SECOND;
-        let rests = |moves: &[(u64, u16, u16)]| {
+        // For moves given as (hour, from, to): the cooldown after each, in hours.
+        let cooldowns = |moves: &[(u64, u16, u16)]| {
             let mut last = None;
-            let rest = |(at, from, to): &(u64, u16, u16)| {
-                let rest = Cooldown::after(last, (GroupId(*from), GroupId(*to)), Date(at * hour), &policy);
-                last = Some(rest);
-                rest.end(&policy).0 / hour - at
+            let cooldown = |(at, from, to): &(u64, u16, u16)| {
+                let cooldown = Cooldown::after(last, (GroupId(*from), GroupId(*to)), Date(at * hour), &policy);
+                last = Some(cooldown);
+                cooldown.end(&policy).0 / hour - at
             };
-            moves.iter().map(rest).collect::<Vec<_>>()
+            moves.iter().map(cooldown).collect::<Vec<_>>()
         };
-        assert_eq!(rests(&[(0, 1, 2), (100, 2, 1), (200, 1, 2), (300, 2, 3)]), [1, 2, 4, 4]);
-        assert_eq!(rests(&[(0, 1, 2), (1, 2, 3), (3, 3, 1), (7, 1, 2)]), [1, 2, 4, 8]);
+        assert_eq!(cooldowns(&[(0, 1, 2), (100, 2, 1), (200, 1, 2), (300, 2, 3)]), [1, 2, 4, 4]);
+        assert_eq!(cooldowns(&[(0, 1, 2), (1, 2, 3), (3, 3, 1), (7, 1, 2)]), [1, 2, 4, 8]);
     }
 
     #[test]

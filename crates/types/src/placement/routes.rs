@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_to_a_silent_node_does_not_keep_anyone_from_the_others() {
+    fn a_hint_to_an_unresponsive_node_is_ignored_once() {
         let mut routes = routes();
         let g = GroupId(1);
         // Node 1 does not respond; node 2, in a minority partition, still considers it the leader; node 3 leads.
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_that_send_a_client_to_each_other_do_not_keep_it() {
+    fn a_client_escapes_a_redirect_loop_between_two_nodes() {
         let g = GroupId(1);
         let mut routes = Routes::new([(g, (1..=5).map(NodeId).collect())]);
         // Nodes 1 and 2 are in a minority partition: one has lost its quorum, the other still follows it.

@@ -55,8 +55,9 @@ pub struct MapTrust {
 struct UnverifiedFact {
     from: NodeId,
     fact: GroupFact,
-    // Rounds since the first claim, and since the last.
+    // Rounds since the first claim.
     age: u32,
+    // Rounds since the last claim.
     silence: u32,
 }
 
@@ -219,7 +220,10 @@ impl MapTrust {
         let has_groups = map.is_in_any_group(self.node);
         let is_trusted =
             map.open_groups().any(|fact| fact.has_trusted_member(from) && (!has_groups || fact.has(self.node)));
-        let own = map.nodes.iter_mut().find(|fact| fact.node == self.node).filter(|_| is_trusted);
+        if !is_trusted {
+            return MergeResult::default();
+        }
+        let own = map.nodes.iter_mut().find(|fact| fact.node == self.node);
         MergeResult {
             is_new: own.is_some_and(|fact| !std::mem::replace(&mut fact.is_removed, true)),
             conflicts: Vec::new(),
@@ -250,7 +254,8 @@ impl MapTrust {
         lasting.map(|(group, claim)| (*group, claim.from))
     }
 
-    /// Whether a group's log has confirmed that this node's replica is no longer needed. Holds for one replica.
+    /// Whether a group's log has confirmed that this node's replica is no longer needed. The confirmation is consumed,
+    /// so it cannot apply to a later replica.
     pub fn take_confirmation(&mut self, group: GroupId) -> bool {
         self.confirmed.remove(&group)
     }
@@ -313,26 +318,30 @@ mod tests {
         with(g1(3, &[1, 2, 3]))
     }
 
-    struct Node(MapTrust, ClusterMap, HostedReplicas);
+    struct Node {
+        trust: MapTrust,
+        map: ClusterMap,
+        hosted: HostedReplicas,
+    }
 
     impl Node {
         fn new(id: u16) -> Node {
             let map = usual();
             let node = NodeId(id);
             let hosted = map.groups.iter().filter(|fact| fact.has(node)).map(|fact| (fact.group, Incarnation(2)));
-            Node(MapTrust::new(node), usual(), hosted.collect())
+            Node { trust: MapTrust::new(node), map: usual(), hosted: hosted.collect() }
         }
 
         fn accepts_map(&mut self, from: u16, map: &ClusterMap) -> bool {
-            self.0.on_map(&mut self.1, &self.2, NodeId(from), map).is_new
+            self.trust.on_map(&mut self.map, &self.hosted, NodeId(from), map).is_new
         }
 
         fn accepts_report(&mut self, from: u16, fact: GroupFact) -> bool {
-            self.0.on_reports(&mut self.1, &self.2, NodeId(from), &[fact]).is_new
+            self.trust.on_reports(&mut self.map, &self.hosted, NodeId(from), &[fact]).is_new
         }
 
         fn leaves(&self) -> bool {
-            self.1.reconcile_actions(self.0.node, self.2.clone()) == [ReconcileAction::DeleteReplica(G1)]
+            self.map.reconcile_actions(self.trust.node, self.hosted.clone()) == [ReconcileAction::DeleteReplica(G1)]
         }
     }
 
@@ -345,7 +354,7 @@ mod tests {
                     !node.accepts_map(stranger, &with(fact.clone())) && !node.accepts_report(stranger, fact.clone())
                 );
             }
-            assert!(node.accepts_map(2, &with(fact.clone())) && node.1 == with(fact));
+            assert!(node.accepts_map(2, &with(fact.clone())) && node.map == with(fact));
         }
     }
 
@@ -353,11 +362,11 @@ mod tests {
     fn a_read_only_member_takes_no_replica_from_a_voter() {
         for fact in [closed(), g1(1000, &[9]), g1(1000, &[1, 2, 3, 9])] {
             let mut node = Node::new(1);
-            node.1 = with(GroupFact { read_only: ids(&[9]), ..g1(3, &[1, 2, 3]) });
+            node.map = with(GroupFact { read_only: ids(&[9]), ..g1(3, &[1, 2, 3]) });
             assert!(
                 !node.accepts_map(9, &with(fact.clone())) && !node.accepts_report(9, fact.clone()) && !node.leaves()
             );
-            assert!(!node.0.on_removal(&mut node.1, NodeId(9)).is_new);
+            assert!(!node.trust.on_removal(&mut node.map, NodeId(9)).is_new);
             assert!(node.accepts_report(2, fact));
         }
     }
@@ -385,7 +394,7 @@ mod tests {
             let mut node = Node::new(1);
             let mut map = usual();
             forge(&mut map);
-            assert!(!node.accepts_map(9, &map) && node.accepts_map(4, &map) && node.1 == map, "{map:?}");
+            assert!(!node.accepts_map(9, &map) && node.accepts_map(4, &map) && node.map == map, "{map:?}");
         }
         let mut joined = usual();
         forgeries[4](&mut joined);
@@ -396,13 +405,13 @@ mod tests {
     fn no_node_bootstraps_a_second_placement_group() {
         let mut node = Node::new(5);
         let mut map = usual().with_placement_group();
-        node.1 = map.clone();
+        node.map = map.clone();
         let forged = GroupFact::bootstrap_placement(GroupId(3), ids(&[2]));
-        node.1.order(ClusterOrder::ReserveGroup(GroupFact::bootstrap(GroupId(3), ids(&[2]), Vec::new())));
+        node.map.order(ClusterOrder::ReserveGroup(GroupFact::bootstrap(GroupId(3), ids(&[2]), Vec::new())));
         map.groups.push(forged.clone());
         assert!(!node.accepts_map(2, &map) && !node.accepts_report(2, forged.clone()));
-        node.1.groups[0].stage = GroupStage::Closed;
-        assert!(node.accepts_map(2, &map) && node.1.placement_group() == Some(&forged));
+        node.map.groups[0].stage = GroupStage::Closed;
+        assert!(node.accepts_map(2, &map) && node.map.placement_group() == Some(&forged));
     }
 
     #[test]
@@ -422,12 +431,14 @@ mod tests {
         for fact in [closed(), g1(9, &[2, 3, 5]), as_witness] {
             let mut node = Node::new(1);
             assert!(!node.accepts_map(2, &with(fact.clone())) && !node.accepts_map(3, &with(fact.clone())));
-            assert!(node.0.next_round(&node.1).is_superset(&ids(&[2, 3]).into_iter().collect()));
-            assert!(!node.accepts_report(9, fact.clone()) && !node.0.take_confirmation(G1));
-            assert!(node.accepts_report(2, fact.clone()) && node.0.take_confirmation(G1));
+            assert!(node.trust.next_round(&node.map).is_superset(&ids(&[2, 3]).into_iter().collect()));
+            assert!(!node.accepts_report(9, fact.clone()) && !node.trust.take_confirmation(G1));
+            assert!(node.accepts_report(2, fact.clone()) && node.trust.take_confirmation(G1));
             let mut own = Node::new(1);
-            assert!(own.0.on_own_report(&mut own.1, &own.2, &fact).is_new && own.0.take_confirmation(G1));
-            assert!(own.1.reconcile_actions(NodeId(1), own.2).contains(&ReconcileAction::DeleteReplica(G1)));
+            assert!(
+                own.trust.on_own_report(&mut own.map, &own.hosted, &fact).is_new && own.trust.take_confirmation(G1)
+            );
+            assert!(own.map.reconcile_actions(NodeId(1), own.hosted).contains(&ReconcileAction::DeleteReplica(G1)));
         }
     }
 
@@ -436,17 +447,17 @@ mod tests {
         let mut node = Node::new(1);
         let moved = g1(9, &[5, 6, 7]);
         assert!(!node.accepts_map(5, &with(moved.clone())) && !node.accepts_report(5, moved.clone()));
-        assert!(!node.accepts_map(2, &with(moved.clone())) && node.0.next_round(&node.1).contains(&NodeId(5)));
+        assert!(!node.accepts_map(2, &with(moved.clone())) && node.trust.next_round(&node.map).contains(&NodeId(5)));
         assert!(node.accepts_report(5, moved) && node.leaves());
     }
 
     #[test]
-    fn what_was_only_heard_is_not_reported() {
+    fn a_fact_learned_from_a_peer_is_not_reported_as_first_hand() {
         let mut node = Node::new(2);
         assert!(node.accepts_map(3, &with(g1(9, &[2, 3]))));
-        assert_eq!(node.0.reports_for(&node.1, &usual()), []);
-        node.0.on_own_report(&mut node.1, &node.2, &g1(9, &[2, 3]));
-        assert_eq!(node.0.reports_for(&node.1, &usual()), [g1(9, &[2, 3])]);
+        assert_eq!(node.trust.reports_for(&node.map, &usual()), []);
+        node.trust.on_own_report(&mut node.map, &node.hosted, &g1(9, &[2, 3]));
+        assert_eq!(node.trust.reports_for(&node.map, &usual()), [g1(9, &[2, 3])]);
         let after_restart = |id| MapTrust::new(NodeId(id)).reports_for(&with(closed()), &usual());
         assert_eq!((after_restart(2), after_restart(4)), (vec![closed()], vec![]));
     }
@@ -455,20 +466,21 @@ mod tests {
     fn a_claim_needs_an_operator_only_while_it_is_repeated() {
         let mut node = Node::new(1);
         let moved = with(g1(9, &[5, 6, 7]));
+        // Runs `rounds` rounds. In the first `claims` of them, n5 claims the new members.
         let mut after = |claims: u32, rounds: u32| {
             for round in 0..rounds {
                 assert!(round >= claims || !node.accepts_map(5, &moved));
-                node.0.next_round(&node.1);
+                node.trust.next_round(&node.map);
             }
-            node.0.unverified().collect::<Vec<_>>()
+            node.trust.unverified().collect::<Vec<_>>()
         };
         assert_eq!((after(1, 20), after(20, 20), after(0, 20)), (vec![], vec![(G1, NodeId(5))], vec![]));
-        node.1.order(ClusterOrder::AdoptMap(moved));
-        assert!(node.leaves() && !node.0.take_confirmation(G1));
+        node.map.order(ClusterOrder::AdoptMap(moved));
+        assert!(node.leaves() && !node.trust.take_confirmation(G1));
     }
 
     #[test]
-    fn maps_are_gathered_along_the_members() {
+    fn gathering_maps_follows_the_chain_of_trusted_members() {
         let next = with(g1(5, &[2, 3, 5]));
         let last = with(g1(9, &[5, 6, 7]));
         let maps = [(4, usual()), (9, with(closed())), (5, last.clone()), (2, next)];

@@ -19,7 +19,7 @@ impl ClusterMap {
         let zones = || voters.iter().filter_map(|node| self.zone(*node));
         let has_majority =
             |zone: &&str| Quorum::new(voters.len()).is_quorum(zones().filter(|other| other == zone).count());
-        zones().find(has_majority).filter(|_| voters.len() > 1)
+        if voters.len() > 1 { zones().find(has_majority) } else { None }
     }
 
     /// Chooses the nodes of a new placement group among `candidates`: three, or one if there are fewer. The result is
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn fewer_than_three_nodes_bootstrap_it_on_one() {
+    fn with_fewer_than_three_nodes_the_placement_group_has_one_replica() {
         assert_eq!([founders(map("-", &[&[1]])), founders(map("--", &[&[1]]))], [[1], [1]]);
     }
 

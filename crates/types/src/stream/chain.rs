@@ -299,7 +299,7 @@ impl BackupPart {
 #[derive(Debug, Default)]
 pub struct PackedParts {
     parts: Vec<Bytes>,
-    /// The last of the windows without rows since `parts`. It stands for them all.
+    /// The latest batch without rows since the last part. It covers the earlier empty batches, too.
     idle: Option<BackupPart>,
     /// The size of the parts in bytes.
     pub bytes: usize,

@@ -91,7 +91,8 @@ impl ChangeCursor {
             .unwrap_or(self)
     }
 
-    /// Whether it claims a transaction. Those of the opening accounts are the same on any disks.
+    /// Whether the cursor names a transaction that must be found in the stream. Those at timestamp 0, which create the
+    /// opening accounts, always exist.
     pub fn needs_proof(&self) -> bool {
         self.txn.is_some() && self.timestamp > Timestamp(0)
     }

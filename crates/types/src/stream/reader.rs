@@ -281,7 +281,10 @@ impl StreamReader {
         let checksum = self.watermarks().fold(0, |sum: u64, (_, latest)| sum.wrapping_add(latest.ownership_checksum));
         let lowest = self.watermarks().map(|(_, latest)| latest.watermark).reduce(Moment::earliest);
         let is_whole = planted!(Bug::HoldingsIgnored => true, else checksum == self.ownership_checksum);
-        let Some(lowest) = lowest.filter(|_| is_answered && is_whole) else { return Ok(ReaderStep::Remap) };
+        if !is_answered || !is_whole {
+            return Ok(ReaderStep::Remap);
+        }
+        let Some(lowest) = lowest else { return Ok(ReaderStep::Remap) };
         let newest = self.newest();
         self.advance_complete(Some((lowest.date, newest)));
 
@@ -373,7 +376,9 @@ impl StreamReader {
         *pages += 1;
         let reached =
             open.iter().map(|(group, _)| examined[group]).filter(|timestamp| *timestamp >= window.since).min();
-        if let Some(reached) = reached.filter(|_| pages.is_multiple_of(PAGES_PER_WINDOW)) {
+        if let Some(reached) = reached
+            && pages.is_multiple_of(PAGES_PER_WINDOW)
+        {
             window.until = window.until.min(reached.next());
             window.is_long = true;
             window.rows.retain(|row| row.at.timestamp < window.until);

@@ -38,8 +38,8 @@ pub enum ReplayError {
     },
 }
 
-/// Postings that have joined a closed period. A manager causes them by recording a closing that some groups have no
-/// fence for. They are no [`ReplayError`], or that would ruin every later backup.
+/// Postings dated in a closed period. A manager can cause them by recording a closing before all groups have its fence.
+/// They are not a [`ReplayError`], because that would make every later backup fail.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LatePostings {
     /// The number of their transactions.
@@ -80,7 +80,7 @@ impl Replay {
                 _ = books.apply(rows);
             }
         }
-        for (_, has_posted) in books.accounts.iter_mut() {
+        for (_, has_posted) in &mut books.accounts {
             *has_posted = false;
         }
         books
@@ -130,12 +130,12 @@ impl Replay {
 
     /// An account.
     pub fn account(&self, id: AccountId) -> Option<&Account> {
-        self.account_indexes.get(&id).map(|place| &self.accounts[*place].0)
+        self.account_indexes.get(&id).map(|index| &self.accounts[*index].0)
     }
 
     /// Whether a transfer was posted to an account. Opening balances do not count.
     pub fn has_posted(&self, id: AccountId) -> bool {
-        self.account_indexes.get(&id).is_some_and(|place| self.accounts[*place].1)
+        self.account_indexes.get(&id).is_some_and(|index| self.accounts[*index].1)
     }
 
     /// All accounts, including the reserved ones, in the order of creation.
@@ -315,7 +315,7 @@ impl Replay {
     }
 
     fn in_ledger(&mut self, id: AccountId, ledger: u32) -> Result<&mut (Account, bool), String> {
-        let found = self.account_indexes.get(&id).map(|place| &mut self.accounts[*place]);
+        let found = self.account_indexes.get(&id).map(|index| &mut self.accounts[*index]);
         found
             .filter(|(account, _)| account.ledger == ledger)
             .ok_or_else(|| format!("ledger {ledger} has no account {id}"))
@@ -447,6 +447,7 @@ mod tests {
         let [defined, closed] =
             [Transition::Created((NewAccount::new(definition, 1), None)), Transition::Updated(closing)]
                 .map(|transition| ChangeContent::Transition(Box::new(transition)));
+        // Only the last two postings are late. Date 0 means no effective date, so that posting counts at date 100.
         for (id, what) in (1..).zip([defined, paid(49), closed, paid(50), paid(0), paid(49), paid(1)]) {
             books.apply(&[Change { at: Date(100).into(), txn: txn(id), by: None, what }]).unwrap();
         }
@@ -466,6 +467,7 @@ mod tests {
         // In an old backup, a reader of the ledger may have put an id under its definition, too.
         let conditions = vec![Condition::Never(Reason::Condition)];
         let planted = Transaction { conditions, ..honest.clone() };
+        // Returns the numbers of keys that are removed and kept.
         let left = |transaction: &Transaction, outcome, key: Key, code| {
             let txn = TxnId { id: transaction.id, first: AccountId::of_ledger(978) };
             let decided =

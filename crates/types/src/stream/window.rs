@@ -234,7 +234,7 @@ impl Iterator for OpeningWindows {
         let count = if *self.ids.start() == 0 { 1 } else { self.per_window };
         let ids: Vec<_> = self.ids.by_ref().take(count).collect();
         let mut rows = Vec::new();
-        for id in ids.iter() {
+        for id in &ids {
             self.transaction(*id, &mut rows);
         }
         (!ids.is_empty()).then(|| ChangeWindow { rows, ..ChangeWindow::default() })

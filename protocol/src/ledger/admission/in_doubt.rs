@@ -195,10 +195,11 @@ impl UnbundledOperations {
 
 /// Checks that an effect cannot overflow the totals. Returns `Later` if that depends on in-doubt amounts.
 fn check_overflow(account: &AccountRow, busy: Option<&AccountInDoubt>, effect: &AccountEffect) -> Admissibility {
-    let sums = busy.map(AccountInDoubt::sums).map_or((0, 0), |sums| (sums.debits, sums.credits));
+    let in_doubt = busy.map(AccountInDoubt::sums);
+    let (debits_in_doubt, credits_in_doubt) = in_doubt.map_or((0, 0), |sums| (sums.debits, sums.credits));
     let sides = [
-        (account.balances.debits_posted, account.balances.debits_pending, effect.debit.grows, sums.0),
-        (account.balances.credits_posted, account.balances.credits_pending, effect.credit.grows, sums.1),
+        (account.balances.debits_posted, account.balances.debits_pending, effect.debit.grows, debits_in_doubt),
+        (account.balances.credits_posted, account.balances.credits_pending, effect.credit.grows, credits_in_doubt),
     ];
     let mut fit = Admissibility::Now;
     for (posted, pending, amount, in_doubt) in sides {
@@ -453,8 +454,8 @@ impl InDoubtEffects {
         for effect in effects.as_slice() {
             let account = shards.row(effect.place);
             let busy = self.at(shards, effect.place);
-            let full = check_overflow(account, busy, effect) != Admissibility::Now;
-            if full || effect.needs_quiescence() || is_locked(busy, effect) || is_limited(account, effect) {
+            let may_overflow = check_overflow(account, busy, effect) != Admissibility::Now;
+            if may_overflow || effect.needs_quiescence() || is_locked(busy, effect) || is_limited(account, effect) {
                 found.push(*effect);
             }
         }

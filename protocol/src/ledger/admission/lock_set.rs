@@ -138,7 +138,8 @@ impl AccountEffects {
         &self.0
     }
 
-    /// The effects on accounts that `others` does not contain.
+    /// The effects that `others` does not contain. An effect on the same account with another amount counts as
+    /// different.
     pub(super) fn without(&self, others: &AccountEffects) -> AccountEffects {
         AccountEffects(self.0.iter().filter(|effect| !others.0.contains(effect)).copied().collect())
     }

@@ -236,8 +236,10 @@ impl Locks {
 
     /// The most comparisons of a key with a range that are needed to find the conflicts of a lock.
     pub(crate) fn comparisons(&self, lock: &Lock) -> usize {
-        let is_compared = matches!(lock, Lock::Exclusive(_) | Lock::Range(_));
-        let Some(part) = is_compared.then(|| self.part(lock)).flatten() else { return 0 };
+        if !matches!(lock, Lock::Exclusive(_) | Lock::Range(_)) {
+            return 0;
+        }
+        let Some(part) = self.part(lock) else { return 0 };
         part.held.comparisons(lock) + part.waiting.as_ref().map_or(0, |waiting| waiting.claims.comparisons(lock))
     }
 

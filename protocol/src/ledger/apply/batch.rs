@@ -333,12 +333,12 @@ impl LedgerState {
             let next = batch.body.items.get(batch.next..batch.prefetched).unwrap_or_default();
             if next.len() > 2 {
                 let mut ahead = prefetch::CacheWarmer::default();
-                for upcoming in next.iter() {
+                for upcoming in next {
                     ahead.add(upcoming.transaction.txn(self.shards.map()), Some(&upcoming.transaction));
                 }
                 ahead.warm(self);
             }
-            for upcoming in next.iter() {
+            for upcoming in next {
                 prefetch::transaction(&mut self.history, &self.shards, &upcoming.transaction);
             }
             if self.history.lacks_pages() {

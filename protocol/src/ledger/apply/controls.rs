@@ -64,7 +64,7 @@ impl<'a> PendingUpdates<'a> {
 
     /// Asserts the balance rules of the accounts, and then changes their controls.
     pub(super) fn finish(self, state: &mut LedgerState, stamp: Stamp) {
-        for place in self.held.iter() {
+        for place in &self.held {
             state.shards.row(*place).check_rules();
         }
         for (place, bound) in self.bounds {

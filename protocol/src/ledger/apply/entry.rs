@@ -259,12 +259,12 @@ impl LedgerState {
 
         if cursor.ahead.len() > 2 {
             let mut ahead = prefetch::CacheWarmer::default();
-            for upcoming in cursor.ahead.iter() {
+            for upcoming in &cursor.ahead {
                 ahead.add_command(&upcoming.command, upcoming.action.as_ref());
             }
             ahead.warm(self);
         }
-        for upcoming in cursor.ahead.iter() {
+        for upcoming in &cursor.ahead {
             prefetch::command(&mut self.history, &self.shards, &upcoming.command, upcoming.action.as_ref());
         }
     }

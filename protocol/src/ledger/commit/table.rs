@@ -618,7 +618,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_comes_before_what_is_known() {
+    fn a_held_attempt_takes_precedence_over_a_stored_outcome() {
         for known in [PriorOutcome::Committed, PriorOutcome::Rejected(REASON), PriorOutcome::Conflict] {
             assert_eq!(prepare(known, YES), PrepareRow::Repeat);
             assert_eq!(prepare(known, OLDER), PrepareRow::Unresolved);

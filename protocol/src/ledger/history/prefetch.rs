@@ -104,7 +104,7 @@ impl History {
     pub(crate) fn prefetch_all(&mut self, txns: &[TxnId]) {
         self.posted.warm_for_lookup(txns);
         self.outcomes.warm_for_lookup(txns);
-        for txn in txns.iter() {
+        for txn in txns {
             self.prefetch(*txn);
         }
     }

@@ -66,7 +66,7 @@ impl ChecksumScan {
             if history_scan.step(state, &mut ScanBudget::for_rows(rows), &mut beyond) {
                 self.history_scan = None;
             }
-            for row in beyond.iter() {
+            for row in &beyond {
                 sums.undo(row);
             }
             return Ok(None);

@@ -207,7 +207,7 @@ impl LedgerView<'_> {
         for (position, waiter) in self.state.admission.queue().iter() {
             waiter.digest(*position, sum);
         }
-        for fence in self.state.admission.fences.all().iter() {
+        for fence in &self.state.admission.fences.all() {
             SectionRow::digest(fence, sum);
         }
         let arrivals = self.state.admission.queue().arrivals();

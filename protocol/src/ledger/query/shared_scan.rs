@@ -271,7 +271,7 @@ fn scan_slice(logs: [&StoredRows; 5], row_owners: &RowOwners, shares: Vec<SliceS
     }
 
     let SliceScanner { posted, outcomes, balances, transitions, records, fragments, mut shares, at, .. } = scanner;
-    for share in shares.iter_mut() {
+    for share in &mut shares {
         share.end_segment(at);
     }
     let bytes = posted.bytes + outcomes.bytes + balances.bytes + transitions.bytes + records.bytes;
@@ -471,7 +471,7 @@ impl SharedScan {
                 self.next = started + HOLE_PAUSE;
                 return;
             };
-            for backlog in backlogs.iter_mut() {
+            for backlog in &mut backlogs {
                 backlog.take(&slice.shares);
             }
             let free = 2 * std::mem::take(&mut self.grown);
@@ -491,7 +491,7 @@ impl SharedScan {
             }
             return;
         };
-        for backlog in backlogs.iter_mut() {
+        for backlog in &mut backlogs {
             backlog.take(&slice.shares);
         }
         self.rows_read += slice.rows;

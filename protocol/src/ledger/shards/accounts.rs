@@ -474,7 +474,8 @@ pub(crate) fn by_ledger(shards: &Shards) -> &UsageByUser<u32> {
     &shards.accounts.by_ledger
 }
 
-/// The greatest id of an opening account. They have no creation in the history.
+/// The greatest id of an opening account. Opening accounts exist from the bootstrap on, so the history does not record
+/// their creation.
 pub(crate) fn opening(shards: &Shards) -> u64 {
     shards.accounts.opening
 }
@@ -489,7 +490,7 @@ pub(super) fn create_opening_accounts(shards: &mut Shards, genesis: &Genesis) {
     set_opening(shards, genesis);
     let flags = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
     let credits_posted = genesis.initial_balance;
-    let model = Account { ledger: OPENING.0, code: OPENING.1, flags, credits_posted, ..Account::default() };
+    let template = Account { ledger: OPENING.0, code: OPENING.1, flags, credits_posted, ..Account::default() };
     match &genesis.map.layout {
         Layout::Hash(_) if !genesis.map.owners.contains(&genesis.group) => {}
         Layout::Hash(_) => {
@@ -497,7 +498,7 @@ pub(super) fn create_opening_accounts(shards: &mut Shards, genesis: &Genesis) {
                 let id = AccountId(number);
                 let shard = genesis.map.shard_of(id).expect("in hash mode every id has a shard");
                 if shards.own().has(shard) {
-                    insert(shards, shard, Account { id, ..model }, Slot(0));
+                    insert(shards, shard, Account { id, ..template }, Slot(0));
                 }
             }
         }
@@ -506,7 +507,7 @@ pub(super) fn create_opening_accounts(shards: &mut Shards, genesis: &Genesis) {
                 // In range mode there is one range per shard. Configuration loading checks that they are disjoint.
                 let range = ranges[usize::from(shard.0)];
                 for number in range.first.0.max(1)..=range.last.0.min(u128::from(genesis.accounts)) {
-                    insert(shards, shard, Account { id: AccountId(number), ..model }, Slot(0));
+                    insert(shards, shard, Account { id: AccountId(number), ..template }, Slot(0));
                 }
             }
         }

@@ -135,6 +135,7 @@ impl TableRow {
 struct CopySums {
     added: DigestSum,
     removed: DigestSum,
+    /// Debits posted less credits posted, by ledger, modulo 2^128.
     differences: BTreeMap<u32, u128>,
 }
 
@@ -190,7 +191,7 @@ struct ShardImage {
     accounts: FrozenArena<AccountRow, { accounts::CHUNK }>,
     controls: ControlsTable,
     pending: FrozenRows,
-    /// The number of its rows.
+    /// The number of rows in `pending`, without the vacant positions.
     open: u64,
     keys: Vec<Arc<Piece>>,
     key_sums: KeySums,
@@ -236,6 +237,7 @@ pub(crate) struct ShardDiff {
     manifest: MoveManifest,
     old: ShardImage,
     new: ShardImage,
+    // How far this round has come in each table. The keys have one cursor for each image: old, then new.
     accounts: usize,
     pending: usize,
     keys: [KeyCursor; 2],

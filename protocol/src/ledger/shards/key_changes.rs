@@ -76,7 +76,7 @@ pub(crate) enum KeyChangeRow {
     Dropped((u64, Timestamp)),
     /// Its next change, with its number.
     Change((u64, KeyChange)),
-    /// The same as `Dropped` for a user's queue, with the keys that the changes had.
+    /// The same as `Dropped` for a user's queue, with the key parts of the dropped changes.
     DroppedBy((UserNumber, (u64, Timestamp), KeyParts)),
     /// The next change in the queue of its user.
     ChangeBy((u64, KeyChange)),
@@ -345,14 +345,16 @@ impl Retention {
 
     fn count(&mut self, id: ShardId, user: UserNumber, before: Extent, after: Extent) {
         let (bytes, oldest) = self.users.entry(user).or_default();
-        self.bytes = self.bytes - before.0 + after.0;
-        *bytes = *bytes - before.0 + after.0;
-        if before.1 != after.1 {
-            if let Some((timestamp, date)) = before.1 {
+        let (bytes_before, first_before) = before;
+        let (bytes_after, first_after) = after;
+        self.bytes = self.bytes - bytes_before + bytes_after;
+        *bytes = *bytes - bytes_before + bytes_after;
+        if first_before != first_after {
+            if let Some((timestamp, date)) = first_before {
                 oldest.remove(&(timestamp, id));
                 self.by_date.remove(&(date, id, user));
             }
-            if let Some((timestamp, date)) = after.1 {
+            if let Some((timestamp, date)) = first_after {
                 oldest.insert((timestamp, id));
                 self.by_date.insert((date, id, user));
             }
@@ -362,7 +364,7 @@ impl Retention {
         }
     }
 
-    /// The queue with the oldest change of the user that has the most.
+    /// The queue with the oldest change of the user that has the most bytes.
     fn next_to_drop(&self) -> Option<(ShardId, UserNumber)> {
         let (user, (_, oldest)) = self.users.iter().max_by_key(|(_, (bytes, _))| *bytes)?;
         Some((oldest.first()?.1, *user))
@@ -408,8 +410,10 @@ pub(crate) fn bytes(shards: &Shards) -> u64 {
 pub(crate) fn trim(shards: &mut Shards, limit: u64) -> bool {
     let was_over = bytes(shards) > limit;
     for _ in 0..DROPPED_PER_STEP {
-        let next = (bytes(shards) > limit).then(|| shards.keys.retention.next_to_drop());
-        let Some((id, user)) = next.flatten() else { break };
+        if bytes(shards) <= limit {
+            break;
+        }
+        let Some((id, user)) = shards.keys.retention.next_to_drop() else { break };
         update(shards, id, user, |queue, _| queue.drop_oldest(user));
     }
     was_over

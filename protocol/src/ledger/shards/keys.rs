@@ -160,7 +160,7 @@ fn shard_keys<'a>(shards: &'a Shards, key: &Key) -> Option<&'a SortedKeys> {
     shards.own.get(shards.map.shard_of_key(key)).map(|shard| &shard.keys)
 }
 
-/// The rows of a range, up to its limit, up to [`SCAN_LIMIT`] rows, and up to [`REPLIES_LIMIT`] bytes.
+/// The rows of a range, up to its limit, up to [`SCAN_LIMIT`] rows, and up to half of [`REPLIES_LIMIT`] bytes.
 pub(crate) fn scan(shards: &Shards, scan: &Scan) -> ScanRows {
     let mut found = ScanRows::default();
     let Some(rows) = shard_keys(shards, &scan.from) else { return found };

@@ -269,7 +269,7 @@ impl Shards {
 
     /// Adds everything except the accounts to a digest.
     pub(crate) fn digest_all_but_accounts(&self, sum: &mut DigestSum) {
-        for (ledger, flow) in self.flows.iter() {
+        for (ledger, flow) in &self.flows {
             (*ledger, *flow).digest(sum);
         }
         sum.add(self.sum());

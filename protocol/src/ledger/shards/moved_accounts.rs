@@ -3,6 +3,8 @@
 //! An account's *birth shard* is the one that the layout derives from its id, and its *host* is the shard that it has
 //! moved to. An account that leaves keeps a *departed* row, so that its birth shard never reports it as missing or
 //! creates it again.
+//!
+//! A shard's *crossings* are a checksum of the accounts that have moved into and out of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -230,7 +230,7 @@ fn stored(rows: &StoredRows, position: u32) -> &StoredRow {
     rows.at(position as usize).as_ref().expect("the indexes only have the positions of rows")
 }
 
-/// An entry of the indexes: one side of the row at a position.
+/// An entry of the indexes: one side of the row at a position. `entry / 2` is the position, and `entry % 2` the side.
 fn entry(position: u32, side: HoldSide) -> u32 {
     position * 2 + side as u32
 }
@@ -316,7 +316,7 @@ pub(crate) struct PendingTransfers {
     // The remaining fields are derived from the rows.
     vacant: Vacancies,
     hasher: FixedState,
-    /// Each [`entry`], after a hash of its id.
+    /// Each [`entry`], preceded by a hash of its hold's id.
     by_id: BTreeSet<(u32, u32)>,
     /// Each entry, by [`account_key`].
     by_account: SortedIndex,
@@ -624,7 +624,7 @@ mod tests {
     }
 
     fn allocated_chunks(table: &mut PendingTransfers) -> usize {
-        let chunks: Vec<_> = table.freeze().into_chunks().into_iter().collect();
+        let chunks: Vec<_> = table.freeze().into_chunks().collect();
         chunks.iter().map(Arc::as_ptr).collect::<BTreeSet<_>>().len()
     }
 

@@ -91,7 +91,7 @@ impl Shards {
             |place: Option<AccountRef>, side| Some(change(self, place?.shard, |rows| rows.remove(txn, side)));
         let at_debit = remove(debit, HoldSide::Debit);
         let is_shared = at_debit.as_ref().is_some_and(|row| row.pending.sides == Sides::Both);
-        let at_credit = remove(credit.filter(|_| !is_shared), HoldSide::Credit);
+        let at_credit = if is_shared { None } else { remove(credit, HoldSide::Credit) };
         let open = at_debit.or(at_credit).expect("a pending transfer ends at an account of this group").pending;
         assert!(posted <= open.transfer.amount, "at most the reserved amount is posted");
 
@@ -108,7 +108,7 @@ impl Shards {
 
         let sides = Sides::of(debit.is_some(), credit.is_some()).unwrap_or(open.sides);
         let ended_at = Some(stamp.date);
-        let ended_by = Some(stamp.txn).filter(|_| state != PendingState::Expired);
+        let ended_by = (state != PendingState::Expired).then_some(stamp.txn);
         PendingTransfer { sides, state, posted, ended_at, ended_by, ..open }
     }
 
@@ -151,7 +151,7 @@ pub(crate) fn open_sides(shards: &Shards) -> u64 {
     shards.accounts.hold_sides
 }
 
-/// The number of those that a user has reserved. It asks every shard.
+/// The number of sides of open pending transfers that a user has reserved. Visits every shard.
 pub(crate) fn open_sides_of(shards: &Shards, user: UserNumber) -> usize {
     shards.own.pending().map(|rows| rows.sides_of(user)).sum()
 }
@@ -161,7 +161,7 @@ pub(crate) fn added_sides(scope: ShardScope<'_>, transaction: &Transaction) -> u
     let sides = |debit, credit| i64::from(scope.applies_side_of(debit)) + i64::from(scope.applies_side_of(credit));
     let change = |operation: &Operation| match operation {
         Operation::Hold(PlaceHold { transfer, .. }) => sides(transfer.debit, transfer.credit),
-        Operation::Capture(post) => -sides(post.debit, post.credit),
+        Operation::Capture(capture) => -sides(capture.debit, capture.credit),
         Operation::Release(release) => -sides(release.debit, release.credit),
         _ => 0,
     };
@@ -232,7 +232,7 @@ pub(crate) fn check_pending_transfers(
     today: Date,
 ) -> Result<(), Rejection> {
     let check = |operation: &Operation| match operation {
-        Operation::Capture(post) => check_ending(scope, history, post.named(), post.amount, Some(today)),
+        Operation::Capture(capture) => check_ending(scope, history, capture.named(), capture.amount, Some(today)),
         Operation::Release(release) => check_ending(scope, history, release.named(), None, Some(today)),
         // The debit account's group detects a reused id by its outcome. This check only keeps a shard from having two
         // rows under one id. A row of another ledger at the credit account is ignored, so as not to reveal it. The
@@ -260,7 +260,7 @@ pub(crate) fn check_action(
     match action {
         Action::Transfer(_) => Ok(()),
         Action::Transaction(transaction) => check_pending_transfers(scope, history, transaction, today),
-        // No date, because it has expired.
+        // An expiry passes no date, because it must not be refused for coming after the deadline.
         Action::Expire(expire) => check_ending(scope, history, expire.named(), None, None).map_err(Rejection::new),
     }
 }
@@ -296,8 +296,8 @@ fn check_ending(
     }
 
     // Only the debit side has an expiry date, so that one clock decides.
-    let is_over = now.zip(pending.expires_at).is_some_and(|(now, end)| end <= now);
-    if planted!(Bug::PostedAfterExpiry => false, else is_over) {
+    let has_expired = now.zip(pending.expires_at).is_some_and(|(now, end)| end <= now);
+    if planted!(Bug::PostedAfterExpiry => false, else has_expired) {
         return Err(Reason::PendingExpired);
     }
     match amount {

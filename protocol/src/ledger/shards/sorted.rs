@@ -104,7 +104,7 @@ ordered!(dyn SortKey + '_, LowerBound);
 /// The keys of a shard.
 #[derive(Clone, Default)]
 pub(crate) struct SortedKeys {
-    // Indexed by the lower bound of each piece's keys. The first piece has an empty bound.
+    // Indexed by the lower bound of each piece's keys. A key below all bounds starts a piece with the empty bound.
     pieces: BTreeMap<LowerBound, Chunk<Row>>,
 }
 
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn it_does_what_a_map_does_and_pictures_stay_as_they_were() {
+    fn sorted_keys_behave_like_a_map_and_frozen_copies_never_change() {
         for seed in 0..30 {
             let mut rng = Rng::new(seed);
             let (mut sorted, mut map): (SortedKeys, BTreeMap<Key, Value>) = Default::default();

@@ -349,6 +349,7 @@ impl SnapshotDecoder {
             return Err(SnapshotDecodeError::Incomplete);
         }
         update_history(&mut ledger, self.linked.as_ref());
+        // A planted bug that omits a section skips the checks, so that the simulator has to find its effects.
         if Section::ALL.iter().any(|(section, _)| is_forgotten(*section)) {
             return Ok(ledger.into());
         }
@@ -428,7 +429,9 @@ impl SnapshotDecoder {
         }
         let (ledger, counts) =
             self.loading.as_mut().ok_or(SnapshotDecodeError::Inconsistent("rows before the head"))?;
-        if let Some(log) = log_of(self.section).filter(|_| self.known_rows > 0) {
+        if self.known_rows > 0
+            && let Some(log) = log_of(self.section)
+        {
             log.skip_row(&ledger.history, reader).map_err(SnapshotDecodeError::Row)?;
             self.known_rows -= 1;
             return Ok(());

@@ -364,7 +364,7 @@ fn read_rows<D: SnapshotDevice>(
     Ok((!rows.is_empty()).then(|| encode_chunk(offset_of(at), 0, &lz4_flex::block::compress(&rows), rows.len()).into()))
 }
 
-/// Opens a file, unless it is missing. Sets `opened` if the device fails.
+/// Opens a file, unless it is missing. If the device fails, stores the error in `opened`.
 fn open_linked<D: SnapshotDevice>(
     device: &mut D,
     group: GroupId,
@@ -384,7 +384,7 @@ fn read_chunk<D: SnapshotDevice>(
     let Ok(sources) = sources(device, None, group, slot)? else { return Ok(None) };
     let chunk = sources[0].chunk(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into), offset)?;
     let lacks_header = sources.len() == 1 && sources[0].header.edition > 0;
-    if chunk.as_ref().is_some_and(|(_, is_borrowed)| *is_borrowed || lacks_header) {
+    if chunk.as_ref().is_some_and(|(_, is_from_other_file)| *is_from_other_file || lacks_header) {
         device.record_damaged(group, slot);
     }
     Ok(chunk.map(|(bytes, _)| bytes))
@@ -410,8 +410,8 @@ pub enum LoadError<E> {
     Snapshot(#[from] SnapshotError),
 }
 
-/// Loads a complete snapshot into a ledger, as created by [`Ledger::with_parts`]. Its history is flushed to `history`
-/// while loading.
+/// Loads a complete snapshot into a ledger. `tables` has the arguments of [`Ledger::with_parts`]: the seed, the genesis
+/// and the number of parts. The ledger's history is flushed to `history` while loading.
 ///
 /// # Errors
 /// If it is damaged, its format is newer than `supported_version`, or the device fails.

@@ -45,7 +45,7 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// All versions have the same first 14 bytes, and the same checksum.
+    /// Encodes the header. All versions share the layout of the first 14 bytes, and the way the checksum is computed.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER_BYTES as usize);
         out.extend_from_slice(&MAGIC);
@@ -68,12 +68,13 @@ impl Header {
         if is_intact && version != VERSION {
             return Err(SnapshotError::Version(version));
         }
+        // The cluster is in bytes 16..32. Encoding the header again verifies all other fields.
         let cluster = ClusterId(u128::from_be_bytes(bytes.as_chunks().0[1]));
         let header = Header { name: SnapshotName { cluster, group, slot }, edition: u32_at(bytes, 42).unwrap_or(0) };
         if header.encode() == bytes { Ok(header) } else { Err(SnapshotError::Header) }
     }
 
-    /// What each chunk of this edition has in its head.
+    /// The header's checksum, which each chunk of this edition repeats in its head.
     pub(super) fn stamp(&self) -> u32 {
         wire::checksum(&self.encode()[12..])
     }
@@ -127,8 +128,11 @@ impl SnapshotSource {
         if read(side, offset, &mut bytes)? < CHUNK_HEAD_BYTES {
             return Ok(None);
         }
-        let fits = u32_at(&bytes, 12) == Some(self.header.stamp());
-        let Some(length) = declared_length(&bytes).filter(|_| fits) else { return Ok(None) };
+        let is_same_edition = u32_at(&bytes, 12) == Some(self.header.stamp());
+        if !is_same_edition {
+            return Ok(None);
+        }
+        let Some(length) = declared_length(&bytes) else { return Ok(None) };
         bytes.resize(length, 0);
         let count = read(side, offset + CHUNK_HEAD_BYTES as u64, &mut bytes[CHUNK_HEAD_BYTES..])?;
         Ok((count == length - CHUNK_HEAD_BYTES && is_intact_chunk(offset, &bytes)).then(|| bytes.into()))
@@ -181,7 +185,7 @@ impl SnapshotChecker {
         let first = source.chunk_of(read, SnapshotCopy::Primary, self.offset)?;
         let mirror = source.chunk_of(read, SnapshotCopy::Mirror, self.offset)?;
         self.verdict.is_bad[0] |= first.is_none();
-        // Of two intact chunks that differ, the wrong one is unknown.
+        // If two intact chunks differ, either may be wrong. Marking the mirror is enough to get a new snapshot.
         self.verdict.is_bad[1] |= mirror.is_none() || first.is_some() && first != mirror;
         let Some(chunk) = first.or(mirror) else { return Ok(Some(SnapshotHealth { is_lost: true, ..self.verdict })) };
         self.offset += chunk.len() as u64;

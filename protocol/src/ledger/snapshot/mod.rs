@@ -117,6 +117,7 @@ struct Head {
     limits: LedgerLimits,
     capacity: Capacity,
     clock: LedgerClock,
+    /// The number of operations that have ever entered the wait queue.
     arrivals: u64,
     map: ShardMap,
     /// The group's shards that have arrived by a move, with their ownership periods.

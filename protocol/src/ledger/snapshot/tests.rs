@@ -1,4 +1,4 @@
-//! A snapshot contains the whole state, and a loader refuses anything else.
+//! Tests that a snapshot contains the whole state, and that the decoder refuses damaged or foreign ones.
 
 mod story;
 
@@ -68,7 +68,7 @@ fn assert_alike(one: &Ledger, two: &Ledger, what: &str) {
     );
 }
 
-/// Every list that a story can contain.
+/// Every list that a random history can contain.
 fn lists() -> Vec<ListOf> {
     let accounts = [1, 2, 3, 11, 12, 13].into_iter().chain(101..=110).map(AccountId);
     let of_accounts =
@@ -86,7 +86,7 @@ fn apply(ledger: &mut Ledger, entry: &[u8], budget: usize) -> Vec<ApplyOutput> {
 
 /// A snapshot must leave nothing out.
 #[test]
-fn a_ledger_that_was_loaded_goes_on_like_the_one_that_was_not() {
+fn a_loaded_ledger_behaves_like_the_original() {
     let limits = LedgerLimits { waiting: 20, sessions: 5, in_doubt_per_group: 12, ..LedgerLimits::default() };
     let mut seen = story::Coverage::default();
     for seed in 0..test_rounds(150) {
@@ -145,14 +145,14 @@ fn a_totals_scan_shows_the_moment_when_it_began() {
 
 /// A ledger with most of its rows in files, and an entry that needs them.
 pub(crate) fn flushed_and_next() -> (Ledger, Vec<u8>) {
-    let (fixture, ids) = settled();
+    let (fixture, ids) = flushed_fixture();
     let again: Vec<Transfer> = ids.iter().map(|txn| move_money(txn.id.0, 1, 2, 1)).collect();
     let content = EntryContent::Commands(vec![transfers(&again)]);
     (fixture.ledger, to_vec(&Entry { format: FORMAT, time: LogTime(fixture.time), date: Date(fixture.time), content }))
 }
 
 /// A fixture with single-part tables and most of its rows in files, and the ids of its transfers.
-fn settled() -> (LedgerFixture, Vec<TxnId>) {
+fn flushed_fixture() -> (LedgerFixture, Vec<TxnId>) {
     let mut fixture = LedgerFixture::new(G1);
     fixture.ledger = Ledger::with_parts(3, &genesis(G1, LedgerLimits::default()), 1);
     // Every third transfer is rejected, and so has a separate outcome.
@@ -170,8 +170,8 @@ fn settled() -> (LedgerFixture, Vec<TxnId>) {
 }
 
 #[test]
-fn what_lies_in_files_is_linked_and_opened_again_or_taken_over_row_by_row() {
-    let (mut fixture, ids) = settled();
+fn linked_history_files_are_reopened_or_copied_row_by_row() {
+    let (mut fixture, ids) = flushed_fixture();
     let ledger = &mut fixture.ledger;
     let snapshot = ledger.snapshot();
     let files: BTreeMap<u64, _> = snapshot.files().map(|file| (file.number(), file.clone())).collect();
@@ -231,8 +231,8 @@ fn apply_and_wait(fixture: &mut LedgerFixture, commands: Vec<Command>) -> usize 
 
 #[test]
 fn an_entry_waits_for_pages_and_reads_none_itself() {
-    let (mut fixture, _) = settled();
-    // First new ids under an account without funds, some of which seem to exist. Then existing ids.
+    let (mut fixture, _) = flushed_fixture();
+    // First use the ids under account 3, where they are new. Then repeat them under account 1, where they exist.
     let again = |n: u128, debit| move_money(n * 77 % 1009, debit, 2, u128::from(!n.is_multiple_of(3)));
     for debit in [3, 1] {
         let posted = fixture.ledger.view().totals().posted;
@@ -246,7 +246,7 @@ fn an_entry_waits_for_pages_and_reads_none_itself() {
 #[test]
 fn transactions_wait_for_the_pages_of_their_own_ids_and_of_those_within() {
     for within in [false, true] {
-        let (mut fixture, ids) = settled();
+        let (mut fixture, ids) = flushed_fixture();
         let posted = fixture.ledger.view().totals().posted;
         let transaction = |(n, txn): (usize, &TxnId)| {
             let named = |id| Operation::Transfer(move_money(id, 1, 2, 1));
@@ -258,19 +258,19 @@ fn transactions_wait_for_the_pages_of_their_own_ids_and_of_those_within() {
         assert!(waits > 0, "within: {within}");
         assert_eq!(fixture.ledger.view().totals().posted, posted, "what is known is not done again");
     }
-    let (mut fixture, ids) = settled();
-    let over = |txn: &TxnId| {
+    let (mut fixture, ids) = flushed_fixture();
+    let begin_cross_group = |txn: &TxnId| {
         let operations = [move_money(txn.id.0, 1, 2, 1), move_money(0, 1, 11, 1)].map(Operation::Transfer);
         CrossGroupTxn::new(transaction_of(20_000 + txn.id.0, &operations), 1).begin()
     };
-    let waits = apply_and_wait(&mut fixture, ids.iter().map(over).collect());
+    let waits = apply_and_wait(&mut fixture, ids.iter().map(begin_cross_group).collect());
     assert!(waits > 0, "over groups");
     assert_eq!(fixture.ledger.view().totals().in_doubt, 0, "each has an id that is known");
 }
 
 #[test]
 fn commands_of_one_entry_wait_for_their_pages_together() {
-    let (mut fixture, ids) = settled();
+    let (mut fixture, ids) = flushed_fixture();
     let waits = apply_and_wait(
         &mut fixture,
         ids.iter().map(|&txn| Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED, name: None })).collect(),
@@ -279,17 +279,17 @@ fn commands_of_one_entry_wait_for_their_pages_together() {
 }
 
 #[test]
-fn whoever_knows_the_first_rows_takes_over_the_rest() {
-    let (fixture, ids) = settled();
+fn a_replica_with_the_first_rows_fetches_only_the_rest() {
+    let (fixture, ids) = flushed_fixture();
     let limits = LedgerLimits::default();
     let mut ledger = fixture.ledger;
     let files: BTreeMap<u64, _> = ledger.snapshot().files().map(|file| (file.number(), file.clone())).collect();
     let chunks = chunks(ledger.snapshot());
-    let mut wanted = Vec::new();
+    let mut fetched_bytes = Vec::new();
     // With no rows, rows up to the middle of a file, and more rows than in files.
     for entries in 0..=fixture.log.len() {
         let mut known = Ledger::with_parts(4, &genesis(G1, limits), 1);
-        for entry in fixture.log[..entries].iter() {
+        for entry in &fixture.log[..entries] {
             drop(apply(&mut known, entry, 512));
         }
         let mut loader = SnapshotDecoder::with_parts(9, &genesis(G1, limits), 1);
@@ -308,10 +308,10 @@ fn whoever_knows_the_first_rows_takes_over_the_rest() {
         let loaded = loader.finish().unwrap();
         assert_alike(&loaded, &ledger, &format!("after {entries} entries"));
         assert!(ids.iter().all(|txn| loaded.view().outcome(*txn) == ledger.view().outcome(*txn)));
-        wanted.push(rows);
+        fetched_bytes.push(rows);
     }
-    assert!(wanted.is_sorted_by(|more, less| more >= less) && wanted[0] > 0, "{wanted:?}");
-    assert_eq!(wanted.last(), Some(&0), "it has all rows");
+    assert!(fetched_bytes.is_sorted_by(|more, less| more >= less) && fetched_bytes[0] > 0, "{fetched_bytes:?}");
+    assert_eq!(fetched_bytes.last(), Some(&0), "it has all rows");
 }
 
 #[test]
@@ -338,7 +338,7 @@ fn a_snapshot_does_not_change_after_it_was_taken() {
     }
 }
 
-/// A story's snapshot in many small chunks of all its sections.
+/// The snapshot of a random history, in many small chunks of all its sections.
 fn sample() -> (LedgerLimits, Vec<Vec<u8>>) {
     let mut story = RandomHistory::new(4, LedgerLimits::default());
     for _ in 0..150 {
@@ -440,7 +440,7 @@ fn rows_that_were_changed_under_right_checksums_never_become_another_state() {
 }
 
 #[test]
-fn images_of_others_are_refused() {
+fn snapshots_of_another_group_or_configuration_are_refused() {
     let (limits, chunks) = sample();
     let refused = |genesis: &crate::ledger::Genesis| SnapshotDecoder::new(1, genesis).push(&chunks[0]);
     assert_eq!(refused(&genesis(G1, limits)), Ok(()));
@@ -459,7 +459,7 @@ fn images_of_others_are_refused() {
 }
 
 #[test]
-fn chunks_have_their_limit_whatever_the_rows_have() {
+fn chunks_stay_within_their_limit_however_large_the_rows() {
     let mut fixture = LedgerFixture::new(G1);
     let map = genesis(G1, LedgerLimits::default()).map;
     let keys = (0..).filter_map(|n: u32| Key::new(format!("k{n}"))).filter(|key| map.owner_of_key(key) == G1);

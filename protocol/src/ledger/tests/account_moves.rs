@@ -1,4 +1,6 @@
 //! Tests account moves: their orders, and their races with transactions and other moves.
+//!
+//! An *order* is a request to start, pause or cancel a move. The *host* is the shard that receives an account.
 
 use super::keys::{CrossGroupTxn, pay, transaction_of};
 use super::lists::{ALL, ids, listed};
@@ -254,7 +256,7 @@ fn only_the_accounts_of_a_move_drain_and_freeze() {
 }
 
 #[test]
-fn rows_of_a_cancelled_copy_and_of_an_earlier_stay_do_not_count() {
+fn rows_of_a_cancelled_copy_or_an_earlier_ownership_period_do_not_count() {
     let (mut g1, mut g2) = pair();
     g1.transfer(move_money(1, 1, 2, 1));
     let mut cancelled = start(&[1], S1, &mut g1, &mut g2);
@@ -322,9 +324,9 @@ fn a_shard_stays_while_accounts_move_to_or_from_it() {
 }
 
 #[test]
-fn crossings_cancel_only_if_both_ends_of_each_move_are_seen() {
+fn a_map_has_each_account_once_only_if_it_has_seen_both_ends_of_each_move() {
     let (mut g1, mut g2) = pair();
-    let seen = |one: &LedgerFixture, two: &LedgerFixture| {
+    let is_consistent = |one: &LedgerFixture, two: &LedgerFixture| {
         let mut map = one.ledger.view().map().clone();
         map.learn(two.ledger.view().map().moved());
         map.has_each_account_once()
@@ -332,17 +334,20 @@ fn crossings_cancel_only_if_both_ends_of_each_move_are_seen() {
     let old1 = g1.clone();
     let old2 = g2.clone();
     move_accounts(&[1], S1, &mut g1, &mut g2);
-    assert_eq!([seen(&g1, &g2), seen(&old1, &g2), seen(&g1, &old2)], [true, false, false]);
+    assert_eq!([is_consistent(&g1, &g2), is_consistent(&old1, &g2), is_consistent(&g1, &old2)], [true, false, false]);
     // One account each way: the counts would cancel.
     let middle2 = g2.clone();
     move_accounts(&[11], S0, &mut g2, &mut g1);
-    assert_eq!([seen(&g1, &g2), seen(&g1, &old2), seen(&g1, &middle2)], [true, false, false]);
+    assert_eq!(
+        [is_consistent(&g1, &g2), is_consistent(&g1, &old2), is_consistent(&g1, &middle2)],
+        [true, false, false]
+    );
     move_shard(S1, &mut g2, &mut g1);
-    assert!(seen(&g1, &g2), "they move with their shard");
+    assert!(is_consistent(&g1, &g2), "they move with their shard");
 }
 
 #[test]
-fn holds_part_and_meet_with_their_accounts() {
+fn the_sides_of_a_hold_split_and_merge_as_their_accounts_move() {
     let (mut g1, mut g2) = pair();
     for id in 1..=3 {
         g1.committed(&create_hold(id, 1, 2, 2, (id == 3).then_some(Span(500))));
@@ -479,6 +484,8 @@ fn orders_can_be_repeated_paused_and_cancelled() {
     assert_eq!(order(&mut g1, CANCEL), (OrderResult::Accepted, MovePhase::Cancelled));
     g1.step(MoveCommand::Forget(moving.id));
     assert_eq!(order(&mut g1, to(G2)), (OrderResult::Accepted, MovePhase::Cancelled), "a late copy starts nothing");
+
+    // Newer orders displace this one from the group's memory.
     for number in 0..REMEMBERED_ORDERS as u64 {
         let accounts = vec![AccountMove { account: AccountId(11), from: S1, host: S1 }];
         g1.run_one(Command::Move(MoveCommand::OrderAccounts((
@@ -525,6 +532,7 @@ fn a_full_host_takes_only_as_many_moved_accounts_as_fit() {
     let run = |fixture: &mut LedgerFixture, command| fixture.run_one(Command::Move(command));
     let own = (1..).map(AccountId).filter(|id| g1.ledger.shards.lookup(*id).is_own()).take(MOVED_PER_SHARD_LIMIT + 1);
     let all: Vec<_> = own.map(|account| AccountMove { account, from: S0, host: S1 }).collect();
+    // Move one account more than fits, in orders of 500. The last order has the number 8.
     for (number, accounts) in (0..).zip(all.chunks(500)) {
         run(
             &mut g1,
@@ -533,10 +541,14 @@ fn a_full_host_takes_only_as_many_moved_accounts_as_fit() {
         let mut moving = MoveDriver::offered(ShardId::NONE, &g1, Default::default());
         run(&mut g2, MoveCommand::Expect(moving.offer));
         for is_frozen in [false, true] {
-            is_frozen.then(|| run(&mut g1, MoveCommand::Drain(moving.attempt(1))));
+            if is_frozen {
+                run(&mut g1, MoveCommand::Drain(moving.attempt(1)));
+            }
             for piece in moving.pieces(&mut g1) {
                 let refusal = progress(run(&mut g2, MoveCommand::Import(piece))).unwrap().refusal;
-                refusal.map(|refusal| run(&mut g1, MoveCommand::Skip((moving.id, refusal))));
+                if let Some(refusal) = refusal {
+                    run(&mut g1, MoveCommand::Skip((moving.id, refusal)));
+                }
             }
         }
         run(&mut g1, MoveCommand::Commit((moving.attempt(1), moving.summary.clone())));

@@ -25,6 +25,8 @@ fn raw(kind: CommandKind, count: u32, body: Vec<u8>) -> Command {
 #[test]
 fn a_malformed_body_is_refused_as_a_whole() {
     let good = to_vec(&(1..=9).map(|id| move_money(id, 1, 2, 1)).collect::<Vec<_>>());
+    // Each case is a declared count and a body. In MessagePack, 0xdd begins an array with a 32-bit length, and 0x90 is
+    // an empty array.
     let mut cases =
         vec![(8, good.clone()), (10, good.clone()), (0, Vec::new()), (u32::MAX, vec![0xdd, 255, 255, 255, 255])];
     cases.extend((0..good.len()).map(|cut| (9, good[..cut].to_vec())));
@@ -49,6 +51,7 @@ fn garbage_of_every_kind_is_refused() {
     for kind in
         [CommandKind::Register, CommandKind::Transfers, CommandKind::TransfersAcross, CommandKind::CreateAccounts]
     {
+        // In MessagePack: nothing, an invalid byte, negative integers, and truncated nested arrays.
         for body in [vec![], vec![0xc1], vec![0xff; 40], vec![0x91, 0x91, 0x91]] {
             let outputs = fixture.run_one(raw(kind, 1, body));
             let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };

@@ -7,6 +7,7 @@ fn a_cascade_of_waiters_is_applied_in_slices() {
     let mut fixture = LedgerFixture::new(G1);
     let holder = move_money(1, 1, 11, 10);
     fixture.begin(holder, 1, 1);
+    // The transfers of 11 exceed the balance and are rejected at once. Those of 10 wait, and only one can commit.
     let batch: Vec<Transfer> = (0..5000).map(|id| move_money(100 + id, 1, 2, 11 - id % 2)).collect();
     let outputs = fixture.run_one(transfers(&batch));
     let (items, waiting) = transfers_done(&outputs[0]).expect("a batch is answered");

@@ -1,4 +1,7 @@
 //! Tests bundles: voting, resolution, and visibility while they are in doubt.
+//!
+//! A bundle carries many transfers from their home group to one target group. Both groups vote on each transfer, and
+//! the bundle's *end* carries the verdicts. Refusals and verdicts are paired with the transfer's index.
 
 use super::keys::{CrossGroupTxn, pay, transaction_of};
 use super::phases::create_hold;
@@ -60,16 +63,16 @@ fn both_groups_vote_on_each_transfer_and_end_what_remains_together() {
         move_money(5, 3, 11, 11),
         move_money(0, 3, 11, 1),
     ];
-    let never = BundleRefusal::No(Reason::NoSuchAccount);
+    let no_account = BundleRefusal::No(Reason::NoSuchAccount);
     let own = refusals(&g1.run_one(bundle(id(1, 1), &all))).unwrap();
     let poor = BundleRefusal::No(Reason::ExceedsCredits);
     let zero = BundleRefusal::No(Reason::ZeroId);
     assert_eq!(
         own,
-        [(1, BundleRefusal::Later), (3, never), (4, poor), (5, zero)],
+        [(1, BundleRefusal::Later), (3, no_account), (4, poor), (5, zero)],
         "the second needs what the first holds"
     );
-    assert_eq!(refusals(&g2.run_one(bundle(id(1, 1), &all))).unwrap(), [(2, never), (5, zero)]);
+    assert_eq!(refusals(&g2.run_one(bundle(id(1, 1), &all))).unwrap(), [(2, no_account), (5, zero)]);
     assert_eq!((g1.balance(1), g2.balance(11)), (10, 10), "nothing is posted yet");
 
     let no = Verdict::Reject(Reason::NoSuchAccount.into());
@@ -134,7 +137,7 @@ fn an_end_is_acknowledged_again_only_if_all_of_it_is_posted() {
     assert_eq!((g2.balance(11), g2.ledger.view().totals().in_doubt), (14, 0));
 }
 
-/// A deposed leader that missed the first votes would tell its clients what these say.
+/// A deposed leader that missed the first votes would answer its clients from the later ones.
 #[test]
 fn after_its_end_a_bundle_gets_no_other_final_vote() {
     let mut g2 = LedgerFixture::new(G2);
@@ -185,9 +188,9 @@ fn reads_and_transfers_that_need_it_wait_for_the_end() {
     assert_eq!(late(&outputs)[0].2, rejected(Reason::ExceedsCredits));
 }
 
-/// An attempt whose home has ended it, which this group has not heard yet, holds money under an id that commits.
+/// The home has aborted an attempt, but the target has not learned that yet when the same id commits in a bundle.
 #[test]
-fn what_is_held_under_an_id_that_commits_is_let_go() {
+fn a_commit_in_a_bundle_releases_a_stale_attempt_of_the_same_id() {
     let mut g2 = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 4);
     g2.run_one(bundle(id(1, 1), &[transfer]));
@@ -198,7 +201,7 @@ fn what_is_held_under_an_id_that_commits_is_let_go() {
     assert_eq!(g2.balance(11), 14);
 }
 
-/// That attempt may have committed at its home, and releasing it would lose the credit.
+/// The prepared attempt may have committed at its home, and releasing it would lose the credit.
 #[test]
 fn a_conflict_in_a_bundle_leaves_the_attempt_with_the_other_content_held() {
     let mut g1 = LedgerFixture::new(G1);
@@ -252,13 +255,14 @@ fn a_bundle_of_transactions_has_the_effects_of_its_steps() {
         CrossGroupTxn::new(transaction_of(4, &[pay(4, 14, 11), pay(16, 6, 11)]), 52),
     ];
     for group in [G1, G2] {
-        let prepares = all.iter().map(|over| if group == G1 { over.begin() } else { over.prepare() });
-        let commits = all.iter().zip([2, 1]).map(|(over, operations)| match group {
-            G1 => over.decide(Verdict::Commit, vec![Reply::Done(Nothing {}); operations]),
-            _ => over.resolve(Verdict::Commit, Vec::new()),
+        let prepares = all.iter().map(|cross_txn| if group == G1 { cross_txn.begin() } else { cross_txn.prepare() });
+        // Only the first two commit. They have two operations and one.
+        let commits = all.iter().zip([2, 1]).map(|(cross_txn, operations)| match group {
+            G1 => cross_txn.decide(Verdict::Commit, vec![Reply::Done(Nothing {}); operations]),
+            _ => cross_txn.resolve(Verdict::Commit, Vec::new()),
         });
         // A client's command keeps its index, by which its response finds it.
-        let steps: Vec<_> = prepares.chain(commits).into_iter().collect();
+        let steps: Vec<_> = prepares.chain(commits).collect();
         let after = transfers(&[move_money(9, 7, 8, 1)]);
         let mut alone = LedgerFixture::new(group);
         let mut together = LedgerFixture::new(group);

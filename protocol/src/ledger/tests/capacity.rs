@@ -24,6 +24,7 @@ fn result(fixture: &mut LedgerFixture, transaction: &Transaction) -> TransferRes
     fixture.transact(transaction).expect("it does not wait").result
 }
 
+/// Puts a value of this length.
 fn long(key: &Key, length: usize) -> Operation {
     Operation::Put(Put { key: key.clone(), value: Value::new(vec![b'x'; length]).expect("a value") })
 }
@@ -81,8 +82,8 @@ fn across_groups_each_group_checks_its_own_capacity() {
         (2, vec![put(&key_of(G1, 1), "a"), swap], VoteKind::No(Reason::KeyBytesLimit.into())),
         (3, vec![put(&here, "a"), long(&there, 50)], VoteKind::Yes),
     ] {
-        let over = CrossGroupTxn::new(transaction_of(counter.into(), &operations), counter);
-        assert_eq!(voted(&g2.run_one(over.prepare())).0, vote, "{operations:?}");
+        let cross_txn = CrossGroupTxn::new(transaction_of(counter.into(), &operations), counter);
+        assert_eq!(voted(&g2.run_one(cross_txn.prepare())).0, vote, "{operations:?}");
     }
     assert_eq!(g1.ledger.view().capacity(), Capacity::default());
     assert_eq!(result(&mut g1, &transaction_of(9, &[long(&here, 200)])), COMMITTED);
@@ -99,6 +100,8 @@ fn a_full_group_rejects_new_holds_and_ends_old_ones() {
     let results = [1, 2, 3, 4].map(|id| result(&mut fixture, &create_hold(id, id, 9, 2, None)));
     assert_eq!(results, [COMMITTED, COMMITTED, COMMITTED, HOLDS_LIMIT]);
     assert_eq!(holds_status(fixture.ledger.view()), HoldsStatus { open: 3, limit: 3, ledger: Some(1) });
+
+    // Even above the limit, transactions commit unless they increase the number of holds.
     fixture.lead_with(3, with_holds(1));
     let exchange =
         [release_hold(6, (1, 1, 9)), create_hold(7, 1, 9, 1, None)].map(|request| request.operations[0].clone());
@@ -111,6 +114,8 @@ fn a_full_group_rejects_new_holds_and_ends_old_ones() {
         assert_eq!(result(&mut fixture, &passes), COMMITTED, "{passes:?}");
     }
     assert_eq!(result(&mut fixture, &create_hold(11, 1, 9, 1, None)), HOLDS_LIMIT);
+
+    // After the limit is raised, the rejected id keeps its outcome, and a new id commits.
     fixture.lead_with(4, with_holds(2));
     assert_eq!([11, 12].map(|id| result(&mut fixture, &create_hold(id, 1, 9, 1, None))), [HOLDS_LIMIT, COMMITTED]);
 }

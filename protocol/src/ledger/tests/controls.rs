@@ -1,4 +1,6 @@
 //! Tests overdraft limits, freezes and forced debits.
+//!
+//! An account's *floor* is the lowest balance that its rule and its overdraft limit allow.
 
 use super::account_moves::move_accounts;
 use super::bundles::{bundle, end, id, refusals};
@@ -96,25 +98,27 @@ fn an_update_needs_its_account_and_a_limit_needs_a_floor() {
 
 #[test]
 fn some_updates_are_invalid_in_any_state() {
-    let is_faulty = |operations: &[Operation]| {
+    let is_invalid = |operations: &[Operation]| {
         Transaction::new(TransferId(9), vec![], operations.to_vec()).validation_error().is_some()
     };
     let closing = Update { closed_before: Some(Date(1)), ..Update::of(AccountId::of_ledger(1), 1) };
-    assert!(!is_faulty(&[Operation::Update(closing)]) && !is_faulty(&[force(2), only(create_hold(1, 1, 2, 1, None))]));
-    assert!(is_faulty(&[force(1), only(create_hold(1, 1, 2, 1, None))]) && is_faulty(&[force(1), limit(1, 1)]));
+    assert!(
+        !is_invalid(&[Operation::Update(closing)]) && !is_invalid(&[force(2), only(create_hold(1, 1, 2, 1, None))])
+    );
+    assert!(is_invalid(&[force(1), only(create_hold(1, 1, 2, 1, None))]) && is_invalid(&[force(1), limit(1, 1)]));
     for wrong in [
         Update { ledger: 2, ..closing },
         Update { account: AccountId(1), ..closing },
         Update { forced: true, ..closing },
         Update { closed_before: None, ..closing },
     ] {
-        assert!(is_faulty(&[Operation::Update(wrong)]), "{wrong:?}");
+        assert!(is_invalid(&[Operation::Update(wrong)]), "{wrong:?}");
     }
 }
 
 #[test]
-fn each_freeze_stops_what_it_says_and_force_lifts_it_for_debits() {
-    // With whether it passes a freeze of debits, and one of everything.
+fn each_freeze_rejects_its_operations_and_force_overrides_it_for_debits() {
+    // The operations, and whether they commit under `Freeze::Debits` and under `Freeze::All`.
     let cases = [
         (vec![pay(1, 2, 1)], [false, false]),
         (vec![only(create_hold(3, 1, 2, 1, None))], [false, false]),
@@ -181,14 +185,14 @@ fn nothing_is_rejected_by_controls_that_an_update_in_doubt_may_replace() {
     for (before, change, reason) in cases {
         let (mut g1, mut g2) = pair();
         assert_eq!(run(&mut g1, &[before]), COMMITTED);
-        let over = CrossGroupTxn::new(transaction_of(1, &[change, pay(11, 12, 1)]), 1);
-        let replies = over.prepare_both(&mut g1, &mut g2);
+        let cross_txn = CrossGroupTxn::new(transaction_of(1, &[change, pay(11, 12, 1)]), 1);
+        let replies = cross_txn.prepare_both(&mut g1, &mut g2);
         g1.ledger = reloaded(&mut g1);
         assert_eq!(g1.transfer(move_money(2, 1, 2, 13)), None);
         let mut aborted = g1.clone();
-        aborted.run_one(over.decide(Verdict::Reject(Reason::Condition.into()), Vec::new()));
+        aborted.run_one(cross_txn.decide(Verdict::Reject(Reason::Condition.into()), Vec::new()));
         assert_eq!(outcome(&aborted, 2, 1), Some(Outcome::Rejected(reason)));
-        over.commit(&mut g1, &mut g2, replies);
+        cross_txn.commit(&mut g1, &mut g2, replies);
         assert_eq!(outcome(&g1, 2, 1), Some(Outcome::Committed));
     }
 }
@@ -199,7 +203,7 @@ fn an_account_below_its_floor_may_rise_or_stay_but_not_sink() {
     fixture.committed(&create_hold(1, 1, 2, 3, None));
     fixture.committed(&create_hold(2, 1, 2, 3, None));
     assert_eq!(run(&mut fixture, &[force(1), pay(1, 2, 54)]), COMMITTED);
-    // It has no controls, so only its balance tells a loaded state that it was forced.
+    // The account has no controls, so after a reload only its balance shows that a debit was forced.
     fixture.ledger = reloaded(&mut fixture);
     assert_eq!(fixture.transfer(move_money(3, 2, 1, 10)), Some(COMMITTED));
     assert_eq!(fixture.result(&capture_hold(4, (1, 1, 2), None)), COMMITTED);
@@ -249,6 +253,7 @@ fn an_account_takes_along_its_controls_and_their_history_and_leaves_none_behind(
 #[test]
 fn changing_needs_a_manager_and_forcing_needs_a_forcer() {
     let both = Operation::Update(Update { forced: true, metadata: true, ..update(1) });
+    // The roles, and whether they may set a limit, force a debit, and both force and change metadata.
     let cases: [(&[UserRole], [bool; 3]); 5] = [
         (&[Poster, Importer, Operator], [false; 3]),
         (&[Manager], [true, false, false]),
@@ -323,5 +328,6 @@ fn a_closing_date_only_rises_and_never_passes_the_fence() {
 
 #[test]
 fn an_account_without_controls_keeps_the_fields_that_old_backups_have() {
+    // The header of a MessagePack array with 11 fields.
     assert_eq!(to_vec(&LedgerFixture::new(G1).account(1))[0], 0x90 + 11);
 }

@@ -104,8 +104,8 @@ fn an_id_that_was_used_before_its_account_existed_is_used() {
 #[test]
 fn over_groups_a_prepared_creation_locks_the_id() {
     let (mut g1, mut g2) = pair();
-    let over = CrossGroupTxn::new(transaction_of(1, &[pay(11, 101, 4), creation(101), pay(101, 1, 1)]), 1);
-    let replies = over.prepare_both(&mut g2, &mut g1);
+    let cross_txn = CrossGroupTxn::new(transaction_of(1, &[pay(11, 101, 4), creation(101), pay(101, 1, 1)]), 1);
+    let replies = cross_txn.prepare_both(&mut g2, &mut g1);
     // It is unknown here whether the account exists, although clients may already know.
     assert_eq!(g1.ledger.view().read(AccountId(101)), AccountReadResult::InDoubt);
     assert!(matches!(g1.run_one(read(101))[..], [ApplyOutput::ReadExpired(AccountId(101))]));
@@ -118,8 +118,8 @@ fn over_groups_a_prepared_creation_locks_the_id() {
     // Another transaction that creates the account waits.
     let rival = transaction_of(4, &[Operation::Create(new(101, Flags::HISTORY))]);
     assert_eq!(done(&g1.run_one(command(&rival))), None);
-    assert_eq!(decided(&g2.run_one(over.decide(Verdict::Commit, replies))), Some(Verdict::Commit));
-    let outputs = g1.run_one(over.resolve(Verdict::Commit, Vec::new()));
+    assert_eq!(decided(&g2.run_one(cross_txn.decide(Verdict::Commit, replies))), Some(Verdict::Commit));
+    let outputs = g1.run_one(cross_txn.resolve(Verdict::Commit, Vec::new()));
     assert!(is_resolved(&outputs));
     assert_eq!(done(&outputs).map(|done| done.result), Some(rejected(Reason::ExistsDifferent)));
     assert_eq!((g1.balance(101), g1.balance(1), g2.balance(11)), (3, 11, 6));
@@ -132,9 +132,9 @@ fn over_groups_a_prepared_creation_locks_the_id() {
 #[test]
 fn an_abort_leaves_no_account_and_the_id_free() {
     let (mut g1, mut g2) = pair();
-    let over = CrossGroupTxn::new(transaction_of(1, &[pay(11, 101, 4), creation(101)]), 1);
-    over.prepare_both(&mut g2, &mut g1);
-    assert!(is_resolved(&g1.run_one(over.resolve(Verdict::Abort, Vec::new()))));
+    let cross_txn = CrossGroupTxn::new(transaction_of(1, &[pay(11, 101, 4), creation(101)]), 1);
+    cross_txn.prepare_both(&mut g2, &mut g1);
+    assert!(is_resolved(&g1.run_one(cross_txn.resolve(Verdict::Abort, Vec::new()))));
     assert_eq!(account(&g1, 101), None);
     assert_eq!(result(&mut g1, &transaction_of(2, &[Operation::Create(new(101, Flags::HISTORY))])), COMMITTED);
     // A later attempt finds the account with different content.
@@ -146,9 +146,9 @@ fn an_abort_leaves_no_account_and_the_id_free() {
 #[test]
 fn a_group_that_only_creates_an_account_takes_part() {
     let (mut g1, mut g2) = pair();
-    let over = CrossGroupTxn::new(transaction_of(1, &[pay(11, 12, 4), creation(101)]), 1);
-    let replies = over.prepare_both(&mut g2, &mut g1);
-    over.commit(&mut g2, &mut g1, replies);
+    let cross_txn = CrossGroupTxn::new(transaction_of(1, &[pay(11, 12, 4), creation(101)]), 1);
+    let replies = cross_txn.prepare_both(&mut g2, &mut g1);
+    cross_txn.commit(&mut g2, &mut g1, replies);
     assert_eq!(account(&g1, 101), Some(new(101, Flags::NONE).into()));
-    assert_eq!(g1.ledger.view().outcome(over.txn), Some(Outcome::Committed));
+    assert_eq!(g1.ledger.view().outcome(cross_txn.txn), Some(Outcome::Committed));
 }

@@ -59,7 +59,8 @@ fn carry_out(task: &StorageTask) {
     let Ok(()) = task.execute(&mut MemoryDevice::default());
 }
 
-/// Applies an entry step by step, and runs a task before the step with its number. Returns all that could differ.
+/// Applies an entry step by step, and runs `task` before the step with the given number. Returns the outputs, the
+/// totals and the number of the last step.
 fn apply(ledger: &mut Ledger, entry: &Bytes, task: Option<(usize, &StorageTask)>) -> (Vec<ApplyOutput>, Totals, usize) {
     let mut outputs = Vec::new();
     ledger.begin(ledger.applied(), entry.clone());
@@ -92,7 +93,7 @@ fn results_do_not_depend_on_which_thread_decodes_an_entry() {
         };
         assert_eq!(expected.0.iter().filter(is_malformed).count(), 4);
         assert_eq!(expected.1.posted, 84);
-        // In time, amid decoding and running each of the first batches, and never.
+        // The task runs before applying begins, at various steps within the first batches, or never.
         for at in (0..30).step_by(3).chain([60, 90, usize::MAX]) {
             let mut ledger = start.clone();
             let task = task_for(&mut ledger, &entry);
@@ -128,7 +129,7 @@ fn applying_uses_what_is_decoded_in_time_and_the_task_skips_what_applying_has_ta
 }
 
 #[test]
-fn what_was_decoded_for_another_entry_of_the_slot_is_not_used() {
+fn a_decoded_entry_is_not_used_if_another_is_chosen_for_its_slot() {
     let [accepted, chosen] = [2, 3].map(|amount| encoded(60, vec![command(&payment(0, &[], &[pay(1, 2, amount)]))]));
     let mut ledger = bootstrapped();
     carry_out(&task_for(&mut ledger, &accepted));

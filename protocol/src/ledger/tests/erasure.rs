@@ -46,7 +46,7 @@ fn kept(fixture: &mut LedgerFixture, transaction: &Transaction) -> (bool, bool) 
 }
 
 #[test]
-fn an_entry_is_due_when_a_value_is_and_drops_it_no_earlier() {
+fn an_old_value_schedules_its_erasure_and_is_not_dropped_early() {
     let mut fixture = group(G1);
     let key = key_of(G1, 0);
     assert_eq!(next_erasure(fixture.ledger.view()), None);
@@ -91,8 +91,8 @@ fn a_move_keeps_the_dates_of_replies_and_expires_no_newer_ones() {
 fn unfinished_transactions_and_moves_count_as_retained() {
     let mut g1 = group(G1);
     let mut g2 = group(G2);
-    let over = CrossGroupTxn::new(transaction_of(1, &[put(&key_of(G1, 0), "a"), put(&key_of(G2, 0), "b")]), 1);
-    over.prepare_both(&mut g1, &mut g2);
+    let cross_txn = CrossGroupTxn::new(transaction_of(1, &[put(&key_of(G1, 0), "a"), put(&key_of(G2, 0), "b")]), 1);
+    cross_txn.prepare_both(&mut g1, &mut g2);
     wait_until(&mut g2, 200 * SECOND);
     assert_eq!(retained_since(g2.ledger.view()), Some((Date(100 * SECOND), "an unfinished transaction")));
 

@@ -101,9 +101,9 @@ fn a_group_does_not_confirm_a_fence_while_a_shard_may_leave_without_it() {
     g1.run_one(Command::Fence(OCTOBER));
     assert_eq!((g1.ledger.timeline().is_fenced(OCTOBER), g2.ledger.timeline().fence(1)), (Ok(false), Date(0)));
 
-    let mut left = g1.clone();
-    moving.commit(&mut left, 1).expect("the shard is frozen");
-    let timeline = left.ledger.timeline();
+    let mut after_move = g1.clone();
+    moving.commit(&mut after_move, 1).expect("the shard is frozen");
+    let timeline = after_move.ledger.timeline();
     assert_eq!(timeline.is_fenced(OCTOBER), Ok(true));
     assert!(
         timeline.now().shards.iter().all(|owned| owned.shard != ShardId(0)),
@@ -128,7 +128,7 @@ fn a_retry_gets_its_stored_outcome() {
 }
 
 #[test]
-fn what_has_waited_is_checked_again() {
+fn waiting_operations_are_checked_against_a_new_fence() {
     let mut fixture = november(G1);
     let all = move_money(1, 1, 11, 10);
     assert_eq!(fixture.begin(all, 1, 5), [VoteKind::Yes]);

@@ -10,9 +10,9 @@ use crate::model::{Member, Members, NewAccount};
 use crate::time::{Date, LogTime};
 use crate::wire::codec::{from_slice, to_vec};
 
-fn load(fixture: &mut LedgerFixture, known: u8) -> Result<Ledger, SnapshotDecodeError> {
-    let mut decoder =
-        SnapshotDecoder::with_parts(5, &genesis(G1, LedgerLimits::default()), 8).with_supported_format(known);
+fn load(fixture: &mut LedgerFixture, supported_format: u8) -> Result<Ledger, SnapshotDecodeError> {
+    let mut decoder = SnapshotDecoder::with_parts(5, &genesis(G1, LedgerLimits::default()), 8)
+        .with_supported_format(supported_format);
     let mut encoder = fixture.ledger.snapshot().encoder();
     std::iter::from_fn(|| encoder.next_chunk()).try_for_each(|chunk| decoder.push(&chunk))?;
     decoder.finish()
@@ -43,17 +43,18 @@ fn an_entry_begins_with_its_version_and_an_upgrade_has_the_new_one() {
     let voter = Member { replica: ReplicaId(1), node: NodeId(1), incarnation: Incarnation(1) };
     for format_version in FORMAT..=NEXT {
         let empty = entry(format_version, EntryContent::Commands(Vec::new()));
+        // In MessagePack: `[version, time, date, [kind of content, []]]`.
         assert_eq!(to_vec(&empty), [0x94, format_version, 3, 4, 0x92, 2, 0x90]);
         assert_eq!(from_slice(&to_vec(&empty)), Ok(empty));
 
         let members = Members { format_version, ..Members::initial(vec![voter]) };
-        let is_taken = |format, known| {
-            Entry::is_well_formed(&to_vec(&entry(format, EntryContent::Members(members.clone()))), known)
+        let is_well_formed = |format, supported_format| {
+            Entry::is_well_formed(&to_vec(&entry(format, EntryContent::Members(members.clone()))), supported_format)
         };
         assert!(
-            is_taken(format_version, format_version)
-                && !is_taken(format_version, format_version - 1)
-                && !is_taken(format_version - 1, format_version)
+            is_well_formed(format_version, format_version)
+                && !is_well_formed(format_version, format_version - 1)
+                && !is_well_formed(format_version - 1, format_version)
         );
     }
 }

@@ -89,7 +89,7 @@ impl Pair {
     }
 }
 
-/// The state as another replica fetches it, which may have its first rows.
+/// Copies the state through a snapshot, as another replica would. `known` gives the rows that this replica already has.
 fn fetched(ledger: &mut Ledger, known: Option<KnownRows>) -> Ledger {
     let mut decoder = SnapshotDecoder::with_parts(5, &genesis(ledger.shards.group(), LedgerLimits::default()), 1);
     if let Some(rows) = known {
@@ -209,7 +209,7 @@ fn a_cancelled_copy_is_removed_and_one_in_progress_is_not() {
 }
 
 #[test]
-fn what_a_group_did_for_another_outlives_garbage_collection() {
+fn a_participants_outcomes_outlive_garbage_collection() {
     let (mut g1, mut g2) = groups();
     let alone = move_money(IDS + 1, 11, 1, 4);
     let bundled = [move_money(IDS + 2, 11, 1, 3)];

@@ -130,7 +130,7 @@ fn shards_that_move_towards_each_other_drain_because_decisions_pass() {
 }
 
 #[test]
-fn prepares_that_wait_in_a_draining_shard_are_told_to_come_again() {
+fn draining_a_shard_expires_its_waiting_prepares() {
     let (mut g1, mut g2) = pair();
     g1.begin(move_money(1, 1, 11, 10), 1, 5);
     assert_eq!(g1.begin(move_money(3, 1, 12, 1), 1, 1), []);
@@ -147,7 +147,7 @@ fn prepares_that_wait_in_a_draining_shard_are_told_to_come_again() {
 #[test]
 fn a_write_that_waits_keeps_its_place_and_the_shard_open() {
     let (mut g1, mut g2) = pair();
-    // The doubt is in the shard that stays.
+    // The in-doubt transfer is in the shard that stays.
     let held = move_money(1, 1, 11, 10);
     let waiting = move_money(2, 1, 101, 1);
     g1.begin(held, 1, 1);
@@ -296,6 +296,7 @@ fn a_piece_applies_once_in_its_order_and_only_for_the_newest_stream() {
     let pieces = old.pieces(&mut g1);
     let import =
         |to: &mut LedgerFixture, at: usize| progress(to.step(MoveCommand::Import(pieces[at].clone()))).unwrap().pieces;
+    // Only the next piece in sequence raises the count of imported pieces.
     assert_eq!([1, 0, 0, 2].map(|at| import(&mut g2, at)), [0, 1, 1, 1]);
     g1.lead(2);
     let new = MoveDriver::resume(S0, &g1, &mut g2);
@@ -493,6 +494,7 @@ fn a_cursor_continues_after_its_last_row_wherever_the_shard_is() {
 fn importing_reads_no_page() {
     let mut g1 = LedgerFixture::new(G1);
     let mut g2 = LedgerFixture::bootstrap(FORMAT, Ledger::with_parts(7, &genesis(G2, LedgerLimits::default()), 1));
+    // The multiplication scatters the ids, so that those of the two groups interleave.
     let id = |n: u128| n.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
     let batch =
         |first: u128| (1..=2_000).map(move |n| move_money(id(n + first * 10_000), first + n % 2, first + 1 - n % 2, 1));

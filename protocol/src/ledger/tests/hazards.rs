@@ -1,4 +1,7 @@
 //! Replays executions that would break the safety or liveness of a naive ledger.
+//!
+//! `begin` and `prepare` take a transfer, an attempt number and an age counter (lower is older). `late` returns the
+//! results of transfers that waited, as (slot, index in the batch, result).
 
 use super::keys::{pay, transaction_of};
 use super::*;
@@ -8,8 +11,8 @@ use crate::model::Flags;
 
 #[test]
 fn a_read_is_evaluated_where_nothing_is_in_doubt() {
-    // (b) and (c): a read sees either all or nothing of a transaction that is prepared while it waits, and of a
-    // transfer that is posted meanwhile.
+    // A read sees either all or nothing of a transaction that is prepared while it waits, and of a transfer that is
+    // posted meanwhile.
     let mut fixture = LedgerFixture::new(G1);
     let first = move_money(1, 11, 1, 5);
     fixture.prepare(first, 1, 1);
@@ -141,7 +144,7 @@ fn a_decision_without_a_begin_is_void_and_the_first_one_stands() {
 }
 
 #[test]
-fn what_is_prepared_never_expires() {
+fn a_prepared_transaction_never_expires() {
     let mut fixture = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 5);
     fixture.prepare(transfer, 1, 1);
@@ -194,7 +197,7 @@ fn a_cancel_stops_the_first_copy_that_arrives_late() {
 }
 
 #[test]
-fn a_retry_attaches_to_what_waits() {
+fn a_retry_attaches_to_the_waiting_transfer() {
     let mut fixture = LedgerFixture::new(G1);
     let debit = move_money(1, 1, 11, 10);
     fixture.begin(debit, 1, 1);
@@ -273,7 +276,7 @@ fn a_prepare_does_not_queue_behind_an_older_waiting_one() {
 fn a_prepare_never_waits_for_a_one_group_operation() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.begin(move_money(1, 2, 11, 4), 1, 1);
-    // It also needs account 1 with nothing in doubt.
+    // This transaction waits for account 2, and also needs account 1 to have nothing in doubt.
     assert_eq!(fixture.transact(&transaction_of(2, &[pay(1, 3, 8), pay(2, 3, 8)])), None);
     let counter = fixture.ledger.view().age_counter();
     assert_eq!(fixture.begin(move_money(3, 1, 11, 5), 1, counter + 1), [VoteKind::Die], "it dies for an older one");
@@ -287,7 +290,7 @@ fn a_later_debit_does_not_starve_one_that_waits() {
     fixture.begin(held, 1, 1);
     assert_eq!(fixture.transfer(move_money(2, 1, 2, 8)), None);
     for id in 3..8 {
-        assert_eq!(fixture.transfer(move_money(id, 1, 2, 1)), None, "low alone would allow it");
+        assert_eq!(fixture.transfer(move_money(id, 1, 2, 1)), None, "though the lowest possible balance covers it");
     }
     let outputs = fixture.decide(held, 1, Verdict::Abort);
     assert_eq!(late(&outputs)[0].2, COMMITTED);
@@ -335,7 +338,7 @@ fn deadlines_are_spans_of_this_groups_log_time() {
 }
 
 #[test]
-fn a_group_raises_its_counter_to_what_it_sees() {
+fn a_prepare_raises_the_groups_age_counter() {
     let mut fixture = LedgerFixture::new(G2);
     fixture.prepare(move_money(1, 1, 11, 5), 1, 700);
     assert_eq!(fixture.ledger.view().age_counter(), 700);
@@ -344,7 +347,7 @@ fn a_group_raises_its_counter_to_what_it_sees() {
 }
 
 #[test]
-fn what_ends_a_wait_is_never_refused() {
+fn a_decision_is_applied_even_at_the_limits() {
     let mut fixture =
         LedgerFixture::with(G1, LedgerLimits { waiting: 0, in_doubt_per_group: 1, ..LedgerLimits::default() });
     let transfer = move_money(1, 1, 11, 5);
@@ -372,7 +375,7 @@ fn the_abort_of_a_waiting_prepare_takes_it_out() {
 }
 
 #[test]
-fn what_is_in_doubt_for_one_group_is_bounded() {
+fn in_doubt_transactions_are_bounded_per_group() {
     let limits = LedgerLimits { in_doubt_per_group: 2, ..LedgerLimits::default() };
     let mut fixture = LedgerFixture::with(G2, limits);
     for id in 1..=2 {
@@ -381,6 +384,8 @@ fn what_is_in_doubt_for_one_group_is_bounded() {
     assert_eq!(fixture.prepare(move_money(3, 1, 12, 1), 1, 1), [VoteKind::Expired]);
     fixture.resolve(move_money(1, 1, 11, 1), 1, Verdict::Abort);
     assert_eq!(fixture.prepare(move_money(3, 1, 12, 1), 2, 1), [VoteKind::Yes]);
+
+    // A coordinator has the same limit for unacknowledged decisions.
     let mut fixture = LedgerFixture::with(G1, limits);
     for id in 1..=2 {
         fixture.begin(move_money(id, 1, 11, 1), 1, 1);
@@ -391,7 +396,7 @@ fn what_is_in_doubt_for_one_group_is_bounded() {
 }
 
 #[test]
-fn what_is_sent_less_what_is_received_is_the_difference() {
+fn sent_less_received_equals_debits_less_credits() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.begin(move_money(1, 1, 11, 4), 1, 1);
     fixture.decide(move_money(1, 1, 11, 4), 1, Verdict::Commit);

@@ -104,13 +104,13 @@ fn one_group_answers_for_a_home_outside_all_ranges() {
 #[test]
 fn a_home_drains_and_freezes_with_its_names_although_it_is_no_leg() {
     let (mut g1, mut g2) = pair();
-    let over = CrossGroupTxn::new(payment("a@~1", 11, 12, 1), 1);
-    assert_eq!(votes(&g1.run_one(over.begin())), [VoteKind::Yes]);
+    let cross_txn = CrossGroupTxn::new(payment("a@~1", 11, 12, 1), 1);
+    assert_eq!(votes(&g1.run_one(cross_txn.begin())), [VoteKind::Yes]);
     let moving = start(&[1], S1, &mut g1, &mut g2);
     g1.step(MoveCommand::Drain(moving.attempt(1)));
     assert_eq!(moving.phase(&g1), DeparturePhase::Draining(1));
     assert_eq!(votes(&g1.run_one(CrossGroupTxn::new(payment("b@~1", 11, 12, 1), 2).begin())), [], "nothing new begins");
-    g1.run_one(over.decide(Verdict::Commit, vec![Reply::Done(Nothing {})]));
+    g1.run_one(cross_txn.decide(Verdict::Commit, vec![Reply::Done(Nothing {})]));
     assert_eq!(moving.phase(&g1), DeparturePhase::Frozen(1));
     assert_eq!(run(&mut g1, &payment("b@~1", 2, 3, 1)).result, TransferResult::Retry);
     assert_eq!(result(&mut g1, ANYONE, cancel_of(&parse("b@~1"))), CommandResult::Refused(RefusalReason::Overloaded));
@@ -118,7 +118,7 @@ fn a_home_drains_and_freezes_with_its_names_although_it_is_no_leg() {
 }
 
 #[test]
-fn a_condition_on_a_name_is_only_judged_where_its_home_is() {
+fn a_condition_on_a_name_is_checked_only_at_its_home() {
     let (mut g1, mut g2) = pair();
     assert_eq!(run(&mut g2, &payment("a@~11", 13, 12, 1)).result, COMMITTED);
     let [paid, unpaid] = ["a@~11", "b@~11"].map(|text| [Condition::Committed(parse(text))]);

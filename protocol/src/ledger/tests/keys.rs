@@ -55,6 +55,7 @@ pub(crate) fn transaction_of(id: u128, operations: &[Operation]) -> Transaction 
     when(id, &[], operations)
 }
 
+/// A valid transaction with conditions.
 pub(super) fn when(id: u128, conditions: &[Condition], operations: &[Operation]) -> Transaction {
     let transaction = Transaction::new(TransferId(id), conditions.to_vec(), operations.to_vec());
     assert_eq!(transaction.validation_error(), None);
@@ -136,7 +137,9 @@ pub(crate) struct CrossGroupTxn {
     pub(super) txn: TxnId,
     pub(super) participants: Participants,
     pub(super) action: Action,
+    /// The attempt number.
     pub(super) number: u64,
+    /// The age counter. A lower one is older.
     pub(super) counter: u64,
 }
 
@@ -225,6 +228,7 @@ impl CrossGroupTxn {
     }
 }
 
+/// The first vote among the outputs, with the values that it carries.
 pub(super) fn voted(outputs: &[ApplyOutput]) -> (VoteKind, Vec<OperationReply>) {
     let found = outputs.iter().find_map(|output| match output {
         ApplyOutput::Txn(TxnOutput::Voted { vote, values, .. }) => Some((unblamed(*vote), values.clone())),
@@ -238,7 +242,7 @@ pub(super) fn pair() -> (LedgerFixture, LedgerFixture) {
 }
 
 #[test]
-fn the_operations_on_keys_yield_what_they_do() {
+fn key_operations_return_their_results() {
     let mut fixture = LedgerFixture::new(G1);
     let a = key_of(G1, 0);
     let b = key_of(G1, 1);
@@ -266,7 +270,7 @@ fn the_operations_on_keys_yield_what_they_do() {
 }
 
 #[test]
-fn what_a_write_cannot_do_rejects_the_whole_transaction() {
+fn a_failing_operation_rejects_the_whole_transaction() {
     let mut fixture = LedgerFixture::new(G1);
     let a = key_of(G1, 0);
     let b = key_of(G1, 1);
@@ -332,7 +336,7 @@ fn conditions_see_keys_and_balances_as_they_were() {
 }
 
 #[test]
-fn an_account_gives_what_it_gets_in_the_same_transaction() {
+fn an_account_can_spend_a_credit_of_the_same_transaction() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.create(&[NewAccount {
         id: AccountId(101),
@@ -348,20 +352,20 @@ fn an_account_gives_what_it_gets_in_the_same_transaction() {
 }
 
 #[test]
-fn over_groups_an_account_passes_on_what_it_gets() {
+fn an_account_can_spend_a_credit_of_the_same_cross_group_transaction() {
     let (mut g1, mut g2) = pair();
     let flags = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
     g1.create(&[NewAccount { id: AccountId(101), ledger: 1, code: 1, flags, ..NewAccount::default() }]);
-    let over = CrossGroupTxn::new(transaction_of(1, &[pay(1, 101, 10), pay(101, 11, 10)]), 1);
-    let replies = over.prepare_both(&mut g1, &mut g2);
+    let cross_txn = CrossGroupTxn::new(transaction_of(1, &[pay(1, 101, 10), pay(101, 11, 10)]), 1);
+    let replies = cross_txn.prepare_both(&mut g1, &mut g2);
     let debit = move_money(2, 101, 2, 1);
     assert_eq!(g1.transfer(debit), Some(rejected(Reason::ExceedsCredits)), "it keeps nothing, whatever the decision");
-    over.commit(&mut g1, &mut g2, replies);
+    cross_txn.commit(&mut g1, &mut g2, replies);
     assert_eq!((g1.balance(1), g1.balance(101), g2.balance(11)), (0, 0, 20));
 }
 
 #[test]
-fn a_scan_reads_its_part_in_order_and_says_where_to_go_on() {
+fn a_scan_reads_its_part_in_order_and_returns_the_next_key() {
     let mut fixture = LedgerFixture::new(G1);
     let map = genesis(G1, LedgerLimits::default()).map;
     let part =
@@ -393,10 +397,10 @@ fn a_swap_between_groups_writes_what_was_read_under_its_locks() {
     let x = key_of(G2, 0);
     g1.committed(&transaction_of(1, &[put(&a, "of g1")]));
     g2.committed(&transaction_of(2, &[put(&x, "of g2")]));
-    let over = CrossGroupTxn::new(transaction_of(3, &[swap(&a, &x)]), 1);
-    let replies = over.prepare_both(&mut g1, &mut g2);
+    let cross_txn = CrossGroupTxn::new(transaction_of(3, &[swap(&a, &x)]), 1);
+    let replies = cross_txn.prepare_both(&mut g1, &mut g2);
     assert_eq!(g1.transact(&transaction_of(4, &[put(&a, "lost")])), None, "the key is locked from prepare to resolve");
-    over.commit(&mut g1, &mut g2, replies);
+    cross_txn.commit(&mut g1, &mut g2, replies);
     assert!(g2.holds(&x, Some("of g1")));
     assert!(g1.holds(&a, Some("lost")), "the put follows the swap");
 }
@@ -406,10 +410,10 @@ fn a_decision_without_the_values_to_write_is_not_acknowledged() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
-    let over = CrossGroupTxn::new(transaction_of(3, &[swap(&a, &x)]), 1);
-    let replies = over.prepare_both(&mut g1, &mut g2);
-    assert!(!is_resolved(&g2.run_one(over.resolve(Verdict::Commit, Vec::new()))));
-    over.commit(&mut g1, &mut g2, replies);
+    let cross_txn = CrossGroupTxn::new(transaction_of(3, &[swap(&a, &x)]), 1);
+    let replies = cross_txn.prepare_both(&mut g1, &mut g2);
+    assert!(!is_resolved(&g2.run_one(cross_txn.resolve(Verdict::Commit, Vec::new()))));
+    cross_txn.commit(&mut g1, &mut g2, replies);
 }
 
 #[test]
@@ -455,11 +459,11 @@ fn a_condition_locks_the_key_that_it_has_read_until_the_decision() {
 fn a_read_of_accounts_in_two_groups_sees_no_mixture() {
     let (mut g1, mut g2) = pair();
     let read = |account| Operation::Read(AccountId(account));
-    let over = CrossGroupTxn::new(transaction_of(1, &[read(1), read(11)]), 5);
-    // T is in doubt at g2. The read waits there only if it is older; otherwise it dies.
+    let cross_txn = CrossGroupTxn::new(transaction_of(1, &[read(1), read(11)]), 5);
+    // A transfer is in doubt at g2. The read waits there only if it is older; otherwise it dies.
     assert_eq!(g2.prepare(move_money(7, 2, 11, 3), 7, 1), [VoteKind::Yes]);
-    assert_eq!(voted(&g1.run_one(over.begin())).0, VoteKind::Yes);
-    assert_eq!(voted(&g2.run_one(over.prepare())).0, VoteKind::Die);
+    assert_eq!(voted(&g1.run_one(cross_txn.begin())).0, VoteKind::Yes);
+    assert_eq!(voted(&g2.run_one(cross_txn.prepare())).0, VoteKind::Die);
     let older = CrossGroupTxn::new(transaction_of(2, &[read(1), read(11)]), 0);
     assert_eq!(voted(&g1.run_one(older.begin())).0, VoteKind::Yes, "two may read it at once");
     assert!(votes(&g2.run_one(older.prepare())).is_empty(), "it waits for the younger one");
@@ -471,20 +475,20 @@ fn a_read_of_accounts_in_two_groups_sees_no_mixture() {
 }
 
 #[test]
-fn what_is_scanned_does_not_grow_before_the_decision() {
+fn a_prepared_scan_locks_its_range_against_phantoms() {
     let (mut g1, mut g2) = pair();
     let x = key_of(G2, 0);
     let below = Key::new([x.as_bytes(), b"/new"].concat()).expect("a key");
     let scan = Operation::Scan(Scan { from: x.clone(), to: None, limit: 10 });
-    let over = CrossGroupTxn::new(transaction_of(1, &[put(&key_of(G1, 0), "1"), scan.clone()]), 1);
-    let replies = over.prepare_both(&mut g1, &mut g2);
+    let cross_txn = CrossGroupTxn::new(transaction_of(1, &[put(&key_of(G1, 0), "1"), scan.clone()]), 1);
+    let replies = cross_txn.prepare_both(&mut g1, &mut g2);
     assert_eq!(
         g2.transact(&transaction_of(2, &[put(&below, "phantom")])),
         None,
         "an absent key of the range is locked"
     );
     assert!(g2.transact(&transaction_of(3, &[put(&key_of(G2, 1), "elsewhere")])).is_some());
-    over.commit(&mut g1, &mut g2, replies);
+    cross_txn.commit(&mut g1, &mut g2, replies);
     assert!(g2.holds(&below, Some("phantom")));
     // The reverse: a scan waits for a possible insertion.
     let insert =
@@ -501,23 +505,23 @@ fn a_prepare_waits_for_younger_ones_only_and_never_for_one_group_operations() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
-    let over = |id, counter| CrossGroupTxn::new(transaction_of(id, &[put(&a, "v"), put(&x, "v")]), counter);
-    let holder = over(1, 5);
+    let cross_txn = |id, counter| CrossGroupTxn::new(transaction_of(id, &[put(&a, "v"), put(&x, "v")]), counter);
+    let holder = cross_txn(1, 5);
     let replies = holder.prepare_both(&mut g1, &mut g2);
     let local = transaction_of(2, &[put(&x, "local")]);
     assert_eq!(g2.transact(&local), None);
-    // Older than the prepared transaction, but a one-group operation that waits is older than this one.
+    // This prepare is younger than the waiting one-group operation, so it dies.
     let counter = g2.ledger.view().age_counter();
-    assert_eq!(voted(&g2.run_one(over(3, counter + 1).prepare())).0, VoteKind::Die);
-    let elder = over(4, 1);
+    assert_eq!(voted(&g2.run_one(cross_txn(3, counter + 1).prepare())).0, VoteKind::Die);
+    let elder = cross_txn(4, 1);
     assert!(votes(&g2.run_one(elder.prepare())).is_empty(), "older than all: it waits");
     assert_eq!(
-        voted(&g2.run_one(over(5, 3).prepare())).0,
+        voted(&g2.run_one(cross_txn(5, 3).prepare())).0,
         VoteKind::Die,
         "it is older than the holder, not than who waits"
     );
     holder.commit(&mut g1, &mut g2, replies);
-    assert!(!g2.holds_now(&x), "the elder is granted before the one-group operation");
+    assert!(!g2.is_readable(&x), "the elder is granted before the one-group operation");
     let outputs = g2.run_one(elder.resolve(Verdict::Abort, Vec::new()));
     assert!(is_resolved(&outputs));
     assert!(done(&outputs).is_some_and(|done| done.result == COMMITTED), "then it is the waiter's turn");
@@ -525,7 +529,7 @@ fn a_prepare_waits_for_younger_ones_only_and_never_for_one_group_operations() {
 }
 
 impl LedgerFixture {
-    fn holds_now(&self, key: &Key) -> bool {
+    fn is_readable(&self, key: &Key) -> bool {
         matches!(self.ledger.query(&[get(key)], &Grant::UNRESTRICTED), LedgerQueryResult::Ready(_))
     }
 }
@@ -535,15 +539,15 @@ fn a_waiting_transaction_expires_and_a_copy_attaches_to_it() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
-    let over = CrossGroupTxn::new(transaction_of(1, &[put(&a, "v"), put(&x, "v")]), 1);
-    let replies = over.prepare_both(&mut g1, &mut g2);
+    let cross_txn = CrossGroupTxn::new(transaction_of(1, &[put(&a, "v"), put(&x, "v")]), 1);
+    let replies = cross_txn.prepare_both(&mut g1, &mut g2);
     let append = transaction_of(2, &[Operation::Append(Put { key: x.clone(), value: value("!") })]);
     assert_eq!(g2.transact(&append), None);
-    assert_eq!(g2.transact(&append), None, "s16: a copy waits with it");
-    over.commit(&mut g1, &mut g2, replies);
+    assert_eq!(g2.transact(&append), None, "a copy waits with it");
+    cross_txn.commit(&mut g1, &mut g2, replies);
     assert!(g2.holds(&x, Some("v!")), "once");
-    let over = CrossGroupTxn::new(transaction_of(3, &[put(&a, "w"), put(&x, "w")]), 3);
-    over.prepare_both(&mut g1, &mut g2);
+    let cross_txn = CrossGroupTxn::new(transaction_of(3, &[put(&a, "w"), put(&x, "w")]), 3);
+    cross_txn.prepare_both(&mut g1, &mut g2);
     let late = transaction_of(4, &[put(&x, "late")]);
     assert_eq!(g2.transact(&late), None);
     g2.time += LONG.0 + 1;
@@ -562,12 +566,12 @@ fn a_transfer_of_a_transaction_has_taken_effect_under_its_own_id_too() {
     let again = g1.transact(&transaction_of(2, &[inner])).expect("it does not wait");
     assert_eq!((again.result, g1.balance(1)), (rejected(Reason::IdConflict), 7));
     // While it is in doubt, its id is in progress.
-    let over = CrossGroupTxn::new(transaction_of(3, &[Operation::Transfer(move_money(78, 1, 11, 2))]), 1);
-    let replies = over.prepare_both(&mut g1, &mut g2);
+    let cross_txn = CrossGroupTxn::new(transaction_of(3, &[Operation::Transfer(move_money(78, 1, 11, 2))]), 1);
+    let replies = cross_txn.prepare_both(&mut g1, &mut g2);
     assert_eq!(g1.transfer(move_money(78, 1, 2, 2)), Some(TransferResult::Retry));
     let cancelled = g1.run_one(cancel(move_money(78, 1, 2, 2)));
     assert!(!cancelled.is_empty() && g1.ledger.view().outcome(TxnId::from(&move_money(78, 1, 2, 2))).is_none());
-    over.commit(&mut g1, &mut g2, replies);
+    cross_txn.commit(&mut g1, &mut g2, replies);
     assert_eq!(g1.transfer(move_money(78, 1, 2, 2)), Some(rejected(Reason::IdConflict)));
     assert_eq!((g1.balance(1), g2.balance(11)), (5, 12));
 }
@@ -579,10 +583,10 @@ fn a_vote_is_repeated_with_the_same_values() {
     let x = key_of(G2, 0);
     g2.committed(&transaction_of(1, &[put(&x, "before")]));
     let add = Operation::Append(Put { key: x.clone(), value: value("+") });
-    let over = CrossGroupTxn::new(transaction_of(2, &[put(&a, "v"), get(&x), add]), 1);
-    g1.run_one(over.begin());
-    let first = voted(&g2.run_one(over.prepare()));
-    assert_eq!(first, voted(&g2.run_one(over.prepare())));
+    let cross_txn = CrossGroupTxn::new(transaction_of(2, &[put(&a, "v"), get(&x), add]), 1);
+    g1.run_one(cross_txn.begin());
+    let first = voted(&g2.run_one(cross_txn.prepare()));
+    assert_eq!(first, voted(&g2.run_one(cross_txn.prepare())));
     assert_eq!(first.1.len(), 2);
 }
 
@@ -592,24 +596,24 @@ fn a_read_of_keys_and_accounts_has_versions_that_every_change_moves() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
-    let what = [get(&a), Operation::Read(AccountId(1))];
-    let look = |fixture: &LedgerFixture| match fixture.ledger.query(&what, &Grant::UNRESTRICTED) {
+    let operations = [get(&a), Operation::Read(AccountId(1))];
+    let read_both = |fixture: &LedgerFixture| match fixture.ledger.query(&operations, &Grant::UNRESTRICTED) {
         LedgerQueryResult::Ready(found) => found,
         other => panic!("{other:?}"),
     };
-    let first = look(&g1);
+    let first = read_both(&g1);
     g1.committed(&transaction_of(1, &[put(&key_of(G1, 1), "another"), pay(3, 4, 1)]));
-    assert_eq!(look(&g1), first, "nothing of it has changed");
+    assert_eq!(read_both(&g1), first, "nothing of it has changed");
     g1.committed(&transaction_of(2, &[put(&a, "v")]));
     g1.committed(&transaction_of(3, &[Operation::Delete(a.clone())]));
-    let second = look(&g1);
+    let second = read_both(&g1);
     assert_eq!(second[0].reply, first[0].reply);
     assert_ne!(second[0].version, first[0].version, "it was another in between");
-    let over = CrossGroupTxn::new(transaction_of(4, &[put(&a, "w"), put(&x, "w")]), 1);
-    over.prepare_both(&mut g1, &mut g2);
-    assert_eq!(g1.ledger.query(&what, &Grant::UNRESTRICTED), LedgerQueryResult::InDoubt);
-    g1.run_one(over.decide(Verdict::Abort, Vec::new()));
-    assert_ne!(look(&g1)[0].version, second[0].version, "it was in doubt in between");
+    let cross_txn = CrossGroupTxn::new(transaction_of(4, &[put(&a, "w"), put(&x, "w")]), 1);
+    cross_txn.prepare_both(&mut g1, &mut g2);
+    assert_eq!(g1.ledger.query(&operations, &Grant::UNRESTRICTED), LedgerQueryResult::InDoubt);
+    g1.run_one(cross_txn.decide(Verdict::Abort, Vec::new()));
+    assert_ne!(read_both(&g1)[0].version, second[0].version, "it was in doubt in between");
     assert_eq!(g1.ledger.query(&[get(&x)], &Grant::UNRESTRICTED), LedgerQueryResult::Moved);
 }
 
@@ -622,8 +626,9 @@ struct Driver {
     committed: usize,
 }
 
+/// A transaction in progress. In both arrays, the coordinator comes first.
 struct RunningTxn {
-    over: CrossGroupTxn,
+    cross_txn: CrossGroupTxn,
     votes: [Option<(VoteKind, Vec<OperationReply>)>; 2],
     sent: [bool; 2],
 }
@@ -635,15 +640,15 @@ impl Driver {
 
     fn start(&mut self, transaction: Transaction) {
         self.counter += 1;
-        let over = CrossGroupTxn::new(transaction, self.counter);
-        assert_eq!(over.participants.groups().len(), 2);
-        self.open.push(RunningTxn { over, votes: [None, None], sent: [false; 2] });
+        let cross_txn = CrossGroupTxn::new(transaction, self.counter);
+        assert_eq!(cross_txn.participants.groups().len(), 2);
+        self.open.push(RunningTxn { cross_txn, votes: [None, None], sent: [false; 2] });
     }
 
     fn take_votes(&mut self, outputs: &[ApplyOutput], place_of: impl Fn(&RunningTxn) -> usize) {
         for output in outputs {
             let ApplyOutput::Txn(TxnOutput::Voted { txn, vote, values, .. }) = output else { continue };
-            if let Some(running) = self.open.iter_mut().find(|running| running.over.txn == *txn) {
+            if let Some(running) = self.open.iter_mut().find(|running| running.cross_txn.txn == *txn) {
                 let place = place_of(running);
                 running.votes[place] = Some((*vote, values.clone()));
             }
@@ -655,20 +660,22 @@ impl Driver {
         let index = self.rng.below(self.open.len() as u64) as usize;
         let place = self.rng.below(2) as usize;
         let running = &mut self.open[index];
-        let group = running.over.participants.groups().nth(place).unwrap();
+        let group = running.cross_txn.participants.groups().nth(place).unwrap();
         if !running.sent[place] {
             running.sent[place] = true;
-            let command = if place == 0 { running.over.begin() } else { running.over.prepare() };
+            let command = if place == 0 { running.cross_txn.begin() } else { running.cross_txn.prepare() };
             let outputs = self.fixture(group).run_one(command);
-            return self
-                .take_votes(&outputs, |running| usize::from(running.over.participants.coordinator() != Some(group)));
+            return self.take_votes(&outputs, |running| {
+                usize::from(running.cross_txn.participants.coordinator() != Some(group))
+            });
         }
         if running.votes.iter().flatten().any(|(vote, _)| *vote != VoteKind::Yes) {
             return self.end(index, None);
         }
         let [Some(first), Some(second)] = running.votes.clone() else { return };
         let map = genesis(G1, LedgerLimits::default()).map;
-        let replies = replies_for_tests(&running.over.action, &running.over.participants, [first.1, second.1], &map);
+        let replies =
+            replies_for_tests(&running.cross_txn.action, &running.cross_txn.participants, [first.1, second.1], &map);
         self.end(index, Some(replies));
     }
 
@@ -678,15 +685,20 @@ impl Driver {
         self.committed += usize::from(replies.is_some());
         let replies = replies.unwrap_or_default();
         let values = crate::ledger::swap_replies(&replies);
-        let over = running.over;
-        for (place, group) in over.participants.groups().enumerate() {
+        let cross_txn = running.cross_txn;
+        for (place, group) in cross_txn.participants.groups().enumerate() {
             if !running.sent[place] {
                 continue;
             }
-            let command =
-                if place == 0 { over.decide(verdict, replies.clone()) } else { over.resolve(verdict, values.clone()) };
+            let command = if place == 0 {
+                cross_txn.decide(verdict, replies.clone())
+            } else {
+                cross_txn.resolve(verdict, values.clone())
+            };
             let outputs = self.fixture(group).run_one(command);
-            self.take_votes(&outputs, |running| usize::from(running.over.participants.coordinator() != Some(group)));
+            self.take_votes(&outputs, |running| {
+                usize::from(running.cross_txn.participants.coordinator() != Some(group))
+            });
         }
     }
 }
@@ -698,8 +710,8 @@ fn a_ring_over_two_groups_stays_whole_under_random_interleavings() {
     const LENGTH: usize = 8;
     for seed in 0..40 {
         let keys: Vec<Key> = (0..LENGTH).map(|n| key_of(if n % 2 == 0 { G1 } else { G2 }, n / 2)).collect();
-        let worlds = [LedgerFixture::new(G1), LedgerFixture::new(G2)];
-        let mut driver = Driver { fixtures: worlds, rng: Rng::new(seed), open: Vec::new(), counter: 0, committed: 0 };
+        let fixtures = [LedgerFixture::new(G1), LedgerFixture::new(G2)];
+        let mut driver = Driver { fixtures, rng: Rng::new(seed), open: Vec::new(), counter: 0, committed: 0 };
         for (n, key) in keys.iter().enumerate() {
             let group = if n % 2 == 0 { G1 } else { G2 };
             let next = ((n + 1) % LENGTH).to_string();
@@ -711,6 +723,8 @@ fn a_ring_over_two_groups_stays_whole_under_random_interleavings() {
             let Reply::Value(Some(value)) = &found[0].reply else { panic!("{found:?}") };
             value.number().map(|number| number as usize)
         };
+
+        // Each transaction swaps two neighbours in the ring, provided that the links it has read still hold.
         for id in 0..300u128 {
             let first = driver.rng.below(LENGTH as u64) as usize;
             let ring = (|| {
@@ -741,6 +755,8 @@ fn a_ring_over_two_groups_stays_whole_under_random_interleavings() {
         while !driver.open.is_empty() {
             driver.step();
         }
+
+        // A walk along the ring visits every key once and returns to its start.
         let mut seen = vec![0];
         while seen.len() <= LENGTH {
             let at = seen[seen.len() - 1];
@@ -754,7 +770,7 @@ fn a_ring_over_two_groups_stays_whole_under_random_interleavings() {
 }
 
 #[test]
-fn of_transactions_at_once_only_what_says_more_than_that_it_committed_is_listed() {
+fn a_batch_of_transactions_omits_plain_commits_from_its_results() {
     let mut fixture = LedgerFixture::new(G1);
     let key = key_of(G1, 0);
     let add = transaction_of(2, &[Operation::Add(Add { key: key.clone(), delta: 3 })]);
@@ -776,7 +792,7 @@ fn of_transactions_at_once_only_what_says_more_than_that_it_committed_is_listed(
 }
 
 #[test]
-fn of_transactions_at_once_no_more_are_carried_out_than_an_answer_has_room_for() {
+fn a_batch_of_transactions_stops_executing_when_its_response_is_full() {
     let mut fixture = LedgerFixture::new(G1);
     let key = key_of(G1, 0);
     let large = Value::new(vec![b'x'; VALUE_LIMIT]).expect("a value may have so many bytes");

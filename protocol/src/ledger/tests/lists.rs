@@ -98,7 +98,8 @@ fn pages_follow_each_other_in_both_directions_and_within_times() {
     assert!(within(60, 30, false).is_empty() && within(91, 1000, true).is_empty());
     let (none, first) = ids(&fixture, List { limit: 0, from: None, ..all });
     assert_eq!((none, ids(&fixture, List { from: first, ..all }).0), (vec![], vec![1, 2, 3, 4]));
-    // The generation, the position, whether it seeks, and the fingerprint of the last row.
+    // A cursor is an array of four (0x94): the generation, the position, whether it seeks, and the fingerprint of the
+    // last row.
     let forged = |generation: u64, last: u64| {
         ListCursor::new(&[&[0x94][..], &to_vec(&(generation, u64::MAX, false))[1..], &to_vec(&last)].concat())
     };
@@ -149,7 +150,7 @@ fn a_list_of_an_account_waits_for_what_is_in_doubt() {
 }
 
 #[test]
-fn a_list_waits_for_what_was_in_doubt_when_it_was_asked_for_and_for_nothing_else() {
+fn a_list_waits_only_for_matching_transactions_in_doubt_at_its_request() {
     let (mut g1, mut g2) = pair();
     let transfer = |id: u128| Transfer { code: 7, user_data_64: 8, ..move_money(id, 1, 11, 1) };
     g1.time = 100;
@@ -275,7 +276,7 @@ fn pending_transfers_and_histories_of_balances_are_listed() {
 }
 
 #[test]
-fn what_cannot_be_listed_is_told_from_what_is_empty() {
+fn a_missing_account_or_history_differs_from_an_empty_list() {
     let fixture = new_fixture();
     let reply = |of| match fixture.ledger.query(&[Operation::List(List { of, ..ALL })], &Grant::UNRESTRICTED) {
         LedgerQueryResult::Ready(mut found) => found.remove(0).reply,

@@ -1,4 +1,5 @@
-//! Tests clients that take derived ids, or ask for dates beyond the calendar. The test format version accepts both.
+//! Tests requests that reuse an id which the ledger derives for a posting, or have dates beyond the calendar. The test
+//! format version accepts both.
 
 use super::bundles::{bundle, id};
 use super::keys::{CrossGroupTxn, pay, transaction_of};
@@ -76,14 +77,14 @@ fn no_operation_has_an_id_that_its_transaction_derives() {
             "{operations:?}"
         );
     }
-    let over = CrossGroupTxn::new(with_duplicate_id(2, 11, (11, 1)), 1);
-    for vote in [votes(&g1.run_one(over.begin())), votes(&g2.run_one(over.prepare()))] {
+    let cross_txn = CrossGroupTxn::new(with_duplicate_id(2, 11, (11, 1)), 1);
+    for vote in [votes(&g1.run_one(cross_txn.begin())), votes(&g2.run_one(cross_txn.prepare()))] {
         assert_eq!(vote, [VoteKind::No(Reason::IdConflict.into())]);
     }
 }
 
 #[test]
-fn another_transaction_under_a_derived_id_keeps_no_payment_out() {
+fn taking_a_derived_id_does_not_block_the_payment_that_derives_it() {
     let mut fixture = LedgerFixture::new(G1);
     assert_eq!(fixture.transfer(move_money(derived(1), 1, 2, 2)), Some(COMMITTED));
     fixture.run_one(cancel(move_money(derived(2), 1, 2, 1)));

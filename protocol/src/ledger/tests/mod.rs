@@ -1,4 +1,8 @@
 //! Tests of the ledger: its rules, known failure modes, and random histories compared with models.
+//!
+//! In calls such as `begin(transfer, 1, 60)` and `prepare(transfer, 1, 60)`, the first number is that of the attempt
+//! and the second is the age counter. A lower counter is older: under wait-die, an older transaction waits for a
+//! younger one, and a younger one votes `Die`. An empty list of votes usually means that the transaction waits.
 
 mod account_moves;
 mod batches;
@@ -68,6 +72,7 @@ use crate::wire::codec::{Encode, to_vec};
 
 pub(super) const G1: GroupId = GroupId(1);
 pub(super) const G2: GroupId = GroupId(2);
+/// The default deadline of commands.
 pub(super) const LONG: Span = Span(1_000_000);
 
 /// g1 owns accounts 1 to 10, g2 11 to 20, each with 10 at the beginning. g1 also owns the ids 101 to 110, in another
@@ -242,6 +247,7 @@ impl LedgerFixture {
     }
 }
 
+/// A transfer with ledger 1 and code 1.
 pub(super) fn move_money(id: u128, debit: u128, credit: u128, amount: u128) -> Transfer {
     Transfer {
         id: TransferId(id),
@@ -257,7 +263,7 @@ pub(super) fn move_money(id: u128, debit: u128, credit: u128, amount: u128) -> T
 pub(super) fn client<T: Encode>(kind: CommandKind, session: Option<Session>, sequence: u64, items: &[T]) -> Command {
     let mut body = Vec::new();
     crate::wire::codec::encode_array_len(&mut body, items.len());
-    for item in items.iter() {
+    for item in items {
         item.encode(&mut body);
     }
     let count = items.len() as u32;
@@ -390,7 +396,7 @@ pub(super) fn cancel(transfer: Transfer) -> Command {
     Command::Cancel(Cancel { txn: TxnId::from(&transfer), by: Grant::UNRESTRICTED, name: None })
 }
 
-/// A vote without its blame, which has tests of its own.
+/// Reduces a no vote to its reason. Which operation a rejection blames has tests of its own.
 pub(super) fn unblamed(vote: VoteKind) -> VoteKind {
     if let VoteKind::No(rejection) = vote { VoteKind::No(rejection.reason.into()) } else { vote }
 }
@@ -414,6 +420,7 @@ pub(super) fn decided(outputs: &[ApplyOutput]) -> Option<Verdict> {
     })
 }
 
+/// If the output answers a batch, returns the results other than plain commits, and the number of waiting transfers.
 pub(super) fn transfers_done(output: &ApplyOutput) -> Option<(&Vec<ItemResult>, u32)> {
     match output {
         ApplyOutput::Client(output) => match &output.result {
@@ -424,7 +431,7 @@ pub(super) fn transfers_done(output: &ApplyOutput) -> Option<(&Vec<ItemResult>, 
     }
 }
 
-/// The late results, by slot and index.
+/// The results of transfers that had to wait, as (slot of the command, index in the batch, result).
 pub(super) fn late(outputs: &[ApplyOutput]) -> Vec<(u64, u32, TransferResult)> {
     let one = |output: &ApplyOutput| match output {
         ApplyOutput::Client(output) => match &output.result {

@@ -22,6 +22,7 @@ fn a_moved_shard_has_its_accounts_and_its_money() {
     assert_eq!(reloaded(&mut g2).view().totals(), g2.ledger.view().totals());
     move_shard(S0, &mut g2, &mut g1);
     assert_eq!((g1.balance(1), g1.ledger.view().totals().accounts), (5, before.accounts));
+    // The net outflow, computed in two ways. It wraps, so `u128::MAX` is -1.
     let flow = |fixture: &LedgerFixture| {
         let ledger = fixture.ledger.view().totals().ledgers[0];
         (ledger.sent.wrapping_sub(ledger.received), ledger.debits.wrapping_sub(ledger.credits))
@@ -38,7 +39,7 @@ fn a_decision_is_acknowledged_to_the_home_that_the_attempt_names() {
     g2.prepare(transfer, 1, 1);
     g1.decide(transfer, 1, Verdict::Commit);
     move_shard(S0, &mut g1, &mut g2);
-    // By now g2 itself has the account of the id.
+    // By now g2 owns the debit account, to which the id belongs.
     let outputs = g2.resolve(transfer, 1, Verdict::Commit);
     assert!(
         outputs.contains(&ApplyOutput::Txn(TxnOutput::Resolved { txn: TxnId::from(&transfer), attempt: attempt(1) }))
@@ -74,13 +75,17 @@ fn an_attempt_after_a_move_is_newer_whatever_its_ballot() {
     // The first attempt was aborted, which g2 does not know. The shard moves to g3, whose leader begins the next one
     // under a lower ballot.
     let next = Attempt { generation: ShardGeneration(2), home: GroupId(3), ballot: Ballot::default(), number: 1 };
-    let with = |command: Command| match command {
+    let as_next_attempt = |command: Command| match command {
         Command::Prepare(prepare) => Command::Prepare(Prepare { attempt: next, ..prepare }),
         Command::Resolve(resolve) => Command::Resolve(Resolve { attempt: next, ..resolve }),
         other => panic!("{other:?}"),
     };
-    assert_eq!(votes(&g2.run_one(with(prepare(transfer, 1, 1)))), [VoteKind::Die], "it is told to come again");
-    assert!(is_resolved(&g2.run_one(with(resolve(transfer, 1, Verdict::Reject(Reason::Cancelled.into()))))));
+    assert_eq!(
+        votes(&g2.run_one(as_next_attempt(prepare(transfer, 1, 1)))),
+        [VoteKind::Die],
+        "it is told to come again"
+    );
+    assert!(is_resolved(&g2.run_one(as_next_attempt(resolve(transfer, 1, Verdict::Reject(Reason::Cancelled.into()))))));
     assert_eq!(g2.ledger.view().totals().in_doubt, 0, "no older attempt can commit any more");
 }
 
@@ -114,46 +119,46 @@ fn a_group_that_lacks_a_shard_of_its_list_votes_moved() {
     let mut g1 = LedgerFixture::new(G1);
     let mut g2 = LedgerFixture::new(G2);
     let mut g3 = LedgerFixture::new(GroupId(3));
-    let over = over_three_shards();
+    let cross_txn = over_three_shards();
     move_shard(ShardId(2), &mut g1, &mut g2);
-    assert_eq!(votes(&g2.clone().run_one(over.prepare())), [VoteKind::Yes]);
+    assert_eq!(votes(&g2.clone().run_one(cross_txn.prepare())), [VoteKind::Yes]);
     move_shard(ShardId(2), &mut g2, &mut g3);
-    assert_eq!(votes(&g2.run_one(over.prepare())), [VoteKind::Moved], "nobody would lock the key");
-    assert_eq!(votes(&g3.run_one(over.prepare())), [VoteKind::Moved], "nothing is listed for it");
+    assert_eq!(votes(&g2.run_one(cross_txn.prepare())), [VoteKind::Moved], "nobody would lock the key");
+    assert_eq!(votes(&g3.run_one(cross_txn.prepare())), [VoteKind::Moved], "nothing is listed for it");
 }
 
 #[test]
 fn a_begin_whose_lists_leave_a_shard_out_is_void() {
     let mut g1 = LedgerFixture::new(G1);
-    let over = over_three_shards();
+    let cross_txn = over_three_shards();
     let lists = [
         vec![participant(G1, &[0]), participant(G2, &[1])],
         vec![participant(G1, &[0, 1]), participant(G2, &[1, 2])],
         vec![participant(G1, &[0]), participant(G2, &[1]), participant(G2, &[2])],
     ];
     for participants in lists {
-        let Command::Begin(begin) = over.begin() else { panic!("a begin") };
+        let Command::Begin(begin) = cross_txn.begin() else { panic!("a begin") };
         let outputs = g1.run_one(Command::Begin(Begin { participants: participants.into(), ..begin }));
         assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]), "{outputs:?}");
     }
-    assert_eq!(votes(&g1.run_one(over.begin())), [VoteKind::Yes]);
+    assert_eq!(votes(&g1.run_one(cross_txn.begin())), [VoteKind::Yes]);
 }
 
 #[test]
-fn a_group_carries_out_what_is_listed_for_it() {
+fn a_participant_applies_only_the_shards_listed_for_it() {
     let mut g1 = LedgerFixture::new(G1);
     let mut g2 = LedgerFixture::new(G2);
-    let over = over_three_shards();
+    let cross_txn = over_three_shards();
     move_shard(ShardId(2), &mut g1, &mut g2);
-    let replies = over.prepare_both(&mut g1, &mut g2);
-    assert_eq!(decided(&g1.run_one(over.decide(Verdict::Commit, replies))), Some(Verdict::Commit));
+    let replies = cross_txn.prepare_both(&mut g1, &mut g2);
+    assert_eq!(decided(&g1.run_one(cross_txn.decide(Verdict::Commit, replies))), Some(Verdict::Commit));
     move_shard(S0, &mut g1, &mut g2);
-    assert!(is_resolved(&g2.run_one(over.resolve(Verdict::Commit, Vec::new()))));
+    assert!(is_resolved(&g2.run_one(cross_txn.resolve(Verdict::Commit, Vec::new()))));
     assert_eq!((g2.balance(1), g2.balance(11)), (6, 14), "g1 has posted the debit");
 }
 
 #[test]
-fn an_outcome_that_arrives_first_does_not_end_what_is_held() {
+fn an_outcome_that_arrives_with_a_shard_leaves_the_prepared_attempt_in_doubt() {
     let mut g1 = LedgerFixture::new(G1);
     let mut g2 = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 4);
@@ -195,7 +200,7 @@ fn an_id_is_known_where_its_first_account_is() {
 }
 
 #[test]
-fn a_group_remembers_what_it_did_when_the_outcome_has_left() {
+fn a_participant_remembers_its_commit_after_the_ids_shard_has_left() {
     let mut g1 = LedgerFixture::new(G1);
     let mut g2 = LedgerFixture::new(G2);
     let mut g3 = LedgerFixture::new(GroupId(3));

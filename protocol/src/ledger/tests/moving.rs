@@ -185,7 +185,7 @@ pub(super) fn move_quickly(shard: ShardId, from: &mut LedgerFixture, to: &mut Le
     to.run_one(Command::Move(MoveCommand::Expect(moving.offer)));
     from.run_one(Command::Move(MoveCommand::Drain(moving.attempt(1))));
     let pieces = moving.pieces(from);
-    for piece in pieces.iter() {
+    for piece in &pieces {
         drop(to.run_one(Command::Move(MoveCommand::Import(piece.clone()))));
     }
     from.run_one(Command::Move(MoveCommand::Commit((moving.attempt(1), moving.summary.clone()))));

@@ -89,16 +89,18 @@ fn vote(outputs: &[ApplyOutput]) -> VoteKind {
 }
 
 /// Prepares in both groups, and applies the verdict in both with the home's moment.
-pub(super) fn decide_both(over: &CrossGroupTxn, home: &mut LedgerFixture, other: &mut LedgerFixture) -> Verdict {
-    let votes = [vote(&home.run_one(over.begin())), vote(&other.run_one(over.prepare()))];
+pub(super) fn decide_both(cross_txn: &CrossGroupTxn, home: &mut LedgerFixture, other: &mut LedgerFixture) -> Verdict {
+    let votes = [vote(&home.run_one(cross_txn.begin())), vote(&other.run_one(cross_txn.prepare()))];
     let no = votes.into_iter().find_map(|vote| if let VoteKind::No(rejection) = vote { Some(rejection) } else { None });
     assert!(no.is_some() || votes == [VoteKind::Yes; 2], "{votes:?}");
     let verdict = no.map_or(Verdict::Commit, Verdict::Reject);
-    let operations =
-        over.action.transaction().filter(|_| no.is_none()).map_or(0, |transaction| transaction.operations.len());
-    let outputs = home.run_one(over.decide(verdict, vec![Reply::Done(Nothing {}); operations]));
+    let operations = match cross_txn.action.transaction() {
+        Some(transaction) if no.is_none() => transaction.operations.len(),
+        _ => 0,
+    };
+    let outputs = home.run_one(cross_txn.decide(verdict, vec![Reply::Done(Nothing {}); operations]));
     let [ApplyOutput::Txn(TxnOutput::Decided { at, .. })] = outputs[..] else { panic!("{outputs:?}") };
-    let Command::Resolve(resolve) = over.resolve(verdict, Vec::new()) else { unreachable!("it is one") };
+    let Command::Resolve(resolve) = cross_txn.resolve(verdict, Vec::new()) else { unreachable!("it is one") };
     assert!(is_resolved(&other.run_one(Command::Resolve(Resolve { at, ..resolve }))));
     verdict
 }
@@ -136,17 +138,21 @@ fn a_home_without_any_account_of_the_transaction_decides_it_and_repeats_the_deci
         let (mut g1, mut g2) = pair();
         g1.time = 50;
         g2.time = 20;
-        let over = CrossGroupTxn::new(named(&name(0), &[], &[pay(11, 12, 1), pay(13, 12, amount)]), 1);
+        let cross_txn = CrossGroupTxn::new(named(&name(0), &[], &[pay(11, 12, 1), pay(13, 12, amount)]), 1);
         let rejection = reason.map(|reason| Rejection::new(reason).or(RejectionCause::Account(AccountId(13))));
-        assert_eq!(decide_both(&over, &mut g1, &mut g2).rejection(), rejection);
+        assert_eq!(decide_both(&cross_txn, &mut g1, &mut g2).rejection(), rejection);
         let decision = Some(Decision::of(rejection, Date(50)));
         assert_eq!(g2.balance(12), if reason.is_none() { 14 } else { 10 });
         g1.time = 90;
-        let outputs = g1.run_one(CrossGroupTxn { number: 2, ..CrossGroupTxn::of(over.action.clone(), 1) }.begin());
+        let outputs = g1.run_one(CrossGroupTxn { number: 2, ..CrossGroupTxn::of(cross_txn.action.clone(), 1) }.begin());
         assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Known { decision: it, .. })] if it == decision));
-        assert_eq!(record(&g1, &name(0), &Grant::UNRESTRICTED), found(over.action.transaction().unwrap(), decision));
-        // If the name's shard comes to g2, its pinned row answers.
-        assert!(g2.ledger.history.decision(over.txn).is_none_or(|pinned| Some(pinned) == decision));
+        assert_eq!(
+            record(&g1, &name(0), &Grant::UNRESTRICTED),
+            found(cross_txn.action.transaction().unwrap(), decision)
+        );
+        // If g2 has stored the decision too, it must be the same: g2 would answer from it if the name's shard moved
+        // there.
+        assert!(g2.ledger.history.decision(cross_txn.txn).is_none_or(|pinned| Some(pinned) == decision));
     }
 }
 
@@ -194,11 +200,11 @@ fn no_call_without_the_name_can_use_up_its_identity() {
     assert_eq!(g1.transfer(within), Some(TransferResult::Denied));
     assert!(matches!(g1.run_one(begin(across, 1, 1))[..], [ApplyOutput::Txn(TxnOutput::Denied { .. })]));
     assert_eq!(g2.prepare(across, 1, 1), [VoteKind::Denied]);
-    let void = ReleaseHold { id: txn.id, pending: TransferId(1), debit: txn.first, credit: AccountId(2) };
+    let release = ReleaseHold { id: txn.id, pending: TransferId(1), debit: txn.first, credit: AccountId(2) };
     for raw in [
         when(txn.id.0, &[at_least(txn.first.0, 0)], &[pay(1, 2, 1)]),
         transaction_of(5, &[pay(1, 2, 1), Operation::Transfer(within)]),
-        transaction_of(txn.id.0, &[Operation::Release(void)]),
+        transaction_of(txn.id.0, &[Operation::Release(release)]),
         named(&name(1), &[], &[Operation::Transfer(within)]),
     ] {
         assert_eq!(run(&mut g1, &raw).result, TransferResult::Denied, "{raw:?}");
@@ -225,8 +231,11 @@ fn a_name_is_only_used_cancelled_and_looked_up_within_the_users_prefixes() {
         for transaction in [&order, &named(&name(0), &[], &[]), &after] {
             assert_eq!(send(&mut fixture, by, transaction).result, TransferResult::Denied, "{by:?}");
         }
-        let over = CrossGroupTxn::new(named(&name(0), &[], &[pay(1, 11, 1)]), 1);
-        assert!(matches!(fixture.run_one(sent_by(by, over.begin()))[..], [ApplyOutput::Txn(TxnOutput::Denied { .. })]));
+        let cross_txn = CrossGroupTxn::new(named(&name(0), &[], &[pay(1, 11, 1)]), 1);
+        assert!(matches!(
+            fixture.run_one(sent_by(by, cross_txn.begin()))[..],
+            [ApplyOutput::Txn(TxnOutput::Denied { .. })]
+        ));
         assert_eq!(result(&mut fixture, by, cancel_of(&name(0))), CommandResult::Refused(RefusalReason::Denied));
     }
     let declared = order.clone().named(Naming { ledgers: vec![2], ..name(0).into() });
@@ -234,21 +243,23 @@ fn a_name_is_only_used_cancelled_and_looked_up_within_the_users_prefixes() {
     assert_eq!(send(&mut fixture, &shop, &declared).result, TransferResult::Denied);
     assert_eq!(send(&mut fixture, &shop, &order).result, COMMITTED);
     assert_eq!(send(&mut fixture, &stranger, &order).result, TransferResult::Denied, "nor is it repeated");
-    let look = |name: Option<&TxnName>, by: &Grant| fixture.ledger.outcome_for(txn, name, by);
+
+    // Lookups and records obey the same prefixes.
+    let look_up = |name: Option<&TxnName>, by: &Grant| fixture.ledger.outcome_for(txn, name, by);
     assert_eq!(
-        [look(Some(&name(0)), &stranger), look(None, &stranger), look(None, &shop)],
+        [look_up(Some(&name(0)), &stranger), look_up(None, &stranger), look_up(None, &shop)],
         [Err(RefusalReason::Denied); 3]
     );
     let operator = user(&[Operator], Some(2), Some("other"));
     let shown = [&stranger, &user(&[Reader], Some(2), None), &shop, &operator].map(|by| record(&fixture, &name(0), by));
     use RecordReply::{Absent, Found, Hidden};
     assert!(matches!(shown, [Absent, Hidden, Found(_, None), Found(_, Some(_))]), "{shown:?}");
-    assert_eq!([look(Some(&name(0)), &shop), look(None, &operator)], [Ok(Some(Outcome::Committed)); 2]);
-    let is_told = |by: &Grant| match fixture.ledger.query(&[Operation::Outcome(txn)], by) {
+    assert_eq!([look_up(Some(&name(0)), &shop), look_up(None, &operator)], [Ok(Some(Outcome::Committed)); 2]);
+    let sees_outcome = |by: &Grant| match fixture.ledger.query(&[Operation::Outcome(txn)], by) {
         LedgerQueryResult::Ready(found) => matches!(found[0].reply, Reply::Recorded(Some(_))),
         _ => false,
     };
-    assert_eq!([is_told(&stranger), is_told(&Grant::UNRESTRICTED)], [false, true]);
+    assert_eq!([sees_outcome(&stranger), sees_outcome(&Grant::UNRESTRICTED)], [false, true]);
 }
 
 #[test]
@@ -279,10 +290,10 @@ fn a_transaction_that_requires_a_commit_comes_after_it_although_its_group_is_beh
 #[test]
 fn a_conflict_of_a_transfers_own_id_leaves_the_name_free() {
     let mut fixture = LedgerFixture::new(G1);
-    let slot = |id| [Operation::Transfer(move_money(id, 2, 1, 1))];
-    assert_eq!(run(&mut fixture, &named(&name(0), &[], &slot(7))).result, COMMITTED);
-    assert_eq!(run(&mut fixture, &named(&name(1), &[], &slot(7))), rejected(Reason::IdConflict).into());
-    assert_eq!(run(&mut fixture, &named(&name(1), &[], &slot(8))).result, COMMITTED);
+    let leg_with_id = |id| [Operation::Transfer(move_money(id, 2, 1, 1))];
+    assert_eq!(run(&mut fixture, &named(&name(0), &[], &leg_with_id(7))).result, COMMITTED);
+    assert_eq!(run(&mut fixture, &named(&name(1), &[], &leg_with_id(7))), rejected(Reason::IdConflict).into());
+    assert_eq!(run(&mut fixture, &named(&name(1), &[], &leg_with_id(8))).result, COMMITTED);
 }
 
 #[test]
@@ -291,7 +302,7 @@ fn a_rejection_names_its_account_condition_or_operation() {
     fixture.create(&[NewAccount::new(AccountId(101), 2)]);
     fixture.committed(&transaction_of(1, &[Operation::Close(AccountId(9))]));
     let account = |id| Some(RejectionCause::Account(AccountId(id)));
-    let void = ReleaseHold { id: TransferId(0), pending: TransferId(5), debit: AccountId(1), credit: AccountId(2) };
+    let release = ReleaseHold { id: TransferId(0), pending: TransferId(5), debit: AccountId(1), credit: AccountId(2) };
     let add = Operation::Add(crate::model::Add { key: key_of(G1, 0), delta: 1 });
     let cases = [
         (vec![], vec![pay(3, 2, 11)], Reason::ExceedsCredits, account(3)),
@@ -300,7 +311,7 @@ fn a_rejection_names_its_account_condition_or_operation() {
         (vec![], vec![pay(3, 101, 1)], Reason::LedgerMismatch, account(101)),
         (vec![], vec![Operation::Create(NewAccount::new(AccountId(101), 1))], Reason::ExistsDifferent, account(101)),
         (vec![], vec![pay(3, 3, 1)], Reason::SameAccount, Some(RejectionCause::Operation(1))),
-        (vec![], vec![Operation::Release(void)], Reason::PendingNotFound, Some(RejectionCause::Operation(1))),
+        (vec![], vec![Operation::Release(release)], Reason::PendingNotFound, Some(RejectionCause::Operation(1))),
         (vec![], vec![put(&key_of(G1, 0), "x"), add], Reason::NotANumber, Some(RejectionCause::Operation(2))),
         (vec![at_least(1, 1), at_least(2, 11)], vec![], Reason::Condition, Some(RejectionCause::Condition(1))),
         (vec![at_least(102, 0)], vec![], Reason::NoSuchAccount, Some(RejectionCause::Condition(0))),
@@ -346,11 +357,11 @@ fn a_number_that_is_derived_from_a_name_is_only_created_with_that_name_in_its_le
 }
 
 #[test]
-fn a_name_and_a_number_get_one_definition_which_nobody_changes() {
+fn a_ledgers_name_and_number_have_one_immutable_definition() {
     let mut fixture = LedgerFixture::new(G1);
     let is_here = |account| map().owner_of(account) == Some(G1);
     let names = (0..).map(|n| format!("L{n}").parse::<crate::model::LedgerName>().unwrap());
-    let names: Vec<_> = names.filter(|name| is_here(name.account())).take(2).into_iter().collect();
+    let names: Vec<_> = names.filter(|name| is_here(name.account())).take(2).collect();
     let numbers: Vec<_> = (5..).filter(|number| is_here(AccountId::of_ledger(*number))).take(2).collect();
     let definition = |name: usize, number: usize, scale| LedgerDefinition {
         name: names[name].clone(),
@@ -361,11 +372,14 @@ fn a_name_and_a_number_get_one_definition_which_nobody_changes() {
     let euro = definition(0, 0, 2);
     let bounded = user(&[Manager], Some(euro.number), None);
     assert_eq!(send(&mut fixture, &bounded, &define(1, euro.clone())).result, TransferResult::Denied);
+    // The same definition may be repeated, but not with another scale, number or name.
     assert_eq!([1, 2].map(|id| run(&mut fixture, &define(id, euro.clone())).result), [COMMITTED; 2]);
     for (id, other) in (3..).zip([definition(0, 0, 3), definition(0, 1, 2), definition(1, 0, 2)]) {
         assert_eq!(run(&mut fixture, &define(id, other)).result, rejected(Reason::ExistsDifferent));
     }
     assert_eq!(run(&mut fixture, &define(9, definition(1, 1, 0))).result, COMMITTED, "a rejection took neither");
+
+    // The definition is stored in two accounts, which can be read but are closed to transfers.
     let [by_name, by_number] = euro.accounts();
     let replies = send(
         &mut fixture,
@@ -377,6 +391,8 @@ fn a_name_and_a_number_get_one_definition_which_nobody_changes() {
     assert_eq!([0, 1].map(|name| LedgerDefinition::in_account(&names[name], account)), [Some(euro.clone()), None]);
     let between = Transfer { debit: by_name.id, credit: by_number.id, ledger: euro.number, ..move_money(20, 0, 0, 1) };
     assert_eq!(fixture.transfer(between), Some(rejected(Reason::Closed)));
+
+    // No other transaction may create or open these accounts.
     let open = NewAccount { flags: Flags::NONE, ..by_name };
     for operations in [
         vec![Operation::Create(by_name)],

@@ -21,6 +21,7 @@ fn pages(fixture: &LedgerFixture, limit: u32, changed: bool, reserved: bool) -> 
 fn accounts_come_in_pages_over_all_shards() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.create(&[NewAccount { id: AccountId(105), ledger: 1, code: 1, ..NewAccount::default() }]);
+    // The two highest ids are the reserved accounts of g1's shards.
     let all: Vec<u128> = (1..=10).chain([u128::MAX, u128::MAX - 2, 105]).collect();
     let listed: Vec<u128> = (1..=10).chain([105]).collect();
     for limit in [1, 2, 3, 100, u32::MAX] {
@@ -52,10 +53,10 @@ fn posted_transfers_have_their_order_and_their_sides() {
 }
 
 #[test]
-fn a_digest_of_a_range_tells_rows_and_order() {
+fn the_digest_of_a_range_depends_on_its_rows_and_their_order() {
     let fixture = |ids: &[u128]| {
         let mut fixture = LedgerFixture::new(G1);
-        for id in ids.iter() {
+        for id in ids {
             assert_eq!(fixture.transfer(move_money(*id, 1, 2, 1)), Some(COMMITTED));
         }
         fixture
@@ -106,7 +107,7 @@ fn every_part_of_the_state_is_in_the_digest() {
 }
 
 #[test]
-fn pending_shows_what_is_in_doubt() {
+fn the_in_doubt_page_lists_prepared_and_waiting_transactions() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.time = 5;
     fixture.begin(move_money(1, 1, 11, 8), 1, 50);

@@ -1,4 +1,7 @@
-//! Tests two-phase transfers, chains, both balance rules, and closed accounts.
+//! Tests holds (pending transfers), chains, both balance rules, and closed accounts.
+//!
+//! A hold *ends* when it is captured, is released or expires. A *chain* is a transaction whose transfers have ids of
+//! their own.
 
 use super::keys::{CrossGroupTxn, command, done, pair, pay, transaction_of, voted};
 use super::*;
@@ -8,7 +11,7 @@ use crate::model::{
 
 const FOR_EVER: Option<Span> = None;
 
-/// A separate pending transfer, under its own id.
+/// A transaction that only places a hold, which has the transaction's id.
 pub(super) fn create_hold(
     id: u128,
     debit: u128,
@@ -22,6 +25,7 @@ pub(super) fn create_hold(
     )
 }
 
+/// Captures the hold `pending`, given as (id, debit account, credit account). An amount of `None` captures all of it.
 pub(super) fn capture_hold(id: u128, pending: (u128, u128, u128), amount: Option<u128>) -> Transaction {
     let debit = AccountId(pending.1);
     let credit = AccountId(pending.2);
@@ -39,6 +43,7 @@ pub(super) fn capture_hold(id: u128, pending: (u128, u128, u128), amount: Option
     )
 }
 
+/// Releases the hold `pending`, given as (id, debit account, credit account).
 pub(super) fn release_hold(id: u128, pending: (u128, u128, u128)) -> Transaction {
     let debit = AccountId(pending.1);
     let credit = AccountId(pending.2);
@@ -89,6 +94,7 @@ impl LedgerFixture {
     }
 }
 
+/// The cross-group holds that the ledger reports as due to expire.
 fn due(outputs: &[ApplyOutput]) -> Vec<Expire> {
     let one = |output: &ApplyOutput| match output {
         ApplyOutput::Txn(TxnOutput::Due(expire)) => Some(*expire),
@@ -127,31 +133,31 @@ fn a_pending_transfer_reserves_and_its_end_posts_or_releases() {
 }
 
 #[test]
-fn a_posting_says_what_it_is_or_what_the_pending_transfer_says() {
+fn a_capture_inherits_the_holds_fields_unless_it_sets_them() {
     let (mut g1, mut g2) = pair();
     let template = Transfer { user_data_128: 1, user_data_64: 2, user_data_32: 3, ..move_money(1, 1, 11, 3) };
     let transfer = |id| Transfer { id: TransferId(id), ..template };
     let debit = template.debit;
     let credit = template.credit;
-    let post = |id, pending| CaptureHold {
+    let capture = |id, pending| CaptureHold {
         id: TransferId(id),
         pending: TransferId(pending),
         debit,
         credit,
         ..CaptureHold::default()
     };
-    let own = CaptureHold { code: Some(7), user_data_128: Some(0), user_data_32: Some(9), ..post(11, 1) };
+    let own = CaptureHold { code: Some(7), user_data_128: Some(0), user_data_32: Some(9), ..capture(11, 1) };
     for (counter, posting, posted) in [
         (1, own, Transfer { code: 7, user_data_128: 0, user_data_32: 9, ..transfer(11) }),
-        (3, post(12, 2), transfer(12)),
+        (3, capture(12, 2), transfer(12)),
     ] {
         let hold_operation = Operation::Hold(PlaceHold { transfer: transfer(posting.pending.0), timeout: FOR_EVER });
         for (counter, id, operation) in
             [(counter, posting.pending.0, hold_operation), (counter + 1, posting.id.0, Operation::Capture(posting))]
         {
-            let over = CrossGroupTxn::new(transaction_of(id, &[operation]), counter);
-            let replies = over.prepare_both(&mut g1, &mut g2);
-            over.commit(&mut g1, &mut g2, replies);
+            let cross_txn = CrossGroupTxn::new(transaction_of(id, &[operation]), counter);
+            let replies = cross_txn.prepare_both(&mut g1, &mut g2);
+            cross_txn.commit(&mut g1, &mut g2, replies);
         }
         for fixture in [&g1, &g2] {
             let last = fixture.ledger.history.posted().len() - 1;
@@ -196,7 +202,7 @@ fn a_pending_transfer_ends_once_and_every_wrong_end_has_its_reason() {
 
 #[test]
 fn a_pending_transfer_that_expires_after_no_time_does_so_at_the_next_entry() {
-    // Only the test format version accepts the long one.
+    // Only the test format version accepts the very long timeout below.
     let mut fixture = LedgerFixture::at_format(crate::format::NEXT, G1, LedgerLimits::default());
     fixture.time = 100;
     assert_eq!(fixture.result(&create_hold(1, 1, 2, 4, Span(0))), COMMITTED);
@@ -235,7 +241,7 @@ fn a_pending_transfer_is_checked_like_a_transfer() {
 }
 
 #[test]
-fn totals_have_room_for_what_is_pending() {
+fn held_amounts_count_towards_overflow() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.create(&[new(101, Flags::NONE), new(102, Flags::NONE)]);
     assert_eq!(fixture.result(&create_hold(1, 101, 102, u128::MAX - 5, FOR_EVER)), COMMITTED);
@@ -248,7 +254,7 @@ fn totals_have_room_for_what_is_pending() {
 }
 
 #[test]
-fn limits_hold_both_ways_for_what_is_pending() {
+fn holds_obey_the_credit_side_rule() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.create(&[new(101, Flags::CREDITS_MUST_NOT_EXCEED_DEBITS)]);
     assert_eq!(fixture.result(&create_hold(1, 1, 101, 1, FOR_EVER)), rejected(Reason::ExceedsDebits));
@@ -266,7 +272,7 @@ fn limits_hold_both_ways_for_what_is_pending() {
 }
 
 #[test]
-fn a_transfer_waits_for_what_is_in_doubt_and_not_for_what_is_pending() {
+fn a_transfer_waits_for_in_doubt_transactions_but_not_for_holds() {
     let mut fixture = LedgerFixture::new(G1);
     assert_eq!(fixture.result(&create_hold(1, 1, 2, 8, FOR_EVER)), COMMITTED);
     assert_eq!(fixture.transfer(move_money(2, 1, 3, 3)), Some(rejected(Reason::ExceedsCredits)), "8 are taken");
@@ -297,11 +303,11 @@ fn a_pending_transfer_expires_by_date_at_the_beginning_of_an_entry() {
 }
 
 #[test]
-fn a_release_admits_what_waits_for_it_and_one_in_doubt_only_after_its_decision() {
+fn a_transfer_waits_for_the_decision_on_an_in_doubt_hold_or_release() {
     let (mut g1, mut g2) = pair();
     let reserve = CrossGroupTxn::new(create_hold(1, 1, 11, 8, FOR_EVER), 1);
     let replies = reserve.prepare_both(&mut g1, &mut g2);
-    assert_eq!(g1.transfer(move_money(2, 1, 2, 3)), None, "a reservation in doubt is taken in one case");
+    assert_eq!(g1.transfer(move_money(2, 1, 2, 3)), None, "it is covered only if the hold aborts");
     assert_eq!(g1.transfer(move_money(3, 1, 2, 11)), Some(rejected(Reason::ExceedsCredits)), "not even without it");
     reserve.commit(&mut g1, &mut g2, replies);
     assert_eq!(
@@ -310,13 +316,13 @@ fn a_release_admits_what_waits_for_it_and_one_in_doubt_only_after_its_decision()
     );
     let release = CrossGroupTxn::new(release_hold(4, (1, 1, 11)), 2);
     let replies = release.prepare_both(&mut g1, &mut g2);
-    assert_eq!(g1.transfer(move_money(5, 1, 2, 3)), None, "a release in doubt gives in one case");
+    assert_eq!(g1.transfer(move_money(5, 1, 2, 3)), None, "it is covered only if the release commits");
     release.commit(&mut g1, &mut g2, replies);
     assert_eq!((g1.balance(1), g1.totals_of(1)[0], g2.totals_of(11)), (7, 0, [0, 0, 0, 10]));
 }
 
 #[test]
-fn over_groups_both_rows_end_by_one_decision() {
+fn one_decision_ends_a_cross_group_hold_in_both_groups() {
     let (mut g1, mut g2) = pair();
     for (counter, id) in [(1, 1), (2, 2)] {
         let reserve = CrossGroupTxn::new(create_hold(id, 1, 11, 4, FOR_EVER), counter);
@@ -329,6 +335,8 @@ fn over_groups_both_rows_end_by_one_decision() {
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([8, 0, 0, 10], [0, 0, 8, 10]), "nothing before the decision");
     posting.commit(&mut g1, &mut g2, replies);
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([4, 3, 0, 10], [0, 0, 4, 13]));
+
+    // Both groups reject the release of a captured hold, and one with the wrong accounts.
     let late = CrossGroupTxn::new(release_hold(4, (1, 1, 11)), 4);
     assert_eq!(voted(&g1.run_one(late.begin())).0, VoteKind::No(Reason::PendingAlreadyPosted.into()));
     assert_eq!(voted(&g2.run_one(late.prepare())).0, VoteKind::No(Reason::PendingAlreadyPosted.into()));
@@ -349,12 +357,12 @@ fn over_groups_both_rows_end_by_one_decision() {
 }
 
 #[test]
-fn an_end_that_overtakes_the_beginning_in_the_other_group_waits_for_it() {
+fn a_capture_that_overtakes_its_holds_commit_waits_or_dies() {
     let (mut g1, mut g2) = pair();
     let reserve = CrossGroupTxn::new(create_hold(1, 1, 11, 4, FOR_EVER), 5);
     let replies = reserve.prepare_both(&mut g1, &mut g2);
     assert_eq!(decided(&g1.run_one(reserve.decide(Verdict::Commit, replies))), Some(Verdict::Commit));
-    // The client has its answer and posts, while the other group does not know the decision yet.
+    // The client has its answer and captures the hold, while the other group does not know the decision yet.
     let younger = CrossGroupTxn::new(capture_hold(2, (1, 1, 11), None), 6);
     assert_eq!(voted(&g1.run_one(younger.begin())).0, VoteKind::Yes);
     assert_eq!(
@@ -383,13 +391,15 @@ fn timed() -> (LedgerFixture, LedgerFixture) {
 }
 
 #[test]
-fn over_groups_the_debit_side_says_when_and_both_end_together() {
+fn a_cross_group_hold_expires_by_the_debit_sides_clock() {
     let (mut g1, mut g2) = timed();
     assert_eq!(due(&g1.wait_until(99)), []);
     let expire = due(&g1.wait_until(100))[..].to_vec();
     assert_eq!(expire.len(), 1);
     assert_eq!(due(&g2.wait_until(100_000_000)), [], "the other group's time says nothing");
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([4, 0, 0, 10], [0, 0, 4, 10]), "it is held until the decision");
+
+    // A capture after the deadline is rejected.
     let late = CrossGroupTxn::new(capture_hold(2, (1, 1, 11), None), 2);
     assert_eq!(
         voted(&g1.run_one(late.begin())).0,
@@ -399,6 +409,8 @@ fn over_groups_the_debit_side_says_when_and_both_end_together() {
     assert_eq!(voted(&g2.run_one(late.prepare())).0, VoteKind::Yes, "the debit account's group judges");
     g1.run_one(late.decide(Verdict::Reject(Reason::PendingExpired.into()), Vec::new()));
     g2.run_one(late.resolve(Verdict::Reject(Reason::PendingExpired.into()), Vec::new()));
+
+    // The expiry is itself a cross-group transaction.
     let end = CrossGroupTxn::of(Action::from(expire[0]), 3);
     assert_eq!(end.prepare_both(&mut g1, &mut g2), []);
     end.commit(&mut g1, &mut g2, Vec::new());
@@ -408,7 +420,7 @@ fn over_groups_the_debit_side_says_when_and_both_end_together() {
 }
 
 #[test]
-fn a_posting_in_doubt_is_decided_before_the_time_that_passes_meanwhile() {
+fn a_prepared_capture_wins_over_a_later_expiry() {
     let (mut g1, mut g2) = timed();
     g1.time = 99;
     let posting = CrossGroupTxn::new(capture_hold(2, (1, 1, 11), None), 2);
@@ -429,14 +441,14 @@ fn a_posting_in_doubt_is_decided_before_the_time_that_passes_meanwhile() {
 }
 
 #[test]
-fn a_posting_that_is_aborted_leaves_the_pending_transfer_to_its_time() {
+fn a_hold_still_expires_after_an_aborted_capture() {
     let (mut g1, mut g2) = timed();
     let posting = CrossGroupTxn::new(capture_hold(2, (1, 1, 11), None), 2);
     posting.prepare_both(&mut g1, &mut g2);
     assert_eq!(due(&g1.wait_until(100)).len(), 1);
     g1.run_one(posting.decide(Verdict::Abort, Vec::new()));
     g2.run_one(posting.resolve(Verdict::Abort, Vec::new()));
-    assert_eq!(due(&g1.wait_until(101)), [], "it was told before");
+    assert_eq!(due(&g1.wait_until(101)), [], "it has just been reported");
     let again = due(&g1.wait_until(100 + 1_000_000));
     assert_eq!(again.len(), 1, "the report is repeated with another id");
     let end = CrossGroupTxn::of(Action::from(again[0]), 3);
@@ -446,7 +458,7 @@ fn a_posting_that_is_aborted_leaves_the_pending_transfer_to_its_time() {
 }
 
 #[test]
-fn an_account_that_is_read_in_a_transaction_is_released_afterwards() {
+fn an_in_doubt_read_of_an_account_delays_the_expiry_of_its_holds() {
     let (mut g1, mut g2) = pair();
     assert_eq!(g1.result(&create_hold(1, 1, 2, 4, Span(100))), COMMITTED);
     let reading =
@@ -498,7 +510,7 @@ fn a_chain_may_span_groups() {
     let id = |id: u128, first: u128| TxnId { id: TransferId(id), first: AccountId(first) };
     let committed = Some(Outcome::Committed);
     assert_eq!((g1.ledger.view().outcome(id(1, 1)), g2.ledger.view().outcome(id(2, 11))), (committed, committed));
-    // The other group is responsible for the pending transfer.
+    // This hold debits an account of g2, but g1 coordinates its capture.
     let posting = CrossGroupTxn::new(
         transaction_of(101, &[pay(2, 1, 1), capture_hold(4, (2, 11, 1), Some(5)).operations[0].clone()]),
         2,
@@ -558,7 +570,7 @@ fn an_account_that_was_closed_is_still_the_one_that_was_created() {
 }
 
 #[test]
-fn an_account_is_not_closed_under_what_is_in_doubt() {
+fn closing_an_account_waits_for_in_doubt_transactions() {
     let (mut g1, mut g2) = pair();
     let credit = move_money(1, 11, 1, 5);
     assert_eq!(g1.prepare(credit, 1, 7), [VoteKind::Yes]);
@@ -632,19 +644,22 @@ fn a_log_with_pending_transfers_replays_in_any_slices() {
 }
 
 #[test]
-fn what_a_transaction_may_not_say_of_pending_transfers() {
-    let fault = |id: u128, operations: &[Operation]| {
+fn missing_or_repeated_hold_ids_make_a_transaction_invalid() {
+    let is_invalid = |id: u128, operations: &[Operation]| {
         Transaction::new(TransferId(id), Vec::new(), operations.to_vec()).validation_error().is_some()
     };
     let reserve = |id| Operation::Hold(PlaceHold { transfer: move_money(id, 1, 2, 1), timeout: FOR_EVER });
     let ending = |id, pending| capture_hold(id, (pending, 1, 2), None).operations[0].clone();
-    assert!(!fault(1, &[reserve(1)]) && !fault(1, &[ending(1, 2)]), "alone it may share the transaction's id");
-    assert!(fault(1, &[reserve(1), reserve(2)]), "but not beside others");
-    assert!(fault(1, &[reserve(0)]), "a pending transfer must have an id");
-    assert!(fault(1, &[reserve(2), ending(3, 2)]), "its id must be unique");
-    assert!(fault(1, &[reserve(2), reserve(2)]));
+    assert!(
+        !is_invalid(1, &[reserve(1)]) && !is_invalid(1, &[ending(1, 2)]),
+        "alone it may share the transaction's id"
+    );
+    assert!(is_invalid(1, &[reserve(1), reserve(2)]), "but not beside others");
+    assert!(is_invalid(1, &[reserve(0)]), "a pending transfer must have an id");
+    assert!(is_invalid(1, &[reserve(2), ending(3, 2)]), "its id must be unique");
+    assert!(is_invalid(1, &[reserve(2), reserve(2)]));
     let switch = [Operation::Close(AccountId(1)), Operation::Open(AccountId(1))];
-    assert!(fault(1, &switch));
+    assert!(is_invalid(1, &switch));
 }
 
 #[test]

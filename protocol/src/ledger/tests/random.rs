@@ -18,6 +18,7 @@ struct Model {
 }
 
 impl Model {
+    /// Returns the outcome, and whether it is replayed from an earlier copy of the transfer.
     fn apply(&mut self, transfer: Transfer) -> (Outcome, bool) {
         if transfer.id == TransferId(0) {
             return (Outcome::Rejected(Reason::ZeroId), false);
@@ -65,6 +66,8 @@ fn one_group_agrees_with_a_naive_model() {
             let batch: Vec<Transfer> = (0..rng.below(20))
                 .map(|_| {
                     let mut account = || match rng.below(15) {
+                        // Three accounts that do not exist: 105 is within a range of g1, the others are outside all
+                        // ranges.
                         11 => u128::MAX,
                         12 => 105,
                         13 => 5000,
@@ -94,7 +97,7 @@ fn one_group_agrees_with_a_naive_model() {
         for (account, balance) in &model.balances {
             assert_eq!(fixture.balance(*account), *balance, "account {account}");
         }
-        // The first entry is that of the leader.
+        // `all` is complete, because the bootstrap entry has no outputs.
         fixture.assert_replays(G1, LedgerLimits::default(), &all, 1, seed + 1000);
         fixture.assert_replays(G1, LedgerLimits::default(), &all, 37, seed + 2000);
     }
@@ -103,7 +106,9 @@ fn one_group_agrees_with_a_naive_model() {
 /// A message between groups that may be delayed, duplicated or lost.
 #[derive(Clone)]
 enum InFlight {
+    /// The transfer, the attempt number and the age counter.
     Prepare(Transfer, u64, u64),
+    /// The transfer, the attempt number and the verdict.
     Resolve(Transfer, u64, Verdict),
 }
 
@@ -113,6 +118,7 @@ struct Pair {
     groups: BTreeMap<GroupId, LedgerFixture>,
     outputs: BTreeMap<GroupId, Vec<ApplyOutput>>,
     mail: Vec<InFlight>,
+    /// Each transfer with its latest attempt number and its age counter.
     transfers: BTreeMap<TxnId, (Transfer, u64, u64)>,
     votes: BTreeMap<(TxnId, Attempt), BTreeMap<GroupId, VoteKind>>,
 }
@@ -166,10 +172,13 @@ impl Pair {
         let amount = u128::from(1 + self.rng.below(9));
         let new = move_money(id, self.account(home), self.account(away), amount);
         let counter = self.groups[&home].ledger.view().age_counter() + 1;
-        let entry = self.transfers.entry(TxnId::from(&new)).or_insert((new, counter, 0));
-        entry.2 += 1;
-        let (transfer, counter, number) = *entry;
+        let (transfer, number, counter) = self.transfers.entry(TxnId::from(&new)).or_insert((new, 0, counter));
+        *number += 1;
+        let transfer = *transfer;
+        let number = *number;
+        let counter = *counter;
         self.mail.push(InFlight::Prepare(transfer, number, counter));
+        // Sometimes the begin is lost, which leaves the prepare an orphan.
         if self.rng.chance(90) {
             self.run(home, vec![begin(transfer, number, counter)]);
         }
@@ -223,6 +232,7 @@ impl Pair {
         }
     }
 
+    /// Submits a batch of transfers within one group.
     fn local(&mut self) {
         let group = self.group();
         let count = 1 + self.rng.below(4);
@@ -282,6 +292,7 @@ impl Pair {
         }
     }
 
+    /// Checks that money is conserved, and that each transaction took effect once in both groups or in neither.
     fn check(&self) {
         let mut sum = 0;
         let mut flow = 0u128;
@@ -293,6 +304,7 @@ impl Pair {
             assert_eq!(ledger.debits.wrapping_sub(ledger.credits), ledger.sent.wrapping_sub(ledger.received));
             flow = flow.wrapping_add(ledger.sent).wrapping_sub(ledger.received);
             sum += totals.ledgers.iter().map(|l| l.credits as i128 - l.debits as i128).sum::<i128>();
+            // The page is large enough for all rows.
             let rows = fixture.ledger.view().posted_page(&PageCall { from: 0, limit: 8190 }).rows;
             assert_eq!(rows.len() as u64, totals.posted);
             for row in rows {
@@ -314,7 +326,7 @@ impl Pair {
 #[test]
 fn random_transactions_conserve_money_take_effect_everywhere_or_nowhere_and_replay_alike() {
     let limits = LedgerLimits { waiting: 12, in_doubt_per_group: 20, ..LedgerLimits::default() };
-    let mut committed = 0;
+    let mut sent = 0;
     let mut waited = 0;
     for seed in 0..test_rounds(300) {
         println!("seed {seed}");
@@ -330,12 +342,12 @@ fn random_transactions_conserve_money_take_effect_everywhere_or_nowhere_and_repl
             fixture.assert_replays(*group, limits, outputs, 1, seed + 17);
             fixture.assert_replays(*group, limits, outputs, 3, seed + 18);
             let ledger = fixture.ledger.view().totals().ledgers[0];
-            committed += ledger.sent;
+            sent += ledger.sent;
         }
     }
     assert!(
-        committed > u128::from(test_rounds(10_000)) && waited > test_rounds(5_000),
-        "the histories contain too little: {committed} sent, {waited} waited"
+        sent > u128::from(test_rounds(10_000)) && waited > test_rounds(5_000),
+        "the histories contain too little: {sent} sent, {waited} waited"
     );
 }
 

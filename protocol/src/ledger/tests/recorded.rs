@@ -14,13 +14,13 @@ fn list(id: u128, from: Option<ListCursor>) -> List {
     List { of: ListOf::Id(TransferId(id)), newest: false, since: None, until: None, from, limit: LIST_LIMIT }
 }
 
-/// All pages of an id, each with a budget of `looks`.
-fn found_with(fixture: &LedgerFixture, id: u128, looks: usize) -> Vec<IdRecord> {
+/// Reads all pages of an id's records, each with this search budget.
+fn found_with(fixture: &LedgerFixture, id: u128, budget: usize) -> Vec<IdRecord> {
     let mut found = Vec::new();
     let mut from = None;
     loop {
         let page =
-            fixture.ledger.view().list(&list(id, from.clone()), &Grant::UNRESTRICTED, &mut looks.clone()).unwrap();
+            fixture.ledger.view().list(&list(id, from.clone()), &Grant::UNRESTRICTED, &mut budget.clone()).unwrap();
         let ListedRows::Recorded(rows) = page.rows else { panic!("{:?}", page.rows) };
         found.extend(rows);
         assert!(page.next.is_none() || page.next != from, "a page goes on");
@@ -64,11 +64,11 @@ fn every_record_of_an_id_is_found_wherever_it_is_stored() {
     for n in 1..=IDS {
         let plain = if n.is_multiple_of(3) { None } else { Some(1) };
         let expected = [(1, plain), (2, plain), (3, Some(2)), (3, Some(1)), (3, Some(1))];
-        for looks in [SEARCH_BUDGET, 200] {
-            let mut rows = found_with(&fixture, id(n), looks);
+        for budget in [SEARCH_BUDGET, 200] {
+            let mut rows = found_with(&fixture, id(n), budget);
             rows.sort_by_key(|row| row.txn.first);
             let actual = rows.iter().map(|row| (row.txn.first.0, row.transfer.map(|one| one.amount)));
-            assert_eq!(actual.collect::<Vec<_>>(), expected, "id {} with {looks} looks", id(n));
+            assert_eq!(actual.collect::<Vec<_>>(), expected, "id {} with budget {budget}", id(n));
             assert!(rows.iter().all(|row| row.txn.id.0 == id(n) && row.at.0 == n as u64), "{rows:?}");
             let refused = rows.iter().filter(|row| row.outcome == Outcome::Rejected(Reason::ZeroAmount)).count();
             assert_eq!(refused, if plain.is_none() { 2 } else { 0 });
@@ -92,7 +92,7 @@ fn a_large_transaction_is_found_though_much_has_to_be_looked_through() {
 }
 
 #[test]
-fn an_id_tells_what_was_reserved_and_what_has_become_of_it() {
+fn the_record_of_a_holds_id_has_its_amount_and_state() {
     let mut fixture = LedgerFixture::new(G1);
     let debit = AccountId(1);
     let credit = AccountId(2);
@@ -105,7 +105,7 @@ fn an_id_tells_what_was_reserved_and_what_has_become_of_it() {
         let timeout = (id == 4).then_some(Span(10));
         step(id as u64, id, Operation::Hold(PlaceHold { transfer: move_money(id, 1, 2, 2), timeout }));
     }
-    let post = CaptureHold {
+    let capture = CaptureHold {
         id: TransferId(11),
         pending: pending(1),
         debit,
@@ -113,7 +113,7 @@ fn an_id_tells_what_was_reserved_and_what_has_become_of_it() {
         amount: Some(1),
         ..CaptureHold::default()
     };
-    step(5, 11, Operation::Capture(post));
+    step(5, 11, Operation::Capture(capture));
     step(6, 12, Operation::Release(ReleaseHold { id: TransferId(12), pending: pending(2), debit, credit }));
     step(50, 13, put(&key_of(G1, 1), "v"));
     let states = [PendingState::Posted, PendingState::Voided, PendingState::Open, PendingState::Expired];
@@ -133,11 +133,11 @@ fn an_id_tells_what_was_reserved_and_what_has_become_of_it() {
 }
 
 #[test]
-fn every_group_tells_its_part_of_what_went_over_groups_and_waits_for_what_is_in_doubt() {
+fn each_group_lists_its_part_of_a_cross_group_transaction_once_it_is_decided() {
     let (mut g1, mut g2) = pair();
     let inner = Operation::Transfer(move_money(77, 2, 12, 3));
-    let over = CrossGroupTxn::new(transaction_of(5, &[pay(1, 2, 1), pay(1, 11, 2), inner, pay(11, 12, 4)]), 1);
-    let replies = over.prepare_both(&mut g1, &mut g2);
+    let cross_txn = CrossGroupTxn::new(transaction_of(5, &[pay(1, 2, 1), pay(1, 11, 2), inner, pay(11, 12, 4)]), 1);
+    let replies = cross_txn.prepare_both(&mut g1, &mut g2);
     let asked =
         |fixture: &LedgerFixture, id| fixture.ledger.query(&[Operation::List(list(id, None))], &Grant::UNRESTRICTED);
     assert!(
@@ -145,7 +145,7 @@ fn every_group_tells_its_part_of_what_went_over_groups_and_waits_for_what_is_in_
         "no client has an answer before g1 decides"
     );
     assert_eq!([asked(&g2, 5), asked(&g2, 77)], [LedgerQueryResult::InDoubt, LedgerQueryResult::InDoubt]);
-    over.commit(&mut g1, &mut g2, replies);
+    cross_txn.commit(&mut g1, &mut g2, replies);
     let amounts = |fixture: &LedgerFixture, id| {
         found(fixture, id).iter().map(|row| row.1.expect("an amount")).collect::<Vec<_>>()
     };

@@ -55,8 +55,9 @@ fn search(fixture: &LedgerFixture, filter: &RecordFilter, by: &Grant) -> (usize,
     for row in fixture.ledger.timeline().changes(Default::default()) {
         let ChangeContent::Outcome(decided) = row.what else { continue };
         let is_wanted = |record: &Record| record.is_listed_for(by) && filter.selects(record);
-        expected
-            .extend(decided.decode_record().filter(is_wanted).map(|_| ((row.at.timestamp, row.txn), decided.record)));
+        if decided.decode_record().as_ref().is_some_and(is_wanted) {
+            expected.insert((row.at.timestamp, row.txn), decided.record);
+        }
     }
     let mut question = question(fixture, filter);
     let mut found = BTreeMap::new();
@@ -125,7 +126,7 @@ fn records_come_by_timestamp_before_and_after_a_move() {
 fn a_tag_saves_the_scan_and_a_record_may_have_more_tags_than_a_row() {
     let mut fixture = small(G1);
     write(&mut fixture, 1, 3);
-    // Its rows are in two runs.
+    // This record has so many tags that its rows span two runs.
     let ledgers: Vec<_> = (1..150).collect();
     let name = at_home("many", 1);
     run(&mut fixture, &named(&name, &[], &[pay(1, 2, 1)]).named(Naming { ledgers, ..name.into() }));
@@ -160,7 +161,7 @@ fn a_tenant_neither_gets_nor_examines_the_records_of_others() {
 }
 
 #[test]
-fn a_made_up_question_is_refused_or_ends() {
+fn a_forged_records_request_is_refused_or_terminates() {
     let mut fixture = small(G1);
     write(&mut fixture, 1, 5);
     let plain = question(&fixture, &tagged(&[]));

@@ -27,13 +27,15 @@ const LEDGER: u32 = 2;
 /// The driver's date.
 const TODAY: Date = Date(1_000);
 
-/// Two groups, each with its names.
+/// Two groups, each with its cache of account names.
 struct Bank {
     fixtures: [LedgerFixture; 2],
     names: [AccountNameCache; 2],
     /// The accounts that were born in each group, with their names and codes.
     accounts: [Vec<(AccountId, AccountName, u16)>; 2],
+    /// The last id used.
     ids: u128,
+    /// The number of pages requested so far.
     pages: usize,
     /// Changes each page.
     alter: fn(&mut ReportAnswer),
@@ -43,17 +45,10 @@ struct Bank {
 
 impl Bank {
     /// A bank with this many customers.
-    fn opened(worlds: [LedgerFixture; 2], customers: usize) -> Bank {
+    fn opened(fixtures: [LedgerFixture; 2], customers: usize) -> Bank {
         let names = [1, 2].map(|seed| AccountNameCache::new(LEDGER, seed));
-        let mut bank = Bank {
-            fixtures: worlds,
-            names,
-            accounts: Default::default(),
-            ids: 0,
-            pages: 0,
-            alter: |_| {},
-            latecomers: 0,
-        };
+        let mut bank =
+            Bank { fixtures, names, accounts: Default::default(), ids: 0, pages: 0, alter: |_| {}, latecomers: 0 };
         for number in 0..customers {
             bank.open(&format!("{}:{number}", ["customer", "shop:fees"][number % 2]), (number % 3) as u16 + 1);
         }
@@ -63,12 +58,12 @@ impl Bank {
     /// A bank with short runs of rows in files, and a hundred payments from date 10 to date 1,000. Every fifth is
     /// booked for an earlier date, and every seventh goes to the other group.
     fn new(customers: usize) -> Bank {
-        let worlds = [G1, G2].map(|group| {
+        let groups = [G1, G2].map(|group| {
             LedgerFixture::bootstrap(FORMAT, Ledger::with_parts(7, &genesis(group, LedgerLimits::default()), 1))
         });
-        let mut bank = Bank::opened(worlds, customers);
+        let mut bank = Bank::opened(groups, customers);
         for step in 1..=100u64 {
-            for fixture in bank.fixtures.iter_mut() {
+            for fixture in &mut bank.fixtures {
                 fixture.time = 10 * step;
             }
             let effective_at = Date(if step.is_multiple_of(5) { step } else { 0 });
@@ -110,11 +105,11 @@ impl Bank {
 
     fn pay_across(&mut self) {
         let transfer = Transfer { id: TransferId(0), ..self.transfer(0, 1) };
-        let over = CrossGroupTxn::new(transaction_of(self.ids, &[Operation::Transfer(transfer)]), 1);
+        let cross_txn = CrossGroupTxn::new(transaction_of(self.ids, &[Operation::Transfer(transfer)]), 1);
         let [g1, g2] = &mut self.fixtures;
-        g1.run_one(over.begin());
-        g2.run_one(over.prepare());
-        let txn = over.txn;
+        g1.run_one(cross_txn.begin());
+        g2.run_one(cross_txn.prepare());
+        let txn = cross_txn.txn;
         let attempt = attempt(1);
         let verdict = Verdict::Commit;
         let at = g2.ledger.timeline().watermark();
@@ -156,7 +151,7 @@ impl Bank {
         }
     }
 
-    /// Runs a reporter to its result. `meanwhile` gets the number of each round before it.
+    /// Runs a reporter to its result. `meanwhile` is called before each round, with the round's number.
     fn run(
         &mut self,
         mut reporter: Reporter,
@@ -187,6 +182,7 @@ impl Bank {
         }
     }
 
+    /// Computes the expected lines directly from the postings before `cut`.
     fn replay(&self, request: &SumsRequest, cut: Timestamp) -> BTreeMap<LineKey, LineSums> {
         let mut lines = BTreeMap::<LineKey, LineSums>::new();
         for row in self.fixtures.iter().flat_map(|fixture| fixture.ledger.timeline().changes(Default::default())) {
@@ -279,6 +275,8 @@ fn a_move_restarts_a_report_and_another_replica_continues_it() {
         }
     });
     assert_eq!(moved.lines, before);
+
+    // The same with the move of one account, and with restarts.
     let mut bank = Bank::opened([G1, G2].map(LedgerFixture::new), 16);
     let moved_account = bank.accounts[1][0].0;
     for number in 0..20 {
@@ -427,7 +425,7 @@ fn sorted_pages_have_each_account_once_whatever_moves() {
     let mut bank = Bank::new(600);
     for (selector, limit) in [(selector("", None), 250), (selector("shop:fees:1*", Some(2)), 7)] {
         let all = bank.accounts.iter().flatten().filter(|(_, name, code)| selector.selects(Some(name.as_str()), *code));
-        let mut expected: Vec<_> = all.map(|(id, name, _)| (name.clone(), *id)).into_iter().collect();
+        let mut expected: Vec<_> = all.map(|(id, name, _)| (name.clone(), *id)).collect();
         expected.sort();
         let mut found: Vec<(AccountName, AccountId)> = Vec::new();
         loop {

@@ -77,9 +77,9 @@ fn no_transaction_touches_a_reserved_account() {
     let pending = TransferId(500);
     let debit = AccountId(OWN);
     let credit = AccountId(1);
-    let post = CaptureHold { id: TransferId(3), pending, debit, credit, amount: None, ..CaptureHold::default() };
-    let void = ReleaseHold { id: TransferId(4), pending, debit, credit };
-    for (id, end) in [(3, Operation::Capture(post)), (4, Operation::Release(void))] {
+    let capture = CaptureHold { id: TransferId(3), pending, debit, credit, amount: None, ..CaptureHold::default() };
+    let release = ReleaseHold { id: TransferId(4), pending, debit, credit };
+    for (id, end) in [(3, Operation::Capture(capture)), (4, Operation::Release(release))] {
         let result = fixture.transact(&transaction_of(id, &[end])).expect("it does not wait");
         assert_eq!(result.result, rejected(Reason::PendingNotFound));
     }
@@ -92,10 +92,18 @@ fn over_groups_no_transaction_touches_a_reserved_account() {
     for operation in operations(500) {
         // As coordinator, and as participant, with a first account of the other group.
         let (mut g1, _) = pair();
-        let over = CrossGroupTxn::new(transaction_of(9, &[operation.clone(), elsewhere.clone()]), 1);
-        assert_eq!(voted(&g1.run_one(over.begin())).0, VoteKind::No(Reason::NoSuchAccount.into()), "{operation:?}");
-        let over = CrossGroupTxn::new(transaction_of(9, &[elsewhere.clone(), operation.clone()]), 1);
-        assert_eq!(voted(&g1.run_one(over.prepare())).0, VoteKind::No(Reason::NoSuchAccount.into()), "{operation:?}");
+        let cross_txn = CrossGroupTxn::new(transaction_of(9, &[operation.clone(), elsewhere.clone()]), 1);
+        assert_eq!(
+            voted(&g1.run_one(cross_txn.begin())).0,
+            VoteKind::No(Reason::NoSuchAccount.into()),
+            "{operation:?}"
+        );
+        let cross_txn = CrossGroupTxn::new(transaction_of(9, &[elsewhere.clone(), operation.clone()]), 1);
+        assert_eq!(
+            voted(&g1.run_one(cross_txn.prepare())).0,
+            VoteKind::No(Reason::NoSuchAccount.into()),
+            "{operation:?}"
+        );
     }
 }
 
@@ -124,7 +132,7 @@ fn a_transaction_that_begins_with_a_key_still_has_the_identity_of_its_shard() {
 }
 
 #[test]
-fn totals_tell_that_money_has_moved_from_a_reserved_account() {
+fn totals_count_reserved_accounts_with_postings() {
     let mut fixture = LedgerFixture::new(G1);
     let place = {
         let rows = fixture.ledger.shards.accounts_from(crate::ledger::shards::AccountRef::default());

@@ -72,6 +72,7 @@ fn reload((fixture, genesis): &mut (LedgerFixture, Genesis)) {
 
 #[test]
 fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
+    // The old cluster has one group, with every kind of row.
     let mut old = [bootstrapped(G1, [G1; 3], false)];
     let source = &mut old[0].0;
     source.create(&[NewAccount { flags: Flags::HISTORY, ..NewAccount::new(AccountId(101), 1) }]);
@@ -98,6 +99,7 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
     }
     let window = read(&mut old, ChangeFilter::ALL);
 
+    // Turn its change stream into the pieces of a move for each shard.
     let layout = old[0].1.map.layout.clone();
     let origin = StreamOrigin { layout: layout.clone(), accounts: 20, initial_balance: 10, ancestors: Vec::new() };
     let mut books = Replay::new(&origin);
@@ -110,8 +112,9 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
         restore.seal(tables).unwrap();
     }
 
+    // Import the pieces into a new cluster of two groups.
     let mut new = [G1, G2].map(|group| bootstrapped(group, [G1, G2, G2], true));
-    // One shard has more holds than that.
+    // One shard has more holds than this capacity, which must not stop a restore.
     new[0].0.lead_with(2, Capacity { holds: 1, ..Capacity::default() });
     let owner = |shard: ShardId| usize::from(shard.0 > 0);
     for piece in restore.pieces() {
@@ -121,7 +124,7 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
         let copy = progress(fixture.run_one(Command::Move(MoveCommand::Import(piece.clone())))).unwrap();
         assert_eq!((copy.state, copy.history), (CopyState::Complete, piece.history));
     }
-    for group in new.iter_mut() {
+    for group in &mut new {
         reload(group);
     }
     assert_eq!(new[0].0.transfer(move_money(20, 7, 8, 1)), Some(TransferResult::Moved), "a copy does not serve");
@@ -135,10 +138,11 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
             "it is in use"
         );
     }
-    for group in new.iter_mut() {
+    for group in &mut new {
         reload(group);
     }
 
+    // The new cluster has the same rows, balances, outcomes and holds.
     assert_eq!(read(&mut new, ChangeFilter::LEDGER).rows, read(&mut old, ChangeFilter::LEDGER).rows);
     assert_eq!(read(&mut new, ChangeFilter::ALL).trimmed, Some(Timestamp(CUT.0 - 1)));
     let [(g1, _), (g2, _)] = &mut new;

@@ -332,8 +332,9 @@ fn a_prepare_that_waited_holds_the_account_that_was_created_meanwhile() {
     let credit = |id, debit, amount| Transfer { ledger: 2, ..move_money(id, debit, 103, amount) };
     let younger = CrossGroupTxn::new(transaction(1, &[create.clone(), other_group.clone()]), 2);
     let older = CrossGroupTxn::new(transaction(2, &[create, Operation::Transfer(credit(0, 101, 5)), other_group]), 1);
-    let commit =
-        |over: &CrossGroupTxn, operations| over.decide(Verdict::Commit, vec![Reply::Done(Nothing {}); operations]);
+    let commit = |cross_txn: &CrossGroupTxn, operations| {
+        cross_txn.decide(Verdict::Commit, vec![Reply::Done(Nothing {}); operations])
+    };
     assert_eq!(votes(&fixture.run_one(younger.begin())), [VoteKind::Yes]);
     assert_eq!(votes(&fixture.run_one(older.begin())), []);
     assert_eq!(votes(&fixture.run_one(commit(&younger, 2))), [VoteKind::Yes]);
@@ -344,24 +345,27 @@ fn a_prepare_that_waited_holds_the_account_that_was_created_meanwhile() {
 
 #[test]
 fn the_reads_of_a_reader_displace_no_stored_replies() {
-    let over = CrossGroupTxn::new(transaction(1, &[1, 11].map(|id| Operation::Read(AccountId(id)))), 1);
-    let replies = over.prepare_both(&mut new_fixture(), &mut LedgerFixture::new(G2));
+    let cross_txn = CrossGroupTxn::new(transaction(1, &[1, 11].map(|id| Operation::Read(AccountId(id)))), 1);
+    let replies = cross_txn.prepare_both(&mut new_fixture(), &mut LedgerFixture::new(G2));
     for (by, is_kept) in [(Grant::UNRESTRICTED, true), (user("reader", &[Reader], 1, &[]), false)] {
         let mut fixture = new_fixture();
-        fixture.run_one(sent_by(&by, over.begin()));
-        assert_eq!(decided(&fixture.run_one(over.decide(Verdict::Commit, replies.clone()))), Some(Verdict::Commit));
-        assert_eq!(fixture.ledger.replies.get(over.txn).is_some(), is_kept);
+        fixture.run_one(sent_by(&by, cross_txn.begin()));
+        assert_eq!(
+            decided(&fixture.run_one(cross_txn.decide(Verdict::Commit, replies.clone()))),
+            Some(Verdict::Commit)
+        );
+        assert_eq!(fixture.ledger.replies.get(cross_txn.txn).is_some(), is_kept);
     }
 }
 
 /// Every page that mallory gets for a list, for each small budget and limit.
 fn pages_of_mallory(fixture: &LedgerFixture, of: ListOf) -> Vec<(usize, bool)> {
-    let page = |(limit, looks): (u32, usize)| {
+    let page = |(limit, budget): (u32, usize)| {
         let list = List { of, newest: false, since: None, until: None, from: None, limit };
-        let page = fixture.ledger.view().list(&list, &mallory(), &mut looks.clone()).unwrap();
+        let page = fixture.ledger.view().list(&list, &mallory(), &mut budget.clone()).unwrap();
         (page.rows.len(), page.next.is_some())
     };
-    (0..3).flat_map(|limit| (0..8).map(move |looks| (limit, looks))).map(page).collect()
+    (0..3).flat_map(|limit| (0..8).map(move |budget| (limit, budget))).map(page).collect()
 }
 
 #[test]
@@ -373,7 +377,7 @@ fn no_cursor_depends_on_the_transfers_of_other_ledgers() {
         user_data_32: mark.into(),
         ..move_money(id, 1, 2, 1)
     };
-    // Mallory has one transfer with the mark and the id 7. Alice has used them, too, or others.
+    // Mallory has one transfer whose id, code and user data are 7. Alice uses 7 too in one state, and 8 in the other.
     let [with, without] = [7, 8].map(|mark| {
         let mut fixture = new_fixture();
         let own = Transfer { debit: AccountId(101), credit: AccountId(102), ledger: 2, ..marked(7, 7) };

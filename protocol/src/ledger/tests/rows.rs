@@ -65,10 +65,10 @@ fn record(fixture: &LedgerFixture, transaction: &Transaction) -> Option<Record> 
 }
 
 /// All pages of a list, each read with a budget.
-pub(super) fn pages(fixture: &LedgerFixture, mut list: List, by: &Grant, looks: usize) -> Vec<ListedRows> {
+pub(super) fn pages(fixture: &LedgerFixture, mut list: List, by: &Grant, budget: usize) -> Vec<ListedRows> {
     let mut pages = Vec::new();
     loop {
-        let page = fixture.ledger.view().list(&list, by, &mut looks.clone()).expect("a cursor of its own");
+        let page = fixture.ledger.view().list(&list, by, &mut budget.clone()).expect("a cursor of its own");
         assert!(page.next.is_none() || page.next != list.from, "a page goes on");
         pages.push(page.rows);
         list.from = page.next;
@@ -278,7 +278,8 @@ fn a_query_leaves_the_rows_beyond_its_budget_for_later() {
     let answered = found.iter().take_while(|reply| matches!(reply, Reply::Record(RecordReply::Found(..)))).count();
     assert!((1..8).contains(&answered), "{answered} records");
     assert!(found[answered..].iter().all(|reply| *reply == Reply::Later(Nothing {})));
-    // Pages count, too. A file needs several, or its only one stays in memory.
+    // Page reads count towards the budget too. The file must have several pages, because a single one would stay in
+    // memory.
     let mut fixture = with_parts(G1, 4);
     for id in 1..=400 {
         fixture.run([command(&create_hold(id, 1, 2, 1, None)), command(&release_hold(1000 + id, (id, 1, 2)))]);
@@ -292,9 +293,9 @@ fn a_query_leaves_the_rows_beyond_its_budget_for_later() {
 #[test]
 fn an_id_within_a_transaction_leads_to_its_transfer_and_transaction() {
     let (mut g1, mut g2) = pair();
-    let slot = move_money(7, 1, 2, 3);
+    let leg = move_money(7, 1, 2, 3);
     let alone = move_money(8, 1, 2, 1);
-    g1.committed(&transaction_of(5, &[pay(3, 4, 1), Operation::Transfer(slot), pay(4, 3, 1)]));
+    g1.committed(&transaction_of(5, &[pay(3, 4, 1), Operation::Transfer(leg), pay(4, 3, 1)]));
     g1.transfer(alone);
     g1.run_one(cancel(move_money(9, 1, 2, 1)));
     let read = |fixture: &LedgerFixture, id, first| match reply(fixture, Operation::Outcome(txn(id, first))) {
@@ -302,19 +303,19 @@ fn an_id_within_a_transaction_leads_to_its_transfer_and_transaction() {
         other => panic!("{other:?}"),
     };
     let expected = [
-        Some((Outcome::Committed, Some(slot), Some(txn(5, 3)))),
+        Some((Outcome::Committed, Some(leg), Some(txn(5, 3)))),
         Some((Outcome::Committed, Some(alone), None)),
         Some((Outcome::Rejected(Reason::Cancelled), None, None)),
         None,
     ];
     assert_eq!([7, 8, 9, 10].map(|id| read(&g1, id, 1)), expected);
     assert_eq!(g1.ledger.query(&[Operation::Outcome(txn(7, 1))], &reader(2)), LedgerQueryResult::Denied);
-    // What is prepared may have been acknowledged by its home.
-    let over =
+    // The home may already have acknowledged a transaction that is only prepared here.
+    let cross_txn =
         CrossGroupTxn::new(transaction_of(6, &[pay(1, 11, 1), Operation::Transfer(move_money(7, 11, 12, 1))]), 1);
-    let replies = over.prepare_both(&mut g1, &mut g2);
+    let replies = cross_txn.prepare_both(&mut g1, &mut g2);
     assert_eq!(g2.ledger.query(&[Operation::Outcome(txn(7, 11))], &Grant::UNRESTRICTED), LedgerQueryResult::InDoubt);
-    over.commit(&mut g1, &mut g2, replies);
+    cross_txn.commit(&mut g1, &mut g2, replies);
     move_accounts(&[1], S1, &mut g1, &mut g2);
     assert_eq!([7, 8, 9, 10].map(|id| read(&g2, id, 1)), expected);
 }
@@ -342,10 +343,10 @@ fn accounts(
     fixture: &LedgerFixture,
     of: (u32, Option<u16>),
     limit: u32,
-    looks: usize,
+    budget: usize,
 ) -> Vec<(AccountId, Option<Label>)> {
     let rows = |page| if let ListedRows::Accounts(rows) = page { rows } else { panic!("{page:?}") };
-    let pages = pages(fixture, List { of: ListOf::Accounts(of), limit, ..ALL }, &reader(of.0), looks);
+    let pages = pages(fixture, List { of: ListOf::Accounts(of), limit, ..ALL }, &reader(of.0), budget);
     assert!(pages.iter().all(|page| page.len() <= limit as usize));
     pages.into_iter().flat_map(rows).map(|(account, label)| (account.id, label)).collect()
 }
@@ -360,14 +361,14 @@ fn accounts_are_listed_by_ledger_and_code_with_their_labels_wherever_they_are() 
     }
     let shown = |(new, label): &(NewAccount, Label)| (new.id, Some(label.clone()));
     let opening = || (1..=10).map(|id| (AccountId(id), None));
-    for (limit, looks) in [(1024, SEARCH_BUDGET), (1, SEARCH_BUDGET), (5, SEARCH_BUDGET), (3, 2)] {
-        assert!(accounts(&g1, (1, None), limit, looks).into_iter().eq(opening().chain(ones.iter().map(shown))));
+    for (limit, budget) in [(1024, SEARCH_BUDGET), (1, SEARCH_BUDGET), (5, SEARCH_BUDGET), (3, 2)] {
+        assert!(accounts(&g1, (1, None), limit, budget).into_iter().eq(opening().chain(ones.iter().map(shown))));
         assert!(
-            accounts(&g1, (1, Some(1)), limit, looks)
+            accounts(&g1, (1, Some(1)), limit, budget)
                 .into_iter()
                 .eq(opening().chain([1, 3].map(|at| shown(&ones[at]))))
         );
-        assert_eq!(accounts(&g1, (2, Some(0)), limit, looks), [shown(&twos[0]), shown(&twos[2])]);
+        assert_eq!(accounts(&g1, (2, Some(0)), limit, budget), [shown(&twos[0]), shown(&twos[2])]);
     }
     let list = Operation::List(List { of: ListOf::Accounts((2, None)), ..ALL });
     let (moved, label) = shown(&twos[1]);
@@ -394,7 +395,7 @@ fn each_ledger_is_listed_once_to_its_readers_and_its_definition_is_no_account() 
     let is_here =
         |definition: &LedgerDefinition| definition.accounts().iter().all(|new| map().owner_of(new.id) == Some(G1));
     let all: Vec<_> = (2..).map(define).filter(is_here).take(3).collect();
-    for defined in all.iter() {
+    for defined in &all {
         drop(fixture.committed(&Transaction::define(TransferId(1), defined.clone())));
     }
     let ledgers = |by: &Grant| {

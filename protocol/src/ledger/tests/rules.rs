@@ -101,7 +101,7 @@ fn the_limit_of_the_credit_side_is_symmetric() {
 }
 
 #[test]
-fn what_other_groups_own_has_moved_and_is_not_recorded() {
+fn a_transfer_with_another_groups_account_gets_moved_and_is_not_recorded() {
     let mut fixture = LedgerFixture::new(G1);
     assert_eq!(fixture.transfer(move_money(1, 1, 11, 1)), Some(TransferResult::Moved));
     assert_eq!(fixture.transfer(move_money(2, 11, 1, 1)), Some(TransferResult::Moved));
@@ -188,6 +188,7 @@ fn an_answer_is_kept_within_the_window_and_refused_beyond_it() {
     let session = fixture.register(5);
     let batch = [account(101, 3, Flags::NONE)];
     fixture.run_one(create(session, 1, &batch));
+    // The window covers the session's last 1,024 sequence numbers.
     fixture.run_one(client::<Transfer>(CommandKind::Transfers, Some(session), 1024, &[]));
     assert_eq!(refusal(&fixture.run_one(create(session, 1, &batch))), None);
     let batch = [move_money(1, 1, 2, 1)];
@@ -222,9 +223,9 @@ fn a_session_in_use_does_not_expire() {
     let limits = LedgerLimits::default();
     let mut fixture = LedgerFixture::with(G1, limits);
     let session = fixture.register(1);
-    for use_ in 1..20 {
+    for sequence in 1..20 {
         fixture.time += limits.session_lifetime.0 / 2;
-        let outputs = fixture.run_one(client::<Transfer>(CommandKind::Transfers, Some(session), use_, &[]));
+        let outputs = fixture.run_one(client::<Transfer>(CommandKind::Transfers, Some(session), sequence, &[]));
         assert_eq!(refusal(&outputs), None, "a body without transfers is a batch, too");
     }
     // An empty batch counts as use of the session.
@@ -265,6 +266,7 @@ fn content_with_the_same_checksum_is_still_a_conflict() {
 #[test]
 fn the_content_digest_is_the_sha_256_of_the_encoding() {
     let transfer = move_money(1, 2, 3, 4);
+    // A MessagePack array of nine: id, debit, credit, amount, ledger, code, and three fields of user data.
     assert_eq!(to_vec(&transfer), [0x99, 1, 2, 3, 4, 1, 1, 0, 0, 0]);
     assert_eq!(format!("{:?}", transfer.digest()), "a7e0ab409cb1282c22119905ebda60be411ccf66153d06ed0c693c8512de1cc1");
 }

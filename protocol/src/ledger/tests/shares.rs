@@ -1,4 +1,4 @@
-//! Tests the shares of what users store, each with a greedy user beside an honest one.
+//! Tests each user's share of a group's capacity for keys, holds and accounts, with a greedy user beside an honest one.
 
 use std::ops::RangeInclusive;
 
@@ -139,12 +139,12 @@ fn transactions_in_doubt_count_towards_a_share_until_they_abort() {
         let (mut fixture, _) = small_groups();
         let mut transaction = kind.several(1..=kind.share() as u128, &greedy);
         transaction.operations.insert(0, pay(11, 12, 1));
-        let over = CrossGroupTxn::new(transaction, 1);
-        assert_eq!(voted(&fixture.run_one(sent_by(&greedy.grant, over.prepare()))).0, VoteKind::Yes, "{kind:?}");
+        let cross_txn = CrossGroupTxn::new(transaction, 1);
+        assert_eq!(voted(&fixture.run_one(sent_by(&greedy.grant, cross_txn.prepare()))).0, VoteKind::Yes, "{kind:?}");
         fixture.ledger = reloaded(&mut fixture);
         assert_eq!(kind.add(&mut fixture, 60, &greedy), rejected(kind.reason()), "{kind:?}");
         assert_eq!(kind.add(&mut fixture, 61, &tenant("honest", 10)), COMMITTED, "{kind:?}");
-        fixture.run_one(over.resolve(Verdict::Abort, Vec::new()));
+        fixture.run_one(cross_txn.resolve(Verdict::Abort, Vec::new()));
         assert_eq!(kind.add(&mut fixture, 62, &greedy), COMMITTED, "{kind:?}");
     }
 }
@@ -203,6 +203,7 @@ fn a_freeze_stores_its_reason_beyond_a_share_but_freezes_do_not_take_the_room_of
     assert_eq!((61..80).take_while(freezes).count(), 2);
     assert_eq!(Stored::Keys.add(&mut fixture, 80, &honest), COMMITTED);
 
+    // Without access control there are no shares. A freeze commits even when the keys are at their limit.
     let anonymous = Tenant { grant: Grant::UNRESTRICTED, ledger: 1 };
     let (mut fixture, _) = small_groups();
     assert_eq!(Stored::Keys.flood(&mut fixture, &anonymous), 50);

@@ -12,29 +12,30 @@ use crate::model::{
 use crate::rng::Rng;
 use crate::time::DateBasis;
 
-const KEPT: AccountId = AccountId(101);
-const HISTORY: List = List { of: ListOf::Balances(KEPT), ..ALL };
+/// The account that stores its balance after each change.
+const WITH_HISTORY: AccountId = AccountId(101);
+const HISTORY: List = List { of: ListOf::Balances(WITH_HISTORY), ..ALL };
 
 fn new_fixture(rule: Flags) -> LedgerFixture {
     let mut fixture = LedgerFixture::new(G1);
-    let kept = NewAccount { flags: rule, ..NewAccount::new(KEPT, 1) }.with(Flags::HISTORY);
-    fixture.create(&[kept, NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(102), 1) }]);
+    let with_history = NewAccount { flags: rule, ..NewAccount::new(WITH_HISTORY, 1) }.with(Flags::HISTORY);
+    fixture.create(&[with_history, NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(102), 1) }]);
     fixture
 }
 
 /// Reads a page with a budget, and advances the list's cursor.
-fn page(fixture: &LedgerFixture, list: &mut List, looks: usize) -> Vec<BalancesAt> {
-    let page = fixture.ledger.view().list(list, &Grant::UNRESTRICTED, &mut looks.clone()).unwrap();
+fn page(fixture: &LedgerFixture, list: &mut List, budget: usize) -> Vec<BalancesAt> {
+    let page = fixture.ledger.view().list(list, &Grant::UNRESTRICTED, &mut budget.clone()).unwrap();
     assert!(page.next.is_none() || page.next != list.from, "a page goes on");
     list.from = page.next;
     let ListedRows::Balances(rows) = page.rows else { panic!("{:?}", page.rows) };
     rows
 }
 
-fn rows(fixture: &LedgerFixture, mut list: List, looks: usize) -> Vec<BalancesAt> {
-    let mut rows = page(fixture, &mut list, looks);
+fn all_rows(fixture: &LedgerFixture, mut list: List, budget: usize) -> Vec<BalancesAt> {
+    let mut rows = page(fixture, &mut list, budget);
     while list.from.is_some() {
-        rows.extend(page(fixture, &mut list, looks));
+        rows.extend(page(fixture, &mut list, budget));
     }
     rows
 }
@@ -92,10 +93,10 @@ fn a_statement_begins_and_ends_with_the_balances_at_its_dates() {
         let mut expected = statement(&changes, since.unwrap_or(0), until.unwrap_or(u64::MAX));
         for newest in [false, true] {
             // With the small budget, every step takes several requests.
-            for (limit, looks) in [(1024, SEARCH_BUDGET), (2, 4)] {
+            for (limit, budget) in [(1024, SEARCH_BUDGET), (2, 4)] {
                 let list = List { since: since.map(Date), until: until.map(Date), newest, limit, ..HISTORY };
-                let found: Vec<i128> = rows(&fixture, list, looks).iter().map(balance).collect();
-                assert_eq!(found, expected, "from {since:?} to {until:?}, newest first: {newest}, {looks} looks");
+                let found: Vec<i128> = all_rows(&fixture, list, budget).iter().map(balance).collect();
+                assert_eq!(found, expected, "from {since:?} to {until:?}, newest first: {newest}, budget {budget}");
             }
             expected.reverse();
         }
@@ -113,7 +114,7 @@ fn a_statement_continues_wherever_the_shard_is() {
         let mut found: Vec<BalancesAt> = (0..moves_after).flat_map(|_| page(&g1, &mut list, 16)).collect();
         assert!(list.from.is_some());
         moving::move_shard(ShardId(2), &mut g1, &mut g2);
-        found.extend(rows(&g2, list, 16));
+        found.extend(all_rows(&g2, list, 16));
         if newest {
             expected.reverse();
         }
@@ -134,12 +135,13 @@ fn every_row_of_a_transaction_obeys_the_accounts_rule() {
         let earn = |amount| pay(to, from, amount);
         let hold =
             |id, amount| Operation::Hold(PlaceHold { transfer: move_money(id, from, to, amount), timeout: None });
-        let void = Operation::Release(ReleaseHold { pending: TransferId(20), debit, credit, ..ReleaseHold::default() });
-        let post = CaptureHold { pending: TransferId(21), debit, credit, amount: Some(2), ..CaptureHold::default() };
+        let release =
+            Operation::Release(ReleaseHold { pending: TransferId(20), debit, credit, ..ReleaseHold::default() });
+        let capture = CaptureHold { pending: TransferId(21), debit, credit, amount: Some(2), ..CaptureHold::default() };
         fixture.committed(&transaction_of(1, &[spend(5), earn(5)]));
         fixture.committed(&transaction_of(2, &[hold(20, 7), earn(7)]));
-        fixture.committed(&transaction_of(3, &[hold(21, 7), void]));
-        fixture.committed(&transaction_of(4, &[spend(5), Operation::Capture(post)]));
+        fixture.committed(&transaction_of(3, &[hold(21, 7), release]));
+        fixture.committed(&transaction_of(4, &[spend(5), Operation::Capture(capture)]));
         // What is held, spent and earned.
         let sides = |row: &BalancesAt| match from {
             101 => (row.debits_pending, row.debits_posted, row.credits_posted),
@@ -148,21 +150,21 @@ fn every_row_of_a_transaction_obeys_the_accounts_rule() {
         let expected = [(0, 0, 5), (0, 5, 5), (0, 5, 12), (7, 5, 12), (0, 5, 12), (7, 5, 12), (0, 7, 12), (0, 12, 12)];
         for since in [None, Some(Date(0))] {
             assert_eq!(
-                rows(&fixture, List { since, ..HISTORY }, SEARCH_BUDGET).iter().map(sides).collect::<Vec<_>>(),
+                all_rows(&fixture, List { since, ..HISTORY }, SEARCH_BUDGET).iter().map(sides).collect::<Vec<_>>(),
                 expected
             );
         }
     }
 }
 
-fn entries(fixture: &LedgerFixture, list: List, looks: usize) -> Vec<StatementEntry> {
-    let rows = |page| if let ListedRows::Entries(rows) = page { rows } else { panic!("{page:?}") };
-    rows::pages(fixture, list, &Grant::UNRESTRICTED, looks).into_iter().flat_map(rows).collect()
+fn entries(fixture: &LedgerFixture, list: List, budget: usize) -> Vec<StatementEntry> {
+    let entries_of = |page| if let ListedRows::Entries(rows) = page { rows } else { panic!("{page:?}") };
+    rows::pages(fixture, list, &Grant::UNRESTRICTED, budget).into_iter().flat_map(entries_of).collect()
 }
 
-fn balance_at(fixture: &LedgerFixture, of: (AccountId, DateBasis), date: Option<u64>, looks: usize) -> i128 {
+fn balance_at(fixture: &LedgerFixture, of: (AccountId, DateBasis), date: Option<u64>, budget: usize) -> i128 {
     let list = List { of: ListOf::BalanceAt(of), until: date.map(Date), ..ALL };
-    let [row] = rows(fixture, list, looks)[..] else { panic!("not one row") };
+    let [row] = all_rows(fixture, list, budget)[..] else { panic!("not one row") };
     balance(&row)
 }
 
@@ -170,6 +172,7 @@ fn balance_at(fixture: &LedgerFixture, of: (AccountId, DateBasis), date: Option<
 fn entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_balances() {
     let mut fixture = new_fixture(Flags::NONE);
     let mut rng = Rng::new(9);
+    // The (date, amount) of each change: first by posting date, then by effective date.
     let mut changes = [Vec::new(), Vec::new()];
     for id in 1..=30 {
         fixture.time = 10 + id as u64;
@@ -186,15 +189,16 @@ fn entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_bal
     let dates = || (0..60).step_by(11).map(Some).chain([None]);
     let cases = [DateBasis::Posted, DateBasis::Effective].into_iter().zip(&changes);
     // Account 102 has the opposite changes, and stores no balances.
-    for ((dated, changes), (account, sign)) in cases.flat_map(|case| [(case, (KEPT, 1)), (case, (AccountId(102), -1))])
+    for ((dated, changes), (account, sign)) in
+        cases.flat_map(|case| [(case, (WITH_HISTORY, 1)), (case, (AccountId(102), -1))])
     {
-        for (since, looks) in dates().flat_map(|since| [(since, SEARCH_BUDGET), (since, 4)]) {
+        for (since, budget) in dates().flat_map(|since| [(since, SEARCH_BUDGET), (since, 4)]) {
             let before = statement(changes, 0, since.unwrap_or(u64::MAX)).last().copied().unwrap_or(0);
-            assert_eq!(sign * balance_at(&fixture, (account, dated), since, looks), before, "{account} at {since:?}");
+            assert_eq!(sign * balance_at(&fixture, (account, dated), since, budget), before, "{account} at {since:?}");
             for (until, newest) in dates().flat_map(|until| [(until, false), (until, true)]) {
                 let of = ListOf::Entries((account, dated));
                 let list = List { of, since: since.map(Date), until: until.map(Date), newest, limit: 3, from: None };
-                let found = entries(&fixture, list.clone(), looks);
+                let found = entries(&fixture, list.clone(), budget);
                 let mut found: Vec<i128> = found
                     .iter()
                     .map(|entry| sign * (entry.credits_posted as i128 - entry.debits_posted as i128))
@@ -206,9 +210,13 @@ fn entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_bal
             }
         }
     }
+
+    // Transfers can be listed by effective date too.
     let of = ListOf::Effective(ListFilter { code: Some(1), ..ListFilter::default() });
     let (found, _) = lists::ids(&fixture, List { of, since: Some(Date(5)), until: Some(Date(20)), ..ALL });
-    assert!(found.into_iter().eq((1..=30).filter(|id| (5..20).contains(&changes[1][*id as usize - 1].0))));
+    let [_, by_effective_date] = &changes;
+    let effective_date = |id: usize| by_effective_date[id - 1].0;
+    assert!(found.into_iter().eq((1..=30).filter(|id| (5..20).contains(&effective_date(*id as usize)))));
 }
 
 #[test]
@@ -219,7 +227,7 @@ fn an_entry_leads_to_its_transfer_and_money_arrives_before_it_leaves() {
     let hold = Operation::Hold(PlaceHold { transfer: move_money(21, 101, 2, 1), timeout: None });
     let transaction = transaction_of(1, &[Operation::Transfer(spent), hold, pay(102, 101, 6)]);
     fixture.committed(&transaction);
-    let txn = TxnId { id: TransferId(1), first: KEPT };
+    let txn = TxnId { id: TransferId(1), first: WITH_HISTORY };
     let earned = StatementEntry {
         at: Date(7),
         effective_at: Date(0),
@@ -246,7 +254,7 @@ fn an_entry_leads_to_its_transfer_and_money_arrives_before_it_leaves() {
         ..earned
     };
     assert_eq!(
-        entries(&fixture, List { of: ListOf::Entries((KEPT, DateBasis::Posted)), ..ALL }, SEARCH_BUDGET),
+        entries(&fixture, List { of: ListOf::Entries((WITH_HISTORY, DateBasis::Posted)), ..ALL }, SEARCH_BUDGET),
         [earned, spent]
     );
     // An opening balance is before every date.

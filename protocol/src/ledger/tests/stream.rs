@@ -28,7 +28,7 @@ use crate::wire::codec::Nothing;
 
 type Cluster = [LedgerFixture; 2];
 
-/// Pages of three rows.
+/// Answers a call of the change stream, in pages of three rows.
 fn ask(fixture: &LedgerFixture, call: &ChangesCall, by: &Grant) -> Result<ChangesAnswer, RefusalReason> {
     fixture.ledger.changes(call, by, &genesis(G1, LedgerLimits::default()), 3)
 }
@@ -104,10 +104,10 @@ fn story() -> Cluster {
     g1.committed(&capture_hold(6, (4, 1, 101), Some(1)));
     run(&mut g1, &named(&name(0), &[], &[pay(3, 4, 1), pay(1, 4, 1), put(&key_of(G1, 0), "x")]));
     g1.committed(&transaction_of(7, &[Operation::Close(AccountId(5))]));
-    let over = CrossGroupTxn::new(transaction_of(8, &[pay(1, 11, 1)]), 1);
-    g1.run_one(over.begin());
-    g2.run_one(over.prepare());
-    let txn = over.txn;
+    let cross_txn = CrossGroupTxn::new(transaction_of(8, &[pay(1, 11, 1)]), 1);
+    g1.run_one(cross_txn.begin());
+    g2.run_one(cross_txn.prepare());
+    let txn = cross_txn.txn;
     let attempt = attempt(1);
     let verdict = Verdict::Commit;
     let at = g2.ledger.timeline().watermark();
@@ -117,7 +117,7 @@ fn story() -> Cluster {
     [g1, g2]
 }
 
-/// The check of the present state, less the rows from `cut` on.
+/// Computes the checksums of the state as of `cut`: the present state, less the rows from `cut` on.
 fn check(cluster: &mut Cluster, cut: Timestamp) -> StateCheck {
     let part = |fixture: &mut LedgerFixture| {
         let mut checking = ChecksumScan::begin(&mut fixture.ledger, cut, Default::default());
@@ -142,6 +142,8 @@ fn the_sequence_depends_neither_on_the_size_of_windows_nor_on_moves() {
     let small = read_with(&mut cluster, (ChangeFilter::ALL, &Grant::UNRESTRICTED), 1, |_| {}).unwrap();
     assert!(small.iter().all(|window| window.transactions().count() <= 1) && small.last().unwrap().is_current);
     assert_eq!(small.into_iter().flat_map(|window| window.rows).collect::<Vec<_>>(), all);
+
+    // Moves of an account and of a shard leave the sequence unchanged.
     let [g1, g2] = &mut cluster;
     move_accounts(&[1], ShardId(1), g1, g2);
     assert_eq!(all_rows(&mut cluster), all);
@@ -185,7 +187,7 @@ fn windows_that_are_read_ahead_give_the_same_sequence() {
 }
 
 #[test]
-fn a_replay_matches_the_check_at_every_cut_and_no_longer_without_any_row() {
+fn a_replay_matches_the_check_at_every_cut_and_fails_if_a_row_is_missing() {
     let mut cluster = story();
     let all = all_rows(&mut cluster);
     let origin = origin(&cluster);
@@ -198,6 +200,8 @@ fn a_replay_matches_the_check_at_every_cut_and_no_longer_without_any_row() {
     }
     let last = check(&mut cluster, Timestamp(u64::MAX));
     assert_eq!(replay(&origin, &all, &last), Ok(()));
+
+    // The check detects any missing row, and a hold that has lost its expiry date.
     for lost in 0..all.len() {
         let mut rest = all.clone();
         let row = rest.remove(lost);
@@ -400,7 +404,7 @@ fn a_filter_that_selects_nothing_does_not_make_one_window_of_the_whole_history()
 #[test]
 fn the_windows_of_the_opening_accounts_are_bounded_too() {
     let whole = OpeningWindows::new(&origin(&story()), &ChangeCursor::start(ClusterId(1)));
-    let rows = |opening: OpeningWindows| opening.flat_map(|window| window.rows).into_iter().collect::<Vec<_>>();
+    let rows = |opening: OpeningWindows| opening.flat_map(|window| window.rows).collect::<Vec<_>>();
     for bytes in [0, 3_000] {
         let mut opening = whole.clone();
         opening.set_window_bytes(bytes);
@@ -446,7 +450,7 @@ fn postings_with_one_id_find_their_own_sides_wherever_the_accounts_are() {
     assert!(matches!(read, Err(StreamError::Unpaired(_))), "{read:?}");
 }
 
-/// Its transactions 1 to 3 update accounts, and 4 to 6 depend on that.
+/// Two groups in which transactions 1 to 3 update the controls of accounts, and 4 to 6 depend on those updates.
 fn story_of_controls(manager: &Grant) -> Cluster {
     let (mut g1, g2) = pair();
     g1.committed(&create_hold(10, 2, 3, 4, None));
@@ -489,7 +493,7 @@ fn a_replay_follows_the_controls_and_matches_the_check_at_every_cut() {
 
     let mut authors = |by: &Grant| {
         let named = rows(&mut cluster, ChangeFilter::LEDGER, by, usize::MAX).into_iter().filter(|row| row.by.is_some());
-        named.map(|row| row.txn.id).into_iter().collect::<Vec<_>>()
+        named.map(|row| row.txn.id).collect::<Vec<_>>()
     };
     assert_eq!(authors(&manager), [TransferId(1); 2], "its update and its outcome");
     assert_eq!(authors(&names::user(&[UserRole::Poster], Some(1), None)), []);

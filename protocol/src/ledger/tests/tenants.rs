@@ -188,8 +188,8 @@ fn a_full_queue_of_waiting_operations_has_a_reserve_for_a_manager() {
     assert!(waits(200, UserRole::Manager) && !waits(201, UserRole::Manager));
 }
 
-/// Two states of a group that differ in whether ledger 2 has an account with a name, and a name itself. Returns the two
-/// numbers, too.
+/// Two states of a group: one with a named account in ledger 2 and a ledger's definition, and one without. Also returns
+/// the account ids derived from the two names.
 fn with_and_without_secrets(group: GroupId) -> ([LedgerFixture; 2], [AccountId; 2]) {
     let is_here = |account: AccountId| map().owner_of(account) == Some(group);
     let mut names = (0..).map(|n| format!("alice{n}").parse::<AccountName>().unwrap());
@@ -207,7 +207,7 @@ fn with_and_without_secrets(group: GroupId) -> ([LedgerFixture; 2], [AccountId; 
     let creation = vec![Operation::Create(NewAccount::new(account, 2))];
     with.committed(&Transaction { labels, ..Transaction::new(TransferId(1), Vec::new(), creation) });
     with.committed(&Transaction::define(TransferId(2), definition.clone()));
-    // The same slots and timestamps.
+    // Give both states the same slots and timestamps.
     for id in 1..=2 {
         without.committed(&transaction_of(id, &[keys::pay(own, own + 1, 1)]));
     }
@@ -217,7 +217,7 @@ fn with_and_without_secrets(group: GroupId) -> ([LedgerFixture; 2], [AccountId; 
 }
 
 #[test]
-fn no_read_tells_whether_a_name_exists_in_another_ledger() {
+fn no_read_reveals_whether_a_name_exists_in_another_ledger() {
     let by = tenant("evil", &key("evil", 0, "a"));
     let list = |of| Operation::List(List { of, newest: false, since: None, until: None, from: None, limit: 1 });
     let ([with, without], secrets) = with_and_without_secrets(G1);
@@ -246,20 +246,20 @@ fn no_read_tells_whether_a_name_exists_in_another_ledger() {
 }
 
 #[test]
-fn no_entry_tells_whether_a_name_exists_in_another_ledger() {
+fn no_command_reveals_whether_a_name_exists_in_another_ledger() {
     let by = tenant("evil", &key("evil", 0, "a"));
     for group in [G1, G2] {
         let (fixtures, secrets) = with_and_without_secrets(group);
         for secret in secrets {
             let to = move_money(9, 1, secret.0, 1);
             let from = move_money(9, secret.0, 1, 1);
-            let void =
+            let release =
                 ReleaseHold { pending: TransferId(8), debit: AccountId(1), credit: secret, ..ReleaseHold::default() };
             let hold = PlaceHold { transfer: Transfer { id: TransferId(8), ..to }, timeout: None };
             let operations = [
                 keys::pay(1, secret.0, 1),
                 Operation::Hold(hold),
-                Operation::Release(void),
+                Operation::Release(release),
                 Operation::Read(secret),
                 Operation::Close(secret),
             ];
@@ -280,17 +280,17 @@ fn no_entry_tells_whether_a_name_exists_in_another_ledger() {
                     let bundle = Bundle { id, count: 1, body: to_vec(&[to][..]).into(), by: BundleGrants::default() };
                     let prepares =
                         transactions.into_iter().map(|transaction| CrossGroupTxn::new(transaction, 1).prepare());
-                    prepares.chain([prepare(to, 1, 1), Command::Bundle(bundle)]).into_iter().collect::<Vec<_>>()
+                    prepares.chain([prepare(to, 1, 1), Command::Bundle(bundle)]).collect::<Vec<_>>()
                 }
             };
-            let tells = |command: &Command| {
+            let leaks = |command: &Command| {
                 let [with, without] =
                     fixtures.clone().map(|mut fixture| fixture.run_one(sent_by(&by, command.clone())));
                 assert!(!with.is_empty());
                 with != without
             };
-            let telling: Vec<_> = commands.into_iter().filter(tells).collect();
-            assert!(telling.is_empty(), "{telling:?}");
+            let leaking: Vec<_> = commands.into_iter().filter(leaks).collect();
+            assert!(leaking.is_empty(), "{leaking:?}");
         }
     }
 }

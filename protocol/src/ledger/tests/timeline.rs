@@ -50,19 +50,19 @@ fn a_vote_holds_the_watermark_back_until_all_rows_get_its_moment() {
     let (mut g1, mut g2) = pair();
     g1.time = 20;
     g2.time = 50;
-    let over = CrossGroupTxn::new(transaction_of(1, &[pay(1, 11, 1)]), 1);
-    g1.run_one(over.begin());
-    let at = voted_at(&g2.run_one(over.prepare()));
+    let cross_txn = CrossGroupTxn::new(transaction_of(1, &[pay(1, 11, 1)]), 1);
+    g1.run_one(cross_txn.begin());
+    let at = voted_at(&g2.run_one(cross_txn.prepare()));
     g2.time = 90;
     assert_eq!(g2.transfer(move_money(2, 12, 13, 1)), Some(COMMITTED));
-    assert_eq!((voted_at(&g2.run_one(over.prepare())), g2.ledger.timeline().watermark()), (at, at));
+    assert_eq!((voted_at(&g2.run_one(cross_txn.prepare())), g2.ledger.timeline().watermark()), (at, at));
     let is_complete = |fixture: &LedgerFixture, account, until| {
         let question = CompletenessRequest { account: AccountId(account), until: Date(until) };
         fixture.ledger.timeline().is_complete(question, &Grant::UNRESTRICTED)
     };
     let answers = [(11, 60), (12, 60), (12, 91), (1, 60)].map(|(account, until)| is_complete(&g2, account, until));
     assert_eq!(answers, [Ok(false), Ok(true), Ok(false), Err(RefusalReason::Moved)]);
-    let txn = over.txn;
+    let txn = cross_txn.txn;
     let attempt = attempt(1);
     let verdict = Verdict::Commit;
     g1.run_one(Command::Decide(Decide { txn, attempt, verdict, at, replies: vec![Reply::Done(Nothing {})] }));

@@ -1,4 +1,7 @@
 //! Tests two-phase commit at the ledger: records, cancels, attached requests and invalid ids.
+//!
+//! `begin` and `prepare` take a transfer, an attempt number and an age counter (lower is older). `late` returns the
+//! results of transfers that waited, as (slot, index in the batch, result).
 
 use super::*;
 use crate::message::command::Forget;
@@ -101,6 +104,7 @@ fn a_newer_attempt_of_a_waiting_prepare_takes_its_place() {
     fixture.create(&[NewAccount { id: AccountId(101), ledger: 1, code: 1, flags, ..NewAccount::default() }]);
     let debit = move_money(2, 101, 11, 5);
     fixture.begin(debit, 1, 60);
+    // This credit is allowed only if the debit commits. It is older than the debit, so it waits.
     let waits = move_money(3, 12, 101, 5);
     assert_eq!(fixture.prepare(waits, 1, 40), []);
     assert_eq!(fixture.prepare(waits, 2, 40), []);
@@ -114,9 +118,9 @@ fn a_newer_attempt_of_a_waiting_prepare_takes_its_place() {
 }
 
 #[test]
-fn names_that_do_not_fit_are_voted_down() {
+fn an_inconsistent_or_misrouted_prepare_is_refused() {
     let mut fixture = LedgerFixture::new(G2);
-    let of = |mut command: Command, change: &dyn Fn(&mut Prepare)| {
+    let altered = |mut command: Command, change: &dyn Fn(&mut Prepare)| {
         let Command::Prepare(prepare) = &mut command else { panic!("a prepare") };
         change(prepare);
         command
@@ -130,7 +134,7 @@ fn names_that_do_not_fit_are_voted_down() {
         (&|p| p.action = move_money(1, 1, 2, 4).into(), &[VoteKind::Moved]),
     ];
     for (change, wanted) in cases {
-        assert_eq!(votes(&fixture.run_one(of(prepare(transfer, 1, 1), change))), wanted);
+        assert_eq!(votes(&fixture.run_one(altered(prepare(transfer, 1, 1), change))), wanted);
     }
     assert_eq!(votes(&fixture.run_one(prepare(move_money(1, 12, 11, 4), 1, 1))), [], "this group decides that itself");
     assert_eq!(fixture.ledger.view().totals().in_doubt, 0);
@@ -166,7 +170,7 @@ fn a_transaction_within_one_group_is_one_transfer() {
 }
 
 #[test]
-fn an_abort_tells_who_attached_to_try_again() {
+fn an_abort_answers_attached_requests_with_retry() {
     let mut fixture = LedgerFixture::new(G1);
     let transfer = move_money(1, 1, 2, 4);
     fixture.begin(transfer, 1, 1);
@@ -186,7 +190,7 @@ fn a_begin_is_void_while_a_one_group_operation_waits_under_its_id() {
 }
 
 #[test]
-fn a_cancel_decides_what_is_undecided_and_takes_out_what_waits() {
+fn a_cancel_rejects_undecided_and_waiting_transfers() {
     let mut fixture = LedgerFixture::new(G1);
     let live = move_money(1, 1, 11, 8);
     fixture.begin(live, 1, 1);

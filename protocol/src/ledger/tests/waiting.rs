@@ -1,4 +1,7 @@
 //! Tests operations in doubt and waiting ones: balance ranges, queue order, votes, and expiry.
+//!
+//! *Low* and *high* are the least and the greatest balance that an account can have once its in-doubt transactions are
+//! decided. `begin` and `prepare` take an attempt number and an age counter (lower is older).
 
 use super::*;
 use crate::ledger::AccountReadResult;
@@ -6,11 +9,12 @@ use crate::message::client::TransactionDone;
 use crate::message::output::ClientOutput;
 use crate::model::{Operation, Reply};
 
-// A transaction of g2 that debits its account 11 and credits 1, and one of g1 that debits 1 and credits 11.
+/// A transfer from account 11, which g2 coordinates.
 fn incoming(id: u128, to: u128, amount: u128) -> Transfer {
     move_money(id, 11, to, amount)
 }
 
+/// A transfer to account 11, which g1 coordinates.
 fn outgoing(id: u128, from: u128, amount: u128) -> Transfer {
     move_money(id, from, 11, amount)
 }
@@ -58,7 +62,7 @@ fn replayed(outputs: &[ApplyOutput]) -> Vec<bool> {
 }
 
 #[test]
-fn of_all_who_wait_for_a_transfer_only_the_first_is_told_first() {
+fn all_but_the_first_request_for_a_waiting_transfer_are_marked_replayed() {
     for verdict in [Verdict::Commit, Verdict::Abort] {
         let mut fixture = LedgerFixture::new(G1);
         let credit = incoming(1, 1, 5);
@@ -71,7 +75,7 @@ fn of_all_who_wait_for_a_transfer_only_the_first_is_told_first() {
 }
 
 #[test]
-fn who_asks_for_a_transfer_that_another_request_has_begun_over_groups_is_not_told_first() {
+fn a_request_attached_to_a_cross_group_transfer_is_marked_replayed() {
     for verdict in [Verdict::Commit, Verdict::Reject(Reason::Closed.into())] {
         let mut fixture = LedgerFixture::new(G1);
         let debit = outgoing(1, 1, 8);
@@ -82,7 +86,7 @@ fn who_asks_for_a_transfer_that_another_request_has_begun_over_groups_is_not_tol
 }
 
 #[test]
-fn that_something_waited_too_long_is_nobodys_outcome() {
+fn an_expired_wait_is_never_marked_replayed() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.begin(outgoing(1, 1, 10), 1, 1);
     assert_eq!([0; 2].map(|_| fixture.transfer(move_money(2, 1, 2, 6))), [None, None]);
@@ -108,7 +112,7 @@ fn a_batch_at_once_names_the_transfers_that_wait_and_their_results_follow() {
 }
 
 #[test]
-fn transactions_at_once_are_told_from_those_that_wait_and_their_replies_follow() {
+fn a_batch_marks_its_waiting_transactions_and_their_replies_follow() {
     let mut fixture = LedgerFixture::new(G1);
     assert_eq!(fixture.prepare(incoming(1, 1, 5), 1, 1), [VoteKind::Yes]);
     // The second one has to wait for the transaction in doubt.
@@ -184,7 +188,7 @@ fn waiting_ends_at_the_deadline_and_the_id_stays_open() {
 }
 
 #[test]
-fn what_expires_lets_those_behind_it_go() {
+fn an_expired_waiter_unblocks_the_queue() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.begin(outgoing(1, 1, 5), 1, 1);
     assert_eq!(fixture.transfer(move_money(2, 1, 2, 8)), None);

@@ -13,7 +13,8 @@ use crate::time::{Span, Time};
 /// The number of elections in a row that follow each other without a pause. A failover needs one, or two after a tie.
 const UNDELAYED_ELECTIONS: u32 = 4;
 /// The first and the longest pause, from one election to the next, as doublings of `leader_timeout`.
-const DOUBLINGS: (u32, u32) = (2, 5);
+const MIN_DOUBLINGS: u32 = 2;
+const MAX_DOUBLINGS: u32 = 5;
 
 /// The elections that this role has started because it found no leader.
 #[derive(Clone, Debug, Default)]
@@ -38,8 +39,8 @@ impl ElectionBackoff {
         }
         self.total += 1;
         self.in_a_row = self.in_a_row.saturating_add(1);
-        if let Some(slow) = self.in_a_row.checked_sub(UNDELAYED_ELECTIONS) {
-            self.next = now + Span(leader_timeout.0 << slow.saturating_add(DOUBLINGS.0).min(DOUBLINGS.1));
+        if let Some(delayed) = self.in_a_row.checked_sub(UNDELAYED_ELECTIONS) {
+            self.next = now + Span(leader_timeout.0 << delayed.saturating_add(MIN_DOUBLINGS).min(MAX_DOUBLINGS));
         }
         true
     }
@@ -51,6 +52,7 @@ impl ElectionBackoff {
 
     /// Records the response to a pre-vote. A node that was silent before may complete the majority.
     pub(super) fn on_response(&mut self, node: NodeId) {
+        // Responders are recorded from one election before the backoff on, so that the usual ones do not end it.
         if self.in_a_row >= UNDELAYED_ELECTIONS - 1 && self.heard.insert(node) && self.is_active() {
             self.reset();
         }

@@ -130,7 +130,9 @@ impl GroupClock {
         let before = self.date(now);
         self.last = (before.max(date), now);
         // After so long a time the monotonic clock may have jumped, and an old difference would move the date with it.
-        self.offset = self.offset.filter(|_| now < self.compared_at + self.lifetime);
+        if now >= self.compared_at + self.lifetime {
+            self.offset = None;
+        }
         self.compared_at = self.compared_at.max(now);
         assert!(self.date(now) >= before, "the date never goes back");
     }
@@ -144,7 +146,7 @@ impl GroupClock {
         self.rounds.push_back((round, now));
     }
 
-    /// Handles a response to a heartbeat; returns whether the clocks were compared.
+    /// Handles a response to a heartbeat; returns whether its reading was kept.
     pub(super) fn on_answer(&mut self, replica: ReplicaId, round: u64, clock: Date, now: Time) -> bool {
         let asked = self.rounds.iter().find(|(of, _)| *of == round).map(|(_, asked)| *asked);
         asked.is_some_and(|asked| self.add_reading(replica, clock, asked, now))
@@ -342,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_took_long_says_nothing_and_old_ones_do_not_count() {
+    fn imprecise_and_expired_clock_readings_are_ignored() {
         let (mut clocks, mut common) = clocks(&[0, 0], 3);
         assert!(!clocks.add_reading(ReplicaId(3), Date(0), Time(0), Time(SECOND + 1)));
         common.now = common.now + LIFETIME;

@@ -319,7 +319,7 @@ impl Acceptor {
         // the next election without having all chosen entries.
         self.accepted = ballot;
         self.truncate(chosen);
-        for entry in entries.iter() {
+        for entry in &entries {
             self.log.append(entry.clone());
         }
         self.reached = self.log.length();

@@ -51,7 +51,7 @@ pub(super) struct Cuts {
     waiting: Vec<WaitingQuestion>,
     // The computations take turns, one slice each.
     running: VecDeque<(WaitingQuestion, Computation)>,
-    // The next moment of the group once the last `Advance` is applied, and when that was proposed.
+    // The moment that the last `Advance` is to reach, and when it was proposed.
     advanced: Option<(Moment, Time)>,
     // When to examine the waiting questions again, even without an entry.
     recheck_at: Option<Time>,
@@ -123,7 +123,8 @@ impl WaitingQuestion {
                 QuestionState::Answer(Ok(CutAnswer::Now(timeline.now())))
             }
             CutRequest::Reach(wanted) => {
-                let date = Some(wanted.date).filter(|date| *date <= self.today(now)).unwrap_or_default();
+                // A date in the future cannot be reached by an entry, only by waiting.
+                let date = if wanted.date <= self.today(now) { wanted.date } else { Date::default() };
                 QuestionState::Wait(Moment { date, ..self.advance_target(wanted.timestamp, progress.announced, now) })
             }
             CutRequest::Sums(request) if by.has_in_ledger(UserRole::Reader, request.ledger) => {
@@ -217,7 +218,8 @@ impl Cuts {
         self.waiting.push(WaitingQuestion { ticket, since: cx.common.now, is_proposed: false });
     }
 
-    /// Makes room for a user that has `own` questions. The others may wait for a date that never comes.
+    /// Evicts the newest question of a greedier user, for one that has `own` questions. Without eviction, questions
+    /// that wait for a distant date could fill the queue.
     fn displace(&mut self, own: usize) -> Option<WaitingQuestion> {
         let mut counts = BTreeMap::new();
         for waiting in self.waiting.iter().filter(|waiting| !waiting.ticket.by.is_essential()) {
@@ -228,7 +230,7 @@ impl Cuts {
         Some(self.waiting.remove(newest))
     }
 
-    /// Answers what can be answered at this position, and continues the first sums.
+    /// Answers the questions that the applied state allows, and runs one slice of the next computation.
     pub(super) fn serve(&mut self, ledger: &mut Ledger, announced: Timestamp, cx: &mut Context<'_>) {
         if !self.waiting.is_empty() && !ledger.is_busy() {
             self.examine(ledger, announced, cx);
@@ -251,7 +253,7 @@ impl Cuts {
         });
         if let Some(result) = result.transpose() {
             reply(waiting.ticket.origin, result, cx);
-            // The next place goes to another user.
+            // Move this user's questions to the back, so that another user's computation starts next.
             self.waiting.sort_by_key(|other| other.ticket.by.user() == waiting.ticket.by.user());
             self.running.pop_front();
         } else {
@@ -289,6 +291,8 @@ impl Cuts {
                 }
             }
         }
+
+        // One `Advance` serves all waiting questions. The pause before it is longer if the last one is not applied yet.
         let pause = |target: Moment| if next.latest(target) == next { ADVANCE_INTERVAL } else { ADVANCE_TIMEOUT };
         if wanted != next && self.advanced.is_none_or(|(target, at)| now >= at + pause(target)) {
             self.advanced = Some((wanted, now));
@@ -358,6 +362,7 @@ mod tests {
     #[test]
     fn sums_take_turns_and_a_user_has_one_at_a_time() {
         let (cuts, _) = ask(&["a", "a", "b", "c", "d", "e"], 1);
+        // Four run, without the second of user a. The first has had its slice, and has moved to the back.
         assert_eq!(
             cuts.running.iter().map(|(waiting, _)| waiting.ticket.origin.connection).collect::<Vec<_>>(),
             [2, 3, 4, 0]
@@ -398,13 +403,13 @@ mod tests {
         let by = Grant::new("u".parse().unwrap(), &[UserRole::Reader], Some(vec![2]), None).unwrap();
         let sums = |ledger| CutRequest::Sums(TrialBalanceRequest { ledger, cut, bookmark: bookmark.clone() });
         let questions = [sums(2), sums(1), CutRequest::Check(CheckRequest { cut, bookmark: bookmark.clone() })];
-        let mark = ledger.timeline().watermark();
+        let watermark = ledger.timeline().watermark();
         let is_denied = |question| {
             let call = CutCall { question, deadline: Span(1_000) };
             let ticket = Box::new(CutTicket { origin: Origin::default(), call, today: Date(0), by: by.clone() });
             let step = WaitingQuestion { ticket, since: Time(0), is_proposed: false }.examine(
                 &mut ledger,
-                Progress { watermark: mark, announced: Timestamp(0) },
+                Progress { watermark, announced: Timestamp(0) },
                 true,
                 Time(0),
             );
@@ -449,22 +454,22 @@ mod tests {
     #[test]
     fn a_leaders_clock_is_no_watermark() {
         let mut ledger = Ledger::new(1, &genesis());
-        let mark = ledger.timeline().watermark();
+        let watermark = ledger.timeline().watermark();
         let bookmark = ledger.timeline().now().bookmark;
         // A deposed leader's clock runs on, while its successor writes below it.
         let today = Date(9_000_000);
-        let cut = mark.timestamp.next();
+        let cut = watermark.timestamp.next();
         for question in [
             CutRequest::Sums(TrialBalanceRequest { ledger: 1, cut, bookmark: bookmark.clone() }),
             CutRequest::Check(CheckRequest { cut, bookmark }),
-            CutRequest::Reach(Moment { timestamp: cut, ..mark }),
-            CutRequest::Reach(Moment { date: today, ..mark }),
+            CutRequest::Reach(Moment { timestamp: cut, ..watermark }),
+            CutRequest::Reach(Moment { date: today, ..watermark }),
         ] {
             let call = CutCall { question, deadline: Span(1_000) };
             let ticket = Box::new(CutTicket { origin: Origin::default(), call, today, by: Grant::UNRESTRICTED });
             let step = WaitingQuestion { ticket, since: Time(0), is_proposed: false }.examine(
                 &mut ledger,
-                Progress { watermark: mark, announced: Timestamp(0) },
+                Progress { watermark, announced: Timestamp(0) },
                 true,
                 Time(0),
             );
@@ -478,6 +483,7 @@ mod tests {
     #[test]
     fn a_reader_advances_timestamps_only_a_little_beyond_the_date() {
         let limit = Timestamp::from(Date(0) + ADVANCE_LIMIT).0;
+        // The first cut is reached already, and the last is too far ahead, so only the second causes an `Advance`.
         assert_eq!([1, limit, limit + 1].map(|cut| ask(&["a"], cut).1), [false, true, false]);
     }
 }

@@ -38,8 +38,8 @@ const SLICE: usize = 512;
 /// Number of chosen but unapplied entries from which a serving replica counts as lagging: about a third of a second's
 /// work if they are full.
 const LAG_SLOTS: usize = 16;
-/// Like `LAG_SLOTS`, but counted in steps, for entries with costly operations. It equals two entries in which a user
-/// spends its whole budget.
+/// Like `LAG_SLOTS`, but counted in steps, for entries with costly operations. It equals two entries in each of which a
+/// user spends its whole budget.
 const LAG_STEPS: usize = 8192;
 /// The size from which another thread decodes an entry, in bytes for each part of the ledger's tables. With the default
 /// number of parts that is 16 KiB, or about a millisecond of applying, beside which waking a thread costs little. Tests

@@ -37,7 +37,8 @@ impl Exports {
         if self.all.get(&id).is_some_and(|(export, _)| export.stream() != pull.stream) {
             self.release(id, effects);
         }
-        self.all.entry(id).or_insert_with(|| (MoveExport::new(pull, parts), false)).1 = true;
+        let (_, is_requested) = self.all.entry(id).or_insert_with(|| (MoveExport::new(pull, parts), false));
+        *is_requested = true;
     }
 
     /// Ends an export. Its images may hold the last references to a whole shard, so another thread frees them.

@@ -51,7 +51,8 @@ pub(super) struct GarbageCollector {
 /// A snapshot that garbage collection asks for.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum SnapshotRequest {
-    /// Moves have ended. The log and the last snapshot may have what has arrived or left.
+    /// Moves have ended. A new snapshot frees the imported pieces in the log, and the departed rows in the last
+    /// snapshot.
     AfterMoves,
     /// The collection has ended, and the last snapshot still holds this many bytes of replaced files.
     Collected(u64),
@@ -102,7 +103,8 @@ impl GarbageCollector {
         }
         let has_moved = before.is_some_and(|before| before != map.epoch);
         if has_moved || (!self.is_busy() && ledger.needs_gc()) {
-            self.waiting.get_or_insert((now, now)).1 = now;
+            let (_, last_move) = self.waiting.get_or_insert((now, now));
+            *last_move = now;
         }
 
         self.wake = None;
@@ -168,7 +170,7 @@ impl GarbageCollector {
                         Event::GarbageCollected,
                         format!("the history has {} bytes", ledger.files().disk_bytes()),
                     );
-                    // More rows may have stopped counting meanwhile.
+                    // More rows may have become garbage meanwhile.
                     cx.effects.push(Effect::Continue);
                     return Some(SnapshotRequest::Collected(self.replaced));
                 }
@@ -205,6 +207,7 @@ mod tests {
 
     #[test]
     fn moves_of_accounts_share_collections_and_those_of_shards_need_no_cooldown() {
+        // The cooldown is 20 times 64 s.
         assert_eq!(collection_starts(false), [1, 1_281, 2_561]);
         assert_eq!(collection_starts(true)[..3], [1, 11, 21]);
     }

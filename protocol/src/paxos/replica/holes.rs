@@ -27,7 +27,8 @@ pub(super) struct Holes {
     needed: Option<(Slot, Refusals)>,
 }
 
-/// The numbers of each node's first and last refusal.
+/// The responses of nodes that lack an entry. They are numbered in order of arrival, and the numbers of each node's
+/// first and last one are kept.
 #[derive(Clone, Debug, Default)]
 struct Refusals {
     count: u64,
@@ -37,7 +38,8 @@ struct Refusals {
 impl Refusals {
     fn record(&mut self, node: NodeId) {
         self.count += 1;
-        self.by_node.entry(node).or_insert((self.count, 0)).1 = self.count;
+        let (_, last) = self.by_node.entry(node).or_insert((self.count, 0));
+        *last = self.count;
     }
 
     /// Whether each node has refused again after all had refused once. A single round proves nothing: n2 refuses, gets
@@ -59,6 +61,7 @@ impl Holes {
         holes.extend(damage.holes);
         holes.retain(|hole| hole.end > start);
         holes.sort_unstable_by_key(|hole| hole.start);
+        // Merge holes that overlap or touch.
         holes.dedup_by(|next, hole| {
             let overlaps = next.start <= hole.end;
             hole.end = if overlaps { hole.end.max(next.end) } else { hole.end };
@@ -87,8 +90,13 @@ impl Holes {
 
     /// A node has said that it lacks an entry. Returns whether that is the needed one.
     pub(super) fn on_refused(&mut self, node: NodeId, slot: Slot) -> bool {
-        let refused = self.needed.as_mut().filter(|(needed, _)| *needed == slot);
-        refused.map(|(_, refusals)| refusals.record(node)).is_some()
+        match &mut self.needed {
+            Some((needed, refusals)) if *needed == slot => {
+                refusals.record(node);
+                true
+            }
+            _ => false,
+        }
     }
 
     /// A node has offered a snapshot, so earlier refusals are outdated.

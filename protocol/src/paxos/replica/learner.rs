@@ -60,7 +60,7 @@ struct CatchUp {
 enum Fetch {
     /// Apply them, from this slot on.
     Apply(Slot),
-    /// Send them to another replica, which [fills a hole](is_filling) or not.
+    /// Send them to another replica, from this slot on. The flag says whether that replica is filling a hole.
     Serve(NodeId, Slot, bool),
     /// Show them to an operator.
     Show(Origin, Slot),
@@ -207,7 +207,7 @@ pub(super) fn own_mark(replica: &Replica) -> Option<LogMark> {
     let log = replica.acceptor.log();
     // A leader that the log has skipped is in the snapshot.
     let has_state = !replica.common.is_witness() && !lacks_state(replica);
-    log.mark().or_else(|| replica.executor.ledger.lineage().mark(log.chosen()).filter(|_| has_state))
+    log.mark().or_else(|| if has_state { replica.executor.ledger.lineage().mark(log.chosen()) } else { None })
 }
 
 /// Whether this node's chosen entries continue those of `mark`, as far as this replica can tell. While it reads its log
@@ -249,10 +249,15 @@ impl Replica {
     /// Handles another replica's request for chosen entries.
     pub(super) fn on_fetch_chosen(&mut self, node: NodeId, fetch: &FetchChosen, effects: &mut Effects) {
         if fetch.mark.is_some_and(|mark| !continues(self, mark)) {
-            return; // They would replace what only the requester has. Its promises tell the leader.
+            // The logs may have forked, and these entries would replace some that only the requester has. The leader
+            // learns of a fork from the requester's promises.
+            return;
         }
         let is_beyond = planted!(Bug::AcceptedCopyRefused => false, else fetch.from >= self.acceptor.log().chosen());
-        if let Some(mark) = fetch.mark.filter(|_| is_beyond && is_filling_hole(fetch)) {
+        if is_beyond
+            && is_filling_hole(fetch)
+            && let Some(mark) = fetch.mark
+        {
             // The last copy may be an entry that only the damaged replicas know to be chosen.
             choose_common_prefix(self, mark.length, mark.leadership.ballot);
         }

@@ -64,7 +64,9 @@ struct WaitingRead {
     origin: Origin,
     by: Grant,
     operations: Arc<[Operation]>,
+    // The length that must be applied first.
     after: Slot,
+    // Whether it waits for transactions in doubt, as at level `session`.
     settled: bool,
     until: Time,
 }
@@ -110,10 +112,13 @@ impl LocalReads {
         }
         let user = by.user().cloned();
         let used = self.waiting.len() + self.arrived.len();
-        // Only counted when it can matter.
-        let waiting =
-            self.waiting.iter().take_while(|_| used >= LIMIT / 2).filter(|other| other.by.user() == by.user());
-        let own = self.arrived.get(&user).map_or(0, VecDeque::len) + waiting.count();
+        // Counting the user's waiting reads takes a scan, and only matters once the queue is half full.
+        let waiting = if used >= LIMIT / 2 {
+            self.waiting.iter().filter(|other| other.by.user() == by.user()).count()
+        } else {
+            0
+        };
+        let own = self.arrived.get(&user).map_or(0, VecDeque::len) + waiting;
         if !by.may_take(1, Pool { limit: LIMIT, used, own: Some(own) }) {
             let refused = Refused { why: RefusalReason::Overloaded, leader: None, after: Span::from_millis(5) };
             return cx.effects.reply(origin, Response::Refused(refused));
@@ -185,10 +190,10 @@ impl LocalReads {
         let waiting = std::mem::take(&mut self.waiting)
             .into_iter()
             .chain(std::mem::take(&mut self.arrived).into_queues().flatten());
-        let (over, waiting): (Vec<_>, Vec<_>) = waiting.partition(|waiting| waiting.until <= now);
+        let (expired, waiting): (Vec<_>, Vec<_>) = waiting.partition(|waiting| waiting.until <= now);
         self.first_end = waiting.iter().map(|waiting| waiting.until).min();
         self.waiting = waiting;
-        for waiting in over {
+        for waiting in expired {
             refuse(waiting.origin, cx);
         }
     }
@@ -206,7 +211,7 @@ impl LocalReads {
     fn serve_or_keep(&mut self, waiting: WaitingRead, state: &State<'_>, cx: &mut Context<'_>) -> usize {
         let ledger = state.ledger;
         let now = cx.common.now;
-        let over = now >= waiting.until;
+        let is_expired = now >= waiting.until;
         let age = state.fresh.map(|fresh| now.since(fresh));
         let is_behind = planted!(Bug::SessionBelowToken => false, else ledger.applied() < waiting.after);
         let read = || match (is_behind || state.is_restoring, waiting.settled) {
@@ -216,7 +221,7 @@ impl LocalReads {
                 result => Some(result),
             },
             // The state may be younger than known, so wait for the leader's response.
-            (false, false) if !over && age.is_none_or(|age| age >= FRESH_AGE) => None,
+            (false, false) if !is_expired && age.is_none_or(|age| age >= FRESH_AGE) => None,
             (false, false) => Some(ledger.peek(&waiting.operations, &waiting.by)),
         };
         let Ok(result) = cx.common.throttle.run(&waiting.by, || catch_holes(read)) else {
@@ -230,7 +235,7 @@ impl LocalReads {
             Some(LedgerQueryResult::BadCursor) => Response::refused(RefusalReason::Malformed),
             // Nothing is in doubt, so the result exceeds the size limit.
             Some(LedgerQueryResult::InDoubt) => done(None),
-            None if over => {
+            None if is_expired => {
                 refuse(waiting.origin, cx);
                 return 0;
             }
@@ -287,7 +292,7 @@ mod tests {
     use crate::wal::record::RecoveredLog;
 
     #[test]
-    fn nobody_waits_longer_than_promised_while_an_entry_waits_for_its_disk() {
+    fn reads_still_time_out_while_an_entry_waits_for_the_disk() {
         let node = NodeId(1);
         let group = GroupId(1);
         let (ledger, entry) = flushed_and_next();
@@ -318,16 +323,20 @@ mod tests {
             let request = Request { group, call: Call::ReplicaRead(call) };
             Input::Request { origin: Origin { connection: 1, correlation: 1 }, request, by: Grant::UNRESTRICTED }
         };
+
+        // The entry waits for a read of the history, so a client's read is refused at its timeout.
         assert_eq!(step(&mut replica, Span(0), Input::Turn), []);
         assert!(replica.executor.ledger.is_reading());
         assert_eq!(step(&mut replica, Span(0), ask()), []);
         assert_eq!(replica.deadline(), Some(Time(0) + CATCH_UP_TIMEOUT));
         let late = step(&mut replica, CATCH_UP_TIMEOUT, Input::Timer);
         assert!(matches!(&late[..], [Response::Refused(refused)] if refused.why == RefusalReason::Lagging), "{late:?}");
+
+        // A second read is answered, because the disk responds in time.
         assert_eq!(step(&mut replica, CATCH_UP_TIMEOUT, ask()), []);
         let mut answers = Vec::new();
         while answers.is_empty() {
-            for task in tasks.take().iter() {
+            for task in &tasks.take() {
                 let Ok(()) = task.execute(&mut MemoryDevice::default());
             }
             answers = step(&mut replica, CATCH_UP_TIMEOUT, Input::TaskDone);

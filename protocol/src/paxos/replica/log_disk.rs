@@ -63,7 +63,7 @@ impl LogDisk {
     /// The log was truncated at `slot`. Later entries that are on disk, or on their way there, no longer belong to it.
     pub(super) fn truncate(&mut self, slot: Slot) {
         self.length = self.length.min(slot);
-        for (_, length, _) in self.lengths.iter_mut() {
+        for (_, length, _) in &mut self.lengths {
             *length = (*length).min(slot);
         }
     }
@@ -96,7 +96,7 @@ mod tests {
     use crate::message::address::{Address, RoleKind};
 
     #[test]
-    fn what_was_cut_off_does_not_count_as_on_disk() {
+    fn truncated_entries_do_not_count_as_on_disk() {
         let mut disk = LogDisk::new(Slot(3), Slot(0));
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         disk.persist(vec![WalRecord::Chosen(Slot(0))], Slot(3), &mut effects);

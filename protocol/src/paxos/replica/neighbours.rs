@@ -51,8 +51,9 @@ pub(super) struct Neighbours {
     is_unwritten: bool,
     write_at: Time,
     report_at: Time,
-    // The last position, and how often it was reported.
-    reported: (Slot, usize),
+    // The last reported position, and how often it was reported.
+    reported: Slot,
+    repeats: usize,
     announced: Timestamp,
     is_placement: bool,
 }
@@ -90,14 +91,14 @@ impl Neighbours {
             }
         }
         if !self.replicas.is_subset(&before) {
-            self.reported.1 = 0;
+            self.repeats = 0;
         }
     }
 
     /// Reports with the next turn, because the leader is new, or a node has returned.
     pub(super) fn report_soon(&mut self) {
         self.report_at = Time(0);
-        self.reported.1 = 0;
+        self.repeats = 0;
     }
 
     /// Tells the other groups how far this one has come, if that is due. Only for the leader's replica, whose
@@ -126,8 +127,9 @@ impl Neighbours {
 
     /// The replicas that get the next report of the group `own`.
     fn next_receivers(&mut self, own: GroupId, applied: Slot) -> Vec<(GroupId, NodeId)> {
-        let repeats = if self.reported.0 == applied { self.reported.1 } else { 0 };
-        self.reported = (applied, repeats.saturating_add(1));
+        let repeats = if self.reported == applied { self.repeats } else { 0 };
+        self.reported = applied;
+        self.repeats = repeats.saturating_add(1);
         let mut all: Vec<_> = self.replicas.iter().copied().collect();
         if repeats >= REPEATS && all.len() > IDLE_RECEIVERS {
             // Each group begins behind its own id, so that the receivers differ.
@@ -148,12 +150,16 @@ impl Neighbours {
     ) {
         let LogPosition { group, ref lineage, applied, date, last, ref dismissed } = *position;
         let is_trusted = from.group == group && self.reporters.contains(&(group, from.node));
-        let Some(mark) = lineage.mark(applied).filter(|_| is_trusted) else { return };
+        if !is_trusted {
+            return;
+        }
+        let Some(mark) = lineage.mark(applied) else { return };
         self.announced = self.announced.max(last);
         let is_dismissed = |known: LogMark| dismissed.iter().any(|mark| mark.includes(known));
         let known = self.mark(group);
         if known.is_some_and(|known| !lineage.has(mark.length, known) && !is_dismissed(known)) {
-            // The report may only be late, which its group can tell.
+            // The report lacks entries that the group had before. Remind the group, which can tell a loss from a late
+            // report.
             let reminder = Reminder { group: cx.common.config.group, mark: known, wants_reply: false };
             for (_, node) in self.reporters.iter().filter(|(other, _)| *other == group) {
                 let to = Address { node: *node, group, role: RoleKind::Replica };

@@ -15,6 +15,7 @@ use crate::time::Time;
 
 use super::Replica;
 
+/// Responds with the result of a read of the history, or refuses if the read needs rows that are damaged.
 fn read_history(origin: Origin, read: impl FnOnce() -> OperatorAnswer, effects: &mut Effects) {
     effects.reply(origin, catch_holes(read).map_or(Response::refused(RefusalReason::Lagging), Response::Operator));
 }
@@ -31,7 +32,7 @@ pub(super) fn needs_peer(replica: &Replica) -> bool {
 fn retention(replica: &Replica) -> RetentionStatus {
     let ledger = &replica.executor.ledger;
     let stored = replica.transfer.retained_since().map(|date| (date, "its snapshot"));
-    // If they are equal, the state is the cause.
+    // Both the live state and the snapshot retain data. If their dates are equal, the live state is reported.
     let oldest = retained_since(ledger.view()).into_iter().chain(stored).min_by_key(|(date, _)| *date);
     let (since, cause) = oldest.unzip();
     let period = ledger.view().capacity().retention();
@@ -144,6 +145,7 @@ impl Replica {
             chosen: acceptor.log().chosen(),
             applied: ledger.applied(),
             maybe_truncated: acceptor.is_maybe_truncated(),
+            // This data directory is not admitted to the group.
             foreign: self.common.me.is_none() && !witness,
             witness,
             start: self.snapshots.start(),

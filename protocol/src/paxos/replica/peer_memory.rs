@@ -20,11 +20,11 @@ use super::reminders::Reminders;
 /// Minimum interval between writes to the log.
 const WRITE_INTERVAL: Span = Span::from_millis(1_000);
 
-/// The other replicas' acknowledged lengths.
+/// A replica's knowledge of its peers and of other groups, with which it detects lost writes.
 #[derive(Clone, Debug)]
 pub(super) struct PeerState {
     progress: PeerProgress,
-    // Whether the leader role has received them.
+    // Whether the leader role has received the current `progress`.
     is_reported: bool,
     // The lengths last written to the log, and when.
     written: Option<(PeerProgress, Time)>,

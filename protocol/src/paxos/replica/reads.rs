@@ -221,8 +221,8 @@ impl Reads {
     ) -> usize {
         let own = self.lists.iter().filter(|(other, ..)| other.by.user() == ticket.by.user()).count();
         let has_capacity = ticket.by.may_take(1, Pool { limit: LISTS_LIMIT, used: self.lists.len(), own: Some(own) });
-        let lacks = || catch_holes(|| ledger.view().must_wait(&ticket.operations, &ticket.by, asked)) == Ok(true);
-        if cx.common.now < end && has_capacity && lacks() {
+        let must_wait = || catch_holes(|| ledger.view().must_wait(&ticket.operations, &ticket.by, asked)) == Ok(true);
+        if cx.common.now < end && has_capacity && must_wait() {
             self.lists.push((ticket, asked, end));
             return 0;
         }
@@ -403,6 +403,7 @@ mod tests {
                 Effect::Reply { to, .. } => Some(to.connection),
                 _ => None,
             });
+            // Connection 8 is the modest user's.
             assert_eq!(served.collect::<Vec<_>>(), [0, 8, 1], "one in each turn");
         }
     }
@@ -452,6 +453,7 @@ mod tests {
                 by: Grant::UNRESTRICTED,
             })
         };
+        // 600 reads can be served now. One more waits for a slot that is never applied.
         let later = ConfirmedReads { at: Slot(1), reads: vec![ticket(600)] };
         for reads in [ConfirmedReads { at: Slot(0), reads: (0..600).map(ticket).collect() }, later] {
             let message = Message::Local(LocalMessage::Read(reads));

@@ -120,6 +120,7 @@ fn accept_claim(replica: &mut Replica, claim: Option<Claim>, effects: &mut Effec
 
 /// Asks the other groups if this node campaigns, and has just started.
 pub(super) fn on_prepare(replica: &mut Replica, node: NodeId, prepare: &Prepare, effects: &mut Effects) {
+    // A replica is *unchecked* from its start until a leader has compared its disk with its earlier acknowledgements.
     let is_election = prepare.accepted != prepare.ballot;
     let is_cold = is_election && replica.acceptor.is_unchecked() && replica.acceptor.accepted() != Ballot::default();
     if is_cold {
@@ -177,7 +178,7 @@ pub(super) fn on_reminder(replica: &mut Replica, from: Address, reminder: Remind
     } else if may_be_voter && claim.is_some() {
         reminders.deferred_claim = claim;
     }
-    // After the claim, which the candidate must have before it stops waiting.
+    // Count the answer only now, because the candidate must have the claim before it stops waiting.
     let reminders = &mut replica.peers.reminders;
     if reminders.asked.get(&from.group).is_some_and(|voters| voters.contains(&from.node)) {
         reminders.answered.insert((from.group, from.node));
@@ -293,9 +294,11 @@ mod tests {
     fn a_group_that_has_lost_entries_is_reminded_until_that_is_dismissed() {
         let known = mark(5, 20, 30);
         let mut replica = start(step(&mut start(Vec::new()), report(VOTER, known, Vec::new())));
+        // Even after a restart, every report that lacks the known entries causes a reminder.
         for restored in [mark(6, 29, 30), mark(2, 10, 11), mark(9, 10, 99)] {
             assert_eq!(reminded_of(step(&mut replica, report(VOTER, restored, Vec::new()))), Some(known));
         }
+        // A dismissal counts only if a voter reports it.
         step(&mut replica, report(READ_ONLY, mark(5, 20, 99), vec![known]));
         assert_eq!(replica.peers.neighbours.mark(G2), Some(known));
         assert_eq!(reminded_of(step(&mut replica, report(VOTER, mark(9, 10, 99), vec![known]))), None);

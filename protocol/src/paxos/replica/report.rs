@@ -86,7 +86,10 @@ impl MembersReport {
 
     /// Makes the report that is due. The end of the group is reported in the same way.
     pub(super) fn advance(&mut self, ledger: &Ledger, acceptor: &mut Acceptor, cx: &mut Context<'_>) {
-        if let Some(members) = ledger.view().members().filter(|_| ledger.is_closed() && !self.is_closed) {
+        if ledger.is_closed()
+            && !self.is_closed
+            && let Some(members) = ledger.view().members()
+        {
             self.is_closed = true;
             self.prepare(members, ledger.applied(), acceptor, cx);
         }
@@ -95,8 +98,8 @@ impl MembersReport {
             self.version = fact.version;
             cx.effects.push(Effect::Group(fact));
         }
-        // It is chosen, so it need not wait for this replica's disk. The node believes its replicas, so the log of a
-        // data group must not speak for the placement group.
+        // An applied access list is chosen, so it need not wait for this replica's disk. The node trusts its replicas,
+        // so a list that names another group is ignored: a data group must not speak for the placement group.
         let is_new = |version: AccessVersion| version.group == cx.common.config.group && version.number > self.access;
         if let Some(list) = ledger.catalog().access.as_ref().filter(|list| is_new(list.version)) {
             self.access = list.version.number;

@@ -117,7 +117,11 @@ mod tests {
     use crate::wire::codec::to_vec;
 
     /// A replica with one named account in ledger 1, and no space for names while memory is low.
-    struct ReportsFixture(Reports, Ledger, Common);
+    struct ReportsFixture {
+        reports: Reports,
+        state: Ledger,
+        common: Common,
+    }
 
     impl ReportsFixture {
         fn new() -> ReportsFixture {
@@ -129,12 +133,12 @@ mod tests {
             let ledger = ledger_after(client_entry(CommandKind::Transaction, 1, body));
             let mut common = Common::new(lone_config());
             common.config.parts = 0;
-            ReportsFixture(Reports::default(), ledger, common)
+            ReportsFixture { reports: Reports::default(), state: ledger, common }
         }
 
         /// Asks for the names of some ledgers, as a reader of all but ledger 0, and returns the responses of two turns.
         fn ask(&mut self, ledgers: &[u32], now: Time) -> Vec<Response> {
-            let ReportsFixture(reports, state, common) = self;
+            let ReportsFixture { reports, state, common } = self;
             let me = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica };
             let mut effects = Effects::new(me);
             common.now = now;
@@ -156,7 +160,7 @@ mod tests {
         }
 
         fn on_memory(&mut self, is_low: bool, now: Time) {
-            self.0.on_memory(MemoryState { is_low, is_full: false, backlog: 0 }, &self.2.config, now);
+            self.reports.on_memory(MemoryState { is_low, is_full: false, backlog: 0 }, &self.common.config, now);
         }
     }
 
@@ -167,9 +171,9 @@ mod tests {
     fn pages_need_a_reader_of_their_ledger_and_leave_pauses() {
         let mut fixture = ReportsFixture::new();
         assert_eq!(fixture.ask(&[0, 1], Time(0)), [Response::refused(RefusalReason::Denied)]);
-        assert_eq!((fixture.0.calls.deadline(), fixture.0.names.len()), (Some(Time(0) + PAGE_INTERVAL), 0));
+        assert_eq!((fixture.reports.calls.deadline(), fixture.reports.names.len()), (Some(Time(0) + PAGE_INTERVAL), 0));
         assert_eq!(fixture.ask(&[], Time(0) + PAGE_INTERVAL), [LOADED]);
-        assert_eq!(fixture.0.calls.deadline(), None);
+        assert_eq!(fixture.reports.calls.deadline(), None);
     }
 
     #[test]
@@ -177,18 +181,20 @@ mod tests {
         let mut fixture = ReportsFixture::new();
         assert_eq!(fixture.ask(&[1], Time(0)), [LOADED]);
         fixture.on_memory(true, Time(0));
-        assert!(fixture.0.names.is_empty());
+        assert!(fixture.reports.names.is_empty());
         fixture.on_memory(false, Time(1_000));
-        fixture.2.config.parts = 1;
+        fixture.common.config.parts = 1;
         assert_eq!(fixture.ask(&[1], Time(1_000)), [NO_MEMORY], "it does not begin to load them again");
         assert_eq!(fixture.ask(&[2], Time(2_000)), [LOADED], "few names always fit");
+
+        // Once memory is no longer low, only the limit on ledgers and the lifetime evict names.
         let mut now = Time(0) + LOW_MEMORY_LASTS;
         for ledger in (3..).take(LEDGERS_LIMIT - 1).chain([1]) {
             assert_eq!(fixture.ask(&[ledger], now), [LOADED]);
             now = now + PAGE_INTERVAL;
         }
-        assert_eq!((fixture.0.names.len(), fixture.0.names.contains_key(&2)), (LEDGERS_LIMIT, false));
+        assert_eq!((fixture.reports.names.len(), fixture.reports.names.contains_key(&2)), (LEDGERS_LIMIT, false));
         fixture.on_memory(false, now + NAMES_LIFETIME);
-        assert!(fixture.0.names.is_empty());
+        assert!(fixture.reports.names.is_empty());
     }
 }

@@ -41,17 +41,17 @@ pub(super) fn request_next(replica: &mut Replica, effects: &mut Effects) {
     }
     let own = replica.common.config.node;
     let start = replica.snapshots.start();
-    let lacks = first_missing(replica);
-    // Also without another replica: then the state is lost at once.
+    let missing_from = first_missing(replica);
+    // Record this before looking for a source: if there is no other replica, the state counts as lost at once.
     if lacks_state(replica) {
-        replica.learner.holes.on_before_start(lacks);
+        replica.learner.holes.on_before_start(missing_from);
     }
     let leader = replica.common.leader_node().filter(|node| *node != own);
     let Some(other) = leader.or_else(|| holes::sources(replica).first().copied()) else { return };
     if lacks_state(replica) && replica.snapshots.record_lost() {
         effects.notice(Event::Restore, format!("the snapshot at {start} is lost: other replicas have what it held"));
     }
-    replica.learner.start(other, start.max(lacks.next()), lacks, &mut replica.common.with(effects));
+    replica.learner.start(other, start.max(missing_from.next()), missing_from, &mut replica.common.with(effects));
 }
 
 #[cfg(test)]
@@ -162,6 +162,8 @@ mod tests {
         let node = config().node;
         let me = Address { node, group: GROUP, role: RoleKind::Replica };
         let from = NodeId(1);
+        // Returns whether the replica wants another turn, its applied length, whether it is within an entry, and its
+        // totals.
         let mut step = |input: Input| {
             let mut effects = Effects::new(me);
             replica.step(Time(1), input, &mut effects);

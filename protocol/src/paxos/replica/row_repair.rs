@@ -53,7 +53,7 @@ pub(super) struct RowRepair {
     silent: BTreeSet<NodeId>,
     /// The least slot of a snapshot that must replace the state.
     skip: Option<Slot>,
-    /// When the first file was replaced that the last snapshot links.
+    /// When the first of the files that the last snapshot links was replaced.
     replaced: Option<Time>,
     counts: DamageStatus,
     wake: Option<Time>,
@@ -138,11 +138,11 @@ impl RowRepair {
         let is_asked = *log as u8 == rows.log && fetch.peers.contains(&node);
         let offered =
             is_asked.then(|| fetch.patch.offer(rows.first, &rows.pages, rows.collected_at <= ledger.applied()));
-        let Some(used) = offered.flatten() else { return };
-        fetch.responses.insert((rows.first, node), used);
-        if used == CopyOutcome::TooEarly && ledger.files().awaited_file().is_some() {
+        let Some(outcome) = offered.flatten() else { return };
+        fetch.responses.insert((rows.first, node), outcome);
+        if outcome == CopyOutcome::TooEarly && ledger.files().awaited_file().is_some() {
             self.skip = Some(self.skip.map_or(rows.collected_at, |slot| slot.min(rows.collected_at)));
-        } else if used == CopyOutcome::Invalid {
+        } else if outcome == CopyOutcome::Invalid {
             effects.notice(Event::IgnoreMalformed, format!("{node}: other rows of {} at {}", log.name(), rows.first));
         }
     }
@@ -213,7 +213,7 @@ impl RowRepair {
         let mut fetch = match stage {
             Stage::Reading(read) => {
                 let Some(patch) = read.get() else { return Some(Stage::Reading(read)) };
-                let mut peers = self.peers(ledger, cx).0;
+                let (mut peers, _) = self.peers(ledger, cx);
                 peers.sort_by_key(|node| self.silent.contains(node));
                 Box::new(ChunkFetch { patch: patch.clone().ok()?, peers, responses: BTreeMap::new(), request: None })
             }
@@ -229,7 +229,8 @@ impl RowRepair {
         if self.ask(file, &mut fetch, cx) {
             return Some(Stage::Fetching(fetch));
         }
-        let lost = self.find_lost_chunks(file, &fetch, &self.peers(ledger, cx).1, cx);
+        let (_, members) = self.peers(ledger, cx);
+        let lost = self.find_lost_chunks(file, &fetch, &members, cx);
         let (task, patching) = fetch.patch.finish(&lost)?;
         cx.effects.push(Effect::RunTask(task));
         Some(Stage::Writing(patching))
@@ -273,7 +274,12 @@ impl RowRepair {
     ) -> BTreeSet<u64> {
         let now = cx.common.now;
         let open = fetch.patch.chunks_with_holes();
-        let Some(progress) = self.open.get_mut(&file).filter(|_| !open.is_empty()) else { return BTreeSet::new() };
+        if open.is_empty() {
+            return BTreeSet::new();
+        }
+        let Some(progress) = self.open.get_mut(&file) else { return BTreeSet::new() };
+
+        // A chunk is not lost if a peer has a copy that this replica merely cannot use yet.
         let is_early =
             |first: &u64| fetch.responses.iter().any(|((of, _), used)| of == first && *used == CopyOutcome::TooEarly);
         let has_none = |first: u64, node: NodeId| match fetch.responses.get(&(first, node)) {
@@ -288,7 +294,7 @@ impl RowRepair {
         if let Some(first) = lost.difference(&progress.lost).next() {
             cx.effects.notice(Event::RowsLost, format!("{}, in the chunk at {first}", file.0.name()));
         }
-        // A replica that only has to catch up soon can use the copy.
+        // If a copy only came too early, retry soon: this replica can use it once it has caught up.
         progress.failures = if open.iter().any(is_early) { 1 } else { progress.failures.saturating_add(1) };
         progress.next = now + progress.doubled(PAUSE);
         progress.denied = denied;

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn totals_are_those_of_a_position() {
+    fn totals_never_reflect_a_partly_applied_entry() {
         let mut replica = replica(64);
         step(&mut replica, Input::Turn);
         step(&mut replica, Input::Fetched { start: Slot(0), entries: vec![entry()] });

@@ -1,4 +1,4 @@
-//! Tests a replica's places and time with greedy readers beside an honest one.
+//! Tests how a replica shares its queues and its time between greedy readers and an honest one.
 
 use super::Replica;
 use crate::ids::{AccountId, Ballot, Epoch, GroupId, NodeId, Origin, Slot, TransferId};
@@ -72,8 +72,8 @@ fn user(number: u64, role: UserRole, ledger: u32) -> Grant {
     Grant::new(format!("user{number}").parse().unwrap(), &[role], Some(vec![ledger]), None).unwrap()
 }
 
-/// Handles an input, and for a turn all that it asks for. Returns each response's connection, and whether it is an
-/// answer.
+/// Handles an input, and every further turn that the replica asks for. Returns each response's connection, and `false`
+/// if it is a refusal.
 fn step(replica: &mut Replica, now: Time, input: Input) -> Vec<(u64, bool)> {
     let mut responses = Vec::new();
     let mut next = Some(input);
@@ -93,7 +93,7 @@ fn step(replica: &mut Replica, now: Time, input: Input) -> Vec<(u64, bool)> {
     responses
 }
 
-/// Sends a call, and returns whether it got a place.
+/// Sends a call, and returns whether it was queued.
 fn send(replica: &mut Replica, connection: u64, by: &Grant, call: &Call) -> bool {
     let request = Request { group: ME.group, call: call.clone() };
     let input = Input::Request { origin: Origin { connection, correlation: 0 }, request, by: by.clone() };
@@ -115,6 +115,7 @@ fn run_until(replica: &mut Replica, end: Time) -> Vec<u64> {
 fn every_kind_of_read_is_charged_for_the_rows_that_it_examines() {
     for (call, ledger) in fruitless_calls() {
         let mut replica = replica();
+        // A greedy reader is throttled: after 80 ms, only some of its 80 calls are answered.
         assert!((0..80).all(|_| send(&mut replica, 1, &user(1, UserRole::Reader, ledger), &call)));
         let early = run_until(&mut replica, Time(80_000)).len();
         assert!((10..70).contains(&early), "{early} of {call:?}");
@@ -134,7 +135,7 @@ fn many_readers_get_a_quarter_of_the_time_together_and_a_backup_never_waits() {
         assert!((0..100).all(|_| send(&mut replica, number, &user(number, UserRole::Reader, ledger), &call)));
     }
     run_until(&mut replica, Time(0));
-    // Each call takes half a millisecond.
+    // Each call takes half a millisecond, so a quarter of 200 ms allows at most 100.
     let answered = run_until(&mut replica, Time(200_000)).len();
     assert!((80..=100).contains(&answered), "{answered}");
     assert!((0..30).all(|_| send(&mut replica, 10, &user(10, UserRole::Backup, ledger), &call)));
@@ -176,8 +177,10 @@ fn readers_that_wait_for_ever_give_way_and_never_keep_out_a_backup() {
         step(&mut replica, Time(0), Input::Message { from: ME, message: Message::Local(LocalMessage::Read(reads)) });
         step(&mut replica, Time(0), Input::Turn).contains(&(connection, true))
     };
+    // A wait for a date far in the future, and a request that can be answered at once.
     let never = CutRequest::Reach(Moment { date: Date(1 << 52), ..Moment::default() });
     let now = CutRequest::Now(Nothing {});
+    // An honest reader gets through until 64 different users are waiting. A backup always does.
     for greedy in 1..=70 {
         assert!((0..10).all(|_| !is_answered(greedy, UserRole::Reader, &never)));
         assert_eq!(is_answered(100 + greedy, UserRole::Reader, &now), greedy < 64, "beside {greedy}");

@@ -208,7 +208,8 @@ impl SnapshotTransfers {
             return None; // A duplicate.
         }
         *tries = 0;
-        // A finished task of the own ledger's history may belong to both.
+        // The loader shares files with this replica's ledger, so a task that the ledger has finished may concern it,
+        // too.
         loader.collect_finished();
         run_tasks(|| loader.next_task(), cx.effects);
         if loader.flush_lags() {
@@ -234,11 +235,11 @@ impl SnapshotTransfers {
                 let event = if is_newer { Event::IgnoreNewer } else { Event::IgnoreSnapshot };
                 cx.effects.notice(event, format!("{} from {node}: {error}", message.slot));
                 self.give_up_fetching();
-                let of_state = matches!(
+                let is_state_invalid = matches!(
                     error,
                     SnapshotError::Snapshot(SnapshotDecodeError::Inconsistent(_) | SnapshotDecodeError::Digest { .. })
                 );
-                self.refused |= of_state;
+                self.refused |= is_state_invalid;
                 None
             }
         }

@@ -71,7 +71,8 @@ pub(super) struct OwnSnapshots {
     damage: Damage,
     sending: SnapshotReaders,
     // How often this process has begun to replace a snapshot by one of the same slot, and whether it is doing so.
-    rewrites: (u64, bool),
+    rewrites: u64,
+    is_rewriting: bool,
     // Whether it has files that garbage collection or a repair has replaced. The next one is then due, even at the same
     // slot.
     has_stale_files: bool,
@@ -124,7 +125,7 @@ struct SnapshotReaders {
 }
 
 impl SnapshotReaders {
-    /// A replica that can send but not receive keeps asking for offers.
+    /// Pins the snapshot for an offer, up to a limit: a replica that can send but not receive keeps asking for offers.
     fn on_offer(&mut self, now: Time) {
         self.offers = self.offers.saturating_add(1);
         if self.offers <= PIN_LIMIT {
@@ -132,7 +133,8 @@ impl SnapshotReaders {
         }
     }
 
-    /// A replica that cannot use the snapshot keeps starting over. A single attempt may take any time.
+    /// Pins the snapshot for a request, up to a limit on attempts: a replica that cannot use it keeps starting over. A
+    /// single attempt may take any time.
     fn on_fetch(&mut self, node: NodeId, offset: u64, now: Time) {
         let attempts = self.attempts.entry(node).or_default();
         *attempts = attempts.saturating_add(u8::from(offset == 0));
@@ -275,6 +277,7 @@ impl OwnSnapshots {
     /// Whether to take the next snapshot at this applied length.
     fn is_due(&self, applied: Slot, common: &Common) -> bool {
         let interval = self.interval_bytes(common);
+        // Readers delay the next snapshot only until the log has grown to four intervals.
         let is_pinned = self.sending.is_pinned(common.now) && self.applied_bytes / 4 < interval;
         self.damage.is_urgent
             || self.damage.is_open
@@ -305,7 +308,7 @@ impl OwnSnapshots {
 
     /// The version of the snapshot. It differs between replicas, and between the processes of one.
     fn version(&self, common: &Common) -> u64 {
-        common.config.seed.wrapping_add(self.rewrites.0)
+        common.config.seed.wrapping_add(self.rewrites)
     }
 
     /// Offers the snapshot to a replica that requests entries from before it.
@@ -319,7 +322,7 @@ impl OwnSnapshots {
 
     /// Handles another replica's request for a piece of a snapshot.
     pub(super) fn on_fetch(&mut self, node: NodeId, fetch: &FetchSnapshot, cx: &mut Context<'_>) {
-        let is_replaced = self.rewrites.1 || fetch.version != self.version(cx.common);
+        let is_replaced = self.is_rewriting || fetch.version != self.version(cx.common);
         if fetch.slot != self.start || fetch.slot == Slot(0) || is_replaced {
             // The snapshot was deleted. If the replica still needs one, it requests entries again, and gets an offer of
             // the current one.
@@ -350,7 +353,8 @@ impl OwnSnapshots {
         if file::is_in_file(offset) {
             self.on_damaged(slot, cx);
         }
-        // A new snapshot would link the same file, if the history's own is damaged. One follows its repair.
+        // If a file of the history itself is damaged, a new snapshot would link the same file. So the snapshot waits
+        // for that file's repair.
         match file::row_at(offset).map(|at| ledger.files().probe(at)) {
             Some(None) => return,
             Some(Some(task)) => cx.effects.push(Effect::RunTask(task)),
@@ -384,7 +388,8 @@ impl Replica {
         self.snapshots.damage.unsaved = self.snapshots.damage.unsaved.min(1);
         self.snapshots.covered_bytes = std::mem::take(&mut self.snapshots.applied_bytes);
         if slot == self.snapshots.start {
-            self.snapshots.rewrites = (self.snapshots.rewrites.0 + 1, true);
+            self.snapshots.rewrites += 1;
+            self.snapshots.is_rewriting = true;
         }
         self.snapshots.gc.on_snapshot();
 
@@ -400,7 +405,7 @@ impl Replica {
     /// Handles a snapshot that has become durable: the log now begins there.
     pub(super) fn on_snapshotted(&mut self, slot: Slot, bytes: u64, effects: &mut Effects) {
         self.snapshots.size = bytes;
-        self.snapshots.rewrites.1 = false;
+        self.snapshots.is_rewriting = false;
         self.snapshots.damage.on_replaced();
         self.snapshots.covered_bytes = 0;
         self.snapshots.is_freeing &=
@@ -435,7 +440,7 @@ pub(super) fn on_abandoned(replica: &mut Replica, effects: &mut Effects) {
     if replica.transfer.on_abandoned() {
         snapshots.applied_bytes += std::mem::take(&mut snapshots.covered_bytes);
         snapshots.has_stale_files = true;
-        snapshots.rewrites.1 = false;
+        snapshots.is_rewriting = false;
     }
     effects.push(Effect::Continue);
 }

@@ -54,7 +54,7 @@ pub(super) fn on_memory(replica: &mut Replica, memory: MemoryState) {
 
 /// See [`Role::finish_start`](crate::role::Role::finish_start).
 pub(super) fn finish_start(replica: &mut Replica) -> bool {
-    // Also during the replay: the allocator cannot return all of a peak.
+    // Compress during the replay, too, because the allocator cannot return all memory after a peak.
     while compress_history(&mut replica.executor.ledger) {}
     replica.executor.ledger.applied() >= replica.acceptor.log().chosen()
 }

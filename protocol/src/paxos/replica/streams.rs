@@ -60,8 +60,8 @@ impl<C> CallQueue<C> {
         self.calls.push(user, |queue| queue.push_back((origin, call, by)));
     }
 
-    /// The call whose turn it is; none before `earliest`. Within an entry there is only one while that entry waits for
-    /// the disk.
+    /// The call whose turn it is; none before `earliest`. While an entry is being applied, calls stay queued, unless
+    /// that entry waits for the disk.
     pub(super) fn next(&mut self, ledger: &Ledger, earliest: Time, common: &Common) -> Option<(Origin, C, Grant)> {
         if ledger.is_busy() && !ledger.view().awaits_disk() {
             return None;

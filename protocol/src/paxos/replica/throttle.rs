@@ -44,7 +44,10 @@ impl ReadThrottle {
 
     /// Charges a user for work that was not measured.
     pub(super) fn charge(&mut self, by: &Grant, nanoseconds: usize) {
-        if let Some(user) = by.user().filter(|_| nanoseconds > 0 && !by.is_essential()) {
+        if nanoseconds > 0
+            && !by.is_essential()
+            && let Some(user) = by.user()
+        {
             let price = if by.reads_everything() { 1 } else { PRICE_FACTOR };
             *self.charges.entry(user.clone()).or_default() += nanoseconds as u64 * price;
         }
@@ -56,6 +59,8 @@ impl ReadThrottle {
         while let Some((user, nanoseconds)) = self.charges.pop_first() {
             let others = self.debts.len() - usize::from(self.debts.contains_key(&user));
             let end = self.debts.entry(user).or_insert(now);
+            // With n users in debt, each waits n + 1 times its charge. So their shares add up to less than the inverse
+            // of the price.
             *end = *end + Span((nanoseconds * (others as u64 + 2)).div_ceil(1_000));
         }
         self.on_timer(now);

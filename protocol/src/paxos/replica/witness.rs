@@ -42,8 +42,8 @@ pub(super) fn on_kept(
     }
 }
 
-/// Handles the response to a request for entries that `node` does not have: a full replica's to a witness, or a
-/// witness's.
+/// Handles the response that `node`'s log begins after the requested entries. Either this replica or the one on `node`
+/// is a witness.
 ///
 /// This replica may have accepted them, perhaps as the only one that is left. A ballot has only one sequence, so it
 /// recognises them by their leader. A witness skips them only if the others have chosen a later entry without it, and

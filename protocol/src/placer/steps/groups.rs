@@ -9,7 +9,7 @@ use crate::placement::cluster::{ClusterOrder, ClusterResult, GroupFact};
 use crate::placement::event::{OrderKind, StepOrder, StepStage};
 use crate::quorum::Quorum;
 
-/// The logged order of a step; or else its next stage.
+/// The logged order of a step that is in progress. For any other step, the error is the stage to enter next.
 fn logged_order(group: GroupId, stage: &StepStage) -> Result<StepOrder, Progress> {
     match stage {
         StepStage::Sending(order) | StepStage::Running(order) => Ok(*order),

@@ -174,7 +174,8 @@ impl MembersStep<'_> {
                 cx.unless_forced(check_members_zones(self.goal, self.members, cx.cluster.map))?;
                 Progress::Enter(StepStage::Sending(order))
             }
-            // The group has already accepted such an order.
+            // The group has already accepted such an order. Record the version before the current one, because a
+            // running step expects the group to be past its order's version.
             Ok(None) => {
                 Progress::Enter(StepStage::Running(StepOrder { version: order.version.saturating_sub(1), ..order }))
             }
@@ -290,7 +291,7 @@ mod tests {
         MembersGoal { group: GroupId(1), roles, even: false }
     }
 
-    /// With n3 down.
+    /// The order that these roles need while n3 is down, or the text of its refusal.
     fn order(members: &Members, roles: &[(u16, Option<MemberRole>)]) -> Result<Option<MembersCall>, String> {
         let explain = |refusal| members_refusal(GroupId(1), refusal, members.describe_change().as_deref());
         members_order(&goal(roles), members, |node| node != NodeId(3)).map_err(explain)
@@ -331,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_of_two_stays_one_without_permission() {
+    fn a_group_of_two_needs_no_permission_to_keep_two_voters() {
         for roles in [&[(2, None), (4, VOTER)][..], &[(4, Some(MemberRole::ReadOnly))]] {
             assert!(order(&members(2), roles).unwrap().unwrap().even);
         }

@@ -53,6 +53,7 @@ fn a_move_of_accounts_is_ordered_once_and_follows_its_event() {
     fixture.fail_over();
     fixture.order(CatalogOrder::Pause(1));
     assert_eq!(fixture.account_phases(), [MovePhase::Paused; 2]);
+    // Submitting the same goals again resumes the paused event.
     fixture.submit(ClusterEventKind::Reshard, vec![account(1), account(2)]);
     assert_eq!(fixture.account_phases(), [MovePhase::Copying; 2]);
     fixture.accounts.first_entry().unwrap().get_mut().phase = MovePhase::Done;

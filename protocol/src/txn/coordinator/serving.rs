@@ -508,7 +508,7 @@ impl ServingCoordinator {
         if txn.waiters.is_empty() && !is_due {
             return self.finish(id, &TransferResult::Unknown.into(), cx);
         }
-        for waiter in txn.waiters.iter() {
+        for waiter in &txn.waiters {
             self.requests.defer(*waiter, cx.effects);
         }
         let pause = BACKOFF.0 << txn.tries.min(BACKOFF_DOUBLINGS);
@@ -555,10 +555,10 @@ impl ServingCoordinator {
         for vote in reply.votes() {
             self.on_vote(from, &vote, cx);
         }
-        for key in reply.resolved.iter() {
+        for key in &reply.resolved {
             self.decisions.on_acknowledged(*key, reply.group, &mut self.peers, cx.now);
         }
-        for (txn, _) in reply.waiting.iter() {
+        for (txn, _) in &reply.waiting {
             defer(self, *txn, cx);
         }
     }

@@ -126,11 +126,13 @@ pub struct ServingMover {
     restoring: RestoreState,
     /// The bytes that copies may still take on the fullest disk of this group.
     free_space: u64,
-    /// The pace of its moves, and when a piece that waits for it is due.
-    pace: (GroupPace, Option<Time>),
+    /// The rate limiter that all moves of the group share.
+    pace: GroupPace,
+    /// When the rate allows the next piece, if one is waiting for that.
+    next_piece_at: Option<Time>,
 }
 
-fn answer(origin: Origin, result: OrderResult, cx: &mut Context<'_>) {
+fn answer_for_shard(origin: Origin, result: OrderResult, cx: &mut Context<'_>) {
     cx.effects.reply(origin, Response::Operator(OperatorAnswer::Move(MoveDone { result })));
 }
 
@@ -139,17 +141,18 @@ fn answer_for_accounts(origin: Origin, result: OrderResult, cx: &mut Context<'_>
 }
 
 /// Tells the source of a stream that a disk has no space for it.
-fn refuse(stream: StreamId, cx: &mut Context<'_>) {
+fn report_disk_full(stream: StreamId, cx: &mut Context<'_>) {
     let target = cx.shared.me.group;
     let history = HistoryCursor::default();
     let progress = CopyProgress { stream, target, pieces: 0, history, state: CopyState::DiskFull, refusal: None };
-    respond(stream.id.source, MoveMessage::Progress(progress), cx);
+    respond_to_source(stream.id.source, MoveMessage::Progress(progress), cx);
 }
 
-/// Sends a response to the source of a move. Nothing is expected back, so the silence that follows must not count
-/// against its leader: this group's own next request would go to another node.
-fn respond(source: GroupId, message: MoveMessage, cx: &mut Context<'_>) {
-    cx.send(source, cx.shared.leaders.rotate(source, 0), TxnMessage::Move(message));
+/// Sends a response to the probable leader of a move's source, without recording it as a request. Nothing is expected
+/// back; if the silence counted against that leader, this group's own next request would go to another node.
+fn respond_to_source(source: GroupId, message: MoveMessage, cx: &mut Context<'_>) {
+    let probable_leader = cx.shared.leaders.rotate(source, 0);
+    cx.send(source, probable_leader, TxnMessage::Move(message));
 }
 
 impl ServingMover {
@@ -160,7 +163,7 @@ impl ServingMover {
 
     fn on_order(&mut self, origin: Origin, order: MoveOrder, cx: &mut Context<'_>) {
         if matches!(order.action, MoveAction::Start(to) if !cx.shared.leaders.has(to.target)) {
-            return answer(origin, OrderResult::NoSuchGroup, cx);
+            return answer_for_shard(origin, OrderResult::NoSuchGroup, cx);
         }
         self.propose_order(origin, |number| MoveCommand::Order((number, order)), cx);
     }
@@ -202,10 +205,10 @@ impl ServingMover {
             MoveMessage::Offer(offer)
                 if !self.imports.has_begun(offer.stream.id) && !self.has_space(offer.size.disk_bytes()) =>
             {
-                refuse(offer.stream, cx)
+                report_disk_full(offer.stream, cx)
             }
-            MoveMessage::Piece(piece) if !self.has_space(piece.rows.len() as u64) => refuse(piece.stream, cx),
-            // The source sends them again.
+            MoveMessage::Piece(piece) if !self.has_space(piece.rows.len() as u64) => report_disk_full(piece.stream, cx),
+            // This group is out of memory, so it drops them. The source sends them again.
             MoveMessage::Offer(_) | MoveMessage::Piece(_) if cx.shared.limits.pressure.is_full() => {}
             MoveMessage::Offer(offer) => self.proposals.push(MoveCommand::Expect(offer)),
             MoveMessage::Piece(piece) => {
@@ -237,11 +240,12 @@ impl ServingMover {
     /// Sends the waiting pieces, oldest first, as far as the group's rate and the window of each target allow.
     fn send_held(&mut self, cx: &mut Context<'_>) {
         let rate = self.sources.values().map(OutgoingMove::rate).max().unwrap_or(0);
-        self.pace.1 = None;
+        self.next_piece_at = None;
         loop {
             let in_flight = |target| -> u64 {
                 self.sources.values().filter(|source| source.target() == target).map(OutgoingMove::in_flight).sum()
             };
+            // A copy is *gentle* while it keeps up with the writes. Gentle copies to one target share a small window.
             let held = self.sources.iter().filter_map(|(id, source)| {
                 let held = source
                     .held()
@@ -249,11 +253,12 @@ impl ServingMover {
                 Some((held.since, *id, held.bytes))
             });
             let Some((_, id, bytes)) = held.min() else { return };
-            self.pace.1 = Some(self.pace.0.next(rate)).filter(|due| cx.now < *due);
-            if self.pace.1.is_some() {
+            let due = self.pace.next(rate);
+            if cx.now < due {
+                self.next_piece_at = Some(due);
                 return;
             }
-            self.pace.0.add(bytes, rate, cx.now);
+            self.pace.add(bytes, rate, cx.now);
             if let Some(source) = self.sources.get_mut(&id) {
                 source.send_held(cx);
             }
@@ -267,12 +272,13 @@ impl ServingMover {
         }
     }
 
-    /// Tells the leader which shards accept every write. It must know before it gets the command that closes one, or it
+    /// Tells the leader which shards accept every write. It must know before it gets the command that drains one, or it
     /// could acknowledge a write at level `any` that the frozen shard then drops.
     fn report_open_shards(&mut self, cx: &mut Context<'_>) {
+        // Only *plain* shards qualify: those to and from which no account has moved.
         let mut open = cx.shared.map.plain_shards_of(cx.shared.me.group);
         open.retain(|shard| !self.restoring.awaited.contains(shard));
-        for (id, _) in self.sources.iter().filter(|(_, source)| source.is_closing()) {
+        for (id, _) in self.sources.iter().filter(|(_, source)| source.is_handing_over()) {
             open.retain(|shard| *shard != id.shard && !id.is_account_move()); // Accounts may be in any shard.
         }
         if open != self.open {
@@ -302,7 +308,8 @@ impl ServingRole for ServingMover {
             imports: Imports::default(),
             restoring: RestoreState::new(&serve.map),
             free_space: u64::MAX,
-            pace: Default::default(),
+            pace: GroupPace::default(),
+            next_piece_at: None,
         }
     }
 
@@ -322,7 +329,7 @@ impl ServingRole for ServingMover {
         match event {
             MoveOutput::Ordered(number, result) => {
                 if let Some(origin) = self.orders.remove(&number) {
-                    answer(origin, result, cx);
+                    answer_for_shard(origin, result, cx);
                 }
             }
             MoveOutput::AccountsOrdered(number, result) => {
@@ -346,20 +353,24 @@ impl ServingRole for ServingMover {
                 source.on_record(record, cx);
             }
             MoveOutput::Forgotten(id) => {
-                let of_shard = self.sources.remove(&id).filter(|_| !id.is_account_move());
-                self.ended.extend(of_shard.map(|source| (id.shard, source.last_status(cx))));
+                if let Some(source) = self.sources.remove(&id)
+                    && !id.is_account_move()
+                {
+                    self.ended.insert(id.shard, source.last_status(cx));
+                }
             }
+            // A stream without a source group restores a backup.
             MoveOutput::Progress(progress) if progress.stream.id.source == GroupId::NONE => {
                 self.restoring.on_progress(progress, cx)
             }
             MoveOutput::Ended(id) if id.source == GroupId::NONE => self.restoring.on_ended(id, cx),
             MoveOutput::Progress(progress) if progress.stream.id.source != here => {
                 self.imports.on_progress(progress.stream, progress.pieces);
-                respond(progress.stream.id.source, MoveMessage::Progress(progress), cx);
+                respond_to_source(progress.stream.id.source, MoveMessage::Progress(progress), cx);
             }
             MoveOutput::Ended(id) if id.source != here => {
                 self.imports.on_ended(id);
-                respond(id.source, MoveMessage::Ended((id, here)), cx);
+                respond_to_source(id.source, MoveMessage::Ended((id, here)), cx);
             }
             MoveOutput::Progress(_) | MoveOutput::Ended(_) => {}
         }
@@ -423,10 +434,10 @@ impl ServingRole for ServingMover {
 
     fn on_timer(&mut self, cx: &mut Context<'_>) {
         self.send_held(cx);
-        let mut may_close = !self.sources.values().any(OutgoingMove::is_closing);
+        let mut may_hand_over = !self.sources.values().any(OutgoingMove::is_handing_over);
         for source in self.sources.values_mut() {
-            source.advance(self.ballot, self.format_version, may_close, &mut self.proposals, cx);
-            may_close &= !source.is_closing();
+            source.advance(self.ballot, self.format_version, may_hand_over, &mut self.proposals, cx);
+            may_hand_over &= !source.is_handing_over();
         }
     }
 
@@ -439,7 +450,7 @@ impl ServingRole for ServingMover {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.sources.values().filter_map(OutgoingMove::deadline).chain(self.pace.1).min()
+        self.sources.values().filter_map(OutgoingMove::deadline).chain(self.next_piece_at).min()
     }
 
     fn summary(&self) -> RoleSummary {

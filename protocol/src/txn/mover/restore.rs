@@ -55,10 +55,11 @@ impl RestoreState {
 
 impl ServingMover {
     pub(super) fn on_restore(&mut self, origin: Origin, call: &RestoreCall, by: &Grant, cx: &mut Context<'_>) {
-        // It writes balances, keys and the outcomes of names.
+        // A restore writes balances, keys and the outcomes of names, so it needs unrestricted rights to all of them.
         if !by.has(UserRole::Operator) || !by.has_everywhere(UserRole::Manager) || by.names().is_some() {
             return cx.effects.reply(origin, Response::refused(RefusalReason::Denied));
         }
+        // The call is answered once `pieces` are applied. No number of pieces answers an `End`; `on_ended` does.
         let (id, pieces, command) = match from_slice(&call.message) {
             Ok(MoveMessage::Offer(offer)) => (offer.stream.id, 0, MoveCommand::Expect(offer)),
             Ok(MoveMessage::Piece(piece)) => {

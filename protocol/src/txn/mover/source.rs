@@ -24,7 +24,7 @@ use crate::txn::role::Context;
 /// The time for draining in the first attempt, and again for its last round.
 const FIRST_LIMIT: Span = Span::from_millis(45);
 
-/// The pause after an attempt that has failed because of the dates.
+/// The pause after an attempt that has failed because the dates of the two groups were too far apart.
 const DATE_MISMATCH_PAUSE: Span = Span::from_millis(1_000);
 
 /// A move of which this group is the source.
@@ -81,7 +81,7 @@ impl OutgoingMove {
     }
 
     /// Whether the shard may refuse writes that are proposed now.
-    pub(super) fn is_closing(&self) -> bool {
+    pub(super) fn is_handing_over(&self) -> bool {
         self.attempt.is_some() || self.record.phase.attempt().is_some()
     }
 
@@ -125,10 +125,10 @@ impl OutgoingMove {
             _ => cx.effects.notice(Event::Move, detail),
         }
 
-        if before.to != record.to {
-            if let Some(stream) = &mut self.stream {
-                stream.reset_pace(cx.now);
-            }
+        if before.to != record.to
+            && let Some(stream) = &mut self.stream
+        {
+            stream.reset_pace(cx.now);
         }
         if matches!(before.phase, DeparturePhase::Paused(_)) {
             // The last round says nothing about what was written during the pause.
@@ -137,11 +137,12 @@ impl OutgoingMove {
             }
         }
 
+        // End the attempt if the record has left it, or restart its timer if it has reached its next step.
         let limit = self.limit();
         match &mut self.attempt {
             Some(attempt) if record.phase.attempt() != Some(attempt.number) => {
-                let is_to_come = attempt.closed.is_none() && matches!(record.phase, DeparturePhase::Copying(_));
-                if !is_to_come {
+                let is_drain_pending = attempt.closed.is_none() && matches!(record.phase, DeparturePhase::Copying(_));
+                if !is_drain_pending {
                     self.end_attempt(cx.now);
                 }
             }
@@ -195,7 +196,7 @@ impl OutgoingMove {
 
     /// Its stream, until the move is decided.
     fn copying(&self) -> Option<&CopyStream> {
-        self.stream.as_ref().filter(|_| !self.record.phase.is_decided())
+        if self.record.phase.is_decided() { None } else { self.stream.as_ref() }
     }
 
     /// The ordered rate in bytes per second; 0 unless it copies.
@@ -263,12 +264,12 @@ impl OutgoingMove {
         }
     }
 
-    /// Does everything that is due. An attempt begins only if it `may_close`.
+    /// Does everything that is due. An attempt begins only if it `may_hand_over`.
     pub(super) fn advance(
         &mut self,
         ballot: Ballot,
         version: u8,
-        may_close: bool,
+        may_hand_over: bool,
         proposals: &mut Vec<MoveCommand>,
         cx: &mut Context<'_>,
     ) {
@@ -280,13 +281,15 @@ impl OutgoingMove {
             return;
         }
         if cx.shared.leaders.is_closed(self.target()) {
-            return proposals
-                .extend(self.announce.take().map(|_| MoveCommand::GiveUp((id, CancelReason::TargetClosed))));
+            if self.announce.take().is_some() {
+                proposals.push(MoveCommand::GiveUp((id, CancelReason::TargetClosed)));
+            }
+            return;
         }
-        if may_close || self.attempt.is_some() {
+        if may_hand_over || self.attempt.is_some() {
             self.advance_attempt(proposals, cx);
         }
-        // The attempt has failed, or belongs to an earlier service of this leader.
+        // Reopen the shard, once, if its attempt has failed or was begun before this mover started to serve.
         if let Some(number) = phase.attempt().filter(|number| self.attempt.is_none_or(|own| own.number != *number))
             && planted!(Bug::FrozenForGood => self.attempts > 0, else true)
             && self.reopened.replace(number) != Some(number)
@@ -330,7 +333,9 @@ impl OutgoingMove {
 
         // Only the seal of this attempt counts. The shard was open between attempts, so an earlier copy may lack
         // writes.
-        if let Some(summary) = stream.complete(attempt.number).filter(|_| urgency == Urgency::Seal(attempt.number)) {
+        if urgency == Urgency::Seal(attempt.number)
+            && let Some(summary) = stream.complete(attempt.number)
+        {
             attempt.is_committing = true;
             proposals.push(MoveCommand::Commit((Handover { id, number: attempt.number }, summary.clone())));
         } else if attempt.until.is_some_and(|until| until <= cx.now) {

@@ -20,13 +20,14 @@ use crate::txn::role::Context;
 /// Maximum number of pieces that the target has not acknowledged.
 const WINDOW: u64 = 16;
 
-/// While the copy keeps up, the window has one piece for each this many bytes per second of the ordered rate. The
-/// target's own clients wait behind the pieces in its log, and a small window slows the copy down whenever the target
-/// is busy.
+/// While the copy keeps up with the writes it is *gentle*: its window, in pieces, is the ordered rate in bytes per
+/// second divided by this. The target's own clients wait behind the pieces in its log, and a small window slows the
+/// copy down whenever the target is busy.
 const RATE_PER_PIECE: u64 = 16 << 20;
 
-/// The pause between two rounds, and that while something in the shard waits for another group.
+/// The pause between two rounds.
 const BETWEEN_ROUNDS: Span = Span::from_millis(5);
+/// The pause between two rounds while a transaction in the shard waits for another group.
 const WHILE_WAITING: Span = Span::from_millis(200);
 
 /// After a round this short, the next one can be the last.
@@ -73,19 +74,23 @@ pub(super) fn gentle_window(bytes_per_second: u64) -> u64 {
 /// The pace of all streams of a group together.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct GroupPace {
-    /// When the last piece was due, and its bytes.
-    last: (Time, u64),
+    /// When the last piece was due.
+    last_due: Time,
+    /// The size of that piece.
+    last_bytes: u64,
 }
 
 impl GroupPace {
     /// When the next piece is due.
     pub(super) fn next(&self, bytes_per_second: u64) -> Time {
-        self.last.0 + Span(self.last.1.saturating_mul(1_000_000) / bytes_per_second.max(1))
+        self.last_due + Span(self.last_bytes.saturating_mul(1_000_000) / bytes_per_second.max(1))
     }
 
     /// Counts a piece that is sent now.
     pub(super) fn add(&mut self, bytes: u64, bytes_per_second: u64, now: Time) {
-        self.last = (self.next(bytes_per_second).max(Time(now.0.saturating_sub(BETWEEN_ROUNDS.0))), bytes);
+        // A late timer is made up for, but idle time earns no burst.
+        self.last_due = self.next(bytes_per_second).max(Time(now.0.saturating_sub(BETWEEN_ROUNDS.0)));
+        self.last_bytes = bytes;
     }
 }
 
@@ -110,6 +115,7 @@ pub(super) struct Rounds {
     /// Rounds that end before this time lead to no attempt.
     no_attempt_before: Time,
     ended: Time,
+    /// The number of rounds that were not clearly shorter than the one before; see `STALLS`.
     stalls: u32,
     pub(super) count: u64,
     pub(super) rows_left: u64,
@@ -152,12 +158,10 @@ impl Rounds {
 
     /// Whether a round has just ended after which an attempt is worthwhile.
     pub(super) fn is_ready(&self) -> bool {
-        let Some((took, bytes)) = self
-            .last
-            .filter(|_| self.current.is_none() && self.waits_for.is_none() && self.ended >= self.no_attempt_before)
-        else {
+        if self.current.is_some() || self.waits_for.is_some() || self.ended < self.no_attempt_before {
             return false;
-        };
+        }
+        let Some((took, bytes)) = self.last else { return false };
         took <= SHORT_ROUND || (self.stalls >= STALLS && bytes <= SMALL_ROUND) || self.stalls >= 2 * STALLS
     }
 
@@ -189,8 +193,8 @@ pub(super) struct CopyStream {
     /// Where its history begins; `None` until the target has responded to the offer.
     start: Option<HistoryCursor>,
     unacknowledged: VecDeque<MovePiece>,
-    /// The pieces and bytes that the target has acknowledged.
-    acknowledged: (u64, u64),
+    acknowledged_pieces: u64,
+    acknowledged_bytes: u64,
     /// From the request for a piece until it is sent.
     is_pulling: bool,
     /// The piece that the replica has made, and when.
@@ -199,6 +203,7 @@ pub(super) struct CopyStream {
     next_pull: Time,
     /// While a response is missing: when to ask.
     probe: Option<RetryTimer>,
+    /// Whether the offer was sent since the target's last response.
     is_probed: bool,
     /// The attempt and summary of the last piece, if it has a seal, and whether the target has confirmed it.
     seal: Option<(u64, ShardSummary, bool)>,
@@ -212,7 +217,8 @@ impl CopyStream {
             id,
             start: None,
             unacknowledged: VecDeque::new(),
-            acknowledged: (0, 0),
+            acknowledged_pieces: 0,
+            acknowledged_bytes: 0,
             is_pulling: false,
             held: None,
             next_pull: now,
@@ -229,7 +235,7 @@ impl CopyStream {
 
     /// The bytes that the target has acknowledged.
     pub(super) fn bytes(&self) -> u64 {
-        self.acknowledged.1
+        self.acknowledged_bytes
     }
 
     /// Whether the target owes a response.
@@ -282,7 +288,7 @@ impl CopyStream {
     /// Sends the piece that the replica has made, if there is one.
     pub(super) fn send(&mut self, record: &Departure, urgency: Urgency, cx: &mut Context<'_>) {
         let Some((PieceResponse { piece, rows_left, waits_for }, _)) = self.held.take() else { return };
-        let next = self.acknowledged.0 + self.unacknowledged.len() as u64;
+        let next = self.acknowledged_pieces + self.unacknowledged.len() as u64;
         assert!(self.is_pulling && piece.number == next, "the replica makes each piece once, on request");
         let bytes = piece.rows.len() as u64;
         self.is_pulling = false;
@@ -299,14 +305,17 @@ impl CopyStream {
 
     /// Handles a report of the target on this stream.
     pub(super) fn on_progress(&mut self, progress: &CopyProgress, urgency: Urgency, cx: &mut Context<'_>) {
-        let Some(new) = progress.pieces.checked_sub(self.acknowledged.0) else { return };
+        let Some(new) = progress.pieces.checked_sub(self.acknowledged_pieces) else { return };
         if new > self.unacknowledged.len() as u64 || (new == 0 && !self.is_probed) {
             return;
         }
         self.start.get_or_insert(progress.history);
         let bytes: usize = self.unacknowledged.drain(..new as usize).map(|piece| piece.rows.len()).sum();
-        self.acknowledged = (progress.pieces, self.acknowledged.1 + bytes as u64);
+        self.acknowledged_pieces = progress.pieces;
+        self.acknowledged_bytes += bytes as u64;
         self.is_probed = false;
+
+        // The response to a probe shows no progress, so the pieces in flight were lost.
         if new == 0 {
             for piece in &self.unacknowledged {
                 cx.effects.trace(Event::SentAgain, || format!("piece {} of {}", piece.number, self.id.id));
@@ -317,6 +326,8 @@ impl CopyStream {
             self.probe = Some(RetryTimer::at(cx.now + CopyStream::probe_delay(urgency, cx)));
             return;
         }
+
+        // The target has everything that was sent, which may confirm the seal and end the round.
         self.probe = None;
         if let Some((.., is_confirmed)) = &mut self.seal {
             *is_confirmed |= progress.state == CopyState::Complete;
@@ -344,10 +355,10 @@ impl CopyStream {
         let probe = self.probe.map(|probe| probe.at);
         let is_gentle = urgency == Urgency::Paced && self.rounds.stalls == 0;
         let window = if is_gentle { gentle_window(record.to.bytes_per_second) } else { WINDOW };
-        let Some(history) = self.start.filter(|_| !self.is_pulling && (self.unacknowledged.len() as u64) < window)
-        else {
+        if self.is_pulling || self.unacknowledged.len() as u64 >= window {
             return probe;
-        };
+        }
+        let Some(history) = self.start else { return probe };
 
         // Decide when the next piece may be pulled.
         let is_in_round = self.rounds.rows_left > 0;

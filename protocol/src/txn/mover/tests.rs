@@ -11,7 +11,8 @@
 //! > write N                                  g1 applies N transfers in s0
 //! > load N MS                                it does so every 5 ms, for this long or until s0 has left
 //! > lead G                                    a new leader starts
-//! > raise G                                  the group is raised to the test format version
+//! > raise G                                  the group finalizes an upgrade to the test format version
+//! > room BYTES                               g2 has this much free disk space
 //! > owner G                                  this group must have s0
 //! > close                                    the order to close g1
 //! > closed G                                 the other group learns that this one is closed
@@ -77,14 +78,18 @@ struct Group {
     exports: BTreeMap<MoveId, MoveExport>,
 }
 
+/// Both groups and the network. A group is identified by its index: 0 for g1, and 1 for g2.
 struct World {
     now: Time,
     groups: [Group; 2],
     inputs: VecDeque<(usize, Input)>,
+    /// The messages in flight, each with its arrival time and its receiver.
     network: VecDeque<(Time, usize, TxnMessage)>,
     is_cut: bool,
     is_brief: bool,
+    /// The kinds of message whose next one is lost.
     lose: Vec<String>,
+    /// The number of transfers so far, which is also the last id.
     written: u128,
     trace: Vec<String>,
 }
@@ -105,20 +110,16 @@ impl World {
                 Mover::new(TxnConfig { ping_after: None, ..TxnConfig::new(address(index), routes, map.clone(), 7) });
             Group { ledger: Ledger::with_parts(1, &genesis, 1), mover, exports: BTreeMap::new() }
         };
-        let inputs = VecDeque::new();
-        let network = VecDeque::new();
-        let lose = Vec::new();
-        let said = Vec::new();
         let mut world = World {
             now: Time(0),
             groups: [0, 1].map(group),
-            inputs,
-            network,
+            inputs: VecDeque::new(),
+            network: VecDeque::new(),
             is_cut: false,
             is_brief: false,
-            lose,
+            lose: Vec::new(),
             written: 0,
-            trace: said,
+            trace: Vec::new(),
         };
         for group in 0..2 {
             world.lead(group);
@@ -127,7 +128,7 @@ impl World {
         world
     }
 
-    fn say(&mut self, group: usize, text: &str) {
+    fn record(&mut self, group: usize, text: &str) {
         self.trace.push(format!("  {:>5} ms  g{} {text}", self.now.0 / 1000, group + 1));
     }
 
@@ -146,13 +147,13 @@ impl World {
         while !ledger.apply(512, &mut outputs) {}
         let map = ledger.view().map().clone();
         if map.epoch != epoch {
-            self.say(group, &format!("has s0 at {} in {}", map.generations[0], map.owners[0]));
+            self.record(group, &format!("has s0 at {} in {}", map.generations[0], map.owners[0]));
             self.local(group, LocalMessage::Owners(map.moved()));
         }
         for output in outputs {
             let ApplyOutput::Txn(event @ TxnOutput::Move(_)) = output else { continue };
             if let TxnOutput::Move(MoveOutput::Changed(record)) = &event {
-                self.say(group, &format!("is {}", record.phase.kind().to_lowercase()));
+                self.record(group, &format!("is {}", record.phase.kind().to_lowercase()));
             }
             self.local(group, LocalMessage::Events(vec![event]));
         }
@@ -197,11 +198,11 @@ impl World {
 
     fn send(&mut self, group: usize, message: TxnMessage) {
         let (kind, detail) = match &message {
-            TxnMessage::Move(it @ MoveMessage::Piece(piece)) => {
-                (it.kind(), format!(" {}{}", piece.number, if piece.seal.is_some() { ", sealed" } else { "" }))
+            TxnMessage::Move(step @ MoveMessage::Piece(piece)) => {
+                (step.kind(), format!(" {}{}", piece.number, if piece.seal.is_some() { ", sealed" } else { "" }))
             }
-            TxnMessage::Move(it @ MoveMessage::Progress(progress)) => {
-                (it.kind(), format!(" {} {:?}", progress.pieces, progress.state))
+            TxnMessage::Move(step @ MoveMessage::Progress(progress)) => {
+                (step.kind(), format!(" {} {:?}", progress.pieces, progress.state))
             }
             TxnMessage::Move(step) => (step.kind(), String::new()),
             other => (other.kind(), String::new()),
@@ -209,14 +210,14 @@ impl World {
         let lost = self.lose.iter().position(|lost| lost == kind).map(|at| self.lose.remove(at));
         let is_lost = self.is_cut || lost.is_some();
         if !self.is_brief {
-            self.say(group, &format!("sends {kind}{detail}{}", if is_lost { " (lost)" } else { "" }));
+            self.record(group, &format!("sends {kind}{detail}{}", if is_lost { " (lost)" } else { "" }));
         }
         if !is_lost && matches!(message, TxnMessage::Move(_)) {
             self.network.push_back((self.now + DELAY, 1 - group, message));
         }
     }
 
-    fn carry_out(&mut self, group: usize, effect: Effect) {
+    fn execute(&mut self, group: usize, effect: Effect) {
         match effect {
             Effect::Continue => self.inputs.push_back((group, Input::Timer)),
             Effect::Send { to, message: Message::Txn(message) } => {
@@ -225,7 +226,7 @@ impl World {
             }
             Effect::Send { message: Message::Local(LocalMessage::Pull(pull)), .. } => self.pull(group, pull),
             Effect::Send { message: Message::Local(LocalMessage::OpenShards(open)), .. } => {
-                self.say(
+                self.record(
                     group,
                     &format!(
                         "takes early acknowledgements for {:?}",
@@ -237,7 +238,7 @@ impl World {
                 for command in &commands {
                     match command {
                         Command::Move(MoveCommand::Import(_) | MoveCommand::Expect(_)) => {}
-                        Command::Move(command) => self.say(group, &format!("logs {}", command.kind())),
+                        Command::Move(command) => self.record(group, &format!("logs {}", command.kind())),
                         other => panic!("{other:?}"),
                     }
                 }
@@ -245,7 +246,7 @@ impl World {
             }
             Effect::Reply { response: Response::Operator(OperatorAnswer::Moves(page)), .. } => {
                 for status in page.accounts {
-                    self.say(
+                    self.record(
                         group,
                         &format!(
                             "shows order {}: {} accounts, {:?}",
@@ -255,7 +256,7 @@ impl World {
                 }
                 for status in page.moves {
                     let waits = status.waits_for.map_or(String::new(), |group| format!(" for {group}"));
-                    self.say(
+                    self.record(
                         group,
                         &format!(
                             "shows {} to {}: {:?}{waits}, {} attempts",
@@ -268,10 +269,10 @@ impl World {
                 response: Response::Operator(OperatorAnswer::Move(done) | OperatorAnswer::MoveAccounts(done)),
                 ..
             } => {
-                self.say(group, &format!("answers {:?}", done.result));
+                self.record(group, &format!("answers {:?}", done.result));
             }
             Effect::Reply { response: Response::Operator(OperatorAnswer::Close(done)), .. } => {
-                self.say(group, &format!("answers {:?}", done.result));
+                self.record(group, &format!("answers {:?}", done.result));
             }
             Effect::Reply { response, .. } => panic!("{response:?}"),
             _ => {}
@@ -291,7 +292,7 @@ impl World {
                 );
             }
             while let Some(effect) = effects.pop() {
-                self.carry_out(group, effect);
+                self.execute(group, effect);
             }
         }
     }
@@ -358,6 +359,7 @@ impl World {
         let ids = self.written + 1..=self.written + u128::from(count);
         let first = u128::from(shard) * 10;
         self.written = *ids.end();
+        // The transfers go back and forth between two accounts, so neither runs out of money.
         let body =
             to_vec(&ids.map(|id| transfer(id, first + 2 + id % 2, first + 3 - id % 2)).collect::<Vec<_>>()).into();
         let kind = CommandKind::Transfers;
@@ -434,11 +436,14 @@ impl World {
 #[test]
 fn the_silence_after_a_response_does_not_count_against_a_leader() {
     let mut world = World::new(&map());
+    // g2 knows a second node of g1, to which it would turn if it suspected the leader.
     let routes = Routes::new([(GroupId(1), vec![NodeId(1), NodeId(3)]), (GroupId(2), vec![NodeId(2)])]);
     world.groups[1].mover = Mover::new(TxnConfig { ping_after: None, ..TxnConfig::new(address(1), routes, map(), 7) });
     for line in ["lead g2", "move", "wait 1000", "owner g2"] {
         world.command(line);
     }
+
+    // Move the shard back, long after g2's last response. The fixture asserts that every message goes to the leader.
     let back = MoveOrder {
         shard: ShardId(0),
         generation: ShardGeneration(2),

@@ -1,4 +1,4 @@
-//! The participant's side of bundles; see also `coordinator/bundles.rs`.
+//! The participant's side of bundles; see also `coordinator/bundles.rs`. The *end* of a bundle is its home's decision.
 
 use std::collections::BTreeMap;
 
@@ -93,8 +93,8 @@ impl ParticipantBundles {
     }
 
     /// The number of a home's bundles whose end has not arrived. The others do not count against the limit, because
-    /// their ends are logged before it. They may be many: a new leader of the home repeats all ends that its log has
-    /// not forgotten.
+    /// their ends are logged before any new bundle. They may be many: a new leader of the home repeats all ends that
+    /// its log has not forgotten.
     fn unended(&self, home: GroupId) -> usize {
         self.entries.iter().filter(|(id, entry)| id.home == home && !entry.ending).count()
     }

@@ -29,6 +29,7 @@ impl Serving {
         std::iter::from_fn(|| effects.pop()).collect()
     }
 
+    /// Notifies the role that its group is out of memory.
     fn fill(&mut self) {
         self.step(Input::Message { from: self.0.me, message: Message::Local(LocalMessage::Pressure(Pressure::Full)) });
     }
@@ -61,6 +62,7 @@ fn hold_and_release() -> [Transaction; 2] {
 fn a_participant_without_memory_logs_only_releases_and_decisions() {
     let mut role = Serving::new("participant");
     role.fill();
+    // Returns whether the participant proposes the prepare, and its immediate vote, if any.
     let prepare = |role: &mut Serving, id: usize, transaction: Transaction| {
         let mut input = role.parse(&format!("prepare n1 {id}:1->101:1 5#1"));
         let Input::Message { message: Message::Txn(TxnMessage::Prepare(prepare)), .. } = &mut input else { panic!() };
@@ -118,10 +120,11 @@ fn a_coordinator_without_memory_begins_only_the_releases_of_a_batch() {
 
 #[test]
 fn a_vote_has_a_new_reason_only_once_all_groups_know_it() {
-    for (level, reason) in [(FORMAT, Reason::HoldsLimit), (NEXT, Reason::Other)] {
+    for (version, reason) in [(FORMAT, Reason::HoldsLimit), (NEXT, Reason::Other)] {
         let mut role = Serving::new("participant");
+        // Only the version of g1 varies. While it is old, the vote falls back to a reason that g1 can decode.
         let fact = |group: u16| GroupFact {
-            format_version: if group == 1 { level } else { NEXT },
+            format_version: if group == 1 { version } else { NEXT },
             ..GroupFact::bootstrap(GroupId(group), (3 * group - 2..=3 * group).map(NodeId).collect(), Vec::new())
         };
         role.step(Input::Groups((1..=3).map(fact).collect()));

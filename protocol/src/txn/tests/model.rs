@@ -25,9 +25,10 @@ use crate::time::{Date, LogTime, Moment, Span, Time};
 use crate::txn::{Coordinator, Participant};
 use crate::wire::codec::to_vec;
 
+// All times are in milliseconds. Faults stop at `CHAOS`, and the run ends at `END`.
 const CHAOS: u64 = 3000;
 const END: u64 = 12_000;
-// Interval between new transactions; the last few are retried again and again.
+// A new transaction id comes into use every `PACE`. Each request picks one of `WINDOW` ids, so most are retries.
 const PACE: u64 = 40;
 const WINDOW: u64 = 8;
 
@@ -39,6 +40,7 @@ struct Ledger {
     // Attempts of other groups: true if prepared, false if waiting.
     held: BTreeMap<TxnId, (Attempt, bool)>,
     outcomes: BTreeMap<TxnId, Outcome>,
+    // The transactions that have taken effect.
     effects: BTreeSet<TxnId>,
 }
 
@@ -206,6 +208,7 @@ impl Ledger {
     }
 }
 
+/// A random vote; `None` if the prepare has to wait.
 fn draw(rng: &mut Rng) -> Option<VoteKind> {
     match rng.below(20) {
         0 => Some(VoteKind::No(Reason::Closed.into())),
@@ -247,6 +250,7 @@ struct World {
     roles: BTreeMap<Address, Box<dyn Role>>,
     // Messages in transit, with their arrival times.
     wire: Vec<(u64, Address, Input)>,
+    // The outcomes that clients got for each transaction: whether it has committed.
     answers: BTreeMap<TxnId, BTreeSet<bool>>,
     commits: usize,
 }
@@ -468,9 +472,9 @@ impl World {
     fn check(&self) {
         let [one, two] = [1, 2].map(|group| &self.groups[&GroupId(group)].ledger);
         assert_eq!(one.effects, two.effects, "the groups disagree");
-        for (txn, told) in &self.answers {
+        for (txn, outcomes) in &self.answers {
             let truth = BTreeSet::from([one.effects.contains(txn)]);
-            assert_eq!(*told, truth, "clients got a different outcome of {txn}");
+            assert_eq!(*outcomes, truth, "clients got a different outcome of {txn}");
         }
         for ledger in [one, two] {
             assert!(ledger.held.is_empty(), "left over: {:?}", ledger.held);

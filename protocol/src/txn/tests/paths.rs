@@ -21,11 +21,13 @@ const PARTICIPANT: Address = at(4, RoleKind::Participant);
 struct Cluster {
     roles: BTreeMap<Address, Box<dyn Role>>,
     now: Time,
-    /// The broken directions.
+    /// The broken links, each as the sending and the receiving node.
     cut: Vec<(u16, u16)>,
+    /// The messages in flight, each with its sender and its receiver.
     wire: VecDeque<(Address, Address, TxnMessage)>,
     /// The messages that have reached their receiver, by kind, and whether they were relayed.
     arrived: Vec<(&'static str, bool)>,
+    /// The role that made each proposal so far.
     proposed: Vec<Address>,
 }
 
@@ -135,6 +137,8 @@ fn a_relay_that_fails_is_replaced_and_a_repaired_link_is_used_again() {
     let mut cluster = Cluster::new(&[(1, 4), (4, 1)]);
     cluster.assert_votes(400);
     cluster.give(COORDINATOR, "decided 7@1 5#1 commit");
+    // Breaks exactly these links, and lets the routes settle. Returns whether probe replies then arrive directly, and
+    // whether they arrive through a relay.
     let probes = |cluster: &mut Cluster, cut: &[(u16, u16)]| {
         cluster.cut = cut.iter().flat_map(|(a, b)| [(*a, *b), (*b, *a)]).collect();
         cluster.run(1_000);
@@ -158,6 +162,7 @@ fn working_links_get_no_pings() {
 fn only_voters_of_the_two_groups_relay_and_only_over_two_links() {
     let ping = TxnMessage::Ping(Ping { group: GroupId(1), is_response: false });
     let relay = Relay::new(COORDINATOR, PARTICIPANT, &ping);
+    // Whether `me` forwards or answers the relayed ping.
     let reacts = |sender: Address, me: Address, relay: &Relay| {
         let mut cluster = Cluster::new(&[]);
         cluster.give(me, "group g1 n1 n2 n3 joining=n9");
@@ -173,6 +178,7 @@ fn only_voters_of_the_two_groups_relay_and_only_over_two_links() {
     assert!(!reacts(Address { group: GroupId(1), ..on(9) }, PARTICIPANT, &relay), "a learner");
     let forged = Relay { from: Address { group: GroupId(1), ..on(7) }, ..relay.clone() };
     assert!(!reacts(on(2), PARTICIPANT, &forged), "an origin without a replica of its group");
+    // A relay inside a relay, and a payload that cannot be decoded.
     assert!(!reacts(on(2), PARTICIPANT, &Relay::new(COORDINATOR, PARTICIPANT, &TxnMessage::Relay(relay.clone()))));
     assert!(!reacts(on(2), PARTICIPANT, &Relay { message: vec![0xc1].into(), ..relay }));
 }

@@ -91,10 +91,7 @@ fn command(command: &Command) -> String {
         }
         Command::Bundle(b) => bundles::show_bundle(b),
         Command::TxnBundle(b) => {
-            format!(
-                "TxnBundle [{}]",
-                b.clone().steps().map(|step| self::command(&step)).into_iter().collect::<Vec<_>>().join("; ")
-            )
+            format!("TxnBundle [{}]", b.clone().steps().map(|step| self::command(&step)).collect::<Vec<_>>().join("; "))
         }
         Command::BundleEnd(e) => bundles::show_end(e),
         other => format!("{other:?}"),

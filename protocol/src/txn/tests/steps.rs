@@ -17,7 +17,8 @@ fn leader(group: u16, role: RoleKind) -> Address {
     Address { node: NodeId(3 * group - 2), group: GroupId(group), role }
 }
 
-/// Debit account, credit account and amount. Each account begins with 10.
+/// Debit account, credit account and amount. Each account begins with 10. Accounts 1 to 100 are in g1, the next hundred
+/// in g2, and the rest in g3.
 type Leg = (u128, u128, u128);
 
 #[derive(Default)]
@@ -192,12 +193,17 @@ fn a_refusal_beside_yes_votes_rejects_only_its_own_transaction() {
 fn a_transaction_that_waits_at_home_or_at_a_target_delays_no_other() {
     for (contested, other) in [(9, 109), (109, 9)] {
         let mut cluster = Cluster::new();
+        // g3 gets no votes, so its transaction stays in doubt, and reserves 8 of the contested account's 10.
         cluster.unreachable = Some(GroupId(3));
         cluster.pay(3, &[&[(201, 202, 1), (contested, 203, 8)]]);
         cluster.run(5);
+
+        // The first payment needs 5 from that account, and waits. The second commits.
         cluster.pay(1, &[&[(1, 101, 1), (contested, other, 5)], &[(2, 102, 1)]]);
         cluster.run(10);
         assert_eq!(std::mem::take(&mut cluster.responses), [response_with(&[(0, TransferResult::Waiting)])]);
+
+        // g3's transaction commits, which leaves too little for the waiting payment.
         cluster.unreachable = None;
         cluster.run(1200);
         assert_eq!(

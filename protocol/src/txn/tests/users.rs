@@ -50,6 +50,7 @@ fn a_transaction_that_its_grant_alone_forbids_reaches_no_log() {
 fn large_transactions_count_after_their_requests_have_timed_out() {
     let mut coordinator = serving();
     let [greedy, modest] = ["greedy", "modest"].map(|name| user(name, UserRole::Poster, "orders"));
+    // 64 values of 256 KiB with their overhead exceed the user's share of 16 MiB.
     assert_eq!((1..200).take_while(|id| begins(&mut coordinator, *id, &greedy)).count(), 63);
     assert!(begins(&mut coordinator, 200, &modest));
 }
@@ -90,7 +91,7 @@ fn a_transaction_without_a_deadline_holds_its_locks_for_seconds_only() {
 }
 
 #[test]
-fn the_votes_of_ended_attempts_do_not_add_up() {
+fn an_ended_attempt_frees_the_memory_of_its_votes() {
     let mut coordinator = serving();
     let by = user("reader", UserRole::Reader, "orders");
     for _ in 0..200 {
@@ -119,6 +120,7 @@ fn replies_in_votes_count_towards_the_memory_of_their_user() {
         role.step(Time(0), Input::Message { from, message }, effects);
         matches!(&proposed(role, effects)[..], [Command::Decide(decide)] if decide.verdict == Verdict::Abort)
     };
+    // 64 replies of 256 KiB with their overhead exceed the user's share of 16 MiB.
     assert_eq!((1..200).take_while(|id| !is_aborted(*id, "greedy")).count(), 63);
     assert!(!is_aborted(200, "modest"));
 }

@@ -347,7 +347,7 @@ pub(super) fn claims() -> impl Strategy<Value = Claims> {
 pub(super) fn lineage() -> impl Strategy<Value = Lineage> {
     vec(mark(), 0..4).prop_map(|marks| {
         let mut lineage = Lineage::default();
-        for mark in marks.iter() {
+        for mark in &marks {
             lineage.push(mark.leadership);
         }
         lineage

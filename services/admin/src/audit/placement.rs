@@ -36,7 +36,7 @@ impl Placement {
         let mut lists = Vec::new();
         for (group, own) in listed {
             let (shards, locations) = own.unwrap_or_default();
-            for ownership in shards.iter() {
+            for ownership in &shards {
                 groups.entry(ownership.shard).or_default().push(group);
             }
             map.learn(shards);

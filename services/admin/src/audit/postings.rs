@@ -243,7 +243,7 @@ impl PostingMatcher {
                     findings.report.violated(format!("{first} has posted {}, but {group} {}", side(half), side(row)));
                 }
                 _ => {
-                    for (group, row) in halves.iter() {
+                    for (group, row) in &halves {
                         findings.report_missing(
                             &row.transfer,
                             format!("{group} has posted {}, no group the other", side(row)),

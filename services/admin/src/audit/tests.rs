@@ -15,6 +15,7 @@ use super::postings::{Comparison, Difference, OpeningBalances, PostingMatcher, R
 use super::report::{AuditReport, AuditVerdict, FINDINGS_LIMIT};
 use super::totals::{GroupView, ReplicaView, check, is_quiet, sums_differ};
 
+/// The totals of an idle replica whose group has sent these amounts to other groups, and received these from them.
 fn totals(sent: u128, received: u128) -> Totals {
     // Sent amounts are debits, received ones credits.
     let debits = 500 + sent;
@@ -48,6 +49,7 @@ fn cluster() -> Vec<GroupView> {
     vec![group(1, totals(5, 0)), group(2, totals(0, 5))]
 }
 
+/// Edits the totals of one replica. Both indexes count from 0.
 fn change(groups: &mut [GroupView], group: usize, replica: usize, change: impl Fn(&mut Totals)) {
     change(groups[group].replicas[replica].totals.as_mut().expect("it answered"));
 }
@@ -71,10 +73,10 @@ fn rows() -> Vec<PostedTransfer> {
 
 fn compare_postings(reference: &[PostedTransfer], other: &[PostedTransfer]) -> Vec<Difference> {
     let mut comparison = Comparison::default();
-    for row in reference.iter() {
+    for row in reference {
         comparison.add_reference(*row);
     }
-    for row in other.iter() {
+    for row in other {
         comparison.add_other(*row);
     }
     comparison.differences()
@@ -105,7 +107,7 @@ fn a_wrong_digest_at_the_same_position_names_the_replica_that_stands_alone() {
 }
 
 #[test]
-fn another_position_is_no_difference_but_not_everything_is_seen() {
+fn a_lagging_replica_makes_the_audit_incomplete() {
     let mut groups = cluster();
     change(&mut groups, 0, 2, |totals| {
         totals.applied = Slot(39);
@@ -137,9 +139,9 @@ fn a_waiting_transaction_makes_the_audit_incomplete() {
 }
 
 #[test]
-fn without_a_group_the_sums_say_nothing() {
+fn conservation_is_unknown_while_a_group_is_down() {
     let mut groups = cluster();
-    for replica in groups[1].replicas.iter_mut() {
+    for replica in &mut groups[1].replicas {
         replica.totals = None;
     }
     let report = check_totals(&groups);
@@ -169,7 +171,7 @@ fn money_from_a_reserved_account_is_a_violation_though_debits_equal_credits() {
 fn conservation_is_modulo_2_to_the_128() {
     let mut groups = cluster();
     for replica in 0..3 {
-        // More was received than sent, and the debits have wrapped around.
+        // g1 has sent 4 more than it has received, so its debits exceed its credits by 4 and have wrapped around.
         let sent = u128::MAX - 1;
         let received = u128::MAX - 5;
         let none = LedgerTotals::default();
@@ -182,7 +184,7 @@ fn conservation_is_modulo_2_to_the_128() {
 }
 
 #[test]
-fn what_was_sent_must_have_been_received_once_nothing_is_under_way() {
+fn sent_and_received_amounts_must_match_in_an_idle_cluster() {
     let mut groups = cluster();
     for replica in 0..3 {
         let ledger = totals(0, 4).ledgers;
@@ -192,6 +194,8 @@ fn what_was_sent_must_have_been_received_once_nothing_is_under_way() {
     let report = check_totals(&groups);
     assert_eq!((report.verdict, report.conserved), (AuditVerdict::Violated, Some(false)));
     assert_eq!(report.findings, ["ledger 1: 5 were sent between groups, but 4 were received"]);
+
+    // Under load, the groups are read at different moments.
     let mut moving = AuditReport::default();
     check(&groups, false, &mut moving);
     assert_eq!(
@@ -199,6 +203,8 @@ fn what_was_sent_must_have_been_received_once_nothing_is_under_way() {
         (AuditVerdict::Incomplete, None),
         "sums of different moments say nothing"
     );
+
+    // A transaction in doubt may explain the difference.
     for replica in 0..3 {
         change(&mut groups, 1, replica, |totals| totals.in_doubt = 1);
     }
@@ -207,7 +213,7 @@ fn what_was_sent_must_have_been_received_once_nothing_is_under_way() {
 }
 
 #[test]
-fn what_is_pending_as_debits_must_be_pending_as_credits() {
+fn pending_debits_must_equal_pending_credits() {
     let mut groups = cluster();
     for replica in 0..3 {
         change(&mut groups, 0, replica, |totals| totals.ledgers[0].debits_pending = 7);
@@ -230,7 +236,7 @@ fn one_transaction_is_reported_in_the_singular() {
 }
 
 #[test]
-fn something_in_doubt_is_counted_once_a_group_and_keeps_the_audit_incomplete() {
+fn transactions_in_doubt_count_once_per_group_and_make_the_audit_incomplete() {
     let mut groups = cluster();
     for replica in 0..3 {
         change(&mut groups, 1, replica, |totals| totals.in_doubt = 2);
@@ -257,7 +263,7 @@ fn equal_postings_in_any_order_have_no_difference() {
 }
 
 #[test]
-fn a_planted_loss_is_named_with_its_node() {
+fn a_missing_posting_is_reported_with_its_node() {
     let mut other = rows();
     let lost = other.remove(3);
     assert_eq!(compare_postings(&rows(), &other), [Difference::Missing(lost)]);
@@ -268,7 +274,7 @@ fn a_planted_loss_is_named_with_its_node() {
 }
 
 #[test]
-fn a_planted_double_is_named_with_its_node() {
+fn a_duplicate_posting_is_reported_with_its_node() {
     let mut other = rows();
     other.insert(6, other[1]);
     assert_eq!(compare_postings(&rows(), &other), [Difference::Extra(rows()[1])]);
@@ -279,7 +285,7 @@ fn a_planted_double_is_named_with_its_node() {
 }
 
 #[test]
-fn a_planted_change_of_an_amount_is_named_with_both_contents() {
+fn a_changed_amount_is_reported_with_both_versions() {
     let mut other = rows();
     other[4].transfer.amount = 3;
     let report = report_of(compare_postings(&rows(), &other));
@@ -313,9 +319,10 @@ fn accounts_follow_from_the_opening_balances_and_the_postings() {
     assert!(found[2].starts_with("account 200: unchanged, but"));
 }
 
+/// Matches the debit and credit sides of rows, each given with the number of its group.
 fn match_postings(rows: &[(u16, PostedTransfer)]) -> AuditReport {
     let mut matcher = PostingMatcher::default();
-    for (group, row) in rows.iter() {
+    for (group, row) in rows {
         matcher.add(GroupId(*group), *row);
     }
     let mut findings = AuditFindings::default();
@@ -347,7 +354,8 @@ fn one_group_may_have_both_sides_as_two_rows_but_no_side_twice() {
 
 #[test]
 fn a_round_counts_only_if_each_shard_is_in_exactly_one_group() {
-    let judged = |first: &[u16], second: &[u16], at_one_moment| {
+    // The arguments are the shards that g1 and g2 report as their own.
+    let audit = |first: &[u16], second: &[u16], at_one_moment| {
         let map = ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]);
         let own = |shards: &[u16]| {
             Some((shards.iter().flat_map(|shard| map.ownership(ShardId(*shard))).collect(), Vec::new()))
@@ -357,17 +365,17 @@ fn a_round_counts_only_if_each_shard_is_in_exactly_one_group() {
         placement.check(at_one_moment, &mut report);
         (placement.is_consistent(), report.verdict)
     };
-    assert_eq!(judged(&[], &[0, 1], true), (true, AuditVerdict::Clean));
-    assert_eq!(judged(&[], &[1], true), (false, AuditVerdict::Incomplete));
-    assert_eq!(judged(&[0], &[0, 1], false), (false, AuditVerdict::Incomplete));
-    assert_eq!(judged(&[0], &[0, 1], true), (false, AuditVerdict::Violated));
+    assert_eq!(audit(&[], &[0, 1], true), (true, AuditVerdict::Clean));
+    assert_eq!(audit(&[], &[1], true), (false, AuditVerdict::Incomplete));
+    assert_eq!(audit(&[0], &[0, 1], false), (false, AuditVerdict::Incomplete));
+    assert_eq!(audit(&[0], &[0, 1], true), (false, AuditVerdict::Violated));
 }
 
 #[test]
 fn an_audit_counts_only_if_it_has_seen_both_ends_of_an_account_move() {
     let map = ShardMap::new(Layout::hash(2), vec![GroupId(1), GroupId(2)]);
     let account = (1..).map(AccountId).find(|account| map.shard_of(*account) == Some(ShardId(0))).unwrap();
-    let judged = |has_left: bool, has_arrived: bool| {
+    let audit = |has_left: bool, has_arrived: bool| {
         let listed = |shard: u16, has_changed: bool, moved_accounts: MovedAccountTally| {
             let before = map.ownership(ShardId(shard)).unwrap();
             let of = if has_changed {
@@ -378,6 +386,8 @@ fn an_audit_counts_only_if_it_has_seen_both_ends_of_an_account_move() {
             let list = MovedAccountList { of, accounts: vec![account; of.moved_accounts.count as usize].into() };
             (of.owner, Some((vec![of], vec![list])))
         };
+        // The two ends of a move add opposite numbers to `crossings`, so the sum is zero only if both or neither are
+        // seen.
         let source = listed(0, has_left, MovedAccountTally { count: 0, crossings: 77 });
         let target = listed(1, has_arrived, MovedAccountTally { count: 1, crossings: 77_u64.wrapping_neg() });
         let placement = Placement::new(&map, vec![source, target]);
@@ -385,11 +395,11 @@ fn an_audit_counts_only_if_it_has_seen_both_ends_of_an_account_move() {
         placement.check(true, &mut report);
         (placement.is_consistent(), report.verdict, placement.groups_of(account).to_vec())
     };
-    assert_eq!(judged(false, false), (true, AuditVerdict::Clean, vec![GroupId(1)]));
-    assert_eq!(judged(true, true), (true, AuditVerdict::Clean, vec![GroupId(2)]));
+    assert_eq!(audit(false, false), (true, AuditVerdict::Clean, vec![GroupId(1)]));
+    assert_eq!(audit(true, true), (true, AuditVerdict::Clean, vec![GroupId(2)]));
     // In neither group, and in both.
-    assert_eq!(judged(true, false), (false, AuditVerdict::Incomplete, Vec::new()));
-    assert_eq!(judged(false, true), (false, AuditVerdict::Incomplete, Vec::new()));
+    assert_eq!(audit(true, false), (false, AuditVerdict::Incomplete, Vec::new()));
+    assert_eq!(audit(false, true), (false, AuditVerdict::Incomplete, Vec::new()));
 }
 
 #[test]
@@ -405,7 +415,7 @@ fn the_move_of_a_shard_leaves_the_accounts_of_other_shards_unaffected() {
 }
 
 #[test]
-fn a_double_that_all_replicas_share_is_found_by_matching() {
+fn a_duplicate_on_all_replicas_is_found_by_matching_sides() {
     let debit = posted(1, 1, 5, 2, Sides::Debit);
     let credit = posted(1, 1, 5, 2, Sides::Credit);
     let report = match_postings(&[(1, debit), (2, credit), (2, credit)]);
@@ -474,6 +484,7 @@ fn the_report_has_the_fields_of_the_summary() {
 
 #[test]
 fn a_client_may_use_a_derived_id_once() {
+    // A client can compute the id that a transaction derives for a transfer, and give it to a transfer of its own.
     let txn = drachma_protocol::ids::TxnId { id: TransferId(7), first: AccountId(1) };
     let alone = |amount, sides| posted(txn.posting_id(0).0, 1, 5, amount, sides);
     let within = |amount, sides| PostedTransfer { transaction: Some(txn), ..alone(amount, sides) };
@@ -487,11 +498,15 @@ fn a_client_may_use_a_derived_id_once() {
     for rows in [[derived, separate], [separate, derived], [derived, namesake], [derived, derived]] {
         assert_eq!((match_postings(&rows.map(|row| (1, row))), across(&rows)), Default::default(), "{rows:?}");
     }
+
+    // These are true duplicates: a third use, a transaction posted at two dates, and an id that is not derived.
     let again = PostedTransfer { posted_at: Date(0), ..derived };
     let own = PostedTransfer { transaction: Some(txn), ..rows()[0] };
     for rows in [&[derived, namesake, separate][..], &[derived, separate, separate], &[derived, again], &[own, own]] {
         assert_eq!(across(rows).doubled, 1, "{rows:?}");
     }
+
+    // Each use of the id needs both its sides.
     let half = [within(1, Sides::Debit), within(1, Sides::Debit), within(1, Sides::Credit)];
     assert_eq!(match_postings(&half.map(|row| (1, row))).missing, 1);
 }

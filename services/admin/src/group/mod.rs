@@ -136,7 +136,10 @@ impl AdditionPlan {
 
     /// Why the group would violate the zone rule, if it would. Its event must then be forced.
     pub fn zone_risk(&self) -> Option<String> {
-        check_zones(&self.map, self.order.group, &[], &self.order.voters).err().filter(|_| !self.exists)
+        if self.exists {
+            return None;
+        }
+        check_zones(&self.map, self.order.group, &[], &self.order.voters).err()
     }
 
     /// The group's nodes: those with a full replica, then the witnesses.

@@ -60,8 +60,10 @@ impl MembershipPlan {
         let view = replicas::leader_view(admin, group).await?;
         let non_members: Vec<_> =
             nodes.iter().filter(|node| MemberState::of(&view.members, **node).is_none()).collect();
-        // If none of them is a member, the change was repeated.
-        if let Some(node) = non_members.first().filter(|_| non_members.len() < nodes.len()) {
+        // If none of them is a member, the command is being repeated, which is not an error.
+        if let Some(node) = non_members.first()
+            && non_members.len() < nodes.len()
+        {
             return Err(Error::NotMember { node: **node, group, members: view.members.nodes().collect() });
         }
         let goal = MembersGoal { even, ..removal_goal(group, nodes) };

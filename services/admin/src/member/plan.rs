@@ -80,7 +80,7 @@ impl MembershipPlan {
         let mut unchanged = Vec::new();
         let mut new = Vec::new();
         for (LeaderView { group, leader, members }, goal) in goals {
-            let mut roles: Vec<_> = goal.open(&members).into_iter().collect();
+            let mut roles: Vec<_> = goal.open(&members).collect();
             if roles.is_empty() {
                 unchanged.push((group, members));
                 continue;

@@ -27,7 +27,8 @@ fn participants(transfer: Transfer) -> Participants {
     Action::from(transfer).participants(&Settings::by_range().genesis(GroupId(1)).map)
 }
 
-/// The log of a group of the sample, after its first leader's entry and one session.
+/// The log of a group of the sample cluster, after its first leader's entry and one session. Every account starts
+/// with 10. Accounts up to 3000 are in g1, and the next 3000 in g2.
 fn log(group: u16) -> LogReplay {
     let mut replay = LogReplay::new(Settings::by_range().genesis(GroupId(group)));
     let member = |n| Member { replica: ReplicaId(n), node: NodeId(n as u16), incarnation: Default::default() };
@@ -42,13 +43,13 @@ fn log(group: u16) -> LogReplay {
         session: None,
         sequence: 0,
         body: to_vec(&SessionId(7)).into(),
-        ..empty()
+        ..command_defaults()
     };
     assert_eq!(record_lines(&mut replay, vec![Command::client(client, Grant::UNRESTRICTED)]), Vec::<String>::new());
     replay
 }
 
-fn empty() -> ClientCommand {
+fn command_defaults() -> ClientCommand {
     ClientCommand {
         kind: CommandKind::Transfers,
         session: Some(Session { id: SessionId(7), registered: Slot(1) }),
@@ -62,7 +63,10 @@ fn empty() -> ClientCommand {
 
 fn batch(sequence: u64, transfers: &[Transfer]) -> Command {
     let body = to_vec(&transfers.to_vec()).into();
-    Command::client(ClientCommand { sequence, count: transfers.len() as u32, body, ..empty() }, Grant::UNRESTRICTED)
+    Command::client(
+        ClientCommand { sequence, count: transfers.len() as u32, body, ..command_defaults() },
+        Grant::UNRESTRICTED,
+    )
 }
 
 fn entry(content: EntryContent) -> Vec<u8> {
@@ -89,7 +93,7 @@ fn line(LogRecord { txn, event, by, .. }: &LogRecord) -> String {
 }
 
 #[test]
-fn a_batch_is_told_transfer_by_transfer_with_new_balances() {
+fn each_transfer_of_a_batch_is_reported_with_new_balances() {
     let mut replay = log(1);
     let commands = vec![batch(1, &[transfer(1, 5, 6, 4), transfer(2, 5, 6, 7), transfer(3, 5, 6, 6)])];
     let expected = [
@@ -108,7 +112,7 @@ fn a_batch_is_told_transfer_by_transfer_with_new_balances() {
 }
 
 #[test]
-fn what_is_sent_again_is_told_once() {
+fn a_retried_transfer_is_reported_once() {
     let mut replay = log(1);
     let once = [transfer(1, 5, 6, 4)];
     assert_eq!(record_lines(&mut replay, vec![batch(1, &once), batch(2, &once)]).len(), 4);
@@ -118,7 +122,7 @@ fn what_is_sent_again_is_told_once() {
 }
 
 #[test]
-fn each_group_tells_its_own_side_of_a_transaction() {
+fn each_group_reports_its_own_side_of_a_transaction() {
     let transfer = transfer(1, 5, 3005, 4);
     let txn = TxnId::from(&transfer);
     let participants = participants(transfer);
@@ -172,7 +176,7 @@ fn each_group_tells_its_own_side_of_a_transaction() {
 }
 
 #[test]
-fn a_debit_that_waits_is_ended_by_what_it_waited_for() {
+fn a_waiting_debit_commits_when_its_blocker_aborts() {
     let out = transfer(1, 5, 3005, 8);
     let txn = TxnId::from(&out);
     let age = Age { counter: 1, id: out.id };
@@ -189,7 +193,7 @@ fn a_debit_that_waits_is_ended_by_what_it_waited_for() {
 }
 
 #[test]
-fn a_cancel_ends_an_id_that_nobody_has_used() {
+fn cancelling_an_unused_id_reports_one_abort() {
     let mut replay = log(1);
     let txn = TxnId { id: TransferId(9), first: AccountId(5) };
     assert_eq!(
@@ -203,7 +207,7 @@ fn a_cancel_ends_an_id_that_nobody_has_used() {
 }
 
 #[test]
-fn what_is_no_entry_is_refused() {
+fn an_undecodable_entry_is_refused() {
     assert!(log(1).apply(b"nonsense").unwrap_err().to_string().contains("slot 2 is not a valid entry"));
 }
 
@@ -229,14 +233,14 @@ fn transaction(id: u128, operations: Vec<Operation>) -> Transaction {
 fn transaction_command(transaction: &Transaction) -> Command {
     let kind = CommandKind::Transaction;
     let body = to_vec(transaction).into();
-    Command::client(ClientCommand { kind, session: None, body, ..empty() }, Grant::UNRESTRICTED)
+    Command::client(ClientCommand { kind, session: None, body, ..command_defaults() }, Grant::UNRESTRICTED)
 }
 
 fn batch_command(batch: &[Transaction]) -> Command {
     let kind = CommandKind::TransactionsAtOnce;
     let count = batch.len() as u32;
     let body = to_vec(&batch.to_vec()).into();
-    Command::client(ClientCommand { kind, session: None, count, body, ..empty() }, Grant::UNRESTRICTED)
+    Command::client(ClientCommand { kind, session: None, count, body, ..command_defaults() }, Grant::UNRESTRICTED)
 }
 
 /// The records of a group, with the key's name shortened.
@@ -246,7 +250,7 @@ fn record_lines_for_key(key: &Key, replay: &mut LogReplay, commands: Vec<Command
 }
 
 #[test]
-fn transactions_that_came_together_are_told_one_by_one() {
+fn batched_transactions_are_reported_one_by_one() {
     let mut replay = log(1);
     let key = key(1, "a");
     let add = |id| transaction(id, vec![Operation::Add(Add { key: key.clone(), delta: 1 })]);
@@ -267,7 +271,7 @@ fn transactions_that_came_together_are_told_one_by_one() {
 }
 
 #[test]
-fn a_transaction_of_one_group_tells_each_new_value_and_balance_once() {
+fn a_local_transaction_reports_each_new_value_and_balance_once() {
     let mut replay = log(1);
     let key = key(1, "a");
     let add = |delta| Operation::Add(Add { key: key.clone(), delta });
@@ -292,7 +296,7 @@ fn a_transaction_of_one_group_tells_each_new_value_and_balance_once() {
 }
 
 #[test]
-fn a_swap_between_groups_tells_on_each_side_what_came_from_the_other() {
+fn each_group_of_a_swap_reports_the_value_from_the_other() {
     let left = key(1, "a");
     let right = key(2, "a");
     let swap = transaction(1, vec![Operation::Swap(Swap { left: left.clone(), right: right.clone() })]);
@@ -306,14 +310,12 @@ fn a_swap_between_groups_tells_on_each_side_what_came_from_the_other() {
 
     let mut coordinator = log(1);
     record_lines(&mut coordinator, vec![transaction_command(&transaction(8, vec![put(&left, "l")]))]);
-    let of = participants.clone();
-    let deciding = action.clone();
     let begin = Begin {
         txn,
         attempt: ATTEMPT,
         age,
-        participants: of,
-        action: deciding.into(),
+        participants: participants.clone(),
+        action: action.clone().into(),
         deadline,
         by: Grant::UNRESTRICTED,
     };
@@ -335,14 +337,14 @@ fn a_swap_between_groups_tells_on_each_side_what_came_from_the_other() {
 }
 
 #[test]
-fn what_waited_is_told_after_what_it_waited_for() {
+fn a_waiting_transaction_is_reported_after_its_blocker() {
     let mut replay = log(1);
     let here = key(1, "a");
     let there = key(2, "a");
-    let over = transaction(1, vec![put(&here, "first"), put(&there, "x")]);
+    let across_groups = transaction(1, vec![put(&here, "first"), put(&there, "x")]);
     let map = Settings::by_range().genesis(GroupId(1)).map;
-    let txn = over.txn(&map);
-    let participants = over.participants(&map);
+    let txn = across_groups.txn(&map);
+    let participants = across_groups.participants(&map);
     let age = Age { counter: 1, id: TransferId(1) };
     let deadline = Span::from_millis(2000);
     let begin = Begin {
@@ -350,11 +352,13 @@ fn what_waited_is_told_after_what_it_waited_for() {
         attempt: ATTEMPT,
         age,
         participants,
-        action: Action::from(over).into(),
+        action: Action::from(across_groups).into(),
         deadline,
         by: Grant::UNRESTRICTED,
     };
     assert_eq!(record_lines(&mut replay, vec![Command::Begin(begin)]), ["<1, Start>"]);
+
+    // Transaction 1 has locked the key, so transaction 2 must wait.
     let early = transaction_command(&transaction(2, vec![put(&here, "second")]));
     assert_eq!(record_lines(&mut replay, vec![early.clone()]), ["<2, Start>"], "it waits");
     assert_eq!(
@@ -363,7 +367,9 @@ fn what_waited_is_told_after_what_it_waited_for() {
         "and is reported once, however often it is sent"
     );
     let again = batch_command(&[transaction(2, vec![put(&here, "second")])]);
-    assert_eq!(record_lines(&mut replay, vec![again]), Vec::<String>::new(), "that it is to try again is not its end");
+    assert_eq!(record_lines(&mut replay, vec![again]), Vec::<String>::new(), "a request to retry is not an abort");
+
+    // The decision frees the key. Transaction 2 then runs before 3, which arrives in the same entry.
     let replies = vec![Reply::Done(drachma_protocol::wire::codec::Nothing {}); 2];
     let decide =
         Command::Decide(Decide { txn, attempt: ATTEMPT, verdict: Verdict::Commit, at: Date(1).into(), replies });
@@ -381,7 +387,7 @@ fn what_waited_is_told_after_what_it_waited_for() {
 }
 
 #[test]
-fn a_log_without_its_beginning_tells_what_became_of_its_transactions() {
+fn a_log_suffix_reports_the_outcomes_of_its_transactions() {
     let mut suffix = SuffixReplay::new(Settings::by_range().shard_map(), Slot(40));
     let transfers = [transfer(1, 1, 2, 5), transfer(2, 1, 2, 5), transfer(3, 1, 2, 5)];
     let commands = vec![batch(1, &transfers), batch(2, &transfers[..1])];
@@ -414,12 +420,12 @@ fn a_log_without_its_beginning_tells_what_became_of_its_transactions() {
 }
 
 #[test]
-fn the_steps_of_a_bundle_are_told_one_by_one_with_their_users() {
+fn the_steps_of_a_bundle_are_reported_one_by_one_with_their_users() {
     let attempt = ATTEMPT;
     let deadline = Span::from_millis(2000);
     let verdict = Verdict::Commit;
     let at = Date(1).into();
-    for (group, account, balance) in [(1, 0, 6), (2, 3000, 14)] {
+    for (group, account_offset, balance) in [(1, 0, 6), (2, 3000, 14)] {
         let mut prepares = Vec::new();
         let mut commits = Vec::new();
         for (id, user) in [(1, "ann"), (2, "ben")] {
@@ -441,7 +447,7 @@ fn the_steps_of_a_bundle_are_told_one_by_one_with_their_users() {
         assert_eq!((prepares.len(), commits.len()), (1, 1));
         let mut replay = log(group);
         assert_eq!(record_lines(&mut replay, prepares.clone()), ["<1, Start> by ann", "<2, Start> by ben"]);
-        let ended = |id| [format!("<{id}, Update, {}, {balance}>", account + id), format!("<{id}, Commit>")];
+        let ended = |id| [format!("<{id}, Update, {}, {balance}>", account_offset + id), format!("<{id}, Commit>")];
         assert_eq!(record_lines(&mut replay, commits.clone()), [1, 2].map(ended).concat());
 
         let mut suffix = SuffixReplay::new(Settings::by_range().shard_map(), Slot(40));

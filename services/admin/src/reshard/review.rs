@@ -147,7 +147,7 @@ impl PlanReview {
         };
         let goals: Vec<_> = self.moves.iter().cloned().map(Goal::Accounts).take_while(fits).take(STEPS_LIMIT).collect();
         let mut digest = DefaultHasher::new();
-        for planned in plan.iter() {
+        for planned in plan {
             (planned.account, planned.to, planned.host).hash(&mut digest);
         }
         let name: String = name.chars().filter(|character| !character.is_control()).take(TEXT_LIMIT / 8).collect();
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn an_account_that_was_ordered_in_vain_gets_the_reason_of_its_step() {
+    fn an_account_whose_move_was_skipped_gets_the_reason_of_its_step() {
         let moving = (G1, AccountLocation { obstacle: Some(AccountSkipReason::Moving), ..live(G1, 0).1 });
         let mut review = review(&map(2), [(None, live(G1, 0)), (None, moving)]);
         let submit = CatalogOrder::Submit(Box::new(review.event("plan", &[]).unwrap()));

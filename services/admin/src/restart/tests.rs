@@ -215,13 +215,16 @@ fn a_successor_is_a_caught_up_full_voter_and_preferably_restarted() {
 #[test]
 fn a_node_is_back_when_it_votes_and_has_caught_up() {
     let states = [VOTER, VOTER, WITNESS, READER, LEARNER];
-    let lack = |node: u16, change: fn(&mut Health)| view(&states, change).not_back_reason(NodeId(node));
-    assert!((1..=5).all(|node| lack(node, |_| {}).is_none()));
-    assert_eq!(lack(2, |health| replay(health, 2)).unwrap(), "g1: its replica has not caught up");
-    assert_eq!(lack(4, |health| replay(health, 4)).unwrap(), "g1: its replica has not caught up");
-    assert_eq!(lack(5, |health| replay(health, 5)), None);
-    assert_eq!(lack(3, |health| follower(health, 3).votes = false).unwrap(), "g1: the leader does not count its vote");
-    assert_eq!(lack(2, |health| health.groups[0].replicas[0].leader = None).unwrap(), "g1: no leader");
+    let reason = |node: u16, change: fn(&mut Health)| view(&states, change).not_back_reason(NodeId(node));
+    assert!((1..=5).all(|node| reason(node, |_| {}).is_none()));
+    assert_eq!(reason(2, |health| replay(health, 2)).unwrap(), "g1: its replica has not caught up");
+    assert_eq!(reason(4, |health| replay(health, 4)).unwrap(), "g1: its replica has not caught up");
+    assert_eq!(reason(5, |health| replay(health, 5)), None);
+    assert_eq!(
+        reason(3, |health| follower(health, 3).votes = false).unwrap(),
+        "g1: the leader does not count its vote"
+    );
+    assert_eq!(reason(2, |health| health.groups[0].replicas[0].leader = None).unwrap(), "g1: no leader");
     let broken = |health: &mut Health| {
         let kind = String::new();
         let text = "broken".to_owned();
@@ -229,7 +232,7 @@ fn a_node_is_back_when_it_votes_and_has_caught_up() {
         let problem = Problem { kind, impact: Impact::Replica, group: None, peer: None, text, advice, is_past: false };
         health.reports.0.insert(NodeId(2), vec![problem]);
     };
-    assert_eq!(lack(2, broken).unwrap(), "g1: broken");
+    assert_eq!(reason(2, broken).unwrap(), "g1: broken");
 }
 
 #[test]

@@ -107,7 +107,7 @@ async fn follow(
     let filter = Box::pin(query.filter(&books, call)).await?;
     let memory = MEMORY_PER_BYTE * bytes + PAGE_BYTES * client.map().groups.len();
     let wider = items.take_filter(&filter);
-    let mut first = None;
+    let mut first_cursor = None;
     let source = wider.as_ref().unwrap_or(&filter);
     loop {
         let read = Box::pin(async {
@@ -125,7 +125,7 @@ async fn follow(
             if wider.is_some() {
                 changes = changes.with_all_commits();
             }
-            first.get_or_insert(changes.cursor());
+            first_cursor.get_or_insert(changes.cursor());
             if !call.prefers_to_wait() {
                 changes.stop_at(Some(current_cut(client, call).await?));
             }
@@ -146,8 +146,8 @@ async fn follow(
         match wake {
             WakeReason::Read => {}
             _ if current_at.is_some_and(|at| at.elapsed() < CURRENT_FOR) => return Ok(empty_page(cursor, false)),
-            WakeReason::Stalled(error) if first == Some(cursor) => return Err(error.into()),
-            WakeReason::TimedOut if first == Some(cursor) => {
+            WakeReason::Stalled(error) if first_cursor == Some(cursor) => return Err(error.into()),
+            WakeReason::TimedOut if first_cursor == Some(cursor) => {
                 return Err(kinds::UNAVAILABLE.because("the cluster did not answer in time"));
             }
             // Without the leaders' confirmation, the page must not claim to be current. If the problem lasts, the next
@@ -184,7 +184,7 @@ impl StreamQuery {
     }
 
     async fn filter(&self, books: &Books, call: &Call) -> Result<ChangeFilter, Problem> {
-        let (ledger, names) = match self.ledger.as_ref().map(|ledger| &ledger.0) {
+        let (ledger, named_ledger) = match self.ledger.as_ref().map(|ledger| &ledger.0) {
             None => (None, None),
             Some(LedgerRef::Number(number)) => (Some(*number), None),
             Some(name) => {
@@ -192,7 +192,7 @@ impl StreamQuery {
                 (Some(number), Some(number))
             }
         };
-        let account = |text: &str| match names {
+        let account = |text: &str| match named_ledger {
             Some(ledger) => {
                 text.parse::<AccountRef>().map(|account| account.id(ledger)).map_err(|error| error.to_string())
             }
@@ -223,7 +223,7 @@ enum ReadOutcome {
     Idle(PollPosition),
 }
 
-/// Whether a window ends at the present. In a busy cluster, few are current.
+/// Whether a window ends at or shortly before the present. In a busy cluster, few end exactly at it.
 fn is_recent(window: &ChangeWindow) -> bool {
     window.is_current || Duration::from_nanos(window.until.0) + CURRENT_FOR >= clock()
 }

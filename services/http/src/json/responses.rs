@@ -191,15 +191,15 @@ impl From<Details> for Transaction {
         for (transfer, reversed) in transaction.transfers.iter_mut().zip(details.reversed) {
             transfer.reversed = reversed.map(Amount);
         }
-        if let Some((terms, now)) = transaction.hold.as_mut().zip(details.hold) {
-            terms.state = Some(match now.state {
+        if let Some((terms, current)) = transaction.hold.as_mut().zip(details.hold) {
+            terms.state = Some(match current.state {
                 PendingState::Open => HoldState::Open,
                 PendingState::Posted => HoldState::Captured,
                 PendingState::Voided => HoldState::Released,
                 PendingState::Expired => HoldState::Expired,
             });
-            terms.expires_at = now.expires_at.map(DateTime);
-            terms.ended_by = now.ended_by.map(TransactionId);
+            terms.expires_at = current.expires_at.map(DateTime);
+            terms.ended_by = current.ended_by.map(TransactionId);
         }
         transaction
     }
@@ -295,8 +295,8 @@ pub(crate) struct Terms {
 }
 
 impl From<books::Controls> for Terms {
-    fn from(terms: books::Controls) -> Terms {
-        Terms { frozen: terms.frozen.into(), overdraft_limit: Amount(terms.overdraft_limit) }
+    fn from(controls: books::Controls) -> Terms {
+        Terms { frozen: controls.frozen.into(), overdraft_limit: Amount(controls.overdraft_limit) }
     }
 }
 
@@ -523,6 +523,7 @@ impl From<(u16, Sums)> for CodeSums {
 
 impl From<books::TrialBalance> for TrialBalance {
     fn from(books::TrialBalance { ledger, codes, total }: books::TrialBalance) -> TrialBalance {
+        // The total is formatted like the sums of one code. The code 0 is a placeholder.
         let CodeSums { accounts, debits, credits, balance, .. } = (0, total).into();
         let codes = codes.into_iter().map(CodeSums::from).collect();
         TrialBalance { ledger: ledger.into(), accounts, debits, credits, balance, codes }

@@ -43,7 +43,7 @@ fn an_amount_is_a_decimal_string() {
 }
 
 #[test]
-fn a_body_has_only_one_reading() {
+fn malformed_and_ambiguous_bodies_are_refused() {
     for (body, expected) in [
         ("{", "malformed_json"),
         ("{} {}", "malformed_json"),
@@ -83,7 +83,7 @@ fn a_body_has_only_one_reading() {
 }
 
 #[test]
-fn arrays_and_quotes_have_their_limits() {
+fn arrays_and_input_quoted_in_errors_are_bounded() {
     let writes = |count| json!({"writes": vec![json!({"key": "k", "add": 1}); count]}).to_string();
     assert!(payment(&writes(100)).is_ok());
     assert_eq!(fault(payment(&writes(101))), "invalid_request #/writes");
@@ -99,7 +99,7 @@ fn arrays_and_quotes_have_their_limits() {
 }
 
 #[test]
-fn conditions_and_writes_have_their_forms() {
+fn conditions_and_writes_are_parsed_and_keys_are_rendered() {
     let parsed = payment(
         r#"{"conditions":[{"ledger":"EUR","account":"~7","of":"held","at_most":"-1.0"},{"key":"k","exists":true},
             {"key":"6b","equals":"ff","hex":true}],"writes":[{"key":"k","add":-1},{"key":"k","delete":true}]}"#,
@@ -135,11 +135,11 @@ fn a_date_has_a_time_and_an_offset() {
         assert_eq!(shown(text), "2026-11-01T10:00:00.250000Z", "{text}");
     }
     assert_eq!(shown("2026-11-01T12:00+02:00"), "2026-11-01T10:00:00.000000Z");
-    let relative =
+    let invalid =
         ["today", "3d", "0", "2026-11-01", "2026-11-01T10:00:00", "2026-11-01 10:00:00", "2026-11-01T10:00:00.Z"];
-    let relative =
-        relative.into_iter().chain(["2026-11-01T10Z", "2026-11-01T10:00:00+2", "2026-11-01T10:00:00 ", "2026-11-01ä"]);
-    for text in relative.chain(["1969-12-31T23:59:59Z", "2026-02-30T10:00:00Z", "2026-11-01T10:00:00+24:00"]) {
+    let invalid =
+        invalid.into_iter().chain(["2026-11-01T10Z", "2026-11-01T10:00:00+2", "2026-11-01T10:00:00 ", "2026-11-01ä"]);
+    for text in invalid.chain(["1969-12-31T23:59:59Z", "2026-02-30T10:00:00Z", "2026-11-01T10:00:00+24:00"]) {
         assert_eq!(shown(text), Value::Null, "{text}");
     }
 }

@@ -190,15 +190,21 @@ fn date_time(text: &str) -> Result<Date, String> {
     let expected = "expected a time from 1970 to 9998 with an offset, such as 2026-11-01T00:00:00Z";
     let (day, rest) = text.split_at_checked("2026-11-01T".len()).ok_or(expected)?;
     let (time, zone) = rest.split_at(rest.find(['Z', 'z', '+', '-', ' ']).ok_or(expected)?);
+    // With every digit replaced by 0, each part can be compared with its pattern.
     let shape = |part: &str| part.replace(|character: char| character.is_ascii_digit(), "0");
-    let is_whole = matches!(&*shape(day), "0000-00-00T" | "0000-00-00t" | "0000-00-00 ")
+    let is_well_formed = matches!(&*shape(day), "0000-00-00T" | "0000-00-00t" | "0000-00-00 ")
         && shape(time).starts_with("00:00")
         && (matches!(zone, "Z" | "z") || matches!(&*shape(&zone[1..]), "00" | "0000" | "00:00") && zone[1..] < *"24");
-    // A query's `+` arrives as a space, unless it was escaped. Digits after the nanoseconds cannot be parsed.
-    let is_cut = time.len() > NANOSECONDS && time.as_bytes()[NANOSECONDS..].iter().all(u8::is_ascii_digit);
-    let time = time.get(..NANOSECONDS).filter(|_| is_cut).unwrap_or(time);
+    if !is_well_formed {
+        return Err(expected.to_owned());
+    }
+
+    // Digits after the nanoseconds cannot be parsed, so they are dropped.
+    let is_too_precise = time.len() > NANOSECONDS && time.as_bytes()[NANOSECONDS..].iter().all(u8::is_ascii_digit);
+    let time = if is_too_precise { time.get(..NANOSECONDS).unwrap_or(time) } else { time };
+    // A query's `+` arrives as a space, unless it was escaped.
     let text = &[day, time, &zone.replace(' ', "+")].concat();
-    date::parse(text).ok().filter(|_| is_whole).map(Date).ok_or_else(|| expected.to_owned())
+    date::parse(text).map(Date).map_err(|_| expected.to_owned())
 }
 
 /// Your own text to search by, such as an invoice number: 1 to 255 bytes of UTF-8. It need not be unique.

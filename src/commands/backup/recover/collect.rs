@@ -236,7 +236,7 @@ fn save(mut survivor: SurvivingDirectory, path: &Path) -> Result<(), Failure> {
         contents: None,
         marks: survivor.watermarks(),
     });
-    for warning in warnings.iter() {
+    for warning in &warnings {
         output::remark(format!("warning: {warning}"));
     }
     let now = Date(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64);

@@ -43,7 +43,7 @@ impl RecoveryReport {
 
     /// Shows what is known before the merge runs.
     pub(super) fn show_plan(&self, format: Format) -> Result<(), Failure> {
-        for warning in self.warnings.iter() {
+        for warning in &self.warnings {
             output::remark(format!("warning: {warning}"));
         }
         if format == Format::Json {

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_file_has_one_user_and_is_never_guessed() {
+    fn a_cursor_file_is_locked_and_refused_if_invalid() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("hook.cursor");
         let long = ChangeCursor::through(ClusterId(7), Timestamp(9));

@@ -18,7 +18,7 @@ use crate::import::{EqualRows, content, explicit_fingerprint, row_id};
 
 const NAME_THE_RUN: &str = "name the run, such as `--run-id salaries-november`";
 
-/// Returns the rows as the manifest has them.
+/// Checks the rows, and returns each as an entry for the manifest, the cluster's list of the rows of this run.
 pub(super) async fn check(
     context: &Context,
     files: &TransactionFiles,
@@ -104,6 +104,7 @@ async fn validate(context: &Context, name: &TxnName, payment: &Payment) -> Resul
 #[derive(Default)]
 struct AccountCheck<'a> {
     seen: HashSet<AccountId>,
+    /// The accounts that have yet to be looked up, each with the first row that uses it.
     unread: Vec<(LedgerRef, AccountRef, RowPosition<'a>)>,
     first_missing: Option<(LedgerRef, AccountRef, RowPosition<'a>)>,
     missing: usize,

@@ -39,7 +39,7 @@ pub(super) fn raw_writes(n: u32) -> Vec<RecordedStep> {
     ]
 }
 
-/// The same with names.
+/// Requests of round `n` with named accounts and transactions. Each has the same status at every repetition.
 pub(super) fn named_writes(n: u32) -> Vec<RecordedStep> {
     let alice = &format!("alice-{n}");
     let bob = &format!("bob-{n}");

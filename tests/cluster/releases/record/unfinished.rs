@@ -1,7 +1,8 @@
 //! Ends the recorded cluster with two transactions in doubt and a move in progress.
 //!
 //! n3 stops, and n1 dies at a failpoint, so g1 and g2 lose their majorities at a known step. g3 has its only replica on
-//! n2. It continues, and takes a snapshot with its side of all three; the other sides stay in the logs.
+//! n2. It continues, and takes a snapshot with its side of both transactions and of the move; the other sides stay in
+//! the logs.
 
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::message::faults::{Failpoint, FailpointStep, FaultsCall};

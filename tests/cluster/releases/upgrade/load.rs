@@ -165,7 +165,7 @@ fn library(cluster: &TestCluster, driver: &Path, name: &str) -> impl FnMut(u64) 
 
 /// All clients, and the operator who moves the shard.
 pub(super) struct Load {
-    /// Each round holds it for reading.
+    /// Each round holds the read lock, so taking the write lock pauses the load.
     gate: Arc<RwLock<()>>,
     clients: Vec<Worker>,
     mover: Option<Worker>,

@@ -80,7 +80,8 @@ impl Drop for Backup {
     }
 }
 
-/// Stops the nodes, and checks their directories, and that enough bits were flipped.
+/// Stops the nodes, and checks that their directories are undamaged. Also fails if too few of the script's bit flips
+/// took place, because clean disks would then prove nothing about repair.
 ///
 /// # Errors
 /// If a system call fails.
@@ -89,7 +90,7 @@ pub(super) fn check_disks(nodes: &mut Nodes) -> Result<Verdict, Failure> {
     nodes.local.stop(&all)?;
     let local = &nodes.local;
     let check = |node| run(command(local, &["node", "disk", "check"]).arg(data::directory(local.data(), node)));
-    let checked = all.into_iter().try_for_each(check).and_then(|()| nodes.rot.flips());
+    let checked = all.into_iter().try_for_each(check).and_then(|()| nodes.rot.check_flip_count());
     Ok(Verdict::of(
         "disks",
         checked.map(|flips| format!("after {}, `node disk check` finds no damage", count(flips, "flipped bit"))),

@@ -255,7 +255,8 @@ impl Clerk {
         Ok(())
     }
 
-    /// Repeats a request until it succeeds, or is rejected. Only a transaction gets a key.
+    /// Repeats a request until it succeeds or is rejected. Only a transaction gets an idempotency key, and returns its
+    /// outcome instead of the body.
     async fn send(&mut self, method: &str, path: &str, body: &Value) -> Result<(Interval, Value), String> {
         let key = (path == "/v1/transactions").then(|| format!("office-{:016x}", self.rng.next_u64()));
         let sent = Instant::now();
@@ -393,6 +394,7 @@ mod tests {
                 vec![Booking { during: during(origin, span), effective, cents: 5, outcome: outcome.to_owned() }];
             Observations { bookings, periods, ..Observations::default() }.check().is_ok()
         };
+        // The period before date 100 is closed during seconds 10 to 20. Its report is with or without the booking.
         let with = (true, "0.05");
         let without = (true, "0.00");
         assert!(passes([5, 25], 99, COMMITTED, with) && !passes([5, 25], 99, COMMITTED, without));

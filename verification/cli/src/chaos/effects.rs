@@ -1,8 +1,8 @@
 //! Checks that a script's faults have happened.
 //!
 //! A step that is due only attempts its fault: perhaps no node reaches its failpoint, a disk is spared, or a request to
-//! move something is lost or refused. So a run collects the [`FaultEvidence`] that it sees, and passes only if there is
-//! some for every step. Steps with the same effect are not distinguished.
+//! move something is lost or refused. So a run collects the [`FaultEvidence`] that it sees, and passes only if every
+//! step has evidence. Steps with the same effect are not distinguished.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -153,7 +153,9 @@ pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
         let advice = "use a cluster with `mode = \"hash\"`, or the workload `transfer`";
         return Err(Failure::usage(format!("{file}: workload `{}` {why}; {advice}", script.workload.as_str())));
     }
-    if let Some(why) = script.simulator_only.as_ref().filter(|_| !args.sim) {
+    if !args.sim
+        && let Some(why) = &script.simulator_only
+    {
         return Err(Failure::usage(format!("{file} runs only in the simulator ({why}); add --sim")));
     }
 

@@ -165,14 +165,15 @@ fn label(text: &mut String, y: f64, name: &str) {
 
 /// The row of each fault, so that neither the faults nor their names overlap. `length` is that of the time axis.
 fn lanes(faults: &[(&Event, Duration)], length: Duration) -> Vec<usize> {
+    // For each row, the time from which it is free.
     let mut free: Vec<Duration> = Vec::new();
     let place = |(event, end): &(&Event, Duration)| {
         let lane = free.iter().position(|free| *free <= event.at).unwrap_or_else(|| {
             free.push(Duration::ZERO);
             free.len() - 1
         });
-        let name = length.mul_f64(event.text.len() as f64 * LETTER_WIDTH / (WIDTH - LEFT_MARGIN));
-        free[lane] = (*end).max(event.at + name);
+        let label_width = length.mul_f64(event.text.len() as f64 * LETTER_WIDTH / (WIDTH - LEFT_MARGIN));
+        free[lane] = (*end).max(event.at + label_width);
         lane
     };
     faults.iter().map(place).collect()

@@ -11,6 +11,7 @@ use drachma_sim::script::{FOREVER, NodeSelector, Script, ScriptStep, Trigger, Ve
 use serde::Deserialize;
 use toml::Spanned;
 
+/// An optional value, with its position in the file.
 type Value<T> = Option<Spanned<T>>;
 
 /// The longest run.
@@ -185,7 +186,7 @@ impl Reader<'_> {
         let selector = raw.whom.as_ref().map_or(Ok(NodeSelector::Any), |selector| self.node_selector(selector))?;
         let are_many = matches!(&selector, NodeSelector::All | NodeSelector::Group(_))
             || matches!(&selector, NodeSelector::Nodes(all) if all.len() > 1);
-        if let (Some(Trigger::Point(_)), true, Some(at)) = (on, are_many, &raw.whom) {
+        if are_many && let (Some(Trigger::Point(_)), Some(at)) = (on, &raw.whom) {
             return self
                 .error_at(at.span(), "only one node at a time reaches a point in the protocol: name a node, or `any`");
         }
@@ -195,6 +196,7 @@ impl Reader<'_> {
             every,
             selector,
             length: if raw.length.is_none() { FOREVER } else { span(&raw.length, last, "for")? },
+            // From percent to per mille.
             share: self.number(&raw.share, 10, 1..101, "share")? as u32 * 10,
             by: self.duration(&raw.by, Duration::from_millis(20), Duration::from_micros(1)..MAX_RUN_LENGTH, "by")?,
             factor: self.number(&raw.times, 10, 2..1_001, "times")? as u32,
@@ -212,17 +214,18 @@ impl Reader<'_> {
                 let all: Vec<&str> = Verb::all().map(Verb::word).collect();
                 self.error_at(written.span(), format!("unknown fault `{word}`; expected one of {}", all.join(", ")))
             }
-            Some(verb) => match verb.simulator_only().filter(|_| is_real) {
-                Some(why) => self.error_at(
+            Some(verb) => match verb.simulator_only() {
+                Some(why) if is_real => self.error_at(
                     written.span(),
                     format!("`{word}` works only in the simulator ({why}): add where = \"sim\" and a `because`"),
                 ),
-                None => Ok(verb),
+                _ => Ok(verb),
             },
         };
         words.iter().map(verb).collect()
     }
 
+    /// Parses the `on` of a step.
     fn moment(&self, on: &Spanned<String>, verbs: &[Verb], is_real: bool) -> Result<Trigger, SettingsError> {
         let text = on.get_ref().as_str();
         if let Some(group) = text.strip_prefix("leader of ").and_then(|rest| rest.strip_suffix(" elected")) {

@@ -1,4 +1,5 @@
-//! Runs a script on real processes: a new cluster, its clients, and the director, which observes both.
+//! Runs a script on real processes: a new cluster, its clients, and the director, which observes both and decides when
+//! to inject each fault.
 
 use std::time::{Duration, Instant};
 
@@ -42,8 +43,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// # Errors
 /// If the cluster does not start, or a system call fails.
 pub(super) fn run(plan: &ChaosPlan) -> Result<Report, Failure> {
-    // This thread controls the processes, which end with it. The clients have another one, so that they do not wait for
-    // it.
+    // This thread controls the node processes, which end with it. The clients run on a worker thread, so that its
+    // blocking calls do not delay them.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     runtime.block_on(async {
         tokio::select! {
@@ -125,10 +126,9 @@ impl ChaosRun<'_> {
         if has_rot {
             verdicts.push(commands::check_disks(&mut run.nodes)?);
         }
-        // A recovery marks the directories, so after a failure they stay as they are.
-        if let Some(mut post_run) =
-            post_run.filter(|_| verdicts.iter().all(|verdict| verdict.state != CheckStatus::Fail))
-        {
+        // A recovery modifies the data directories, so skip it after a failure, whose evidence they hold.
+        let has_failed = verdicts.iter().any(|verdict| verdict.state == CheckStatus::Fail);
+        if !has_failed && let Some(mut post_run) = post_run {
             run.progress.print_event(run.now(), "recovering from the loss of a majority");
             run.nodes.local.stop_all()?;
             verdicts.push(Verdict::of("periods", post_run.recover(&run.nodes.local).await));
@@ -203,7 +203,7 @@ impl ChaosRun<'_> {
         self.nodes.heal()?;
         let started_at = Instant::now();
         self.await_recovery().await?;
-        let well = if self.nodes.is_healthy() {
+        let recovery = if self.nodes.is_healthy() {
             Ok(format!("all nodes healthy {:.1} s after the last fault ended", started_at.elapsed().as_secs_f64()))
         } else {
             Err(format!(
@@ -214,12 +214,12 @@ impl ChaosRun<'_> {
         };
         let started_at = Instant::now();
         let left = self.load.stop(DRAIN_TIMEOUT).await;
-        let ended = match left {
+        let liveness = match left {
             0 => Ok(format!("every client had its last response {:.1} s later", started_at.elapsed().as_secs_f64())),
             left => Err(format!("{} still had no response {} s later", count(left, "client"), DRAIN_TIMEOUT.as_secs())),
         };
         self.progress.finish();
-        Ok(vec![Verdict::of("recovery", well), Verdict::of("liveness", ended)])
+        Ok(vec![Verdict::of("recovery", recovery), Verdict::of("liveness", liveness)])
     }
 
     /// Checks that no node has exited unexpectedly so far.

@@ -34,7 +34,7 @@ pub(super) struct Sample {
 #[derive(Clone, Debug)]
 pub(super) struct Event {
     pub(super) at: Duration,
-    /// Duration of an action of the script; nothing for its consequences.
+    /// The duration of an action of the script; `None` for a consequence.
     pub(super) length: Option<Duration>,
     pub(super) text: String,
 }
@@ -192,15 +192,15 @@ impl Report {
             let text = "no write has committed, so the checks had nothing to find".to_owned();
             self.verdicts.push(Verdict { checker: "load", state: CheckStatus::Undecided, text });
         }
-        if let Some(most) = script.gap.map(Duration::from_micros) {
+        if let Some(limit) = script.gap.map(Duration::from_micros) {
             let (longest, since) = self.longest_gap();
             let text = format!(
                 "longest time without a response: {} at {}; the limit is {}",
                 format_duration(longest),
                 format_duration(since),
-                format_duration(most)
+                format_duration(limit)
             );
-            let found = if longest > most { Err(text) } else { Ok(text) };
+            let found = if longest > limit { Err(text) } else { Ok(text) };
             self.verdicts.push(Verdict::of("availability", found));
         }
     }
@@ -342,7 +342,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_was_never_answered_is_one_long_gap() {
+    fn a_run_without_responses_is_one_long_gap() {
         let report = Report { samples: Vec::new(), ..report() };
         assert_eq!(report.longest_gap(), (Duration::from_secs(1), Duration::ZERO));
     }

@@ -1,10 +1,10 @@
 //! The HTTP clients of `chaos run --http`: a shop whose services race each other, through random nodes.
 //!
-//! They send several bodies under one key, refund one payment several times at once, cancel payments that are under
-//! way, capture and release one hold at once, and send many payments of several legs together. Most names say their
-//! home. All requests that post go into the run's history, whose checker compares them with the balances that were
-//! read. [`Observations`] checks what a history cannot show: one outcome per key, equal replays, capped refunds, and
-//! one end for each hold.
+//! They send several bodies under one idempotency key, refund one payment several times at once, cancel payments that
+//! are under way, capture and release one hold at once, and send many payments of several legs together. Most keys
+//! specify a *home*: the account whose shard records the outcome. All requests that post go into the run's history,
+//! whose checker compares them with the balances that were read. [`Observations`] checks what a history cannot show:
+//! one outcome per key, equal replays, capped refunds, and one end for each hold.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -144,7 +144,7 @@ impl Observations {
             if refunded > *paid {
                 return Err(format!("{refunded} cents of {key} were refunded, but it paid {paid}"));
             }
-            // Refunds only add up, so one that exceeded the rest then does so now.
+            // The refunded total only grows, so a refund that still fits at the end cannot have been too much earlier.
             if let Some((refund, _)) =
                 refunds.iter().find(|(refund_key, cents)| refunded + cents <= *paid && self.has_exceeded(refund_key))
             {
@@ -268,7 +268,7 @@ impl Service {
             let second = self.leg();
             let key = self.key(first.0);
             match self.rng.below(6) {
-                // The same legs in another order, and another payer.
+                // Race under one key: the same body twice, its legs in another order, and a different payment.
                 0 => drop(tokio::join!(
                     self.fork().pay(&key, vec![first, second]),
                     self.fork().pay(&key, vec![first, second]),
@@ -277,6 +277,7 @@ impl Service {
                 )),
                 1 => drop(tokio::join!(self.fork().pay(&key, vec![first]), self.fork().cancel(&key))),
                 2 if self.fork().pay(&key, vec![first]).await => {
+                    // Race refunds that add up to more than the payment. Refund "a" is sent twice.
                     let cents = |percent| first.2 * percent / 100;
                     tokio::join!(
                         self.fork().refund(&key, first, "a", cents(60)),
@@ -362,11 +363,11 @@ impl Service {
         let key = self.key(legs[0].0);
         let body = json!({ "transfers": transfers(&legs), "hold": { "expires": false } });
         if self.fork().post("/v1/transactions", &key, body.to_string(), &[]).await {
-            let [capture, release] =
+            let [(capture_path, capture_key), (release_path, release_key)] =
                 HOLD_ENDINGS.map(|end| (format!("/v1/transactions/{key}/{end}"), related_key(&key, end)));
             tokio::join!(
-                self.fork().post(&capture.0, &capture.1, json!({ "full": true }).to_string(), &legs),
-                self.fork().post(&release.0, &release.1, "{}".to_owned(), &[]),
+                self.fork().post(&capture_path, &capture_key, json!({ "full": true }).to_string(), &legs),
+                self.fork().post(&release_path, &release_key, "{}".to_owned(), &[]),
             );
             self.observations().holds.push(key);
         }
@@ -437,6 +438,7 @@ fn account_id(index: u64) -> AccountId {
 mod tests {
     use super::*;
 
+    /// Checks answers given as (key, request body, status, response body), after `change` has added other observations.
     fn checked(
         answers: &[(&str, &str, u16, &str)],
         change: impl FnOnce(&mut Observations),

@@ -41,7 +41,7 @@ pub(super) fn run(plan: &ChaosPlan) -> Report {
             // Formatting a trace takes a quarter of the time, so only a run that failed is repeated with one. Lines are
             // shortened, because long batches in hexadecimal are useless.
             let (again, _) = simulate(plan, LINES);
-            for line in again.lines.iter() {
+            for line in &again.lines {
                 eprintln!("{}", line.chars().take(400).collect::<String>());
             }
             Verdict::of("simulator", Err(outcome.verdict.to_string()))

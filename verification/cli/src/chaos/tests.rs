@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::faults::FailpointStep as Leaves;
+use drachma_protocol::message::faults::FailpointStep;
 use drachma_sim::faults::{FaultPoint, TrapPoint};
 use drachma_sim::script::{NodeSelector, Trigger, Workload};
 
@@ -21,7 +21,7 @@ fn step(text: &str) -> Result<drachma_sim::script::ScriptStep, String> {
 }
 
 #[test]
-fn a_step_says_what_happens_when_and_to_whom() {
+fn the_faults_trigger_and_target_of_a_step_are_parsed() {
     let kill = step("at = \"2s\"\ndo = \"kill\"\nwhom = \"leader of g1\"\nfor = \"500ms\"").expect("a step");
     assert_eq!((kill.at, kill.length, kill.every), (2_000_000, 500_000, None));
     assert_eq!((kill.verbs, kill.selector), (vec![Verb::Kill], NodeSelector::Leader(Some(GroupId(1)))));
@@ -32,13 +32,13 @@ fn a_step_says_what_happens_when_and_to_whom() {
     assert_eq!(moment("leader of g2 elected"), Some(Trigger::Elected(GroupId(2))));
     assert_eq!(moment("after 1000 commits"), Some(Trigger::Committed(1000)));
     assert_eq!(moment("voter removed"), Some(Trigger::Removed));
-    let asked = Some(Trigger::Point(TrapPoint::After(FaultPoint::Send(Leaves::Prepare))));
-    assert_eq!(moment("coordinator between prepare and decide"), asked);
-    assert_eq!(moment("after prepare"), asked);
+    let after_prepare = Some(Trigger::Point(TrapPoint::After(FaultPoint::Send(FailpointStep::Prepare))));
+    assert_eq!(moment("coordinator between prepare and decide"), after_prepare);
+    assert_eq!(moment("after prepare"), after_prepare);
 }
 
 #[test]
-fn what_is_wrong_is_told_with_its_place_and_what_is_allowed() {
+fn an_error_gives_its_position_and_the_allowed_values() {
     for (text, at, part) in [
         ("do = \"explode\"", "3:6", "unknown fault `explode`; expected one of lose, duplicate"),
         ("do = []", "3:6", "`do` is empty"),
@@ -92,10 +92,11 @@ fn scenarios() -> Vec<(String, Script)> {
 fn the_scenarios_have_every_fault_and_every_workload_most_of_them_on_real_processes() {
     let scenarios = scenarios();
     let faults = |real: bool| -> BTreeSet<u8> {
-        let meant = scenarios.iter().filter(|(_, script)| script.simulator_only.is_none() || !real);
-        meant.flat_map(|(_, script)| &script.steps).flat_map(|step| step.faults()).collect()
+        let selected = scenarios.iter().filter(|(_, script)| script.simulator_only.is_none() || !real);
+        selected.flat_map(|(_, script)| &script.steps).flat_map(|step| step.faults()).collect()
     };
-    // Missing so far: two versions of a node, and a service that places shards.
+    // `ScriptStep::faults` numbers the kinds of faults. No scenario has two of them yet: two versions of a node, and a
+    // service that places shards.
     let all: BTreeSet<u8> = (1..=27).filter(|fault| ![18, 27].contains(fault)).collect();
     assert_eq!(faults(false), all);
     assert!(faults(true).len() >= 20, "{:?}", faults(true));

@@ -126,7 +126,10 @@ impl Operator {
             let call = OperatorCall::ChangeCluster(ClusterCall { order: order.clone() });
             requests.spawn(async move { client.operator(node, GroupId::NONE, call, RESPONSE_TIMEOUT).await.ok() });
         }
-        let is_done = |answer: &&OperatorAnswer| matches!(answer, OperatorAnswer::ChangeCluster(done) if matches!(done.result, ClusterResult::Done(_)));
+        let is_done = |answer: &&OperatorAnswer| match answer {
+            OperatorAnswer::ChangeCluster(done) => matches!(done.result, ClusterResult::Done(_)),
+            _ => false,
+        };
         requests.join_all().await.iter().flatten().filter(is_done).count()
     }
 

@@ -116,7 +116,7 @@ pub(crate) fn sim(args: &SimArgs, format: Format) -> Outcome {
         match (args.seed, &names[..]) {
             (None, names) => return super::planted::planted(names, args),
             (Some(_), [name]) => {
-                // So that a seed from the table shows its bug again.
+                // Use the hunt's options, so that a seed from its table reproduces the bug.
                 let of_hunt = super::planted::plant(name)?;
                 with = if with.is_empty() { of_hunt } else { with };
             }
@@ -169,12 +169,13 @@ fn exit_of(class: ViolationClass) -> Exit {
     }
 }
 
+/// Runs many seeds, and prints each failure and a summary.
 fn hunt(args: &SimArgs, format: Format, stop: &AtomicBool) -> Outcome {
     let count = args.seeds.unwrap_or(SEEDS);
     let threads = threads(args);
     let progress = HuntProgress::default();
     let started_at = Instant::now();
-    let watch = ProgressLine::new(count);
+    let progress_line = ProgressLine::new(count);
     let hunt = Hunt {
         from: args.from,
         count,
@@ -185,10 +186,10 @@ fn hunt(args: &SimArgs, format: Format, stop: &AtomicBool) -> Outcome {
         stop,
         progress: &progress,
     };
-    let summary = watch.during(&progress, || {
+    let summary = progress_line.during(&progress, || {
         REAL.hunt_for(&hunt, &|failure| {
             // If the reader has gone away, the exit status is sufficient.
-            let _ = watch.suspend(|| output::line(report::failure(failure, format)));
+            let _ = progress_line.suspend(|| output::line(report::failure(failure, format)));
         })
     });
     let totals = Totals { count, seconds: started_at.elapsed().as_secs_f64(), threads, from: args.from };

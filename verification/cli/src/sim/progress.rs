@@ -16,7 +16,7 @@ const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 /// Update interval elsewhere.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A flag that is set by Ctrl-C or a request to stop; the second one ends the process.
+/// A flag that is set by SIGINT or SIGTERM. A second signal ends the process.
 ///
 /// # Errors
 /// If the system has no descriptors or threads left.
@@ -109,6 +109,7 @@ impl ProgressLine {
             "{seeds} of {} seeds, {:.1} seeds/s, {:.2} simulated hours, {:.1} M events, {} failed",
             self.count,
             seeds as f64 / seconds.max(0.001),
+            // Microseconds to hours.
             read(&progress.length) as f64 / 3.6e9,
             read(&progress.events) as f64 / 1e6,
             read(&progress.failed),

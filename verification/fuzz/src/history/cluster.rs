@@ -136,7 +136,8 @@ impl Cluster {
         self.run(self.home(txn), Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED, name: None }));
     }
 
-    /// Unless it `forgets`, a coordinator keeps its record, as if the acknowledgements were still on their way.
+    /// Runs an action to its outcome. Unless `forgets` is set, the coordinator keeps its record, as if the
+    /// acknowledgements were still on their way.
     pub(super) fn execute(&mut self, action: &Action, forgets: bool) -> Outcome {
         let txn = action.txn(&self.map);
         let participants = action.participants(&self.map);
@@ -168,6 +169,7 @@ impl Cluster {
         outcome
     }
 
+    /// Runs two-phase commit by appending each step to the groups' logs.
     fn coordinate(&mut self, action: &Action, participants: &Participants, forgets: bool) -> Outcome {
         let txn = action.txn(&self.map);
         let number = self.order.len() as u64;

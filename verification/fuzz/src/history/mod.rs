@@ -93,26 +93,29 @@ fn send(cluster: &mut Cluster, request: Request, forgets: bool) -> Vec<Operation
     if outcome != Outcome::Committed {
         return Vec::new();
     }
-    let excess = hostile::excess(action.txn(&cluster.map), &operations).filter(|_| cluster.format_version < NEXT);
-    assert_eq!(excess, None, "the ledger has accepted {action:?}");
+    let excess = hostile::excess(action.txn(&cluster.map), &operations);
+    if cluster.format_version < NEXT {
+        assert_eq!(excess, None, "the ledger has accepted {action:?}");
+    }
     operations
 }
 
 /// Stops the cluster after any of its entries, and leaves some groups with one replica that lags, or with none.
 fn lose(cluster: &Cluster, hostile: &mut Hostile<'_>) -> Vec<SurvivingLog> {
-    let mut part = |all: usize| all - (all - 1) * hostile.below(256) / 255;
-    let past = &cluster.order[..part(cluster.order.len())];
-    let spared = part(cluster.groups.len()) - 1;
+    // Draws a number from 1 to `all`; `all` once the input is used up.
+    let mut up_to = |all: usize| all - (all - 1) * hostile.below(256) / 255;
+    let past = &cluster.order[..up_to(cluster.order.len())];
+    let spared = up_to(cluster.groups.len()) - 1;
     let remains = (0..cluster.groups.len()).map(|group| {
         let length = past.iter().filter(|other| **other == group).count().max(1);
-        match part(8) {
+        match up_to(8) {
             1..=4 if group == spared => SurvivingLog::Majority(length),
             1 => SurvivingLog::Nothing,
-            2 => SurvivingLog::One { chosen: part(length), length },
+            2 => SurvivingLog::One { chosen: up_to(length), length },
             3 => SurvivingLog::Majority(length),
             _ => {
-                let length = part(length);
-                SurvivingLog::One { chosen: part(length).max(part(length)), length }
+                let length = up_to(length);
+                SurvivingLog::One { chosen: up_to(length).max(up_to(length)), length }
             }
         }
     });

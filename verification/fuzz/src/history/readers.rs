@@ -37,7 +37,7 @@ const PAGE_ROWS: u32 = 7;
 /// A backup that `backup verify` accepts.
 pub(super) struct Backup {
     origin: StreamOrigin,
-    /// Each with the tip after it.
+    /// Each part, with the backup's tip after that part.
     parts: Vec<(BackupPart, BackupTip)>,
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Backup {
 pub(super) enum SurvivingLog {
     /// Two replicas, with this number of entries.
     Majority(usize),
-    /// One replica, which knows only the first of its entries to be chosen.
+    /// One replica with `length` entries, of which it knows the first `chosen` to be chosen.
     One {
         chosen: usize,
         length: usize,
@@ -135,7 +135,7 @@ fn assert_printable(row: &Change) {
     }
 }
 
-/// The salvages of a group, each with its blocks.
+/// What disaster recovery salvages from each surviving replica of a group, with its blocks.
 fn collect(group: &Group, origin: &StreamOrigin, remains: SurvivingLog) -> Vec<(Salvage, Vec<SalvageBlock>)> {
     let (replicas, chosen, length) = match remains {
         SurvivingLog::Majority(length) => (2, length, length),
@@ -236,7 +236,7 @@ impl Backup {
         books
     }
 
-    /// The cluster has the posted totals of this backup, and the statements of its postings.
+    /// Asserts that the cluster's posted totals and statements match the postings of this backup.
     fn assert_books(&self, cluster: &Cluster) {
         let books = self.replay(|_, _| {});
         let postings = self.postings();
@@ -254,7 +254,10 @@ impl Backup {
                 let own =
                     postings.values().filter(|(transfer, _)| [transfer.debit, transfer.credit].contains(&account.id));
                 let count: usize = own.map(|(_, count)| count).sum();
-                for dated in [DateBasis::Posted, DateBasis::Effective].into_iter().filter(|_| count > 0) {
+                if count == 0 {
+                    continue;
+                }
+                for dated in [DateBasis::Posted, DateBasis::Effective] {
                     let entries = statement(ledger, account, dated);
                     let last = entries.last().map(|entry| (entry.debits_posted, entry.credits_posted));
                     assert_eq!((entries.len(), last), (count, Some(totals(account))), "the statement of {account:?}");

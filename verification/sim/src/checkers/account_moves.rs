@@ -34,6 +34,7 @@ pub struct AccountMoves {
 #[derive(Clone)]
 struct State {
     map: ShardMap,
+    /// The shard of each tracked account, or `None` if it is not in this group. Other accounts are where `map` says.
     named: BTreeMap<AccountId, Option<ShardId>>,
 }
 
@@ -44,6 +45,7 @@ impl State {
 }
 
 impl AccountMoves {
+    /// Checks a group's report that an account is now in `shard`, or is not in the group.
     fn check_account(&mut self, shards: &ShardsUpdate<'_>, account: AccountId, shard: Option<ShardId>) -> Verdict {
         let group = shards.group;
         let has = |(group, states): (&GroupId, &VecDeque<State>)| {
@@ -82,7 +84,7 @@ impl AccountMoves {
         for (group, state) in &cut {
             for shard in state.map.shards_of(*group).into_iter().map(|shard| usize::from(shard.0)) {
                 map.moved_accounts[shard] = state.map.moved_accounts[shard];
-                owners[shard] = owners[shard] + 1;
+                owners[shard] += 1;
             }
         }
         if owners.iter().any(|count| *count != 1) || !map.has_each_account_once() {

@@ -36,13 +36,13 @@ impl Checker for Accounts {
     fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         let Some(owners) = &self.owners else { return Ok(()) };
         let found = all_accounts(end)?;
-        let mut asked: BTreeMap<AccountId, Vec<NewAccount>> = BTreeMap::new();
+        let mut requested: BTreeMap<AccountId, Vec<NewAccount>> = BTreeMap::new();
         let within = created_by_transactions(end).map(|(new, _)| new);
         for new in end.history.creations.iter().flat_map(|creation| &creation.accounts).copied().chain(within) {
-            asked.entry(new.id).or_default().push(new);
+            requested.entry(new.id).or_default().push(new);
         }
         for (id, account) in &found {
-            let was_asked = || asked.get(id).is_some_and(|all| all.iter().any(|new| new.matches(account)));
+            let was_asked = || requested.get(id).is_some_and(|all| all.iter().any(|new| new.matches(account)));
             if is_opened_by_clients(end.shape, *id) && !was_asked() {
                 return Err(format!("nobody asked for this account: {account:?}"));
             }
@@ -126,16 +126,16 @@ fn check_reads(end: &FinalState<'_>) -> Verdict {
         for (at, results) in &creation.answers {
             for (new, result) in creation.accounts.iter().zip(results) {
                 if matches!(result, CreateResult::Created | CreateResult::Exists) {
-                    let since = known.entry(new.id).or_insert((*at, *new));
-                    since.0 = since.0.min(*at);
+                    let (since, _) = known.entry(new.id).or_insert((*at, *new));
+                    *since = (*since).min(*at);
                 }
             }
         }
     }
     for (new, at) in created_by_transactions(end) {
         if let Some(at) = at {
-            let since = known.entry(new.id).or_insert((at, new));
-            since.0 = since.0.min(at);
+            let (since, _) = known.entry(new.id).or_insert((at, new));
+            *since = (*since).min(at);
         }
     }
     for read in &end.history.reads {

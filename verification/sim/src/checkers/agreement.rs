@@ -3,8 +3,8 @@
 //! chosen, acknowledges what is not on its disk, or applies what is not chosen. Beyond the prefix with which it was
 //! elected, a leader only reports entries as chosen that a majority has under its own ballot.
 //!
-//! A majority is one of the voters that the chosen entries before a slot name, each counted by its incarnation. An
-//! entry that changes the voters also needs a majority of the new ones.
+//! The voters of a slot are those listed by the chosen entries before it, each identified by its incarnation. An entry
+//! that changes the voters also needs a majority of the new ones.
 
 use std::collections::BTreeMap;
 

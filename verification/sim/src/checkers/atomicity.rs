@@ -46,20 +46,18 @@ pub struct Atomicity {
 impl Default for Atomicity {
     fn default() -> Atomicity {
         // A table suffices, because the order does not matter, and every posting of every replica is looked up.
-        let posted = Table::new(0, 1);
-        let paid = Table::new(0, 1);
         Atomicity {
             only_transactions: false,
             attempts: BTreeMap::new(),
-            posted,
+            posted: Table::new(0, 1),
             owed: BTreeMap::new(),
             bundles: BTreeMap::new(),
-            posted_by_participants: paid,
+            posted_by_participants: Table::new(0, 1),
         }
     }
 }
 
-/// The end of a bundle: the moment of what commits, and what does not.
+/// The end of a bundle: its commit moment, and the index and verdict of each transfer that does not commit.
 type BundleOutcome = (Option<Moment>, Vec<(u32, Ending)>);
 
 /// What the logs contain about one attempt.
@@ -139,10 +137,10 @@ impl Atomicity {
 
     fn decide(&mut self, group: GroupId, decide: &Decide) -> Verdict {
         let Decide { txn, attempt, verdict, .. } = *decide;
-        let tried = self.attempt_mut(txn, attempt);
-        tried.decision.get_or_insert(verdict);
-        let is_missing = |other: &GroupId| *other != group && !tried.prepared.contains(other);
-        match tried.participants.groups().find(is_missing) {
+        let logged = self.attempt_mut(txn, attempt);
+        logged.decision.get_or_insert(verdict);
+        let is_missing = |other: &GroupId| *other != group && !logged.prepared.contains(other);
+        match logged.participants.groups().find(is_missing) {
             Some(other) if verdict == Ending::Commit => {
                 Err(format!("{group} decides to commit {txn} {attempt:?}, which {other} has not prepared"))
             }
@@ -167,31 +165,31 @@ impl Atomicity {
             return Ok(()); // A resolve in the deciding group has no effect.
         }
         let is_posted = self.posted.get(&txn).is_some();
-        let tried = self.attempt_mut(txn, attempt);
-        let decided = tried.decision == Some(Ending::Commit);
+        let logged = self.attempt_mut(txn, attempt);
+        let decided = logged.decision == Some(Ending::Commit);
         if verdict == Ending::Commit {
             if !decided {
                 return Err(format!("{group} commits {txn} {attempt:?}, which its coordinator never decided"));
             }
-            if tried.released.contains(&group) {
+            if logged.released.contains(&group) {
                 return Err(format!("{group} commits {txn} {attempt:?}, which it let go before"));
             }
-            tried.committed.insert(group);
-        } else if !tried.committed.contains(&group) {
-            if decided && is_posted && !tried.is_outsider(group) {
+            logged.committed.insert(group);
+        } else if !logged.committed.contains(&group) {
+            if decided && is_posted && !logged.is_outsider(group) {
                 return Err(format!("{group} lets go of {txn} {attempt:?}, which is committed"));
             }
-            tried.released.insert(group);
+            logged.released.insert(group);
         }
         Ok(())
     }
 
     fn forget(&mut self, group: GroupId, txn: TxnId, attempt: Attempt) -> Verdict {
         let is_posted = self.posted.get(&txn).is_some();
-        let tried = self.attempt_mut(txn, attempt);
-        let late = tried.participants.groups().find(|other| *other != group && !tried.committed.contains(other));
+        let logged = self.attempt_mut(txn, attempt);
+        let late = logged.participants.groups().find(|other| *other != group && !logged.committed.contains(other));
         match late {
-            Some(late) if is_posted && tried.decision == Some(Ending::Commit) => {
+            Some(late) if is_posted && logged.decision == Some(Ending::Commit) => {
                 Err(format!("{group} forgets {txn} {attempt:?}, which {late} has not committed yet"))
             }
             _ => Ok(()),
@@ -208,8 +206,8 @@ impl Atomicity {
         }
         self.posted.insert(txn, ());
         let attempts = self.attempts.get(&txn).into_iter().flat_map(BTreeMap::values);
-        let mut committed = attempts.filter(|tried| tried.decision == Some(Ending::Commit));
-        match committed.find_map(|tried| tried.released.iter().find(|other| !tried.is_outsider(**other))) {
+        let mut committed = attempts.filter(|logged| logged.decision == Some(Ending::Commit));
+        match committed.find_map(|logged| logged.released.iter().find(|other| !logged.is_outsider(**other))) {
             Some(other) => Err(format!("{group} posts {:?}, which {other} has let go", row.transfer)),
             None => Ok(()),
         }
@@ -264,13 +262,13 @@ impl Checker for Atomicity {
 fn check_quiescent(end: &FinalState<'_>) -> Verdict {
     for (group, replicas) in end.groups {
         let at_rest = |totals: &Totals| totals.in_doubt == 0 && totals.coordinated == 0 && totals.waiting == 0;
-        let free = replicas.iter().filter(|replica| at_rest(&replica.totals)).count();
+        let quiescent = replicas.iter().filter(|replica| at_rest(&replica.totals)).count();
         // A majority may consist of witnesses and one full replica.
         let fact = end.facts.iter().find(|fact| fact.group == *group);
         let majority = fact.map_or(1, |fact| (fact.voters.len() / 2 + 1).saturating_sub(fact.witnesses.len()));
-        if free < majority {
+        if quiescent < majority {
             let totals: Vec<_> = replicas.iter().map(|replica| (replica.node, &replica.totals)).collect();
-            return Err(format!("{group} is at rest on {free} replicas only: {totals:?}"));
+            return Err(format!("{group} is at rest on {quiescent} replicas only: {totals:?}"));
         }
     }
     Ok(())

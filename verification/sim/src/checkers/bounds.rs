@@ -43,10 +43,11 @@ const RECORDS_PER_OPERATION: u64 = 6;
 const BASE_OPERATIONS: u64 = 20;
 /// With faults, everything in progress may be resent at this interval, in microseconds.
 const RESEND_INTERVAL: u64 = 10_000;
-/// The source of a move may send this many messages, one more for this many bytes, and one more at this interval in
-/// microseconds.
+/// The number of messages that the source of any move may send.
 const MOVE_MESSAGES: u64 = 20;
+/// The source may send one more message per this many bytes of rows.
 const MOVE_BYTES: u64 = 1_000;
+/// The source may send one more message per this many microseconds.
 const MOVE_RESEND_INTERVAL: u64 = 1_000;
 
 /// Entries of the placement group for each step of an event.
@@ -65,10 +66,10 @@ pub struct Bounds {
     replicas: u64,
     // The number of replicas that began empty, each of which may copy a whole log.
     created: u64,
-    // The most that may wait, and that each group may have in doubt.
-    limits: (u64, u64),
+    max_waiting: u64,
+    max_in_doubt_per_group: u64,
     now: u64,
-    seen: Usage,
+    usage: Usage,
     // For each move: when its first message was sent, and its messages and bytes so far.
     copies: BTreeMap<MoveId, (u64, u64, u64)>,
 }
@@ -106,10 +107,10 @@ impl Bounds {
             MoveMessage::End(end) => (end.id, 0),
             MoveMessage::Progress(_) | MoveMessage::Ended(_) => return Ok(()),
         };
-        self.seen.add_request(0, false, bytes);
+        self.usage.add_request(0, false, bytes);
         let (since, messages, total) = self.copies.entry(id).or_insert((self.now, 0, 0));
-        *messages = *messages + 1;
-        *total = *total + bytes;
+        *messages += 1;
+        *total += bytes;
         let took = self.now - *since;
         if *messages > MOVE_MESSAGES + *total / MOVE_BYTES + took / MOVE_RESEND_INTERVAL {
             return Err(format!("{id} has sent {messages} messages with {total} bytes in {took} us"));
@@ -120,28 +121,28 @@ impl Bounds {
     /// Checks the limits, which depend on the operations and the elapsed time.
     fn check_limits(&self) -> Verdict {
         let n = self.replicas.max(1);
-        let seen = &self.seen;
+        let usage = &self.usage;
         let base = BASE_OPERATIONS + self.leader_transfer_interval.map_or(0, |gap| self.now / gap.max(1));
-        let work = seen.work + base;
-        let volume = seen.volume + base;
+        let work = usage.work + base;
+        let volume = usage.volume + base;
         let members = self.groups * n;
         let beats = self.now / self.heartbeat.max(1) + BASE_OPERATIONS;
         let resends = if self.is_fault_free { 0 } else { self.now / RESEND_INTERVAL + BASE_OPERATIONS };
         let logs = n + self.created;
         let kinds = [
-            ("messages", seen.messages, MESSAGES_PER_OPERATION * n * work + WINDOW * members * resends),
+            ("messages", usage.messages, MESSAGES_PER_OPERATION * n * work + WINDOW * members * resends),
             // A round of heartbeats for each read and each interval; in an election every node asks every other.
-            ("messages that time brings", seen.periodic_messages, 4 * n * work + 4 * members * (beats + n * resends)),
+            ("messages that time brings", usage.periodic_messages, 4 * n * work + 4 * members * (beats + n * resends)),
             (
                 "bytes of log",
-                seen.bytes,
-                logs * (BYTES_PER_OPERATION * volume + COPIES * seen.request_bytes)
+                usage.bytes,
+                logs * (BYTES_PER_OPERATION * volume + COPIES * usage.request_bytes)
                     * if self.is_fault_free { 1 } else { 3 },
             ),
-            ("records of log", seen.records, RECORDS_PER_OPERATION * logs * volume + members * resends),
+            ("records of log", usage.records, RECORDS_PER_OPERATION * logs * volume + members * resends),
         ];
         match kinds.into_iter().find(|(_, count, most)| count > most) {
-            Some((kind, count, most)) => Err(format!("{count} {kind}, more than {most}: {seen:?}, {n} replicas")),
+            Some((kind, count, most)) => Err(format!("{count} {kind}, more than {most}: {usage:?}, {n} replicas")),
             None => Ok(()),
         }
     }
@@ -167,7 +168,8 @@ impl Checker for Bounds {
             self.replicas = shape.nodes().len() as u64;
         }
         // The queue has a reserve beyond its limit, for freezes and operators.
-        self.limits = (Pool::ceiling(shape.limits.waiting) as u64, shape.limits.in_doubt_per_group as u64);
+        self.max_waiting = Pool::ceiling(shape.limits.waiting) as u64;
+        self.max_in_doubt_per_group = shape.limits.in_doubt_per_group as u64;
     }
 
     fn on_bootstrap(&mut self, _fact: &GroupFact) {
@@ -186,7 +188,7 @@ impl Checker for Bounds {
             }
             _ => (0, false, 0),
         };
-        self.seen.add_request(transfers, is_transaction, bytes);
+        self.usage.add_request(transfers, is_transaction, bytes);
         Ok(())
     }
 
@@ -194,7 +196,7 @@ impl Checker for Bounds {
         if let (Call::Command(command), true) = (&request.call, self.greedy == Some(client)) {
             // The decision on a transaction across groups contains its replies.
             let replies = if command.kind.is_coordinated() { REPLIES_LIMIT } else { 0 };
-            self.seen.add_request(1, true, (command.body.len() + replies) as u64);
+            self.usage.add_request(1, true, (command.body.len() + replies) as u64);
         }
         match &request.call {
             Call::Operator(
@@ -204,14 +206,14 @@ impl Checker for Bounds {
                 | OperatorCall::ChangeMembers(_)
                 | OperatorCall::Close(_),
             ) => {
-                self.seen.add_request(0, false, 0);
+                self.usage.add_request(0, false, 0);
             }
             // It may have an `Advance` logged.
-            Call::Cut(_) => self.seen.add_request(0, false, 0),
+            Call::Cut(_) => self.usage.add_request(0, false, 0),
             // Each step logs a few stages and a configuration.
             Call::Operator(OperatorCall::Catalog(call)) => {
                 let steps = if let CatalogOrder::Submit(event) = &call.order { event.goals.len() as u64 } else { 1 };
-                self.seen.add_request(STAGES * steps, true, 0);
+                self.usage.add_request(STAGES * steps, true, 0);
             }
             _ => {}
         }
@@ -235,12 +237,12 @@ impl Checker for Bounds {
                 if let Command::Catalog(catalog) = command
                     && let CatalogCommand::Order((CatalogOrder::Submit(event), EventAuthor::Placer(_))) = &catalog.1
                 {
-                    self.seen.add_request(STAGES * event.goals.len() as u64, true, 0);
+                    self.usage.add_request(STAGES * event.goals.len() as u64, true, 0);
                 }
             }
         }
         if matches!(message, Message::Txn(TxnMessage::Call(call)) if call.call.is_change()) {
-            self.seen.add_request(0, false, 0);
+            self.usage.add_request(0, false, 0);
         }
         if sent.from.node == sent.to.node {
             return Ok(());
@@ -250,7 +252,7 @@ impl Checker for Bounds {
         }
         match message {
             Message::Paxos(PaxosMessage::Accept(accept)) => {
-                self.seen.messages += 1;
+                self.usage.messages += 1;
                 let under_way = accept.slot.0.saturating_sub(accept.chosen.0);
                 if under_way > 2 * WINDOW {
                     return Err(format!("{} has {under_way} entries under way", sent.from.group));
@@ -264,11 +266,11 @@ impl Checker for Bounds {
                 | TxnMessage::Guests(_)
                 | TxnMessage::Call(_)
                 | TxnMessage::Answer(_),
-            ) => self.seen.periodic_messages += 1,
+            ) => self.usage.periodic_messages += 1,
             Message::Paxos(PaxosMessage::Accepted(_) | PaxosMessage::Commit(_)) | Message::Txn(_) => {
-                self.seen.messages += 1;
+                self.usage.messages += 1;
             }
-            Message::Paxos(_) | Message::Local(_) => self.seen.periodic_messages += 1,
+            Message::Paxos(_) | Message::Local(_) => self.usage.periodic_messages += 1,
         }
         Ok(())
     }
@@ -276,8 +278,8 @@ impl Checker for Bounds {
     fn on_persist(&mut self, persisted: &LogWrite<'_>) -> Verdict {
         let length = |entries: &[Bytes]| entries.iter().map(|entry| entry.len() as u64).sum::<u64>();
         for record in persisted.records {
-            self.seen.records += 1;
-            self.seen.bytes += match record {
+            self.usage.records += 1;
+            self.usage.bytes += match record {
                 WalRecord::Accept(accept) => accept.entry.len() as u64,
                 WalRecord::Synchronise(record) => length(&record.entries),
                 WalRecord::Learn(record) => length(&record.entries),
@@ -297,11 +299,11 @@ impl Checker for Bounds {
 
     fn on_applied(&mut self, applied: &AppliedEntries<'_>) -> Verdict {
         let Some(AppliedState { totals, .. }) = applied.state else { return Ok(()) };
-        // What each group prepares here, and the bundles from and to each other one.
-        let waiting = self.limits.0;
-        let in_doubt = self.limits.1.saturating_mul((3 * self.groups).saturating_sub(2));
-        let asked = self.seen.volume;
-        if totals.waiting > waiting.min(asked) || totals.in_doubt > in_doubt.min(asked) {
+        // The limit applies to each group's prepares, and to the bundles from and to each other group: n + 2(n - 1)
+        // times.
+        let max_in_doubt = self.max_in_doubt_per_group.saturating_mul((3 * self.groups).saturating_sub(2));
+        let requested = self.usage.volume;
+        if totals.waiting > self.max_waiting.min(requested) || totals.in_doubt > max_in_doubt.min(requested) {
             return Err(format!("{} on {} holds more than was asked for: {totals:?}", applied.group, applied.node));
         }
         Ok(())

@@ -46,8 +46,9 @@ impl Checker for Conservation {
                 {
                     return Err(format!("{group} posted {sent} sent and {received} received, and counts {totals:?}"));
                 }
-                let sum = sums.entry(totals.ledger).or_default();
-                *sum = (sum.0.wrapping_add(sent), sum.1.wrapping_add(received));
+                let (all_sent, all_received) = sums.entry(totals.ledger).or_default();
+                *all_sent = all_sent.wrapping_add(sent);
+                *all_received = all_received.wrapping_add(received);
             }
         }
         add_in_flight(end, &mut sums);
@@ -87,10 +88,10 @@ fn foreign_openings(end: &FinalState<'_>, group: GroupId) -> u128 {
 fn one_sided_flows(replica: &ReplicaView) -> Flows {
     let mut flows = Flows::new();
     for row in &replica.posted {
-        let flow = flows.entry(row.transfer.ledger).or_default();
+        let (sent, received) = flows.entry(row.transfer.ledger).or_default();
         match row.sides {
-            Sides::Debit => flow.0 = flow.0.wrapping_add(row.transfer.amount),
-            Sides::Credit => flow.1 = flow.1.wrapping_add(row.transfer.amount),
+            Sides::Debit => *sent = sent.wrapping_add(row.transfer.amount),
+            Sides::Credit => *received = received.wrapping_add(row.transfer.amount),
             Sides::Both => {}
         }
     }
@@ -108,8 +109,8 @@ fn add_in_flight(end: &FinalState<'_>, sums: &mut Flows) {
     }
     for ((txn, is_debit), (ledger, amount)) in &halves {
         if !halves.contains_key(&(*txn, !is_debit)) {
-            let sum = sums.entry(*ledger).or_default();
-            let side = if *is_debit { &mut sum.1 } else { &mut sum.0 };
+            let (sent, received) = sums.entry(*ledger).or_default();
+            let side = if *is_debit { received } else { sent };
             *side = side.wrapping_add(*amount);
         }
     }
@@ -131,8 +132,8 @@ fn check_balances(shape: &ClusterShape, replica: &ReplicaView) -> Verdict {
             continue; // The reserved account, whose totals are checked after every entry.
         }
         let (debits, credits) = posted.get(&account.id).copied().unwrap_or_default();
-        let exists = (1..=u128::from(shape.accounts)).contains(&account.id.0);
-        let opening = if exists { shape.initial_balance } else { 0 };
+        let is_initial = (1..=u128::from(shape.accounts)).contains(&account.id.0);
+        let opening = if is_initial { shape.initial_balance } else { 0 };
         let expected = (debits, credits + opening);
         if (account.debits_posted, account.credits_posted) != expected {
             return Err(format!("the posted transfers make {expected:?} of account {account:?}"));

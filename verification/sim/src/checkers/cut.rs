@@ -261,7 +261,7 @@ impl Checker for Cut {
         let slot = chosen.slot;
         // The tests of other checkers make up logs that no leader has begun.
         let is_first = slot == Slot(0) && matches!(chosen.entry.content, EntryContent::LeaderStart(_));
-        if let Some(shape) = self.shape.as_ref().filter(|_| is_first) {
+        if is_first && let Some(shape) = &self.shape {
             let ledger = Ledger::with_parts(0, &shape.genesis(group), 16);
             self.opening.accounts.extend(accounts(&ledger));
             self.ledgers.insert(group, ledger);

@@ -82,7 +82,7 @@ impl Checker for Elections {
 }
 
 impl Elections {
-    /// A leader synchronises a replica.
+    /// Checks a leader that synchronises node `to`: that node has promised, and so has a quorum.
     fn check_leader(&mut self, group: GroupId, ballot: Ballot, to: NodeId) -> Verdict {
         let promised: Vec<PromiseRecord> = self.promised.get(&(group, ballot)).into_iter().flatten().copied().collect();
         if !promised.iter().any(|promised| promised.node == to) {

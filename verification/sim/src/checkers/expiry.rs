@@ -40,7 +40,7 @@ impl Expiry {
         }
     }
 
-    /// Whether an attempt that may have ended it was seen in time; `None` if none was seen at all.
+    /// Whether an attempt that may have ended the hold was seen before its expiry; `None` if no such attempt was seen.
     fn in_time(&self, row: &PendingTransfer, took_effect: impl Fn(TxnId) -> bool) -> Option<bool> {
         let expires_at = row.expires_at?;
         let tries = self.tries.get(&TxnId::from(&row.transfer))?;
@@ -154,11 +154,11 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_it_is_seen_before_its_time_is_over() {
+    fn the_attempt_that_ends_a_hold_must_arrive_before_its_expiry() {
         let row = row(30);
         let ender = TxnId { id: TransferId(8), first: AccountId(1) };
         let attempt = |number| Attempt { number, ..Attempt::default() };
-        let judged = |tries: &[(Option<Attempt>, u64)], committed: &[Attempt]| {
+        let is_in_time = |tries: &[(Option<Attempt>, u64)], committed: &[Attempt]| {
             let tries = tries.iter().map(|(attempt, time)| ((ender, *attempt), Date(*time))).collect();
             let expiry = Expiry {
                 tries: BTreeMap::from([(TxnId::from(&row.transfer), tries)]),
@@ -167,10 +167,10 @@ mod tests {
             };
             expiry.in_time(&row, |txn| txn == ender)
         };
-        assert_eq!(judged(&[(None, 129)], &[]), Some(true));
-        assert_eq!(judged(&[(None, 130)], &[]), Some(false));
-        assert_eq!(judged(&[(Some(attempt(1)), 129), (Some(attempt(2)), 131)], &[attempt(2)]), Some(false));
-        assert_eq!(judged(&[(Some(attempt(1)), 129), (Some(attempt(2)), 131)], &[attempt(1)]), Some(true));
-        assert_eq!(judged(&[(Some(attempt(1)), 131)], &[]), None, "another operation may have ended it");
+        assert_eq!(is_in_time(&[(None, 129)], &[]), Some(true));
+        assert_eq!(is_in_time(&[(None, 130)], &[]), Some(false));
+        assert_eq!(is_in_time(&[(Some(attempt(1)), 129), (Some(attempt(2)), 131)], &[attempt(2)]), Some(false));
+        assert_eq!(is_in_time(&[(Some(attempt(1)), 129), (Some(attempt(2)), 131)], &[attempt(1)]), Some(true));
+        assert_eq!(is_in_time(&[(Some(attempt(1)), 131)], &[]), None, "another operation may have ended it");
     }
 }

@@ -12,8 +12,8 @@ use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::level::{WriteCall, WriteResult};
 use drachma_protocol::model::UserRole::{self, Forcer, Importer, Manager, Operator, Poster, Reader};
 use drachma_protocol::model::{
-    CreateResult, ItemResult, Label, NewAccount, Operation, Outcome, PlaceHold, Reason, RecordReply, Reply as Shown,
-    Subject, Transaction, Transfer, TransferResult, TxnName, Update, UpdateRecord, UserName,
+    CreateResult, ItemResult, Label, NewAccount, Operation, Outcome, PlaceHold, Reason, RecordReply, Reply, Subject,
+    Transaction, Transfer, TransferResult, TxnName, Update, UpdateRecord, UserName,
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::codec::from_slice;
@@ -41,10 +41,11 @@ pub struct Grants {
 
 struct Arrival {
     rights: Rights,
-    /// For each transfer, transaction, new account or id of the request. Of a query, for its keys together.
+    /// The permission for each transfer, transaction, new account or id of the request. A query has one for all its
+    /// keys.
     items: Vec<Permission>,
-    /// The items with forbidden accounts that were in the group of their first one, with all their accounts. Once one
-    /// of these has moved, the accounts may be in another group.
+    /// The index and accounts of each item that uses a forbidden account in its home group. If one of the accounts
+    /// moves, the forbidden one may be in another group, so the permission becomes `AtHome`.
     may_separate: Vec<(usize, Vec<AccountId>)>,
 }
 
@@ -58,6 +59,7 @@ enum Permission {
     All,
 }
 
+/// Whether the rights include `role`, and the subject `is_within` their scope. Operators may read everything.
 fn has_role(rights: &Rights, role: UserRole, is_within: impl FnOnce() -> bool) -> bool {
     let is_auditor = role == Reader && rights.roles.contains(&Operator);
     let includes = |own: &UserRole| {
@@ -190,11 +192,11 @@ impl Arrival {
         self.items.get(index).is_none_or(|allowed| *allowed >= needed)
     }
 
-    fn may_see(&self, shown: &Shown) -> bool {
+    fn may_see(&self, shown: &Reply) -> bool {
         let reads = |ledger: &u32| has_ledger(&self.rights, Reader, Some(*ledger));
         match shown {
-            Shown::Account(account) => reads(&account.ledger),
-            Shown::Record(RecordReply::Found(record, by)) => {
+            Reply::Account(account) => reads(&account.ledger),
+            Reply::Record(RecordReply::Found(record, by)) => {
                 let is_shown = by.is_none() || self.rights.roles.contains(&Operator);
                 is_shown && has_name(&self.rights, Reader, &record.name) && record.ledgers.iter().all(reads)
             }
@@ -229,6 +231,7 @@ impl Arrival {
             .is_none_or(|found| self.allows(0, Permission::All) && found.iter().all(|found| self.may_see(&found.reply)))
     }
 
+    /// Whether the user's rights at this arrival justify the response.
     fn explains(&self, response: &Response) -> bool {
         // Nobody may use the identity of a name without the name.
         if self.rights.are_all() && !self.items.contains(&Permission::Nothing) {
@@ -247,7 +250,7 @@ impl Arrival {
                 WriteResult::Accepted(_) => true,
             },
             Response::Outcome(_) => self.allows(0, Permission::All),
-            Response::Read(done) => done.account.is_none_or(|account| self.may_see(&Shown::Account(account))),
+            Response::Read(done) => done.account.is_none_or(|account| self.may_see(&Reply::Account(account))),
             Response::Queried(done) => self.explains_found(done.found.as_ref()),
             Response::ReplicaRead(done) => self.explains_found(done.found.as_ref()),
             Response::Operator(_) => self.rights.roles.contains(&Operator),
@@ -309,7 +312,9 @@ impl Checker for Grants {
             }
             Call::Cancel(call @ CancelCall { txn, .. }) => {
                 let is_allowed = self.may_use(rights, Poster, subject_of(call));
-                self.cancelled.extend(is_allowed.then_some(*txn));
+                if is_allowed {
+                    self.cancelled.insert(*txn);
+                }
                 whole(is_allowed)
             }
             Call::Lookup(call) => whole(self.may_use(rights, Reader, subject_of(call))),

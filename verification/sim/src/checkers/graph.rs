@@ -110,9 +110,9 @@ impl Graph {
             if let Some(end) = end {
                 self.add_edge(*operation, first + ends.partition_point(|at| at < end), EdgeReason::RealTime);
             }
-            let over = ends.partition_point(|at| at < begin);
-            if over > 0 {
-                self.add_edge(first + over - 1, *operation, EdgeReason::RealTime);
+            let earlier_ends = ends.partition_point(|at| at < begin);
+            if earlier_ends > 0 {
+                self.add_edge(first + earlier_ends - 1, *operation, EdgeReason::RealTime);
             }
         }
     }
@@ -121,7 +121,7 @@ impl Graph {
     pub fn smallest_cycle(&self) -> Option<Cycle> {
         let components = self.components();
         let mut sizes = vec![0usize; self.names.len()];
-        for component in components.iter() {
+        for component in &components {
             sizes[*component] += 1;
         }
         let mut best: Option<Vec<Node>> = None;

@@ -22,7 +22,7 @@ pub struct Hostile {
     has_test_version: bool,
 }
 
-/// What tells a posting from all others. That is its id, except where hostile clients take derived ids.
+/// A key that identifies a posting: its id, or a hash of its content in the ledger where hostile clients reuse ids.
 pub(super) fn identity(row: &PostedTransfer) -> TxnId {
     let own = TxnId::from(&row.transfer);
     if row.transfer.ledger != hostile::LEDGER {
@@ -64,14 +64,14 @@ impl Hostile {
         posted: &[(Transfer, bool)],
         holds: &BTreeMap<TxnId, Transfer>,
     ) -> Verdict {
-        let has_committed = |record: &HostileRecord| match hostile::excess(txn, &record.operations) {
+        let check_may_commit = |record: &HostileRecord| match hostile::excess(txn, &record.operations) {
             Some(excess) if !self.has_test_version => Err(format!("the ledger has accepted {excess}")),
             _ => Ok(()),
         };
         for record in contents {
             for answer in &record.answers {
                 let is_right = match *answer {
-                    Outcome::Committed => has_committed(record).map(|()| postings(txn, record, holds) == posted)?,
+                    Outcome::Committed => check_may_commit(record).map(|()| postings(txn, record, holds) == posted)?,
                     Outcome::Rejected(Reason::IdConflict) => !record.is_honest,
                     rejected => posted.is_empty() || !TransferResult::Done(rejected).is_outcome(),
                 };
@@ -82,7 +82,7 @@ impl Hostile {
         }
         match contents.iter().find(|record| postings(txn, record, holds) == posted) {
             _ if posted.is_empty() => Ok(()),
-            Some(record) => has_committed(record),
+            Some(record) => check_may_commit(record),
             None => Err("no content posts that".to_owned()),
         }
     }

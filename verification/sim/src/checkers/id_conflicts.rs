@@ -1,4 +1,5 @@
-//! If an id is used with several contents, at most one of them has its own outcome, and the others get a conflict.
+//! If an id is used with several contents (*rivals*), at most one of them has its own outcome, and the others get a
+//! conflict.
 
 use drachma_protocol::ids::TxnId;
 use drachma_protocol::model::{Outcome, Reason, Transfer};
@@ -18,10 +19,10 @@ impl Checker for IdConflicts {
     }
 
     fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
-        for (txn, contest) in &end.history.id_conflicts {
+        for (txn, conflict) in &end.history.id_conflicts {
             let outcome = match end.history.transfers.get(txn) {
-                Some(first) => check_late_rivals(first, contest)?,
-                None => check_concurrent_rivals(contest)?,
+                Some(first) => check_late_rivals(first, conflict)?,
+                None => check_concurrent_rivals(conflict)?,
             };
             check_posted_as_answered(end, *txn, outcome)?;
         }
@@ -32,10 +33,10 @@ impl Checker for IdConflicts {
 /// The id already had an outcome when the rivals were sent, so they may only get that outcome or a conflict.
 fn check_late_rivals(
     first: &TransferRecord,
-    contest: &IdConflictRecord,
+    conflict: &IdConflictRecord,
 ) -> Result<Option<(Transfer, Outcome)>, String> {
     let Some(settled) = first.outcome() else { return Ok(None) };
-    for rival in &contest.rivals {
+    for rival in &conflict.rivals {
         // The outcome of a cancel applies to any content.
         let is_right = |answer: Outcome| answer == CONFLICT || (settled == CANCELLED && answer == CANCELLED);
         if let Some((_, wrong)) = rival.answers.iter().find(|(_, answer)| !is_right(*answer)) {
@@ -46,10 +47,10 @@ fn check_late_rivals(
 }
 
 /// All contents were sent concurrently: the first outcome of any of them is the outcome of the id.
-fn check_concurrent_rivals(contest: &IdConflictRecord) -> Result<Option<(Transfer, Outcome)>, String> {
+fn check_concurrent_rivals(conflict: &IdConflictRecord) -> Result<Option<(Transfer, Outcome)>, String> {
     let mut winner: Option<(Transfer, Outcome)> = None;
     let mut cancelled = false;
-    for rival in &contest.rivals {
+    for rival in &conflict.rivals {
         for (_, answer) in &rival.answers {
             match (*answer, winner) {
                 (CONFLICT, _) => {}
@@ -62,17 +63,17 @@ fn check_concurrent_rivals(contest: &IdConflictRecord) -> Result<Option<(Transfe
             }
         }
     }
-    for (_, outcome) in &contest.settled {
+    for (_, outcome) in &conflict.settled {
         let is_right = match winner {
             Some((_, won)) => won == *outcome,
             None => *outcome != CONFLICT,
         };
         if !is_right || (cancelled && *outcome != CANCELLED) {
-            return Err(format!("the id was settled as {outcome:?}: {contest:?}"));
+            return Err(format!("the id was settled as {outcome:?}: {conflict:?}"));
         }
     }
     if cancelled && winner.is_some() {
-        return Err(format!("the id was cancelled and has another outcome: {contest:?}"));
+        return Err(format!("the id was cancelled and has another outcome: {conflict:?}"));
     }
     Ok(winner)
 }

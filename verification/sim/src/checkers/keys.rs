@@ -159,14 +159,17 @@ type ReadSet = BTreeMap<Key, Option<Value>>;
 impl<'a> Analysis<'a> {
     fn of(end: &'a FinalState<'a>) -> Analysis<'a> {
         let key_ranges = KeyRanges::of(end.shape);
-        let last = end.furthest().flat_map(|(_, replica)| &replica.keys).collect();
-        let graph = Graph::default();
-        let spans = Vec::new();
-        let nodes = BTreeMap::new();
-        let chain_key = key_ranges.everywhere(KeyRange::Chain).into_iter().next();
-        let versions = BTreeMap::new();
-        let chain = BTreeMap::new();
-        Analysis { end, key_ranges, graph, spans, nodes, final_values: last, versions, chain, chain_key }
+        Analysis {
+            end,
+            chain_key: key_ranges.everywhere(KeyRange::Chain).into_iter().next(),
+            key_ranges,
+            graph: Graph::default(),
+            spans: Vec::new(),
+            nodes: BTreeMap::new(),
+            final_values: end.furthest().flat_map(|(_, replica)| &replica.keys).collect(),
+            versions: BTreeMap::new(),
+            chain: BTreeMap::new(),
+        }
     }
 
     fn records(&self) -> impl Iterator<Item = (TxnId, &'a TransactionRecord)> + use<'a> {
@@ -190,9 +193,9 @@ impl<'a> Analysis<'a> {
     /// Checks that every token in a list belongs to one transaction that was not rejected, and that all its tokens are
     /// there.
     fn order_list_writes(&mut self) -> Verdict {
-        let mut asked: BTreeMap<(&Key, &[u8]), TxnId> = BTreeMap::new();
+        let mut appended_by: BTreeMap<(&Key, &[u8]), TxnId> = BTreeMap::new();
         for (txn, record) in self.records() {
-            asked.extend(appends(&record.transaction).map(|put| ((&put.key, put.value.as_bytes()), txn)));
+            appended_by.extend(appends(&record.transaction).map(|put| ((&put.key, put.value.as_bytes()), txn)));
         }
         let mut found: BTreeSet<(&Key, &[u8])> = BTreeSet::new();
         for (key, value) in self.final_values.clone() {
@@ -200,7 +203,7 @@ impl<'a> Analysis<'a> {
                 continue;
             }
             for (index, token) in value.as_bytes().chunks(TOKEN_BYTES).enumerate() {
-                let Some(txn) = asked.get(&(key, token)).copied() else {
+                let Some(txn) = appended_by.get(&(key, token)).copied() else {
                     return Err(format!("{key:?} has at {index} what was never to be appended to it: {token:02x?}"));
                 };
                 let record = &self.end.history.transactions[&txn];
@@ -411,7 +414,7 @@ impl<'a> Analysis<'a> {
         Ok(())
     }
 
-    /// Checks that keys which are written together are read together.
+    /// Checks that keys written together have equal values, the ring is intact, and swaps have lost no number.
     fn check_invariants(&self, seen: &ReadSet) -> Verdict {
         for key_range in [KeyRange::Chain, KeyRange::Broadcast] {
             let mut values =
@@ -429,7 +432,7 @@ impl<'a> Analysis<'a> {
             let mut steps = 0;
             while let Some(Some(next)) = ring.get(at).copied() {
                 at = next as usize;
-                steps = steps + 1;
+                steps += 1;
                 if at == 0 || steps > RING_KEYS {
                     break;
                 }
@@ -501,14 +504,14 @@ impl<'a> Analysis<'a> {
             let key = self.chain_key.as_ref().filter(|_| is_chain).unwrap_or(&is.key);
             let made = self.versions.get(key).map(|versions| &versions.writers);
             let span = |version: u64| made.and_then(|made| made.get(&version)).and_then(|node| spans.get(node));
-            let before =
+            let written_before_request =
                 version == 0 || span(version).is_some_and(|span| span.1.is_some_and(|end| end < record.invoked));
             let length =
                 self.final_values.get(&is.key).map_or(0, |value| (value.as_bytes().len() / TOKEN_BYTES) as u64);
             let is_last = if is_chain { version == self.chain.len() as u64 } else { version == length };
-            let after = is_last || span(version + 1).is_some_and(|span| span.0 > at);
+            let kept_until_answer = is_last || span(version + 1).is_some_and(|span| span.0 > at);
             let is_ordered = is_chain || KeyRange::of(&is.key) == Some(KeyRange::List);
-            if is_ordered && before && after {
+            if is_ordered && written_before_request && kept_until_answer {
                 return Err(format!("the condition of {txn} held all the time: {record:?}"));
             }
         }
@@ -518,8 +521,8 @@ impl<'a> Analysis<'a> {
     /// Orders every read after the writes that it saw, and before those that it did not.
     fn add_dependencies(&mut self) -> Verdict {
         for versions in self.versions.values() {
-            let made: Vec<Node> = versions.writers.values().copied().collect();
-            for pair in made.windows(2).filter(|pair| pair[0] != pair[1]) {
+            let in_order: Vec<Node> = versions.writers.values().copied().collect();
+            for pair in in_order.windows(2).filter(|pair| pair[0] != pair[1]) {
                 self.graph.add_edge(pair[0], pair[1], EdgeReason::Overwritten);
             }
             let mut own: BTreeMap<Node, u64> = BTreeMap::new();

@@ -29,7 +29,7 @@ fn check_list(list: &ListRecord, versions: &Versions) -> Verdict {
             .push(position.ok_or_else(|| format!("a list has {txn}, which was not posted to its account: {list:?}"))?);
     }
     let is_complete = last.next.is_none();
-    // The rows that it must have, and the time at which it read the newest of them, if it did.
+    // The positions that the list must cover, and when its newest end was read, if that end was reached.
     let (range, newest) = if list.newest {
         positions.reverse();
         let end = positions.last().map_or(0, |newest| newest + 1);

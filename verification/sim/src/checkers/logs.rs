@@ -137,7 +137,7 @@ impl Logs {
         Ok(())
     }
 
-    /// Handles that everything a replica has written up to `token` is durable.
+    /// Marks everything that a replica has written up to `token` as durable.
     ///
     /// # Errors
     /// If this chooses two values for a slot.
@@ -300,7 +300,7 @@ impl Logs {
             return Err(format!("has a snapshot at {slot}, and {} entries are chosen", self.chosen.len()));
         };
         if slot.0 <= log.chosen {
-            return Ok(()); // Its own.
+            return Ok(()); // The log already has these entries as chosen.
         }
         let from = (log.chosen as usize).min(chosen.len());
         let kept = log.entries.split_off(log.entries.len().min(chosen.len()));

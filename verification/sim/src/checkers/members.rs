@@ -197,7 +197,7 @@ impl Checker for Members {
         let Message::Paxos(message) = sent.message else { return Ok(()) };
         let node = sent.from.node;
         let group = sent.from.group;
-        let first = match message {
+        let first_entry = match message {
             PaxosMessage::HeartbeatAck(ack) => return self.check_report(group, node, ack.members),
             PaxosMessage::Heartbeat(heartbeat) if !self.is_kept(group, heartbeat.chosen_on_all_disks) => {
                 return Err(format!(
@@ -213,7 +213,7 @@ impl Checker for Members {
         if self.logs.get(&(group, node)).is_some_and(|log| log.incarnation.is_witness()) {
             return Err(format!("the witness of {group} on {node} sends {} as a leader", message.kind()));
         }
-        match (first.and_then(|entry| Entry::members(entry)), self.voter_sets(group).first()) {
+        match (first_entry.and_then(|entry| Entry::members(entry)), self.voter_sets(group).first()) {
             (Some(new), Some((Slot(0), founders))) if new.voters != *founders => {
                 Err(format!("{node} bootstraps {group} again, with {:?}", new.voters))
             }

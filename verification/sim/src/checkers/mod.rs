@@ -462,7 +462,7 @@ pub trait Checker {
     fn on_bootstrap(&mut self, _fact: &GroupFact) {}
 
     /// A node begins to delete a replica.
-    fn on_replica_deletion(&mut self, _left: &ReplicaDeletion) -> Verdict {
+    fn on_replica_deletion(&mut self, _deletion: &ReplicaDeletion) -> Verdict {
         Ok(())
     }
 
@@ -486,12 +486,12 @@ pub trait Checker {
         Ok(())
     }
 
-    /// A client sends a copy of a request.
+    /// A client sends a copy of a request. See also `on_request_copy`, which has the correlation id.
     fn on_request(&mut self, _client: u32, _request: &Request) -> Verdict {
         Ok(())
     }
 
-    /// A copy of a request leaves a client with this number.
+    /// A client sends a copy of a request, with the correlation id that its response will repeat.
     fn on_request_copy(&mut self, _client: u32, _correlation: u64, _request: &Request) -> Verdict {
         Ok(())
     }

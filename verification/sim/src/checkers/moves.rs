@@ -130,11 +130,11 @@ impl Checker for Moves {
             return Ok(());
         };
         let Some(order) = self.orders.get(&(reply.to.connection, reply.to.correlation)) else { return Ok(()) };
-        let is_meant = |Departure { id, to, .. }: &Departure| {
+        let matches_order = |Departure { id, to, .. }: &Departure| {
             (id.shard, id.generation, id.source) == (order.shard, order.generation, reply.from.group)
                 && !matches!(order.action, MoveAction::Start(wanted) if wanted.target != to.target)
         };
-        if self.records.values().any(is_meant) {
+        if self.records.values().any(matches_order) {
             Ok(())
         } else {
             Err(format!("{} accepts {order:?}, and has no such move", reply.from.group))

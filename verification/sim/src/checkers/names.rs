@@ -1,7 +1,9 @@
-//! Property 8 for names: of all contents under a name at most one has an outcome, and only that one moves money. Every
-//! response about the name has the same decision, whose blame is possible. The record is that of the content and the
-//! decision, wherever the name's shard or home has moved. A condition on a name holds if and only if that name has
-//! committed.
+//! Property 8 for named transactions. Clients may send different transactions (*contents*) under one name.
+//!
+//! - At most one content has an outcome, and only that one moves money.
+//! - Every response about the name has the same decision, and the cause of a rejection (its *blame*) is possible.
+//! - The name's record matches that content and decision, wherever its shard or home has moved.
+//! - A condition on a name holds if and only if that name has committed.
 //!
 //! Accounts whose numbers come from names are in the ledgers of their labels; a ledger's name and number are defined
 //! together; and conditions on the available amount keep an account without a rule from being overdrawn.
@@ -15,7 +17,7 @@ use drachma_protocol::message::command::CommandKind::{
 };
 use drachma_protocol::model::{
     Account, Condition, Decision, Flags, NewAccount, Operation, Outcome, PostedTransfer, Reason, Record, RecordReply,
-    RejectionCause, Reply as Shown, Sides, Subject, Transaction, Transfer, TransferResult,
+    RejectionCause, Reply, Sides, Subject, Transaction, Transfer, TransferResult,
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_workload::hostile;
@@ -142,6 +144,7 @@ fn is_possible(transaction: &Transaction, Decision { outcome, blame, .. }: Decis
     let Outcome::Rejected(reason) = outcome else {
         return blame.is_none() && !transaction.conditions.iter().any(is_never);
     };
+    // Side 0 is the debit account, and side 1 the credit account.
     let has_side = |side: usize, account| {
         transaction.operations.iter().any(|operation| operation.subjects()[side] == Some(Subject::Account(account)))
     };
@@ -240,7 +243,7 @@ impl Checker for Names {
 
     fn on_request_copy(&mut self, client: u32, correlation: u64, request: &Request) -> Verdict {
         self.clock += 1;
-        let asked = match &request.call {
+        let tracked = match &request.call {
             Call::Command(command)
                 if [Alone, TransactionAcross, TransactionsAcrossAtOnce, TransactionsAtOnce].contains(&command.kind) =>
             {
@@ -268,8 +271,8 @@ impl Checker for Names {
             },
             _ => None,
         };
-        if let Some(asked) = asked {
-            self.requests.entry(Origin { connection: client.into(), correlation }).or_insert((self.clock, asked));
+        if let Some(tracked) = tracked {
+            self.requests.entry(Origin { connection: client.into(), correlation }).or_insert((self.clock, tracked));
         }
         Ok(())
     }
@@ -288,7 +291,7 @@ impl Checker for Names {
 
     fn on_reply(&mut self, reply: &SentReply<'_>) -> Verdict {
         self.clock += 1;
-        let (Some((sent, asked)), now) = (self.requests.get(&reply.to), self.clock) else { return Ok(()) };
+        let (Some((sent, request)), now) = (self.requests.get(&reply.to), self.clock) else { return Ok(()) };
         let mut check = |id: TransferId, check: &dyn Fn(&mut NameHistory) -> Verdict| {
             let name = self.names.entry(id).or_default();
             check(name).map_err(|text| format!("the name with the id {id}: {text}: {name:?}"))
@@ -297,7 +300,7 @@ impl Checker for Names {
             let named = transaction.filter(|transaction| transaction.naming.is_some());
             named.map_or(Ok(()), |transaction| check(transaction.id, &|name| name.answer(transaction, done, now)))
         };
-        match (asked, reply.response) {
+        match (request, reply.response) {
             (NameRequest::Transactions(all), Response::Transaction(done)) => answer(all.first(), done),
             (NameRequest::Transactions(all), Response::Late(item)) => answer(all.get(item.index as usize), &item.done),
             (NameRequest::Transactions(all), Response::Transactions(done)) => {
@@ -311,10 +314,10 @@ impl Checker for Names {
             }
             (NameRequest::Record(id), Response::Queried(done)) => {
                 match done.found.iter().flatten().next().map(|found| &found.reply) {
-                    Some(Shown::Record(RecordReply::Found(record, _))) => {
+                    Some(Reply::Record(RecordReply::Found(record, _))) => {
                         check(*id, &|name| name.check_record(record, now))
                     }
-                    Some(Shown::Record(other)) if !self.restricted.contains(&reply.to) => check(*id, &|name| {
+                    Some(Reply::Record(other)) if !self.restricted.contains(&reply.to) => check(*id, &|name| {
                         let is_right =
                             *other == RecordReply::Absent && name.outcome.is_none_or(|(_, answered)| answered > *sent);
                         if is_right { Ok(()) } else { Err(format!("its record is {other:?}")) }

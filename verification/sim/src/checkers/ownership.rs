@@ -27,7 +27,7 @@ impl Ownership {
         for (account, is_debit) in [(row.transfer.debit, true), (row.transfer.credit, false)] {
             let elsewhere = self.sides.get(&(txn, is_debit)).filter(|other| **other != group);
             let is_due = owners.owns(group, account) && elsewhere.is_none();
-            if is_due != sides_of(row).any(|side| side.1 == is_debit) {
+            if is_due != sides_of(row).any(|(_, side_is_debit)| side_is_debit == is_debit) {
                 let owns = owners.owns(group, account);
                 let before = elsewhere.map(GroupId::to_string);
                 return Err(format!("{group} posts {row:?}; owns {account}: {owns}; posted there before: {before:?}"));

@@ -5,10 +5,10 @@
 //! - The ledger has done what the receipts say, and nothing else.
 //! - A hold has one end, which ends all its transfers.
 //! - The reversals of a transfer never exceed it, and none is rejected while it fits.
-//! - A sweep takes what was available when it looked.
+//! - A sweep takes the amount that was available when the account was read.
 //!
-//! It knows only requests, results and the ledger's rows. It reads no note, so it shares no code with the rules that it
-//! checks.
+//! The checker uses only requests, results and the ledger's rows. It does not decode the notes that the payments
+//! library stores, so it shares no code with the rules that it checks.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -34,7 +34,7 @@ type Movement = (AccountId, AccountId, u128);
 struct NameHistory<'a> {
     calls: Vec<&'a CallRecord>,
     receipt: &'a Receipt,
-    /// When a call first got it.
+    /// When a call first returned the receipt.
     known: u64,
     outcome: Option<Outcome>,
     posted: Vec<Movement>,
@@ -104,7 +104,8 @@ impl NameHistory<'_> {
 
     /// The transfers that a capture or release ends.
     fn holds(&self) -> Vec<&Line> {
-        Some(self.lines(&[Effect::Held])).filter(|held| held.iter().any(|line| units(line) > 0)).unwrap_or_default()
+        let held = self.lines(&[Effect::Held]);
+        if held.iter().any(|line| units(line) > 0) { held } else { Vec::new() }
     }
 
     /// The transfers that a reversal pays back. Only posted ones count, or both a hold and its capture could be
@@ -207,7 +208,7 @@ impl<'a> Books<'a> {
     /// were given a true reason.
     fn check_hold(&self, name: &NameHistory<'_>) -> Verdict {
         let of = &name.receipt.name;
-        let ends: Vec<_> = self.ends(of).filter(|end| end.has_committed()).map(|end| end.receipt).into_iter().collect();
+        let ends: Vec<_> = self.ends(of).filter(|end| end.has_committed()).map(|end| end.receipt).collect();
         require(ends.len() <= 1, || format!("it has several ends: {ends:?}"))?;
         for row in &name.held {
             let is_right = row.ended_by.map(|txn| txn.id) == ends.first().map(|end| end.name.id());
@@ -351,7 +352,8 @@ impl<'a> Books<'a> {
             })
     }
 
-    /// Whether a lookup shows all that was known when it began, and nothing that never happened. It is no snapshot.
+    /// Whether a lookup shows all that was known when it began, and nothing that never happened. Its parts need not be
+    /// from the same instant.
     fn details_are_correct(
         &self,
         name: &NameHistory<'_>,
@@ -418,5 +420,5 @@ fn swept<'a>(
     // A user that lacked the ledger during its read has found no account. That must end in a rejection, never in a
     // commit of nothing.
     let is_missed = name.is_rejected(Reason::NoSuchAccount) && calls().any(|call| call.misses_account);
-    amounts.chain(is_missed.then_some(0)).into_iter().collect::<Vec<_>>().into_iter()
+    amounts.chain(is_missed.then_some(0)).collect::<Vec<_>>().into_iter()
 }

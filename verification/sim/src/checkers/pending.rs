@@ -66,34 +66,34 @@ impl Checker for Pending {
     fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         let rows = BTreeMap::new();
         let posted = BTreeMap::new();
-        let mut found = HoldIndex { end, rows, posted, begun_by: BTreeMap::new(), ended_by: BTreeMap::new() };
+        let mut index = HoldIndex { end, rows, posted, begun_by: BTreeMap::new(), ended_by: BTreeMap::new() };
         for record in end.history.pending_accounts.values().filter(|record| is_committed(record)) {
             for operation in &record.transaction.operations {
                 let Some(pending) = hold_of(operation) else { continue };
                 let made = matches!(operation, Operation::Hold(_));
-                let known = if made { &mut found.begun_by } else { &mut found.ended_by };
+                let known = if made { &mut index.begun_by } else { &mut index.ended_by };
                 known.insert(pending, record);
             }
         }
         for (group, replica) in end.furthest() {
             for pending in &replica.pending {
-                let row = found.rows.entry(TxnId::from(&pending.transfer)).or_default();
+                let row = index.rows.entry(TxnId::from(&pending.transfer)).or_default();
                 if row.insert(group, pending).is_some() {
                     return Err(format!("{group} has two rows of {:?}", pending.transfer));
                 }
             }
             for posted in &replica.posted {
-                found.posted.entry(TxnId::from(&posted.transfer)).or_default().insert(group, posted);
+                index.posted.entry(TxnId::from(&posted.transfer)).or_default().insert(group, posted);
             }
             check_pending_balances(group, &replica.accounts, &replica.pending)?;
             check_holds_limit(end, group, &replica.pending)?;
         }
         check_pending_sums(end)?;
-        found.rows.values().try_for_each(|rows| found.check_rows(rows))?;
-        end.history.pending_accounts.iter().try_for_each(|(txn, record)| found.check_transaction(*txn, record))?;
-        found.check_postings()?;
-        found.check_endings()?;
-        found.check_closings()?;
+        index.rows.values().try_for_each(|rows| index.check_rows(rows))?;
+        end.history.pending_accounts.iter().try_for_each(|(txn, record)| index.check_transaction(*txn, record))?;
+        index.check_postings()?;
+        index.check_endings()?;
+        index.check_closings()?;
         check_partners(end)
     }
 }
@@ -125,8 +125,9 @@ fn check_pending_balances(group: GroupId, accounts: &[Account], pending: &[Pendi
 fn check_pending_sums(end: &FinalState<'_>) -> Verdict {
     let mut sums: BTreeMap<u32, (u128, u128)> = BTreeMap::new();
     for ledger in end.furthest().flat_map(|(_, replica)| &replica.totals.ledgers) {
-        let sum = sums.entry(ledger.ledger).or_default();
-        *sum = (sum.0.wrapping_add(ledger.debits_pending), sum.1.wrapping_add(ledger.credits_pending));
+        let (debits, credits) = sums.entry(ledger.ledger).or_default();
+        *debits = debits.wrapping_add(ledger.debits_pending);
+        *credits = credits.wrapping_add(ledger.credits_pending);
     }
     match sums.iter().find(|(_, (debits, credits))| debits != credits) {
         Some((ledger, sums)) => Err(format!("in ledger {ledger}, pending as debits and credits are {sums:?}")),
@@ -266,16 +267,16 @@ impl HoldIndex<'_> {
 
     /// Checks that every posting to these accounts was requested.
     fn check_postings(&self) -> Verdict {
-        let mut asked: BTreeSet<TxnId> = BTreeSet::new();
+        let mut requested: BTreeSet<TxnId> = BTreeSet::new();
         for operation in self.end.history.pending_accounts.values().flat_map(|record| &record.transaction.operations) {
-            asked.extend(
+            requested.extend(
                 operation.own_id().filter(|_| !matches!(operation, Operation::Hold(_) | Operation::Release(_))),
             );
         }
         let accounts: BTreeSet<AccountId> =
             PendingAccounts::of(self.end.shape).accounts().map(|account| account.id).collect();
-        let strange = self.posted.iter().find(|(txn, _)| accounts.contains(&txn.first) && !asked.contains(txn));
-        match strange {
+        let unrequested = self.posted.iter().find(|(txn, _)| accounts.contains(&txn.first) && !requested.contains(txn));
+        match unrequested {
             Some((_, rows)) => Err(format!("nobody asked for this posting: {rows:?}")),
             None => Ok(()),
         }

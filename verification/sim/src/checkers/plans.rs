@@ -15,7 +15,7 @@ use super::{Violation, ViolationClass};
 /// samples.
 const TOLERANCE: f64 = 0.07;
 
-/// Plans for a history with the noise of a seed, from none to all, and tries the plan on fresh traffic.
+/// Plans from a sample with 0 to 100% noise, depending on the seed, and evaluates the plan on fresh traffic.
 pub(crate) fn find_overfitting(seed: u64) -> Option<Violation> {
     let settings = Settings { accounts: 1000, size: 10, noise_percent: 100 - seed % 5 * 25 };
     let mut partners = Communities::new(settings, seed);
@@ -29,9 +29,9 @@ pub(crate) fn find_overfitting(seed: u64) -> Option<Violation> {
     let present = CurrentPlacement::new(ShardMap::new(Layout::hash(3), (1..=3).map(GroupId).collect()));
     let proposal = from_history(&history, &present, PLAN_LIMIT);
     let promised = proposal.effect.share_after();
-    let kept = ReshardEffect::of(&proposal.moves, &fresh, &present).share_after();
-    let text = format!("a plan promises {:.0} % across groups, and gives {:.0} %", promised * 100.0, kept * 100.0);
-    (!proposal.moves.is_empty() && kept > promised + TOLERANCE).then_some(Violation {
+    let achieved = ReshardEffect::of(&proposal.moves, &fresh, &present).share_after();
+    let text = format!("a plan promises {:.0} % across groups, and gives {:.0} %", promised * 100.0, achieved * 100.0);
+    (!proposal.moves.is_empty() && achieved > promised + TOLERANCE).then_some(Violation {
         checker: "plans",
         class: ViolationClass::Safety,
         text,

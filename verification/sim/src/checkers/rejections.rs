@@ -181,11 +181,11 @@ struct Index {
     // In the order of posting, with the sums before each.
     changes: Vec<Change>,
     sums: Vec<(u128, u128)>,
-    // For each time at which a transfer was known: the totals that all transfers known by then gave and took, and the
-    // position after the last one that took, and was posted before it was known.
+    // In the order of acknowledgement: its time, the running totals (given, taken), and the number of postings up to
+    // the last acknowledged transfer that took funds within the group. Those are posted before they are acknowledged.
     known: Vec<(u64, (u128, u128), usize)>,
-    // For each time at which a transfer was requested: its position, the total that all requested by then took, and
-    // their latest end.
+    // In the order of the requests: its time, the transfer's position, the running total taken, and the latest
+    // acknowledgement so far.
     asked: Vec<(u64, usize, u128, u64)>,
     // The transfers without an answer.
     unanswered: Vec<usize>,
@@ -219,12 +219,13 @@ impl Index {
         let mut gave = 0;
         let mut took = 0;
         let mut after = 0;
-        for row in &mut known {
-            gave = gave + row.1.0;
-            took = took + row.1.1;
-            after = after.max(row.2);
-            row.1 = (gave, took);
-            row.2 = after;
+        for (_, (gives, takes), posted) in &mut known {
+            gave += *gives;
+            took += *takes;
+            after = after.max(*posted);
+            *gives = gave;
+            *takes = took;
+            *posted = after;
         }
 
         // Running totals in the order of the requests.
@@ -234,11 +235,11 @@ impl Index {
         asked.sort_unstable();
         let mut took = 0;
         let mut latest = 0;
-        for row in &mut asked {
-            took = took + row.2;
-            latest = latest.max(row.3);
-            row.2 = took;
-            row.3 = latest;
+        for (_, _, takes, committed) in &mut asked {
+            took += *takes;
+            latest = latest.max(*committed);
+            *takes = took;
+            *committed = latest;
         }
         let unanswered =
             numbered().filter(|(_, change)| change.committed.is_none()).map(|(position, _)| position).collect();
@@ -340,10 +341,10 @@ mod tests {
         for version in 0..=versions.max_version(demand.answered) {
             refused |= version >= least && used + taking + demand.amount > funds + in_doubt;
             let Some(step) = versions.changes.get(version) else { break };
-            funds = funds + gives(step);
-            used = used + takes(step);
-            in_doubt = in_doubt - late(step);
-            taking = taking - late_takes(step);
+            funds += gives(step);
+            used += takes(step);
+            in_doubt -= late(step);
+            taking -= late_takes(step);
         }
         let possible = || versions.changes.iter().filter(|step| step.invoked <= demand.answered);
         let (funds, used) = sides(versions.opening);
@@ -360,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn the_index_says_what_the_rules_say() {
+    fn the_index_agrees_with_the_naive_evaluation() {
         let mut rng = Rng::new(11);
         for round in 0..400 {
             let mut time = 0;

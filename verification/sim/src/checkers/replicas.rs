@@ -13,7 +13,7 @@ use drachma_protocol::ids::{AccountId, Ballot, GroupId, NodeId, Slot};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::level::{Level, ReplicaReadDone};
 use drachma_protocol::message::{Message, PaxosMessage};
-use drachma_protocol::model::{Operation, Reply as Found};
+use drachma_protocol::model::{Operation, Reply};
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::time::Time;
 
@@ -22,7 +22,7 @@ use super::{Checker, ChosenEntry, ReplicaStart, SentMessage, SentReply, Verdict}
 /// Checks reads from replicas, reported positions, and writes at level `all`.
 #[derive(Default)]
 pub struct Replicas {
-    // The nodes of the voters with a state after each entry that lists them, with its slot.
+    // The nodes of the full (not witness) voters after each entry that lists them, with its slot.
     members: BTreeMap<GroupId, Vec<(Slot, Vec<NodeId>)>>,
     // The greatest applied length of each group.
     applied: BTreeMap<GroupId, Slot>,
@@ -56,8 +56,8 @@ impl Replicas {
         let node = reply.from.node;
         let group = reply.from.group;
         let since = Time(reply.clock.0.saturating_sub(age.0));
-        let asked = self.read_index_requests.get(&(node, group)).and_then(|questions| questions.get(&since));
-        match asked {
+        let applied_then = self.read_index_requests.get(&(node, group)).and_then(|questions| questions.get(&since));
+        match applied_then {
             None => Err(format!("{group} on {node} tells an age from {since:?}, when it did not ask: {done:?}")),
             Some(least) if done.slot < *least => Err(format!(
                 "{group} on {node} tells an age from {since:?}, when {least} entries had been applied: {done:?}"
@@ -68,7 +68,7 @@ impl Replicas {
 
     fn check_content(&mut self, reply: &SentReply<'_>, done: &ReplicaReadDone) -> Verdict {
         for found in done.found.iter().flatten() {
-            let Found::Account(account) = &found.reply else { continue };
+            let Reply::Account(account) = &found.reply else { continue };
             let totals = (account.debits_posted, account.credits_posted);
             let known = *self.reported_totals.entry((reply.from.group, done.slot, account.id)).or_insert(totals);
             if known != totals {
@@ -126,21 +126,21 @@ impl Checker for Replicas {
 
     fn on_request_copy(&mut self, client: u32, correlation: u64, request: &Request) -> Verdict {
         let applied = self.applied.get(&request.group).copied().unwrap_or_default();
-        let asked = match &request.call {
+        let tracked = match &request.call {
             Call::ReplicaRead(call) => TrackedRequest::Read(call.operations.clone(), call.after),
             Call::Position(call) => TrackedRequest::Position { applied, everywhere: call.everywhere },
             Call::Write(write) if write.level == Level::All => TrackedRequest::WriteAll,
             _ => return Ok(()),
         };
-        self.requests.entry((client.into(), correlation)).or_insert(asked);
+        self.requests.entry((client.into(), correlation)).or_insert(tracked);
         Ok(())
     }
 
     fn on_reply(&mut self, reply: &SentReply<'_>) -> Verdict {
         let node = reply.from.node;
         let group = reply.from.group;
-        let Some(asked) = self.requests.get(&(reply.to.connection, reply.to.correlation)) else { return Ok(()) };
-        match (reply.response, asked) {
+        let Some(request) = self.requests.get(&(reply.to.connection, reply.to.correlation)) else { return Ok(()) };
+        match (reply.response, request) {
             (Response::ReplicaRead(done), TrackedRequest::Read(operations, after)) => {
                 if done.slot < *after || done.slot > reply.applied.next() {
                     return Err(format!("{group} on {node} reads {operations:?} at {}, after {after}", done.slot));

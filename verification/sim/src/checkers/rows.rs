@@ -1,7 +1,8 @@
-//! Property 17: the history is complete, wherever shards and accounts have moved. Its transitions replay to the
-//! accounts and the open pending transfers. Each name has a record, which agrees with its outcome and its postings. And
-//! the lists of accounts, open holds and updates, statements, and balances at dates say what the state and the history
-//! do.
+//! Property 17: the history is complete, wherever shards and accounts have moved.
+//!
+//! - Replaying its transitions (creations, closings, updates and holds) yields the accounts and the open holds.
+//! - Each name has a record, which agrees with its outcome and its postings.
+//! - Lists, statements and balances at dates agree with the state and the history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -113,12 +114,13 @@ impl StoredHistory {
             stored.updates.extend(rows!(ledger, Updates, list(ListOf::Updates(account), 2)));
         }
         let mut postings: BTreeMap<AccountId, Vec<&PostedTransfer>> = BTreeMap::new();
-        for row in posted.iter() {
+        for row in posted {
             for (own, _) in sides_of(row) {
                 postings.entry(own).or_default().push(row);
             }
         }
-        // Half of them store their balances. Those whose dates go back come first.
+        // Choose accounts for statements: half with the `HISTORY` flag and half without, preferring those with
+        // backdated postings.
         let mut used: Vec<&Account> = accounts.iter().filter(|account| postings.contains_key(&account.id)).collect();
         used.sort_by_key(|account| postings[&account.id].is_sorted_by_key(|row| date_of(row, DateBasis::Effective)));
         let half = |is_kept| {
@@ -129,7 +131,7 @@ impl StoredHistory {
             .flat_map(|account| [(**account, DateBasis::Posted), (**account, DateBasis::Effective)])
         {
             let dates: Vec<Date> = postings[&account.id].iter().map(|row| date_of(row, dated)).collect();
-            // The date that a later row undercuts, if there is one.
+            // Split at the first date that is followed by an earlier one, or else in the middle.
             let date = dates.windows(2).find(|pair| pair[1] < pair[0]).map_or(dates[dates.len() / 2], |pair| pair[0]);
             let entries = list(ListOf::Entries((account.id, dated)), 1 + dates.len() as u32 / 4);
             let older = List { newest: true, until: Some(date), ..entries.clone() };
@@ -223,7 +225,9 @@ fn check_accounts(
         if controls.get(&account.id).copied().unwrap_or_default() != account.controls {
             return Err(format!("{account:?} has {:?} by its rows", controls.get(&account.id)));
         }
-        expected.extend((!account.id.is_definition()).then_some((*account, created.and_then(|(_, label)| label))));
+        if !account.id.is_definition() {
+            expected.push((*account, created.and_then(|(_, label)| label)));
+        }
     }
     if let Some(created) = replayed.values().next() {
         return Err(format!("{created:?} counts, but the account is not here"));
@@ -237,11 +241,8 @@ fn check_accounts(
 
 /// Checks that the list of an account has its updates in order, except those that only force.
 fn check_updates(stored: &StoredHistory) -> Verdict {
-    let mut expected: Vec<_> = stored
-        .updated()
-        .filter(|update| !update.forced || update.metadata || update.before != update.after)
-        .into_iter()
-        .collect();
+    let mut expected: Vec<_> =
+        stored.updated().filter(|update| !update.forced || update.metadata || update.before != update.after).collect();
     expected.sort_by_key(|update| update.account);
     let listed: Vec<_> = stored.updates.iter().map(|row| row.updated).collect();
     if listed == expected { Ok(()) } else { Err(format!("the lists have the updates {listed:?}, not {expected:?}")) }

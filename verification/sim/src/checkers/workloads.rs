@@ -27,7 +27,7 @@ impl Checker for Workloads {
     fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         if let Some(spec) = &self.spec {
             // A workload that was never set up has no invariants at the end.
-            return if end.history.opened && end.stuck.is_none() { spec.check_end(&closing(end)) } else { Ok(()) };
+            return if end.history.opened && end.stuck.is_none() { spec.check_end(&final_data(end)) } else { Ok(()) };
         }
         let client_accounts = ClientAccounts::of(end.shape);
         for snapshot in &end.history.snapshots {
@@ -44,14 +44,14 @@ impl Checker for Workloads {
 }
 
 /// The contents of all groups, each from one replica.
-fn closing(end: &FinalState<'_>) -> FinalData {
+fn final_data(end: &FinalState<'_>) -> FinalData {
     let transfers = end.history.transfers.values().map(|record| (record.transfer, record.outcome()));
-    let mut closing = FinalData { transfers: transfers.collect(), ..FinalData::default() };
+    let mut data = FinalData { transfers: transfers.collect(), ..FinalData::default() };
     for view in end.groups.values().filter_map(|views| views.first()) {
-        closing.accounts.extend(view.accounts.iter().map(|account| (account.id, *account)));
-        closing.keys.extend(view.keys.iter().map(|(key, value)| (key.clone(), value.clone())));
+        data.accounts.extend(view.accounts.iter().map(|account| (account.id, *account)));
+        data.keys.extend(view.keys.iter().map(|(key, value)| (key.clone(), value.clone())));
     }
-    closing
+    data
 }
 
 fn check_not_negative(account: &Account) -> Verdict {

@@ -27,6 +27,7 @@ const UNUSED_ACCOUNTS: (u64, u64) = (8_000, 15_000);
 const RECENT: u64 = 60;
 
 impl Client {
+    /// Begins a random unusual operation. If it is not possible now, sends a transfer that is likely to be rejected.
     pub(super) fn adversarial(&mut self, now: u64, history: &mut History) {
         let done = match self.rng.below(12) {
             0 => self.look_up(now),

@@ -62,12 +62,16 @@ pub(super) fn with_replies(across: bool, transaction: &Transaction, mut done: Tr
 fn malformed(client: &mut Client, now: u64, history: &mut History) {
     let account = client.transfers.account();
     let id = TransferId(client.rng.next_u128());
-    let of = |operations| Transaction::new(id, Vec::new(), operations);
-    let valid = of(vec![Operation::Open(account)]);
+    let transaction_of = |operations| Transaction::new(id, Vec::new(), operations);
+    let valid = transaction_of(vec![Operation::Open(account)]);
     let (defect, all, missing) = match client.rng.below(5) {
-        0 => ("a small transaction beside an empty one", vec![valid, of(Vec::new())], 0),
-        1 => ("a small transaction beside a read", vec![valid, of(vec![Operation::Read(account)])], 0),
-        2 => ("a small transaction beside a large one", vec![valid, of(vec![Operation::Open(account); 16])], 0),
+        0 => ("a small transaction beside an empty one", vec![valid, transaction_of(Vec::new())], 0),
+        1 => ("a small transaction beside a read", vec![valid, transaction_of(vec![Operation::Read(account)])], 0),
+        2 => (
+            "a small transaction beside a large one",
+            vec![valid, transaction_of(vec![Operation::Open(account); 16])],
+            0,
+        ),
         3 => ("too many small transactions", vec![valid; SMALL_TRANSACTIONS_LIMIT + 1], 0),
         _ => ("fewer small transactions than announced", vec![valid], 1),
     };

@@ -43,7 +43,7 @@ impl ClientAccounts {
     /// The accounts for a cluster.
     pub fn of(shape: &ClusterShape) -> ClientAccounts {
         let groups: Vec<GroupId> = shape.groups.iter().map(|(group, _)| *group).collect();
-        let index = |number: u64| shape.fresh_account(groups[number as usize % groups.len()], number);
+        let account_id = |number: u64| shape.fresh_account(groups[number as usize % groups.len()], number);
         let special = |group: &GroupId| {
             let new = |number, ledger, flags| {
                 let id = shape.fresh_account(*group, number);
@@ -57,10 +57,10 @@ impl ClientAccounts {
                 foreign: new(33, 2, Flags::NONE),
             }
         };
-        let accounts: Vec<AccountId> = (0..bank::ACCOUNTS as u64).map(index).collect();
-        let ledger = ledger::Settings::new((10..10 + LEDGER_ACCOUNTS).map(index).collect(), index(21));
+        let accounts: Vec<AccountId> = (0..bank::ACCOUNTS as u64).map(account_id).collect();
+        let ledger = ledger::Settings::new((10..10 + LEDGER_ACCOUNTS).map(account_id).collect(), account_id(21));
         ClientAccounts {
-            bank: bank::Settings::new(accounts, index(20), FUNDING),
+            bank: bank::Settings::new(accounts, account_id(20), FUNDING),
             ledger,
             special: groups.iter().map(special).collect(),
         }

@@ -64,7 +64,8 @@ pub(super) enum RequestBody {
         read: ReplicaRead,
         after: Slot,
     },
-    /// A request for the group's position. The session then sees these changes, and may go on with a read.
+    /// A request for the group's position. Afterwards the session must see the changes in `covers`, and sends the read
+    /// in `then`.
     Position {
         everywhere: bool,
         covers: Vec<BalanceChange>,
@@ -123,7 +124,7 @@ pub(super) struct JobPart {
     pub(super) indexes: Vec<usize>,
 }
 
-/// A request.
+/// A request, with the state of its retransmissions.
 #[derive(Debug)]
 pub(super) struct Exchange {
     pub(super) group: GroupId,
@@ -167,8 +168,8 @@ impl Exchange {
             {
                 vec![*txn]
             }
-            RequestBody::Transactions { transactions: asked, .. } => {
-                asked.iter().filter(|(_, transaction)| transaction.writes()).map(|(txn, _)| *txn).collect()
+            RequestBody::Transactions { transactions, .. } => {
+                transactions.iter().filter(|(_, transaction)| transaction.writes()).map(|(txn, _)| *txn).collect()
             }
             _ => Vec::new(),
         }
@@ -176,7 +177,8 @@ impl Exchange {
 
     /// The accounts that decide where the request goes.
     pub(super) fn accounts(&self) -> Vec<AccountId> {
-        let of = |transaction: &Transaction| transaction.subjects().filter_map(Subject::anchor).collect::<Vec<_>>();
+        let anchors_of =
+            |transaction: &Transaction| transaction.subjects().filter_map(Subject::anchor).collect::<Vec<_>>();
         match &self.body {
             RequestBody::Transfers { transfers, .. } => {
                 transfers.iter().flat_map(|transfer| [transfer.debit, transfer.credit]).collect()
@@ -187,9 +189,9 @@ impl Exchange {
             | RequestBody::ReplicaRead { read: ReplicaRead { account, .. }, .. } => {
                 vec![*account]
             }
-            RequestBody::Transaction { transaction, .. } => of(transaction),
-            RequestBody::Transactions { transactions: asked, .. } => {
-                asked.iter().flat_map(|(_, transaction)| of(transaction)).collect()
+            RequestBody::Transaction { transaction, .. } => anchors_of(transaction),
+            RequestBody::Transactions { transactions, .. } => {
+                transactions.iter().flat_map(|(_, transaction)| anchors_of(transaction)).collect()
             }
             RequestBody::Query { operations, .. } => {
                 operations.iter().filter_map(|operation| operation.subjects()[0]?.account()).collect()
@@ -228,10 +230,10 @@ impl Exchange {
             RequestBody::Transaction { kind, transaction, session, sequence, .. } => {
                 command(*kind, *session, *sequence, 1, to_vec(transaction))
             }
-            RequestBody::Transactions { across, transactions: asked, session, sequence } => {
+            RequestBody::Transactions { across, transactions, session, sequence } => {
                 let kind =
                     if *across { CommandKind::TransactionsAcrossAtOnce } else { CommandKind::TransactionsAtOnce };
-                let batch: Vec<Transaction> = asked.iter().map(|(_, transaction)| transaction.clone()).collect();
+                let batch: Vec<Transaction> = transactions.iter().map(|(_, transaction)| transaction.clone()).collect();
                 command(kind, *session, *sequence, batch.len() as u32, to_vec(&batch))
             }
             RequestBody::Query { operations, confirmed } => {

@@ -34,16 +34,16 @@ fn send(client: &mut Client, now: u64, history: &mut History, draw: impl FnOnce(
     let requests = draw(&mut Hostile::new(&client.shape.map, last_id, &mut |bound| client.rng.below(bound)));
     for request in requests {
         let is_honest = matches!(request, Request::Honest(_));
-        let mut note = |txn: TxnId, operations: Vec<Operation>| {
+        let mut record = |txn: TxnId, operations: Vec<Operation>| {
             history.hostile.entry(txn).or_default().push(HostileRecord { operations, is_honest, answers: Vec::new() });
         };
         match request {
             Request::Honest(transaction) | Request::Transaction(transaction) => {
-                note(transaction.txn(&client.shape.map), transaction.operations.clone());
+                record(transaction.txn(&client.shape.map), transaction.operations.clone());
                 batching::send_by_map(client, now, transaction);
             }
             Request::Transfer(transfer) => {
-                note(TxnId::from(&transfer), vec![Operation::Transfer(transfer)]);
+                record(TxnId::from(&transfer), vec![Operation::Transfer(transfer)]);
                 let (group, across) = client.route_of(&transfer);
                 let body = client.transfers_request(group, across, vec![transfer]);
                 client.send_standalone(now, group, body);

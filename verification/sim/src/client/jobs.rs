@@ -54,7 +54,7 @@ pub(super) enum PartResult {
     Queried(Option<Vec<VersionedReply>>),
     /// For a query: some of its data is in another group.
     Moved,
-    /// The result is unknown.
+    /// There is no result to pass on: it is unknown, or was recorded in the history directly.
     Unknown,
 }
 
@@ -128,7 +128,7 @@ impl Client {
     }
 
     fn transfer_all(&mut self, now: u64, job: u64, transfers: &[Transfer], history: &mut History) {
-        for transfer in transfers.iter() {
+        for transfer in transfers {
             history.invoke(now, *transfer);
         }
         let parts = by_key(transfers, |transfer| self.route_of(transfer));
@@ -194,7 +194,7 @@ impl Client {
             }
             (Progress::Read(known), PartResult::Read(account)) => *known = Some(account),
             (Progress::Snapshot(collect), PartResult::Read(account)) => {
-                for index in part.indexes.iter() {
+                for index in &part.indexes {
                     collect.now[*index] = account;
                 }
             }

@@ -1,4 +1,5 @@
-//! The keys that clients use, the same for all clients of a run: in each group one part, with keys of every kind.
+//! The keys that clients use, the same for all clients of a run. Each group has one *part* (the prefix before the
+//! slash, which determines a key's shard), with keys of every kind.
 
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::model::Key;
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_group_has_keys_of_every_kind_that_tell_what_they_are_for() {
+    fn every_group_has_distinct_keys_of_every_kind() {
         for seed in 0..50 {
             let shape = ClusterShape::draw(&mut Rng::new(seed), 3);
             let key_ranges = KeyRanges::of(&shape);

@@ -162,8 +162,8 @@ impl Client {
             );
         }
         // At least one of them has changed.
-        for key in keys.iter() {
-            drop(self.known_values.remove(key));
+        for key in &keys {
+            self.known_values.remove(key);
         }
     }
 
@@ -244,8 +244,8 @@ impl Client {
             Operation::Put(Put { key: key.clone(), value: Value::from(value(number) as i64) })
         };
         // The known values may be outdated, so forget them.
-        for key in keys.iter() {
-            drop(self.known_values.remove(key));
+        for key in keys {
+            self.known_values.remove(key);
         }
         let operations = keys.iter().enumerate().map(put).collect();
         self.transact(now, keys.iter().map(absent).collect(), operations, history);
@@ -304,8 +304,8 @@ impl Client {
         self.transact(now, Vec::new(), operations, history);
     }
 
-    /// Writes or deletes a key in a shard, if that has any. With an account, it reads that first, so the id and the
-    /// replies belong to it.
+    /// Writes or deletes a key in `shard`, if it has one. If `account` is given, the key may be anywhere: the
+    /// transaction first reads that account, so its id and replies are stored in the account's shard.
     pub(super) fn change_key_in(
         &mut self,
         now: u64,
@@ -341,12 +341,12 @@ impl Client {
     /// Sends the collected transactions.
     pub(super) fn send_batches(&mut self, now: u64) {
         for ((group, across), all) in std::mem::take(&mut self.batches) {
-            for asked in all.chunks(if across { batching::ACROSS_LIMIT } else { usize::MAX }) {
+            for batch in all.chunks(if across { batching::ACROSS_LIMIT } else { usize::MAX }) {
                 let (session, sequence) = self.maybe_in_session(group);
                 self.send_standalone(
                     now,
                     group,
-                    RequestBody::Transactions { across, transactions: asked.to_vec(), session, sequence },
+                    RequestBody::Transactions { across, transactions: batch.to_vec(), session, sequence },
                 );
             }
         }
@@ -435,7 +435,9 @@ impl Client {
     /// Remembers the value of a key.
     fn learn(&mut self, operation: &Operation, reply: &Reply) {
         match (operation, reply) {
-            (Operation::Get(key), Reply::Value(value)) => drop(self.known_values.insert(key.clone(), value.clone())),
+            (Operation::Get(key), Reply::Value(value)) => {
+                self.known_values.insert(key.clone(), value.clone());
+            }
             (Operation::Scan(_), Reply::Rows(rows)) => {
                 self.known_values.extend(rows.rows.iter().map(|(key, value)| (key.clone(), Some(value.clone()))));
             }
@@ -517,8 +519,8 @@ impl Client {
         let here = append(here);
         let there = append(there);
         let id = TransferId(self.rng.next_u128());
-        let made = |operations| Transaction::new(id, Vec::new(), operations);
-        let one = to_vec(&made(vec![here.clone()]));
+        let transaction_of = |operations| Transaction::new(id, Vec::new(), operations);
+        let one = to_vec(&transaction_of(vec![here.clone()]));
         let kind = pick(&mut self.rng, &[CommandKind::Transaction, CommandKind::TransactionAcross]);
         let single = CommandKind::Transaction;
         // A move may make a misrouted request valid.
@@ -527,15 +529,17 @@ impl Client {
             0 => ("a truncated transaction", kind, one[..self.rng.below(one.len() as u64) as usize].to_vec()),
             1 => ("a transaction and a byte", kind, [one, vec![0]].concat()),
             2 => ("noise", kind, (0..self.rng.below(64)).map(|_| self.rng.next_u64() as u8).collect()),
-            3 => ("an empty transaction", kind, to_vec(&made(Vec::new()))),
+            3 => ("an empty transaction", kind, to_vec(&transaction_of(Vec::new()))),
             4 if self.rng.chance(50) => {
                 let kind = CommandKind::TransactionsAtOnce;
-                let batch = vec![made(vec![here]), made(Vec::new())];
+                let batch = vec![transaction_of(vec![here]), transaction_of(Vec::new())];
                 let call = self.command(kind, None, 2, to_vec(&batch));
                 return self.send_invalid_call(now, group, "a transaction beside an empty one", call, history);
             }
-            4 if is_fixed => ("a transaction elsewhere", kind, to_vec(&made(vec![there]))),
-            5 if is_fixed => ("a transaction over groups, not told so", single, to_vec(&made(vec![here, there]))),
+            4 if is_fixed => ("a transaction elsewhere", kind, to_vec(&transaction_of(vec![there]))),
+            5 if is_fixed => {
+                ("a transaction over groups, not told so", single, to_vec(&transaction_of(vec![here, there])))
+            }
             6 if is_fixed => {
                 let operations = vec![Operation::Get(self.list(now, &[index + 1]))];
                 let confirmed = true;
@@ -640,7 +644,7 @@ impl Client {
             self.multi_group_reads.insert(job, read);
             return self.start_round(now, job);
         }
-        // Only compare versions, because this is their purpose.
+        // Compare only the versions, so that a version that misses a change shows up as a violation.
         let versions = |found: &Option<Vec<VersionedReply>>| -> Option<Vec<Slot>> {
             found.as_ref().map(|found| found.iter().map(|found| found.version).collect())
         };

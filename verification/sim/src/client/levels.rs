@@ -127,7 +127,7 @@ impl Client {
         }
         let levels = [Level::Session, Level::Session, Level::All, Level::Any, Level::Linearizable];
         let level = if across { Level::Session } else { pick(&mut self.rng, &levels) };
-        for transfer in transfers.iter() {
+        for transfer in &transfers {
             history.invoke(now, *transfer);
         }
         for ((group, across), indexes) in by_key(&transfers, |transfer| self.route_of(transfer)) {
@@ -165,7 +165,7 @@ impl Client {
         done: &WriteDone,
         history: &mut History,
     ) -> Vec<(TxnId, Outcome)> {
-        let number = (correlation / super::MAX_COPIES) as usize;
+        let number = super::request_number(correlation);
         let exchange = &self.exchanges[number];
         let RequestBody::Transfers { transfers, .. } = &exchange.body else { return Vec::new() };
         let group = exchange.group;
@@ -286,11 +286,11 @@ impl Client {
 
     /// Handles a replica that has not applied enough, by trying another one.
     pub(super) fn on_lagging(&mut self, now: u64, correlation: u64, history: &mut History) {
-        let number = (correlation / super::MAX_COPIES) as usize;
+        let number = super::request_number(correlation);
         if !self.stopped && self.exchanges[number].copies.len() >= MAX_REPLICA_READ_COPIES {
             return self.close(now, number, PartResult::Unknown, history);
         }
-        self.retry_soon(now, correlation, drachma_protocol::time::Span(0), 10_000);
+        self.retry_soon(now, correlation, drachma_protocol::time::Span(0), super::REFUSAL_PAUSE);
     }
 }
 

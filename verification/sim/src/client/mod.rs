@@ -67,6 +67,10 @@ const MAX_COPIES: u64 = 1 << 16;
 const HURRIED_COPIES: usize = 3;
 /// Mean pause before a full group is asked again for a session, in microseconds.
 const SESSION_PAUSE: u64 = 300_000;
+/// Mean pause before a refused request is retried, in microseconds.
+const REFUSAL_PAUSE: u64 = 10_000;
+/// Mean pause before a request is retried that was denied or got no final outcome, in microseconds.
+const UNSETTLED_PAUSE: u64 = 30_000;
 /// A second in microseconds.
 const SECOND: u64 = 1_000_000;
 /// Maximum number of cancels in progress at the end of the run.
@@ -117,13 +121,13 @@ pub enum Alarm {
 pub struct Client {
     options: ClientOptions,
     shape: ClusterShape,
-    // The owners, as far as it knows. Operations are drawn by the map of the shape.
+    // The client's view of the present owners. Operations are drawn using the initial map, `shape.map`.
     map: PlacementCache,
     client_accounts: ClientAccounts,
     key_ranges: KeyRanges,
     pending_accounts: PendingAccounts,
-    // Pending transfers that the client has created recently.
-    reserved: Vec<OwnHold>,
+    // Candidates for a later capture or release.
+    recent_holds: Vec<OwnHold>,
     rng: Rng,
     transfers: Transfers,
     generators: [Box<dyn Workload>; 2],
@@ -186,7 +190,7 @@ impl Client {
             client_accounts,
             key_ranges: KeyRanges::of(shape),
             pending_accounts: PendingAccounts::of(shape),
-            reserved: Vec::new(),
+            recent_holds: Vec::new(),
             groups: shape.groups.iter().map(|(group, _)| *group).filter(owned).collect(),
             routes: groups::KnownGroups::new(shape).routes(),
             known_groups: groups::KnownGroups::new(shape),
@@ -401,23 +405,18 @@ impl Client {
         let deadline = if hurried { between(&mut self.rng, 50, 5_000) } else { self.options.deadline };
         // The version of the shard map does not matter as long as the group owns the data.
         let epoch = if self.rng.chance(2) { Epoch(self.rng.below(9)) } else { self.map.epoch };
-        let deadline = Span(deadline);
-        let copies = Vec::new();
-        let is_closed = false;
-        let known = Vec::new();
-        let asked = None;
         let number = self.exchanges.len();
         self.exchanges.push(Exchange {
             group,
             body,
             part,
-            deadline,
+            deadline: Span(deadline),
             epoch,
             hurried,
-            copies,
-            last_node: asked,
-            is_closed,
-            outcomes: known,
+            copies: Vec::new(),
+            last_node: None,
+            is_closed: false,
+            outcomes: Vec::new(),
         });
         self.send(now, number);
         if permille(&mut self.rng, self.options.second_copy) {
@@ -436,8 +435,8 @@ impl Client {
             return;
         }
         let group = self.exchanges[number].group;
-        let looks = matches!(self.exchanges[number].body, RequestBody::ReplicaRead { .. });
-        let node = if looks { self.any_node(group) } else { self.routes.target(group) };
+        let is_replica_read = matches!(self.exchanges[number].body, RequestBody::ReplicaRead { .. });
+        let node = if is_replica_read { self.any_node(group) } else { self.routes.target(group) };
         // Any node can say that it has no such group, which makes the client ask for the map.
         let node = node.unwrap_or_else(|| pick(&mut self.rng, &self.shape.nodes()));
         let exchange = &mut self.exchanges[number];
@@ -466,7 +465,7 @@ impl Client {
             }
             Alarm::Timeout(correlation) | Alarm::Refused(correlation) | Alarm::Late(correlation) => correlation,
         };
-        let number = (correlation / MAX_COPIES) as usize;
+        let number = request_number(correlation);
         if let Alarm::Late(_) = alarm {
             if !self.stopped {
                 self.send(now, number);
@@ -484,11 +483,11 @@ impl Client {
             if !self.stopped && permille(&mut self.rng, self.options.give_up) {
                 return self.give_up(now, number, history);
             }
-            // Only follow the node that was asked, because several waiting requests would otherwise redirect each other
-            // past the leader.
+            // Only move on if the silent node is still the target. Otherwise each waiting request would advance the
+            // route, and together they would skip the leader.
             let group = self.exchanges[number].group;
-            let asked = self.exchanges[number].last_node;
-            if self.routes.target(group) == asked {
+            let last_node = self.exchanges[number].last_node;
+            if self.routes.target(group) == last_node {
                 self.routes.on_timeout(group);
             }
         }
@@ -540,8 +539,9 @@ impl Client {
         true
     }
 
+    /// Whether a correlation id belongs to the latest copy of its request.
     fn is_last(&self, correlation: u64) -> bool {
-        self.exchanges[(correlation / MAX_COPIES) as usize].copies.len() as u64 == correlation % MAX_COPIES + 1
+        self.exchanges[request_number(correlation)].copies.len() as u64 == correlation % MAX_COPIES + 1
     }
 
     fn wake(&mut self, at: u64, alarm: Alarm) {
@@ -561,9 +561,10 @@ impl Client {
         self.orphans.extend(txns.iter().copied());
         self.close(now, number, PartResult::Unknown, history);
         // An abandoned request may be waiting or in progress, which is the best moment to cancel it.
-        let cancels = self.stopped || self.rng.chance(30);
-        for txn in txns.into_iter().filter(|_| cancels) {
-            self.cancel(now, txn);
+        if self.stopped || self.rng.chance(30) {
+            for txn in txns {
+                self.cancel(now, txn);
+            }
         }
     }
 
@@ -633,7 +634,7 @@ impl Client {
         history: &mut History,
     ) -> Vec<(TxnId, Outcome)> {
         self.learn_owners(from, correlation, response);
-        let number = (correlation / MAX_COPIES) as usize;
+        let number = request_number(correlation);
         if number < self.forgotten || number >= self.exchanges.len() {
             return Vec::new();
         }
@@ -697,7 +698,7 @@ impl Client {
                 let txn = *txn;
                 let operations = transaction.operations.clone();
                 let Some(outcome) = self.on_transaction(now, txn, &operations, done, history) else {
-                    self.retry_soon(now, correlation, Span(0), 30_000);
+                    self.retry_soon(now, correlation, Span(0), UNSETTLED_PAUSE);
                     return Vec::new();
                 };
                 self.close(now, number, PartResult::Unknown, history);
@@ -724,10 +725,10 @@ impl Client {
                 self.on_outcomes(now, correlation, &transfers, outcomes, history)
             }
             (
-                RequestBody::Transactions { across, transactions: asked, .. },
+                RequestBody::Transactions { across, transactions: batch, .. },
                 Response::Late(TransactionItem { index, done }),
-            ) if (*index as usize) < asked.len() => {
-                let (txn, transaction) = asked[*index as usize].clone();
+            ) if (*index as usize) < batch.len() => {
+                let (txn, transaction) = batch[*index as usize].clone();
                 let done = &batching::with_replies(*across, &transaction, done.clone());
                 history.record_first_response((self.number, number as u64 * MAX_COPIES), txn, done);
                 let outcome = self.on_transaction(now, txn, &transaction.operations, done, history);
@@ -773,6 +774,7 @@ impl Client {
         }
     }
 
+    /// Handles the outcomes of a request's transfers, and retries it if any is missing. Returns the settled ids.
     fn on_outcomes(
         &mut self,
         now: u64,
@@ -793,7 +795,7 @@ impl Client {
                 history.answer_hostile(txn, &[drachma_protocol::model::Operation::Transfer(*transfer)], outcome);
             }
         }
-        let exchange = &mut self.exchanges[(correlation / MAX_COPIES) as usize];
+        let exchange = &mut self.exchanges[request_number(correlation)];
         // A request without a job is always retried whole, and may never fit the group's capacity at once. So its
         // outcomes are collected over all responses.
         let before = if exchange.part.is_none() { exchange.outcomes.clone() } else { Vec::new() };
@@ -802,15 +804,15 @@ impl Client {
         exchange.outcomes.clone_from(&outcomes);
         let is_closed = exchange.is_closed;
         if outcomes.iter().all(Option::is_some) {
-            let exchange = &self.exchanges[(correlation / MAX_COPIES) as usize];
-            let covered =
+            let exchange = &self.exchanges[request_number(correlation)];
+            let needs_positions =
                 matches!(&exchange.body, RequestBody::Transfers { kind, level: Some(_), .. } if kind.is_coordinated());
-            if covered && !is_closed && !self.stopped {
+            if needs_positions && !is_closed && !self.stopped {
                 self.ask_positions(now, transfers, &outcomes, history);
             }
-            self.close(now, (correlation / MAX_COPIES) as usize, PartResult::Transfers(outcomes), history);
+            self.close(now, request_number(correlation), PartResult::Transfers(outcomes), history);
         } else {
-            self.retry_soon(now, correlation, Span(0), 30_000);
+            self.retry_soon(now, correlation, Span(0), UNSETTLED_PAUSE);
         }
         settled
     }
@@ -854,15 +856,15 @@ impl Client {
 
     fn on_refused(&mut self, now: u64, from: NodeId, correlation: u64, refused: &Refused, history: &mut History) {
         *history.refusals.entry(refused.why).or_default() += 1;
-        let number = (correlation / MAX_COPIES) as usize;
+        let number = request_number(correlation);
         let exchange = &self.exchanges[number];
         let group = exchange.group;
         let session = exchange.session();
-        let pause = if matches!(exchange.body, RequestBody::Register { .. }) { SESSION_PAUSE } else { 10_000 };
+        let pause = if matches!(exchange.body, RequestBody::Register { .. }) { SESSION_PAUSE } else { REFUSAL_PAUSE };
         match refused.why {
             RefusalReason::NotLeader | RefusalReason::Deposed | RefusalReason::NoQuorum | RefusalReason::WrongNode => {
                 self.routes.redirect(group, from, refused.leader, refused.why == RefusalReason::NoQuorum);
-                return self.retry_soon(now, correlation, refused.after, 10_000);
+                return self.retry_soon(now, correlation, refused.after, REFUSAL_PAUSE);
             }
             RefusalReason::Overloaded | RefusalReason::Expired => {
                 return self.retry_soon(now, correlation, refused.after, pause);
@@ -870,7 +872,7 @@ impl Client {
             // A denied request is retried, because its rights will come back. But no user may ever cancel a name by its
             // id alone.
             RefusalReason::Denied if matches!(exchange.body, RequestBody::Invalid { call: Call::Cancel(_), .. }) => {}
-            RefusalReason::Denied => return self.retry_soon(now, correlation, Span(0), 30_000),
+            RefusalReason::Denied => return self.retry_soon(now, correlation, Span(0), UNSETTLED_PAUSE),
             RefusalReason::Lagging => return self.on_lagging(now, correlation, history),
             RefusalReason::Moved
                 if self.options.shards_move
@@ -911,8 +913,8 @@ impl Client {
         session: drachma_protocol::ids::Session,
         history: &mut History,
     ) {
-        let known = |lost: &LostSession| (lost.group, lost.session) == (group, session);
-        if !history.lost_sessions.iter().any(known) {
+        let is_this_session = |lost: &LostSession| (lost.group, lost.session) == (group, session);
+        if !history.lost_sessions.iter().any(is_this_session) {
             history.lost_sessions.push(LostSession { group, session, since: now, later: Vec::new() });
         }
         self.sessions.lose(&mut self.rng, session);
@@ -926,12 +928,17 @@ impl Client {
 
     /// Retries after a short pause, if the refused copy was the last.
     fn retry_soon(&mut self, now: u64, correlation: u64, after: Span, pause: u64) {
-        if self.exchanges[(correlation / MAX_COPIES) as usize].is_closed || !self.is_last(correlation) {
+        if self.exchanges[request_number(correlation)].is_closed || !self.is_last(correlation) {
             return;
         }
         let at = now + after.0.max(exponential(&mut self.rng, pause)) + 1;
         self.wake(at, Alarm::Refused(correlation));
     }
+}
+
+/// The number of the request that a correlation id belongs to, which is its index in `Client::exchanges`.
+fn request_number(correlation: u64) -> usize {
+    (correlation / MAX_COPIES) as usize
 }
 
 fn generators(client_accounts: &ClientAccounts, rng: &mut Rng) -> [Box<dyn Workload>; 2] {

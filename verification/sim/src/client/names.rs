@@ -98,7 +98,7 @@ pub(super) fn maybe_named(client: &mut Client, transaction: Transaction) -> Tran
         return transaction;
     }
     let rng = &mut client.rng;
-    let own: Vec<_> = transaction.subjects().filter_map(Subject::account).into_iter().collect();
+    let own: Vec<_> = transaction.subjects().filter_map(Subject::account).collect();
     let at_own =
         (!own.is_empty() && rng.chance(40)).then(|| name_without_home(rng).at_raw(pick(rng, &own)).ok()).flatten();
     with_name(at_own.unwrap_or_else(|| fresh_name(rng)), transaction)
@@ -114,13 +114,16 @@ fn with_name(name: TxnName, transaction: Transaction) -> Transaction {
 pub(super) fn name_of(exchanges: &[Exchange], txn: TxnId) -> Option<TxnName> {
     let name = |exchange: &Exchange| match &exchange.body {
         RequestBody::Transaction { txn: own, transaction, .. } if *own == txn => transaction.name().cloned(),
-        RequestBody::Transactions { transactions: asked, .. } => {
-            asked.iter().find(|(own, _)| *own == txn)?.1.name().cloned()
+        RequestBody::Transactions { transactions, .. } => {
+            transactions.iter().find(|(own, _)| *own == txn)?.1.name().cloned()
         }
         RequestBody::Cancel { txn: own, name } if *own == txn => name.clone(),
         _ => None,
     };
-    exchanges.iter().rev().take_while(|_| txn.first.is_name_home()).find_map(name)
+    if !txn.first.is_name_home() {
+        return None;
+    }
+    exchanges.iter().rev().find_map(name)
 }
 
 /// A random operation with names.
@@ -137,7 +140,7 @@ pub(super) fn operation(client: &mut Client, now: u64, history: &mut History) {
                 shared_name(pick(rng, &[NameUse::Payment, NameUse::Cancelled]), period)
             };
             let contents: Vec<_> = (0..between(rng, 1, 3)).map(|_| payment(rng, &name)).collect();
-            // The first one again, for its decision.
+            // Sometimes repeat the first one, so that its decision is replayed.
             [&contents[..], &contents[..usize::from(rng.chance(30))]].concat()
         }
         35..47 => vec![hold(rng, shared_name(NameUse::Hold, period))],
@@ -192,8 +195,12 @@ fn payment(rng: &mut Rng, name: &TxnName) -> Transaction {
         guarded += if debit == GUARDED { amount } else { 0 };
         used.extend([debit, credit]);
     }
-    transaction.conditions.extend((guarded > 0).then(|| covers(guarded)));
-    transaction.conditions.extend(rng.chance(5).then_some(Condition::Never(Reason::NotReversible)));
+    if guarded > 0 {
+        transaction.conditions.push(covers(guarded));
+    }
+    if rng.chance(5) {
+        transaction.conditions.push(Condition::Never(Reason::NotReversible));
+    }
     for (new, label) in (0..ACCOUNTS.len()).filter(|index| used.contains(index) && rng.chance(50)).map(account) {
         transaction.operations.push(Operation::Create(new));
         transaction.labels.push(label);
@@ -259,7 +266,9 @@ fn try_name_squatting(client: &mut Client, now: u64, name: &TxnName, history: &m
             let (new, label) = account(client.rng.below(ACCOUNTS.len() as u64) as usize);
             let operations = vec![Operation::Create(NewAccount { ledger: 2, ..new })];
             let mut taking = Transaction::new(TransferId(client.rng.next_u128()), Vec::new(), operations);
-            taking.labels.extend(client.rng.chance(50).then_some(label));
+            if client.rng.chance(50) {
+                taking.labels.push(label);
+            }
             (
                 "a named account in another ledger",
                 new.id,

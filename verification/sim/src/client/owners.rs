@@ -22,8 +22,8 @@ use super::{Client, ClientAction, MAX_COPIES, hostile, names};
 use crate::draw::pick;
 use crate::history::History;
 
-/// The correlation id of requests for a map, less one more than the number of the request whose accounts they name, if
-/// any. They are not repeated: the next `Moved` leads to another one.
+/// The correlation id of a map request that names no accounts. One that names the accounts of request `n` has the id
+/// `MAP_CORRELATION - 1 - n`. Map requests are not retried, because the next `Moved` causes another one.
 pub(super) const MAP_CORRELATION: u64 = u64::MAX;
 /// Mean pause before a retry after `Moved`, in microseconds.
 const MOVED_PAUSE: u64 = 10_000;
@@ -158,7 +158,7 @@ impl Client {
 
     /// Handles the refusal `Moved` of a valid request.
     pub(super) fn on_moved(&mut self, now: u64, correlation: u64) {
-        let exchange = &self.exchanges[(correlation / MAX_COPIES) as usize];
+        let exchange = &self.exchanges[super::request_number(correlation)];
         if exchange.body.is_for_any_replica() {
             self.routes.advance(exchange.group); // This one may lag permanently.
         }
@@ -172,8 +172,9 @@ impl Client {
 
     /// The group that gets a transfer, and whether it needs another one.
     pub(super) fn route_of(&self, transfer: &Transfer) -> (GroupId, bool) {
-        let owners = (self.map.owner_of(transfer.debit), self.map.owner_of(transfer.credit));
-        (self.group_of(transfer.debit), owners.0.is_some() && owners.0 != owners.1)
+        let debit_owner = self.map.owner_of(transfer.debit);
+        let credit_owner = self.map.owner_of(transfer.credit);
+        (self.group_of(transfer.debit), debit_owner.is_some() && debit_owner != credit_owner)
     }
 
     /// The group that gets an operation of a query.
@@ -198,18 +199,22 @@ impl Client {
             }
             RequestBody::Transaction { kind, txn, transaction, .. } => {
                 let participants = self.map.participants(&transaction);
-                let is_parted = !kind.is_coordinated() && participants.is_cross_group();
-                let is_joined = kind.is_coordinated()
+                let became_cross_group = !kind.is_coordinated() && participants.is_cross_group();
+                let became_local = kind.is_coordinated()
                     && !participants.is_cross_group()
                     && !participants.share(group).relocated.is_empty();
-                let kind = if is_joined { CommandKind::Transaction } else { kind };
-                if !is_parted && !is_joined && elsewhere(txn.first).is_none() {
+                let kind = if became_local { CommandKind::Transaction } else { kind };
+                if !became_cross_group && !became_local && elsewhere(txn.first).is_none() {
                     return false;
                 }
-                if is_parted || is_joined {
+                if became_cross_group || became_local {
                     history.reroute(txn);
                 }
-                self.send_transaction(now, if is_parted { CommandKind::TransactionAcross } else { kind }, transaction);
+                self.send_transaction(
+                    now,
+                    if became_cross_group { CommandKind::TransactionAcross } else { kind },
+                    transaction,
+                );
                 self.end_standalone(number);
             }
             RequestBody::Create { accounts, record, .. } => {
@@ -280,7 +285,7 @@ impl Client {
         self.end_replaced(now, number, history);
     }
 
-    /// Creates the accounts of a request with new ones, because a session would repeat its response.
+    /// Retries the creation of accounts in new requests, because the session would replay its response to the old one.
     fn create_again(&mut self, now: u64, number: usize, accounts: &[NewAccount], history: &mut History) {
         if self.stopped {
             return self.close(now, number, PartResult::Unknown, history);
@@ -296,13 +301,13 @@ impl Client {
     }
 
     /// Counts a new request for some items of another one, and returns its part of their job.
-    fn split_part(&mut self, of: Option<&JobPart>, indexes: &[usize]) -> Option<JobPart> {
-        let Some(of) = of else {
+    fn split_part(&mut self, parent: Option<&JobPart>, indexes: &[usize]) -> Option<JobPart> {
+        let Some(parent) = parent else {
             self.open += 1;
             return None;
         };
-        self.add_part(of.job);
-        Some(JobPart { job: of.job, indexes: indexes.iter().map(|index| of.indexes[*index]).collect() })
+        self.add_part(parent.job);
+        Some(JobPart { job: parent.job, indexes: indexes.iter().map(|index| parent.indexes[*index]).collect() })
     }
 
     /// Ends a request after others have taken over its items.

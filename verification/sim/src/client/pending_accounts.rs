@@ -92,13 +92,13 @@ impl Client {
                 self.send_single(now, Operation::Hold(hold), history);
                 // Ended at once: while it is being created, or while its timeout expires.
                 if self.rng.chance(20) {
-                    let reserved = *self.reserved.last().expect("just remembered");
-                    self.end_pending(now, reserved, history);
+                    let own_hold = *self.recent_holds.last().expect("just remembered");
+                    self.end_pending(now, own_hold, history);
                 }
             }
             38..68 => {
-                let reserved = self.pick_hold();
-                self.end_pending(now, reserved, history);
+                let own_hold = self.pick_hold();
+                self.end_pending(now, own_hold, history);
             }
             68..82 => self.chain(now, history),
             82..90 => self.change_partner(now, history),
@@ -141,6 +141,7 @@ impl Client {
         pick(&mut self.rng, &accounts).id
     }
 
+    /// A random group's account that is repeatedly closed and reopened.
     fn switched_account(&mut self) -> AccountId {
         let (_, accounts) = pick(&mut self.rng, &self.pending_accounts.groups.clone());
         accounts[4].id
@@ -169,9 +170,9 @@ impl Client {
         let timeouts = [None, None, Some(0), Some(1), Some(30_000), Some(300_000), Some(LONGEST_TIMEOUT)];
         let timeout = pick(&mut self.rng, &timeouts).map(Span);
         let Transfer { id, debit, credit, amount, .. } = transfer;
-        self.reserved.push(OwnHold { id, debit, credit, amount });
-        if self.reserved.len() > REMEMBERED {
-            self.reserved.remove(0);
+        self.recent_holds.push(OwnHold { id, debit, credit, amount });
+        if self.recent_holds.len() > REMEMBERED {
+            self.recent_holds.remove(0);
         }
         PlaceHold { transfer, timeout }
     }
@@ -191,33 +192,33 @@ impl Client {
 
     /// A recent pending transfer, possibly ended already, or one that never existed.
     fn pick_hold(&mut self) -> OwnHold {
-        let mut reserved = match self.reserved.len() as u64 {
+        let mut own_hold = match self.recent_holds.len() as u64 {
             0 => OwnHold {
                 id: TransferId(self.rng.next_u128()),
                 debit: self.pending_account(),
                 credit: self.pending_account(),
                 amount: 1,
             },
-            len => self.reserved[self.rng.below(len) as usize],
+            len => self.recent_holds[self.rng.below(len) as usize],
         };
         match self.rng.below(40) {
-            0 => reserved.id = TransferId(self.rng.next_u128()),
-            1 => reserved.credit = self.pending_account(),
+            0 => own_hold.id = TransferId(self.rng.next_u128()),
+            1 => own_hold.credit = self.pending_account(),
             _ => {}
         }
-        reserved
+        own_hold
     }
 
-    fn end_pending(&mut self, now: u64, reserved: OwnHold, history: &mut History) {
+    fn end_pending(&mut self, now: u64, own_hold: OwnHold, history: &mut History) {
         let operation = match self.rng.below(5) {
-            0..3 => Operation::Capture(self.draw_capture(reserved)),
-            _ => Operation::Release(self.draw_release(reserved)),
+            0..3 => Operation::Capture(self.draw_capture(own_hold)),
+            _ => Operation::Release(self.draw_release(own_hold)),
         };
         self.send_single(now, operation, history);
     }
 
-    fn draw_capture(&mut self, reserved: OwnHold) -> CaptureHold {
-        let OwnHold { id: pending, debit, credit, amount } = reserved;
+    fn draw_capture(&mut self, own_hold: OwnHold) -> CaptureHold {
+        let OwnHold { id: pending, debit, credit, amount } = own_hold;
         let amount = match self.rng.below(10) {
             0..4 => None,
             4 => Some(amount + 1),
@@ -231,8 +232,8 @@ impl Client {
         CaptureHold { id, pending, debit, credit, amount, code, user_data_64, ..CaptureHold::default() }
     }
 
-    fn draw_release(&mut self, reserved: OwnHold) -> ReleaseHold {
-        let OwnHold { id: pending, debit, credit, .. } = reserved;
+    fn draw_release(&mut self, own_hold: OwnHold) -> ReleaseHold {
+        let OwnHold { id: pending, debit, credit, .. } = own_hold;
         ReleaseHold { id: TransferId(self.rng.next_u128()), pending, debit, credit }
     }
 
@@ -248,13 +249,13 @@ impl Client {
         for _ in 0..between(&mut self.rng, 1, 3) {
             operations.push(Operation::Transfer(self.pending_transfer(CHAINED)));
         }
-        let reserved = self.pick_hold();
+        let own_hold = self.pick_hold();
         match self.rng.below(6) {
             0 => {
                 operations.push(Operation::Hold(PlaceHold { transfer: self.pending_transfer(CHAINED), timeout: None }))
             }
-            1 => operations.insert(0, Operation::Capture(self.draw_capture(reserved))),
-            2 => operations.push(Operation::Release(self.draw_release(reserved))),
+            1 => operations.insert(0, Operation::Capture(self.draw_capture(own_hold))),
+            2 => operations.push(Operation::Release(self.draw_release(own_hold))),
             3 => operations.insert(0, Operation::Close(self.switched_account())),
             4 => operations.extend(self.creations(&operations)),
             _ => {}

@@ -24,6 +24,7 @@ pub(super) struct PendingCreation {
 /// The sessions of a client.
 #[derive(Debug)]
 pub(super) struct Sessions {
+    /// The id and next sequence number of each identity.
     identities: Vec<(SessionId, u64)>,
     known: BTreeMap<(usize, GroupId), Session>,
     pub(super) registering: BTreeSet<(usize, GroupId)>,

@@ -61,7 +61,10 @@ impl WorkloadRun {
 impl Client {
     /// Starts the next operation, if none is in progress.
     pub(super) fn play(&mut self, now: u64, history: &mut History) {
-        let Some(workload) = self.workload.as_mut().filter(|_| !self.stopped && self.open == 0) else { return };
+        if self.stopped || self.open > 0 {
+            return;
+        }
+        let Some(workload) = &mut self.workload else { return };
         if !history.opened {
             if self.number > 0 {
                 return self.wake(now + PAUSE, Alarm::Begin);

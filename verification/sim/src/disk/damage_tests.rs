@@ -101,12 +101,12 @@ impl Run {
     }
 
     /// Checks that the entries of a started log are the chosen ones, or in its holes.
-    fn check_entries(&self, log: &mut LogFixture, group: GroupId, what: &str) {
+    fn check_entries(&self, log: &mut LogFixture, group: GroupId, context: &str) {
         let state = log.state(group);
         for slot in state.start.0..state.chosen.0 {
             let is_hole = state.damage.holes.iter().any(|hole| hole.contains(&Slot(slot)));
             let expected = (!is_hole).then(|| self.chosen[&group][slot as usize].clone());
-            assert!(log.read(group, slot) == expected, "{what}: {group} at {slot}, {:?}", state.damage);
+            assert!(log.read(group, slot) == expected, "{context}: {group} at {slot}, {:?}", state.damage);
         }
     }
 }
@@ -116,17 +116,19 @@ fn vote(state: &RecoveredLog) -> RecoveredLog {
     RecoveredLog { start: Slot(0), damage: LogDamage::default(), ..state.clone() }
 }
 
-/// How far a log has come. A learned entry may shorten it, but only as it raises the chosen length.
+/// Orders logs by how up to date they are. Learning an entry may shorten the tail, but only while raising the chosen
+/// length.
 fn progress(state: &RecoveredLog) -> impl Ord + std::fmt::Debug + use<> {
     (state.accepted, state.chosen, state.tail.len())
 }
 
-/// Writes, damages and starts a log a few times. Returns the kinds of results.
+/// Writes, damages and restarts a log four times. Returns the kinds of recovery that occurred.
 fn play(seed: u64) -> BTreeSet<&'static str> {
     let mut seen = BTreeSet::new();
     let mut run = Run { rng: Rng::new(seed), chosen: BTreeMap::new(), count: 0 };
     let mut log = LogFixture::new(OWNER, true);
     for round in 0..4 {
+        // Write records. `floor` is the state in the last summary, which recovery must reach if the summary survives.
         let mut floor = [G1, G2].map(|group| log.state(group));
         let mut acknowledged = Vec::new();
         for step in 0..2 + run.rng.below(120) {
@@ -139,6 +141,8 @@ fn play(seed: u64) -> BTreeSet<&'static str> {
             let group = if step < 2 { [G1, G2][step as usize] } else { pick(&mut run.rng, &[G1, G1, G2]) };
             run.write(&mut log, group, step < 2);
         }
+
+        // Stop or crash with the last commit in progress, and damage the files.
         let written = [G1, G2].map(|group| log.state(group));
         let is_graceful = run.rng.chance(40);
         let crash = pick(&mut run.rng, &[TORN, Crash::Kill]);
@@ -149,9 +153,11 @@ fn play(seed: u64) -> BTreeSet<&'static str> {
             device.faults_mut(file).unwrap().0.retain(|fault| !matches!(fault.effect, FaultEffect::Unreadable(_)));
         }
         let harm = run.harm(&mut device, summary.position);
-        let what = format!("seed {seed}, round {round}, {harm:?}");
+        let context = format!("seed {seed}, round {round}, {harm:?}");
+
+        // Open the log read-only, then for writing, perhaps after a start that crashes.
         let Ok(read) = ReadOnlyStore::open(device.clone(), OWNER, None, u8::MAX) else {
-            assert!(harm.summary, "{what}: refused, although it has a floor");
+            assert!(harm.summary, "{context}: refused, although it has a floor");
             break;
         };
         let is_interrupted = run.rng.chance(30);
@@ -160,9 +166,11 @@ fn play(seed: u64) -> BTreeSet<&'static str> {
             device = LogFixture(WalStore::open(device, OWNER, SEGMENT, u8::MAX).unwrap().0).crash(crash, seed);
         }
         log = LogFixture::open(device).0;
+
+        // Each replica must recover its voting state, or know that its log may be truncated.
         for (index, group) in [G1, G2].into_iter().enumerate() {
             if !log.0.groups().contains_key(&group) {
-                assert!(harm.summary || harm.promises, "{what}: {group} is lost");
+                assert!(harm.summary || harm.promises, "{context}: {group} is lost");
                 seen.insert("lost");
                 log.0.add_groups(&[(group, Incarnation(10 + round))]).unwrap();
                 log.summarise();
@@ -171,24 +179,30 @@ fn play(seed: u64) -> BTreeSet<&'static str> {
             let state = log.state(group);
             let foreseen = read.groups()[&group].recovered();
             let is_known = [&acknowledged[index], &written[index]].map(vote).contains(&vote(&state));
-            assert!(is_known || state.maybe_truncated, "{what}: {group} votes with {:?}", progress(&state));
-            assert!(state.promise >= acknowledged[index].promise || harm.summary && harm.promises, "{what}");
-            assert!(progress(&state) >= progress(&floor[index]) || harm.summary, "{what}: {group} is below its floor");
-            assert!(!state.maybe_truncated || !is_graceful || harm.summary || harm.tail, "{what}: {group} is in doubt");
+            assert!(is_known || state.maybe_truncated, "{context}: {group} votes with {:?}", progress(&state));
+            assert!(state.promise >= acknowledged[index].promise || harm.summary && harm.promises, "{context}");
+            assert!(
+                progress(&state) >= progress(&floor[index]) || harm.summary,
+                "{context}: {group} is below its floor"
+            );
+            assert!(
+                !state.maybe_truncated || !is_graceful || harm.summary || harm.tail,
+                "{context}: {group} is in doubt"
+            );
             assert!(
                 !state.lost_tail || harm.is_any || acknowledged[index].lost_tail,
-                "{what}: {group} has lost its tail"
+                "{context}: {group} has lost its tail"
             );
             // On this device, beginning to replace the summary ends its faults, so an interrupted start may bring it
             // back.
             let is_foreseen = state.lost_tail >= foreseen.lost_tail && progress(&state) == progress(&foreseen);
             assert!(
                 is_foreseen || is_interrupted && harm.summary,
-                "{what}: {group} has {:?}, and a reader saw {:?}",
+                "{context}: {group} has {:?}, and a reader saw {:?}",
                 (progress(&state), state.lost_tail),
                 (progress(&foreseen), foreseen.lost_tail)
             );
-            run.check_entries(&mut log, group, &what);
+            run.check_entries(&mut log, group, &context);
             let kinds = [
                 (state.lost_tail, "proven"),
                 (state.maybe_truncated, "unproven"),
@@ -201,7 +215,7 @@ fn play(seed: u64) -> BTreeSet<&'static str> {
 }
 
 #[test]
-fn whatever_is_damaged_a_replica_has_its_vote_or_knows_that_it_may_not() {
+fn after_any_damage_a_replica_recovers_its_vote_or_suspects_truncation() {
     let play = |seed| std::panic::catch_unwind(|| play(seed)).unwrap_or_else(|_| ["a failure"].into());
     let seen: BTreeSet<_> = (0..test_rounds(1600)).flat_map(play).collect();
     assert_eq!(seen, ["holes", "lost", "proven", "unproven", "whole"].into());

@@ -731,7 +731,7 @@ impl SnapshotDevice for Device {
             (SnapshotCopy::Primary, File::Unfinished(group)),
             (SnapshotCopy::Mirror, File::UnfinishedMirror(group)),
         ];
-        for &(_, file) in files.iter() {
+        for &(_, file) in &files {
             self.enqueue_for_snapshot(group, Op::Create { file, size: 0 });
         }
         self.writing.insert(group, files);
@@ -830,7 +830,7 @@ fn pieces(offset: usize, bytes: &[u8], sector: usize) -> Vec<(usize, &[u8])> {
     while !rest.is_empty() {
         let (piece, behind) = rest.split_at((sector - at % sector).min(rest.len()));
         pieces.push((at, piece));
-        at = at + piece.len();
+        at += piece.len();
         rest = behind;
     }
     pieces

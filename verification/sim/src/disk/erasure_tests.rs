@@ -18,13 +18,13 @@ fn entry(date: u64) -> Bytes {
         .into()
 }
 
-fn has(log: &LogFixture, entry: &[u8]) -> bool {
+fn is_on_disk(log: &LogFixture, entry: &[u8]) -> bool {
     let device = log.0.device();
     device.files().into_iter().any(|(file, _)| device.bytes(file).windows(entry.len()).any(|bytes| bytes == entry))
 }
 
-/// A step of erasure, this many hours after the first entry. `willing` takes its snapshot, after that entry, if it is
-/// asked.
+/// Runs a step of erasure, `hours` after the epoch, and returns the groups that it asks for a snapshot. Only the group
+/// `willing` takes one, which covers the first entry.
 fn step(log: &mut LogFixture, hours: u64, willing: GroupId) -> Vec<GroupId> {
     let asked = log.0.erase(Date(EPOCH + hours * HOUR), WEEK, false).expect("the device does not fail");
     if asked.contains(&willing) {
@@ -44,7 +44,7 @@ fn an_idle_log_loses_its_last_entry_within_a_day_however_often_it_restarts() {
         log = LogFixture::open(log.stop()).0;
         let asked = step(&mut log, hours, G1);
         assert_eq!(asked, if hours == 13 { vec![G1] } else { Vec::new() }, "after {hours} hours");
-        assert_eq!(has(&log, &entry(EPOCH)), hours < 14, "after {hours} hours");
+        assert_eq!(is_on_disk(&log, &entry(EPOCH)), hours < 14, "after {hours} hours");
         assert_eq!(log.0.oldest_entry(), (hours < 14).then_some(Date(EPOCH)));
     }
     assert_eq!(log.0.position().segment, segment + 2, "a log without entries causes no work");
@@ -61,7 +61,7 @@ fn a_group_that_takes_no_snapshot_stalls_erasure_without_filling_the_disk() {
     for hours in 100..104 {
         step(&mut log, hours, G2);
     }
-    assert!(!has(&log, &entry(EPOCH)) && log.0.oldest_entry().is_none());
+    assert!(!is_on_disk(&log, &entry(EPOCH)) && log.0.oldest_entry().is_none());
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn an_entry_from_before_the_clocks_agreed_ages_from_the_first_step_that_sees_it(
         // The rounds in between need several steps.
         if !(14..24).contains(&hours) {
             assert_eq!(asked, if hours == 13 { vec![G1] } else { Vec::new() }, "after {hours} hours");
-            assert_eq!(has(&log, &entry(HOUR)), hours < 14, "after {hours} hours");
+            assert_eq!(is_on_disk(&log, &entry(HOUR)), hours < 14, "after {hours} hours");
             assert_eq!(log.0.oldest_entry(), (hours < 14).then_some(Date(EPOCH)));
         }
     }
@@ -88,7 +88,7 @@ fn restarts_do_not_postpone_the_erasure_of_an_entry_from_before_the_clocks_agree
     for hours in 0..100 {
         log = LogFixture::open(log.stop()).0;
         rounds.extend(step(&mut log, hours, G1).iter().map(|_| hours));
-        assert_eq!(has(&log, &entry(HOUR)), hours == 0, "after {hours} hours");
+        assert_eq!(is_on_disk(&log, &entry(HOUR)), hours == 0, "after {hours} hours");
         // An earlier date would have the node report a stall before it has had time for a snapshot.
         assert_eq!(log.0.oldest_entry(), (hours == 0).then_some(Date(EPOCH - 12 * HOUR - 1)));
     }

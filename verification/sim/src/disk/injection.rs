@@ -176,7 +176,7 @@ impl Disk {
         let gone = found
             .iter()
             .filter(|(target, fault)| fault.effect == FaultEffect::Missing && !self.is_still_needed(*target, fault));
-        let gone: Vec<_> = gone.map(|(target, _)| *target).into_iter().collect();
+        let gone: Vec<_> = gone.map(|(target, _)| *target).collect();
         found.retain(|(target, fault)| !gone.contains(target) && !self.is_like_torn(*target, fault));
         found
     }

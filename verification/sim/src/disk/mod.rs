@@ -378,8 +378,8 @@ impl Disk {
     pub fn load(&mut self, slot: Slot, seed: u64, genesis: &Genesis, parts: usize) -> Result<Ledger, DiskError> {
         let name = SnapshotName { cluster: self.owner.cluster, group: genesis.group, slot };
         let mut history = self.history();
-        let known_version = self.supported_format;
-        let loaded = file::load(self.device_mut(), &mut history, name, (seed, genesis, parts), known_version);
+        let supported_format = self.supported_format;
+        let loaded = file::load(self.device_mut(), &mut history, name, (seed, genesis, parts), supported_format);
         loaded.map_err(|error| match error {
             LoadError::Device(error) => DiskError::Failed(error.to_string()),
             LoadError::Snapshot(SnapshotError::Snapshot(ledger::SnapshotDecodeError::NewerFormat(version))) => {

@@ -18,18 +18,18 @@ pub struct File {
     content: Arc<Mutex<Content>>,
 }
 
-/// What a [`File`] has.
+/// The bytes of a [`File`], with their faults.
 #[derive(Debug, Default)]
 pub struct Content {
-    /// What was written.
+    /// The bytes as they were written.
     pub bytes: Vec<u8>,
-    /// What has happened to it since.
+    /// The faults injected since, which alter what reads return.
     pub faults: FileFaults,
-    /// What it is, once the simulator has seen it in a ledger.
+    /// Its description, once the simulator has seen the file in a ledger.
     pub label: Option<FileDescription>,
 }
 
-/// What a file of the history has.
+/// Which rows a history file contains.
 #[derive(Clone, Debug)]
 pub struct FileDescription {
     /// The group.
@@ -46,7 +46,7 @@ pub struct FileDescription {
     pub is_rewritten: bool,
 }
 
-/// The rows of a page.
+/// The number of rows in a page.
 pub const PAGE: u64 = 64;
 
 impl FileDescription {
@@ -63,7 +63,7 @@ impl File {
         self.content.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The same file without faults, and without those to come.
+    /// A copy of the file without its faults. Later faults in the original do not affect it.
     pub(super) fn without_faults(&self) -> File {
         let content = Content { bytes: self.content().bytes.clone(), ..Content::default() };
         File { number: self.number, content: Arc::new(Mutex::new(content)) }

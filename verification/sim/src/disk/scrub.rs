@@ -6,7 +6,7 @@ use super::device::File;
 use super::{Disk, State};
 
 /// The small files, by their names on a real node.
-const SMALL: [(&str, File); 4] = [
+const METADATA_FILES: [(&str, File); 4] = [
     ("identity", File::Identity(0)),
     ("twins/identity", File::Identity(1)),
     ("map", File::Map(0)),
@@ -24,7 +24,7 @@ impl ScrubDevice for Disk {
     fn inventory(&mut self) -> Result<FileInventory, TransientError> {
         let State::Up(store) = &self.state else { return Err(TransientError) };
         Ok(FileInventory {
-            metadata_files: SMALL.map(|(name, _)| name).to_vec(),
+            metadata_files: METADATA_FILES.map(|(name, _)| name).to_vec(),
             ..FileInventory::from_store(store, self.owner)
         })
     }
@@ -43,7 +43,7 @@ impl ScrubDevice for Disk {
     }
 
     fn is_intact(&mut self, name: &'static str) -> Result<bool, TransientError> {
-        Ok(SMALL.iter().all(|(of, file)| *of != name || !self.is_own_file_damaged(*file)))
+        Ok(METADATA_FILES.iter().all(|(of, file)| *of != name || !self.is_own_file_damaged(*file)))
     }
 
     fn save_cursor(&mut self, bytes: &[u8]) {

@@ -253,11 +253,12 @@ fn a_read_has_at_least_one_entry() {
     assert_eq!(disk.read(G, Slot(3), Slot(9), 16).unwrap(), Vec::<Bytes>::new());
 }
 
-/// A group that left and entered again is another replica. Whatever a crash restores of the old one, its promise does
-/// not count for the new one.
+/// If a group is removed from a node and added again, it gets a new replica, which must not inherit the old one's
+/// promise, whatever a crash restores.
 #[test]
 fn a_replica_that_comes_back_has_nothing_of_the_one_before() {
     let owner = LogOwner { cluster: ClusterId(1), node: NodeId(1), directory: DirectoryId(7) };
+    // Returns the store, and the incarnation and promised round of its replica, if it has one.
     let open = |device: Device| {
         let store = WalStore::open(device, owner, SEGMENT, u8::MAX).unwrap().0;
         let found = store.groups().get(&G).map(|state| (state.incarnation().0, state.promise().round));

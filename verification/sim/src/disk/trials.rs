@@ -38,7 +38,7 @@ pub fn of(bug: Bug) -> Option<fn()> {
         Bug::DamageOfOneGroup => a_damaged_record_concerns_every_group,
         Bug::SummaryUnsynced => no_power_failure_looks_like_damage,
         Bug::NewerSnapshotDeleted => a_snapshot_outlives_its_record,
-        Bug::OlderLogVotes => a_log_older_than_a_promise_puts_every_group_in_doubt,
+        Bug::OlderLogVotes => a_log_older_than_a_promise_marks_every_group_as_maybe_truncated,
         Bug::ChecksumsUnseeded => a_record_in_a_value_is_not_believed,
         Bug::SummaryKept => a_graceful_stop_vouches_for_no_later_run,
         Bug::KeptBeyondHole => a_replica_keeps_only_the_entries_before_its_hole,
@@ -230,7 +230,7 @@ fn a_damaged_record_concerns_every_group() {
     let other = log.commit(G2, &[accept(0, entry(0))]);
     log.fill(0..2);
     let mut device = log.kill();
-    // Now it names the first group.
+    // The flip changes the record's group id from 2 to 1.
     flip(&mut device, other, 37);
     assert_eq!(LogFixture::open(device).0.doubts(), [(true, true); 2]);
 }
@@ -277,7 +277,7 @@ fn a_snapshot_that_a_start_has_deleted_does_not_come_back() {
 }
 
 #[cfg_attr(test, test)]
-fn a_log_older_than_a_promise_puts_every_group_in_doubt() {
+fn a_log_older_than_a_promise_marks_every_group_as_maybe_truncated() {
     for is_new_format in [false, true] {
         let mut log = LogFixture::new(OWNER, is_new_format);
         let tail = log.commit(G2, &[accept(0, entry(0))]);
@@ -297,7 +297,7 @@ fn a_log_older_than_a_promise_puts_every_group_in_doubt() {
 
 #[cfg_attr(test, test)]
 fn a_record_in_a_value_is_not_believed() {
-    // The client runs the same program, and lets it write a record where its own value will be.
+    // A malicious client builds a record for the offset at which its value will be stored, and embeds it in that value.
     let mut forger = LogFixture::new(LogOwner { directory: DirectoryId(0), ..OWNER }, true);
     let begin = forger.commit(G1, &[accept(0, vec![7; 20].into())]);
     let forged = forger.commit(G2, &[WalRecord::Promise(ballot(9))]);
@@ -357,19 +357,14 @@ fn a_replica_keeps_only_the_entries_before_its_hole() {
         seed: 1,
     };
     let mut replica = Replica::new(config, LogFixture::open(device).0.state(G1));
-    let length = Slot(9);
-    let chosen = Slot(9);
-    let kept = Slot(0);
-    let succession = Vec::new();
-    let acknowledged = Vec::new();
     let heartbeat = Heartbeat {
         ballot: ballot(1),
         round: 1,
-        length,
-        chosen,
-        succession,
-        acknowledged,
-        chosen_on_all_disks: kept,
+        length: Slot(9),
+        chosen: Slot(9),
+        succession: Vec::new(),
+        acknowledged: Vec::new(),
+        chosen_on_all_disks: Slot(0),
         excuses_exhausted: false,
     };
     let from = Address { node: NodeId(1), group: G1, role: RoleKind::Leader };

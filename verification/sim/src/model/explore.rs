@@ -302,13 +302,13 @@ fn report<M: Describe>(checker: &impl Checker<M>, progress: &SearchProgress, opt
     verdicts.extend(model.sometimes().into_iter().map(|one| verdict(one.name, PropertyKind::Sometimes, one.needs)));
     let broken = verdicts.iter().any(PropertyResult::is_broken);
     // With several threads, the checker may lose updates of the greatest depth, so it may have reached the limit.
-    let deep = options.depth.is_some_and(|depth| options.threads > 1 || progress.depth + 1 >= bound(depth));
-    let many = options.states.is_some_and(|states| progress.generated >= states);
+    let hit_depth_limit = options.depth.is_some_and(|depth| options.threads > 1 || progress.depth + 1 >= bound(depth));
+    let hit_state_limit = options.states.is_some_and(|states| progress.generated >= states);
     let exhaustive = !matches!(options.search, Search::Simulation { .. });
     // States beyond the bound were generated but not visited.
     let depth = options.depth.map_or(progress.depth, |depth| depth.min(progress.depth));
     let progress = SearchProgress { depth, ..*progress };
-    SearchReport { progress, exhausted: exhaustive && !broken && !deep && !many, verdicts }
+    SearchReport { progress, exhausted: exhaustive && !broken && !hit_depth_limit && !hit_state_limit, verdicts }
 }
 
 fn lines<M: Describe>(model: &M, path: Path<M::State, M::Action>) -> Vec<PathStep> {

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_equal_by_what_they_show() {
+    fn values_are_equal_if_their_debug_texts_are() {
         let a = Hashed::new(vec![1, 2]);
         let b = Hashed::new(vec![1, 2]);
         let c = Hashed::new(vec![2, 1]);

@@ -72,7 +72,7 @@ impl Director {
     /// the seed.
     pub fn new(script: &Script, groups: Vec<(GroupId, Vec<NodeId>)>, seed: u64) -> Director {
         let nodes: BTreeSet<NodeId> = groups.iter().flat_map(|(_, nodes)| nodes).copied().collect();
-        let open = |step: &ScriptStep| StepState {
+        let initial_state = |step: &ScriptStep| StepState {
             step: step.clone(),
             next: Some(step.at),
             elected: None,
@@ -80,13 +80,13 @@ impl Director {
             removals: 0,
             was_due: false,
         };
-        let steps = script.steps.iter().map(open).collect();
-        let growth = TopologyChanges::new(groups.iter().map(|(group, _)| *group));
+        let steps = script.steps.iter().map(initial_state).collect();
+        let topology = TopologyChanges::new(groups.iter().map(|(group, _)| *group));
         Director {
             steps,
             groups,
             removals: 0,
-            topology: growth,
+            topology,
             nodes: nodes.into_iter().collect(),
             clients: script.clients,
             rng: Rng::new(seed),
@@ -95,7 +95,7 @@ impl Director {
 
     /// What is due at `now`, in microseconds since the beginning. A step without a possible target waits for one.
     pub fn due(&mut self, now: u64, view: &DirectorView<'_>) -> Vec<DueStep> {
-        let mut cues = Vec::new();
+        let mut due_steps = Vec::new();
         self.update_voters(view.groups);
         for number in 0..self.steps.len() {
             let state = &self.steps[number];
@@ -103,8 +103,8 @@ impl Director {
                 continue;
             }
             let step = state.step.clone();
-            let Some(cue) = self.resolve(&step, view) else { continue };
-            cues.push(cue);
+            let Some(due_step) = self.resolve(&step, view) else { continue };
+            due_steps.push(due_step);
             let state = &mut self.steps[number];
             state.next = step.every.map(|every| now + every);
             state.committed = view.committed;
@@ -114,7 +114,7 @@ impl Director {
                 state.elected = view.leaders.get(&group).copied();
             }
         }
-        cues
+        due_steps
     }
 
     /// Updates the voters, and counts those that were removed.
@@ -128,7 +128,7 @@ impl Director {
 
     /// The steps that were never due, counted from 1.
     pub fn missed(&self) -> Vec<usize> {
-        (1..).zip(&self.steps).filter(|(_, open)| !open.was_due).map(|(number, _)| number).collect()
+        (1..).zip(&self.steps).filter(|(_, state)| !state.was_due).map(|(number, _)| number).collect()
     }
 
     fn resolve(&mut self, step: &ScriptStep, view: &DirectorView<'_>) -> Option<DueStep> {
@@ -210,8 +210,8 @@ impl Director {
             Verb::Mute => vec![FaultAction::Cut(between_sides(targets, &others, false), length)],
             Verb::Deafen => vec![FaultAction::Cut(between_sides(&others, targets, false), length)],
             Verb::Bridge => {
-                let is_meant = |(_, nodes): &&(GroupId, Vec<NodeId>)| targets.iter().any(|node| nodes.contains(node));
-                let groups: Vec<&Vec<NodeId>> = self.groups.iter().filter(is_meant).map(|(_, nodes)| nodes).collect();
+                let has_target = |(_, nodes): &&(GroupId, Vec<NodeId>)| targets.iter().any(|node| nodes.contains(node));
+                let groups: Vec<&Vec<NodeId>> = self.groups.iter().filter(has_target).map(|(_, nodes)| nodes).collect();
                 let members = if groups.is_empty() { &self.nodes } else { pick(&mut self.rng, &groups) };
                 vec![FaultAction::Cut(bridge(&mut self.rng, members, &self.nodes), length)]
             }
@@ -275,8 +275,12 @@ impl Director {
         let mut links = BTreeSet::new();
         for node in targets.iter().map(|node| Endpoint::Node(*node)) {
             for client in (0..self.clients).map(Endpoint::Client) {
-                links.extend(requests.then_some((client, node)));
-                links.extend(answers.then_some((node, client)));
+                if requests {
+                    links.insert((client, node));
+                }
+                if answers {
+                    links.insert((node, client));
+                }
             }
         }
         links

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::ReplicaId;
-use drachma_protocol::message::faults::FailpointStep as Leaves;
+use drachma_protocol::message::faults::FailpointStep;
 use drachma_protocol::placement::cluster::GroupFact;
 
 use super::*;
@@ -42,12 +42,12 @@ fn director(steps: Vec<ScriptStep>) -> Director {
     Director::new(&script, groups(), 5)
 }
 
-/// What a director wants done while node 2 leads group 1, all nodes run, and this much is committed.
+/// The steps that are due while `leader` leads group 1, all nodes run, and the commit count is `committed`.
 fn due(director: &mut Director, now: u64, leader: u16, committed: u64) -> Vec<String> {
     let leaders = BTreeMap::from([(GroupId(1), NodeId(leader))]);
     let running: Vec<NodeId> = (1..=6).map(NodeId).collect();
     let view = DirectorView { groups: &facts(), leaders: &leaders, running: &running, paused: &[], committed };
-    director.due(now, &view).into_iter().map(|cue| cue.text).collect()
+    director.due(now, &view).into_iter().map(|due_step| due_step.text).collect()
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn a_step_is_due_at_its_time_and_again_if_it_says_so() {
 }
 
 #[test]
-fn a_step_waits_for_its_moment() {
+fn a_step_waits_for_its_trigger() {
     let elected = ScriptStep {
         on: Some(Trigger::Elected(GroupId(1))),
         every: Some(1),
@@ -90,15 +90,15 @@ fn a_step_waits_for_its_moment() {
 
 #[test]
 fn the_first_node_at_a_point_is_chosen_unless_one_is_named() {
-    let point = TrapPoint::After(FaultPoint::Send(Leaves::Prepare));
+    let point = TrapPoint::After(FaultPoint::Send(FailpointStep::Prepare));
     let at_point = |selector| ScriptStep { on: Some(Trigger::Point(point)), ..step(Verb::Kill, selector) };
     let mut director = director(vec![at_point(NodeSelector::Any), at_point(NodeSelector::Nodes(vec![NodeId(4)]))]);
     let leaders = BTreeMap::new();
-    let cues = director.due(
+    let due_steps = director.due(
         0,
         &DirectorView { groups: &facts(), leaders: &leaders, running: &[NodeId(1)], paused: &[], committed: 0 },
     );
-    let acts: Vec<FaultAction> = cues.into_iter().flat_map(|cue| cue.actions).collect();
+    let acts: Vec<FaultAction> = due_steps.into_iter().flat_map(|due_step| due_step.actions).collect();
     let expected = [None, Some(NodeId(4))].map(|node| FaultAction::CrashAt(node, point, 0, Crash::Kill, 100));
     assert_eq!(acts, expected);
 }
@@ -109,14 +109,14 @@ fn a_step_without_a_target_waits_for_one() {
     assert_eq!(due(&mut director, 0, 2, 0), [""; 0]);
     let leaders = BTreeMap::from([(GroupId(2), NodeId(6))]);
     let running = [NodeId(6)];
-    let cues = director
+    let due_steps = director
         .due(9, &DirectorView { groups: &facts(), leaders: &leaders, running: &running, paused: &[], committed: 0 });
-    let FaultAction::Cut(links, 100) = &cues[0].actions[0] else { panic!("{cues:?}") };
+    let FaultAction::Cut(links, 100) = &due_steps[0].actions[0] else { panic!("{due_steps:?}") };
     assert_eq!(links.len(), 2 * 5, "from n6 to all others and back");
 }
 
 #[test]
-fn a_change_waits_for_the_last_one_and_a_removal_is_a_moment() {
+fn a_membership_change_waits_for_the_previous_one_and_a_removal_triggers_a_step() {
     let replace = ScriptStep { every: Some(1), ..step(Verb::Replace, NodeSelector::Leader(Some(GroupId(1)))) };
     let kill = ScriptStep { on: Some(Trigger::Removed), every: Some(1), ..step(Verb::Kill, NodeSelector::All) };
     let mut director = director(vec![replace, kill]);
@@ -124,7 +124,7 @@ fn a_change_waits_for_the_last_one_and_a_removal_is_a_moment() {
     let leaders = BTreeMap::from([(GroupId(1), NodeId(2))]);
     let mut due = |now, groups: &[GroupFact]| -> Vec<String> {
         let view = DirectorView { groups, leaders: &leaders, running: &[NodeId(5)], paused: &[], committed: 0 };
-        director.due(now, &view).into_iter().map(|cue| cue.text).collect()
+        director.due(now, &view).into_iter().map(|due_step| due_step.text).collect()
     };
     assert_eq!(due(0, &groups), ["replace g1: n2 out; n5 in"]);
     assert_eq!(due(5, &groups), [""; 0], "the order is on its way");

@@ -148,7 +148,8 @@ impl Verb {
 
     /// Its word in scripts.
     pub fn word(self) -> &'static str {
-        self.entry().1
+        let Entry(_, word, ..) = *self.entry();
+        word
     }
 
     /// The verb with this word.
@@ -158,12 +159,14 @@ impl Verb {
 
     /// The numbers of its faults, regardless of the target.
     pub(super) fn faults(self) -> &'static [u8] {
-        self.entry().2
+        let Entry(_, _, faults, _) = *self.entry();
+        faults
     }
 
     /// The reason, if it only runs in the simulator.
     pub fn simulator_only(self) -> Option<&'static str> {
-        self.entry().3
+        let Entry(.., reason) = *self.entry();
+        reason
     }
 
     /// Whether it changes members or groups.

@@ -349,7 +349,7 @@ impl Shop {
         let mut forged = None;
         let each = |ids: &[TxnId], read: fn(TxnId) -> Operation| {
             let reads = |ids: &[TxnId]| RequestBody::Query(ids.iter().copied().map(read).collect());
-            ids.chunk_by(|one, other| one.first == other.first).map(reads).into_iter().collect::<Vec<_>>()
+            ids.chunk_by(|one, other| one.first == other.first).map(reads).collect::<Vec<_>>()
         };
         let question = machine.question();
         let requests = match &question {

@@ -113,7 +113,7 @@ impl Orders {
     pub(super) fn follow(&mut self, receipt: &Receipt) -> Vec<Order> {
         let amounts = |effects: &[Effect]| {
             let lines = receipt.transfers.iter().filter(|line| effects.contains(&line.effect));
-            lines.map(|line| line.amount.digits() as u64).into_iter().collect::<Vec<_>>()
+            lines.map(|line| line.amount.digits() as u64).collect::<Vec<_>>()
         };
         let held = amounts(&[Effect::Held]);
         let posted = amounts(&[Effect::Posted, Effect::Captured]);

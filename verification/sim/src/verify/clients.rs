@@ -223,7 +223,7 @@ impl Reader {
         let mut meant: Vec<_> =
             self.operations.iter_mut().filter(|asked| asked.has_id(txn) && asked.end != Completion::Rejected).collect();
         if meant.len() == 1 || end == Completion::Rejected {
-            for asked in meant.iter_mut() {
+            for asked in &mut meant {
                 asked.settle(end.clone());
             }
         }

@@ -19,7 +19,7 @@ fn registers(seed: u64, count: usize, clients: u64, keys: u64) -> HistoryBuilder
     let show = |value: Option<u64>| value.map_or("nil".to_owned(), |value| value.to_string());
     while called < count || open.iter().any(Option::is_some) {
         let client = rng.below(clients) as usize;
-        let mut tell = |kind: &str, function: &str, key: u64, value: String| {
+        let mut emit = |kind: &str, function: &str, key: u64, value: String| {
             lines.push(format!("{{:process {client}, :type :{kind}, :f :{function}, :value [{key} {value}]}}"));
         };
         match open[client].take() {
@@ -31,25 +31,25 @@ fn registers(seed: u64, count: usize, clients: u64, keys: u64) -> HistoryBuilder
                 open[client] = Some((function, key, new, old));
                 called += 1;
                 match function {
-                    0 => tell("invoke", "read", key, "nil".into()),
-                    1 => tell("invoke", "write", key, new.to_string()),
-                    _ => tell("invoke", "cas", key, format!("[{old} {new}]")),
+                    0 => emit("invoke", "read", key, "nil".into()),
+                    1 => emit("invoke", "write", key, new.to_string()),
+                    _ => emit("invoke", "cas", key, format!("[{old} {new}]")),
                 }
             }
             None => {}
             Some((function, key, new, old)) => {
                 let value = &mut values[key as usize];
                 match function {
-                    0 => tell("ok", "read", key, show(*value)),
+                    0 => emit("ok", "read", key, show(*value)),
                     1 => {
                         *value = Some(new);
-                        tell("ok", "write", key, new.to_string());
+                        emit("ok", "write", key, new.to_string());
                     }
                     _ if *value == Some(old) => {
                         *value = Some(new);
-                        tell("ok", "cas", key, format!("[{old} {new}]"));
+                        emit("ok", "cas", key, format!("[{old} {new}]"));
                     }
-                    _ => tell("fail", "cas", key, format!("[{old} {new}]")),
+                    _ => emit("fail", "cas", key, format!("[{old} {new}]")),
                 }
             }
         }
@@ -68,22 +68,23 @@ fn ten_thousand_good_operations_are_good() {
     }
 }
 
-/// Inserts these events, of a process of their own, after a line.
-fn planted(behind: usize, events: &[(u64, &str, &str, &str)]) -> HistoryBuilder {
+/// A valid history with these events on key 3 inserted after a line. Each event is (process, type, function, value).
+fn planted(after_line: usize, events: &[(u64, &str, &str, &str)]) -> HistoryBuilder {
     let mut builder = registers(7, 10_000, 10, 10);
     let lines = events.iter().map(|(process, kind, function, value)| {
         format!("{{:process {process}, :type :{kind}, :f :{function}, :value [3 {value}]}}")
     });
-    let behind = behind.min(builder.lines.len());
-    builder.lines.splice(behind..behind, lines.collect::<Vec<_>>());
+    let after_line = after_line.min(builder.lines.len());
+    builder.lines.splice(after_line..after_line, lines.collect::<Vec<_>>());
     builder
 }
 
+/// The operations of the counterexample, which must concern key 3.
 fn part(builder: &HistoryBuilder) -> Vec<String> {
     match verdict_of(builder) {
         Verdict::Bad { about, part, .. } => {
             assert_eq!(about, "key 3");
-            part.into_iter().map(|told| told.what).collect()
+            part.into_iter().map(|operation| operation.what).collect()
         }
         other => panic!("{other:?}"),
     }
@@ -192,7 +193,7 @@ fn a_store_is_checked_key_by_key() {
 }
 
 #[test]
-fn who_is_out_of_time_is_undecided() {
+fn a_check_that_times_out_is_undecided() {
     let builder = registers(1, 20_000, 10, 1);
     let registers = jepsen::read(&builder.lines.join("\n"), None).expect("a history");
     assert_eq!(check(&registers, &|| true), Verdict::Undecided { keys: vec!["key 0".into()] });
@@ -271,14 +272,14 @@ fn fifty_clients_of_a_store_are_checked_at_once() {
     assert!(bad.count() >= 4);
 }
 
-/// The verdict on a history in short form.
+/// The verdict on a history as text. `bad: 1 3` names the lines on which the counterexample's operations are invoked.
 fn verdict(text: &str, initial: Option<&str>) -> String {
     match jepsen::read(text, initial) {
         Err(bad) => format!("refused, line {}: {}", bad.line, bad.message),
         Ok(registers) => match check(&registers, &|| false) {
             Verdict::Good => "good".to_owned(),
             Verdict::Bad { part, .. } => {
-                let part: Vec<String> = part.iter().map(|told| told.call.to_string()).collect();
+                let part: Vec<String> = part.iter().map(|operation| operation.call.to_string()).collect();
                 format!("bad: {}", part.join(" "))
             }
             Verdict::Undecided { keys } => format!("undecided: {keys:?}"),
@@ -288,16 +289,16 @@ fn verdict(text: &str, initial: Option<&str>) -> String {
     }
 }
 
-/// Each line is an operation that overlaps no other, like `write 3 true`: call and result.
+/// A sequential history. Each operation is given as `function | argument | type | result`, and becomes two lines.
 fn one_by_one(lines: &[&str]) -> String {
     let mut text = String::new();
     for (process, line) in lines.iter().enumerate() {
         let columns: Vec<&str> = line.split('|').map(str::trim).collect();
         let function = columns[0];
-        let asked = columns[1];
+        let argument = columns[1];
         let kind = columns[2];
-        let told = columns[3];
-        text += &format!("{process}\t:invoke\t:{function}\t{asked}\n{process}\t:{kind}\t:{function}\t{told}\n");
+        let result = columns[3];
+        text += &format!("{process}\t:invoke\t:{function}\t{argument}\n{process}\t:{kind}\t:{function}\t{result}\n");
     }
     text
 }
@@ -309,9 +310,9 @@ fn expect(lines: &[&str], expected: &str) {
 }
 
 #[test]
-fn a_write_is_what_was_called_whatever_it_returned() {
-    for told in ["3", "true", "nil", ":ok", ""] {
-        let write = format!("write | 3 | ok | {told}");
+fn a_write_takes_its_value_from_its_invocation() {
+    for result in ["3", "true", "nil", ":ok", ""] {
+        let write = format!("write | 3 | ok | {result}");
         expect(&[&write, "read | nil | ok | 3"], "good");
         expect(&[&write, "read | nil | ok | nil"], "bad: 1 3");
     }
@@ -325,9 +326,9 @@ fn a_write_is_what_was_called_whatever_it_returned() {
 #[test]
 fn the_value_of_an_operation_that_failed_may_be_its_error() {
     let before = "write | 1 | ok | 1";
-    for told in [":timed-out", "3", "nil", "[:error 17]"] {
-        let fails = format!("write | 3 | fail | {told}");
-        let unknown = format!("write | 3 | info | {told}");
+    for result in [":timed-out", "3", "nil", "[:error 17]"] {
+        let fails = format!("write | 3 | fail | {result}");
+        let unknown = format!("write | 3 | info | {result}");
         expect(&[before, &fails, "read | nil | fail | :timed-out", "read | nil | ok | 1"], "good");
         expect(&[before, &fails, "read | nil | ok | 3"], "bad: 1 5");
         expect(&[before, &unknown, "read | nil | ok | 1", "read | nil | ok | 3"], "good");
@@ -337,7 +338,7 @@ fn the_value_of_an_operation_that_failed_may_be_its_error() {
 }
 
 #[test]
-fn what_a_register_held_before_is_taken_from_the_history_only_where_that_is_sure() {
+fn an_initial_value_is_inferred_only_if_it_is_unambiguous() {
     expect(&["read | nil | ok | 0", "cas | [0 2] | ok | [0 2]"], "good");
     expect(&["read | nil | ok | 0", "write | 2 | ok | 2", "read | nil | ok | 0"], "bad: 3 5");
     // The first read overlaps with a write.
@@ -378,7 +379,7 @@ fn lists_that_are_appended_to_are_understood() {
 
 #[test]
 fn transactions_of_elle_are_strictly_serializable_or_not() {
-    let txn = |asked: &str, told: &str| format!("txn | {asked} | ok | {told}");
+    let txn = |argument: &str, result: &str| format!("txn | {argument} | ok | {result}");
     let writes = txn("[[:append 1 1] [:append 2 1]]", "[[:append 1 1] [:append 2 1]]");
     let reads = |x: &str, y: &str| txn("[[:r 1 nil] [:r 2 nil]]", &format!("[[:r 1 {x}] [:r 2 {y}]]"));
     expect(&[&writes, &reads("[1]", "[1]")], "good");
@@ -417,7 +418,7 @@ fn transfers_and_reads_of_all_accounts_are_checked_together() {
 }
 
 #[test]
-fn what_has_two_meanings_or_none_is_refused() {
+fn ambiguous_and_malformed_histories_are_refused() {
     expect(&["write | 3 | ok | 3", "read | nil | ok | \"3\""], "refused, line 4: `\"3\"` here, and `3` on line 1");
     expect(&["enqueue | 3 | ok | 3"], "refused, line 1: :enqueue is not understood: expected :read, :write and :cas");
     expect(&["write | 3 | ok | 3", "txn | [] | ok | []"], "refused, line 1: :write does not go together with :txn");

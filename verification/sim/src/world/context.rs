@@ -121,7 +121,7 @@ impl<'a> Context<'a> {
         let swarm = self.swarm;
         let begun = self.checkers.check_each(|checker| {
             checker.on_begin(swarm);
-            for fact in swarm.shape.cluster().groups.iter() {
+            for fact in &swarm.shape.cluster().groups {
                 checker.on_bootstrap(fact);
             }
             Ok(())

@@ -82,7 +82,7 @@ pub fn measure(simulation: &Simulation<'_>, groups: u16, seed: u64) -> Result<Sc
     });
     let nodes = world.cluster.nodes.len() as u64;
     let map = swarm.shape.cluster();
-    for (node, peers) in peers.iter_mut() {
+    for (node, peers) in &mut peers {
         peers.extend(persistent_peers(&map, *node));
     }
     peers.retain(|node, _| world.cluster.leaders.get(&GroupId(0)) != Some(node));

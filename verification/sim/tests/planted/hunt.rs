@@ -8,7 +8,7 @@ use drachma_sim::roles::REAL;
 use drachma_sim::trace::TraceRetention;
 
 /// Seeds to try for a bug.
-const FEW: u64 = 24;
+const SEEDS_PER_BUG: u64 = 24;
 
 fn seeds(from: u64, count: u64) -> Seeds {
     Seeds { from, count, threads: std::thread::available_parallelism().map_or(1, usize::from) }
@@ -18,18 +18,18 @@ fn class(finding: &HuntResult) -> Option<ViolationClass> {
     finding.found.as_ref().map(|(_, violation)| violation.class)
 }
 
-/// Three that show at once, so that a debug build covers something, too.
+/// These three bugs show quickly enough for a debug build.
 #[test]
 fn bugs_of_replication_commits_and_payments_are_found() {
     for bug in [Bug::AcceptedBeforeSync, Bug::SameAttempt, Bug::ReusedNameReplayed] {
-        assert!(find_seed(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
+        assert!(find_seed(&REAL, bug, seeds(0, SEEDS_PER_BUG)).is_some(), "{} is not found", bug.name());
     }
 }
 
 #[test]
 fn the_bugs_of_init_are_found() {
     for bug in [Bug::EmptiedFounderVotes, Bug::OutdatedInitObeyed, Bug::InitIgnoresRecord] {
-        let found = find_seed(&REAL, bug, seeds(0, 4 * FEW));
+        let found = find_seed(&REAL, bug, seeds(0, 4 * SEEDS_PER_BUG));
         assert_eq!(found.map(|(_, violation)| violation.checker), Some("bootstrap"), "{}", bug.name());
     }
 }
@@ -39,10 +39,10 @@ fn a_hostile_client_finds_the_derived_id_and_the_date() {
     for (bug, parts) in [
         (Bug::DerivedIdTaken, &["two operations with one derived id"][..]),
         (Bug::DateUnbounded, &["beyond the calendar"]),
-        // It neither sorts nor pairs rows with one id.
+        // With this bug, rows that share an id are neither sorted nor paired, so either message may come first.
         (Bug::TwinRowsUnpaired, &["Unpaired", "out of order"]),
     ] {
-        let found = find_seed(&REAL, bug, seeds(0, FEW));
+        let found = find_seed(&REAL, bug, seeds(0, SEEDS_PER_BUG));
         let is_found =
             found.as_ref().is_some_and(|(_, violation)| parts.iter().any(|part| violation.text.contains(part)));
         assert!(is_found, "{}: {found:?}", bug.name());
@@ -51,7 +51,7 @@ fn a_hostile_client_finds_the_derived_id_and_the_date() {
 
 #[test]
 fn a_plan_that_is_judged_on_its_own_sample_is_found() {
-    assert_eq!(hunt(&REAL, Bug::JudgedOnOwnSample, seeds(0, FEW)).seeds, 1);
+    assert_eq!(hunt(&REAL, Bug::JudgedOnOwnSample, seeds(0, SEEDS_PER_BUG)).seeds, 1);
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn a_plan_that_is_judged_on_its_own_sample_is_found() {
 fn a_lie_that_is_believed_is_found() {
     let of_access = [Bug::AccessHearsayTaken, Bug::AccessNumbersCompared];
     for bug in [Bug::HearsayBelieved, Bug::DeletedUnconfirmed, Bug::StrangerHeard].into_iter().chain(of_access) {
-        assert!(find_seed(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
+        assert!(find_seed(&REAL, bug, seeds(0, SEEDS_PER_BUG)).is_some(), "{} is not found", bug.name());
     }
 }
 
@@ -67,7 +67,7 @@ fn a_lie_that_is_believed_is_found() {
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn a_hasty_placer_is_found() {
     for bug in [Bug::NoRest, Bug::SilenceInherited] {
-        let found = find_seed(&REAL, bug, seeds(0, 4 * FEW));
+        let found = find_seed(&REAL, bug, seeds(0, 4 * SEEDS_PER_BUG));
         println!("{}: {found:?}", bug.name());
         assert!(found.is_some(), "{} is not found", bug.name());
     }
@@ -77,7 +77,7 @@ fn a_hasty_placer_is_found() {
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_bugs_of_names_are_found() {
     let bugs = Bug::ALL.iter().filter(|bug| (Bug::NameAtFirstAccount..=Bug::PosterImports).contains(bug));
-    let found: Vec<_> = bugs.map(|bug| (bug.name(), find_seed(&REAL, *bug, seeds(0, FEW)))).into_iter().collect();
+    let found: Vec<_> = bugs.map(|bug| (bug.name(), find_seed(&REAL, *bug, seeds(0, SEEDS_PER_BUG)))).collect();
     for (name, found) in &found {
         println!("{name}: {:?}", found.as_ref().map(|(seed, violation)| (seed, violation.checker)));
     }
@@ -88,7 +88,7 @@ fn the_bugs_of_names_are_found() {
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_bugs_of_payments_are_found_by_their_checker() {
     for bug in Bug::ALL.iter().filter(|bug| (Bug::ReversalIgnoresSlot..=Bug::HoldReversed).contains(bug)) {
-        let found = find_seed(&REAL, *bug, seeds(0, FEW));
+        let found = find_seed(&REAL, *bug, seeds(0, SEEDS_PER_BUG));
         assert_eq!(found.map(|(_, violation)| violation.checker), Some("payments"), "{}", bug.name());
     }
 }
@@ -97,7 +97,7 @@ fn the_bugs_of_payments_are_found_by_their_checker() {
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_bugs_of_updates_and_closings_are_found() {
     let bugs = Bug::ALL.iter().filter(|bug| (Bug::UpdateUnlocked..=Bug::ClosingReadLast).contains(bug));
-    let findings: Vec<_> = bugs.map(|bug| hunt(&REAL, *bug, seeds(0, FEW))).into_iter().collect();
+    let findings: Vec<_> = bugs.map(|bug| hunt(&REAL, *bug, seeds(0, SEEDS_PER_BUG))).collect();
     for finding in findings.iter() {
         println!("{finding}");
     }
@@ -108,7 +108,7 @@ fn the_bugs_of_updates_and_closings_are_found() {
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_bugs_of_a_recovery_are_found() {
     for bug in [Bug::RecoverPresumesAbort, Bug::RecoverAbortsBundles, Bug::RecoverSkipsEntry, Bug::RecoverKeepsHalf] {
-        assert!(find_seed(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
+        assert!(find_seed(&REAL, bug, seeds(0, SEEDS_PER_BUG)).is_some(), "{} is not found", bug.name());
     }
 }
 
@@ -116,7 +116,7 @@ fn the_bugs_of_a_recovery_are_found() {
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_bugs_of_bundles_of_transactions_are_found() {
     for bug in [Bug::BundledVotesAllYes, Bug::BundledVotesAtFirst, Bug::BundledCommitsEarly, Bug::TxnBundleHasOneUser] {
-        assert!(find_seed(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
+        assert!(find_seed(&REAL, bug, seeds(0, SEEDS_PER_BUG)).is_some(), "{} is not found", bug.name());
     }
 }
 
@@ -143,14 +143,14 @@ fn retries_of_a_report_do_not_extend_the_time_to_recover() {
 // The hunt runs each failing seed again without the bug, and counts it only if that passes.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
-fn what_never_resolves_is_found_as_liveness() {
-    assert_eq!(class(&hunt(&REAL, Bug::NeverResolved, seeds(0, FEW))), Some(ViolationClass::Liveness));
+fn a_transaction_that_never_resolves_is_a_liveness_violation() {
+    assert_eq!(class(&hunt(&REAL, Bug::NeverResolved, seeds(0, SEEDS_PER_BUG))), Some(ViolationClass::Liveness));
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn an_entry_heals_from_a_copy_that_is_only_accepted() {
-    let found = hunt(&REAL, Bug::AcceptedCopyRefused, seeds(0, FEW)).found;
+    let found = hunt(&REAL, Bug::AcceptedCopyRefused, seeds(0, SEEDS_PER_BUG)).found;
     assert!(
         found.as_ref().is_some_and(|(_, violation)| violation.text.contains("as lost, but there is a good copy")),
         "{found:?}"
@@ -160,7 +160,7 @@ fn an_entry_heals_from_a_copy_that_is_only_accepted() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_first_seed_that_shows_a_bug_does_not_depend_on_the_threads() {
-    let found = |threads| hunt(&REAL, Bug::NeverAsks, Seeds { threads, ..seeds(0, FEW) }).found;
+    let found = |threads| hunt(&REAL, Bug::NeverAsks, Seeds { threads, ..seeds(0, SEEDS_PER_BUG) }).found;
     assert!(found(1).is_some());
     assert_eq!(found(1), found(3));
 }

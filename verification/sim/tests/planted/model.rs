@@ -25,6 +25,8 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
     let members = Options { threads: 1, ..Options::of(ModelName::Members) };
     let losses = Options { invariants: vec!["lost-tails".to_owned()], timers: 0, ..members.clone() };
     let stuck = "after a loss of power and of any one node, a leader is elected";
+    // Each case has a model, its bounds, a bug, the property that it breaks, and the length of the shortest
+    // counterexample.
     let found = [
         (ModelName::Paxos, &paxos, Bug::AcceptedBeforeSync, "durable before said", 1),
         (ModelName::Paxos, &paxos, Bug::PromiseIgnored, "agreement", 9),

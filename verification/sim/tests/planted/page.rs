@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::browser::Browser;
 use crate::skip::skip;
 
-/// Runs a seed with a bug planted and writes its page; returns the violation, too.
+/// Runs a seed with a bug planted and writes its trace page. Returns the page's path and the failing checker's name.
 fn page_of(bug: Bug, seed: u64) -> (PathBuf, String) {
     let plan = Plan::of(seed);
     let planting = PlantedBugGuard::new(Some(bug));
@@ -29,7 +29,7 @@ fn page_of(bug: Bug, seed: u64) -> (PathBuf, String) {
 }
 
 #[test]
-fn where_a_planted_bug_went_wrong_is_in_view_and_can_be_looked_into() {
+fn the_trace_viewer_opens_at_the_violation_and_can_step_and_filter() {
     let Some(mut browser) = Browser::start() else {
         return skip("there is no chromedriver (Debian: apt-get install chromium-driver)");
     };

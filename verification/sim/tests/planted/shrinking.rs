@@ -121,7 +121,7 @@ impl SimulatedRoleFactory for Mutants {
 /// makes a tenth harder to reach.
 const SMALL: &str = "groups=2,clients=2,operations=10,batch=2,safety=5s,books=0,payments=0,stream=0,audits=0";
 
-/// Finds a failing seed and shrinks it; returns the number of events left, and before.
+/// Finds a failing seed and shrinks it. Returns the number of events after and before shrinking.
 fn find_and_shrink(name: &str, simulation: &Simulation<'_>, gets_stuck: bool) -> (u64, u64) {
     let never = AtomicBool::new(false);
     let with = if gets_stuck { SMALL.parse().expect("it is allowed") } else { Overrides::default() };

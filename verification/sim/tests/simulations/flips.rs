@@ -25,9 +25,9 @@ use drachma_sim::world::World;
 use drachma_sim::world::saved::SavedWorld;
 
 /// Entries chosen before the change stay chosen.
-pub(super) struct Kept(pub(super) Rc<BTreeMap<GroupId, Vec<Bytes>>>);
+pub(super) struct ChosenEntriesKept(pub(super) Rc<BTreeMap<GroupId, Vec<Bytes>>>);
 
-impl Checker for Kept {
+impl Checker for ChosenEntriesKept {
     fn name(&self) -> &'static str {
         "kept"
     }
@@ -46,7 +46,7 @@ impl Checker for Kept {
 /// group's log is replayed before another's, and the data on the disks has no history.
 fn checkers(kept: &Rc<BTreeMap<GroupId, Vec<Bytes>>>) -> Checkers {
     let mut checkers = Checkers::none();
-    checkers.add(Box::new(Kept(Rc::clone(kept))));
+    checkers.add(Box::new(ChosenEntriesKept(Rc::clone(kept))));
     checkers.add(Box::new(prefix::Prefix::default()));
     checkers.add(Box::new(digests::Digests::default()));
     checkers.add(Box::new(conservation::Conservation));
@@ -122,6 +122,7 @@ pub(super) fn swarm(groups: u16, operations: u64) -> Swarm {
     swarm
 }
 
+/// Continues a saved world without the `absent` nodes. Returns the violation (empty if none) and the resulting world.
 fn run_from_saved(
     swarm: &Swarm,
     saved: SavedWorld,
@@ -151,15 +152,15 @@ fn prepare(groups: u16) -> (SavedWorld, SavedWorld) {
         &BTreeSet::new(),
         None,
     );
-    let (_, level) = world.run_and_keep();
-    assert!(level.has_recovered, "the clients finish");
-    assert!(level.history.settled() > 100, "there is data to lose");
-    let (found, behind) = run_from_saved(&long, level.copy(), &[LAGGING], None, 8);
+    let (_, in_sync) = world.run_and_keep();
+    assert!(in_sync.has_recovered, "the clients finish");
+    assert!(in_sync.history.settled() > 100, "there is data to lose");
+    let (found, behind) = run_from_saved(&long, in_sync.copy(), &[LAGGING], None, 8);
     assert_eq!(found, "");
     assert!(
-        behind.has_recovered && behind.applied.values().zip(level.applied.values()).all(|(b, a)| b.len() > a.len())
+        behind.has_recovered && behind.applied.values().zip(in_sync.applied.values()).all(|(b, a)| b.len() > a.len())
     );
-    (level, behind)
+    (in_sync, behind)
 }
 
 /// Positions on the disk of a node: every field of the headers, records and promise slots, and bytes in between.
@@ -180,6 +181,7 @@ fn flip_positions(saved: &SavedWorld) -> Vec<(File, usize)> {
     places
 }
 
+/// Positions in a log segment: in its header, just after its last record, and in each record.
 fn segment_offsets(bytes: &[u8]) -> Vec<usize> {
     let size = bytes.len();
     let mut offsets: Vec<_> = (0..72).chain([100, 4095, size - 1, size / 2]).collect();
@@ -211,11 +213,11 @@ fn flip(saved: &SavedWorld, (file, at): (File, usize), mask: u8) -> SavedWorld {
 }
 
 fn flip_everywhere(groups: u16) {
-    let (level, behind) = prepare(groups);
+    let (in_sync, behind) = prepare(groups);
     let short = swarm(groups, 4);
     let mut tried = 0;
-    let mut rested = [0, 0];
-    for (variant, (saved, absent)) in [(&level, &[][..]), (&behind, &[ABSENT][..])].into_iter().enumerate() {
+    let mut recoveries = [0, 0];
+    for (variant, (saved, absent)) in [(&in_sync, &[][..]), (&behind, &[ABSENT][..])].into_iter().enumerate() {
         let all = flip_positions(saved);
         let count = all.len().min(TRIES);
         for (number, place) in (0..count).map(|number| (number, all[number * all.len() / count])) {
@@ -224,13 +226,13 @@ fn flip_everywhere(groups: u16) {
                 run_from_saved(&short, flip(saved, place, mask), absent, Some(VICTIM), 1000 + number as u64);
             assert_eq!(found, "", "{groups} groups, variant {variant}, {place:?} ^ {mask}");
             tried += 1;
-            rested[variant] += u64::from(after.has_recovered);
+            recoveries[variant] += u64::from(after.has_recovered);
             assert!(variant == 1 || after.has_recovered, "the two others continue: {place:?} ^ {mask}");
         }
     }
-    println!("{groups} groups: {tried} flips; came to rest: {rested:?}");
+    println!("{groups} groups: {tried} flips; came to rest: {recoveries:?}");
     assert!(tried > 3 * TRIES / 2, "{tried}");
-    assert!(rested[1] > 0 || cfg!(debug_assertions), "with enough attempts some replica in doubt is restored");
+    assert!(recoveries[1] > 0 || cfg!(debug_assertions), "with enough attempts some replica in doubt is restored");
 }
 
 #[test]

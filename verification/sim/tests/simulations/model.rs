@@ -88,7 +88,7 @@ fn no_leader_lacks_a_chosen_entry_however_many_logs_lose_their_ends() {
 }
 
 #[test]
-fn what_the_bounds_rule_out_is_named_and_not_missed() {
+fn properties_unreachable_within_the_bounds_leave_the_search_undecided() {
     let bounds = Options { elections: 0, crashes: 0, doubts: 0, commands: 0, ..Options::of(ModelName::Paxos) };
     let report = check(ModelName::Paxos, &bounds);
     assert!(report.exhausted);

@@ -1,6 +1,6 @@
-//! A majority of one group is set back to old copies of its disks, and the other group knows better. The first must
-//! stop before it chooses an entry, stay stopped without the second, and lose nothing once newer disks return. The
-//! second must never stop.
+//! A majority of one group is rolled back to old copies of its disks, while the other group has seen its later
+//! progress. The first group must stop before it chooses an entry, stay stopped while the second is down, and lose
+//! nothing once newer disks return. The second must never stop.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -12,19 +12,19 @@ use drachma_sim::roles::RealRoles;
 use drachma_sim::world::World;
 use drachma_sim::world::saved::SavedWorld;
 
-use crate::flips::{Kept, swarm};
+use crate::flips::{ChosenEntriesKept, swarm};
 
 const HEALTHY: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
-const SET_BACK: [NodeId; 3] = [NodeId(4), NodeId(5), NodeId(6)];
+const ROLLED_BACK: [NodeId; 3] = [NodeId(4), NodeId(5), NodeId(6)];
 const SEEDS: u64 = if cfg!(debug_assertions) { 4 } else { 24 };
 
 /// Continues from `saved`, and demands that no entry of `truth` is replaced.
 fn run(saved: SavedWorld, truth: &SavedWorld, absent: &[NodeId], operations: u64, seed: u64) -> SavedWorld {
     let mut swarm = swarm(2, operations);
-    swarm.shape.groups = vec![(GroupId(1), HEALTHY.to_vec()), (GroupId(2), SET_BACK.to_vec())];
+    swarm.shape.groups = vec![(GroupId(1), HEALTHY.to_vec()), (GroupId(2), ROLLED_BACK.to_vec())];
     swarm.shape.has_placement = false;
     let mut checkers = Checkers::none();
-    checkers.add(Box::new(Kept(Rc::new(truth.applied.clone()))));
+    checkers.add(Box::new(ChosenEntriesKept(Rc::new(truth.applied.clone()))));
     let roles = RealRoles::new(swarm.shape.clone());
     let absent = absent.iter().copied().collect();
     // The clients draw their ids, so no two runs of one history may have the same seed.
@@ -39,7 +39,7 @@ fn with_disks(mut saved: SavedWorld, nodes: &[NodeId], from: &SavedWorld) -> Sav
     saved
 }
 
-/// The nodes that have a stop on their disks.
+/// The nodes whose disks record that a replica has stopped because of a rollback.
 fn stopped(saved: &SavedWorld) -> BTreeSet<NodeId> {
     let is_stopped = |node: &&NodeId| {
         let mut replicas =
@@ -54,14 +54,17 @@ fn a_group_that_went_back_stops_until_newer_disks_return() {
     let old = run(SavedWorld::default(), &SavedWorld::default(), &[], 10, 1);
     let newest = run(old.copy(), &old, &[], 80, 2);
     for seed in 0..SEEDS {
-        let mut nodes = SET_BACK;
+        // Two or three nodes get their old disks. If there are two, the third node is down.
+        let mut nodes = ROLLED_BACK;
         nodes.rotate_left(seed as usize % 3);
         let (copies, down) = nodes.split_at(2 + seed as usize % 2);
         let mut saved = with_disks(newest.copy(), copies, &old);
+        // They stop, and remain stopped after a restart without the healthy group.
         for absent in [down.to_vec(), [down, &HEALTHY].concat()] {
             saved = run(saved, &newest, &absent, 80, seed);
             assert_eq!(stopped(&saved), copies.iter().copied().collect(), "seed {seed}");
         }
+        // One or all of the newest disks return.
         let returned = if seed % 4 < 2 { &nodes[2..] } else { &nodes[..] };
         let saved = run(with_disks(saved, returned, &newest), &newest, &[], 10, seed);
         assert!(saved.has_recovered && stopped(&saved).is_empty(), "seed {seed}");

@@ -15,15 +15,15 @@ use drachma_sim::run::{Hunt, HuntProgress, LINES, Simulation};
 use drachma_sim::shrink::{ShrinkLimits, shrink};
 use drachma_sim::trace::TraceRetention;
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name} is `{text}`, not a number")))
 }
 
 #[test]
-fn every_seed_keeps_every_promise() {
-    let count = number("DRACHMA_SEEDS").unwrap_or(test_rounds(24));
-    let from = number("DRACHMA_SEED_FROM").unwrap_or(0);
+fn every_seed_passes_all_checkers() {
+    let count = env_number("DRACHMA_SEEDS").unwrap_or(test_rounds(24));
+    let from = env_number("DRACHMA_SEED_FROM").unwrap_or(0);
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     println!("{count} seeds from {from}");
     let summary = REAL.hunt(from, count, threads, &|failure| println!("{failure}\n"));
@@ -128,7 +128,7 @@ fn recoveries_keep_their_promises_and_do_not_disturb_the_run() {
         REAL.run_plan(&Plan { seed, with }, TraceRetention::NOTHING, u64::MAX)
     };
     let outcomes = [0, 1, 2].map(|seed| run(seed, 12));
-    for outcome in outcomes.iter() {
+    for outcome in &outcomes {
         assert!(outcome.verdict.has_passed(), "{}", outcome.verdict);
     }
     assert_eq!(outcomes[0].hash, run(0, 0).hash);
@@ -173,7 +173,7 @@ fn the_load_does_not_grow_without_end_where_all_is_fast() {
 
 #[test]
 #[ignore = "slow: ./check.sh slow-tests"]
-fn what_is_left_out_leaves_the_rest_as_it_was() {
+fn removing_clients_and_faults_does_not_change_the_first_clients_draws() {
     // Client 0 sends the same requests, whichever other clients exist; its first operation is drawn before any
     // response.
     let plan = |seed: u64, text: &str| Plan { seed, with: text.parse().expect("it is allowed") };
@@ -216,7 +216,7 @@ fn a_canary_is_reported_with_its_seed_and_how_to_see_it_again() {
 }
 
 #[test]
-fn a_canary_is_shrunk_to_almost_nothing_and_fails_again_as_told() {
+fn a_canary_failure_shrinks_tenfold_and_its_reported_plan_reproduces_it() {
     let simulation = Simulation { checkers: &only_a_canary, ..REAL };
     let plan = Plan { seed: 4, with: Overrides::default().safety(6_000_000) };
     let never = AtomicBool::new(false);
@@ -224,8 +224,8 @@ fn a_canary_is_shrunk_to_almost_nothing_and_fails_again_as_told() {
     let limits = ShrinkLimits { time: Duration::from_secs(600), runs: 200 };
     let shrunk = shrink(&simulation, &plan, &outcome, limits, &never).expect("it fails");
     assert!(shrunk.events * 10 < shrunk.before && shrunk.runs <= 200, "{shrunk:?}");
-    let said = shrunk.plan.with.to_string();
-    let again = Plan { seed: 4, with: said.parse().expect("it is the reported run") };
+    let overrides = shrunk.plan.with.to_string();
+    let again = Plan { seed: 4, with: overrides.parse().expect("it is the reported run") };
     let outcome = simulation.run_plan(&again, TraceRetention::NOTHING, u64::MAX);
     assert_eq!(
         (outcome.events, outcome.verdict.violation().map(|found| found.checker)),
@@ -233,20 +233,21 @@ fn a_canary_is_shrunk_to_almost_nothing_and_fails_again_as_told() {
     );
 }
 
+/// Runs `count` seeds that all fail. Returns the number of failures, their worst class, and the number of seeds run.
 fn canary_hunt(stop: &AtomicBool, count: u64) -> (u64, Option<ViolationClass>, u64) {
     let simulation = Simulation { checkers: &only_a_canary, ..REAL };
     let progress = HuntProgress::default();
-    let told = std::sync::Mutex::new(Vec::new());
+    let trace_lengths = std::sync::Mutex::new(Vec::new());
     let limits = ShrinkLimits { time: Duration::from_secs(600), runs: 5 };
     let hunt =
         Hunt { from: 5, count, with: short(), threads: 2, lines: 10, shrink: Some(limits), stop, progress: &progress };
     let summary = simulation.hunt_for(&hunt, &|failure| {
-        told.lock().expect("no thread panics").push(failure.lines.len());
+        trace_lengths.lock().expect("no thread panics").push(failure.lines.len());
     });
-    let mut told = told.into_inner().expect("no thread panics");
-    told.sort_unstable();
+    let mut trace_lengths = trace_lengths.into_inner().expect("no thread panics");
+    trace_lengths.sort_unstable();
     let expected: &[usize] = if count == 0 || summary.failed.is_empty() { &[] } else { &[0, 0, 10] };
-    assert_eq!(told, expected, "only the first failure of a checker has its trace");
+    assert_eq!(trace_lengths, expected, "only the first failure of a checker has its trace");
     (summary.failed.len() as u64, summary.worst(), progress.seeds.into_inner())
 }
 

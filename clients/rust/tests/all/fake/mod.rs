@@ -130,7 +130,7 @@ impl FakeCluster {
         FakeCluster::start_with_leader_watch(groups, down, ignoring_leader_watch(handler)).await
     }
 
-    /// The same, with a handler that also gets the calls for the next leader.
+    /// Like `start`, but the handler also gets `Call::Leader`, with which a client waits for the next leader.
     pub(crate) async fn start_with_leader_watch(
         groups: &[&[u16]],
         down: &[u16],
@@ -195,13 +195,15 @@ impl FakeCluster {
     /// From now on, the nodes say that these accounts have moved from one shard to another.
     pub(crate) fn move_accounts(&self, accounts: &[u128], from: u16, host: u16) {
         let count = accounts.len() as u32;
+        // The `crossings` of both ends must cancel out in wrapping arithmetic, where `u64::MAX` is -1.
         self.cross(from, 0, u64::MAX);
         let generation = self.cross(host, count, 1);
         let location = |id: &u128| Location { account: AccountId(*id), shard: ShardId(host), generation };
         self.map.lock().unwrap().located.extend(accounts.iter().map(location));
     }
 
-    /// Shows one end of a move of accounts: a shard's new generation, which is returned, with this tally.
+    /// Publishes one end of an account move: gives the shard a new generation with this tally, and returns the
+    /// generation.
     pub(crate) fn cross(&self, shard: u16, count: u32, crossings: u64) -> ShardGeneration {
         let map = &mut self.map.lock().unwrap().map;
         let old = map.ownership(ShardId(shard)).unwrap();
@@ -333,7 +335,7 @@ async fn serve(node: u16, connection: u64, stream: TcpStream, map: Arc<Mutex<Map
                     frame::encode(&mut out, frame::NEWEST, FrameKind::Response, correlation, &response)
                 }
                 Reply::Answers(answers) => {
-                    for (correlation, response) in answers.iter() {
+                    for (correlation, response) in &answers {
                         frame::encode(&mut out, frame::NEWEST, FrameKind::Response, *correlation, response)
                     }
                 }

@@ -1,4 +1,4 @@
-//! Tests what goes into bundles of transactions, and what comes out of them.
+//! Tests packing two-phase commit steps and their replies into bundles, and unpacking them.
 
 use super::*;
 use crate::ids::{AccountId, TransferId};
@@ -36,7 +36,8 @@ fn sent_by(user: u64, prepare: Prepare) -> Prepare {
     Prepare { by: Grant::new(format!("u{user}").parse().unwrap(), &[UserRole::Poster], None, None).unwrap(), ..prepare }
 }
 
-/// Bundles the commands, checks that the wire gives them back, and returns the number of steps in each result.
+/// Bundles the commands, checks that they survive encoding and decoding, and returns the number of steps in each
+/// resulting command.
 #[track_caller]
 fn sizes(commands: &[Command], group: GroupId) -> Vec<usize> {
     let bundles: Vec<Command> = from_slice(&to_vec(&bundle_commands(commands.to_vec(), group))).unwrap();
@@ -72,7 +73,7 @@ fn steps_come_out_as_they_went_in_with_their_users() {
 }
 
 #[test]
-fn any_other_command_stays_alone_and_in_its_place() {
+fn a_command_that_cannot_be_bundled_keeps_its_position() {
     let foreign = Attempt { home: GroupId(3), ..key(9).1 };
     let values = vec![OperationReply { operation: 0, reply: Reply::Value(None) }];
     let others = [
@@ -96,6 +97,7 @@ fn a_bundle_ends_at_its_limits() {
     let many = |count: usize| (0..count as u64).map(prepare).collect::<Vec<_>>();
     assert_eq!(sizes(&many(STEPS_LIMIT), TARGET), [STEPS_LIMIT]);
     assert_eq!(sizes(&many(STEPS_LIMIT + 1), TARGET), [STEPS_LIMIT, 1]);
+    // A bundle has space for 64 different users.
     let users: Vec<_> = (0..66).map(|user| Command::Prepare(sent_by(user, prepare_of(user, 1)))).collect();
     assert_eq!(sizes(&users, TARGET), [64, 2]);
     let fits = (1..).take_while(|bytes| prepare_of(1, *bytes).action.encoded_len() <= BUNDLED_BYTES).last().unwrap();
@@ -114,11 +116,12 @@ fn the_steps_of_a_malformed_bundle_end_at_its_first_fault() {
     }
     let (txn, attempt) = key(1);
     let tagged = |tag: u8| {
-        let mut packer = TxnBundleBuilder::default();
-        packer.encode(&[&tag, &txn, &attempt, &Moment::default()]);
-        packer.body
+        let mut builder = TxnBundleBuilder::default();
+        builder.encode(&[&tag, &txn, &attempt, &Moment::default()]);
+        builder.body
     };
     assert_eq!(count(with(tagged(COMMIT))), 1);
+    // A byte that MessagePack never uses, an unknown tag, and a prepare with the fields of a commit.
     for fault in [vec![0xc1], tagged(3), tagged(PREPARE)] {
         assert_eq!(count(with([&good.body[..], &fault[..], &good.body[..]].concat())), 3);
     }

@@ -1,3 +1,5 @@
+//! Tests how a node obtains the cluster's access list, and which peers it trusts about the list's version.
+
 use super::*;
 use crate::placement::cluster::ClusterOrder;
 use crate::placement::map_sync::{ClusterMapSync, MapMessage, MapSyncOutput};
@@ -12,7 +14,7 @@ fn list(group: GroupId, number: u64) -> Arc<AccessList> {
     Arc::new(AccessList { version: AccessVersion { group, number }, text: format!("{group} {number}") })
 }
 
-/// n1 to n3 vote in g0, and n4 reads it. n5 and n6 have g1, and n7 has nothing.
+/// n1 to n3 vote in the placement group g0, and n4 is its read-only replica. n5 and n6 host g1, and n7 hosts no group.
 fn map() -> ClusterMap {
     let nodes = |ids: &[u16]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
     let g0 = GroupFact { read_only: nodes(&[4]), ..GroupFact::bootstrap_placement(G0, nodes(&[1, 2, 3])) };
@@ -24,6 +26,7 @@ fn map() -> ClusterMap {
 struct Node(ClusterMapSync);
 
 impl Node {
+    /// Starts with a cluster map that names the version of `last`, and with `stored` on disk.
     fn start(last: Option<Arc<AccessList>>, stored: Option<Arc<AccessList>>) -> Node {
         let map = ClusterMap { access: last.map(|list| list.version), ..map() };
         let mut node = Node(ClusterMapSync::new(NodeId(5), map.into(), 1));
@@ -32,7 +35,7 @@ impl Node {
         node
     }
 
-    /// Returns the nodes that it asks for the list.
+    /// Handles all pending outputs. Returns the nodes that were asked for the list.
     fn settle(&mut self) -> Vec<u16> {
         let mut asked = Vec::new();
         while let Some(output) = self.0.pop() {
@@ -56,11 +59,13 @@ impl Node {
         self.hear(from, &MapMessage::Map(ClusterMap { access: Some(list.version), ..map() }.into()))
     }
 
+    /// Receives a list from a peer, and returns whether that list is in force afterwards.
     fn takes(&mut self, from: u16, list: &Arc<AccessList>) -> bool {
         self.hear(from, &MapMessage::AccessList(list.clone()));
         self.0.access().held() == Some(list) && self.0.draft().access == Some(list.version)
     }
 
+    /// Runs one round of the periodic sync. Returns the nodes that were asked for the list.
     fn round(&mut self) -> Vec<u16> {
         self.0.next_round(|_| true);
         self.settle()
@@ -145,6 +150,8 @@ fn the_list_of_a_new_placement_group_replaces_any_older_one() {
     assert_eq!(node.hear_of(6, &list(SUCCESSOR, 1)), [], "it has missed the reset, so it can only report this");
     assert_eq!(node.lag(), Some(AccessLag::Behind(NodeId(6), list(SUCCESSOR, 1).version)));
     node.confirm(&list(G0, 5));
+
+    // The placement group is replaced. The old list stays in force until the new group has one.
     node.0.order(ClusterOrder::AbandonGroup(G0));
     node.0.order(ClusterOrder::BootstrapGroup(GroupFact::bootstrap_placement(SUCCESSOR, vec![NodeId(1), NodeId(6)])));
     assert_eq!((node.0.access().held(), node.lag()), (Some(&list(G0, 5)), Some(AccessLag::Orphaned(SUCCESSOR))));
@@ -166,6 +173,8 @@ fn a_node_knows_that_it_has_missed_a_list_of_the_replaced_group() {
         let later = list(G0, 7);
         node.hear_of(6, &later);
         assert_eq!(missed(&node), None, "it can still fetch that list");
+
+        // Once g0 is replaced, its later list can no longer be fetched.
         node.0.order(ClusterOrder::AbandonGroup(G0));
         node.0
             .order(ClusterOrder::BootstrapGroup(GroupFact::bootstrap_placement(SUCCESSOR, vec![NodeId(1), NodeId(6)])));
@@ -235,6 +244,7 @@ fn a_node_serves_no_users_while_it_cannot_get_a_list_that_it_has_heard_of() {
             assert_eq!(node.round(), [1, 2, 3]);
             assert_eq!(node.is_outdated(), round >= FETCH_ROUNDS);
         }
+        // n6 is no voter, so its claim is dropped once the voters contradict it.
         if from == 6 {
             node.confirm(&list(G0, 1));
         }
@@ -243,7 +253,7 @@ fn a_node_serves_no_users_while_it_cannot_get_a_list_that_it_has_heard_of() {
 }
 
 #[test]
-fn the_other_voters_end_the_false_claim_of_one() {
+fn a_false_claim_by_one_voter_is_dropped_when_the_others_contradict_it() {
     for (theirs, is_outdated) in [(list(G0, 1), false), (list(G0, 99), true)] {
         let mut node = Node::start(None, Some(list(G0, 1)));
         node.hear_of(3, &list(G0, 99));

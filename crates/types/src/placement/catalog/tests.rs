@@ -1,3 +1,5 @@
+//! Tests how the catalog accepts, schedules and ends cluster events, such as shard moves and replica replacements.
+
 use super::*;
 use crate::placement::cluster::ClusterMap;
 use crate::placement::event::{
@@ -12,10 +14,12 @@ use EventState::{Cancelled, Cancelling, Done, Failed, Paused, Running, Waiting};
 
 const ORDER: StepOrder = StepOrder { verb: OrderKind::Start, group: GroupId(1), version: 1 };
 
+/// The goal of moving a shard between two groups.
 fn shard(shard: u16, from: u16, to: u16) -> Goal {
     Goal::Move(MoveGoal { shard: ShardId(shard), from: GroupId(from), to: GroupId(to) })
 }
 
+/// The goal of changing a group's members.
 fn members(group: u16) -> Goal {
     Goal::Members(MembersGoal { group: GroupId(group), roles: vec![(NodeId(1), None)], even: false })
 }
@@ -28,6 +32,7 @@ fn skipped(cause: SkipCause) -> StepStage {
     StepStage::Skipped(StepSkip::new(cause, "why"))
 }
 
+/// Stands in for the placement group's log: applies each command to a catalog, at a later date than the one before.
 #[derive(Default)]
 struct Log {
     catalog: Catalog,
@@ -57,13 +62,14 @@ impl Log {
         self.apply(CatalogCommand::Advance(EventAdvance { event, version, stages: vec![(step, stage)] }))
     }
 
+    /// The state of each event in order of submission, and the number of the event that it waits for.
     fn states(&self) -> Vec<(EventState, Option<u64>)> {
         (1..).map_while(|number| self.catalog.event(number)).map(|event| (event.state, event.waits_for)).collect()
     }
 }
 
 #[test]
-fn the_placer_submits_nothing_that_the_settings_or_a_rest_forbid_by_now() {
+fn an_event_of_the_placer_is_refused_if_a_setting_or_a_cooldown_forbids_it() {
     let mut catalog = Catalog::default();
     let submit = |catalog: &mut Catalog, kind, date: u64| {
         let goals = vec![Goal::Move(MoveGoal { shard: ShardId(0), from: GroupId(1), to: GroupId(2) })];
@@ -75,6 +81,8 @@ fn the_placer_submits_nothing_that_the_settings_or_a_rest_forbid_by_now() {
         [ClusterEventKind::Balance, ClusterEventKind::Replace].map(|kind| submit(&mut catalog, kind, 1)),
         [INVALID; 2]
     );
+
+    // With automatic balancing on, a shard may move once its cooldown has ended.
     catalog.policy.set(Setting::Balance, 2);
     catalog.load(CatalogRow::Rest((ShardId(0), Cooldown { since: Date(0), from: GroupId(2), doublings: 0 }))).unwrap();
     let end = catalog.policy.get(Setting::RestFor);
@@ -134,6 +142,7 @@ fn a_repeated_request_finds_its_event_and_sets_the_pace() {
     assert_eq!([first.clone(), first.clone()].map(&mut submit), [Submitted(1), Repeated(1)]);
     assert_eq!(submit(EventRequest { id: 99, goals: vec![shard(7, 1, 2)].into(), ..first.clone() }), Repeated(1));
 
+    // Requesting a goal of a paused event resumes that event.
     log.advance(1, 0, StepStage::Running(ORDER));
     log.order(CatalogOrder::Pause(1));
     assert_eq!(log.submit(ClusterEventKind::Move, &[shard(1, 1, 2)]), Repeated(1));
@@ -142,6 +151,7 @@ fn a_repeated_request_finds_its_event_and_sets_the_pace() {
         (vec![(Running, None)], &StepStage::Sending(ORDER))
     );
 
+    // A request with a further goal is a new event, but its pace also applies to the event that it overlaps.
     let pace = MovePace { bytes_per_second: Some(9), longest_pause: None };
     let more = EventRequest { pace, ..log.request(ClusterEventKind::Move, &[shard(0, 1, 2), shard(2, 1, 2)]) };
     assert_eq!((log.order(CatalogOrder::Submit(more.into())), log.catalog.open[&1].request.pace), (Submitted(2), pace));
@@ -158,6 +168,7 @@ fn a_decision_for_an_older_version_has_no_effect() {
     let late = EventAdvance { event: 1, version: 0, stages: vec![(0, StepStage::Sending(ORDER))] };
     log.order(CatalogOrder::Pause(1));
     assert_eq!(log.apply(CatalogCommand::Advance(late)), INVALID);
+    // A step can end only once, and there is no step 2.
     assert_eq!([0, 0, 2].map(|step| log.advance(1, step, done())), [DONE, INVALID, INVALID]);
 }
 
@@ -172,6 +183,7 @@ fn a_skip_ends_an_event_unless_its_steps_are_independent() {
     log.advance(2, 1, skipped(SkipCause::Cancelled));
     assert_eq!(log.order(CatalogOrder::Resume(2)), CatalogResult::TooLate(Failed));
 
+    // A cancelled event ends only when its running step has ended.
     log.submit(ClusterEventKind::Move, &[shard(0, 1, 2), shard(1, 1, 2)]);
     log.advance(3, 0, StepStage::Running(ORDER));
     assert_eq!([CatalogOrder::Cancel(3), CatalogOrder::Cancel(3)].map(|order| log.order(order)), [DONE; 2]);
@@ -191,11 +203,14 @@ fn the_events_are_bounded_and_an_open_one_is_never_dropped() {
         }
     }
     assert_eq!((log.catalog.rows().len(), log.catalog.event(1).is_some()), (EVENTS_LIMIT, true));
+    // Event 1 is still open, so events 2 to 101 were dropped instead.
     assert_eq!(log.catalog.ended().next().map(|event| event.number), Some(102));
     let mut accepts = |kind, n: u16| matches!(log.submit(kind, &[members(n)]), Submitted(_));
+    // Repairs are still accepted when other events have reached their limit.
     assert_eq!((0..200).filter(|n| accepts(ClusterEventKind::Drain, *n)).count(), OPEN_EVENTS_LIMIT - 1);
     assert_eq!((200..400).filter(|n| accepts(ClusterEventKind::Replace, *n)).count(), OPEN_EVENTS_LIMIT);
 
+    // Invalid orders change nothing.
     let long =
         EventRequest { reason: "x".repeat(TEXT_LIMIT + 1), ..log.request(ClusterEventKind::Move, &[members(1)]) };
     assert_eq!(log.order(CatalogOrder::Submit(long.into())), INVALID);
@@ -212,7 +227,7 @@ fn the_largest_event_fits_a_frame() {
     let skip = StepSkip::new(SkipCause::Silent, "x".repeat(1000));
     let stage = StepStage::Cancelling((StepOrder { version: u64::MAX, group: GroupId(u16::MAX), ..ORDER }, skip));
     let step = EventStep { stage, started: Date(u64::MAX), took: Span(u64::MAX) };
-    // The rest is for what its steps wait for.
+    // 256 KiB are left for describing what the steps wait for.
     assert!(REQUEST_BYTES + STEPS_LIMIT * step.encoded_len() + (256 << 10) < LIMIT_CLIENT);
 }
 
@@ -220,7 +235,7 @@ fn the_largest_event_fits_a_frame() {
 fn the_rows_of_a_snapshot_give_the_same_catalog() {
     let mut log = Log::default();
     assert_eq!((log.catalog.rows(), log.catalog.digest()), (vec![], 0));
-    let mut sums = BTreeSet::from([0]);
+    let mut digests = BTreeSet::from([0]);
     for step in 0..6 {
         let mut shards = ShardMap::new(Layout::hash(1), vec![GroupId(step)]);
         shards.generations[0].0 += u64::from(step);
@@ -233,10 +248,10 @@ fn the_rows_of_a_snapshot_give_the_same_catalog() {
             _ => log.advance(1, 0, done()),
         };
         let mut loaded = Catalog::default();
-        for row in log.catalog.rows().iter() {
+        for row in &log.catalog.rows() {
             loaded.load(from_slice(&to_vec(row)).unwrap()).unwrap();
         }
-        assert!(loaded == log.catalog && sums.insert(loaded.digest()), "{step}");
+        assert!(loaded == log.catalog && digests.insert(loaded.digest()), "{step}");
     }
     let event = log.catalog.rows().pop().unwrap();
     assert!(log.catalog.load(event).is_err());

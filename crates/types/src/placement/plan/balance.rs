@@ -8,7 +8,7 @@ use crate::ids::{GroupId, ShardId};
 
 /// Fewer sampled transfers do not justify a choice of shards.
 const MIN_SAMPLE: usize = 2_000;
-/// The capacity that a choice by traffic must add, on transfers that it has not seen.
+/// The factor by which a choice by traffic must raise the capacity, measured on the held-out half of the sample.
 const MIN_GAIN: f64 = 1.05;
 
 /// New owners for the shards, so that only `groups` have any, and their counts differ by at most one. No such
@@ -61,7 +61,9 @@ pub fn choose_by_traffic(owners: &[GroupId], planned: Vec<GroupId>, traffic: &Tr
 
 /// Makes the moves one by one, each time the one that lowers the sum of the squared loads most.
 fn choose(owners: &[GroupId], planned: &[GroupId], pairs: &[(ShardId, ShardId)]) -> Vec<GroupId> {
+    // The load of a cross-group transfer on each of its two groups. A transfer within a group has load 1.
     const SIDE: f64 = COST_OF_SINGLES / 2.0;
+    // For each source group, the targets of the moves that it has yet to make.
     let mut quotas: BTreeMap<GroupId, Vec<GroupId>> = BTreeMap::new();
     for (from, to) in owners.iter().zip(planned).filter(|(from, to)| from != to) {
         quotas.entry(*from).or_default().push(*to);
@@ -83,18 +85,20 @@ fn choose(owners: &[GroupId], planned: &[GroupId], pairs: &[(ShardId, ShardId)])
         let option = |shard: usize| {
             let from = owners[shard];
             let to = *quotas.get(&owners[shard])?.last()?;
-            let mut after = (loads[&from] - within[shard], loads[&to] + within[shard]);
+            let mut source_load: f64 = loads[&from] - within[shard];
+            let mut target_load: f64 = loads[&to] + within[shard];
             for group in partners[shard].iter().map(|partner| now[*partner]) {
-                after.0 += if group == from { SIDE - 1.0 } else { -SIDE };
-                after.1 += if group == to { 1.0 - SIDE } else { SIDE };
+                source_load += if group == from { SIDE - 1.0 } else { -SIDE };
+                target_load += if group == to { 1.0 - SIDE } else { SIDE };
             }
-            let change = after.0.powi(2) + after.1.powi(2) - loads[&from].powi(2) - loads[&to].powi(2);
-            Some((change, shard, to, after))
+            let change = source_load.powi(2) + target_load.powi(2) - loads[&from].powi(2) - loads[&to].powi(2);
+            Some((change, shard, to, (source_load, target_load)))
         };
         let options = (0..owners.len()).filter(|shard| now[*shard] == owners[*shard]).filter_map(option);
-        let Some((_, shard, to, after)) = options.min_by(|one, two| one.0.total_cmp(&two.0)) else { return now };
+        let best = options.min_by(|(one, ..), (other, ..)| one.total_cmp(other));
+        let Some((_, shard, to, (source_load, target_load))) = best else { return now };
         quotas.entry(owners[shard]).or_default().pop();
-        loads.extend([(owners[shard], after.0), (to, after.1)]);
+        loads.extend([(owners[shard], source_load), (to, target_load)]);
         now[shard] = to;
     }
 }
@@ -146,6 +150,7 @@ mod tests {
 
     #[test]
     fn no_even_assignment_needs_fewer_moves() {
+        // All assignments of five shards to this many groups.
         let all = |groups: u16| {
             (0..groups.pow(5)).map(move |n| [0, 1, 2, 3, 4].map(|at| GroupId(n / groups.pow(at) % groups + 1)))
         };

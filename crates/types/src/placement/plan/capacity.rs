@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::ids::{GroupId, ShardId};
 
-/// The cost of a single transfer across groups. Shards are also chosen and balanced by it.
+/// The cost of an unbatched transfer across groups, relative to one within a group. Balancing also weighs shards by it.
 pub const COST_OF_SINGLES: f64 = 2.8;
 /// The cost of a named payment across two groups.
 const COST_OF_NAMED: f64 = 4.1;
@@ -79,15 +79,15 @@ impl Traffic {
 /// Each group's share of the shards.
 fn parts(owners: &[GroupId]) -> BTreeMap<GroupId, f64> {
     let mut parts = BTreeMap::new();
-    for group in owners.iter() {
+    for group in owners {
         *parts.entry(*group).or_default() += 1.0 / owners.len() as f64;
     }
     parts
 }
 
 impl GroupTraffic {
-    /// The load of some transfers, each with the shards of its two accounts and of its id. That of a name without a
-    /// home is anywhere, so such payments cross groups more often than others.
+    /// The load of some transfers, each with the shards of its two accounts and of its id. The id of a name without an
+    /// explicit home may be in any shard, so such payments cross groups more often than others.
     pub fn of(transfers: impl ExactSizeIterator<Item = [ShardId; 3]>, owners: &[GroupId]) -> GroupTraffic {
         let mut groups = BTreeMap::<GroupId, Shares>::new();
         let share = 1.0 / transfers.len() as f64;

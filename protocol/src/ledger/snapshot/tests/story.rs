@@ -36,14 +36,14 @@ pub(super) struct RandomHistory {
     // Attempts that were begun or prepared, which may be ended repeatedly.
     tried: Vec<(Action, u64)>,
     // Pending transfers that were requested, and those that this group is to end.
-    pended: Vec<Transfer>,
+    requested_holds: Vec<Transfer>,
     due: Vec<Expire>,
     round: u64,
     ids: u128,
     seen: Coverage,
 }
 
-/// How often each kind of data existed when it mattered.
+/// How much of each kind of data existed, summed over all steps.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Coverage {
     in_doubt: u64,
@@ -59,7 +59,7 @@ pub(super) struct Coverage {
     // Pending transfers: open, posted, voided, expired.
     pending: [u64; 4],
     // Pending transfers that expired by a transaction across both groups.
-    expired_over: u64,
+    expired_cross_group: u64,
     // Bundles that are prepared, and that have ended.
     bundles: [u64; 2],
 }
@@ -78,7 +78,7 @@ impl Coverage {
             balances,
             closed,
             pending,
-            expired_over,
+            expired_cross_group,
             bundles,
         } = story.seen;
         self.in_doubt += in_doubt;
@@ -91,7 +91,7 @@ impl Coverage {
         self.due += due;
         self.balances += balances;
         self.closed += closed;
-        self.expired_over += expired_over;
+        self.expired_cross_group += expired_cross_group;
         for (sum, number) in self.pending.iter_mut().zip(pending) {
             *sum += number;
         }
@@ -115,7 +115,7 @@ impl Coverage {
             balances,
             closed,
             pending,
-            expired_over,
+            expired_cross_group,
             bundles,
         } = *self;
         let all = [in_doubt, coordinated, waiting, keys, posted, sessions, committed, balances, closed];
@@ -123,7 +123,7 @@ impl Coverage {
         assert!(
             pending.into_iter().chain(bundles).all(|number| number > test_rounds(500))
                 && due > test_rounds(50)
-                && expired_over > test_rounds(100),
+                && expired_cross_group > test_rounds(100),
             "{self:?}"
         );
     }
@@ -156,7 +156,7 @@ impl Coverage {
                 PendingState::Expired => 3,
             };
             self.pending[state] += 1;
-            self.expired_over += u64::from(state == 3 && pending.sides != Sides::Both);
+            self.expired_cross_group += u64::from(state == 3 && pending.sides != Sides::Both);
         }
     }
 }
@@ -170,7 +170,7 @@ impl RandomHistory {
             sessions: Vec::new(),
             sequence: 0,
             tried: Vec::new(),
-            pended: Vec::new(),
+            requested_holds: Vec::new(),
             due: Vec::new(),
             round: 1,
             ids: 0,
@@ -326,9 +326,9 @@ impl RandomHistory {
         AccountId(u128::from(number))
     }
 
-    fn transfer(&mut self, over: bool) -> Transfer {
+    fn transfer(&mut self, is_cross_group: bool) -> Transfer {
         let home = self.account(true).0;
-        let away = self.account(!over).0;
+        let away = self.account(!is_cross_group).0;
         let (debit, credit) = if self.rng.chance(50) { (home, away) } else { (away, home) };
         Transfer {
             user_data_64: self.rng.below(3),
@@ -397,26 +397,30 @@ impl RandomHistory {
         }
     }
 
-    /// A pending transfer must have an id.
+    /// Makes a hold of the transfer. The id 0 is replaced, because a hold must have an id.
     fn hold(&mut self, transfer: Transfer) -> Operation {
         let id = TransferId(transfer.id.0.max(1));
         let transfer = Transfer { id, user_data_32: self.rng.below(2) as u32, ..transfer };
         let timeout = self.rng.chance(60).then(|| Span(self.rng.below(2_000_000)));
-        self.pended.push(transfer);
+        self.requested_holds.push(transfer);
         Operation::Hold(PlaceHold { transfer, timeout })
     }
 
     /// The end of a pending transfer, usually a recent one.
     fn ending(&mut self) -> Operation {
-        let late = |len: u64, back: u64| len.saturating_sub(1 + back);
+        let index_from_end = |len: u64, back: u64| len.saturating_sub(1 + back);
         let back = self.rng.below(6);
         let mut made = self.fixture.ledger.view().pending_transfers();
         made.sort_by_key(|pending| pending.made_at);
-        let pended = match made.get(late(made.len() as u64, back) as usize).filter(|_| self.rng.chance(85)) {
+        let hold = match made.get(index_from_end(made.len() as u64, back) as usize).filter(|_| self.rng.chance(85)) {
             Some(pending) => pending.transfer,
-            None => self.pended.get(late(self.pended.len() as u64, back) as usize).copied().unwrap_or_default(),
+            None => self
+                .requested_holds
+                .get(index_from_end(self.requested_holds.len() as u64, back) as usize)
+                .copied()
+                .unwrap_or_default(),
         };
-        let Transfer { id: pending, debit, mut credit, .. } = pended;
+        let Transfer { id: pending, debit, mut credit, .. } = hold;
         if self.rng.chance(3) {
             credit = self.account(true);
         }
@@ -439,13 +443,13 @@ impl RandomHistory {
         }
     }
 
-    /// A random valid transaction; with `over`, it may involve both groups.
-    fn transaction(&mut self, over: bool) -> Transaction {
+    /// A random valid transaction; with `is_cross_group`, it may involve both groups.
+    fn transaction(&mut self, is_cross_group: bool) -> Transaction {
         loop {
             let conditions = (0..self.rng.below(2)).map(|_| self.condition(true)).collect();
             let count = if self.rng.chance(40) { 1 } else { 1 + self.rng.below(3) };
             let operations = (0..count).map(|_| {
-                let here = !over || self.rng.chance(50);
+                let here = !is_cross_group || self.rng.chance(50);
                 self.operation(here)
             });
             let transaction = Transaction::new(TransferId(0), conditions, operations.collect());
@@ -617,14 +621,14 @@ pub(super) fn put_elsewhere(map: &ShardMap) -> Operation {
 }
 
 /// Submits a transaction within this group.
-pub(super) fn run_transaction(world: &mut LedgerFixture, transaction: &Transaction) {
+pub(super) fn run_transaction(fixture: &mut LedgerFixture, transaction: &Transaction) {
     let body = to_vec(transaction).into();
     let kind = CommandKind::Transaction;
     let session = None;
     let sequence = 0;
     let deadline = LONG;
     let epoch = Epoch(1);
-    world.run_one(Command::client(
+    fixture.run_one(Command::client(
         ClientCommand { kind, session, sequence, deadline, epoch, count: 1, body },
         Grant::UNRESTRICTED,
     ));

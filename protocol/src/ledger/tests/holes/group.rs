@@ -19,10 +19,11 @@ use crate::role::{Effect, Effects, Input, Role};
 use crate::time::Time;
 use crate::wal::record::RecoveredLog;
 
-/// A file of rows then has two pages.
+/// The size of the tables, chosen so that a file of rows has two pages.
 pub(super) const PARTS: usize = 2;
 const CLUSTER: ClusterId = ClusterId(1);
 
+/// A file's number and its bytes.
 #[derive(Clone)]
 pub(super) struct File(u64, pub(super) Arc<Mutex<Vec<u8>>>);
 
@@ -120,7 +121,7 @@ pub(super) struct Node {
     pub(super) disk: Disk,
     /// Whether it exchanges no messages.
     pub(super) is_cut_off: bool,
-    /// Selects the tasks that do not run, by their descriptions.
+    /// Tasks whose debug output contains one of these strings are held back until `release`.
     pub(super) holds: &'static [&'static str],
     held: Vec<StorageTask>,
 }

@@ -1,4 +1,5 @@
-//! Tests holes in the history: what readers get, and how replicas repair them.
+//! Tests holes in the history, which are damaged or missing parts of its files: what readers get, and how replicas
+//! repair them.
 
 mod group;
 
@@ -27,8 +28,9 @@ use crate::time::{DateBasis, Time, Timestamp};
 
 /// Enough for eight runs of ids, which are merged.
 const ROWS: u128 = 1_050;
-/// The entries up to the one with these rows; the next one retries them all.
+/// The length of the log after the entry that posts all rows.
 const PAID: usize = 2;
+/// The length of the log after the next entry, which retries them all.
 const RETRIED: usize = 3;
 
 /// The transfer at a position. The ids are out of order.
@@ -36,7 +38,7 @@ fn payment(position: u128) -> Transfer {
     move_money(position * 389 % 1_051 + 1, 1 + position % 2, 2 - position % 2, 1)
 }
 
-/// A group of three members that has paid, and retried.
+/// A group of three members that has posted all payments, and then got each again.
 fn new_fixture() -> LedgerFixture {
     let ledger = Ledger::with_parts(7, &genesis(G1, LedgerLimits::default()), PARTS);
     let mut fixture = LedgerFixture { ledger, time: 1, log: Vec::new() };
@@ -50,7 +52,7 @@ fn new_fixture() -> LedgerFixture {
     fixture
 }
 
-/// Replicas that have paid, and taken a snapshot.
+/// Replicas that have posted all payments, and taken a snapshot.
 fn paid(fixture: &LedgerFixture) -> Group {
     let mut group = Group::new(fixture);
     group.choose(0..3, PAID);
@@ -131,14 +133,14 @@ fn every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair() {
     ];
     group.flip(0, rows(0), 0);
     group.nodes[0].is_cut_off = true;
-    for call in calls.iter() {
+    for call in &calls {
         assert_eq!(group.ask(0, call.clone()), Response::refused(RefusalReason::Lagging), "{call:?}");
     }
     let elsewhere = read(Operation::Outcome(TxnId::from(&payment(64))));
     assert_eq!(group.ask(0, elsewhere.clone()), group.ask(1, elsewhere));
     group.nodes[0].is_cut_off = false;
     group.run(1_000);
-    for call in calls.iter() {
+    for call in &calls {
         assert_eq!(group.ask(0, call.clone()), group.ask(1, call.clone()), "{call:?}");
     }
     // The scrubber finds the new file damaged, too, although all of its pages can be read.
@@ -208,7 +210,8 @@ fn a_list_of_transactions_never_skips_a_hole() {
 fn an_operation_never_meets_a_hole_whenever_the_disk_fails() {
     let mut fixture = LedgerFixture::bootstrap(FORMAT, Ledger::with_parts(7, &genesis(G1, LedgerLimits::default()), 1));
     fixture.run_one(transfers(&(0..200).map(payment).collect::<Vec<_>>()));
-    // It waits for the decision, and then checks the id of its operation again, which is by then in a file.
+    // The transaction waits for the decision, and then checks the id of its operation again, which is by then in a
+    // file.
     let in_doubt = move_money(5_000, 3, 11, 10);
     let late = move_money(5_001, 3, 4, 1);
     fixture.begin(in_doubt, 1, 1);
@@ -220,6 +223,8 @@ fn an_operation_never_meets_a_hole_whenever_the_disk_fails() {
     let expected = fixture.run(commands);
     let mut waits = 0;
     let entry = fixture.log.last().unwrap();
+
+    // Apply that entry again and again, and empty all files at a later step each time.
     for last_good in (0..).step_by(7) {
         let mut ledger = before.clone();
         let mut disk = Disk::default();
@@ -230,8 +235,10 @@ fn an_operation_never_meets_a_hole_whenever_the_disk_fails() {
                 task.execute(&mut disk).unwrap();
                 ledger.collect_finished();
             }
-            for file in disk.files.values().filter(|_| *step >= last_good) {
-                file.overwrite(&[]);
+            if *step >= last_good {
+                for file in disk.files.values() {
+                    file.overwrite(&[]);
+                }
             }
             ledger.files().awaited_file().is_some() || ledger.apply(1, &mut outputs)
         });
@@ -413,7 +420,7 @@ fn lost_rows_are_named_and_stop_only_what_needs_them() {
     group.choose(0..3, PAID + 2);
     group.run(30_000);
     assert!((0..3).all(|node| group.ledger(node).is_busy() && group.holes(node) == lost), "nothing is guessed");
-    // One disk reads its page again.
+    // Flipping the bit back makes the page readable again on one disk.
     group.flip(2, rows(1), 0);
     group.run(10_000);
     assert!((0..3).all(|node| group.holes(node).is_empty()));
@@ -498,6 +505,7 @@ fn a_move_reads_a_slice_with_a_hole_again_and_sends_every_row() {
     let mut sent = Vec::new();
     ledger.begin_round(&mut export);
     let ended = (0..1_000).find(|step| {
+        // The emptied file is repaired at step 100, and the round must not end before that.
         if *step == 100 {
             disk.files[&number].overwrite(&good);
             let (task, read) = ledger.files().begin_repair(HistoryLog::Posted, 3);

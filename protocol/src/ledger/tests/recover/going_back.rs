@@ -1,9 +1,9 @@
-//! The merge finds a group whose majority has gone back to old copies of its disks.
+//! Tests that the merge detects a rollback: a majority of a group has restarted from old copies of its disks.
 
 use super::*;
 
-/// Returns g1 as it was, g1 after it has gone back and spent the same money again, and g2. `lost` runs after the copy
-/// is made.
+/// Returns the original g1, a rolled-back copy of g1 that has since spent all of account 1's money, and g2. `lost`
+/// makes the changes that the rollback loses.
 fn fork(lost: impl FnOnce(&mut LedgerFixture, &mut LedgerFixture)) -> [LedgerFixture; 3] {
     let (mut g1, mut g2) = pair();
     g1.time = 10;
@@ -19,19 +19,19 @@ fn fork(lost: impl FnOnce(&mut LedgerFixture, &mut LedgerFixture)) -> [LedgerFix
 }
 
 #[test]
-fn the_watermark_of_another_node_reveals_it_unless_an_operator_has_dismissed_that() {
+fn another_nodes_log_mark_reveals_a_rollback_unless_it_is_dismissed() {
     let [g1, copy, g2] = fork(|g1, _| drop(g1.committed(&transaction_of(2, &[pay(1, 2, 10)]))));
     let mark = (G1, g1.ledger.lineage().mark(g1.ledger.applied()).unwrap());
-    let mut witness = healthy(&g2);
-    witness[0].0.marks.seen.push(mark);
-    let plan = merge([majority(&copy), witness.clone()]).plan;
+    let mut observers = healthy(&g2);
+    observers[0].0.marks.seen.push(mark);
+    let plan = merge([majority(&copy), observers.clone()]).plan;
     assert_eq!((plan.groups[0].rolled_back, plan.exact_until.map(|cut| cut.date)), (true, Some(Date(10))));
-    witness[1].0.marks.dismissed.push(mark);
-    assert_eq!(merge([majority(&copy), witness]).plan.exact_until, None);
+    observers[1].0.marks.dismissed.push(mark);
+    assert_eq!(merge([majority(&copy), observers]).plan.exact_until, None);
 }
 
 #[test]
-fn the_other_side_of_a_transfer_reveals_it_and_money_is_spent_only_once() {
+fn the_other_side_of_a_transfer_reveals_a_rollback_and_money_is_spent_once() {
     let [_, copy, g2] = fork(|g1, g2| finish(g1, g2, transaction_of(2, &[pay(1, 11, 10)])));
     let Err(MergeError::RolledBack(found)) = merge_with([majority(&copy), healthy(&g2)], &[]) else { panic!() };
     let after = merge_with([majority(&copy), healthy(&g2)], &[found]).unwrap();
@@ -39,7 +39,7 @@ fn the_other_side_of_a_transfer_reveals_it_and_money_is_spent_only_once() {
 }
 
 #[test]
-fn a_backup_gives_back_what_it_has_forgotten_and_no_id_pays_twice() {
+fn a_backup_restores_rolled_back_changes_and_no_id_pays_twice() {
     let key = key_of(G1, 0);
     let [g1, mut copy, g2] = fork(|g1, _| drop(g1.committed(&transaction_of(4, &[pay(7, 8, 1), add(&key, 1)]))));
     copy.committed(&transaction_of(5, &[add(&key, 10)]));

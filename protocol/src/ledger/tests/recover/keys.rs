@@ -48,7 +48,7 @@ fn an_earlier_value_that_was_dropped_comes_from_the_backup_or_the_key_is_lost() 
 }
 
 #[test]
-fn footprints_tell_of_writes_whose_changes_are_dropped() {
+fn footprints_reveal_writes_whose_changes_are_dropped() {
     let (mut g1, mut g2) = pair();
     let [good, bad] = [0, 1].map(|number| key_of(G2, number));
     drop_changes(&mut g2);

@@ -1,4 +1,7 @@
 //! Tests the recovery from a lost majority: real collectors on the logs of two groups, and their merge.
+//!
+//! A *collector* reads what one disk has into a *salvage*. The *merge* combines the salvages into one consistent
+//! history, and reports what it had to leave out as *findings*.
 
 mod going_back;
 mod keys;
@@ -148,10 +151,10 @@ fn add(key: &Key, delta: i64) -> Operation {
 /// Merges, and verifies the result like a backup.
 fn merge_with<const N: usize>(
     disks: [Vec<Disk>; N],
-    went_back: &[recover::GroupRollback],
+    rollbacks: &[recover::GroupRollback],
 ) -> Result<Recovered, MergeError> {
     let (salvages, blocks): (Vec<_>, Vec<_>) = disks.into_iter().flatten().unzip();
-    let merge = Merge::new(&salvages, went_back)?;
+    let merge = Merge::new(&salvages, rollbacks)?;
     let origin = merge.origin();
     let mut tip = BackupTip::EMPTY;
     let mut ids = Vec::new();
@@ -225,9 +228,12 @@ fn commit(home: &mut LedgerFixture, other: &mut LedgerFixture, transaction: Tran
     let reply = |operation: &Operation| if operation.has_reply() { Reply::Number(0) } else { Reply::Done(Nothing {}) };
     let replies = transaction.operations.iter().map(reply).collect();
     let counter = home.log.len() as u64;
-    let over = CrossGroupTxn::new(transaction, counter);
-    assert_eq!([votes(&home.run_one(over.begin())), votes(&other.run_one(over.prepare()))], [[VoteKind::Yes]; 2]);
-    let txn = over.txn;
+    let cross_txn = CrossGroupTxn::new(transaction, counter);
+    assert_eq!(
+        [votes(&home.run_one(cross_txn.begin())), votes(&other.run_one(cross_txn.prepare()))],
+        [[VoteKind::Yes]; 2]
+    );
+    let txn = cross_txn.txn;
     let attempt = attempt_at(home.ledger.shards.group(), counter);
     let verdict = Verdict::Commit;
     let outputs =
@@ -249,7 +255,7 @@ fn finish(home: &mut LedgerFixture, other: &mut LedgerFixture, transaction: Tran
 }
 
 #[test]
-fn what_a_healthy_group_has_applied_commits_although_its_home_has_lost_the_decision() {
+fn a_commit_in_a_healthy_group_survives_the_loss_of_the_homes_decision() {
     let (mut g1, mut g2) = pair();
     let own = key_of(G1, 0);
     let other = key_of(G2, 0);
@@ -284,6 +290,7 @@ fn bundles_end_by_their_votes_and_a_record_gives_the_legs_of_its_name() {
     assert_eq!(after.outcomes(), [(2, Outcome::Rejected(Reason::ExceedsCredits))]);
     assert_eq!(after.kinds(), ["undecided"]);
 
+    // The record of a name in the healthy group supplies the operations that the other group has lost.
     let (mut g1, mut g2) = pair();
     let at_home = name_in(G2, "shop", 0);
     let away = name_in(G1, "shop", 0);
@@ -296,6 +303,7 @@ fn bundles_end_by_their_votes_and_a_record_gives_the_legs_of_its_name() {
     assert_eq!((after.balances([1, 2]), after.kinds()), ([7, 13], vec![]));
     assert!(after.books.account(AccountId(3)).unwrap().flags.has(Flags::CLOSED));
 
+    // If the name's home is the damaged group, the record survives only if the survivor has prepared it.
     let (mut g1, mut g2) = pair();
     commit_both(&mut g1, &mut g2, named(&away, &[], &[pay(1, 11, 3)]));
     assert_eq!(merge([survivor(&g1, 2), healthy(&g2)]).record().name, away, "the survivor has prepared it");
@@ -347,7 +355,7 @@ fn an_entry_that_panics_counts_up_to_the_step_before_and_nothing_after_it_does()
     let with_stop =
         |done| merge([disks(&g1, 3, (3, 3), Some(recover::ApplyStep { slot: Slot(1), done })), healthy(&g2)]);
     let stopped = (0..).map(with_stop).take_while(|after| after.plan.groups[0].stopped.is_some());
-    let mut paid: Vec<_> = stopped.map(|after| after.balances([1, 2, 3, 4])).into_iter().collect();
+    let mut paid: Vec<_> = stopped.map(|after| after.balances([1, 2, 3, 4])).collect();
     paid.dedup();
     assert_eq!(paid, [[10, 10, 10, 10], [9, 10, 10, 10], [9, 9, 10, 10], [9, 9, 9, 10]]);
 }
@@ -389,6 +397,7 @@ fn an_accepted_entry_is_adopted_until_something_shows_that_it_was_not_chosen() {
     assert_eq!(after.kinds(), ["undecided"]);
     assert_eq!((after.balances([1, 2, 3, 4, 11]), after.value(&key)), ([8, 9, 11, 10, 12], Some("adopted")));
 
+    // An accepted decision is adopted only if the other group has prepared the transaction.
     let (mut g1, mut g2) = pair();
     commit(&mut g1, &mut g2, transaction_of(1, &[pay(1, 2, 1), put(&key_of(G2, 0), "x")]));
     let decided = || disks(&g1, 1, (2, 3), None);
@@ -413,18 +422,19 @@ fn keys_come_from_the_newest_copy_and_a_swap_needs_both_values() {
     assert_eq!(merge([survivor(&g1, 2), survivor(&g2, copied)]).value(&key), Some("new"), "from the complete copy");
     assert_eq!(merge([survivor(&g1, 2), survivor(&g2, 1)]).value(&key), Some("old"));
 
+    // A swap across groups is kept only if both of its values can be recovered.
     let (mut g1, mut g2) = pair();
     let left = key_of(G1, 0);
     let right = key_of(G2, 0);
     g1.committed(&transaction_of(1, &[put(&left, "l")]));
     g2.committed(&transaction_of(2, &[put(&right, "r")]));
-    let over =
+    let cross_txn =
         CrossGroupTxn::new(transaction_of(3, &[Operation::Swap(Swap { left: left.clone(), right: right.clone() })]), 1);
-    g1.run_one(over.begin());
-    g2.run_one(over.prepare());
+    g1.run_one(cross_txn.begin());
+    g2.run_one(cross_txn.prepare());
     let value = |text: &'static str| Value::new(text);
     let swapped = Reply::Swapped(SwappedValues { left: value("l"), right: value("r") });
-    let txn = over.txn;
+    let txn = cross_txn.txn;
     let at = g2.ledger.timeline().next();
     g1.run_one(Command::Decide(Decide {
         txn,
@@ -492,7 +502,7 @@ fn a_vote_on_an_id_that_has_committed_before_writes_nothing() {
 #[test]
 fn the_cursors_of_all_ancestors_end_where_something_may_be_lost() {
     let (mut salvages, _): (Vec<_>, Vec<_>) = healthy(&pair().1).into_iter().unzip();
-    for salvage in salvages.iter_mut() {
+    for salvage in &mut salvages {
         salvage.origin.ancestors = vec![(ClusterId(6), Timestamp(500))];
     }
     let origin = Merge::new(&salvages, &[]).unwrap().origin();
@@ -518,14 +528,14 @@ fn no_forged_byte_panics_a_merge() {
         _ = Merge::new(&salvages, &[]).and_then(|merge| merge.run(read, |_| Ok(())));
     }
     let mut large = healthy(&g2);
-    for (salvage, _) in large.iter_mut() {
+    for (salvage, _) in &mut large {
         salvage.origin.accounts = u64::MAX;
     }
     assert_eq!(merge_with([large, vec![]], &[]).err(), Some(MergeError::Invalid(0)));
 }
 
 #[test]
-fn postings_with_one_id_are_told_from_copies() {
+fn postings_that_share_an_id_are_not_mistaken_for_copies() {
     let (mut g1, mut g2) = lenient_pair();
     commit_both(&mut g1, &mut g2, with_duplicate_id(1, 11, (11, 1)));
     commit_both(&mut g1, &mut g2, with_duplicate_id(2, 12, (12, 2)));
@@ -562,8 +572,8 @@ fn an_expiry_does_not_commit_a_transaction_under_its_id() {
     let (mut g1, mut g2) = pair();
     g1.committed(&create_hold(1, 1, 2, 1, Span(10)));
     let id = TxnId { id: TransferId(1), first: AccountId(1) }.expiry_id(Date(10));
-    let over = CrossGroupTxn::new(transaction_of(id.0, &[pay(1, 11, 3), pay(2, 11, 3)]), 1);
-    g2.run_one(over.prepare());
+    let cross_txn = CrossGroupTxn::new(transaction_of(id.0, &[pay(1, 11, 3), pay(2, 11, 3)]), 1);
+    g2.run_one(cross_txn.prepare());
     g1.time = 10;
     g1.run([]);
     let after = merge([healthy(&g1), healthy(&g2)]);

@@ -9,7 +9,7 @@ fn create(id: u128) -> Operation {
 }
 
 #[test]
-fn any_lost_effect_takes_the_fee_along_unless_a_record_has_it() {
+fn one_lost_effect_drops_the_whole_transaction_unless_its_record_survives() {
     let only = |transaction: Transaction| transaction.operations[0].clone();
     let effects = [
         pay(1, 2, 3),
@@ -94,7 +94,7 @@ fn a_healthy_group_loses_only_what_depends_on_the_loss_and_keeps_its_rejections(
 
 /// The pages of an import's manifest form such a chain.
 #[test]
-fn a_transaction_goes_with_the_name_that_it_requires_even_if_that_has_left_no_trace() {
+fn a_transaction_is_dropped_if_a_name_that_it_requires_is_lost() {
     let (mut g1, mut g2) = pair();
     let pages = [name_in(G1, "page", 0), name_in(G2, "page", 0), name_in(G2, "page", 1)];
     g1.committed(&named(&pages[0], &[], &[]));
@@ -120,6 +120,7 @@ fn the_largest_footprint_fits_a_row_and_vouches_for_no_name() {
     assert_eq!(merge([survivor(&g1, 1), healthy(&g2)]).kinds(), ["dependent"]);
 }
 
+/// Encodes values of different types as one array.
 struct Fields<'a>(&'a [&'a dyn Encode]);
 
 impl Encode for Fields<'_> {
@@ -146,7 +147,7 @@ fn reversal(name: &TxnName, payment: &TxnName, slot: u32) -> Transaction {
 }
 
 #[test]
-fn a_reversal_goes_with_the_one_before_it_so_that_the_cap_still_counts_all() {
+fn a_reversal_is_dropped_with_its_predecessor_so_that_the_cap_counts_all() {
     let (mut g1, mut g2) = pair();
     let payment = name_in(G2, "order", 0);
     g2.committed(&named(&payment, &[], &[pay(11, 12, 2)]));

@@ -52,6 +52,7 @@ fn charged_bytes(command: &Command) -> usize {
 impl PendingCommand {
     /// The bytes that the command is charged for in an entry.
     pub(super) fn bytes(&self) -> usize {
+        // The `0u8` stands for the tag of the `Command`.
         let bytes = match &self.command {
             ClientWork::Command(command) => (0u8, (command, &self.by)).encoded_len(),
             ClientWork::Cancel(txn, name) => (0u8, (txn, &self.by, name)).encoded_len(),
@@ -88,7 +89,7 @@ impl Queue for UserQueue {
 pub(super) struct Batch {
     // The commands of this node's roles, each with its size.
     internal: VecDeque<(Command, usize)>,
-    // Older ones, which wait for their share, and how many of them each transaction has.
+    // Steps of transactions that were set aside because their share is full, and their number for each transaction.
     parked: VecDeque<(Command, usize)>,
     parked_steps: BTreeMap<TxnId, usize>,
     users: RoundRobin<Option<UserName>, UserQueue>,
@@ -230,16 +231,16 @@ mod tests {
         }
     }
 
-    fn of(user: &str, connection: u64) -> PendingCommand {
+    fn cancel_by(user: &str, connection: u64) -> PendingCommand {
         PendingCommand { by: Grant::new(user.parse().unwrap(), &[], None, None).unwrap(), ..cancel(connection, 0) }
     }
 
     #[test]
     fn a_user_with_many_connections_gets_half_of_the_room_and_every_second_turn() {
         let mut batch = Batch::default();
-        let admitted = (0..).take_while(|number| batch.push(of("greedy", 10 + number % 100))).count();
-        assert_eq!(admitted, WAITING_BYTES / 2 / of("greedy", 0).bytes());
-        assert!(batch.push(of("modest", 1)) && batch.push(of("modest", 1)));
+        let admitted = (0..).take_while(|number| batch.push(cancel_by("greedy", 10 + number % 100))).count();
+        assert_eq!(admitted, WAITING_BYTES / 2 / cancel_by("greedy", 0).bytes());
+        assert!(batch.push(cancel_by("modest", 1)) && batch.push(cancel_by("modest", 1)));
         let served: Vec<u64> =
             (0..5).filter_map(|_| batch.pop(usize::MAX, &[])).map(|next| next.origin.connection).collect();
         assert_eq!(served, [10, 1, 11, 1, 12]);
@@ -249,10 +250,10 @@ mod tests {
     fn twenty_greedy_users_leave_room_and_a_full_queue_still_takes_a_freeze() {
         let mut batch = Batch::default();
         for number in 0..20 {
-            let pending = of(&format!("greedy{number}"), number);
+            let pending = cancel_by(&format!("greedy{number}"), number);
             while batch.push(pending.clone()) {}
         }
-        assert!((0..100).all(|_| batch.push(of("modest", 20))));
+        assert!((0..100).all(|_| batch.push(cancel_by("modest", 20))));
         while batch.push(cancel(21, 0)) {}
         let passes = [UserRole::Poster, UserRole::Manager, UserRole::Operator].map(|role| {
             let by = Grant::new(role.as_str().parse().unwrap(), &[role], None, None).unwrap();
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_whose_commands_grow_old_may_have_no_more_of_them_and_the_others_may() {
+    fn only_a_connection_whose_commands_wait_too_long_is_refused() {
         let mut batch = Batch::default();
         assert!(batch.push(cancel(1, 0)) && batch.push(cancel(1, 999)));
         assert!(!batch.push(cancel(1, 1_000)));

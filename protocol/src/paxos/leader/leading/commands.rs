@@ -179,7 +179,7 @@ impl Commands {
     /// no follower could accept it.
     pub(super) fn push_internal(&mut self, commands: Vec<Command>, now: Time, effects: &mut Effects) {
         for command in commands {
-            for by in command.grants().iter() {
+            for by in command.grants() {
                 self.shares.on_command(by, now);
             }
             let kind = command.kind();

@@ -111,7 +111,7 @@ mod tests {
 
     const NONE: [u16; 0] = [];
 
-    /// The nodes that differ after these digests were reported in order.
+    /// The nodes that differ after these reports, each with a node, a slot and a digest.
     fn differ(reported: &[(u16, u64, u128)]) -> Vec<u16> {
         let mut digests = Digests::default();
         for (node, slot, digest) in reported {
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_majority_names_the_odd_one_and_two_name_both() {
+    fn the_minority_counts_as_diverged_or_all_if_there_is_no_majority() {
         assert_eq!(differ(&[(1, 8, 7), (2, 8, 7), (3, 8, 7)]), NONE);
         assert_eq!(differ(&[(1, 8, 7), (2, 8, 7), (3, 8, 6)]), [3]);
         assert_eq!(differ(&[(1, 8, 7), (3, 8, 6)]), [1, 3]);

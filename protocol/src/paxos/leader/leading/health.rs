@@ -101,6 +101,7 @@ impl LeaderHealth {
     pub(super) fn on_applied(&mut self, applied: &ApplyProgress, now: Time) {
         self.lags = applied.lags;
         let known = self.history;
+        // The wait counts from the last time that a task finished.
         self.history = applied.awaits.map(|parts| known.filter(|(before, _)| *before == parts).unwrap_or((parts, now)));
     }
 

@@ -57,7 +57,10 @@ fn filter_batch(command: &mut ClientCommand, pressure: Pressure) -> Option<Admit
             kept.extend_from_slice(&body[start..body.len() - reader.remaining()]);
         }
     }
-    reader.finish().ok().filter(|()| !partial.proposed.is_empty())?;
+    reader.finish().ok()?;
+    if partial.proposed.is_empty() {
+        return None;
+    }
     if partial.withheld.is_empty() {
         return Some(AdmittedPart::All);
     }
@@ -116,6 +119,8 @@ mod tests {
         let body = to_vec(&batch.to_vec()).into();
         let mut command =
             ClientCommand { kind, session: None, sequence: 0, deadline: Span(1), epoch: Epoch(1), count: 5, body };
+
+        // A batch with a wrong count is refused. Of a valid one, only transactions 1 and 3 pass.
         assert!(matches!(
             admit(&mut ClientCommand { count: 4, ..command.clone() }, Pressure::Full),
             AdmittedPart::Nothing
@@ -124,6 +129,7 @@ mod tests {
         assert_eq!((command.count, from_slice(&command.body)), (2, Ok(vec![batch[1].clone(), batch[3].clone()])));
         assert!(matches!(admit(&mut command, Pressure::Full), AdmittedPart::All));
 
+        // Results for index 1 of the reduced batch belong to index 3 of the client's.
         let item = |index, result: TransferResult| TransactionItem { index, done: result.into() };
         let retry = TransferResult::Retry;
         let committed = TransferResult::Done(Outcome::Committed);
@@ -131,7 +137,7 @@ mod tests {
             CommandResult::Transactions(vec![item(1, TransferResult::Waiting)]),
             CommandResult::Late(item(1, committed)),
         ];
-        for result in results.iter_mut() {
+        for result in &mut results {
             partial.restore(result);
         }
         let first = vec![item(0, retry), item(2, retry), item(3, TransferResult::Waiting), item(4, retry)];

@@ -48,7 +48,7 @@ pub(super) struct ReadRounds {
     full_round: Option<u64>,
     answered: BTreeSet<ReplicaId>,
     // The first quorum that responded to such a round.
-    quickest: BTreeSet<ReplicaId>,
+    fastest: BTreeSet<ReplicaId>,
     // Requests that arrived since the last round for requests began.
     arrived: Requests,
     // The current round for requests.
@@ -60,7 +60,7 @@ pub(super) struct ReadRounds {
 struct Requests {
     reads: Vec<PendingRead>,
     readers: UsageByUser<UserName>,
-    positions: Vec<Position>,
+    positions: Vec<PositionRequest>,
     position_requests: UsageByUser<UserName>,
     // The last request of each replica for the chosen length.
     read_indexes: BTreeMap<NodeId, ReadIndex>,
@@ -68,7 +68,7 @@ struct Requests {
 
 /// A client's request for the group's position.
 #[derive(Clone, Debug)]
-struct Position {
+struct PositionRequest {
     origin: Origin,
     user: Option<UserName>,
     everywhere: bool,
@@ -104,7 +104,7 @@ impl ReadRound {
         for (node, request) in read_indexes {
             cx.send(node, PaxosMessage::ReadIndexReply(ReadIndexReply { request, chosen: at }));
         }
-        for Position { origin, user, everywhere, until } in positions {
+        for PositionRequest { origin, user, everywhere, until } in positions {
             if everywhere {
                 acks.await_position(origin, user, at, until);
             } else {
@@ -152,7 +152,12 @@ impl ReadRounds {
         }
         let until = level_deadline(cx.common.now, call.deadline);
         self.arrived.position_requests.add(by.user(), 1);
-        self.arrived.positions.push(Position { origin, user: by.user().cloned(), everywhere: call.everywhere, until });
+        self.arrived.positions.push(PositionRequest {
+            origin,
+            user: by.user().cloned(),
+            everywhere: call.everywhere,
+            until,
+        });
     }
 
     /// Handles a replica's request for the chosen length, which it needs to know the age of its state. The next round
@@ -165,7 +170,7 @@ impl ReadRounds {
     pub(super) fn start(&mut self, replication: &mut Replication, cx: &mut Context<'_>) {
         if let Some(round) = self.collect(replication.log().chosen(), cx.common.now) {
             self.open = Some(round);
-            self.ask_quickest(replication, cx);
+            self.ask_fastest(replication, cx);
         }
     }
 
@@ -181,13 +186,13 @@ impl ReadRounds {
     }
 
     /// Sends heartbeats to the fastest quorum, or to all if none is known.
-    fn ask_quickest(&mut self, replication: &mut Replication, cx: &mut Context<'_>) {
+    fn ask_fastest(&mut self, replication: &mut Replication, cx: &mut Context<'_>) {
         let membership = &cx.common.membership;
-        let quickest = &self.quickest;
-        if !membership.is_quorum(|replica| quickest.contains(&replica)) {
+        let fastest = &self.fastest;
+        if !membership.is_quorum(|replica| fastest.contains(&replica)) {
             return self.broadcast_heartbeat(replication, cx);
         }
-        let nodes: Vec<NodeId> = quickest.iter().filter_map(|replica| membership.node(*replica)).collect();
+        let nodes: Vec<NodeId> = fastest.iter().filter_map(|replica| membership.node(*replica)).collect();
         self.last += 1;
         replication.send_heartbeats(self.last, nodes, Vec::new(), cx);
     }
@@ -221,7 +226,7 @@ impl ReadRounds {
 
     /// Handles a member's response to a round. Returns the round for requests once a quorum has responded to it.
     pub(super) fn on_ack(&mut self, voter: ReplicaId, round: u64, membership: &Membership) -> Option<ReadRound> {
-        self.measure(voter, round, membership);
+        self.update_fastest(voter, round, membership);
         let open = self.open.as_mut()?;
         if planted!(Bug::OlderRoundConfirms => false, else round < open.number) {
             return None; // The round began before these requests arrived.
@@ -231,13 +236,13 @@ impl ReadRounds {
     }
 
     /// Updates the fastest quorum after a response.
-    fn measure(&mut self, voter: ReplicaId, round: u64, membership: &Membership) {
+    fn update_fastest(&mut self, voter: ReplicaId, round: u64, membership: &Membership) {
         if self.full_round != Some(round) {
             return;
         }
         self.answered.insert(voter);
         if membership.is_quorum(|replica| self.answered.contains(&replica)) {
-            self.quickest = std::mem::take(&mut self.answered);
+            self.fastest = std::mem::take(&mut self.answered);
             self.full_round = None;
         }
     }

@@ -56,7 +56,8 @@ pub(super) struct Shares {
     loads: VecDeque<Load>,
     pauses: Vec<(Sender, Time)>,
     // The user of the last command, and until when it is active.
-    last: (Option<UserName>, Time),
+    last_user: Option<UserName>,
+    last_active_until: Time,
     // Until when another user is active, too.
     shared_until: Time,
 }
@@ -64,11 +65,11 @@ pub(super) struct Shares {
 impl Shares {
     /// Records that a user's command has arrived.
     pub(super) fn on_command(&mut self, by: &Grant, now: Time) {
-        if self.last.0.as_ref() != by.user() {
-            self.shared_until = self.last.1;
-            self.last.0 = by.user().cloned();
+        if self.last_user.as_ref() != by.user() {
+            self.shared_until = self.last_active_until;
+            self.last_user = by.user().cloned();
         }
-        self.last.1 = now + ACTIVE_PERIOD;
+        self.last_active_until = now + ACTIVE_PERIOD;
     }
 
     /// Counts the commands of a new entry.

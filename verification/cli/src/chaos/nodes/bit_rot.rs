@@ -85,9 +85,10 @@ impl BitRot {
             let at = *data.get(rng.below(data.len().max(1) as u64) as usize)?;
             bytes[at] ^= 1 << rng.below(8);
             file.write_all_at(&bytes[at..=at], at as u64).ok()?;
-            // A repair in place may write the flipped value, as when a promise's counter goes from 2 to 3. The checksum
-            // at the start of the block then differs. Only replicated files have several flips at once, which must not
-            // hide each other.
+            // The flipped byte alone is a weak signature: a repair in place may write that very value, as when a
+            // promise's counter goes from 2 to 3. So the signature reaches back to the checksum at the start of the
+            // block. Replicated files use only the byte, because they may have several flips at once, which would
+            // change each other's signatures.
             let start = if REPLICATED.contains(&subdirectory) { at } else { at - at % BLOCK };
             Some(Flip { node, subdirectory, path, file, offset: at as u64, signature: bytes[start..=at].to_vec() })
         })?;
@@ -111,7 +112,7 @@ impl BitRot {
     }
 
     /// The number of flips; an error if there were too few to prove anything.
-    pub(in crate::chaos) fn flips(&self) -> Result<usize, String> {
+    pub(in crate::chaos) fn check_flip_count(&self) -> Result<usize, String> {
         let count = self.count;
         let requested = self.requested;
         if count == 0 || 100 * count < MIN_PERCENT * requested {
@@ -120,8 +121,8 @@ impl BitRot {
         Ok(count)
     }
 
-    /// The files that still have a flipped bit. A history file that no snapshot links ends with its process, and is not
-    /// scrubbed.
+    /// The files that still have a flipped bit. History files that no snapshot links are left out: they are not
+    /// scrubbed, and are discarded when their process ends.
     pub(in crate::chaos) fn unrepaired(&self) -> Vec<String> {
         let is_unlinked = |flip: &Flip| flip.subdirectory == "history" && flip.link_count() == 1 && flip.path.exists();
         let open = self.outstanding.iter().filter(|flip| flip.is_unrepaired() && !is_unlinked(flip));

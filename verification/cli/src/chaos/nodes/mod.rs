@@ -108,6 +108,7 @@ pub(super) struct Nodes {
     pub(super) rot: BitRot,
     /// Nodes that were started and do not serve requests yet.
     starting: BTreeSet<NodeId>,
+    /// Tasks that wait until a damaged node is a full member again. Each returns the node and its incarnation.
     admissions: JoinSet<(NodeId, u64)>,
     rng: Rng,
     /// Events that are not in the script.
@@ -173,7 +174,9 @@ impl Nodes {
     /// The effects of all faults so far. Waits for the responses to open orders.
     pub(super) async fn effects(&mut self) -> BTreeSet<FaultEvidence> {
         self.effects.extend(std::mem::take(&mut self.orders).join_all().await.into_iter().flatten());
-        self.effects.extend(self.delivery.has_confirmed_link_fault.then_some(FaultEvidence::LinksFaulty));
+        if self.delivery.has_confirmed_link_fault {
+            self.effects.insert(FaultEvidence::LinksFaulty);
+        }
         self.effects.extend(&self.topology.effects);
         self.effects.clone()
     }
@@ -228,7 +231,8 @@ impl Nodes {
             FaultAction::ChangeMembers(group, call) => self.topology.change_members(group, call),
             FaultAction::AddGroup(fact) => self.topology.add_group(fact),
             FaultAction::RemoveGroup(group) => self.topology.remove_group(group),
-            // These only exist in the simulator; the parser has refused such scripts.
+            // A node that is down cannot be slowed. The other actions exist only in the simulator, and the parser has
+            // refused such scripts.
             FaultAction::Slow(..)
             | FaultAction::CrashLoop(..)
             | FaultAction::ClockJump(..)
@@ -285,6 +289,7 @@ impl Nodes {
         self.failpoint = self.failpoint.filter(|armed| armed.node != triggered.node);
     }
 
+    /// Kills nodes at once, each for its number of microseconds.
     fn kill(&mut self, nodes: &[(NodeId, u64)]) -> Result<(), Failure> {
         let up: Vec<(NodeId, u64)> = nodes.iter().copied().filter(|(node, _)| !self.down.contains(node)).collect();
         self.local.kill_all(&up.iter().map(|(node, _)| *node).collect::<Vec<_>>())?;

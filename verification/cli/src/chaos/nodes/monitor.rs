@@ -149,7 +149,7 @@ impl Nodes {
     /// Sends every node its current faults for frames.
     fn deliver_faults(&mut self) {
         for node in self.delivery.collect_confirmations() {
-            // Unless there is a new failpoint, which the node will learn of.
+            // The node is disarmed, unless a new failpoint is about to be sent to it.
             if self.failpoint.is_none_or(|armed| armed.node != node) {
                 self.armed.remove(&node);
             }

@@ -32,7 +32,7 @@ pub(super) fn links_of(nodes: &[NodeId], node: NodeId) -> BTreeSet<Link> {
     others.flat_map(|other| [(Endpoint::Node(node), other), (other, Endpoint::Node(node))]).collect()
 }
 
-/// The request to a node. All clients are treated alike.
+/// The faults that a node must inject under these rules. A fault of one client's link applies to all clients.
 pub(super) fn call(rules: &[Rule], node: NodeId) -> FaultsCall {
     let mut call = FaultsCall::default();
     for rule in rules {
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_does_what_is_to_happen_to_what_it_sends() {
+    fn link_faults_are_merged_and_assigned_to_the_sending_node() {
         let unreliable =
             |loss, delay| LinkFault::Unreliable(LinkFaultRates { loss, delay, ..LinkFaultRates::default() });
         let links = BTreeSet::from([link(1, 2), link(2, 1)]);

@@ -63,7 +63,7 @@ struct ExpectedState<'a> {
 }
 
 impl ExpectedState<'_> {
-    /// The books have exactly the changes below `cut`.
+    /// Compares `books`, which have exactly the changes below `cut`, with the auditor's checks up to that cut.
     fn check_digests(&mut self, books: &Replay, tip: &BackupTip, cut: Timestamp) -> Verdict {
         while let Some(check) = self.checks.pop_if(|check| check.cut <= cut) {
             books.check(check, tip.has_keys_at(check.cut)).map_err(|error| format!("the auditor's check: {error}"))?;
@@ -71,8 +71,8 @@ impl ExpectedState<'_> {
         Ok(())
     }
 
-    /// Checks the keys at a cut: a scan must neither undo a change nor keep a deleted key. In a
-    /// gap, only the keys that it does not concern count.
+    /// Checks the keys at a cut: a scan must neither undo a change nor keep a deleted key. If the backup has missed
+    /// changes of keys (`is_in_gap`), only the unaffected keys are compared.
     fn check_keys(&mut self, books: &Replay, cut: Timestamp, is_in_gap: bool) -> Verdict {
         let (below, rest) = self.rest.split_at(self.rest.partition_point(|row| row.at.timestamp < cut));
         self.rest = rest;

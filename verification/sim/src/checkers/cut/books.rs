@@ -1,4 +1,4 @@
-//! Compares what the bookkeeper has read with the order of all changes.
+//! Compares the reads of the bookkeeper, the simulated client that requests reports, with the order of all changes.
 //!
 //! - A report equals a replay up to its cut, and no posting joins the period of a complete one.
 //! - By effective dates, a report is complete once its closing is acknowledged, and never without one.
@@ -320,7 +320,7 @@ impl<'a> Books<'a> {
             account.ledger == request.ledger && account.is_selected(&request.selector) && account.name > after
         };
         let wanted = self.accounts.iter().filter(|(_, account)| is_wanted(account));
-        let wanted: BTreeMap<_, _> = wanted.map(|(id, account)| (&account.name, (id, account))).into_iter().collect();
+        let wanted: BTreeMap<_, _> = wanted.map(|(id, account)| (&account.name, (id, account))).collect();
         let mut rows = page.accounts.iter().peekable();
         let mut has_more = false;
         for (name, (id, account)) in wanted {
@@ -384,7 +384,7 @@ impl<'a> Books<'a> {
         let is_own = |ledger| rights.ledger.is_none_or(|own| own == ledger);
         let mut events = BTreeSet::new();
         let mut postings = Vec::new();
-        let mut moves = false;
+        let mut moves_money = false;
         for row in rows {
             match (&row.what, transition(&row.what).filter(|change| is_own(change.ledger()))) {
                 (ChangeContent::Posted(Posting { transfer, sides: Sides::Debit, .. }), _)
@@ -397,10 +397,10 @@ impl<'a> Books<'a> {
                 }
                 (_, Some(Transition::Switched(switch))) => _ = events.insert(ComparableEvent::Switched(switch.account)),
                 (_, Some(Transition::Updated(update))) if update.account.is_definition() => {
-                    events.extend(
-                        (update.before != update.after)
-                            .then_some(ComparableEvent::Closed(update.ledger, update.after.closed_before)),
-                    );
+                    let has_changed = update.before != update.after;
+                    if has_changed {
+                        events.insert(ComparableEvent::Closed(update.ledger, update.after.closed_before));
+                    }
                 }
                 (_, Some(Transition::Updated(update)))
                     if !update.forced || update.metadata || update.before != update.after =>
@@ -413,11 +413,11 @@ impl<'a> Books<'a> {
                 (_, Some(Transition::Hold(hold))) if hold.state == PendingState::Expired => {
                     events.insert(ComparableEvent::Expired(TxnId::from(&hold.transfer)));
                 }
-                (_, Some(Transition::Hold(_))) => moves = true,
+                (_, Some(Transition::Hold(_))) => moves_money = true,
                 _ => {}
             }
         }
-        let moves = moves || !postings.is_empty();
+        let moves_money = moves_money || !postings.is_empty();
         let postings = sorted(postings.into_iter());
         events.extend(
             match self.records.get(&(rows[0].at.timestamp, rows[0].txn)).filter(|(record, _)| may_see(rights, record)) {
@@ -425,7 +425,7 @@ impl<'a> Books<'a> {
                     receipt.name.to_string(),
                     (receipt.kind != ReceiptKind::Other).then_some(postings),
                 )),
-                None => moves.then_some(ComparableEvent::Raw(rows[0].txn, postings)),
+                None => moves_money.then_some(ComparableEvent::Raw(rows[0].txn, postings)),
             },
         );
         events

@@ -254,7 +254,6 @@ mod tests {
             .filter(|(transfer, _)| transfer.amount > 0);
         let mut rows: Vec<_> = sides
             .map(|(transfer, sides)| ChangeContent::Posted(Posting { transfer, sides, kind: PostingKind::Within }))
-            .into_iter()
             .collect();
         let updated = Update { forced, ..Update::of(WALLET, 0) }.applied_to(before.controls);
         rows.push(ChangeContent::Transition(Box::new(Transition::Updated(updated))));

@@ -198,7 +198,6 @@ fn check_cuts_are_fresh(
             let (at, _) = answer.filter(|(_, outcome)| *outcome == Outcome::Committed)?;
             Some((txn, at, outcomes.get(txn)?.0))
         })
-        .into_iter()
         .collect();
     for (invoked, cut) in cuts {
         if let Some((txn, ..)) = committed.iter().find(|(_, at, timestamp)| *at < invoked && *timestamp >= cut) {

@@ -1,4 +1,4 @@
-//! Takes what the bookkeeper has read in a real run, and makes one thing in it false at a time.
+//! Tests the `cut` checker: takes the bookkeeper's reads from a real run, and falsifies one detail at a time.
 
 use drachma_payments::EventContent;
 
@@ -11,7 +11,7 @@ use crate::roles::REAL;
 use crate::run::Simulation;
 use crate::trace::TraceRetention;
 
-/// Changes a reading; returns `None` if it has nothing of the kind.
+/// Falsifies a read, or returns `None` if this lie does not apply to it.
 type Lie = fn(&mut BooksRead) -> Option<()>;
 
 const LIES: [(&str, Lie); 10] = [
@@ -62,6 +62,8 @@ const LIES: [(&str, Lie); 10] = [
     }),
 ];
 
+/// Runs the real checker on the true history, and then once per lie. It reports success as a violation too, so that the
+/// test knows that it ran.
 struct Liar(Cut);
 
 impl Checker for Liar {
@@ -79,11 +81,11 @@ impl Checker for Liar {
 
     fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         self.0.at_end(end)?;
-        for (what, lie) in LIES {
+        for (description, lie) in LIES {
             let mut history = end.history.clone();
             let lies = history.books.iter_mut().filter_map(|record| lie(&mut record.reading)).count();
             if self.0.at_end(&FinalState::new(end.shape, &history, end.groups, None)).is_ok() {
-                return Err(format!("{what} passes, in {lies} places"));
+                return Err(format!("{description} passes, in {lies} places"));
             }
         }
         Err("all were found".to_owned())

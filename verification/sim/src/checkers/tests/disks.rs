@@ -13,7 +13,7 @@ use drachma_protocol::wal::record::{AcceptRecord, LearnRecord, SynchroniseRecord
 
 use super::*;
 
-const NOTHING: [&str; 0] = [];
+const NO_FINDINGS: [&str; 0] = [];
 
 fn ballot(round: u64, replica: u32) -> Ballot {
     Ballot { round, replica: ReplicaId(replica) }
@@ -23,6 +23,7 @@ fn word(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
+/// A record that replaces the log from slot `from` on. Each of the `words` stands for one entry.
 fn synchronise(round: u64, from: u64, words: &str, chosen: u64) -> WalRecord {
     let entries = words.split_whitespace().map(word).collect();
     let from = Slot(from);
@@ -41,13 +42,13 @@ fn learn(start: u64, words: &str) -> WalRecord {
 
 /// The disks of g1, on nodes 1 to 3.
 struct Disks {
-    story: RunBuilder,
+    builder: RunBuilder,
     tokens: u64,
 }
 
 impl Disks {
     fn new() -> Disks {
-        let mut disks = Disks { story: RunBuilder::new(), tokens: 0 };
+        let mut disks = Disks { builder: RunBuilder::new(), tokens: 0 };
         for node in 1..=3 {
             disks.starts(node, RecoveredLog::default());
         }
@@ -60,7 +61,7 @@ impl Disks {
 
     fn recovers(&mut self, node: u16, recovered: RecoveredLog, damaged: bool) {
         let node = NodeId(node);
-        self.story.happens(move |checker| {
+        self.builder.happens(move |checker| {
             checker.on_restart(&ReplicaStart { node, group: G1, recovered: &recovered, damaged })
         });
     }
@@ -69,7 +70,7 @@ impl Disks {
         self.tokens += 1;
         let node = NodeId(node);
         let token = PersistToken(self.tokens);
-        self.story.happens(move |checker| {
+        self.builder.happens(move |checker| {
             checker.on_persist(&LogWrite { node, group: G1, token, records: std::slice::from_ref(&record) })
         });
     }
@@ -78,7 +79,7 @@ impl Disks {
     fn syncs(&mut self, node: u16) {
         let node = NodeId(node);
         let token = PersistToken(self.tokens);
-        self.story.happens(move |checker| checker.on_durable(node, G1, token));
+        self.builder.happens(move |checker| checker.on_durable(node, G1, token));
     }
 
     fn stores(&mut self, node: u16, record: WalRecord) {
@@ -90,17 +91,17 @@ impl Disks {
         let from = address(G1, node, role);
         let to = address(G1, 9, role);
         let message = Message::Paxos(message);
-        self.story
+        self.builder
             .happens(move |checker| checker.on_message(&SentMessage { from, to, message: &message, bytes: 1, at: 0 }));
     }
 
-    fn tells_accepted(&mut self, node: u16, round: u64, length: u64) {
+    fn sends_accepted(&mut self, node: u16, round: u64, length: u64) {
         let accepted = Accepted { ballot: ballot(round, 1), length: Slot(length), process_nonce: node.into() };
         self.sends(node, RoleKind::Replica, durable(accepted, PaxosMessage::Accepted));
     }
 
-    fn found(&self) -> Vec<&'static str> {
-        self.story.failing_checkers()
+    fn failing_checkers(&self) -> Vec<&'static str> {
+        self.builder.failing_checkers()
     }
 }
 
@@ -111,6 +112,7 @@ fn durable<T>(value: T, message: fn(Durable<T>) -> PaxosMessage) -> PaxosMessage
     gate.release(|_| false).expect("nothing else was to be persisted").1
 }
 
+/// A log as found at a restart. `promise` and `accepted` are the rounds of ballots; 0 means none.
 fn recovered(promise: u64, accepted: u64, chosen: u64, tail: &str) -> RecoveredLog {
     RecoveredLog {
         start: Slot(0),
@@ -129,14 +131,17 @@ fn promises_that_go_back_and_acceptances_below_them_are_found() {
         for record in records {
             disks.stores(1, record);
         }
-        disks.found()
+        disks.failing_checkers()
     };
     assert_eq!(writes(vec![WalRecord::Promise(ballot(3, 1)), WalRecord::Promise(ballot(2, 2))]), ["ballots"]);
-    assert_eq!(writes(vec![WalRecord::Promise(ballot(3, 1)), WalRecord::Promise(ballot(3, 2))]), NOTHING);
+    assert_eq!(writes(vec![WalRecord::Promise(ballot(3, 1)), WalRecord::Promise(ballot(3, 2))]), NO_FINDINGS);
     let below = vec![synchronise(1, 0, "a", 0), WalRecord::Promise(ballot(2, 2)), accept(1, "b", 0)];
     assert_eq!(writes(below), ["ballots"]);
     assert_eq!(writes(vec![WalRecord::Promise(ballot(2, 2)), synchronise(1, 0, "a", 0)]), ["ballots"]);
-    assert_eq!(writes(vec![WalRecord::Promise(ballot(1, 1)), synchronise(1, 0, "a", 0), accept(1, "b", 0)]), NOTHING);
+    assert_eq!(
+        writes(vec![WalRecord::Promise(ballot(1, 1)), synchronise(1, 0, "a", 0), accept(1, "b", 0)]),
+        NO_FINDINGS
+    );
 }
 
 #[test]
@@ -148,12 +153,16 @@ fn a_promise_that_a_restart_lost_is_found() {
             disks.syncs(1);
         }
         disks.recovers(1, found, damaged);
-        disks.found()
+        disks.failing_checkers()
     };
     assert_eq!(restarts(recovered(0, 0, 0, ""), true, false), ["ballots"]);
-    assert_eq!(restarts(recovered(0, 0, 0, ""), true, true), NOTHING, "losing damaged data is not the replica's fault");
-    assert_eq!(restarts(recovered(0, 0, 0, ""), false, false), NOTHING);
-    assert_eq!(restarts(recovered(3, 0, 0, ""), true, false), NOTHING);
+    assert_eq!(
+        restarts(recovered(0, 0, 0, ""), true, true),
+        NO_FINDINGS,
+        "losing damaged data is not the replica's fault"
+    );
+    assert_eq!(restarts(recovered(0, 0, 0, ""), false, false), NO_FINDINGS);
+    assert_eq!(restarts(recovered(3, 0, 0, ""), true, false), NO_FINDINGS);
     assert_eq!(restarts(recovered(4, 0, 0, ""), true, false), ["ballots"], "it never promised that");
 }
 
@@ -164,15 +173,15 @@ fn entries_that_a_restart_lost_are_found() {
         disks.stores(1, synchronise(1, 0, "a b", 0));
         disks.writes(1, accept(2, "c", 0));
         disks.starts(1, found);
-        disks.found()
+        disks.failing_checkers()
     };
     assert_eq!(restarts(recovered(1, 1, 0, "a")), ["agreement"]);
-    assert_eq!(restarts(recovered(1, 1, 0, "a b")), NOTHING);
-    assert_eq!(restarts(recovered(1, 1, 0, "a b c")), NOTHING);
+    assert_eq!(restarts(recovered(1, 1, 0, "a b")), NO_FINDINGS);
+    assert_eq!(restarts(recovered(1, 1, 0, "a b c")), NO_FINDINGS);
 }
 
 #[test]
-fn what_is_told_before_it_is_on_disk_is_found() {
+fn a_promise_or_acceptance_sent_before_its_sync_is_found() {
     let promise = |is_synced: bool| {
         let mut disks = Disks::new();
         disks.writes(1, WalRecord::Promise(ballot(3, 2)));
@@ -203,22 +212,22 @@ fn what_is_told_before_it_is_on_disk_is_found() {
             recovered: Ballot::default(),
         };
         disks.sends(1, RoleKind::Replica, durable(promise, PaxosMessage::Promise));
-        disks.found()
+        disks.failing_checkers()
     };
     assert_eq!((promise(false), promise(true)), (vec!["ballots"], vec![]));
     let accepted = |length| {
         let mut disks = Disks::new();
         disks.stores(1, synchronise(1, 0, "a", 0));
         disks.writes(1, accept(1, "b", 0));
-        disks.tells_accepted(1, 1, length);
-        disks.found()
+        disks.sends_accepted(1, 1, length);
+        disks.failing_checkers()
     };
     assert_eq!((accepted(2), accepted(1)), (vec!["agreement"], vec![]));
 }
 
 #[test]
 fn a_candidate_whose_ballot_is_not_durable_and_a_follower_of_two_are_found() {
-    let stands = |is_synced: bool| {
+    let campaigns = |is_synced: bool| {
         let mut disks = Disks::new();
         disks.writes(1, WalRecord::Promise(ballot(3, 1)));
         if is_synced {
@@ -229,13 +238,11 @@ fn a_candidate_whose_ballot_is_not_durable_and_a_follower_of_two_are_found() {
         let incarnation = Incarnation(0xd1_0001);
         let ballot = ballot(3, 1);
         let reached = Some(slot);
-        let question = 0;
-        let prepare =
-            Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, request_number: question };
+        let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, request_number: 0 };
         disks.sends(1, RoleKind::Leader, PaxosMessage::Prepare(prepare));
-        disks.found()
+        disks.failing_checkers()
     };
-    assert_eq!((stands(false), stands(true)), (vec!["ballots"], vec![]));
+    assert_eq!((campaigns(false), campaigns(true)), (vec!["ballots"], vec![]));
     let follows = |round| {
         let mut disks = Disks::new();
         disks.writes(2, WalRecord::Promise(ballot(3, 1)));
@@ -255,7 +262,7 @@ fn a_candidate_whose_ballot_is_not_durable_and_a_follower_of_two_are_found() {
             disk: Pressure::None,
         };
         disks.sends(2, RoleKind::Replica, PaxosMessage::HeartbeatAck(ack));
-        disks.found()
+        disks.failing_checkers()
     };
     assert_eq!((follows(2), follows(3)), (vec!["ballots"], vec![]));
 }
@@ -268,15 +275,15 @@ fn a_ballot_that_is_continued_after_a_restart_or_by_another_is_found() {
         disks.sends(1, RoleKind::Leader, commit(1));
         disks.starts(1, recovered(0, 0, 0, ""));
         disks.sends(node, RoleKind::Leader, commit(round));
-        disks.found()
+        disks.failing_checkers()
     };
     assert_eq!(commits(1, 1), ["ballots"]);
     assert_eq!(commits(2, 2), ["ballots"], "the ballot is replica 1's");
-    assert_eq!(commits(1, 2), NOTHING);
+    assert_eq!(commits(1, 2), NO_FINDINGS);
 }
 
 #[test]
-fn an_old_copy_may_stand_under_a_ballot_that_it_has_led_but_not_lead() {
+fn a_rolled_back_replica_may_reuse_its_ballot_to_campaign_but_not_to_lead() {
     let after_restart = |is_old_copy: bool, leads: bool| {
         let mut disks = Disks::new();
         disks.stores(1, WalRecord::Promise(ballot(3, 1)));
@@ -289,35 +296,33 @@ fn an_old_copy_may_stand_under_a_ballot_that_it_has_led_but_not_lead() {
         let incarnation = Incarnation(0xd1_0001);
         let ballot = ballot(3, 1);
         let reached = Some(slot);
-        let question = 0;
-        let prepare =
-            Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, request_number: question };
+        let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, request_number: 0 };
         disks.sends(1, RoleKind::Leader, if leads { commit } else { PaxosMessage::Prepare(prepare) });
-        disks.found()
+        disks.failing_checkers()
     };
-    assert_eq!(after_restart(true, false), NOTHING, "the others have to see that its disk is old");
+    assert_eq!(after_restart(true, false), NO_FINDINGS, "the others have to see that its disk is old");
     assert_eq!(after_restart(true, true), ["ballots"]);
     assert_eq!(after_restart(false, false), ["ballots"]);
 }
 
 #[test]
 fn two_sequences_under_one_ballot_are_found() {
-    let judged = |other: WalRecord| {
+    let findings = |other: WalRecord| {
         let mut disks = Disks::new();
         disks.stores(1, synchronise(1, 0, "a b", 0));
         disks.stores(2, synchronise(1, 0, "a", 0));
         disks.stores(2, other);
-        disks.found()
+        disks.failing_checkers()
     };
-    assert_eq!(judged(accept(1, "x", 0)), ["agreement"]);
-    assert_eq!(judged(accept(2, "c", 0)), ["agreement"], "a gap");
-    assert_eq!(judged(accept(1, "b", 0)), NOTHING);
-    assert_eq!(judged(synchronise(2, 1, "x", 1)), NOTHING, "another ballot may differ while nothing is chosen");
+    assert_eq!(findings(accept(1, "x", 0)), ["agreement"]);
+    assert_eq!(findings(accept(2, "c", 0)), ["agreement"], "a gap");
+    assert_eq!(findings(accept(1, "b", 0)), NO_FINDINGS);
+    assert_eq!(findings(synchronise(2, 1, "x", 1)), NO_FINDINGS, "another ballot may differ while nothing is chosen");
 }
 
 #[test]
-fn what_no_majority_has_on_disk_is_not_chosen() {
-    let judged = |is_synced: bool, claim: WalRecord| {
+fn an_entry_is_chosen_only_once_a_majority_has_synced_it() {
+    let findings = |is_synced: bool, claim: WalRecord| {
         let mut disks = Disks::new();
         disks.stores(1, synchronise(1, 0, "a", 0));
         disks.writes(2, synchronise(1, 0, "a", 0));
@@ -325,30 +330,30 @@ fn what_no_majority_has_on_disk_is_not_chosen() {
             disks.syncs(2);
         }
         disks.writes(3, claim);
-        disks.found()
+        disks.failing_checkers()
     };
-    assert_eq!(judged(false, learn(0, "a")), ["agreement"]);
-    assert_eq!(judged(true, learn(0, "a")), NOTHING);
-    assert_eq!(judged(true, learn(0, "x")), ["agreement"], "chosen is something else");
-    assert_eq!(judged(true, synchronise(2, 0, "a", 1)), NOTHING);
-    assert_eq!(judged(true, synchronise(2, 0, "a b", 2)), ["agreement"]);
-    assert_eq!(judged(true, WalRecord::Chosen(Slot(1))), ["agreement"], "it does not have it");
+    assert_eq!(findings(false, learn(0, "a")), ["agreement"]);
+    assert_eq!(findings(true, learn(0, "a")), NO_FINDINGS);
+    assert_eq!(findings(true, learn(0, "x")), ["agreement"], "chosen is something else");
+    assert_eq!(findings(true, synchronise(2, 0, "a", 1)), NO_FINDINGS);
+    assert_eq!(findings(true, synchronise(2, 0, "a b", 2)), ["agreement"]);
+    assert_eq!(findings(true, WalRecord::Chosen(Slot(1))), ["agreement"], "it does not have it");
 }
 
 #[test]
 fn a_later_ballot_without_what_was_chosen_is_found() {
-    let judged = |record: WalRecord| {
+    let findings = |record: WalRecord| {
         let mut disks = Disks::new();
         for node in 1..=2 {
             disks.stores(node, synchronise(2, 0, "a b", 0));
         }
         disks.stores(3, record);
-        disks.found()
+        disks.failing_checkers()
     };
-    assert_eq!(judged(synchronise(3, 0, "a x", 0)), ["agreement"]);
-    assert_eq!(judged(synchronise(3, 0, "a", 0)), ["agreement"]);
-    assert_eq!(judged(synchronise(3, 0, "a b x", 0)), NOTHING);
-    assert_eq!(judged(synchronise(1, 0, "a x", 0)), NOTHING, "an older leader's does no harm");
+    assert_eq!(findings(synchronise(3, 0, "a x", 0)), ["agreement"]);
+    assert_eq!(findings(synchronise(3, 0, "a", 0)), ["agreement"]);
+    assert_eq!(findings(synchronise(3, 0, "a b x", 0)), NO_FINDINGS);
+    assert_eq!(findings(synchronise(1, 0, "a x", 0)), NO_FINDINGS, "an older leader's does no harm");
 }
 
 /// Learned entries do not count for an older ballot with a different sequence.
@@ -357,20 +362,22 @@ fn a_log_that_learned_something_else_is_not_counted_for_its_ballot() {
     let mut disks = Disks::new();
     disks.stores(1, synchronise(1, 0, "a b", 0));
     disks.stores(3, synchronise(1, 0, "a", 0));
-    // b1 has two entries on one disk only. Under b2, nodes 1 and 2 choose something else, and 3 learns it.
+    // Ballot 1 has its second entry on one disk only. Under ballot 2, nodes 1 and 2 choose another, and node 3 learns
+    // it.
     disks.stores(2, synchronise(2, 0, "a x", 0));
     disks.stores(1, synchronise(2, 0, "a x", 0));
     disks.stores(3, learn(0, "a x"));
-    assert_eq!(disks.found(), NOTHING);
-    disks.story.applied(G1, 3, 0, Vec::new(), Vec::new());
-    assert_eq!(disks.found(), NOTHING);
+    assert_eq!(disks.failing_checkers(), NO_FINDINGS);
+    disks.builder.applied(G1, 3, 0, Vec::new(), Vec::new());
+    assert_eq!(disks.failing_checkers(), NO_FINDINGS);
 }
 
+/// Makes a node of g1 apply empty entries, which differ only in their `times`.
 fn applies(builder: &mut RunBuilder, node: u16, from: u64, times: &[u64]) {
     let entries: Vec<Bytes> = times.iter().map(|time| entry(*time, Vec::new())).collect();
     let known = builder.entries.get(&G1).copied().unwrap_or_default();
     if from + entries.len() as u64 > known {
-        // Chosen, as far as the checker of disks knows.
+        // Store new entries on all disks first, so that the `agreement` checker considers them chosen.
         let records: Vec<WalRecord> = (from..)
             .zip(&entries)
             .map(|(slot, entry)| {
@@ -391,15 +398,15 @@ fn applies(builder: &mut RunBuilder, node: u16, from: u64, times: &[u64]) {
 
 #[test]
 fn a_committed_prefix_that_changes_is_found() {
-    let judged = |node: u16, times: &[u64]| {
+    let findings = |node: u16, times: &[u64]| {
         let mut builder = RunBuilder::new();
         applies(&mut builder, 1, 0, &[1, 2, 3]);
         applies(&mut builder, node, 0, times);
         builder.failing_checkers()
     };
-    assert_eq!(judged(2, &[1, 9, 3]), ["prefix"]);
-    assert_eq!(judged(1, &[1, 9, 3]), ["prefix"], "itself, after a restart");
-    assert_eq!(judged(2, &[1, 2]), NOTHING);
+    assert_eq!(findings(2, &[1, 9, 3]), ["prefix"]);
+    assert_eq!(findings(1, &[1, 9, 3]), ["prefix"], "itself, after a restart");
+    assert_eq!(findings(2, &[1, 2]), NO_FINDINGS);
 }
 
 #[test]
@@ -431,6 +438,7 @@ fn applying_what_is_not_chosen_is_found() {
     assert_eq!(builder.failing_checkers(), ["agreement"]);
 }
 
+/// Reports the digest and log time of a node that has applied `until` entries.
 fn state(builder: &mut RunBuilder, node: u16, until: u64, digest: u128, time: u64) {
     let totals = Totals { digest, ..totals(until) };
     builder.happens(move |checker| {
@@ -452,7 +460,7 @@ fn state(builder: &mut RunBuilder, node: u16, until: u64, digest: u128, time: u6
 
 #[test]
 fn two_states_at_a_length_and_a_log_time_that_goes_back_are_found() {
-    let judged = |digest: u128, time: u64| {
+    let findings = |digest: u128, time: u64| {
         let mut builder = RunBuilder::new();
         // The second entry has an earlier time, so log time stays.
         applies(&mut builder, 1, 0, &[5, 3]);
@@ -460,9 +468,9 @@ fn two_states_at_a_length_and_a_log_time_that_goes_back_are_found() {
         state(&mut builder, 2, 2, digest, time);
         builder.failing_checkers()
     };
-    assert_eq!(judged(7, 5), NOTHING);
-    assert_eq!(judged(8, 5), ["digests"]);
-    assert_eq!(judged(7, 3), ["digests"]);
+    assert_eq!(findings(7, 5), NO_FINDINGS);
+    assert_eq!(findings(8, 5), ["digests"]);
+    assert_eq!(findings(7, 3), ["digests"]);
 }
 
 #[test]
@@ -471,15 +479,17 @@ fn replicas_that_end_unequal_are_found_and_those_that_lag_are_not() {
     builder.replica(G1, 2).totals.digest = 1;
     assert_eq!(builder.failing_checkers(), ["digests"]);
     builder.replica(G1, 2).totals.applied = Slot(8);
-    assert_eq!(builder.failing_checkers(), NOTHING);
+    assert_eq!(builder.failing_checkers(), NO_FINDINGS);
 }
 
-/// The result of the checker of elections if node 1 leads after these promises: node, directory, possibly truncated.
+/// The failing checkers if node 1 synchronises node `to` after these promises, each given as (node, incarnation,
+/// whether its log may be truncated).
 fn elected(promises: &[(u16, u128, bool)], to: u16) -> Vec<&'static str> {
     elected_after(None, promises, to)
 }
 
-/// As [`elected`], after the directory of node 3 was replaced by 33, which node 1 may or may not have applied.
+/// Like [`elected`]. If `change` is set, node 3's incarnation was first replaced by 33, and the value says whether node
+/// 1 has applied that change.
 fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) -> Vec<&'static str> {
     let mut builder = RunBuilder::new();
     let member =
@@ -517,7 +527,7 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
             state: None,
         })
     });
-    let mut says = |from: Address, to: u16, message: PaxosMessage| {
+    let mut send = |from: Address, to: u16, message: PaxosMessage| {
         let to = address(G1, to, RoleKind::Replica);
         let message = Message::Paxos(message);
         builder.happens(move |checker| {
@@ -547,23 +557,23 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
             recovered: Ballot::default(),
         };
         let from = address(G1, *node, RoleKind::Replica);
-        says(from, 1, durable(promise, PaxosMessage::Promise));
+        send(from, 1, durable(promise, PaxosMessage::Promise));
     }
     let ballot = ballot(2, 1);
     let entries = Vec::new();
     let message = Synchronise { ballot, from: slot, start: slot, entries, last: true, chosen: slot, process_nonce: 0 };
-    says(address(G1, 1, RoleKind::Leader), to, PaxosMessage::Synchronise(message));
+    send(address(G1, 1, RoleKind::Leader), to, PaxosMessage::Synchronise(message));
     builder.failing_checkers()
 }
 
 #[test]
 fn a_leader_whom_too_few_have_elected_is_found() {
-    assert_eq!(elected(&[(1, 1, false), (2, 2, false)], 2), NOTHING);
+    assert_eq!(elected(&[(1, 1, false), (2, 2, false)], 2), NO_FINDINGS);
     assert_eq!(elected(&[(1, 1, false)], 1), ["elections"], "one of three");
     assert_eq!(elected(&[(1, 1, false), (2, 2, true)], 1), ["elections"], "one of them in doubt");
-    assert_eq!(elected(&[(1, 1, false), (2, 2, true), (3, 3, true)], 1), NOTHING, "nobody is missing");
+    assert_eq!(elected(&[(1, 1, false), (2, 2, true), (3, 3, true)], 1), NO_FINDINGS, "nobody is missing");
     assert_eq!(elected(&[(1, 1, false), (2, 7, false)], 1), ["elections"], "another directory");
-    assert_eq!(elected(&[(1, 1, false), (2, 2, false), (3, 7, false)], 3), NOTHING, "it follows as a learner");
+    assert_eq!(elected(&[(1, 1, false), (2, 2, false), (3, 7, false)], 3), NO_FINDINGS, "it follows as a learner");
     assert_eq!(elected(&[(1, 1, false), (2, 2, false)], 3), ["elections"], "a follower that has not promised");
 }
 
@@ -572,13 +582,13 @@ fn a_leader_that_the_old_members_have_elected_is_found() {
     let old = [(1, 1, false), (3, 3, false)];
     assert_eq!(elected_after(Some(false), &old, 1), ["elections"], "of the new members only one has promised");
     let most = [(1, 1, false), (2, 2, false), (3, 3, false)];
-    assert_eq!(elected_after(Some(false), &most, 3), NOTHING, "it does not know yet that the change is chosen");
-    assert_eq!(elected_after(Some(true), &[(1, 1, false), (3, 33, false)], 3), NOTHING);
+    assert_eq!(elected_after(Some(false), &most, 3), NO_FINDINGS, "it does not know yet that the change is chosen");
+    assert_eq!(elected_after(Some(true), &[(1, 1, false), (3, 33, false)], 3), NO_FINDINGS);
 }
 
 #[test]
 fn a_leader_that_counts_what_was_accepted_under_another_ballot_is_found() {
-    let told = |chosen: u64| {
+    let announces_chosen = |chosen: u64| {
         let mut disks = Disks::new();
         for node in 1..=2 {
             disks.stores(node, synchronise(1, 0, "a b", 0));
@@ -587,9 +597,9 @@ fn a_leader_that_counts_what_was_accepted_under_another_ballot_is_found() {
         let commit = |chosen| PaxosMessage::Commit(Commit { ballot: ballot(2, 1), chosen: Slot(chosen) });
         disks.sends(1, RoleKind::Leader, commit(1));
         disks.sends(1, RoleKind::Leader, commit(chosen));
-        disks.found()
+        disks.failing_checkers()
     };
-    assert_eq!((told(1), told(2)), (vec![], vec!["agreement"]));
+    assert_eq!((announces_chosen(1), announces_chosen(2)), (vec![], vec!["agreement"]));
 }
 
 /// Voters with these incarnations, each on the node with the incarnation's last digit.
@@ -615,7 +625,7 @@ fn bootstrap_entry(incarnations: &[Incarnation]) -> Entry {
 
 impl Disks {
     /// Starts a replica that has these entries on disk, and knows that the first `chosen` are chosen.
-    fn has(&mut self, incarnation: Incarnation, entries: &[Entry], chosen: u64) {
+    fn starts_with_log(&mut self, incarnation: Incarnation, entries: &[Entry], chosen: u64) {
         let node = node_of(incarnation).0;
         self.starts(node, RecoveredLog { incarnation, ..RecoveredLog::default() });
         let entries = entries.iter().map(|entry| to_vec(entry).into()).collect();
@@ -626,7 +636,7 @@ impl Disks {
     /// Shows that some replica has applied these entries.
     fn applied(&mut self, entries: &[Entry]) {
         for (slot, entry) in (0..).map(Slot).zip(entries.to_vec()) {
-            self.story.happens(move |checker| checker.on_entry(&ChosenEntry { group: G1, slot, entry: &entry }));
+            self.builder.happens(move |checker| checker.on_entry(&ChosenEntry { group: G1, slot, entry: &entry }));
         }
     }
 }
@@ -635,24 +645,24 @@ impl Disks {
 fn replacing() -> (Disks, [Entry; 2]) {
     let first = bootstrap_entry(&[1, 2, 3].map(Incarnation));
     let content = EntryContent::Members(Members::initial(voters(&[1, 2, 4].map(Incarnation))));
-    let mut disks = Disks { story: RunBuilder::new(), tokens: 0 };
+    let mut disks = Disks { builder: RunBuilder::new(), tokens: 0 };
     let log = [first.clone(), Entry { content, ..first }];
-    disks.has(Incarnation(1), &log, 0);
-    disks.has(Incarnation(3), &log, 0);
+    disks.starts_with_log(Incarnation(1), &log, 0);
+    disks.starts_with_log(Incarnation(3), &log, 0);
     (disks, log)
 }
 
 #[test]
 fn a_change_that_no_majority_of_the_new_voters_has_is_not_chosen() {
-    let judged = |other: u128| {
+    let findings = |other: u128| {
         let (mut disks, log) = replacing();
-        disks.has(Incarnation(other), &log, 0);
+        disks.starts_with_log(Incarnation(other), &log, 0);
         disks.stores(1, WalRecord::Chosen(Slot(2)));
-        disks.found()
+        disks.failing_checkers()
     };
-    assert_eq!((judged(2), judged(4)), (vec![], vec![]));
-    assert_eq!(judged(5), ["agreement"], "a learner");
-    assert_eq!(judged(14), ["agreement"], "another replica on the new voter's node");
+    assert_eq!((findings(2), findings(4)), (vec![], vec![]));
+    assert_eq!(findings(5), ["agreement"], "a learner");
+    assert_eq!(findings(14), ["agreement"], "another replica on the new voter's node");
 }
 
 #[test]
@@ -663,65 +673,69 @@ fn what_a_voter_accepted_as_a_learner_of_a_deposed_leader_is_not_chosen() {
         ..first.clone()
     };
     let at = |time| Entry { time: LogTime(time), content: EntryContent::Commands(Vec::new()), ..first.clone() };
-    let mut disks = Disks { story: RunBuilder::new(), tokens: 0 };
+    let mut disks = Disks { builder: RunBuilder::new(), tokens: 0 };
+    // The old leader n1 gets two entries only to the learner n4.
     for node in 1..=4 {
         let lost = if node == 1 || node == 4 { vec![at(1), at(2)] } else { Vec::new() };
-        disks.has(Incarnation(node), &[vec![first.clone()], lost].concat(), 0);
+        disks.starts_with_log(Incarnation(node), &[vec![first.clone()], lost].concat(), 0);
     }
+    // The new leader n2 replaces them, and makes n4 a voter.
     let entries: Vec<Bytes> = [change, at(3)].iter().map(|entry| to_vec(entry).into()).collect();
     let record = SynchroniseRecord { ballot: ballot(2, 2), from: Slot(1), entries, chosen: Slot(1) };
     for node in 2..=4 {
         disks.stores(node, WalRecord::Synchronise(record.clone()));
     }
     disks.stores(1, WalRecord::Promise(ballot(2, 2)));
-    assert_eq!(disks.found(), NOTHING);
+    assert_eq!(disks.failing_checkers(), NO_FINDINGS);
 }
 
 #[test]
 fn a_replica_that_is_deleted_too_soon_is_found() {
-    let judged = |deleted: u128, informed: &[u16], is_closed: bool| {
+    let findings = |deleted: u128, informed: &[u16], is_closed: bool| {
         let (mut disks, log) = replacing();
-        disks.has(Incarnation(4), &log, 0);
+        disks.starts_with_log(Incarnation(4), &log, 0);
         disks.applied(&log);
-        for node in informed.iter() {
+        for node in informed {
             disks.stores(*node, WalRecord::Chosen(Slot(2)));
         }
         let incarnation = Incarnation(deleted);
-        let left = ReplicaDeletion { node: node_of(incarnation), group: G1, incarnation, is_closed };
-        disks.story.happens(move |checker| checker.on_replica_deletion(&left));
-        disks.found()
+        let deletion = ReplicaDeletion { node: node_of(incarnation), group: G1, incarnation, is_closed };
+        disks.builder.happens(move |checker| checker.on_replica_deletion(&deletion));
+        disks.failing_checkers()
     };
-    assert_eq!(judged(3, &[1, 4], false), NOTHING);
-    assert_eq!(judged(3, &[1, 3], false), ["members"], "only one of the new voters knows");
-    assert_eq!(judged(2, &[1, 4], false), ["members"], "it is still a voter");
-    assert_eq!((judged(2, &[], true), judged(5, &[], false)), (vec![], vec![]), "a closed group, and a learner");
+    assert_eq!(findings(3, &[1, 4], false), NO_FINDINGS);
+    assert_eq!(findings(3, &[1, 3], false), ["members"], "only one of the new voters knows");
+    assert_eq!(findings(2, &[1, 4], false), ["members"], "it is still a voter");
+    assert_eq!((findings(2, &[], true), findings(5, &[], false)), (vec![], vec![]), "a closed group, and a learner");
 }
 
 #[test]
 fn a_witness_that_campaigns_or_drops_too_much_and_a_second_bootstrap_are_found() {
     let all = [Incarnation(1), Incarnation(2), Incarnation::new(3, true)];
-    let founded = |on_n2: usize| {
-        let mut disks = Disks { story: RunBuilder::new(), tokens: 0 };
+    let bootstrapped = |entries_on_n2: usize| {
+        let mut disks = Disks { builder: RunBuilder::new(), tokens: 0 };
         let log = [bootstrap_entry(&all)];
-        disks.has(all[2], &log, 0);
-        disks.has(all[0], &log, 0);
+        disks.starts_with_log(all[2], &log, 0);
+        disks.starts_with_log(all[0], &log, 0);
         disks.stores(1, WalRecord::Chosen(Slot(1)));
-        disks.has(all[1], &log[..on_n2], 0);
+        disks.starts_with_log(all[1], &log[..entries_on_n2], 0);
         disks.applied(&log);
         disks
     };
-    let drops = |on_n2| {
-        let mut disks = founded(on_n2);
+    // The witness n3 may drop an entry only once both full replicas have it.
+    let drops = |entries_on_n2| {
+        let mut disks = bootstrapped(entries_on_n2);
         disks.stores(3, WalRecord::Snapshot(Slot(1)));
-        disks.found()
+        disks.failing_checkers()
     };
     assert_eq!((drops(0), drops(1)), (vec!["members"], vec![]));
+    // The witness never proposes, and no leader proposes different initial members.
     let proposes = |node: u16, first: &[Incarnation]| {
-        let mut disks = founded(1);
+        let mut disks = bootstrapped(1);
         let entry = to_vec(&bootstrap_entry(first)).into();
         let accept = Accept { ballot: ballot(1, node.into()), slot: Slot(0), chosen: Slot(0), entry };
         disks.sends(node, RoleKind::Leader, PaxosMessage::Accept(accept));
-        disks.found()
+        disks.failing_checkers()
     };
     assert_eq!((proposes(1, &all), proposes(3, &all)), (vec![], vec!["members"]));
     assert_eq!(proposes(1, &[11, 12, 13].map(Incarnation)), ["members"], "a group is bootstrapped only once");

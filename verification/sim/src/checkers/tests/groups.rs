@@ -10,7 +10,7 @@ use drachma_protocol::placement::Participants;
 use super::*;
 use crate::clock::EPOCH;
 
-const NOTHING: [&str; 0] = [];
+const NO_FINDINGS: [&str; 0] = [];
 
 #[test]
 fn an_account_that_does_not_hold_what_was_posted_is_found() {
@@ -23,7 +23,7 @@ fn an_account_that_does_not_hold_what_was_posted_is_found() {
 
 #[test]
 fn money_made_in_a_group_is_found_when_it_is_made() {
-    let judged = |credits| {
+    let findings = |credits| {
         let mut builder = RunBuilder::new();
         let ledgers = vec![LedgerTotals { ledger: 1, debits: 5, credits, ..LedgerTotals::default() }];
         let totals = Totals { ledgers, ..totals(0) };
@@ -45,12 +45,12 @@ fn money_made_in_a_group_is_found_when_it_is_made() {
         });
         builder.failing_checkers()
     };
-    assert_eq!(judged(4), ["conservation"]);
-    assert_eq!(judged(5), NOTHING);
+    assert_eq!(findings(4), ["conservation"]);
+    assert_eq!(findings(5), NO_FINDINGS);
 }
 
 #[test]
-fn counters_of_what_was_sent_that_lie_are_found() {
+fn wrong_sent_and_received_totals_are_found() {
     let mut builder = RunBuilder::new();
     builder.across(transfer(1, 1, 6, 3), 1, 2);
     for index in 0..3 {
@@ -68,12 +68,12 @@ fn a_transfer_that_was_posted_in_one_group_only_is_found() {
     builder.requested(t, 1, 2, Outcome::Committed).posted(t, Sides::Debit);
     assert_eq!(builder.failing_checkers(), ["atomicity"], "counted in both groups, no money is missing");
     builder.posted(t, Sides::Credit);
-    assert_eq!(builder.failing_checkers(), NOTHING);
+    assert_eq!(builder.failing_checkers(), NO_FINDINGS);
 }
 
 #[test]
-fn what_is_left_over_in_a_majority_is_found() {
-    let judged = |replicas: usize| {
+fn a_coordinator_record_left_on_a_majority_is_found() {
+    let findings = |replicas: usize| {
         let mut builder = RunBuilder::new();
         for index in 0..replicas {
             let replica = builder.replica(G2, index);
@@ -82,8 +82,8 @@ fn what_is_left_over_in_a_majority_is_found() {
         }
         builder.failing_checkers()
     };
-    assert_eq!(judged(2), ["atomicity"]);
-    assert_eq!(judged(1), NOTHING);
+    assert_eq!(findings(2), ["atomicity"]);
+    assert_eq!(findings(1), NO_FINDINGS);
 }
 
 /// The records of one attempt at a transfer from account 1 to 6.
@@ -158,7 +158,8 @@ impl AttemptFixture {
     }
 }
 
-/// The result of the checker of atomicity for logs that grow in this order, with one command per entry and its posting.
+/// The failing checkers for logs that grow in this order. Each step is one entry: its group, its command, and the sides
+/// of the transfer that it posts.
 fn logs(steps: &[(GroupId, Command, Option<Sides>)]) -> Vec<&'static str> {
     let mut builder = RunBuilder::new();
     let t = AttemptFixture::new(0).transfer;
@@ -195,12 +196,12 @@ fn logs(steps: &[(GroupId, Command, Option<Sides>)]) -> Vec<&'static str> {
 }
 
 #[test]
-fn a_transaction_by_the_book_passes() {
+fn a_transaction_that_follows_the_protocol_passes() {
     let first = AttemptFixture::new(1);
     let second = AttemptFixture::new(2);
     let debit = Some(Sides::Debit);
     let credit = Some(Sides::Credit);
-    let book = [
+    let steps = [
         (G1, first.begin(), None),
         (G1, first.decide(Ending::Abort), None),
         (G2, first.resolve(Ending::Abort), None),
@@ -212,7 +213,7 @@ fn a_transaction_by_the_book_passes() {
         (G1, second.forget(), None),
         (G2, second.resolve(Ending::Abort), None), // Presumed after the record was forgotten; no effect.
     ];
-    assert_eq!(logs(&book), NOTHING);
+    assert_eq!(logs(&steps), NO_FINDINGS);
 }
 
 #[test]
@@ -236,11 +237,11 @@ fn logs_that_do_not_agree_on_the_end_of_an_attempt_are_found() {
         (G1, second.decide(Ending::Commit), debit),
         (G2, second.resolve(Ending::Commit), credit),
     ];
-    assert_eq!(logs(&another), NOTHING, "another attempt may end otherwise");
+    assert_eq!(logs(&another), NO_FINDINGS, "another attempt may end otherwise");
 }
 
 #[test]
-fn an_abort_that_went_astray_to_a_group_without_a_part_is_no_finding() {
+fn a_stray_abort_in_a_non_participant_passes() {
     let t = AttemptFixture::new(1);
     let debit = Some(Sides::Debit);
     let credit = Some(Sides::Credit);
@@ -251,7 +252,7 @@ fn an_abort_that_went_astray_to_a_group_without_a_part_is_no_finding() {
         logs(&steps)
     };
     for before in [true, false] {
-        assert_eq!(aborted_by(GroupId(3), before), NOTHING);
+        assert_eq!(aborted_by(GroupId(3), before), NO_FINDINGS);
         assert_eq!(aborted_by(G2, before), ["atomicity"]);
     }
 }
@@ -270,7 +271,7 @@ fn a_commit_without_a_prepare_of_its_attempt_and_one_that_posts_nothing_are_foun
             (G2, second.resolve(Ending::Commit), sides),
         ])
     };
-    assert_eq!(logged(second.prepare(), credit), NOTHING);
+    assert_eq!(logged(second.prepare(), credit), NO_FINDINGS);
     assert_eq!(logged(first.prepare(), credit), ["atomicity"], "the vote was for an older attempt");
     assert_eq!(logged(second.prepare(), None), ["atomicity"], "what it held was lost");
 }
@@ -285,7 +286,7 @@ fn a_commit_that_is_forgotten_too_early_is_found() {
     let prepare = (G2, t.prepare(), None);
     let early = [begin.clone(), prepare.clone(), decide.clone(), forget.clone(), resolve.clone()];
     assert_eq!(logs(&early), ["atomicity"]);
-    assert_eq!(logs(&[begin, prepare, decide, resolve, forget]), NOTHING);
+    assert_eq!(logs(&[begin, prepare, decide, resolve, forget]), NO_FINDINGS);
 }
 
 #[test]
@@ -305,7 +306,7 @@ fn an_account_beyond_its_limit_is_found_in_a_sample_and_between_two_postings() {
         builder.failing_checkers()
     };
     assert_eq!(sample(account(AccountId(1), 11, 10)), ["limits"]);
-    assert_eq!(sample(account(AccountId(1), 10, 10)), NOTHING);
+    assert_eq!(sample(account(AccountId(1), 10, 10)), NO_FINDINGS);
     assert_eq!(sample(Account { debits_pending: 1, ..account(AccountId(1), 10, 10) }), ["limits"]);
     let posts = |amounts: [(u128, u128, u128); 2]| {
         let mut builder = RunBuilder::new();
@@ -338,16 +339,16 @@ fn an_account_beyond_its_limit_is_found_in_a_sample_and_between_two_postings() {
     };
     // The final balances are valid, but meanwhile account 1 had paid 12 of 10.
     assert_eq!(posts([(1, 2, 12), (3, 1, 5)]), ["limits"]);
-    assert_eq!(posts([(3, 1, 5), (1, 2, 12)]), NOTHING);
+    assert_eq!(posts([(3, 1, 5), (1, 2, 12)]), NO_FINDINGS);
 }
 
 #[test]
 fn accounts_and_postings_in_the_wrong_group_are_found() {
-    let mut strange = RunBuilder::new();
-    strange.replica(G2, 0).accounts.push(account(AccountId(1), 0, 10));
-    strange.replica(G2, 1).accounts.push(account(AccountId(1), 0, 10));
-    strange.replica(G2, 2).accounts.push(account(AccountId(1), 0, 10));
-    assert_eq!(strange.failing_checkers(), ["ownership", "accounts"]);
+    let mut misplaced = RunBuilder::new();
+    misplaced.replica(G2, 0).accounts.push(account(AccountId(1), 0, 10));
+    misplaced.replica(G2, 1).accounts.push(account(AccountId(1), 0, 10));
+    misplaced.replica(G2, 2).accounts.push(account(AccountId(1), 0, 10));
+    assert_eq!(misplaced.failing_checkers(), ["ownership", "accounts"]);
     let mut nowhere = RunBuilder::new();
     for index in 0..3 {
         nowhere.replica(G1, index).accounts.remove(4);
@@ -374,11 +375,12 @@ fn accounts_and_postings_in_the_wrong_group_are_found() {
         builder.failing_checkers()
     };
     assert_eq!(posts(Sides::Both), ["ownership"]);
-    assert_eq!(posts(Sides::Debit), NOTHING);
+    assert_eq!(posts(Sides::Debit), NO_FINDINGS);
 }
 
 #[test]
 fn dates_that_are_ahead_or_behind_or_differ_between_groups_are_found() {
+    // The two groups post one transfer with different dates.
     let mut differ = RunBuilder::new();
     differ.across(transfer(1, 1, 6, 3), 10, 20);
     for index in 0..3 {
@@ -386,6 +388,7 @@ fn dates_that_are_ahead_or_behind_or_differ_between_groups_are_found() {
     }
     assert_eq!(differ.failing_checkers(), ["dates"]);
 
+    // A leader dates an entry `ahead` microseconds after the true time.
     let sent = |ahead: u64, wrong_majority: bool| {
         let mut builder = RunBuilder::new();
         builder.swarm.wrong_majority = wrong_majority;
@@ -405,8 +408,9 @@ fn dates_that_are_ahead_or_behind_or_differ_between_groups_are_found() {
         builder.failing_checkers()
     };
     assert_eq!((sent(5_000_007, false), sent(5_000_008, false)), (vec![], vec!["dates"]));
-    assert_eq!(sent(5_000_008, true), NOTHING, "then the date cannot be known");
+    assert_eq!(sent(5_000_008, true), NO_FINDINGS, "then the date cannot be known");
 
+    // A group's final date is too far from the true one, which is 10 s after the epoch.
     let at_end = |date: u64| {
         let builder = RunBuilder::new();
         let mut end = builder.end();

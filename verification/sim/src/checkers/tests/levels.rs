@@ -4,15 +4,15 @@ use drachma_protocol::durable::Durable;
 use drachma_protocol::ids::Ballot;
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::client::Call;
-use drachma_protocol::message::client::VersionedReply as FoundOne;
+use drachma_protocol::message::client::VersionedReply;
 use drachma_protocol::message::level::{Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone};
 use drachma_protocol::message::paxos::{Accepted, ReadIndex};
-use drachma_protocol::model::{Operation, Reply as Found};
+use drachma_protocol::model::{Operation, Reply};
 
 use super::*;
 use crate::history::{SessionRead, SessionWrite};
 
-const NOTHING: [&str; 0] = [];
+const NO_FINDINGS: [&str; 0] = [];
 const CLIENT: u32 = 1;
 
 fn session_read(level: Level, from: u64, until: u64, debits: u128, credits: u128) -> SessionRead {
@@ -24,7 +24,7 @@ fn session_read(level: Level, from: u64, until: u64, debits: u128, credits: u128
 
 #[test]
 fn a_session_that_misses_what_it_knows_or_falls_back_is_found() {
-    let judged = |reads: Vec<SessionRead>, known_at: u64| {
+    let findings = |reads: Vec<SessionRead>, known_at: u64| {
         let mut builder = RunBuilder::new();
         builder.across(transfer(1, 1, 6, 3), 10, 20);
         let session = (1, 0);
@@ -35,21 +35,22 @@ fn a_session_that_misses_what_it_knows_or_falls_back_is_found() {
     };
     let old = |from, until| session_read(Level::Session, from, until, 0, 10);
     let new = |from, until| session_read(Level::Session, from, until, 3, 10);
-    assert_eq!(judged(vec![old(31, 32)], 30), ["levels"], "its own transfer is missing");
-    assert_eq!(judged(vec![old(30, 32)], 30), NOTHING, "it was not told yet");
-    assert_eq!(judged(vec![new(11, 12), old(13, 14)], 30), ["levels"], "it had seen more");
-    assert_eq!(judged(vec![old(11, 12), new(13, 14)], 30), NOTHING);
+    assert_eq!(findings(vec![old(31, 32)], 30), ["levels"], "its own transfer is missing");
+    assert_eq!(findings(vec![old(30, 32)], 30), NO_FINDINGS, "it was not told yet");
+    assert_eq!(findings(vec![new(11, 12), old(13, 14)], 30), ["levels"], "it had seen more");
+    assert_eq!(findings(vec![old(11, 12), new(13, 14)], 30), NO_FINDINGS);
     let any = session_read(Level::Any, 31, 32, 0, 10);
-    assert_eq!(judged(vec![any.clone()], 30), NOTHING, "any replica may lag");
-    assert_eq!(judged(vec![session_read(Level::Any, 31, 32, 1, 10)], 30), ["levels"], "a state that never existed");
+    assert_eq!(findings(vec![any.clone()], 30), NO_FINDINGS, "any replica may lag");
+    assert_eq!(findings(vec![session_read(Level::Any, 31, 32, 1, 10)], 30), ["levels"], "a state that never existed");
     assert_eq!(
-        judged(vec![session_read(Level::Any, 1, 2, 3, 10)], 30),
+        findings(vec![session_read(Level::Any, 1, 2, 3, 10)], 30),
         ["levels"],
         "the transfer was not requested yet"
     );
 }
 
-/// The findings for a response of a replica, with one entry applied before and one after its request.
+/// The failing checkers for the response to a replica read that demands position `after`. The replica asked for a read
+/// index at time `asked`, when five entries were applied, and responds at time 100, when six are.
 fn replica(after: u64, asked: u64, done: impl Fn() -> ReplicaReadDone + 'static) -> Vec<&'static str> {
     let mut builder = RunBuilder::new();
     builder.happens(move |checker| {
@@ -81,16 +82,16 @@ fn done(slot: u64, age: Option<u64>) -> ReplicaReadDone {
 
 #[test]
 fn an_age_that_does_not_hold_and_a_read_below_what_was_asked_for_are_found() {
-    assert_eq!(replica(5, 70, || done(5, Some(30))), NOTHING);
+    assert_eq!(replica(5, 70, || done(5, Some(30))), NO_FINDINGS);
     assert_eq!(replica(6, 70, || done(5, Some(30))), ["replicas"], "less than was asked for");
     assert_eq!(replica(0, 70, || done(4, Some(30))), ["replicas"], "it lacks what was applied when it asked");
     assert_eq!(replica(0, 70, || done(5, Some(29))), ["replicas"], "it did not ask then");
-    assert_eq!(replica(0, 70, || done(4, None)), NOTHING, "it does not know");
+    assert_eq!(replica(0, 70, || done(4, None)), NO_FINDINGS, "it does not know");
 }
 
 #[test]
-fn two_replicas_that_tell_different_things_at_one_position_are_found() {
-    let judged = |second: u128| {
+fn replicas_that_return_different_values_at_one_position_are_found() {
+    let findings = |second: u128| {
         let mut builder = RunBuilder::new();
         builder.happens(move |checker| {
             if checker.name() != "replicas" {
@@ -105,7 +106,7 @@ fn two_replicas_that_tell_different_things_at_one_position_are_found() {
                 let call = Call::ReplicaRead(ReplicaReadCall { operations, after, settled, deadline, epoch });
                 checker.on_request_copy(CLIENT, correlation, &Request { group: G1, call })?;
                 let account = Account { id: AccountId(1), debits_posted: debits, ..Account::default() };
-                let found = vec![FoundOne { reply: Found::Account(account), version: Slot(1) }];
+                let found = vec![VersionedReply { reply: Reply::Account(account), version: Slot(1) }];
                 let done = ReplicaReadDone { slot: Slot(5), age: None, found: Some(found) };
                 let response = Response::ReplicaRead(done);
                 let from = address(G1, correlation as u16, RoleKind::Replica);
@@ -116,13 +117,13 @@ fn two_replicas_that_tell_different_things_at_one_position_are_found() {
         });
         builder.failing_checkers()
     };
-    assert_eq!(judged(3), NOTHING);
-    assert_eq!(judged(4), ["replicas"]);
+    assert_eq!(findings(3), NO_FINDINGS);
+    assert_eq!(findings(4), ["replicas"]);
 }
 
 #[test]
-fn what_is_said_to_be_everywhere_and_is_not_is_found() {
-    let judged = |lengths: [u64; 3], slot: u64, everywhere: bool| {
+fn a_position_wrongly_reported_as_on_all_replicas_is_found() {
+    let findings = |lengths: [u64; 3], slot: u64, everywhere: bool| {
         let mut builder = RunBuilder::new();
         builder.happens(move |checker| {
             if checker.name() != "replicas" {
@@ -148,7 +149,7 @@ fn what_is_said_to_be_everywhere_and_is_not_is_found() {
         });
         builder.failing_checkers()
     };
-    assert_eq!(judged([5, 5, 5], 5, true), NOTHING);
-    assert_eq!(judged([5, 5, 4], 5, true), ["replicas"]);
-    assert_eq!(judged([5, 5, 4], 5, false), NOTHING);
+    assert_eq!(findings([5, 5, 5], 5, true), NO_FINDINGS);
+    assert_eq!(findings([5, 5, 4], 5, true), ["replicas"]);
+    assert_eq!(findings([5, 5, 4], 5, false), NO_FINDINGS);
 }

@@ -1,5 +1,5 @@
 //! Tests each checker with a run that violates its property, which only this checker finds, and with a similar valid
-//! run.
+//! run. The properties are numbered as in the parent module's table.
 
 mod books;
 mod clients;
@@ -30,7 +30,7 @@ use super::*;
 const G1: GroupId = GroupId(1);
 const G2: GroupId = GroupId(2);
 
-/// Two groups of three nodes: accounts 1 to 5 and 6 to 10, each with 10.
+/// Two groups of three nodes, which own accounts 1 to 5 and 6 to 10. Each account starts with a balance of 10.
 fn swarm() -> Swarm {
     let mut swarm = Swarm { rights: None, ..Swarm::draw(&mut Rng::new(1)) };
     let range = |first, last| AccountRange { first: AccountId(first), last: AccountId(last) };
@@ -111,7 +111,8 @@ fn entry(time: u64, commands: Vec<Command>) -> Bytes {
 
 type Check = Box<dyn Fn(&mut dyn Checker) -> Verdict>;
 
-/// A run that is being constructed.
+/// A handwritten run: events, a client history and a final state. For client operations, `from` and `until` are the
+/// times of the request and the response.
 struct RunBuilder {
     swarm: Swarm,
     history: History,
@@ -150,12 +151,13 @@ impl RunBuilder {
         RunBuilder { swarm, history: History::default(), checks, entries, groups, stuck: None, map: None, extra }
     }
 
+    /// Adds an event, as the call that shows it to a checker.
     fn happens(&mut self, check: impl Fn(&mut dyn Checker) -> Verdict + 'static) -> &mut RunBuilder {
         self.checks.push(Box::new(check));
         self
     }
 
-    /// Applies entries on a replica that then has this many posted transfers.
+    /// Makes a replica apply `entries` from slot `from` on, and post the transfers in `posted`.
     fn applied(
         &mut self,
         group: GroupId,
@@ -237,6 +239,7 @@ impl RunBuilder {
         self.requested(transfer, from, until, Outcome::Rejected(reason))
     }
 
+    /// Adds a read of account `id` that returned these posted debits and credits.
     fn read(&mut self, id: u128, from: u64, until: u64, debits: u128, credits: u128) -> &mut RunBuilder {
         let found = Some(account(AccountId(id), debits, credits));
         self.history.reads.push(ReadRecord { account: AccountId(id), invoked: from, completed: until, found });
@@ -254,7 +257,7 @@ impl RunBuilder {
 
     fn run_checker(&self, checker: &mut dyn Checker) -> Verdict {
         checker.on_begin(&self.swarm);
-        for fact in self.swarm.shape.cluster().groups.iter() {
+        for fact in &self.swarm.shape.cluster().groups {
             checker.on_bootstrap(fact);
         }
         self.checks.iter().try_for_each(|check| check(checker))?;

@@ -1,4 +1,4 @@
-//! Shards that move.
+//! Tests the checkers with runs in which shards or accounts move.
 
 use drachma_protocol::ids::{MoveId, ShardGeneration, ShardId};
 use drachma_protocol::message::moves::{CancelReason, DeparturePhase, Destination};
@@ -8,7 +8,7 @@ use drachma_protocol::time::{Moment, Timestamp};
 use super::*;
 use crate::history::{ListRecord, PageRecord};
 
-const NOTHING: [&str; 0] = [];
+const NO_FINDINGS: [&str; 0] = [];
 const COMMITTED: DeparturePhase = DeparturePhase::Committed(Moment { date: Date(0), timestamp: Timestamp(0) });
 
 /// The initial map, or that after the first shard has moved to the second group.
@@ -24,12 +24,12 @@ fn map(has_moved: bool) -> ShardMap {
 }
 
 impl RunBuilder {
-    /// A group has this map, and a record of that move in this phase.
+    /// Reports a group's shard map, from before or after the first shard's move, and its phase of that move, if any.
     fn shards(&mut self, group: GroupId, has_moved: bool, phase: Option<DeparturePhase>) -> &mut RunBuilder {
         self.shards_with(group, has_moved, phase, Vec::new())
     }
 
-    /// The same with the accounts of a frozen shard.
+    /// Like `shards`, and also reports the accounts of the frozen shard.
     fn shards_with(
         &mut self,
         group: GroupId,
@@ -60,7 +60,7 @@ impl RunBuilder {
         })
     }
 
-    /// The final state has the accounts and postings of the first group in the second.
+    /// Moves the first group's accounts and postings to the second group in the final state.
     fn merged(&mut self) -> &mut RunBuilder {
         for index in 0..3 {
             let empty = ReplicaView {
@@ -75,10 +75,10 @@ impl RunBuilder {
             target.posted.extend(gone.posted);
             let sums = &mut target.totals.ledgers[0];
             let more = &gone.totals.ledgers[0];
-            sums.debits = sums.debits + more.debits;
-            sums.sent = sums.sent + more.sent;
-            sums.credits = sums.credits + more.credits;
-            sums.received = sums.received + more.received;
+            sums.debits += more.debits;
+            sums.sent += more.sent;
+            sums.credits += more.credits;
+            sums.received += more.received;
             target.totals.epoch = Epoch(2);
         }
         self.map = Some(map(true));
@@ -96,7 +96,7 @@ impl RunBuilder {
 
 #[test]
 fn a_shard_arrives_once_after_its_commit() {
-    assert_eq!(RunBuilder::moved().failing_checkers(), NOTHING);
+    assert_eq!(RunBuilder::moved().failing_checkers(), NO_FINDINGS);
     assert_eq!(RunBuilder::new().shards(G2, true, None).merged().failing_checkers(), ["moves"], "without a commit");
     assert_eq!(
         RunBuilder::new().shards(G1, true, Some(COMMITTED)).merged().failing_checkers(),
@@ -111,7 +111,7 @@ fn a_shard_arrives_once_after_its_commit() {
 #[test]
 fn a_decision_is_final_and_no_copy_differs() {
     let cancelled = |reason| Some(DeparturePhase::Cancelled(reason));
-    assert_eq!(RunBuilder::new().shards(G1, false, cancelled(CancelReason::Ordered)).failing_checkers(), NOTHING);
+    assert_eq!(RunBuilder::new().shards(G1, false, cancelled(CancelReason::Ordered)).failing_checkers(), NO_FINDINGS);
     assert_eq!(RunBuilder::new().shards(G1, false, cancelled(CancelReason::CopyDiffers)).failing_checkers(), ["moves"]);
     assert_eq!(RunBuilder::moved().shards(G1, true, cancelled(CancelReason::Ordered)).failing_checkers(), ["moves"]);
 }
@@ -125,7 +125,7 @@ fn an_account_of_a_frozen_shard_changes_only_between_attempts() {
             .shards_with(G1, false, Some(DeparturePhase::Frozen(attempt)), vec![account(AccountId(1), 1, 10)])
             .failing_checkers()
     };
-    assert_eq!(changed(2), NOTHING);
+    assert_eq!(changed(2), NO_FINDINGS);
     assert_eq!(changed(1), ["moves"]);
 }
 
@@ -154,7 +154,7 @@ fn the_target_posts_only_the_side_that_the_source_has_not() {
         builder.shards(G1, true, Some(COMMITTED)).shards(G2, true, None).merged();
         builder.applied(G2, 4, 0, Vec::new(), vec![row(sides)]).failing_checkers()
     };
-    assert_eq!(posts(Sides::Credit), NOTHING);
+    assert_eq!(posts(Sides::Credit), NO_FINDINGS);
     assert_eq!(posts(Sides::Both), ["ownership"]);
 }
 
@@ -174,9 +174,9 @@ fn pages_with_a_gap_or_a_repetition_or_without_the_newest_row_are_found() {
         builder.history.lists.push(ListRecord { account: AccountId(1), newest, pages });
         builder.failing_checkers()
     };
-    assert_eq!(listed(false, &[&[1], &[], &[2, 3]], true), NOTHING);
-    assert_eq!(listed(false, &[&[1], &[2]], false), NOTHING);
-    assert_eq!(listed(true, &[&[3], &[2]], false), NOTHING);
+    assert_eq!(listed(false, &[&[1], &[], &[2, 3]], true), NO_FINDINGS);
+    assert_eq!(listed(false, &[&[1], &[2]], false), NO_FINDINGS);
+    assert_eq!(listed(true, &[&[3], &[2]], false), NO_FINDINGS);
     assert_eq!(listed(false, &[&[1], &[3]], false), ["lists"]);
     assert_eq!(listed(false, &[&[1, 2], &[2, 3]], true), ["lists"]);
     assert_eq!(listed(false, &[&[1], &[2]], true), ["lists"]);
@@ -189,10 +189,10 @@ fn pages_with_a_gap_or_a_repetition_or_without_the_newest_row_are_found() {
 fn an_account_that_is_in_two_groups_or_arrives_without_a_move_or_at_a_low_generation_is_found() {
     let account = account(AccountId(1), 0, 10);
     let id = MoveId { shard: ShardId::NONE, source: G1, ..MoveId::default() };
-    let see = |checker: &mut account_moves::AccountMoves,
-               (group, shard, generation),
-               phase: Option<DeparturePhase>,
-               is_here: bool| {
+    let report_shards = |checker: &mut account_moves::AccountMoves,
+                         (group, shard, generation),
+                         phase: Option<DeparturePhase>,
+                         is_here: bool| {
         let mut map = map(false);
         let shard = ShardId(shard);
         let moved_accounts = MovedAccountTally { count: 0, crossings: (generation > 1).into() };
@@ -220,9 +220,9 @@ fn an_account_that_is_in_two_groups_or_arrives_without_a_move_or_at_a_low_genera
     let moved = |phase, has_left: bool, generation| {
         let mut checker = account_moves::AccountMoves::default();
         checker.on_begin(&swarm());
-        see(&mut checker, (G1, 0, 2), Some(DeparturePhase::Frozen(1)), true)?;
-        see(&mut checker, (G1, 0, 3), phase, !has_left)?;
-        see(&mut checker, (G2, 1, generation), None, true)
+        report_shards(&mut checker, (G1, 0, 2), Some(DeparturePhase::Frozen(1)), true)?;
+        report_shards(&mut checker, (G1, 0, 3), phase, !has_left)?;
+        report_shards(&mut checker, (G2, 1, generation), None, true)
     };
     assert_eq!(moved(Some(COMMITTED), true, 4), Ok(()));
     assert!(moved(Some(COMMITTED), false, 4).unwrap_err().contains("and in"));
@@ -232,7 +232,7 @@ fn an_account_that_is_in_two_groups_or_arrives_without_a_move_or_at_a_low_genera
 
 #[test]
 fn an_opening_balance_moves_only_with_its_account() {
-    let judged = |hosts: &[(AccountId, ShardId)], carried: u128| {
+    let is_conserved = |hosts: &[(AccountId, ShardId)], carried: u128| {
         let mut builder = RunBuilder::new();
         for index in 0..3 {
             let totals = &mut builder.replica(G1, index).totals;
@@ -250,7 +250,12 @@ fn an_opening_balance_moves_only_with_its_account() {
     };
     let moved_account = [(AccountId(1), ShardId(1))];
     assert_eq!(
-        [judged(&moved_account, 10), judged(&moved_account, 0), judged(&moved_account, 20), judged(&[], 10)],
+        [
+            is_conserved(&moved_account, 10),
+            is_conserved(&moved_account, 0),
+            is_conserved(&moved_account, 20),
+            is_conserved(&[], 10)
+        ],
         [true, false, false, false]
     );
 }

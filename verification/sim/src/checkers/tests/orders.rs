@@ -5,6 +5,7 @@ use drachma_protocol::rng::test_rounds;
 use super::serializable::Observation;
 use super::*;
 
+/// An operation that ran during `span` and saw these accounts, each as (id, debits, credits).
 fn sees(name: &str, span: (u64, u64), seen: &[(u128, u128, u128)], writes: Option<&Transfer>) -> Observation {
     let found =
         |(id, debits, credits): &(u128, u128, u128)| (AccountId(*id), Some(account(AccountId(*id), *debits, *credits)));
@@ -43,7 +44,7 @@ fn a_read_that_adds_later_outcomes_to_an_earlier_value_is_found() {
 
 /// T' (1 to 6, coordinated by g1) is decided and acknowledged. T4 credits X (6) after that. The read of X
 /// returns T4 without T'.
-fn s1c(read_of_x: (u128, u128)) -> RunBuilder {
+fn read_around_late_resolve(read_of_x: (u128, u128)) -> RunBuilder {
     let t = transfer(1, 1, 6, 3);
     let t4 = transfer(2, 7, 6, 1);
     let mut builder = RunBuilder::new();
@@ -56,7 +57,7 @@ fn s1c(read_of_x: (u128, u128)) -> RunBuilder {
 
 #[test]
 fn a_read_that_leaves_out_what_was_prepared_later_is_found() {
-    let builder = s1c((0, 11));
+    let builder = read_around_late_resolve((0, 11));
     assert_eq!(builder.failing_checkers(), ["serializable"]);
     let cycle = builder.cycle().unwrap();
     assert_eq!(
@@ -64,8 +65,8 @@ fn a_read_that_leaves_out_what_was_prepared_later_is_found() {
         "transfer 1 to 6 of 3 [10, 20] ended before the beginning of transfer 7 to 6 of 1 [30, 40] was seen by \
          read of 6 [5, 50] did not see transfer 1 to 6 of 3 [10, 20]"
     );
-    assert_eq!(s1c((0, 14)).failing_checkers(), Vec::<&str>::new());
-    assert_eq!(s1c((0, 10)).failing_checkers(), Vec::<&str>::new(), "before both is right, too");
+    assert_eq!(read_around_late_resolve((0, 14)).failing_checkers(), Vec::<&str>::new());
+    assert_eq!(read_around_late_resolve((0, 10)).failing_checkers(), Vec::<&str>::new(), "before both is right, too");
 }
 
 /// Two operations, each of which checks one account (its condition) and debits the other. Neither saw the
@@ -131,9 +132,9 @@ fn a_long_fork_is_found() {
     assert!(fork([(1, 4, 10), (6, 4, 10)]).is_none());
 }
 
-/// A took part in T, which has no answer. A read that saw T ended before one began that did not see it.
+/// The transfer is posted but never answered. A read that saw it ended before the start of a read that did not.
 #[test]
-fn what_took_effect_without_an_answer_takes_part() {
+fn an_unanswered_posted_transfer_is_part_of_the_serial_order() {
     let t = transfer(1, 1, 6, 3);
     let builder = |second: u64| {
         let mut builder = RunBuilder::new();
@@ -149,14 +150,14 @@ fn what_took_effect_without_an_answer_takes_part() {
 /// The rejected transfer can only have come before the credit, a read saw the credit, and the rejected transfer began
 /// later.
 #[test]
-fn a_rejection_is_on_the_right_side_of_what_made_the_difference() {
+fn a_rejection_must_precede_the_credit_that_would_have_prevented_it() {
     let credit = transfer(1, 6, 1, 9);
-    let poor = transfer(2, 1, 2, 15);
+    let overdraft = transfer(2, 1, 2, 15);
     let builder = |read_ends: u64| {
         let mut builder = RunBuilder::new();
         builder.across(credit, 10, 90);
         // The read that saw the credit ended before the rejected transfer was requested.
-        builder.read(1, 20, read_ends, 0, 19).rejected(poor, 40, 50, Reason::ExceedsCredits);
+        builder.read(1, 20, read_ends, 0, 19).rejected(overdraft, 40, 50, Reason::ExceedsCredits);
         builder
     };
     assert_eq!(builder(30).failing_checkers(), ["serializable"]);
@@ -169,7 +170,7 @@ fn a_cycle_among_ten_thousand_operations_is_found() {
     let mut builder = RunBuilder::new();
     builder.swarm.shape.initial_balance = 1_000_000;
     for view in builder.groups.values_mut().flatten() {
-        for account in view.accounts.iter_mut() {
+        for account in &mut view.accounts {
             account.credits_posted = 1_000_000;
         }
     }

@@ -1,4 +1,4 @@
-//! Takes the end of a real run, and makes one thing in it false at a time.
+//! Tests the `payments` checker: takes the final state of a real run, and falsifies one detail at a time.
 
 use drachma_payments::{Amount, Cancellation, Error, ReceiptKind};
 use drachma_protocol::model::PendingState;
@@ -11,7 +11,7 @@ use crate::run::Simulation;
 use crate::shop::CODE;
 use crate::trace::TraceRetention;
 
-/// Changes a call or a replica; returns `None` if it has nothing of the kind.
+/// Falsifies a call's result or a replica's state, or returns `None` if this lie does not apply to it.
 enum Lie {
     Call(fn(&mut ShopResult) -> Option<()>),
     Ledger(fn(&mut ReplicaView) -> Option<()>),
@@ -78,6 +78,8 @@ const LIES: [(&str, Lie); 8] = [
     ),
 ];
 
+/// Runs the real checker on the true state, and then once per lie. It reports success as a violation too, so that the
+/// test knows that it ran.
 struct Liar;
 
 impl Checker for Liar {
@@ -88,7 +90,7 @@ impl Checker for Liar {
     fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         use crate::checkers::payments::Payments;
         Payments.at_end(end)?;
-        for (what, lie) in LIES {
+        for (description, lie) in LIES {
             let mut history = end.history.clone();
             let mut groups = end.groups.clone();
             let lies = match lie {
@@ -98,7 +100,7 @@ impl Checker for Liar {
                 Lie::Ledger(lie) => groups.values_mut().flatten().filter_map(lie).count(),
             };
             if lies == 0 || Payments.at_end(&FinalState::new(end.shape, &history, &groups, None)).is_ok() {
-                return Err(format!("{what} passes, in {lies} places"));
+                return Err(format!("{description} passes, in {lies} places"));
             }
         }
         Err("all were found".to_owned())

@@ -8,16 +8,16 @@ use drachma_protocol::wal::record::AcceptRecord;
 
 use super::*;
 
-const NOTHING: [&str; 0] = [];
+const NO_FINDINGS: [&str; 0] = [];
 
 #[test]
-fn what_is_stuck_is_found_as_liveness() {
+fn a_stuck_run_is_a_liveness_violation() {
     let mut builder = RunBuilder::new();
     builder.stuck = Some("a client waits");
     assert_eq!(builder.failing_checkers(), ["liveness"]);
     assert_eq!(liveness::Liveness.class(), ViolationClass::Liveness);
     builder.stuck = None;
-    assert_eq!(builder.failing_checkers(), NOTHING);
+    assert_eq!(builder.failing_checkers(), NO_FINDINGS);
 }
 
 fn leader(round: u64) -> Ballot {
@@ -39,25 +39,26 @@ fn commit() -> PaxosMessage {
 
 #[test]
 fn messages_out_of_proportion_to_the_work_are_found() {
-    let judge = |requests: usize, messages: usize, is_calm: bool, moves: Option<u64>| {
-        let mut builder = RunBuilder::new();
-        builder.swarm.leader_transfers = moves;
-        builder.swarm.network.loss = u64::from(!is_calm);
-        builder.happens(move |checker| {
-            let read = ReadCall { account: AccountId(1), deadline: Span(1), epoch: Epoch(1) };
-            let request = Request { group: G1, call: Call::Read(read) };
-            (0..requests).try_for_each(|_| checker.on_request(0, &request))
-        });
-        sends(&mut builder, commit(), 10, messages, 1_000_000);
-        builder.failing_checkers()
-    };
-    let judged = |requests, messages, is_calm| judge(requests, messages, is_calm, None);
-    assert_eq!(judged(10, 1_080, true), NOTHING);
-    assert_eq!(judged(10, 1_081, true), ["bounds"]);
-    assert_eq!(judged(11, 1_081, true), NOTHING, "one more request");
-    assert_eq!(judge(10, 1_081, true, Some(1_000_000)), NOTHING, "a leader transfer");
-    assert_eq!(judged(10, 1_081, false), NOTHING, "something is sent again");
-    assert_eq!(judged(10, 7_000, false), ["bounds"]);
+    let findings_with_transfers =
+        |requests: usize, messages: usize, is_calm: bool, mean_transfer_interval: Option<u64>| {
+            let mut builder = RunBuilder::new();
+            builder.swarm.leader_transfers = mean_transfer_interval;
+            builder.swarm.network.loss = u64::from(!is_calm);
+            builder.happens(move |checker| {
+                let read = ReadCall { account: AccountId(1), deadline: Span(1), epoch: Epoch(1) };
+                let request = Request { group: G1, call: Call::Read(read) };
+                (0..requests).try_for_each(|_| checker.on_request(0, &request))
+            });
+            sends(&mut builder, commit(), 10, messages, 1_000_000);
+            builder.failing_checkers()
+        };
+    let findings = |requests, messages, is_calm| findings_with_transfers(requests, messages, is_calm, None);
+    assert_eq!(findings(10, 1_080, true), NO_FINDINGS);
+    assert_eq!(findings(10, 1_081, true), ["bounds"]);
+    assert_eq!(findings(11, 1_081, true), NO_FINDINGS, "one more request");
+    assert_eq!(findings_with_transfers(10, 1_081, true, Some(1_000_000)), NO_FINDINGS, "a leader transfer");
+    assert_eq!(findings(10, 1_081, false), NO_FINDINGS, "something is sent again");
+    assert_eq!(findings(10, 7_000, false), ["bounds"]);
 }
 
 #[test]
@@ -80,7 +81,7 @@ fn a_message_longer_than_a_frame_and_a_window_that_does_not_close_are_found() {
 
 #[test]
 fn a_log_out_of_proportion_to_the_work_is_found() {
-    let judged = |bytes: usize| {
+    let findings = |bytes: usize| {
         let mut builder = RunBuilder::new();
         builder.happens(move |checker| {
             let entry = Bytes::from(vec![0; bytes]);
@@ -91,12 +92,12 @@ fn a_log_out_of_proportion_to_the_work_is_found() {
         });
         builder.failing_checkers()
     };
-    assert_eq!((judged(90_000), judged(90_001)), (vec![], vec!["bounds"]));
+    assert_eq!((findings(90_000), findings(90_001)), (vec![], vec!["bounds"]));
 }
 
 #[test]
-fn more_that_waits_than_was_asked_for_is_found() {
-    let judged = |waiting| {
+fn more_waiting_commands_than_requests_are_found() {
+    let findings = |waiting| {
         let mut builder = RunBuilder::new();
         let totals = Totals { waiting, ..totals(0) };
         builder.happens(move |checker| {
@@ -116,5 +117,5 @@ fn more_that_waits_than_was_asked_for_is_found() {
         });
         builder.failing_checkers()
     };
-    assert_eq!((judged(0), judged(1)), (vec![], vec!["bounds"]));
+    assert_eq!((findings(0), findings(1)), (vec![], vec!["bounds"]));
 }

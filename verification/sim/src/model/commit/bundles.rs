@@ -68,14 +68,15 @@ impl State {
         let group = &mut self.groups[THIRD];
         group.pending = Vec::new();
         group.deposed = None;
-        for node in self.nodes[2 * THIRD..].iter_mut() {
+        for node in &mut self.nodes[2 * THIRD..] {
             *node = Hashed::new(node.restarted());
         }
         self.network.retain(|packet| packet.to.group != GROUPS[THIRD]);
     }
 
     fn outcome(&self, group: usize, number: usize) -> Option<Outcome> {
-        self.groups[group].applied.sides[number].0
+        let (outcome, _) = self.groups[group].applied.sides[number];
+        outcome
     }
 
     fn has_committed(&self, group: usize, number: usize) -> bool {
@@ -83,7 +84,8 @@ impl State {
     }
 
     fn holds(&self, group: usize, number: usize) -> bool {
-        self.groups[group].applied.sides[number].1
+        let (_, is_held) = self.groups[group].applied.sides[number];
+        is_held
     }
 
     fn has_reply(&self, is: fn(&TxnBundleReply) -> bool) -> bool {

@@ -110,9 +110,9 @@ impl ModelLedger {
     /// Applies an entry; returns its results.
     pub(super) fn apply(&self, time: LogTime, content: EntryContent, setup: Setup) -> (ModelLedger, EntryResults) {
         let mut ledger = self.ledger.clone();
-        // At so late a date all timestamps are the greatest one, so the order of changes adds no states. Where
-        // timestamps count, each group is ahead of the one before, so that a decision is only late enough because of
-        // its votes.
+        // A date of 2^60 saturates all timestamps, so the order of changes adds no states. If timestamps are checked,
+        // each group's clock is far ahead of the previous one's, so a decision is late enough only if it takes its
+        // votes into account.
         let start = if setup.timestamps { u64::from(self.group.0) << 40 } else { 1 << 60 };
         // A move waits while the dates of its groups differ, and the clocks of the model drift apart without limit.
         let date = Date(start + if setup.moves { 0 } else { time.0 });

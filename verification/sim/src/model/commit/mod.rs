@@ -204,16 +204,13 @@ impl CommitModel {
             facts: PermanentFacts::default(),
             violation: None,
         };
-        let turns = Memo::new();
-        let entries = Memo::new();
-        let pieces = Memo::new();
         let mut model = CommitModel {
             options: options.clone(),
             setup,
             initial: empty.clone(),
-            step_cache: turns,
-            apply_cache: entries,
-            piece_cache: pieces,
+            step_cache: Memo::new(),
+            apply_cache: Memo::new(),
+            piece_cache: Memo::new(),
         };
         model.initial = empty;
         for group in 0..setup.groups() {
@@ -275,22 +272,22 @@ impl CommitModel {
 
     /// Chooses and applies an entry; returns its results.
     fn apply(&self, state: &mut State, index: usize, time: LogTime, content: EntryContent) -> Arc<EntryResults> {
-        let books = &state.groups[index].applied;
-        let key = digest(&(books.digest(), time, &content));
-        let (books, events, panic) = self.apply_cache.get(key, || {
-            let step = || books.apply(time, content.clone(), self.setup);
+        let ledger = &state.groups[index].applied;
+        let key = digest(&(ledger.digest(), time, &content));
+        let (ledger, results, panic) = self.apply_cache.get(key, || {
+            let step = || ledger.apply(time, content.clone(), self.setup);
             match catch_unwind(AssertUnwindSafe(step)) {
-                Ok((next, events)) => (Hashed::new(next), Arc::new(events), None),
-                Err(panic) => (books.clone(), Arc::default(), Some(panic_text(panic.as_ref()))),
+                Ok((next, results)) => (Hashed::new(next), Arc::new(results), None),
+                Err(panic) => (ledger.clone(), Arc::default(), Some(panic_text(panic.as_ref()))),
             }
         });
         if let EntryContent::Commands(commands) = &content {
             state.usage.bundled[index] |= commands.iter().any(|command| matches!(command, Command::TxnBundle(_)));
         }
         let group = &mut state.groups[index];
-        group.applied = books;
+        group.applied = ledger;
         if self.keeps_votes() {
-            group.keep_votes(&events.events);
+            group.keep_votes(&results.events);
         }
         if self.setup.moves {
             state.note_facts(index);
@@ -298,7 +295,7 @@ impl CommitModel {
         if let Some(text) = panic {
             state.record_violation(text);
         }
-        events
+        results
     }
 
     /// A node is elected, and its first entry applied.
@@ -362,7 +359,8 @@ impl CommitModel {
         }
         state.groups[index].deposed = (!crash).then_some(old);
         let mut sides = state.groups[index].applied.sides.iter().enumerate();
-        state.usage.failed_over_in_doubt |= sides.any(|(number, side)| side.1 && self.home(number) != index);
+        state.usage.failed_over_in_doubt |= sides.any(|(number, (_, is_held))| *is_held && self.home(number) != index);
+        // The group's other node takes over.
         self.elect(state, index, old ^ 1);
     }
 
@@ -376,7 +374,7 @@ impl CommitModel {
         let leader = state.groups[self.home(number.into())].leader;
         for number in self.setup.request(number) {
             let client = &mut state.clients[usize::from(number)];
-            client.sends = client.sends + 1;
+            client.sends += 1;
             client.waits_for = Some(leader);
         }
         self.step_node(state, leader, &NodeInput::Request(number));
@@ -392,7 +390,7 @@ impl CommitModel {
                 && client.waits_for != Some(state.groups[home].leader)
         };
         let open = (0..self.setup.commands).filter(is_open);
-        let mut requests: Vec<_> = open.map(|number| self.setup.request(number).start).into_iter().collect();
+        let mut requests: Vec<_> = open.map(|number| self.setup.request(number).start).collect();
         requests.dedup();
         requests
     }
@@ -488,7 +486,8 @@ impl State {
     /// The log time that the group's leader gives to its next entry.
     fn log_time(&self, index: usize) -> LogTime {
         let group = &self.groups[index];
-        group.clock.0 + self.nodes[group.leader].now.since(group.clock.1)
+        let (log_time, read_at) = group.clock;
+        log_time + self.nodes[group.leader].now.since(read_at)
     }
 
     /// No messages are in flight, within groups or between them.
@@ -715,7 +714,7 @@ fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
                 .applied
                 .sides
                 .first()
-                .is_some_and(|side| side.0 == Some(Outcome::Rejected(Reason::Cancelled)))
+                .is_some_and(|(outcome, _)| *outcome == Some(Outcome::Rejected(Reason::Cancelled)))
         }))),
         cancels(bundled(command(Sometimes::new("a cancellation must wait for a bundle", |_, state: &State| {
             state.usage.cancel_deferred
@@ -767,11 +766,11 @@ fn is_atomic(model: &CommitModel, state: &State) -> bool {
 /// Every response to a client matches the log of the coordinator's group. Those about a bundle come before its end.
 fn answers_are_true(model: &CommitModel, state: &State) -> bool {
     state.clients.iter().enumerate().all(|(number, client)| {
-        let books = &state.groups[model.home(number)].applied;
-        let (decided, _) = books.sides[number];
+        let home_ledger = &state.groups[model.home(number)].applied;
+        let (decided, _) = home_ledger.sides[number];
         match client.answer {
             None => true,
-            Some(_) if decided.is_none() && books.is_bundling => true,
+            Some(_) if decided.is_none() && home_ledger.is_bundling => true,
             Some(Answer::Committed) => decided == Some(Outcome::Committed),
             Some(Answer::Rejected) => matches!(decided, Some(Outcome::Rejected(_))),
         }

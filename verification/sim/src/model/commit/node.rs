@@ -166,7 +166,7 @@ impl Setup {
         if !self.general {
             return submit(CommandKind::TransfersAcross, number);
         }
-        let body = to_vec(&self.request(number).map(transaction).into_iter().collect::<Vec<_>>());
+        let body = to_vec(&self.request(number).map(transaction).collect::<Vec<_>>());
         ClientCommand { count: self.commands.into(), ..command(CommandKind::TransactionsAcrossAtOnce, body) }
     }
 
@@ -199,7 +199,7 @@ pub(super) fn node_id(index: usize) -> NodeId {
     NodeId(index as u16 + 1)
 }
 
-/// The final response to a client; nothing if it may retry.
+/// A final response to a client.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(super) enum Answer {
     Committed,

@@ -27,12 +27,13 @@ pub(super) struct Disk {
     intact: Option<Box<(GroupLog, Vec<Entry>)>>,
     /// The tail of the log was lost, and no synced synchronisation has restored it.
     in_doubt: bool,
-    /// With proven losses: what remains after the first write of entries, and before the last one.
+    /// The states to which a proven loss may roll the log back: after its first write of entries, and before its last.
+    /// `None` if losses are not proven.
     rollback_points: Option<Vec<(GroupLog, Vec<Entry>)>>,
 }
 
 impl Disk {
-    /// An empty disk, whose losses are proven or not.
+    /// An empty disk. A loss is *proven* if recovery knows that records are missing, rather than only suspecting it.
     pub(super) fn new(are_losses_proven: bool) -> Disk {
         Disk { rollback_points: are_losses_proven.then(Vec::new), ..Disk::default() }
     }
@@ -65,11 +66,12 @@ impl Disk {
                 if rots && state::entries(record.clone()).is_some() {
                     self.intact = Some(Box::new((self.durable.clone(), self.synced.clone())));
                 }
-                if let Some(floors) =
-                    self.rollback_points.as_mut().filter(|_| !record.entries().is_empty() && !self.synced.is_empty())
+                if !record.entries().is_empty()
+                    && !self.synced.is_empty()
+                    && let Some(points) = &mut self.rollback_points
                 {
-                    floors.truncate(1);
-                    floors.push((self.durable.clone(), self.synced.clone()));
+                    points.truncate(1);
+                    points.push((self.durable.clone(), self.synced.clone()));
                 }
                 let nowhere = RecordPosition { segment: 0, offset: 0 };
                 self.in_doubt &= !matches!(record, WalRecord::Synchronise(_));
@@ -105,9 +107,9 @@ impl Disk {
 
     /// The disks that a proven loss may leave.
     pub(super) fn losses(&self) -> impl Iterator<Item = Disk> {
-        self.rollback_points.iter().flatten().map(|floor| {
+        self.rollback_points.iter().flatten().map(|point| {
             let mut disk = self.clone();
-            disk.roll_back(Some(floor.clone()));
+            disk.roll_back(Some(point.clone()));
             disk
         })
     }
@@ -117,10 +119,10 @@ impl Disk {
         digest(&self.losses().map(|disk| disk.durable_digest()).collect::<Vec<_>>())
     }
 
-    fn roll_back(&mut self, floor: Option<(GroupLog, Vec<Entry>)>) {
+    fn roll_back(&mut self, point: Option<(GroupLog, Vec<Entry>)>) {
         let promise = self.durable.promise();
-        if let Some(floor) = floor {
-            (self.durable, self.synced) = floor;
+        if let Some(point) = point {
+            (self.durable, self.synced) = point;
         }
         self.crash(false);
         self.in_doubt = true;

@@ -45,6 +45,7 @@ pub(super) fn holds(model: &PaxosModel, state: &State) -> bool {
     })
 }
 
+/// Whether every leader that these nodes can elect has all `chosen` entries, and there is one if a majority is intact.
 fn is_sound(model: &PaxosModel, nodes: &[Option<Node>], chosen: &[u128]) -> bool {
     let has_lost = |id: &NodeId| nodes[usize::from(id.0) - 1].as_ref().is_none_or(|node| node.disk.is_in_doubt());
     let exchanged = usize::from(model.options.exchanged);
@@ -73,7 +74,9 @@ fn leaders(nodes: &[Option<Node>], may_wait: bool) -> Vec<Vec<u128>> {
     if logs.is_empty() && !may_wait {
         // It may take several attempts, in which candidates learn of the members.
         let mut nodes = nodes.to_vec();
-        logs.extend(elects(&mut nodes).then(|| log(&nodes)).flatten());
+        if elects(&mut nodes) {
+            logs.extend(log(&nodes));
+        }
     }
     logs
 }

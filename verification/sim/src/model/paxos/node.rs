@@ -64,9 +64,10 @@ pub(super) struct StepMode {
     pub(super) sends_heartbeats: bool,
 }
 
+/// One step of a node in progress, with the inputs that its roles have yet to process.
 struct Run<'a> {
     node: &'a mut Node,
-    drive: StepMode,
+    mode: StepMode,
     is_campaigning: bool,
     inputs: VecDeque<(RoleKind, Input)>,
     again: bool,
@@ -218,7 +219,10 @@ impl Node {
 
     /// Its clock advances until it has sent a round of heartbeats, or no longer serves.
     pub(super) fn send_heartbeats(&mut self, mode: StepMode) -> Vec<NodeEffect> {
-        let is_heartbeat = |outputs: &NodeEffect| matches!(outputs, NodeEffect::Send(letter) if matches!(letter.message, PaxosMessage::Heartbeat(_)));
+        let is_heartbeat = |output: &NodeEffect| match output {
+            NodeEffect::Send(packet) => matches!(packet.message, PaxosMessage::Heartbeat(_)),
+            _ => false,
+        };
         let mut outputs = Vec::new();
         while self.leader.is_serving() && !outputs.iter().any(is_heartbeat) {
             outputs.extend(self.timer(StepMode { sends_heartbeats: true, ..mode }));
@@ -261,7 +265,7 @@ impl Node {
     }
 
     fn run(&mut self, mode: StepMode, is_campaigning: bool, inputs: VecDeque<(RoleKind, Input)>) -> Vec<NodeEffect> {
-        let mut run = Run { node: self, drive: mode, is_campaigning, inputs, again: false, outputs: Vec::new() };
+        let mut run = Run { node: self, mode, is_campaigning, inputs, again: false, outputs: Vec::new() };
         run.until_rest();
         let outputs = run.outputs;
         let log = self.disk.log();
@@ -286,10 +290,10 @@ impl Run<'_> {
             if !self.inputs.is_empty() || self.again {
                 continue;
             }
-            if !self.drive.sync || !self.node.disk.is_dirty() {
+            if !self.mode.sync || !self.node.disk.is_dirty() {
                 return;
             }
-            match self.node.disk.sync(self.drive.rots) {
+            match self.node.disk.sync(self.mode.rots) {
                 Ok(Some(token)) => self.inputs.push_back((RoleKind::Replica, Input::Persisted(token))),
                 Ok(None) => return,
                 Err(text) => return self.outputs.push(NodeEffect::Violation(Rule::Assertion, text)),
@@ -360,7 +364,7 @@ impl Run<'_> {
                 | PaxosMessage::HeartbeatAck(_)
                 | PaxosMessage::PreVoteRequest(_)
                 | PaxosMessage::PreVoteReply(_),
-            ) if !self.drive.sends_heartbeats => {}
+            ) if !self.mode.sends_heartbeats => {}
             Message::Paxos(message) => self.outputs.push(NodeEffect::Send(Hashed::new(Envelope { from, to, message }))),
             Message::Txn(_) | Message::Local(_) => {}
         }

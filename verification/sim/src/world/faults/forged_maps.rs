@@ -53,7 +53,7 @@ pub(crate) fn send_forgery(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime
                 GroupFact { version: ReplicaId(1_000_000), founders: fact.founders.clone(), kind: fact.kind, ..alone };
         }
         3 => {
-            for fact in map.nodes.iter_mut() {
+            for fact in &mut map.nodes {
                 fact.is_removed = true;
             }
         }

@@ -53,7 +53,7 @@ pub(crate) struct Upgrader {
     /// When each node last went back to the old version.
     downgraded_at: BTreeMap<NodeId, u64>,
     /// The groups in which a leader has proposed to finalize.
-    finalized: BTreeSet<GroupId>,
+    finalize_proposed: BTreeSet<GroupId>,
     /// The groups with which the cluster was bootstrapped.
     initial_groups: BTreeSet<GroupId>,
 }
@@ -61,19 +61,21 @@ pub(crate) struct Upgrader {
 impl Upgrader {
     pub(crate) fn new(swarm: &Swarm, mut rng: Rng) -> Upgrader {
         Upgrader {
+            // `swarm.safety` is the duration of the phase with faults.
             finish_at: (swarm.upgrade.is_some() && rng.chance(80)).then(|| rng.below(swarm.safety + 1)),
             rng,
             last_correlation: 0,
             ordered: BTreeMap::new(),
             downgraded_at: BTreeMap::new(),
-            finalized: BTreeSet::new(),
+            finalize_proposed: BTreeSet::new(),
             initial_groups: swarm.shape.cluster().groups.iter().map(|fact| fact.group).collect(),
         }
     }
 
     /// Whether a group may have the new format version: it was finalized, or bootstrapped after another one was.
     fn may_have_next(&self, group: GroupId) -> bool {
-        self.finalized.contains(&group) || (!self.initial_groups.contains(&group) && !self.finalized.is_empty())
+        self.finalize_proposed.contains(&group)
+            || (!self.initial_groups.contains(&group) && !self.finalize_proposed.is_empty())
     }
 
     /// Gives some nodes the new version before they first start.
@@ -229,9 +231,10 @@ impl Upgrader {
         Address { node: leader, group, .. }: Address,
         entry: &Bytes,
     ) {
-        let is_below = cluster.memberships.members(group).is_some_and(|members| members.format_version < NEXT);
-        let is_below = is_below && Entry::leader(entry).is_none(); // A first entry lists members, too.
-        let Some(members) = Entry::members(entry).filter(|members| is_below && members.format_version == NEXT) else {
+        let can_finalize = cluster.memberships.members(group).is_some_and(|members| members.format_version < NEXT);
+        let can_finalize = can_finalize && Entry::leader(entry).is_none(); // A first entry lists members, too.
+        let Some(members) = Entry::members(entry).filter(|members| can_finalize && members.format_version == NEXT)
+        else {
             return;
         };
         let Some(ordered) = self.ordered.get(&group).copied() else {
@@ -252,7 +255,7 @@ impl Upgrader {
             );
         }
         // Some replicas, perhaps a majority, go back after their reports and before the entry arrives.
-        if self.finalized.insert(group) && self.rng.chance(25) {
+        if self.finalize_proposed.insert(group) && self.rng.chance(25) {
             for node in replicas {
                 if cluster.nodes[node].id != leader && self.rng.chance(60) {
                     ctx.schedule_at(ctx.now, Event::Downgrade { node });
@@ -274,7 +277,7 @@ impl Upgrader {
     /// new version again.
     pub(crate) fn on_refused(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize) {
         let id = cluster.nodes[node].id;
-        if self.finalized.is_empty() || cluster.nodes[node].supported_format == NEXT {
+        if self.finalize_proposed.is_empty() || cluster.nodes[node].supported_format == NEXT {
             ctx.fail("formats", ViolationClass::Safety, format!("{id} cannot read its own disk"));
         }
         ctx.count(CoverageKind::Growth, "downgraded too late");
@@ -289,9 +292,11 @@ fn unfinalized_groups(memberships: &Memberships) -> impl Iterator<Item = &Member
         .filter(|group| group.members.as_ref().is_some_and(|members| members.format_version < NEXT))
 }
 
-/// Whether all replicas of a group were healed. A voter that has lost its disk counts as missing if a retired one stays
-/// in its place: that change of members only ends when an operator admits the new disk, and no upgrade is finalized
-/// during a change. `MemberOperator::pending_work` finds a retired voter that stays without need.
+/// Whether all members of a group are on healthy nodes, and no membership change is waiting for a new disk.
+///
+/// If a voter has lost its disk, a retired voter stays in its place until an operator admits the new disk. That keeps
+/// the change open, and no upgrade is finalized during a change. `MemberOperator::pending_work` detects a retired voter
+/// that stays without this reason.
 fn is_fully_healed(cluster: &Cluster, group: &Membership) -> bool {
     let awaits_disk = |members: &Members| {
         !members.retired.is_empty() && members.voters.iter().any(|voter| !cluster.nodes.has_replica(group.id(), voter))

@@ -360,7 +360,7 @@ fn count_bundled(ctx: &mut Context<'_>, message: &Message) {
         }
         Message::Txn(TxnMessage::TxnBundleReply(reply)) => {
             for (attempts, name) in [(&reply.yes, "Vote"), (&reply.resolved, "Resolved"), (&reply.waiting, "waiting")] {
-                for _ in attempts.iter() {
+                for _ in attempts {
                     ctx.count(CoverageKind::Bundled, name);
                 }
             }

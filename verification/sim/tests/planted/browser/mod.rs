@@ -21,9 +21,9 @@ pub(crate) struct Browser {
 impl Browser {
     /// Starts a browser, if there is a `chromedriver` on the path.
     pub(crate) fn start() -> Option<Browser> {
-        let found =
+        let find_on_path =
             |name: &str| env::split_paths(&env::var_os("PATH")?).map(|dir| dir.join(name)).find(|path| path.exists());
-        let driver = Command::new(found("chromedriver")?).arg("--port=0").stdout(Stdio::piped()).spawn();
+        let driver = Command::new(find_on_path("chromedriver")?).arg("--port=0").stdout(Stdio::piped()).spawn();
         let mut driver = driver.expect("chromedriver starts");
         let mut output = BufReader::new(driver.stdout.take().expect("it is piped"));
         let port = port(&mut output);
@@ -32,7 +32,7 @@ impl Browser {
             args.push("--no-sandbox"); // Otherwise Chromium does not run as root.
         }
         let mut options = json!({ "args": args });
-        if let Some(binary) = found("chromium") {
+        if let Some(binary) = find_on_path("chromium") {
             options["binary"] = json!(binary);
         }
         let wanted = json!({ "browserName": "chrome", "goog:chromeOptions": options, "goog:loggingPrefs": { "browser": "ALL" } });

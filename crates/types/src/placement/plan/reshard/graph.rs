@@ -20,8 +20,9 @@ impl AdjacencyLists {
         let mut starts = vec![0; count + 1];
         let mut items = Vec::new();
         for same in entries.chunk_by(|one, next| (one.0, one.1) == (next.0, next.1)) {
-            items.push((same[0].1, same.iter().map(|entry| entry.2).sum()));
-            starts[same[0].0 as usize + 1] += 1;
+            let (vertex, index, _) = same[0];
+            items.push((index, same.iter().map(|(_, _, weight)| *weight).sum()));
+            starts[vertex as usize + 1] += 1;
         }
         for vertex in 0..count {
             starts[vertex + 1] += starts[vertex];
@@ -118,6 +119,8 @@ impl Graph {
                 break;
             }
         }
+
+        // Renumber the remaining labels from 0.
         let mut numbers = vec![None; self.len()];
         let mut count = 0;
         for label in &mut labels {

@@ -27,7 +27,7 @@ use crate::planted::{Bug, planted};
 pub const PLAN_LIMIT: usize = MOVED_PER_CLUSTER_LIMIT;
 /// The most transactions that are read from a cluster's history for a plan.
 pub const SAMPLE_LIMIT: usize = 1_000_000;
-/// A plan from the history must take this share of all transactions off the paths between groups.
+/// A plan from the history must reduce the share of cross-group transactions by at least this much.
 const MIN_GAIN: f64 = 0.05;
 /// Its gain must also be this many standard deviations of what chance would give.
 const SIGNIFICANCE: f64 = 3.0;
@@ -162,7 +162,7 @@ impl ReshardEffect {
                 let now = present.group_of(*account)?;
                 Some((now, targets.get(account).copied().unwrap_or(now)))
             }));
-            for (_, after) in groups.iter() {
+            for (_, after) in &groups {
                 *loads.entry(*after).or_default() += 1;
             }
             let now = groups.iter().any(|(group, _)| *group != groups[0].0);

@@ -7,8 +7,8 @@ use std::cmp::Reverse;
 
 use super::graph::{Graph, Tally};
 
-/// A cluster has at most this part of a group's load. Small clusters can be spread evenly, and large ones keep a few
-/// big communities whole, so each is tried.
+/// A cluster's load is limited to a group's load divided by one of these numbers. Small clusters can be spread evenly,
+/// and large ones keep a few big communities whole, so each is tried.
 const CLUSTERS_PER_GROUP: [u64; 3] = [8, 3, 1];
 /// Maximum number of passes over the vertices of one level.
 const PASSES: usize = 8;
@@ -168,11 +168,12 @@ impl Partition {
         !order.is_empty()
     }
 
-    /// Makes at most `moves` moves, in whole units, those with the greatest gain for each move first. No group gets
-    /// more load than the limit: the most rewarding moves all lead to the same hub.
+    /// Makes at most `moves` moves in whole units, beginning with the greatest gain per move. A *unit* is the moves of
+    /// one cluster, as (vertex, target group). The load limit is enforced, because the most rewarding moves all lead to
+    /// the same hub.
     fn take_best(&mut self, graph: &Graph, mut units: Vec<Vec<(usize, usize)>>, mut moves: usize) {
         let mut tally = Tally::new(self.loads.len());
-        // A unit that does not fit or pay may do so after others.
+        // A unit that does not fit, or gains nothing, may become worthwhile after others have moved.
         for _ in 0..PASSES {
             let rate =
                 |unit: Vec<_>| (self.try_moves(graph, &unit, &mut tally, false).0 as f64 / unit.len() as f64, unit);

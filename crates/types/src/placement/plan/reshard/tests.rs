@@ -1,4 +1,4 @@
-//! Tests of the planner.
+//! Tests the resharding planner, which moves accounts that trade with each other into the same group.
 
 use super::*;
 use crate::placement::account_locations::MOVED_PER_SHARD_LIMIT;
@@ -24,12 +24,13 @@ fn traffic(seed: u64, count: usize, (accounts, size): (u64, u64), hub: u64) -> T
     sample
 }
 
+/// The placement after the proposed moves.
 fn after(proposal: &ReshardProposal, mut present: CurrentPlacement) -> CurrentPlacement {
     present.hosts.extend(proposal.moves.iter().map(|(planned, _)| (planned.account, planned.host.unwrap())));
     present
 }
 
-/// Accounts of a group, by birth.
+/// The accounts that are in a group, in order of id. Call it before any account has moved.
 fn born_in(present: &CurrentPlacement, group: u16) -> impl Iterator<Item = AccountId> {
     (1..).map(AccountId).filter(move |account| present.group_of(*account) == Some(GroupId(group)))
 }
@@ -75,7 +76,8 @@ fn a_plan_that_only_fits_the_noise_of_its_sample_is_not_proposed() {
     assert!(fitted.effect.share_after() < 0.5 && fresh.share_after() > 0.63, "{:?} {fresh:?}", fitted.effect);
     let validated = from_history(&sample, &present, usize::MAX);
     assert!(validated.moves.is_empty() && validated.effect.share_after() > 0.62, "{:?}", validated.effect);
-    // A few transactions gain five points by luck.
+    // In a tiny sample, a plan can reduce the share of cross-group transactions by five percentage points through luck
+    // alone.
     for seed in 0..100 {
         assert_eq!(from_history(&traffic(seed, 60, (12, 12), 0), &present, usize::MAX).moves, [], "seed {seed}");
     }
@@ -126,6 +128,7 @@ fn an_account_goes_to_its_birth_shard_or_to_its_partners_shard_while_that_has_ro
     let [first, second] = [near[0], near[1]].map(|account| present.map.shard_of(account));
     assert_eq!(hosts(&present), [first, second, first, first]);
 
+    // Leave space for only one more moved account. An account that returns to its birth shard needs none.
     for tally in present.map.moved_accounts.iter_mut() {
         tally.count = MOVED_PER_SHARD_LIMIT as u32;
     }

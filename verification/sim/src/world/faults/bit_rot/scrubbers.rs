@@ -129,7 +129,7 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mu
     for node in 0..cluster.nodes.len() {
         if cluster.nodes[node].is_up() && !cluster.nodes[node].paused {
             let findings = runtime.bit_rot.scrubbers.advance(ctx, &mut cluster.nodes, node);
-            for finding in findings.iter() {
+            for finding in &findings {
                 runtime.bit_rot.scrubbers.report(ctx, &mut cluster.nodes, node, finding);
             }
             runtime.bit_rot.scrubbers.check_all(ctx, &mut cluster.nodes, node);
