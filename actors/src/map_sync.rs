@@ -268,7 +268,12 @@ impl MapSyncDriver {
             };
             match blocking(&log, store).await {
                 Ok(true) => {
-                    tracing::info!(target: "audit", node = %self.node, version = %list.version, "stored an access list");
+                    tracing::info!(
+                        target: "audit",
+                        node = %self.node,
+                        version = %list.version,
+                        "stored an access list"
+                    );
                     self.with(|sync, _| sync.on_access_saved(list));
                 }
                 Ok(false) => {}

@@ -10,11 +10,11 @@
 //! | layer | modules |
 //! |---|---|
 //! | tables | [`collections`] |
-//! | storage | [`lsm`]: rows that never change; [`wal`]: the write-ahead log; [`mirror`]: small files that are stored twice |
-//! | replicated state machine; policies | [`ledger`]; [`balancer`]: when to move shards and leaders, and to replace nodes |
+//! | storage | [`lsm`]: rows that never change; [`wal`]: the write-ahead log; [`mirror`]: small files stored twice |
+//! | replicated state machine; policies | [`ledger`]; [`balancer`]: when to move shards or leaders, or replace nodes |
 //! | new clusters | [`bootstrap`]: `cluster init`, and nodes without data |
 //! | interface of the roles | [`role`] |
-//! | roles | [`paxos`] replicates the log within a group, [`txn`] commits transactions across groups, and moves shards, [`placer`] executes placement events |
+//! | roles | [`paxos`]: replication; [`txn`]: commits across groups, shard moves; [`placer`]: placement events |
 //! | damaged disks | [`scrub`]: reads all files in the background, and verifies their checksums |
 //! | disasters | [`recover`]: merges the surviving replicas into a backup |
 

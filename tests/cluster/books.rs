@@ -299,7 +299,8 @@ fn a_name_has_one_outcome(caller @ BlockingBooks { cluster, books }: &BlockingBo
     let found = cluster.block_on(books.read(&reads, None)).unwrap();
     assert!(matches!(
         &found[..],
-        [ReadValue::Account(None), ReadValue::Value(Some(_)), ReadValue::Account(Some(alice))] if alice.balance == parse("79.00")
+        [ReadValue::Account(None), ReadValue::Value(Some(_)), ReadValue::Account(Some(alice))]
+            if alice.balance == parse("79.00")
     ));
 
     // Of four different payments that race for one name, exactly one commits.

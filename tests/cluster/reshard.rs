@@ -43,7 +43,10 @@ impl TestCluster {
         wait_until(&format!("a move of accounts in phase {phase:?}"), || {
             let leader = self.await_leader(G1, None);
             let found = self.try_ask(leader, G1, OperatorCall::Moves(NoArguments {}));
-            matches!(found, Some(OperatorAnswer::Moves(page)) if page.accounts.iter().any(|moving| moving.progress.phase == phase))
+            matches!(
+                found,
+                Some(OperatorAnswer::Moves(page)) if page.accounts.iter().any(|moving| moving.progress.phase == phase)
+            )
         });
     }
 

@@ -519,9 +519,10 @@ fn the_placement_group_is_bootstrapped_by_zones_and_stays_where_it_was_bootstrap
 #[test]
 fn zones_are_checked_and_exported() {
     let crowded = Settings::parse(&zoned("aababcabc"), "a").unwrap();
-    assert!(
-        matches!(&crowded.layout_warnings()[..], [one] if one.starts_with("g1 has a majority of its voters in zone `a`"))
-    );
+    assert!(matches!(
+        &crowded.layout_warnings()[..],
+        [one] if one.starts_with("g1 has a majority of its voters in zone `a`")
+    ));
     assert_eq!(Settings::parse(&crowded.export(), "again").unwrap().cluster_map(), crowded.cluster_map());
     let error = Settings::parse(&zoned("a b"), "a").unwrap_err();
     assert!(error.at.is_some() && error.message.starts_with("a zone must have 1 to 64"), "{error}");

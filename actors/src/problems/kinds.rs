@@ -79,7 +79,8 @@ kinds! {
     DISK_FULL: "disk_full", Warning, logged_after(0), "add disk space to NODE, or move shards to groups on other nodes; delete nothing in its data directory";
     CERTIFICATE_DUE: "certificate_due", Warning, logged_after(0), "replace the identity file of NODE, from `drachma access cert renew NODE` or your CA; it needs no restart";
     NO_ROOM_FOR_COPY: "no_room_for_copy", Replica, logged_after(0), "add disk space to NODE, or give its place in GROUP to another node";
-    CERTIFICATE_EXPIRED: "certificate_expired", Replica, logged_after(0), "replace the identity file of NODE; it needs no restart";
+    CERTIFICATE_EXPIRED: "certificate_expired", Replica, logged_after(0),
+        "replace the identity file of NODE; it needs no restart";
     CERTIFICATE_REVOKED: "certificate_revoked", Replica, logged_after(0), "if you still trust NODE, replace its identity file, from `drachma access cert renew NODE` or your CA; otherwise run `drachma group member replace NODE NEW`";
     RELOAD_FAILED: "reload_failed", Warning, logged_after(0), "correct the file that the log of NODE names, before you restart NODE";
     ACCESS_STALE: "access_stale", Warning, shown_after(2), "let NODE reach the placement group; if that is lost, run `drachma cluster placement reset`; if it has no list, run `drachma access apply`";

@@ -103,7 +103,13 @@ impl AuditLog {
     /// Logs an admitted call of the placer on a node if it changes the cluster.
     pub(crate) fn ordered(placer: NodeId, group: GroupId, call: &OperatorCall) {
         if call.is_change() {
-            tracing::info!(target: "audit", %placer, %group, ?call, "admitted a placer's call that changes the cluster");
+            tracing::info!(
+                target: "audit",
+                %placer,
+                %group,
+                ?call,
+                "admitted a placer's call that changes the cluster"
+            );
         }
     }
 
@@ -111,7 +117,13 @@ impl AuditLog {
     pub(crate) fn tick(&self) {
         let events = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         for ((kind, serial), count) in events.into_iter().filter(|(_, count)| *count > MAX_LINES_PER_TICK) {
-            tracing::warn!(target: "audit", kind, serial, omitted = count - MAX_LINES_PER_TICK, "too many events to log each");
+            tracing::warn!(
+                target: "audit",
+                kind,
+                serial,
+                omitted = count - MAX_LINES_PER_TICK,
+                "too many events to log each"
+            );
         }
     }
 

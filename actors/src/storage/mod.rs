@@ -3,7 +3,7 @@
 //! | in the data directory | contents |
 //! |---|---|
 //! | `identity` | the directory's owner and its cluster's immutable settings; the last file that formatting writes |
-//! | `map` | the node's [cluster map](drachma_protocol::placement::cluster), replaced before the node acts on a change |
+//! | `map` | the node's [cluster map](drachma_protocol::placement::cluster), saved before the node acts on it |
 //! | `access` | the cluster's [access list](drachma_protocol::placement::access) and the node's own revocations |
 //! | `twins/` | second copies of `identity`, `map`, `access` and the snapshots |
 //! | `cluster.toml` | only on a node that joined without a configuration: the one that it took from its cluster |
@@ -14,9 +14,9 @@
 //! | `segments/00000001.segment`, ... | the segments of the log, see [`drachma_protocol::wal`] |
 //! | `summary` | the state of the log about a second ago, see [`drachma_protocol::wal::summary`] |
 //! | `promises/g1`, ... | the second copy of each group's promise, see [`drachma_protocol::wal::promise`] |
-//! | `snapshots/g1-42.snapshot`, ... | a group's state after 42 entries, see [`drachma_protocol::ledger::snapshot::file`] |
+//! | `snapshots/g1-42.snapshot`, ... | g1's state after 42 entries: [`drachma_protocol::ledger::snapshot::file`] |
 //! | `snapshots/g1.unfinished`, `segments/unfinished` | an incomplete snapshot and segment; useless after a crash |
-//! | `history/*.rows` | the part of the history that a running node does not keep in memory, see [`drachma_protocol::lsm`] |
+//! | `history/*.rows` | the history that a running node does not keep in memory, see [`drachma_protocol::lsm`] |
 //! | `scrub` | where the [scrubber](drachma_protocol::scrub) is in the history; may be lost |
 //! | `aside/g1-ID`, ... | the files of a replica that has left the node |
 //! | `quarantine/g1`, ... | the slot of an entry that has panicked, and how often |

@@ -302,7 +302,9 @@ impl Bench<'_> {
             Ok(line(format!("backup --follow: at most {:.1} s behind", worst.as_secs_f64()))?)
         };
         tokio::select! {
-            ended = output("backup --follow", child) => Err(Failure::failed(format!("the backup has ended: {}", ended?))),
+            ended = output("backup --follow", child) => {
+                Err(Failure::failed(format!("the backup has ended: {}", ended?)))
+            }
             watched = watch => watched,
         }
     }

@@ -79,7 +79,8 @@ fn names(groups: &[GroupId]) -> String {
 /// ```no_run
 /// # use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, Client};
 /// # async fn follow(client: Client) -> Result<(), ChangesError> {
-/// let mut changes = client.changes(ChangeCursor::start(client.cluster()), ChangeFilter::LEDGER, None).await?.read_ahead();
+/// let start = ChangeCursor::start(client.cluster());
+/// let mut changes = client.changes(start, ChangeFilter::LEDGER, None).await?.read_ahead();
 /// while let Some(window) = changes.next(None).await? {
 ///     for rows in window.transactions() {
 ///         println!("{rows:?}");

@@ -473,7 +473,9 @@ impl<'a> RetryLoop<'a> {
         let attempts = &mut self.attempts;
         tokio::select! {
             biased;
-            ended = poll_fn(|context| poll_attempts(outstanding, attempts, context)) => Event::AttemptEnded(Box::new(ended)),
+            ended = poll_fn(|context| poll_attempts(outstanding, attempts, context)) => {
+                Event::AttemptEnded(Box::new(ended))
+            }
             () = poll_fn(|context| poll_side_task(&mut self.map_probe, context)) => Event::MapProbed,
             () = sleep_until(wake) => match self.deadline {
                 Some(deadline) if deadline <= Instant::now() => Event::DeadlinePassed,

@@ -368,7 +368,7 @@ fn reversals_share_slots_and_never_exceed_their_payment() {
         made("p", &Payment { reference: Some("inv-88".to_owned()), ..pay("alice bob 20.00, alice fees 0.20") }, None);
     let reversal_after = |name, amounts, earlier: &[&Transaction]| {
         sent(&plan(name, &reverse("p", amounts), Some(&paid)), |inputs| {
-            for reversal in earlier.iter() {
+            for reversal in earlier {
                 see(inputs, reversal);
             }
         })

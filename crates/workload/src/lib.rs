@@ -4,15 +4,17 @@
 //! connections. The caller sends the operations and passes in the results. If it keeps each pair as an [`Observation`],
 //! it can check the workload's invariant afterwards.
 //!
-//! | file | workload | invariant |
-//! |---|---|---|
-//! | [`transfer`] | transfers between accounts 1 to N | the responses explain the balance of every account |
-//! | [`bank`] | Jepsen's bank: transfers, and reads of all accounts at once | a read shows all accounts, none below zero, the right total |
-//! | [`ledger`] | Jepsen's ledger: deposits, then concurrent withdrawals | no account pays out more than came in |
-//! | [`cycle`] | FoundationDB's cycle: keys form a ring, three successors are rewired | the ring has its full length |
-//! | [`ycsb`] | YCSB A to F: records of ten fields | a read shows whole records, each field its own value |
-//! | [`tpcb`] | TPC-B: account, teller, branch and history together | the four sums are equal |
-//! | [`smallbank`] | SmallBank, conserving: two accounts per customer | all accounts add up to zero, no savings below it |
+//! - [`transfer`]: transfers between accounts 1 to N. Invariant: the responses explain the balance of every account
+//! - [`bank`]: Jepsen's bank: transfers, and reads of all accounts at once. Invariant: a read shows all accounts, none
+//!   below zero, the right total
+//! - [`ledger`]: Jepsen's ledger: deposits, then concurrent withdrawals. Invariant: no account pays out more than came
+//!   in
+//! - [`cycle`]: FoundationDB's cycle: keys form a ring, three successors are rewired. Invariant: the ring has its full
+//!   length
+//! - [`ycsb`]: YCSB A to F: records of ten fields. Invariant: a read shows whole records, each field its own value
+//! - [`tpcb`]: TPC-B: account, teller, branch and history together. Invariant: the four sums are equal
+//! - [`smallbank`]: SmallBank, conserving: two accounts per customer. Invariant: all accounts add up to zero, no
+//!   savings below it
 //!
 //! The last four generate [`jobs`]: transactions, and reads of several things at once. [`spec`] wraps all seven in one
 //! interface, from the setup to the final check.

@@ -250,7 +250,8 @@ impl WorkloadSpec {
     /// Returns a description of the violation.
     pub fn check_end(&self, data: &FinalData) -> Result<(), String> {
         match self {
-            WorkloadSpec::Transfer(_) | WorkloadSpec::Ycsb(_) => Ok(()), // Covered by the ledger's own sums and the checks of each read.
+            // Covered by the ledger's own sums and the checks of each read.
+            WorkloadSpec::Transfer(_) | WorkloadSpec::Ycsb(_) => Ok(()),
             WorkloadSpec::Bank(bank) => {
                 let found = bank.accounts.iter().map(|id| (*id, data.accounts.get(id).copied()));
                 bank::check(bank, &found.collect::<Vec<_>>())

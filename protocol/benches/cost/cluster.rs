@@ -138,7 +138,8 @@ impl Cluster {
                     self.inbox.push_back((to, Input::TaskDone));
                 }
                 Effect::Trace(_) => {}
-                Effect::Group(_) | Effect::Owners(_) | Effect::AccountLocations(_) | Effect::Access(_) => {} // No cluster map is kept here.
+                // No cluster map is kept here.
+                Effect::Group(_) | Effect::Owners(_) | Effect::AccountLocations(_) | Effect::Access(_) => {}
                 other => panic!("nothing is read back: {other:?}"),
             }
         }

@@ -544,7 +544,7 @@ fn a_dead_node_is_replaced_in_all_its_groups_after_dead_after() {
 fn a_spare_must_know_the_format_version_of_its_groups() {
     let repair = |version, old| {
         let mut cluster = Cluster::new();
-        for fact in cluster.map.groups.iter_mut() {
+        for fact in &mut cluster.map.groups {
             fact.format_version = version;
         }
         cluster.disks.insert(NodeId(10), 40);

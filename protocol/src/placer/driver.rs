@@ -134,7 +134,11 @@ impl EventDriver {
             reports.time_out(now, &mut self.routes);
 
             let mut next = next_steps(event, cluster, reports);
-            planted!(Bug::OrderedBeforeLogged => next.requests.extend(unlogged_requests(event, &next.stages, cluster, reports)), else {});
+            planted!(
+                Bug::OrderedBeforeLogged =>
+                    next.requests.extend(unlogged_requests(event, &next.stages, cluster, reports)),
+                else {}
+            );
 
             // A step's silence accumulates only while it is uninterrupted.
             let silence = |step| reports.silences.get(&step).map_or(Span(0), |so_far| Span(so_far.0 + elapsed.0));

@@ -46,7 +46,10 @@ fn exclusive_action(row: &ChangeContent) -> Option<ExclusiveAction> {
 
 /// Whether a row is a posting under an id that its transaction derives. Any other transaction may use that id, too.
 fn has_derived_id(txn: TxnId, row: &ChangeContent) -> bool {
-    matches!(row, ChangeContent::Posted(posting) if posting.kind == PostingKind::Within && txn.derives(posting.transfer.id))
+    matches!(
+        row,
+        ChangeContent::Posted(posting) if posting.kind == PostingKind::Within && txn.derives(posting.transfer.id)
+    )
 }
 
 /// A source's vote on a transaction.

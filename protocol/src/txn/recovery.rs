@@ -14,7 +14,7 @@
 //! | I3 | own or older | decided | the decision |
 //! | I4 | older | nothing | abort: its `Begin` had no effect, or never will |
 //! | I5 | own | nothing | abort: a leader knows each of its attempts until their `Begin` has had no effect |
-//! | I6 | own or older | nothing, but there is another attempt | abort: a retry begins only after the previous one ended |
+//! | I6 | own or older | nothing, but there is another attempt | abort: a retry begins only after the last one ended |
 //!
 //! A commit is deleted only when every participant has applied it, and a participant never reverts what it has applied.
 //! So an abort of rows I4 to I6 only reaches participants for which it is right. This is presumed abort.
@@ -23,11 +23,11 @@
 //!
 //! | row | failed | record | action |
 //! |---|---|---|---|
-//! | T1 | before `Begin` was chosen | none | none: participants inquire when they hear the new leader, or after a while; see rows I4 to I6 |
+//! | T1 | before `Begin` was chosen | none | none: participants inquire on a new leader or a timeout (I4 to I6) |
 //! | T2 | after `Begin` | undecided, time remains | request the votes again for the same attempt |
 //! | T3 | after `Begin` | undecided, its deadline has passed | decide abort |
 //! | T4 | after `Decide` | decided, with other participants | send the decision until all have acknowledged it |
-//! | T4 | before the last acknowledgement | the same, because acknowledgements are not logged | the same: they acknowledge again |
+//! | T4 | before the last acknowledgement | the same: those are not logged | the same: they acknowledge again |
 //! | T5 | before `Forget` | decided, without other participants | forget |
 
 use std::cmp::Ordering;

@@ -658,7 +658,8 @@ impl Recoverer {
         let is_disturbed = is_second && (!is_complete || is_summary_damaged || last_damaged >= Some(cursor.segment));
         let (state, maybe_truncated) = match cursor.end {
             SegmentEnd::Bad { offset, .. } => planted!(
-                Bug::TruncatedTailCut => (if is_disturbed { SegmentState::MaybeTruncated } else { SegmentState::Open }, None),
+                Bug::TruncatedTailCut =>
+                    (if is_disturbed { SegmentState::MaybeTruncated } else { SegmentState::Open }, None),
                 else (SegmentState::MaybeTruncated, Some(RecordPosition { segment: cursor.segment, offset }))
             ),
             _ if is_disturbed => (SegmentState::MaybeTruncated, None),

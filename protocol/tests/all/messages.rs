@@ -286,7 +286,10 @@ fn every_definition_matches_the_code() {
     );
     records!(definitions, checked: AccessVersion, AccessList);
     tolerant_records!(definitions, checked: AccessCall, AccessPage, SetAccessCall, DenyCall, AccessRefusal);
-    records!(definitions, checked: CutCall, TrialBalanceRequest, CompletenessRequest, GroupPosition, TrialBalance, CodeTotals, PeriodFence);
+    records!(
+        definitions, checked: CutCall, TrialBalanceRequest, CompletenessRequest, GroupPosition, TrialBalance,
+        CodeTotals, PeriodFence
+    );
     choices!(definitions, checked, owned, KINDS:
         CutRequest, CutAnswer, ChangesCall, ChangesAnswer, ChangeContent, Transition
     );
@@ -294,7 +297,9 @@ fn every_definition_matches_the_code() {
         CheckRequest, StateCheck, Checksums, KeysCheck, StreamOrigin, ReplicaWatermark, RowsRequest,
         RowsPage
     );
-    records!(definitions, checked: KeysRequest, ShardKeys, Change, ChangeFilter, Posting, OutcomeChange, AccountClosure);
+    records!(
+        definitions, checked: KeysRequest, ShardKeys, Change, ChangeFilter, Posting, OutcomeChange, AccountClosure
+    );
     records!(definitions, checked: RecordsRequest, RecordFilter, RecordsPage, ListedRecord);
     choices!(definitions, checked, named, ALL: PostingKind, FinalizeUpgradeResult, FenceRefusal);
     for pair in ["AmountRange", "Moment", "Ancestor", "Creation", "KeyChange"] {
@@ -302,7 +307,10 @@ fn every_definition_matches_the_code() {
         checked.insert(pair.to_owned());
     }
     choices!(definitions, checked, owned, KINDS: CatalogOrder, CatalogResult, Goal, EventAuthor, StepStage);
-    choices!(definitions, checked, named, ALL: Setting, NodeMarker, ClusterEventKind, EventState, MemberRole, OrderKind, SkipCause);
+    choices!(
+        definitions, checked, named, ALL: Setting, NodeMarker, ClusterEventKind, EventState, MemberRole, OrderKind,
+        SkipCause
+    );
     for pair in
         ["SettingValue", "NodeMark", "NodeRole", "LeaderGoal", "Cancellation", "ShardPair", "AccountCount", "Partner"]
     {

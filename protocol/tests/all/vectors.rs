@@ -596,7 +596,13 @@ fn routes() -> Vec<Value> {
         json!({ "account": account.to_string(), "map": plain(&to_vec(map)), "shard": shard })
     };
     let keys = ["a", "user", "user/7", "user/8", "/", "\u{20ac}/x"];
-    let of_key = |map: &ShardMap, text: &str| json!({ "key": text, "map": plain(&to_vec(map)), "shard": map.shard_of_key(&key(text)).0 });
+    let of_key = |map: &ShardMap, text: &str| {
+        json!({
+            "key": text,
+            "map": plain(&to_vec(map)),
+            "shard": map.shard_of_key(&key(text)).0
+        })
+    };
     maps.iter()
         .flat_map(|map| accounts.map(|account| route(map, account)).into_iter().chain(keys.map(|k| of_key(map, k))))
         .collect()

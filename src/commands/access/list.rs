@@ -30,7 +30,12 @@ pub(super) enum ListCommand {
         #[arg(long, value_name = "DIR", value_parser = crate::cli::files::local(), conflicts_with = "from")]
         offline: Option<PathBuf>,
         /// Read the newest list of this backup; the cluster need not run
-        #[arg(long, value_name = "URL", value_parser = crate::cli::files::location, conflicts_with_all = ["from", "offline"])]
+        #[arg(
+            long,
+            value_name = "URL",
+            value_parser = crate::cli::files::location,
+            conflicts_with_all = ["from", "offline"]
+        )]
         backup: Option<String>,
         /// The file with that backup's encryption key
         #[arg(long, value_name = "FILE", requires = "backup")]

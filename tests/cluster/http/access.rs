@@ -124,7 +124,12 @@ fn stored_markup_stays_data(_: &TestCluster, api: &Api) {
     let metadata = json!({"<b>": "<img src=x onerror=alert(1)>\u{0}\r\n"});
     let key = "../../v1/h15?<script>";
     let writes = json!([{"key": key, "put": "</script>"}]);
-    let body = json!({"transfers": [leg("bank", "h15", "1.00")], "reference": "=cmd|' /c'!A1", "metadata": metadata, "writes": writes});
+    let body = json!({
+        "transfers": [leg("bank", "h15", "1.00")],
+        "reference": "=cmd|' /c'!A1",
+        "metadata": metadata,
+        "writes": writes
+    });
     api.pay("h15", &body).assert_status(201);
     let shown = api.with("Accept", "text/html").transaction("h15").has(json!({"metadata": metadata}));
     assert_eq!(shown.header("content-type"), "application/json");

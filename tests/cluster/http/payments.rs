@@ -102,9 +102,10 @@ fn a_reused_key_is_a_conflict_on_every_path(_: &TestCluster, api: &Api) {
         reply.assert_problem(422, "idempotency_conflict").has(json!({"id": "h4", "existing": first.json}));
     }
     let batch = api.post("/v1/batch", json!({"transactions": [{"id": "h4", "transfers": [legs[0]]}]}));
-    batch
-        .assert_status(200)
-        .has(json!({"conflict": 1, "results": [{"status": 422, "problem": {"code": "idempotency_conflict", "existing": null}}]}));
+    batch.assert_status(200).has(json!({
+        "conflict": 1,
+        "results": [{"status": 422, "problem": {"code": "idempotency_conflict", "existing": null}}]
+    }));
     assert_has(&api.account("h4:a"), &json!({"balance": "9.00", "held": "1.00"}));
 }
 

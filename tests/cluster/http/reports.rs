@@ -64,7 +64,14 @@ fn a_report_has_the_signs_of_its_chart(cluster: &TestCluster, api: &Api) {
         "ledger": "EUR",
         "complete": false,
         "lines": [
-            {"label": "Cash", "type": "asset", "match": "bank", "opening": "100.00", "change": "800.05", "closing": "900.05"},
+            {
+                "label": "Cash",
+                "type": "asset",
+                "match": "bank",
+                "opening": "100.00",
+                "change": "800.05",
+                "closing": "900.05"
+            },
             {"opening": "100.00", "debits": "20.00", "credits": "800.00", "change": "780.00", "closing": "880.00"},
             {"label": "Fees", "code": 2, "closing": "20.00"},
             {"label": "unassigned", "type": null, "closing": "0.05"},

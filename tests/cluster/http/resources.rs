@@ -71,7 +71,14 @@ fn ledgers_and_accounts_are_created_once(_: &TestCluster, api: &Api) {
     pay("gold:1", "vault", "b").assert_status(201).has(json!({"transfers": [{"amount": "1.500"}]}));
     let codes =
         json!([{"code": 1, "accounts": 5, "balance": "1.500"}, {"code": 9, "accounts": 1, "balance": "-1.500"}]);
-    let sums = json!({"ledger": "gold", "accounts": 6, "debits": "1.500", "credits": "1.500", "balance": "0.000", "codes": codes});
+    let sums = json!({
+        "ledger": "gold",
+        "accounts": 6,
+        "debits": "1.500",
+        "credits": "1.500",
+        "balance": "0.000",
+        "codes": codes
+    });
     api.get("/v1/ledgers/gold/trial-balance").assert_status(200).has(sums);
 
     let close = |name, closed| {
@@ -94,7 +101,14 @@ fn a_statement_has_opening_running_and_closing_balances(cluster: &TestCluster, a
 
     let path = "/v1/ledgers/EUR/accounts/s:a/entries";
     let rows = json!([
-        {"transaction": "s:1", "other": "bank", "amount": "5.00", "balance": "15.00", "reference": "inv-1", "at": since},
+        {
+            "transaction": "s:1",
+            "other": "bank",
+            "amount": "5.00",
+            "balance": "15.00",
+            "reference": "inv-1",
+            "at": since
+        },
         {"transaction": "s:1", "other": "s:b", "amount": "-14.00", "balance": "1.00"},
     ]);
     let period = format!("{path}?since={since}&until={until}");

@@ -82,9 +82,10 @@ fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
         greet(&company.issue_with(&[name], |params| params.not_before = date_time_ymd(1970, 1, 1) + since))
     };
     assert!(matches!(greet_as_node("n7.node.drachma", 3), Received::Welcome), "a new node may ask to join");
-    assert!(
-        matches!(greet_as_node("n7.node.drachma", 5), Received::Goodbye(goodbye) if goodbye.text.contains("n7 has expired"))
-    );
+    assert!(matches!(
+        greet_as_node("n7.node.drachma", 5),
+        Received::Goodbye(goodbye) if goodbye.text.contains("n7 has expired")
+    ));
     assert!(matches!(greet_as_node("n1.node.drachma", 5), Received::Welcome), "it has joined");
     let unknown = drachma_tls::Authority::generate().unwrap().user(&Default::default(), "owner.user.drachma", 1);
     for (identity, message) in [

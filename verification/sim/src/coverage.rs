@@ -39,7 +39,9 @@ names! {
         Lagging, Level, Denied, Deposed,
     }
     VOTES, vote of VoteKind: { Yes, No(_), Die, Expired, AlreadyCommitted, Moved, Denied }
-    LEADER_TRANSFERS, leader_transfer of LeaderTransferResult: { Moved, Already, NotMember, Down, Lagging, NotTaken, Busy }
+    LEADER_TRANSFERS, leader_transfer of LeaderTransferResult: {
+        Moved, Already, NotMember, Down, Lagging, NotTaken, Busy
+    }
     ADMISSIONS, admission of ReplaceDiskResult: { Admitted, Already, NotMember, Down, NoQuorum, Busy }
     ORDERS, order of OrderResult: {
         Accepted, Outdated, SameGroup, NoSuchGroup, OtherTarget, TooMany, NotMoving, Invalid, TargetDown, TooManyGuests,

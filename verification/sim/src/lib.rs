@@ -25,7 +25,7 @@
 //! | [`recorded`] | histories of real clients, read from a file |
 //! | `planted` | hunts for known bugs, in a build that has them |
 //! | [`coverage`] | counts of everything that can happen |
-//! | [`trace`], [`trace_event`], `trace_rows` | a hash of every run; after a failure its events, as lines or for a trace viewer |
+//! | [`trace`], [`trace_event`], `trace_rows` | each run's hash; a failure's events, as lines or for a viewer |
 
 pub mod backup;
 mod bootstrap;

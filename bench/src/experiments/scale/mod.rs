@@ -53,7 +53,12 @@ pub(crate) struct ScaleOptions {
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = value_parser!(u64).range(1..=7))]
     replicas: u64,
     /// Each node's share of a core
-    #[arg(long, default_value_t = DEFAULT_QUOTA, value_name = "PERCENT", value_parser = value_parser!(u64).range(1..=100))]
+    #[arg(
+        long,
+        default_value_t = DEFAULT_QUOTA,
+        value_name = "PERCENT",
+        value_parser = value_parser!(u64).range(1..=100)
+    )]
     quota: u64,
     /// Runs per row; with 0, only show and draw the --results
     #[arg(long, default_value_t = 5, value_name = "COUNT", value_parser = value_parser!(u64).range(0..=1000))]

@@ -234,9 +234,10 @@ fn a_lookup_shows_what_was_reversed_and_captured_of_each_transfer() {
     {
         assert_eq!(lookup.on_answer(Ok(answer)), None);
     }
-    assert!(
-        matches!(lookup.question(), DriverRequest::Titles(ids) if ids.len() == 2 && ids.iter().all(|id| titles.contains_key(id)))
-    );
+    assert!(matches!(
+        lookup.question(),
+        DriverRequest::Titles(ids) if ids.len() == 2 && ids.iter().all(|id| titles.contains_key(id))
+    ));
     assert_eq!(lookup.on_answer(Ok(DriverResponse::Titles(titles))), None);
     let Details { hold, captured, reversed, reversals, .. } = lookup.on_answer(Ok(euros())).unwrap().unwrap();
     let state = HoldState { state: PendingState::Posted, expires_at: Some(Date(9)), ended_by: Some(parse("d")) };

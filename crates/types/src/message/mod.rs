@@ -2,7 +2,7 @@
 //!
 //! | modules | contents |
 //! |---|---|
-//! | [`client`], [`cut`], [`level`], [`report`], [`token`] | the public protocol; see `docs/reference/wire-protocol.md` |
+//! | [`client`], [`cut`], [`level`], [`report`], [`token`] | the public protocol: `docs/reference/wire-protocol.md` |
 //! | [`operator`] | requests of the command line |
 //! | [`health`], [`damage`] | problem reports |
 //! | [`members`], [`placer`] | changes to the shape of a cluster |

@@ -134,8 +134,8 @@ wire_enum!(OperatorCall {
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => Claims, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
     40 => Load, 41 => Measure, 42 => Activity,
-    50 => MoveAccounts, 51 => AccountOrder, 52 => MovedAccounts, 53 => LocateAccounts, 60 => Restore, 61 => FinalizeUpgrade,
-    70 => Access, 71 => SetAccess, 72 => Deny,
+    50 => MoveAccounts, 51 => AccountOrder, 52 => MovedAccounts, 53 => LocateAccounts, 60 => Restore,
+    61 => FinalizeUpgrade, 70 => Access, 71 => SetAccess, 72 => Deny,
 });
 
 impl OperatorCall {
@@ -266,17 +266,17 @@ wire_enum!(OperatorAnswer {
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => Claims, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
     40 => Load, 41 => Measure, 42 => Activity,
-    50 => MoveAccounts, 51 => AccountOrder, 52 => MovedAccounts, 53 => LocateAccounts, 60 => Restore, 61 => FinalizeUpgrade,
-    70 => Access, 71 => AccessRefused,
+    50 => MoveAccounts, 51 => AccountOrder, 52 => MovedAccounts, 53 => LocateAccounts, 60 => Restore,
+    61 => FinalizeUpgrade, 70 => Access, 71 => AccessRefused,
 });
 
 strict_field!(LeaderPhase, LeaderTransferResult, ReplaceDiskResult, MoveOrder, OrderResult, MovePhase, CancelReason);
 tolerant! {
     NoArguments, AccountsCall, PageCall, OutcomesCall, LeaderTransferCall, KeysCall, ReplaceDiskCall, LeaderStatus,
     ReplicaStatus, NodeStatus, AccountsPage, PostedPage, PostedDigest, LogPage, InDoubtPage, Totals, OutcomesPage,
-    Performance, LeaderTransferDone, KeysPage, ReplaceDiskDone, BootstrapInfo, ShardsPage, MoveCall, MoveDone, MovesPage,
-    MoveAccountsCall, AccountOrderCall, AccountOrderPage, MovedAccountsCall, MovedAccountsPage, LocateAccountsCall, LocateAccountsPage,
-    RestoreCall, RestoreDone,
+    Performance, LeaderTransferDone, KeysPage, ReplaceDiskDone, BootstrapInfo, ShardsPage, MoveCall, MoveDone,
+    MovesPage, MoveAccountsCall, AccountOrderCall, AccountOrderPage, MovedAccountsCall, MovedAccountsPage,
+    LocateAccountsCall, LocateAccountsPage, RestoreCall, RestoreDone,
 }
 
 /// The argument of calls that have none yet.

@@ -321,7 +321,9 @@ pub struct Heartbeat {
     /// Whether the group can do without the followers whose disks are exhausted, so that they need not take entries.
     pub excuses_exhausted: bool,
 }
-wire_struct!(Heartbeat { ballot, round, length, chosen, succession, acknowledged, chosen_on_all_disks; excuses_exhausted });
+wire_struct!(Heartbeat {
+    ballot, round, length, chosen, succession, acknowledged, chosen_on_all_disks; excuses_exhausted
+});
 
 /// See [`Heartbeat::acknowledged`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

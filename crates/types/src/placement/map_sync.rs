@@ -566,9 +566,8 @@ mod tests {
         sync.on_own_owners(vec![MOVED]);
         sync.on_own_report(&HostedReplicas::new(), &GroupFact { version: ReplicaId(3), ..map(6).groups.remove(0) });
         let outputs: Vec<MapSyncOutput> = std::iter::from_fn(|| sync.pop()).collect();
-        let [MapSyncOutput::Owners(_), MapSyncOutput::Send(_, MapMessage::Announcement(first)), MapSyncOutput::Save(_)] =
-            &outputs[..]
-        else {
+        use MapSyncOutput::{Owners, Save, Send};
+        let [Owners(_), Send(_, MapMessage::Announcement(first)), Save(_)] = &outputs[..] else {
             panic!("{outputs:?}")
         };
         sync.on_saved(|_| true);

@@ -79,7 +79,9 @@ fn may_coordinate(shards: &Shards, Begin { txn, attempt, participants, .. }: &Be
     attempt.home == home
             // The first account is still here, at the attempt's generation. Attempts from different homes are ordered
             // by generation, because their ballots cannot be compared.
-            && assigned_shard.filter(|_| assigned_shard == shards.locate(txn.first)).and_then(|shard| moves::generation_of(shards, shard))
+            && assigned_shard
+                .filter(|_| assigned_shard == shards.locate(txn.first))
+                .and_then(|shard| moves::generation_of(shards, shard))
                 == Some(attempt.generation)
             && action.txn(map) == *txn
             // Every shard that the action uses has a participant, or some of its data would not be locked.

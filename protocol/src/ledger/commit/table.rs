@@ -510,8 +510,10 @@ mod tests {
             => PrepareRow::Committed, "prepare-1";
         prepare_2_rejected_before: prepare(PriorOutcome::Rejected(REASON), HeldAttempt::Nothing)
             => PrepareRow::Rejected(REASON), "prepare-2";
-        prepare_3_other_content: prepare(PriorOutcome::Conflict, HeldAttempt::Nothing) => PrepareRow::Conflict, "prepare-3";
-        prepare_4_own_operation_under_way: prepare(PriorOutcome::Open, HeldAttempt::Own) => PrepareRow::Busy, "prepare-4";
+        prepare_3_other_content: prepare(PriorOutcome::Conflict, HeldAttempt::Nothing)
+            => PrepareRow::Conflict, "prepare-3";
+        prepare_4_own_operation_under_way: prepare(PriorOutcome::Open, HeldAttempt::Own)
+            => PrepareRow::Busy, "prepare-4";
         prepare_5_first_heard: prepare(PriorOutcome::Open, HeldAttempt::Nothing) => PrepareRow::Fresh, "prepare-5";
         prepare_6_prepared_before: prepare(PriorOutcome::Open, YES) => PrepareRow::Repeat, "prepare-6";
         prepare_7_still_waits: prepare(PriorOutcome::Open, WAITS) => PrepareRow::Quiet, "prepare-7";
@@ -519,17 +521,22 @@ mod tests {
             => PrepareRow::Replace, "prepare-8";
         prepare_10_newer_attempt_of_a_yes: prepare(PriorOutcome::Open, OLDER) => PrepareRow::Unresolved, "prepare-10";
         prepare_9_older_attempt: prepare(PriorOutcome::Open, HeldAttempt::Newer) => PrepareRow::Stale, "prepare-9";
-        begin_1_older_ballot: begin(false, PriorOutcome::Open, RecordState::Nothing, false) => BeginRow::Stale, "begin-1";
-        begin_2_outcome: begin(true, PriorOutcome::Committed, RecordState::Nothing, false) => BeginRow::Known, "begin-2";
+        begin_1_older_ballot: begin(false, PriorOutcome::Open, RecordState::Nothing, false)
+            => BeginRow::Stale, "begin-1";
+        begin_2_outcome: begin(true, PriorOutcome::Committed, RecordState::Nothing, false)
+            => BeginRow::Known, "begin-2";
         begin_2_outcome_of_an_ended_record: begin(true, PriorOutcome::Conflict, RecordState::Ended, false)
             => BeginRow::Known, "begin-2";
         begin_3_second_copy: begin(true, PriorOutcome::Open, RecordState::Live, false) => BeginRow::Repeated, "begin-3";
-        begin_4_other_attempt_live: begin(true, PriorOutcome::Open, RecordState::LiveOther, false) => BeginRow::UnderWay, "begin-4";
-        begin_4_one_group_operation: begin(true, PriorOutcome::Open, RecordState::Nothing, true) => BeginRow::UnderWay, "begin-4";
+        begin_4_other_attempt_live: begin(true, PriorOutcome::Open, RecordState::LiveOther, false)
+            => BeginRow::UnderWay, "begin-4";
+        begin_4_one_group_operation: begin(true, PriorOutcome::Open, RecordState::Nothing, true)
+            => BeginRow::UnderWay, "begin-4";
         begin_4_one_group_operation_after_an_end: begin(true, PriorOutcome::Open, RecordState::EndedOlder, true)
             => BeginRow::UnderWay, "begin-4";
         begin_5_ended: begin(true, PriorOutcome::Open, RecordState::Ended, false) => BeginRow::Ended, "begin-5";
-        begin_5_a_newer_one_ended: begin(true, PriorOutcome::Open, RecordState::EndedNewer, false) => BeginRow::Ended, "begin-5";
+        begin_5_a_newer_one_ended: begin(true, PriorOutcome::Open, RecordState::EndedNewer, false)
+            => BeginRow::Ended, "begin-5";
         begin_6_fresh: begin(true, PriorOutcome::Open, RecordState::Nothing, false) => BeginRow::Fresh, "begin-6";
         begin_7_after_an_older_one_ended: begin(true, PriorOutcome::Open, RecordState::EndedOlder, false)
             => BeginRow::Again, "begin-7";
@@ -547,8 +554,10 @@ mod tests {
             => DecideRow::Reject(REASON), "decide-7";
         resolve_1_commit: resolve(PriorOutcome::Open, YES, Verdict::Commit) => ResolveRow::Apply, "resolve-1";
         resolve_2_abort: resolve(PriorOutcome::Open, YES, Verdict::Abort) => ResolveRow::Release, "resolve-2";
-        resolve_2_reject: resolve(PriorOutcome::Open, YES, Verdict::Reject(REASON.into())) => ResolveRow::Release, "resolve-2";
-        resolve_3_abort_of_a_waiter: resolve(PriorOutcome::Open, WAITS, Verdict::Abort) => ResolveRow::TakeOut, "resolve-3";
+        resolve_2_reject: resolve(PriorOutcome::Open, YES, Verdict::Reject(REASON.into()))
+            => ResolveRow::Release, "resolve-2";
+        resolve_3_abort_of_a_waiter: resolve(PriorOutcome::Open, WAITS, Verdict::Abort)
+            => ResolveRow::TakeOut, "resolve-3";
         resolve_4_commit_of_a_waiter: resolve(PriorOutcome::Open, WAITS, Verdict::Commit)
             => ResolveRow::Premature, "resolve-4";
         resolve_5_unknown_abort: resolve(PriorOutcome::Open, HeldAttempt::Nothing, Verdict::Abort)
@@ -571,7 +580,8 @@ mod tests {
             => ResolveRow::Other, "resolve-9";
         resolve_9_abort_of_a_newer_attempt: resolve(PriorOutcome::Open, OLDER, Verdict::Abort)
             => ResolveRow::Other, "resolve-9";
-        resolve_9_conflict_of_a_newer_attempt: resolve(PriorOutcome::Open, OLDER, Verdict::Reject(Reason::IdConflict.into()))
+        resolve_9_conflict_of_a_newer_attempt:
+            resolve(PriorOutcome::Open, OLDER, Verdict::Reject(Reason::IdConflict.into()))
             => ResolveRow::Other, "resolve-9";
         resolve_10_rejection_of_a_newer_attempt: resolve(PriorOutcome::Open, OLDER, Verdict::Reject(REASON.into()))
             => ResolveRow::ReleaseOlder, "resolve-10";
@@ -594,9 +604,11 @@ mod tests {
             => TransferRow::Known(Outcome::Committed), "transfer-1";
         transfer_1_rejected: transfer(PriorOutcome::Rejected(REASON), false, never_called)
             => TransferRow::Known(Outcome::Rejected(REASON)), "transfer-1";
-        transfer_2_other_content: transfer(PriorOutcome::Conflict, false, never_called) => TransferRow::Conflict, "transfer-2";
+        transfer_2_other_content: transfer(PriorOutcome::Conflict, false, never_called)
+            => TransferRow::Conflict, "transfer-2";
         transfer_3_under_way: transfer(PriorOutcome::Open, true, never_called) => TransferRow::Busy, "transfer-3";
-        transfer_3_known_and_held: transfer(PriorOutcome::Committed, true, never_called) => TransferRow::Busy, "transfer-3";
+        transfer_3_known_and_held: transfer(PriorOutcome::Committed, true, never_called)
+            => TransferRow::Busy, "transfer-3";
         transfer_4_account_elsewhere: transfer(PriorOutcome::Open, false, || TransferRow::Moved)
             => TransferRow::Moved, "transfer-4";
         transfer_5_no_room: transfer(PriorOutcome::Open, false, || TransferRow::No(REASON))

@@ -84,7 +84,9 @@ pub(crate) struct OutcomeRow {
     /// For the commit of a transaction with operations, unless it comes from a backup.
     pub(crate) footprint: Option<Footprint>,
 }
-wire_struct!(OutcomeRow { digest, matches_any, outcome, at, within, posted, records, by, is_pinned, period; blame, footprint });
+wire_struct!(OutcomeRow {
+    digest, matches_any, outcome, at, within, posted, records, by, is_pinned, period; blame, footprint
+});
 
 impl OutcomeRow {
     pub(crate) fn origin(&self, position: u64) -> RowOrigin {

@@ -57,7 +57,10 @@ impl LedgerView<'_> {
     pub fn read(self, account: AccountId) -> AccountReadResult {
         match self.state.shards.lookup(account) {
             AccountLookup::Local(place) if self.state.is_in_doubt(place) => {
-                planted!(Bug::ReadInDoubt => AccountReadResult::Ready(self.posted_account(account)), else AccountReadResult::InDoubt)
+                planted!(
+                    Bug::ReadInDoubt => AccountReadResult::Ready(self.posted_account(account)),
+                    else AccountReadResult::InDoubt
+                )
             }
             AccountLookup::Local(place) => AccountReadResult::Ready(Some(self.state.shards.scope(None).account(place))),
             AccountLookup::NotFound if self.state.is_being_created(account) => AccountReadResult::InDoubt,

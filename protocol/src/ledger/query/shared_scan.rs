@@ -428,7 +428,12 @@ impl SliceScanner<'_> {
 fn next_shares(backlogs: &[&mut ExportBacklog]) -> Option<(Vec<SliceShare>, u64)> {
     let lacking = backlogs.iter().filter(|backlog| backlog.lacks_rows());
     let (_, front) = lacking.map(|backlog| (!backlog.is_urgent(), backlog.read.rows())).min()?;
-    let has_space = |backlog: &ExportBacklog| planted!(Bug::PassSkipsSlowExport => backlog.goal.is_some(), else backlog.has_space());
+    let has_space = |backlog: &ExportBacklog| {
+        planted!(
+            Bug::PassSkipsSlowExport => backlog.goal.is_some(),
+            else backlog.has_space()
+        )
+    };
     let takers = backlogs.iter().filter(|backlog| has_space(backlog) && backlog.read.rows() >= front);
     Some((takers.map(|backlog| backlog.share()).collect(), front))
 }

@@ -270,7 +270,12 @@ fn a_bundle_of_transactions_has_the_effects_of_its_steps() {
         let outputs = together.run([bundle_commands(steps, group), vec![after]].concat());
         let Some((ApplyOutput::Client(client), of_steps)) = outputs.split_last() else { panic!("{outputs:?}") };
         assert_eq!((of_steps, client.command.index), (&expected[..], 1));
-        let is_queued = |output: &ApplyOutput| matches!(output, ApplyOutput::Txn(TxnOutput::Queued { txn, .. }) if *txn == all[2].txn);
+        let is_queued = |output: &ApplyOutput| {
+            matches!(
+                output,
+                ApplyOutput::Txn(TxnOutput::Queued { txn, .. }) if *txn == all[2].txn
+            )
+        };
         assert!(outputs.iter().any(is_queued), "{outputs:?}");
         let (paid, held) = if group == G1 { (1, 5) } else { (12, 15) };
         assert_eq!((together.balance(paid), together.totals_of(held)), (2, alone.totals_of(held)));

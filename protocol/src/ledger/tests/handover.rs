@@ -276,9 +276,10 @@ fn nothing_that_is_applied_behind_the_freeze_changes_the_shard() {
     let new = NewAccount { id: AccountId(1), ledger: 1, code: 1, ..NewAccount::default() };
     for command in [cancel(move_money(6, 1, 2, 1)), create(session, 1, &[new])] {
         let outputs = g1.run_one(command);
-        assert!(
-            matches!(&outputs[..], [ApplyOutput::Client(it)] if it.result == CommandResult::Refused(RefusalReason::Overloaded))
-        );
+        assert!(matches!(
+            &outputs[..],
+            [ApplyOutput::Client(it)] if it.result == CommandResult::Refused(RefusalReason::Overloaded)
+        ));
     }
     assert_eq!(g1.transfer(done), Some(COMMITTED), "a retry is answered");
     let after = g1.ledger.view().totals();

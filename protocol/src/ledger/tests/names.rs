@@ -125,9 +125,10 @@ fn a_name_pays_once_whatever_its_legs_and_payers() {
     assert_eq!(run(&mut g2, &elsewhere).result, TransferResult::Moved);
     let outputs = g1.run_one(CrossGroupTxn::new(elsewhere, 1).begin());
     let conflict = Outcome::Rejected(Reason::IdConflict);
-    assert!(
-        matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Known { outcome, decision: None, .. })] if outcome == conflict)
-    );
+    assert!(matches!(
+        outputs[..],
+        [ApplyOutput::Txn(TxnOutput::Known { outcome, decision: None, .. })] if outcome == conflict
+    ));
     assert_eq!(record(&g1, &name(0), &Grant::UNRESTRICTED), found(&order, first.decision));
     assert_eq!([g1.balance(1), g1.balance(2), g1.balance(4), g2.balance(11)], [7, 14, 10, 10]);
 }

@@ -268,7 +268,10 @@ impl Candidate {
     /// Asks the voters that were not asked yet: of the applied members, and of each change in the log to adopt.
     fn ask_voters(&mut self, cx: &mut Context<'_>) {
         let mut nodes = cx.common.membership.voter_nodes();
-        planted!(Bug::NewMembersNotAsked => (), else nodes.extend(cx.common.membership.voters().map(|member| member.node)));
+        planted!(
+            Bug::NewMembersNotAsked => (),
+            else nodes.extend(cx.common.membership.voters().map(|member| member.node))
+        );
         nodes.retain(|node| self.asked.insert(*node));
         for node in nodes {
             self.send_prepare(node, cx);

@@ -341,7 +341,8 @@ impl Replica {
     pub(super) fn on_snapshot_piece(&mut self, node: NodeId, message: &SnapshotPiece, effects: &mut Effects) {
         let skips = super::row_repair::skips_with(self, node, message);
         if message.piece.is_empty() && self.learner.source().is_none() && self.common.me.is_none() {
-            return self.on_chosen_hint(node, message.slot, effects); // It has asked around, and lacks more than entries.
+            // It has asked around, and lacks more than entries.
+            return self.on_chosen_hint(node, message.slot, effects);
         }
         let is_wanted = self.learner.source() == Some(node);
         let is_newer = message.slot > self.executor.ledger.applied() && message.slot > first_missing(self);

@@ -2,59 +2,65 @@
 //! below each command is the complete trace of messages, timers and responses. `UPDATE_GOLDEN=1 cargo test -p
 //! drachma-protocol` rewrites the traces.
 //!
-//! | command | meaning |
-//! |---|---|
-//! | `group N [witness]` | a new group on n1 to nN, the last one perhaps a witness; first line |
-//! | `bound` | the group is created with its cluster, so its first members are fixed; second line |
-//! | `create NODE [witness]` | the node starts an empty replica |
-//! | `members NODE WORD NODE..` | an operator orders a change at the first node: `add`, `witness`, `read-only`, `remove`, each with nodes; `even`, `cancel` |
-//! | `version NODE new`, `version NODE old` | the node restarts with a program that knows the test format version, or does not |
-//! | `raise NODE LEVEL`, `raised RESULT` | an operator orders a format version; the last response must have this result |
-//! | `level NODE LEVEL` | the node's applied state must have this format version |
-//! | `map NODE VERSION [LEVEL]` | the node tells its replica which members its cluster map has; until then the map limits nothing |
-//! | `voters NODE` | shows the members that the node has applied |
-//! | `forks` | shows the nodes that report a fork or a stop |
-//! | `claim NODE NODE MORE` | a backup claims, at the first node, the entries that the second has last applied, and so many more |
-//! | `dismiss NODE` | an operator dismisses the claims that the node has stored |
-//! | `wait NODE MS` | sets how long it waits for missing voters after its next start |
-//! | `space NODE FREE RESERVE`, `lacks NODE` | sets the free bytes of its disk; shows how many its replica lacks |
-//! | `memory NODE STATE` | its memory is `free`, `low` or `full` |
-//! | `time MS` | time advances in steps of 5 ms; timers fire, but no messages are delivered |
-//! | `run MS` | as `time`, but delivers all messages at every step |
-//! | `pause MS` | time advances while no node runs, so their timers fire late |
-//! | `deliver [FROM] [TO] [KIND]` | delivers all queued messages, or those that match (`*` for any), once |
-//! | `drop [FROM] [TO] [KIND]` | drops the queued messages that match |
-//! | `turn [FROM] [TO] [KIND]` | reverses the order of the queued messages that match |
-//! | `cut NODE`, `mend NODE` | begins and ends dropping all messages from and to the node |
-//! | `cut NODE NODE` | the same for one pair of nodes, in both directions |
-//! | `disk NODE hold`, `disk NODE go` | the disk completes no writes, and resumes |
-//! | `history NODE hold`, `history NODE go` | pages of the ledger's history cannot be read, and can again |
-//! | `crash NODE`, `start NODE` | the node loses everything that is not on disk, and all messages from and to it; restarts |
-//! | `crash NODE late` | as `crash`, but messages that it has sent are still delivered |
-//! | `rot NODE` | damages the last synced record on its disk: after a restart its log is possibly truncated |
-//! | `tear NODE` | tears an unsynced write: its log is possibly truncated, but has lost nothing |
-//! | `lose NODE SLOT` | its log provably loses its end, from the record that has accepted this slot on |
-//! | `hole NODE FROM UNTIL` | its disk can no longer read these chosen entries; a running replica is told |
-//! | `holes` | shows the damage that the running replicas report |
-//! | `wipe NODE` | formats its disk: empty, with another incarnation |
-//! | `copy NODE` | copies its disk |
-//! | `restore NODE` | restores its previous disk, or the copy |
-//! | `flip NODE` | flips a bit of a balance in its memory |
-//! | `unsnap NODE` | deletes the snapshots on its disk |
-//! | `clock NODE SECONDS` | sets the error of its wall clock, negative if it is slow |
-//! | `link NODE down`, `link NODE up` | the others notice that the connection to it breaks, or returns |
-//! | `transfer NODE ID [LAST]` | a client sends a transfer of 1 from account 1 to that node; one for each id up to `LAST` |
-//! | `read NODE ACCOUNT` | a client reads at that node |
-//! | `write NODE ID LEVEL` | a client sends a transfer to that node, with a consistency level |
-//! | `prepare NODE ID [LAST]`, `commit NODE ID [LAST]` | prepares, or commits, a transfer of 1 from another group to account 1; several in a bundle |
-//! | `position NODE [everywhere]` | a client requests the position of the group's log |
-//! | `look NODE ACCOUNT SLOT`, `look NODE ACCOUNT any` | a client reads from that replica: once it has applied so much, or at once |
-//! | `move NODE [NODE]` | an operator requests the first node to transfer leadership to the second, or to any other |
-//! | `replace-disk NODE NODE` | an operator tells the first node that the disk of the second was replaced |
-//! | `snapshots BYTES` | replicas take a snapshot after this many bytes of entries; second line |
-//! | `damage` | damages the next piece of a snapshot that is delivered |
-//! | `quiet`, `loud` | stops and resumes the trace |
-//! | `state`, `dates` | shows every node; `dates` with its log time, and the error of its ledger's date |
+//! - `group N [witness]`: a new group on n1 to nN, the last one perhaps a witness; first line
+//! - `bound`: the group is created with its cluster, so its first members are fixed; second line
+//! - `create NODE [witness]`: the node starts an empty replica
+//! - `members NODE WORD NODE..`: an operator orders a change at the first node: `add`, `witness`, `read-only`,
+//!   `remove`, each with nodes; `even`, `cancel`
+//! - `version NODE new`, `version NODE old`: the node restarts with a program that knows the test format version, or
+//!   does not
+//! - `raise NODE LEVEL`, `raised RESULT`: an operator orders a format version; the last response must have this result
+//! - `level NODE LEVEL`: the node's applied state must have this format version
+//! - `map NODE VERSION [LEVEL]`: the node tells its replica which members its cluster map has; until then the map
+//!   limits nothing
+//! - `voters NODE`: shows the members that the node has applied
+//! - `forks`: shows the nodes that report a fork or a stop
+//! - `claim NODE NODE MORE`: a backup claims, at the first node, the entries that the second has last applied, and so
+//!   many more
+//! - `dismiss NODE`: an operator dismisses the claims that the node has stored
+//! - `wait NODE MS`: sets how long it waits for missing voters after its next start
+//! - `space NODE FREE RESERVE`, `lacks NODE`: sets the free bytes of its disk; shows how many its replica lacks
+//! - `memory NODE STATE`: its memory is `free`, `low` or `full`
+//! - `time MS`: time advances in steps of 5 ms; timers fire, but no messages are delivered
+//! - `run MS`: as `time`, but delivers all messages at every step
+//! - `pause MS`: time advances while no node runs, so their timers fire late
+//! - `deliver [FROM] [TO] [KIND]`: delivers all queued messages, or those that match (`*` for any), once
+//! - `drop [FROM] [TO] [KIND]`: drops the queued messages that match
+//! - `turn [FROM] [TO] [KIND]`: reverses the order of the queued messages that match
+//! - `cut NODE`, `mend NODE`: begins and ends dropping all messages from and to the node
+//! - `cut NODE NODE`: the same for one pair of nodes, in both directions
+//! - `disk NODE hold`, `disk NODE go`: the disk completes no writes, and resumes
+//! - `history NODE hold`, `history NODE go`: pages of the ledger's history cannot be read, and can again
+//! - `crash NODE`, `start NODE`: the node loses everything that is not on disk, and all messages from and to it;
+//!   restarts
+//! - `crash NODE late`: as `crash`, but messages that it has sent are still delivered
+//! - `rot NODE`: damages the last synced record on its disk: after a restart its log is possibly truncated
+//! - `tear NODE`: tears an unsynced write: its log is possibly truncated, but has lost nothing
+//! - `lose NODE SLOT`: its log provably loses its end, from the record that has accepted this slot on
+//! - `hole NODE FROM UNTIL`: its disk can no longer read these chosen entries; a running replica is told
+//! - `holes`: shows the damage that the running replicas report
+//! - `wipe NODE`: formats its disk: empty, with another incarnation
+//! - `copy NODE`: copies its disk
+//! - `restore NODE`: restores its previous disk, or the copy
+//! - `flip NODE`: flips a bit of a balance in its memory
+//! - `unsnap NODE`: deletes the snapshots on its disk
+//! - `clock NODE SECONDS`: sets the error of its wall clock, negative if it is slow
+//! - `link NODE down`, `link NODE up`: the others notice that the connection to it breaks, or returns
+//! - `transfer NODE ID [LAST]`: a client sends a transfer of 1 from account 1 to that node; one for each id up to
+//!   `LAST`
+//! - `read NODE ACCOUNT`: a client reads at that node
+//! - `write NODE ID LEVEL`: a client sends a transfer to that node, with a consistency level
+//! - `prepare NODE ID [LAST]`, `commit NODE ID [LAST]`: prepares, or commits, a transfer of 1 from another group to
+//!   account 1; several in a bundle
+//! - `position NODE [everywhere]`: a client requests the position of the group's log
+//! - `look NODE ACCOUNT SLOT`, `look NODE ACCOUNT any`: a client reads from that replica: once it has applied so much,
+//!   or at once
+//! - `move NODE [NODE]`: an operator requests the first node to transfer leadership to the second, or to any other
+//! - `replace-disk NODE NODE`: an operator tells the first node that the disk of the second was replaced
+//! - `snapshots BYTES`: replicas take a snapshot after this many bytes of entries; second line
+//! - `damage`: damages the next piece of a snapshot that is delivered
+//! - `quiet`, `loud`: stops and resumes the trace
+//! - `state`, `dates`: shows every node; `dates` with its log time, and the error of its ledger's date
 
 use std::ops::{Range, RangeInclusive};
 

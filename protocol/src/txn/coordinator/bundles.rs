@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! client -> home: Bundle logged ---------> own votes -+-> client answered -> home: BundleEnd logged -+
-//!             +-> target: Bundle logged -> votes -----+                                              +-> target: BundleEnd logged
+//!             +-> target: Bundle logged -> votes -----+                                              v
+//!                                                                                        target: BundleEnd logged
 //! ```
 //!
 //! The votes are applied state of both groups, and nothing but them decides (no deadline, no cancellation, no new

@@ -460,7 +460,11 @@ macro_rules! scripts {
         #[test]
         fn $name() {
             let mut world = World::new(&map());
-            crate::golden::script(concat!("txn/mover/scripts/", stringify!($name), ".txt"), |_, line| world.command(line));
+            crate::golden::script(
+                concat!("txn/mover/scripts/", stringify!($name), ".txt"),
+                |_,
+                line| world.command(line)
+            );
         }
     )+};
 }

@@ -94,7 +94,11 @@ pub(crate) fn decision() -> BoxedStrategy<Decision> {
 }
 
 prop_compose! {
-    pub(super) fn controls()(overdraft_limit in u128s(), frozen in one_of(Freeze::ALL), closed_before in date()) -> AccountControls {
+    pub(super) fn controls()(
+        overdraft_limit in u128s(),
+        frozen in one_of(Freeze::ALL),
+        closed_before in date()
+    ) -> AccountControls {
         AccountControls { overdraft_limit, frozen, closed_before }
     }
 }

@@ -35,7 +35,14 @@ pub(super) fn numbers() -> Vec<Value> {
         let txn = text.parse::<TxnName>().unwrap().txn(&map());
         let first = txn.first.to_string();
         let id = txn.id.to_string();
-        json!({ "first": first, "id": id, "name": text, "of": "transaction", "shard": shard(txn.first), "shards": SHARDS })
+        json!({
+            "first": first,
+            "id": id,
+            "name": text,
+            "of": "transaction",
+            "shard": shard(txn.first),
+            "shards": SHARDS
+        })
     };
     let of_account = |of: &str, text: &str, ledger: u32, account: AccountId| {
         let number = account.to_string();

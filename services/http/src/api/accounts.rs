@@ -47,7 +47,8 @@ pub(crate) async fn create_account(
 ///
 /// Needs the role `manager`. A freeze, an overdraft limit and metadata are set by `update` in `POST /v1/transactions`.
 #[cfg_attr(test, utoipa::path(
-    patch, path = "/v1/ledgers/{ledger}/accounts/{name}", tag = "accounts", params(AccountPath), request_body = AccountChange,
+    patch, path = "/v1/ledgers/{ledger}/accounts/{name}", tag = "accounts", params(AccountPath),
+    request_body = AccountChange,
     responses(
         (status = 200, description = "The account afterwards.", body = Account),
         (status = 409, description = "It has a balance or holds."),

@@ -162,7 +162,8 @@ async fn with_report_permit<T, F: Future<Output = Result<T, Error>>>(
 /// chart, for which `Prefer: wait` may be up to 900. Needs the role `manager` for the ledger. After a 503, repeat it;
 /// that is always safe.
 #[cfg_attr(test, utoipa::path(
-    post, path = "/v1/ledgers/{ledger}/close-period", tag = "reports", params(LedgerNamePath), request_body = ClosePeriodRequest,
+    post, path = "/v1/ledgers/{ledger}/close-period", tag = "reports", params(LedgerNamePath),
+    request_body = ClosePeriodRequest,
     responses(
         (status = 200, description = "The period is closed, by this request or an earlier one.", body = ClosedPeriod),
         (status = 409, description = "The ledger is closed up to a later date."),

@@ -40,7 +40,8 @@ pub(crate) async fn pay(CallWith(call, Nothing {}): CallWith<Nothing>) -> Handle
 /// Posts the held transfers, in `full` or by `amounts`, and releases the rest. To capture in parts, reserve the rest
 /// again with `transfers` and `hold`.
 #[cfg_attr(test, utoipa::path(
-    post, path = "/v1/transactions/{id}/capture", tag = "payments", params(TransactionPath), request_body = Option<AmountsRequest>,
+    post, path = "/v1/transactions/{id}/capture", tag = "payments", params(TransactionPath),
+    request_body = Option<AmountsRequest>,
     responses((status = 201, description = "The capture has committed.", body = Transaction)),
 ))]
 pub(crate) async fn capture(CallWith(call, TransactionPath { id }): CallWith<TransactionPath>) -> HandlerResult {
@@ -63,7 +64,8 @@ pub(crate) async fn release(CallWith(call, TransactionPath { id }): CallWith<Tra
 ///
 /// Pays back posted transfers, in `full` or by `amounts`. All reversals of a transfer together never exceed it.
 #[cfg_attr(test, utoipa::path(
-    post, path = "/v1/transactions/{id}/reverse", tag = "payments", params(TransactionPath), request_body = Option<AmountsRequest>,
+    post, path = "/v1/transactions/{id}/reverse", tag = "payments", params(TransactionPath),
+    request_body = Option<AmountsRequest>,
     responses((status = 201, description = "The reversal has committed.", body = Transaction)),
 ))]
 pub(crate) async fn reverse(CallWith(call, TransactionPath { id }): CallWith<TransactionPath>) -> HandlerResult {

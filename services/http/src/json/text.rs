@@ -108,12 +108,22 @@ pub struct TransactionId(pub TxnName);
 
 /// The name of a ledger. It is not all digits.
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-#[cfg_attr(test, schema(value_type = String, pattern = "^[A-Za-z0-9_-][A-Za-z0-9_.:=-]*$", max_length = 255, example = "EUR"))]
+#[cfg_attr(test, schema(
+    value_type = String,
+    pattern = "^[A-Za-z0-9_-][A-Za-z0-9_.:=-]*$",
+    max_length = 255,
+    example = "EUR"
+))]
 pub(crate) struct LedgerName(pub(crate) books::LedgerName);
 
 /// The name of a ledger, or its number. Responses have the number only for a ledger that was never defined.
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-#[cfg_attr(test, schema(value_type = String, pattern = "^[A-Za-z0-9_-][A-Za-z0-9_.:=-]*$", max_length = 255, example = "EUR"))]
+#[cfg_attr(test, schema(
+    value_type = String,
+    pattern = "^[A-Za-z0-9_-][A-Za-z0-9_.:=-]*$",
+    max_length = 255,
+    example = "EUR"
+))]
 pub(crate) struct LedgerId(pub(crate) LedgerRef);
 
 fn ledger_id(text: &str) -> Result<LedgerRef, String> {
@@ -141,7 +151,12 @@ pub(crate) struct AccountName(pub(crate) AccountRef);
 
 /// Selects accounts by their names. One `*` may stand for any text, also for none, or for several segments.
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-#[cfg_attr(test, schema(value_type = String, pattern = "^[A-Za-z0-9_.:=@*-]+$", max_length = 256, example = "customer:*"))]
+#[cfg_attr(test, schema(
+    value_type = String,
+    pattern = "^[A-Za-z0-9_.:=@*-]+$",
+    max_length = 256,
+    example = "customer:*"
+))]
 pub(crate) struct Pattern(pub(crate) books::Pattern);
 
 /// Cuts names after this many segments, so with 1, `customer:alice` counts as `customer`. By default they are whole.

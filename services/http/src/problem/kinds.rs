@@ -6,7 +6,12 @@ use super::ProblemType;
 
 macro_rules! kinds {
     ($($name:ident $status:literal $code:literal $title:literal $advice:literal;)+) => {
-        $(pub(crate) static $name: ProblemType = ProblemType { status: $status, code: $code, title: $title, advice: $advice };)+
+        $(pub(crate) static $name: ProblemType = ProblemType {
+            status: $status,
+            code: $code,
+            title: $title,
+            advice: $advice
+        };)+
         static ERRORS: &[&ProblemType] = &[$(&$name),+];
     };
 }

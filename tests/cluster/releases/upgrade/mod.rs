@@ -136,7 +136,13 @@ impl Reader {
             let path = format!("/v1/changes?from={}&ledger={}&limit=1000", self.cursor, load::LEDGER);
             let page = api.get(&path).assert_status(200).json;
             self.cursor = page["cursor"].as_str().unwrap().to_owned();
-            let content = |transaction: &Value| json!({"id": transaction["id"], "timestamp": transaction["timestamp"], "changes": transaction["changes"]});
+            let content = |transaction: &Value| {
+                json!({
+                    "id": transaction["id"],
+                    "timestamp": transaction["timestamp"],
+                    "changes": transaction["changes"]
+                })
+            };
             self.transactions.extend(page["transactions"].as_array().unwrap().iter().map(content));
             if page["has_more"] != true {
                 return;

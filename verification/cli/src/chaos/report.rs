@@ -231,7 +231,8 @@ impl Report {
             "version": env!("CARGO_PKG_VERSION"), "workload": self.workload, "clients": self.clients,
             "length_ms": millis(self.length), "verdict": self.state().as_str(), "again": self.repeat_command(),
             "operations": self.samples.len(), "committed": self.count(SampleOutcome::Committed),
-            "rejected": self.count(SampleOutcome::Rejected), "read": self.count(SampleOutcome::Read), "unknown": self.count(SampleOutcome::Unknown),
+            "rejected": self.count(SampleOutcome::Rejected), "read": self.count(SampleOutcome::Read),
+            "unknown": self.count(SampleOutcome::Unknown),
             "latency_us": {
                 "p50": micros(self.quantile(500)),
                 "p99": micros(self.quantile(990)),

@@ -325,7 +325,8 @@ impl Logs {
             }
             if !self.has_quorum(ballot, slot, hash) {
                 if hash.zip(self.chosen.get(slot as usize)).is_some_and(|(own, (chosen, _))| own != *chosen) {
-                    break; // Another ballot has overtaken it. Voters that were admitted there do not count for the rest.
+                    // Another ballot has overtaken it. Voters that were admitted there do not count for the rest.
+                    break;
                 }
                 continue;
             }

@@ -83,7 +83,13 @@ impl Run {
                 self.rng.below(used as u64) as usize
             };
             let end = size.min(at + 1 + self.rng.below(5000) as usize);
-            let is_summarised = |end: usize| matches!(file, File::Segment(segment) if RecordPosition { segment, offset: end as u32 } <= summarised);
+            let is_summarised = |end: usize| {
+                matches!(
+                    file,
+                    File::Segment(segment)
+                        if RecordPosition { segment, offset: end as u32 } <= summarised
+                )
+            };
             let change = match self.rng.below(8) {
                 0 => FaultEffect::Missing,
                 1 => FaultEffect::Cut(at),

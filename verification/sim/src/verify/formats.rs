@@ -4,7 +4,7 @@
 //! |---|---|
 //! | EDN, as stored by Jepsen and Knossos | a map; one after the other, or all in a vector |
 //! | JSON | an object with the same names; one after the other, or all in an array |
-//! | a table | lines of process, type, operation and value, separated by tabs, commas or blanks; the first may be a header |
+//! | a table | lines of process, type, operation and value, split by tabs, commas or blanks; optional header |
 //! | the log of Jepsen | such a line after `jepsen.util` |
 //!
 //! Nothing is skipped silently: events that do not belong to a client are counted in [`Events::left_out`], and anything

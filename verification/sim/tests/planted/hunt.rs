@@ -98,7 +98,7 @@ fn the_bugs_of_payments_are_found_by_their_checker() {
 fn the_bugs_of_updates_and_closings_are_found() {
     let bugs = Bug::ALL.iter().filter(|bug| (Bug::UpdateUnlocked..=Bug::ClosingReadLast).contains(bug));
     let findings: Vec<_> = bugs.map(|bug| hunt(&REAL, *bug, seeds(0, SEEDS_PER_BUG))).collect();
-    for finding in findings.iter() {
+    for finding in &findings {
         println!("{finding}");
     }
     assert!(findings.iter().all(|finding| finding.found.is_some()));

@@ -35,7 +35,11 @@ impl Browser {
         if let Some(binary) = find_on_path("chromium") {
             options["binary"] = json!(binary);
         }
-        let wanted = json!({ "browserName": "chrome", "goog:chromeOptions": options, "goog:loggingPrefs": { "browser": "ALL" } });
+        let wanted = json!({
+            "browserName": "chrome",
+            "goog:chromeOptions": options,
+            "goog:loggingPrefs": { "browser": "ALL" }
+        });
         let mut browser = Browser { driver, _output: output, port, session: String::new() };
         let session = browser.ask("POST", "/session", &json!({ "capabilities": { "alwaysMatch": wanted } }));
         browser.session = format!("/session/{}", session["sessionId"].as_str().expect("a session"));

@@ -129,7 +129,7 @@ fn an_account_goes_to_its_birth_shard_or_to_its_partners_shard_while_that_has_ro
     assert_eq!(hosts(&present), [first, second, first, first]);
 
     // Leave space for only one more moved account. An account that returns to its birth shard needs none.
-    for tally in present.map.moved_accounts.iter_mut() {
+    for tally in &mut present.map.moved_accounts {
         tally.count = MOVED_PER_SHARD_LIMIT as u32;
     }
     present.map.moved_accounts[usize::from(first.unwrap().0)].count -= 1;
