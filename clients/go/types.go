@@ -233,9 +233,9 @@ type Change struct {
 	Account string `json:"account,omitzero"`
 	// The name of a new account, if it has one.
 	AccountName string `json:"account_name,omitzero"`
-	// In the ledger's smallest unit. Of a hold: the amount that it reserved.
+	// In the ledger's smallest unit. For a hold: the amount that it reserved.
 	Amount string `json:"amount,omitzero"`
-	// Of `period_closed`: the first moment that stays open.
+	// For `period_closed`: the first moment that stays open.
 	ClosedBefore time.Time `json:"closed_before,omitzero"`
 	// Your own type of transfer or account.
 	Code int `json:"code,omitzero"`
@@ -247,35 +247,36 @@ type Change struct {
 	EffectiveAt time.Time `json:"effective_at,omitzero"`
 	// When a hold expires, if it does.
 	ExpiresAt time.Time `json:"expires_at,omitzero"`
-	// Of a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and
+	// For a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and
 	// `history`.
 	Flags  []string `json:"flags,omitzero"`
 	Frozen Freeze   `json:"frozen,omitzero"`
-	// Of a transfer or hold: its hexadecimal id, which another transfer may have, too. Of a rejection: `ID@FIRST`.
+	// For a transfer or hold: its hexadecimal id, which is not unique. For a rejection: `ID@FIRST`, in the format of a
+	// transaction's `id`.
 	ID string `json:"id,omitzero"`
 	// The key, in base64.
 	Key string `json:"key,omitzero"`
 	// The ledger's number.
 	Ledger int64 `json:"ledger,omitzero"`
-	// Of `ledger_defined`: its name.
+	// For `ledger_defined`: its name.
 	LedgerName string `json:"ledger_name,omitzero"`
-	// Of `account_updated`: the limit afterwards, in the ledger's smallest unit.
+	// For `account_updated`: the limit afterwards, in the ledger's smallest unit.
 	OverdraftLimit string `json:"overdraft_limit,omitzero"`
-	// Of `hold_posted`: the part of `amount` that was posted.
+	// For `hold_posted`: the part of `amount` that was posted.
 	Posted         string `json:"posted,omitzero"`
 	PreviousFrozen Freeze `json:"previous_frozen,omitzero"`
-	// Of `account_updated`: the limit before.
+	// For `account_updated`: the limit before.
 	PreviousOverdraftLimit string `json:"previous_overdraft_limit,omitzero"`
 	// Why it was rejected.
 	Reason string `json:"reason,omitzero"`
-	// Of `ledger_defined`: the number of digits after the point.
+	// For `ledger_defined`: the number of digits after the point.
 	Scale int        `json:"scale,omitzero"`
 	Type  ChangeType `json:"type"`
-	// Of a transfer, hold or new account.
+	// Your own 128-bit value on a transfer, hold or new account.
 	UserData128 string `json:"user_data_128,omitzero"`
-	// Of a transfer, hold or new account.
+	// Your own 32-bit value on a transfer, hold or new account.
 	UserData32 string `json:"user_data_32,omitzero"`
-	// Of a transfer, hold or new account.
+	// Your own 64-bit value on a transfer, hold or new account.
 	UserData64 string `json:"user_data_64,omitzero"`
 	// Its whole new value, in base64.
 	Value *string `json:"value,omitzero"`
@@ -311,8 +312,8 @@ type ChangeTransaction struct {
 	Timestamp string `json:"timestamp"`
 }
 
-// What has changed. A posted hold also has a `transfer_posted`, so only those move money. Later versions may add
-// types.
+// The type of a change. To follow the money, count only `transfer_posted`: every `hold_posted` comes with one.
+// Later versions may add types.
 type ChangeType string
 
 const (
@@ -627,20 +628,20 @@ type Event struct {
 type EventData struct {
 	// The account that caused the rejection.
 	Account string `json:"account,omitzero"`
-	// Of a new account: your own account type.
+	// For a new account: your own account type.
 	AccountCode int    `json:"account_code,omitzero"`
 	After       *Terms `json:"after,omitzero"`
 	// When it was decided.
 	At     time.Time `json:"at,omitzero"`
 	Before *Terms    `json:"before,omitzero"`
-	// Of an update or a closing: the user who sent it. Only the ledger's managers, and users who may read everything,
+	// For an update or a closing: the user who sent it. Only the ledger's managers, and users who may read everything,
 	// get it.
 	By string `json:"by,omitzero"`
 	// The hold that it captures.
 	Captures string `json:"captures,omitzero"`
-	// Of an account that was created, closed or reopened: whether it refuses transfers.
+	// For an account that was created, closed or reopened: whether it refuses transfers.
 	Closed bool `json:"closed,omitzero"`
-	// Of `period.closed`: the first moment that stays open.
+	// For `period.closed`: the first moment that stays open.
 	ClosedBefore time.Time `json:"closed_before,omitzero"`
 	// Why it was rejected.
 	Code string `json:"code,omitzero"`
@@ -653,13 +654,13 @@ type EventData struct {
 	Hold  *HoldTerms `json:"hold,omitzero"`
 	// The name of the transaction. Of `hold.expired`: the name of the hold.
 	ID string `json:"id,omitzero"`
-	// Of an account or a closed period: its ledger.
+	// For an account or a closed period: its ledger.
 	Ledger string `json:"ledger,omitzero"`
 	// Your own data.
 	Metadata map[string]string `json:"metadata,omitzero"`
-	// Of an update: `true` if it has set or deleted metadata. The pairs are not recorded.
+	// For an update: `true` if it has set or deleted metadata. The pairs are not recorded.
 	MetadataChanged bool `json:"metadata_changed,omitzero"`
-	// Of an account: its name.
+	// For an account: its name.
 	Name    string  `json:"name,omitzero"`
 	Outcome Outcome `json:"outcome,omitzero"`
 	// The part of the request that caused the rejection, as a JSON pointer.

@@ -237,9 +237,9 @@ export interface Change {
   account?: string;
   /** The name of a new account, if it has one. */
   account_name?: string;
-  /** In the ledger's smallest unit. Of a hold: the amount that it reserved. */
+  /** In the ledger's smallest unit. For a hold: the amount that it reserved. */
   amount?: string;
-  /** Of `period_closed`: the first moment that stays open. */
+  /** For `period_closed`: the first moment that stays open. */
   closed_before?: string;
   /** Your own type of transfer or account. */
   code?: number;
@@ -252,36 +252,39 @@ export interface Change {
   /** When a hold expires, if it does. */
   expires_at?: string;
   /**
-   * Of a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and
+   * For a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and
    * `history`.
    */
   flags?: string[];
   frozen?: Freeze;
-  /** Of a transfer or hold: its hexadecimal id, which another transfer may have, too. Of a rejection: `ID@FIRST`. */
+  /**
+   * For a transfer or hold: its hexadecimal id, which is not unique. For a rejection: `ID@FIRST`, in the format of a
+   * transaction's `id`.
+   */
   id?: string;
   /** The key, in base64. */
   key?: string;
   /** The ledger's number. */
   ledger?: number;
-  /** Of `ledger_defined`: its name. */
+  /** For `ledger_defined`: its name. */
   ledger_name?: string;
-  /** Of `account_updated`: the limit afterwards, in the ledger's smallest unit. */
+  /** For `account_updated`: the limit afterwards, in the ledger's smallest unit. */
   overdraft_limit?: string;
-  /** Of `hold_posted`: the part of `amount` that was posted. */
+  /** For `hold_posted`: the part of `amount` that was posted. */
   posted?: string;
   previous_frozen?: Freeze;
-  /** Of `account_updated`: the limit before. */
+  /** For `account_updated`: the limit before. */
   previous_overdraft_limit?: string;
   /** Why it was rejected. */
   reason?: string;
-  /** Of `ledger_defined`: the number of digits after the point. */
+  /** For `ledger_defined`: the number of digits after the point. */
   scale?: number;
   type: ChangeType;
-  /** Of a transfer, hold or new account. */
+  /** Your own 128-bit value on a transfer, hold or new account. */
   user_data_128?: string;
-  /** Of a transfer, hold or new account. */
+  /** Your own 32-bit value on a transfer, hold or new account. */
   user_data_32?: string;
-  /** Of a transfer, hold or new account. */
+  /** Your own 64-bit value on a transfer, hold or new account. */
   user_data_64?: string;
   /** Its whole new value, in base64. */
   value?: string;
@@ -322,8 +325,8 @@ export interface ChangeTransaction {
 }
 
 /**
- * What has changed. A posted hold also has a `transfer_posted`, so only those move money. Later versions may add
- * types.
+ * The type of a change. To follow the money, count only `transfer_posted`: every `hold_posted` comes with one.
+ * Later versions may add types.
  */
 export type ChangeType = "ledger_defined" | "account_created" | "account_closed" | "account_opened" | "account_updated" | "account_forced" | "period_closed" | "transfer_posted" | "hold_begun" | "hold_posted" | "hold_voided" | "hold_expired" | "key_set" | "key_deleted" | "rejected";
 
@@ -623,22 +626,22 @@ export interface Event {
 export interface EventData {
   /** The account that caused the rejection. */
   account?: string;
-  /** Of a new account: your own account type. */
+  /** For a new account: your own account type. */
   account_code?: number;
   after?: Terms;
   /** When it was decided. */
   at?: string;
   before?: Terms;
   /**
-   * Of an update or a closing: the user who sent it. Only the ledger's managers, and users who may read everything,
+   * For an update or a closing: the user who sent it. Only the ledger's managers, and users who may read everything,
    * get it.
    */
   by?: string;
   /** The hold that it captures. */
   captures?: string;
-  /** Of an account that was created, closed or reopened: whether it refuses transfers. */
+  /** For an account that was created, closed or reopened: whether it refuses transfers. */
   closed?: boolean;
-  /** Of `period.closed`: the first moment that stays open. */
+  /** For `period.closed`: the first moment that stays open. */
   closed_before?: string;
   /** Why it was rejected. */
   code?: string;
@@ -651,13 +654,13 @@ export interface EventData {
   hold?: HoldTerms;
   /** The name of the transaction. Of `hold.expired`: the name of the hold. */
   id?: string;
-  /** Of an account or a closed period: its ledger. */
+  /** For an account or a closed period: its ledger. */
   ledger?: string;
   /** Your own data. */
   metadata?: Record<string, string>;
-  /** Of an update: `true` if it has set or deleted metadata. The pairs are not recorded. */
+  /** For an update: `true` if it has set or deleted metadata. The pairs are not recorded. */
   metadata_changed?: boolean;
-  /** Of an account: its name. */
+  /** For an account: its name. */
   name?: string;
   outcome?: Outcome;
   /** The part of the request that caused the rejection, as a JSON pointer. */

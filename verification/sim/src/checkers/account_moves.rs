@@ -101,7 +101,7 @@ impl AccountMoves {
 
 impl Checker for AccountMoves {
     fn name(&self) -> &'static str {
-        "guests"
+        "account moves"
     }
 
     fn on_begin(&mut self, swarm: &Swarm) {

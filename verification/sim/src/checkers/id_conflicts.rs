@@ -15,7 +15,7 @@ pub struct IdConflicts;
 
 impl Checker for IdConflicts {
     fn name(&self) -> &'static str {
-        "contests"
+        "id conflicts"
     }
 
     fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
