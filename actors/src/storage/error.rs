@@ -128,14 +128,14 @@ pub enum StorageError {
     },
     /// It is intact, and has a format version that this build does not know.
     #[error(
-        "{path}: written by a newer version of Drachma, at format version {level}, which this version does not know. The data \
+        "{path}: written by a newer version of Drachma, at format version {version}, which this version does not know. The data \
          is intact. Start the node with the newer version: there is no way back once `drachma cluster upgrade finish` has begun"
     )]
     NewerFormat {
         /// The file.
         path: PathBuf,
         /// Its format version.
-        level: u8,
+        version: u8,
     },
     /// It belongs to another cluster.
     #[error("{path}: belongs to cluster {found}, not to {expected}")]

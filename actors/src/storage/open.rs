@@ -151,7 +151,7 @@ pub(super) fn storage_error(layout: &DataLayout, error: StoreError<StorageError>
             let path = layout.segment(damage.segment);
             match damage.corruption {
                 Corruption::Version(found) => StorageError::OtherFormat { path, found },
-                Corruption::FormatVersion(level) => StorageError::NewerFormat { path, level },
+                Corruption::FormatVersion(version) => StorageError::NewerFormat { path, version },
                 what => StorageError::Damaged { path, offset: damage.offset, what },
             }
         }

@@ -266,8 +266,8 @@ pub(crate) fn load(
         LoadError::Snapshot(SnapshotError::Snapshot(SnapshotDecodeError::HistoryVersion { file, found })) => {
             StorageError::OtherFormat { path: linked.join(files::rows_file(file)), found }
         }
-        LoadError::Snapshot(SnapshotError::Snapshot(SnapshotDecodeError::NewerFormat(level))) => {
-            StorageError::NewerFormat { path, level }
+        LoadError::Snapshot(SnapshotError::Snapshot(SnapshotDecodeError::NewerFormat(version))) => {
+            StorageError::NewerFormat { path, version }
         }
         LoadError::Snapshot(SnapshotError::Header) => StorageError::SnapshotDamaged { path, group, offset: 0 },
         LoadError::Snapshot(SnapshotError::Chunk(offset)) => StorageError::SnapshotDamaged { path, group, offset },

@@ -37,7 +37,7 @@ use crate::message::command::Verdict;
 use crate::planted::{Bug, planted};
 use crate::time::Span;
 
-/// All rows with a response or an action, as the traces `inquiry` and `taken_over` name them. Row T1 has none.
+/// All rows with a response or an action, as the traces `inquiry` and `recovery` name them. Row T1 has none.
 pub const ROWS: &[&str] = &["I1", "I2", "I3", "I4", "I5", "I6", "T2", "T3", "T4", "T5"];
 
 /// What a serving coordinator knows about an attempt.

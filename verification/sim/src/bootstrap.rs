@@ -2,7 +2,8 @@
 //!
 //! Messages are lost, duplicated and reordered, `init` is killed, and founders crash or lose their disks. The operator
 //! may give up several clusters before any role has run. The world begins when the first founder creates the one that
-//! is kept, and `world/creation.rs` continues from there. This module has its own random numbers, and checks that:
+//! is kept, and `world/operators/creation.rs` continues from there. This module has its own random numbers, and checks
+//! that:
 //!
 //! - all disks with a vote have the same charter;
 //! - a disk has a vote only if it was bound to that cluster when its id was recorded;
