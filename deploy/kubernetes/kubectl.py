@@ -1,8 +1,8 @@
 """Stands in for kubectl and a cluster in test.sh: runs a StatefulSet's pods as containers, as their manifest says.
 
-It knows only the commands of docs/operations/containers.md#run-on-kubernetes. No process stays behind: each call starts the containers that
-are due. A container that fails is not restarted, so the test notices it. The environment names the ENGINE, its NETWORK
-with the first three bytes of its SUBNET, and a directory for the STATE.
+It knows only the commands of docs/operations/containers.md#run-on-kubernetes. No process stays behind: each call starts
+the containers that are due. A container that fails is not restarted, so the test notices it. The environment names the
+ENGINE, its NETWORK with the first three bytes of its SUBNET, and a directory for the STATE.
 """
 
 import base64

@@ -284,7 +284,7 @@ impl Ledger {
     }
 
     /// The files of the history. If they may have holes, every query must run within
-    /// [`readable`](crate::lsm::readable).
+    /// [`catch_holes`](crate::lsm::catch_holes).
     pub fn files(&self) -> HistoryFileSet<'_> {
         HistoryFileSet(&self.state.history)
     }

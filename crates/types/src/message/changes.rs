@@ -1,5 +1,5 @@
 //! The calls of the change stream. Any replica with a state answers them from what it has applied, and keeps nothing
-//! for the reader. [`stream::Reader`](crate::stream::Reader) turns the answers into one sequence.
+//! for the reader. [`stream::StreamReader`](crate::stream::StreamReader) turns the answers into one sequence.
 
 use bytes::Bytes;
 

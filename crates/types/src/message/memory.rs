@@ -50,7 +50,7 @@ pub struct HoldsStatus {
     pub open: u64,
     /// `[limits] holds`; 0 for no limit.
     pub limit: u64,
-    /// The ledger with the most, while the group [is near](is_near) its limit.
+    /// The ledger with the most, while the group [is near](is_near_limit) its limit.
     pub ledger: Option<u32>,
 }
 

@@ -95,7 +95,7 @@ pub struct HostRefusal {
     pub host: ShardId,
     /// The reason.
     pub reason: AccountSkipReason,
-    /// For [`Skip::HostFull`]: the number of moved accounts that it still takes.
+    /// For [`AccountSkipReason::HostFull`]: the number of moved accounts that it still takes.
     pub capacity: u32,
 }
 wire_struct!(HostRefusal { host, reason, capacity });

@@ -175,7 +175,7 @@ pub struct Reminder {
 }
 wire_struct!(Reminder { group, mark, wants_reply });
 
-/// Maximum number of shards in an [`AskGuests`].
+/// Maximum number of shards in a [`MovedAccountsRequest`].
 pub const REQUESTED_LISTS_LIMIT: usize = 16;
 
 /// Asks a node of their owner for the moved accounts of some shards.

@@ -25,7 +25,7 @@ pub struct Change {
     /// id 0.
     pub txn: TxnId,
     /// The user who asked for it. Only a [reader of everything](super::Grant::reads_everything) gets it; for an
-    /// update, [the ledger's managers](super::Updated::shows_author_to) do, too.
+    /// update, [the ledger's managers](super::AppliedUpdate::shows_author_to) do, too.
     pub by: Option<UserName>,
     /// The content of the row.
     pub what: ChangeContent,

@@ -81,7 +81,7 @@ pub struct Update {
     /// The new freeze; `None` keeps it.
     pub frozen: Option<Freeze>,
     /// The new closing date; `None` keeps it. Rejected with `PeriodClosed` if it is earlier than the present one, and
-    /// with `Overflow` if it is in the future, or beyond the group's [`Fence`](super::Fence).
+    /// with `Overflow` if it is in the future, or beyond the group's [fence](super::PeriodFence).
     pub closed_before: Option<Date>,
     /// Whether the transaction also writes the account's [metadata](super::Key::of_account). No record has keys, so
     /// only this shows such a change.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 0..4 | length of everything after the checksum |
 //! | 4..8 | CRC32C of everything after it |
-//! | 8..10 | kind, see [`Kind`] |
+//! | 8..10 | kind, see [`FrameKind`] |
 //! | 10 | version of the protocol |
 //! | 11 | guard: the exclusive or of the length's four bytes |
 //! | 12..20 | correlation id: a response has that of its request |

@@ -12,10 +12,10 @@
 //!            Forget logged <--------------------------------------- Ended
 //! ```
 //!
-//! **Copying.** The source's leader reads the shard in rounds ([`Export`](crate::ledger::Export)), each with what has
-//! changed since the one before, until a round is short. Everything enters the target through its log, so its replicas,
-//! snapshots and digests need nothing new. A new leader of the source continues the history where the target is, and
-//! sends the tables again.
+//! **Copying.** The source's leader reads the shard in rounds ([`MoveExport`](crate::ledger::MoveExport)), each with
+//! what has changed since the one before, until a round is short. Everything enters the target through its log, so its
+//! replicas, snapshots and digests need nothing new. A new leader of the source continues the history where the target
+//! is, and sends the tables again.
 //!
 //! **Several moves** of a group share one pass over its history, and its rate. They hand over one at a time, so that
 //! writes wait for one shard only.

@@ -1,7 +1,7 @@
 //! The model `move`: the first shard moves between the two groups, while clients send transfers to both.
 //!
-//! Nodes also have the real [`Mover`](drachma_protocol::txn::Mover), and the replica of a leader the real [`Export`]. A
-//! deposed leader gets no further pieces, but those that it has sent may still arrive.
+//! Nodes also have the real [`Mover`](drachma_protocol::txn::Mover), and the replica of a leader the real
+//! [`MoveExport`]. A deposed leader gets no further pieces, but those that it has sent may still arrive.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

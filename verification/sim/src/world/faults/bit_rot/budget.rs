@@ -5,7 +5,7 @@
 //! unit on its disk, whether or not it restarts. A copy counts again when the damaged file is gone, which means that
 //! its repair is durable. Wiped disks and changes of members have to leave a holder, too.
 //!
-//! Faults that may destroy a node's votes are limited to a minority, as in [`damage`](super::super::damage). A replica
+//! Faults that may destroy a node's votes are limited to a minority, as in [`damage`]. A replica
 //! is *in doubt* if its log may have lost its tail.
 
 use std::ops::Range;
