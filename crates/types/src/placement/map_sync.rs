@@ -571,7 +571,7 @@ mod tests {
             panic!("{outputs:?}")
         };
         sync.on_saved(|_| true);
-        let Some(MapSyncOutput::Send(_, MapMessage::Announcement(second))) = sync.pop() else { panic!() };
+        let Some(Send(_, MapMessage::Announcement(second))) = sync.pop() else { panic!() };
         assert_eq!([first, &second].map(|facts| (facts.owners.len(), facts.groups.len())), [(1, 0), (0, 1)]);
     }
 

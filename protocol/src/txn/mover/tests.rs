@@ -462,8 +462,7 @@ macro_rules! scripts {
             let mut world = World::new(&map());
             crate::golden::script(
                 concat!("txn/mover/scripts/", stringify!($name), ".txt"),
-                |_,
-                line| world.command(line)
+                |_, line| world.command(line)
             );
         }
     )+};
