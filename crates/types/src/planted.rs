@@ -106,6 +106,8 @@ bugs! {
     VersionNotRaised = "version-not-raised", Safety: "A removal does not raise the version of the members.";
     WitnessForgets = "witness-forgets", Safety: "A witness deletes chosen entries that a full replica lacks.";
     TruncatedLogVotes = "truncated-log-votes", Safety: "A log that may have lost its end counts like any other.";
+    LagStopsGroup = "lag-stops-group", Safety:
+        "A replica that merely lags confirms a loss of writes without asking a quorum.";
     OldCopyVotes = "old-copy-votes", Liveness:
         "A replica that has lost what it had acknowledged counts like any other.";
     ScrubSkipsLast = "scrub-skips-last", Liveness: "The scrubber skips the last file of each pass.";
@@ -250,6 +252,7 @@ bugs! {
     // Limits.
     ScanEndUncounted = "scan-end-uncounted", Safety:
         "The key at which a scan continues does not count towards the size of its reply.";
+    QueueUnbounded = "queue-unbounded", Safety: "The queue of waiting operations ignores its configured limit.";
     BudgetWithoutEnd = "budget-without-end", Liveness: "A user's budget in an entry never runs out.";
     // Planning.
     JudgedOnOwnSample = "judged-on-own-sample", Safety:
@@ -278,7 +281,10 @@ bugs! {
     ClaimedLedgerTrusted = "claimed-ledger-trusted", Safety:
         "Only the ledger that a transfer names is checked, not that of its accounts.";
     KeysUnbounded = "keys-unbounded", Safety: "Every user may use every key.";
+    ReservedKeysWritable = "reserved-keys-writable", Safety: "A user writes a chart or metadata without an update.";
     LedgerKeysOpen = "ledger-keys-open", Safety: "A ledger's chart is governed like any other key.";
+    FloorUnchecked = "floor-unchecked", Safety: "Every user who may pay can pay from an account without a floor.";
+    RefundUnchecked = "refund-unchecked", Safety: "A payment's home believes what a refund's proof says was paid.";
     AmountsUnbounded = "amounts-unbounded", Safety: "Every user may move every amount.";
     ParticipantTrusts = "participant-trusts", Safety: "A participant leaves the user's rights to the coordinator.";
     CancelUnchecked = "cancel-unchecked", Safety: "A user may cancel the ids of any ledger.";
@@ -293,6 +299,8 @@ bugs! {
     LabelUnchecked = "label-unchecked", Safety:
         "An account whose number is derived from a name may be created in any ledger.";
     AnyOutcomeCommits = "any-outcome-commits", Safety: "A name that was rejected counts as committed in a condition.";
+    HiddenNameCounts = "hidden-name-counts", Safety:
+        "A condition on a name holds although the user may not read its record.";
     ReversalUnordered = "reversal-unordered", Safety:
         "A reversal takes effect although its payment has no outcome yet.";
     RepeatRedated = "repeat-redated", Safety: "The retry of a named transaction gets today's date.";
@@ -304,6 +312,8 @@ bugs! {
     // The rules of named payments.
     ReversalIgnoresSlot = "reversal-ignores-slot", Safety:
         "A reversal counts only the latest of the earlier ones against the payment.";
+    ChargebackUncapped = "chargeback-uncapped", Safety:
+        "A forced reversal that has lost a race does not count the earlier refunds.";
     CancelledSlotCounts = "cancelled-slot-counts", Safety:
         "A slot that a raw client has cancelled counts as a full reversal.";
     TakenSlotConflicts = "taken-slot-conflicts", Safety: "A taken slot is reported as a reused name.";
@@ -322,11 +332,15 @@ bugs! {
     SweepUnguarded = "sweep-unguarded", Safety: "A sweep relies on the account's floor, which a limit lowers.";
     FreezeByNetEffect = "freeze-by-net-effect", Safety: "A freeze lets a debit pass that a credit makes up for.";
     ForgedUpdateReplayed = "forged-update-replayed", Safety: "A record without an update answers a request with one.";
-    RecordedUndrained = "recorded-undrained", Safety: "A closing is recorded as soon as all groups have its fence.";
+    RecordedUndrained = "recorded-undrained", Safety: "A closing is summed first, and recorded as soon as it is fenced.";
+    TotalsBeyondClosing = "totals-beyond-closing", Safety: "A closing's totals include later postings.";
+    ClosingNotResumed = "closing-not-resumed", Liveness: "A new leader ignores the closings that were accepted before.";
+    ClientFences = "client-fences", Safety: "A client with all rights can set a fence.";
     FencesStay = "fences-stay", Safety: "A shard arrives without the fences of its source.";
     FenceBeforeOutcome = "fence-before-outcome", Safety:
         "The repeat of a committed transfer is rejected once its period is closed.";
-    HoldPassesFence = "hold-passes-fence", Safety: "A hold hands its effective date to a posting in a closed period.";
+    HoldPassesFence = "hold-passes-fence", Safety: "A capture posts into a closed period.";
+    KeptChartIgnored = "kept-chart-ignored", Safety: "A report of a closed period uses the current chart.";
     ClosingReadLast = "closing-read-last", Safety: "A report reads the closing date after its sums.";
     // Moves of shards and accounts.
     ServesUndecided = "serves-undecided", Safety:

@@ -22,6 +22,53 @@ pub struct LogTime(pub u64);
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Date(pub u64);
 
+/// A date as a caller has written it. Unless it is an instant, its meaning depends on a ledger's time zone.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum GivenDate {
+    /// The same moment in every zone, such as `2026-11-01T00:00:00+01:00`.
+    Instant(Date),
+    /// A plain date such as `2026-11-01`, or a time without an offset. It holds what that text means in UTC.
+    Local(Date),
+    /// The start of today or of an earlier day.
+    DayStart {
+        /// The present.
+        now: Date,
+        /// 0 for today, 1 for yesterday.
+        days_ago: u8,
+    },
+}
+
+impl GivenDate {
+    /// The length of a day in UTC.
+    pub const DAY: Span = Span::from_millis(86_400_000);
+
+    /// Its meaning, if that needs no time zone.
+    pub fn instant(self) -> Option<Date> {
+        if let GivenDate::Instant(date) = self { Some(date) } else { None }
+    }
+
+    /// Whether it stands for the start of a day, rather than for a time of day.
+    pub fn is_day(self) -> bool {
+        self.instant().is_none() && self.in_utc().0.is_multiple_of(GivenDate::DAY.0)
+    }
+
+    /// Its meaning if the time zone is UTC.
+    pub fn in_utc(self) -> Date {
+        match self {
+            GivenDate::Instant(date) | GivenDate::Local(date) => date,
+            GivenDate::DayStart { now, days_ago } => {
+                Date((now.0 / GivenDate::DAY.0).saturating_sub(days_ago.into()) * GivenDate::DAY.0)
+            }
+        }
+    }
+}
+
+impl From<Date> for GivenDate {
+    fn from(date: Date) -> GivenDate {
+        GivenDate::Instant(date)
+    }
+}
+
 /// Selects which of a transfer's two dates a list or report uses.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum DateBasis {
@@ -32,6 +79,16 @@ pub enum DateBasis {
     Effective,
 }
 wire_tags!(DateBasis { 1 => Posted, 2 => Effective });
+
+impl DateBasis {
+    /// Its name in requests and answers.
+    pub fn name(self) -> &'static str {
+        match self {
+            DateBasis::Posted => "posted",
+            DateBasis::Effective => "effective",
+        }
+    }
+}
 
 /// The place of a change in the order of all changes of a cluster: a hybrid logical clock, in nanoseconds since 1970.
 ///

@@ -43,7 +43,7 @@ pub struct SetAccessCall {
     pub text: String,
 }
 
-/// Makes one node refuse a token or certificate for ever, whatever the list says.
+/// Makes one node refuse a token or certificate forever, whatever the list says.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct DenyCall {
     /// `token` and a token's id, or `certificate` and a serial number, with a space between them.

@@ -123,8 +123,8 @@ pub struct RowsRequest {
     /// The `position` of the group's last page, of this window or an earlier one; `None` at first. Valid on all its
     /// replicas.
     pub position: Option<ListCursor>,
-    /// Asks for `Denied` unless the user may read everything. Otherwise the page silently lacks what the user may not
-    /// read.
+    /// Asks for `Denied` unless the user may read everything, with digests. Otherwise the page silently lacks what the
+    /// user may not read.
     pub needs_all_rights: bool,
 }
 wire_struct!(RowsRequest { epoch, since, until, filter, position, needs_all_rights });

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{AccountId, Epoch, GroupId, NodeId, ReplicaId, Session, Slot, TxnId};
 use crate::model::{
-    Account, CreateResult, Decision, Grant, ItemResult, OPERATIONS_LIMIT, Operation, Outcome, Reply, Scan,
-    TransferResult, TxnName, UserRole,
+    Account, CreateResult, Decision, Grant, ItemResult, OPERATIONS_LIMIT, Operation, Outcome, Permission, Reply, Scan,
+    TransferResult, TxnName,
 };
 use crate::placement::account_locations::Location;
 use crate::placement::cluster::{ClusterMap, GroupFact, GroupStage, NodeFact};
@@ -16,7 +16,7 @@ use crate::wire::tolerant::{strict, tolerant};
 
 use super::changes::{ChangesAnswer, ChangesCall};
 use super::command::{ClientCommand, CommandKind};
-use super::cut::{CutAnswer, CutCall, CutRequest};
+use super::cut::{CutAnswer, CutCall};
 use super::level::{
     Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
 };
@@ -85,12 +85,11 @@ wire_enum!(Call {
 });
 
 impl Call {
-    /// The role without which a node does not admit this call; `None` if every caller may make it. Ledgers, keys, and
+    /// The permission without which a node refuses this call; `None` if every caller may make it. Ledgers, keys, and
     /// the operations of a transaction are checked later, against the state.
-    pub fn role(&self) -> Option<UserRole> {
+    pub fn permission(&self) -> Option<Permission> {
         Some(match self {
             Call::Map(_) | Call::Ping(_) | Call::Grant(_) | Call::Operator(OperatorCall::Access(_)) => return None,
-            Call::Cut(CutCall { question: CutRequest::Fence(_), .. }) => UserRole::Manager,
             Call::Read(_)
             | Call::Lookup(_)
             | Call::Query(_)
@@ -99,25 +98,25 @@ impl Call {
             | Call::ReplicaRead(_)
             | Call::Changes(_)
             | Call::Report(_)
-            | Call::Cut(_) => UserRole::Reader,
-            Call::Cancel(_) => UserRole::Poster,
+            | Call::Cut(_) => Permission::Read,
+            Call::Cancel(_) => Permission::Write,
             // It is acknowledged before it is checked.
-            Call::Write(WriteCall { level: Level::Any, .. }) => UserRole::Poster,
+            Call::Write(WriteCall { level: Level::Any, .. }) => Permission::Write,
             Call::Command(command) | Call::Write(WriteCall { command, .. }) => match command.kind {
                 // A read that meets a transaction in doubt becomes a transaction itself.
                 CommandKind::Transaction
                 | CommandKind::TransactionsAtOnce
                 | CommandKind::TransactionAcross
-                | CommandKind::TransactionsAcrossAtOnce => UserRole::Reader,
-                CommandKind::Register
-                | CommandKind::Transfers
+                | CommandKind::TransactionsAcrossAtOnce => Permission::Read,
+                CommandKind::Register => Permission::Write,
+                CommandKind::Transfers
                 | CommandKind::TransfersAtOnce
                 | CommandKind::TransfersAcross
-                | CommandKind::TransfersAcrossAtOnce => UserRole::Poster,
-                CommandKind::CreateAccounts => UserRole::Manager,
+                | CommandKind::TransfersAcrossAtOnce => Permission::Pay,
+                CommandKind::CreateAccounts => Permission::Open,
             },
-            Call::Operator(OperatorCall::SetAccess(_) | OperatorCall::Deny(_)) => UserRole::Admin,
-            Call::Operator(_) => UserRole::Operator,
+            Call::Operator(OperatorCall::SetAccess(_) | OperatorCall::Deny(_)) => Permission::Admin,
+            Call::Operator(_) => Permission::Operate,
         })
     }
 }

@@ -39,8 +39,8 @@ pub enum CutRequest {
     Check(CheckRequest),
     /// Whether the group still waits for a shard from a backup.
     AwaitsRestore(Nothing),
-    /// As `Now`, once the group has this fence, and will pass it on with all its shards. It waits for the date, and
-    /// needs a manager of the ledger. With the date 0, it only tells whether the group would take a fence.
+    /// As `Now`, once the group has this fence, and will pass it on with all its shards. It waits for the date. Only
+    /// a closer may ask.
     Fence(PeriodFence),
 }
 wire_enum!(CutRequest { 1 => Now, 2 => Sums, 3 => Complete, 4 => Reach, 5 => Check, 6 => AwaitsRestore, 7 => Fence });

@@ -9,7 +9,7 @@ use crate::ids::{AccountId, Ballot, MoveId, NodeId, Origin, ReplicaId, ShardId, 
 use crate::message::memory::Pressure;
 use crate::message::moves::{Departure, PieceRequest, PieceResponse};
 use crate::message::output::{ClientOutput, CoordinatedTxn, InDoubt, PreparedBundle, TxnOutput};
-use crate::model::{Grant, Members, Operation, Subject};
+use crate::model::{ClosingRequest, Grant, Members, Operation, Subject};
 use crate::placement::account_locations::MovedAccountList;
 use crate::placement::catalog::{Catalog, CatalogResult};
 use crate::placement::map::{Ownership, ShardMap};
@@ -69,6 +69,9 @@ pub enum LocalMessage {
     TailsLost(Nothing),
     /// Replica to placer: the catalog, just before `Serve` and after each change.
     Catalog(CatalogApplied),
+    /// Replica to mover: all unfinished closings that the group stores, after `Serve` if there are any, and after each
+    /// change.
+    Closings(Vec<ClosingRequest>),
 }
 
 macro_rules! kinds {
@@ -107,7 +110,8 @@ kinds!(
     Pulled,
     Release,
     TailsLost,
-    Catalog
+    Catalog,
+    Closings
 );
 
 /// A heartbeat has arrived.

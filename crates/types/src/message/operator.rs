@@ -34,7 +34,7 @@ mod shards;
 pub use shards::{
     AccountLocation, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, LocateAccountsCall,
     LocateAccountsPage, MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovedAccountsCall,
-    MovedAccountsPage, MovesPage, RestoreCall, RestoreDone, ShardStatus, ShardsPage,
+    MovedAccountsPage, MovesPage, RestoreCall, RestoreDone, ShardStatus, ShardsPage, StuckClosing,
 };
 
 /// An operator's request. Goes to a group, except where noted.

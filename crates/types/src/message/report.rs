@@ -95,8 +95,10 @@ pub struct PostingsPass {
     pub until: Option<Date>,
     /// Whether the postings after the period are read, too.
     pub with_later: bool,
+    /// Only the transfers with this code.
+    pub code: Option<u16>,
 }
-wire_struct!(PostingsPass { grouping, dated, since, until, with_later });
+wire_struct!(PostingsPass { grouping, dated, since, until, with_later; code });
 
 /// Selects named accounts.
 #[derive(Clone, Debug, Eq, PartialEq)]

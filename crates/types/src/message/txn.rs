@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::ids::{Attempt, BundleId, GroupId, NodeId, ShardGeneration, ShardId, Slot, TxnId};
 use crate::message::address::Address;
 use crate::message::moves::MoveMessage;
-use crate::message::placer::{PlacerAnswer, PlacerCall};
+use crate::message::placer::{InternalAnswer, InternalCall};
 use crate::model::{OperationReply, Outcome, Reason, Rejection};
 use crate::placement::account_locations::MovedAccountList;
 use crate::time::{Date, Moment, Timestamp};
@@ -59,10 +59,10 @@ pub enum TxnMessage {
     LogPosition(LogPosition),
     /// Between any two replicas: how far the receiver's group had come, as the sender remembers it.
     Reminder(Reminder),
-    /// Placer, to a node: an operator's request. Repeated while a step needs it.
-    Call(Box<PlacerCall>),
-    /// That node, to the placer: the response.
-    Answer(Box<PlacerAnswer>),
+    /// Placer or closer, to a node: a request. Repeated while a step needs it.
+    Call(Box<InternalCall>),
+    /// That node, to the sender: the response.
+    Answer(Box<InternalAnswer>),
     /// Coordinator, whether it leads or not, to another one: asks for the moved accounts of shards. Repeated until they
     /// have arrived.
     AskGuests(MovedAccountsRequest),

@@ -6,7 +6,7 @@ use crate::ids::{AccountId, TransferId};
 use crate::time::Date;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct, wire_tags};
 
-use super::controls::AccountControls;
+use super::controls::{AccountControls, Freeze};
 
 /// The maximum number of ledgers in which a group ever has accounts. Its totals, and the seal of a shard that moves,
 /// have a row for each, and must fit a frame.
@@ -246,11 +246,14 @@ impl Account {
     }
 
     /// The [available](Account::available) amount plus the overdraft limit. Below zero if the account is below its
-    /// floor.
+    /// floor, and never above zero while it is frozen or closed.
     pub fn spendable(&self) -> Balance {
         let Balance { negative, magnitude } = self.available();
         let limit = self.controls.overdraft_limit;
-        if negative { Balance::of(limit, magnitude) } else { Balance::of(magnitude.saturating_add(limit), 0) }
+        let rest =
+            if negative { Balance::of(limit, magnitude) } else { Balance::of(magnitude.saturating_add(limit), 0) };
+        let can_pay = self.controls.frozen == Freeze::No && !self.flags.has(Flags::CLOSED);
+        if can_pay || rest.negative { rest } else { Balance::of(0, 0) }
     }
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::ids::{AccountId, TxnId};
 use crate::time::Moment;
-use crate::wire::codec::{from_slice, wire_enum, wire_struct, wire_tags};
+use crate::wire::codec::{from_slice, to_vec, wire_enum, wire_struct, wire_tags};
 
 use super::controls::AppliedUpdate;
 use super::digest::ContentDigest;
@@ -13,6 +13,7 @@ use super::key::{Key, Value};
 use super::outcome::Outcome;
 use super::pending::PendingTransfer;
 use super::record::{Record, RejectionCause};
+use super::reserved::LedgerSetting;
 use super::transfer::{Sides, Transfer};
 use super::transition::Transition;
 
@@ -24,8 +25,8 @@ pub struct Change {
     /// The transaction. For a single transfer, its own id; an account that is created outside a transaction has the
     /// id 0.
     pub txn: TxnId,
-    /// The user who asked for it. Only a [reader of everything](super::Grant::reads_everything) gets it; for an
-    /// update, [the ledger's managers](super::AppliedUpdate::shows_author_to) do, too.
+    /// The user who asked for it, [if the reader may know](super::Grant::sees_authors_of_changes). An update has [its
+    /// own rule](AppliedUpdate::shows_author_to).
     pub by: Option<UserName>,
     /// The content of the row.
     pub what: ChangeContent,
@@ -77,7 +78,8 @@ pub struct OutcomeChange {
     pub id: TxnId,
     /// The outcome; never `IdConflict`.
     pub outcome: Outcome,
-    /// The digest of the content; `None` if the outcome applies to any content, as a cancellation does.
+    /// The digest of the content; `None` if the outcome applies to any content, as a cancellation does, or if the
+    /// user [may not see it](super::Grant::sees_digests).
     pub digest: Option<ContentDigest>,
     /// For a rejection: its cause, unless it has no single one.
     pub blame: Option<RejectionCause>,
@@ -87,6 +89,12 @@ pub struct OutcomeChange {
 wire_struct!(OutcomeChange { id, outcome, digest, blame, record });
 
 impl OutcomeChange {
+    /// Removes its digest and that of its note, for a user who [may not see them](super::Grant::sees_digests).
+    pub fn withhold_digests(&mut self) {
+        self.digest = None;
+        self.record = self.decode_record().map(|record| to_vec(&record.without_digest()).into());
+    }
+
     /// The record of the name, if it is one.
     pub fn decode_record(&self) -> Option<Record> {
         from_slice(self.record.as_ref()?).ok()
@@ -94,6 +102,17 @@ impl OutcomeChange {
 }
 
 impl Change {
+    /// Whether it sets the time zone of a ledger that its transaction defines. That is part of the definition, and not
+    /// a change to report.
+    pub fn is_part_of_definition(&self, transaction: &[Change]) -> bool {
+        let Some(updated) = self.what.updated() else { return false };
+        let defines = |row: &Change| {
+            let ChangeContent::Transition(transition) = &row.what else { return false };
+            matches!(&**transition, Transition::Created((new, _)) if new.id == updated.account)
+        };
+        updated.setting == Some(LedgerSetting::TimeZone) && transaction.iter().any(defines)
+    }
+
     /// The memory that it takes, in bytes.
     pub fn bytes(&self) -> usize {
         size_of::<Change>()

@@ -11,7 +11,7 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Reader, from_slice, to_vec
 
 use super::key::{Key, Value};
 use super::name::AccountName;
-use super::operation::{Operation, Put};
+use super::reserved::LedgerSetting;
 use super::total::Total;
 use super::transaction::Transaction;
 
@@ -170,7 +170,7 @@ impl ChartLine {
     /// The invalid field and its problem, if there is one.
     fn validation_error(&self, earlier: &[ChartLine]) -> Option<(&'static str, String)> {
         let ChartLine { label, selector, .. } = self;
-        Some(if label.trim().is_empty() || label.len() > LABEL_LIMIT || label.contains(char::is_control) {
+        Some(if label.trim_ascii().is_empty() || label.len() > LABEL_LIMIT || label.contains(char::is_control) {
             ("label", format!("a label has 1 to {LABEL_LIMIT} bytes, and no control characters"))
         } else if label == UNASSIGNED {
             ("label", format!("`{UNASSIGNED}` is the label of the accounts that match no line; choose another one"))
@@ -201,7 +201,34 @@ pub struct ChartError {
 
 /// A ledger's chart of accounts. An account belongs to the first line that selects it.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Chart(Vec<ChartLine>);
+pub struct Chart {
+    lines: Vec<ChartLine>,
+    closing_code: Option<u16>,
+}
+
+/// The encoding of a [`Chart`].
+struct StoredChart {
+    version: u8,
+    lines: Vec<ChartLine>,
+    closing_code: Option<u16>,
+}
+wire_struct!(StoredChart { version, lines; closing_code });
+
+impl Encode for Chart {
+    fn encode(&self, out: &mut Vec<u8>) {
+        StoredChart { version: VERSION, lines: self.lines.clone(), closing_code: self.closing_code }.encode(out);
+    }
+}
+
+impl Decode for Chart {
+    fn decode(reader: &mut Reader<'_>) -> Result<Chart, DecodeError> {
+        let StoredChart { version, lines, closing_code } = Decode::decode(reader)?;
+        match Chart::new(lines).and_then(|chart| chart.with_closing_code(closing_code)) {
+            Ok(chart) if version == VERSION => Ok(chart),
+            _ => Err(DecodeError::Expected("a valid chart of accounts")),
+        }
+    }
+}
 
 impl Chart {
     /// A chart with 1 to [`CHART_LIMIT`] lines.
@@ -218,37 +245,50 @@ impl Chart {
                 return Err(ChartError { field: format!("/lines/{index}/{member}"), problem });
             }
         }
-        Ok(Chart(lines))
+        Ok(Chart { lines, closing_code: None })
+    }
+
+    /// This chart with the transfer code of *closing entries*, which move income and expenses to retained earnings.
+    /// Reports count them in balances, but not in a period's change.
+    ///
+    /// # Errors
+    /// If transfers have that code by default.
+    pub fn with_closing_code(self, closing_code: Option<u16>) -> Result<Chart, ChartError> {
+        if matches!(closing_code, Some(0 | 1)) {
+            let problem = "closing entries need a code of their own, from 2 to 65535".to_owned();
+            return Err(ChartError { field: "/closing_code".to_owned(), problem });
+        }
+        Ok(Chart { closing_code, ..self })
+    }
+
+    /// The transfer code of closing entries, if it has one.
+    pub fn closing_code(&self) -> Option<u16> {
+        self.closing_code
     }
 
     /// Its lines, in order.
     pub fn lines(&self) -> &[ChartLine] {
-        &self.0
+        &self.lines
     }
 
     /// The key that holds the chart of a ledger.
     pub fn key(ledger: u32) -> Key {
-        Key::of_ledger(ledger, "chart")
+        LedgerSetting::Chart.key(ledger)
     }
 
     /// The value of that key.
     pub fn to_value(&self) -> Value {
-        Value::new(to_vec(&(VERSION, &self.0))).expect("the largest chart has 73 KB")
+        Value::new(to_vec(self)).expect("the largest chart has 73 KB")
     }
 
-    /// Decodes a stored chart. Any manager of the ledger can write the key, so the value may be invalid.
+    /// Decodes a stored chart; `None` if the value is not a valid one.
     pub fn from_value(value: &Value) -> Option<Chart> {
-        let (version, lines): (u8, Vec<ChartLine>) = from_slice(value.as_bytes()).ok()?;
-        Chart::new(lines).ok().filter(|_| version == VERSION)
+        from_slice(value.as_bytes()).ok()
     }
 
     /// The transaction that gives this chart to a defined ledger.
     pub fn put(&self, id: TransferId, ledger: u32) -> Transaction {
-        Transaction::of_ledger(
-            id,
-            ledger,
-            vec![Operation::Put(Put { key: Chart::key(ledger), value: self.to_value() })],
-        )
+        LedgerSetting::Chart.transaction(id, ledger, self.to_value())
     }
 }
 
@@ -413,6 +453,15 @@ impl Turnover {
     pub fn is_zero(&self) -> bool {
         *self == Turnover::default()
     }
+
+    /// What remains without a part; `None` if that has more debits or more credits.
+    pub fn checked_sub(mut self, part: Turnover) -> Option<Turnover> {
+        if part.debits > self.debits || part.credits > self.credits {
+            return None;
+        }
+        self -= part;
+        Some(self)
+    }
 }
 
 impl AddAssign for Turnover {
@@ -436,8 +485,10 @@ pub struct LineSums {
     pub before: Turnover,
     /// In the period.
     pub during: Turnover,
+    /// The part of `during` that has the chart's [closing code](Chart::closing_code).
+    pub closing_entries: Turnover,
 }
-wire_struct!(LineSums { before, during });
+wire_struct!(LineSums { before, during; closing_entries });
 
 impl LineSums {
     /// Whether nothing was posted.
@@ -450,6 +501,7 @@ impl AddAssign for LineSums {
     fn add_assign(&mut self, other: LineSums) {
         self.before += other.before;
         self.during += other.during;
+        self.closing_entries += other.closing_entries;
     }
 }
 
@@ -512,6 +564,9 @@ mod tests {
     fn a_stored_chart_keeps_its_bytes_and_the_largest_fits() {
         let small = chart(&[("A", "a*#2")]).unwrap();
         assert_eq!(small.to_value().as_bytes(), b"\x92\x01\x91\x93\xa1A\x01\x92\xa2a*\x02");
+        assert_eq!(small.clone().with_closing_code(Some(1)).unwrap_err().field, "/closing_code");
+        let with_code = small.with_closing_code(Some(99)).unwrap();
+        assert_eq!(Chart::from_value(&with_code.to_value()), Some(with_code));
         assert_eq!(Chart::key(978).as_bytes(), b"\xffdrachma:978/chart");
         assert_eq!(Chart::from_value(&Value::from(7)), None);
         let texts: Vec<_> =

@@ -7,7 +7,11 @@ use crate::ids::{AccountId, TxnId};
 use crate::time::Date;
 use crate::wire::codec::{wire_struct, wire_tags};
 
-use super::grant::{Grant, UserName, UserRole};
+use super::grant::{Grant, UserName};
+use super::key::Key;
+use super::period::PeriodFence;
+use super::permission::Permission;
+use super::reserved::LedgerSetting;
 
 /// Which transfers a frozen account rejects. Releases and expiry always pass.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -80,17 +84,21 @@ pub struct Update {
     pub overdraft_limit: Option<u128>,
     /// The new freeze; `None` keeps it.
     pub frozen: Option<Freeze>,
-    /// The new closing date; `None` keeps it. Rejected with `PeriodClosed` if it is earlier than the present one, and
-    /// with `Overflow` if it is in the future, or beyond the group's [fence](super::PeriodFence).
+    /// The new closing date; `None` keeps it. Only the cluster's closer may set it.
+    ///
+    /// Rejected with `PeriodClosed` unless it is later than the present one, and
+    /// with `Overflow` if it is in the future, or beyond the group's [fence](PeriodFence).
     pub closed_before: Option<Date>,
-    /// Whether the transaction also writes the account's [metadata](super::Key::of_account). No record has keys, so
+    /// Whether the transaction also writes the account's [metadata](Key::of_account). No record has keys, so
     /// only this shows such a change.
     pub metadata: bool,
     /// Whether the account's floor and freeze let this transaction's debits pass. The transaction must not begin a hold
-    /// against it.
+    /// against it. Transfers to the account pass its freeze too, unless they exceed what is posted from it.
     pub forced: bool,
+    /// Only for the definition of a ledger: the setting whose value the transaction writes.
+    pub setting: Option<LedgerSetting>,
 }
-wire_struct!(Update { account, ledger, overdraft_limit, frozen, closed_before, metadata, forced });
+wire_struct!(Update { account, ledger, overdraft_limit, frozen, closed_before, metadata, forced; setting });
 
 impl Update {
     /// An update that changes nothing yet.
@@ -98,28 +106,31 @@ impl Update {
         Update { account, ledger, ..Update::default() }
     }
 
-    /// Whether it only forces, and so needs no manager.
+    /// Whether it only forces, and so needs no other permission.
     pub fn only_forces(&self) -> bool {
         *self == Update { forced: true, ..Update::of(self.account, self.ledger) }
     }
 
     /// The effect of this update on an account with these controls.
     pub fn applied_to(&self, before: AccountControls) -> AppliedUpdate {
-        let Update { account, ledger, metadata, forced, .. } = *self;
+        let Update { account, ledger, metadata, forced, setting, .. } = *self;
         let after = AccountControls {
             overdraft_limit: self.overdraft_limit.unwrap_or(before.overdraft_limit),
             frozen: self.frozen.unwrap_or(before.frozen),
             closed_before: self.closed_before.unwrap_or(before.closed_before),
         };
-        AppliedUpdate { account, ledger, before, after, metadata, forced }
+        AppliedUpdate { account, ledger, before, after, metadata, forced, setting }
     }
 
     /// Why it is invalid in any state; `None` if it is not.
     pub(super) fn validation_error(&self) -> Option<&'static str> {
-        let closing = Update { closed_before: self.closed_before, ..Update::of(self.account, self.ledger) };
-        let is_closing = *self == closing && self.account == AccountId::of_ledger(self.ledger);
-        let is_wrong = if self.closed_before.is_some() { !is_closing } else { self.account.is_definition() };
-        is_wrong.then_some("a closing date in each update of a ledger's definition, alone, and in no other update")
+        let Update { ledger, closed_before, setting, .. } = *self;
+        let is_valid = match (closed_before, setting) {
+            (None, None) => !self.account.is_definition(),
+            (Some(_), Some(_)) => false,
+            _ => *self == Update { closed_before, setting, ..Update::of(AccountId::of_ledger(ledger), ledger) },
+        };
+        (!is_valid).then_some("a closing date or a setting in each update of a ledger, alone, and in no other update")
     }
 }
 
@@ -138,18 +149,30 @@ pub struct AppliedUpdate {
     pub metadata: bool,
     /// See [`Update::forced`].
     pub forced: bool,
+    /// See [`Update::setting`].
+    pub setting: Option<LedgerSetting>,
 }
-wire_struct!(AppliedUpdate { account, ledger, before, after, metadata, forced });
+wire_struct!(AppliedUpdate { account, ledger, before, after, metadata, forced; setting });
 
 impl AppliedUpdate {
+    /// The keys of the ledger itself that its transaction has changed.
+    pub(crate) fn ledger_keys(&self) -> Vec<Key> {
+        match PeriodFence::of(self) {
+            Some(fence) => vec![fence.key(), LedgerSetting::Closing.key(self.ledger)],
+            None => self.setting.iter().map(|setting| setting.key(self.ledger)).collect(),
+        }
+    }
+
     /// Whether it has forced debits, and changed nothing else.
     pub fn only_forces(&self) -> bool {
         self.forced && !self.metadata && self.before == self.after
     }
 
-    /// Whether a user may know who made it: the managers of its ledger, and the readers of everything.
+    /// Whether a user may know who made it: it may make such updates itself, or sees authors.
     pub fn shows_author_to(&self, by: &Grant) -> bool {
-        by.has_in_ledger(UserRole::Manager, self.ledger) || by.reads_everything()
+        let makes = if self.account.is_definition() { Permission::Books } else { Permission::Control };
+        by.has_in_ledger(makes, self.ledger)
+            || (by.sees_authors_of_changes() && by.has_in_ledger(Permission::Read, self.ledger))
     }
 }
 

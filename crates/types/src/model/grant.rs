@@ -14,6 +14,7 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
 use super::key::Key;
 use super::name::TxnName;
+use super::permission::{Permission, Permissions, Roles, UserRole};
 
 /// Maximum length in bytes of a user's name, and of a part of keys or a prefix of names in a user's rights.
 pub const NAME_LIMIT: usize = 63;
@@ -26,7 +27,7 @@ pub const BOUNDS_LIMIT: usize = 64;
 /// whose history would fill tens of terabytes; and a ledger with 18 decimals can still move 300 million at once.
 pub const DEFAULT_MAX_AMOUNT: u128 = 1 << 88;
 
-/// A manager may use the reserve of a shared resource while it holds at most the limit divided by this number.
+/// A user who may freeze can use a shared reserve while it holds at most the limit divided by this number.
 const FREEZE_SHARE_DIVISOR: usize = 2048;
 
 /// The name of a user: a DNS label in lower case, because it is part of the name in a certificate.
@@ -74,101 +75,11 @@ impl Decode for UserName {
     }
 }
 
-/// A kind of work that a user may do.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum UserRole {
-    /// Reads accounts, transfers and keys.
-    Reader,
-    /// Also moves money, cancels ids and writes keys.
-    Poster,
-    /// Also creates, updates, closes and opens accounts.
-    Manager,
-    /// Runs the cluster, and reads everything for audits. Changes no account and no key.
-    Operator,
-    /// A poster who may also set the effective date of a transfer. No other role includes it.
-    Importer,
-    /// Changes the cluster's access list, and so can give any user any right. It includes no other role, and none
-    /// includes it.
-    Admin,
-    /// A poster who may also force debits, in spite of the payer's floor and freeze. No other role includes it.
-    Forcer,
-    /// A reader who may also read the access list, which every backup contains.
-    Backup,
-}
-
-impl UserRole {
-    /// All roles.
-    pub const ALL: [UserRole; 8] = [
-        UserRole::Reader,
-        UserRole::Poster,
-        UserRole::Manager,
-        UserRole::Operator,
-        UserRole::Importer,
-        UserRole::Forcer,
-        UserRole::Admin,
-        UserRole::Backup,
-    ];
-    /// The roles that give rights in data groups.
-    pub const DATA_ROLES: [UserRole; 6] = [
-        UserRole::Reader,
-        UserRole::Poster,
-        UserRole::Manager,
-        UserRole::Operator,
-        UserRole::Importer,
-        UserRole::Forcer,
-    ];
-
-    /// The role's name in the access list.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            UserRole::Reader => "reader",
-            UserRole::Poster => "poster",
-            UserRole::Manager => "manager",
-            UserRole::Operator => "operator",
-            UserRole::Importer => "importer",
-            UserRole::Admin => "admin",
-            UserRole::Forcer => "forcer",
-            UserRole::Backup => "backup",
-        }
-    }
-
-    /// The bits of this role and of those that it includes.
-    fn bits(self) -> u8 {
-        match self {
-            UserRole::Reader => 0b0001,
-            UserRole::Poster => 0b0011,
-            UserRole::Manager => 0b0111,
-            UserRole::Operator => 0b1001,
-            UserRole::Importer => 0b1_0011,
-            UserRole::Admin => 0b10_0000,
-            UserRole::Forcer => 0b100_0011,
-            UserRole::Backup => 0b1000_0001,
-        }
-    }
-}
-
-impl FromStr for UserRole {
-    type Err = &'static str;
-
-    fn from_str(word: &str) -> Result<UserRole, &'static str> {
-        UserRole::ALL
-            .into_iter()
-            .find(|role| role.as_str() == word)
-            .ok_or("reader, poster, manager, operator, importer, forcer, backup or admin")
-    }
-}
-
-impl fmt::Display for UserRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
 /// The rights of an authenticated user.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Rights {
     user: UserName,
-    roles: u8,
+    roles: Roles,
     /// `None` for all.
     ledgers: Option<Vec<u32>>,
     /// Parts of keys; `None` for all.
@@ -177,8 +88,10 @@ struct Rights {
     names: Option<Vec<String>>,
     /// In smallest units; `None` for any amount.
     max_amount: Option<u128>,
+    /// Whether the cluster itself acts, to finish a closing. No access list can give this right.
+    is_closer: bool,
 }
-wire_struct!(Rights { user, roles, ledgers, keys; names, max_amount });
+wire_struct!(Rights { user, roles, ledgers, keys; names, max_amount, is_closer });
 
 impl Rights {
     fn checked(self) -> Result<Rights, &'static str> {
@@ -237,8 +150,25 @@ impl Grant {
         ledgers: Option<Vec<u32>>,
         keys: Option<Vec<String>>,
     ) -> Result<Grant, &'static str> {
-        let roles = roles.iter().fold(0, |bits, role| bits | role.bits());
-        Ok(Grant(Some(Arc::new(Rights { user, roles, ledgers, keys, names: None, max_amount: None }.checked()?))))
+        let roles = Roles::of(roles);
+        Ok(Grant(Some(Arc::new(
+            Rights { user, roles, ledgers, keys, names: None, max_amount: None, is_closer: false }.checked()?,
+        ))))
+    }
+
+    /// The grant with which the cluster finishes a closing. It acts in the name of the closing's author, or without one
+    /// as `cluster`.
+    pub fn of_closer(author: Option<UserName>) -> Grant {
+        let user = author.unwrap_or_else(|| UserName("cluster".into()));
+        // As for a backup, tenants must not be able to keep it out of a queue.
+        let roles = Roles::of(&[UserRole::Only(Permission::Books), UserRole::Backup]);
+        let rights = Rights { user, roles, ledgers: None, keys: None, names: None, max_amount: None, is_closer: true };
+        Grant(Some(Arc::new(rights)))
+    }
+
+    /// Whether it may set fences and record closings. No client may, not even without authentication.
+    pub fn is_closer(&self) -> bool {
+        self.0.as_ref().is_some_and(|rights| rights.is_closer)
     }
 
     /// The same grant for only those names of transactions that begin with one of the prefixes and a colon: `shop`
@@ -285,30 +215,30 @@ impl Grant {
     }
 
     /// Whether the user may send or cancel a name. Its record is stored with its home account, so the user must be a
-    /// poster in that account's ledger. The ledger of a raw account is not checked here, because only the state has it.
+    /// writer in that account's ledger. The ledger of a raw account is not checked here, because only the state has it.
     pub fn may_decide(&self, name: &TxnName) -> bool {
-        let posts_in = |ledger| self.has_in_ledger(UserRole::Poster, ledger);
-        self.has(UserRole::Poster) && self.may_use(name) && name.home_ledger().is_none_or(posts_in)
+        let writes_in = |ledger| self.has_in_ledger(Permission::Write, ledger);
+        self.has(Permission::Write) && self.may_use(name) && name.home_ledger().is_none_or(writes_in)
     }
 
     /// Whether the user may know the outcome of a name. Operators read everything.
     pub fn may_see(&self, name: &TxnName) -> bool {
-        self.sees_all_names() || (self.has(UserRole::Reader) && self.may_use(name))
+        self.sees_all_names() || (self.has(Permission::Read) && self.may_use(name))
     }
 
     /// Whether the user may know the outcome of every name.
     pub fn sees_all_names(&self) -> bool {
-        self.has(UserRole::Reader) && self.bounds(UserRole::Reader).is_none_or(|rights| rights.names.is_none())
+        self.has(Permission::Read) && self.bounds(Permission::Read).is_none_or(|rights| rights.names.is_none())
     }
 
     /// Whether the user may read all ledgers, keys and names.
     pub fn reads_everything(&self) -> bool {
-        self.has_everywhere(UserRole::Reader) && self.sees_all_names()
+        self.has_everywhere(Permission::Read) && self.sees_all_names()
     }
 
     /// Whether the user may read the access list.
     pub fn reads_access_list(&self) -> bool {
-        [UserRole::Backup, UserRole::Operator, UserRole::Admin].into_iter().any(|role| self.has(role))
+        [Permission::Backup, Permission::Operate, Permission::Admin].into_iter().any(|permission| self.has(permission))
     }
 
     /// Whether the user runs the cluster or backs it up, so that other users must not be able to keep it out.
@@ -318,12 +248,12 @@ impl Grant {
 
     /// Whether the user may take `more` of a shared resource for a request. Callers without a user have no share.
     ///
-    /// Most queues do not decode their requests, and so cannot recognise a freeze. Instead, a manager that holds almost
-    /// nothing may use the reserve.
+    /// Most queues do not decode their requests, and so cannot recognise a freeze. Instead, a user who may freeze and
+    /// holds almost nothing may use the reserve.
     #[inline]
     pub fn may_take(&self, more: usize, pool: Pool) -> bool {
         let Some(own) = self.user().and(pool.own) else { return Pool { own: None, ..pool }.admits(more) };
-        let may_be_freeze = || self.has(UserRole::Manager) && own + more <= pool.limit.div_ceil(FREEZE_SHARE_DIVISOR);
+        let may_be_freeze = || self.has(Permission::Control) && own + more <= pool.limit.div_ceil(FREEZE_SHARE_DIVISOR);
         pool.admits(more) || pool.with_reserve(self.is_essential() || may_be_freeze()).admits(more)
     }
 
@@ -332,53 +262,78 @@ impl Grant {
         self.0.as_ref().map(|rights| &rights.user)
     }
 
-    /// Whether the user has this role, or one that includes it.
+    /// The user's permissions.
     #[inline]
-    pub fn has(&self, role: UserRole) -> bool {
-        self.0.as_ref().is_none_or(|rights| rights.roles & role.bits() == role.bits())
+    pub fn permissions(&self) -> Permissions {
+        self.0.as_ref().map_or(Permissions::ALL, |rights| rights.roles.permissions)
     }
 
-    /// The rights whose bounds apply to a role; `None` if there are no bounds. Operators read everything.
+    /// Whether the user has this permission, in whichever ledger.
     #[inline]
-    fn bounds(&self, role: UserRole) -> Option<&Rights> {
-        self.0.as_deref().filter(|_| role != UserRole::Reader || !self.has(UserRole::Operator))
+    pub fn has(&self, permission: Permission) -> bool {
+        self.permissions().has(permission)
     }
 
-    /// Whether the user has this role in a ledger.
-    pub fn has_in_ledger(&self, role: UserRole, ledger: u32) -> bool {
-        let ledgers = self.bounds(role).and_then(|rights| rights.ledgers.as_ref());
-        self.has(role) && ledgers.is_none_or(|ledgers| ledgers.contains(&ledger))
+    /// Whether the user may pay from every account of its ledgers, so that neither floors nor refunds need a check.
+    #[inline]
+    pub fn pays_freely(&self) -> bool {
+        self.permissions().has_all(Permissions::of([Permission::Pay, Permission::Issue]))
+    }
+
+    /// Whether the user sees authors in the change stream and in lists of updates. Built-in roles without any bound do
+    /// so without `Authors`, because restored users keep their powers.
+    pub fn sees_authors_of_changes(&self) -> bool {
+        let is_reader = self.0.as_ref().is_some_and(|rights| rights.roles.include_reader());
+        self.has(Permission::Authors) || (is_reader && self.reads_everything())
+    }
+
+    /// Whether the user gets the digests of all requests, and the checksums that cover them. A digest confirms a guess
+    /// of a value that was erased, so only audits and backups get them.
+    pub fn sees_digests(&self) -> bool {
+        self.reads_everything() && (self.has(Permission::Backup) || self.has(Permission::Operate))
+    }
+
+    /// The rights whose bounds apply to a permission; `None` if there are no bounds. Operators read everything.
+    #[inline]
+    fn bounds(&self, permission: Permission) -> Option<&Rights> {
+        self.0.as_deref().filter(|_| permission != Permission::Read || !self.has(Permission::Operate))
+    }
+
+    /// Whether the user has this permission in a ledger.
+    pub fn has_in_ledger(&self, permission: Permission, ledger: u32) -> bool {
+        let ledgers = self.bounds(permission).and_then(|rights| rights.ledgers.as_ref());
+        self.has(permission) && ledgers.is_none_or(|ledgers| ledgers.contains(&ledger))
     }
 
     /// Whether an account of a ledger must look missing to the user. Anyone can derive the number from a guessed name,
     /// so a denial would confirm the guess.
     #[inline]
     pub fn hides_account(&self, account: AccountId, ledger: u32) -> bool {
-        account.is_from_name() && !self.has_in_ledger(UserRole::Reader, ledger)
+        account.is_from_name() && !self.has_in_ledger(Permission::Read, ledger)
     }
 
-    /// Whether the user has this role in all ledgers.
-    pub fn has_in_all_ledgers(&self, role: UserRole) -> bool {
-        self.has(role) && self.bounds(role).is_none_or(|rights| rights.ledgers.is_none())
+    /// Whether the user has this permission in all ledgers.
+    pub fn has_in_all_ledgers(&self, permission: Permission) -> bool {
+        self.has(permission) && self.bounds(permission).is_none_or(|rights| rights.ledgers.is_none())
     }
 
-    /// Whether the user has this role in all ledgers and for all keys.
+    /// Whether the user has this permission in all ledgers and for all keys.
     #[inline]
-    pub fn has_everywhere(&self, role: UserRole) -> bool {
-        self.has(role) && self.bounds(role).is_none_or(|rights| rights.ledgers.is_none() && rights.keys.is_none())
+    pub fn has_everywhere(&self, permission: Permission) -> bool {
+        self.has(permission)
+            && self.bounds(permission).is_none_or(|rights| rights.ledgers.is_none() && rights.keys.is_none())
     }
 
-    /// Whether the user has this role for a key that satisfies `is`, which may only look at the key's part.
-    pub fn has_for_any_key(&self, role: UserRole, is: impl Fn(&Key) -> bool) -> bool {
-        let parts = self.bounds(role).and_then(|rights| rights.keys.as_ref());
+    /// Whether the user has this permission for a key that satisfies `is`, which may only look at the key's part.
+    pub fn has_for_any_key(&self, permission: Permission, is: impl Fn(&Key) -> bool) -> bool {
+        let parts = self.bounds(permission).and_then(|rights| rights.keys.as_ref());
         let is = |part: &String| Key::new(format!("{part}/")).is_some_and(|key| is(&key));
-        self.has(role) && parts.is_none_or(|parts| parts.iter().any(is))
+        self.has(permission) && parts.is_none_or(|parts| parts.iter().any(is))
     }
 
     /// The user's roles, without those that another one includes.
     pub fn roles(&self) -> Vec<UserRole> {
-        let all = || UserRole::ALL.into_iter().filter(|role| self.has(*role));
-        all().filter(|role| all().all(|other| other == *role || role.bits() & !other.bits() != 0)).collect()
+        self.0.as_ref().map_or(Roles::ALL, |rights| rights.roles).list()
     }
 
     /// The user's ledgers; `None` for all.
@@ -391,19 +346,21 @@ impl Grant {
         self.0.as_ref()?.keys.as_deref()
     }
 
-    /// Whether the user has this role for a key. A ledger's readers read its [reserved keys](Key::is_reserved), and its
-    /// managers write them, whatever their parts of keys are.
-    pub fn has_for_key(&self, role: UserRole, key: &Key) -> bool {
+    /// Whether the user has this permission for a key. A [reserved key](Key::is_reserved) belongs to its ledger,
+    /// whatever the user's parts of keys are. It is only written with an update, which needs a permission of its own.
+    pub fn has_for_key(&self, permission: Permission, key: &Key) -> bool {
         if planted!(Bug::LedgerKeysOpen => true, else !key.is_reserved()) {
-            return self.has_for_part(role, key);
+            return self.has_for_part(permission, key);
         }
-        let role = if role == UserRole::Reader { role } else { UserRole::Manager };
-        key.ledger().map_or_else(|| self.has_in_all_ledgers(role), |ledger| self.has_in_ledger(role, ledger))
+        match key.ledger() {
+            Some(ledger) => self.has_in_ledger(permission, ledger),
+            None => self.has_in_all_ledgers(permission),
+        }
     }
 
-    /// Whether the user has this role for the part of a key.
-    fn has_for_part(&self, role: UserRole, key: &Key) -> bool {
-        let parts = self.bounds(role).and_then(|rights| rights.keys.as_ref());
-        self.has(role) && parts.is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
+    /// Whether the user has this permission for the part of a key.
+    fn has_for_part(&self, permission: Permission, key: &Key) -> bool {
+        let parts = self.bounds(permission).and_then(|rights| rights.keys.as_ref());
+        self.has(permission) && parts.is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
     }
 }

@@ -40,7 +40,7 @@ impl Key {
         Key::new([Key::RESERVED, format!("{ledger}:{}/{name}", account.0).as_bytes()].concat())
     }
 
-    /// Whether rights to a ledger govern it.
+    /// Whether it belongs to a ledger, whose readers may read it. Only an [`Update`](super::Update) changes such a key.
     #[inline]
     pub fn is_reserved(&self) -> bool {
         self.0.starts_with(Key::RESERVED)
@@ -49,6 +49,11 @@ impl Key {
     /// The ledger of a reserved key, if its part names one.
     pub fn ledger(&self) -> Option<u32> {
         std::str::from_utf8(self.part().strip_prefix(Key::RESERVED)?).ok()?.split(':').next()?.parse().ok()
+    }
+
+    /// Whether it stores a setting or a closing of a ledger, rather than metadata or an application's value.
+    pub fn is_of_ledger(&self) -> bool {
+        self.ledger().is_some_and(|ledger| self.part() == Key::of_ledger(ledger, "").part())
     }
 
     /// Creates a key; `None` if it is empty or too long.

@@ -214,7 +214,8 @@ pub struct ListPage {
     pub rows: ListedRows,
     /// The start of the next page, if there are more rows.
     pub next: Option<ListCursor>,
-    /// For operators: the user who posted or reserved each transfer. Empty for other users and lists, and if no row has
+    /// With the permission `Authors`: the user who posted or reserved each transfer.
+    /// Empty for other users and lists, and if no row has
     /// a user.
     pub by: Vec<Option<UserName>>,
 }

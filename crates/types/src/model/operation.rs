@@ -7,7 +7,7 @@ use crate::wire::codec::{wire_enum, wire_struct};
 use super::account::{Account, Balance, NewAccount};
 use super::controls::Update;
 use super::digest::ContentDigest;
-use super::grant::{Grant, UserRole};
+use super::grant::Grant;
 use super::key::{Key, Value};
 use super::list::{List, ListOf};
 use super::name::TxnName;
@@ -112,7 +112,7 @@ pub enum Operation {
     /// Places a hold, which reserves the amount of a transfer. Returns `Done`, as do the next four operations.
     Hold(PlaceHold),
     /// Captures a hold, fully or partially.
-    Capture(CaptureHold),
+    Capture(Box<CaptureHold>),
     /// Releases a hold.
     Release(ReleaseHold),
     /// Closes an account: it accepts no more transfers, and its holds can only be released.
@@ -293,9 +293,11 @@ impl Operation {
         match self {
             Operation::Transfer(Transfer { debit, credit, .. })
             | Operation::Hold(PlaceHold { transfer: Transfer { debit, credit, .. }, .. })
-            | Operation::Capture(CaptureHold { debit, credit, .. })
             | Operation::Release(ReleaseHold { debit, credit, .. }) => {
                 [Some(Subject::Account(*debit)), Some(Subject::Account(*credit))]
+            }
+            Operation::Capture(capture) => {
+                [Some(Subject::Account(capture.debit)), Some(Subject::Account(capture.credit))]
             }
             Operation::Put(Put { key, .. })
             | Operation::Append(Put { key, .. })
@@ -321,9 +323,8 @@ impl Operation {
     pub fn own_id(&self) -> Option<TxnId> {
         let txn = match self {
             Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => TxnId::from(transfer),
-            Operation::Capture(CaptureHold { id, debit, .. }) | Operation::Release(ReleaseHold { id, debit, .. }) => {
-                TxnId { id: *id, first: *debit }
-            }
+            Operation::Capture(capture) => TxnId { id: capture.id, first: capture.debit },
+            Operation::Release(release) => TxnId { id: release.id, first: release.debit },
             _ => return None,
         };
         (txn.id != TransferId(0)).then_some(txn)
@@ -347,30 +348,9 @@ impl Operation {
         }
     }
 
-    /// The role that a user needs for it. An update that forces and also changes something needs `Forcer`, too.
-    pub fn role(&self) -> UserRole {
-        match self {
-            Operation::Update(update) if update.only_forces() => UserRole::Forcer,
-            Operation::Create(_) | Operation::Close(_) | Operation::Open(_) | Operation::Update(_) => UserRole::Manager,
-            Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => transfer.role(),
-            _ if self.writes() => UserRole::Poster,
-            _ => UserRole::Reader,
-        }
-    }
-
-    /// A role that it needs and that a grant lacks, in whichever ledger.
-    #[inline]
-    pub fn missing_role(&self, by: &Grant) -> Option<UserRole> {
-        match self {
-            Operation::Update(update) if update.forced && !by.has(UserRole::Forcer) => Some(UserRole::Forcer),
-            _ => Some(self.role()).filter(|role| !by.has(*role)),
-        }
-    }
-
-    /// Whether a grant has its roles, in the ledger that it names, and allows the amount that it names.
-    pub fn is_allowed_by(&self, by: &Grant) -> bool {
-        self.missing_role(by).is_none()
-            && self.ledger().is_none_or(|ledger| by.has_in_ledger(self.role(), ledger))
+    /// Whether the ledger and the amount that it names are within the bounds of a grant.
+    pub fn is_within(&self, by: &Grant) -> bool {
+        self.ledger().is_none_or(|ledger| by.has_in_ledger(self.access(), ledger))
             && self.amount().is_none_or(|amount| by.may_move(amount))
     }
 

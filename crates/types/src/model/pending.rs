@@ -127,8 +127,12 @@ pub struct CaptureHold {
     pub user_data_64: Option<u64>,
     /// As [`code`](Self::code).
     pub user_data_32: Option<u32>,
+    /// The [effective date](Transfer::effective_at) of the posted transfer; 0 for that of the hold, if it has one.
+    pub effective_at: Date,
 }
-wire_struct!(CaptureHold { id, pending, debit, credit, amount, code, user_data_128, user_data_64, user_data_32 });
+wire_struct!(CaptureHold {
+    id, pending, debit, credit, amount, code, user_data_128, user_data_64, user_data_32; effective_at
+});
 
 impl CaptureHold {
     /// The transfer to post for `pending`.
@@ -140,6 +144,7 @@ impl CaptureHold {
             user_data_128: self.user_data_128.unwrap_or(pending.user_data_128),
             user_data_64: self.user_data_64.unwrap_or(pending.user_data_64),
             user_data_32: self.user_data_32.unwrap_or(pending.user_data_32),
+            effective_at: if self.effective_at == Date(0) { pending.effective_at } else { self.effective_at },
             ..*pending
         }
     }

@@ -8,15 +8,23 @@ use crate::ids::AccountId;
 use crate::time::Date;
 use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, Reader, wire_enum, wire_struct};
 
-use super::grant::{Grant, UserName, UserRole};
+use super::grant::{Grant, UserName};
 use super::name::{Label, TxnName};
 use super::operation::Operation;
 use super::outcome::{Outcome, Reason};
+use super::permission::Permission;
+use super::refund::RefundProof;
 use super::transaction::Transaction;
 
 /// The maximum size in bytes of what a named transaction leaves in its record: name, ledgers, note, labels, and
 /// operations on accounts. 100 transfers between accounts with the longest names take a quarter of it.
 pub const RECORD_LIMIT: usize = 256 * 1024;
+
+/// The bytes with which the note of a payment begins. The digest of its request follows.
+const NOTE_HEAD: [u8; 4] = [0x9b, 1, 0xc4, 32];
+
+/// What a payment's note has instead of its digest, for a user who may not see that.
+pub const WITHHELD_DIGEST: [u8; 32] = [0; 32];
 
 /// The part of a transaction that caused its rejection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -120,14 +128,16 @@ pub struct Naming {
     /// accounts that it closes or opens. With such an operation, it must not be empty. Only readers of all its ledgers
     /// see the record.
     pub ledgers: Vec<u32>,
-    /// Stored in the record. Nodes do not interpret it.
+    /// Stored in the record. Nodes do not verify it.
     pub note: Bytes,
+    /// Which of its transfers are refunds. These need the permission `Refund` instead of `Pay`.
+    pub refund: Option<Box<RefundProof>>,
 }
-wire_struct!(Naming { name, ledgers, note });
+wire_struct!(Naming { name, ledgers, note; refund });
 
 impl From<TxnName> for Naming {
     fn from(name: TxnName) -> Naming {
-        Naming { name, ledgers: Vec::new(), note: Bytes::new() }
+        Naming { name, ledgers: Vec::new(), note: Bytes::new(), refund: None }
     }
 }
 
@@ -175,18 +185,49 @@ impl Record {
     /// any tenant, so it needs a matching prefix of names, or the right to read all ledgers.
     pub fn is_listed_for(&self, by: &Grant) -> bool {
         by.may_see(&self.name)
-            && self.ledgers.iter().all(|ledger| by.has_in_ledger(UserRole::Reader, *ledger))
-            && (!self.ledgers.is_empty() || !by.sees_all_names() || by.has_in_all_ledgers(UserRole::Reader))
+            && self.ledgers.iter().all(|ledger| by.has_in_ledger(Permission::Read, *ledger))
+            && (!self.ledgers.is_empty() || !by.sees_all_names() || by.has_in_all_ledgers(Permission::Read))
+    }
+
+    /// The same record without the digest in its note, which would confirm a guess of a value that was erased.
+    #[must_use]
+    pub fn without_digest(mut self) -> Record {
+        if self.note.starts_with(&NOTE_HEAD)
+            && let Some(rest) = self.note.get(NOTE_HEAD.len() + WITHHELD_DIGEST.len()..)
+        {
+            self.note = [&NOTE_HEAD[..], &WITHHELD_DIGEST[..], rest].concat().into();
+        }
+        self
+    }
+
+    /// Whether a user might repeat its request, and so needs the digest to recognise a retry. A record has no keys, so
+    /// this cannot tell whether the user may write those of the request.
+    fn may_be_repeated_by(&self, by: &Grant) -> bool {
+        // A commit without operations has written keys, or paid nothing.
+        let is_empty_commit = self.operations.is_empty() && self.decision.outcome == Outcome::Committed;
+        if is_empty_commit && !by.has(Permission::Pay) && by.keys().is_some_and(<[String]>::is_empty) {
+            return false;
+        }
+        let creates = self.operations.iter().any(|(_, operation)| matches!(operation, Operation::Create(_)));
+        let is_allowed = |operation: &Operation| match operation {
+            _ if by.permissions().has_all(operation.permissions()) => true,
+            Operation::Transfer(_) => operation.own_id().is_some() && by.has(Permission::Refund),
+            Operation::Update(update) => update.metadata && creates,
+            _ => false,
+        };
+        by.may_decide(&self.name) && self.operations.iter().all(|(_, operation)| is_allowed(operation))
     }
 
     /// The reply to a user who reads this record. `author` is the user who sent or cancelled the transaction.
     pub fn shown_to(self, by: &Grant, author: Option<UserName>) -> RecordReply {
         if !by.may_see(&self.name) {
             RecordReply::Absent
-        } else if !self.ledgers.iter().all(|ledger| by.has_in_ledger(UserRole::Reader, *ledger)) {
+        } else if !self.ledgers.iter().all(|ledger| by.has_in_ledger(Permission::Read, *ledger)) {
             RecordReply::Hidden
         } else {
-            RecordReply::Found(Box::new(self), author.filter(|_| by.has(UserRole::Operator)))
+            let needs_digest = by.sees_digests() || author.as_ref() == by.user() || self.may_be_repeated_by(by);
+            let record = if needs_digest { self } else { self.without_digest() };
+            RecordReply::Found(Box::new(record), author.filter(|_| by.has(Permission::Authors)))
         }
     }
 }
@@ -198,7 +239,7 @@ pub enum RecordReply {
     Absent,
     /// The name has an outcome, but the user may not read all of its ledgers.
     Hidden,
-    /// The record; and for operators, the user who sent or cancelled the transaction.
+    /// The record; and with the permission `Authors`, the user who sent or cancelled the transaction.
     Found(Box<Record>, Option<UserName>),
 }
 

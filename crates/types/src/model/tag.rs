@@ -19,6 +19,7 @@ use super::operation::Operation;
 use super::outcome::Outcome;
 use super::pending::PlaceHold;
 use super::record::Record;
+use super::search_key::search_key;
 use super::transfer::Transfer;
 
 /// The hash of an account, a ledger or a text of a record.
@@ -30,10 +31,13 @@ impl Tag {
     /// The tag of every rejected or cancelled name.
     pub const REJECTED: Tag = Tag(0);
 
-    /// The tag of a name, a reference or a metadata value. It ignores the case of ASCII letters, and everything from an
+    /// The tag of a name, a reference or a metadata value. It ignores the case of letters, and everything from an
     /// `@` on, unless that is the first character. So a name has the same tag with and without its home.
     pub fn of_text(text: &str) -> Tag {
-        let text = unescape(text);
+        let mut text = unescape(text);
+        if !text.is_ascii() {
+            text = search_key(&text).into();
+        }
         let end = text.bytes().skip(1).position(|byte| byte == b'@').map_or(text.len(), |at| at + 1);
         let add = |seed, chunk: &[u8]| {
             let mut buffer = [0; 64];
@@ -61,7 +65,7 @@ impl Tag {
 pub struct RecordIndexKeys {
     /// Its tags, sorted, each once.
     pub tags: Vec<Tag>,
-    /// The first effective date of its transfers; if it has no operation but creations and updates, that of its note.
+    /// The first effective date of its transfers, holds and captures; if it posts nothing, that of its note.
     pub effective_at: Option<Date>,
 }
 
@@ -98,13 +102,53 @@ impl RecordIndexKeys {
         tags.extend((record.decision.outcome != Outcome::Committed).then_some(Tag::REJECTED));
         tags.sort_unstable();
         tags.dedup();
-        let effective_at = transfers(record).map(|transfer| transfer.effective_at).find(|date| *date != Date(0));
-        // A forged note must not move money to another date.
-        RecordIndexKeys { tags, effective_at: if moves == 0 { note.effective_at } else { effective_at } }
+        RecordIndexKeys { tags, effective_at: effective_date(record, note) }
     }
 }
 
+/// See [`RecordIndexKeys::effective_at`].
+fn effective_date(record: &Record, note: &Note<'_>) -> Option<Date> {
+    let mut posts = false;
+    for (_, operation) in &record.operations {
+        let date = match operation {
+            Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => transfer.effective_at,
+            Operation::Capture(capture) => capture.effective_at,
+            _ => continue,
+        };
+        if date != Date(0) {
+            return Some(date);
+        }
+        posts |= !matches!(operation, Operation::Hold(_));
+    }
+    // A forged note must not move money to another date.
+    if posts { None } else { note.effective_at }
+}
+
 impl Record {
+    /// For each step of a committed payment's note: its debit account, credit account and amount, if it can be
+    /// reversed. They are taken from the operations, and each operation counts once, so a forged note gains nothing.
+    pub fn refundable_legs(&self) -> Vec<Option<(AccountId, AccountId, u128)>> {
+        const REVERSAL: u64 = 4;
+        const POSTED_OR_CAPTURED: [u64; 2] = [1, 3];
+        let note = Note::read(&self.note).unwrap_or_default();
+        if self.decision.outcome != Outcome::Committed || note.kind == REVERSAL {
+            return Vec::new();
+        }
+        let mut postings = self.operations.iter().filter_map(|(_, operation)| match operation {
+            // A refund has an id of its own, and must not be refunded in turn, whatever its note says.
+            _ if operation.own_id().is_some() => None,
+            Operation::Transfer(transfer) => Some((transfer.debit, transfer.credit, transfer.amount)),
+            Operation::Capture(capture) => Some((capture.debit, capture.credit, capture.amount?)),
+            _ => None,
+        });
+        let mut legs = Vec::new();
+        for step in &note.steps {
+            let is_posted = POSTED_OR_CAPTURED.contains(&step.effect) && step.amount > 0;
+            legs.push(if is_posted { postings.next() } else { None });
+        }
+        legs
+    }
+
     /// For each transfer that this record reverses, the id of the previous reversal, if there is one.
     pub fn earlier_reversals(&self) -> Vec<TxnId> {
         let Ok(Note { earlier: Some(payment), steps, .. }) = Note::read(&self.note) else { return Vec::new() };
@@ -136,6 +180,7 @@ fn transfers(record: &Record) -> impl Iterator<Item = &Transfer> {
 /// The unverified contents of a note of version 1. `docs/internals/payments.md#notes` has its format.
 #[derive(Default)]
 struct Note<'a> {
+    kind: u64,
     /// The name of the earlier payment.
     earlier: Option<&'a str>,
     steps: Vec<IndexedStep<'a>>,
@@ -145,6 +190,7 @@ struct Note<'a> {
 }
 
 struct IndexedStep<'a> {
+    effect: u64,
     ledger: u32,
     accounts: [&'a str; 2],
     amount: u128,
@@ -161,17 +207,24 @@ impl<'a> Note<'a> {
             return Err(DecodeError::Number);
         }
         let _digest = reader.bin()?;
-        let _kind = reader.uint()?;
+        note.kind = reader.uint()?;
         note.earlier = reader.optional_text()?;
         note.texts.extend(note.earlier);
         for _ in 0..reader.array_within(0, RecordIndexKeys::STEPS_LIMIT)? {
             reader.array_of(8)?;
-            let _effect = reader.uint()?;
+            let effect = reader.uint()?;
             let ledger = u32::decode(reader)?;
             let accounts = [reader.text()?, reader.text()?];
             let amount = reader.uint128()?;
             let _code = reader.uint()?;
-            note.steps.push(IndexedStep { ledger, accounts, amount, leg: reader.uint()?, slot: reader.uint()? });
+            note.steps.push(IndexedStep {
+                effect,
+                ledger,
+                accounts,
+                amount,
+                leg: reader.uint()?,
+                slot: reader.uint()?,
+            });
         }
         let _hold = Option::<u32>::decode(reader)?;
         note.texts.extend(reader.optional_text()?);
@@ -250,7 +303,7 @@ mod tests {
             ("Hotel Aurora", 0x354c_0840),
             ("@shop@home", 0x7b70_0ebc),
             (long.as_str(), 0xb058_6ddb),
-            ("Ü", 0x9efc_b026),
+            ("Hotel AuroraÜ", 0x354c_0840),
             ("", 1),
         ] {
             assert_eq!(Tag::of_text(text), Tag(tag), "{text}");

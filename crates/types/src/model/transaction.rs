@@ -22,14 +22,16 @@ use crate::wire::codec::{
 use super::account::NewAccount;
 use super::controls::{Freeze, Update};
 use super::digest::ContentDigest;
-use super::grant::{Grant, UserRole};
+use super::grant::Grant;
 use super::key::Key;
 use super::name::{Label, LedgerDefinition, SCALE_LIMIT, TxnName};
-use super::operation::{Add, Condition, HeldCondition, Operation, Put, Scan, Subject, Swap};
+use super::operation::{Add, Condition, Operation, Put, Scan, Subject, Swap};
 use super::outcome::Reason;
 use super::pending::PlaceHold;
+use super::permission::Permission;
 use super::record::{Naming, RECORD_LIMIT, Rejection, RejectionCause};
 use super::reply::Reply;
+use super::reserved::{METADATA_ENTRIES_LIMIT, METADATA_LIMIT};
 use super::transfer::{OPERATIONS_LIMIT, Transfer};
 
 /// The hash of derived ids is not cryptographic: with a crafted transaction id, two of them can be equal. That needs
@@ -38,6 +40,12 @@ const COLLISION_DISTANCE: usize = 64;
 
 /// Conditions and operations that count as one step of applying an entry.
 const OPERATIONS_PER_STEP: usize = 4;
+
+/// The steps for reading the record that a refund's proof refers to.
+const PROOF_STEPS: usize = 4;
+
+/// The steps for checking a chart, in which every line is compared with all earlier ones.
+const CHART_STEPS: usize = 512;
 
 /// Bytes of a note that count as one step.
 const NOTE_BYTES_PER_STEP: usize = 1024;
@@ -101,11 +109,6 @@ impl Decode for Transaction {
         }
     }
 }
-
-/// The bytes of metadata that a freeze may take into a full group: as much as one named transaction can set.
-const FREEZE_METADATA_LIMIT: usize = 4096;
-/// The number of its pairs.
-const FREEZE_PAIRS_LIMIT: usize = 128;
 
 /// Whether an operation adds no account, hold or key, and moves no money but what a hold has reserved.
 fn stores_nothing(operation: &Operation) -> bool {
@@ -172,7 +175,7 @@ impl Transaction {
             bytes += key.as_bytes().len().saturating_sub(start.len()) + value.as_bytes().len();
             pairs += 1;
         }
-        bytes <= FREEZE_METADATA_LIMIT && pairs <= FREEZE_PAIRS_LIMIT
+        bytes <= METADATA_LIMIT && pairs <= METADATA_ENTRIES_LIMIT
     }
 
     /// The same transaction under a name, which replaces its id.
@@ -188,14 +191,6 @@ impl Transaction {
     pub fn define(id: TransferId, definition: LedgerDefinition) -> Transaction {
         let operations = definition.accounts().map(Operation::Create).to_vec();
         Transaction { labels: vec![Label::Ledger(definition)], ..Transaction::new(id, Vec::new(), operations) }
-    }
-
-    /// A transaction on the reserved keys of a defined ledger. It begins with the ledger's definition, so its id
-    /// belongs to the ledger, and its user needs no right to any other key. That condition always holds.
-    pub fn of_ledger(id: TransferId, ledger: u32, operations: Vec<Operation>) -> Transaction {
-        let is_defined =
-            Condition::PendingDebitsAtLeast(HeldCondition { account: AccountId::of_ledger(ledger), amount: 0 });
-        Transaction::new(id, vec![is_defined], operations)
     }
 
     /// Its name, if it has one.
@@ -280,25 +275,26 @@ impl Transaction {
         self.naming.is_some() || self.operations.iter().any(Operation::writes)
     }
 
-    /// Whether a grant has the roles, ledgers, keys, names and amounts that it names. Only the state knows the ledgers
-    /// of accounts.
+    /// Whether a grant has the permissions, ledgers, keys, names and amounts that it names. Only the state knows the
+    /// ledgers of accounts.
     pub fn is_allowed_by(&self, by: &Grant) -> bool {
         self.names_allowed_by(by)
+            && by.permissions().has_all(self.permissions())
             && self.operations.iter().all(|operation| {
                 let is_hidden =
-                    |subject| matches!(subject, Some(Subject::Key(key)) if !by.has_for_key(operation.role(), key));
-                operation.is_allowed_by(by) && !operation.subjects().into_iter().any(is_hidden)
+                    |subject| matches!(subject, Some(Subject::Key(key)) if !by.has_for_key(operation.access(), key));
+                operation.is_within(by) && !operation.subjects().into_iter().any(is_hidden)
             })
     }
 
     /// Whether a grant allows its name, its labels, and the ledgers that it declares.
     #[inline]
     pub fn names_allowed_by(&self, by: &Grant) -> bool {
-        let reads = |ledger: &u32| by.has_in_ledger(UserRole::Reader, *ledger);
+        let reads = |ledger: &u32| by.has_in_ledger(Permission::Read, *ledger);
         let allows_label = |label: &Label| match label {
             Label::Account { ledger, .. } => reads(ledger),
             // The name of a ledger belongs to no ledger until it is defined.
-            Label::Ledger(_) => by.has_in_all_ledgers(UserRole::Manager),
+            Label::Ledger(_) => by.has_in_all_ledgers(Permission::Books),
         };
         let allows = |naming: &Naming| by.may_decide(&naming.name) && naming.ledgers.iter().all(reads);
         self.naming.as_deref().is_none_or(allows) && self.labels.iter().all(allows_label)
@@ -307,7 +303,7 @@ impl Transaction {
     /// Whether it runs under its user's id across groups. Even a read gets an outcome there, so with an id of its
     /// choice, a reader could use up that of a payment.
     pub fn keeps_id(&self, by: &Grant) -> bool {
-        self.writes() || by.has_everywhere(UserRole::Poster)
+        self.writes() || by.has_everywhere(Permission::Write)
     }
 
     /// Whether `replies` fit the operations. Used to check values from other groups before they take effect.
@@ -325,7 +321,9 @@ impl Transaction {
     #[inline]
     pub fn steps(&self) -> usize {
         let note = self.naming.as_ref().map_or(0, |naming| naming.note.len() + naming.ledgers.len());
-        self.parts() / OPERATIONS_PER_STEP + note / NOTE_BYTES_PER_STEP
+        let proof = self.refund_proof().map_or(0, |proof| PROOF_STEPS + proof.slots());
+        let chart = if self.sets_chart() { CHART_STEPS } else { 0 };
+        self.parts() / OPERATIONS_PER_STEP + note / NOTE_BYTES_PER_STEP + proof + chart
     }
 
     /// The number of its conditions, operations and labels. Two labels cost about as much as a transfer.
@@ -360,6 +358,7 @@ impl Transaction {
     pub fn reject_if_misleading(&self, txn: impl FnOnce() -> TxnId, today: Date) -> Option<Rejection> {
         let is_too_late = |operation: &Operation| match operation {
             Operation::Transfer(transfer) => transfer.is_too_late(),
+            Operation::Capture(capture) => capture.effective_at > Date::LAST,
             Operation::Hold(PlaceHold { transfer, timeout }) => {
                 let expires_late = timeout.is_some_and(|timeout| today + timeout > Date::LAST);
                 transfer.is_too_late() || planted!(Bug::DateUnbounded => false, else expires_late)
@@ -437,6 +436,11 @@ impl Transaction {
         };
         if self.id != naming.name.id() {
             return Some("the id that is derived from the transaction's name");
+        }
+        if naming.refund.as_ref().is_some_and(|proof| !proof.fits(self)) {
+            return Some(
+                "a refund's proof of ordered transfers and at most 256 slots, with a condition on its payment",
+            );
         }
         // Otherwise the readers of other ledgers would see these operations in the record.
         if naming.ledgers.is_empty() && self.operations.iter().any(Operation::lacks_ledger) {

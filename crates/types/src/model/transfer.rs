@@ -6,7 +6,6 @@ use crate::time::Date;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, to_vec, wire_struct, wire_tags};
 
 use super::digest::ContentDigest;
-use super::grant::UserRole;
 use super::outcome::{Outcome, Reason};
 
 /// The maximum number of conditions and operations of a transaction together, and that of its labels.
@@ -38,7 +37,7 @@ pub struct Transfer {
     /// Arbitrary user data.
     pub user_data_32: u32,
     /// The date on which it counts for the business, if that is not the date of its posting; 0 for none. Only importers
-    /// may set it, up to [`Date::LAST`]. Limits and running balances follow the order of posting.
+    /// may set it, up to [`Date::LAST`]. Limits follow the order of posting.
     pub effective_at: Date,
 }
 wire_struct!(Transfer {
@@ -49,16 +48,6 @@ impl Transfer {
     /// A digest of the whole content. The same id with a different digest is an `id_conflict`.
     pub fn digest(&self) -> ContentDigest {
         ContentDigest::of(self)
-    }
-
-    /// The role that a user needs for it.
-    #[inline]
-    pub fn role(&self) -> UserRole {
-        if planted!(Bug::PosterImports => true, else self.effective_at == Date(0)) {
-            UserRole::Poster
-        } else {
-            UserRole::Importer
-        }
     }
 
     /// The date on which it counts by effective dates, if it was posted at `posted`.

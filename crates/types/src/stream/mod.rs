@@ -6,16 +6,19 @@
 //! says why the order is right.
 
 pub mod chain;
+pub mod closing;
 mod cursor;
 mod reader;
 mod replay;
 pub mod report;
+mod settings;
 mod verifier;
 mod window;
 
 pub use cursor::{ChangeCursor, CursorError};
 pub use reader::{ReaderStep, StreamError, StreamReader, StreamRequest};
 pub use replay::{LatePostings, Replay, ReplayError};
+pub use settings::SettingsSearch;
 pub use verifier::{LedgerSums, Verifier};
 pub use window::rank;
 pub use window::{ChangeWindow, OpeningWindows};

@@ -4,12 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::OpeningWindows;
+use super::closing::KeptClosing;
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::message::changes::StreamOrigin;
 use crate::message::cut::StateCheck;
 use crate::model::{
-    Account, AppliedUpdate, Change, ChangeContent, Chart, Checksums, ContentDigest, Flags, Freeze, Key, KeyParts,
-    Outcome, PendingState, PendingTransfer, Sides, Transfer, Transition, UserName, Value, checksum,
+    Account, AppliedUpdate, Change, ChangeContent, Chart, Checksums, ClosingRequest, Condition, ContentDigest, Flags,
+    Freeze, HeldCondition, Key, KeyParts, LedgerSetting, MetadataPair, Operation, Outcome, PendingState,
+    PendingTransfer, PeriodFence, Put, Sides, Transaction, Transfer, Transition, UserName, Value, checksum,
 };
 use crate::planted::{Bug, planted};
 use crate::table::Table;
@@ -38,14 +40,16 @@ pub enum ReplayError {
     },
 }
 
-/// Postings dated in a closed period. A manager can cause them by recording a closing before all groups have its fence.
-/// They are not a [`ReplayError`], because that would make every later backup fail.
+/// Postings dated in a closed period. In version 0.3.0, a client could record a closing before all groups had its fence.
+/// They are not a [`ReplayError`], so that such a backup can be restored.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LatePostings {
     /// The number of their transactions.
     pub transactions: u64,
     /// The first of these.
     pub first: TxnId,
+    /// The timestamp of the last.
+    pub last_at: Timestamp,
 }
 
 /// The accounts, open holds and keys after some changes. It does not remember ids.
@@ -62,10 +66,16 @@ pub struct Replay {
     /// Whether no scan has ended that gap yet.
     pub(super) is_in_gap: bool,
     outcomes: u128,
-    /// The commits that may have set a chart, by the account that defines its ledger.
+    /// The settings that updates have set, by their keys.
+    settings: BTreeMap<Key, LedgerSetting>,
+    /// The accounts whose metadata updates have changed, after their ledgers.
+    with_metadata: BTreeSet<(u32, AccountId)>,
+    /// The commits that may have set a chart in version 0.3.0, by the account that defines its ledger.
     chart_commits: BTreeMap<AccountId, Vec<(TransferId, ContentDigest)>>,
     /// Whether any account was updated. Until then, all have the default controls.
     has_updates: bool,
+    /// The closings of all ledgers, oldest first.
+    closings: Vec<PeriodFence>,
     /// The postings in closed periods, if there are any.
     pub late: Option<LatePostings>,
 }
@@ -96,8 +106,11 @@ impl Replay {
             lost: KeyParts::default(),
             is_in_gap: false,
             outcomes: 0,
+            settings: BTreeMap::new(),
+            with_metadata: BTreeSet::new(),
             chart_commits: BTreeMap::new(),
             has_updates: false,
+            closings: Vec::new(),
             late: None,
         }
     }
@@ -119,9 +132,16 @@ impl Replay {
             return false;
         }
         let is_closed = |books: &Replay, id| books.account(id).is_some_and(|account| account.flags.has(Flags::CLOSED));
+        // The trial has shown that a frozen account is forced. It may then receive as much as it pays.
+        let refuses_credits = |id| {
+            let Some((before, after)) = self.account(id).zip(trial.account(id)) else { return false };
+            let received = after.credits_posted - before.credits_posted;
+            let paid = after.debits_posted - before.debits_posted;
+            before.controls.frozen == Freeze::All && (received > paid || after.credits_pending > before.credits_pending)
+        };
         let is_refused = |transfer: &Transfer| {
             [transfer.debit, transfer.credit].into_iter().any(|id| is_closed(self, id) && is_closed(&trial, id))
-                || self.account(transfer.credit).is_some_and(|account| account.controls.frozen == Freeze::All)
+                || refuses_credits(transfer.credit)
         };
         let begun = rows().filter(|row| row.hold().is_none_or(|hold| hold.state == PendingState::Open));
         !begun.filter_map(ChangeContent::transfer_and_sides).any(|(transfer, _)| is_refused(transfer))
@@ -158,26 +178,41 @@ impl Replay {
         self.outcomes
     }
 
-    /// Removes the reserved keys that may be forged, and returns their number.
-    ///
-    /// An old backup may begin at a time when any poster could write reserved keys. A chart is genuine if the backup
-    /// has the digest of its [`Chart::put`], which has only ever committed while these keys were protected. The same
-    /// holds for updates, which accompany all metadata and precede all closing totals. One update proves every key,
-    /// because the protection only began in a cluster that had none.
-    pub fn remove_forged_keys(&mut self) -> usize {
-        if self.has_updates {
-            return 0;
+    /// Removes the reserved keys that are malformed, or that no update accounts for, and returns them. Up to version
+    /// 0.3.0, users could write such keys. Closings stay, because their totals are checked by recomputing them.
+    pub fn remove_forged_keys(&mut self) -> Vec<Key> {
+        let forged = self.keys.iter().filter(|(key, value)| key.is_reserved() && !self.is_genuine(key, value));
+        let forged: Vec<Key> = forged.map(|(key, _)| key.clone()).collect();
+        for key in &forged {
+            self.keys.remove(key);
         }
-        let count = self.keys.len();
-        let charted = &self.chart_commits;
-        let is_chart = |key: &Key, value: &Value| -> Option<bool> {
-            let ledger = key.ledger().filter(|ledger| *key == Chart::key(*ledger))?;
-            let chart = Chart::from_value(value)?;
-            let commits = charted.get(&AccountId::of_ledger(ledger))?;
-            Some(commits.iter().rev().any(|(id, digest)| chart.put(*id, ledger).digest() == *digest))
-        };
-        self.keys.retain(|key, value| !key.is_reserved() || is_chart(key, value) == Some(true));
-        count - self.keys.len()
+        forged
+    }
+
+    /// Removes the requests of unfinished closings, and returns them. The history may end before the last postings of
+    /// their periods, so a restored cluster must not close those for good on its own.
+    pub fn remove_unfinished_closings(&mut self) -> Vec<PeriodFence> {
+        let removed = self.keys.extract_if(.., |key, _| ClosingRequest::ledger_of(key).is_some());
+        removed.filter_map(|(key, value)| Some(ClosingRequest::from_entry(&key, &value)?.fence)).collect()
+    }
+
+    fn is_genuine(&self, key: &Key, value: &Value) -> bool {
+        if let Some(pair) = MetadataPair::of(key, Some(value)) {
+            return self.with_metadata.contains(&(pair.ledger, pair.account));
+        }
+        if let Some(setting) = self.settings.get(key) {
+            return setting.accepts(value);
+        }
+        PeriodFence::of_key(key).is_some() || KeptClosing::is_legacy_key(key) || self.is_old_chart(key, value)
+    }
+
+    /// Whether a key has a chart that version 0.3.0 has set. That took no update, so the proof is the digest of its
+    /// transaction, which only a manager of the ledger could commit.
+    fn is_old_chart(&self, key: &Key, value: &Value) -> bool {
+        let Some(ledger) = LedgerSetting::Chart.ledger_of(key) else { return false };
+        let Some(commits) = self.chart_commits.get(&AccountId::of_ledger(ledger)) else { return false };
+        LedgerSetting::Chart.accepts(value)
+            && commits.iter().rev().any(|(id, digest)| old_chart_transaction(*id, ledger, value).digest() == *digest)
     }
 
     /// Applies all rows of the next transaction.
@@ -187,7 +222,9 @@ impl Replay {
     pub fn apply(&mut self, transaction: &[Change]) -> Result<(), ReplayError> {
         let Some(Change { at, txn, .. }) = transaction.first() else { return Ok(()) };
         if self.is_late(transaction.iter().map(|row| &row.what), at.date) {
-            self.late.get_or_insert(LatePostings { transactions: 0, first: *txn }).transactions += 1;
+            let late = self.late.get_or_insert(LatePostings { transactions: 0, first: *txn, last_at: at.timestamp });
+            late.transactions += 1;
+            late.last_at = at.timestamp;
         }
         self.apply_rows(transaction).map_err(|fault| ReplayError::Impossible { at: at.timestamp, txn: *txn, fault })
     }
@@ -195,6 +232,35 @@ impl Replay {
     /// The date before which a ledger's periods are closed; 0 if none is.
     pub fn closed_before(&self, ledger: u32) -> Date {
         self.account(AccountId::of_ledger(ledger)).map_or(Date(0), |account| account.controls.closed_before)
+    }
+
+    /// The closings of all ledgers, oldest first, with what their keys hold. One without a key, as in version 0.3.0,
+    /// gets its ledger's latest chart, by which that version reported on it.
+    pub fn closings(&self) -> Vec<KeptClosing> {
+        let closing = |fence: &PeriodFence| {
+            let key = fence.key();
+            let kept = self.keys.get(&key).and_then(|value| KeptClosing::from_entry(&key, value));
+            let latest_chart = || self.keys.get(&Chart::key(fence.ledger)).and_then(Chart::from_value);
+            kept.unwrap_or_else(|| KeptClosing::new(*fence, latest_chart()))
+        };
+        self.closings.iter().map(closing).collect()
+    }
+
+    /// Replaces the keys of all closings by recomputed ones. Returns the closings whose keys were wrong: with other
+    /// totals, unreadable, or never recorded.
+    pub fn replace_closings(&mut self, recomputed: &[KeptClosing]) -> Vec<PeriodFence> {
+        let recomputed: BTreeMap<_, _> = recomputed.iter().map(|kept| (kept.fence.key(), kept)).collect();
+        let mut wrong = Vec::new();
+        for (key, value) in &self.keys {
+            let Some(fence) = PeriodFence::of_key(key) else { continue };
+            match (KeptClosing::from_entry(key, value), recomputed.get(key)) {
+                (Some(kept), Some(right)) if kept.agrees_with(right) => {}
+                _ => wrong.push(fence),
+            }
+        }
+        self.keys.retain(|key, _| PeriodFence::of_key(key).is_none() && !KeptClosing::is_legacy_key(key));
+        self.keys.extend(recomputed.into_iter().map(|(key, kept)| (key, kept.to_value())));
+        wrong
     }
 
     /// Whether the next transaction, with these rows and this date, posts into a closed period.
@@ -308,7 +374,10 @@ impl Replay {
                     *flags = if switch.is_closed { flags.with(Flags::CLOSED) } else { flags.without(Flags::CLOSED) };
                 }
                 Transition::Hold(hold) => self.hold(hold, row.by.as_ref())?,
-                Transition::Updated(updated) => self.update(updated)?,
+                Transition::Updated(updated) => {
+                    self.update(updated)?;
+                    self.closings.extend(PeriodFence::of(updated));
+                }
             },
         }
         Ok(())
@@ -323,7 +392,7 @@ impl Replay {
 
     fn update(
         &mut self,
-        &AppliedUpdate { account: id, ledger, before, after, .. }: &AppliedUpdate,
+        &AppliedUpdate { account: id, ledger, before, after, metadata, setting, .. }: &AppliedUpdate,
     ) -> Result<(), String> {
         let (account, _) = self.in_ledger(id, ledger)?;
         if account.controls != before {
@@ -333,7 +402,13 @@ impl Replay {
             return Err(format!("account {id} gets a limit against its rules, or reopens a period"));
         }
         account.controls = after;
-        self.has_updates = true;
+        match setting {
+            Some(setting) => _ = self.settings.insert(setting.key(ledger), setting),
+            None => self.has_updates = true,
+        }
+        if metadata {
+            self.with_metadata.insert((ledger, id));
+        }
         Ok(())
     }
 
@@ -407,6 +482,13 @@ impl Replay {
     }
 }
 
+/// The transaction with which version 0.3.0 set a chart.
+fn old_chart_transaction(id: TransferId, ledger: u32, value: &Value) -> Transaction {
+    let definition = HeldCondition { account: AccountId::of_ledger(ledger), amount: 0 };
+    let put = Put { key: LedgerSetting::Chart.key(ledger), value: value.clone() };
+    Transaction::new(id, vec![Condition::PendingDebitsAtLeast(definition)], vec![Operation::Put(put)])
+}
+
 /// Checks an account's balance rules. `overdraft` is the greatest overdraft that it may have.
 fn check_rules(account: &Account, overdraft: u128) -> Result<(), String> {
     let exceeds = |posted: u128, pending, limit| posted.checked_add(pending).is_none_or(|sum| sum > limit);
@@ -425,7 +507,7 @@ fn check_rules(account: &Account, overdraft: u128) -> Result<(), String> {
 mod tests {
     use super::*;
     use crate::model::{AccountControls, NewAccount, Posting, PostingKind, Update};
-    use crate::model::{AccountSelector, AccountType, ChartLine, Condition, OutcomeChange, Reason, Transaction};
+    use crate::model::{AccountSelector, AccountType, ChartLine, OutcomeChange, Reason};
     use crate::placement::layout::Layout;
     use crate::time::Moment;
 
@@ -451,7 +533,10 @@ mod tests {
         for (id, what) in (1..).zip([defined, paid(49), closed, paid(50), paid(0), paid(49), paid(1)]) {
             books.apply(&[Change { at: Date(100).into(), txn: txn(id), by: None, what }]).unwrap();
         }
-        assert_eq!(books.late, Some(LatePostings { transactions: 2, first: txn(6) }));
+        assert_eq!(
+            books.late,
+            Some(LatePostings { transactions: 2, first: txn(6), last_at: Moment::from(Date(100)).timestamp })
+        );
         assert_eq!(books.account(AccountId(1)).unwrap().debits_posted, 5);
     }
 
@@ -461,9 +546,42 @@ mod tests {
     }
 
     #[test]
-    fn a_reserved_key_is_only_kept_with_the_commit_that_has_set_it_as_a_chart() {
+    fn an_update_proves_only_its_own_valid_keys() {
+        let origin = StreamOrigin { layout: Layout::hash(1), accounts: 2, initial_balance: 0, ancestors: Vec::new() };
+        let mut books = Replay::new(&origin);
+        let definition = AccountId::of_ledger(1);
+        let updated = |update: Update| Transition::Updated(update.applied_to(AccountControls::default()));
+        for transition in [
+            Transition::Created((NewAccount::new(definition, 1), None)),
+            updated(Update { setting: Some(LedgerSetting::Chart), ..Update::of(definition, 1) }),
+            updated(Update { metadata: true, ..Update::of(AccountId(1), 1) }),
+        ] {
+            let what = ChangeContent::Transition(Box::new(transition));
+            books.apply(&[Change { at: Moment::default(), txn: TxnId::default(), by: None, what }]).unwrap();
+        }
+        let tier = |ledger, account| Key::of_account(ledger, AccountId(account), "tier").unwrap();
+        let text = || Value::new("UTC").unwrap();
+        for (key, value, is_kept) in [
+            (Chart::key(1), chart(1).to_value(), true),
+            (Chart::key(1), text(), false),
+            (Chart::key(2), chart(1).to_value(), false),
+            (LedgerSetting::TimeZone.key(1), text(), false),
+            (Key::of_ledger(1, "other"), text(), false),
+            (tier(1, 1), text(), true),
+            (tier(1, 1), Value::new(vec![0xff]).unwrap(), false),
+            (tier(1, 2), text(), false),
+            (tier(2, 1), text(), false),
+        ] {
+            books.keys.insert(key.clone(), value);
+            assert_eq!(books.remove_forged_keys().is_empty(), is_kept, "{key:?}");
+            assert_eq!(books.keys.contains_key(&key), is_kept);
+        }
+    }
+
+    #[test]
+    fn an_old_chart_is_only_kept_with_the_commit_that_has_set_it() {
         let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors: Vec::new() };
-        let honest = chart(1).put(TransferId(7), 978);
+        let honest = old_chart_transaction(TransferId(7), 978, &chart(1).to_value());
         // In an old backup, a reader of the ledger may have put an id under its definition, too.
         let conditions = vec![Condition::Never(Reason::Condition)];
         let planted = Transaction { conditions, ..honest.clone() };
@@ -477,7 +595,7 @@ mod tests {
             books.apply(&[Change { at: Moment::default(), txn, by: None, what }]).unwrap();
             // As from a scan, after a gap.
             books.keys.insert(key, chart(code).to_value());
-            (books.remove_forged_keys(), books.keys.len())
+            (books.remove_forged_keys().len(), books.keys.len())
         };
         let committed = Outcome::Committed;
         let cancelled = Outcome::Rejected(Reason::Cancelled);

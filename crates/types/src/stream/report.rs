@@ -45,6 +45,8 @@ pub struct SumsRequest {
     pub dated: DateBasis,
     /// Whether the sums before the period are wanted.
     pub balances: bool,
+    /// The code of the transfers that are also summed as [`LineSums::closing_entries`].
+    pub closing_code: Option<u16>,
 }
 
 impl SumsRequest {
@@ -62,14 +64,27 @@ impl SumsRequest {
     fn forward(&self, since: Date) -> ReportPass {
         let grouping = self.grouping.clone();
         let until = self.start().filter(|_| since == Date(0)).or(self.until);
-        ReportPass::Postings(PostingsPass { grouping, dated: self.dated, since, until, with_later: false })
+        ReportPass::Postings(PostingsPass { grouping, dated: self.dated, since, until, with_later: false, code: None })
     }
 
     fn postings(&self) -> Option<ReportPass> {
         let since = self.start().or(self.until)?;
         let with_later = self.needs_accounts();
         let SumsRequest { dated, until, .. } = *self;
-        Some(ReportPass::Postings(PostingsPass { grouping: self.grouping.clone(), dated, since, until, with_later }))
+        let grouping = self.grouping.clone();
+        Some(ReportPass::Postings(PostingsPass { grouping, dated, since, until, with_later, code: None }))
+    }
+
+    /// The last pass, which finds the period's closing entries.
+    fn closing_entries(&self) -> Option<ReportPass> {
+        Some(ReportPass::Postings(PostingsPass {
+            code: Some(self.closing_code?),
+            grouping: self.grouping.clone(),
+            dated: self.dated,
+            since: self.since.unwrap_or_default(),
+            until: self.until,
+            with_later: false,
+        }))
     }
 }
 
@@ -374,6 +389,14 @@ impl Job {
     fn add(&mut self, mut scan: GroupScan, answer: ReportAnswer) -> Result<Option<GroupScan>, ReportError> {
         match (self, answer) {
             (_, ReportAnswer::Loading(_)) => Ok(Some(scan)),
+            (Job::Sums { lines, .. }, ReportAnswer::Lines(page))
+                if matches!(scan.pass, ReportPass::Postings(PostingsPass { code: Some(_), .. })) =>
+            {
+                for line in page.lines {
+                    lines.entry(line.key).or_default().closing_entries += line.during;
+                }
+                Ok(page.next.map(|from| GroupScan { from, ..scan }))
+            }
             (Job::Sums { request, goes_forward, lines, .. }, ReportAnswer::Lines(page)) => {
                 let LinesPage { lines: found, next, posted } = page;
                 let is_of_accounts = matches!(scan.pass, ReportPass::Accounts(_));
@@ -414,6 +437,7 @@ impl Job {
                     }),
                     ReportPass::Sorted(_) => None,
                 };
+                let pass = pass.or_else(|| request.closing_entries());
                 let group = scan.group;
                 let bookmark = scan.bookmark;
                 Ok(pass.map(|pass| GroupScan { group, bookmark, pass, from: 0, readings: Vec::new() }))
@@ -466,13 +490,15 @@ fn finish_lines(
         } else if request.start().is_none() {
             sums.during = std::mem::take(&mut sums.before);
         }
-        total.before += sums.before;
-        total.during += sums.during;
+        total += *sums;
+        is_negative |= sums.during.checked_sub(sums.closing_entries).is_none();
         // A sum that has fallen below zero has wrapped around.
         is_negative |= [sums.before, sums.during].iter().any(|sum| sum.debits.max(sum.credits).carries > u64::MAX / 2);
     }
     let is_whole = request.grouping.selects_all();
-    if is_negative || (is_whole && [total.before, total.during].iter().any(|sum| sum.debits != sum.credits)) {
+    if is_negative
+        || (is_whole && [total.before, total.during, total.closing_entries].iter().any(|sum| sum.debits != sum.credits))
+    {
         return Err(ReportError::Unbalanced);
     }
     // The opening accounts have no postings that could be subtracted.

@@ -8,12 +8,13 @@ use crate::model::{Change, ChangeContent, Operation, Outcome, PostingKind};
 use crate::placement::layout::Layout;
 use crate::time::Timestamp;
 
+use super::Replay;
 use super::chain::{BackupPart, BackupTip, FIRST_TIMESTAMP, KeyState};
-use super::{LatePostings, Replay};
 
 /// Replays the parts of a backup. Its memory grows with the accounts, open holds and keys, but not with the history.
 pub struct Verifier {
-    books: Replay,
+    /// The books so far.
+    pub books: Replay,
     layout: Layout,
     /// The first and last cut of each period with valid keys. The ledger alone can be restored at every cut.
     pub periods: Vec<(Timestamp, Timestamp)>,
@@ -71,11 +72,6 @@ impl Verifier {
             self.periods.push((from, tip.end));
         }
         Ok(())
-    }
-
-    /// The postings in closed periods so far.
-    pub fn late(&self) -> Option<LatePostings> {
-        self.books.late
     }
 
     /// The sums of each ledger so far.

@@ -123,6 +123,18 @@ pub struct MovesPage {
     /// The owners of the shards that have left their first generation, according to the group's log at the same moment.
     #[serde(default, with = "strict")]
     pub owners: Vec<Ownership>,
+    /// The closings of periods that this group cannot finish at present.
+    #[serde(default)]
+    pub stuck_closings: Vec<StuckClosing>,
+}
+
+/// An accepted closing that is held up.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct StuckClosing {
+    /// The ledger.
+    pub ledger: u32,
+    /// The cause, such as `it waits for g2 to stop late transfers`.
+    pub reason: String,
 }
 
 /// The progress of a move of accounts.

@@ -1,0 +1,397 @@
+//! What a closing keeps: the ledger's chart, and the totals of all postings before its date.
+//!
+//! The cluster computes the totals with a [`Reporter`](super::report::Reporter). A [`Recount`] computes them a second
+//! way, from the change stream.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+
+use super::OpeningWindows;
+use super::report::SumsRequest;
+use crate::ids::AccountId;
+use crate::message::changes::StreamOrigin;
+use crate::model::{
+    Change, ChangeContent, Chart, GroupBy, Grouping, Key, Label, LineKey, LineSums, NewAccount, PeriodFence, Put, Scan,
+    Transfer, Transition, Turnover, Value,
+};
+use crate::time::{Date, DateBasis, Moment, Timestamp};
+use crate::wire::codec::{from_slice, to_vec};
+
+/// The maximum number of account codes whose totals a closing keeps. With it, the largest closing fits one value.
+pub const KEPT_CODES_LIMIT: usize = 1_000;
+
+/// The first field of a stored closing.
+const VERSION: u8 = 1;
+
+/// The kinds of totals, in their stored order.
+const KINDS: [(GroupBy, DateBasis); 4] = [
+    (GroupBy::Code, DateBasis::Effective),
+    (GroupBy::Code, DateBasis::Posted),
+    (GroupBy::Chart, DateBasis::Effective),
+    (GroupBy::Chart, DateBasis::Posted),
+];
+
+/// For each line in order: all its postings, and the closing entries among them.
+type StoredTotals = Vec<(LineKey, Turnover, Turnover)>;
+
+/// A closing with its chart and its totals. Any kind of totals may be absent; reports then read postings.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct KeptClosing {
+    /// The ledger and the date.
+    pub fence: PeriodFence,
+    /// The chart that the ledger had.
+    pub chart: Option<Chart>,
+    /// One entry for each of the [`KINDS`].
+    totals: Vec<Option<StoredTotals>>,
+}
+
+impl KeptClosing {
+    /// A closing without totals.
+    pub fn new(fence: PeriodFence, chart: Option<Chart>) -> KeptClosing {
+        KeptClosing { fence, chart, totals: vec![None; KINDS.len()] }
+    }
+
+    /// The sums to take once no posting can join the period.
+    pub fn requests(&self) -> Vec<SumsRequest> {
+        KINDS.into_iter().filter_map(|(by, dated)| self.request(by, dated)).collect()
+    }
+
+    fn request(&self, by: GroupBy, dated: DateBasis) -> Option<SumsRequest> {
+        let chart = if by == GroupBy::Chart { Some(self.chart.as_ref()?) } else { None };
+        let selectors = chart.into_iter().flat_map(Chart::lines).map(|line| line.selector.clone()).collect();
+        Some(SumsRequest {
+            ledger: self.fence.ledger,
+            grouping: Grouping { by, pattern: None, chart: selectors, only: None },
+            since: None,
+            until: Some(self.fence.before),
+            dated,
+            balances: true,
+            closing_code: chart.and_then(Chart::closing_code),
+        })
+    }
+
+    /// The index of the totals that are grouped and dated as in a request.
+    fn kind_of(&self, request: &SumsRequest) -> Option<usize> {
+        let index = KINDS.iter().position(|kind| *kind == (request.grouping.by, request.dated))?;
+        let own = self.request(request.grouping.by, request.dated)?;
+        are_alike(&own, request).then_some(index)
+    }
+
+    /// Keeps the result of one of its [requests](KeptClosing::requests), unless that has more than
+    /// [`KEPT_CODES_LIMIT`] lines.
+    pub fn keep(&mut self, request: &SumsRequest, lines: &BTreeMap<LineKey, LineSums>) {
+        if let Some(index) = self.kind_of(request)
+            && lines.len() <= KEPT_CODES_LIMIT
+        {
+            let stored = lines.iter().map(|(key, sums)| (key.clone(), sums.during, sums.closing_entries));
+            self.totals[index] = Some(stored.collect());
+        }
+    }
+
+    /// The sums from the ledger's beginning to the closing date, if they are kept with the request's grouping and kind
+    /// of date. The request's period does not matter.
+    pub fn totals(&self, request: &SumsRequest) -> Option<BTreeMap<LineKey, LineSums>> {
+        let stored = self.totals[self.kind_of(request)?].clone()?;
+        let before = Turnover::default();
+        let line = |(key, during, closing_entries)| (key, LineSums { before, during, closing_entries });
+        Some(stored.into_iter().map(line).collect())
+    }
+
+    /// Whether all its totals are those of a recomputed closing.
+    pub fn agrees_with(&self, recomputed: &KeptClosing) -> bool {
+        self.totals.iter().zip(&recomputed.totals).all(|(own, other)| own.is_none() || own == other)
+    }
+
+    /// Whether a client of version 0.3.0 kept totals under this key. They are never read.
+    pub fn is_legacy_key(key: &Key) -> bool {
+        key.ledger().is_some_and(|ledger| key.as_bytes().starts_with(Key::of_ledger(ledger, "totals/").as_bytes()))
+    }
+
+    /// The scan for a ledger's first closing with this date or a later one.
+    pub fn first_since(ledger: u32, date: Date) -> Scan {
+        let from = PeriodFence { ledger, before: date }.key();
+        // `:` follows the digits.
+        Scan { from, to: Some(Key::of_ledger(ledger, "closings/:")), limit: 1 }
+    }
+
+    /// The earliest date that the next closing can have.
+    pub fn next_date(&self) -> Date {
+        Date(self.fence.before.0.saturating_add(1))
+    }
+
+    /// The value of its key.
+    pub fn to_value(&self) -> Value {
+        Value::new(to_vec(&(VERSION, (&self.chart, &self.totals)))).expect("the largest closing has 252 KiB")
+    }
+
+    /// The write that stores it.
+    pub fn put(&self) -> Put {
+        Put { key: self.fence.key(), value: self.to_value() }
+    }
+
+    /// Decodes a stored closing.
+    pub fn from_entry(key: &Key, value: &Value) -> Option<KeptClosing> {
+        let fence = PeriodFence::of_key(key)?;
+        let (version, (chart, totals)): (u8, (_, Vec<_>)) = from_slice(value.as_bytes()).ok()?;
+        (version == VERSION && totals.len() == KINDS.len()).then_some(KeptClosing { fence, chart, totals })
+    }
+}
+
+/// Whether two requests differ at most in their periods.
+fn are_alike(one: &SumsRequest, other: &SumsRequest) -> bool {
+    one.ledger == other.ledger
+        && one.grouping == other.grouping
+        && one.dated == other.dated
+        && one.closing_code == other.closing_code
+}
+
+/// Recomputes the totals of closings from all changes. This takes a pass of its own, because a closing's date and chart
+/// follow its postings in the stream.
+pub struct Recount {
+    closings: Vec<KeptClosing>,
+    by_ledger: BTreeMap<u32, Vec<Series>>,
+    /// For each account of those ledgers, the number of its line in each series.
+    lines: BTreeMap<AccountId, Box<[u16]>>,
+}
+
+/// One kind of totals, for all closings that group alike. A posting is added once, however many closings follow it.
+struct Series {
+    request: SumsRequest,
+    /// By closing date: the closing's index, and the sums since the previous date by the number of their line.
+    periods: BTreeMap<Date, (usize, BTreeMap<u16, LineSums>)>,
+}
+
+impl Series {
+    /// An account's line as a number, which takes far less memory than its key.
+    fn line_number(&self, name: Option<&str>, code: u16) -> u16 {
+        match self.request.grouping.line_of(name, code) {
+            Some(LineKey::Code(code)) => code,
+            Some(LineKey::Chart(index)) => index.into(),
+            _ => u16::MAX,
+        }
+    }
+
+    fn line_key(&self, number: u16) -> LineKey {
+        if self.request.grouping.by == GroupBy::Code {
+            LineKey::Code(number)
+        } else {
+            u8::try_from(number).map_or(LineKey::Unassigned, LineKey::Chart)
+        }
+    }
+}
+
+impl Recount {
+    /// Begins with the opening accounts. It takes only the dates and the charts of the closings.
+    pub fn new(origin: &StreamOrigin, closings: impl IntoIterator<Item = KeptClosing>) -> Recount {
+        let closings: Vec<_> = closings.into_iter().map(|kept| KeptClosing::new(kept.fence, kept.chart)).collect();
+        let mut by_ledger = BTreeMap::<u32, Vec<Series>>::new();
+        for (index, closing) in closings.iter().enumerate() {
+            let all = by_ledger.entry(closing.fence.ledger).or_default();
+            for request in closing.requests() {
+                let period = [(closing.fence.before, (index, BTreeMap::new()))];
+                match all.iter_mut().find(|series| are_alike(&series.request, &request)) {
+                    Some(series) => series.periods.extend(period),
+                    None => all.push(Series { request, periods: period.into() }),
+                }
+            }
+        }
+        let mut recount = Recount { closings, by_ledger, lines: BTreeMap::new() };
+        for row in OpeningWindows::with_reserved(origin).flat_map(|window| window.rows) {
+            recount.add(&row);
+        }
+        recount
+    }
+
+    /// Adds the next row of a stream that a [`Replay`](super::Replay) has accepted.
+    pub fn add(&mut self, row: &Change) {
+        match &row.what {
+            ChangeContent::Posted(posting) if posting.transfer.amount > 0 => self.post(&posting.transfer, row.at),
+            ChangeContent::Transition(transition) => {
+                if let Transition::Created((account, label)) = &**transition {
+                    self.create(account, label.as_ref());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn create(&mut self, account: &NewAccount, label: Option<&Label>) {
+        let Some(all) = self.by_ledger.get(&account.ledger) else { return };
+        let name = if let Some(Label::Account { name, .. }) = label { Some(name.as_str()) } else { None };
+        self.lines.insert(account.id, all.iter().map(|series| series.line_number(name, account.code)).collect());
+    }
+
+    fn post(&mut self, transfer: &Transfer, at: Moment) {
+        let Some(all) = self.by_ledger.get_mut(&transfer.ledger) else { return };
+        let is_opening_balance = at.timestamp == Timestamp(0);
+        for (account, debits, credits) in [(transfer.debit, transfer.amount, 0), (transfer.credit, 0, transfer.amount)]
+        {
+            let Some(numbers) = self.lines.get(&account) else { continue };
+            let turnover = Turnover { debits: debits.into(), credits: credits.into() };
+            for (Series { request, periods }, number) in all.iter_mut().zip(numbers) {
+                let date = if request.dated == DateBasis::Posted { at.date } else { transfer.effective_date(at.date) };
+                let Some((_, (_, lines))) = periods.range_mut((Excluded(date), Unbounded)).next() else { continue };
+                let sums = lines.entry(*number).or_default();
+                sums.during += turnover;
+                if request.closing_code == Some(transfer.code) && !is_opening_balance {
+                    sums.closing_entries += turnover;
+                }
+            }
+        }
+    }
+
+    /// The closings in their given order, with their totals.
+    pub fn finish(mut self) -> Vec<KeptClosing> {
+        for series in self.by_ledger.values().flatten() {
+            let mut totals = BTreeMap::<LineKey, LineSums>::new();
+            for (index, lines) in series.periods.values() {
+                for (number, sums) in lines {
+                    *totals.entry(series.line_key(*number)).or_default() += *sums;
+                }
+                self.closings[*index].keep(&series.request, &totals);
+            }
+        }
+        self.closings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{TransferId, TxnId};
+    use crate::model::{
+        AccountControls, AccountSelector, AccountType, CHART_LIMIT, ChartLine, LABEL_LIMIT, Posting, PostingKind,
+        Sides, Total, Update,
+    };
+    use crate::placement::layout::Layout;
+    use crate::stream::Replay;
+
+    const LEDGER: u32 = 978;
+
+    fn fence(before: u64) -> PeriodFence {
+        PeriodFence { ledger: LEDGER, before: Date(before) }
+    }
+
+    /// A chart whose only line has the accounts with this code.
+    fn chart(code: u16) -> Chart {
+        let selector = AccountSelector { pattern: None, code: Some(code) };
+        let line = ChartLine { label: "Cash".to_owned(), kind: AccountType::Asset, selector };
+        Chart::new(vec![line]).unwrap().with_closing_code(Some(99)).unwrap()
+    }
+
+    #[test]
+    fn a_scan_finds_only_the_later_closings_of_its_ledger() {
+        let scan = KeptClosing::first_since(LEDGER, Date(10));
+        assert_eq!([9, 10, u64::MAX].map(|date| scan.covers(&fence(date).key())), [false, true, true]);
+        assert!(!scan.covers(&Key::of_ledger(LEDGER, "time_zone")));
+        assert_eq!(PeriodFence::of_key(&scan.from), Some(fence(10)));
+        assert_eq!(PeriodFence::of_key(&Key::of_ledger(LEDGER, "closings/10")), None);
+    }
+
+    #[test]
+    fn the_largest_closing_fits_a_value_and_more_codes_are_not_kept() {
+        let line = |index| ChartLine {
+            label: format!("{index:LABEL_LIMIT$}"),
+            kind: AccountType::Asset,
+            selector: AccountSelector { pattern: format!("{index:0255}*").parse().ok(), code: Some(u16::MAX) },
+        };
+        let chart = Chart::new((0..CHART_LIMIT).map(line).collect()).unwrap();
+        let mut kept = KeptClosing::new(fence(5), chart.with_closing_code(Some(u16::MAX)).ok());
+        let most = Total { carries: u64::MAX, low: u128::MAX };
+        let sums = LineSums { during: Turnover { debits: most, credits: most }, ..LineSums::default() };
+        let codes = |count| (1_000..u16::MAX).take(count).map(|code| (LineKey::Code(code), sums)).collect();
+        for request in kept.requests() {
+            kept.keep(&request, &codes(KEPT_CODES_LIMIT + 1));
+            assert_eq!(kept.totals(&request), None);
+            let lines = if request.grouping.by == GroupBy::Code {
+                codes(KEPT_CODES_LIMIT)
+            } else {
+                let sums = LineSums { closing_entries: sums.during, ..sums };
+                (0..=CHART_LIMIT).map(|index| (LineKey::Chart(index as u8), sums)).collect()
+            };
+            kept.keep(&request, &lines);
+            assert_eq!(kept.totals(&request), Some(lines));
+        }
+        let Put { key, value } = kept.put();
+        assert_eq!(KeptClosing::from_entry(&key, &value), Some(kept));
+    }
+
+    /// Account 1 pays account 2 in two periods, which end at the dates 20 and 50. Each account's code is its number.
+    fn history() -> Vec<Change> {
+        let transition = |transition| ChangeContent::Transition(Box::new(transition));
+        let created = |id, code| {
+            transition(Transition::Created((NewAccount { id, ledger: LEDGER, code, ..NewAccount::default() }, None)))
+        };
+        let paid = |amount, effective_at, code| {
+            let between = Transfer { debit: AccountId(1), credit: AccountId(2), ..Transfer::default() };
+            let transfer = Transfer { amount, ledger: LEDGER, code, effective_at: Date(effective_at), ..between };
+            ChangeContent::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone })
+        };
+        let definition = AccountId::of_ledger(LEDGER);
+        let closed = |earlier, before| {
+            let update = Update { closed_before: Some(Date(before)), ..Update::of(definition, LEDGER) };
+            let controls = AccountControls { closed_before: Date(earlier), ..AccountControls::default() };
+            transition(Transition::Updated(update.applied_to(controls)))
+        };
+        let rows = [
+            (1, created(definition, 0)),
+            (2, created(AccountId(1), 1)),
+            (3, created(AccountId(2), 2)),
+            (19, paid(1, 0, 1)),
+            (20, paid(10, 0, 1)),
+            (30, paid(100, 19, 99)),
+            (40, closed(0, 20)),
+            (50, paid(1_000, 0, 1)),
+            (60, closed(20, 50)),
+        ];
+        let txn = TxnId { id: TransferId(1), first: AccountId(1) };
+        let at = |time| Moment { date: Date(time), timestamp: Timestamp(time) };
+        rows.map(|(time, what)| Change { at: at(time), txn, by: None, what }).into()
+    }
+
+    /// The books after the history with these keys, and their recomputed closings.
+    fn recounted(keys: impl IntoIterator<Item = Put>) -> (Replay, Vec<KeptClosing>) {
+        let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors: Vec::new() };
+        let mut books = Replay::new(&origin);
+        for row in history() {
+            books.apply(&[row]).unwrap();
+        }
+        books.keys.extend(keys.into_iter().map(|put| (put.key, put.value)));
+        let mut recount = Recount::new(&origin, books.closings());
+        for row in history() {
+            recount.add(&row);
+        }
+        (books, recount.finish())
+    }
+
+    #[test]
+    fn a_recount_uses_the_kept_chart_or_else_the_latest() {
+        let latest = Put { key: Chart::key(LEDGER), value: chart(2).to_value() };
+        let (_, closings) = recounted([KeptClosing::new(fence(20), Some(chart(1))).put(), latest]);
+        let first_lines = |kept: &KeptClosing| {
+            let show = |request: &SumsRequest| {
+                let (_, sums) = kept.totals(request).unwrap().pop_first().unwrap();
+                format!("{} {} {}", sums.during.debits, sums.during.credits, sums.closing_entries.debits)
+            };
+            kept.requests().iter().map(show).collect::<Vec<_>>()
+        };
+        assert_eq!(first_lines(&closings[0]), ["101 0 0", "1 0 0", "101 0 100", "1 0 0"]);
+        assert_eq!(first_lines(&closings[1]), ["111 0 0", "111 0 0", "0 111 0", "0 111 0"]);
+    }
+
+    #[test]
+    fn false_totals_are_found_and_replaced_and_those_of_no_closing_are_dropped() {
+        let mut forged = KeptClosing::new(fence(20), None);
+        forged.keep(&forged.requests()[1], &BTreeMap::new());
+        let (mut books, closings) = recounted([
+            forged.put(),
+            Put { key: fence(50).key(), value: Value::from(7) },
+            KeptClosing::new(fence(70), None).put(),
+            Put { key: Key::of_ledger(LEDGER, "totals/20/0"), value: Value::from(7) },
+        ]);
+        assert_eq!(books.replace_closings(&closings), [20, 50, 70].map(fence));
+        assert!(books.keys.keys().map(PeriodFence::of_key).eq([Some(fence(20)), Some(fence(50))]));
+        assert_eq!(books.closings(), closings);
+        assert_eq!(books.replace_closings(&closings), []);
+    }
+}
