@@ -5,32 +5,36 @@
 //! - **A denial is no outcome.** It is not recorded, and says nothing about the id: an earlier attempt, with other
 //!   rights, may have committed.
 //! - **An id belongs to the ledger of its account**, so that a user cannot use up the ids of another ledger. A missing
-//!   account may still be created in any ledger, so its ids are open only to users of all ledgers, and to a manager who
+//!   account may still be created in any ledger, so its ids are open only to users of all ledgers, and to a user who
 //!   is creating it. The ids of transactions that begin with a key belong to all users with keys in that shard.
-//! - **A name belongs to the posters who may use it**, whatever their ledgers. A name's id is denied to every write
+//! - **A name belongs to the writers who may use it**, whatever their ledgers. A name's id is denied to every write
 //!   that does not carry the name, even without authentication. Otherwise a raw call could cancel the name or use it
 //!   up.
-//! - **A name with an explicit home also counts as an id of that account**: only posters of the account's ledger may
+//! - **A name with an explicit home also counts as an id of that account**: only writers of the account's ledger may
 //!   send or cancel it. Reading its outcome requires only the name's prefix. Otherwise a home in another ledger could
 //!   hide a payment from the readers of its own.
 //! - **The names in other ledgers are secret.** A named account of such a ledger, or the definition of its name, looks
 //!   missing instead of being denied. Where a missing account would be denied, so is a hidden one.
-//! - **A reserved key belongs to its ledger**, whose readers read it, and whose managers write it.
+//! - **A reserved key belongs to its ledger**, whose readers read it. Only an update changes it, even without
+//!   authentication.
+//! - **Only the state tells a refund from a payment, and which accounts have a floor.** See [`RefundProof`].
 //! - **`max_amount` bounds each transfer, hold and capture**, because totals grow by gross amounts, which need no
 //!   funds. A transaction may have many: each leaves its row in the history, so they fill an account no faster than
 //!   single transfers. Releases always pass.
 
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::admission::locks::Lock;
+use crate::ledger::history::outcomes::StoredOutcome;
+use crate::ledger::history::records;
 use crate::ledger::shards::accounts::AccountLookup;
 use crate::ledger::shards::scope::visible_to;
 use crate::ledger::state::LedgerState;
 use crate::message::client::RefusalReason;
 use crate::message::txn::VoteKind;
-use crate::model::UserRole::{Manager, Poster, Reader};
+use crate::model::Permission::{Control, Issue, Read, Write};
 use crate::model::{
-    Action, CaptureHold, Condition, Grant, IdRecord, Operation, PlaceHold, ReleaseHold, Reply, Subject, Transaction,
-    Transfer, TransferResult, TxnName, UserRole,
+    Action, Condition, Flags, Grant, IdRecord, Operation, Outcome, Permission, PlaceHold, RefundProof, RefundedLeg,
+    ReleaseHold, Reply, Subject, Transaction, Transfer, TransferResult, TxnName,
 };
 use crate::planted::{Bug, planted};
 
@@ -121,13 +125,17 @@ impl<'a> AccessCheck<'a> {
     #[inline]
     pub(super) fn transfer(self, transfer: &Transfer, [debit, credit]: [AccountLookup; 2]) -> Result<(), AccessError> {
         require(!requires_name(transfer.debit) && self.grant.may_move(transfer.amount))?;
-        if self.grant.has_everywhere(transfer.role()) {
+        if !self.grant.permissions().has_all(transfer.permissions().with(Issue)) {
+            require(self.grant.permissions().has_all(transfer.permissions()))?;
+            self.floor(transfer.debit)?;
+        }
+        if self.grant.ledgers().is_none() && self.grant.keys().is_none() {
             return Ok(());
         }
-        require(self.grant.has_in_ledger(transfer.role(), transfer.ledger))?;
+        require(self.grant.has_in_ledger(Write, transfer.ledger))?;
         planted!(Bug::ClaimedLedgerTrusted => return Ok(()), else {});
-        self.owner(Poster, transfer.debit, debit)?;
-        self.account(Poster, transfer.credit, credit)
+        self.owner(Write, transfer.debit, debit)?;
+        self.account(Write, transfer.credit, credit)
     }
 
     /// Checks an action under its id.
@@ -144,14 +152,23 @@ impl<'a> AccessCheck<'a> {
     /// Checks a transaction under its id.
     pub(super) fn transaction(self, txn: TxnId, transaction: &Transaction) -> Result<(), AccessError> {
         require(!transaction.subjects().filter_map(Subject::account).any(requires_name))?;
+        require(!transaction.forges_closing(self.grant))?;
         require(transaction.names_allowed_by(self.grant))?;
         let mut conditions = transaction.conditions.iter().filter_map(Condition::subject);
-        conditions.try_for_each(|subject| self.subject(Reader, subject))?;
-        if self.grant.has_everywhere(Manager) {
-            require(transaction.operations.iter().all(|operation| operation.missing_role(self.grant).is_none()))?;
-        } else {
+        conditions.try_for_each(|subject| self.subject(Read, subject))?;
+        require(self.grant.permissions().has_all(transaction.permissions()))?;
+        if !self.grant.has_everywhere(Write) {
             self.operations(&transaction.operations)?;
             self.owners(txn, transaction)?;
+        }
+        require(planted!(Bug::ReservedKeysWritable => true, else !transaction.has_untyped_write()))?;
+        if !self.grant.pays_freely() {
+            self.debits(transaction)?;
+        }
+        if !self.grant.has(Control) {
+            for update in transaction.updates().filter(|update| update.metadata) {
+                self.first_metadata(txn, update.account)?;
+            }
         }
         match self.grant.max_amount() {
             Some(_) => transaction.operations.iter().try_for_each(|operation| self.amount(operation)),
@@ -159,10 +176,86 @@ impl<'a> AccessCheck<'a> {
         }
     }
 
+    /// Checks that each debit is a genuine refund, or comes from an account with a floor.
+    fn debits(self, transaction: &Transaction) -> Result<(), AccessError> {
+        for (index, operation) in transaction.operations.iter().enumerate() {
+            match operation {
+                Operation::Transfer(_) if transaction.is_refund(index) => {}
+                Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => {
+                    self.floor(transfer.debit)?;
+                }
+                Operation::Capture(capture) => {
+                    self.floor(capture.debit)?;
+                    // It could wait behind a transaction that creates both the account and the hold.
+                    require(self.state.shards.lookup(capture.debit) != AccountLookup::NotFound)?;
+                }
+                _ => {}
+            }
+        }
+        transaction.refund_proof().map_or(Ok(()), |proof| self.refunds(transaction, proof))
+    }
+
+    /// Checks that an account has a floor, if it is here. Its rule never changes. A missing account either rejects the
+    /// debit, or is created by the same transaction, which needs `Issue` unless it has a floor.
+    fn floor(self, account: AccountId) -> Result<(), AccessError> {
+        let shards = &self.state.shards;
+        match visible_to(shards, Some(self.grant), account, shards.lookup(account)) {
+            AccountLookup::Local(place) => {
+                let has_floor = shards.row(place).flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
+                require(planted!(Bug::FloorUnchecked => true, else has_floor))
+            }
+            AccountLookup::NotFound if self.state.is_being_created(account) => Err(AccessError::Undecided),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks those facts of a proof that this group has. No transaction commits without the groups of the others.
+    fn refunds(self, transaction: &Transaction, proof: &RefundProof) -> Result<(), AccessError> {
+        let LedgerState { shards, history, .. } = self.state;
+        let payment = proof.of.txn(shards.map());
+        if shards.lookup(payment.first) != AccountLookup::Remote {
+            let record = records::refunded(history, payment).filter(|record| record.is_listed_for(self.grant));
+            let paid = record.ok_or(AccessError::Denied)?.refundable_legs();
+            for (leg, refund) in proof.transfers(transaction) {
+                let is_true = paid.get(leg.leg as usize) == Some(&Some((refund.credit, refund.debit, leg.paid)));
+                require(planted!(Bug::RefundUnchecked => true, else is_true))?;
+            }
+        }
+        for (leg, refund) in proof.transfers(transaction) {
+            require(leg.allows(&proof.of, refund))?;
+            if shards.lookup(refund.debit).is_own() {
+                require(self.has_earlier_reversals(&proof.of, leg, refund))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether all slots before a refund's are taken, and the committed ones by exactly the stated transfers.
+    fn has_earlier_reversals(self, of: &TxnName, leg: &RefundedLeg, refund: &Transfer) -> bool {
+        let mut stated = leg.earlier.iter();
+        leg.taken_slots(of, refund).all(|slot| match self.state.history.find(slot) {
+            None => false,
+            Some(StoredOutcome::Posted(row)) => stated.next() == Some(&row.posted.transfer),
+            Some(StoredOutcome::Row(row)) if row.outcome != Outcome::Committed => true,
+            Some(StoredOutcome::Row(row)) => stated.next().map(Transfer::digest) == Some(row.digest),
+        })
+    }
+
+    /// Checks that an account is new, whose metadata a transaction sets without `Control`. Creating an account that
+    /// exists is no error, so the creation alone proves nothing. A retry only gets its stored outcome.
+    fn first_metadata(self, txn: TxnId, account: AccountId) -> Result<(), AccessError> {
+        match self.state.shards.lookup(account) {
+            AccountLookup::Local(_) => require(self.state.history.outcome(txn).is_some()),
+            AccountLookup::NotFound if self.state.is_being_created(account) => Err(AccessError::Undecided),
+            _ => Ok(()),
+        }
+    }
+
     /// Checks the amount of an operation. For a full capture, the debit account's group checks the amount of the hold.
     fn amount(self, operation: &Operation) -> Result<(), AccessError> {
-        let Operation::Capture(capture @ CaptureHold { amount: None, .. }) = operation else {
-            return require(operation.amount().is_none_or(|amount| self.grant.may_move(amount)));
+        let capture = match operation {
+            Operation::Capture(capture) if capture.amount.is_none() => capture,
+            _ => return require(operation.amount().is_none_or(|amount| self.grant.may_move(amount))),
         };
         let LedgerState { shards, admission, .. } = self.state;
         let hold = capture.named().txn;
@@ -188,34 +281,36 @@ impl<'a> AccessCheck<'a> {
         let mut owners: Vec<_> = owner.into_iter().collect();
         let mut created = Vec::new();
         for operation in &transaction.operations {
-            if let Operation::Capture(CaptureHold { credit, .. }) | Operation::Release(ReleaseHold { credit, .. }) =
-                operation
-            {
-                self.existing(Poster, *credit)?;
-            }
             match operation {
-                Operation::Transfer(Transfer { debit, .. })
-                | Operation::Hold(PlaceHold { transfer: Transfer { debit, .. }, .. })
-                | Operation::Capture(CaptureHold { debit, .. })
-                | Operation::Release(ReleaseHold { debit, .. }) => owners.push(*debit),
+                Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => {
+                    owners.push(transfer.debit);
+                }
+                Operation::Capture(capture) => {
+                    self.existing(Write, capture.credit)?;
+                    owners.push(capture.debit);
+                }
+                Operation::Release(ReleaseHold { debit, credit, .. }) => {
+                    self.existing(Write, *credit)?;
+                    owners.push(*debit);
+                }
                 Operation::Create(new) if !self.state.shards.is_reserved(new.id) => created.push(new.id),
                 _ => {}
             }
         }
         created.sort_unstable();
         owners.retain(|owner| created.binary_search(owner).is_err());
-        owners.into_iter().try_for_each(|owner| self.ids(Poster, owner))
+        owners.into_iter().try_for_each(|owner| self.ids(Write, owner))
     }
 
     /// Checks the ledgers, accounts and keys that operations name.
     pub(super) fn operations(self, operations: &[Operation]) -> Result<(), AccessError> {
         operations.iter().try_for_each(|operation| {
-            let role = operation.role();
-            require(operation.is_allowed_by(self.grant))?;
+            let permission = operation.access();
+            require(self.grant.has(permission) && operation.is_within(self.grant))?;
             if let Operation::ReadHold(txn) | Operation::Outcome(txn) = operation {
-                self.existing(role, txn.first)?;
+                self.existing(permission, txn.first)?;
             }
-            operation.subjects().into_iter().flatten().try_for_each(|subject| self.subject(role, subject))
+            operation.subjects().into_iter().flatten().try_for_each(|subject| self.subject(permission, subject))
         })
     }
 
@@ -227,78 +322,83 @@ impl<'a> AccessCheck<'a> {
     /// Checks the stored replies of a transaction that is repeated. The other groups are not asked then.
     pub(super) fn replies(self, replies: &[Reply]) -> Result<(), AccessError> {
         let is_hidden = |reply: &Reply| match reply {
-            Reply::Account(account) => !self.grant.has_in_ledger(Reader, account.ledger),
+            Reply::Account(account) => !self.grant.has_in_ledger(Read, account.ledger),
             _ => false,
         };
         require(!replies.iter().any(is_hidden))
     }
 
-    /// Checks a cancel (`Poster`) or a lookup (`Reader`) of an id, or of the name that is given with it.
-    pub(super) fn id(self, role: UserRole, txn: TxnId, name: Option<&TxnName>) -> Result<(), AccessError> {
-        let Some(name) = name else { return self.ids(role, txn.first) };
+    /// Checks a cancel (`Write`) or a lookup (`Read`) of an id, or of the name that is given with it.
+    pub(super) fn id(self, permission: Permission, txn: TxnId, name: Option<&TxnName>) -> Result<(), AccessError> {
+        let Some(name) = name else { return self.ids(permission, txn.first) };
         require(name.txn(self.state.shards.map()) == txn)?;
-        self.subject(role, Subject::Name(name))?;
+        self.subject(permission, Subject::Name(name))?;
         match raw_home(name) {
-            Some(home) if role != Reader => self.ids(role, home),
+            Some(home) if permission != Read => self.ids(permission, home),
             _ => Ok(()),
         }
     }
 
     /// Checks the use of the ids under an account.
-    fn ids(self, role: UserRole, account: AccountId) -> Result<(), AccessError> {
+    fn ids(self, permission: Permission, account: AccountId) -> Result<(), AccessError> {
         if requires_name(account) {
-            return require(role == Reader && self.grant.sees_all_names() && self.grant.has_in_all_ledgers(Reader));
+            return require(permission == Read && self.grant.sees_all_names() && self.grant.has_in_all_ledgers(Read));
         }
-        self.owner(role, account, self.state.shards.lookup(account))
+        self.owner(permission, account, self.state.shards.lookup(account))
     }
 
     /// Checks an account that only has a history if it exists. If it has a name, a missing one is denied like a hidden
     /// one.
-    fn existing(self, role: UserRole, account: AccountId) -> Result<(), AccessError> {
-        if account.is_from_name() { self.ids(role, account) } else { Ok(()) }
+    fn existing(self, permission: Permission, account: AccountId) -> Result<(), AccessError> {
+        if account.is_from_name() { self.ids(permission, account) } else { Ok(()) }
     }
 
     /// Whether the user may see the record of an id.
     pub(super) fn sees(self, record: &IdRecord) -> bool {
         match record.transfer {
             // A transfer must not reveal the outcome of a name that the user may not use.
-            Some(transfer) if !record.txn.first.is_name_home() => self.grant.has_in_ledger(Reader, transfer.ledger),
-            _ => self.ids(Reader, record.txn.first).is_ok(),
+            Some(transfer) if !record.txn.first.is_name_home() => self.grant.has_in_ledger(Read, transfer.ledger),
+            _ => self.ids(Read, record.txn.first).is_ok(),
         }
     }
 
     /// Checks the use of an account or key.
-    pub(super) fn subject(self, role: UserRole, subject: Subject<'_>) -> Result<(), AccessError> {
+    pub(super) fn subject(self, permission: Permission, subject: Subject<'_>) -> Result<(), AccessError> {
         match subject {
-            Subject::Account(_) if self.grant.has_in_all_ledgers(role) => Ok(()),
-            Subject::Account(account) => self.account(role, account, self.state.shards.lookup(account)),
+            Subject::Account(_) if self.grant.has_in_all_ledgers(permission) => Ok(()),
+            Subject::Account(account) => self.account(permission, account, self.state.shards.lookup(account)),
             Subject::Key(key) => {
-                planted!(Bug::KeysUnbounded => Ok(()), else require(self.grant.has_for_key(role, key)))
+                planted!(Bug::KeysUnbounded => Ok(()), else require(self.grant.has_for_key(permission, key)))
             }
-            Subject::Name(name) if role == Reader => require(self.grant.may_see(name)),
+            Subject::Name(name) if permission == Read => require(self.grant.may_see(name)),
             Subject::Name(name) => require(self.grant.may_decide(name)),
         }
     }
 
-    /// Checks the use of an account's ids. A missing account requires the role in all ledgers.
-    fn owner(self, role: UserRole, account: AccountId, found: AccountLookup) -> Result<(), AccessError> {
+    /// Checks the use of an account's ids. A missing account requires the permission in all ledgers.
+    fn owner(self, permission: Permission, account: AccountId, found: AccountLookup) -> Result<(), AccessError> {
         let map = self.state.shards.map();
         if !matches!(found, AccountLookup::Local(_)) && self.state.shards.is_reserved(account) {
             return require(
-                self.grant.has_for_any_key(role, |key| Some(map.shard_of_key(key)) == map.shard_of(account)),
+                self.grant.has_for_any_key(permission, |key| Some(map.shard_of_key(key)) == map.shard_of(account)),
             );
         }
-        self.account(role, account, found)?;
+        self.account(permission, account, found)?;
         let found = visible_to(&self.state.shards, Some(self.grant), account, found);
-        require(matches!(found, AccountLookup::Local(_) | AccountLookup::Remote) || self.grant.has_in_all_ledgers(role))
+        require(
+            matches!(found, AccountLookup::Local(_) | AccountLookup::Remote)
+                || self.grant.has_in_all_ledgers(permission),
+        )
     }
 
-    /// Checks that the user has the role in the account's ledger. A missing account passes, unless it is being created.
-    fn account(self, role: UserRole, account: AccountId, found: AccountLookup) -> Result<(), AccessError> {
-        require(self.grant.has(role))?;
+    /// Checks that the user has the permission in the account's ledger. A missing account passes, unless it is being created.
+    fn account(self, permission: Permission, account: AccountId, found: AccountLookup) -> Result<(), AccessError> {
+        require(self.grant.has(permission))?;
         match visible_to(&self.state.shards, Some(self.grant), account, found) {
-            _ if self.grant.has_in_all_ledgers(role) => Ok(()),
-            AccountLookup::Local(place) => require(self.grant.has_in_ledger(role, self.state.shards.row(place).ledger)),
+            _ if self.grant.has_in_all_ledgers(permission) => Ok(()),
+            AccountLookup::Local(place) => {
+                require(self.grant.has_in_ledger(permission, self.state.shards.row(place).ledger))
+            }
             AccountLookup::NotFound if self.state.is_being_created(account) => Err(AccessError::Undecided),
             AccountLookup::Remote if !self.is_cross_group => Err(AccessError::Elsewhere),
             AccountLookup::NotFound | AccountLookup::Unowned | AccountLookup::Remote => Ok(()),

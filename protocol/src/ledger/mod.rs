@@ -74,7 +74,7 @@ use crate::lsm::file::reads;
 use crate::lsm::gc::GcStep;
 use crate::message::client::RefusalReason;
 use crate::message::output::ApplyOutput;
-use crate::model::{Grant, Operation, Outcome, TxnName, UserRole};
+use crate::model::{Grant, Operation, Outcome, Permission, TxnName};
 use crate::placement::catalog::Catalog;
 use crate::planted::{Bug, planted};
 use crate::time::Date;
@@ -350,7 +350,7 @@ impl Ledger {
         if self.shards.lookup(txn.first) == AccountLookup::Remote {
             return Err(RefusalReason::Moved);
         }
-        AccessCheck::single_group(self, by).id(UserRole::Reader, txn, name)?;
+        AccessCheck::single_group(self, by).id(Permission::Read, txn, name)?;
         Ok(self.view().outcome(txn))
     }
 

@@ -142,7 +142,7 @@ impl LedgerState {
             users: Users::default(),
             history: History::new(seed, parts, Moves::default().row_owners(&shards)),
             shards,
-            admission: Admission::new(seed, limits.waiting),
+            admission: Admission::new(seed, planted!(Bug::QueueUnbounded => 1 << 20, else limits.waiting)),
             commits: CommitRecords::new(seed),
             sessions: Sessions::new(seed, &limits),
             replies: ReplyCache::new(seed),

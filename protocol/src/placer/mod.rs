@@ -61,7 +61,7 @@ use crate::message::command::Command;
 use crate::message::load::DiskUse;
 use crate::message::local::{CatalogApplied, Follow};
 use crate::message::operator::{OperatorAnswer, OperatorCall};
-use crate::message::placer::{CatalogDone, EventPage, EventsPage, PlacementPage, PlacerAnswer, PlacerCall};
+use crate::message::placer::{CatalogDone, EventPage, EventsPage, InternalAnswer, InternalCall, PlacementPage};
 use crate::message::{LocalMessage, Message, TxnMessage};
 use crate::model::Grant;
 use crate::placement::access::{AccessList, AccessVersion};
@@ -274,7 +274,7 @@ impl Placer {
         effects.reply(origin, Response::Operator(answer));
     }
 
-    fn on_answer(&mut self, now: Time, from: Address, answer: PlacerAnswer) {
+    fn on_answer(&mut self, now: Time, from: Address, answer: InternalAnswer) {
         let date = self.date(now);
         let Some(ServingPlacer { driver, policies, .. }) = self.serving.as_deref_mut() else { return };
         match answer.response {
@@ -349,7 +349,7 @@ fn answer(origin: Origin, result: CatalogResult, effects: &mut Effects) {
 }
 
 fn send(me: Address, OutgoingCall { node, group, number, call }: OutgoingCall, effects: &mut Effects) {
-    let call = PlacerCall { group: me.group, number, call };
+    let call = InternalCall { group: me.group, number, call: Call::Operator(call), by: None };
     effects.send_txn(Address { node, group, role: RoleKind::Placer }, TxnMessage::Call(Box::new(call)));
 }
 

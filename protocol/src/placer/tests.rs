@@ -161,8 +161,11 @@ impl PlacerFixture {
                     proposals.extend(commands)
                 }
                 Effect::Send { to, message: Message::Txn(TxnMessage::Call(call)) } if !self.down.contains(&to.node) => {
-                    let answer =
-                        PlacerAnswer { group: to.group, number: call.number, response: self.respond(to, call.call) };
+                    let answer = InternalAnswer {
+                        group: to.group,
+                        number: call.number,
+                        response: self.respond(to, call.of_placer().unwrap().clone()),
+                    };
                     answers.push(Input::Message { from: to, message: Message::Txn(TxnMessage::Answer(answer.into())) });
                 }
                 Effect::Reply { response, .. } => self.answer = Some(response),
@@ -193,7 +196,12 @@ impl PlacerFixture {
         Response::Operator(match call {
             OperatorCall::Moves(_) => {
                 let moves = if group == G1 { self.moves.clone() } else { Vec::new() };
-                OperatorAnswer::Moves(MovesPage { moves, owners: self.shards.moved(), accounts: self.account_moves() })
+                OperatorAnswer::Moves(MovesPage {
+                    moves,
+                    owners: self.shards.moved(),
+                    accounts: self.account_moves(),
+                    stuck_closings: Vec::new(),
+                })
             }
             OperatorCall::Move(call) => OperatorAnswer::Move(MoveDone { result: self.move_order(call.order) }),
             OperatorCall::MoveAccounts(call) => {

@@ -25,8 +25,8 @@ use crate::ledger::history::footprint::name_hash;
 use crate::ledger::salvage::SalvagedAttempt;
 use crate::message::changes::StreamOrigin;
 use crate::model::{
-    Account, AccountName, Change, ChangeContent, ClosingTotals, Flags, Key, KeyParts, Label, Outcome, OutcomeChange,
-    PendingState, PeriodFence, Record, Subject, Transaction, Transition, Value,
+    Account, AccountName, Change, ChangeContent, Flags, Key, KeyParts, Label, Outcome, OutcomeChange, PendingState,
+    PeriodFence, Record, Subject, Transaction, Transition, Value,
 };
 use crate::planted::{Bug, is_planted};
 use crate::stream::chain::{BackupPart, ChangeBatch, FIRST_TIMESTAMP};
@@ -448,9 +448,10 @@ impl<'a> Merge<'a> {
         if !self.has_requirements(draft) {
             return Err(OmissionCause::Dependent);
         }
-        let mut closings = draft.rows.iter().filter_map(ChangeContent::updated).filter_map(PeriodFence::of);
-        if closings.any(|closing| !self.has_whole_period(closing, draft))
-            || draft.writes.keys().any(|key| self.is_total_of_open_period(key))
+        let closings: Vec<_> =
+            draft.rows.iter().filter_map(ChangeContent::updated).filter_map(PeriodFence::of).collect();
+        if closings.iter().any(|closing| !self.has_whole_period(*closing, draft))
+            || draft.writes.keys().any(|key| self.is_total_of_open_period(key, &closings))
         {
             return Err(OmissionCause::OpenPeriod);
         }
@@ -486,9 +487,11 @@ impl<'a> Merge<'a> {
     }
 
     /// Whether a key stores the totals of a period that is open in the result. They may be wrong, and would be trusted
-    /// once the period is closed again.
-    fn is_total_of_open_period(&self, key: &Key) -> bool {
-        ClosingTotals::closing_of(key).is_some_and(|closing| closing.before > self.books.closed_before(closing.ledger))
+    /// once the period is closed again. `closings` are those of the transaction that writes it.
+    fn is_total_of_open_period(&self, key: &Key, closings: &[PeriodFence]) -> bool {
+        PeriodFence::of_key(key).is_some_and(|closing| {
+            !closings.contains(&closing) && closing.before > self.books.closed_before(closing.ledger)
+        })
     }
 
     fn is_damaged(&self, subject: Subject<'_>) -> bool {
@@ -636,7 +639,7 @@ impl<'a> Merge<'a> {
             for finding in self.keys.correct(shard, &mut keys, &saved) {
                 out(MergeOutput::Finding(finding))?;
             }
-            for (key, value) in keys.extract_if(.., |key, _| self.is_total_of_open_period(key)) {
+            for (key, value) in keys.extract_if(.., |key, _| self.is_total_of_open_period(key, &[])) {
                 out(MergeOutput::Finding(RecoveryFinding::LostKey(key, Some(value))))?;
             }
             for page in scan(keys, Timestamp(until.0 - 1)) {

@@ -17,9 +17,10 @@ use crate::message::local::{Follow, LocalMessage, Serve};
 use crate::message::memory::Pressure;
 use crate::message::moves::PieceResponse;
 use crate::message::output::TxnOutput;
+use crate::message::placer::InternalAnswer;
 use crate::message::txn::VoteKind;
 use crate::message::txn::{Redirect, Relay, TxnMessage};
-use crate::model::{Action, Grant, Reason, Rejection};
+use crate::model::{Action, ClosingRequest, Grant, Reason, Rejection};
 use crate::placement::Participants;
 use crate::placement::account_locations::AccountLocator;
 use crate::placement::cluster::GroupFact;
@@ -170,6 +171,10 @@ pub trait ServingRole: Sized {
     fn on_pulled(&mut self, _: PieceResponse, _: &mut Context<'_>) {}
     /// Handles the bytes that copies of shards may take on the disks of this group.
     fn on_free_space(&mut self, _: u64) {}
+    /// Handles the list of the group's unfinished closings.
+    fn on_closings(&mut self, _: Vec<ClosingRequest>, _: &mut Context<'_>) {}
+    /// Handles a node's response to a call. The role must check that it has asked that node.
+    fn on_answer(&mut self, _: Address, _: &InternalAnswer, _: &mut Context<'_>) {}
 
     /// Handles a message. Its sender is allowed to speak for its group.
     fn on_message(&mut self, from: Address, message: TxnMessage, cx: &mut Context<'_>);
@@ -274,7 +279,11 @@ impl<S: ServingRole> GroupRole<S> {
             }
             (LocalMessage::Pulled(pulled), RolePhase::Serving(serving)) => serving.on_pulled(pulled, &mut cx),
             (LocalMessage::Room(free_space), RolePhase::Serving(serving)) => serving.on_free_space(free_space),
-            (LocalMessage::Events(_) | LocalMessage::Pulled(_) | LocalMessage::Room(_), RolePhase::Following(_)) => {}
+            (LocalMessage::Closings(requests), RolePhase::Serving(serving)) => serving.on_closings(requests, &mut cx),
+            (
+                LocalMessage::Events(_) | LocalMessage::Pulled(_) | LocalMessage::Room(_) | LocalMessage::Closings(_),
+                RolePhase::Following(_),
+            ) => {}
             (LocalMessage::Owners(owners), _) => learn_owners(owners, &mut cx),
             (LocalMessage::Guests(lists), _) => cx.learn_locations(lists),
             (other, _) => cx.effects.trace(S::IGNORED, || format!("{other:?}")),
@@ -388,6 +397,11 @@ impl<S: ServingRole> Role for GroupRole<S> {
             Input::Message { message: Message::Local(message), .. } => self.on_local(message, now, effects),
             Input::Message { from, message: Message::Txn(TxnMessage::Relay(relay)) } => {
                 self.on_relay(from, relay, now, effects)
+            }
+            Input::Message { from, message: Message::Txn(TxnMessage::Answer(answer)) } => {
+                if let RolePhase::Serving(serving) = &mut self.phase {
+                    serving.on_answer(from, &answer, &mut Context { now, shared: &mut self.shared, effects });
+                }
             }
             Input::Message { from, message: Message::Txn(message) } => self.on_txn(from, None, message, now, effects),
             Input::Request { origin, request, by } => {

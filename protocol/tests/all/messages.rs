@@ -50,7 +50,7 @@ use drachma_protocol::message::operator::{
     MoveDone, MovePhase, MoveStatus, MovedAccountsCall, MovedAccountsPage, MovesPage, NoArguments, NodeStatus,
     OperatorAnswer, OperatorCall, OutcomesCall, OutcomesPage, PageCall, Performance, PostedDigest, PostedPage,
     ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult, ReplicaStatus, RestoreCall, RestoreDone, ShardStatus,
-    ShardsPage, Totals,
+    ShardsPage, StuckClosing, Totals,
 };
 use drachma_protocol::message::placer::{
     CatalogCall, CatalogDone, EventCall, EventPage, EventSummary, EventsCall, EventsPage, PlacementCall, PlacementPage,
@@ -65,18 +65,19 @@ use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::MemberRole;
 use drachma_protocol::model::{
     Account, AccountControls, Action, Add, AppliedUpdate, BATCH_LIMIT, Balance, BalanceCondition, BalancesAt,
-    CaptureHold, Condition, CreateResult, Expire, Freeze, IdRecord, ItemResult, KEY_LIMIT, KeyCondition, List,
-    ListFilter, ListOf, ListPage, ListedRows, Member, MemberChange, Members, NewAccount, OPERATIONS_LIMIT, Operation,
-    PendingState, PendingTransfer, PlaceHold, PostedTransfer, Put, REPLIES_LIMIT, Reason, RecordFilter, ReleaseHold,
-    Reply, SMALL_TRANSACTIONS_LIMIT, Scan, ScanRows, Sides, Swap, SwappedValues, Transaction, Transfer, Update,
-    UpdateRecord, VALUE_LIMIT,
+    CaptureHold, Condition, CreateResult, Expire, Freeze, IdRecord, ItemResult, KEY_LIMIT, KeyCondition, LedgerSetting,
+    List, ListFilter, ListOf, ListPage, ListedRows, Member, MemberChange, Members, NewAccount, OPERATIONS_LIMIT,
+    Operation, PendingState, PendingTransfer, PlaceHold, PostedTransfer, Put, REPLIES_LIMIT, Reason, RecordFilter,
+    ReleaseHold, Reply, SMALL_TRANSACTIONS_LIMIT, Scan, ScanRows, Sides, Swap, SwappedValues, Transaction, Transfer,
+    Update, UpdateRecord, VALUE_LIMIT,
 };
 use drachma_protocol::model::{
     AccountClosure, Change, ChangeContent, ChangeFilter, Checksums, OutcomeChange, Posting, PostingKind, Transition,
 };
 use drachma_protocol::model::{AccountSelector, PeriodFence, Total, Turnover};
 use drachma_protocol::model::{
-    Decision, HeldCondition, Label, LedgerDefinition, Naming, Record, RecordReply, RejectionCause, StatementEntry,
+    Decision, HeldCondition, Label, LedgerDefinition, Naming, Record, RecordReply, RefundProof, RefundedLeg,
+    RejectionCause, StatementEntry,
 };
 use drachma_protocol::placement::access::{AccessList, AccessVersion};
 use drachma_protocol::placement::account_locations::{Location, MovedAccountList};
@@ -246,7 +247,7 @@ fn every_definition_matches_the_code() {
         LedgerTotals, OutcomesPage, Performance, KindPerformance, KeysCall, KeysPage,
         LeaderTransferCall, LeaderTransferDone, ReplaceDiskCall, ReplaceDiskDone, TokenBody,
         GroupSlot, FaultsCall, LinkFaults, Failpoint, FaultsDone, ClocksStatus, ClockStatus,
-        BootstrapInfo, ShardsPage, ShardStatus, MoveCall, MoveDone, MovesPage, MoveStatus,
+        BootstrapInfo, ShardsPage, ShardStatus, MoveCall, MoveDone, MovesPage, MoveStatus, StuckClosing,
         MoveAccountsCall, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus,
         MovedAccountsCall, MovedAccountsPage, LocateAccountsCall, LocateAccountsPage, AccountLocation, HistoryStatus,
         FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
@@ -265,9 +266,10 @@ fn every_definition_matches_the_code() {
     records!(definitions, checked: Claims, Claim, Dismissal, Lineage, Leadership, LogMark);
     choices!(definitions, checked, owned, KINDS: ClaimSource);
     records!(definitions, checked: HeldCondition, Naming, LedgerDefinition, Decision, Record);
+    records!(definitions, checked: RefundProof, RefundedLeg);
     choices!(definitions, checked, owned, KINDS: Label, RejectionCause, RecordReply);
     records!(definitions, checked: StatementEntry, AccountControls, Update, AppliedUpdate, UpdateRecord);
-    choices!(definitions, checked, named, ALL: DateBasis, Freeze);
+    choices!(definitions, checked, named, ALL: DateBasis, Freeze, LedgerSetting);
     for pair in ["DatedAccount", "LedgerCode", "LabelledAccount", "AccountLabel", "RecordedOperation", "FoundRecord"] {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());

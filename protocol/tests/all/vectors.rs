@@ -195,7 +195,7 @@ fn transaction() -> Transaction {
                 transfer: Transfer { id: TransferId(2), ..transfer() },
                 timeout: Some(Span::from_millis(60_000)),
             }),
-            Operation::Capture(CaptureHold {
+            Operation::Capture(Box::new(CaptureHold {
                 id: TransferId(3),
                 pending: TransferId(1),
                 debit,
@@ -203,7 +203,7 @@ fn transaction() -> Transaction {
                 amount: Some(5),
                 code: Some(7),
                 ..CaptureHold::default()
-            }),
+            })),
             Operation::Release(ReleaseHold { id: TransferId(0), pending: TransferId(4), debit, credit }),
             Operation::Close(AccountId(18)),
             Operation::Open(AccountId(19)),
@@ -219,7 +219,7 @@ fn posting() -> Transaction {
     let debit = transfer.debit;
     let credit = transfer.credit;
     let post = CaptureHold { id, pending: transfer.id, debit, credit, amount: None, ..CaptureHold::default() };
-    Transaction::new(id, Vec::new(), vec![Operation::Capture(post)])
+    Transaction::new(id, Vec::new(), vec![Operation::Capture(post.into())])
 }
 
 fn results() -> Vec<Value> {

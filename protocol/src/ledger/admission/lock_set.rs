@@ -109,7 +109,9 @@ impl AccountEffect {
             Freeze::Debits => {
                 planted!(Bug::FreezeByNetEffect => self.debit_net().takes, else self.debit.grows) > 0 && !self.forced
             }
-            Freeze::All => (adds(&self.debit) && !self.forced) || adds(&self.credit),
+            // A chargeback also returns the seller's fee. But force never lets a frozen account gain, now or by a hold.
+            Freeze::All if self.forced => self.credit.posts > self.debit.posts || self.credit.grows > self.credit.posts,
+            Freeze::All => adds(&self.debit) || adds(&self.credit),
         }
     }
 

@@ -320,7 +320,7 @@ impl PieceImport {
 }
 
 /// Adopts the source's fences. This group may have had no shard when they were set, and would otherwise admit transfers
-/// into a closed period. They remain if the move is cancelled, which is harmless because a manager has requested them.
+/// into a closed period. They remain if the move is cancelled, which is harmless because their closings are accepted.
 fn adopt_fences(state: &mut LedgerState, seal: &MoveSeal) {
     if planted!(Bug::FencesStay => false, else true) {
         let fences = seal.fences.iter().map(|fence| PeriodFence { before: fence.before.min(seal.date), ..*fence });

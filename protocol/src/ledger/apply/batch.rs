@@ -415,7 +415,10 @@ impl LedgerState {
     }
 
     fn create(&mut self, new: NewAccount, by: &Author) -> CreateResult {
-        if AccessCheck::cross_group(self, &by.grant).operations(&[Operation::Create(new)]).is_err() {
+        let creation = Operation::Create(new);
+        if !by.grant.permissions().has_all(creation.permissions())
+            || AccessCheck::cross_group(self, &by.grant).operations(&[creation]).is_err()
+        {
             return CreateResult::Denied;
         }
         if self.shards.is_reserved(new.id) || new.id.needs_label() {

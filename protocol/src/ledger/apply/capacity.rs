@@ -61,6 +61,11 @@ fn keys_fit(
         return true;
     }
 
+    // An accepted closing must finish. The next one is not accepted while the group is full, which bounds the excess.
+    if transaction.updates().any(|update| update.closed_before.is_some()) {
+        return true;
+    }
+
     // If overwriting were free, one user could empty another's share again and again, and the two would fill the group.
     let taken = by.owner().map_or(0, |user| bytes_taken_over(scope, transaction, evaluation, *user));
     let more = key_growth(scope, transaction, evaluation) + taken;

@@ -54,8 +54,8 @@ use crate::message::command::{Begin, Cancel, Decide, Prepare, Resolve, Verdict};
 use crate::message::output::{ApplyOutput, CommandResult, CoordinatedTxn, TxnOutput};
 use crate::message::txn::VoteKind;
 use crate::model::{
-    Action, ContentDigest, Grant, NewAccount, OperationReply, Outcome, Reason, Reply, Transaction, TransferResult,
-    UserRole,
+    Action, ContentDigest, Grant, NewAccount, OperationReply, Outcome, Permission, Reason, Reply, Transaction,
+    TransferResult,
 };
 use crate::placement::account_locations::AccountLocator;
 use crate::planted::{Bug, planted};
@@ -595,7 +595,7 @@ impl LedgerState {
         if self.shards.lookup(txn.first) == AccountLookup::Remote {
             return CommandResult::Refused(RefusalReason::Moved);
         }
-        let allowed = AccessCheck::single_group(self, &by).id(UserRole::Poster, txn, name.as_ref());
+        let allowed = AccessCheck::single_group(self, &by).id(Permission::Write, txn, name.as_ref());
         if let Err(error) = planted!(Bug::CancelUnchecked => Ok(()), else allowed) {
             return CommandResult::Refused(error.into());
         }

@@ -19,8 +19,8 @@ use crate::ledger::shards::pending::PendingRow;
 use crate::ledger::shards::scope::ShardScope;
 use crate::ledger::state::LedgerState;
 use crate::model::{
-    Action, Condition, Key, NewAccount, Operation, Outcome, PendingRef, Reason, Rejection, RejectionCause, Scan,
-    Subject, Transaction, Transfer, TxnName, Update, UserRole,
+    Action, CaptureHold, Condition, Key, LedgerSetting, NewAccount, Operation, Outcome, PendingRef, PeriodFence,
+    Permission, Reason, Rejection, RejectionCause, Scan, Subject, Transaction, Transfer, TxnName, Update,
 };
 use crate::planted::{Bug, planted};
 
@@ -184,7 +184,7 @@ impl<'a> LockSetBuilder<'a> {
                     };
                     has_name = true;
                     let outcome = self.state.view().outcome(txn);
-                    if is_committed(outcome) && self.may_read(txn) {
+                    if is_committed(outcome) && planted!(Bug::HiddenNameCounts => true, else self.may_read(txn)) {
                         continue;
                     }
                     Reason::Condition
@@ -200,11 +200,11 @@ impl<'a> LockSetBuilder<'a> {
     /// Whether the user may read the record of a name. Names are shared by all ledgers, so without this check another
     /// tenant could meet the user's condition with a payment in its own ledger.
     fn may_read(&self, txn: TxnId) -> bool {
-        let Some(user) = self.scope.viewer().filter(|user| !user.has_in_all_ledgers(UserRole::Reader)) else {
+        let Some(user) = self.scope.viewer().filter(|user| !user.has_in_all_ledgers(Permission::Read)) else {
             return true;
         };
         records::ledgers_of(&self.state.history, txn)
-            .is_some_and(|ledgers| ledgers.into_iter().all(|ledger| user.has_in_ledger(UserRole::Reader, ledger)))
+            .is_some_and(|ledgers| ledgers.into_iter().all(|ledger| user.has_in_ledger(Permission::Read, ledger)))
     }
 
     fn operation(&mut self, operation: &Operation) -> Result<(), OperationError> {
@@ -215,7 +215,7 @@ impl<'a> LockSetBuilder<'a> {
                 self.transfer(&hold.transfer, reserved)?;
                 self.others.push(Lock::Pending(TxnId::from(&hold.transfer)));
             }
-            Operation::Capture(capture) => self.end_hold(capture.named(), Some(capture.amount))?,
+            Operation::Capture(capture) => self.end_hold(capture.named(), Some(capture))?,
             Operation::Release(release) => self.end_hold(release.named(), None)?,
             Operation::Close(account) | Operation::Open(account) => {
                 if let Some(place) = self.account(*account)? {
@@ -322,7 +322,14 @@ impl<'a> LockSetBuilder<'a> {
     /// Adds an update of an account's controls. Like a closing, it waits until nothing is in doubt there, and locks the
     /// account. Otherwise a debit that was granted earlier could commit after a freeze.
     fn update(&mut self, update: &Update) -> Result<(), OperationError> {
-        let fence = self.state.admission.fences.of(update.ledger);
+        let fences = &self.state.admission.fences;
+        let fence = fences.of(update.ledger);
+        // A closing cannot be taken back, so it is only accepted if its fence will fit.
+        if update.setting == Some(LedgerSetting::Closing)
+            && !fences.has_capacity_for(&[PeriodFence { ledger: update.ledger, before: fence }])
+        {
+            return Err(rejected_by(Reason::AccountsLimit, update.account));
+        }
         let (ledger, flags, effect) = if let Some((new, effect)) = self.created.get_mut(&update.account) {
             (new.ledger, new.flags, effect)
         } else {
@@ -336,7 +343,7 @@ impl<'a> LockSetBuilder<'a> {
         if update.overdraft_limit.is_some() && !flags.allows_limit() {
             return Err(rejected_by(Reason::NoFloor, update.account));
         }
-        // A restore drops the fences of a closing in progress, which must then not be recorded.
+        // A second line of defence: the closer has set the fence in every group.
         if update.closed_before.is_some_and(|date| date > fence) {
             return Err(rejected_by(Reason::Overflow, update.account));
         }
@@ -346,12 +353,11 @@ impl<'a> LockSetBuilder<'a> {
         Ok(())
     }
 
-    /// Adds the end of a hold. `amount` is `None` for a release, `Some(None)` for a full capture, and `Some(Some(_))`
-    /// for a capture of that amount.
+    /// Adds the end of a hold. `capture` is `None` for a release or an expiry.
     ///
     /// The effects are unknown while another transaction has locked the hold. The operation then waits for the lock,
     /// and its needs are computed again.
-    fn end_hold(&mut self, named: PendingRef, amount: Option<Option<u128>>) -> Result<(), OperationError> {
+    fn end_hold(&mut self, named: PendingRef, capture: Option<&CaptureHold>) -> Result<(), OperationError> {
         if self.scope.lookup(named.txn.first) == AccountLookup::Unowned {
             // No group would look for the hold.
             return Err(rejected_by(Reason::NoSuchAccount, named.txn.first));
@@ -361,12 +367,14 @@ impl<'a> LockSetBuilder<'a> {
         let has_same_credit = |row: &PendingRow| row.pending.transfer.credit == named.credit;
         let pending = self.scope.pending(named).filter(|_| is_unlocked).filter(has_same_credit);
 
-        // A capture inherits the effective date of its hold, whose period may have been closed since.
-        if let Some(row) = pending.as_ref().filter(|_| planted!(Bug::HoldPassesFence => false, else amount.is_some())) {
-            let checked = self.state.admission.fences.check(&row.pending.transfer);
-            checked.map_err(|reason| OperationError::Rejected(reason.into()))?;
+        // The posting has the effective date of the capture, or else that of the hold. Either period may be closed.
+        if let (Some(row), Some(capture)) = (&pending, capture) {
+            let posted = capture.posted(&row.pending.transfer);
+            let checked = planted!(Bug::HoldPassesFence => Ok(()), else self.state.admission.fences.check(&posted));
+            checked.map_err(|reason: Reason| OperationError::Rejected(reason.into()))?;
         }
 
+        let amount = capture.map(|capture| capture.amount);
         let ending = pending.map(|pending| pending.ending(amount)).unwrap_or_default();
         let none = SideChange::default();
         let mut here = false;

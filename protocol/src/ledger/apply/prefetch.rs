@@ -86,6 +86,14 @@ fn referenced_ids(history: &mut History, shards: &Shards, transaction: &Transact
             prefetch::ledgers(history, txn);
         }
     }
+    if let Some(proof) = transaction.refund_proof() {
+        prefetch::refunded(history, proof.of.txn(shards.map()));
+        for (leg, refund) in proof.transfers(transaction) {
+            for slot in leg.taken_slots(&proof.of, refund) {
+                history.prefetch(slot);
+            }
+        }
+    }
     for txn in transaction.operations.iter().filter_map(Operation::own_id) {
         if shards.lookup(txn.first).is_own() {
             history.prefetch(txn);

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use super::History;
-use super::records::head_positions;
+use super::records::pin_rows;
 use crate::ids::TxnId;
 use crate::lsm::{Job, PageReads, PageRef, PinnedPages, StorageTask};
 use crate::planted::{Bug, planted};
@@ -23,6 +23,8 @@ pub(super) enum HistoryLookup {
     Outcome(TxnId),
     /// The ledgers in the record of a name.
     Ledgers(TxnId),
+    /// The record of a payment that is refunded.
+    Refunded(TxnId),
     /// The end of a pending transfer.
     End(TxnId),
     /// The end of a pending transfer that was still open when it was prefetched. If it ends before the lookup, its row
@@ -145,11 +147,9 @@ fn prepare(history: &mut History, lookup: HistoryLookup) {
         HistoryLookup::Outcome(txn) => {
             [posted.prefetch(txn, &mut prefetch.pins), outcomes.prefetch(txn, &mut prefetch.pins)]
         }
-        HistoryLookup::Ledgers(txn) => {
+        HistoryLookup::Ledgers(txn) | HistoryLookup::Refunded(txn) => {
             let pins = &mut prefetch.pins;
-            let page = outcomes.prefetch(txn, pins).or_else(|| {
-                head_positions(outcomes, txn).into_iter().find_map(|position| records.pin_row(position, pins))
-            });
+            let page = outcomes.prefetch(txn, pins).or_else(|| pin_rows(outcomes, records, lookup, txn, pins));
             [page, None]
         }
         HistoryLookup::End(txn) | HistoryLookup::Open(txn) => [transitions.prefetch(txn, &mut prefetch.pins), None],
@@ -200,6 +200,12 @@ pub(crate) fn hold_end(history: &mut History, txn: TxnId, is_open: bool) {
 pub(crate) fn ledgers(history: &mut History, txn: TxnId) {
     history.prefetch.lookups.push(HistoryLookup::Ledgers(txn));
     prepare(history, HistoryLookup::Ledgers(txn));
+}
+
+/// Collects the pages that must be read before looking up the record of a payment that is refunded.
+pub(crate) fn refunded(history: &mut History, txn: TxnId) {
+    history.prefetch.lookups.push(HistoryLookup::Refunded(txn));
+    prepare(history, HistoryLookup::Refunded(txn));
 }
 
 /// The number of lookups and pinned pages so far.

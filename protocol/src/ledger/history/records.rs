@@ -24,6 +24,7 @@ use crate::ids::{AccountId, TxnId};
 use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::Indexed;
 use crate::lsm::row_log::RowLog;
+use crate::lsm::{PageRef, PinnedPages};
 use crate::model::{Decision, Record, RecordIndexKeys, Tag, TxnName, checksum};
 use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::{Decode, Encode, Reader, encode_array_len, from_slice, wire_struct};
@@ -34,6 +35,9 @@ const FRAGMENT_BYTES: usize = 512;
 const TAGS_PER_FRAGMENT: usize = 64;
 /// The number of rows that hold the longest name, a decision, and as many ledgers as a user can be limited to.
 const HEAD_ROWS: u64 = 2;
+
+/// The most rows of a record that are read to verify a refund. 100 transfers with the longest names fit.
+const REFUNDED_ROWS: u64 = 160;
 
 /// A part of an encoded record.
 #[derive(Clone)]
@@ -219,12 +223,43 @@ pub(crate) fn ledgers_of(history: &History, txn: TxnId) -> Option<Vec<u32>> {
     Decode::decode(&mut reader).ok()
 }
 
-/// The rows that [`ledgers_of`] may read. A move may change which outcome counts, so this covers all of them.
-pub(super) fn head_positions(outcomes: &RowLog<OutcomeWithId>, txn: TxnId) -> Vec<u64> {
+/// The record of a payment that a refund's proof refers to, unless it is too long to read while applying an entry.
+pub(crate) fn refunded(history: &History, txn: TxnId) -> Option<Record> {
+    history.prefetch.check(HistoryLookup::Refunded(txn));
+    let (position, row) = outcome_at_home(history, txn)?;
+    let end = history.records.len().min(row.records.saturating_add(REFUNDED_ROWS));
+    from_slice(&reassemble(position, &row, end, |at| history.records.at(at))?).ok()
+}
+
+/// Pins the rows that [`ledgers_of`] or [`refunded`] may read, and returns the first page that is not in memory.
+pub(super) fn pin_rows(
+    outcomes: &RowLog<OutcomeWithId>,
+    records: &RowLog<Fragment>,
+    lookup: HistoryLookup,
+    txn: TxnId,
+    pins: &mut PinnedPages,
+) -> Option<PageRef> {
+    let is_whole = lookup == HistoryLookup::Refunded(txn);
+    for first in first_positions(outcomes, txn) {
+        let end = first.saturating_add(if is_whole { REFUNDED_ROWS } else { HEAD_ROWS });
+        for position in first..end.min(records.len()) {
+            if let Some(page) = records.pin_row(position, pins) {
+                return Some(page);
+            }
+            if is_whole && records.at(position).is_none_or(|fragment| fragment.is_last) {
+                break;
+            }
+        }
+    }
+    None
+}
+
+/// Where the record of a name begins. A move may change which outcome counts, so this covers all of them.
+fn first_positions(outcomes: &RowLog<OutcomeWithId>, txn: TxnId) -> Vec<u64> {
     let positions = RefCell::new(Vec::new());
     outcomes.find_map(txn, |_, (_, row)| {
         if !row.is_pinned {
-            positions.borrow_mut().extend(row.records..row.records.saturating_add(HEAD_ROWS));
+            positions.borrow_mut().push(row.records);
         }
         None::<()>
     });

@@ -32,8 +32,8 @@ use crate::message::changes::{
 use crate::message::client::RefusalReason;
 use crate::message::moves::HistoryCursor;
 use crate::model::{
-    Change, ChangeContent, ChangeFilter, Grant, Key, KeyParts, OPENING, Outcome, PostedTransfer, Posting, PostingKind,
-    ROW_BYTES, Transition, UserRole,
+    Change, ChangeContent, ChangeFilter, Grant, Key, KeyParts, OPENING, Outcome, Permission, PostedTransfer, Posting,
+    PostingKind, ROW_BYTES, Transition,
 };
 use crate::planted::{Bug, planted};
 use crate::time::{Moment, Timestamp};
@@ -207,7 +207,7 @@ impl Ledger {
         let timeline = self.timeline();
         Ok(match call {
             ChangesCall::Origin(_) => {
-                let is_visible = by.has_in_ledger(UserRole::Reader, OPENING.0);
+                let is_visible = by.has_in_ledger(Permission::Read, OPENING.0);
                 let (accounts, initial_balance) =
                     if is_visible { (genesis.accounts, genesis.initial_balance) } else { (0, 0) };
                 let layout = map.layout.clone();
@@ -221,7 +221,7 @@ impl Ledger {
                 watermark: timeline.watermark(),
                 last: timeline.last(),
             }),
-            ChangesCall::Rows(request) if request.needs_all_rights && !by.reads_everything() => {
+            ChangesCall::Rows(request) if request.needs_all_rights && !by.sees_digests() => {
                 return Err(RefusalReason::Denied);
             }
             ChangesCall::Rows(request) => {
@@ -314,11 +314,21 @@ fn page(
     rows.retain(|row| filter.selects(&row.what) || is_commit(&row.what));
     if !by.reads_everything() {
         rows.retain(|row| may_read(state, by, &row.what));
-        let hides_author = |row: &&mut Change| !row.what.updated().is_some_and(|updated| updated.shows_author_to(by));
-        for row in rows.iter_mut().filter(hides_author) {
-            row.by = None;
-        }
         lost = None;
+    }
+    if !by.sees_authors_of_changes() {
+        for row in &mut rows {
+            if !row.what.updated().is_some_and(|updated| updated.shows_author_to(by)) {
+                row.by = None;
+            }
+        }
+    }
+    if !by.sees_digests() {
+        for row in &mut rows {
+            if let ChangeContent::Outcome(decided) = &mut row.what {
+                decided.withhold_digests();
+            }
+        }
     }
 
     let (next, queue) = if is_last { (None, 0) } else { (Some((scan.next, queue_id.0, number)), queue_id.1.0) };
@@ -338,30 +348,30 @@ fn may_miss_changes(state: &LedgerState, shard: ShardId, lost: &KeyParts, prefix
     let is_wanted = |part: &Key| is_here(part) && KeyParts::of(part).has_prefix(prefix);
     // The readers of a ledger read its keys, whatever their parts are.
     let is_read = |part: &Key| {
-        part.is_reserved() && by.has_for_key(UserRole::Reader, part) && KeyParts::of(part).has_prefix(prefix)
+        part.is_reserved() && by.has_for_key(Permission::Read, part) && KeyParts::of(part).has_prefix(prefix)
     };
     let misses_reserved = || lost.listed().is_none_or(|parts| parts.iter().any(is_read));
     let is_unreserved = |part: &Key| part.ledger().is_none() && KeyParts::of(part).has_prefix(prefix);
     let misses_unreserved = || lost.listed().is_none_or(|parts| parts.iter().any(is_unreserved));
     let wants_reserved = Key::RESERVED.starts_with(prefix) || prefix.starts_with(Key::RESERVED);
     match Key::new(prefix.to_vec()).filter(|key| key.part().len() < prefix.len()) {
-        Some(key) => is_here(&key) && by.has_for_key(UserRole::Reader, &key),
+        Some(key) => is_here(&key) && by.has_for_key(Permission::Read, &key),
         None if wants_reserved && misses_reserved() => true,
-        None => misses_unreserved() && by.has_for_any_key(UserRole::Reader, is_wanted),
+        None => misses_unreserved() && by.has_for_any_key(Permission::Read, is_wanted),
     }
 }
 
 /// Whether a user may see a row. The stream reveals no more than lists and lookups would.
 fn may_read(state: &LedgerState, by: &Grant, row: &ChangeContent) -> bool {
-    let reads = |ledger| by.has_in_ledger(UserRole::Reader, ledger);
+    let reads = |ledger| by.has_in_ledger(Permission::Read, ledger);
     match row {
         ChangeContent::Posted(posting) => reads(posting.transfer.ledger),
         ChangeContent::Transition(transition) => reads(transition.ledger()),
-        ChangeContent::Key((key, _)) => by.has_for_key(UserRole::Reader, key),
+        ChangeContent::Key((key, _)) => by.has_for_key(Permission::Read, key),
         ChangeContent::Outcome(_) if planted!(Bug::OutcomesUnfiltered => true, else false) => true,
         ChangeContent::Outcome(decided) => match decided.decode_record() {
             Some(record) => by.may_see(&record.name) && record.ledgers.into_iter().all(reads),
-            None => AccessCheck::single_group(state, by).id(UserRole::Reader, decided.id, None).is_ok(),
+            None => AccessCheck::single_group(state, by).id(Permission::Read, decided.id, None).is_ok(),
         },
     }
 }

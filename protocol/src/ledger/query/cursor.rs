@@ -13,7 +13,7 @@ use crate::ledger::history::attribute::Attribute;
 use crate::ledger::history::row_owners::OwnershipPeriod;
 use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::{AttributeIndex, Indexed, RowQuery};
-use crate::model::{Grant, LIST_LIMIT, List, ListCursor, ListedRows, UserRole};
+use crate::model::{Grant, LIST_LIMIT, List, ListCursor, ListedRows, Permission};
 use crate::time::Date;
 use crate::wire::codec::{Decode, Encode, from_slice, to_vec, wire_struct};
 
@@ -57,8 +57,8 @@ pub(super) struct ListedAccount {
 
 /// The ledgers whose rows a user may list; `None` for all.
 pub(super) fn readable_ledgers(by: &Grant) -> Option<Vec<u32>> {
-    let own = || by.ledgers().filter(|_| by.has(UserRole::Reader)).unwrap_or_default().to_vec();
-    (!by.has_in_all_ledgers(UserRole::Reader)).then(own)
+    let own = || by.ledgers().filter(|_| by.has(Permission::Read)).unwrap_or_default().to_vec();
+    (!by.has_in_all_ledgers(Permission::Read)).then(own)
 }
 
 /// The content of a list's cursor; `None` for the first page, and `Err` if it is not one of this kind of list.

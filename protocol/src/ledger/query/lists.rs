@@ -17,8 +17,8 @@ use crate::ledger::state::{LedgerState, LedgerView};
 use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::{Indexed, RowQuery};
 use crate::model::{
-    Action, Grant, List, ListFilter, ListOf, ListPage, ListedRows, NewAccount, Operation, PostedTransfer, Sides,
-    Transfer, UserRole,
+    Action, Grant, List, ListFilter, ListOf, ListPage, ListedRows, NewAccount, Operation, Permission, PostedTransfer,
+    Sides, Transfer,
 };
 use crate::planted::{Bug, planted};
 use crate::time::{Date, DateBasis};
@@ -78,7 +78,7 @@ fn group_postings(
     let ledgers = match list.of {
         ListOf::Matching(ListFilter { ledger: Some(ledger), .. })
         | ListOf::Effective(ListFilter { ledger: Some(ledger), .. }) => {
-            Some(by.has_in_ledger(UserRole::Reader, ledger).then_some(ledger).into_iter().collect::<Vec<_>>())
+            Some(by.has_in_ledger(Permission::Read, ledger).then_some(ledger).into_iter().collect::<Vec<_>>())
         }
         _ => readable_ledgers(by),
     };
@@ -173,7 +173,7 @@ impl LedgerView<'_> {
             return Some(super::recorded::all(self, id, list.limit, decode_cursor(list).ok()?, by, row_budget));
         }
         let (rows, next, users) = page(self.state, list, by, row_budget).ok()?;
-        let is_shown = by.has(UserRole::Operator) && users.iter().any(|user| *user != UserNumber::NONE);
+        let is_shown = by.has(Permission::Authors) && users.iter().any(|user| *user != UserNumber::NONE);
         let names = users.into_iter().map(|user| self.state.users.name(user).cloned());
         Some(ListPage { rows, next, by: if is_shown { names.collect() } else { Vec::new() } })
     }
@@ -212,7 +212,7 @@ pub(super) fn awaits_decision(state: &LedgerState, list: &List, by: &Grant, requ
         };
     }
 
-    let sees = |ledger| by.has_in_ledger(UserRole::Reader, ledger);
+    let sees = |ledger| by.has_in_ledger(Permission::Read, ledger);
     let of = match list.of {
         ListOf::Id(id) => return awaits_id(state, id, sees, requested_at),
         ListOf::Accounts((ledger, _)) => return awaits_ledger(state, ledger, requested_at),

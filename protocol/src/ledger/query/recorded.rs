@@ -11,7 +11,7 @@ use crate::ledger::state::LedgerView;
 use crate::lsm::attribute_index::{Indexed, SEARCH_BUDGET, within_budget};
 use crate::lsm::row_log::RowLog;
 use crate::model::{
-    Grant, IdRecord, LIST_LIMIT, ListPage, ListedRows, OPERATIONS_LIMIT, Outcome, PostedTransfer, UserRole,
+    Grant, IdRecord, LIST_LIMIT, ListPage, ListedRows, OPERATIONS_LIMIT, Outcome, Permission, PostedTransfer,
 };
 use crate::wire::codec::{Decode, Encode};
 
@@ -110,7 +110,7 @@ pub(super) fn all(
     };
 
     // Charge the main budget, so that the lists of one query cannot each use the hidden budget anew.
-    let spent = if by.has_everywhere(UserRole::Reader) { hidden_budget - page.hidden_budget } else { usize::MAX };
+    let spent = if by.has_everywhere(Permission::Read) { hidden_budget - page.hidden_budget } else { usize::MAX };
     *page.row_budget = page.row_budget.saturating_sub(spent);
     ListPage { rows: ListedRows::Recorded(page.rows), next: next.as_ref().map(encode_cursor), by: Vec::new() }
 }

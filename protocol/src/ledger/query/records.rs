@@ -17,10 +17,10 @@ use crate::lsm::effort;
 use crate::lsm::row_log::RowScanner;
 use crate::message::changes::{ListedRecord, PAGE_BYTES, RecordsPage, RecordsRequest};
 use crate::message::client::RefusalReason;
-use crate::model::{Grant, Outcome, Record, RecordFilter, Tag, UserRole};
+use crate::model::{Grant, Outcome, Permission, Record, RecordFilter, Tag};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Timestamp};
-use crate::wire::codec::{from_slice, wire_struct};
+use crate::wire::codec::{from_slice, to_vec, wire_struct};
 
 /// Work is counted in *steps*: the time to pass over a row. A row of the change stream takes this many.
 const STEPS_PER_ROW: usize = 4;
@@ -131,7 +131,7 @@ pub(super) fn page(
 
 impl<'a> Search<'a> {
     fn new(history: &'a History, filter: &'a RecordFilter, by: &'a Grant, budget: SearchBudget) -> Search<'a> {
-        let own = by.ledgers().filter(|_| !by.has_in_all_ledgers(UserRole::Reader));
+        let own = by.ledgers().filter(|_| !by.has_in_all_ledgers(Permission::Read));
         // Records without a ledger are indexed under 0. A user with limited ledgers gets them only through a name
         // prefix, or it could search everybody's.
         let ledgers = own.map(|own| own.iter().copied().chain((!by.sees_all_names()).then_some(0)).collect());
@@ -198,7 +198,7 @@ impl<'a> Search<'a> {
         let mut rows = match (self.tags.first(), self.filter.ledger) {
             (Some(tag), _) => budget.look_up(index, first, Attribute::Tag(*tag), ledgers),
             (None, None) => budget.look_up(index, first, Attribute::Record, ledgers),
-            (None, Some(ledger)) if !self.by.has_in_ledger(UserRole::Reader, ledger) => Vec::new(),
+            (None, Some(ledger)) if !self.by.has_in_ledger(Permission::Read, ledger) => Vec::new(),
             (None, Some(ledger)) => {
                 let mut rows = budget.look_up(index, first, Attribute::Record, Some(&[ledger][..]));
                 rows.extend(budget.look_up(index, first, Attribute::Tag(Tag::of_ledger(ledger)), ledgers));
@@ -230,8 +230,9 @@ impl<'a> Search<'a> {
         let steps = STEPS_PER_RECORD + bytes / BYTES_PER_STEP;
         self.budget.spend(steps);
         let Some((timestamp, txn, record)) = found else { return };
-        let decoded = from_slice::<Record>(&record);
-        if decoded.is_ok_and(|decoded| decoded.is_listed_for(self.by) && self.filter.selects(&decoded)) {
+        let Ok(decoded) = from_slice::<Record>(&record) else { return };
+        if decoded.is_listed_for(self.by) && self.filter.selects(&decoded) {
+            let record = if self.by.sees_digests() { record } else { to_vec(&decoded.without_digest()) };
             self.budget.rows -= 1;
             self.budget.bytes = self.budget.bytes.saturating_sub(size_of::<ListedRecord>() + record.len());
             self.found.push(ListedRecord { timestamp, txn, record: record.into() });

@@ -10,6 +10,7 @@ use std::ops::{Range, RangeInclusive};
 use super::names::AccountNameCache;
 use crate::ids::{AccountId, Epoch};
 use crate::ledger::Ledger;
+use crate::ledger::history::attribute::Attribute;
 use crate::ledger::history::posted::PostedRow;
 use crate::ledger::shards::AccountRef;
 use crate::ledger::shards::accounts::{AccountLookup, Residence};
@@ -35,6 +36,8 @@ const STEPS_PER_ROW: usize = 24;
 const DECODE_STEPS: usize = 12;
 const FIND_STEPS: usize = 6;
 const ANSWER_STEPS: usize = 16;
+/// The steps for searching the index of a run, which may read a page from a file.
+const SEARCH_STEPS: usize = 8 * STEPS_PER_ROW;
 /// Lines of a chart that can be tried in one step.
 const SELECTORS_PER_STEP: usize = 4;
 
@@ -131,6 +134,7 @@ struct Window {
     timestamps: Range<Timestamp>,
     dates: RangeInclusive<Date>,
     dated: DateBasis,
+    code: Option<u16>,
 }
 
 impl<'a> Page<'a> {
@@ -193,7 +197,8 @@ impl<'a> Page<'a> {
     fn beyond(&mut self, pass: &BeyondPass, positions: Range<u64>) -> NextPage {
         let timestamps = self.request.cut..Timestamp(u64::MAX);
         let dates = Date(0)..=Date(u64::MAX);
-        self.read(&Window { positions, timestamps, dates, dated: DateBasis::Posted }, &|page, position, posted| {
+        let window = Window { positions, timestamps, dates, dated: DateBasis::Posted, code: None };
+        self.read(&window, &|page, position, posted| {
             for (account, sums) in sides(posted) {
                 let place = page.locate(account)?;
                 let earlier = &pass.readings[..pass.readings.partition_point(|(from, _)| *from <= place.number())];
@@ -213,6 +218,7 @@ impl<'a> Page<'a> {
             timestamps: Timestamp(0)..planted!(Bug::ReportBeyondCut => Timestamp(u64::MAX), else self.request.cut),
             dates: pass.since..=Date(last),
             dated: pass.dated,
+            code: pass.code,
         };
         self.read(&window, &|page, _, posted| {
             let is_during = pass.until.is_none_or(|until| date(posted, pass.dated) < until);
@@ -239,13 +245,21 @@ impl<'a> Page<'a> {
         let by = planted!(Bug::RunsByPostingDate => DateBasis::Posted, else window.dated);
         while next < end && self.steps > 0 {
             let (run_end, _) = log.index().timestamps(next);
-            if !log.index().may_have(next, &window.timestamps, (&window.dates, by)).1 {
+            let (run_start, may_have) = log.index().may_have(next, &window.timestamps, (&window.dates, by));
+            let mut run_steps = 1;
+            if !may_have {
                 next = run_end;
+            } else if let Some(code) = window.code {
+                // Closing entries are rare, so the index rules out nearly every run.
+                let found = log.index().positions_with(run_start, &Attribute::Code(code), Some(&[self.request.ledger]));
+                next = found.into_iter().find(|position| *position >= next).unwrap_or(run_end);
+                run_steps = SEARCH_STEPS;
             }
             while next < run_end.min(end) && self.steps > 0 {
                 self.spend(DECODE_STEPS);
                 match scan.once(next) {
                     Some(row) if row.posted.transfer.ledger != self.request.ledger => {}
+                    Some(row) if window.code.is_some_and(|code| code != row.posted.transfer.code) => {}
                     Some(row)
                         if window.timestamps.contains(&row.moment().timestamp)
                             && window.dates.contains(&date(&row.posted, window.dated)) =>
@@ -256,7 +270,7 @@ impl<'a> Page<'a> {
                 }
                 next += 1;
             }
-            self.spend(1);
+            self.spend(run_steps);
         }
         Ok((next < end).then_some(next))
     }

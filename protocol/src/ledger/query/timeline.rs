@@ -1,6 +1,7 @@
 //! A group's changes in the cluster-wide order of timestamps, and its watermark. `docs/internals/change-stream.md`
 //! explains how timestamps are assigned.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::changes::{self, ChangeScan, ScanBudget};
@@ -11,11 +12,12 @@ use crate::ledger::access::AccessCheck;
 use crate::ledger::commit::Participation;
 use crate::ledger::shards::accounts::AccountLookup;
 use crate::ledger::shards::key_changes::{self, ChangeQueue};
+use crate::ledger::shards::keys;
 use crate::ledger::state::LedgerState;
 use crate::message::client::RefusalReason;
 use crate::message::cut::{CompletenessRequest, FenceRefusal, GroupPosition};
 use crate::message::moves::{DeparturePhase, HistoryCursor};
-use crate::model::{Change, Grant, KeyParts, PeriodFence, Subject, UserName, UserRole};
+use crate::model::{Change, ClosingRequest, Grant, KeyParts, PeriodFence, Permission, Subject, UserName};
 use crate::placement::map::Ownership;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
@@ -94,7 +96,7 @@ impl<'a> Timeline<'a> {
         if found == AccountLookup::Remote {
             return Err(RefusalReason::Moved);
         }
-        AccessCheck::single_group(state, by).subject(UserRole::Reader, Subject::Account(account))?;
+        AccessCheck::single_group(state, by).subject(Permission::Read, Subject::Account(account))?;
         let is_in_doubt = match found {
             AccountLookup::Local(place) => {
                 let touches =
@@ -115,6 +117,17 @@ impl<'a> Timeline<'a> {
         self.state.admission.fences.of(ledger)
     }
 
+    /// The dates of the unfinished closings whose requests this group stores, by ledger.
+    pub fn closing_dates(self) -> &'a BTreeMap<u32, Date> {
+        keys::closing_dates(&self.state.shards)
+    }
+
+    /// Their requests.
+    pub(crate) fn closings(self) -> Vec<ClosingRequest> {
+        let keys = self.closing_dates().keys().map(|ledger| ClosingRequest::key(*ledger));
+        keys.filter_map(|key| ClosingRequest::from_entry(&key, self.state.shards.value(&key)?)).collect()
+    }
+
     /// Whether the shards that are here will never admit another transfer that counts before a fence, in this group or
     /// a later one. That is false while a shard is frozen: it may have been sealed before the fence was set, and would
     /// leave without it.
@@ -127,7 +140,7 @@ impl<'a> Timeline<'a> {
             return Err(FenceRefusal::Full);
         }
         let is_sealed = moves.undecided().any(|departure| matches!(departure.phase, DeparturePhase::Frozen(_)));
-        Ok(fence.before == Date(0) || (fence.before <= self.fence(fence.ledger).min(clock.date) && !is_sealed))
+        Ok(fence.before <= self.fence(fence.ledger).min(clock.date) && !is_sealed)
     }
 
     /// The rows of the history from a position on that count for this group, log by log. For checkers.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::accounts::{AccountLookup, AccountRow, AccountRowStatus, CHUNK};
 use super::scope::ShardScope;
 use super::{AccountRef, Shards};
-use crate::model::{Account, AccountControls, AppliedUpdate, Reason, Update};
+use crate::model::{Account, AccountControls, AppliedUpdate, ClosingRequest, Reason, Transaction, Update};
 use crate::time::Date;
 
 /// The controls by account position. A chunk takes memory once one of its accounts has any. Clones are copy-on-write.
@@ -57,12 +57,21 @@ pub(crate) fn update(shards: &mut Shards, place: AccountRef, update: &Update) ->
     updated
 }
 
-/// Checks the closing date of an update in a scope: it only rises, and is never in the future.
-pub(super) fn check_closing(scope: ShardScope<'_>, update: &Update, today: Date) -> Result<(), Reason> {
-    let Some(date) = update.closed_before else { return Ok(()) };
+/// Checks the date of a closing that an update requests or records: it only rises, and is never in the future.
+pub(super) fn check_closing(
+    scope: ShardScope<'_>,
+    transaction: &Transaction,
+    update: &Update,
+    today: Date,
+) -> Result<(), Reason> {
+    if !update.account.is_definition() {
+        return Ok(());
+    }
+    let requested = ClosingRequest::of(transaction).map(|request| request.fence.before);
+    let Some(date) = update.closed_before.or(requested) else { return Ok(()) };
     match scope.lookup(update.account) {
         AccountLookup::Remote => Ok(()),
-        AccountLookup::Local(place) if date < scope.account(place).controls.closed_before => Err(Reason::PeriodClosed),
+        AccountLookup::Local(place) if date <= scope.account(place).controls.closed_before => Err(Reason::PeriodClosed),
         _ if date > today => Err(Reason::Overflow),
         _ => Ok(()),
     }

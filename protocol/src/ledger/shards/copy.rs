@@ -208,6 +208,7 @@ impl ShardImage {
             has_reserved_account: _,
             ledger_accounts: _,
             key_memory: _,
+            closings: _,
             keys,
             key_sums,
             key_changes,

@@ -7,8 +7,8 @@ use crate::collections::small_map::SmallMap;
 use crate::ids::TxnId;
 use crate::ledger::users::UserNumber;
 use crate::model::{
-    Action, Condition, KEY_LIMIT, Key, Operation, OperationReply, REPLIES_LIMIT, Reason, Rejection, RejectionCause,
-    Reply, Subject, Swap, SwappedValues, Transaction, VALUE_LIMIT, Value,
+    Action, Condition, KEY_LIMIT, Key, LedgerSetting, Operation, OperationReply, REPLIES_LIMIT, Reason, Rejection,
+    RejectionCause, Reply, Subject, Swap, SwappedValues, Transaction, VALUE_LIMIT, Value,
 };
 use crate::wire::codec::Nothing;
 
@@ -110,6 +110,11 @@ fn evaluate_operation(
     };
     let reply = match operation {
         Operation::Put(put) if scope.owns(&put.key) => {
+            // Another zone would move the bounds of every past day and month.
+            let is_zone = LedgerSetting::TimeZone.ledger_of(&put.key).is_some();
+            if is_zone && scope.value(&put.key).is_some_and(|zone| *zone != put.value) {
+                return Err(Reason::ExistsDifferent);
+            }
             writes.insert(put.key.clone(), Some(put.value.clone()));
             return Ok(None);
         }

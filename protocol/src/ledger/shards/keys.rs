@@ -1,5 +1,6 @@
 //! The keys and their values, by shard, in order.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::key_changes::{self, KeyChange, Retention};
@@ -10,7 +11,8 @@ use crate::ids::{ShardId, Slot};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::section::{InvalidRow, SectionRows};
 use crate::ledger::users::{Stamp, UserNumber};
-use crate::model::{Key, REPLIES_LIMIT, ROW_BYTES, SCAN_LIMIT, Scan, ScanRows, Value, checksum};
+use crate::model::{ClosingRequest, Key, REPLIES_LIMIT, ROW_BYTES, SCAN_LIMIT, Scan, ScanRows, Value, checksum};
+use crate::time::Date;
 use crate::wire::codec::Encode;
 
 /// The memory of a key beyond its bytes and those of its value: a row in a piece that may be half empty, and the
@@ -39,6 +41,21 @@ pub(super) fn digest_memory(memory: &UsageByUser<UserNumber>, sum: &mut DigestSu
 /// The [cost] of a group's keys, by the user who wrote each last.
 pub(crate) fn memory(shards: &Shards) -> &UsageByUser<UserNumber> {
     &shards.keys.memory
+}
+
+/// The dates of the [`ClosingRequest`]s among a group's keys, by ledger.
+pub(crate) fn closing_dates(shards: &Shards) -> &BTreeMap<u32, Date> {
+    &shards.keys.closings
+}
+
+/// Updates such an index for the write of a reserved key.
+#[cold]
+fn index_closing(closings: &mut BTreeMap<u32, Date>, key: &Key, value: Option<&Value>) {
+    let Some(ledger) = ClosingRequest::ledger_of(key) else { return };
+    match value.and_then(|value| ClosingRequest::from_entry(key, value)) {
+        Some(request) => closings.insert(ledger, request.fence.before),
+        None => closings.remove(&ledger),
+    };
 }
 
 /// Sums over the keys of a shard or a group.
@@ -76,6 +93,7 @@ pub(super) struct GroupKeys {
     pub(super) sums: KeySums,
     memory: UsageByUser<UserNumber>,
     pub(super) retention: Retention,
+    closings: BTreeMap<u32, Date>,
 }
 
 impl GroupKeys {
@@ -83,6 +101,7 @@ impl GroupKeys {
     pub(super) fn add(&mut self, id: ShardId, shard: &Shard) {
         self.sums.add(shard.key_sums);
         self.memory.add_all(&shard.key_memory);
+        self.closings.extend(&shard.closings);
         self.retention.add(id, &shard.key_changes);
     }
 
@@ -90,6 +109,7 @@ impl GroupKeys {
     pub(super) fn remove(&mut self, id: ShardId, shard: &Shard) {
         self.sums.sub(shard.key_sums);
         self.memory.remove_all(&shard.key_memory);
+        self.closings.retain(|ledger, _| !shard.closings.contains_key(ledger));
         self.retention.remove(id, &shard.key_changes);
     }
 }
@@ -97,6 +117,9 @@ impl GroupKeys {
 impl Shard {
     /// Sets or removes a key, and returns its previous cost and user. The value must not be a slice of a larger buffer.
     pub(super) fn put_key(&mut self, key: &Key, value: Option<Value>, by: UserNumber) -> Option<(usize, UserNumber)> {
+        if key.is_reserved() {
+            index_closing(&mut self.closings, key, value.as_ref());
+        }
         if let Some(value) = &value {
             self.key_sums.add(KeySums::of(key, value));
             self.key_memory.add(by.owner(), cost(key, value));
@@ -135,6 +158,9 @@ impl Shards {
 
     fn put_key(&mut self, id: ShardId, key: &Key, value: Option<Value>, by: UserNumber) {
         let shard = self.own.get_mut(id).expect("this group owns every key that it writes");
+        if key.is_reserved() {
+            index_closing(&mut self.keys.closings, key, value.as_ref());
+        }
         self.keys.sums.sub(shard.key_sums);
         if let Some(value) = &value {
             self.keys.memory.add(by.owner(), cost(key, value));

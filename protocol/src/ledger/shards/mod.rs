@@ -91,6 +91,8 @@ struct Shard {
     key_sums: KeySums,
     /// The cost of its keys, by the user who wrote each last.
     key_memory: UsageByUser<UserNumber>,
+    /// Derived from the keys: the dates of the unfinished closings, by ledger.
+    closings: BTreeMap<u32, Date>,
     key_changes: KeyChanges,
     pending: PendingTransfers,
     /// The checksum of the outcomes that were recorded here. It stays when an account leaves: only the sum of all
@@ -114,6 +116,7 @@ impl Shard {
             keys: SortedKeys::default(),
             key_sums: KeySums::default(),
             key_memory: UsageByUser::default(),
+            closings: BTreeMap::new(),
             key_changes: KeyChanges::default(),
             pending: PendingTransfers::new(seed),
             outcomes: 0,

@@ -242,7 +242,7 @@ pub(crate) fn check_pending_transfers(
             let at_credit = row(transfer.credit).filter(|row| row.pending.transfer.ledger == transfer.ledger);
             if row(transfer.debit).or(at_credit).is_some() { Err(Reason::IdConflict) } else { Ok(()) }
         }
-        Operation::Update(update) => check_closing(scope, update, today),
+        Operation::Update(update) => check_closing(scope, transaction, update, today),
         _ => Ok(()),
     };
     (0..).zip(&transaction.operations).try_for_each(|(index, operation)| {

@@ -128,7 +128,10 @@ fn each_freeze_rejects_its_operations_and_force_overrides_it_for_debits() {
         (vec![only(capture_hold(3, (2, 2, 1), None))], [true, false]),
         (vec![only(release_hold(3, (1, 1, 2))), only(release_hold(4, (2, 2, 1)))], [true, true]),
         (vec![force(1), pay(1, 2, 99), only(capture_hold(3, (1, 1, 2), None))], [true, true]),
-        (vec![force(1), pay(1, 2, 1), pay(2, 1, 1)], [true, false]),
+        (vec![force(1), pay(1, 2, 1), pay(2, 1, 1)], [true, true]),
+        (vec![force(1), pay(1, 2, 1), pay(2, 1, 2)], [true, false]),
+        (vec![force(1), pay(1, 2, 1), only(create_hold(3, 2, 1, 1, None))], [true, false]),
+        (vec![force(1), only(capture_hold(3, (2, 2, 1), None))], [true, false]),
         (vec![force(2), pay(2, 1, 1)], [true, false]),
         (vec![freeze(1, Freeze::No), pay(1, 2, 1)], [false, false]),
     ];
@@ -319,10 +322,11 @@ fn a_closing_date_only_rises_and_never_passes_the_fence() {
     fixture.time = 100;
     let account = AccountId::of_ledger(978);
     fixture.fence(PeriodFence { ledger: 978, before: Date(60) });
-    let results = [61, 50, 50, 49].map(|date| {
-        run(&mut fixture, &[Operation::Update(Update { closed_before: Some(Date(date)), ..Update::of(account, 978) })])
+    let results = [(2, 61), (3, 50), (4, 50), (5, 49)].map(|(id, date)| {
+        fixture.record_closing(&PeriodFence { ledger: 978, before: Date(date) }.record(TransferId(id)))
     });
-    assert_eq!(results, [rejected(Reason::Overflow), COMMITTED, COMMITTED, rejected(Reason::PeriodClosed)]);
+    let closed = rejected(Reason::PeriodClosed);
+    assert_eq!(results, [rejected(Reason::Overflow), COMMITTED, closed, closed]);
     assert_eq!(fixture.account(account.0).controls.closed_before, Date(50));
 }
 

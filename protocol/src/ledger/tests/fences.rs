@@ -9,7 +9,7 @@ use crate::ids::ShardId;
 use crate::message::cut::FenceRefusal;
 use crate::message::moves::{CopyState, MoveCommand};
 use crate::message::txn::BundleRefusal;
-use crate::model::{LEDGERS_LIMIT, Operation, PeriodFence, PlaceHold};
+use crate::model::{CaptureHold, LEDGERS_LIMIT, Operation, PeriodFence, PlaceHold};
 
 const OCTOBER: PeriodFence = PeriodFence { ledger: 1, before: Date(50) };
 const CLOSED: TransferResult = rejected(Reason::PeriodClosed);
@@ -153,7 +153,7 @@ fn votes_and_bundles_are_checked() {
 }
 
 #[test]
-fn a_hold_with_an_effective_date_in_a_closed_period_can_only_be_released() {
+fn a_hold_does_not_hand_its_effective_date_to_a_posting_in_a_closed_period() {
     let mut fixture = november(G1);
     let hold =
         |id| transaction_of(id, &[Operation::Hold(PlaceHold { transfer: late_booking(id, 1, 2, 3), timeout: None })]);
@@ -162,4 +162,22 @@ fn a_hold_with_an_effective_date_in_a_closed_period_can_only_be_released() {
     let results =
         [hold(2), capture_hold(3, (1, 1, 2), None), release_hold(4, (1, 1, 2))].map(|request| fixture.result(&request));
     assert_eq!((results, fixture.totals_of(1)), ([CLOSED, CLOSED, COMMITTED], [0, 0, 0, 10]));
+}
+
+#[test]
+fn the_effective_date_of_a_capture_replaces_that_of_its_hold() {
+    for transfer in [move_money(1, 1, 2, 3), late_booking(1, 1, 2, 3)] {
+        let mut fixture = november(G1);
+        fixture.committed(&transaction_of(1, &[Operation::Hold(PlaceHold { transfer, timeout: None })]));
+        fixture.fence(OCTOBER);
+        let Transfer { id: pending, debit, credit, .. } = transfer;
+        let mut capture = |id, effective_at| {
+            let capture = CaptureHold { pending, debit, credit, effective_at, ..CaptureHold::default() };
+            fixture.result(&transaction_of(id, &[Operation::Capture(capture.into())]))
+        };
+        assert_eq!(capture(2, Date(49)), CLOSED);
+        assert_eq!(capture(3, Date(Date::LAST.0 + 1)), rejected(Reason::Overflow));
+        assert_eq!(capture(4, OCTOBER.before), COMMITTED);
+        assert_eq!(fixture.balance(1), 7);
+    }
 }

@@ -259,7 +259,11 @@ fn pending_transfers_and_histories_of_balances_are_listed() {
     let id = TransferId(3);
     let pending = TransferId(1);
     let amount = Some(3);
-    step(30, 3, Operation::Capture(CaptureHold { id, pending, debit, credit, amount, ..CaptureHold::default() }));
+    step(
+        30,
+        3,
+        Operation::Capture(Box::new(CaptureHold { id, pending, debit, credit, amount, ..CaptureHold::default() })),
+    );
     fixture.time = 120;
     fixture.run([]);
     let ListedRows::Pending(rows) = listed(&fixture, List { of: ListOf::Pending(credit), ..ALL }).expect("quiet").rows

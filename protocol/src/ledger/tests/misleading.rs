@@ -64,7 +64,7 @@ fn no_operation_has_an_id_that_its_transaction_derives() {
     let pending = TransferId(9);
     let debit = AccountId(1);
     let credit = AccountId(2);
-    let capture = Operation::Capture(CaptureHold { pending, debit, credit, ..CaptureHold::default() });
+    let capture = Operation::Capture(Box::new(CaptureHold { pending, debit, credit, ..CaptureHold::default() }));
     for operations in [
         [pay(1, 2, 1), Operation::Transfer(taken)],
         [pay(1, 2, 1), Operation::Hold(PlaceHold { transfer: taken, timeout: None })],

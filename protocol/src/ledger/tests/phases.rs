@@ -32,14 +32,14 @@ pub(super) fn capture_hold(id: u128, pending: (u128, u128, u128), amount: Option
     let pending = TransferId(pending.0);
     transaction_of(
         id,
-        &[Operation::Capture(CaptureHold {
+        &[Operation::Capture(Box::new(CaptureHold {
             id: TransferId(id),
             pending,
             debit,
             credit,
             amount,
             ..CaptureHold::default()
-        })],
+        }))],
     )
 }
 
@@ -152,9 +152,10 @@ fn a_capture_inherits_the_holds_fields_unless_it_sets_them() {
         (3, capture(12, 2), transfer(12)),
     ] {
         let hold_operation = Operation::Hold(PlaceHold { transfer: transfer(posting.pending.0), timeout: FOR_EVER });
-        for (counter, id, operation) in
-            [(counter, posting.pending.0, hold_operation), (counter + 1, posting.id.0, Operation::Capture(posting))]
-        {
+        for (counter, id, operation) in [
+            (counter, posting.pending.0, hold_operation),
+            (counter + 1, posting.id.0, Operation::Capture(posting.into())),
+        ] {
             let cross_txn = CrossGroupTxn::new(transaction_of(id, &[operation]), counter);
             let replies = cross_txn.prepare_both(&mut g1, &mut g2);
             cross_txn.commit(&mut g1, &mut g2, replies);
@@ -668,8 +669,14 @@ fn an_account_outside_all_ranges_rejects_every_operation_and_the_rest_of_its_tra
     let debit = AccountId(900);
     let credit = AccountId(901);
     let operations = [
-        Operation::Capture(CaptureHold { pending, debit, credit, amount: Some(5), ..CaptureHold::default() }),
-        Operation::Capture(CaptureHold { id: TransferId(8), pending, debit, credit, ..CaptureHold::default() }),
+        Operation::Capture(Box::new(CaptureHold { pending, debit, credit, amount: Some(5), ..CaptureHold::default() })),
+        Operation::Capture(Box::new(CaptureHold {
+            id: TransferId(8),
+            pending,
+            debit,
+            credit,
+            ..CaptureHold::default()
+        })),
         Operation::Release(ReleaseHold { pending, debit, credit, ..ReleaseHold::default() }),
         Operation::Release(ReleaseHold { pending, debit, credit: AccountId(3), ..ReleaseHold::default() }),
         Operation::Hold(PlaceHold { transfer: move_money(42, 900, 901, 1), timeout: None }),

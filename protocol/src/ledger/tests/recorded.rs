@@ -113,7 +113,7 @@ fn the_record_of_a_holds_id_has_its_amount_and_state() {
         amount: Some(1),
         ..CaptureHold::default()
     };
-    step(5, 11, Operation::Capture(capture));
+    step(5, 11, Operation::Capture(capture.into()));
     step(6, 12, Operation::Release(ReleaseHold { id: TransferId(12), pending: pending(2), debit, credit }));
     step(50, 13, put(&key_of(G1, 1), "v"));
     let states = [PendingState::Posted, PendingState::Voided, PendingState::Open, PendingState::Expired];

@@ -24,6 +24,7 @@ use crate::time::{DateBasis, Timestamp};
 use crate::wire::codec::Nothing;
 
 const LEDGER: u32 = 2;
+const CLOSING_CODE: u16 = 99;
 /// The driver's date.
 const TODAY: Date = Date(1_000);
 
@@ -95,7 +96,8 @@ impl Bank {
         let pick = |group: usize, offset: usize| {
             self.accounts[group][(self.ids as usize + offset) % self.accounts[group].len()].0
         };
-        Transfer { ledger: LEDGER, ..move_money(self.ids, pick(from, 0).0, pick(to, 1).0, self.ids) }
+        let code = if self.ids.is_multiple_of(11) { CLOSING_CODE } else { 1 };
+        Transfer { ledger: LEDGER, code, ..move_money(self.ids, pick(from, 0).0, pick(to, 1).0, self.ids) }
     }
 
     fn pay(&mut self, group: usize, effective_at: Date) {
@@ -207,6 +209,9 @@ impl Bank {
                 if let Some(key) = request.grouping.line_of(Some(name.as_str()), *code) {
                     let line = lines.entry(key.owned()).or_default();
                     *(if is_before { &mut line.before } else { &mut line.during }) += sums;
+                    if !is_before && request.closing_code == Some(transfer.code) {
+                        line.closing_entries += sums;
+                    }
                 }
             }
         }
@@ -235,7 +240,7 @@ fn month(by: GroupBy) -> SumsRequest {
     let grouping = Grouping { by, pattern: None, chart, only: None };
     let since = Some(Date(300));
     let until = Some(Date(700));
-    SumsRequest { ledger: LEDGER, grouping, since, until, dated: DateBasis::Posted, balances: true }
+    SumsRequest { ledger: LEDGER, grouping, since, until, dated: DateBasis::Posted, balances: true, closing_code: None }
 }
 
 #[test]
@@ -257,6 +262,19 @@ fn a_report_is_that_of_its_cut_whatever_is_posted_between_its_pages() {
                 bank.pay_across();
             }
         });
+    }
+}
+
+#[test]
+fn closing_entries_are_summed_at_the_same_cut() {
+    let month = SumsRequest { closing_code: Some(CLOSING_CODE), ..month(GroupBy::Chart) };
+    for request in [
+        SumsRequest { since: None, until: None, ..month.clone() },
+        SumsRequest { dated: DateBasis::Effective, balances: false, ..month.clone() },
+        month,
+    ] {
+        let summed = Bank::new(16).check(&request, |bank, round| bank.pay(round % 2, Date(400)));
+        assert!(summed.lines.values().any(|sums| !sums.closing_entries.is_zero()), "{request:?}");
     }
 }
 

@@ -79,7 +79,7 @@ fn no_transaction_touches_a_reserved_account() {
     let credit = AccountId(1);
     let capture = CaptureHold { id: TransferId(3), pending, debit, credit, amount: None, ..CaptureHold::default() };
     let release = ReleaseHold { id: TransferId(4), pending, debit, credit };
-    for (id, end) in [(3, Operation::Capture(capture)), (4, Operation::Release(release))] {
+    for (id, end) in [(3, Operation::Capture(capture.into())), (4, Operation::Release(release))] {
         let result = fixture.transact(&transaction_of(id, &[end])).expect("it does not wait");
         assert_eq!(result.result, rejected(Reason::PendingNotFound));
     }

@@ -38,9 +38,8 @@ fn read(groups: &mut [(LedgerFixture, Genesis)], filter: ChangeFilter) -> Change
     reader.stop_at(Some(CUT));
     let ids: Vec<_> = groups.iter().map(|(_, genesis)| genesis.group).collect();
     let answer = |(group, question): (GroupId, StreamRequest)| {
-        let ((fixture, genesis), StreamRequest::Replica(call)) = (&groups[usize::from(group.0) - 1], question) else {
-            panic!("all marks are beyond the cut")
-        };
+        let (fixture, genesis) = &groups[usize::from(group.0) - 1];
+        let StreamRequest::Replica(call) = question else { panic!("all marks are beyond the cut") };
         Some(Response::Changes(fixture.ledger.changes(&call, &Grant::UNRESTRICTED, genesis, 10_000).unwrap()))
     };
     let mut step = reader.begin(&ids);

@@ -103,7 +103,7 @@ fn every_operation_needs_its_role_in_its_ledger_or_for_its_keys() {
         (Reader, Operation::Scan(Scan { from: own.clone(), to: None, limit: 1 })),
         (Poster, Operation::Transfer(move_money(8, 1, 2, 1))),
         (Poster, new_hold(8)),
-        (Poster, Operation::Capture(CaptureHold { pending, debit, credit, ..CaptureHold::default() })),
+        (Poster, Operation::Capture(Box::new(CaptureHold { pending, debit, credit, ..CaptureHold::default() }))),
         (Poster, Operation::Release(ReleaseHold { pending, debit, credit, ..ReleaseHold::default() })),
         (Poster, Operation::Put(put.clone())),
         (Poster, Operation::Append(put)),
@@ -186,7 +186,8 @@ fn max_amount_bounds_every_transfer_hold_and_capture() {
     let pending = TransferId(7);
     let hold =
         |id, credit, amount| Operation::Hold(PlaceHold { transfer: move_money(id, 1, credit, amount), timeout: None });
-    let capture = |amount| Operation::Capture(CaptureHold { pending, debit, credit, amount, ..CaptureHold::default() });
+    let capture =
+        |amount| Operation::Capture(Box::new(CaptureHold { pending, debit, credit, amount, ..CaptureHold::default() }));
     let legs =
         |last| [(1, 2, 3), (2, 1, last)].map(|(from, to, amount)| Operation::Transfer(move_money(0, from, to, amount)));
     let mut before = new_fixture();
@@ -428,7 +429,7 @@ fn no_vote_depends_on_the_pending_transfers_of_other_ledgers() {
         let pending = TransferId(id);
         let probes = [
             Operation::Release(ReleaseHold { pending, debit, credit, ..ReleaseHold::default() }),
-            Operation::Capture(CaptureHold { pending, debit, credit, ..CaptureHold::default() }),
+            Operation::Capture(Box::new(CaptureHold { pending, debit, credit, ..CaptureHold::default() })),
             new_hold(Transfer { ledger: 2, ..move_money(id, 11, 101, 1) }),
         ];
         probes.map(|probe| {
@@ -438,24 +439,4 @@ fn no_vote_depends_on_the_pending_transfers_of_other_ledgers() {
     };
     assert_eq!(probes(50), probes(51));
     assert_eq!(probes(50)[0], [VoteKind::No(Reason::PendingNotFound.into())]);
-}
-
-#[test]
-fn rights_to_a_ledger_alone_govern_its_keys() {
-    let map = genesis(G1, LedgerLimits::default()).map;
-    let key_of = |ledger| Key::of_ledger(ledger, "chart");
-    let ledger = (3..).find(|ledger| map.shard_of_key(&key_of(*ledger)).0 == 0).unwrap();
-    let with_all_keys = |role, ledger| Grant::new("a".parse().unwrap(), &[role], Some(vec![ledger]), None).unwrap();
-    let users = [user("b", &[Manager], ledger, &[]), with_all_keys(Poster, ledger), with_all_keys(Manager, 2)];
-    let put = Operation::Put(Put { key: key_of(ledger), value: Value::from(1) });
-    let mut fixture = LedgerFixture::new(G1);
-    fixture.create(&[account(101, ledger), account(102, 2)]);
-    for (index, by) in users.iter().enumerate() {
-        // Its id belongs to an account of the user.
-        let own = Operation::Read(AccountId(if index < 2 { 101 } else { 102 }));
-        let result = transact(&mut fixture, by, &transaction(1 + index as u128, &[own, put.clone()]));
-        assert_eq!(result, if index == 0 { COMMITTED } else { TransferResult::Denied }, "{by:?}");
-        let read = fixture.ledger.query(&[Operation::Get(key_of(ledger))], by);
-        assert_eq!(matches!(read, LedgerQueryResult::Denied), index == 2);
-    }
 }

@@ -141,7 +141,7 @@ fn every_row_of_a_transaction_obeys_the_accounts_rule() {
         fixture.committed(&transaction_of(1, &[spend(5), earn(5)]));
         fixture.committed(&transaction_of(2, &[hold(20, 7), earn(7)]));
         fixture.committed(&transaction_of(3, &[hold(21, 7), release]));
-        fixture.committed(&transaction_of(4, &[spend(5), Operation::Capture(capture)]));
+        fixture.committed(&transaction_of(4, &[spend(5), Operation::Capture(capture.into())]));
         // What is held, spent and earned.
         let sides = |row: &BalancesAt| match from {
             101 => (row.debits_pending, row.debits_posted, row.credits_posted),

@@ -500,7 +500,7 @@ fn a_replay_follows_the_controls_and_matches_the_check_at_every_cut() {
 }
 
 #[test]
-fn a_replay_finds_a_debit_below_the_floor_and_keeps_reserved_keys_after_an_update() {
+fn a_replay_finds_a_debit_below_the_floor() {
     let mut cluster = story_of_controls(&Grant::UNRESTRICTED);
     let mut books = Replay::new(&origin(&cluster));
     let mut all = all_rows(&mut cluster);
@@ -509,7 +509,4 @@ fn a_replay_finds_a_debit_below_the_floor_and_keeps_reserved_keys_after_an_updat
     let window = ChangeWindow { rows: all, ..ChangeWindow::default() };
     let error = window.transactions().try_for_each(|rows| books.apply(rows)).unwrap_err();
     assert!(error.to_string().ends_with("account 1 breaks its rule"), "{error}");
-
-    books.keys.insert(crate::model::Key::of_account(1, AccountId(1), "tier").unwrap(), 1_i64.into());
-    assert_eq!((books.remove_forged_keys(), books.keys.len()), (0, 1));
 }

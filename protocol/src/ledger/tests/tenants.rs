@@ -10,7 +10,7 @@ use crate::message::command::{Bundle, BundleGrants};
 use crate::message::cut::CompletenessRequest;
 use crate::model::{
     AccountName, ChangeContent, ChangeFilter, Condition, Key, KeyParts, Label, LedgerDefinition, List, ListOf,
-    Operation, PlaceHold, Put, ReleaseHold, Swap, Transaction, UserRole, Value,
+    Operation, PlaceHold, Put, ReleaseHold, Swap, Transaction, Update, UserRole, Value,
 };
 use crate::time::{DateBasis, Timestamp};
 
@@ -99,23 +99,30 @@ fn a_flood_of_metadata_or_of_parts_leaves_no_gap_in_other_ledgers() {
     let manager = |name: &str, ledger, keys| {
         Grant::new(name.parse().unwrap(), &[UserRole::Manager], Some(vec![ledger]), keys).unwrap()
     };
-    let reserved = |rest: String| Key::new([Key::RESERVED, rest.as_bytes()].concat());
-    let floods: [&dyn Fn(usize) -> Option<Key>; 5] = [
-        &|number| Key::of_account(20, AccountId(number as u128), "tier"),
-        &|number| reserved(format!("20:{number:070}")),
-        &|number| reserved(format!("{}20/a", "0".repeat(1 + number % 900))),
+    let floods: [&dyn Fn(u128) -> Option<Key>; 3] = [
+        &|number| Key::of_account(20, AccountId(number), "tier"),
         &|number| Key::new(format!("order-{number}")),
         &|number| Key::new(format!("{number:070}")),
     ];
     let map = map();
     for flood in floods {
-        let keys: Vec<Key> = (0..).filter_map(flood).filter(|key| map.shard_of_key(key).0 == 0).take(300).collect();
+        let is_here = |name: &AccountName| {
+            let account = name.account(20);
+            map.owner_of(account) == Some(G1) && map.shard_of_key(&flood(account.0).unwrap()).0 == 0
+        };
+        let names: Vec<_> = (0..).map(|n| format!("customer:{n}").parse().unwrap()).filter(is_here).take(300).collect();
+        let keys: Vec<Key> = names.iter().filter_map(|name| flood(name.account(20).0)).collect();
         let is_reserved = keys[0].is_reserved();
         let greedy = manager("greedy", 20, None);
         let mut fixture = LedgerFixture::new(G1);
         fixture.lead_with(2, Capacity { key_change_bytes: 2_000, ..Capacity::default() });
-        for (id, key) in (1..).zip(&keys) {
-            assert_eq!(send(&mut fixture, &greedy, &transaction_of(id, &[put(key, "x")])).result, COMMITTED);
+        for (name, key) in names.into_iter().zip(&keys) {
+            let new = NewAccount::new(name.account(20), 20);
+            let update = Update { metadata: true, ..Update::of(new.id, 20) };
+            let operations = vec![Operation::Create(new), Operation::Update(update), put(key, "x")];
+            let mut transaction = Transaction::new(TransferId(1), Vec::new(), operations);
+            transaction.labels.push(Label::Account { ledger: 20, name });
+            assert_eq!(send(&mut fixture, &greedy, &transaction).result, COMMITTED);
         }
         let ledger = reloaded(&mut fixture);
         let lost = read_keys(&ledger, &Grant::UNRESTRICTED, b"").1.unwrap();

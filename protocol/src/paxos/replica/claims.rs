@@ -13,7 +13,8 @@ use crate::message::client::{RefusalReason, Response};
 use crate::message::members::ClaimsCall;
 use crate::message::operator::{NoArguments, OperatorAnswer};
 use crate::message::paxos::ClaimsUpdate;
-use crate::model::{Grant, UserRole};
+use crate::model::{Grant, Permission};
+use crate::planted::{Bug, planted};
 use crate::role::{Effects, Event};
 use crate::wal::claim::{Claim, ClaimSource, Claims, Dismissal, REASON_LIMIT};
 use crate::wal::lineage::LogMark;
@@ -49,7 +50,7 @@ impl StoredClaims {
     /// Handles a claim from a trusted source.
     pub(super) fn add(&mut self, claim: Claim, ledger: &Ledger, acceptor: &mut Acceptor, cx: &mut Context<'_>) {
         let mut next = self.claims.clone();
-        next.add(claim);
+        next.add(planted!(Bug::LagStopsGroup => Claim { is_confirmed: true, ..claim }, else claim));
         if self.store(next, ledger, acceptor, cx) {
             self.send(cx.common.config.node, cx);
         }
@@ -86,7 +87,7 @@ impl StoredClaims {
         acceptor: &mut Acceptor,
         cx: &mut Context<'_>,
     ) {
-        if !by.has(UserRole::Operator) {
+        if !by.has(Permission::Operate) {
             return cx.effects.reply(origin, Response::refused(RefusalReason::Denied));
         }
         if call.reason.len() > REASON_LIMIT {

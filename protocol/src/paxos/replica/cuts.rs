@@ -23,7 +23,7 @@ use crate::message::command::Command;
 use crate::message::cut::{CutAnswer, CutRequest};
 use crate::message::local::CutTicket;
 use crate::message::moves::HistoryCursor;
-use crate::model::{Grant, ListCursor, PeriodFence, UserRole};
+use crate::model::{Grant, ListCursor, PeriodFence, Permission};
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Timer};
 use crate::share::{Pool, eviction_victim};
@@ -127,7 +127,7 @@ impl WaitingQuestion {
                 let date = if wanted.date <= self.today(now) { wanted.date } else { Date::default() };
                 QuestionState::Wait(Moment { date, ..self.advance_target(wanted.timestamp, progress.announced, now) })
             }
-            CutRequest::Sums(request) if by.has_in_ledger(UserRole::Reader, request.ledger) => {
+            CutRequest::Sums(request) if by.has_in_ledger(Permission::Read, request.ledger) => {
                 match self.at_cut(ledger, request.cut, &request.bookmark, progress, has_capacity, now) {
                     Ok(from) => {
                         QuestionState::Run(Computation::Sums(Box::new(TrialBalanceScan::begin(ledger, request, from))))
@@ -135,7 +135,7 @@ impl WaitingQuestion {
                     Err(state) => *state,
                 }
             }
-            CutRequest::Check(request) if by.reads_everything() => {
+            CutRequest::Check(request) if by.sees_digests() => {
                 match self.at_cut(ledger, request.cut, &request.bookmark, progress, has_capacity, now) {
                     Ok(from) => {
                         QuestionState::Run(Computation::Check(Box::new(ChecksumScan::begin(ledger, request.cut, from))))
@@ -143,7 +143,7 @@ impl WaitingQuestion {
                     Err(state) => *state,
                 }
             }
-            CutRequest::Fence(request) if by.has_in_ledger(UserRole::Manager, request.ledger) => {
+            CutRequest::Fence(request) if planted!(Bug::ClientFences => by.has(Permission::Books), else by.is_closer()) => {
                 self.at_fence(ledger, *request, now)
             }
             CutRequest::Sums(_) | CutRequest::Check(_) | CutRequest::Fence(_) => {
@@ -334,6 +334,7 @@ mod tests {
     use crate::message::address::Address;
     use crate::message::command::{Capacity, Entry, EntryContent, LeaderStart};
     use crate::message::cut::{CheckRequest, CutCall, TrialBalanceRequest};
+    use crate::model::UserRole;
     use crate::paxos::testing::{genesis, lone_config};
     use crate::role::Effects;
     use crate::time::LogTime;
@@ -396,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_need_a_reader_of_their_ledger_checks_one_of_everything_and_fences_a_manager() {
+    fn sums_need_a_reader_of_their_ledger_checks_one_of_everything_and_fences_a_closer() {
         let mut ledger = Ledger::new(1, &genesis());
         let cut = Timestamp(1);
         let bookmark = ledger.timeline().now().bookmark;
@@ -420,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fence_is_proposed_once_and_confirmed_when_it_is_applied() {
+    fn only_a_closers_fence_is_proposed_once_and_confirmed_when_it_is_applied() {
         let apply = |ledger: &mut Ledger, content: EntryContent| {
             let entry = to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(100), content });
             ledger.begin(ledger.applied(), entry);
@@ -435,7 +436,11 @@ mod tests {
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         let call =
             CutCall { question: CutRequest::Fence(PeriodFence { ledger: 1, before: Date(50) }), deadline: Span(1_000) };
-        let ticket = CutTicket { origin: Origin::default(), call, today: Date(100), by: Grant::UNRESTRICTED };
+        let ticket = CutTicket { origin: Origin::default(), call, today: Date(100), by: Grant::of_closer(None) };
+        let of_client = CutTicket { by: Grant::UNRESTRICTED, ..ticket.clone() };
+        cuts.push(Box::new(of_client), &mut common.with(&mut effects));
+        cuts.serve(&mut ledger, Timestamp(0), &mut common.with(&mut effects));
+        assert!(matches!(effects.pop(), Some(Effect::Reply { response, .. }) if response.has_denial()));
         cuts.push(Box::new(ticket), &mut common.with(&mut effects));
         let mut turn = |ledger: &mut Ledger| {
             cuts.serve(ledger, Timestamp(0), &mut common.with(&mut effects));

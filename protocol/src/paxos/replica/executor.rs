@@ -9,7 +9,7 @@
 //! - Reads and snapshots see the state between two entries, never half an entry.
 //! - Outputs reach this node's roles only while the last leader in the applied log is this process.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
@@ -30,7 +30,7 @@ use crate::message::txn::BundleVote;
 use crate::placement::catalog::CatalogResult;
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Event};
-use crate::time::LogTime;
+use crate::time::{Date, LogTime};
 use crate::wal::lineage::Leadership;
 
 /// Operations per slice: well under a millisecond.
@@ -64,6 +64,8 @@ pub(super) struct Executor {
     large_end: Slot,
     // The epoch of the last map that the other roles were told.
     epoch: Epoch,
+    // The unfinished closings that the serving mover was told.
+    closings: BTreeMap<u32, Date>,
     // The last leadership that the leader role was told.
     leadership: Option<Leadership>,
     // Empty between two slices, to be used again.
@@ -86,6 +88,7 @@ impl Executor {
             last_report: None,
             large_end: Slot(0),
             epoch: Epoch(1),
+            closings: BTreeMap::new(),
             leadership: None,
             outputs: Vec::new(),
             quarantine: None,
@@ -208,6 +211,15 @@ impl Executor {
             for role in [RoleKind::Coordinator, RoleKind::Mover] {
                 effects.send_local(role, LocalMessage::Owners(map.moved()));
             }
+        }
+    }
+
+    /// Tells a serving mover if a closing was accepted or recorded, or its request has moved.
+    fn send_closings(&mut self, effects: &mut Effects) {
+        let timeline = self.ledger.timeline();
+        if self.serving.is_some() && self.closings != *timeline.closing_dates() {
+            self.closings.clone_from(timeline.closing_dates());
+            effects.send_local(RoleKind::Mover, LocalMessage::Closings(timeline.closings()));
         }
     }
 
@@ -337,6 +349,7 @@ impl Replica {
 
         // Before the outputs, so that a client that gets `Moved` finds the new owner in this node's map.
         self.executor.send_owners(effects);
+        self.executor.send_closings(effects);
         // Respond to reads that went through the log first, before others see a later value.
         self.executor.route(&mut self.reads, &mut self.common.with(effects));
         // Applying may have produced rows to flush, or require pages to be read.
@@ -462,6 +475,8 @@ impl Replica {
             // Outputs from before this ballot's first entry: no client of this node waits for them.
             self.executor.outputs.clear();
             self.executor.serving = Some(leader);
+            self.executor.closings =
+                planted!(Bug::ClosingNotResumed => ledger.timeline().closing_dates().clone(), else BTreeMap::new());
             self.peers.neighbours.report_soon();
             self.executor.reset_report(); // The new leader has not received any report.
             self.executor.send_serve(leader, self.common.config.group, effects);

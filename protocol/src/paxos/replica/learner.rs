@@ -188,7 +188,7 @@ pub(super) fn fetch_from_all(chosen: Slot, cx: &mut Context<'_>) {
 }
 
 /// Whether a replica requests entries that it has had itself. If they cannot be sent, it gets a response without
-/// entries, so that it can tell when nobody has them.
+/// entries, so that it can tell when no replica has them.
 fn is_filling_hole(fetch: &FetchChosen) -> bool {
     fetch.mark.is_some_and(|mark| fetch.from < mark.length)
 }

@@ -17,7 +17,7 @@ use crate::message::address::RoleKind;
 use crate::message::client::{QueryCall, QueryDone, ReadDone, RefusalReason, Refused, Response};
 use crate::message::command::{Command, ReadCommand};
 use crate::message::local::{ConfirmedReads, PendingRead, QueryTicket, ReadTicket};
-use crate::model::{Account, Grant, Operation, UserName, UserRole};
+use crate::model::{Account, Grant, Operation, Permission, UserName};
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Timer};
 use crate::share::Pool;
@@ -332,7 +332,7 @@ fn authorize(by: &Grant, response: Response) -> Response {
             read_done(None, *slot)
         }
         Response::Read(ReadDone { account: Some(account), .. })
-            if !by.has_in_ledger(UserRole::Reader, account.ledger) =>
+            if !by.has_in_ledger(Permission::Read, account.ledger) =>
         {
             Response::refused(RefusalReason::Denied)
         }
@@ -371,6 +371,7 @@ mod tests {
     use crate::message::address::Address;
     use crate::message::client::{Call, Request};
     use crate::message::level::ReplicaReadCall;
+    use crate::model::UserRole;
     use crate::model::{Key, List, ListOf, Scan};
     use crate::paxos::testing::{lone_config, lone_replica};
     use crate::role::{Input, Role};

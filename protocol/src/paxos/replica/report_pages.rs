@@ -12,7 +12,7 @@ use crate::ledger::{AccountNameCache, Ledger, answer_report};
 use crate::lsm::effort;
 use crate::message::client::{RefusalReason, Response};
 use crate::message::report::{ReportAnswer, ReportCall};
-use crate::model::UserRole;
+use crate::model::Permission;
 use crate::role::MemoryState;
 use crate::time::{Span, Time};
 use crate::wire::codec::Nothing;
@@ -51,7 +51,7 @@ impl Reports {
         let Some((origin, call, by)) = self.calls.next(ledger, self.next_page, cx.common) else { return };
         self.trim(config, now);
         let (answer, spent) = effort::measure(|| {
-            if !by.has_in_ledger(UserRole::Reader, call.ledger()) {
+            if !by.has_in_ledger(Permission::Read, call.ledger()) {
                 Err(RefusalReason::Denied)
             } else if call.needs_names() && self.dropped.contains(&call.ledger()) {
                 Ok(ReportAnswer::NoMemory(Nothing {}))
@@ -110,6 +110,7 @@ mod tests {
     use crate::ids::{GroupId, NodeId, Origin, TransferId};
     use crate::message::address::{Address, RoleKind};
     use crate::message::command::CommandKind;
+    use crate::model::UserRole;
     use crate::model::{AccountName, Grant, Label, NewAccount, Operation, Transaction};
     use crate::paxos::replica::common::Common;
     use crate::paxos::testing::{client_entry, genesis, ledger_after, lone_config};

@@ -51,7 +51,8 @@ fn fruitless_calls() -> [(Call, u32); 4] {
     let rows = RowsRequest { epoch, since: Timestamp(0), until, filter, position: None, needs_all_rights: false };
 
     let grouping = Grouping { by: GroupBy::Code, pattern: None, chart: Vec::new(), only: None };
-    let postings = PostingsPass { grouping, since: Date(0), until: None, dated: DateBasis::Posted, with_later: false };
+    let postings =
+        PostingsPass { grouping, since: Date(0), until: None, dated: DateBasis::Posted, with_later: false, code: None };
     let pass = ReportPass::Postings(postings);
     let report = ReportPageRequest { ledger: 2, cut: until, bookmark: timeline.now().bookmark, from: 0, pass };
 

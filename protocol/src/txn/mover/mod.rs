@@ -41,6 +41,8 @@
 //! **Closing.** A group that has given everything away ends with the command `Close`, which the mover proposes, too.
 //! See `txn/closed.rs` for its conditions, and for what the other groups do afterwards.
 //!
+//! **Accounting periods.** The mover also hosts the group's closer (`closer/`), which shares no state with the moves.
+//!
 //! # Why it is safe
 //!
 //! **One owner.** The source loses the shard by `Commit`, and the target only hears of a commit that is applied.
@@ -65,6 +67,7 @@
 //! nothing stays in doubt for longer than its deadline and a failover, so an attempt with enough time succeeds. Without
 //! the target's majority the shard keeps serving, unless the move is committed: then it waits for both groups.
 
+mod closer;
 mod imports;
 mod restore;
 mod source;
@@ -88,11 +91,13 @@ use crate::message::moves::{
 };
 use crate::message::operator::{MoveDone, MoveStatus, MovesPage, OperatorAnswer, OperatorCall};
 use crate::message::output::TxnOutput;
+use crate::message::placer::InternalAnswer;
 use crate::message::{LocalMessage, TxnMessage};
-use crate::model::Grant;
+use crate::model::{ClosingRequest, Grant};
 use crate::planted::{Bug, planted};
 use crate::role::{Event, RoleSummary};
 use crate::time::Time;
+use closer::Closer;
 use imports::Imports;
 use restore::RestoreState;
 use source::OutgoingMove;
@@ -124,6 +129,7 @@ pub struct ServingMover {
     proposals: Vec<MoveCommand>,
     imports: Imports,
     restoring: RestoreState,
+    closer: Closer,
     /// The bytes that copies may still take on the fullest disk of this group.
     free_space: u64,
     /// The rate limiter that all moves of the group share.
@@ -194,7 +200,12 @@ impl ServingMover {
         let (accounts, shards): (Vec<_>, Vec<_>) = self.sources.iter().partition(|(id, _)| id.is_account_move());
         moves.extend(shards.into_iter().map(|(id, source)| (id.shard, source.status(cx))));
         let accounts = accounts.into_iter().map(|(_, source)| source.account_status(cx)).collect();
-        MovesPage { moves: moves.into_values().collect(), accounts, owners: cx.shared.map.moved() }
+        MovesPage {
+            moves: moves.into_values().collect(),
+            accounts,
+            owners: cx.shared.map.moved(),
+            stuck_closings: self.closer.stuck(cx.now),
+        }
     }
 
     fn on_move(&mut self, from: Address, message: MoveMessage, cx: &mut Context<'_>) {
@@ -307,6 +318,7 @@ impl ServingRole for ServingMover {
             proposals: Vec::new(),
             imports: Imports::default(),
             restoring: RestoreState::new(&serve.map),
+            closer: Closer::default(),
             free_space: u64::MAX,
             pace: GroupPace::default(),
             next_piece_at: None,
@@ -386,6 +398,14 @@ impl ServingRole for ServingMover {
         self.free_space = free_space;
     }
 
+    fn on_closings(&mut self, requests: Vec<ClosingRequest>, cx: &mut Context<'_>) {
+        self.closer.on_requests(requests, cx.now, &mut cx.shared.rng);
+    }
+
+    fn on_answer(&mut self, from: Address, answer: &InternalAnswer, cx: &mut Context<'_>) {
+        self.closer.on_answer(from, answer, cx.now, &mut cx.shared.rng);
+    }
+
     fn on_message(&mut self, from: Address, message: TxnMessage, cx: &mut Context<'_>) {
         match message {
             TxnMessage::Move(message) => self.on_move(from, message, cx),
@@ -433,6 +453,7 @@ impl ServingRole for ServingMover {
     }
 
     fn on_timer(&mut self, cx: &mut Context<'_>) {
+        self.closer.run(cx.shared.me, cx.now, &mut cx.shared.rng, cx.effects);
         self.send_held(cx);
         let mut may_hand_over = !self.sources.values().any(OutgoingMove::is_handing_over);
         for source in self.sources.values_mut() {
@@ -450,7 +471,12 @@ impl ServingRole for ServingMover {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.sources.values().filter_map(OutgoingMove::deadline).chain(self.next_piece_at).min()
+        self.sources
+            .values()
+            .filter_map(OutgoingMove::deadline)
+            .chain(self.next_piece_at)
+            .chain(self.closer.deadline())
+            .min()
     }
 
     fn summary(&self) -> RoleSummary {

@@ -10,7 +10,7 @@ use crate::ids::{GroupId, MoveId, Origin, ShardGeneration, ShardId};
 use crate::message::client::{RefusalReason, Response};
 use crate::message::moves::{CopyProgress, CopyState, HistoryCursor, MoveCommand, MoveEnd, MoveMessage};
 use crate::message::operator::{OperatorAnswer, RestoreCall, RestoreDone};
-use crate::model::{Grant, UserRole};
+use crate::model::{Grant, Permission, UserRole};
 use crate::placement::map::ShardMap;
 use crate::txn::role::Context;
 use crate::wire::codec::from_slice;
@@ -56,7 +56,8 @@ impl RestoreState {
 impl ServingMover {
     pub(super) fn on_restore(&mut self, origin: Origin, call: &RestoreCall, by: &Grant, cx: &mut Context<'_>) {
         // A restore writes balances, keys and the outcomes of names, so it needs unrestricted rights to all of them.
-        if !by.has(UserRole::Operator) || !by.has_everywhere(UserRole::Manager) || by.names().is_some() {
+        let needed = UserRole::Manager.permissions().with(Permission::Operate);
+        if !by.permissions().has_all(needed) || !by.has_everywhere(Permission::Write) || by.names().is_some() {
             return cx.effects.reply(origin, Response::refused(RefusalReason::Denied));
         }
         // The call is answered once `pieces` are applied. No number of pieces answers an `End`; `on_ended` does.

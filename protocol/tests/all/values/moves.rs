@@ -265,7 +265,8 @@ pub(super) fn answer(map: impl Strategy<Value = ShardMap> + 'static) -> BoxedStr
         (vec(status(), 0..3), vec(of_accounts, 0..3)).prop_map(|(moves, accounts)| OperatorAnswer::Moves(MovesPage {
             moves,
             accounts,
-            owners: Vec::new()
+            owners: Vec::new(),
+            stuck_closings: Vec::new()
         })),
         account_answer(),
     ]

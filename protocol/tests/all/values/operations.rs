@@ -3,11 +3,11 @@
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{
     Account, AccountControls, Action, Add, AppliedUpdate, Balance, BalanceCondition, BalancesAt, CaptureHold,
-    Condition, Decision, Expire, Freeze, HeldCondition, IdRecord, Key, KeyCondition, Label, LedgerDefinition, List,
-    ListCursor, ListFilter, ListOf, ListPage, ListedRows, Naming, Operation, OperationReply, Outcome, PendingState,
-    PendingTransfer, PlaceHold, PostedTransfer, Put, Reason, Record, RecordReply, Rejection, RejectionCause,
-    ReleaseHold, Reply, Scan, ScanRows, Sides, StatementEntry, Swap, SwappedValues, Transaction, TxnName, Update,
-    UpdateRecord, Value,
+    Condition, Decision, Expire, Freeze, HeldCondition, IdRecord, Key, KeyCondition, Label, LedgerDefinition,
+    LedgerSetting, List, ListCursor, ListFilter, ListOf, ListPage, ListedRows, Naming, Operation, OperationReply,
+    Outcome, PendingState, PendingTransfer, PlaceHold, PostedTransfer, Put, Reason, Record, RecordReply, Rejection,
+    RejectionCause, ReleaseHold, Reply, Scan, ScanRows, Sides, StatementEntry, Swap, SwappedValues, Transaction,
+    TxnName, Update, UpdateRecord, Value,
 };
 use drachma_protocol::time::{Date, DateBasis, Span};
 use drachma_protocol::wire::codec::Nothing;
@@ -104,12 +104,13 @@ prop_compose! {
 }
 
 fn update() -> BoxedStrategy<Update> {
-    let drawn = (account_id(), u32s(), controls(), any::<[bool; 5]>());
-    let update = drawn.prop_map(|(account, ledger, controls, [limits, freezes, closes, metadata, forced])| {
+    let drawn = (account_id(), u32s(), controls(), any::<[bool; 5]>(), one_of(LedgerSetting::ALL));
+    let update = drawn.prop_map(|(account, ledger, controls, [limits, freezes, closes, metadata, forced], setting)| {
         let overdraft_limit = limits.then_some(controls.overdraft_limit);
         let frozen = freezes.then_some(controls.frozen);
         let closed_before = (closes && !forced).then_some(controls.closed_before);
-        Update { account, ledger, overdraft_limit, frozen, closed_before, metadata, forced }
+        let setting = (closes && metadata).then_some(setting);
+        Update { account, ledger, overdraft_limit, frozen, closed_before, metadata, forced, setting }
     });
     update.boxed()
 }
@@ -131,7 +132,7 @@ pub(crate) fn operation() -> BoxedStrategy<Operation> {
         account_id().prop_map(Operation::Read),
         (transfer(), option::of(u64s().prop_map(Span)))
             .prop_map(|(transfer, timeout)| Operation::Hold(PlaceHold { transfer, timeout })),
-        post().prop_map(Operation::Capture),
+        post().prop_map(|capture| Operation::Capture(capture.into())),
         ending().prop_map(|(id, pending, debit, credit)| Operation::Release(ReleaseHold {
             id,
             pending,
@@ -155,9 +156,21 @@ pub(crate) fn operation() -> BoxedStrategy<Operation> {
 
 fn post() -> impl Strategy<Value = CaptureHold> {
     let data = (option::of(any::<u16>()), option::of(u128s()), option::of(u64s()), option::of(u32s()));
-    (ending(), option::of(u128s()), data).prop_map(|((id, pending, debit, credit), amount, data)| {
+    (ending(), option::of(u128s()), data, u64s()).prop_map(|((id, pending, debit, credit), amount, data, date)| {
         let (code, user_data_128, user_data_64, user_data_32) = data;
-        CaptureHold { id, pending, debit, credit, amount, code, user_data_128, user_data_64, user_data_32 }
+        let effective_at = Date(date);
+        CaptureHold {
+            id,
+            pending,
+            debit,
+            credit,
+            amount,
+            code,
+            user_data_128,
+            user_data_64,
+            user_data_32,
+            effective_at,
+        }
     })
 }
 
@@ -291,6 +304,7 @@ fn ending() -> impl Strategy<Value = (TransferId, TransferId, AccountId, Account
 /// A valid transaction.
 pub(crate) fn transaction() -> BoxedStrategy<Transaction> {
     let naming = (txn_name(), vec(u32s(), 0..3), vec(any::<u8>(), 0..9)).prop_map(|(name, ledgers, note)| Naming {
+        refund: None,
         name,
         ledgers,
         note: note.into(),

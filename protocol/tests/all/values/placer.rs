@@ -5,7 +5,7 @@ use std::sync::Arc;
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::access::{AccessCall, AccessPage, AccessRefusal, DenyCall, SetAccessCall};
 use drachma_protocol::message::activity::{ActivityCall, ActivityInterval, ActivityPage};
-use drachma_protocol::message::client::{RefusalReason, Response};
+use drachma_protocol::message::client::{Call, RefusalReason, Response};
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::load::{
     BalanceAdvice, DeadNode, DiskUse, GroupLoad, GroupLoadStatus, GroupReport, Measurement, NodeReport,
@@ -13,8 +13,8 @@ use drachma_protocol::message::load::{
 };
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::message::placer::{
-    CatalogCall, CatalogDone, EventCall, EventPage, EventSummary, EventsCall, EventsPage, PlacementCall, PlacementPage,
-    PlacerAnswer, PlacerCall, StepWait,
+    CatalogCall, CatalogDone, EventCall, EventPage, EventSummary, EventsCall, EventsPage, InternalAnswer, InternalCall,
+    PlacementCall, PlacementPage, StepWait,
 };
 use drachma_protocol::model::MemberRole;
 use drachma_protocol::placement::access::{AccessList, AccessVersion};
@@ -122,10 +122,13 @@ pub(super) fn command() -> BoxedStrategy<Command> {
 pub(super) fn message() -> BoxedStrategy<TxnMessage> {
     let both = (group_id(), u64s(), any::<bool>()).prop_map(|(group, number, is_call)| {
         if is_call {
-            TxnMessage::Call(PlacerCall { group, number, call: OperatorCall::Moves(NoArguments {}) }.into())
+            TxnMessage::Call(
+                InternalCall { group, number, call: Call::Operator(OperatorCall::Moves(NoArguments {})), by: None }
+                    .into(),
+            )
         } else {
             TxnMessage::Answer(
-                PlacerAnswer { group, number, response: Response::refused(RefusalReason::NotLeader) }.into(),
+                InternalAnswer { group, number, response: Response::refused(RefusalReason::NotLeader) }.into(),
             )
         }
     });

@@ -37,9 +37,9 @@ pub(crate) fn call() -> BoxedStrategy<ReportCall> {
         grouping().prop_map(ReportPass::Accounts),
         (grouping(), vec((u64s(), u64s()), 0..3))
             .prop_map(|(grouping, readings)| ReportPass::Beyond(BeyondPass { grouping, readings })),
-        (grouping(), one_of(DateBasis::ALL), date(), option::of(date()), any::<bool>()).prop_map(
-            |(grouping, dated, since, until, with_later)| {
-                ReportPass::Postings(PostingsPass { grouping, dated, since, until, with_later })
+        (grouping(), one_of(DateBasis::ALL), date(), option::of(date()), any::<bool>(), any::<Option<u16>>()).prop_map(
+            |(grouping, dated, since, until, with_later, code)| {
+                ReportPass::Postings(PostingsPass { grouping, dated, since, until, with_later, code })
             }
         ),
         (selector(), option::of(name()), option::of(name()), u32s()).prop_map(|(selector, after, before, limit)| {

@@ -427,7 +427,7 @@ impl RandomHistory {
         let id = if self.rng.chance(50) { TransferId(0) } else { TransferId(self.id()) };
         let amount = self.rng.chance(40).then(|| u128::from(1 + self.rng.below(6)));
         if self.rng.chance(65) {
-            Operation::Capture(CaptureHold { id, pending, debit, credit, amount, ..CaptureHold::default() })
+            Operation::Capture(Box::new(CaptureHold { id, pending, debit, credit, amount, ..CaptureHold::default() }))
         } else {
             Operation::Release(ReleaseHold { id, pending, debit, credit })
         }

@@ -88,7 +88,8 @@ fn report(ledger: &Ledger) -> Call {
     let cut = ledger.timeline().watermark().timestamp;
     let bookmark = ledger.timeline().now().bookmark;
     let grouping = Grouping { by: GroupBy::Code, pattern: None, chart: Vec::new(), only: None };
-    let pass = PostingsPass { grouping, dated: DateBasis::Posted, since: Date(0), until: None, with_later: true };
+    let pass =
+        PostingsPass { grouping, dated: DateBasis::Posted, since: Date(0), until: None, with_later: true, code: None };
     let question = ReportPageRequest { ledger: 1, cut, bookmark, pass: ReportPass::Postings(pass), from: 0 };
     Call::Report(ReportCall::Page(Box::new(question)))
 }

@@ -21,7 +21,7 @@ use crate::lsm::MemoryDevice;
 use crate::message::changes::StreamOrigin;
 use crate::message::command::Forget;
 use crate::message::moves::MoveCommand;
-use crate::model::{Add, ClosingTotals, KeyParts, LedgerDefinition, PeriodFence};
+use crate::model::{Add, KeyParts, LedgerDefinition, PeriodFence};
 use crate::model::{
     Change, ChangeContent, Flags, Freeze, Key, Member, Operation, Record, Reply, Swap, SwappedValues, Transaction,
     Value,
@@ -31,6 +31,7 @@ use crate::recover::{
     ReplicaLog, Salvage, SalvageBlock,
 };
 use crate::stream::chain::{BackupPart, BackupTip, ChangeBatch};
+use crate::stream::closing::KeptClosing;
 use crate::stream::{Replay, Verifier};
 use crate::time::Timestamp;
 use crate::wire::codec::{Nothing, from_slice};
@@ -387,7 +388,7 @@ fn an_accepted_entry_is_adopted_until_something_shows_that_it_was_not_chosen() {
     let (mut g1, mut g2) = pair();
     let key = key_of(G1, 0);
     g1.committed(&transaction_of(1, &[pay(2, 3, 1), put(&key, "adopted")]));
-    // A deposed leader goes on alone, and its successor uses the id for a transfer to g2.
+    // A deposed leader continues alone, and its successor uses the id for a transfer to g2.
     let mut deposed = g1.clone();
     deposed.committed(&transaction_of(2, &[pay(1, 2, 5), put(&key, "dropped")]));
     deposed.transfer(move_money(3, 4, 5, 1));
@@ -607,7 +608,7 @@ fn a_recovery_completes_updates_and_keeps_accounts_below_their_floors() {
 }
 
 fn totals(ledger: u32, date: u64) -> Key {
-    ClosingTotals::key(PeriodFence { ledger, before: Date(date) }, &[])
+    PeriodFence { ledger, before: Date(date) }.key()
 }
 
 /// Defines a ledger whose definition and kept totals are in g2, and returns its number.
@@ -634,7 +635,7 @@ fn no_change_is_adopted_into_a_period_that_stays_closed() {
         );
         g2.time = 100;
         g2.fence(fence);
-        g2.committed(&fence.record(TransferId(2)));
+        assert_eq!(g2.record_closing(&fence.record(TransferId(2))), COMMITTED);
         g1.time = 200;
         g1.run([]);
         let chosen = g1.log.len();
@@ -656,16 +657,17 @@ fn a_closing_after_the_first_loss_is_dropped_with_its_totals() {
         let fence = PeriodFence { ledger, before: Date(date) };
         g2.time = now;
         g2.fence(fence);
-        g2.committed(&fence.record(TransferId(now.into())));
-        g2.committed(&transaction_of(u128::from(now) + 1, &[put(&totals(ledger, date), "sums")]));
+        let mut record = fence.record(TransferId(now.into()));
+        record.operations.push(Operation::Put(KeptClosing::new(fence, None).put()));
+        assert_eq!(g2.record_closing(&record), COMMITTED);
     }
     g1.time = 200;
     g1.run([]);
-    let kept = |after: &Recovered| [50, 250].map(|date| after.value(&totals(ledger, date)).is_some());
+    let kept = |after: &Recovered| [50, 250].map(|date| after.books.keys.contains_key(&totals(ledger, date)));
 
     let after = merge([survivor(&g1, g1.log.len()), healthy(&g2)]);
     assert_eq!((after.books.closed_before(ledger), kept(&after)), (Date(50), [true, false]));
-    assert_eq!(after.kinds(), ["open_period"; 2]);
+    assert_eq!(after.kinds(), ["open_period"]);
 
     g1.time = 260;
     g1.fence(PeriodFence { ledger, before: Date(250) });

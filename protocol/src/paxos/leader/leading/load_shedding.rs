@@ -109,7 +109,8 @@ mod tests {
         let hold = Operation::Hold(PlaceHold { transfer, timeout: None });
         let id = TransferId(3);
         let pending = TransferId(4);
-        let capture = Operation::Capture(CaptureHold { id, pending, debit, credit, ..CaptureHold::default() });
+        let capture =
+            Operation::Capture(Box::new(CaptureHold { id, pending, debit, credit, ..CaptureHold::default() }));
         let put = Operation::Put(Put { key: key.clone(), value: Value::new("b").unwrap() });
         let delete = Operation::Delete(key);
         let batch = [vec![&hold], vec![&capture, &delete], vec![&capture, &put], vec![&delete], vec![&capture, &hold]];
