@@ -117,7 +117,7 @@ counters! {
     peer_messages_misrouted,
     /// Paxos messages dropped because their sender is not a member of the group.
     peer_messages_not_member,
-    /// Calls of placers dropped because the sender is no voter of the placement group, or no event needs such a call.
+    /// Calls of placers and closers dropped because the sender is no voter of its group, or needs no such call.
     placer_calls_refused,
     /// Messages from other nodes dropped because the role's mailbox is full.
     peer_messages_dropped,

@@ -621,6 +621,7 @@ impl GatewayActor {
             Response::Operator(OperatorAnswer::Moves(page)) => {
                 view.moves = page.moves.clone();
                 view.account_moves = page.accounts.clone();
+                view.stuck_closings.clone_from(&page.stuck_closings);
             }
             Response::Operator(OperatorAnswer::Measure(load)) => view.load = Some(load.clone()),
             Response::Operator(OperatorAnswer::Placement(page)) => view.placement = Some(page.clone()),
@@ -764,7 +765,7 @@ impl GatewayActor {
         if origin.connection == INTERNAL_CONNECTION {
             return self.on_internal_response(origin.correlation, response);
         }
-        if self.answer_placer(origin, response) {
+        if self.answer_internal_call(origin, response) {
             return;
         }
         let client = self.clients.get(origin.connection);
@@ -817,7 +818,7 @@ impl Handler<RequestBatch> for GatewayActor {
     fn handle(&mut self, RequestBatch(requests, by): RequestBatch, ctx: &mut Context<Self>) {
         self.begin_turn();
         for (origin, request) in requests {
-            if request.call.role().is_some_and(|role| !by.has(role))
+            if request.call.permission().is_some_and(|needed| !by.has(needed))
                 || self.is_forbidden_to_node(origin, &request.call, &by)
             {
                 self.answer(origin, &Response::refused(RefusalReason::Denied));

@@ -2,7 +2,7 @@
 
 use drachma_protocol::message::load::Measurement;
 use drachma_protocol::message::operator::{
-    AccountMoveStatus, InDoubtPage, LeaderPhase, LeaderStatus, MoveStatus, ReplicaStatus, ShardStatus,
+    AccountMoveStatus, InDoubtPage, LeaderPhase, LeaderStatus, MoveStatus, ReplicaStatus, ShardStatus, StuckClosing,
 };
 use drachma_protocol::message::placer::{EventsPage, PlacementPage};
 use drachma_protocol::time::Span;
@@ -23,6 +23,8 @@ pub(crate) struct GroupView {
     pub(crate) moves: Vec<MoveStatus>,
     /// Its moves of accounts, if this node leads.
     pub(crate) account_moves: Vec<AccountMoveStatus>,
+    /// The closings that it cannot finish, if this node leads.
+    pub(crate) stuck_closings: Vec<StuckClosing>,
     /// Only on the leader, in a poll for a load report.
     pub(crate) load: Option<Measurement>,
     /// This and `events` exist only on the placement group's leader.

@@ -17,7 +17,7 @@ use drachma_protocol::ids::{GroupId, NodeId, Origin, Slot};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::operator::ActorStatus;
-use drachma_protocol::message::placer::PlacerCall;
+use drachma_protocol::message::placer::InternalCall;
 use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::account_locations::MovedAccountList;
 use drachma_protocol::placement::cluster::GroupFact;
@@ -60,16 +60,16 @@ impl Message for Replies {
 }
 
 /// Calls of placers, for the gateway.
-pub(crate) struct PlacerCalls {
+pub(crate) struct InternalCalls {
     /// The group that they concern.
     pub(crate) group: GroupId,
     /// Each with the node that has sent it.
-    pub(crate) calls: Vec<(NodeId, PlacerCall)>,
+    pub(crate) calls: Vec<(NodeId, InternalCall)>,
     /// The size of their frames in bytes.
     pub(crate) bytes: usize,
 }
 
-impl Message for PlacerCalls {
+impl Message for InternalCalls {
     type Result = ();
 }
 
@@ -171,7 +171,7 @@ pub(crate) type GroupMailboxes = [Option<Mailbox>; RoleKind::ALL.len()];
 pub(crate) struct GatewayMailbox {
     recipient: Recipient<Replies>,
     learned: Recipient<MapDiscovery>,
-    calls: Recipient<PlacerCalls>,
+    calls: Recipient<InternalCalls>,
     gauge: Arc<MailboxGauge>,
 }
 
@@ -179,7 +179,7 @@ impl GatewayMailbox {
     /// A mailbox for an actor that reports handled messages to `gauge`.
     pub(crate) fn new<A>(address: Addr<A>, gauge: Arc<MailboxGauge>) -> GatewayMailbox
     where
-        A: Actor<Context = Context<A>> + Handler<Replies> + Handler<MapDiscovery> + Handler<PlacerCalls>,
+        A: Actor<Context = Context<A>> + Handler<Replies> + Handler<MapDiscovery> + Handler<InternalCalls>,
     {
         let learned = address.clone().recipient();
         let calls = address.clone().recipient();
@@ -200,7 +200,7 @@ impl GatewayMailbox {
         let has_space = self.gauge.bytes.load(Ordering::Relaxed) <= self.gauge.limit;
         if has_space && !calls.is_empty() {
             self.gauge.sent(bytes);
-            self.calls.do_send(PlacerCalls { group, calls, bytes });
+            self.calls.do_send(InternalCalls { group, calls, bytes });
         }
         has_space
     }

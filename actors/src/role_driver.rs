@@ -408,8 +408,8 @@ impl RoleDriver {
         self.offer_backlog();
         self.wiring.links.flush_soon();
         for (group, role, mut inputs) in self.local.drain(..) {
-            if self.me.role == RoleKind::Placer && role == RoleKind::Placer {
-                // A placer only sends calls to that address, and repeats those that are dropped.
+            if role == RoleKind::Placer && matches!(self.me.role, RoleKind::Placer | RoleKind::Mover) {
+                // These roles only send calls to that address, and repeat those that are dropped.
                 self.wiring.registry.gateway().divert_calls(group, &mut inputs, 0);
                 continue;
             }

@@ -114,6 +114,12 @@ groups:
         annotations:
           summary: "a shard or accounts cannot leave {{ $labels.group }}"
           runbook: docs/operations/runbook.md#move_stuck
+      - alert: DrachmaClosingStuck
+        expr: drachma_problem{kind="closing_stuck"}
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }} cannot finish the closing of a period"
+          runbook: docs/operations/runbook.md#closing_stuck
       - alert: DrachmaEventStuck
         expr: drachma_problem{kind="event_stuck"}
         labels: { severity: warning }
@@ -338,3 +344,10 @@ groups:
         annotations:
           summary: "the webhook {{ $labels.instance }} is more than five minutes behind, or does not respond"
           runbook: docs/operations/runbook.md#webhook_behind
+      - alert: DrachmaWebhookSetAside
+        expr: drachma_webhook_set_aside_events > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "the webhook {{ $labels.instance }} has set aside events that its receiver refuses"
+          runbook: docs/operations/runbook.md#webhook_set_aside

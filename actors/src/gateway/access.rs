@@ -9,7 +9,7 @@ use drachma_protocol::message::access::{AccessPage, AccessRefusal, SetAccessCall
 use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
 use drachma_protocol::message::operator::{LeaderTransferCall, OperatorAnswer, OperatorCall};
 use drachma_protocol::message::placer::CatalogDone;
-use drachma_protocol::model::{Grant, UserRole};
+use drachma_protocol::model::{Grant, Permission};
 use drachma_protocol::placement::access::{AccessLag, AccessVersion};
 use drachma_protocol::placement::catalog::CatalogResult;
 use drachma_protocol::wire::codec::Nothing;
@@ -29,8 +29,8 @@ impl GatewayActor {
         ctx: &mut Context<Self>,
     ) -> Option<Request> {
         // Operators and admins must get through, so that they can repair an outdated list.
-        let is_for_data = |role| !matches!(role, UserRole::Operator | UserRole::Admin);
-        if self.is_access_outdated() && request.call.role().is_some_and(is_for_data) {
+        let is_for_data = |needed| !matches!(needed, Permission::Operate | Permission::Admin);
+        if self.is_access_outdated() && request.call.permission().is_some_and(is_for_data) {
             self.answer(origin, &Response::refused(RefusalReason::Lagging));
             return None;
         }

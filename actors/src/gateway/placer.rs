@@ -1,21 +1,20 @@
-//! The calls of placers. They arrive over the links between nodes, and are then handled like an operator's.
+//! The calls of placers and closers. They arrive over the links between nodes, and are then handled like a client's.
 
 use actix::{Context, Handler};
 use drachma_protocol::ids::Origin;
-use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::placer::PlacerAnswer;
+use drachma_protocol::message::client::{Request, Response};
+use drachma_protocol::message::placer::InternalAnswer;
 use drachma_protocol::message::{Message, TxnMessage};
-use drachma_protocol::model::Grant;
 use drachma_protocol::role::Input;
 
 use super::GatewayActor;
-use crate::mailbox::PlacerCalls;
+use crate::mailbox::InternalCalls;
 use crate::security::AuditLog;
 
-impl Handler<PlacerCalls> for GatewayActor {
+impl Handler<InternalCalls> for GatewayActor {
     type Result = ();
 
-    fn handle(&mut self, PlacerCalls { group, calls, bytes }: PlacerCalls, _: &mut Context<Self>) {
+    fn handle(&mut self, InternalCalls { group, calls, bytes }: InternalCalls, _: &mut Context<Self>) {
         self.gauge.handled(bytes);
         self.begin_internal_turn();
         for (from, call) in calls {
@@ -24,19 +23,22 @@ impl Handler<PlacerCalls> for GatewayActor {
                 self.context.counters.placer_calls_refused.increment();
                 continue;
             };
-            AuditLog::ordered(from, group, &call.call);
-            self.route(origin, Request { group, call: Call::Operator(call.call) }, &Grant::UNRESTRICTED);
+            if let Some(order) = call.of_placer() {
+                AuditLog::ordered(from, group, order);
+            }
+            let by = call.grant();
+            self.route(origin, Request { group, call: call.call }, &by);
         }
     }
 }
 
 impl GatewayActor {
-    /// Sends the response if the request was a placer's, and returns whether it was.
-    pub(super) fn answer_placer(&self, origin: Origin, response: &Response) -> bool {
-        let Some((from, to, answer)) = PlacerAnswer::to(origin, self.context.node, response) else { return false };
+    /// Sends the response if the request was a placer's or a closer's, and returns whether it was.
+    pub(super) fn answer_internal_call(&self, origin: Origin, response: &Response) -> bool {
+        let Some((from, to, answer)) = InternalAnswer::to(origin, self.context.node, response) else { return false };
         let message = Message::Txn(TxnMessage::Answer(Box::new(answer)));
         if to.node == from.node {
-            // The placement group may have left this node.
+            // The sender's group may have left this node.
             let _ = self.registry.deliver(to.group, to.role, vec![Input::Message { from, message }]);
         } else {
             self.context.links.send(from, to, &message);

@@ -295,6 +295,10 @@ fn check_leader(fact: &GroupFact, leader: &LeaderStatus, view: &GroupView, found
     let stuck: Vec<_> =
         shards.chain(orders.map(|order| format!("{} accounts to {}", order.accounts, order.progress.target))).collect();
     found.add_if(!stuck.is_empty(), &kinds::MOVE_STUCK, &format!("the move of {} cannot continue", list(&stuck)));
+    if let Some(closing) = view.stuck_closings.first() {
+        let text = format!("the closing of ledger {} cannot finish: {}", closing.ledger, closing.reason);
+        found.add(&kinds::CLOSING_STUCK, text);
+    }
 }
 
 fn check_memory(memory: &MemoryStatus, found: &mut Findings) {

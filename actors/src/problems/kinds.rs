@@ -60,6 +60,7 @@ kinds! {
     MEMBER_LAGS: "member_lags", Warning, shown_after(10), "check the disk and network of PEER, and stop no other node of GROUP meanwhile";
     IN_DOUBT: "in_doubt", Warning, logged_after(0), "`drachma txn in-doubt` names the group that decides: restore its majority, or the links to it";
     MOVE_STUCK: "move_stuck", Warning, shown_after(30), "`drachma shard list --moving` says what it waits for";
+    CLOSING_STUCK: "closing_stuck", Warning, shown_after(15), "restore the group that it waits for, or the links to it; the closing then finishes by itself";
     EVENT_STUCK: "event_stuck", Warning, logged_after(0), "start the node that it waits for, or run `drachma cluster events cancel ID`";
     NODE_DEAD: "node_dead", Warning, logged_after(0), "start the dead node, provide a spare with `drachma node mark NEW --spare`, or run `drachma group member replace OLD NEW`";
     ZONE_MAJORITY: "zone_majority", Warning, logged_after(0), "move a replica of GROUP to another zone with `drachma group member replace OLD NEW`";

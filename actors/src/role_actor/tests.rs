@@ -34,10 +34,10 @@ impl Handler<Replies> for NullGateway {
     fn handle(&mut self, _: Replies, _: &mut Context<Self>) {}
 }
 
-impl Handler<crate::mailbox::PlacerCalls> for NullGateway {
+impl Handler<crate::mailbox::InternalCalls> for NullGateway {
     type Result = ();
 
-    fn handle(&mut self, _: crate::mailbox::PlacerCalls, _: &mut Context<Self>) {}
+    fn handle(&mut self, _: crate::mailbox::InternalCalls, _: &mut Context<Self>) {}
 }
 
 impl Handler<MapDiscovery> for NullGateway {

@@ -49,10 +49,10 @@ impl Handler<Replies> for Probe {
     }
 }
 
-impl Handler<crate::mailbox::PlacerCalls> for Probe {
+impl Handler<crate::mailbox::InternalCalls> for Probe {
     type Result = ();
 
-    fn handle(&mut self, _: crate::mailbox::PlacerCalls, _: &mut Context<Self>) {}
+    fn handle(&mut self, _: crate::mailbox::InternalCalls, _: &mut Context<Self>) {}
 }
 
 impl Handler<MapDiscovery> for Probe {

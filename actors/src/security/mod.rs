@@ -51,7 +51,9 @@ impl Security {
         if !self.admits_users() {
             return Err(TokenRefusal::NotReady);
         }
-        self.trust.borrow().rules.bearer(token).ok_or(TokenRefusal::Unknown)
+        let trust = self.trust.borrow();
+        let refusal = || trust.rules.expired_at(token).map_or(TokenRefusal::Unknown, TokenRefusal::Expired);
+        trust.rules.bearer(token).ok_or_else(refusal)
     }
 
     /// The rules in force.

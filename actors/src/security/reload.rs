@@ -132,9 +132,16 @@ impl TlsReloader {
         let identity = self.identity.path.display();
         let access = self.access.path.display();
         tracing::info!(%identity, %access, "watching these files; replace them to renew the certificate or add a rescue user");
+        let mut known_expired = Vec::new();
         loop {
             sleep(INTERVAL).await;
             self.security.audit.tick();
+            let expired = self.security.rules().list.map(|list| list.access().expired_tokens()).unwrap_or_default();
+            if expired != known_expired {
+                // Open connections are checked again at each change, which closes those of these tokens.
+                self.security.trust.send_modify(|_| {});
+                known_expired = expired;
+            }
             if let Some(access) = self.access.poll(&counters, |_| Ok(())).await {
                 self.security.trust.send_modify(|trust| trust.rules.file = access);
                 tracing::warn!(target: "audit", "access.toml does not change the access list: only `revoked` and `rescue` count");

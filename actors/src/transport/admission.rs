@@ -181,7 +181,10 @@ fn grant(
     }
     let rules = server.security.as_ref().map(|security| security.rules());
     rules.as_ref().and_then(|rules| rules.bearer(token)).ok_or_else(|| {
-        unauthorized(format!("token {} is not in the access list of {}", token.id(), server.identity.node))
+        unauthorized(match rules.as_ref().and_then(|rules| rules.expired_at(token)) {
+            Some(expiry) => format!("token {} expired at {expiry}", token.id()),
+            None => format!("token {} is not in the access list of {}", token.id(), server.identity.node),
+        })
     })
 }
 

@@ -82,8 +82,9 @@ fn reserved_bytes(call: &Call) -> usize {
         Call::Operator(OperatorCall::Access(call)) if call.with_text => ACCESS_LIMIT,
         Call::Operator(OperatorCall::Bootstrap(_)) => ACCESS_LIMIT,
         Call::Cut(CutCall { question: CutRequest::Now(_) | CutRequest::Check(_), .. }) => REPLIES_LIMIT,
-        Call::Cut(CutCall { question: CutRequest::Reach(_) | CutRequest::Fence(_), .. })
-        | Call::Changes(ChangesCall::Origin(_)) => PAGE_BYTES / 2,
+        Call::Cut(CutCall { question: CutRequest::Reach(_), .. }) | Call::Changes(ChangesCall::Origin(_)) => {
+            PAGE_BYTES / 2
+        }
         Call::Changes(ChangesCall::Rows(_) | ChangesCall::Keys(_) | ChangesCall::Records(_)) => 2 * PAGE_BYTES,
         Call::Report(ReportCall::Page(question)) => match &question.pass {
             ReportPass::Beyond(pass) => PAGE_BYTES + size_of_val(&pass.readings[..]),

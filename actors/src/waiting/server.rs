@@ -12,7 +12,7 @@ use drachma_config::NodeConfig;
 use drachma_framing::{FrameCodec, ReadError};
 use drachma_protocol::bootstrap::{EmptyNode, InitOrder};
 use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Goodbye, Hello};
-use drachma_protocol::model::UserRole;
+use drachma_protocol::model::Permission;
 use drachma_protocol::wire::frame::{FrameKind, LIMIT_CLIENT, LIMIT_HELLO, NEWEST};
 use drachma_tls::{FIRST_BYTE, Incoming, Principal, VerifiedIdentity};
 use futures_util::StreamExt;
@@ -174,7 +174,9 @@ impl Server {
         // users for the new cluster.
         let proof = proof.ok_or_else(|| goodbye(ConnectionRefusal::Stranger, TLS_REQUIRED))?;
         let why = match security.rules().file.access().identify(proof) {
-            Ok(Principal::User(grant)) if grant.has(UserRole::Admin) && grant.has(UserRole::Operator) => return Ok(()),
+            Ok(Principal::User(grant)) if grant.has(Permission::Admin) && grant.has(Permission::Operate) => {
+                return Ok(());
+            }
             Ok(_) => {
                 "`cluster init` needs a user with the roles admin and operator in the node's access.toml".to_owned()
             }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::str::FromStr;
 
 use drachma_types::ids::NodeId;
-use drachma_types::model::{DEFAULT_MAX_AMOUNT, Grant, UserName, UserRole};
+use drachma_types::model::{DEFAULT_MAX_AMOUNT, Grant, Permission, UserName, UserRole};
 use rustls::pki_types::DnsName;
 use serde::Deserialize;
 use toml::{Spanned, Value};
@@ -15,7 +15,7 @@ use toml::{Spanned, Value};
 use crate::credentials::VerifiedIdentity;
 use crate::error::FileError;
 use crate::names::Domain;
-use crate::token::{Token, TokenHash};
+use crate::token::{Expiry, Token, TokenHash};
 
 /// The owner of a certificate.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -38,6 +38,7 @@ pub struct Access {
     rescuers: BTreeSet<UserName>,
     // For each token: its user's rights, and its position in the text.
     tokens: BTreeMap<TokenHash, (Grant, Range<usize>)>,
+    expiries: BTreeMap<TokenHash, Expiry>,
     // One set for all entries, so that a serial number under the wrong name is still revoked.
     revoked: BTreeSet<String>,
     // The revoked certificates that are listed in the entry of a user.
@@ -52,7 +53,7 @@ pub struct Access {
 struct InsertionPoint(usize, String, &'static str);
 
 impl InsertionPoint {
-    fn new(text: &str, user: &User, key: &str, list: Option<&Spanned<Vec<Text>>>) -> InsertionPoint {
+    fn new<T>(text: &str, user: &User, key: &str, list: Option<&Spanned<Vec<T>>>) -> InsertionPoint {
         let after_name = user.name.span().end;
         let next_line = text[after_name..].find(['\r', '\n']).map_or(text.len(), |end| after_name + end);
         match list {
@@ -63,9 +64,9 @@ impl InsertionPoint {
         }
     }
 
-    fn insert(&self, text: &str, item: impl fmt::Display) -> String {
+    fn insert(&self, text: &str, item: &str) -> String {
         let InsertionPoint(at, before, after) = self;
-        format!("{}{before}\"{item}\"{after}{}", &text[..*at], &text[*at..])
+        format!("{}{before}{item}{after}{}", &text[..*at], &text[*at..])
     }
 }
 
@@ -161,8 +162,8 @@ struct User {
     /// Whether its certificate counts beside the cluster's access list.
     #[serde(default)]
     rescue: bool,
-    /// The hashes of bearer tokens.
-    tokens: Option<Spanned<Vec<Text>>>,
+    /// The hashes of bearer tokens, each alone or in a table with its expiry.
+    tokens: Option<Spanned<Vec<Spanned<Value>>>>,
 }
 
 #[derive(Deserialize)]
@@ -199,6 +200,7 @@ impl Access {
             users: BTreeMap::new(),
             rescuers: BTreeSet::new(),
             tokens: BTreeMap::new(),
+            expiries: BTreeMap::new(),
             revoked: revoked.map(serial).collect::<Result<_, _>>()?,
             revoked_of_users: Vec::new(),
             bounded: BTreeSet::new(),
@@ -240,15 +242,19 @@ impl Access {
         if user.rescue {
             self.rescuers.insert(name.clone());
         }
-        let lists = [("tokens", &user.tokens), ("revoked", &user.revoked)];
-        let insertion_points = lists.map(|(key, list)| InsertionPoint::new(text, user, key, list.as_ref()));
+        let insertion_points = [
+            InsertionPoint::new(text, user, "tokens", user.tokens.as_ref()),
+            InsertionPoint::new(text, user, "revoked", user.revoked.as_ref()),
+        ];
         if self.users.insert(name.clone(), insertion_points).is_some() {
             return Err(wrong(format!("{name} is defined twice")));
         }
 
         for written in user.tokens.iter().flat_map(Spanned::get_ref) {
             // The error does not quote the text, because that may be the secret token instead of its hash.
-            let hash = written.get_ref().parse().map_err(|form| (written.span(), format!("expected {form}")))?;
+            let (hash, expiry) =
+                token(written.get_ref()).map_err(|form| (written.span(), format!("expected {form}")))?;
+            self.expiries.extend(expiry.map(|expiry| (hash, expiry)));
             if self.tokens.insert(hash, (grant.clone(), written.span())).is_some() {
                 return Err((written.span(), format!("token {} is listed twice", hash.id())));
             }
@@ -338,7 +344,7 @@ impl Access {
 
     /// Whether a user has the role `admin`.
     pub(crate) fn has_admin(&self) -> bool {
-        self.grants.values().any(|grant| grant.has(UserRole::Admin))
+        self.grants.values().any(|grant| grant.has(Permission::Admin))
     }
 
     pub(crate) fn domain(&self) -> &Domain {
@@ -351,9 +357,22 @@ impl Access {
         self.tokens().find(|(_, hash)| Some(*hash) == whole || hash.id() == id)
     }
 
-    /// The rights of the user with a token.
+    /// The rights of the user with a token, unless that has expired.
     pub fn bearer(&self, token: TokenHash) -> Option<Grant> {
+        if self.expiry(token).is_some_and(Expiry::has_passed) {
+            return None;
+        }
         self.tokens.get(&token).map(|(grant, _)| grant.clone())
+    }
+
+    /// When a token expires, if it does.
+    pub fn expiry(&self, token: TokenHash) -> Option<Expiry> {
+        self.expiries.get(&token).copied()
+    }
+
+    /// The tokens that have expired.
+    pub fn expired_tokens(&self) -> Vec<TokenHash> {
+        self.expiries.iter().filter(|(_, expiry)| expiry.has_passed()).map(|(hash, _)| *hash).collect()
     }
 
     /// All tokens, by user.
@@ -363,9 +382,19 @@ impl Access {
     }
 
     /// The `text` that this was parsed from, with another token for a user; `None` if the user is not listed.
-    pub(crate) fn with_token(&self, text: &str, user: &UserName, token: TokenHash) -> Option<String> {
+    pub(crate) fn with_token(
+        &self,
+        text: &str,
+        user: &UserName,
+        token: TokenHash,
+        expiry: Option<Expiry>,
+    ) -> Option<String> {
         let [tokens, _] = self.users.get(user)?;
-        Some(tokens.insert(text, token))
+        let item = match expiry {
+            Some(expiry) => format!(r#"{{ hash = "{token}", expires = "{expiry}" }}"#),
+            None => format!(r#""{token}""#),
+        };
+        Some(tokens.insert(text, &item))
     }
 
     /// The `text` that this was parsed from, with a revoked certificate of a node or user; `None` if the user is not
@@ -373,7 +402,7 @@ impl Access {
     pub(crate) fn with_revoked(&self, text: &str, owner: &UserName, serial: &Serial) -> Option<String> {
         match owner.as_str().parse::<NodeId>() {
             Ok(node) => Some(format!("{text}\n[[node]]\nid = \"{node}\"\nrevoked = [\"{serial}\"]\n")),
-            Err(_) => self.users.get(owner).map(|[_, revoked]| revoked.insert(text, serial)),
+            Err(_) => self.users.get(owner).map(|[_, revoked]| revoked.insert(text, &format!("\"{serial}\""))),
         }
     }
 
@@ -393,7 +422,7 @@ impl Access {
         }
         let tenants = || {
             self.grants.values().filter(|grant| {
-                grant.has(UserRole::Poster) && grant.ledgers().is_some_and(|ledgers| !ledgers.is_empty())
+                grant.has(Permission::Write) && grant.ledgers().is_some_and(|ledgers| !ledgers.is_empty())
             })
         };
         let mut pairs = tenants().flat_map(|left| tenants().map(move |right| (left, right)));
@@ -404,7 +433,7 @@ impl Access {
 
     /// The posters without `max_amount`. Each can fill up the totals of an account, by paying a huge amount to and fro.
     pub fn unbounded_posters(&self) -> BTreeSet<&UserName> {
-        let posters = self.grants.values().filter(|grant| grant.has(UserRole::Poster)).filter_map(Grant::user);
+        let posters = self.grants.values().filter(|grant| grant.has(Permission::Pay)).filter_map(Grant::user);
         posters.filter(|user| !self.bounded.contains(user)).collect()
     }
 
@@ -420,7 +449,7 @@ fn ineffective_bound(grant: &Grant) -> Option<String> {
         (UserRole::Operator, "reads everything"),
         (UserRole::Backup, "must read everything"),
     ];
-    let (role, power) = powers.into_iter().find(|(role, _)| grant.has(*role))?;
+    let (role, power) = powers.into_iter().find(|(role, _)| grant.permissions().has_all(role.permissions()))?;
     let bounds = [
         ("ledgers", grant.ledgers().is_some()),
         ("names", grant.names().is_some()),
@@ -460,6 +489,16 @@ fn ledger(written: &Spanned<Value>, numbers: &BTreeMap<String, u32>) -> Result<u
         }
     };
     number.map_err(|message| (written.span(), message.to_owned()))
+}
+
+fn token(written: &Value) -> Result<(TokenHash, Option<Expiry>), &'static str> {
+    const FORM: &str = r#"the hash of a token, or { hash = "sha256:...", expires = "2027-03-01T00:00:00Z" }"#;
+    let field = |key: &str| written.get(key).and_then(Value::as_str).ok_or(FORM);
+    match written {
+        Value::String(hash) => Ok((hash.parse()?, None)),
+        Value::Table(table) if table.len() == 2 => Ok((field("hash")?.parse()?, Some(field("expires")?.parse()?))),
+        _ => Err(FORM),
+    }
 }
 
 fn keys(written: &Spanned<Value>) -> Result<Option<Vec<String>>, SpannedError> {

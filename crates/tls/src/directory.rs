@@ -172,7 +172,7 @@ impl Directory {
         }
         let token =
             Token::generate().ok_or_else(|| FileError::new(&self.owner_token(), "the system has no random numbers"))?;
-        self.edit(|access| access.add_token(&owner, token.digest()))?;
+        self.edit(|access| access.add_token(&owner, token.digest(), None))?;
         files::write(&self.owner_token(), &format!("{}\n", token.as_str()))
     }
 

@@ -40,4 +40,4 @@ pub use records::RecordLayer;
 pub use rules::{AccessRules, CallerCredentials, DENIALS_LIMIT, Denial, LIST};
 pub use stream::{ClientStream, FIRST_BYTE, Incoming, PEER_PROTOCOL, Purpose, ServerStream, connect, linger};
 pub use text::AccessText;
-pub use token::{Token, TokenHash, TokenRefusal};
+pub use token::{Expiry, Token, TokenHash, TokenRefusal};

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use drachma_types::model::{Grant, UserName, UserRole};
+use drachma_types::model::{Grant, Permission, UserName};
 use drachma_types::placement::access::ACCESS_LIMIT;
 
 use crate::access::{Principal, Serial};
@@ -124,6 +124,11 @@ impl AccessRules {
         if is_denied { None } else { self.list.as_ref()?.access().bearer(token) }
     }
 
+    /// When a token has expired, if it has.
+    pub fn expired_at(&self, token: TokenHash) -> Option<crate::Expiry> {
+        self.list.as_ref()?.access().expiry(token).filter(|expiry| expiry.has_passed())
+    }
+
     /// These rules with a list.
     ///
     /// # Errors
@@ -180,6 +185,6 @@ impl AccessRules {
             (Ok(Principal::Node(_)), Some(token)) => self.bearer(token),
             _ => None,
         };
-        grant.is_some_and(|grant| grant.has(UserRole::Admin))
+        grant.is_some_and(|grant| grant.has(Permission::Admin))
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use drachma_types::ids::NodeId;
-use drachma_types::model::{Key, UserRole};
+use drachma_types::model::{Key, Permission};
 use drachma_types::placement::access::ACCESS_LIMIT;
 use tokio::io::AsyncReadExt;
 
@@ -42,8 +42,8 @@ async fn a_user_has_all_ledgers_and_no_keys_unless_the_entry_says_otherwise() {
     // Whether the user may post in ledger 3, write `orders/1` and write `stock/1`; `None` if it is not admitted.
     let rights = |more: &str| match access(&format!("{USER}{more}")).unwrap().identify(&identity) {
         Ok(Principal::User(grant)) => {
-            let has = |key| grant.has_for_key(UserRole::Poster, &Key::new(key).unwrap());
-            Some([grant.has_in_ledger(UserRole::Poster, 3), has("orders/1"), has("stock/1")])
+            let has = |key| grant.has_for_key(Permission::Write, &Key::new(key).unwrap());
+            Some([grant.has_in_ledger(Permission::Write, 3), has("orders/1"), has("stock/1")])
         }
         _ => None,
     };
@@ -141,12 +141,12 @@ fn tokens_are_added_and_removed_without_losing_anything_else_in_the_file() {
     for written in
         [USER.replace("'pay'", "'pay' # ours"), format!("{USER}tokens = [ # none yet\n]\n"), USER.replace('\n', "\r\n")]
     {
-        let add = |text: &str, token| access(text).unwrap().with_token(text, &user, token).unwrap();
+        let add = |text: &str, token| access(text).unwrap().with_token(text, &user, token, None).unwrap();
         let both = add(&add(&written, first), second);
         for (gone, kept) in [(first, second), (second, first)] {
             let text = access(&both).unwrap().without_token(&both, gone);
             let left = access(&text).unwrap();
-            assert!(left.bearer(gone).is_none() && left.bearer(kept).unwrap().has(UserRole::Poster), "{text}");
+            assert!(left.bearer(gone).is_none() && left.bearer(kept).unwrap().has(Permission::Write), "{text}");
             assert_eq!(text.matches('#').count(), written.matches('#').count());
             assert_eq!(access(&left.without_token(&text, kept)).unwrap().tokens().count(), 0);
         }
@@ -306,4 +306,22 @@ fn no_step_of_replacing_the_ca_can_be_skipped() {
             assert_eq!(next.check_replaces(present).is_ok(), from.abs_diff(to) <= 1, "{from} to {to}");
         }
     }
+}
+
+#[test]
+fn a_token_is_refused_from_its_expiry_on_and_can_still_be_revoked() {
+    let user = "pay".parse().unwrap();
+    let [past, future] = [(); 2].map(|()| Token::generate().unwrap().digest());
+    let mut text = USER.to_owned();
+    for (token, time) in [(past, "2020-01-01T00:00:00Z"), (future, "2999-01-01T00:00:00+02:00")] {
+        text = access(&text).unwrap().with_token(&text, &user, token, Some(time.parse().unwrap())).unwrap();
+    }
+    let list = access(&text).unwrap();
+    assert!(list.bearer(past).is_none() && list.bearer(future).is_some());
+    assert_eq!(list.expired_tokens(), [past]);
+    for token in [past, future] {
+        assert_eq!(access(&list.without_token(&text, token)).unwrap().tokens().count(), 1);
+    }
+    // A mistake must not make a token last for ever.
+    assert!(access(&text.replace("expires", "expire")).is_err() && access(&text.replace(":00Z", ":00")).is_err());
 }

@@ -10,7 +10,7 @@ use crate::access::{Access, NewUser, ledger_entry, named_ledgers};
 use crate::error::FileError;
 use crate::names::Domain;
 use crate::rules::{Denial, LIST};
-use crate::token::TokenHash;
+use crate::token::{Expiry, TokenHash};
 
 /// A valid text, with its contents.
 #[derive(Clone, Debug)]
@@ -113,12 +113,12 @@ impl AccessText {
         self.check_bounds()
     }
 
-    /// Adds a token's hash to a user.
+    /// Adds a token's hash to a user. Without an expiry, the token is valid until it is revoked.
     ///
     /// # Errors
     /// If the user is not listed.
-    pub fn add_token(&mut self, user: &UserName, token: TokenHash) -> Result<(), FileError> {
-        let text = self.access.with_token(&self.text, user, token).ok_or_else(|| self.unknown(user))?;
+    pub fn add_token(&mut self, user: &UserName, token: TokenHash, expiry: Option<Expiry>) -> Result<(), FileError> {
+        let text = self.access.with_token(&self.text, user, token, expiry).ok_or_else(|| self.unknown(user))?;
         self.replace(text).map_err(|_| self.error(format!("cannot add a token: write {user} as a [[user]] table")))
     }
 

@@ -6,7 +6,9 @@ use std::hint::black_box;
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 
 use crate::error::FileError;
@@ -81,11 +83,43 @@ impl fmt::Debug for Token {
     }
 }
 
+/// The time from which a token is refused. As text: RFC 3339, such as `2027-03-01T00:00:00Z`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Expiry(Timestamp);
+
+impl Expiry {
+    /// The end of a lifetime that begins now, in whole seconds; `None` if that is beyond the year 9999.
+    pub fn after(lifetime: Duration) -> Option<Expiry> {
+        Timestamp::from_second(crate::now().checked_add_unsigned(lifetime.as_secs())?).ok().map(Expiry)
+    }
+
+    /// Whether this machine's clock has reached it.
+    pub fn has_passed(self) -> bool {
+        crate::now() >= self.0.as_second()
+    }
+}
+
+impl FromStr for Expiry {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Expiry, &'static str> {
+        text.parse().map(Expiry).or(Err(r#"a time with an offset, such as "2027-03-01T00:00:00Z""#))
+    }
+}
+
+impl fmt::Display for Expiry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.0)
+    }
+}
+
 /// Why a node gives a token no rights.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum TokenRefusal {
     /// No user has it, or it was revoked.
     Unknown,
+    /// Its time has ended.
+    Expired(Expiry),
     /// The node waits for the access list, so another node may know the token.
     NotReady,
 }
