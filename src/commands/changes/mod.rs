@@ -3,11 +3,11 @@
 mod webhook;
 
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use drachma_backup::Backup;
-use drachma_client::books::{Events, LedgerName, LedgerRef};
+use drachma_client::books::{Events, GivenDate, LedgerName, LedgerRef};
 use drachma_client::{
     ChangeContent, ChangeCursor, ChangeFilter, ChangeWindow, Changes, ChangesError, ClusterId, CursorError, Date,
     Status, Timestamp,
@@ -58,7 +58,7 @@ pub(crate) struct ChangesArgs {
 
 #[derive(Debug, Subcommand)]
 enum ChangesCommand {
-    /// Deliver events to a URL, signed, in order and at least once
+    /// Deliver events to a URL, signed, at least once, and in order for each account
     Webhook(Box<webhook::WebhookArgs>),
 }
 
@@ -79,25 +79,31 @@ pub(super) struct Selection {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum StartPosition {
     Cursor(ChangeCursor),
-    Before(Timestamp),
+    Before(GivenDate),
     Now,
 }
 
 pub(super) fn parse_start(text: &str) -> Result<StartPosition, String> {
     match (text, text.parse()) {
-        ("start", _) => Ok(StartPosition::Before(Timestamp(0))),
+        ("start", _) => Ok(StartPosition::Before(Date(0).into())),
         ("now", _) => Ok(StartPosition::Now),
         (_, Ok(cursor)) => Ok(StartPosition::Cursor(cursor)),
         _ => {
-            let micros = date::parse(text)
+            let given = date::parse_given(text)
                 .map_err(|error| format!("not a whole cursor, `start` or `now`; as a date: {error}"))?;
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            if u128::from(micros) > now.as_micros() {
-                return Err("this date is in the future; `--from now --follow` prints what comes".to_owned());
-            }
-            Ok(StartPosition::Before(Date(micros).into()))
+            // This needs no cluster, because no time zone is a day ahead of UTC.
+            past(Date(given.in_utc().0.saturating_sub(GivenDate::DAY.0)))?;
+            Ok(StartPosition::Before(given))
         }
     }
+}
+
+/// The timestamp of a date that has come.
+fn past(date: Date) -> Result<Timestamp, &'static str> {
+    if date.0 > date::now() {
+        return Err("this date is in the future; `--from now --follow` prints what comes");
+    }
+    Ok(date.into())
 }
 
 impl ChangesArgs {
@@ -155,7 +161,7 @@ pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
     let deadline = Some(context.timeout);
     let mut waits = WaitReporter::default();
     let filter = args.with_keys(args.selection.resolve(context).await?);
-    let from = waits.cursor(context, args.from).await?;
+    let from = waits.cursor(context, args.from, &args.selection).await?;
     let mut stream = loop {
         let opened = if args.named {
             context.books.events(from, filter.clone(), deadline).await.map(|events| Stream::Events(Box::new(events)))
@@ -239,7 +245,12 @@ pub(super) struct WaitReporter(Option<String>);
 
 impl WaitReporter {
     /// The cursor of a start position. For `now`, it waits for all groups.
-    pub(super) async fn cursor(&mut self, context: &Context, start: StartPosition) -> Result<ChangeCursor, Failure> {
+    pub(super) async fn cursor(
+        &mut self,
+        context: &Context,
+        start: StartPosition,
+        selection: &Selection,
+    ) -> Result<ChangeCursor, Failure> {
         match start {
             StartPosition::Cursor(cursor) => loop {
                 match context.client.require_past(cursor, Some(context.timeout)).await {
@@ -247,7 +258,11 @@ impl WaitReporter {
                     Err(error) => self.check_retryable(context, error)?,
                 }
             },
-            StartPosition::Before(timestamp) => Ok(ChangeCursor::before(context.client.cluster(), timestamp)),
+            StartPosition::Before(given) => {
+                let date =
+                    context.books.instant(selection.ledger.ledger.as_ref(), given, Some(context.timeout)).await?;
+                Ok(ChangeCursor::before(context.client.cluster(), past(date).map_err(Failure::usage)?))
+            }
             StartPosition::Now => loop {
                 if let Some(cut) = self.cut(context).await? {
                     match context.client.cursor_at(cut, Some(context.timeout)).await {
@@ -320,7 +335,13 @@ pub(crate) async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> 
     let end = ChangeCursor::before(cluster, backup.end());
     let from = match args.from {
         StartPosition::Cursor(cursor) => cursor.in_stream(cluster, backup.origin()).map_err(refused)?,
-        StartPosition::Before(timestamp) => ChangeCursor::before(cluster, timestamp),
+        StartPosition::Before(given) => {
+            let date = match given.instant() {
+                Some(date) => date,
+                None => backup.calendar(args.selection.ledger.ledger.as_ref()).await?.resolve(given),
+            };
+            ChangeCursor::before(cluster, past(date).map_err(Failure::usage)?)
+        }
         StartPosition::Now => end,
     };
     if (from.timestamp, from.txn) > (end.timestamp, end.txn) {

@@ -10,9 +10,10 @@ use std::time::{Duration, SystemTime};
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use drachma_payments::DeliveryFailure;
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client, Url};
+use reqwest::{Certificate, Client, StatusCode, Url};
 
 use crate::cli::exit::Failure;
 
@@ -43,8 +44,7 @@ pub(super) struct Receiver {
 /// Why an attempt has failed.
 pub(super) struct DeliveryError {
     pub(super) cause: String,
-    /// The pause that the receiver asks for.
-    pub(super) retry_after: Option<Duration>,
+    pub(super) failure: DeliveryFailure,
 }
 
 impl Receiver {
@@ -88,13 +88,14 @@ impl Receiver {
             .header("webhook-signature", signatures(&self.keys, id, now, body))
             .body(body.to_vec());
         let mut response = request.send().await.map_err(|error| DeliveryError {
+            // An event can make the receiver hang or crash, but only once it is connected.
+            failure: DeliveryFailure { is_refusal: !error.is_connect(), retry_after: None },
             // The URL may contain a password.
             cause: if error.is_timeout() {
                 "no response within --request-timeout".to_owned()
             } else {
                 cause(&error.without_url())
             },
-            retry_after: None,
         })?;
         let status = response.status();
         let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
@@ -112,9 +113,10 @@ impl Receiver {
             return Ok(());
         }
         let advice = if status.is_redirection() { ", and redirects are not followed: correct --url" } else { "" };
+        let is_busy = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
         Err(DeliveryError {
             cause: format!("the receiver answered {status}{advice}"),
-            retry_after: seconds.map(Duration::from_secs),
+            failure: DeliveryFailure { is_refusal: !is_busy, retry_after: seconds.map(Duration::from_secs) },
         })
     }
 }
