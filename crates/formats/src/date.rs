@@ -2,14 +2,13 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use drachma_types::time::{Date, GivenDate};
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::units;
 
-/// Microseconds of a day.
-const DAY: u64 = 86_400_000_000;
 /// 9999-12-31T23:59:59Z, in microseconds since 1970.
 const LAST_SECOND: u64 = 253_402_300_799_000_000;
 /// The digits of microseconds since 1970, from 2001 to 2286. Any other number is more likely something else: a year, a
@@ -35,13 +34,21 @@ pub fn show(micros: u64) -> String {
     String::from_utf8(text).expect("it is ASCII")
 }
 
-/// Reads a time from the command line, in microseconds since 1970: a date or a time (in UTC unless it has an offset),
-/// `today` and `yesterday` (also in UTC), an age (`3d`, `2h`), or the microseconds themselves, in 16 digits.
+/// Reads a time from the command line: a date, a time with or without an offset, `today`, `yesterday`, an age (`3d`,
+/// `2h`), or microseconds since 1970, in 16 digits.
 ///
 /// # Errors
 /// If the text has none of these forms, or is before 1970.
-pub fn parse(text: &str) -> Result<u64, String> {
+pub fn parse_given(text: &str) -> Result<GivenDate, String> {
     parse_at(text, now())
+}
+
+/// Reads a time that concerns no ledger, in microseconds since 1970. A plain date is in UTC.
+///
+/// # Errors
+/// As [`parse_given`].
+pub fn parse(text: &str) -> Result<u64, String> {
+    Ok(parse_given(text)?.in_utc().0)
 }
 
 /// This machine's time, in microseconds since 1970.
@@ -50,7 +57,7 @@ pub fn now() -> u64 {
     u64::try_from(now).unwrap_or(u64::MAX)
 }
 
-fn parse_at(text: &str, now: u64) -> Result<u64, String> {
+fn parse_at(text: &str, now: u64) -> Result<GivenDate, String> {
     let invalid = || {
         format!(
             "expected a date (2026-11-01, today, yesterday), a moment (2026-11-01T10:00:00Z), how long ago (3d, 2h), or \
@@ -59,34 +66,39 @@ fn parse_at(text: &str, now: u64) -> Result<u64, String> {
     };
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         if (text.len() == MICROSECONDS_DIGITS && !text.starts_with('0')) || text == "0" {
-            return text.parse().map_err(|_| invalid());
+            return text.parse().map(|micros| Date(micros).into()).map_err(|_| invalid());
         }
         return Err(format!(
             "`{text}` is ambiguous: write a date with hyphens (2026-11-01), an age with its unit (3d), or microseconds \
              since 1970 (16 digits), not seconds or milliseconds"
         ));
     }
-    let today = now - now % DAY;
     match text {
-        "today" => return Ok(today),
-        "yesterday" => return Ok(today.saturating_sub(DAY)),
+        "today" => return Ok(GivenDate::DayStart { now: Date(now), days_ago: 0 }),
+        "yesterday" => return Ok(GivenDate::DayStart { now: Date(now), days_ago: 1 }),
         _ => {}
     }
     if let Ok(ago) = units::parse(text) {
-        return Ok(now.saturating_sub(u64::try_from(ago.as_micros()).unwrap_or(u64::MAX)));
+        return Ok(Date(now.saturating_sub(u64::try_from(ago.as_micros()).unwrap_or(u64::MAX))).into());
     }
-    let timestamp = text.parse::<Timestamp>().or_else(|_| civil(text).ok_or_else(invalid))?;
-    u64::try_from(timestamp.as_microsecond()).map_err(|_| format!("expected a date after 1970; got `{text}`"))
+    let since_1970 = |timestamp: Timestamp| {
+        u64::try_from(timestamp.as_microsecond())
+            .map(Date)
+            .map_err(|_| format!("expected a date after 1970; got `{text}`"))
+    };
+    match text.parse() {
+        Ok(timestamp) => since_1970(timestamp).map(GivenDate::Instant),
+        Err(_) => since_1970(civil(text).ok_or_else(invalid)?).map(GivenDate::Local),
+    }
 }
 
-/// Reads a date or a time that means the same whenever it is read, in microseconds since 1970.
-pub(crate) fn parse_fixed(text: &str) -> Option<u64> {
-    // Without hyphens, the digits may be in another order.
+/// Reads a date or a time that means the same whenever it is read.
+pub(crate) fn parse_fixed(text: &str) -> Option<GivenDate> {
+    // Without hyphens, the digits may be in another order. No form that depends on the present has one.
     if text.get(4..5) != Some("-") {
         return None;
     }
-    let timestamp = text.parse::<Timestamp>().ok().or_else(|| civil(text))?;
-    u64::try_from(timestamp.as_microsecond()).ok()
+    parse_at(text, 0).ok()
 }
 
 /// A date, or a time without an offset, in UTC. A time zone's name would be ignored, so it is refused.
@@ -102,6 +114,7 @@ fn civil(text: &str) -> Option<Timestamp> {
 mod tests {
     use super::*;
 
+    const DAY: u64 = GivenDate::DAY.0;
     /// 2026-11-01T00:00:00Z
     const NOVEMBER: u64 = 1_793_491_200_000_000;
 
@@ -117,7 +130,7 @@ mod tests {
             assert_eq!(show(micros), text);
             assert_eq!(parse(text), Ok(micros), "{text}");
         }
-        assert_eq!(show(drachma_types::time::Date::LAST.0), "9998-12-31T23:59:59.999999Z");
+        assert_eq!(show(Date::LAST.0), "9998-12-31T23:59:59.999999Z");
         assert_eq!(show(LAST_SECOND - 1), "9999-12-31T23:59:58.999999Z");
         for late in [LAST_SECOND, LAST_SECOND + 1_000_000, 1 << 63, u64::MAX] {
             assert_eq!(show(late), "9999-12-31T23:59:59.000000Z");
@@ -142,7 +155,7 @@ mod tests {
             ("0", 0),
             ("1793491200000000", NOVEMBER),
         ] {
-            assert_eq!(parse_at(text, now), Ok(micros), "{text}");
+            assert_eq!(parse_at(text, now).map(|given| given.in_utc().0), Ok(micros), "{text}");
         }
     }
 

@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 
 use drachma_types::ids::{AccountId, TransferId};
 use drachma_types::model::{Freeze, TxnName};
-use drachma_types::time::Date;
+use drachma_types::time::{Date, GivenDate};
 use serde::de::{Deserialize, Deserializer, Error, Unexpected, Visitor};
 
 use crate::date;
@@ -130,13 +130,13 @@ fn ungrouped(text: &str) -> Option<String> {
 }
 
 /// An effective date. Never relative to the present, so that a retry has the same one.
-impl Literal for Date {
-    const EXPECTED: &'static str = "a date after 1970, such as 2026-11-01 (in UTC) or 2026-11-01T10:00:00+01:00";
+impl Literal for GivenDate {
+    const EXPECTED: &'static str = "a date after 1970 in the form 2026-11-01 or 2026-11-01T10:00:00+01:00";
     const IS_NUMBER: bool = false;
 
-    fn parse(text: &str) -> Option<Date> {
+    fn parse(text: &str) -> Option<GivenDate> {
         // 0 stands for no date.
-        date::parse_fixed(text).filter(|micros| *micros > 0).map(Date)
+        date::parse_fixed(text).filter(|given| given.in_utc() > Date(0))
     }
 }
 
@@ -215,12 +215,12 @@ mod tests {
 
     #[test]
     fn an_effective_date_never_depends_on_the_present() {
-        assert_eq!(read("1970-01-02"), Ok(Date(86_400_000_000)));
-        assert_eq!(read("1970-01-01T02:00:00+01:00"), Ok(Date(3_600_000_000)));
+        assert_eq!(read("1970-01-02"), Ok(GivenDate::Local(Date(86_400_000_000))));
+        assert_eq!(read("1970-01-01T02:00:00+01:00"), Ok(GivenDate::Instant(Date(3_600_000_000))));
         for text in
             ["today", "yesterday", "3d", "20261101", "1793491200000000", "01.11.2026", "1970-01-01", "1969-12-31"]
         {
-            assert!(read::<Date>(text).is_err(), "{text}");
+            assert!(read::<GivenDate>(text).is_err(), "{text}");
         }
     }
 

@@ -6,6 +6,7 @@ use drachma_types::ids::AccountId;
 use drachma_types::model::{RecordFilter, RecordIndexKeys, Tag, TxnName};
 use drachma_types::time::{Date, DateBasis};
 use drachma_types::wire::codec::{to_vec, wire_struct};
+use unicode_normalization::UnicodeNormalization;
 
 use crate::amount::Amount;
 use crate::error::{Code, Error};
@@ -45,7 +46,7 @@ pub struct TransactionFilter {
     pub account: Option<AccountRef>,
     /// Its outcome; committed by default.
     pub outcome: Option<Outcomes>,
-    /// One of its texts as a whole, whatever the case of ASCII letters: its name or that of the payment that it
+    /// One of its texts as a whole, whatever the case of its letters: its name or that of the payment that it
     /// captures, releases or reverses, each with or without its home; its reference; or a value of its metadata.
     pub text: Option<String>,
     /// Its exact reference.
@@ -74,8 +75,23 @@ pub(crate) struct Criteria {
 }
 wire_struct!(Criteria { filter, account, texts });
 
+/// A text in lower case, with its accents as separate characters. Letters that have a case must keep their [`Tag`] in
+/// this form, or nodes would not find them.
+pub(crate) fn caseless(text: &str) -> String {
+    let mut lower = String::with_capacity(text.len());
+    for letter in text.nfd().flat_map(char::to_lowercase) {
+        // The capitals of these letters do not lead back to them.
+        if matches!(letter, 'ß' | 'ς' | 'ı' | 'և' | '\u{b5}' | 'ﬀ'..='ﬄ') {
+            lower.extend(letter.to_uppercase().flat_map(char::to_lowercase));
+        } else {
+            lower.push(letter);
+        }
+    }
+    lower.replace("i\u{307}", "i")
+}
+
 fn hash_of_text(text: &str) -> u128 {
-    hash128(&to_vec(&(0u8, text.to_ascii_lowercase())))
+    hash128(&to_vec(&(0u8, caseless(text))))
 }
 
 fn hash_of_reference(reference: &str) -> u128 {

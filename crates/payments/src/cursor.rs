@@ -31,6 +31,8 @@ pub enum CursorKind {
     Sorted,
     /// The updates of an account.
     Updates,
+    /// The entries of an account, by effective date.
+    SortedStatement,
 }
 
 /// Where a list continues. As text, up to 1,024 hexadecimal digits. Any client of the cluster can use it.

@@ -46,7 +46,7 @@ pub enum Code {
     CursorExpired,
     /// The ledger has no chart of accounts.
     NoSuchChart,
-    /// A report would have more than 10,000 lines.
+    /// A report would have more than 10,000 lines, or a whole statement more than 100,000.
     TooManyLines,
     /// The cluster cannot compute a report or a sorted list until an operator has done what the detail says.
     ReportFailed,
@@ -132,7 +132,9 @@ impl Error {
 impl From<Status> for Error {
     fn from(status: Status) -> Error {
         match status {
-            Status::Denied => Error::refused(Code::Denied, "the user lacks the rights for this request"),
+            Status::Denied => {
+                Error::refused(Code::Denied, "the user lacks the permission `read` for this ledger, key or name")
+            }
             Status::Unavailable => Error::Unknown(status),
             _ => Error::Unknown(Status::Unknown),
         }

@@ -9,8 +9,8 @@ use std::str::FromStr;
 
 use drachma_types::ids::{AccountId, TransferId, TxnId};
 use drachma_types::model::{
-    AccountClosure, Change, ChangeContent, ChangeFilter, Grant, NewAccount, Outcome, PendingState, PendingTransfer,
-    PeriodFence, Record, Transfer, Transition, TxnName, UpdateRecord, UserName,
+    AccountClosure, Change, ChangeContent, ChangeFilter, Grant, LedgerSetting, NewAccount, Outcome, PendingState,
+    PendingTransfer, PeriodFence, Record, Transfer, Transition, TxnName, UpdateRecord, UserName,
 };
 use drachma_types::stream::ChangeCursor;
 use drachma_types::time::{Date, Timestamp};
@@ -69,17 +69,20 @@ pub enum EventKind {
     AccountUpdated,
     /// A ledger's periods before a date were closed.
     PeriodClosed,
+    /// A setting of a ledger was set, such as its chart of accounts.
+    LedgerUpdated,
 }
 
 impl EventKind {
     /// All types.
-    pub const ALL: [EventKind; 6] = [
+    pub const ALL: [EventKind; 7] = [
         EventKind::TransactionCommitted,
         EventKind::TransactionRejected,
         EventKind::HoldExpired,
         EventKind::AccountCreated,
         EventKind::AccountUpdated,
         EventKind::PeriodClosed,
+        EventKind::LedgerUpdated,
     ];
 
     /// The type as a word, such as `hold.expired`.
@@ -91,6 +94,7 @@ impl EventKind {
             EventKind::AccountCreated => "account.created",
             EventKind::AccountUpdated => "account.updated",
             EventKind::PeriodClosed => "period.closed",
+            EventKind::LedgerUpdated => "ledger.updated",
         }
     }
 }
@@ -175,6 +179,15 @@ pub enum EventContent {
         /// The user who closed them, if the reader may know.
         by: Option<UserName>,
     },
+    /// A setting of a ledger was set.
+    LedgerUpdated {
+        /// The ledger.
+        ledger: Ledger,
+        /// The setting. Its value is not part of the event.
+        setting: LedgerSetting,
+        /// The user who set it, if the reader may know.
+        by: Option<UserName>,
+    },
 }
 
 impl Event {
@@ -187,6 +200,7 @@ impl Event {
             EventContent::Created { .. } => EventKind::AccountCreated,
             EventContent::Switched { .. } | EventContent::Updated { .. } => EventKind::AccountUpdated,
             EventContent::PeriodClosed { .. } => EventKind::PeriodClosed,
+            EventContent::LedgerUpdated { .. } => EventKind::LedgerUpdated,
         }
     }
 
@@ -196,7 +210,7 @@ impl Event {
             EventContent::Named(receipt) => &receipt.transfers,
             EventContent::Raw { transfers, .. } => transfers,
             EventContent::Expired { transfer, .. } => std::slice::from_ref(&**transfer),
-            EventContent::PeriodClosed { .. } => &[],
+            EventContent::PeriodClosed { .. } | EventContent::LedgerUpdated { .. } => &[],
             EventContent::Created { ledger, name, .. }
             | EventContent::Switched { ledger, name, .. }
             | EventContent::Updated { ledger, name, .. } => {
@@ -256,6 +270,7 @@ enum Draft {
     Switched(AccountClosure),
     Updated(Box<(UpdateRecord, Option<TxnName>)>),
     Closed(PeriodFence, Option<UserName>),
+    LedgerUpdated(u32, LedgerSetting, Option<UserName>),
 }
 
 impl Draft {
@@ -267,12 +282,13 @@ impl Draft {
             Draft::Created(..) => EventKind::AccountCreated,
             Draft::Switched(_) | Draft::Updated(_) => EventKind::AccountUpdated,
             Draft::Closed(..) => EventKind::PeriodClosed,
+            Draft::LedgerUpdated(..) => EventKind::LedgerUpdated,
         }
     }
 
     fn id(&self, txn: TxnId) -> EventId {
         let (account, txn) = match self {
-            Draft::Named(_) | Draft::Raw(..) => (None, Some(txn)),
+            Draft::Named(_) | Draft::Raw(..) | Draft::LedgerUpdated(..) => (None, Some(txn)),
             // An expiry or a creation happens only once, but any of several transactions may cause it, so the
             // transaction's id is left out.
             Draft::Expired(hold) => (None, Some(TxnId::from(&hold.transfer))),
@@ -306,6 +322,9 @@ impl Draft {
             }
             Draft::Closed(PeriodFence { ledger, before }, by) => {
                 EventContent::PeriodClosed { ledger: lookups.ledgers.by_number(ledger), before, by }
+            }
+            Draft::LedgerUpdated(ledger, setting, by) => {
+                EventContent::LedgerUpdated { ledger: lookups.ledgers.by_number(ledger), setting, by }
             }
             Draft::Expired(hold) => EventContent::Expired {
                 hold: TxnId::from(&hold.transfer),
@@ -395,19 +414,22 @@ impl EventBatch {
         }
     }
 
-    /// The updates of accounts and the closings in a transaction whose own event is `own`.
+    /// The updates of accounts and ledgers in a transaction whose own event is `own`.
     fn updates(&self, rows: &[Change], own: Option<&Draft>) -> Vec<Draft> {
         let name = if let Some(Draft::Named(stored)) = own { Some(&stored.record.name) } else { None };
         let draft = |row: &Change| {
             let updated =
                 *row.what.updated().filter(|update| !update.only_forces() && self.filter.selects(&row.what))?;
+            if let Some(setting) = updated.setting {
+                return Some(Draft::LedgerUpdated(updated.ledger, setting, row.by.clone()));
+            }
             if updated.account.is_definition() {
                 return PeriodFence::of(&updated).map(|closing| Draft::Closed(closing, row.by.clone()));
             }
             let raw = UpdateRecord { updated, at: row.at.date, transaction: row.txn, by: row.by.clone() };
             Some(Draft::Updated(Box::new((raw, name.cloned()))))
         };
-        rows.iter().filter_map(draft).collect()
+        rows.iter().filter(|row| !row.is_part_of_definition(rows)).filter_map(draft).collect()
     }
 
     /// The event of the transaction itself. A rejection without a name has none: its content is not stored, and an
@@ -445,6 +467,7 @@ impl EventBatch {
                 }
                 Draft::Created(new, _) => _ = ledgers.insert(new.ledger),
                 Draft::Closed(closing, _) => _ = ledgers.insert(closing.ledger),
+                Draft::LedgerUpdated(ledger, ..) => _ = ledgers.insert(*ledger),
                 Draft::Switched(switch) => {
                     ledgers.insert(switch.ledger);
                     names.insert(switch.account);

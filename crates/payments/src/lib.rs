@@ -8,21 +8,25 @@
 //! | file | content |
 //! |---|---|
 //! | `request`, `amount`, `cursor` | what callers ask for |
-//! | `dates` | which effective dates are refused as likely mistakes |
+//! | `calendar`, `dates` | what plain dates mean, and which effective dates are refused as likely mistakes |
 //! | `view`, `error` | what they get back |
 //! | `payer`, `lookup`, `question` | the state machines that make and look up a payment |
 //! | `plan`, `slots` | the transaction for a request, given the available amounts and the earlier reversals |
 //! | `update` | the operations that change accounts, and force transfers |
 //! | `criteria`, `lister` | lists of transactions: their filters, and the state machine that reads a page |
 //! | `note`, `stored` | the note in a record, its verification, and the receipt |
+//! | `statement` | statements in the order of effective dates |
 //! | `event` | the events in the change stream |
+//! | `delivery` | the state machine that schedules webhooks |
 //! | `report` | the lines, signs and totals of a report |
 //! | `period` | the state machines that close a period, keep its totals, and make a report |
 
 mod amount;
+mod calendar;
 mod criteria;
 mod cursor;
 mod dates;
+mod delivery;
 mod error;
 mod event;
 mod lister;
@@ -35,6 +39,7 @@ mod question;
 mod report;
 mod request;
 mod slots;
+mod statement;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -42,8 +47,10 @@ mod update;
 mod view;
 
 pub use amount::{Amount, Sum};
+pub use calendar::Calendar;
 pub use criteria::{METADATA_FILTERS_LIMIT, Outcomes, TransactionFilter};
 pub use cursor::{Cursor, CursorKind};
+pub use delivery::{Delivery, DeliveryAttempt, DeliveryFailure, DeliveryOrder, DeliverySchedule, DeliveryVerdict};
 pub use error::{Code, Error, Refusal};
 pub use event::{Event, EventBatch, EventContent, EventId, EventKind, EventLookupResults, EventLookups};
 pub use lister::{ListStep, Lister, Listing};
@@ -51,7 +58,8 @@ pub use lookup::Lookup;
 pub use note::reference_hash;
 pub use payer::Payer;
 pub use period::{
-    PeriodAnswer, PeriodCloser, PeriodMachine, PeriodQuestion, PeriodStep, ReportMachine, TotalsWriter, stored_chart,
+    ClosingRequester, PeriodAnswer, PeriodMachine, PeriodQuestion, PeriodStep, ReportMachine, check_closing_date,
+    stored_chart, stored_closing,
 };
 pub use plan::check_reference;
 pub use question::{DriverRequest, DriverResponse, Titles};
@@ -62,6 +70,7 @@ pub use request::{
     REFERENCE_LIMIT, Read, Rule, Write, with_home,
 };
 pub use slots::REVERSALS_LIMIT;
+pub use statement::{STATEMENT_LIMIT, SortedStatement, StatementPosition};
 pub use stored::{VerifiedRecord, preview, reference, title};
 pub use view::{
     Account, Cancellation, Controls, ControlsChange, CreateOutcome, Culprit, Details, Effect, Entry, HoldState, Ledger,

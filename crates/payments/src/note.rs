@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use drachma_types::ids::{AccountId, TransferId, TxnId};
-use drachma_types::model::{CaptureHold, Operation, PlaceHold, ReleaseHold, Transfer, TxnName};
+use drachma_types::model::{CaptureHold, Operation, PlaceHold, ReleaseHold, Transfer, TxnName, reversal_id};
 use drachma_types::planted::{Bug, is_planted};
 use drachma_types::time::{Date, Span};
 use drachma_types::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, encode_bin, to_vec};
@@ -43,14 +43,9 @@ pub fn reference_hash(reference: &str) -> u128 {
     hash128(reference.as_bytes())
 }
 
-/// The id of the hold of a payment's transfer, or of one of its reversals.
-fn slot_id(purpose: &str, payment: &TxnName, leg: u32, slot: u32) -> TransferId {
-    TransferId(hash128(&to_vec(&Fields(&[&purpose, payment, &leg, &slot]))))
-}
-
-/// The id of a reversal of a payment's transfer. It belongs to the account that pays back.
-pub(crate) fn reversal_id(payment: &TxnName, leg: u32, slot: u32) -> TransferId {
-    slot_id("reversal", payment, leg, slot)
+/// The id of the hold of a payment's transfer.
+fn hold_id(payment: &TxnName, leg: u32, slot: u32) -> TransferId {
+    TransferId(hash128(&to_vec(&Fields(&[&"hold", payment, &leg, &slot]))))
 }
 
 /// Values that are encoded as one array.
@@ -126,7 +121,7 @@ impl NoteStep {
 
     /// The pending transfer of a step that `payment` has held.
     pub(crate) fn hold(&self, payment: &TxnName) -> TxnId {
-        TxnId { id: slot_id("hold", payment, self.leg, self.slot), first: self.from.id }
+        TxnId { id: hold_id(payment, self.leg, self.slot), first: self.from.id }
     }
 }
 
@@ -228,15 +223,16 @@ impl Note {
         let id = TransferId(0);
         Some(match step.effect {
             Effect::Captured | Effect::Released if step.slot == NOT_HELD => return None,
-            Effect::Captured if amount > 0 => Operation::Capture(CaptureHold {
+            Effect::Captured if amount > 0 => Operation::Capture(Box::new(CaptureHold {
                 pending: step.hold(earlier?).id,
                 debit,
                 credit,
                 amount: Some(amount),
                 code: Some(code),
                 user_data_128: Some(user_data_128),
+                effective_at,
                 ..CaptureHold::default()
-            }),
+            })),
             Effect::Captured if is_planted(Bug::CaptureLeavesRest) => return None,
             Effect::Captured | Effect::Released => {
                 Operation::Release(ReleaseHold { id, pending: step.hold(earlier?).id, debit, credit })
@@ -248,7 +244,9 @@ impl Note {
             }
             Effect::Held => {
                 let timeout = self.hold?.seconds().map(|seconds| Span(u64::from(seconds) * 1_000_000));
-                Operation::Hold(PlaceHold { transfer: Transfer { id: step.hold(name).id, ..transfer }, timeout })
+                // A hold has no date, so that no closing can stand in the way of its capture.
+                let transfer = Transfer { id: step.hold(name).id, effective_at: Date(0), ..transfer };
+                Operation::Hold(PlaceHold { transfer, timeout })
             }
         })
     }

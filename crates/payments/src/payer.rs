@@ -4,6 +4,7 @@
 //! advances with the answer.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::mem;
 
 use drachma_types::ids::AccountId;
@@ -19,7 +20,7 @@ use crate::question::{DriverRequest, DriverResponse, UNKNOWN, required_record};
 use crate::request::{AccountRef, Bound, LedgerRef, Payment};
 use crate::slots::{REVERSALS_LIMIT, SlotScan};
 use crate::stored::VerifiedRecord;
-use crate::view::{Ledgers, Receipt};
+use crate::view::{Ledger, Ledgers, Receipt};
 
 /// One call that makes a payment, a hold, a capture, a release or a reversal.
 ///
@@ -45,6 +46,8 @@ enum Stage {
     Ledger(LedgerRef, Option<Box<VerifiedRecord>>),
     /// The record of the earlier payment.
     Original(TxnName),
+    /// The time zones of these ledgers, for a plain date; with the earlier payment's record.
+    TimeZones(Vec<Ledger>, Option<Box<VerifiedRecord>>),
     Planned(Box<Attempt>, Phase),
     Ended,
 }
@@ -53,6 +56,8 @@ enum Stage {
 struct Attempt {
     plan: PaymentPlan,
     inputs: PlanInputs,
+    /// For a plain date, what an attempt may have sent before the ledger had its time zone.
+    plans_in_utc: Vec<PaymentPlan>,
 }
 
 /// What an attempt waits for.
@@ -111,6 +116,7 @@ impl<'a> Payer<'a> {
             Stage::Ledger(wanted, _) | Stage::Planned(_, Phase::ExistingRecordLedger(wanted, _)) => {
                 DriverRequest::Ledger(wanted.clone())
             }
+            Stage::TimeZones(ledgers, _) => DriverRequest::TimeZones(ledgers),
             Stage::Original(of) => DriverRequest::Record(of),
             Stage::Planned(_, Phase::Bound(_, account)) => DriverRequest::Accounts(vec![*account]),
             Stage::Planned(attempt, Phase::Slots(scan)) => DriverRequest::Outcomes(scan.ids(&attempt.inputs.slots)),
@@ -150,6 +156,11 @@ impl Call<'_> {
                     None => error,
                 });
             }
+            (Stage::TimeZones(ledgers, original), Ok(DriverResponse::TimeZones(zones)))
+                if zones.len() == ledgers.len() =>
+            {
+                self.plan_in_zones(&zones, original.as_deref())?
+            }
             (Stage::Original(of), Ok(DriverResponse::Record(reply))) => {
                 self.on_original(required_record(&of, reply)?)?
             }
@@ -172,7 +183,7 @@ impl Call<'_> {
             return Ok(Stage::Ledger(wanted, Some(original)));
         }
         if self.payment.action.of() != Some(&self.name) {
-            return self.plan(Some(&original));
+            return self.plan(Some(original));
         }
         // It refers to its own name, which the earlier payment has used up.
         let is_cancelled = original.is_cancelled();
@@ -180,13 +191,51 @@ impl Call<'_> {
         Err(if is_cancelled { Error::Rejected(receipt) } else { Error::Conflict(Some(receipt)) })
     }
 
-    fn plan(&self, original: Option<&VerifiedRecord>) -> Result<Stage, Error> {
+    fn plan(&self, original: Option<Box<VerifiedRecord>>) -> Result<Stage, Error> {
+        if self.payment.effective_at.is_none_or(|date| date.instant().is_some()) {
+            return self.begin_attempt(original.as_deref(), Vec::new(), None);
+        }
+        let is_dated = |ledger: &&Ledger| {
+            self.payment.transfers.iter().any(|leg| self.ledgers.number_and_scale(&leg.ledger).0 == ledger.number)
+                || original.iter().flat_map(|paid| paid.subjects()).any(|(number, ..)| number == ledger.number)
+        };
+        let ledgers = self.ledgers.0.iter().filter(is_dated).cloned().collect();
+        Ok(Stage::TimeZones(ledgers, original))
+    }
+
+    /// Replaces a plain date with its instant, and plans the payment.
+    fn plan_in_zones(&mut self, zones: &[String], original: Option<&VerifiedRecord>) -> Result<Stage, Error> {
+        let given = self.payment.effective_at.ok_or(UNKNOWN)?;
+        let resolved = dates::resolve(given, zones, &self.payment, original);
+        // The two differ only for a reversal on the day of its payment.
+        let in_utc = BTreeSet::from([given.in_utc(), dates::resolve(given, &[], &self.payment, original)?]);
+        let mut plans_in_utc = Vec::new();
+        for date in in_utc {
+            if resolved != Ok(date) {
+                self.payment.to_mut().effective_at = Some(date.into());
+                plans_in_utc.push(PaymentPlan::new(&self.name, &self.payment, &self.ledgers, original)?);
+            }
+        }
+        if let Ok(date) = resolved {
+            self.payment.to_mut().effective_at = Some(date.into());
+        }
+        self.begin_attempt(original, plans_in_utc, resolved.err())
+    }
+
+    fn begin_attempt(
+        &self,
+        original: Option<&VerifiedRecord>,
+        plans_in_utc: Vec<PaymentPlan>,
+        refusal: Option<Error>,
+    ) -> Result<Stage, Error> {
         let plan = PaymentPlan::new(&self.name, &self.payment, &self.ledgers, original)?;
         let attempt = Box::new(Attempt {
             inputs: PlanInputs { bounds_pending_debits: true, guards_sweeps: true, ..plan.initial_inputs() },
             plan,
+            plans_in_utc,
         });
-        let phase = match dates::refusal(&self.payment, original, self.now) {
+        let refusal = refusal.or_else(|| dates::refusal(&self.payment, original, self.now));
+        let phase = match refusal.or_else(|| attempt.plan.metadata_refusal()) {
             None => attempt.check_bounds(self, 0)?,
             // A retry must get its outcome: the first attempt may have had another clock, or an older version.
             refusal => Phase::ExistingRecord(refusal),
@@ -242,12 +291,17 @@ impl Attempt {
                 let (transaction, note) = *sent;
                 return match decision.and_then(|decision| record_of_decision(&transaction, note, decision)) {
                     Some(stored) => finish(stored.receipt(&call.ledgers, replayed)),
-                    None => phase_without_decision(status, &call.payment).map(Next::Wait),
+                    None => phase_without_decision(status).map(Next::Wait),
                 };
             }
             (Phase::ExistingRecord(refusal), Ok(DriverResponse::Record(reply))) => match reply {
                 RecordReply::Found(record, _) => {
-                    return self.finish_with_record(call, Box::new(VerifiedRecord::from(*record)));
+                    let stored = Box::new(VerifiedRecord::from(*record));
+                    // The user lacks a permission by now. A conflict would claim that this request has not committed.
+                    if self.plan.needs_digest_of(&stored) {
+                        return Err(refusal.unwrap_or(UNKNOWN));
+                    }
+                    return self.finish_with_record(call, stored);
                 }
                 RecordReply::Hidden => return Err(refusal.unwrap_or(Error::Conflict(None))),
                 RecordReply::Absent => refusal.map_or_else(|| self.retry_after_race(), Err)?,
@@ -298,7 +352,9 @@ impl Attempt {
     /// Whether the record under the payment's name answers this request. The record of a cancellation answers every
     /// request.
     fn is_own_record(&self, stored: &VerifiedRecord) -> bool {
-        planted!(Bug::ReusedNameReplayed => true, else self.plan.is_answered_by(stored) || stored.is_cancelled())
+        let is_answer = |plan: &PaymentPlan| plan.is_answered_by(stored);
+        let is_same = is_answer(&self.plan) || self.plans_in_utc.iter().any(is_answer);
+        planted!(Bug::ReusedNameReplayed => true, else is_same || stored.is_cancelled())
     }
 
     /// Ends with the record of its name, as a replay or a conflict.
@@ -319,25 +375,11 @@ fn record_of_decision(transaction: &Transaction, note: Note, decision: Decision)
     Some(VerifiedRecord { note: Some(note).filter(|_| !record.note.is_empty()), record })
 }
 
-/// A group does not say which right is missing, so this begins with the special roles that the payment needs.
-fn denial_error(payment: &Payment) -> Error {
-    let roles = [
-        (!payment.update.is_empty(), "an update needs the role manager; or "),
-        (payment.transfers.iter().any(|leg| leg.force), "a forced transfer needs the role forcer; or "),
-        (payment.effective_at.is_some(), "an effective date needs the role importer; or "),
-    ];
-    let roles: String = roles.into_iter().filter(|(is_needed, _)| *is_needed).map(|(_, text)| text).collect();
-    // An id belongs to its account's ledger, so only users of all ledgers may debit an account that is missing.
-    let others = "the user lacks a role, a ledger, a key or the right to this name; or an amount exceeds its \
-                  max_amount; or a paying account does not exist";
-    Error::refused(Code::Denied, format!("{roles}{others}"))
-}
-
 /// What follows a transaction that has got no decision.
-fn phase_without_decision(status: Status, payment: &Payment) -> Result<Phase, Error> {
+fn phase_without_decision(status: Status) -> Result<Phase, Error> {
     match status {
         Status::IdConflict(_) => Ok(Phase::ExistingRecord(None)),
-        Status::Denied => Err(denial_error(payment)),
+        Status::Denied => Err(Error::refused(Code::Denied, "the user lacks the rights for this payment")),
         Status::Rejected(Reason::TooLarge) => {
             Err(Error::refused(Code::Invalid, "the conditions and writes exceed the size of a request"))
         }

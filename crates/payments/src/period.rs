@@ -1,20 +1,17 @@
-//! The state machines that close a period, keep its totals, and report on it.
-//!
-//! A closing first sets a *fence* in every group, which rejects new transfers dated in the period.
-//! `docs/internals/payments.md#closing-a-period` says why each step is needed.
+//! The state machines that request the closing of a period, and report on a period.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use drachma_types::ids::{AccountId, TransferId};
-use drachma_types::message::cut::{CutAnswer, CutRequest, FenceRefusal, cut_after};
 use drachma_types::model::{
-    Account, Chart, ClosingTotals, GroupBy, Key, LEDGERS_LIMIT, LineKey, LineSums, Operation, PeriodFence, Put, Reason,
-    Status, Transaction, Turnover, Value,
+    Account, Chart, ClosingRequest, Key, LEDGERS_LIMIT, LineKey, LineSums, PeriodFence, Reason, Scan, Status,
+    Transaction, UserName, Value,
 };
-use drachma_types::planted::{Bug, is_planted, planted};
+use drachma_types::planted::{Bug, is_planted};
+use drachma_types::stream::closing::KeptClosing;
 use drachma_types::stream::report::{ReportSums, SumsRequest};
-use drachma_types::time::{Date, DateBasis, Moment, Timestamp};
+use drachma_types::time::Date;
 
 use crate::error::{Code, Error};
 use crate::question::UNKNOWN;
@@ -29,10 +26,10 @@ pub enum PeriodQuestion {
     Account(AccountId),
     /// Read keys.
     Keys(Vec<Key>),
-    /// Ask the leader of every group that has shards.
-    Leaders(CutRequest),
-    /// Pause, and get a newer shard map.
-    Remap,
+    /// Scan keys.
+    Scan(Scan),
+    /// Pause briefly.
+    Pause,
     /// Run a [`Reporter`](drachma_types::stream::report::Reporter).
     Sums(SumsRequest),
     /// Send a transaction.
@@ -46,10 +43,10 @@ pub enum PeriodAnswer {
     Account(Option<Account>),
     /// The value of each key, in order.
     Keys(Vec<Option<Value>>),
-    /// The answers of the leaders; none after `Moved`.
-    Leaders(Vec<CutAnswer>),
-    /// The driver has the newer map.
-    Remapped,
+    /// The rows of the scan.
+    Scanned(Vec<(Key, Value)>),
+    /// The pause is over.
+    Paused,
     /// The sums.
     Sums(ReportSums),
     /// The result of the transaction.
@@ -59,7 +56,7 @@ pub enum PeriodAnswer {
 /// The next question of a [`PeriodMachine`], or its result.
 pub type PeriodStep<T> = ControlFlow<Result<T, Error>, PeriodQuestion>;
 
-/// A [`PeriodCloser`], a [`TotalsWriter`] or a [`ReportMachine`].
+/// A [`ClosingRequester`] or a [`ReportMachine`].
 pub trait PeriodMachine {
     /// Its result.
     type Output;
@@ -86,299 +83,303 @@ fn closed_before(definition: Option<Account>) -> Date {
 /// The chart in the value of a ledger's key.
 ///
 /// # Errors
-/// [`Code::NoSuchChart`] if a manager has written something else there.
+/// [`Code::NoSuchChart`] if this version cannot read it.
 pub fn stored_chart(value: Option<&Value>) -> Result<Option<Chart>, Error> {
     let unreadable = || Error::refused(Code::NoSuchChart, "the ledger's chart is unreadable; set it again");
     value.map(|value| Chart::from_value(value).ok_or_else(unreadable)).transpose()
 }
 
-/// Closes a ledger's periods before a date. Its result says whether they were open when it began.
+/// Checks the date of a closing, given the date before which its ledger is closed.
+///
+/// # Errors
+/// [`Code::Invalid`] for a date in the future; [`Code::AlreadyClosed`] for one before the last closing.
+pub fn check_closing_date(before: Date, closed: Date, today: Date) -> Result<(), Error> {
+    let invalid = |detail| Err(Error::refused(Code::Invalid, detail).at("/before"));
+    if before == Date(0) {
+        invalid("a closing date must be after 1970-01-01T00:00:00Z")
+    } else if before < closed {
+        let detail = "the ledger is closed up to a later date already, and a period cannot be opened again";
+        Err(Error::refused(Code::AlreadyClosed, detail))
+    } else if before > today.max(closed) {
+        invalid("the period has not ended yet; close it once this date has passed")
+    } else {
+        Ok(())
+    }
+}
+
+/// Submits a closing, after any other of its ledger, and waits until the cluster has finished it. Its result says
+/// whether the period was open when it began.
 #[derive(Clone, Debug)]
-pub struct PeriodCloser {
-    shards: usize,
-    fence: PeriodFence,
+pub struct ClosingRequester {
+    request: ClosingRequest,
     today: Date,
     id: TransferId,
-    stage: Stage,
+    /// The date of the ledger's unfinished closing, as last read.
+    unfinished: Option<Date>,
+    was_open: bool,
 }
 
-/// A fence cannot be undone, so the stages before it look for everything that would make a later one fail.
-#[derive(Clone, Copy, Debug)]
-enum Stage {
-    /// Checks that the ledger is defined, and that the user may send its transactions.
-    Ledger,
-    /// Asks all groups whether they would take a fence from this user.
-    Probe,
-    /// Reads the ledger's current closing date.
-    Definition,
-    /// Waits until the date has come in all groups.
-    Ended,
-    /// Sets the fence in all groups.
-    Fence,
-    /// Waits until every vote below this timestamp is decided, because a transaction that was prepared before the fence
-    /// may still post into the period.
-    Drain(Timestamp),
-    /// Advances all groups to this timestamp, so that the closing follows those decisions in the stream.
-    Advance(Timestamp),
-    /// Commits the transaction that records the closing.
-    Record,
-}
-
-impl PeriodCloser {
-    /// A closing in a cluster with this many shards. `today` is the driver's date, and `id` must be new.
-    pub fn new(shards: usize, ledger: u32, before: Date, today: Date, id: TransferId) -> PeriodCloser {
-        PeriodCloser { shards, fence: PeriodFence { ledger, before }, today, id, stage: Stage::Ledger }
-    }
-
-    fn enter(&mut self, stage: Stage) -> PeriodStep<bool> {
-        self.stage = stage;
-        let PeriodFence { ledger, before } = self.fence;
-        let reach = |moment| PeriodQuestion::Leaders(CutRequest::Reach(moment));
-        Continue(match stage {
-            Stage::Ledger => {
-                // The id is inverted, so that `id` itself stays free for the record of the closing.
-                PeriodQuestion::Transact(Transaction::of_ledger(TransferId(!self.id.0), ledger, Vec::new()))
-            }
-            Stage::Probe => PeriodQuestion::Leaders(CutRequest::Fence(PeriodFence { ledger, before: Date(0) })),
-            Stage::Definition => return read_definition(ledger),
-            Stage::Ended => reach(Moment { date: before, ..Moment::default() }),
-            Stage::Fence => PeriodQuestion::Leaders(CutRequest::Fence(self.fence)),
-            Stage::Drain(timestamp) | Stage::Advance(timestamp) => reach(Moment { timestamp, ..Moment::default() }),
-            Stage::Record => PeriodQuestion::Transact(self.fence.record(self.id)),
-        })
+impl ClosingRequester {
+    /// `by` is the driver's user, `today` its date, and `id` must be random.
+    pub fn new(fence: PeriodFence, by: Option<UserName>, today: Date, id: TransferId) -> ClosingRequester {
+        let request = ClosingRequest { fence, by, chart: None };
+        ClosingRequester { request, today, id, unfinished: None, was_open: false }
     }
 
     fn on_definition(&mut self, closed: Date) -> PeriodStep<bool> {
-        let invalid = |detail| Break(Err(Error::refused(Code::Invalid, detail).at("/before")));
-        match self.fence.before {
-            Date(0) => invalid("a closing date must be after 1970-01-01T00:00:00Z"),
-            before if before == closed => Break(Ok(false)),
-            before if before < closed => already_closed(),
-            before if before > self.today => {
-                invalid("the period has not ended yet; close it once this date has passed")
-            }
-            _ => self.enter(Stage::Ended),
+        let before = self.request.fence.before;
+        if self.was_open && before <= closed {
+            return Break(Ok(true));
         }
-    }
-
-    /// The answers count only if they cover every shard and account once.
-    fn on_leaders(&mut self, answers: Vec<CutAnswer>) -> PeriodStep<bool> {
-        let mut positions = Vec::new();
-        for answer in answers {
-            match answer {
-                CutAnswer::Now(position) => positions.push(position),
-                CutAnswer::Unfenced(FenceRefusal::Full) => {
-                    return refused(Code::Invalid, format!("at most {LEDGERS_LIMIT} ledgers can have closed periods"));
-                }
-                _ => return Break(Err(UNKNOWN)),
+        if let Err(error) = check_closing_date(before, closed, self.today) {
+            return Break(Err(error));
+        }
+        if before == closed {
+            return Break(Ok(false));
+        }
+        self.was_open = true;
+        match self.unfinished {
+            Some(other) if other > before => {
+                refused(Code::AlreadyClosed, "the ledger is being closed up to a later date")
+            }
+            Some(_) => Continue(PeriodQuestion::Pause),
+            None => {
+                self.id = TransferId(self.id.0.wrapping_add(1));
+                Continue(PeriodQuestion::Transact(self.request.transaction(self.id)))
             }
         }
-        let Some(cut) = cut_after(positions.iter(), self.shards) else { return Continue(PeriodQuestion::Remap) };
-        self.enter(match self.stage {
-            Stage::Probe => Stage::Definition,
-            Stage::Ended => Stage::Fence,
-            Stage::Fence => planted!(Bug::RecordedUndrained => Stage::Record, else Stage::Drain(cut)),
-            Stage::Drain(_) => Stage::Advance(cut),
-            Stage::Advance(_) => Stage::Record,
-            Stage::Ledger | Stage::Definition | Stage::Record => return Break(Err(UNKNOWN)),
-        })
     }
 }
 
-fn already_closed() -> PeriodStep<bool> {
-    refused(Code::AlreadyClosed, "the ledger is closed up to a later date already, and a period cannot be opened again")
-}
-
-impl PeriodMachine for PeriodCloser {
+impl PeriodMachine for ClosingRequester {
     type Output = bool;
 
+    // The keys come before the definition, so that a closing that finishes in between is not missed.
     fn begin(&mut self) -> PeriodStep<bool> {
-        self.enter(Stage::Ledger)
+        let ledger = self.request.fence.ledger;
+        Continue(PeriodQuestion::Keys(vec![ClosingRequest::key(ledger), Chart::key(ledger)]))
     }
 
     fn on_answer(&mut self, answer: PeriodAnswer) -> PeriodStep<bool> {
-        match (self.stage, answer) {
-            (stage, PeriodAnswer::Remapped) => self.enter(stage),
-            (_, PeriodAnswer::Leaders(answers)) => self.on_leaders(answers),
-            (Stage::Definition, PeriodAnswer::Account(definition)) => self.on_definition(closed_before(definition)),
-            (Stage::Ledger, PeriodAnswer::Transacted(Status::Committed)) => self.enter(Stage::Probe),
-            (Stage::Record, PeriodAnswer::Transacted(Status::Committed)) => Break(Ok(true)),
-            (_, PeriodAnswer::Transacted(Status::Rejected(Reason::PeriodClosed))) => already_closed(),
-            (_, PeriodAnswer::Transacted(Status::Rejected(Reason::NoSuchAccount))) => {
-                refused(Code::NoSuchLedger, format!("ledger {} is not defined; define it first", self.fence.ledger))
-            }
-            (_, PeriodAnswer::Transacted(status)) => Break(Err(status.into())),
-            _ => Break(Err(UNKNOWN)),
-        }
-    }
-}
-
-/// Computes and stores the totals of a ledger's chart at its closing date. The result is false if the ledger has no
-/// chart or no closed period.
-#[derive(Clone, Debug)]
-pub struct TotalsWriter {
-    closing: PeriodFence,
-    id: TransferId,
-    key: Option<Key>,
-}
-
-impl TotalsWriter {
-    /// `id` must be new.
-    pub fn new(ledger: u32, id: TransferId) -> TotalsWriter {
-        TotalsWriter { closing: PeriodFence { ledger, before: Date(0) }, id, key: None }
-    }
-
-    fn on_chart(&mut self, value: Option<&Value>) -> Result<PeriodStep<bool>, Error> {
-        let Some(chart) = stored_chart(value)? else { return Ok(Break(Ok(false))) };
-        let until = Some(self.closing.before);
-        let dates = DateBasis::Effective;
-        let request = ReportRequest { until, dates, ..ReportRequest::new(GroupBy::Chart) };
-        let sums = request.sums(self.closing.ledger, Some(&chart))?;
-        self.key = Some(ClosingTotals::key(self.closing, &sums.grouping.chart));
-        Ok(Continue(PeriodQuestion::Sums(sums)))
-    }
-}
-
-impl PeriodMachine for TotalsWriter {
-    type Output = bool;
-
-    fn begin(&mut self) -> PeriodStep<bool> {
-        read_definition(self.closing.ledger)
-    }
-
-    fn on_answer(&mut self, answer: PeriodAnswer) -> PeriodStep<bool> {
+        let ledger = self.request.fence.ledger;
         match answer {
-            PeriodAnswer::Account(definition) => match closed_before(definition) {
-                Date(0) => Break(Ok(false)),
-                before => {
-                    self.closing.before = before;
-                    Continue(PeriodQuestion::Keys(vec![Chart::key(self.closing.ledger)]))
-                }
-            },
+            PeriodAnswer::Paused => self.begin(),
             PeriodAnswer::Keys(values) => {
-                self.on_chart(values.iter().flatten().next()).unwrap_or_else(|error| Break(Err(error)))
+                let [stored, chart] = &values[..] else { return Break(Err(UNKNOWN)) };
+                let key = ClosingRequest::key(ledger);
+                let stored = stored.as_ref().and_then(|value| ClosingRequest::from_entry(&key, value));
+                self.unfinished = stored.map(|request| request.fence.before);
+                self.request.chart.clone_from(chart);
+                read_definition(ledger)
             }
-            PeriodAnswer::Sums(summed) => {
-                let totals = ClosingTotals(summed.lines.into_iter().map(|(key, sums)| (key, sums.during)).collect());
-                let Some((key, value)) = self.key.take().zip(totals.to_value()) else { return Break(Err(UNKNOWN)) };
-                let put = vec![Operation::Put(Put { key, value })];
-                Continue(PeriodQuestion::Transact(Transaction::of_ledger(self.id, self.closing.ledger, put)))
+            PeriodAnswer::Account(None) => {
+                refused(Code::NoSuchLedger, format!("ledger {ledger} is not defined; define it first"))
             }
-            PeriodAnswer::Transacted(Status::Committed) => Break(Ok(true)),
+            PeriodAnswer::Account(definition) => self.on_definition(closed_before(definition)),
+            // After a rejection, the reads were outdated, or the group's clock is behind the driver's.
+            PeriodAnswer::Transacted(
+                Status::Committed | Status::Rejected(Reason::Condition | Reason::PeriodClosed | Reason::Overflow),
+            ) => Continue(PeriodQuestion::Pause),
             PeriodAnswer::Transacted(Status::Rejected(Reason::KeyBytesLimit)) => {
                 refused(Code::Invalid, "the group or your share is full: raise [limits] key_bytes")
             }
+            PeriodAnswer::Transacted(Status::Rejected(Reason::AccountsLimit)) => {
+                refused(Code::Invalid, format!("at most {LEDGERS_LIMIT} ledgers can have closed periods"))
+            }
             PeriodAnswer::Transacted(status) => Break(Err(status.into())),
-            _ => Break(Err(UNKNOWN)),
+            PeriodAnswer::Scanned(_) | PeriodAnswer::Sums(_) => Break(Err(UNKNOWN)),
         }
     }
 }
 
-/// Makes a report: from closing totals if it begins and ends at closings, and otherwise from the accounts and postings.
+/// The closing that a scan of [`KeptClosing::first_since`] has found.
+///
+/// # Errors
+/// [`Code::ReportFailed`] if it is unreadable.
+pub fn stored_closing(rows: &[(Key, Value)]) -> Result<Option<KeptClosing>, Error> {
+    let unreadable = || Error::refused(Code::ReportFailed, "a stored closing is unreadable; a restore recomputes it");
+    rows.first().map(|(key, value)| KeptClosing::from_entry(key, value).ok_or_else(unreadable)).transpose()
+}
+
+/// Makes a report. For a closed period, it takes the chart of the first closing that covers the period, and works
+/// backward from that closing's totals. Otherwise it takes the current chart, and works backward from the accounts.
 #[derive(Clone, Debug)]
 pub struct ReportMachine {
     ledger: Ledger,
     request: ReportRequest,
-    /// Whether its period was closed before anything else was read. A closing during the report does not count, because
-    /// the cut may lack an import that came before it.
-    is_closed: bool,
+    /// Whether its period was closed before anything else was read, and its chart is a kept one. A closing during the
+    /// report does not count, because the cut may lack an import that came before it.
+    is_final: bool,
     chart: Option<Chart>,
-    /// What to ask for if the closing totals, which are being read, are missing.
-    fallback: Option<SumsRequest>,
-    /// Its sums, while [`Bug::ClosingReadLast`] reads the closing date.
-    early: Option<ReportSums>,
+    stage: ReportStage,
+}
+
+type Lines = BTreeMap<LineKey, LineSums>;
+
+/// What a [`ReportMachine`] waits for.
+#[derive(Clone, Debug)]
+enum ReportStage {
+    /// The closing date, a closing, the current chart, or the sums of the whole report.
+    WithoutTotals,
+    /// The postings between the period's end and the closing with these totals.
+    AfterPeriod(Lines),
+    /// The closing at the period's start, or else the period's postings. It has the totals at the period's end.
+    InPeriod(Lines),
+    /// The closing date, which [`Bug::ClosingReadLast`] reads after these sums.
+    Summed(ReportSums),
 }
 
 impl ReportMachine {
     /// A report on a ledger.
     pub fn new(ledger: Ledger, request: ReportRequest) -> ReportMachine {
-        ReportMachine { ledger, request, is_closed: false, chart: None, fallback: None, early: None }
+        ReportMachine { ledger, request, is_final: false, chart: None, stage: ReportStage::WithoutTotals }
     }
 
-    fn request_chart(&mut self) -> PeriodStep<Report> {
-        if self.request.needs_chart() {
-            Continue(PeriodQuestion::Keys(vec![Chart::key(self.ledger.number)]))
-        } else {
-            self.request_sums()
+    /// The chart by which it groups, once it has read one.
+    pub fn chart(&self) -> Option<&Chart> {
+        self.chart.as_ref()
+    }
+
+    fn sums(&self) -> Result<SumsRequest, Error> {
+        self.request.sums(self.ledger.number, self.chart.as_ref())
+    }
+
+    /// The start of the period, unless nothing lies before it.
+    fn start(&self) -> Option<Date> {
+        self.request.since.filter(|since| *since > Date(0))
+    }
+
+    fn request_closing(&self, since: Date) -> PeriodStep<Report> {
+        Continue(PeriodQuestion::Scan(KeptClosing::first_since(self.ledger.number, since)))
+    }
+
+    fn without_closing(&mut self) -> Result<PeriodStep<Report>, Error> {
+        if !self.request.needs_chart() {
+            return Ok(Continue(PeriodQuestion::Sums(self.sums()?)));
         }
+        self.is_final = false;
+        Ok(Continue(PeriodQuestion::Keys(vec![Chart::key(self.ledger.number)])))
     }
 
-    fn request_sums(&mut self) -> PeriodStep<Report> {
-        let sums = match self.request.sums(self.ledger.number, self.chart.as_ref()) {
-            Ok(sums) => sums,
-            Err(error) => return Break(Err(error)),
-        };
-        let may_be_kept = self.is_closed && self.request.by == GroupBy::Chart && sums.grouping.selects_all();
-        if !may_be_kept || self.request.recompute {
-            return Continue(PeriodQuestion::Sums(sums));
+    fn on_closing(&mut self, closing: &KeptClosing) -> Result<PeriodStep<Report>, Error> {
+        if self.request.needs_chart() && closing.chart.is_none() {
+            return Ok(self.request_closing(closing.next_date()));
         }
-        let dates = sums.until.into_iter().chain(sums.since.filter(|since| *since > Date(0)));
-        let key = |before| ClosingTotals::key(PeriodFence { ledger: sums.ledger, before }, &sums.grouping.chart);
-        let keys = dates.map(key).collect();
-        self.fallback = Some(sums);
-        Continue(PeriodQuestion::Keys(keys))
+        if is_planted(Bug::KeptChartIgnored) {
+            return Ok(Continue(PeriodQuestion::Keys(vec![Chart::key(self.ledger.number)])));
+        }
+        self.chart.clone_from(&closing.chart);
+        let sums = self.sums()?;
+        let closed = Some(closing.fence.before);
+        let needs_earlier_postings = sums.balances || self.start().is_none();
+        let totals = if self.request.recompute { None } else { closing.totals(&sums) };
+        Ok(match totals {
+            Some(totals) if sums.until == closed => self.on_totals_at_end(totals),
+            Some(totals) if needs_earlier_postings => {
+                self.stage = ReportStage::AfterPeriod(totals);
+                Continue(PeriodQuestion::Sums(SumsRequest {
+                    since: sums.until,
+                    until: closed,
+                    balances: false,
+                    ..sums
+                }))
+            }
+            _ => Continue(PeriodQuestion::Sums(sums)),
+        })
     }
 
-    fn finish(&self, lines: BTreeMap<LineKey, LineSums>, has_ended: bool) -> PeriodStep<Report> {
-        let complete = has_ended || self.is_closed;
+    fn on_totals_at_end(&mut self, end: Lines) -> PeriodStep<Report> {
+        let Some(start) = self.start() else { return self.finish(end, false) };
+        self.stage = ReportStage::InPeriod(end);
+        self.request_closing(start)
+    }
+
+    /// Finishes with the sums of the period, and the totals at its start.
+    fn finish_with_opening(&self, mut period: Lines, start: Lines) -> PeriodStep<Report> {
+        for (key, sums) in start {
+            period.entry(key).or_default().before = sums.during;
+        }
+        self.finish(period, false)
+    }
+
+    fn finish(&self, lines: Lines, has_ended: bool) -> PeriodStep<Report> {
+        // The current chart can still change, and with it the figures of a period that has ended.
+        let complete = self.is_final || (has_ended && !self.request.needs_chart());
         Break(Ok(Report::of(self.ledger.clone(), &self.request, self.chart.as_ref(), lines, complete)))
+    }
+
+    fn advance(&mut self, answer: PeriodAnswer) -> Result<PeriodStep<Report>, Error> {
+        Ok(match (std::mem::replace(&mut self.stage, ReportStage::WithoutTotals), answer) {
+            (stage, PeriodAnswer::Account(definition)) => {
+                let closed = closed_before(definition);
+                let until = self.request.until.unwrap_or(Date(u64::MAX));
+                self.is_final = closed > Date(0) && until <= closed;
+                match stage {
+                    ReportStage::Summed(summed) => self.finish(summed.lines, summed.is_complete),
+                    _ if self.is_final => self.request_closing(until),
+                    _ => self.without_closing()?,
+                }
+            }
+            (ReportStage::AfterPeriod(totals), PeriodAnswer::Sums(later)) => {
+                self.on_totals_at_end(subtract(totals, &later.lines)?)
+            }
+            (ReportStage::InPeriod(end), PeriodAnswer::Scanned(rows)) => {
+                let sums = self.sums()?;
+                if let Some(closing) = stored_closing(&rows)?
+                    && sums.since == Some(closing.fence.before)
+                    && let Some(start) = closing.totals(&sums)
+                {
+                    return Ok(self.finish_with_opening(subtract(end, &start)?, start));
+                }
+                self.stage = ReportStage::InPeriod(end);
+                Continue(PeriodQuestion::Sums(SumsRequest { balances: false, ..sums }))
+            }
+            (ReportStage::InPeriod(end), PeriodAnswer::Sums(period)) => {
+                let start = subtract(end, &period.lines)?;
+                self.finish_with_opening(period.lines, start)
+            }
+            (_, PeriodAnswer::Scanned(rows)) => match stored_closing(&rows)? {
+                Some(closing) => self.on_closing(&closing)?,
+                None => self.without_closing()?,
+            },
+            (ReportStage::WithoutTotals, PeriodAnswer::Keys(values)) => {
+                self.chart = stored_chart(values.iter().flatten().next())?;
+                Continue(PeriodQuestion::Sums(self.sums()?))
+            }
+            (_, PeriodAnswer::Sums(summed)) if is_planted(Bug::ClosingReadLast) => {
+                self.stage = ReportStage::Summed(summed);
+                read_definition(self.ledger.number)
+            }
+            (_, PeriodAnswer::Sums(summed)) => self.finish(summed.lines, summed.is_complete),
+            _ => return Err(UNKNOWN),
+        })
     }
 }
 
-/// The sums of a period, from the totals at its end and perhaps at its start; `None` if they are missing or contradict
-/// each other.
-fn sums_between(values: &[Option<Value>], lines: usize) -> Option<BTreeMap<LineKey, LineSums>> {
-    let mut totals = values.iter().map(|value| ClosingTotals::from_value(value.as_ref()?, lines));
-    let ClosingTotals(end) = totals.next()??;
-    let ClosingTotals(start) = totals.next().unwrap_or(Some(ClosingTotals::default()))?;
-    let of_line = |(key, during)| (key, LineSums { before: Turnover::default(), during });
-    let mut sums: BTreeMap<_, _> = end.into_iter().map(of_line).collect();
-    for (key, before) in start {
-        let line = sums
-            .get_mut(&key)
-            .filter(|line| line.during.debits >= before.debits && line.during.credits >= before.credits)?;
-        line.during -= before;
-        line.before = before;
+/// Kept totals without some of their postings.
+fn subtract(mut totals: Lines, part: &Lines) -> Result<Lines, Error> {
+    let contradiction =
+        || Error::refused(Code::ReportFailed, "the totals of a closing lack postings; run `drachma cluster audit`");
+    for (key, sums) in part {
+        let line = totals.entry(key.clone()).or_default();
+        line.during = line.during.checked_sub(sums.during).ok_or_else(contradiction)?;
+        line.closing_entries = line.closing_entries.checked_sub(sums.closing_entries).ok_or_else(contradiction)?;
     }
-    Some(sums)
+    Ok(totals)
 }
 
 impl PeriodMachine for ReportMachine {
     type Output = Report;
 
     fn begin(&mut self) -> PeriodStep<Report> {
-        let ReportRequest { dates, until, .. } = self.request;
-        let may_be_closed = dates == DateBasis::Effective && until.is_some() && self.ledger.name.is_some();
-        if may_be_closed { read_definition(self.ledger.number) } else { self.request_chart() }
+        let may_be_closed = self.request.until.is_some() && self.ledger.name.is_some();
+        if may_be_closed {
+            return read_definition(self.ledger.number);
+        }
+        self.without_closing().unwrap_or_else(|error| Break(Err(error)))
     }
 
     fn on_answer(&mut self, answer: PeriodAnswer) -> PeriodStep<Report> {
-        match (answer, self.fallback.take()) {
-            (PeriodAnswer::Account(definition), _) => {
-                let closed = closed_before(definition);
-                self.is_closed = closed > Date(0) && self.request.until.is_some_and(|until| until <= closed);
-                match self.early.take() {
-                    Some(summed) => self.finish(summed.lines, summed.is_complete),
-                    None => self.request_chart(),
-                }
-            }
-            (PeriodAnswer::Keys(values), Some(sums)) => match sums_between(&values, sums.grouping.chart.len()) {
-                Some(lines) => self.finish(lines, false),
-                None => Continue(PeriodQuestion::Sums(sums)),
-            },
-            (PeriodAnswer::Keys(values), None) => match stored_chart(values.iter().flatten().next()) {
-                Ok(chart) => {
-                    self.chart = chart;
-                    self.request_sums()
-                }
-                Err(error) => Break(Err(error)),
-            },
-            (PeriodAnswer::Sums(summed), _) if is_planted(Bug::ClosingReadLast) => {
-                self.early = Some(summed);
-                read_definition(self.ledger.number)
-            }
-            (PeriodAnswer::Sums(summed), _) => self.finish(summed.lines, summed.is_complete),
-            _ => Break(Err(UNKNOWN)),
-        }
+        self.advance(answer).unwrap_or_else(|error| Break(Err(error)))
     }
 }

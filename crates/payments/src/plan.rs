@@ -9,12 +9,12 @@
 //! earlier payment. A *sweep* transfers an account's whole available amount. A *slot* is the number from which the id
 //! of a hold or reversal is derived.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_types::ids::AccountId;
 use drachma_types::model::{
     Account, Balance, BalanceCondition, Condition, Flags, HeldCondition, Label, Naming, NewAccount, OPERATIONS_LIMIT,
-    Operation, Reason, Transaction, TxnName,
+    Operation, Reason, Transaction, TxnName, WITHHELD_DIGEST,
 };
 use drachma_types::planted::{Bug, planted};
 use drachma_types::time::Date;
@@ -27,7 +27,7 @@ use crate::request::{
     Action, Amounts, Bound, Check, Hold, LEGS_LIMIT, METADATA_ENTRIES_LIMIT, METADATA_LIMIT, Measure, Payment,
     Quantity, REFERENCE_LIMIT, Write,
 };
-use crate::slots::{REVERSALS_LIMIT, ReversalSlots};
+use crate::slots::{REVERSALS_LIMIT, ReversalSlots, refund_proof};
 use crate::stored::VerifiedRecord;
 use crate::update;
 use crate::view::{Effect, Ledgers, ReceiptKind};
@@ -57,6 +57,8 @@ pub(crate) struct PaymentPlan {
     name: TxnName,
     // The amounts that depend on the state are 0 here.
     note: Note,
+    // The keys of the note's metadata that come from the earlier payment.
+    inherited_keys: Vec<String>,
     // The indexes of the steps that sweep.
     sweeps: Vec<usize>,
     is_full_reversal: bool,
@@ -77,8 +79,9 @@ pub(crate) fn invalid(field: impl std::fmt::Display, detail: impl Into<String>) 
 
 /// Checks what can be checked without the cluster.
 pub(crate) fn check(name: &TxnName, payment: &Payment) -> Result<(), Error> {
-    let Payment { action, transfers, create, update, hold, conditions, writes, reference, metadata, effective_at } =
-        payment;
+    let Payment {
+        action, transfers, create, update, hold, conditions, writes, reference, metadata, effective_at, ..
+    } = payment;
     let lists = [
         ("transfers", transfers.len()),
         ("create", create.len()),
@@ -105,18 +108,36 @@ pub(crate) fn check(name: &TxnName, payment: &Payment) -> Result<(), Error> {
         return Err(invalid(format_args!("/conditions/{index}"), "a transaction cannot depend on its own name"));
     }
     reference.as_deref().map_or(Ok(()), check_reference).map_err(|error| error.at("/reference"))?;
-    let bytes: usize = metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
-    if bytes > METADATA_LIMIT || metadata.len() > METADATA_ENTRIES_LIMIT {
-        let limit = format!("metadata has at most {METADATA_ENTRIES_LIMIT} entries with {METADATA_LIMIT} bytes in all");
-        return Err(invalid("/metadata", limit));
-    }
-    if *effective_at == Some(Date(0)) {
+    check_metadata(metadata, "in all")?;
+    if effective_at.is_some_and(|date| date.in_utc() == Date(0)) {
         return Err(invalid("/effective_at", "an effective date must be after 1970-01-01T00:00:00Z"));
     }
-    if effective_at.is_some() && (hold.is_some() || matches!(action, Action::Capture { .. } | Action::Release { .. })) {
-        return Err(invalid("/effective_at", "holds, captures and releases have no effective date"));
+    if effective_at.is_some() && only_holds_or_releases(payment) {
+        return Err(invalid(
+            "/effective_at",
+            "holds and releases post nothing; give the effective date to the capture",
+        ));
     }
     update::check(payment)
+}
+
+fn only_holds_or_releases(payment: &Payment) -> bool {
+    match payment.action {
+        Action::Pay => payment.hold.is_some(),
+        Action::Release { .. } => payment.hold.is_some() || payment.transfers.is_empty(),
+        Action::Capture { .. } | Action::Reverse { .. } => false,
+    }
+}
+
+/// Checks the size of metadata. `scope` ends the refusal, and says what was counted.
+fn check_metadata(metadata: &BTreeMap<String, String>, scope: &str) -> Result<(), Error> {
+    let bytes: usize = metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
+    if bytes > METADATA_LIMIT || metadata.len() > METADATA_ENTRIES_LIMIT {
+        let limit =
+            format!("metadata has at most {METADATA_ENTRIES_LIMIT} entries with {METADATA_LIMIT} bytes {scope}");
+        return Err(invalid("/metadata", limit));
+    }
+    Ok(())
 }
 
 /// Checks the length of a reference.
@@ -151,21 +172,21 @@ impl PaymentPlan {
             Action::Release { of } => (ReceiptKind::Release(of.clone()), None),
             Action::Reverse { of, amounts } => (ReceiptKind::Reversal(of.clone()), amounts.each()),
         };
-        let inherited = || original?.note.as_ref()?.reference.clone();
         let note = Note {
             digest: [0; 32],
             kind,
             steps: Vec::with_capacity(payment.transfers.len()),
             hold: payment.hold,
-            reference: payment.reference.clone().or_else(inherited),
+            reference: payment.reference.clone(),
             metadata: payment.metadata.clone(),
-            effective_at: payment.effective_at,
+            effective_at: payment.effective_date(),
             is_doomed: false,
             culprit: None,
         };
         let mut plan = PaymentPlan {
             name: name.clone(),
             note,
+            inherited_keys: Vec::new(),
             sweeps: Vec::new(),
             is_full_reversal: matches!(payment.action, Action::Reverse { amounts: Amounts::Full, .. }),
             slots: Vec::new(),
@@ -180,6 +201,7 @@ impl PaymentPlan {
         plan.ledgers.sort_unstable();
         plan.ledgers.dedup();
         if let Some(original) = original {
+            plan.inherit_texts(original);
             plan.add_derived_steps(original, amounts, ledgers)?;
         }
         plan.add_transfers(payment, ledgers)?;
@@ -189,6 +211,29 @@ impl PaymentPlan {
         // With this condition, no consistent snapshot of the history contains this transaction without the earlier one.
         plan.conditions.extend(payment.action.of().cloned().map(Condition::Committed));
         Ok(plan)
+    }
+
+    /// Takes over the earlier payment's reference and metadata, so that one search finds both payments. The request's
+    /// own texts take precedence.
+    fn inherit_texts(&mut self, original: &VerifiedRecord) {
+        let Some(earlier) = &original.note else { return };
+        if self.note.reference.is_none() {
+            self.note.reference.clone_from(&earlier.reference);
+        }
+        for (key, value) in &earlier.metadata {
+            if !self.note.metadata.contains_key(key) {
+                self.note.metadata.insert(key.clone(), value.clone());
+                self.inherited_keys.push(key.clone());
+            }
+        }
+    }
+
+    /// The refusal of metadata that is too large together with the inherited pairs, if it is.
+    pub(crate) fn metadata_refusal(&self) -> Option<Error> {
+        if self.inherited_keys.is_empty() {
+            return None;
+        }
+        check_metadata(&self.note.metadata, "together with that of the earlier transaction; send fewer pairs").err()
     }
 
     /// Adds the steps of a capture, release or reversal.
@@ -316,7 +361,7 @@ impl PaymentPlan {
             writes,
             &payment.reference,
             &metadata,
-            &payment.effective_at,
+            &payment.effective_date(),
         ];
         let mut bytes = Vec::with_capacity(128);
         // Updates count only if there are any, so that stored digests stay the same.
@@ -361,7 +406,7 @@ impl PaymentPlan {
         }
         let rejection = self
             .rejection
-            .or(self.resolve_reversals(&mut note.steps, &inputs.slots))
+            .or(self.resolve_reversals(&mut note.steps, inputs))
             .or(self.resolve_sweeps(&mut note.steps, &inputs.swept)?);
 
         // An impossible payment is still sent, so that its name gets a permanent outcome.
@@ -393,7 +438,9 @@ impl PaymentPlan {
             let detail = format!("a transaction has at most {OPERATIONS_LIMIT} parts in all; split it");
             return Err(Error::refused(Code::Invalid, detail));
         }
-        let naming = Naming { name: self.name.clone(), ledgers: self.ledgers.clone(), note: to_vec(&note).into() };
+        let refund = refund_proof(&inputs.slots, &transaction.operations);
+        let naming =
+            Naming { name: self.name.clone(), ledgers: self.ledgers.clone(), note: to_vec(&note).into(), refund };
         let transaction = transaction.named(naming);
         match transaction.validation_error() {
             Some(fault) => Err(Error::refused(Code::Invalid, format!("a transaction needs {fault}"))),
@@ -402,10 +449,12 @@ impl PaymentPlan {
     }
 
     /// Gives each step of a reversal its slot and amount.
-    fn resolve_reversals(&self, steps: &mut [NoteStep], slots: &[ReversalSlots]) -> Option<ClientRejection> {
+    fn resolve_reversals(&self, steps: &mut [NoteStep], inputs: &PlanInputs) -> Option<ClientRejection> {
+        let slots = &inputs.slots;
         let mut rejection = None;
         for (index, (step, slots)) in steps.iter_mut().zip(slots).enumerate() {
-            let left = slots.cap.saturating_sub(slots.reversed);
+            let is_uncapped = planted!(Bug::ChargebackUncapped => self.has_updates() && inputs.round > 0, else false);
+            let left = if is_uncapped { slots.cap } else { slots.cap.saturating_sub(slots.reversed) };
             step.slot = slots.next;
             step.amount = if self.is_full_reversal { left } else { step.amount };
             if step.amount > left {
@@ -471,6 +520,13 @@ impl PaymentPlan {
         guards
     }
 
+    /// Whether only the digest, which was withheld, could tell a record from that of this request.
+    pub(crate) fn needs_digest_of(&self, stored: &VerifiedRecord) -> bool {
+        let Some(note) = stored.note.as_ref().filter(|note| note.digest == WITHHELD_DIGEST) else { return false };
+        let note = Some(Note { digest: self.note.digest, ..note.clone() });
+        self.is_answered_by(&VerifiedRecord { record: stored.record.clone(), note })
+    }
+
     /// Whether a record is that of this request, although an amount that depends on the state may differ. The
     /// digest alone proves nothing, because anybody can put it into a note.
     pub(crate) fn is_answered_by(&self, stored: &VerifiedRecord) -> bool {
@@ -487,8 +543,12 @@ impl PaymentPlan {
             _ => None,
         });
         let has_updates = planted!(Bug::ForgedUpdateReplayed => true, else stored.updates().eq(updates));
-        (own.digest, &own.kind, own.hold, &own.reference, &own.metadata, own.effective_at)
-            == (other.digest, &other.kind, other.hold, &other.reference, &other.metadata, other.effective_at)
+        // A record of version 0.3.0 has only the metadata of its request.
+        let requested = own.metadata.iter().filter(|(key, _)| !self.inherited_keys.contains(key));
+        let has_metadata = own.metadata == other.metadata || requested.eq(&other.metadata);
+        (own.digest, &own.kind, own.hold, &own.reference, own.effective_at)
+            == (other.digest, &other.kind, other.hold, &other.reference, other.effective_at)
+            && has_metadata
             && own.steps.len() == other.steps.len()
             && own.steps.iter().zip(&other.steps).enumerate().all(is_same)
             && (other.is_doomed || (stored.creations().eq(&self.creations) && has_updates))

@@ -20,6 +20,8 @@ pub type Titles = BTreeMap<TxnId, Title>;
 pub enum DriverRequest<'a> {
     /// Look up a ledger. A definition never changes, so the driver may cache it.
     Ledger(LedgerRef),
+    /// Look up the time zones of these ledgers. The driver may cache a zone, but not that a ledger has none yet.
+    TimeZones(&'a [Ledger]),
     /// Read the record of a name.
     Record(&'a TxnName),
     /// Read the record of the payment's own name, which may belong to a far larger transaction. The payer keeps that
@@ -44,6 +46,8 @@ pub enum DriverRequest<'a> {
 pub enum DriverResponse {
     /// The ledger.
     Ledger(Ledger),
+    /// The names of the time zones.
+    TimeZones(Vec<String>),
     /// The record, for [`DriverRequest::Record`] and [`DriverRequest::ExistingRecord`].
     Record(RecordReply),
     /// The accounts that exist.

@@ -38,7 +38,7 @@ pub struct ReportRequest {
 }
 
 impl ReportRequest {
-    /// A report of all accounts as they are now.
+    /// A report of all accounts as they are now. A period that is added to it goes by effective dates.
     pub fn new(by: GroupBy) -> ReportRequest {
         ReportRequest {
             by,
@@ -46,7 +46,7 @@ impl ReportRequest {
             line: None,
             since: None,
             until: None,
-            dates: DateBasis::Posted,
+            dates: DateBasis::Effective,
             balances: true,
             recompute: false,
         }
@@ -92,7 +92,13 @@ impl ReportRequest {
     /// The request for the sums that the report needs from the groups. Fails like [`ReportRequest::grouping`].
     pub(crate) fn sums(&self, ledger: u32, chart: Option<&Chart>) -> Result<SumsRequest, Error> {
         let ReportRequest { since, until, dates: dated, balances, .. } = *self;
-        Ok(SumsRequest { ledger, grouping: self.grouping(chart)?, since, until, dated, balances })
+        let closing_code = self.closing_code(chart);
+        Ok(SumsRequest { ledger, grouping: self.grouping(chart)?, since, until, dated, balances, closing_code })
+    }
+
+    /// The code of the transfers that it shows as closing entries. Only a report that uses the chart has any.
+    pub fn closing_code(&self, chart: Option<&Chart>) -> Option<u16> {
+        if self.needs_chart() { chart?.closing_code() } else { None }
     }
 }
 
@@ -108,6 +114,9 @@ pub struct Figures {
     pub credits: Sum,
     /// By how much they have changed the balance.
     pub change: Sum,
+    /// By how much closing entries have changed it, if the chart has a code for them. They count in the balances, but
+    /// not in the three amounts above.
+    pub closing_entries: Option<Sum>,
     /// The balance at the end of the period, if the report has balances.
     pub closing: Option<Sum>,
 }
@@ -131,8 +140,8 @@ pub struct ReportLine {
 pub struct Report {
     /// The ledger.
     pub ledger: Ledger,
-    /// Whether no posting can join the period: it has ended or, by effective dates, is closed. A new chart still
-    /// regroups it.
+    /// Whether no posting can join the period: it has ended or, by effective dates, is closed. By effective dates, a
+    /// closing must also have kept the chart, if the report uses one.
     pub complete: bool,
     /// All lines of the chart in its order; other lines only if they have postings, and sorted.
     pub lines: Vec<ReportLine>,
@@ -153,6 +162,7 @@ impl Report {
         mut sums: BTreeMap<LineKey, LineSums>,
         complete: bool,
     ) -> Report {
+        let has_closing_code = request.closing_code(chart).is_some();
         let chart = chart.map_or(&[][..], Chart::lines);
         let is_by_chart = request.by == GroupBy::Chart;
         let only = chart.iter().find(|line| Some(&line.label) == request.line.as_ref()).map(|line| line.kind);
@@ -166,7 +176,7 @@ impl Report {
             }
         }
 
-        let figures = |sums, kind| Figures::of(sums, kind, ledger.scale, request.balances);
+        let figures = |sums, kind| Figures::of(sums, kind, ledger.scale, request.balances, has_closing_code);
         let line = |(key, sums): (&LineKey, &LineSums)| {
             let other = |label: &str, code| (label.to_owned(), only, AccountSelector { pattern: None, code });
             let (label, kind, selector) = match key {
@@ -198,7 +208,8 @@ impl Report {
 }
 
 impl Figures {
-    fn of(LineSums { before, during }: LineSums, kind: Option<AccountType>, scale: u8, balances: bool) -> Figures {
+    fn of(sums: LineSums, kind: Option<AccountType>, scale: u8, balances: bool, has_closing_code: bool) -> Figures {
+        let LineSums { before, mut during, closing_entries } = sums;
         let sum = |units| Sum { units, scale, is_negative: false };
         let net = |Turnover { debits, credits }: Turnover| {
             let is_negative =
@@ -208,7 +219,16 @@ impl Figures {
         let mut both = before;
         both += during;
         let [opening, closing] = [before, both].map(|turnover| balances.then(|| net(turnover)));
-        Figures { opening, debits: sum(during.debits), credits: sum(during.credits), change: net(during), closing }
+        during -= closing_entries;
+        let closing_entries = has_closing_code.then(|| net(closing_entries));
+        Figures {
+            opening,
+            debits: sum(during.debits),
+            credits: sum(during.credits),
+            change: net(during),
+            closing_entries,
+            closing,
+        }
     }
 }
 

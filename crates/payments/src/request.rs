@@ -8,20 +8,15 @@ use drachma_types::ids::AccountId;
 use drachma_types::model::{
     AccountName, Add, Flags, Freeze, Key, KeyCondition, Label, LedgerName, NameError, NewAccount, Put, Scan, TxnName,
 };
-use drachma_types::time::Date;
+pub use drachma_types::model::{METADATA_ENTRIES_LIMIT, METADATA_KEY_LIMIT, METADATA_LIMIT};
+use drachma_types::time::{Date, DateBasis, GivenDate};
 
 use crate::amount::Amount;
-use crate::cursor::Cursor;
+use crate::cursor::{Cursor, CursorKind};
 
 /// Maximum number of transfers in a payment, and of its created accounts, its updates, its conditions and its writes,
 /// each.
 pub const LEGS_LIMIT: usize = 100;
-/// Maximum size of a payment's metadata: the UTF-8 bytes of all keys and values.
-pub const METADATA_LIMIT: usize = 4096;
-/// Maximum number of entries in a payment's metadata.
-pub const METADATA_ENTRIES_LIMIT: usize = 128;
-/// Maximum length of a key in an account's metadata, in UTF-8 bytes.
-pub const METADATA_KEY_LIMIT: usize = 255;
 /// Maximum length of a reference in UTF-8 bytes.
 pub const REFERENCE_LIMIT: usize = 255;
 /// Maximum number of rows in a page, and of reads in a snapshot.
@@ -209,7 +204,7 @@ impl Create {
     }
 }
 
-/// A change to an account. Needs the role `manager`. The transfers of the same payment are checked against the
+/// A change to an account. Needs the permission `control`. The transfers of the same payment are checked against the
 /// account's previous controls.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AccountUpdate {
@@ -263,7 +258,7 @@ pub struct Leg {
     pub amount: Quantity,
     /// Your own transfer type.
     pub code: u16,
-    /// Whether it passes even if `from` lacks the money or is frozen. Needs the role `forcer`. A payment forces all its
+    /// Whether it passes even if `from` lacks the money or is frozen. Needs the permission `force`. A payment forces all its
     /// transfers from an account, or none, and no hold.
     pub force: bool,
 }
@@ -421,6 +416,9 @@ pub enum Write {
 pub struct Payment {
     /// Whether it captures, releases or reverses an earlier payment.
     pub action: Action,
+    /// Whether the captured or reversed transfers are [forced](Leg::force). A forced reversal is a chargeback: it counts
+    /// against the same cap as refunds do.
+    pub force: bool,
     /// Its own transfers. Rules apply to their net effect on each account.
     pub transfers: Vec<Leg>,
     /// Accounts to create first, unless they exist with the same content.
@@ -436,17 +434,29 @@ pub struct Payment {
     /// Your own text to search by, such as an invoice number. Need not be unique. A capture, release or reversal
     /// without one gets that of the earlier payment.
     pub reference: Option<String>,
-    /// Your own data. It can never be changed or erased, so keep personal data out of it.
+    /// Your own data. It can never be changed or erased, so keep personal data out of it. A capture, release or
+    /// reversal also gets the pairs of the earlier payment whose keys it lacks.
     pub metadata: BTreeMap<String, String>,
-    /// The date for which the transfers count, if that is not the date of posting. Needs the role `importer`. Not for
-    /// holds, captures and releases. It is at most a year ahead, and a reversal's is not before that of its payment.
-    pub effective_at: Option<Date>,
+    /// The date for which the transfers count, if that is not the date of posting. Needs the permission `backdate`. Not for
+    /// a request that only holds or releases. It is at most a year ahead, and a reversal's is not before that of its payment.
+    /// A plain date is in the time zone of the transfers' ledgers.
+    pub effective_at: Option<GivenDate>,
 }
 
 impl Payment {
     /// An ordinary payment with these transfers.
     pub fn of(transfers: impl IntoIterator<Item = Leg>) -> Payment {
         Payment { transfers: transfers.into_iter().collect(), ..Payment::default() }
+    }
+
+    /// Whether it forces any transfer.
+    pub fn is_forced(&self) -> bool {
+        self.force || self.transfers.iter().any(|leg| leg.force)
+    }
+
+    /// Its effective date, after the payer has resolved it.
+    pub(crate) fn effective_date(&self) -> Option<Date> {
+        self.effective_at.map(GivenDate::in_utc)
     }
 
     /// The ledgers that it names, each with the list and the index at which it does.
@@ -502,8 +512,16 @@ pub struct Period {
     pub since: Option<Date>,
     /// The end, exclusive.
     pub until: Option<Date>,
-    /// Whether to select by `effective_at`, where a transfer has one. The order stays that of posting.
+    /// Whether to select and sort by `effective_at`, where a transfer has one.
     pub effective: Option<bool>,
     /// Whether the newest entry comes first.
     pub newest: Option<bool>,
+}
+
+impl Period {
+    /// The dates by which a statement goes: those that are asked for, or else those of its cursor.
+    pub fn dates(&self, cursor: Option<&Cursor>) -> DateBasis {
+        let is_sorted = cursor.is_some_and(|cursor| cursor.has_kind(CursorKind::SortedStatement));
+        if self.effective.unwrap_or(is_sorted) { DateBasis::Effective } else { DateBasis::Posted }
+    }
 }

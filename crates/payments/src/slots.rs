@@ -4,12 +4,14 @@
 //! the first free one. An id commits only once, so a reversal that commits has seen all earlier ones.
 
 use drachma_types::ids::{AccountId, TxnId};
-use drachma_types::model::{IdRecord, Outcome, TxnName};
+use drachma_types::model::{
+    IdRecord, Operation, Outcome, PROOF_SLOTS_LIMIT, RefundProof, RefundedLeg, Transfer, TxnName, reversal_id,
+};
 use drachma_types::planted::{Bug, is_planted, planted};
 use drachma_types::time::Date;
 
 use crate::error::Error;
-use crate::note::{NoteStep, reversal_id};
+use crate::note::NoteStep;
 use crate::question::UNKNOWN;
 
 /// Maximum number of reversals of one transfer. Each further one reads them all. Slots that raw clients have used for
@@ -39,6 +41,8 @@ pub(crate) struct ReversalSlots {
     pub(crate) next: u32,
     /// The transactions of the reversals, with their dates.
     pub(crate) by: Vec<(Date, TxnId)>,
+    /// The transfers that have committed in the slots, as far as a proof can state them.
+    earlier: Vec<Transfer>,
 }
 
 impl ReversalSlots {
@@ -56,6 +60,7 @@ impl ReversalSlots {
             count: 0,
             next: 0,
             by: Vec::new(),
+            earlier: Vec::new(),
         }
     }
 
@@ -72,6 +77,9 @@ impl ReversalSlots {
     pub(crate) fn take(&mut self, used: &IdRecord) {
         let id = self.id(self.next).id;
         self.next += 1;
+        if used.outcome == Outcome::Committed && self.earlier.len() < PROOF_SLOTS_LIMIT {
+            self.earlier.extend(used.transfer);
+        }
         let is_named = used.transaction.is_some_and(|txn| txn.first.is_name_home());
         let amount = match used.transfer {
             _ if is_planted(Bug::CancelledSlotCounts) && used.outcome != Outcome::Committed => self.cap,
@@ -88,6 +96,25 @@ impl ReversalSlots {
         self.count += 1;
         self.by.extend(used.transaction.map(|txn| (used.at, txn)));
     }
+}
+
+/// The proof that the operations in the first free slots are refunds; `None` if there are none, or too many slots are
+/// taken. Without it, they count as payments.
+pub(crate) fn refund_proof(all: &[ReversalSlots], operations: &[Operation]) -> Option<Box<RefundProof>> {
+    let mut proof = RefundProof { of: all.first()?.payment.clone(), legs: Vec::new() };
+    for slots in all {
+        let id = slots.id(slots.next);
+        if let Some(index) = operations.iter().position(|operation| operation.own_id() == Some(id)) {
+            proof.legs.push(RefundedLeg {
+                operation: index as u32,
+                leg: slots.leg,
+                paid: slots.cap,
+                slot: slots.next,
+                earlier: slots.earlier.clone(),
+            });
+        }
+    }
+    (!proof.legs.is_empty() && proof.slots() <= PROOF_SLOTS_LIMIT).then(|| Box::new(proof))
 }
 
 /// Reads the slots of several transfers, each up to its first free one. A taken slot never changes, so this needs no

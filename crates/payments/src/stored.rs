@@ -118,7 +118,7 @@ impl VerifiedRecord {
 
     /// The updates from the request's `update` list, without those that only force a transfer or close a period.
     fn changes(&self) -> impl Iterator<Item = &Update> {
-        self.updates().filter(|update| !update.only_forces() && update.closed_before.is_none())
+        self.updates().filter(|update| !update.only_forces() && !update.account.is_definition())
     }
 
     fn forced_accounts(&self) -> Vec<AccountId> {

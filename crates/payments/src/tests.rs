@@ -3,7 +3,11 @@
 //! A plan turns a payment request into a transaction. The note is the client's description of the request, which is
 //! stored in the transaction's record. The receipt is built from that record.
 
+mod calendars;
+mod deliveries;
 mod events;
+mod follow_ups;
+mod kept_totals;
 mod lists;
 mod machines;
 mod periods;
@@ -224,7 +228,7 @@ fn everything() -> Payment {
         writes: vec![Write::Add(Add { key: key("stock/apple"), delta: -1 }), Write::Delete(key("cart/1"))],
         reference: Some("inv-88".to_owned()),
         metadata: BTreeMap::from([("ü", "1"), ("basket", "b7")].map(|(key, value)| (key.to_owned(), value.to_owned()))),
-        effective_at: Some(Date(1_700_000_000_000_000)),
+        effective_at: Some(Date(1_700_000_000_000_000).into()),
         ..Payment::of(transfers)
     }
 }
@@ -247,7 +251,7 @@ fn a_receipt_shows_the_request_with_the_scale_of_each_ledger() {
     );
     let Receipt { created, reference, metadata, effective_at, .. } = receipt(record());
     assert_eq!(
-        (created, reference, metadata, effective_at),
+        (created, reference, metadata, effective_at.map(Into::into)),
         (payment.create, payment.reference, payment.metadata, payment.effective_at)
     );
 }
@@ -450,7 +454,7 @@ fn limits_are_refused_with_their_field_and_the_largest_payments_fit() {
         (Payment::default(), "/transfers"),
         (Payment::of(vec![legs("a b 1.00").remove(0); LEGS_LIMIT + 1]), "/transfers"),
         (Payment { hold: Some(Hold::Seconds(0)), ..plain() }, "/hold/seconds"),
-        (Payment { effective_at: Some(Date(1)), ..hold("a b 1.00") }, "/effective_at"),
+        (Payment { effective_at: Some(Date(1).into()), ..hold("a b 1.00") }, "/effective_at"),
         (Payment { reference: Some("r".repeat(REFERENCE_LIMIT + 1)), ..plain() }, "/reference"),
         (Payment { metadata: metadata(METADATA_LIMIT + 1), ..plain() }, "/metadata"),
         (Payment { conditions: vec![Check::Committed(parse("a"))], ..plain() }, "/conditions/0"),
@@ -525,15 +529,20 @@ fn the_vectors_are_current() {
             Payment { update: vec![alice], ..forced("carol bob 1.00, alice bob 1.00") },
         ),
         ("seizure", "the transfers of sweep, forced and with guards", forced("bob fees 1.00, bob bank sweep")),
+        ("proven", "the transfer of rest, with the proof that it is a refund", reverse("plain", "")),
     ] {
         let plan = plan(name, &payment, payment.action.of().map(|of| &records[of.as_str()]));
-        let transaction = sent(&plan, |inputs| {
+        let mut transaction = sent(&plan, |inputs| {
             inputs.swept = vec![account("bob", Rule::NoOverdraft, 10_000, 2500)];
             inputs.guards_sweeps = name == "seizure";
             if let (Some(partial_reversal), Some(_)) = (&earlier, payment.action.of()) {
                 see(inputs, partial_reversal);
             }
         });
+        // The reversals in old backups have no proofs, and their other bytes must stay the same.
+        if name != "proven" {
+            transaction.naming.as_mut().unwrap().refund = None;
+        }
         transactions.push(json!({ "name": name, "what": what, "hex": to_hex(&transaction) }));
         records.insert(name, stored(&transaction));
         earlier = earlier.or((name == "part").then_some(transaction));

@@ -7,13 +7,32 @@ use drachma_types::model::{Key, Operation, Put, Update, Value};
 use crate::error::{Code, Error};
 use crate::note::NoteStep;
 use crate::plan::invalid;
-use crate::request::{AccountUpdate, METADATA_ENTRIES_LIMIT, METADATA_KEY_LIMIT, METADATA_LIMIT, Payment};
+use crate::request::{
+    AccountUpdate, Action, Amounts, METADATA_ENTRIES_LIMIT, METADATA_KEY_LIMIT, METADATA_LIMIT, Payment, Write,
+};
 use crate::view::{Effect, Ledgers};
 
 /// Checks what can be checked without the cluster.
 pub(crate) fn check(payment: &Payment) -> Result<(), Error> {
     if let Some(index) = payment.transfers.iter().position(|leg| leg.force && payment.hold.is_some()) {
         return Err(invalid(format_args!("/transfers/{index}/force"), "a hold cannot be forced; post the transfer"));
+    }
+    if payment.force && !matches!(payment.action, Action::Capture { .. } | Action::Reverse { .. }) {
+        return Err(invalid(
+            "/force",
+            "only a capture or a reversal is forced as a whole; force each transfer instead",
+        ));
+    }
+    for (index, write) in payment.writes.iter().enumerate() {
+        let key = match write {
+            Write::Put(put) | Write::Append(put) => &put.key,
+            Write::Add(add) => &add.key,
+            Write::Delete(key) => key,
+        };
+        if key.is_reserved() {
+            let detail = "no user may write a reserved key; update the account's metadata, or set the ledger's chart";
+            return Err(Error::refused(Code::Denied, detail).at(format_args!("/writes/{index}/key")));
+        }
     }
     let mut pairs = 0;
     let mut bytes = 0;
@@ -64,7 +83,7 @@ pub(crate) fn operations(payment: &Payment, steps: &[NoteStep], ledgers: &Ledger
             if text.is_empty() { Operation::Delete(key) } else { Operation::Put(Put { key, value }) }
         }));
     }
-    if payment.transfers.iter().any(|leg| leg.force) {
+    if payment.is_forced() {
         force(payment, steps, &mut updates)?;
     }
     Ok(updates.into_iter().map(Operation::Update).chain(writes).collect())
@@ -74,16 +93,28 @@ pub(crate) fn operations(payment: &Payment, steps: &[NoteStep], ledgers: &Ledger
 /// must have no unforced transfer from it. A capture is allowed, because its money was reserved before.
 fn force(payment: &Payment, steps: &[NoteStep], updates: &mut Vec<Update>) -> Result<(), Error> {
     let (derived, own) = steps.split_at(steps.len() - payment.transfers.len());
-    let reversed = derived.iter().filter(|step| step.effect == Effect::Reversed);
-    let mut payers: BTreeMap<_, _> = reversed.map(|step| (step.from.id, false)).collect();
+    // The amounts of a full reversal are not known yet.
+    let is_full_reversal = matches!(payment.action, Action::Reverse { amounts: Amounts::Full, .. });
+    let mut payers = BTreeMap::new();
+    let mut forced = Vec::new();
+    for step in derived.iter().filter(|step| is_full_reversal || step.amount > 0) {
+        if payment.force {
+            forced.push(step);
+        }
+        if payment.force || step.effect == Effect::Reversed {
+            payers.insert(step.from.id, payment.force);
+        }
+    }
     for (index, (leg, step)) in payment.transfers.iter().zip(own).enumerate() {
         if *payers.entry(step.from.id).or_insert(leg.force) != leg.force {
-            let detail = format!("force all transfers from {} or none; a reversal is never forced", leg.from);
+            let detail = format!("force all transfers from {} or none, including captured and reversed ones", leg.from);
             return Err(invalid(format_args!("/transfers/{index}/force"), detail));
         }
-        if !leg.force {
-            continue;
+        if leg.force {
+            forced.push(step);
         }
+    }
+    for step in forced {
         match updates.iter_mut().find(|update| update.account == step.from.id) {
             Some(update) => update.forced = true,
             None => updates.push(Update { forced: true, ..Update::of(step.from.id, step.ledger) }),

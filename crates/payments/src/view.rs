@@ -9,7 +9,7 @@ use drachma_types::model::{
     self, Flags, Freeze, LedgerDefinition, LedgerName, Outcome, PendingState, ScanRows, TxnName, UpdateRecord,
     UserName, Value,
 };
-use drachma_types::time::Date;
+use drachma_types::time::{Date, DateBasis};
 
 use crate::amount::{Amount, Sum};
 use crate::cursor::Cursor;
@@ -117,8 +117,8 @@ pub struct Account {
     pub frozen: Freeze,
     /// With [`Rule::NoOverdraft`]: how far `available` may fall below zero.
     pub overdraft_limit: Option<Amount>,
-    /// With [`Rule::NoOverdraft`]: `available` plus the limit, even if the account is frozen. Negative if the debt
-    /// exceeds the limit.
+    /// With [`Rule::NoOverdraft`]: `available` plus the limit, but at most zero while the account is frozen or closed.
+    /// Negative if the debt exceeds the limit.
     pub spendable: Option<Amount>,
     /// Its number, code, flags and totals in smallest units.
     pub raw: model::Account,
@@ -321,7 +321,7 @@ pub struct Details {
     pub reversals: Vec<TxnName>,
     /// The groups that own its name and its accounts now, as far as this client knows; that of the name first.
     pub groups: Vec<GroupId>,
-    /// For operators: the user who sent it.
+    /// With the permission `authors`: the user who sent it.
     pub by: Option<UserName>,
 }
 
@@ -407,7 +407,7 @@ pub struct Entry {
     pub other: AccountRef,
     /// The amount; negative for a debit.
     pub amount: Amount,
-    /// The opening balance plus the entries up to this one, in the order of posting.
+    /// The opening balance plus the entries up to this one.
     pub balance: Amount,
     /// Your own transfer type.
     pub code: u16,
@@ -424,6 +424,8 @@ pub struct Entry {
 pub struct Statement {
     /// The account's ledger.
     pub ledger: Ledger,
+    /// The dates by which the entries are selected and ordered.
+    pub dates: DateBasis,
     /// The balance at the start of the period.
     pub opening: Amount,
     /// The balance at its end. Unless the statement is complete, later pages may show another one.

@@ -440,6 +440,7 @@ fn of_local(message: &LocalMessage) -> Description {
         | LocalMessage::Remembered(_)
         | LocalMessage::Lineage(_)
         | LocalMessage::Room(_)
+        | LocalMessage::Closings(_)
         | LocalMessage::Pressure(_)
         | LocalMessage::AwaitsGroups(_)
         | LocalMessage::TailsLost(_)

@@ -200,7 +200,12 @@ impl<'a> Hostile<'a> {
                 let conditions: Vec<_> =
                     self.once_in(2).then_some(Condition::Never(Reason::Overflow)).into_iter().collect();
                 let transaction = Transaction::new(TransferId(0), conditions, Vec::new());
-                vec![Request::Transaction(transaction.named(Naming { name, ledgers: vec![LEDGER], note }))]
+                vec![Request::Transaction(transaction.named(Naming {
+                    name,
+                    ledgers: vec![LEDGER],
+                    note,
+                    refund: None,
+                }))]
             }
             _ => {
                 // Opened more often than closed, and perhaps paid in the same transaction.
@@ -238,12 +243,12 @@ impl<'a> Hostile<'a> {
         match self.below(6) {
             0 => Vec::new(),
             1 => {
-                let capture = self.transaction(vec![Operation::Capture(posting)]);
+                let capture = self.transaction(vec![Operation::Capture(posting.into())]);
                 let id = capture.txn(self.map).posting_id(0);
                 let theft = self.theft(Transfer { id, ..posting.posted(&transfer) });
                 self.in_any_order(Request::Honest(capture), theft)
             }
-            2 => vec![self.colliding_ids(Operation::Capture(posting), posting.posted(&transfer))],
+            2 => vec![self.colliding_ids(Operation::Capture(posting.into()), posting.posted(&transfer))],
             3 => {
                 let id = self.id();
                 let again = self.hold(Transfer { id, ..transfer });
@@ -346,7 +351,7 @@ impl<'a> Hostile<'a> {
         let note: &'static [u8] =
             self.pick(&[&[][..], &[0], &[0xff; 2_000], &[0x9b, 1], &[0xdd, 0xff, 0xff, 0xff, 0xff]]);
         let ledgers = self.pick(&[&[LEDGER][..], &[LEDGER], &[0, LEDGER, LEDGER]]).to_vec();
-        transaction.named(Naming { name, ledgers, note: note.into() })
+        transaction.named(Naming { name, ledgers, note: note.into(), refund: None })
     }
 
     /// Adds a condition or a key.

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use drachma_types::ids::NodeId;
 use drachma_types::model::Transfer;
+use drachma_types::time::GivenDate;
 
 use super::columns::{Column, Layout};
 use super::csv::{Brackets, ParseError, record, trim};
@@ -78,7 +79,7 @@ pub(super) fn transfer(text: &str, layout: &Layout, defaults: &Transfer) -> Resu
             _ if range.is_empty() => {}
             Some(Column::Ledger) => transfer.ledger = cell.read()?,
             Some(Column::Code) => transfer.code = cell.read()?,
-            Some(Column::EffectiveAt) => transfer.effective_at = cell.read()?,
+            Some(Column::EffectiveAt) => transfer.effective_at = cell.read::<GivenDate>()?.in_utc(),
             Some(Column::UserData128) => transfer.user_data_128 = cell.read()?,
             Some(Column::UserData64) => transfer.user_data_64 = cell.read()?,
             Some(Column::UserData32) => transfer.user_data_32 = cell.read()?,
@@ -87,6 +88,14 @@ pub(super) fn transfer(text: &str, layout: &Layout, defaults: &Transfer) -> Resu
     }
     require_cells(&cells, layout)?;
     Ok((Action::Transfer(transfer), Level::default()))
+}
+
+/// The effective date of a line that [`transfer`] has accepted.
+pub(super) fn effective_date(text: &str, layout: &Layout) -> Option<GivenDate> {
+    let column = layout.index_of(Column::EffectiveAt)?;
+    let mut cells = Vec::new();
+    record(text, 0, layout.separator, Brackets::Group, &mut cells).ok()?;
+    Span::new(text, cells.get(column)?).read().ok()
 }
 
 /// The error for a cell in no column.

@@ -229,6 +229,15 @@ impl Scenario {
         Row { index, set: set.number, text, action, level }
     }
 
+    /// Whether a row has an effective date without an offset, which its transfer has in UTC.
+    ///
+    /// # Panics
+    /// If there is no such row.
+    pub fn has_plain_date(&self, index: usize) -> bool {
+        let layout = &self.set_of(index).1.layout;
+        action::effective_date(self.row(index).text, layout).is_some_and(|date| date.instant().is_none())
+    }
+
     /// The location of a row, as `file:line:column`.
     ///
     /// # Panics

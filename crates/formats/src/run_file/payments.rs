@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use drachma_types::model::{LedgerName, TxnName};
-use drachma_types::time::Date;
+use drachma_types::time::GivenDate;
 
 use super::action::{Span, require_cells, stray};
 use super::columns::{Column, Layout, Mapping, is_header, separator};
@@ -44,7 +44,7 @@ pub struct PaymentRow {
     /// Its metadata, without empty cells.
     pub metadata: BTreeMap<String, String>,
     /// Its effective date.
-    pub effective_at: Option<Date>,
+    pub effective_at: Option<GivenDate>,
 }
 
 /// A payment file whose header has been read. Only its text stays in memory.

@@ -2,7 +2,7 @@
 
 use drachma_types::ids::{AccountId, NodeId, TransferId};
 use drachma_types::model::Transfer;
-use drachma_types::time::Date;
+use drachma_types::time::{Date, GivenDate};
 
 use super::{Action, FileError, Level, Mapping, PaymentFile, PaymentOptions, PaymentRow, Scenario};
 use crate::text_file::decode;
@@ -403,7 +403,7 @@ fn a_named_payment_has_a_name_a_reference_metadata_and_an_effective_date() {
         name: "+pay-7".parse().ok(),
         reference: Some("inv-88".to_owned()),
         metadata: [("memo".to_owned(), "a \"big\", red one".to_owned())].into(),
-        effective_at: Some(Date(86_400_000_000)),
+        effective_at: Some(GivenDate::Local(Date(86_400_000_000))),
         ..payment(2, ["a", "b", "1.00"])
     };
     assert_eq!(mapped("EUR", "", text), Ok(vec![expected]));

@@ -2,8 +2,9 @@
 
 use drachma_types::ids::{AccountId, ClusterId, ShardId, TransferId, TxnId};
 use drachma_types::model::{
-    AccountClosure, AccountControls, Change, ChangeContent, ChangeFilter, Freeze, Grant, NewAccount, OutcomeChange,
-    PendingState, PendingTransfer, Posting, PostingKind, Record, Sides, Transfer, Transition, Update, UserRole,
+    AccountClosure, AccountControls, Change, ChangeContent, ChangeFilter, Freeze, Grant, LedgerSetting, NewAccount,
+    OutcomeChange, PendingState, PendingTransfer, Posting, PostingKind, Record, Sides, Transfer, Transition, Update,
+    UserRole,
 };
 use drachma_types::stream::ChangeCursor;
 use drachma_types::time::{Date, Moment, Timestamp};
@@ -221,4 +222,19 @@ fn a_closing_has_one_event_whichever_transaction_records_it() {
     assert_eq!(events(90, TxnId { id: TransferId(6), ..RAW }, closing(20, 50))[0].id, first.id);
     assert_ne!(events(70, RAW, closing(0, 51))[0].id, first.id);
     assert_eq!(events(80, RAW, closing(50, 50)), []);
+}
+
+#[test]
+fn each_setting_has_an_event_except_the_zone_of_a_new_ledger() {
+    let definition = AccountId::of_ledger(978);
+    let set = |setting| {
+        let update = Update { setting: Some(setting), ..Update::of(definition, 978) };
+        ChangeContent::Transition(Box::new(Transition::Updated(update.applied_to(AccountControls::default()))))
+    };
+    for (wanted, with_definition) in [(LedgerSetting::Chart, 1), (LedgerSetting::TimeZone, 0)] {
+        let [event] = &events(70, RAW, vec![set(wanted)])[..] else { panic!("one event") };
+        assert!(matches!(event.what, EventContent::LedgerUpdated { setting, .. } if setting == wanted));
+        assert_ne!(events(70, TxnId { id: TransferId(6), ..RAW }, vec![set(wanted)])[0].id, event.id);
+        assert_eq!(events(70, RAW, vec![created(definition.0), set(wanted)]).len(), with_definition);
+    }
 }

@@ -6,13 +6,14 @@ use drachma_types::message::changes::{
 };
 use drachma_types::message::client::Response;
 use drachma_types::message::cut::{CutAnswer, CutRequest, GroupPosition};
+use drachma_types::model::Tag;
 use drachma_types::placement::layout::Layout;
 use drachma_types::placement::map::ShardMap;
 use drachma_types::stream;
 use drachma_types::time::{Moment, Timestamp};
 
 use super::*;
-use crate::criteria::Criteria;
+use crate::criteria::{Criteria, caseless};
 
 const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 const NOW: Timestamp = Timestamp(1000);
@@ -38,6 +39,41 @@ fn in_euros(account: Option<&str>, amount: Option<&str>) -> TransactionFilter {
 fn finds(filter: &TransactionFilter, stored: &VerifiedRecord) -> (bool, bool) {
     let criteria = Criteria::new(filter, filter.ledger.as_ref().and(ledgers(&["EUR"]).0.first())).unwrap();
     (criteria.filter().selects(&stored.record), criteria.confirm(stored))
+}
+
+#[test]
+fn a_text_is_found_in_either_case_in_every_alphabet() {
+    let paid = |reference| made("p", &noted(hold("dana hotel 1.00"), reference, &[]), None);
+    for (one, other) in [
+        ("Müller", "MÜLLER"),
+        ("Café", "CAFE\u{301}"),
+        ("Straße", "STRASSE"),
+        ("Толстой", "ТОЛСТОЙ"),
+        ("Οδός", "ΟΔΌΣ"),
+        ("Diyarbakır", "DİYARBAKIR"),
+        ("Երևան", "ԵՐԵՒԱՆ"),
+        ("ﬁrma", "FIRMA"),
+        ("Nguyễn", "NGUYỄN"),
+        ("Łódź@Poczta", "łÓDŹ@poczta"),
+        ("東京ａ", "東京Ａ"),
+    ] {
+        assert_eq!(finds(&text(one), &paid(other)), (true, true), "{one}");
+        assert_eq!(finds(&text(other), &paid(one)), (true, true), "{other}");
+    }
+    assert_eq!(finds(&text("Möller"), &paid("Müller")), (true, false));
+    // The index tells these apart, so a search does not read all texts of an alphabet.
+    for (one, other) in [("Иван", "Олег"), ("Νίκος", "Μαρία"), ("東京", "大阪"), ("أحمد", "خالد")]
+    {
+        assert_eq!(finds(&text(one), &paid(other)), (false, false), "{one}");
+    }
+}
+
+#[test]
+fn every_letter_has_the_tag_of_its_caseless_form() {
+    let letters = ('\0'..=char::MAX).filter(|letter| letter.is_lowercase() || !letter.to_lowercase().eq([*letter]));
+    let texts = letters.map(|letter| format!("a{letter}z"));
+    let wrong: Vec<_> = texts.filter(|text| Tag::of_text(text) != Tag::of_text(&caseless(text))).collect();
+    assert!(wrong.is_empty(), "{wrong:?}");
 }
 
 #[test]

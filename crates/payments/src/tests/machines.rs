@@ -151,7 +151,7 @@ fn a_reversal_that_loses_its_slot_reads_on_and_takes_the_rest() {
 
 #[test]
 fn a_date_after_9998_is_refused_unless_the_name_has_its_outcome() {
-    let dated = |date| Payment { effective_at: Some(date), ..pay("alice bob 1.00") };
+    let dated = |date: Date| Payment { effective_at: Some(date.into()), ..pay("alice bob 1.00") };
     assert_eq!(sending(&payer("p", dated(Date::LAST), [euros()])).transfers().count(), 1);
     let late = dated(Date(Date::LAST.0 + 1));
     let end = |answer| payer("p", late.clone(), [euros()]).on_answer(Ok(answer)).unwrap();
@@ -249,7 +249,7 @@ fn a_lookup_shows_what_was_reversed_and_captured_of_each_transfer() {
 #[test]
 fn a_mistaken_date_is_refused_unless_the_name_has_an_outcome() {
     const DAY: u64 = 86_400_000_000;
-    let dated = |payment, day| Payment { effective_at: Some(Date(day * DAY)), ..payment };
+    let dated = |payment, day| Payment { effective_at: Some(Date(day * DAY).into()), ..payment };
     let paid = made("p", &pay("a b 1.00"), None);
     let imported = made("p", &dated(pay("a b 1.00"), 50), None);
     let paid = VerifiedRecord::from(Record {

@@ -71,7 +71,9 @@ fn an_invalid_update_is_refused_with_its_field() {
     let large = "x".repeat(METADATA_LIMIT / 2 - 1);
     assert!(try_plan("u", &updating([pair("a", "k", &large), pair("b", "k", &large)]), None).is_ok());
     assert!(try_plan("u", &updating([pair("a", &"k".repeat(METADATA_KEY_LIMIT), "v")]), None).is_ok());
+    let writes = vec![Write::Delete(Key::of_account(978, id("a"), "kyc").unwrap())];
     for (payment, expected) in [
+        (Payment { writes, ..updating([pair("a", "k", "v")]) }, "denied /writes/0/key"),
         (updating([update("a")]), "invalid /update/0"),
         (updating([freeze("a"), limit("a", "1.00")]), "invalid /update/1"),
         (updating([limit("a", "-1.00")]), "invalid_amount /update/0/overdraft_limit"),
