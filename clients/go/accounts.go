@@ -1,10 +1,8 @@
 package drachma
 
 import (
-	"bytes"
 	"context"
 	"net/url"
-	"time"
 )
 
 const accountPath = "/ledgers/%s/accounts/%s"
@@ -46,9 +44,15 @@ func (c *Client) AccountWithMetadata(ctx context.Context, ledger, name string) (
 	return fetch[Account](ctx, c, request{method: "GET", path: path(accountPath, ledger, name), query: query})
 }
 
-// AccountAt returns an account with only the balance of everything dated before at.
-func (c *Client) AccountAt(ctx context.Context, ledger, name string, at time.Time) (*Account, error) {
-	query := with(nil, "at", at.UTC().Format(time.RFC3339Nano))
+// AccountAt returns an account with only the balance of everything posted before at.
+func (c *Client) AccountAt(ctx context.Context, ledger, name string, at DateOrTime) (*Account, error) {
+	query := with(nil, "at", at)
+	return fetch[Account](ctx, c, request{method: "GET", path: path(accountPath, ledger, name), query: query})
+}
+
+// AccountEffectiveAt is like [Client.AccountAt], but counts a transfer at its EffectiveAt if it has one.
+func (c *Client) AccountEffectiveAt(ctx context.Context, ledger, name string, at DateOrTime) (*Account, error) {
+	query := url.Values{"at": {at}, "dates": {"effective"}}
 	return fetch[Account](ctx, c, request{method: "GET", path: path(accountPath, ledger, name), query: query})
 }
 
@@ -97,10 +101,10 @@ func (c *Client) AccountsByName(ledger string, filter AccountFilter) List[Accoun
 // Period selects the entries of a statement, or the updates of an account. The zero value selects all, oldest first.
 type Period struct {
 	// Since is the start, inclusive.
-	Since time.Time
+	Since DateOrTime
 	// Until is the end, exclusive.
-	Until time.Time
-	// Effective selects by EffectiveAt where a transfer has one, instead of by the date of posting.
+	Until DateOrTime
+	// Effective selects and sorts by EffectiveAt where a transfer has one, instead of by the date of posting.
 	Effective bool
 	// NewestFirst reverses the order.
 	NewestFirst bool
@@ -120,28 +124,15 @@ func (c *Client) Statement(ledger, name string, period Period) List[Entry, State
 	return List[Entry, Statement]{c, path(accountPath+"/entries", ledger, name), period.query(), split}
 }
 
-// StatementCSV returns an account's entries as one CSV file with a header row.
+// StatementCSV returns all entries of a period as a CSV file with a header row. For more than 100,000, the error has the
+// code "too_many_lines". A large file needs a late deadline.
 func (c *Client) StatementCSV(ctx context.Context, ledger, name string, period Period) ([]byte, error) {
-	r := request{method: "GET", path: path(accountPath+"/entries", ledger, name)}
-	r.query = with(with(period.query(), "format", "csv"), "limit", "1000")
-	var file []byte
-	for {
-		call, end := c.begin(ctx)
-		page, header, err := send[[]byte](call, r)
-		end()
-		if err != nil {
-			return nil, err
-		}
-		rows := *page
-		if r.query.Has("cursor") {
-			_, rows, _ = bytes.Cut(rows, []byte("\n"))
-		}
-		file = append(file, rows...)
-		if header.Get("Drachma-Next") == "" {
-			return file, nil
-		}
-		r.query.Set("cursor", header.Get("Drachma-Next"))
+	from := path(accountPath+"/entries", ledger, name)
+	file, err := fetch[[]byte](ctx, c, request{method: "GET", path: from, query: with(period.query(), "format", "csv"), isLong: true})
+	if err != nil {
+		return nil, err
 	}
+	return *file, nil
 }
 
 // Updates lists the changes of an account's freeze, overdraft limit and metadata, and who has made them. They have no

@@ -4,6 +4,8 @@ package drachma
 
 import (
 	"encoding/json"
+	"errors"
+	"fmt"
 	"net/url"
 	"reflect"
 	"unicode/utf8"
@@ -34,6 +36,21 @@ func encode(body any, query url.Values) ([]byte, error) {
 		return nil, invalid("%v", err)
 	}
 	return text, nil
+}
+
+// checkBatchItem examines a payment of a batch. A refusal names it, as that of a node does.
+func checkBatchItem(index int, item BatchItem) error {
+	var refusal *Error
+	if err := check(reflect.ValueOf(item)); !errors.As(err, &refusal) {
+		return err
+	}
+	return errorOf(&Problem{
+		Code:    refusal.Code,
+		Outcome: ProblemOutcomeRefused,
+		Detail:  fmt.Sprintf("The batch was refused because of %.255s: %s", item.ID, refusal.detail),
+		Pointer: fmt.Sprintf("#/transactions/%d", index),
+		ID:      item.ID,
+	}, false)
 }
 
 // check examines a value, and all values in it.

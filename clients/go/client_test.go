@@ -298,7 +298,7 @@ func TestZeroValuesAndBadTextAreRefusedOrKeepTheirMeaning(t *testing.T) {
 	client.Reverse(t.Context(), "k", "x", AmountsRequest{
 		Amounts:     []string{},
 		Create:      []NewAccount{{Code: Ptr(0)}},
-		EffectiveAt: time.Unix(1, 0).UTC(),
+		EffectiveAt: At(time.Unix(1, 0)),
 		Hold:        &NewHold{Expires: Ptr(false)},
 		Writes:      []Write{{Key: "a", Add: 0}, {Key: "b", Delete: Ptr(false)}},
 	})
@@ -330,10 +330,22 @@ func TestABatchRepeatsOnlyWhatHasNoFinalAnswer(t *testing.T) {
 	equal(t, result(nil, err), "refused")
 }
 
+func TestABadPaymentInABatchIsNamed(t *testing.T) {
+	client, seen := fake(t, Config{}, named("committed"))
+	for _, bad := range []BatchItem{{ID: "bad", Hold: &NewHold{}}, {ID: "bad", Reference: "\xff"}} {
+		_, err := client.Batch(t.Context(), []BatchItem{{ID: "good"}, bad})
+		equal(t, result(nil, err), "refused")
+		equal(t, strings.Contains(err.Error(), "because of bad: "), true)
+		problem := err.(*Error).Problem
+		equal(t, problem.ID+" "+problem.Pointer, "bad #/transactions/1")
+	}
+	equal(t, len(seen()), 0)
+}
+
 func TestAListContinuesAfterAnEmptyPageAndFetchesNoMoreThanNeeded(t *testing.T) {
 	one := `{"data":[{"amount":"1"}],"next":"x"}`
 	client, seen := fake(t, Config{}, append(bodies(one, `{"data":[],"next":"y"}`, `{"data":[{"amount":"2"}],"next":null}`, one, one), named("denied")...))
-	statement := client.Statement("EUR", "a", Period{Since: time.Unix(0, 0)}).Limit(2)
+	statement := client.Statement("EUR", "a", Period{Since: At(time.Unix(0, 0))}).Limit(2)
 	all := func() (rows []string) {
 		for entry, err := range statement.All(t.Context()) {
 			rows = append(rows, entry.Amount+Code(err))
@@ -349,10 +361,8 @@ func TestAListContinuesAfterAnEmptyPageAndFetchesNoMoreThanNeeded(t *testing.T) 
 	equal(t, seen()[2].URL.RawQuery, "cursor=y&limit=2&since=1970-01-01T00%3A00%3A00Z")
 }
 
-func TestThePagesOfACSVStatementMakeOneFile(t *testing.T) {
-	pages := bodies("at\r\n1\r\n", "at\r\n2\r\n")
-	pages[0].Headers = map[string]string{"Drachma-Cluster": "c1", "Drachma-Next": "x"}
-	client, _ := fake(t, Config{}, pages)
+func TestACSVStatementIsNeverHalfAResponse(t *testing.T) {
+	client, _ := fake(t, Config{}, slices.Concat(named("half"), bodies("at\r\n1\r\n2\r\n")))
 	file, _ := client.StatementCSV(t.Context(), "EUR", "a", Period{})
 	equal(t, string(file), "at\r\n1\r\n2\r\n")
 }
@@ -417,10 +427,10 @@ func TestAClosingGetsAllOfItsTimeAndAfterALostResponseOnlyALaterClosingSettlesIt
 	later := response{Status: 409, Body: []byte(`{"code":"already_closed","outcome":"refused"}`)}
 	c, seen := fake(t, Config{Timeout: time.Hour}, append(named("cut", "denied", "cut"), later))
 	for _, want := range []string{"unknown denied", "refused already_closed"} {
-		_, err := c.ClosePeriod(t.Context(), "EUR", ClosePeriodRequest{Before: time.Unix(1, 0).UTC(), KeepTotals: Ptr(false)})
+		_, err := c.ClosePeriod(t.Context(), "EUR", ClosePeriodRequest{Before: "1970-01-01T00:00:01Z", DryRun: true})
 		equal(t, result(nil, err)+" "+Code(err), want)
 	}
-	equal(t, seen()[0].body, `{"before":"1970-01-01T00:00:01Z","keep_totals":false}`)
+	equal(t, seen()[0].body, `{"before":"1970-01-01T00:00:01Z","dry_run":true}`)
 	equal(t, seen()[0].Header.Get("Prefer"), "wait=900")
 }
 
@@ -453,6 +463,7 @@ func TestEveryRequestOfTheOpenAPIDocumentHasAMethod(t *testing.T) {
 	c.Report(ctx, "x", ReportOptions{})
 	c.ClosePeriod(ctx, "x", ClosePeriodRequest{})
 	c.Closing(ctx, "x")
+	c.LedgerUpdates("x").Page(ctx, "")
 	c.Updates("x", "x", Period{}).Page(ctx, "")
 	c.Whoami(ctx)
 	c.Cluster(ctx, time.Minute)

@@ -34,8 +34,8 @@ type Error struct {
 	Kind error
 	// Code is the reason as a stable word, such as "exceeds_credits"; "no_response" if no node answered.
 	Code string
-	// Problem is the node's response, or nil. Its Pointer and Account name what is at fault, and for a conflict
-	// Existing is the transaction that has the name.
+	// Problem is the node's response, the client's own refusal of a batch, or nil. Its ID, Pointer and Account name
+	// what is at fault, and for a conflict Existing is the transaction that has the name.
 	Problem *Problem
 
 	detail string

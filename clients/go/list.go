@@ -52,12 +52,23 @@ func (l List[R, P]) All(ctx context.Context) iter.Seq2[R, error] {
 	}
 }
 
-// dated returns the query for a period. A zero time leaves that end open.
-func dated(since, until time.Time, effective bool) url.Values {
+// DateOrTime is a date in a request: a day such as "2026-11-01", or an instant from [At].
+type DateOrTime = string
+
+// At returns an instant for a request. For the start of a day in the ledger's time zone, write "2026-11-01" instead.
+func At(instant time.Time) DateOrTime {
+	if instant.IsZero() {
+		return ""
+	}
+	return instant.UTC().Format(time.RFC3339Nano)
+}
+
+// dated returns the query for a period. An empty date leaves that end open.
+func dated(since, until DateOrTime, effective bool) url.Values {
 	query := url.Values{}
-	for name, date := range map[string]time.Time{"since": since, "until": until} {
-		if !date.IsZero() {
-			query.Set(name, date.UTC().Format(time.RFC3339Nano))
+	for name, date := range map[string]DateOrTime{"since": since, "until": until} {
+		if date != "" {
+			query.Set(name, date)
 		}
 	}
 	if effective {

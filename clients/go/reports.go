@@ -3,7 +3,6 @@ package drachma
 import (
 	"context"
 	"strconv"
-	"time"
 )
 
 // Chart returns a ledger's chart of accounts. If it has none, the error has the code "no_such_chart".
@@ -11,10 +10,16 @@ func (c *Client) Chart(ctx context.Context, ledger string) (*Chart, error) {
 	return fetch[Chart](ctx, c, request{method: "GET", path: path("/ledgers/%s/chart", ledger)})
 }
 
-// SetChart replaces a ledger's chart, also for the reports of past periods. An account belongs to the first line that it
+// SetChart replaces a ledger's chart; closed periods keep theirs. An account belongs to the first line that it
 // matches.
 func (c *Client) SetChart(ctx context.Context, ledger string, chart Chart) (*Chart, error) {
 	return fetch[Chart](ctx, c, request{method: "PUT", path: path("/ledgers/%s/chart", ledger), body: chart, writes: true})
+}
+
+// LedgerUpdates lists who has set a ledger's chart or time zone, or closed a period, newest first.
+func (c *Client) LedgerUpdates(ledger string) List[LedgerUpdate, LedgerUpdatePage] {
+	split := func(page *LedgerUpdatePage) ([]LedgerUpdate, string) { return page.Data, page.Next }
+	return List[LedgerUpdate, LedgerUpdatePage]{c, path("/ledgers/%s/updates", ledger), nil, split}
 }
 
 // ReportOptions are the lines and period of a report. The zero value has all postings, by the ledger's chart.
@@ -28,9 +33,9 @@ type ReportOptions struct {
 	// Line selects the accounts of the chart's line with this label, or "unassigned". They get the line's sign.
 	Line string
 	// Since is the start of the period, inclusive, and Until its end, exclusive.
-	Since, Until time.Time
-	// Effective counts a transfer at its EffectiveAt if it has one, instead of at the date of posting.
-	Effective bool
+	Since, Until DateOrTime
+	// Posted counts a transfer at the date of its posting, instead of at its EffectiveAt.
+	Posted bool
 	// NoBalances leaves out Opening and Closing, which is much faster for a period long ago.
 	NoBalances bool
 	// Recompute reads the postings even if a closing has kept their totals.
@@ -38,7 +43,10 @@ type ReportOptions struct {
 }
 
 func (o ReportOptions) request(ledger, format string) request {
-	query := dated(o.Since, o.Until, o.Effective)
+	query := dated(o.Since, o.Until, false)
+	if o.Posted {
+		query.Set("dates", "posted")
+	}
 	for name, value := range map[string]string{"by": o.By, "match": o.Match, "line": o.Line, "format": format} {
 		query = with(query, name, value)
 	}
@@ -71,7 +79,8 @@ func (c *Client) ReportCSV(ctx context.Context, ledger string, options ReportOpt
 
 // ClosePeriod closes a ledger's periods before a past date, for good. Transfers with an earlier effective date are then
 // rejected with "period_closed". Repeating it is harmless; if a later date is closed, the error has the code
-// "already_closed". Keeping the totals takes as long as a [Client.Report], so give ctx a late deadline.
+// "already_closed". DryRun only shows the moment and the figures. It takes as long as a few reports, so give ctx a
+// late deadline; the cluster finishes an accepted closing even if the call ends.
 func (c *Client) ClosePeriod(ctx context.Context, ledger string, closing ClosePeriodRequest) (*ClosedPeriod, error) {
 	to := path("/ledgers/%s/close-period", ledger)
 	return fetch[ClosedPeriod](ctx, c, request{method: "POST", path: to, body: closing, writes: true, isLong: true})

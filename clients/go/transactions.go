@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"net/url"
-	"time"
 )
 
 // Receipt is a committed transaction.
@@ -75,8 +74,14 @@ type BatchOutcome struct {
 // Batch makes up to 1,000 independent payments, in any order, and repeats those that have no final answer.
 //
 // It returns one result for each transaction, in the same order; check the Err of each. Its own error is [ErrRefused]:
-// the batch was refused as a whole, and none of it had an effect.
+// the batch was refused as a whole, and none of it had an effect. If one payment is the cause, the ID of the
+// [Error.Problem] names it.
 func (c *Client) Batch(ctx context.Context, transactions []BatchItem) ([]BatchOutcome, error) {
+	for index, item := range transactions {
+		if err := checkBatchItem(index, item); err != nil {
+			return nil, err
+		}
+	}
 	call, end := c.begin(ctx)
 	defer end()
 	outcomes, open := make([]BatchOutcome, len(transactions)), make([]int, len(transactions))
@@ -149,7 +154,7 @@ type TransactionFilter struct {
 	// Metadata has up to 8 pairs that the transaction's must have.
 	Metadata map[string]string
 	// Since is the start of the period, inclusive, and Until its end, exclusive.
-	Since, Until time.Time
+	Since, Until DateOrTime
 	// Effective selects by EffectiveAt where a transaction has one, instead of by the date of posting.
 	Effective bool
 	// Amount is that of some transfer; MinAmount and MaxAmount are its inclusive bounds instead. They need Ledger.

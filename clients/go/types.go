@@ -18,6 +18,8 @@ type Account struct {
 	Code int `json:"code"`
 	// The sum of its posted credits.
 	Credits string `json:"credits,omitzero"`
+	// With `at`: the dates by which transfers count, `posted` or `effective`.
+	Dates string `json:"dates,omitzero"`
 	// The sum of its posted debits.
 	Debits string `json:"debits,omitzero"`
 	Frozen Freeze `json:"frozen,omitzero"`
@@ -40,9 +42,11 @@ type Account struct {
 	// With the rule `no_overdraft`: how far `available` may fall below zero.
 	OverdraftLimit string `json:"overdraft_limit,omitzero"`
 	Rule           Rule   `json:"rule"`
-	// With the rule `no_overdraft`: `available` plus `overdraft_limit`, which it can pay unless it is frozen. It may
-	// be negative.
+	// With the rule `no_overdraft`: `available` plus `overdraft_limit`, but at most zero while it is frozen or closed.
+	// It may be negative.
 	Spendable string `json:"spendable,omitzero"`
+	// With `at`: the ledger's time zone, in which a plain date was read.
+	TimeZone string `json:"time_zone,omitzero"`
 }
 
 // Closes or reopens an account.
@@ -130,23 +134,27 @@ type AmountsRequest struct {
 	Amounts []string `json:"amounts,omitzero"`
 	// Conditions that must all hold before the transaction.
 	Conditions []Condition `json:"conditions,omitzero"`
-	// Accounts to create first, unless they exist with the same content. Needs the role `manager`.
+	// Accounts to create first, unless they exist with the same content. Needs the permission `open`.
 	Create []NewAccount `json:"create,omitzero"`
-	// The date for which the transfers count, if that is not today. Needs the role `importer`. It is at most a year
-	// ahead, and a reversal is not dated before its payment.
-	EffectiveAt time.Time `json:"effective_at,omitzero"`
+	// The date for which the transfers count, if that is not today. Needs the permission `backdate`. It is at most a
+	// year ahead, and a reversal is not dated before its payment.
+	EffectiveAt string `json:"effective_at,omitzero"`
+	// `true` posts these amounts even if their payers lack the money or are frozen. Needs the permission `force`. A
+	// forced reversal is a chargeback, and counts against the same cap as refunds.
+	Force bool `json:"force,omitzero"`
 	// `true` takes everything that is held, or not yet reversed.
 	Full bool `json:"full,omitzero"`
 	// Reserves `transfers` instead of posting them.
 	Hold *NewHold `json:"hold,omitzero"`
-	// Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out.
+	// Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out. A
+	// capture, release or reversal also gets the other pairs of the earlier transaction.
 	Metadata map[string]string `json:"metadata,omitzero"`
 	// A capture, release or reversal without one gets that of the earlier transaction.
 	Reference string `json:"reference,omitzero"`
 	// The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing.
 	Transfers []NewTransfer `json:"transfers,omitzero"`
-	// Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the role
-	// `manager`.
+	// Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the
+	// permission `control`.
 	Update []AccountUpdate `json:"update,omitzero"`
 	// Changes to keys, which commit with the transfers.
 	Writes []Write `json:"writes,omitzero"`
@@ -156,23 +164,24 @@ type AmountsRequest struct {
 type BatchItem struct {
 	// Conditions that must all hold before the transaction.
 	Conditions []Condition `json:"conditions,omitzero"`
-	// Accounts to create first, unless they exist with the same content. Needs the role `manager`.
+	// Accounts to create first, unless they exist with the same content. Needs the permission `open`.
 	Create []NewAccount `json:"create,omitzero"`
-	// The date for which the transfers count, if that is not today. Needs the role `importer`. It is at most a year
-	// ahead, and a reversal is not dated before its payment.
-	EffectiveAt time.Time `json:"effective_at,omitzero"`
+	// The date for which the transfers count, if that is not today. Needs the permission `backdate`. It is at most a
+	// year ahead, and a reversal is not dated before its payment.
+	EffectiveAt string `json:"effective_at,omitzero"`
 	// Reserves `transfers` instead of posting them.
 	Hold *NewHold `json:"hold,omitzero"`
 	// The name of the transaction.
 	ID string `json:"id"`
-	// Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out.
+	// Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out. A
+	// capture, release or reversal also gets the other pairs of the earlier transaction.
 	Metadata map[string]string `json:"metadata,omitzero"`
 	// A capture, release or reversal without one gets that of the earlier transaction.
 	Reference string `json:"reference,omitzero"`
 	// The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing.
 	Transfers []NewTransfer `json:"transfers,omitzero"`
-	// Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the role
-	// `manager`.
+	// Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the
+	// permission `control`.
 	Update []AccountUpdate `json:"update,omitzero"`
 	// Changes to keys, which commit with the transfers.
 	Writes []Write `json:"writes,omitzero"`
@@ -270,8 +279,10 @@ type Change struct {
 	// Why it was rejected.
 	Reason string `json:"reason,omitzero"`
 	// For `ledger_defined`: the number of digits after the point.
-	Scale int        `json:"scale,omitzero"`
-	Type  ChangeType `json:"type"`
+	Scale int `json:"scale,omitzero"`
+	// For `ledger_updated`: `chart`, `time_zone`, or `closing` if a closing was accepted.
+	Setting string     `json:"setting,omitzero"`
+	Type    ChangeType `json:"type"`
 	// Your own 128-bit value on a transfer, hold or new account.
 	UserData128 string `json:"user_data_128,omitzero"`
 	// Your own 32-bit value on a transfer, hold or new account.
@@ -318,6 +329,7 @@ type ChangeType string
 
 const (
 	ChangeTypeLedgerDefined  ChangeType = "ledger_defined"
+	ChangeTypeLedgerUpdated  ChangeType = "ledger_updated"
 	ChangeTypeAccountCreated ChangeType = "account_created"
 	ChangeTypeAccountClosed  ChangeType = "account_closed"
 	ChangeTypeAccountOpened  ChangeType = "account_opened"
@@ -336,6 +348,9 @@ const (
 
 // A chart of accounts. An account belongs to the first line that selects it, and otherwise is `unassigned`.
 type Chart struct {
+	// The transfer code of closing entries, which move income and expenses to retained earnings. Reports that use the
+	// chart show them apart, so that they do not erase a period's profit.
+	ClosingCode int `json:"closing_code,omitzero"`
 	// The lines. One whose accounts all belong to an earlier one is refused.
 	Lines []ChartLine `json:"lines"`
 }
@@ -353,18 +368,24 @@ type ChartLine struct {
 
 // Closes a ledger's periods.
 type ClosePeriodRequest struct {
-	// The first moment that stays open. It must have passed.
-	Before time.Time `json:"before"`
-	// With `false`, the totals of the chart are not computed and kept.
+	// The first moment that stays open: a date in the ledger's time zone, or a time with its offset. It must have
+	// passed.
+	Before string `json:"before"`
+	// With `true`, nothing is closed, and the response shows what would be.
+	DryRun bool `json:"dry_run,omitzero"`
+	// Ignored: a closing always keeps its totals.
 	KeepTotals *bool `json:"keep_totals,omitzero"`
 }
 
-// The result of closing a period.
+// The result of closing a period, or of a dry run.
 type ClosedPeriod struct {
-	// Transfers with an earlier effective date are rejected.
+	// Transfers with an earlier effective date are rejected, or after a dry run would be.
 	ClosedBefore time.Time `json:"closed_before"`
-	// Whether this request has stored the totals of the ledger's chart. If the wait was too short for that, repeat it
-	// with a longer one.
+	// Only after a dry run: the figures since the last closing, by the ledger's chart or else by code.
+	Preview *Report `json:"preview,omitzero"`
+	// The ledger's time zone.
+	TimeZone string `json:"time_zone"`
+	// Only `false` after a dry run.
 	TotalsKept bool `json:"totals_kept"`
 }
 
@@ -372,6 +393,8 @@ type ClosedPeriod struct {
 type Closing struct {
 	// Transfers with an earlier effective date are rejected. It is left out if no period is closed.
 	ClosedBefore time.Time `json:"closed_before,omitzero"`
+	// The date of a closing that the cluster has accepted, and not finished yet.
+	ClosingBefore time.Time `json:"closing_before,omitzero"`
 }
 
 // A change of groups, members or shards, as `drachma cluster events` lists it.
@@ -654,7 +677,7 @@ type EventData struct {
 	Hold  *HoldTerms `json:"hold,omitzero"`
 	// The name of the transaction. Of `hold.expired`: the name of the hold.
 	ID string `json:"id,omitzero"`
-	// For an account or a closed period: its ledger.
+	// The ledger of an account, a setting or a closed period.
 	Ledger string `json:"ledger,omitzero"`
 	// Your own data.
 	Metadata map[string]string `json:"metadata,omitzero"`
@@ -674,6 +697,8 @@ type EventData struct {
 	// The transaction that it reverses.
 	Reverses string `json:"reverses,omitzero"`
 	Rule     Rule   `json:"rule,omitzero"`
+	// For `ledger.updated`: `chart`, `time_zone`, or `closing` if a closing was accepted.
+	Setting string `json:"setting,omitzero"`
 	// The transfers of the transaction; without `id`, only the selected ones. Of `hold.expired`: the one that is
 	// released.
 	Transfers []Transfer `json:"transfers,omitzero"`
@@ -703,6 +728,7 @@ const (
 	EventTypeAccountCreated       EventType = "account.created"
 	EventTypeAccountUpdated       EventType = "account.updated"
 	EventTypePeriodClosed         EventType = "period.closed"
+	EventTypeLedgerUpdated        EventType = "ledger.updated"
 )
 
 // The amounts of a total.
@@ -711,6 +737,9 @@ type Figures struct {
 	Change string `json:"change"`
 	// The balance at the end of the period; absent with `balances=false`.
 	Closing string `json:"closing,omitzero"`
+	// By how much closing entries have changed it; only if the chart has a `closing_code`. They count in the balances,
+	// but not in `debits`, `credits` and `change`.
+	ClosingEntries string `json:"closing_entries,omitzero"`
 	// The credits of the period.
 	Credits string `json:"credits"`
 	// The debits of the period.
@@ -843,6 +872,8 @@ type Ledger struct {
 	Number int64 `json:"number"`
 	// The number of digits after the point.
 	Scale int `json:"scale"`
+	// The IANA time zone of its plain dates.
+	TimeZone string `json:"time_zone"`
 }
 
 // A page of a list. It may be short or empty before the end.
@@ -859,6 +890,29 @@ type LedgerRequest struct {
 	Number *int64 `json:"number,omitzero"`
 	// The number of digits after the point.
 	Scale int `json:"scale"`
+	// The IANA time zone of its plain dates; UTC by default. A ledger from version 0.3.0 has none, and may get it
+	// once.
+	TimeZone string `json:"time_zone,omitzero"`
+}
+
+// A change of a ledger's setting, or the closing of a period.
+type LedgerUpdate struct {
+	// When it took effect.
+	At time.Time `json:"at"`
+	// The user who asked for it, if you may see authors.
+	By string `json:"by,omitzero"`
+	// Instead of `setting`, for a finished closing: the first moment that stays open.
+	ClosedBefore time.Time `json:"closed_before,omitzero"`
+	// `chart`, `time_zone`, or `closing` if a closing was accepted.
+	Setting string `json:"setting,omitzero"`
+}
+
+// A page of a list. It may be short or empty before the end.
+type LedgerUpdatePage struct {
+	// The rows.
+	Data []LedgerUpdate `json:"data"`
+	// The `cursor` for the next page. Only null ends the list.
+	Next string `json:"next"`
 }
 
 // The amount of an account that a condition examines, as in its `Account`; `balance` by default.
@@ -897,8 +951,8 @@ type NewTransfer struct {
 	Amount string `json:"amount,omitzero"`
 	// Your own transfer type; 1 by default.
 	Code *int `json:"code,omitzero"`
-	// `true` posts it even if `from` lacks the money or is frozen. Needs the role `forcer`. A request forces all its
-	// transfers from an account, or none, and no hold.
+	// `true` posts it even if `from` lacks the money or is frozen. Needs the permission `force`. A request forces all
+	// its transfers from an account, or none, and no hold.
 	Force bool `json:"force,omitzero"`
 	// The account to debit.
 	From string `json:"from"`
@@ -993,14 +1047,18 @@ type ReadsResponse struct {
 
 // The sums of a ledger in a period, at one moment in all groups. They may exceed 128 bits.
 type Report struct {
-	// Whether no transfer can join the period: it has ended or, by effective dates, is closed. A new chart still
-	// regroups it.
+	// Whether no transfer can join the period: it has ended or, by effective dates, is closed. By effective dates, a
+	// closing must also have kept the chart, if the report uses one.
 	Complete bool `json:"complete"`
+	// The dates by which transfers count: `effective` or `posted`.
+	Dates string `json:"dates"`
 	// The name of a ledger, or its number. Responses have the number only for a ledger that was never defined.
 	Ledger string `json:"ledger"`
 	// By chart, all its lines in order. Other lines are sorted, and appear only if they have transfers.
-	Lines  []ReportLine `json:"lines"`
-	Totals ReportTotals `json:"totals"`
+	Lines []ReportLine `json:"lines"`
+	// The ledger's time zone, in which plain dates were read.
+	TimeZone string       `json:"time_zone"`
+	Totals   ReportTotals `json:"totals"`
 }
 
 // A line of a report. Without a `type`, its amounts are credits less debits.
@@ -1009,6 +1067,9 @@ type ReportLine struct {
 	Change string `json:"change"`
 	// The balance at the end of the period; absent with `balances=false`.
 	Closing string `json:"closing,omitzero"`
+	// By how much closing entries have changed it; only if the chart has a `closing_code`. They count in the balances,
+	// but not in `debits`, `credits` and `change`.
+	ClosingEntries string `json:"closing_entries,omitzero"`
 	// The code of its accounts.
 	Code *int `json:"code,omitzero"`
 	// The credits of the period.
@@ -1080,12 +1141,16 @@ type Statement struct {
 	// Whether the period has ended and nothing in it is in doubt, so that it never changes. By effective dates, it
 	// must be closed.
 	Complete bool `json:"complete"`
-	// The entries, in the order of posting or its reverse.
+	// The entries.
 	Data []Entry `json:"data"`
+	// The dates by which entries are selected and ordered: `posted` or `effective`.
+	Dates string `json:"dates"`
 	// The `cursor` for the next page. Only null ends the list.
 	Next string `json:"next"`
 	// The balance at the start of the period.
 	Opening string `json:"opening"`
+	// The ledger's time zone, in which plain dates were read.
+	TimeZone string `json:"time_zone"`
 	// In the first page: the account's updates in the period.
 	Updates []TermsChange `json:"updates,omitzero"`
 	// If the period may have more updates: the `cursor` with which the list of updates continues.
@@ -1121,7 +1186,7 @@ type Transaction struct {
 	Account string `json:"account,omitzero"`
 	// When it was decided.
 	At time.Time `json:"at"`
-	// *Current,* for operators: the user who sent it.
+	// *Current,* with the permission `authors`: the user who sent it.
 	By string `json:"by,omitzero"`
 	// The hold that it captures.
 	Captures string `json:"captures,omitzero"`
@@ -1161,32 +1226,37 @@ type Transaction struct {
 type TransactionPage struct {
 	// The rows.
 	Data []Transaction `json:"data"`
+	// If the request has a period: the dates by which it selects, `posted` or `effective`.
+	Dates string `json:"dates,omitzero"`
 	// The `cursor` for the next page. Only null ends the list.
 	Next string `json:"next"`
 	// With `next`: everything that was decided after this time has been searched. Not in a search by `reference`
 	// alone.
 	SearchedTo time.Time `json:"searched_to,omitzero"`
+	// If the request has a plain date: its time zone.
+	TimeZone string `json:"time_zone,omitzero"`
 }
 
 // A transaction. All of it takes effect, or none.
 type TransactionRequest struct {
 	// Conditions that must all hold before the transaction.
 	Conditions []Condition `json:"conditions,omitzero"`
-	// Accounts to create first, unless they exist with the same content. Needs the role `manager`.
+	// Accounts to create first, unless they exist with the same content. Needs the permission `open`.
 	Create []NewAccount `json:"create,omitzero"`
-	// The date for which the transfers count, if that is not today. Needs the role `importer`. It is at most a year
-	// ahead, and a reversal is not dated before its payment.
-	EffectiveAt time.Time `json:"effective_at,omitzero"`
+	// The date for which the transfers count, if that is not today. Needs the permission `backdate`. It is at most a
+	// year ahead, and a reversal is not dated before its payment.
+	EffectiveAt string `json:"effective_at,omitzero"`
 	// Reserves `transfers` instead of posting them.
 	Hold *NewHold `json:"hold,omitzero"`
-	// Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out.
+	// Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out. A
+	// capture, release or reversal also gets the other pairs of the earlier transaction.
 	Metadata map[string]string `json:"metadata,omitzero"`
 	// A capture, release or reversal without one gets that of the earlier transaction.
 	Reference string `json:"reference,omitzero"`
 	// The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing.
 	Transfers []NewTransfer `json:"transfers,omitzero"`
-	// Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the role
-	// `manager`.
+	// Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the
+	// permission `control`.
 	Update []AccountUpdate `json:"update,omitzero"`
 	// Changes to keys, which commit with the transfers.
 	Writes []Write `json:"writes,omitzero"`
@@ -1262,10 +1332,13 @@ type Whoami struct {
 	MaxAmount string `json:"max_amount,omitzero"`
 	// The prefixes of its transactions' names, without the `:` that follows.
 	Names []string `json:"names,omitzero"`
+	// All that its roles allow: `read`, `write`, `pay`, `refund`, `issue`, `backdate`, `force`, `open`, `control`,
+	// `books`, `authors`, `operate`, `backup` or `admin`.
+	Permissions []string `json:"permissions"`
 	// Whether this server refuses all changes, as `drachma console` does.
 	ReadOnly bool `json:"read_only"`
 	// `reader`, `poster`, `importer`, `forcer`, `manager`, `operator`, `backup` or `admin`, without those that another
-	// one includes.
+	// one includes; and the permissions that were given singly.
 	Roles []string `json:"roles"`
 	// Missing in a cluster without users.
 	User string `json:"user,omitzero"`

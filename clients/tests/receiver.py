@@ -3,7 +3,7 @@
     receiver.py PORT SECRET LOG [CERTIFICATE KEY]
 
 It appends each verified event to LOG before it answers. The metadata of a payment can make it misbehave:
-`fault` is what it does at the first attempt, or with `always` at every one.
+`fault` is what it does at the first attempt, or with `always` at every one until the file LOG.fixed exists.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ class Handler(BaseHTTPRequestHandler):
             return self.answer(401)
         assert event["id"] == self.headers["webhook-id"]
         metadata = event["data"].get("metadata", {})
-        fault = metadata.get("fault") if event["id"] not in seen or "always" in metadata else None
+        is_lasting = "always" in metadata and not Path(f"{LOG}.fixed").exists()
+        fault = metadata.get("fault") if event["id"] not in seen or is_lasting else None
         seen.add(event["id"])
         if fault == "hang":
             threading.Event().wait()
@@ -66,6 +67,7 @@ class Handler(BaseHTTPRequestHandler):
                 self.wfile.write(b"x" * 4096)
 
 
+ThreadingHTTPServer.request_queue_size = 128
 server = ThreadingHTTPServer(("127.0.0.1", int(PORT)), Handler)
 if TLS:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

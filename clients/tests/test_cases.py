@@ -27,7 +27,7 @@ else:
 CASES = tomllib.loads(Path(__file__).with_name("cases.toml").read_text())["case"]
 CLIENTS = ["ts", "go", "rs", "python", "python-blocking"]
 ACCOUNTS = ["alice", "bob", "fees"]
-BODY = ["amounts", "full", "hold", "reference", "metadata", "effective_at"]
+BODY = ["amounts", "full", "force", "hold", "reference", "metadata", "effective_at"]
 # How long a client tries in a step that cannot succeed.
 HOPELESS_MS = 300
 

@@ -1,4 +1,4 @@
-"""`drachma changes webhook` delivers every event in order to `receiver.py`, whatever fails or is killed."""
+"""`drachma changes webhook` delivers every event to `receiver.py`, in order for each account, whatever fails."""
 
 from __future__ import annotations
 
@@ -32,6 +32,15 @@ def until(what: str, holds: Callable[[], object]) -> None:
 
 def new_secret() -> str:
     return "whsec_" + base64.b64encode(os.urandom(32)).decode()
+
+
+def by_account(events: list[Json]) -> dict[str, list[Json]]:
+    accounts: dict[str, list[Json]] = {}
+    for event in events:
+        data = event["data"]
+        for account in [leg[side] for leg in data.get("transfers", []) for side in ("from", "to")] or [data["name"]]:
+            accounts.setdefault(account, []).append(event)
+    return accounts
 
 
 class Hook:
@@ -154,7 +163,7 @@ def test_every_event_arrives_in_order_while_receiver_command_and_nodes_are_kille
         until("the lag grows", lambda: hook.metric("lag_seconds") > 3)
     hook.pay("last")
     until("the last event arrives", lambda: hook.has("last"))
-    assert hook.received() == hook.events()
+    assert by_account(hook.received()) == by_account(hook.events())
     assert len(hook.received()) == 1 + 2 * 52
     until("the cursor is at the end", lambda: not hook.events((hook.directory / "cursor").read_text().strip()))
 
@@ -226,6 +235,37 @@ def test_a_receiver_that_hangs_redirects_or_fails_gets_retries_and_shows_a_lag(h
     until("the last event arrives", lambda: hook.has("last"))
     assert hook.received() == expected
     assert f"Skipped {poison}" in hook.said(), "the cursor had passed it"
+    assert (hook.directory / f"cursor.set-aside/{poison}.json").exists()
+
+
+@pytest.mark.parametrize("hook", [4206], indirect=True)
+def test_a_refused_event_is_set_aside_survives_a_kill_and_is_sent_again(hook: Hook) -> None:
+    hook.pay("poison", fault="500", always="yes")
+    poison = hook.events()[-1]
+    body = {"transfers": [{"ledger": hook.ledger, "from": "poison", "to": "bank", "amount": "1.00"}]}
+    assert hook.cluster.request("POST", "/transactions", body, key=f"{hook.ledger}:behind")[0] == 201
+    hook.pay("unrelated")
+    hook.fails(2, "does not exist", "--resend")
+    hook.receive()
+    hook.send("--unordered", "bank")
+    until("the unrelated event arrives", lambda: hook.has("unrelated"))
+    assert not hook.has("behind")
+
+    # The cursor has not passed the refused event, although later ones were delivered.
+    hook.send("--unordered", "bank")
+    until("its account continues", lambda: hook.has("behind"))
+    assert f"Set aside {poison['id']}" in hook.said()
+    [file] = (hook.directory / "cursor.set-aside").iterdir()
+    assert json.loads(file.read_text()) | {"cursor": ""} == poison
+
+    hook.send("--unordered", "bank")
+    until("it has caught up", lambda: hook.metric("set_aside_events") == 1 and hook.metric("lag_seconds") < 2)
+    hook.fails(1, "still set aside", "--resend")
+    (hook.directory / "received.fixed").touch()
+    hook.fails(0, f"Delivered {poison['id']}", "--resend")
+    until("the sender notices", lambda: hook.metric("set_aside_events") == 0)
+    assert hook.received()[-1] == poison
+    assert len(hook.received()) == len(hook.events())
 
 
 @pytest.mark.parametrize("hook", [4203], indirect=True)
@@ -276,4 +316,4 @@ def test_it_ends_instead_of_passing_the_events_that_its_user_may_not_read(hook: 
     allow(4204)
     hook.send(*identity)
     until("the hidden event arrives", lambda: hook.has("hidden"))
-    assert hook.received() == hook.events()
+    assert by_account(hook.received()) == by_account(hook.events())

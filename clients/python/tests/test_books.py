@@ -143,7 +143,7 @@ async def test_lists(books: Books) -> None:
     assert entries == ["inv-1 a 99.00", "inv-1 b 97.00", "inv-3 b 93.00"]
     assert shown(first.opening, first.closing, rest.closing, rest.next) == "100.00 93.00 93.00 None"
     imported = await books.statement("CHF", "payer", until=since, effective=True, newest=True)
-    assert (imported.entries[0].effective_at, imported.closing, imported.complete) == (old, Decimal(90), False)
+    assert (imported.entries[-1].effective_at, imported.closing, imported.complete) == (old, Decimal(90), False)
     assert [it.metadata for it in imported.entries] == [{"from": "csv"}, {}]
     assert (await books.account("CHF", "payer", at=until)).balance == 93
 
@@ -167,6 +167,8 @@ async def test_an_update_is_in_its_receipt_and_in_the_statement(books: Books) ->
     assert (freeze.before, freeze.after) == (Terms("no", Decimal(5)), Terms("all", Decimal(5)))
     assert [it async for it in books.updates("CHF", "firm", newest=True)] == [freeze, grant]
     assert [it async for it in books.updates("CHF", "firm", since=freeze.at)] == [freeze]
+    await books.set_chart("CHF", [drachma.books.ChartLine("Firm", "asset", match="firm")])
+    assert [update.setting async for update in books.ledger_updates("CHF")] == ["chart", "time_zone"]
     assert (await books.account("CHF", "firm")).metadata is None
     past = await books.account("CHF", "firm", at=receipt.at, metadata=True)
     assert (past.frozen, past.spendable, past.metadata) == (None, None, {"tier": "gold"})

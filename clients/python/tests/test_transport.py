@@ -147,13 +147,14 @@ async def test_a_report_passes_a_node_that_hangs_and_gets_all_its_time_in_one_at
     fake: Fake, connect: Connect
 ) -> None:
     done, body = threading.Event(), {"lines": [], "totals": {"of_a_later_version": 1}, "complete": True}
+    body |= {"dates": "effective", "time_zone": "UTC"}
     fake.respond = lambda seen: committed(seen) if seen.body else {"status": 200 * done.wait(60), "body": body}
     async with connect([fake.urls[0].replace("/a", "/hung"), fake.urls[1]], concurrency=1, attempt_timeout=0.2) as it:
         report = it.start(it.client.books.report, "EUR", timeout=3600)
         await arrival(fake, 1)
         await it.pay()
         asyncio.get_running_loop().call_later(0.6, done.set)
-        assert await report == Report((), {}, True)
+        assert await report == Report((), {}, True, "effective", "UTC")
     asked = [(seen.path, seen.headers["Prefer"]) for seen in fake.seen if not seen.body]
     assert asked == [("/b/v1/ledgers/EUR/report", "wait=900")]
 
@@ -225,7 +226,8 @@ def test_a_statement_is_filled_from_short_pages(fake: Fake) -> None:
         data = [{"at": "2026-01-01T00:00:00Z", "other": "b", "amount": it, "balance": it, "code": 1} for it in amounts]
         return {
             "status": 200,
-            "body": {"opening": "0", "closing": "3", "complete": True, "data": data, "next": following},
+            "body": {"opening": "0", "closing": "3", "complete": True, "data": data, "next": following}
+            | {"dates": "posted", "time_zone": "UTC"},
         }
 
     fake.give(part("x", "1"), part("y"), part("z", "2"))

@@ -243,7 +243,7 @@ impl Changes {
         Changes { reads_ahead: true, ..self }
     }
 
-    /// Fails with `Denied` as soon as the user may not read everything, instead of leaving out rows.
+    /// Fails with `Denied` as soon as the user may not make a backup, instead of leaving out rows or digests.
     #[must_use]
     pub fn with_all_rights(mut self) -> Changes {
         self.reading.reader.require_all_rights();

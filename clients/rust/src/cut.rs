@@ -140,22 +140,6 @@ async fn choose_cut(
     Ok((cut, groups.into_iter().zip(positions.into_iter().map(|now| now.bookmark)).collect()))
 }
 
-/// The answers of all groups that have shards; none if something has moved.
-pub(crate) async fn ask_all_leaders(
-    inner: &Inner,
-    question: &CutRequest,
-    until: Option<Instant>,
-) -> Result<Vec<CutAnswer>, Status> {
-    let route = &inner.router.route([]);
-    let groups: BTreeSet<GroupId> = route.shards().owners.iter().copied().collect();
-    let requests = groups.iter().map(|group| ask(inner, route, *group, question.clone(), Some, until));
-    match join_all(requests).await.into_iter().collect::<Result<Vec<_>, GroupError>>() {
-        Ok(answers) => Ok(answers),
-        Err(GroupError::Moved(_)) => Ok(Vec::new()),
-        Err(GroupError::Failed(status)) => Err(status),
-    }
-}
-
 /// Chooses a cut in a first round, and reads all groups at that cut in a second. Fails if something moves in between.
 async fn at_one_cut<T>(
     inner: &Inner,

@@ -174,8 +174,9 @@ pub use drachma_types::model::Total;
 pub use drachma_types::model::{
     Account, Add, Balance, BalanceCondition, BalancesAt, CaptureHold, Condition, CreateResult, Flags, Grant, IdRecord,
     Key, KeyCondition, List, ListCursor, ListFilter, ListOf, ListPage, ListedRows, NewAccount, Operation, Outcome,
-    PendingState, PendingTransfer, PlaceHold, PostedTransfer, Put, Reason, ReleaseHold, Reply, Scan, ScanRows, Sides,
-    StatementEntry, Status, Swap, SwappedValues, Transaction, Transfer, UserName, UserRole, Value,
+    PendingState, PendingTransfer, Permission, Permissions, PlaceHold, PostedTransfer, Put, Reason, ReleaseHold, Reply,
+    Scan, ScanRows, Sides, StatementEntry, Status, Swap, SwappedValues, Transaction, Transfer, UserName, UserRole,
+    Value,
 };
 pub use drachma_types::model::{Change, ChangeContent, ChangeFilter, OutcomeChange, Posting, PostingKind, Transition};
 pub use drachma_types::model::{Grouping, LineKey, LineSums, Turnover};
@@ -505,7 +506,7 @@ impl Client {
 
     /// Captures a hold, fully or partially, exactly once under the capture's id.
     pub async fn capture(&self, capture: CaptureHold, deadline: Option<Duration>) -> Answer {
-        self.execute_single(Operation::Capture(capture), deadline).await
+        self.execute_single(Operation::Capture(capture.into()), deadline).await
     }
 
     /// Releases a hold, exactly once under the release's id.

@@ -43,7 +43,7 @@ impl Client {
         match self.request(node, &Request { group, call: Call::Operator(call) }, timeout).await? {
             Response::Operator(answer) => Ok(answer),
             Response::Refused(refused) if refused.why == RefusalReason::Denied => {
-                Err(ClientError::Protocol(format!("{node}: denied: this needs the role operator")))
+                Err(ClientError::Protocol(format!("{node}: denied: this needs the permission operate")))
             }
             Response::Refused(refused) => Err(ClientError::Protocol(format!("{node}: refused: {:?}", refused.why))),
             _ => Err(ClientError::Protocol(format!("{node}: unexpected response"))),

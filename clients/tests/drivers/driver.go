@@ -33,9 +33,9 @@ type line struct {
 		MinAmount                                                                 string `json:"min_amount"`
 		MaxAmount                                                                 string `json:"max_amount"`
 		Metadata                                                                  map[string]string
-		Since, Until, Before                                                      time.Time
+		Since, Until, Before                                                      drachma.DateOrTime
 		Recompute                                                                 bool
-		KeepTotals                                                                *bool `json:"keep_totals"`
+		DryRun                                                                    bool `json:"dry_run"`
 		Depth                                                                     int
 		Code                                                                      *int
 		Types                                                                     []drachma.EventType
@@ -169,11 +169,11 @@ func call(client *drachma.Client, l line) (result, error) {
 			return row(nil, it.Transaction, it.By, string(it.After.Frozen), it.After.OverdraftLimit)
 		})
 	case "close":
-		closed, err := client.ClosePeriod(ctx, l.Ledger, drachma.ClosePeriodRequest{Before: q.Before, KeepTotals: q.KeepTotals})
+		closed, err := client.ClosePeriod(ctx, l.Ledger, drachma.ClosePeriodRequest{Before: q.Before, DryRun: q.DryRun})
 		if err != nil {
 			return nil, err
 		}
-		return result{"outcome": "closed", "before": closed.ClosedBefore, "totals_kept": closed.TotalsKept}, nil
+		return result{"outcome": "closed", "before": closed.ClosedBefore, "preview": closed.Preview != nil}, nil
 	case "closing":
 		closing, err := client.Closing(ctx, l.Ledger)
 		if err != nil || closing.ClosedBefore.IsZero() {
@@ -190,7 +190,7 @@ func call(client *drachma.Client, l line) (result, error) {
 	case "report":
 		return report(client.Report(ctx, l.Ledger, drachma.ReportOptions{
 			By: q.By, Depth: q.Depth, Match: q.Match, Line: q.Line,
-			Since: q.Since, Until: q.Until, Effective: q.Dates == "effective", NoBalances: q.Balances == false, Recompute: q.Recompute,
+			Since: q.Since, Until: q.Until, Posted: q.Dates == "posted", NoBalances: q.Balances == false, Recompute: q.Recompute,
 		}))
 	case "pay":
 		return shown(client.Pay(ctx, l.Key, payment))

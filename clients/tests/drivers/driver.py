@@ -5,7 +5,7 @@ import json
 import sys
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from datetime import datetime
+from datetime import date, datetime
 from functools import partial
 from typing import Any
 
@@ -71,7 +71,8 @@ def arguments(members: Json) -> Json:
     """The members of a query or a body as keyword arguments."""
     result = dict(members)
     for name in members.keys() & {"since", "until", "before", "effective_at"}:
-        result[name] = datetime.fromisoformat(members[name].replace("Z", "+00:00"))
+        kind = datetime if "T" in members[name] else date
+        result[name] = kind.fromisoformat(members[name].replace("Z", "+00:00"))
     if "dates" in result:
         result["effective"] = result.pop("dates") == "effective"
     return result
@@ -117,7 +118,11 @@ async def call(client: Client, line: Json) -> Json:
             return {"outcome": "read", "rows": rows}
         case "close":
             closed = await books.close_period(ledger, **query)
-            return {"outcome": "closed", "before": closed.closed_before.isoformat(), "totals_kept": closed.totals_kept}
+            return {
+                "outcome": "closed",
+                "before": closed.closed_before.isoformat(),
+                "preview": closed.preview is not None,
+            }
         case "closing":
             before = await books.closed_before(ledger)
             return {"outcome": "read", "before": before and before.isoformat()}
@@ -126,7 +131,7 @@ async def call(client: Client, line: Json) -> Json:
         case "chart":
             lines = [ChartLine(**it) for it in line["lines"] or []]
             chart = await (books.set_chart(ledger, lines) if lines else books.chart(ledger))
-            return {"outcome": "read", "rows": [row(it.label, it.type, it.match, it.code) for it in chart]}
+            return {"outcome": "read", "rows": [row(it.label, it.type, it.match, it.code) for it in chart.lines]}
         case "report":
             report = await books.report(ledger, **query)
             rows = [row(it.label, it.opening, it.debits, it.credits, it.change, it.closing) for it in report.lines]

@@ -138,12 +138,13 @@ async fn call(books: &Books, line: &Value) -> Result<Value, Error> {
     let Ok(transfers) = items(&body["transfers"]).map(leg).collect() else { return Ok(json!({"outcome": "refused"})) };
     let seconds = |hold: &Value| Hold::Seconds(serde_json::from_value(hold["seconds"].clone()).unwrap_or(0));
     let payment = Payment {
+        force: body["force"] == true,
         transfers,
         update: items(&body["update"]).map(update).collect(),
         hold: body.get("hold").map(|hold| if hold["expires"] == false { Hold::Forever } else { seconds(hold) }),
         reference: body["reference"].as_str().map(str::to_owned),
         metadata: serde_json::from_value(body["metadata"].clone()).unwrap_or_default(),
-        effective_at: date(&body["effective_at"]),
+        effective_at: body["effective_at"].as_str().map(|text| drachma_formats::date::parse_given(text).unwrap()),
         ..action.into()
     };
     Ok(receipt_json(&books.pay(&name, &payment, deadline).await?))
@@ -203,9 +204,14 @@ async fn updates(books: &Books, ledger: &LedgerRef, account: &str) -> Result<Val
 }
 
 async fn close(books: &Books, ledger: &LedgerRef, query: &Value) -> Result<Value, Error> {
-    let before = books.close_period(ledger, date(&query["before"]).unwrap(), None).await?.value;
-    let totals_kept = query["keep_totals"] != false && books.keep_totals(ledger, None).await?;
-    Ok(json!({"outcome": "closed", "before": day(before), "totals_kept": totals_kept}))
+    let before = date(&query["before"]).unwrap();
+    let is_dry_run = query["dry_run"] == true;
+    if is_dry_run {
+        books.preview_closing(ledger, before, None).await?;
+    } else {
+        books.close_period(ledger, before, None).await?;
+    }
+    Ok(json!({"outcome": "closed", "before": day(before), "preview": is_dry_run}))
 }
 
 async fn list(books: &Books, query: &Value) -> Result<Value, Error> {
@@ -269,7 +275,7 @@ async fn events(books: &Books, line: &Value) -> Result<Value, Error> {
         }
         EventContent::Created { name, .. } => format!("{name} -"),
         EventContent::Updated { change, .. } => format!("{} -", cell(change.transaction.as_ref())),
-        EventContent::PeriodClosed { .. } => "- -".to_owned(),
+        EventContent::PeriodClosed { .. } | EventContent::LedgerUpdated { .. } => "- -".to_owned(),
         other => format!("{other:?}"),
     };
     let rows: Vec<_> = events.iter().map(|event| format!("{} {}", event.kind().name(), content(&event.what))).collect();
@@ -303,7 +309,7 @@ async fn report(books: &Books, ledger: &LedgerRef, query: &Value) -> Result<Valu
         line: parsed(&query["line"]),
         since: date(&query["since"]),
         until: date(&query["until"]),
-        dates: if query["dates"] == "effective" { DateBasis::Effective } else { DateBasis::Posted },
+        dates: if query["dates"] == "posted" { DateBasis::Posted } else { DateBasis::Effective },
         balances: query["balances"] != false,
         recompute: query["recompute"] == true,
     };
@@ -312,7 +318,7 @@ async fn report(books: &Books, ledger: &LedgerRef, query: &Value) -> Result<Valu
         .lines
         .iter()
         .map(|line| {
-            let Figures { opening, debits, credits, change, closing } = line.figures;
+            let Figures { opening, debits, credits, change, closing, .. } = line.figures;
             format!("{} {} {debits} {credits} {change} {}", line.label, cell(opening), cell(closing))
         })
         .collect();

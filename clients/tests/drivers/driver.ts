@@ -125,8 +125,8 @@ async function call({
       return { outcome: "read", rows };
     }
     case "close": {
-      const { closed_before, totals_kept } = await drachma.closePeriod(ledger, query, options);
-      return { outcome: "closed", before: closed_before, totals_kept };
+      const { closed_before, preview } = await drachma.closePeriod(ledger, query, options);
+      return { outcome: "closed", before: closed_before, preview: preview !== undefined };
     }
     case "closing":
       return { outcome: "read", before: (await drachma.closing(ledger)).closed_before };

@@ -1,6 +1,6 @@
 // Refuses what would lose its meaning on the way to a node, or take more money than the caller has written.
 
-import { RefusedError } from "./errors.js";
+import { RefusedError, errorOf } from "./errors.js";
 import type * as api from "./types.js";
 
 function refuse(rule: string, code = "invalid_request"): never {
@@ -19,6 +19,21 @@ export function checkForms({ transfers, hold, update }: api.TransactionRequest):
   }
   if (hold && hold.seconds === undefined && hold.expires === undefined) {
     refuse("a hold needs `seconds`, at least 1, or `expires: false`");
+  }
+}
+
+/** The same for a payment of a batch. A refusal names it, as that of a node does. */
+export function checkBatchItem(item: api.BatchItem, index: number): void {
+  try {
+    checkForms(item);
+    JSON.stringify(item, unchanged);
+  } catch (error) {
+    const code = error instanceof RefusedError ? error.code : "invalid_request";
+    const cause = (error as Error).message.replace(`${code}: `, "");
+    const detail = `The batch was refused because of ${String(item?.id).slice(0, 255)}: ${cause}`;
+    const pointer = `#/transactions/${index}`;
+    const kind = { type: `/problems/${code}`, title: "Invalid batch", status: 400, code, final: false };
+    throw errorOf({ ...kind, outcome: "refused", detail, pointer, id: item?.id }, false);
   }
 }
 

@@ -1,7 +1,7 @@
 // The client: one method for each request of the HTTP API.
 
 import { type ChangeStream, type ChangesOptions, type EventStream, type EventsOptions, Stream } from "./changes.js";
-import { checkForms, pairs, unchanged, withAmounts } from "./check.js";
+import { checkBatchItem, checkForms, pairs, unchanged, withAmounts } from "./check.js";
 import { DrachmaError, NotFinalError, RefusedError, errorOf } from "./errors.js";
 import { checkName } from "./names.js";
 import { List } from "./list.js";
@@ -33,11 +33,11 @@ export interface ListOptions extends CallOptions {
 
 /** A period. Default: all time. */
 export interface Period {
-  /** The start, inclusive. */
+  /** The start, inclusive. The string `"2026-11-01"` is the start of that day in the ledger's time zone. */
   since?: Date | string;
   /** The end, exclusive. */
   until?: Date | string;
-  /** Which date of a transfer has to be in the period: that of posting, or `effective_at` where it has one. */
+  /** Which date of a transfer counts. Default: "effective" in reports, and otherwise "posted". */
   dates?: "posted" | "effective";
 }
 
@@ -54,6 +54,8 @@ export type UpdatesOptions = Omit<StatementOptions, "dates">;
 export interface AccountOptions extends CallOptions {
   /** Only the balance of everything dated before this. */
   at?: Date | string;
+  /** Which date of a transfer has to be before `at`. Default: that of posting. */
+  dates?: "posted" | "effective";
   /** Adds its present metadata. */
   include?: "metadata";
 }
@@ -172,7 +174,7 @@ export class Drachma {
    * @throws `RefusedError` if the batch is refused as a whole, so that none of it had an effect.
    */
   async batch(transactions: readonly api.BatchItem[], options?: CallOptions): Promise<BatchOutcome[]> {
-    transactions.forEach(checkForms);
+    transactions.forEach(checkBatchItem);
     const call = new Call(this.#transport, options);
     const outcomes: BatchOutcome[] = [];
     let open = structuredClone(transactions).map((item, index) => ({ item, index }));
@@ -233,6 +235,11 @@ export class Drachma {
     return this.#list("/ledgers", {}, options);
   }
 
+  /** Who has set a ledger's chart or time zone, or closed a period, newest first. */
+  ledgerUpdates(ledger: string, options?: ListOptions): List<api.LedgerUpdatePage> {
+    return this.#list(path`/ledgers/${ledger}/updates`, {}, options);
+  }
+
   /** A ledger's debits, credits and balance by account code, at one moment. It reads every account. */
   async trialBalance(ledger: string, options?: CallOptions): Promise<api.TrialBalance> {
     return this.#get(path`/ledgers/${ledger}/trial-balance`, {}, options);
@@ -247,7 +254,7 @@ export class Drachma {
     return this.#get(path`/ledgers/${ledger}/chart`, {}, options);
   }
 
-  /** Replaces a ledger's chart, also for the reports of past periods. An account belongs to the first line that it matches. */
+  /** Replaces a ledger's chart; closed periods keep theirs. An account belongs to the first line that it matches. */
   async setChart(ledger: string, chart: api.Chart, options?: CallOptions): Promise<api.Chart> {
     return this.#send({ method: "PUT", path: path`/ledgers/${ledger}/chart`, body: chart, writes: true }, options);
   }
@@ -269,7 +276,8 @@ export class Drachma {
 
   /**
    * Closes a ledger's periods before a past date, for good. Transfers with an earlier effective date are then rejected
-   * with `period_closed`. Repeating it is harmless. Keeping the totals takes as long as a `report`, so raise `timeoutMs`.
+   * with `period_closed`. Repeating it is harmless. `dry_run` only shows the moment and the figures. It takes as long as
+   * a few reports, so raise `timeoutMs`; the cluster finishes an accepted closing even if the call ends.
    *
    * @throws `RefusedError` with the code `already_closed` if a later date is closed.
    */
@@ -295,7 +303,8 @@ export class Drachma {
 
   /** An account with its amounts, its freeze and its overdraft limit. */
   async account(ledger: string, name: string, options?: AccountOptions): Promise<api.Account> {
-    return this.#get(account(ledger, name), { at: options?.at, include: options?.include }, options);
+    const { at, dates, include } = options ?? {};
+    return this.#get(account(ledger, name), { at, dates, include }, options);
   }
 
   /** Closes an account, so that it accepts no transfers. It must have a balance of zero and no holds. */
@@ -320,22 +329,15 @@ export class Drachma {
     return this.#list(`${account(ledger, name)}/entries`, { since, until, dates, order }, options);
   }
 
-  /** An account's entries as one CSV file with a header row. */
-  async statementCsv(ledger: string, name: string, options: StatementOptions = {}): Promise<string> {
-    const { since, until, dates, order, limit = 1000 } = options;
-    let text = "";
-    let cursor: string | undefined;
-    do {
-      const url = `${account(ledger, name)}/entries${query({ since, until, dates, order, limit, cursor, format: "csv" })}`;
-      const { body, headers } = await new Call(this.#transport, options).send<string>({
-        method: "GET",
-        path: url,
-        csv: true,
-      });
-      text += cursor === undefined ? body : body.slice(body.indexOf("\n") + 1);
-      cursor = headers.get("Drachma-Next") ?? undefined;
-    } while (cursor !== undefined);
-    return text;
+  /**
+   * All entries of a period as a CSV file with a header row. For a large file, raise `timeoutMs`.
+   *
+   * @throws `RefusedError` with the code `too_many_lines` if there are more than 100,000.
+   */
+  async statementCsv(ledger: string, name: string, options: Omit<StatementOptions, "limit"> = {}): Promise<string> {
+    const { since, until, dates, order } = options;
+    const url = `${account(ledger, name)}/entries${query({ since, until, dates, order, format: "csv" })}`;
+    return this.#send({ method: "GET", path: url, csv: true, isLong: true }, options);
   }
 
   /** The changes of an account's freeze, overdraft limit and metadata, and who has made them. */

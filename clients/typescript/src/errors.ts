@@ -8,7 +8,7 @@ export abstract class DrachmaError extends Error {
   abstract readonly outcome: "rejected" | "conflict" | "refused" | "unknown";
   /** The reason as a stable word, such as `exceeds_credits`; `no_response` if no node answered. */
   readonly code: string;
-  /** The node's response, if there is one. Its `pointer` and `account` name what is at fault. */
+  /** The node's response, or the client's own refusal of a batch. Its `id`, `pointer` and `account` name what is at fault. */
   readonly problem: Problem | undefined;
 
   constructor(message: string, reason: Problem | string, cause?: unknown) {

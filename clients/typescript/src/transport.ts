@@ -2,7 +2,7 @@
 
 import { unchanged } from "./check.js";
 import { NotFinalError, errorOf } from "./errors.js";
-import { Backoff, type Pool, Slots } from "./slots.js";
+import { Backoff, Lease, Slots } from "./slots.js";
 import type { Problem } from "./types.js";
 
 /** How to reach a cluster. */
@@ -62,7 +62,7 @@ const LONGEST_WAIT_SECONDS = 30;
 const LONGEST_REPORT_SECONDS = 900;
 /** A longer timer would fire at once. */
 const LONGEST_TIMER_MS = 2 ** 31 - 1;
-/** Errors of Node.js that prove that no byte of the request was sent. */
+/** Errors of Node.js that prove that no byte of the request was sent. Elsewhere, every failure leaves a doubt. */
 const UNSENT = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
 
 /** What the calls of a client share. */
@@ -141,7 +141,8 @@ export class Call {
     let last = "The call ended before it was its turn.";
     for (;;) {
       const pool = request.polls || request.isLong ? slots.changes : this.waitsForGroup ? slots.retries : slots.first;
-      if (!(await this.#enter(pool))) break;
+      const lease = new Lease(pool);
+      if (!(await this.#enter(lease, request))) break;
       this.#chooseEndpoint();
       this.#isHurried = !this.#isRetry && pool.isCrowded;
       const began = performance.now();
@@ -157,7 +158,7 @@ export class Call {
       const hasOtherEndpoint = problem?.code === "wrong_cluster" && foreign.size < endpoints.length;
       if (answer && problem?.outcome !== "unknown" && problem?.code !== "request_timeout" && !hasOtherEndpoint) {
         if (this.#tried.has(this.#transport.preferred)) this.#transport.preferred = this.#endpoint;
-        slots.answered(pool);
+        slots.answered(lease);
         if (problem) throw errorOf(problem, this.inDoubt);
         return answer;
       }
@@ -165,13 +166,13 @@ export class Call {
       const askedMs = Math.max(Number(answer?.headers.get("Retry-After")) || 0, 0) * 1000;
       if (problem?.code === "unavailable" && tookMs >= WAITED_MS) {
         // The node works, and may serve calls for other groups.
-        pool.release();
+        pool.release(lease);
         this.waitsForGroup = true;
       } else {
         if (this.#transport.preferred === this.#endpoint && !this.#signal?.aborted) {
           this.#transport.preferred = (this.#endpoint + 1) % endpoints.length;
         }
-        slots.close(pool, askedMs);
+        slots.close(lease, askedMs);
       }
       const why = problem ? `${problem.code}: ${problem.detail}` : describe(cause);
       last = `Last attempt, at ${endpoints[this.#endpoint]}: ${why}`;
@@ -200,21 +201,34 @@ export class Call {
     if (this.#tried.add(this.#endpoint).size === this.#transport.endpoints.length) this.#tried.clear();
     const ms = askedMs + this.#backoff.next();
     if (!(performance.now() + ms < this.#deadline)) return false;
-    await new Promise<void>((resolve) => {
-      const stop = after(ms, signal, () => (stop(), resolve()));
-    });
+    await sleep(ms, signal);
     return !signal?.aborted;
   }
 
   /** Takes a slot. Returns false if the call ends first, or too little time is left for an attempt. */
-  async #enter(pool: Pool): Promise<boolean> {
-    if (this.#signal?.aborted) return false;
-    if (pool.take()) return true;
-    return new Promise((resolve) => {
-      const leave = pool.enqueue(() => (stop(), resolve(true)));
-      const patienceMs = 0.9 * (this.#deadline - performance.now());
-      const stop = after(patienceMs, this.#signal, () => (stop(), leave(), resolve(false)));
-    });
+  async #enter(lease: Lease, request: Request): Promise<boolean> {
+    const began = performance.now();
+    const patientUntil = began + 0.9 * (this.#deadline - began);
+    while (!this.#signal?.aborted) {
+      if (this.#transport.slots.take(lease)) {
+        // Renew it at once, since other calls may run for seconds first. An attempt may begin with a health check.
+        lease.renew(Math.min(this.#attemptMs + this.#limitMs(request), this.#deadline - performance.now()));
+        return true;
+      }
+      const ms = Math.min(lease.pool.pollMs, patientUntil - performance.now());
+      // Timers round down, and on some platforms the clock only advances with them.
+      if (!(ms >= 1)) break;
+      lease.renew(ms);
+      await sleep(ms, this.#signal, lease);
+    }
+    lease.pool.release(lease);
+    return false;
+  }
+
+  /** The time limit of a request that is sent now. */
+  #limitMs(request: Request): number {
+    const attemptMs = request.isLong ? (LONGEST_REPORT_SECONDS + 1) * 1000 : this.#attemptMs;
+    return Math.min(attemptMs, this.#deadline - performance.now());
   }
 
   #chooseEndpoint(): void {
@@ -244,8 +258,7 @@ export class Call {
   /** Sends a request once. Throws unless a node of the cluster responds completely. */
   async #exchange<Body>(request: Request, body: string | undefined): Promise<Answer<Body>> {
     const { endpoints, authorization, cluster, fetch } = this.#transport;
-    const attemptMs = request.isLong ? (LONGEST_REPORT_SECONDS + 1) * 1000 : this.#attemptMs;
-    const limitMs = Math.min(attemptMs, this.#deadline - performance.now());
+    const limitMs = this.#limitMs(request);
     const longest = request.isLong ? LONGEST_REPORT_SECONDS : this.#isHurried ? 1 : LONGEST_WAIT_SECONDS;
     const wait = Math.min(Math.max(Math.floor(limitMs / 1000) - 1, 1), longest);
     const headers: Record<string, string> = {
@@ -267,6 +280,8 @@ export class Call {
         body,
         signal: abort.signal,
         redirect: "manual",
+        // Frameworks such as Next.js cache `fetch` whatever the response says.
+        cache: "no-store",
       });
       return this.#read(request, response, await response.text());
     } finally {
@@ -298,6 +313,17 @@ function after(ms: number, signal: AbortSignal | undefined, act: () => void): ()
     clearTimeout(timer);
     signal?.removeEventListener("abort", act);
   };
+}
+
+/** Waits for a time, until the signal aborts, or until the lease gets a slot. */
+async function sleep(ms: number, signal: AbortSignal | undefined, lease?: Lease): Promise<void> {
+  let stop = () => {};
+  await new Promise<void>((resolve) => {
+    stop = after(ms, signal, () => resolve());
+    if (lease) lease.wake = resolve;
+  });
+  // Only the request that has set a timer may clear it.
+  stop();
 }
 
 /** The innermost message, because that of `fetch` is only "fetch failed". */

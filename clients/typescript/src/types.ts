@@ -14,6 +14,8 @@ export interface Account {
   code: number;
   /** The sum of its posted credits. */
   credits?: string;
+  /** With `at`: the dates by which transfers count, `posted` or `effective`. */
+  dates?: string;
   /** The sum of its posted debits. */
   debits?: string;
   frozen?: Freeze;
@@ -37,10 +39,12 @@ export interface Account {
   overdraft_limit?: string;
   rule: Rule;
   /**
-   * With the rule `no_overdraft`: `available` plus `overdraft_limit`, which it can pay unless it is frozen. It may
-   * be negative.
+   * With the rule `no_overdraft`: `available` plus `overdraft_limit`, but at most zero while it is frozen or closed.
+   * It may be negative.
    */
   spendable?: string;
+  /** With `at`: the ledger's time zone, in which a plain date was read. */
+  time_zone?: string;
 }
 
 /** Closes or reopens an account. */
@@ -124,26 +128,34 @@ export interface AmountsRequest {
   amounts?: string[];
   /** Conditions that must all hold before the transaction. */
   conditions?: Condition[];
-  /** Accounts to create first, unless they exist with the same content. Needs the role `manager`. */
+  /** Accounts to create first, unless they exist with the same content. Needs the permission `open`. */
   create?: NewAccount[];
   /**
-   * The date for which the transfers count, if that is not today. Needs the role `importer`. It is at most a year
-   * ahead, and a reversal is not dated before its payment.
+   * The date for which the transfers count, if that is not today. Needs the permission `backdate`. It is at most a
+   * year ahead, and a reversal is not dated before its payment.
    */
   effective_at?: string;
+  /**
+   * `true` posts these amounts even if their payers lack the money or are frozen. Needs the permission `force`. A
+   * forced reversal is a chargeback, and counts against the same cap as refunds.
+   */
+  force?: boolean;
   /** `true` takes everything that is held, or not yet reversed. */
   full?: boolean;
   /** Reserves `transfers` instead of posting them. */
   hold?: NewHold;
-  /** Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out. */
+  /**
+   * Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out. A
+   * capture, release or reversal also gets the other pairs of the earlier transaction.
+   */
   metadata?: Record<string, string>;
   /** A capture, release or reversal without one gets that of the earlier transaction. */
   reference?: string;
   /** The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing. */
   transfers?: NewTransfer[];
   /**
-   * Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the role
-   * `manager`.
+   * Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the
+   * permission `control`.
    */
   update?: AccountUpdate[];
   /** Changes to keys, which commit with the transfers. */
@@ -154,26 +166,29 @@ export interface AmountsRequest {
 export interface BatchItem {
   /** Conditions that must all hold before the transaction. */
   conditions?: Condition[];
-  /** Accounts to create first, unless they exist with the same content. Needs the role `manager`. */
+  /** Accounts to create first, unless they exist with the same content. Needs the permission `open`. */
   create?: NewAccount[];
   /**
-   * The date for which the transfers count, if that is not today. Needs the role `importer`. It is at most a year
-   * ahead, and a reversal is not dated before its payment.
+   * The date for which the transfers count, if that is not today. Needs the permission `backdate`. It is at most a
+   * year ahead, and a reversal is not dated before its payment.
    */
   effective_at?: string;
   /** Reserves `transfers` instead of posting them. */
   hold?: NewHold;
   /** The name of the transaction. */
   id: string;
-  /** Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out. */
+  /**
+   * Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out. A
+   * capture, release or reversal also gets the other pairs of the earlier transaction.
+   */
   metadata?: Record<string, string>;
   /** A capture, release or reversal without one gets that of the earlier transaction. */
   reference?: string;
   /** The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing. */
   transfers?: NewTransfer[];
   /**
-   * Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the role
-   * `manager`.
+   * Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the
+   * permission `control`.
    */
   update?: AccountUpdate[];
   /** Changes to keys, which commit with the transfers. */
@@ -279,6 +294,8 @@ export interface Change {
   reason?: string;
   /** For `ledger_defined`: the number of digits after the point. */
   scale?: number;
+  /** For `ledger_updated`: `chart`, `time_zone`, or `closing` if a closing was accepted. */
+  setting?: string;
   type: ChangeType;
   /** Your own 128-bit value on a transfer, hold or new account. */
   user_data_128?: string;
@@ -328,10 +345,15 @@ export interface ChangeTransaction {
  * The type of a change. To follow the money, count only `transfer_posted`: every `hold_posted` comes with one.
  * Later versions may add types.
  */
-export type ChangeType = "ledger_defined" | "account_created" | "account_closed" | "account_opened" | "account_updated" | "account_forced" | "period_closed" | "transfer_posted" | "hold_begun" | "hold_posted" | "hold_voided" | "hold_expired" | "key_set" | "key_deleted" | "rejected";
+export type ChangeType = "ledger_defined" | "ledger_updated" | "account_created" | "account_closed" | "account_opened" | "account_updated" | "account_forced" | "period_closed" | "transfer_posted" | "hold_begun" | "hold_posted" | "hold_voided" | "hold_expired" | "key_set" | "key_deleted" | "rejected";
 
 /** A chart of accounts. An account belongs to the first line that selects it, and otherwise is `unassigned`. */
 export interface Chart {
+  /**
+   * The transfer code of closing entries, which move income and expenses to retained earnings. Reports that use the
+   * chart show them apart, so that they do not erase a period's profit.
+   */
+  closing_code?: number;
   /** The lines. One whose accounts all belong to an earlier one is refused. */
   lines: ChartLine[];
 }
@@ -349,20 +371,26 @@ export interface ChartLine {
 
 /** Closes a ledger's periods. */
 export interface ClosePeriodRequest {
-  /** The first moment that stays open. It must have passed. */
+  /**
+   * The first moment that stays open: a date in the ledger's time zone, or a time with its offset. It must have
+   * passed.
+   */
   before: string;
-  /** With `false`, the totals of the chart are not computed and kept. */
+  /** With `true`, nothing is closed, and the response shows what would be. */
+  dry_run?: boolean;
+  /** Ignored: a closing always keeps its totals. */
   keep_totals?: boolean;
 }
 
-/** The result of closing a period. */
+/** The result of closing a period, or of a dry run. */
 export interface ClosedPeriod {
-  /** Transfers with an earlier effective date are rejected. */
+  /** Transfers with an earlier effective date are rejected, or after a dry run would be. */
   closed_before: string;
-  /**
-   * Whether this request has stored the totals of the ledger's chart. If the wait was too short for that, repeat it
-   * with a longer one.
-   */
+  /** Only after a dry run: the figures since the last closing, by the ledger's chart or else by code. */
+  preview?: Report;
+  /** The ledger's time zone. */
+  time_zone: string;
+  /** Only `false` after a dry run. */
   totals_kept: boolean;
 }
 
@@ -370,6 +398,8 @@ export interface ClosedPeriod {
 export interface Closing {
   /** Transfers with an earlier effective date are rejected. It is left out if no period is closed. */
   closed_before?: string;
+  /** The date of a closing that the cluster has accepted, and not finished yet. */
+  closing_before?: string;
 }
 
 /** A change of groups, members or shards, as `drachma cluster events` lists it. */
@@ -654,7 +684,7 @@ export interface EventData {
   hold?: HoldTerms;
   /** The name of the transaction. Of `hold.expired`: the name of the hold. */
   id?: string;
-  /** For an account or a closed period: its ledger. */
+  /** The ledger of an account, a setting or a closed period. */
   ledger?: string;
   /** Your own data. */
   metadata?: Record<string, string>;
@@ -674,6 +704,8 @@ export interface EventData {
   /** The transaction that it reverses. */
   reverses?: string;
   rule?: Rule;
+  /** For `ledger.updated`: `chart`, `time_zone`, or `closing` if a closing was accepted. */
+  setting?: string;
   /**
    * The transfers of the transaction; without `id`, only the selected ones. Of `hold.expired`: the one that is
    * released.
@@ -696,7 +728,7 @@ export interface EventPage {
 }
 
 /** What has happened. Later versions may add types. */
-export type EventType = "transaction.committed" | "transaction.rejected" | "hold.expired" | "account.created" | "account.updated" | "period.closed";
+export type EventType = "transaction.committed" | "transaction.rejected" | "hold.expired" | "account.created" | "account.updated" | "period.closed" | "ledger.updated";
 
 /** The amounts of a total. */
 export interface Figures {
@@ -704,6 +736,11 @@ export interface Figures {
   change: string;
   /** The balance at the end of the period; absent with `balances=false`. */
   closing?: string;
+  /**
+   * By how much closing entries have changed it; only if the chart has a `closing_code`. They count in the balances,
+   * but not in `debits`, `credits` and `change`.
+   */
+  closing_entries?: string;
   /** The credits of the period. */
   credits: string;
   /** The debits of the period. */
@@ -829,6 +866,8 @@ export interface Ledger {
   number: number;
   /** The number of digits after the point. */
   scale: number;
+  /** The IANA time zone of its plain dates. */
+  time_zone: string;
 }
 
 /** A page of a list. It may be short or empty before the end. */
@@ -845,6 +884,31 @@ export interface LedgerRequest {
   number?: number;
   /** The number of digits after the point. */
   scale: number;
+  /**
+   * The IANA time zone of its plain dates; UTC by default. A ledger from version 0.3.0 has none, and may get it
+   * once.
+   */
+  time_zone?: string;
+}
+
+/** A change of a ledger's setting, or the closing of a period. */
+export interface LedgerUpdate {
+  /** When it took effect. */
+  at: string;
+  /** The user who asked for it, if you may see authors. */
+  by?: string;
+  /** Instead of `setting`, for a finished closing: the first moment that stays open. */
+  closed_before?: string;
+  /** `chart`, `time_zone`, or `closing` if a closing was accepted. */
+  setting?: string;
+}
+
+/** A page of a list. It may be short or empty before the end. */
+export interface LedgerUpdatePage {
+  /** The rows. */
+  data: LedgerUpdate[];
+  /** The `cursor` for the next page. Only null ends the list. */
+  next: string | null;
 }
 
 /** The amount of an account that a condition examines, as in its `Account`; `balance` by default. */
@@ -878,8 +942,8 @@ export interface NewTransfer {
   /** Your own transfer type; 1 by default. */
   code?: number;
   /**
-   * `true` posts it even if `from` lacks the money or is frozen. Needs the role `forcer`. A request forces all its
-   * transfers from an account, or none, and no hold.
+   * `true` posts it even if `from` lacks the money or is frozen. Needs the permission `force`. A request forces all
+   * its transfers from an account, or none, and no hold.
    */
   force?: boolean;
   /** The account to debit. */
@@ -962,14 +1026,18 @@ export interface ReadsResponse {
 /** The sums of a ledger in a period, at one moment in all groups. They may exceed 128 bits. */
 export interface Report {
   /**
-   * Whether no transfer can join the period: it has ended or, by effective dates, is closed. A new chart still
-   * regroups it.
+   * Whether no transfer can join the period: it has ended or, by effective dates, is closed. By effective dates, a
+   * closing must also have kept the chart, if the report uses one.
    */
   complete: boolean;
+  /** The dates by which transfers count: `effective` or `posted`. */
+  dates: string;
   /** The name of a ledger, or its number. Responses have the number only for a ledger that was never defined. */
   ledger: string;
   /** By chart, all its lines in order. Other lines are sorted, and appear only if they have transfers. */
   lines: ReportLine[];
+  /** The ledger's time zone, in which plain dates were read. */
+  time_zone: string;
   totals: ReportTotals;
 }
 
@@ -979,6 +1047,11 @@ export interface ReportLine {
   change: string;
   /** The balance at the end of the period; absent with `balances=false`. */
   closing?: string;
+  /**
+   * By how much closing entries have changed it; only if the chart has a `closing_code`. They count in the balances,
+   * but not in `debits`, `credits` and `change`.
+   */
+  closing_entries?: string;
   /** The code of its accounts. */
   code?: number;
   /** The credits of the period. */
@@ -1049,12 +1122,16 @@ export interface Statement {
    * must be closed.
    */
   complete: boolean;
-  /** The entries, in the order of posting or its reverse. */
+  /** The entries. */
   data: Entry[];
+  /** The dates by which entries are selected and ordered: `posted` or `effective`. */
+  dates: string;
   /** The `cursor` for the next page. Only null ends the list. */
   next: string | null;
   /** The balance at the start of the period. */
   opening: string;
+  /** The ledger's time zone, in which plain dates were read. */
+  time_zone: string;
   /** In the first page: the account's updates in the period. */
   updates?: TermsChange[];
   /** If the period may have more updates: the `cursor` with which the list of updates continues. */
@@ -1094,7 +1171,7 @@ export interface Transaction {
   account?: string;
   /** When it was decided. */
   at: string;
-  /** *Current,* for operators: the user who sent it. */
+  /** *Current,* with the permission `authors`: the user who sent it. */
   by?: string;
   /** The hold that it captures. */
   captures?: string;
@@ -1134,6 +1211,8 @@ export interface Transaction {
 export interface TransactionPage {
   /** The rows. */
   data: Transaction[];
+  /** If the request has a period: the dates by which it selects, `posted` or `effective`. */
+  dates?: string;
   /** The `cursor` for the next page. Only null ends the list. */
   next: string | null;
   /**
@@ -1141,30 +1220,35 @@ export interface TransactionPage {
    * alone.
    */
   searched_to?: string;
+  /** If the request has a plain date: its time zone. */
+  time_zone?: string;
 }
 
 /** A transaction. All of it takes effect, or none. */
 export interface TransactionRequest {
   /** Conditions that must all hold before the transaction. */
   conditions?: Condition[];
-  /** Accounts to create first, unless they exist with the same content. Needs the role `manager`. */
+  /** Accounts to create first, unless they exist with the same content. Needs the permission `open`. */
   create?: NewAccount[];
   /**
-   * The date for which the transfers count, if that is not today. Needs the role `importer`. It is at most a year
-   * ahead, and a reversal is not dated before its payment.
+   * The date for which the transfers count, if that is not today. Needs the permission `backdate`. It is at most a
+   * year ahead, and a reversal is not dated before its payment.
    */
   effective_at?: string;
   /** Reserves `transfers` instead of posting them. */
   hold?: NewHold;
-  /** Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out. */
+  /**
+   * Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out. A
+   * capture, release or reversal also gets the other pairs of the earlier transaction.
+   */
   metadata?: Record<string, string>;
   /** A capture, release or reversal without one gets that of the earlier transaction. */
   reference?: string;
   /** The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing. */
   transfers?: NewTransfer[];
   /**
-   * Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the role
-   * `manager`.
+   * Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the
+   * permission `control`.
    */
   update?: AccountUpdate[];
   /** Changes to keys, which commit with the transfers. */
@@ -1245,11 +1329,16 @@ export interface Whoami {
   max_amount?: string;
   /** The prefixes of its transactions' names, without the `:` that follows. */
   names?: string[];
+  /**
+   * All that its roles allow: `read`, `write`, `pay`, `refund`, `issue`, `backdate`, `force`, `open`, `control`,
+   * `books`, `authors`, `operate`, `backup` or `admin`.
+   */
+  permissions: string[];
   /** Whether this server refuses all changes, as `drachma console` does. */
   read_only: boolean;
   /**
    * `reader`, `poster`, `importer`, `forcer`, `manager`, `operator`, `backup` or `admin`, without those that another
-   * one includes.
+   * one includes; and the permissions that were given singly.
    */
   roles: string[];
   /** Missing in a cluster without users. */

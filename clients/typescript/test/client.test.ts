@@ -230,6 +230,61 @@ test("a batch repeats only what has no final answer", async (t) => {
   await assert.rejects(drachma.batch(items), RefusedError);
 });
 
+test("a bad payment in a batch is named", async (t) => {
+  const { drachma, seen } = await fake(t, named("committed"));
+  for (const bad of [{ hold: {} }, { reference: "\ud83d" }, { writes: [{ key: "k", add: 1n as never }] }]) {
+    const error = await drachma
+      .batch([
+        { id: "good", ...payment },
+        { id: "bad", ...payment, ...bad },
+      ])
+      .catch((error) => error);
+    assert.ok(error instanceof RefusedError);
+    assert.match(error.message, /^invalid_request at #\/transactions\/1: The batch was refused because of bad: /);
+    assert.equal(error.problem?.id, "bad");
+  }
+  assert.equal(seen.length, 0);
+});
+
+test("nothing may cache a read", async (t) => {
+  const { drachma, seen } = await fake(t, [{ body: {} }]);
+  await drachma.account("EUR", "a");
+  // `fetch` adds this for `cache: "no-store"`.
+  assert.equal(seen[0]?.request.headers["cache-control"], "no-cache");
+});
+
+for (const [state, requests] of [
+  ["after a failure", [() => Promise.reject(new Error("down"))]],
+  ["during an attempt", [() => new Promise<never>(() => {})]],
+] as const) {
+  test(`calls that the platform drops ${state} or in the queue keep no slot`, async (t) => {
+    const left = [...requests];
+    const flaky: typeof fetch = (url, init) => left.pop()?.() ?? fetch(url, init);
+    const { drachma } = await fake(t, named("committed"), { cluster: "c1", concurrency: 1, fetch: flaky });
+    // Their timers never fire.
+    const timers = t.mock.method(globalThis, "setTimeout", (() => ({ unref() {} })) as never);
+    for (let call = 0; call < 20; call++) drachma.pay("k", payment, { timeoutMs: 100 }).catch(() => {});
+    await new Promise(setImmediate);
+    timers.mock.restore();
+    await drachma.pay("k", payment);
+  });
+}
+
+test("a busy event loop does not take a call's slot", async (t) => {
+  let active = 0;
+  const seen: number[] = [];
+  const counting: typeof fetch = (url, init) => {
+    seen.push(++active);
+    return fetch(url, init).finally(() => active--);
+  };
+  const { drachma } = await fake(t, named("committed"), { cluster: "c1", concurrency: 1, fetch: counting });
+  const first = drachma.pay("k", payment);
+  const now = performance.now.bind(performance);
+  t.mock.method(performance, "now", () => now() + 5_000);
+  await Promise.all([first, drachma.pay("k", payment)]);
+  assert.deepEqual(seen, [1, 1]);
+});
+
 test("a list continues after an empty page, and fetches no more than needed", async (t) => {
   const pages = [
     { data: [1], next: "x" },
@@ -273,9 +328,8 @@ test("the change stream follows its cursor over empty pages and failures", async
   await assert.rejects(drachma.changes().page(), { name: "CursorDivergedError" });
 });
 
-test("the pages of a CSV statement make one file", async (t) => {
-  const first = { body: "at\r\n1\r\n", headers: { "Drachma-Cluster": "c1", "Drachma-Next": "x" } };
-  const { drachma } = await fake(t, [first, { body: "at\r\n2\r\n" }]);
+test("a CSV statement is never half a response", async (t) => {
+  const { drachma } = await fake(t, [...named("half"), { body: "at\r\n1\r\n2\r\n" }]);
   assert.equal(await drachma.statementCsv("EUR", "a"), "at\r\n1\r\n2\r\n");
 });
 
@@ -322,7 +376,7 @@ test("every request of the OpenAPI document has a method", async (t) => {
     ...[d.pay("x", {}), d.cancel("x"), d.transaction("x"), d.batch([{ id: "x" }]), d.read({}), d.whoami(), d.cluster()],
     ...[d.defineLedger("x", { scale: 0 }), d.ledger("x"), d.trialBalance("x"), d.health()],
     ...[d.createAccount("x", "x"), d.account("x", "x"), d.closeAccount("x", "x"), d.updates("x", "x").page()],
-    ...[d.closePeriod("x", { before: "" }), d.closing("x")],
+    ...[d.closePeriod("x", { before: "" }), d.closing("x"), d.ledgerUpdates("x").page()],
   ]);
   const sent = seen.map(({ request }) => `${request.method} ${request.url!.slice(2).split("?")[0]}`);
   const paths: Record<string, object> = JSON.parse(readFileSync("../../services/http/openapi.json", "utf8")).paths;

@@ -16,6 +16,7 @@ class Account(TypedDict):
     closed: bool
     code: int
     credits: NotRequired[str]
+    dates: NotRequired[str]
     debits: NotRequired[str]
     frozen: NotRequired[Freeze]
     held: NotRequired[str]
@@ -29,6 +30,7 @@ class Account(TypedDict):
     overdraft_limit: NotRequired[str]
     rule: Rule
     spendable: NotRequired[str]
+    time_zone: NotRequired[str]
 
 
 class AccountChange(TypedDict):
@@ -67,6 +69,7 @@ class AmountsRequest(TypedDict):
     conditions: NotRequired[list[Condition]]
     create: NotRequired[list[NewAccount]]
     effective_at: NotRequired[str]
+    force: NotRequired[bool]
     full: NotRequired[bool]
     hold: NotRequired[NewHold]
     metadata: NotRequired[dict[str, str]]
@@ -139,6 +142,7 @@ class Change(TypedDict):
     previous_overdraft_limit: NotRequired[str]
     reason: NotRequired[str]
     scale: NotRequired[int]
+    setting: NotRequired[str]
     type: ChangeType
     user_data_128: NotRequired[str]
     user_data_32: NotRequired[str]
@@ -162,10 +166,11 @@ class ChangeTransaction(TypedDict):
     timestamp: str
 
 
-ChangeType = Literal["ledger_defined", "account_created", "account_closed", "account_opened", "account_updated", "account_forced", "period_closed", "transfer_posted", "hold_begun", "hold_posted", "hold_voided", "hold_expired", "key_set", "key_deleted", "rejected"]
+ChangeType = Literal["ledger_defined", "ledger_updated", "account_created", "account_closed", "account_opened", "account_updated", "account_forced", "period_closed", "transfer_posted", "hold_begun", "hold_posted", "hold_voided", "hold_expired", "key_set", "key_deleted", "rejected"]
 
 
 class Chart(TypedDict):
+    closing_code: NotRequired[int]
     lines: list[ChartLine]
 
 
@@ -178,16 +183,20 @@ class ChartLine(TypedDict):
 
 class ClosePeriodRequest(TypedDict):
     before: str
+    dry_run: NotRequired[bool]
     keep_totals: NotRequired[bool]
 
 
 class ClosedPeriod(TypedDict):
     closed_before: str
+    preview: NotRequired[Report]
+    time_zone: str
     totals_kept: bool
 
 
 class Closing(TypedDict):
     closed_before: NotRequired[str]
+    closing_before: NotRequired[str]
 
 
 class CodeSums(TypedDict):
@@ -268,6 +277,7 @@ class EventData(TypedDict):
     releases: NotRequired[str]
     reverses: NotRequired[str]
     rule: NotRequired[Rule]
+    setting: NotRequired[str]
     transfers: NotRequired[list[Transfer]]
     updated: NotRequired[list[UpdatedAccount]]
 
@@ -279,12 +289,13 @@ class EventPage(TypedDict):
     has_more: bool
 
 
-EventType = Literal["transaction.committed", "transaction.rejected", "hold.expired", "account.created", "account.updated", "period.closed"]
+EventType = Literal["transaction.committed", "transaction.rejected", "hold.expired", "account.created", "account.updated", "period.closed", "ledger.updated"]
 
 
 class Figures(TypedDict):
     change: str
     closing: NotRequired[str]
+    closing_entries: NotRequired[str]
     credits: str
     debits: str
     opening: NotRequired[str]
@@ -339,6 +350,7 @@ class Ledger(TypedDict):
     name: str
     number: int
     scale: int
+    time_zone: str
 
 
 class LedgerPage(TypedDict):
@@ -349,6 +361,19 @@ class LedgerPage(TypedDict):
 class LedgerRequest(TypedDict):
     number: NotRequired[int]
     scale: int
+    time_zone: NotRequired[str]
+
+
+class LedgerUpdate(TypedDict):
+    at: str
+    by: NotRequired[str]
+    closed_before: NotRequired[str]
+    setting: NotRequired[str]
+
+
+class LedgerUpdatePage(TypedDict):
+    data: list[LedgerUpdate]
+    next: str | None
 
 
 Measure = Literal["balance", "available", "held"]
@@ -417,14 +442,17 @@ class ReadsResponse(TypedDict):
 
 class Report(TypedDict):
     complete: bool
+    dates: str
     ledger: str
     lines: list[ReportLine]
+    time_zone: str
     totals: ReportTotals
 
 
 class ReportLine(TypedDict):
     change: str
     closing: NotRequired[str]
+    closing_entries: NotRequired[str]
     code: NotRequired[int]
     credits: str
     debits: str
@@ -465,8 +493,10 @@ class Statement(TypedDict):
     closing: str
     complete: bool
     data: list[Entry]
+    dates: str
     next: str | None
     opening: str
+    time_zone: str
     updates: NotRequired[list[TermsChange]]
     updates_next: NotRequired[str]
 
@@ -510,8 +540,10 @@ class Transaction(TypedDict):
 
 class TransactionPage(TypedDict):
     data: list[Transaction]
+    dates: NotRequired[str]
     next: str | None
     searched_to: NotRequired[str]
+    time_zone: NotRequired[str]
 
 
 class TransactionRequest(TypedDict):
@@ -566,6 +598,7 @@ class Whoami(TypedDict):
     ledgers: NotRequired[list[int]]
     max_amount: NotRequired[str]
     names: NotRequired[list[str]]
+    permissions: list[str]
     read_only: bool
     roles: list[str]
     user: NotRequired[str]

@@ -53,6 +53,7 @@ class Change:
 
     - `account_created`: `account`, `ledger`, `code`, `flags`, the user data, and `account_name` if it has one
     - `ledger_defined`: `ledger`, `ledger_name`, `scale`
+    - `ledger_updated`: `ledger`, and the `setting` that was set
     - `account_closed`, `account_opened`: `account`, `ledger`
     - `account_updated`: `account`, `ledger`, `frozen`, `overdraft_limit`, and the previous values of both
     - `account_forced`: `account`, `ledger`. The transaction's transfers from this account were forced
@@ -92,6 +93,7 @@ class Change:
     overdraft_limit: int | None = None
     previous_overdraft_limit: int | None = None
     closed_before: str | None = None
+    setting: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,6 +50,7 @@ class Event:
     - `hold.expired`: `transaction`, `reference` and `metadata` are those of the hold; `transfers` has the expired one.
     - `account.created`, `account.updated`: `data` has the account's `ledger` and `name`. After an `Update`, it has the
       terms `before` and `after` it, and maybe the user it was made `by`; otherwise it has `closed`.
+    - `ledger.updated`: `data` has `ledger`, the `setting` that was set, and maybe `by`.
     - `period.closed`: `data` has `ledger`, `closed_before`, and maybe `by`.
     """
 

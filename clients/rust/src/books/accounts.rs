@@ -53,7 +53,7 @@ impl Books {
         if transaction.validation_error().is_some() {
             return Err(Error::of_creation(Status::Rejected(Reason::NoSuchAccount)));
         }
-        match self.client.transact(&transaction, until.left()).await.status {
+        match self.transact(&transaction, until).await? {
             Status::Committed => {
                 Ok(CreateOutcome { value: self.read_existing(&ledger, name, until).await?, is_new: true })
             }
@@ -89,8 +89,8 @@ impl Books {
         in_ledger(ledger, name, raw).ok_or_else(|| no_such_account(ledger, name))
     }
 
-    /// An account with the amounts of everything that was posted before a date. Its flags and controls are the current
-    /// ones.
+    /// An account with the amounts of everything that was posted, or is effective, before a date. Its flags and
+    /// controls are the current ones.
     ///
     /// # Errors
     /// As [`Books::account`].
@@ -99,12 +99,13 @@ impl Books {
         ledger: &LedgerRef,
         account: &AccountRef,
         at: Date,
+        dates: DateBasis,
         deadline: Option<Duration>,
     ) -> Result<Account, Error> {
         let until = self.until(deadline);
         let Account { ledger, name, raw, .. } = self.find_account(ledger, account, until).await?;
         let BalancesAt { debits_pending, debits_posted, credits_pending, credits_posted, .. } =
-            self.client.balance_at(raw.id, Some(at), DateBasis::Posted, until.left()).await?;
+            self.client.balance_at(raw.id, Some(at), dates, until.left()).await?;
         let raw = model::Account { debits_pending, debits_posted, credits_pending, credits_posted, ..raw };
         Ok(Account::of(ledger, name, raw))
     }
@@ -126,7 +127,6 @@ impl Books {
         let scan = Operation::Scan(Scan { from, to: None, limit: SCAN_LIMIT });
         let replies = self.client.query(&[scan], until.left()).await?;
         let [Reply::Rows(found)] = &replies[..] else { return Err(Status::Unknown.into()) };
-        // A manager can write other bytes with a raw transaction.
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let pairs = found
             .rows
@@ -158,8 +158,7 @@ impl Books {
         } else {
             (Vec::new(), Operation::Open(id))
         };
-        match self.client.transact(&Transaction::new(new_id(), conditions, vec![operation]), until.left()).await.status
-        {
+        match self.transact(&Transaction::new(new_id(), conditions, vec![operation]), until).await? {
             Status::Committed => self.read_existing(&before.ledger, account, until).await,
             Status::Rejected(Reason::Condition) => {
                 let detail = format!("{account} has a balance or holds; end its holds and pay out its balance first");

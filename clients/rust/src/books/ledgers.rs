@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use drachma_payments::{Ledgers, VerifiedRecord};
 use drachma_types::ids::AccountId;
-use drachma_types::model::{Label, LedgerDefinition, LedgerName, Reason, SCALE_LIMIT, Transaction, UserRole};
+use drachma_types::model::{
+    Label, LedgerDefinition, LedgerName, LedgerSetting, Permission, Reason, SCALE_LIMIT, Transaction,
+};
 use tokio::time::Instant;
 
-use super::{Books, CallDeadline, Code, CreateOutcome, Error, Ledger, LedgerRef, Receipt, TrialBalance};
+use super::calendars::{setting_error, zone_value};
+use super::{Books, Calendar, CallDeadline, Code, CreateOutcome, Error, Ledger, LedgerRef, Receipt, TrialBalance};
 use crate::batch::join_all;
 use crate::{Status, new_id};
 
@@ -48,7 +51,7 @@ fn exists_different(detail: String) -> Error {
 }
 
 impl Books {
-    /// Defines a new, empty ledger with this many digits after the point, for good. It needs a manager of all ledgers,
+    /// Defines a new, empty ledger in UTC with this many digits after the point, for good. It needs a manager of all ledgers,
     /// and a response from every group. Repeating it is harmless, also concurrently.
     ///
     /// # Errors
@@ -59,8 +62,44 @@ impl Books {
         scale: u8,
         deadline: Option<Duration>,
     ) -> Result<CreateOutcome<Ledger>, Error> {
+        self.define_in_zone(name, scale, None, None, deadline).await
+    }
+
+    /// As [`Books::define_ledger`], or with a `number` as [`Books::define`], but in a time zone. A ledger from version
+    /// 0.3.0 has none, and gets this one for good. With `None`, a new ledger is in UTC, and any other stays as it is.
+    ///
+    /// # Errors
+    /// [`Code::ExistsDifferent`] if the ledger has another definition or time zone.
+    pub async fn define_in_zone(
+        &self,
+        name: &LedgerName,
+        scale: u8,
+        number: Option<u32>,
+        time_zone: Option<&Calendar>,
+        deadline: Option<Duration>,
+    ) -> Result<CreateOutcome<Ledger>, Error> {
         check_scale(scale)?;
         let until = self.until(deadline);
+        let calendar = time_zone.cloned().unwrap_or_default();
+        let outcome = match number {
+            Some(number) => {
+                self.define_numbered(&LedgerDefinition { name: name.clone(), number, scale }, &calendar, until).await?
+            }
+            None => self.define_with_free_number(name, scale, &calendar, until).await?,
+        };
+        if time_zone.is_some() && !outcome.is_new {
+            self.require_time_zone(&outcome.value, &calendar, until).await?;
+        }
+        Ok(outcome)
+    }
+
+    async fn define_with_free_number(
+        &self,
+        name: &LedgerName,
+        scale: u8,
+        calendar: &Calendar,
+        until: CallDeadline,
+    ) -> Result<CreateOutcome<Ledger>, Error> {
         let mut numbers = candidates(name);
         loop {
             match self.find_ledger_by_name(name, until.left()).await? {
@@ -77,7 +116,7 @@ impl Books {
                 continue;
             }
             // One transaction takes the name and the number, so the loser of a race for either has changed nothing.
-            match self.define(&LedgerDefinition { name: name.clone(), number, scale }, until.left()).await {
+            match self.define_numbered(&LedgerDefinition { name: name.clone(), number, scale }, calendar, until).await {
                 Err(error) if error.code() == Some(Code::ExistsDifferent) => {}
                 result => return result,
             }
@@ -93,8 +132,15 @@ impl Books {
         definition: &LedgerDefinition,
         deadline: Option<Duration>,
     ) -> Result<CreateOutcome<Ledger>, Error> {
-        check_scale(definition.scale)?;
-        let until = self.until(deadline);
+        self.define_in_zone(&definition.name, definition.scale, Some(definition.number), None, deadline).await
+    }
+
+    async fn define_numbered(
+        &self,
+        definition: &LedgerDefinition,
+        calendar: &Calendar,
+        until: CallDeadline,
+    ) -> Result<CreateOutcome<Ledger>, Error> {
         let value = Ledger::from(definition.clone());
         match self.find_ledger_by_name(&definition.name, until.left()).await? {
             Some(known) if known == value => return Ok(CreateOutcome { value, is_new: false }),
@@ -103,15 +149,21 @@ impl Books {
             }
             None => {}
         }
-        match self.client.transact(&Transaction::define(new_id(), definition.clone()), until.left()).await.status {
+        let mut transaction = Transaction::define(new_id(), definition.clone());
+        transaction.operations.extend(LedgerSetting::TimeZone.operations(definition.number, zone_value(calendar)));
+        match self.transact(&transaction, until).await? {
             Status::Committed => {
                 self.cache_ledger(&value);
                 Ok(CreateOutcome { value, is_new: true })
             }
             Status::Rejected(Reason::ExistsDifferent) => {
+                // A concurrent call may have made the same definition in another time zone.
+                if self.find_ledger_by_name(&definition.name, until.left()).await?.as_ref() == Some(&value) {
+                    return Ok(CreateOutcome { value, is_new: false });
+                }
                 Err(exists_different(format!("the number {} or the name {value} has another definition", value.number)))
             }
-            status => Err(Error::of_creation(status)),
+            status => Err(setting_error(status)),
         }
     }
 
@@ -188,7 +240,7 @@ impl Books {
         };
         // The ledgers that a user may not read look missing, so it must not be told that there is none.
         match self.client.grant(until.left().unwrap_or(GRANT_TIMEOUT)).await {
-            Ok(grant) if grant.has_in_all_ledgers(UserRole::Reader) => {
+            Ok(grant) if grant.has_in_all_ledgers(Permission::Read) => {
                 Error::refused(Code::NoSuchLedger, format!("no ledger is named {name}; {}", advice("define it first")))
             }
             Ok(_) => {

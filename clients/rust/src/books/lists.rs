@@ -1,20 +1,19 @@
-//! Lists: ledgers, accounts, holds, statements, updates, transactions, and the search by reference. A page fails if a
-//! group is down.
+//! Lists: ledgers, accounts, holds, updates, transactions, and the search by reference. A page fails if a group
+//! is down.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use drachma_payments::{CursorKind, Lister, Listing, VerifiedRecord, check_reference, reference_hash};
 use drachma_types::ids::{AccountId, Epoch, GroupId, TransferId, TxnId};
-use drachma_types::model::{self, Balance, LIST_LIMIT, LedgerName, List, ListOf, ListedRows, RecordReply, Sides};
-use drachma_types::time::{Date, DateBasis};
+use drachma_types::model::{self, LIST_LIMIT, LedgerName, List, ListOf, ListedRows, RecordReply, Sides};
+use drachma_types::time::Date;
 use drachma_types::wire::codec::{Decode, Encode, Nothing};
 
 use super::pay::RECORDS_AT_ONCE;
 use super::{
-    Account, AccountRef, AccountSelector, Amount, Books, CallDeadline, Code, ControlsChange, Cursor, Effect, Entry,
-    Error, Ledger, LedgerRef, Line, OpenHold, PAGE_LIMIT, Page, Paging, Pattern, Period, Receipt, Statement,
-    TransactionFilter, Transactions,
+    Account, AccountRef, AccountSelector, Books, CallDeadline, Code, ControlsChange, Cursor, Effect, Error, Ledger,
+    LedgerRef, Line, OpenHold, PAGE_LIMIT, Page, Paging, Pattern, Period, Receipt, TransactionFilter, Transactions,
 };
 use crate::{ChangesError, Client, SortedAccounts, SortedRequest, Status, changes};
 
@@ -23,13 +22,10 @@ const MAX_REQUESTS_PER_PAGE: usize = 64;
 
 /// A position in the lists of all groups: the map's epoch, the group and the index of its list, and that list's cursor.
 type WalkPosition = (Epoch, (GroupId, u8), Option<model::ListCursor>);
-/// The filter of a statement: the account, `since` and `until`, `effective` and `newest`, and whether its first page
-/// was complete.
-type StatementFilter = (AccountId, (Option<Date>, Option<Date>), (bool, bool, bool));
 /// The filter of a list of updates: the account, `since` and `until`, and `newest`.
 type UpdatesFilter = (AccountId, (Option<Date>, Option<Date>), bool);
 
-fn cursor_mismatch() -> Error {
+pub(super) fn cursor_mismatch() -> Error {
     Error::refused(Code::Invalid, "the cursor belongs to another list or filter")
 }
 
@@ -37,12 +33,15 @@ fn list_error(status: Status) -> Error {
     if status == Client::BAD_CURSOR { cursor_mismatch() } else { status.into() }
 }
 
-fn unexpected_response() -> Error {
+pub(super) fn unexpected_response() -> Error {
     Error::Unknown(Status::Unknown)
 }
 
 /// Checks the limit, and returns the cursor's filter and position.
-fn decode_paging<F: Decode, P: Decode>(paging: &Paging, of: CursorKind) -> Result<(Option<F>, Option<P>), Error> {
+pub(super) fn decode_paging<F: Decode, P: Decode>(
+    paging: &Paging,
+    of: CursorKind,
+) -> Result<(Option<F>, Option<P>), Error> {
     if !(1..=PAGE_LIMIT).contains(&paging.limit) {
         return Err(Error::refused(Code::Invalid, format!("the limit must be 1 to {PAGE_LIMIT}")));
     }
@@ -50,12 +49,12 @@ fn decode_paging<F: Decode, P: Decode>(paging: &Paging, of: CursorKind) -> Resul
 }
 
 /// Whether a part of a filter is either not given, or that of the cursor.
-fn agrees<T: PartialEq>(given: Option<T>, stored: Option<T>) -> bool {
+pub(super) fn agrees<T: PartialEq>(given: Option<T>, stored: Option<T>) -> bool {
     given.is_none() || given == stored
 }
 
 /// Checks the dates of a list, which may come from its cursor, against those that are given.
-fn check_period(given: Period, (start, end): (Option<Date>, Option<Date>)) -> Result<(), Error> {
+pub(super) fn check_period(given: Period, (start, end): (Option<Date>, Option<Date>)) -> Result<(), Error> {
     if !agrees(given.since, start) || !agrees(given.until, end) {
         return Err(cursor_mismatch());
     }
@@ -65,16 +64,13 @@ fn check_period(given: Period, (start, end): (Option<Date>, Option<Date>)) -> Re
     Ok(())
 }
 
-fn page<T>(rows: Vec<T>, of: CursorKind, filter: &impl Encode, next: Option<impl Encode>) -> Page<T> {
+pub(super) fn page<T>(rows: Vec<T>, of: CursorKind, filter: &impl Encode, next: Option<impl Encode>) -> Page<T> {
     Page { rows, next: next.map(|next| Cursor::new(of, filter, &next)) }
 }
 
-fn first_page(of: ListOf) -> List {
+pub(super) fn first_page(of: ListOf) -> List {
     List { of, newest: false, since: None, until: None, from: None, limit: LIST_LIMIT }
 }
-
-/// How long a statement by effective dates waits for the ledger's closing date. Without that, it is not complete.
-const CLOSING_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Books {
     /// Up to `limit` rows of the same lists in all groups, from a position, and the next position.
@@ -139,7 +135,7 @@ impl Books {
     }
 
     /// Up to `list.limit` rows of an account's list, and the next cursor.
-    async fn read_account_list(
+    pub(super) async fn read_account_list(
         &self,
         mut list: List,
         until: CallDeadline,
@@ -310,79 +306,6 @@ impl Books {
         Ok(page(rows.collect(), CursorKind::Holds, &raw.id, next))
     }
 
-    /// A page of an account's posted transfers in a period, with its opening and closing balance. The first page also
-    /// has the period's [updates](Books::updates). Cursors survive moves.
-    ///
-    /// # Errors
-    /// [`Code::NoSuchAccount`]; [`Code::Invalid`] if the period ends before it begins.
-    pub async fn statement(
-        &self,
-        ledger: &LedgerRef,
-        account: &AccountRef,
-        period: Period,
-        paging: &Paging,
-        deadline: Option<Duration>,
-    ) -> Result<Statement, Error> {
-        let until = self.until(deadline);
-        let (filter, from) = decode_paging(paging, CursorKind::Statement)?;
-        let Account { ledger, raw, .. } = self.find_account(ledger, account, until).await?;
-        let filter: StatementFilter = filter.unwrap_or((
-            raw.id,
-            (period.since, period.until),
-            (period.effective == Some(true), period.newest == Some(true), false),
-        ));
-        let (id, (start, end), (effective, newest, was_complete)) = filter;
-        if id != raw.id || !agrees(period.effective, Some(effective)) || !agrees(period.newest, Some(newest)) {
-            return Err(cursor_mismatch());
-        }
-        check_period(period, (start, end))?;
-        // Check completeness before reading, so that a period that is reported as complete has all its entries. Later
-        // pages reuse the first page's result, because the pages that were already returned may lack entries.
-        let complete = match end {
-            _ if paging.cursor.is_some() => was_complete,
-            // The ledger's definition may be in a group that is down, which must not fail the statement.
-            Some(end) if effective => {
-                let closing = self.closing_of(&ledger, until.left().map(|left| CLOSING_TIMEOUT.min(left / 2))).await;
-                closing.is_ok_and(|closed| Some(end) <= closed)
-            }
-            Some(end) => self.client.is_complete(id, end, until.left()).await?,
-            None => false,
-        };
-        let filter: StatementFilter = (id, (start, end), (effective, newest, complete));
-        let dated = if effective { DateBasis::Effective } else { DateBasis::Posted };
-        let list =
-            List { of: ListOf::Entries((id, dated)), newest, since: start, until: end, from, limit: paging.limit };
-        let (pages, next) = self.read_account_list(list, until).await?;
-        let rows = self.entries(&ledger, id, pages, until).await?;
-        let balance = |date| self.client.balance_at(id, date, dated, until.left());
-        let balances =
-            async { Ok::<_, Error>(tokio::try_join!(balance(Some(start.unwrap_or_default())), balance(end))?) };
-        let updates = async {
-            match paging.cursor {
-                None => self.updates_page(&ledger, (id, (start, end), newest), None, paging.limit, until).await,
-                Some(_) => Ok(Page { rows: Vec::new(), next: None }),
-            }
-        };
-        let ((opening, closing), updates) = tokio::try_join!(balances, updates)?;
-        let [opening, closing] = [opening, closing].map(|amounts| Amount::signed(amounts.balance(), ledger.scale));
-        // A payment may have arrived since the entries were read. So if this page has the period's newest entry, take
-        // the closing balance from that.
-        let last = if newest {
-            rows.first().filter(|_| paging.cursor.is_none())
-        } else {
-            rows.last().filter(|_| next.is_none())
-        };
-        let closing = last.map_or(closing, |entry| entry.balance);
-        Ok(Statement {
-            ledger,
-            opening,
-            closing,
-            complete,
-            page: page(rows, CursorKind::Statement, &filter, next),
-            updates,
-        })
-    }
-
     /// A page of the changes of an account's freeze, limit and metadata in a period, each with its user.
     /// `period.effective` is ignored. Forced transfers are marked in the statement instead. Cursors survive moves.
     ///
@@ -409,15 +332,38 @@ impl Books {
         self.updates_page(&ledger, filter, from, paging.limit, until).await
     }
 
-    async fn updates_page(
+    /// Who has changed the settings of a defined ledger, or closed its periods, newest first.
+    ///
+    /// # Errors
+    /// [`Code::NoSuchLedger`]; [`Code::Invalid`] for a cursor of another list.
+    pub async fn ledger_updates(
         &self,
-        ledger: &Ledger,
-        filter: UpdatesFilter,
+        ledger: &LedgerRef,
+        paging: &Paging,
+        deadline: Option<Duration>,
+    ) -> Result<Page<model::UpdateRecord>, Error> {
+        let until = self.until(deadline);
+        let ledger = self.resolve(ledger, until).await?;
+        let definition = AccountId::of_ledger(ledger.number);
+        let filter: UpdatesFilter = (definition, (None, None), true);
+        let (given, from) = decode_paging(paging, CursorKind::Updates)?;
+        if given.unwrap_or(filter) != filter {
+            return Err(cursor_mismatch());
+        }
+        if ledger.name.is_none() {
+            return Ok(Page { rows: Vec::new(), next: None });
+        }
+        let (rows, next) = self.read_updates(filter, from, paging.limit, until).await?;
+        Ok(page(rows, CursorKind::Updates, &filter, next))
+    }
+
+    async fn read_updates(
+        &self,
+        (id, (since, end), newest): UpdatesFilter,
         from: Option<model::ListCursor>,
         limit: u32,
         until: CallDeadline,
-    ) -> Result<Page<ControlsChange>, Error> {
-        let (id, (since, end), newest) = filter;
+    ) -> Result<(Vec<model::UpdateRecord>, Option<model::ListCursor>), Error> {
         let list = List { of: ListOf::Updates(id), newest, since, until: end, from, limit };
         let (pages, next) = self.read_account_list(list, until).await?;
         let mut found = Vec::new();
@@ -425,6 +371,18 @@ impl Books {
             let ListedRows::Updates(rows) = rows else { return Err(unexpected_response()) };
             found.extend(rows.into_iter().filter(|update| !update.updated.only_forces()));
         }
+        Ok((found, next))
+    }
+
+    pub(super) async fn updates_page(
+        &self,
+        ledger: &Ledger,
+        filter: UpdatesFilter,
+        from: Option<model::ListCursor>,
+        limit: u32,
+        until: CallDeadline,
+    ) -> Result<Page<ControlsChange>, Error> {
+        let (found, next) = self.read_updates(filter, from, limit, until).await?;
         let transactions: Vec<TxnId> = found.iter().map(|update| update.transaction).collect();
         let titles = self.titles(&transactions, until.left()).await?;
         let rows = found.into_iter().map(|update| {
@@ -432,42 +390,6 @@ impl Books {
             ControlsChange::of(ledger, update, name)
         });
         Ok(page(rows.collect(), CursorKind::Updates, &filter, next))
-    }
-
-    async fn entries(
-        &self,
-        ledger: &Ledger,
-        account: AccountId,
-        pages: Vec<ListedRows>,
-        until: CallDeadline,
-    ) -> Result<Vec<Entry>, Error> {
-        let mut rows = Vec::new();
-        for found in pages {
-            let ListedRows::Entries(found) = found else { return Err(unexpected_response()) };
-            rows.extend(found);
-        }
-        let others: Vec<AccountId> = rows.iter().map(|row| row.other).collect();
-        let transactions: Vec<TxnId> = rows.iter().filter_map(|row| row.transaction).collect();
-        let (others, titles) =
-            tokio::try_join!(self.names(&others, until.left()), self.titles(&transactions, until.left()))?;
-        let entries = rows.iter().zip(others).map(|(row, other)| {
-            let title = row.transaction.and_then(|txn| titles.get(&txn));
-            let payer = if row.is_debit { account } else { row.other };
-            Entry {
-                at: row.at,
-                effective_at: Some(row.effective_at).filter(|date| *date != Date(0)),
-                transaction: title.map(|title| title.name.clone()),
-                id: row.transfer,
-                other,
-                amount: Amount::signed(Balance { negative: row.is_debit, magnitude: row.amount }, ledger.scale),
-                balance: Amount::signed(row.balance(), ledger.scale),
-                code: row.code,
-                forced: title.is_some_and(|title| title.forced.contains(&payer)),
-                reference: title.and_then(|title| title.reference.clone()),
-                metadata: title.map(|title| title.metadata.clone()).unwrap_or_default(),
-            }
-        });
-        Ok(entries.collect())
     }
 
     /// The named transactions that match a filter and that the user may see, newest first. The first page has

@@ -53,12 +53,14 @@
 //! most payments involve one group fewer.
 
 mod accounts;
+mod calendars;
 mod events;
 mod ledgers;
 mod lists;
 mod pay;
 mod periods;
 mod reports;
+mod statements;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -67,24 +69,27 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-pub use drachma_types::model::{AccountName, Freeze, LedgerDefinition, LedgerName, NameError, TxnName};
+pub use drachma_types::model::{
+    AccountName, Freeze, LedgerDefinition, LedgerName, LedgerSetting, NameError, TxnName, UpdateRecord,
+};
 pub use drachma_types::model::{
     AccountSelector, AccountType, CHART_LIMIT, Chart, ChartError, ChartLine, GroupBy, Pattern,
 };
-pub use drachma_types::time::{Date, DateBasis};
+pub use drachma_types::time::{Date, DateBasis, GivenDate};
 
 pub use drachma_payments::{
-    Account, AccountRef, Action, Amount, Amounts, Bound, Cancellation, Check, Code, Create, CreateOutcome, Culprit,
-    Cursor, CursorKind, Details, Effect, Entry, Error, Hold, HoldState, LEGS_LIMIT, Ledger, LedgerRef, Leg, Line,
-    METADATA_ENTRIES_LIMIT, METADATA_FILTERS_LIMIT, METADATA_LIMIT, Measure, OpenHold, Outcomes, PAGE_LIMIT, Page,
-    Paging, Payment, Period, Quantity, REFERENCE_LIMIT, REVERSALS_LIMIT, Read, ReadValue, Receipt, ReceiptKind,
+    Account, AccountRef, Action, Amount, Amounts, Bound, Calendar, Cancellation, Check, Code, Create, CreateOutcome,
+    Culprit, Cursor, CursorKind, Details, Effect, Entry, Error, Hold, HoldState, LEGS_LIMIT, Ledger, LedgerRef, Leg,
+    Line, METADATA_ENTRIES_LIMIT, METADATA_FILTERS_LIMIT, METADATA_LIMIT, Measure, OpenHold, Outcomes, PAGE_LIMIT,
+    Page, Paging, Payment, Period, Quantity, REFERENCE_LIMIT, REVERSALS_LIMIT, Read, ReadValue, Receipt, ReceiptKind,
     Refusal, Rule, Statement, Sum, Sums, Title, TransactionFilter, Transactions, TrialBalance, Write, reference,
     with_home,
 };
-pub use drachma_payments::{AccountUpdate, Controls, ControlsChange, METADATA_KEY_LIMIT, Metadata};
+pub use drachma_payments::{AccountUpdate, Controls, ControlsChange, METADATA_KEY_LIMIT, Metadata, STATEMENT_LIMIT};
 pub use drachma_payments::{Event, EventBatch, EventContent, EventId, EventKind, EventLookupResults, EventLookups};
 pub use drachma_payments::{Figures, Report, ReportLine, ReportRequest};
 pub use events::{EventPage, Events};
+pub use statements::WholeStatement;
 
 use crate::Client;
 
@@ -97,6 +102,8 @@ type Cache = HashMap<LedgerRef, (Ledger, Option<Instant>)>;
 pub struct Books {
     client: Client,
     ledgers: Arc<Mutex<Cache>>,
+    /// The time zones of ledgers that have one. A ledger without one may get it at any time.
+    time_zones: Arc<Mutex<HashMap<u32, String>>>,
     /// Limits the records that are read at once after conflicts: a small request may conflict with a large one.
     conflicts: Arc<Semaphore>,
 }
@@ -104,7 +111,12 @@ pub struct Books {
 impl Books {
     /// The books that this client's user may see.
     pub fn new(client: Client) -> Books {
-        Books { client, ledgers: Arc::default(), conflicts: Arc::new(Semaphore::new(pay::RECORDS_AT_ONCE)) }
+        Books {
+            client,
+            ledgers: Arc::default(),
+            time_zones: Arc::default(),
+            conflicts: Arc::new(Semaphore::new(pay::RECORDS_AT_ONCE)),
+        }
     }
 
     /// The client, for raw calls.
@@ -160,7 +172,7 @@ fn calls_can_be_sent(
             books.set_closed(ledger, account, true, None).await,
             books.read(&[], None).await,
         );
-        let _ = (books.close_period(ledger, Date(1), None).await, books.keep_totals(ledger, None).await);
+        let _ = (books.close_period(ledger, Date(1), None).await, books.preview_closing(ledger, Date(1), None).await);
         let _ = (books.accounts(ledger, None, paging, None).await, books.holds(ledger, account, paging, None).await);
         let _ = (
             books.statement(ledger, account, Period::default(), paging, None).await,
@@ -171,6 +183,6 @@ fn calls_can_be_sent(
         let _ = books.accounts_by_name(ledger, None, None, paging, None).await;
         let _ = books.metadata(ledger, account, None).await;
         let _ = books.updates(ledger, account, Period::default(), paging, None).await;
-        let _ = books.account_at(ledger, account, Date(0), None).await;
+        let _ = books.account_at(ledger, account, Date(0), DateBasis::Posted, None).await;
     }
 }

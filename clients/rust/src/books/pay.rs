@@ -12,7 +12,7 @@ use drachma_types::message::level::Level;
 use drachma_types::model::{RecordReply, Transaction, TxnName};
 use tokio::sync::SemaphorePermit;
 
-use super::{Books, CallDeadline, Cancellation, Date, Details, Error, LedgerRef, Line, Payment, Receipt};
+use super::{Books, CallDeadline, Cancellation, Code, Date, Details, Error, LedgerRef, Line, Payment, Receipt};
 use crate::backoff::{Backoff, random};
 use crate::batch::join_all;
 use crate::history::{Invocation, RecordEnd};
@@ -21,6 +21,8 @@ use crate::{Status, TransactionAnswer, single, transaction};
 
 /// Maximum number of payments of a batch that are in progress at once.
 const MAX_CONCURRENT_PAYMENTS: usize = 1024;
+/// How long a denied call waits for the user's rights, to explain the denial.
+const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of records in memory while only their names are wanted.
 pub(super) const RECORDS_AT_ONCE: usize = 128;
 
@@ -49,6 +51,9 @@ impl<'a> Driver<'a> {
                 let done = transaction::transact(&client.inner, transaction, until.0).await;
                 recording.end_transaction(&done);
                 let TransactionAnswer { status, replayed, decision, .. } = done;
+                if status == Status::Denied {
+                    return Err(Box::pin(self.books.denial(transaction, until)).await);
+                }
                 DriverResponse::Transacted { status, replayed, decision }
             }
             DriverRequest::Record(name) => Box::pin(self.record(name)).await?,
@@ -64,6 +69,9 @@ impl<'a> Driver<'a> {
                 DriverResponse::Outcomes(Box::pin(client.outcomes(&ids, until.left())).await?)
             }
             DriverRequest::Holds(ids) => DriverResponse::Holds(Box::pin(client.holds(&ids, until.left())).await?),
+            DriverRequest::TimeZones(ledgers) => {
+                DriverResponse::TimeZones(Box::pin(self.books.time_zones(ledgers, until.left())).await?)
+            }
             DriverRequest::Titles(ids) => {
                 DriverResponse::Titles(Box::pin(self.books.titles(&ids, until.left())).await?)
             }
@@ -87,7 +95,7 @@ impl Books {
     /// called.
     ///
     /// # Errors
-    /// See [`Error`]. [`Code::NoSuchTransaction`](super::Code::NoSuchTransaction) if the earlier payment has no record
+    /// See [`Error`]. [`Code::NoSuchTransaction`] if the earlier payment has no record
     /// yet. If it has one of the wrong kind, or was rejected, this one is rejected with `not_a_hold` or
     /// `not_reversible`.
     pub async fn pay(&self, name: &TxnName, payment: &Payment, deadline: Option<Duration>) -> Result<Receipt, Error> {
@@ -117,6 +125,23 @@ impl Books {
             results.extend(join_all(calls).await);
         }
         results
+    }
+
+    /// The error of a transaction that was denied. A group gives no reason, so this asks for the user's rights.
+    pub(super) async fn denial(&self, transaction: &Transaction, until: CallDeadline) -> Error {
+        let timeout = until.left().map_or(EXPLAIN_TIMEOUT, |left| left.min(EXPLAIN_TIMEOUT));
+        match self.client.grant(timeout).await {
+            Ok(grant) => Error::refused(Code::Denied, transaction.explain_denial(&grant)),
+            Err(_) => Error::refused(Code::Denied, "the user lacks the rights for this request"),
+        }
+    }
+
+    /// Sends a transaction with a raw id, and turns a denial into an error that explains it.
+    pub(super) async fn transact(&self, transaction: &Transaction, until: CallDeadline) -> Result<Status, Error> {
+        match self.client.transact(transaction, until.left()).await.status {
+            Status::Denied => Err(self.denial(transaction, until).await),
+            status => Ok(status),
+        }
     }
 
     async fn pay_of_batch(&self, name: &TxnName, payment: &Payment, until: CallDeadline) -> Result<Receipt, Error> {
@@ -170,7 +195,7 @@ impl Books {
     /// Forces a final outcome for a name: if it has none, nothing will ever commit under it. This is no refund.
     ///
     /// # Errors
-    /// [`Code::Denied`](super::Code::Denied), or [`Error::Unknown`]: then call it again.
+    /// [`Code::Denied`], or [`Error::Unknown`]: then call it again.
     pub async fn cancel(&self, name: &TxnName, deadline: Option<Duration>) -> Result<Cancellation, Error> {
         let txn = self.txn(name);
         let call = |deadline, _: Epoch| Call::Cancel(CancelCall { txn, deadline, name: Some(name.clone()) });
@@ -182,13 +207,16 @@ impl Books {
             result => result.unwrap_or(Err(Status::Unknown)),
         };
         recording.end_cancel(outcome);
+        if outcome == Err(Status::Denied) {
+            return Err(self.denial(&Transaction::default().named(name.clone()), self.until(deadline)).await);
+        }
         Ok(outcome?.into())
     }
 
     /// The record of a name, also of a rejected or cancelled one, with the state of its hold and its reversals.
     ///
     /// # Errors
-    /// [`Code::NoSuchTransaction`](super::Code::NoSuchTransaction), which is not final: only [`Books::cancel`] makes
+    /// [`Code::NoSuchTransaction`], which is not final: only [`Books::cancel`] makes
     /// sure that a name never commits.
     pub async fn get(&self, name: &TxnName, deadline: Option<Duration>) -> Result<Details, Error> {
         let mut lookup = Lookup::new(name);

@@ -3,30 +3,23 @@
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 
-use drachma_payments::{PeriodAnswer, PeriodCloser, PeriodMachine, PeriodQuestion, TotalsWriter};
+use drachma_payments::{ClosingRequester, PeriodAnswer, PeriodMachine, PeriodQuestion, check_closing_date};
 use drachma_types::ids::AccountId;
-use drachma_types::model::{Operation, Reply};
+use drachma_types::model::{ClosingRequest, Operation, PeriodFence, Permission, Reply, UserName};
 
-use super::{Books, CallDeadline, Code, CreateOutcome, Date, Error, Ledger, LedgerRef};
-use crate::all_groups::refresh_from_all_leaders;
+use super::{
+    Books, CallDeadline, Code, CreateOutcome, Date, DateBasis, Error, GroupBy, Ledger, LedgerRef, Report, ReportRequest,
+};
 use crate::backoff::Backoff;
-use crate::{Status, cut, new_id, report, single};
-
-/// Names the missing role in a denial, which a group does not do.
-fn needs_manager(error: Error) -> Error {
-    match error.code() {
-        Some(Code::Denied) => Error::refused(Code::Denied, "the user needs the role manager in this ledger"),
-        _ => error,
-    }
-}
+use crate::{Status, new_id, report, single};
 
 impl Books {
-    /// Closes a defined ledger's periods before a date, for good. Transfers with an earlier effective date are then
-    /// rejected with `period_closed`, and reports and statements by effective dates can be complete. Needs a manager of
-    /// the ledger, and every group. No payment waits for it. Call [`Books::keep_totals`] afterwards, to make reports of
-    /// the period fast.
+    /// Closes a defined ledger's periods before a date, for good, and keeps its chart and totals. Transfers with an
+    /// earlier effective date are then rejected with `period_closed`, and reports and statements by effective dates can
+    /// be complete. Needs the permission `books`, every group, and the time of a few [reports](Books::report). No
+    /// payment waits for it.
     ///
-    /// Repeating it is harmless. After [`Error::Unknown`], do repeat it: some groups may reject such transfers already.
+    /// Once the cluster has accepted the closing, it finishes it even if this call ends. Repeating it is harmless.
     ///
     /// # Errors
     /// [`Code::Invalid`] for a date in the future;
@@ -38,24 +31,54 @@ impl Books {
         deadline: Option<Duration>,
     ) -> Result<CreateOutcome<Date>, Error> {
         let until = self.until(deadline);
-        let ledger = self.resolve(ledger, until).await?;
-        let shards = self.client.inner.router.map().0.map.owners.len();
-        let closer = PeriodCloser::new(shards, ledger.number, before, report::today(), new_id());
-        let is_new = self.drive(closer, until).await.map_err(needs_manager)?;
-        Ok(CreateOutcome { value: before, is_new })
+        let ledger = self.resolve(ledger, until).await?.number;
+        let by = self.bookkeeper(ledger, until).await?;
+        let requester = ClosingRequester::new(PeriodFence { ledger, before }, by, report::today(), new_id());
+        Ok(CreateOutcome { value: before, is_new: self.drive(requester, until).await? })
     }
 
-    /// Computes the totals of the ledger's chart at its last closing, and stores them. A report by chart and effective
-    /// dates between two such closings then reads two keys. Returns false if the ledger has no chart or no closing.
-    /// Needs a manager of the ledger, and as much time as a [report](Books::report). Repeat it after a change of what
-    /// the chart's lines select.
+    /// Checks a closing without making it. Returns the figures that it would make final, and their request: those since
+    /// the last closing, by the ledger's chart or else by code.
     ///
     /// # Errors
-    /// As [`Books::report`].
-    pub async fn keep_totals(&self, ledger: &LedgerRef, deadline: Option<Duration>) -> Result<bool, Error> {
+    /// As [`Books::close_period`] and [`Books::report`].
+    pub async fn preview_closing(
+        &self,
+        ledger: &LedgerRef,
+        before: Date,
+        deadline: Option<Duration>,
+    ) -> Result<(ReportRequest, Report), Error> {
         let until = self.until(deadline);
-        let ledger = self.resolve(ledger, until).await?;
-        self.drive(TotalsWriter::new(ledger.number, new_id()), until).await.map_err(needs_manager)
+        self.bookkeeper(self.resolve(ledger, until).await?.number, until).await?;
+        let unfinished = self.closing_before(ledger, until.left()).await?;
+        let since = self.closed_before(ledger, until.left()).await?.max(unfinished);
+        check_closing_date(before, since.unwrap_or_default(), report::today())?;
+        let by = if self.chart(ledger, until.left()).await?.is_some() { GroupBy::Chart } else { GroupBy::Code };
+        let request =
+            ReportRequest { since, until: Some(before), dates: DateBasis::Effective, ..ReportRequest::new(by) };
+        let report = self.report(ledger, &request, until.left()).await?;
+        Ok((request, report))
+    }
+
+    /// This client's user, who must be allowed to close the ledger's periods.
+    async fn bookkeeper(&self, ledger: u32, until: CallDeadline) -> Result<Option<UserName>, Error> {
+        let grant = self.client.grant(until.left().unwrap_or_default()).await.map_err(|_| Status::Unavailable)?;
+        if !grant.has_in_ledger(Permission::Books, ledger) {
+            return Err(Error::refused(Code::Denied, "the user lacks the permission `books` in this ledger"));
+        }
+        Ok(grant.user().cloned())
+    }
+
+    /// The date of the ledger's closing that the cluster has accepted and not finished yet, if there is one.
+    ///
+    /// # Errors
+    /// As [`Books::ledger`].
+    pub async fn closing_before(&self, ledger: &LedgerRef, deadline: Option<Duration>) -> Result<Option<Date>, Error> {
+        let until = self.until(deadline);
+        let key = ClosingRequest::key(self.resolve(ledger, until).await?.number);
+        let replies = self.client.query(&[Operation::Get(key.clone())], until.left()).await?;
+        let [Reply::Value(value)] = &replies[..] else { return Err(Status::Unknown.into()) };
+        Ok(value.as_ref().and_then(|value| ClosingRequest::from_entry(&key, value)).map(|request| request.fence.before))
     }
 
     /// The date before which a ledger's periods are closed, if any are.
@@ -108,15 +131,12 @@ impl Books {
                 let value = |reply| if let Reply::Value(value) = reply { Ok(value) } else { Err(Status::Unknown) };
                 PeriodAnswer::Keys(replies.into_iter().map(value).collect::<Result<_, _>>()?)
             }
-            PeriodQuestion::Leaders(question) => {
-                PeriodAnswer::Leaders(cut::ask_all_leaders(&client.inner, &question, until.0).await?)
-            }
-            PeriodQuestion::Remap if until.has_passed() => return Err(Status::Unknown.into()),
-            PeriodQuestion::Remap => {
+            PeriodQuestion::Pause if until.has_passed() => return Err(Status::Unknown.into()),
+            PeriodQuestion::Pause => {
                 single::pause(backoff, until.0).await;
-                refresh_from_all_leaders(&client.inner, until.0).await?;
-                PeriodAnswer::Remapped
+                PeriodAnswer::Paused
             }
+            PeriodQuestion::Scan(scan) => PeriodAnswer::Scanned(self.scan_rows(scan, until.left()).await?),
             PeriodQuestion::Sums(request) => PeriodAnswer::Sums(client.report(&request, until.left()).await?),
             PeriodQuestion::Transact(transaction) => {
                 PeriodAnswer::Transacted(client.transact(&transaction, until.left()).await.status)

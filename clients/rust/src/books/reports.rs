@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use drachma_payments::{ReportMachine, stored_chart};
-use drachma_types::model::{Operation, Reason, Reply};
+use drachma_payments::{ReportMachine, stored_chart, stored_closing};
+use drachma_types::model::{Key, Operation, Reason, Reply, Scan, Value};
+use drachma_types::stream::closing::KeptClosing;
+use drachma_types::time::Date;
 
 use super::{Books, Chart, Code, Error, LedgerRef, Report, ReportRequest};
 use crate::{ReportError, ReportFailure, Status, new_id};
@@ -22,8 +24,8 @@ impl From<ReportFailure> for Error {
 impl Books {
     /// The sums of a ledger's accounts in a period, at one cut through all groups, which includes everything that was
     /// acknowledged before the call. It reads all accounts and the postings since the period's start, so a large ledger
-    /// needs a long deadline. No payment waits for it, and dropping the call ends the work. Between two closings it
-    /// uses their [kept totals](Books::keep_totals).
+    /// needs a long deadline. No payment waits for it, and dropping the call ends the work. A closed period uses
+    /// the chart and the totals of its [closing](Books::kept_closing).
     ///
     /// # Errors
     /// [`Code::NoSuchChart`], [`Code::TooManyLines`], [`Code::ReportFailed`]; [`Code::Invalid`] for a request that
@@ -39,8 +41,8 @@ impl Books {
         self.drive(ReportMachine::new(ledger, request.clone()), until).await
     }
 
-    /// Replaces the chart of accounts of a defined ledger. Needs a manager of the ledger. It regroups all reports, also
-    /// those of the past, and changes no account.
+    /// Replaces the chart of accounts of a defined ledger. Needs a manager of the ledger. It regroups the reports of
+    /// open periods, and changes no account.
     ///
     /// # Errors
     /// [`Code::Invalid`] if the group has no space for more keys.
@@ -50,9 +52,9 @@ impl Books {
         if ledger.name.is_none() {
             return Err(Error::refused(Code::NoSuchLedger, format!("ledger {ledger} is not defined; define it first")));
         }
-        let answer = self.client.transact(&chart.put(new_id(), ledger.number), until.left()).await;
+        let status = self.transact(&chart.put(new_id(), ledger.number), until).await?;
         let invalid = |detail: &str| Err(Error::refused(Code::Invalid, detail));
-        match answer.status {
+        match status {
             Status::Committed => Ok(()),
             Status::Rejected(Reason::KeyBytesLimit) => {
                 invalid("the group or your share is full: raise [limits] key_bytes")
@@ -61,10 +63,30 @@ impl Books {
         }
     }
 
+    /// What a ledger's first closing with this date or a later one has kept.
+    ///
+    /// # Errors
+    /// [`Code::ReportFailed`] if it is unreadable.
+    pub async fn kept_closing(
+        &self,
+        ledger: u32,
+        since: Date,
+        deadline: Option<Duration>,
+    ) -> Result<Option<KeptClosing>, Error> {
+        stored_closing(&self.scan_rows(KeptClosing::first_since(ledger, since), deadline).await?)
+    }
+
+    pub(super) async fn scan_rows(&self, scan: Scan, deadline: Option<Duration>) -> Result<Vec<(Key, Value)>, Error> {
+        match self.client.query(&[Operation::Scan(scan)], deadline).await?.pop() {
+            Some(Reply::Rows(found)) => Ok(found.rows),
+            _ => Err(Status::Unknown.into()),
+        }
+    }
+
     /// A ledger's chart of accounts, if it has one.
     ///
     /// # Errors
-    /// [`Code::NoSuchChart`] if a manager has written something else into its key.
+    /// [`Code::NoSuchChart`] if this version cannot read it.
     pub async fn chart(&self, ledger: &LedgerRef, deadline: Option<Duration>) -> Result<Option<Chart>, Error> {
         let until = self.until(deadline);
         let ledger = self.resolve(ledger, until).await?;

@@ -253,7 +253,7 @@ impl Fetcher {
         ReaderState::new(reader, None)
     }
 
-    /// Checks that the stream has the transaction before a cursor. A user who may not read everything can only check
+    /// Checks that the stream has the transaction before a cursor. A user who could not make a backup can only check
     /// its timestamp.
     pub(super) async fn prove(&mut self, cursor: ChangeCursor) -> Result<(), ChangesError> {
         if !cursor.needs_proof() {
@@ -264,7 +264,7 @@ impl Fetcher {
         let lost = ChangesError::Cursor(CursorError::Lost);
         let through = ChangeCursor::through(cursor.cluster, at);
         let is_exact =
-            cursor != through && self.client.grant(GROUP_TIMEOUT).await.is_ok_and(|grant| grant.reads_everything());
+            cursor != through && self.client.grant(GROUP_TIMEOUT).await.is_ok_and(|grant| grant.sees_digests());
         let cursor = if is_exact { cursor } else { through };
         let filter = if is_exact { ChangeFilter::LEDGER } else { ChangeFilter::NONE };
         let mut reading = self.search(at..Timestamp(at.0.checked_add(1).ok_or(lost.clone())?), filter);

@@ -57,8 +57,15 @@ async fn a_report_begins_on_a_read_only_member_and_continues_on_any_replica_with
     fake.map.lock().unwrap().groups = vec![members];
     client.refresh_map(Duration::from_secs(10)).await;
     let grouping = Grouping { by: GroupBy::Code, pattern: None, chart: Vec::new(), only: None };
-    let request =
-        SumsRequest { ledger: 1, grouping, since: None, until: None, dated: DateBasis::Posted, balances: true };
+    let request = SumsRequest {
+        ledger: 1,
+        grouping,
+        since: None,
+        until: None,
+        dated: DateBasis::Posted,
+        balances: true,
+        closing_code: None,
+    };
     let summed = client.report(&request, None).await.unwrap();
     assert_eq!((summed.cut, summed.lines[&LineKey::Code(1)].during.debits.low), (Timestamp(6), 4));
     assert_eq!(asked.lock().unwrap()[0], 4);

@@ -18,13 +18,16 @@ from ._requests import account_path, checked_name, ledger_path, transaction_path
 from ._types import (
     Account,
     Amount,
+    Chart,
     ChartLine,
     ClosedPeriod,
     Data,
+    DateOrTime,
     Details,
     Extras,
     Filter,
     Ledger,
+    LedgerUpdate,
     Leg,
     OpenHold,
     Payment,
@@ -72,7 +75,7 @@ class Books:
         - `writes`: `drachma.Put`, `Delete`, `Append` and `Add`.
         - `reference`: your own text for `search`.
         - `metadata`: up to 4 KiB of text. It can never be erased, so keep personal data out of it.
-        - `effective_at`: the date for which it counts; needs the role `importer`.
+        - `effective_at`: the date for which it counts; needs the permission `backdate`.
         """
         return await self._pay(name, "payment", None, requests.payment(transfers, extras), timeout)
 
@@ -84,11 +87,12 @@ class Books:
         transfers: Sequence[Leg] = (),
         *,
         full: bool = False,
+        force: bool = False,
         timeout: Timeout = None,
         **extras: Unpack[Extras],
     ) -> Receipt:
         """Posts the hold `of`, in `full` or by one amount for each held transfer, and releases the rest. As `pay`."""
-        body = requests.with_amounts(requests.payment(transfers, extras), amounts, full)
+        body = requests.with_amounts(requests.payment(transfers, extras), amounts, full, force)
         return await self._pay(name, "capture", of, body, timeout)
 
     async def release(
@@ -105,14 +109,16 @@ class Books:
         transfers: Sequence[Leg] = (),
         *,
         full: bool = False,
+        force: bool = False,
         timeout: Timeout = None,
         **extras: Unpack[Extras],
     ) -> Receipt:
         """Pays back the payment or capture `of`, by one amount for each posted transfer. As `pay`.
 
         `full=True` pays back all that is left instead. All reversals of a transfer together never exceed it.
+        `force=True` makes it a chargeback, which commits even if a payer lacks the money or is frozen.
         """
-        body = requests.with_amounts(requests.payment(transfers, extras), amounts, full)
+        body = requests.with_amounts(requests.payment(transfers, extras), amounts, full, force)
         return await self._pay(name, "reversal", of, body, timeout)
 
     async def _pay(self, name: str, kind: str, of: Any, body: api.AmountsRequest, timeout: Timeout) -> Receipt:
@@ -195,12 +201,17 @@ class Books:
 
     # Ledgers
 
-    async def define(self, name: str, *, scale: int, number: int | None = None, timeout: Timeout = None) -> Ledger:
+    async def define(
+        self, name: str, *, scale: int, number: int | None = None, time_zone: str | None = None, timeout: Timeout = None
+    ) -> Ledger:
         """Gives a ledger its name and scale, for good. Needs a manager of all ledgers. Repeating it is harmless.
 
         It gets an unused number. If you give a `number`, the raw accounts that have it become the ledger's.
+        `time_zone` is the IANA zone of its plain dates, by default UTC. A ledger from version 0.3.0 may get it once.
         """
         body: api.LedgerRequest = {"scale": scale} if number is None else {"scale": scale, "number": number}
+        if time_zone is not None:
+            body["time_zone"] = time_zone
         return await self._send("PUT", ledger_path(name), responses.ledger, timeout, body)
 
     async def ledger(self, ledger: str | int, timeout: Timeout = None) -> Ledger:
@@ -211,22 +222,32 @@ class Books:
         """The defined ledgers that the user may read, by name."""
         return sorted([it async for it in self._list("/ledgers", responses.ledger, timeout)], key=str)
 
+    def ledger_updates(self, ledger: str | int, timeout: Timeout = None) -> AsyncIterator[LedgerUpdate]:
+        """Who has set a ledger's chart or time zone, or closed a period, newest first."""
+        return self._list(f"{ledger_path(ledger)}/updates", responses.ledger_update, timeout)
+
     async def trial_balance(self, ledger: str | int, timeout: Timeout = None) -> TrialBalance:
         """The posted debits and credits of a ledger by account code, at one moment. Reads all its accounts."""
         return await self._send("GET", f"{ledger_path(ledger)}/trial-balance", responses.trial_balance, timeout)
 
     # Reports
 
-    async def chart(self, ledger: str | int, timeout: Timeout = None) -> list[ChartLine]:
+    async def chart(self, ledger: str | int, timeout: Timeout = None) -> Chart:
         """A ledger's chart of accounts. Raises `Refused` with `no_such_chart` if it has none."""
         return await self._send("GET", f"{ledger_path(ledger)}/chart", responses.chart, timeout)
 
-    async def set_chart(self, ledger: str, lines: Sequence[ChartLine], timeout: Timeout = None) -> list[ChartLine]:
-        """Replaces a ledger's chart, also for the reports of past periods. Needs a manager.
+    async def set_chart(
+        self, ledger: str, lines: Sequence[ChartLine], timeout: Timeout = None, *, closing_code: int | None = None
+    ) -> Chart:
+        """Replaces a ledger's chart; closed periods keep theirs. Needs a manager.
 
-        An account belongs to the first of up to 200 lines that it matches.
+        An account belongs to the first of up to 200 lines that it matches. Transfers with `closing_code` are closing
+        entries, which do not count in a period's profit.
         """
-        return await self._send("PUT", f"{ledger_path(ledger)}/chart", responses.chart, timeout, requests.chart(lines))
+        body = requests.chart(lines)
+        if closing_code is not None:
+            body["closing_code"] = closing_code
+        return await self._send("PUT", f"{ledger_path(ledger)}/chart", responses.chart, timeout, body)
 
     async def report(
         self,
@@ -236,15 +257,16 @@ class Books:
         depth: int | None = None,
         match: str | None = None,
         line: str | None = None,
-        since: datetime | None = None,
-        until: datetime | None = None,
-        effective: bool = False,
+        since: DateOrTime | None = None,
+        until: DateOrTime | None = None,
+        effective: bool = True,
         balances: bool = True,
         recompute: bool = False,
         timeout: Timeout = None,
     ) -> Report:
-        """A ledger's sums from `since` to before `until`, in up to 10,000 lines; with `effective`, by effective dates.
+        """A ledger's sums from `since` to before `until`, in up to 10,000 lines.
 
+        - `effective=False` counts a transfer at the date of its posting, instead of at its effective date.
         - `by` says what a line is. The default is `chart`, or with `depth`, `name`.
         - `depth` joins the names that share so many of their first segments, which colons separate.
         - `match` selects accounts by a pattern with at most one `*`, such as `customer:*`.
@@ -257,19 +279,25 @@ class Books:
         query = {"by": by, "depth": depth, "match": match, "line": line, "balances": None if balances else "false"}
         query["recompute"] = "true" if recompute else None
         path, period = f"{ledger_path(ledger)}/report", requests.period(since, until, effective)
+        period["dates"] = None if effective else "posted"
         return await self._transport.send(Request("GET", path, responses.report, query | period, is_long=True), timeout)
 
     async def close_period(
-        self, ledger: str, before: datetime, *, keep_totals: bool = True, timeout: Timeout = None
+        self, ledger: str, before: DateOrTime, *, dry_run: bool = False, timeout: Timeout = None
     ) -> ClosedPeriod:
         """Closes a ledger's periods before a past date, for good. Needs a manager. Repeating it is harmless.
 
         Transfers with an earlier effective date are then rejected with `period_closed`. Raises `Refused` with
-        `already_closed` if a later date is closed. `keep_totals` takes as long as a `report`, so raise `timeout`.
+        `already_closed` if a later date is closed. `dry_run` only shows the moment and the figures. It takes as long as
+        a few reports, so raise `timeout`; the cluster finishes an accepted closing even if the call ends.
         """
-        path, body = f"{ledger_path(ledger)}/close-period", requests.closing(before, keep_totals)
+        path, body = f"{ledger_path(ledger)}/close-period", requests.closing(before, dry_run)
         request = Request("POST", path, responses.closed_period, body=body, is_long=True)
         return await self._transport.send(request, timeout)
+
+    async def closing_before(self, ledger: str | int, timeout: Timeout = None) -> datetime | None:
+        """The date of a closing that the cluster has accepted and not finished yet, if there is one."""
+        return await self._send("GET", f"{ledger_path(ledger)}/closing", responses.closing_before, timeout)
 
     async def closed_before(self, ledger: str | int, timeout: Timeout = None) -> datetime | None:
         """The date before which a ledger's periods are closed, if any are."""
@@ -296,15 +324,17 @@ class Books:
         ledger: str | int,
         name: str,
         *,
-        at: datetime | None = None,
+        at: DateOrTime | None = None,
+        effective: bool = False,
         metadata: bool = False,
         timeout: Timeout = None,
     ) -> Account:
         """An account, linearizably; with `at`, only the balance of everything that was posted before that date.
 
-        `metadata=True` adds its present metadata.
+        `effective=True` goes by effective dates instead. `metadata=True` adds its present metadata.
         """
         query = {"at": requests.date(at, "at"), "include": "metadata" if metadata else None}
+        query["dates"] = "effective" if effective else None
         return await self._send("GET", account_path(ledger, name), responses.account, timeout, None, **query)
 
     async def number(self, ledger: str | int, name: str, timeout: Timeout = None) -> int:
@@ -341,8 +371,8 @@ class Books:
         ledger: str | int,
         name: str,
         *,
-        since: datetime | None = None,
-        until: datetime | None = None,
+        since: DateOrTime | None = None,
+        until: DateOrTime | None = None,
         newest: bool = False,
         timeout: Timeout = None,
     ) -> AsyncIterator[TermsChange]:
@@ -355,8 +385,8 @@ class Books:
         ledger: str | int,
         name: str,
         *,
-        since: datetime | None = None,
-        until: datetime | None = None,
+        since: DateOrTime | None = None,
+        until: DateOrTime | None = None,
         effective: bool = False,
         newest: bool = False,
         cursor: str | None = None,
@@ -365,7 +395,7 @@ class Books:
     ) -> Statement:
         """Up to 1,000 of an account's posted transfers from `since` to before `until`, with the balances at both ends.
 
-        `effective` selects by effective dates. For the next page, pass the same arguments, and `next` as `cursor`.
+        `effective` goes by effective dates. For the next page, pass the same arguments, and `next` as `cursor`.
         """
         path = f"{account_path(ledger, name)}/entries"
         query = requests.period(since, until, effective) | {"order": "desc" if newest else None}
@@ -433,6 +463,7 @@ class BlockingBooks(Blocking):
     set_chart = blocking(Books.set_chart)
     report = blocking(Books.report)
     close_period = blocking(Books.close_period)
+    closing_before = blocking(Books.closing_before)
     closed_before = blocking(Books.closed_before)
     create = blocking(Books.create)
     account = blocking(Books.account)
@@ -440,6 +471,7 @@ class BlockingBooks(Blocking):
     set_closed = blocking(Books.set_closed)
     accounts = iterating(Books.accounts)
     holds = iterating(Books.holds)
+    ledger_updates = iterating(Books.ledger_updates)
     updates = iterating(Books.updates)
     statement = blocking(Books.statement)
     read = blocking(Books.read)

@@ -18,6 +18,7 @@ from ._types import (
     Bound,
     ChartLine,
     Data,
+    DateOrTime,
     Delete,
     Extras,
     Filter,
@@ -96,17 +97,19 @@ def account_path(ledger: str | int, name: str) -> str:
     return f"{ledger_path(ledger)}/accounts/{_segment(name, 'name')}"
 
 
-def date(moment: datetime | None, field: str) -> str | None:
+def date(moment: DateOrTime | None, field: str) -> str | None:
     return None if moment is None else _date(moment, field)
 
 
-def _date(moment: datetime, field: str) -> str:
+def _date(moment: DateOrTime, field: str) -> str:
+    if isinstance(moment, DateOrTime) and not isinstance(moment, datetime):
+        return moment.isoformat()
     if not isinstance(moment, datetime) or moment.utcoffset() is None:
-        raise _invalid("expected a datetime with a time zone", moment, field)
+        raise _invalid("expected a date, or a datetime with a time zone", moment, field)
     return moment.astimezone(timezone.utc).isoformat()
 
 
-def period(since: datetime | None, until: datetime | None, effective: bool) -> dict[str, object]:
+def period(since: DateOrTime | None, until: DateOrTime | None, effective: bool) -> dict[str, object]:
     """The query for a period."""
     return {"since": date(since, "since"), "until": date(until, "until"), "dates": "effective" if effective else None}
 
@@ -218,8 +221,12 @@ def _hold(it: Hold) -> api.NewHold:
     raise _invalid("a Hold has either seconds, or expires=False", it, "/hold")
 
 
-def with_amounts(body: api.AmountsRequest, amounts: Sequence[Amount] | None, full: bool) -> api.AmountsRequest:
+def with_amounts(
+    body: api.AmountsRequest, amounts: Sequence[Amount] | None, full: bool, force: bool
+) -> api.AmountsRequest:
     """The body of a capture or reversal."""
+    if force is not False:
+        body["force"] = force
     if full is True and amounts is None:
         body["full"] = True
     elif full is False and amounts is not None and not isinstance(amounts, str | bytes | bytearray):
@@ -298,9 +305,9 @@ def chart(lines: Sequence[ChartLine]) -> api.Chart:
     return {"lines": [line(index, it) for index, it in enumerate(lines)]}
 
 
-def closing(before: datetime, keep_totals: bool) -> api.ClosePeriodRequest:
+def closing(before: DateOrTime, dry_run: bool) -> api.ClosePeriodRequest:
     """The body of a closing."""
-    return {"before": _date(before, "/before"), "keep_totals": keep_totals}
+    return {"before": _date(before, "/before"), "dry_run": dry_run}
 
 
 def reads(accounts: Sequence[tuple[str, str]], keys: Sequence[Data], scans: Sequence[Scan]) -> api.ReadsRequest:

@@ -11,6 +11,7 @@ from .._errors import DrachmaError, Reason, Unavailable, Unknown, describe, fiel
 from ._types import (
     Account,
     AlreadyCommitted,
+    Chart,
     ChartLine,
     ClosedPeriod,
     Conflict,
@@ -20,6 +21,7 @@ from ._types import (
     Hold,
     HoldState,
     Ledger,
+    LedgerUpdate,
     Line,
     OpenHold,
     PaymentRejected,
@@ -61,7 +63,7 @@ def _amount_or_none(text: str | None) -> Decimal | None:
 
 
 def ledger(it: api.Ledger) -> Ledger:
-    return Ledger(None if it["name"].isdecimal() else it["name"], it["number"], it["scale"])
+    return Ledger(None if it["name"].isdecimal() else it["name"], it["number"], it["scale"], it["time_zone"])
 
 
 def account(it: api.Account) -> Account:
@@ -84,6 +86,8 @@ def account(it: api.Account) -> Account:
         spendable=_amount_or_none(it.get("spendable")),
         metadata=it.get("metadata"),
         metadata_truncated=it.get("metadata_truncated", False),
+        dates=it.get("dates"),
+        time_zone=it.get("time_zone"),
     )
 
 
@@ -194,7 +198,8 @@ def statement(page: api.Statement, _: bool) -> Statement:
 
     balances, entries = (Decimal(page["opening"]), Decimal(page["closing"])), tuple(map(entry, page["data"]))
     updates = tuple(map(terms_change, page.get("updates", ())))
-    return Statement(*balances, page["complete"], entries, page["next"], updates, "updates_next" in page)
+    dating = page["dates"], page["time_zone"]
+    return Statement(*balances, page["complete"], entries, page["next"], updates, "updates_next" in page, *dating)
 
 
 def trial_balance(body: api.TrialBalance) -> TrialBalance:
@@ -204,8 +209,9 @@ def trial_balance(body: api.TrialBalance) -> TrialBalance:
     return TrialBalance({it["code"]: sums(it) for it in body["codes"]}, sums(body))
 
 
-def chart(body: api.Chart) -> list[ChartLine]:
-    return [ChartLine(it["label"], it["type"], match=it.get("match"), code=it.get("code")) for it in body["lines"]]
+def chart(body: api.Chart) -> Chart:
+    lines = (ChartLine(it["label"], it["type"], match=it.get("match"), code=it.get("code")) for it in body["lines"])
+    return Chart(tuple(lines), body.get("closing_code"))
 
 
 def report(body: api.Report, _: bool) -> Report:
@@ -213,16 +219,40 @@ def report(body: api.Report, _: bool) -> Report:
         period = Decimal(it["debits"]), Decimal(it["credits"]), Decimal(it["change"])
         return _amount_or_none(it.get("opening")), *period, _amount_or_none(it.get("closing"))
 
+    def entries(row: api.Figures | api.ReportLine) -> Decimal | None:
+        return _amount_or_none(row.get("closing_entries"))
+
+    def total(row: api.Figures) -> Figures:
+        return Figures(*figures(row), closing_entries=entries(row))
+
     lines = (
-        ReportLine(*figures(it), it["label"], it.get("type"), it.get("match"), it.get("code")) for it in body["lines"]
+        ReportLine(
+            *figures(row),
+            row["label"],
+            row.get("type"),
+            row.get("match"),
+            row.get("code"),
+            closing_entries=entries(row),
+        )
+        for row in body["lines"]
     )
     totals = cast(dict[str, api.Figures], body["totals"])
     known = (name for name in api.ReportTotals.__annotations__ if name in totals)
-    return Report(tuple(lines), {name: Figures(*figures(totals[name])) for name in known}, body["complete"])
+    sums = {name: total(totals[name]) for name in known}
+    return Report(tuple(lines), sums, body["complete"], body["dates"], body["time_zone"])
 
 
 def closed_period(body: api.ClosedPeriod, _: bool) -> ClosedPeriod:
-    return ClosedPeriod(date(body["closed_before"]), body["totals_kept"])
+    preview = report(body["preview"], False) if "preview" in body else None
+    return ClosedPeriod(date(body["closed_before"]), body["time_zone"], preview)
+
+
+def ledger_update(row: api.LedgerUpdate) -> LedgerUpdate:
+    return LedgerUpdate(date(row["at"]), row.get("by"), row.get("setting"), _date_or_none(row.get("closed_before")))
+
+
+def closing_before(body: api.Closing) -> datetime | None:
+    return _date_or_none(body.get("closing_before"))
 
 
 def closed_before(body: api.Closing) -> datetime | None:

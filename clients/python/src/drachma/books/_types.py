@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
-from datetime import datetime
+from datetime import date, datetime
 from decimal import Decimal
 from typing import TYPE_CHECKING, TypedDict
 
@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 # An amount in a request. It has a point if its ledger has a scale; a `float` is refused.
 Amount = str | Decimal | int
+# A date in a request: the start of a day in the ledger's time zone, or a `datetime` with a time zone of its own.
+DateOrTime = date | datetime
 # A key or a value in a request. Text stands for its UTF-8 bytes.
 Data = bytes | str
 
@@ -42,8 +44,8 @@ class Leg:
     Give either `amount` or `sweep=True`. A sweep pays the available amount of `from_`, less the payment's other
     transfers from it; that account must have the rule `no_overdraft`. An amount of zero posts nothing.
 
-    `force=True` posts it even if `from_` lacks the money or is frozen. That needs the role `forcer`. A payment forces
-    all its transfers from an account, or none, and no hold.
+    `force=True` posts it even if `from_` lacks the money or is frozen. That needs the permission `force`. A payment
+    forces all its transfers from an account, or none, and no hold.
     """
 
     ledger: str
@@ -178,7 +180,7 @@ class Extras(TypedDict, total=False):
     writes: Sequence[Put | Append | Add | Delete]
     reference: str | None
     metadata: Mapping[str, str]
-    effective_at: datetime | None
+    effective_at: DateOrTime | None
 
 
 class Filter(TypedDict, total=False):
@@ -190,8 +192,8 @@ class Filter(TypedDict, total=False):
     text: str | None
     reference: str | None
     metadata: Mapping[str, str] | None
-    since: datetime | None
-    until: datetime | None
+    since: DateOrTime | None
+    until: DateOrTime | None
     effective: bool
     amount: Amount | None
     min_amount: Amount | None
@@ -213,6 +215,7 @@ class Ledger:
     name: str | None
     number: int
     scale: int
+    time_zone: str
 
     def amount(self, units: int) -> Decimal:
         """An amount in smallest units, as in the change stream, with exactly this ledger's scale."""
@@ -229,6 +232,7 @@ class Account:
     """An account. `held` is reserved by holds from it, and `incoming` by holds for it.
 
     With the rule `no_overdraft`, `spendable` is `available` plus `overdraft_limit`; with another, both are `None`.
+    A frozen or closed account has nothing spendable.
     For a past date there is only the `balance`, and `frozen` and the other amounts are `None`.
     """
 
@@ -251,6 +255,9 @@ class Account:
     # Only if it was asked for. Of more than 1,024 pairs, these are the first by key, and it is truncated.
     metadata: Mapping[str, str] | None = None
     metadata_truncated: bool = False
+    # Only for a past date: the dates by which the balance goes, and the ledger's time zone.
+    dates: str | None = None
+    time_zone: str | None = None
 
 
 @dataclass(frozen=True)
@@ -387,6 +394,8 @@ class Statement:
     next: str | None
     updates: tuple[TermsChange, ...] = ()
     updates_truncated: bool = False
+    dates: str = "posted"
+    time_zone: str = "UTC"
 
 
 @dataclass(frozen=True)
@@ -419,10 +428,19 @@ class ChartLine:
 
 
 @dataclass(frozen=True)
+class Chart:
+    """A chart of accounts. Transfers with its `closing_code` are closing entries."""
+
+    lines: tuple[ChartLine, ...]
+    closing_code: int | None
+
+
+@dataclass(frozen=True)
 class Figures:
     """The sums of a period. `opening` and `closing` are `None` in a report without balances.
 
     They and `change` are debits less credits for assets and expenses, and credits less debits for all else.
+    If the chart has a `closing_code`, `closing_entries` count in the balances, but not in the other sums.
     """
 
     opening: Decimal | None
@@ -430,6 +448,8 @@ class Figures:
     credits: Decimal
     change: Decimal
     closing: Decimal | None
+    _: KW_ONLY
+    closing_entries: Decimal | None = None
 
 
 @dataclass(frozen=True)
@@ -452,14 +472,27 @@ class Report:
     lines: tuple[ReportLine, ...]
     totals: Mapping[str, Figures]
     complete: bool
+    dates: str
+    time_zone: str
+
+
+@dataclass(frozen=True)
+class LedgerUpdate:
+    """A change of a `setting` (`chart`, `time_zone`, or an accepted `closing`), or else a finished closing."""
+
+    at: datetime
+    by: str | None
+    setting: str | None
+    closed_before: datetime | None
 
 
 @dataclass(frozen=True)
 class ClosedPeriod:
-    """A ledger's closing date, and whether the totals up to it were stored, which makes reports by chart fast."""
+    """A ledger's closing date and time zone. After a dry run, `preview` has the figures that would become final."""
 
     closed_before: datetime
-    totals_kept: bool
+    time_zone: str
+    preview: Report | None
 
 
 @dataclass(frozen=True)

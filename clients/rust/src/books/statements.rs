@@ -1,0 +1,295 @@
+//! Statements of accounts: by posting date or by effective date, in pages or as a whole.
+
+use std::time::Duration;
+
+use drachma_payments::{SortedStatement, StatementPosition};
+use drachma_types::ids::{AccountId, TxnId};
+use drachma_types::model::{Balance, LIST_LIMIT, List, ListCursor, ListOf, ListedRows, StatementEntry};
+use drachma_types::time::{Date, DateBasis};
+
+use super::lists::{agrees, check_period, cursor_mismatch, decode_paging, first_page, page, unexpected_response};
+use super::pay::RECORDS_AT_ONCE;
+use super::{
+    Account, AccountRef, Amount, Books, CallDeadline, Code, CursorKind, Entry, Error, Ledger, LedgerRef, Page, Paging,
+    Period, STATEMENT_LIMIT, Statement,
+};
+
+/// The filter in a statement's cursor: the account, `since` and `until`, `newest`, and whether its first page was
+/// complete.
+type StatementFilter = (AccountId, (Option<Date>, Option<Date>), (bool, bool));
+
+/// How long a statement by effective dates waits for the ledger's closing date. Without that, it is not complete.
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The entries that a statement has.
+#[derive(Clone, Copy)]
+struct Selection {
+    account: AccountId,
+    dates: DateBasis,
+    since: Option<Date>,
+    until: Option<Date>,
+    newest: bool,
+    complete: bool,
+}
+
+impl Selection {
+    fn filter(self) -> StatementFilter {
+        (self.account, (self.since, self.until), (self.newest, self.complete))
+    }
+
+    /// Its entries in the order of posting.
+    fn list(self) -> List {
+        List { since: self.since, until: self.until, ..first_page(ListOf::Entries((self.account, self.dates))) }
+    }
+}
+
+/// All entries of a period. Their texts may be large, so they are read a few entries at a time.
+pub struct WholeStatement {
+    /// As [`Statement::complete`].
+    pub complete: bool,
+    books: Books,
+    ledger: Ledger,
+    account: AccountId,
+    rows: std::vec::IntoIter<StatementEntry>,
+}
+
+impl WholeStatement {
+    /// The next entries; `None` after the last.
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] if a group does not respond. The next call then tries the same entries again.
+    pub async fn next_entries(&mut self, deadline: Option<Duration>) -> Result<Option<Vec<Entry>>, Error> {
+        let Some(rows) = self.rows.as_slice().chunks(RECORDS_AT_ONCE).next() else { return Ok(None) };
+        let entries = self.books.entries(&self.ledger, self.account, rows, self.books.until(deadline)).await?;
+        self.rows.nth(RECORDS_AT_ONCE - 1);
+        Ok(Some(entries))
+    }
+}
+
+impl Books {
+    /// A page of an account's posted transfers in a period, with its opening and closing balance. The first page also
+    /// has the period's [updates](Books::updates). Cursors survive moves.
+    ///
+    /// By effective date, all pages show the period as it was at the first. Each reads and sorts the whole period, so
+    /// ask for large pages.
+    ///
+    /// # Errors
+    /// [`Code::NoSuchAccount`]; [`Code::Invalid`] if the period ends before it begins; [`Code::TooManyLines`] for more
+    /// than [`STATEMENT_LIMIT`] entries by effective date.
+    pub async fn statement(
+        &self,
+        ledger: &LedgerRef,
+        account: &AccountRef,
+        period: Period,
+        paging: &Paging,
+        deadline: Option<Duration>,
+    ) -> Result<Statement, Error> {
+        let until = self.until(deadline);
+        let account = self.find_account(ledger, account, until).await?;
+        let dates = period.dates(paging.cursor.as_ref());
+        let (selection, (raw, balances)) = match dates {
+            DateBasis::Posted => {
+                let (filter, from) = decode_paging(paging, CursorKind::Statement)?;
+                let selection = self.select_entries(&account, period, dates, filter, until).await?;
+                (selection, self.posted_page(selection, from, paging.limit, until).await?)
+            }
+            DateBasis::Effective => {
+                let (filter, from) = decode_paging(paging, CursorKind::SortedStatement)?;
+                let selection = self.select_entries(&account, period, dates, filter, until).await?;
+                (selection, self.sorted_page(selection, from, paging.limit, until).await?)
+            }
+        };
+        let ledger = account.ledger;
+        let updates = async {
+            if paging.cursor.is_some() {
+                return Ok(Page { rows: Vec::new(), next: None });
+            }
+            let filter = (selection.account, (selection.since, selection.until), selection.newest);
+            self.updates_page(&ledger, filter, None, paging.limit, until).await
+        };
+        let (rows, updates) = tokio::try_join!(self.entries(&ledger, selection.account, &raw.rows, until), updates)?;
+        let [opening, closing] = balances.map(|balance| Amount::signed(balance, ledger.scale));
+        let page = Page { rows, next: raw.next };
+        Ok(Statement { ledger, dates, opening, closing, complete: selection.complete, page, updates })
+    }
+
+    /// All entries of a [statement](Books::statement), such as for a file.
+    ///
+    /// # Errors
+    /// As [`Books::statement`], but the limit also applies by posting date.
+    pub async fn whole_statement(
+        &self,
+        ledger: &LedgerRef,
+        account: &AccountRef,
+        period: Period,
+        deadline: Option<Duration>,
+    ) -> Result<WholeStatement, Error> {
+        let until = self.until(deadline);
+        let account = self.find_account(ledger, account, until).await?;
+        let selection = self.select_entries(&account, period, period.dates(None), None, until).await?;
+        let rows = match selection.dates {
+            DateBasis::Posted => self.all_entries(List { newest: selection.newest, ..selection.list() }, until).await?,
+            DateBasis::Effective => self.sorted_page(selection, None, STATEMENT_LIMIT, until).await?.0.rows,
+        };
+        Ok(WholeStatement {
+            complete: selection.complete,
+            books: self.clone(),
+            ledger: account.ledger,
+            account: selection.account,
+            rows: rows.into_iter(),
+        })
+    }
+
+    /// Checks a period, also against the filter of a cursor, and finds out whether it is complete.
+    async fn select_entries(
+        &self,
+        account: &Account,
+        period: Period,
+        dates: DateBasis,
+        filter: Option<StatementFilter>,
+        until: CallDeadline,
+    ) -> Result<Selection, Error> {
+        let given = (account.raw.id, (period.since, period.until), (period.newest == Some(true), false));
+        let (id, (since, end), (newest, was_complete)) = filter.unwrap_or(given);
+        if id != account.raw.id || !agrees(period.newest, Some(newest)) {
+            return Err(cursor_mismatch());
+        }
+        check_period(period, (since, end))?;
+        // Check completeness before reading, so that a period that is reported as complete has all its entries. Later
+        // pages reuse the first page's result, because the pages that were already returned may lack entries.
+        let complete = match end {
+            _ if filter.is_some() => was_complete,
+            // The ledger's definition may be in a group that is down, which must not fail the statement.
+            Some(end) if dates == DateBasis::Effective => {
+                let timeout = until.left().map(|left| CLOSING_TIMEOUT.min(left / 2));
+                self.closing_of(&account.ledger, timeout).await.is_ok_and(|closed| Some(end) <= closed)
+            }
+            Some(end) => self.client.is_complete(id, end, until.left()).await?,
+            None => false,
+        };
+        Ok(Selection { account: id, dates, since, until: end, newest, complete })
+    }
+
+    /// A page in the order of posting, with the period's opening and closing balance.
+    async fn posted_page(
+        &self,
+        selection: Selection,
+        from: Option<ListCursor>,
+        limit: u32,
+        until: CallDeadline,
+    ) -> Result<(Page<StatementEntry>, [Balance; 2]), Error> {
+        let is_first = from.is_none();
+        let mut rows = Vec::new();
+        let list = List { newest: selection.newest, from, limit, ..selection.list() };
+        let next = self.append_entries(&mut rows, list, until).await?;
+        let totals = |date| self.client.balance_at(selection.account, date, selection.dates, until.left());
+        let (opening, closing) =
+            tokio::try_join!(totals(Some(selection.since.unwrap_or_default())), totals(selection.until))?;
+        // A payment may have arrived since the entries were read. So if this page has the period's newest entry, take
+        // the closing balance from that.
+        let newest = match selection.newest {
+            true if is_first => rows.first(),
+            false if next.is_none() => rows.last(),
+            _ => None,
+        };
+        let balances = [opening.balance(), newest.map_or(closing.balance(), StatementEntry::balance)];
+        Ok((page(rows, CursorKind::Statement, &selection.filter(), next), balances))
+    }
+
+    /// A page in the order of effective dates, with the period's opening and closing balance.
+    async fn sorted_page(
+        &self,
+        selection: Selection,
+        from: Option<StatementPosition>,
+        limit: u32,
+        until: CallDeadline,
+    ) -> Result<(Page<StatementEntry>, [Balance; 2]), Error> {
+        let statement = if let Some(position) = from {
+            SortedStatement::resume(position, self.first_entries(selection.list(), position.entries(), until).await?)?
+        } else {
+            let entries = self.all_entries(selection.list(), until).await?;
+            let start = Some(selection.since.unwrap_or_default());
+            let opening = self.client.balance_at(selection.account, start, selection.dates, until.left()).await?;
+            SortedStatement::new((opening.debits_posted, opening.credits_posted), entries)
+        };
+        let balances = statement.balances();
+        let (rows, next) = statement.page(selection.newest, limit);
+        Ok((page(rows, CursorKind::SortedStatement, &selection.filter(), next), balances))
+    }
+
+    async fn all_entries(&self, list: List, until: CallDeadline) -> Result<Vec<StatementEntry>, Error> {
+        let rows = self.first_entries(list, STATEMENT_LIMIT + 1, until).await?;
+        if rows.len() > STATEMENT_LIMIT as usize {
+            let detail = format!(
+                "a statement by effective date or as a file has at most {STATEMENT_LIMIT} entries; choose a shorter \
+                 period, or use `drachma ledger export`"
+            );
+            return Err(Error::refused(Code::TooManyLines, detail));
+        }
+        Ok(rows)
+    }
+
+    /// The first `count` entries of a list, or all if it has fewer.
+    async fn first_entries(
+        &self,
+        mut list: List,
+        count: u32,
+        until: CallDeadline,
+    ) -> Result<Vec<StatementEntry>, Error> {
+        let mut rows = Vec::new();
+        loop {
+            list.limit = LIST_LIMIT.min(count - rows.len() as u32);
+            list.from = self.append_entries(&mut rows, list.clone(), until).await?;
+            if list.from.is_none() || rows.len() >= count as usize {
+                return Ok(rows);
+            }
+        }
+    }
+
+    /// Adds a page of a list to `rows`, and returns the next cursor.
+    async fn append_entries(
+        &self,
+        rows: &mut Vec<StatementEntry>,
+        list: List,
+        until: CallDeadline,
+    ) -> Result<Option<ListCursor>, Error> {
+        let (pages, next) = self.read_account_list(list, until).await?;
+        for found in pages {
+            let ListedRows::Entries(found) = found else { return Err(unexpected_response()) };
+            rows.extend(found);
+        }
+        Ok(next)
+    }
+
+    /// Adds the names and texts to raw entries.
+    async fn entries(
+        &self,
+        ledger: &Ledger,
+        account: AccountId,
+        rows: &[StatementEntry],
+        until: CallDeadline,
+    ) -> Result<Vec<Entry>, Error> {
+        let others: Vec<AccountId> = rows.iter().map(|row| row.other).collect();
+        let transactions: Vec<TxnId> = rows.iter().filter_map(|row| row.transaction).collect();
+        let (others, titles) =
+            tokio::try_join!(self.names(&others, until.left()), self.titles(&transactions, until.left()))?;
+        let entries = rows.iter().zip(others).map(|(row, other)| {
+            let title = row.transaction.and_then(|txn| titles.get(&txn));
+            let payer = if row.is_debit { account } else { row.other };
+            Entry {
+                at: row.at,
+                effective_at: Some(row.effective_at).filter(|date| *date != Date(0)),
+                transaction: title.map(|title| title.name.clone()),
+                id: row.transfer,
+                other,
+                amount: Amount::signed(Balance { negative: row.is_debit, magnitude: row.amount }, ledger.scale),
+                balance: Amount::signed(row.balance(), ledger.scale),
+                code: row.code,
+                forced: title.is_some_and(|title| title.forced.contains(&payer)),
+                reference: title.and_then(|title| title.reference.clone()),
+                metadata: title.map(|title| title.metadata.clone()).unwrap_or_default(),
+            }
+        });
+        Ok(entries.collect())
+    }
+}
