@@ -135,7 +135,7 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
     let end = Instant::now() + 2 * admin.timeout;
     let mut leader = None;
     let mut may_be_proposed = false;
-    // Try the voters in turn: asking for the leader needs the role `operator`, which an admin may lack.
+    // Try the voters in turn: asking for the leader needs the permission `operate`, which an admin may lack.
     let mut turn = 0;
     loop {
         turn += 1;
@@ -217,7 +217,7 @@ pub async fn wait_in_force(admin: &Admin, version: AccessVersion) -> Coverage {
     }
 }
 
-/// Makes these nodes refuse `token ID` or `certificate SERIAL` for ever. It needs no placement group.
+/// Makes these nodes refuse `token ID` or `certificate SERIAL` forever. It needs no placement group.
 ///
 /// # Errors
 /// If a node refuses it, and none has taken it.

@@ -10,7 +10,7 @@
 //! use drachma_protocol::ids::NodeId;
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! // The client's user needs the role `operator`.
+//! // The client's user needs the permission `operate`.
 //! let admin = Admin::new(Client::connect("127.0.0.1:7101").await?, Duration::from_secs(2));
 //!
 //! for finding in Health::take(&admin).await.findings() {

@@ -20,6 +20,7 @@ mod recover;
 mod store;
 #[cfg(test)]
 mod tests;
+mod time_zones;
 mod users;
 mod verify;
 mod write;

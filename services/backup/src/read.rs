@@ -10,7 +10,7 @@ use drachma_types::stream::chain::{
     BackupCorruption, BackupHeader, BackupLink, BackupPart, BackupTip, ChangeBatch, FIRST_TIMESTAMP, UsersLocation,
     hash_of,
 };
-use drachma_types::stream::{ChangeWindow, Replay};
+use drachma_types::stream::{ChangeWindow, Replay, SettingsSearch};
 use drachma_types::time::{Date, Timestamp};
 use drachma_types::wal::lineage::LogMark;
 use tokio::sync::watch;
@@ -190,7 +190,7 @@ impl Backup {
     }
 
     /// Replays all changes below `cut`, and returns the books at the cut. `each` sees every transaction with the books
-    /// after it. With `without_keys`, the books have no keys.
+    /// after it. With `without_keys`, the only keys are the settings and closings of ledgers.
     ///
     /// # Errors
     /// Those of `each`; if the cut is beyond the end, or keys are wanted and not known there; if the backup is damaged.
@@ -202,7 +202,7 @@ impl Backup {
     ) -> Result<Replay, E> {
         let (mut books, lost) = self.replay_without_lost_keys(cut, each).await?;
         match lost {
-            _ if without_keys => books.keys.clear(),
+            _ if without_keys => books.keys.retain(|key, _| key.is_of_ledger()),
             Some(lost) if lost.listed().is_some() => return Err(Error::LostKeys { cut, parts: lost }.into()),
             Some(_) => return Err(Error::NoKeys(cut).into()),
             None => {}
@@ -211,7 +211,7 @@ impl Backup {
     }
 
     /// Like [`Backup::replay`], but tolerates a cut for which some keys are unknown. The books then lack those keys,
-    /// and the second value says which they are.
+    /// and the second value says which they are. They keep those settings and closings of ledgers that are certain.
     ///
     /// # Errors
     /// Those of `each`; if the cut is beyond the end, or the backup is damaged.
@@ -246,8 +246,22 @@ impl Backup {
         let lost = (!has_keys).then(|| books.lost.clone());
         if let Some(lost) = &lost {
             books.keys.retain(|key, _| !lost.has(key));
+            books.keys.extend(self.search_settings(cut).await?.finish());
         }
         Ok((books, lost))
+    }
+
+    async fn search_settings(&self, cut: Timestamp) -> Result<SettingsSearch, Error> {
+        let mut search = SettingsSearch::new(cut);
+        let mut parts = self.parts(self.first.clone());
+        loop {
+            match parts.next().await {
+                Ok(Some(part)) => search.add(&part),
+                Ok(None) => return Ok(search),
+                Err(Error::Missing(_) | Error::Object { .. }) if parts.tip.end >= cut => return Ok(search),
+                Err(error) => return Err(error),
+            }
+        }
     }
 }
 

@@ -9,14 +9,15 @@ use drachma_types::message::changes::{ShardKeys, StreamOrigin};
 use drachma_types::message::command::FORMAT;
 use drachma_types::message::cut::StateCheck;
 use drachma_types::model::{
-    Change, ChangeContent, Decision, Key, KeyParts, Operation, Outcome, OutcomeChange, Posting, PostingKind, Record,
-    Sides, Transfer, TxnName, Value,
+    AccountControls, Change, ChangeContent, Decision, Key, KeyParts, LedgerSetting, NewAccount, Operation, Outcome,
+    OutcomeChange, PeriodFence, Posting, PostingKind, Record, Sides, Transfer, Transition, TxnName, Update, Value,
 };
 use drachma_types::placement::access::{AccessList, AccessVersion};
 use drachma_types::placement::layout::Layout;
 use drachma_types::rng::Rng;
 use drachma_types::stream::ChangeWindow;
 use drachma_types::stream::chain::{BackupCorruption, BackupPart, BackupTip, ChangeBatch, Envelope, FIRST_TIMESTAMP};
+use drachma_types::stream::closing::KeptClosing;
 use drachma_types::time::{Date, Moment, Timestamp};
 use drachma_types::wire::codec::to_vec;
 use tempfile::TempDir;
@@ -352,6 +353,34 @@ async fn a_gap_in_some_keys_leaves_the_others_restorable_at_every_cut() {
 }
 
 #[tokio::test]
+async fn settings_survive_a_gap_unless_they_are_replaced_before_the_scan() {
+    use LedgerSetting::{Chart, TimeZone};
+    let definition = AccountId::of_ledger(1);
+    let transition = |at, transition| row(at, 0, ChangeContent::Transition(Box::new(transition)));
+    let set = |at, setting| {
+        let update = Update { setting: Some(setting), ..Update::of(definition, 1) };
+        transition(at, Transition::Updated(update.applied_to(AccountControls::default())))
+    };
+    let chart = |version: i64| (Chart.key(1), Value::from(version));
+    let zone = (TimeZone.key(1), Value::from(0));
+    let defined = transition(2, Transition::Created((NewAccount::new(definition, 1), None)));
+    let (_directory, backup) = write_backup(&[
+        changes(10, vec![defined, set(4, Chart), put(4, chart(1)), put(5, pair("a", "1"))]),
+        gap(20, KeyParts::default(), vec![set(12, TimeZone), set(14, Chart)]),
+        page(vec![chart(3), zone.clone(), pair("a", "1")], 24),
+        page(Vec::new(), 22),
+        changes(30, vec![set(24, Chart), put(24, chart(3))]),
+    ])
+    .await;
+    for (cut, expected) in
+        [(12, vec![chart(1)]), (14, vec![chart(1), zone.clone()]), (15, vec![zone.clone()]), (30, vec![chart(3), zone])]
+    {
+        let books = backup.replay::<Error>(Timestamp(cut), true, async |_, _| Ok(())).await.unwrap();
+        assert_eq!(Vec::from_iter(books.keys), expected, "{cut}");
+    }
+}
+
+#[tokio::test]
 async fn a_scan_replaces_all_keys_and_cuts_in_the_gap_are_refused() {
     let (_directory, backup) = write_backup(&[
         changes(10, vec![put(5, pair("deleted in the gap", "1"))]),
@@ -411,4 +440,52 @@ async fn the_last_object_leads_to_the_newest_users_and_to_no_older_ones() {
     assert!(verify_error(&directory).await.contains("does not point to the newest users"));
     fs::remove_file(object(&directory, 3)).unwrap();
     assert!(matches!(opened.users().await, Err(Error::Missing(_))));
+}
+
+#[tokio::test]
+async fn false_totals_and_late_postings_are_found_and_a_restore_gets_the_true_totals() {
+    let definition = AccountId::of_ledger(1);
+    let fence = PeriodFence { ledger: 1, before: Date(50) };
+    let transition = |at, transition| row(at, 0, ChangeContent::Transition(Box::new(transition)));
+    let update = Update { closed_before: Some(fence.before), ..Update::of(definition, 1) };
+    let closed = changes(
+        10,
+        vec![
+            transition(2, Transition::Created((NewAccount::new(definition, 1), None))),
+            paid(3, 1, 4),
+            transition(4, Transition::Updated(update.applied_to(AccountControls::default()))),
+        ],
+    );
+    let continued = async |rows| write_backup(&[closed.clone(), changes(20, rows)]).await;
+    let restored = async |backup: &Backup, cut| {
+        let mut books = backup.replay::<Error>(Timestamp(cut), false, async |_, _| Ok(())).await.unwrap();
+        backup.recompute_closings(&mut books, Timestamp(cut)).await.unwrap();
+        books.closings().remove(0)
+    };
+    let stored = |kept: &KeptClosing| put(11, (fence.key(), kept.to_value()));
+
+    let mut forged = KeptClosing::new(fence, None);
+    let request = forged.requests().remove(0);
+    forged.keep(&request, &[].into());
+    let (_directory, backup) = continued(vec![stored(&forged)]).await;
+    assert_eq!(backup.verify().await.unwrap().wrong_closings, [fence]);
+    let right = restored(&backup, 20).await;
+    let (_, sums) = right.totals(&request).unwrap().pop_first().unwrap();
+    assert_eq!(sums.during.debits.low, 24, "the opening balances count");
+
+    let (_directory, backup) = continued(vec![stored(&right)]).await;
+    assert!(backup.verify().await.unwrap().are_closings_right());
+
+    let (_directory, backup) = continued(vec![stored(&right), paid(12, 2, 1)]).await;
+    let verified = backup.verify().await.unwrap();
+    assert!(verified.late.is_some());
+    assert_eq!(verified.wrong_closings, [fence]);
+    assert_eq!(restored(&backup, 12).await, right);
+
+    // The backups of a restored cluster do not fail for what it has inherited.
+    for (cut, is_right) in [(12, false), (13, true)] {
+        let (_directory, mut backup) = continued(vec![paid(12, 2, 1)]).await;
+        backup.header.origin.ancestors.push((ClusterId(2), Timestamp(cut)));
+        assert_eq!(backup.verify().await.unwrap().are_closings_right(), is_right);
+    }
 }

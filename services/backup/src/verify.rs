@@ -8,9 +8,10 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use drachma_types::ids::{AccountId, TransferId, TxnId};
-use drachma_types::model::{ChangeContent, Label, LedgerDefinition, Transition};
+use drachma_types::model::{ChangeContent, Label, LedgerDefinition, PeriodFence, Transition};
 use drachma_types::stream::chain::BackupPart;
-use drachma_types::stream::{LatePostings, LedgerSums, Verifier};
+use drachma_types::stream::closing::Recount;
+use drachma_types::stream::{LatePostings, LedgerSums, Replay, Verifier};
 use drachma_types::time::Timestamp;
 
 use crate::read::fits_memory;
@@ -38,8 +39,18 @@ pub struct VerificationReport {
     pub definitions: BTreeMap<u32, LedgerDefinition>,
     /// The first and last cut of each period that can be restored with keys.
     pub periods: Vec<(Timestamp, Timestamp)>,
-    /// The postings that have joined closed periods. The backup can be restored all the same.
+    /// The postings that have joined closed periods, unless all precede the cluster's restore. The backup can be
+    /// restored all the same.
     pub late: Option<LatePostings>,
+    /// The closings whose kept totals differ from the postings. A restore corrects them.
+    pub wrong_closings: Vec<PeriodFence>,
+}
+
+impl VerificationReport {
+    /// Whether the figures of all closed periods are still those of their closings.
+    pub fn are_closings_right(&self) -> bool {
+        self.late.is_none() && self.wrong_closings.is_empty()
+    }
 }
 
 impl Backup {
@@ -75,8 +86,15 @@ impl Backup {
             return Err(wrong(format!("id {id} has two outcomes")));
         }
         let ledgers = verifier.sums().map_err(wrong)?;
-        let late = verifier.late();
-        let Verifier { transactions, checks, periods, .. } = verifier;
+        let Verifier { mut books, transactions, checks, periods, .. } = verifier;
+        if !self.has_keys() {
+            // An unfinished scan may have the key of a closing that follows the backup's end.
+            books.keys.retain(|key, _| !books.lost.has(key));
+        }
+        let wrong_closings = self.recompute_closings(&mut books, self.end()).await?;
+        // A restore has warned of the late postings before it, and has counted them in the totals.
+        let restored_at = self.origin().ancestors.last().map_or(Timestamp(0), |(_, cut)| *cut);
+        let late = books.late.filter(|late| late.last_at >= restored_at);
         let checked = (checks > 0).then_some(parts.tip.checked);
         Ok(VerificationReport {
             objects: self.last.number + 1,
@@ -87,7 +105,36 @@ impl Backup {
             definitions,
             periods,
             late,
+            wrong_closings,
         })
+    }
+
+    /// Gives the books at a cut the recomputed totals of their closings, and returns the closings that had wrong ones.
+    /// If any period is closed, this reads the backup up to the cut once more.
+    ///
+    /// # Errors
+    /// If the backup is damaged.
+    pub async fn recompute_closings(&self, books: &mut Replay, cut: Timestamp) -> Result<Vec<PeriodFence>, Error> {
+        let closings = books.closings();
+        if closings.is_empty() {
+            return Ok(books.replace_closings(&[]));
+        }
+        self.store.activity.send_modify(|activity| {
+            activity.changes = 0;
+            activity.bytes = 0;
+        });
+        let mut recount = Recount::new(self.origin(), closings);
+        let mut parts = self.parts(self.first.clone());
+        while parts.tip.end < cut
+            && let Some(part) = parts.next().await?
+        {
+            let BackupPart::Changes(changes) = &part else { continue };
+            for row in changes.rows.iter().filter(|row| row.at.timestamp < cut) {
+                recount.add(row);
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(books.replace_closings(&recount.finish()))
     }
 }
 

@@ -13,7 +13,7 @@ use drachma_client::{ChangeCursor, ChangeFilter, Changes, ChangesError, Client, 
 use drachma_types::ids::{ClusterId, ShardId};
 use drachma_types::message::changes::{KeysRequest, StreamOrigin};
 use drachma_types::message::cut::StateCheck;
-use drachma_types::model::{Change, UserRole};
+use drachma_types::model::{Change, Permission};
 use drachma_types::stream::ChangeWindow;
 use drachma_types::stream::chain::{
     BackupHeader, BackupLink, BackupPart, BackupTip, KeyState, PackedParts, SavedUsers, UsersLocation, hash_of,
@@ -161,7 +161,7 @@ impl Backup {
         let marks = LogMarks::new(&self.last.marks);
         self.next_marks = marks.clone();
         // If no node responds now, the nodes will refuse the comparisons of a user who is no operator.
-        if client.grant(RETRY_PAUSE).await.is_ok_and(|grant| !grant.has(UserRole::Operator)) {
+        if client.grant(RETRY_PAUSE).await.is_ok_and(|grant| !grant.has(Permission::Operate)) {
             return self.write_changes(client, users, follows, stop).await;
         }
         let diverged = Error::Diverged(self.store.url.clone());

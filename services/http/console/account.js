@@ -1,28 +1,16 @@
 // An account: its balances with their chart, its payments, its statement, its open holds, and its updates.
 
-import { Pages, Resource, path, request, withQuery } from './api.js';
+import { Pages, Resource, csv, path, withQuery } from './api.js';
 import { balanceChart } from './balance.js';
 import { h } from './dom.js';
 import { filters, hrefWith, period, periodFields, query, tabs, viewOf } from './filter.js';
-import { amount, day, duration, isZero, words } from './format.js';
-import { FREEZES, description, paymentTable } from './payments.js';
+import { amount, day, decimal, duration, isZero, words, zone } from './format.js';
+import { FREEZES, description, paymentRows, paymentTable } from './payments.js';
 import {
   accountLink, badge, card, download, empty, facts, figures, fromTo, heading, hrefs, listed, money, shown, signed, table, time, transactionLink,
 } from './ui.js';
 
 const VIEWS = [['payments', 'Payments'], ['statement', 'Statement'], ['holds', 'Open holds'], ['updates', 'Updates']];
-
-/** All pages of a statement as CSV. Only the first keeps its line of titles. */
-async function csv(entries, chosen) {
-  const pages = [];
-  for (let next = withQuery(entries, { ...chosen, format: 'csv', limit: 1000 }); next;) {
-    const response = await request(next);
-    const [text, cursor] = [await response.text(), response.headers.get('Drachma-Next')];
-    pages.push(pages.length ? text.slice(text.indexOf('\n') + 1) : text);
-    next = cursor && withQuery(entries, { cursor, format: 'csv', limit: 1000 });
-  }
-  return new Blob(pages, { type: 'text/csv' });
-}
 
 function holdTable(ledger, rows) {
   const expiry = ({ expires_at }) => {
@@ -32,14 +20,17 @@ function holdTable(ledger, rows) {
   return table([
     ['Transaction', it => transactionLink(it.transaction)],
     ['Accounts', it => fromTo(accountLink(ledger, it.from), accountLink(ledger, it.to)), 'wide'],
-    ['Expires (UTC)', expiry, 'tight'],
+    [`Expires (${zone})`, expiry, 'tight'],
     ['Amount', it => money(it.amount), 'number'],
   ], rows);
 }
 
-function entryTable(ledger, rows) {
+/** The date by which the entries are ordered comes first. */
+function entryTable(ledger, rows, dates) {
+  const posted = entry => [time(entry.at), entry.effective_at && h('p.muted', `effective ${day(entry.effective_at)}`)];
+  const effective = entry => [time(entry.effective_at ?? entry.at), entry.effective_at && h('p.muted', `posted ${day(entry.at)}`)];
   return table([
-    ['Posted (UTC)', it => [time(it.at), it.effective_at && h('p.muted', `effective ${day(it.effective_at)}`)], 'tight sub'],
+    [`${words(dates)} (${zone})`, { posted, effective }[dates], 'tight sub'],
     ['Transaction', it => [transactionLink(it.transaction), it.forced && badge('warn', 'Forced'), description(it)], 'lead'],
     ['Other account', it => it.other && accountLink(ledger, it.other), 'rest'],
     ['Amount', it => h('strong', signed(it.amount)), 'number sum'],
@@ -54,16 +45,29 @@ function updateTable(rows) {
     metadata_changed && 'Metadata changed',
   ].filter(Boolean).join('; ') || 'The same terms again';
   return table([
-    ['Changed (UTC)', it => time(it.at), 'tight'],
+    [`Changed (${zone})`, it => time(it.at), 'tight'],
     ['Transaction', it => transactionLink(it.transaction)],
     ['Change', changes, 'wide'],
     rows.some(it => it.by) && ['User', it => it.by],
   ], rows);
 }
 
+/** The figure of what an account can pay, if that is not simply what is available. */
+function spendable(ledger, account) {
+  const figure = { label: 'Spendable', unit: ledger, value: amount(account.spendable ?? decimal(0n, account.balance)) };
+  if (account.frozen !== 'no') return { ...figure, tone: 'bad', note: 'nothing while the account is frozen' };
+  if (account.closed) return { ...figure, note: 'nothing while the account is closed' };
+  return !isZero(account.overdraft_limit ?? '0') && { ...figure, note: `with an overdraft limit of ${amount(account.overdraft_limit)}` };
+}
+
+function ruleOf({ rule, overdraft_limit = '0' }) {
+  if (!isZero(overdraft_limit)) return `Overdraft limit ${amount(overdraft_limit)}`;
+  return rule === 'none' ? 'No rule' : words(rule);
+}
+
 const balances = (ledger, it) => figures([
+  spendable(ledger, it),
   { label: 'Available', value: amount(it.available), unit: ledger, note: it.rule === 'no_credit_balance' ? 'the balance, plus what is held for it' : 'the balance, less what is held' },
-  !isZero(it.overdraft_limit ?? '0') && { label: 'Spendable', value: amount(it.spendable), unit: ledger, note: `with an overdraft limit of ${amount(it.overdraft_limit)}` },
   { label: 'Held', value: amount(it.held), unit: ledger, href: hrefWith({ view: 'holds' }),
     note: isZero(it.incoming) ? 'reserved by open holds' : `and ${amount(it.incoming)} is held for this account` },
   { label: 'Balance', value: amount(it.balance), unit: ledger, note: `${amount(it.credits)} in, ${amount(it.debits)} out` },
@@ -83,13 +87,14 @@ const updatePeriod = () => ({ ...period(), dates: undefined });
 
 export function account(ledger, name) {
   const target = path`/ledgers/${ledger}/accounts/${name}`;
+  const definition = new Resource(path`/ledgers/${ledger}`);
   const own = new Resource(withQuery(target, { include: 'metadata' }));
-  const inView = (view, source) => new Pages(() => viewOf(VIEWS) === view && source());
-  const payments = inView('payments', () => withQuery('/transactions', { ledger, account: name, outcome: 'any', ...period() }));
+  const inView = (view, source, read) => new Pages(() => viewOf(VIEWS) === view && source(), read);
+  const payments = inView('payments', () => withQuery('/transactions', { ledger, account: name, outcome: 'any', ...period() }), paymentRows);
   const entries = inView('statement', () => withQuery(`${target}/entries`, { ...period(), order: 'desc' }));
   const holds = inView('holds', () => `${target}/holds`);
   const updates = inView('updates', () => withQuery(`${target}/updates`, { ...updatePeriod(), order: 'desc' }));
-  const [chart, drawPeriod, file] = [balanceChart(ledger, name), periodFields(), download(() => csv(`${target}/entries`, period()))];
+  const [chart, drawPeriod, file] = [balanceChart(ledger, name), periodFields(), download(() => csv(withQuery(`${target}/entries`, period())))];
   const resources = [own, chart.resource, payments, entries, holds, updates];
 
   const views = {
@@ -100,10 +105,10 @@ export function account(ledger, name) {
         listed(payments, rows => paymentTable(rows, { ledger: own.data?.ledger ?? ledger, account: name }),
           empty('payment', 'No payments in this period', 'Transfers without a name are only in the statement.')));
     },
-    statement: () => card({ title: 'Statement', note: 'newest first', tools: file.button(`${ledger}-${name}.csv`) },
+    statement: () => card({ title: 'Statement', note: `by ${period().dates === 'effective' ? 'effective' : 'posting'} date, newest first`, tools: file.button(`${ledger}-${name}.csv`) },
       entries.data && sums(entries.data),
       file.failure(),
-      listed(entries, rows => entryTable(ledger, rows), empty('ledger', 'No entries in this period'))),
+      listed(entries, rows => entryTable(ledger, rows, entries.data.dates), empty('ledger', 'No entries in this period'))),
     holds: () => card({ title: 'Open holds', note: 'now, oldest first' }, listed(holds, rows => holdTable(ledger, rows), empty('clock', 'No open holds'))),
     updates: () => card({ title: 'Updates', note: 'newest first' }, listed(updates, updateTable, empty('account', 'No updates in this period'))),
   };
@@ -112,8 +117,8 @@ export function account(ledger, name) {
     : [shown(own, it => balances(ledger, it)), filters('Period', drawPeriod()), chart.draw(), tabs(VIEWS), views[viewOf(VIEWS)](), metadata(own.data)];
   const labels = it => [
     it.closed && badge('warn', 'Closed'), it.frozen && it.frozen !== 'no' && badge('bad', FREEZES[it.frozen]),
-    h('span.tag', it.rule === 'none' ? 'No rule' : words(it.rule)), h('span.tag', `Code ${it.code}`),
+    h('span.tag', ruleOf(it)), h('span.tag', `Code ${it.code}`),
   ];
   const trail = [['Ledgers', '#/ledgers'], [ledger, hrefs.ledger(ledger)]];
-  return { title: name, resources, draw: () => [heading({ title: name, trail, beside: own.data && labels(own.data), resources }), body()] };
+  return { title: name, resources: [definition, ...resources], zone: () => definition.data?.time_zone, draw: () => [heading({ title: name, trail, beside: own.data && labels(own.data), resources }), body()] };
 }

@@ -7,6 +7,7 @@ const TIMEOUT = 10_000;
 const RETRY_AFTER = 3_000;
 /** The most seconds that a request other than a report may wait for the cluster. */
 export const LONG_WAIT = 30;
+const FILE_WAIT = 120;
 /** The rows of a page of a list. */
 export const PAGE = 25;
 /** A filter may match nothing for a long time. After this many requests, the user decides whether to go on. */
@@ -50,11 +51,16 @@ export async function request(target, { body, wait, signal } = {}) {
   throw problem;
 }
 
-export async function get(target, options) {
-  const response = await request(target, options);
-  return response.json().catch(() => {
-    throw { status: 0, title: 'Incomplete response', detail: 'The connection ended before the response did.' };
-  });
+function incomplete() {
+  throw { status: 0, title: 'Incomplete response', detail: 'The connection ended before the response did.' };
+}
+
+export const get = async (target, options) => (await request(target, options)).json().catch(incomplete);
+
+/** A whole CSV file. Without the byte order mark, Excel garbles every letter that is not ASCII. */
+export async function csv(target) {
+  const response = await request(withQuery(target, { format: 'csv' }), { wait: FILE_WAIT });
+  return new Blob(['\ufeff', await response.blob().catch(incomplete)], { type: 'text/csv' });
 }
 
 /** Whether repeating a request may help. */
@@ -164,8 +170,8 @@ export class Pages extends Resource {
   /** For each page after the first, up to this one: its `cursor`, and the number of rows `before` it. */
   starts = [];
 
-  constructor(source) {
-    super(source, (target, { signal }) => rowsOf(target, { signal, cursor: this.starts.at(-1)?.cursor }));
+  constructor(source, read = rowsOf) {
+    super(source, (target, { signal }) => read(target, { signal, cursor: this.starts.at(-1)?.cursor }));
   }
 
   restart() {

@@ -3,7 +3,7 @@
 import { LONG_WAIT, Resource, get, path, rowsOf, withQuery } from './api.js';
 import { chart } from './chart.js';
 import { period } from './filter.js';
-import { amount, compact, date, day, decimal, units } from './format.js';
+import { amount, compact, date, day, decimal, startOf, units, zone } from './format.js';
 import { card, shown } from './ui.js';
 
 /** Up to this many entries, the chart has a step for each. Beyond, it has the balances at `SAMPLES` moments. */
@@ -15,22 +15,32 @@ const MINUTE = 60_000;
 
 const moment = at => new Date(at).toISOString();
 
+/** The first entries of a period. If it is too long to sort, the chart only needs a start and the closing balance. */
+async function firstEntries(account, chosen, options) {
+  try {
+    return await rowsOf(withQuery(`${account}/entries`, chosen), { ...options, limit: ENTRIES });
+  } catch (problem) {
+    if (problem.code !== 'too_many_lines') throw problem;
+    const oldest = await rowsOf(`${account}/entries`, { ...options, limit: ENTRIES });
+    const { balance } = await get(withQuery(account, { at: chosen.until ?? moment(Date.now()), dates: chosen.dates }), options);
+    return { ...oldest, closing: balance };
+  }
+}
+
 async function read(account, { since, until, dates }, options) {
-  const { opening, closing, data, next } = await rowsOf(withQuery(`${account}/entries`, { since, until, dates }), { ...options, limit: ENTRIES });
+  const { opening, closing, data, next, time_zone } = await firstEntries(account, { since, until, dates }, options);
   const dated = data.map(it => ({ ...it, at: Date.parse((dates === 'effective' && it.effective_at) || it.at) }));
   dated.sort((one, other) => one.at - other.at);
   // This browser's clock may be behind the cluster's.
   const now = Math.max(Date.now(), dated.at(-1)?.at ?? 0);
-  const last = until ? Math.min(Date.parse(until), now) : now;
-  const start = since ? Date.parse(since) : Math.min(dated[0]?.at ?? last - 30 * 1440 * MINUTE, last - MINUTE);
+  const last = until ? Math.min(startOf(until, time_zone), now) : now;
+  const start = since ? startOf(since, time_zone) : Math.min(dated[0]?.at ?? last - 30 * 1440 * MINUTE, last - MINUTE);
   const end = Math.max(last, start + MINUTE);
 
   let balance = units(opening);
   let points = dated.map(it => ({ at: it.at, balance: decimal((balance += units(it.amount)), opening) }));
   if (next) {
-    const balanceAt = async at => (dates === 'effective'
-      ? (await get(withQuery(`${account}/entries`, { since: moment(at), dates, limit: 1 }), options)).opening
-      : (await get(withQuery(account, { at: moment(at) }), options)).balance);
+    const balanceAt = async at => (await get(withQuery(account, { at: moment(at), dates }), options)).balance;
     points = Array.from({ length: SAMPLES }, (_, at) => ({ at: Math.round(start + ((end - start) * at) / SAMPLES) }));
     const due = [...points];
     await Promise.all(Array.from({ length: LANES }, async () => {
@@ -55,7 +65,7 @@ export function balanceChart(ledger, name) {
       ...resource.data, title: 'Balance', note: !isStepped && `at ${SAMPLES + 1} moments`, series: [{ key: 'balance', label: ledger, tone: 'info' }],
       show: number => (Math.abs(number) < 1e15 ? compact(number) : number.toExponential(1)).replace('-', '−'), tell: amount, floor: 1,
       // The end of a period belongs to the next day.
-      times: [start, (start + end) / 2, end - 1].map(label), when: at => `${date(moment(at))} UTC`, idle: 'Zero throughout',
+      times: [start, (start + end) / 2, end - 1].map(label), when: at => `${date(moment(at))} ${zone}`, idle: 'Zero throughout',
     });
   };
   return { resource, draw };

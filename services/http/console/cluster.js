@@ -18,7 +18,7 @@ export const cluster = { report: undefined, at: 0, problem: undefined, isPaused:
 let isBusy = false;
 let askedAt = 0;
 
-export const isOperator = () => session.user?.roles.includes('operator') ?? false;
+export const isOperator = () => session.user?.permissions.includes('operate') ?? false;
 
 export const isStale = () => Boolean(cluster.problem) || Date.now() - cluster.at > STALE_AFTER;
 
@@ -128,7 +128,7 @@ export function verdicts(report) {
 export function clusterPage(title, view, tools) {
   const body = () => {
     const { report, problem, at, isPaused } = cluster;
-    if (!isOperator()) return card({ title: 'Cluster' }, empty('plain', 'This page needs the role operator', 'Your token can read ledgers.'));
+    if (!isOperator()) return card({ title: 'Cluster' }, empty('plain', 'This page needs the permission operate', 'Your token can read ledgers.'));
     if (!report) return problem ? failure(problem, ' Trying again.') : card({ title: 'Cluster' }, loading());
     const why = problem ?? { status: 0, title: isPaused ? 'Updates are paused' : 'Waiting for the cluster' };
     const age = h('span', { 'aria-live': 'off' }, ` This page shows the state of ${ago(at).replace('just now', 'a moment ago')}.`);

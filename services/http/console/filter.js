@@ -2,9 +2,8 @@
 
 import { withQuery } from './api.js';
 import { h, redraw } from './dom.js';
-import { day } from './format.js';
+import { addDays, day, zone } from './format.js';
 
-const DAY = 86_400_000;
 const [FIRST_DAY, LAST_DAY] = ['1970-01-01', '9998-12-31'];
 
 export const query = () => Object.fromEntries(new URLSearchParams(/\?(.*)/.exec(location.hash)?.[1]));
@@ -27,7 +26,7 @@ export function tabs(views) {
 /** A row of fields, each of which applies when it changes. */
 export const filters = (label, ...fields) => h('.filters', { role: 'group', 'aria-label': label, 'data-key': label }, fields);
 
-const labelled = (label, control) => h('label.field', { 'data-key': label }, h('span', label), control);
+const labelled = (label, control) => h('label.field', { 'data-key': control.name }, h('span', label), control);
 
 export function input(label, name, attributes) {
   const onchange = ({ currentTarget: it }) => it.validity.valid && choose({ [name]: it.value.trim().toWellFormed() });
@@ -47,22 +46,22 @@ export function days() {
   return { from: valid(query().from), to: valid(query().to) };
 }
 
-/** The period as the API takes it. `dates` is the page's default. */
+/** The period as plain dates, which the API reads in the ledger's time zone. `dates` is the page's default. */
 export function period(dates) {
   const { from, to } = days();
-  const moment = (text, later) => text && new Date(Date.parse(text) + later).toISOString();
-  return { since: moment(from, 0), until: moment(to, DAY), dates: query().dates ?? dates };
+  return { since: from, until: to && addDays(to, 1), dates: query().dates ?? dates };
 }
 
 /** The usual periods, as pairs of `FROM/TO` and label. */
 function presets() {
-  const now = new Date();
+  const today = day(Date.now());
+  const now = new Date(today);
   const [year, month] = [now.getUTCFullYear(), now.getUTCMonth()];
-  const months = (first, count) => `${day(Date.UTC(year, first))}/${day(Date.UTC(year, first + count) - DAY)}`;
+  const months = (first, count) => `${day(Date.UTC(year, first), 'UTC')}/${day(Date.UTC(year, first + count, 0), 'UTC')}`;
   const named = first => new Date(Date.UTC(year, first)).toLocaleString('en-US', { month: 'long', year: 'numeric', timeZone: 'UTC' });
   return [
     ['/', 'All time'],
-    ...[1, 7, 30].map(count => [`${day(now - (count - 1) * DAY)}/`, count > 1 ? `Last ${count} days` : 'Today']),
+    ...[1, 7, 30].map(count => [`${addDays(today, 1 - count)}/`, count > 1 ? `Last ${count} days` : 'Today']),
     ...Array.from({ length: 12 }, (_, back) => [months(month - back, 1), named(month - back)]),
     ...[0, 1].map(back => [months(-12 * back, 12), `Year ${year - back}`]),
   ];
@@ -83,7 +82,7 @@ export function periodFields(dates) {
     isCustom ||= !usual.some(([value]) => value === `${from}/${to}`);
     const date = { type: 'date', min: FIRST_DAY, max: LAST_DAY };
     return [
-      select('Period (UTC)', 'period', [...usual, ['custom', 'Other days…']], isCustom ? 'custom' : `${from}/${to}`, onchoose),
+      select(`Period (${zone})`, 'period', [...usual, ['custom', 'Other days…']], isCustom ? 'custom' : `${from}/${to}`, onchoose),
       isCustom && [input('From', 'from', date), input('To', 'to', date)],
       select('By', 'dates', [['posted', 'Posting date'], ['effective', 'Effective date']], period(dates).dates),
     ];

@@ -56,11 +56,41 @@ export function duration(millis) {
 /** How long ago a time of this browser's clock was. */
 export const ago = time => (Date.now() - time < 2000 ? 'just now' : `${duration(Date.now() - time)} ago`);
 
-/** An RFC 3339 date in UTC, to the second. */
-export const date = text => `${text.slice(0, 10)} ${text.slice(11, 19)}`;
+export const DAY = 86_400_000;
 
-/** The day in UTC of a time in milliseconds: `2026-11-30`. */
-export const day = time => new Date(time).toISOString().slice(0, 10);
+/** The time zone of the page that is shown. */
+export let zone = 'UTC';
+const clocks = new Map();
+
+/** Formats times in a zone as `2026-11-30 23:59:59`; nothing if this browser does not know the zone. */
+function clockOf(timeZone) {
+  try {
+    if (!clocks.has(timeZone)) clocks.set(timeZone, new Intl.DateTimeFormat('sv-SE', { timeZone, dateStyle: 'short', timeStyle: 'medium' }));
+  } catch (error) {
+    if (!(error instanceof RangeError)) throw error;
+  }
+  return clocks.get(timeZone);
+}
+
+export function useZone(name = 'UTC') {
+  zone = clockOf(name) ? name : 'UTC';
+}
+
+/** A time by RFC 3339 or in milliseconds, to the second. */
+export const date = (time, timeZone = zone) => (clockOf(timeZone) ?? clockOf('UTC')).format(new Date(time));
+
+/** The day of a time: `2026-11-30`. */
+export const day = (time, timeZone) => date(time, timeZone).slice(0, 10);
+
+/** The plain date that is some days after another. */
+export const addDays = (plain, days) => day(Date.parse(plain) + days * DAY, 'UTC');
+
+/** The first instant of a plain date, in milliseconds. It searches, because some days have no midnight, or two. */
+export function startOf(plain, timeZone) {
+  let start = Date.parse(plain) - DAY;
+  while (day(start, timeZone) < plain) start += 15 * 60_000;
+  return Math.max(start, 0);
+}
 
 /** `a`, `a and b`, `a, b and c`; beyond four, `a, b, c and 7 more`. */
 export function list(items) {

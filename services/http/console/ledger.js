@@ -1,19 +1,20 @@
-// The list of ledgers, and a ledger with its report, its accounts and its trial balance.
+// The list of ledgers, and a ledger with its report, its accounts, its trial balance and its updates.
 
 import { Pages, Resource, path, withQuery } from './api.js';
 import { h } from './dom.js';
 import { filters, hrefWith, input, query, select, tabs, viewOf } from './filter.js';
-import { amount, count, isZero, words } from './format.js';
+import { amount, count, isZero, words, zone } from './format.js';
 import { report } from './report.js';
-import { accountLink, badge, card, empty, figures, heading, hrefs, listed, money, shown, table } from './ui.js';
+import { accountLink, badge, card, empty, figures, heading, hrefs, listed, money, shown, table, time } from './ui.js';
 
-const VIEWS = [['report', 'Chart of accounts'], ['accounts', 'Accounts'], ['trial-balance', 'Trial balance']];
+const VIEWS = [['report', 'Chart of accounts'], ['accounts', 'Accounts'], ['trial-balance', 'Trial balance'], ['updates', 'Updates']];
 
 export function ledgers() {
   const all = new Pages('/ledgers');
   const columns = [
     ['Ledger', it => h('a.name', { href: hrefs.ledger(it.name) }, it.name), 'wide'],
     ['Transactions', it => h('a', { href: hrefs.payments({ ledger: it.name }), 'aria-label': `Payments in ${it.name}` }, 'Payments')],
+    ['Time zone', it => it.time_zone],
     ['Number', it => it.number, 'number'],
     ['Smallest amount', it => (it.scale ? `0.${'1'.padStart(it.scale, '0')}` : '1'), 'number'],
   ];
@@ -53,15 +54,25 @@ const accountTable = rows => table([
   ['Balance', it => h('strong', money(it.balance)), 'number sum'],
 ], rows, { kind: 'brief' });
 
+const SETTINGS = { chart: 'Chart of accounts set', time_zone: 'Time zone set', closing: 'Closing accepted' };
+
+const updateTable = rows => table([
+  [`Changed (${zone})`, row => time(row.at), 'tight'],
+  ['Change', row => (row.setting ? SETTINGS[row.setting] ?? words(row.setting) : ['Closed before ', time(row.closed_before)]), 'wide'],
+  rows.some(row => row.by) && ['User', row => row.by],
+], rows);
+
 export function ledger(name) {
   const isIn = view => viewOf(VIEWS) === view;
   const isSorted = () => query().order !== 'none';
+  const definition = new Resource(path`/ledgers/${name}`);
   const trial = new Resource(() => isIn('trial-balance') && path`/ledgers/${name}/trial-balance`);
   const accounts = new Pages(() => {
     const { code, match } = query();
     const sorted = isSorted() && { order: 'name', match: match && (match.includes('*') ? match : `${match}*`) };
     return isIn('accounts') && withQuery(path`/ledgers/${name}/accounts`, { code, ...sorted });
   });
+  const updates = new Pages(() => isIn('updates') && path`/ledgers/${name}/updates`);
   const tree = report(name, () => isIn('report'));
 
   const views = {
@@ -78,12 +89,13 @@ export function ledger(name) {
       trial.data && totals(name, trial.data),
       card({ title: 'Trial balance', note: 'by account code, at one instant' }, shown(trial, trialTable)),
     ],
+    updates: () => card({ title: 'Updates', note: 'newest first' }, listed(updates, updateTable, empty('ledger', 'No updates'))),
   };
-  const resources = () => [trial, accounts, ...tree.resources()];
+  const resources = () => [trial, accounts, updates, ...tree.resources()];
   const draw = () => {
     const missing = resources().find(it => it.problem?.code === 'no_such_ledger');
     const body = missing ? card({ title: 'Ledger' }, empty('plain', 'No such ledger', missing.problem.detail)) : [tabs(VIEWS), views[viewOf(VIEWS)]()];
     return [heading({ title: name, trail: [['Ledgers', '#/ledgers']], resources: resources() }), body];
   };
-  return { title: name, draw, get resources() { return resources(); } };
+  return { title: name, draw, zone: () => definition.data?.time_zone, get resources() { return [definition, ...resources()]; } };
 }

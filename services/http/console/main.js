@@ -4,7 +4,7 @@ import { account } from './account.js';
 import { path, retrySignIn, session, signIn, signOut } from './api.js';
 import { cluster, forget, isOperator, isStale, poll, stuck, stuckCount, verdicts } from './cluster.js';
 import { drawWith, h, patch, redraw } from './dom.js';
-import { duration } from './format.js';
+import { duration, useZone } from './format.js';
 import { inDoubt } from './in-doubt.js';
 import { ledger, ledgers } from './ledger.js';
 import { finishMap } from './map.js';
@@ -15,7 +15,10 @@ import { shards } from './shards.js';
 import { transaction } from './transaction.js';
 import { card, empty, failure, heading, icon, iconButton, loading, prose, spoken } from './ui.js';
 
-/** Each page gets the parts of its path that are in brackets, and returns `{ title, draw, resources }`. Only listed resources are read. */
+/**
+ * Each page gets the parts of its path that are in brackets, and returns `{ title, draw, resources, zone }`. Only listed resources are
+ * read. Times are shown in `zone()`, or else in UTC.
+ */
 const ROUTES = [
   [/^$/, () => (isOperator() ? overview() : payments())],
   [/^shards(?:\/([^/]+))?$/, shards],
@@ -104,7 +107,7 @@ function topBar() {
   return h('section.top', { 'aria-label': 'Tools' },
     h('form.search', { role: 'search', onsubmit }, icon('search'), h('input', input), h('kbd', { 'aria-hidden': 'true' }, '/')),
     page.isLive && cluster.report && liveButton(),
-    h('span.user', { title: session.user.roles.join(', ') }, spoken('Signed in as '), session.user.user),
+    h('span.user', { title: session.user.permissions.join(', ') }, spoken('Signed in as '), session.user.user),
     iconButton('theme', 'Switch between light and dark', toggleTheme),
     iconButton('leave', 'Sign out', () => signOut()));
 }
@@ -132,6 +135,7 @@ function draw() {
   if (!page || page.user !== user || page.route !== route()) page = Object.assign(user ? open() : { title: 'Sign in' }, { user, route: route() });
   if (page !== previous) previous?.resources?.forEach(resource => resource.stop());
   page.resources?.forEach(resource => resource.follow());
+  useZone(page.zone?.());
   document.title = [page.title, cluster.report?.name, 'Drachma'].filter(Boolean).join(' · ');
   const focusTitle = () => document.querySelector('h1').focus({ preventScroll: true });
   patch(document.getElementById('app'), !user ? signInPage() : [

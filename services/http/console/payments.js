@@ -1,9 +1,9 @@
 // The list of payments, and how a transaction is summed up in one row.
 
-import { Pages, Resource, withQuery } from './api.js';
+import { Pages, Resource, get, path, rowsOf, withQuery } from './api.js';
 import { h, redraw } from './dom.js';
 import { choose, filters, input, period, periodFields, query, select, tabs, viewOf } from './filter.js';
-import { day, decimal, plural, total, typedAmount, units, words } from './format.js';
+import { day, decimal, isZero, plural, total, typedAmount, unique, units, words, zone } from './format.js';
 import { accountLink, badge, button, card, empty, fromTo, heading, listed, money, signed, table, time, transactionLink } from './ui.js';
 
 const OUTCOMES = [['any', 'All'], ['committed', 'Committed'], ['rejected', 'Rejected']];
@@ -18,6 +18,7 @@ const KINDS = {
   posted: ['good', 'Paid'], captured: ['good', 'Capture'], reversed: ['plain', 'Refund'], held: ['info', 'Hold'], released: ['plain', 'Release'],
 };
 
+export const HOLD_TONES = { open: 'info', captured: 'good' };
 export const FREEZES = { no: 'Not frozen', debits: 'Debits frozen', all: 'Frozen' };
 
 export const reason = code => REASONS[code] ?? words(code).toLowerCase();
@@ -57,11 +58,57 @@ export function amounts(it, { ledger, account } = {}) {
   return grossByLedger({ transfers: legs }).map(([name, sum]) => h(account ? 'span.muted.line' : 'strong.line', money(sum, name)));
 }
 
-/** What a transaction has done. Lists do not know what has become of it since. */
+/** What a transaction did when it was decided. */
 export function status(it) {
   if (it.outcome !== 'committed') return it.code === 'cancelled' ? badge('plain', 'Cancelled') : badge('bad', 'Rejected');
+  if (withEffect(it, 'reversed').some(leg => leg.forced)) return badge('warn', 'Chargeback');
   if (it.transfers.some(leg => leg.forced)) return badge('warn', 'Forced');
   return badge(...(KINDS[mainLegs(it)[0]?.effect] ?? ['plain', 'Committed']));
+}
+
+/** The legs that were paid and can be refunded. Those of a hold are in its capture. */
+export function paidLegs(it, members = []) {
+  const own = withEffect(it, 'posted', 'captured');
+  const capture = members.find(other => other.id === it.hold?.ended_by);
+  return own.length > 0 || !capture ? own : withEffect(capture, 'captured');
+}
+
+/** What has become of a committed transaction. */
+export function state(it, members) {
+  const paid = paidLegs(it, members);
+  if (paid.some(leg => leg.reversed && !isZero(leg.reversed))) {
+    return badge('plain', paid.every(leg => isZero(total([leg.amount], [leg.reversed ?? '0']))) ? 'Refunded' : 'Partly refunded');
+  }
+  const { state: held } = it.hold ?? {};
+  if (!held) return status(it);
+  const isPart = held === 'captured' && withEffect(it, 'held').some(leg => leg.captured !== leg.amount);
+  return badge(HOLD_TONES[held] ?? 'plain', isPart ? 'Partly captured' : held === 'open' ? 'Held' : words(held));
+}
+
+/** Adds to each row of a list what has become of it. A list has only the records, which never change. */
+export function withStates(rows, options) {
+  const read = id => get(path`/transactions/${id}`, options);
+  return Promise.all(rows.map(async row => {
+    if (row.outcome !== 'committed' || withEffect(row, 'posted', 'held', 'captured').length === 0) return row;
+    try {
+      const now = await read(row.id);
+      const capture = now.hold?.state === 'captured' && now.hold.ended_by;
+      return { ...now, members: capture ? [await read(capture)] : [] };
+    } catch {
+      return { ...row, isStateUnknown: true };
+    }
+  }));
+}
+
+/** Reads a page for `paymentTable`. */
+export async function paymentRows(target, options) {
+  const page = await rowsOf(target, options);
+  return { ...page, data: await withStates(page.data, options) };
+}
+
+function statusCell(row) {
+  if (row.isStateUnknown) return [badge('warn', 'Committed'), h('p.muted', 'Present state unknown')];
+  return [state(row, row.members), row.code && row.code !== 'cancelled' && h('p.muted', words(reason(row.code)))];
 }
 
 export const textsOf = it => [it.reference, ...Object.values(it.metadata ?? {})].filter(Boolean);
@@ -69,7 +116,7 @@ export const textsOf = it => [it.reference, ...Object.values(it.metadata ?? {})]
 /** The reference and the metadata of a transaction or an entry, as far as they fit in a line. */
 export const description = it => textsOf(it).length > 0 && h('p.muted.clipped', textsOf(it).map((text, at) => [at > 0 && ' · ', h('bdi', text)]));
 
-/** `about` may have the `ledger` and the `account` whose payments these are. */
+/** `about` may have the `ledger` and the `account` whose payments these are, and the `zoneOf` each ledger. */
 export function paymentTable(rows, about = {}) {
   const accounts = it => {
     const legs = mainLegs(it).toSorted((one, other) => (one.ledger === other.ledger ? other.amount - one.amount : 0));
@@ -83,25 +130,37 @@ export function paymentTable(rows, about = {}) {
   };
   return table([
     ['Amount', it => amounts(it, about), 'number sum'],
-    ['Status', it => [status(it), it.code && it.code !== 'cancelled' && h('p.muted', words(reason(it.code)))], 'aside'],
+    ['Status', statusCell, 'aside'],
     ['Transaction', it => [transactionLink(it.id), description(it)], 'lead'],
     ['Accounts', accounts, 'rest'],
-    ['Date (UTC)', it => [time(it.at), it.effective_at && h('p.muted', `effective ${day(it.effective_at)}`)], 'tight sub'],
+    [`Date (${zone})`, it => [time(it.at), it.effective_at && h('p.muted', `effective ${day(it.effective_at, about.zoneOf?.(it.transfers[0]?.ledger))}`)], 'tight sub'],
   ], rows, { kind: 'brief payments' });
 }
 
 export function payments() {
   const ledgers = new Resource('/ledgers?limit=1000');
   const known = () => ledgers.data?.data ?? [];
+  const zoneOf = ledger => known().find(({ name }) => name === ledger)?.time_zone;
+  /** The zone of the chosen ledger, or the one that all share. */
+  const sharedZone = () => {
+    if (query().ledger) return zoneOf(query().ledger);
+    const zones = unique(known().map(({ time_zone }) => time_zone));
+    return zones.length === 1 ? zones[0] : undefined;
+  };
+  const shownPeriod = () => {
+    const { since, until, dates } = period();
+    const bound = plain => plain && (sharedZone() ? plain : `${plain}T00:00:00Z`);
+    return { since: bound(since), until: bound(until), dates };
+  };
   const chosen = () => {
     const { text, account, amount = '', ledger = (account || amount) && known().length === 1 ? known()[0].name : undefined } = query();
     const [least, most = least] = amount.split(/\s*(?:-|–|\.\.)\s*/).map(it => typedAmount(it, known().find(({ name }) => name === ledger)?.scale));
-    return { text, ledger, account, min_amount: least, max_amount: most, ...period() };
+    return { text, ledger, account, min_amount: least, max_amount: most, ...shownPeriod() };
   };
   const pages = new Pages(() => {
-    const needsLedgers = (query().account || query().amount) && !ledgers.data && !ledgers.problem;
+    const needsLedgers = ['account', 'amount', 'from', 'to'].some(name => query()[name]) && !ledgers.data && !ledgers.problem;
     return !needsLedgers && withQuery('/transactions', { outcome: viewOf(OUTCOMES), ...chosen() });
-  });
+  }, paymentRows);
   const drawPeriod = periodFields();
   /** Whether a phone shows all fields. */
   let isOpen = false;
@@ -134,8 +193,8 @@ export function payments() {
       heading({ title: 'Payments', resources: [pages] }),
       tabs(OUTCOMES),
       fields(count),
-      card({ title: 'Transactions', note: 'newest first' }, listed(pages, rows => paymentTable(rows, { ledger, account }), nothing)),
+      card({ title: 'Transactions', note: 'newest first' }, listed(pages, rows => paymentTable(rows, { ledger, account, zoneOf }), nothing)),
     ];
   };
-  return { title: 'Payments', resources: [pages, ledgers], draw };
+  return { title: 'Payments', zone: sharedZone, resources: [pages, ledgers], draw };
 }

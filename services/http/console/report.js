@@ -1,6 +1,6 @@
 // A ledger's report for a period, as a tree: types, the lines of its chart of accounts, and the parts of account names.
 
-import { PAGE, Resource, get, path, request, withQuery } from './api.js';
+import { PAGE, Resource, csv, get, path, withQuery } from './api.js';
 import { h, redraw } from './dom.js';
 import { days, filters, period, periodFields } from './filter.js';
 import { amount, count, isZero, plural, total } from './format.js';
@@ -8,12 +8,12 @@ import { badge, button, card, download, empty, failure, figures, hrefs, icon, lo
 
 /** Seconds. A report of an old period reads all later postings. */
 const WAIT = 120;
-const FIGURES = ['opening', 'debits', 'credits', 'change', 'closing'];
+const FIGURES = ['opening', 'debits', 'credits', 'change', 'closing_entries', 'closing'];
 const TYPES = { asset: 'Assets', liability: 'Liabilities', equity: 'Equity', income: 'Income', expense: 'Expenses' };
 /** The report's line for accounts that only have a number. No name has a space. */
 const UNNAMED = 'unnamed accounts';
 
-const sumOf = lines => Object.fromEntries(FIGURES.map(key => [key, total(lines.map(line => line[key]))]));
+const sumOf = lines => Object.fromEntries(FIGURES.filter(key => key in lines[0]).map(key => [key, total(lines.map(line => line[key]))]));
 
 /** The lines by name: whole names if there are few enough, and otherwise their first `depth` parts. */
 async function byName(target, depth, options) {
@@ -36,7 +36,7 @@ export function report(ledger, isShown) {
   const root = resourceOf(target, (whole, options) => get(whole, { ...options, wait: WAIT })
     .catch(problem => (problem.code === 'no_such_chart' ? byName(whole, 1, options) : Promise.reject(problem))));
   const hasChart = () => Boolean(root.data?.totals.earnings);
-  const file = download(async () => (await request(target({ format: 'csv', by: hasChart() ? 'chart' : 'name', depth: root.data.isCut && 1 }), { wait: WAIT })).blob());
+  const file = download(() => csv(target({ by: hasChart() ? 'chart' : 'name', depth: root.data.isCut && 1 })));
   const drawPeriod = periodFields('effective');
   /** The page of children that each open branch shows. Back restores it. */
   const open = new Map(history.state?.tree);
@@ -110,7 +110,8 @@ export function report(ledger, isShown) {
   function body({ lines, totals, isCut }) {
     const { from, to } = days();
     const moved = [['debits', 'Debits'], ['credits', 'Credits']];
-    const balances = [from && ['opening', 'Opening'], ...moved, ['closing', from ? 'Closing' : 'Balance']];
+    const hasClosingEntries = lines.some(line => line.closing_entries && !isZero(line.closing_entries));
+    const balances = [from && ['opening', 'Opening'], ...moved, hasClosingEntries && ['closing_entries', 'Closing entries'], ['closing', from ? 'Closing' : 'Balance']];
     const end = () => (to ? ['at the end of ', h('time', to)] : 'so far');
     const during = () => [from ? [!to && 'since ', h('time', from)] : 'from the start', to && [' to ', h('time', to)]];
     if (!hasChart()) {

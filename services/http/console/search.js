@@ -3,8 +3,8 @@
 import { LONG_WAIT, Pages, Resource, get, path, rowsOf, withQuery } from './api.js';
 import { cluster } from './cluster.js';
 import { h } from './dom.js';
-import { amount, count, date, typedAmount } from './format.js';
-import { grossByLedger, paymentTable, textsOf } from './payments.js';
+import { amount, count, date, typedAmount, unique } from './format.js';
+import { grossByLedger, paymentRows, paymentTable, textsOf, withStates } from './payments.js';
 import { card, empty, failure, heading, hrefs, icon, listed, loading, shown } from './ui.js';
 
 const NAME = /^~?[\w-][\w.:=@~-]*$/;
@@ -18,6 +18,10 @@ const SIMILAR = 10;
 
 const ofAccount = it =>
   ({ icon: 'account', name: it.name, href: hrefs.account(it.ledger, it.name), text: `Account with ${amount(it.balance)} ${it.ledger}` });
+
+/** A text as the cluster compares it: whatever its case, and however its accents are encoded. */
+const caseless = text =>
+  text.normalize('NFD').toLowerCase().toUpperCase().replaceAll('I\u0307', 'I').normalize();
 
 const distinct = (items, key) => [...new Map(items.flat(Infinity).filter(Boolean).map(it => [it[key], it])).values()];
 
@@ -52,12 +56,12 @@ async function named(word, options) {
   const [record, isInDoubt] = [await transaction, cluster.report?.in_doubt.data.some(it => it.named && it.id === word)];
   const hits = distinct([
     isInDoubt && { icon: 'clock', name: word, href: hrefs.transaction(word), text: 'Transaction in doubt' },
-    record && { icon: 'payment', name: word, href: hrefs.transaction(word), text: `Transaction, ${record.outcome} on ${date(record.at)} UTC` },
+    record && { icon: 'payment', name: word, href: hrefs.transaction(word), text: `Transaction, ${record.outcome} on ${date(record.at, 'UTC')} UTC` },
     data.filter(it => it.name.toLowerCase() === word.toLowerCase()).map(it => ({ icon: 'ledger', name: it.name, href: hrefs.ledger(it.name), text: 'Ledger' })),
     accounts.map(it => it && ofAccount(it)),
     inCluster(word),
   ], 'href');
-  return { hits, ledgers, name, gap: gaps[0] };
+  return { hits, ledgers, zones: new Map(data.map(ledger => [ledger.name, ledger.time_zone])), name, gap: gaps[0] };
 }
 
 /** Accounts whose names begin or end with the word. One request at a time, because each is a pass over a ledger's names. */
@@ -72,12 +76,12 @@ async function similarAccounts({ ledgers, name }, options) {
   return { hits: distinct(hits, 'href'), gap: gaps[0] };
 }
 
-/** The latest payments that contain the word, and those that have it as an amount. */
-async function similarPayments(word, { ledgers }, options) {
+/** The latest payments that contain the word, and those that have it as an amount, apart from the `exact` ones. */
+async function similarPayments(word, { ledgers }, exact, options) {
   const { ask, gaps } = searcher(options);
-  const parts = word.toLowerCase().split(/\s+/).map(part => typedAmount(part));
+  const parts = caseless(word).split(/\s+/).map(part => typedAmount(part));
   const contains = it => {
-    const texts = [it.id, ...textsOf(it), ...it.transfers.flatMap(leg => [leg.from, leg.to, leg.amount]), ...grossByLedger(it).flat()].join('\n').toLowerCase();
+    const texts = caseless([it.id, ...textsOf(it), ...it.transfers.flatMap(leg => [leg.from, leg.to, leg.amount]), ...grossByLedger(it).flat()].join('\n'));
     return parts.every(part => texts.includes(part));
   };
   const latest = (await ask('/transactions?outcome=any', rowsOf, { limit: LATEST })) ?? { data: [] };
@@ -88,8 +92,8 @@ async function similarPayments(word, { ledgers }, options) {
     found.push(...data);
     if (next) more.push(chosen);
   }
-  const rows = distinct(found, 'id').sort((one, other) => other.at.localeCompare(one.at));
-  return { rows, more, searched: latest.next && latest.data.length, gap: gaps[0] };
+  const rows = distinct(found, 'id').filter(row => !exact.some(other => other.id === row.id)).sort((one, other) => other.at.localeCompare(one.at));
+  return { similar: await withStates(rows.slice(0, SIMILAR), options), matches: rows.length, more, searched: latest.next && latest.data.length, gap: gaps[0] };
 }
 
 const hitList = hits => h('ul.hits', hits.map(it =>
@@ -99,7 +103,7 @@ const gapOf = ({ gap }) => gap && failure(gap, ' These results may be incomplete
 
 export function search(word) {
   const names = new Resource(word, named);
-  const texts = new Pages(withQuery('/transactions', { text: word, outcome: 'any' }));
+  const texts = new Pages(withQuery('/transactions', { text: word, outcome: 'any' }), paymentRows);
   /** The page of the one thing with this name, unless the word also leads elsewhere. A payment's page has its relatives. */
   const answer = () => {
     const isOwn = it => [it.id, it.captures, it.releases, it.reverses].includes(word);
@@ -111,26 +115,31 @@ export function search(word) {
   let wasNeeded;
   const later = read => new Resource(() => (wasNeeded ||= isNeeded()), (_, options) => read({ ...options, wait: LONG_WAIT }));
   const accounts = later(options => similarAccounts(names.data, options));
-  const payments = later(options => similarPayments(word, names.data, options));
+  const payments = later(options => similarPayments(word, names.data, texts.data?.data ?? [], options));
   const resources = [names, texts, accounts, payments];
+
+  const tableOf = rows => paymentTable(rows, { zoneOf: ledger => names.data?.zones.get(ledger) });
+  const sharedZone = () => {
+    const zones = unique([...(names.data?.zones.values() ?? [])]);
+    return zones.length === 1 ? zones[0] : undefined;
+  };
 
   const results = () => {
     if (answer() && !wasNeeded) location.replace(answer());
     if (!wasNeeded && !names.problem) return card({ title: 'Results' }, loading());
     const hits = [names, accounts].flatMap(it => it.data?.hits ?? []);
     const exact = texts.data?.data ?? [];
-    const { rows = [], more = [], searched } = payments.data ?? {};
-    const similar = rows.filter(it => !exact.some(other => other.id === it.id));
+    const { similar = [], matches, more = [], searched } = payments.data ?? {};
     const among = searched ? `among the latest ${count(searched)} transactions` : undefined;
     const cards = [
       hits.length > 0 && card({ title: 'Names' }, hitList(hits)),
       (exact.length > 0 || texts.data?.next || texts.problem || texts.starts.length > 0 || texts.isBusy)
         && card({ title: 'Payments with this text', note: 'newest first', tools: h('a', { href: hrefs.payments({ text: word }) }, 'More filters') },
-          listed(texts, paymentTable, empty('search', 'None'))),
+          listed(texts, tableOf, empty('search', 'None'))),
       (similar.length > 0 || more.length > 0) && card({ title: 'Similar payments', note: among && `parts are found ${among}` },
-        similar.length > 0 && paymentTable(similar.slice(0, SIMILAR)),
-        (similar.length > SIMILAR || more.length > 0) && h('footer',
-          similar.length > SIMILAR && h('span.muted', `The newest ${SIMILAR} of ${count(similar.length)}. Another word narrows the search.`),
+        similar.length > 0 && tableOf(similar),
+        (matches > SIMILAR || more.length > 0) && h('footer',
+          matches > SIMILAR && h('span.muted', `The newest ${SIMILAR} of ${count(matches)}. Another word narrows the search.`),
           more.map(it => h('a', { href: hrefs.payments(it) }, `All payments of ${amount(it.amount)} ${it.ledger}`)))),
     ].filter(Boolean);
     const advice = `Whole names, references and metadata values are found at any age${among ? `, and parts of them ${among}` : ''}. `
@@ -142,5 +151,5 @@ export function search(word) {
       isBusy ? card({ title: 'Searching' }, loading()) : cards.length === 0 && card({ title: 'Results' }, empty('search', 'Nothing found', advice)),
     ];
   };
-  return { title: `Search: ${word}`, resources, draw: () => [heading({ title: word, trail: [['Search']], resources }), results()] };
+  return { title: `Search: ${word}`, zone: sharedZone, resources, draw: () => [heading({ title: word, trail: [['Search']], resources }), results()] };
 }

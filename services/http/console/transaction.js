@@ -3,11 +3,10 @@
 import { Resource, get, isTransient, path } from './api.js';
 import { ageOf, cluster, isStale } from './cluster.js';
 import { h } from './dom.js';
-import { amount, date, duration, isZero, list, total, words } from './format.js';
-import { FREEZES, amounts, description, gross, reason, status, withEffect } from './payments.js';
+import { amount, date, duration, isZero, list, total, words, zone } from './format.js';
+import { FREEZES, HOLD_TONES, amounts, description, gross, paidLegs, reason, state, status, withEffect } from './payments.js';
 import { accountLink, badge, banner, card, facts, figures, fromTo, heading, hrefs, money, shown, table, time, transactionLink } from './ui.js';
 
-const HOLD_TONES = { open: 'info', captured: 'good' };
 const KINDS = { posted: 'Transfer', held: 'Hold', captured: 'Capture', released: 'Release', reversed: 'Refund' };
 /** The timeline reads this many related transactions. */
 const RELATIVES = 25;
@@ -26,25 +25,6 @@ async function family(first, options) {
   }
   const isWhole = found.flatMap(relativesOf).every(id => found.some(it => it.id === id));
   return { members: found.sort((one, other) => one.at.localeCompare(other.at)), isWhole };
-}
-
-/** The legs that were paid and can be refunded. Those of a hold are in its capture. */
-function paidLegs(it, members = []) {
-  const own = withEffect(it, 'posted', 'captured');
-  const capture = members.find(other => other.id === it.hold?.ended_by);
-  return own.length > 0 || !capture ? own : withEffect(capture, 'captured');
-}
-
-/** What has become of a committed transaction. */
-function state(it, members) {
-  const paid = paidLegs(it, members);
-  if (paid.some(leg => leg.reversed && !isZero(leg.reversed))) {
-    return badge('plain', paid.every(leg => isZero(total([leg.amount], [leg.reversed ?? '0']))) ? 'Refunded' : 'Partly refunded');
-  }
-  const { state: held } = it.hold ?? {};
-  if (!held) return status(it);
-  const isPart = held === 'captured' && withEffect(it, 'held').some(leg => leg.captured !== leg.amount);
-  return badge(HOLD_TONES[held] ?? 'plain', isPart ? 'Partly captured' : held === 'open' ? 'Held' : words(held));
 }
 
 /** A row of figures for each ledger: how much was held, captured, released, paid and refunded. */
@@ -81,10 +61,10 @@ function timeline(id, { members, isWhole }) {
 function outcome(it) {
   if (it.outcome === 'committed') {
     const held = it.hold?.state === 'open' ? ' The amounts are held until they are captured or released.' : '';
-    return banner('good', 'Committed', `Final since ${date(it.at)} UTC.${held}`);
+    return banner('good', 'Committed', `Final since ${date(it.at)} ${zone}.${held}`);
   }
   const headline = it.code === 'cancelled' ? 'Cancelled' : `Rejected: ${reason(it.code)}${it.account ? ` (${it.account})` : ''}`;
-  return banner('bad', headline, `Final since ${date(it.at)} UTC. No money moved. Another attempt needs a new name.`);
+  return banner('bad', headline, `Final since ${date(it.at)} ${zone}. No money moved. Another attempt needs a new name.`);
 }
 
 function legs({ transfers, pointer, code }) {
@@ -120,14 +100,14 @@ function record(it, related) {
   const searchable = text => (text ? h('a', { href: hrefs.payments({ text }) }, h('bdi', text)) : h('bdi'));
   const several = items => items?.length > 0 && h('.several', items);
   const details = facts([
-    ['Decided (UTC)', time(it.at)],
-    ['Effective (UTC)', it.effective_at && time(it.effective_at)],
+    [`Decided (${zone})`, time(it.at)],
+    [`Effective (${zone})`, it.effective_at && time(it.effective_at)],
     ['Reason', it.code && [h('code', it.code), it.pointer && [' at ', h('code', it.pointer)]]],
     ['Reference', it.reference && searchable(it.reference)],
     ['User', it.by],
     ['Groups', several(it.groups?.map((group, at) => h('span.tag', at ? group : `${group} (home)`)))],
     ['Hold', hold?.state && [badge(HOLD_TONES[hold.state] ?? 'plain', words(hold.state)), hold.ended_by && [' by ', transactionLink(hold.ended_by)]]],
-    ['Expires (UTC)', hold?.expires_at && time(hold.expires_at)],
+    [`Expires (${zone})`, hold?.expires_at && time(hold.expires_at)],
     ...[['Captures', it.captures], ['Releases', it.releases], ['Refunds', it.reverses]].map(([label, id]) => [label, id && transactionLink(id)]),
     ['Refunded by', several(it.reversals?.map(transactionLink))],
     ['New accounts', several(it.created?.map(account => accountLink(account.ledger, account.name)))],
@@ -136,7 +116,7 @@ function record(it, related) {
   return [
     outcome(it),
     it.outcome === 'committed' && sums(it, related.data?.members),
-    related.target && card({ title: 'Timeline', note: 'oldest first, in UTC' }, shown(related, found => timeline(it.id, found))),
+    related.target && card({ title: 'Timeline', note: `oldest first, in ${zone}` }, shown(related, found => timeline(it.id, found))),
     it.transfers.length > 0 && card({ title: 'Legs', note: 'all or nothing' }, legs(it)),
     it.updated && card({ title: 'Updates of accounts' }, updates(it)),
     h('.pair', card({ title: 'Details' }, details), card({ title: 'Metadata' }, pairs.length ? facts(pairs) : h('p.nothing', 'None.'))),
@@ -157,6 +137,11 @@ function withoutRecord(id, { problem }) {
 
 export function transaction(id) {
   const resource = new Resource(path`/transactions/${id}`);
+  const definition = new Resource(() => {
+    const { transfers = [], created = [], updated = [] } = resource.data ?? {};
+    const [first] = [...transfers, ...created, ...updated];
+    return first && path`/ledgers/${first.ledger}`;
+  });
   // Follows each reading of the record, which names the relatives.
   const hasStory = it => it && (relativesOf(it).length > 0 || it.hold?.state === 'expired');
   const related = new Resource(() => hasStory(resource.data) && `${resource.target} ${resource.at}`, (_, options) => family(resource.data, options));
@@ -168,5 +153,5 @@ export function transaction(id) {
       (!data && withoutRecord(id, resource)) || shown(resource, it => record(it, related)),
     ];
   };
-  return { title: id, resources: [resource, related], isWorthRetrying: problem => problem.status === 404 || isTransient(problem), draw };
+  return { title: id, resources: [resource, related, definition], zone: () => definition.data?.time_zone, isWorthRetrying: problem => problem.status === 404 || isTransient(problem), draw };
 }

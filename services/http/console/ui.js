@@ -183,7 +183,7 @@ function pager(pages) {
   return h('footer.pager', { 'data-key': 'pager' },
     h('span.muted', { role: 'status' },
       data?.length > 0 && `Rows ${format.count(before + 1)} to ${format.count(before + data.length)}. `,
-      isSearching && `Searched back to ${format.date(searched_to)} UTC.`),
+      isSearching && `Searched back to ${format.date(searched_to)} ${format.zone}.`),
     h('.tools',
       starts.length > 1 && turn(null, 'First', []),
       h('span', { 'data-key': 'turn' },

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use drachma_client::Grant;
 use drachma_client::books::{Books, TxnName};
 use http_body_util::BodyExt;
+use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
@@ -152,6 +153,11 @@ impl Call {
         }
         let grant = self.books().await?.client().grant(self.time_left()).await;
         grant.map_err(|error| kinds::UNAVAILABLE.because(error.to_string()))
+    }
+
+    /// Checks that the token has neither expired nor been revoked while the request has waited.
+    pub(crate) fn check_token(&self) -> Result<(), Problem> {
+        self.shared.users.authenticate(&self.headers).map(drop)
     }
 
     /// How much longer the caller wants to wait.
@@ -332,7 +338,11 @@ async fn pairs(parts: &mut Parts) -> Result<Vec<(String, String)>, Problem> {
         Err(RawPathParamsRejection::MissingPathParams(_)) => Vec::new(),
         Err(_) => return Err(kinds::INVALID_REQUEST.because("the path is not UTF-8")),
     };
-    if parts.uri.query().is_some() {
+    if let Some(encoded) = parts.uri.query() {
+        // `Query` would replace such bytes, and a search would then find nothing instead of failing.
+        if percent_decode_str(encoded).decode_utf8().is_err() {
+            return Err(kinds::INVALID_REQUEST.because("the query is not UTF-8"));
+        }
         let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri);
         pairs.extend(query.map_err(|error| kinds::INVALID_REQUEST.because(error.body_text()))?.0);
     }

@@ -16,6 +16,7 @@ use crate::problem;
         reports::set_chart, reports::get_chart, reports::get_report, reports::close_period, reports::get_closing,
         accounts::create_account, accounts::update_account, accounts::get_account, accounts::list_accounts,
         accounts::list_holds, accounts::list_entries, accounts::list_updates, accounts::read,
+        ledgers::list_ledger_updates,
         changes::list_changes, events::list_events,
         service::get_cluster, service::whoami, service::create_session, service::health, service::get_openapi,
     ),

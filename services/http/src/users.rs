@@ -98,6 +98,7 @@ impl Users {
                 let hash = hash.unwrap_or_else(|| token.digest());
                 let grant = rights(hash).map_err(|refusal| match refusal {
                     TokenRefusal::Unknown => unknown(),
+                    TokenRefusal::Expired(at) => kinds::UNAUTHENTICATED.because(format!("the token expired at {at}")),
                     TokenRefusal::NotReady => kinds::UNAVAILABLE.because("this node waits for the access list"),
                 })?;
                 let start = |token: &Token| {
@@ -137,7 +138,7 @@ fn bearer(headers: &HeaderMap) -> Option<Token> {
     (scheme.eq_ignore_ascii_case("bearer") && values.next().is_none()).then(|| token.trim_start().parse().ok())?
 }
 
-/// Closes a token's connections when it is revoked or idle.
+/// Closes a token's connections when it is revoked, expired or idle.
 async fn expire(sessions: Weak<Sessions>, token: Token, rights: TokenLookup) {
     loop {
         sleep(CHECK_EVERY).await;

@@ -22,9 +22,11 @@
 //! audit begins again.
 //!
 //! Replicas that have all lost the same writes agree with each other, so the audit also asks for the nodes' problems.
+//! Last, it recomputes the totals that closings keep.
 //!
 //! The verdict is `incomplete` if something could not be checked, and `violated` if something is wrong.
 
+mod closings;
 mod fetch;
 mod findings;
 mod placement;
@@ -97,6 +99,7 @@ pub async fn audit(
     };
     check_problems(client, &round.groups, &mut findings.report).await;
     audit.check_acknowledged(round, acknowledged, settle, &mut findings).await;
+    Box::pin(closings::check(client, &mut findings.report)).await;
     findings.finish()
 }
 

@@ -44,6 +44,9 @@ pub enum ExportError {
     /// The backup has lost the key of the ledger's chart.
     #[error("the backup ends in a gap of its keys, so it lacks the chart")]
     LostChart,
+    /// The backup has lost the key of a ledger's time zone.
+    #[error("the backup ends in a gap of its keys, so it lacks the time zone")]
+    LostTimeZone,
     /// The changes are incomplete.
     #[error("the changes use account {0}, but do not create it")]
     UnknownAccount(AccountId),

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use drachma_client::books::Rule;
 use drachma_formats::json::{Cell, Object, Table};
-use drachma_types::model::{AppliedUpdate, ChangeFilter, Flags, PendingTransfer, Transfer};
-use drachma_types::time::Date;
+use drachma_types::model::{AppliedUpdate, ChangeFilter, Flags, LedgerSetting, PendingTransfer, Transfer};
+use drachma_types::time::{Date, DateBasis};
 use tempfile::TempDir;
 
 use super::error::ExportError;
@@ -16,8 +16,8 @@ use super::source::ExportSource;
 use super::table_writer::{FileFormat, TableWriter};
 use super::tally::{Cutoff, ExportRow, ExportTally, TxnDescription};
 
-const SUMMARY_COLUMNS: [&str; 7] = ["ledgers", "accounts", "transfers", "holds", "updates", "at", "cursor"];
-const LEDGER_COLUMNS: [&str; 3] = ["ledger", "name", "scale"];
+const SUMMARY_COLUMNS: [&str; 8] = ["ledgers", "accounts", "transfers", "holds", "updates", "at", "cursor", "dates"];
+const LEDGER_COLUMNS: [&str; 4] = ["ledger", "name", "scale", "time_zone"];
 const ACCOUNT_COLUMNS: [&str; 18] = [
     "id",
     "name",
@@ -59,7 +59,7 @@ const MOVEMENT_COLUMNS: [&str; 16] = [
 ];
 const TRANSFER_COLUMNS: [&str; 1] = ["posted_at"];
 const HOLD_COLUMNS: [&str; 6] = ["state", "made_at", "expires_at", "ended_at", "ended_by", "posted"];
-const UPDATE_COLUMNS: [&str; 15] = [
+const UPDATE_COLUMNS: [&str; 16] = [
     "transaction",
     "name",
     "reference",
@@ -75,6 +75,7 @@ const UPDATE_COLUMNS: [&str; 15] = [
     "forced",
     "closed_before",
     "updated_at",
+    "setting",
 ];
 
 /// The directory of an export. It appears only when the export is complete.
@@ -129,11 +130,14 @@ impl ExportSource<'_> {
         let partial = destination.create_partial().map_err(cannot_write)?;
         let mut files = Files::create(partial.path(), format).map_err(cannot_write)?;
         let tally = self.read(ChangeFilter::LEDGER, |tally, row| files.add(tally, row).map_err(cannot_write)).await?;
-        let mut summary = Vec::from(files.finish(&tally).map_err(cannot_write)?.map(Cell::number));
+        let zones = self.time_zones(&tally.ledgers().collect::<Vec<_>>()).await?;
+        let mut summary = Vec::from(files.finish(&tally, zones).map_err(cannot_write)?.map(Cell::number));
         summary.extend(match self.end {
-            Cutoff::Date(date) => [Cell::moment(date), Cell::None],
-            Cutoff::Cursor(cursor) => [Cell::None, Cell::text(cursor)],
-            Cutoff::Effective(date, cursor) => [Cell::moment(date), Cell::text(cursor)],
+            Cutoff::Date(date) => [Cell::moment(date), Cell::None, Cell::text(DateBasis::Posted.name())],
+            Cutoff::Cursor(cursor) => [Cell::None, Cell::text(cursor), Cell::None],
+            Cutoff::Effective(date, cursor) => {
+                [Cell::moment(date), Cell::text(cursor), Cell::text(DateBasis::Effective.name())]
+            }
         });
         destination.publish(partial, &summary).map_err(cannot_write)?;
         Ok(Table { headers: SUMMARY_COLUMNS.to_vec(), rows: vec![summary] })
@@ -188,12 +192,17 @@ impl Files {
     }
 
     /// Writes the rows that are known only at the end, and returns the number of rows in each file.
-    fn finish(mut self, tally: &ExportTally) -> io::Result<[u64; 5]> {
+    fn finish(mut self, tally: &ExportTally, zones: Vec<Option<String>>) -> io::Result<[u64; 5]> {
         for (hold, description) in tally.open_holds() {
             self.add(tally, ExportRow::Hold(hold, description))?;
         }
-        for ledger in tally.ledgers() {
-            self.ledgers.add([Cell::number(ledger.number), Cell::maybe(ledger.name), Cell::number(ledger.scale)])?;
+        for (ledger, zone) in tally.ledgers().zip(zones) {
+            self.ledgers.add([
+                Cell::number(ledger.number),
+                Cell::maybe(ledger.name),
+                Cell::number(ledger.scale),
+                Cell::maybe(zone),
+            ])?;
         }
         for entry in tally.accounts() {
             let account = &entry.account;
@@ -240,14 +249,15 @@ fn update_cells(
     at: Date,
     description: &TxnDescription,
 ) -> [Cell; UPDATE_COLUMNS.len()] {
-    let is_closing = updated.account.is_definition();
+    let is_of_ledger = updated.account.is_definition();
+    let is_closing = is_of_ledger && updated.setting.is_none();
     [
         Cell::text(description.txn),
         Cell::maybe(description.name.as_ref()),
         Cell::maybe(description.reference.as_ref()),
         Cell::maybe(description.author.as_ref()),
         Cell::number(updated.ledger),
-        if is_closing { Cell::None } else { Cell::number(updated.account) },
+        if is_of_ledger { Cell::None } else { Cell::number(updated.account) },
         Cell::maybe(tally.name(updated.account)),
         Cell::text(updated.before.frozen),
         Cell::text(updated.after.frozen),
@@ -257,6 +267,7 @@ fn update_cells(
         Cell::Bool(updated.forced),
         moment(is_closing.then_some(updated.after.closed_before)),
         Cell::moment(at),
+        Cell::maybe(updated.setting.map(LedgerSetting::as_str)),
     ]
 }
 

@@ -25,7 +25,7 @@ impl AsOf {
 
 impl ExportSource<'_> {
     /// A report with any number of lines, from a source that was opened with [`AsOf::of_report`]. Without `chart`, it
-    /// uses the ledger's latest one.
+    /// uses the same one as the cluster.
     ///
     /// # Errors
     /// If the changes cannot be read, no ledger has that name, or the request is invalid.
@@ -67,7 +67,7 @@ impl ExportSource<'_> {
     ) -> Result<(Report, ExportTally), ExportError> {
         let known = self.known_ledger(ledger).await?;
         let filter = ChangeFilter { ledger: known.as_ref().map(|ledger| ledger.number), ..ChangeFilter::LEDGER };
-        let mut accounts = HashMap::new();
+        let mut accounts = BTreeMap::new();
         let each = |_: &ExportTally, row: ExportRow<'_>| {
             if let ExportRow::Posted(transfer, posted_at, _) = row {
                 add_posting(&mut accounts, request, transfer, posted_at);
@@ -78,30 +78,36 @@ impl ExportSource<'_> {
 
         // Group the sums of the accounts into the report's lines.
         let ledger = known.map_or_else(|| tally.ledger(ledger), Ok)?;
-        let chart = match chart {
-            None if request.needs_chart() => self.chart(ledger.number).await?,
-            given => given,
+        let (chart, is_chart_fixed) = match chart {
+            None if request.needs_chart() => self.chart(ledger.number, request.until).await?,
+            given => (given, !request.needs_chart()),
         };
         let grouping = request.grouping(chart.as_ref())?;
+        let closing_code = request.closing_code(chart.as_ref());
         let mut lines = BTreeMap::<LineKey, LineSums>::new();
         for AccountEntry { account, name, .. } in tally.entries(ledger.number) {
-            let line = grouping.line_of(name.as_ref().map(AccountName::as_str), account.code);
-            if let Some((line, sums)) = line.zip(accounts.get(&account.id)) {
-                *lines.entry(line.owned()).or_default() += *sums;
+            let Some(line) = grouping.line_of(name.as_ref().map(AccountName::as_str), account.code) else { continue };
+            for ((_, code), sums) in accounts.range((account.id, 0)..=(account.id, u16::MAX)) {
+                let total = lines.entry(line.owned()).or_default();
+                *total += *sums;
+                if Some(*code) == closing_code {
+                    total.closing_entries += sums.during;
+                }
             }
         }
 
         let is_complete = match self.end {
-            Cutoff::Date(_) => true,
-            Cutoff::Effective(end, _) => Some(end) <= tally.closed_before(ledger.number),
+            Cutoff::Date(_) => is_chart_fixed,
+            Cutoff::Effective(end, _) => is_chart_fixed && Some(end) <= tally.closed_before(ledger.number),
             Cutoff::Cursor(_) => false,
         };
         Ok((Report::of(ledger, request, chart.as_ref(), lines, is_complete), tally))
     }
 }
 
+/// Adds to the sums by account and transfer code. The chart, which names the code of closing entries, is read later.
 fn add_posting(
-    accounts: &mut HashMap<AccountId, LineSums>,
+    accounts: &mut BTreeMap<(AccountId, u16), LineSums>,
     request: &ReportRequest,
     transfer: &Transfer,
     posted_at: Date,
@@ -110,8 +116,9 @@ fn add_posting(
     if request.until.is_some_and(|until| date >= until) {
         return;
     }
+    let code = if request.needs_chart() { transfer.code } else { 0 };
     for (account, debits, credits) in [(transfer.debit, transfer.amount, 0), (transfer.credit, 0, transfer.amount)] {
-        let LineSums { before, during } = accounts.entry(account).or_default();
+        let LineSums { before, during, .. } = accounts.entry((account, code)).or_default();
         let sums = if request.since.is_some_and(|since| date < since) { before } else { during };
         *sums += Turnover { debits: debits.into(), credits: credits.into() };
     }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use drachma_client::books::{Books, Ledger, LedgerRef};
+use drachma_client::books::{Books, Calendar, Ledger, LedgerRef};
 use drachma_client::{ChangesError, Status};
 use drachma_formats::date;
 use drachma_types::message::changes::StreamOrigin;
@@ -198,11 +198,18 @@ impl<'a> ExportSource<'a> {
         Ok(Some(books.ledger(ledger, Some(timeout)).await?))
     }
 
-    /// The latest chart of a ledger.
-    pub(super) async fn chart(&self, ledger: u32) -> Result<Option<Chart>, ExportError> {
+    /// The chart for a period with this end, and whether a closing has kept it. Otherwise it is the latest one.
+    pub(super) async fn chart(&self, ledger: u32, until: Option<Date>) -> Result<(Option<Chart>, bool), ExportError> {
+        let mut since = until.unwrap_or(Date(u64::MAX));
         let backup = match &self.backend {
             Backend::Cluster { books, timeout } => {
-                return Ok(books.chart(&LedgerRef::Number(ledger), Some(*timeout)).await?);
+                while let Some(closing) = books.kept_closing(ledger, since, Some(*timeout)).await? {
+                    if closing.chart.is_some() {
+                        return Ok((closing.chart, true));
+                    }
+                    since = closing.next_date();
+                }
+                return Ok((books.chart(&LedgerRef::Number(ledger), Some(*timeout)).await?, false));
             }
             Backend::Backup(backup) => backup,
         };
@@ -213,7 +220,27 @@ impl<'a> ExportSource<'a> {
             return Err(ExportError::LostChart);
         }
         books.remove_forged_keys();
-        Ok(books.keys.get(&key).and_then(Chart::from_value))
+        for closing in books.closings() {
+            if closing.fence.ledger == ledger && closing.fence.before >= since && closing.chart.is_some() {
+                return Ok((closing.chart, true));
+            }
+        }
+        Ok((books.keys.get(&key).and_then(Chart::from_value), false))
+    }
+
+    /// The time zone of each ledger, unless a backup has lost it.
+    pub(super) async fn time_zones(&self, ledgers: &[Ledger]) -> Result<Vec<Option<String>>, ExportError> {
+        let zones = match &self.backend {
+            Backend::Cluster { books, timeout } => {
+                return Ok(books.time_zones(ledgers, Some(*timeout)).await?.into_iter().map(Some).collect());
+            }
+            Backend::Backup(backup) => backup.time_zones().await?,
+        };
+        let zone = |ledger: &Ledger| match &ledger.name {
+            Some(name) => zones.get(&name.account())?.clone(),
+            None => Some(Calendar::DEFAULT_ZONE.to_owned()),
+        };
+        Ok(ledgers.iter().map(zone).collect())
     }
 
     /// Adds up the rows that count, and passes postings, updates and ended holds to `each`. The filter only saves a

@@ -171,7 +171,7 @@ impl ExportTally {
                             ),
                         )?;
                     }
-                    Transition::Updated(updated) if is_included => {
+                    Transition::Updated(updated) if is_included && !row.is_part_of_definition(rows) => {
                         // A manager gets the author of this row, but not that of the transaction's others.
                         let description = TxnDescription { author: row.by.clone(), ..description.clone() };
                         each(self, ExportRow::Updated(updated, row.at.date, &description))?;

@@ -1,19 +1,29 @@
 //! Accounts, their statements, updates and holds, and consistent reads.
 
-use axum::http::{HeaderName, HeaderValue};
-use drachma_client::books::{CursorKind, Period, Read, ReadValue};
+use std::sync::Arc;
+
+use drachma_client::books::{
+    AccountRef, Calendar, CursorKind, DateBasis, Error, LedgerRef, Period, Read, ReadValue, STATEMENT_LIMIT,
+};
+use drachma_types::model::StatementEntry;
 use serde::Deserialize;
 
+use super::reports::MAX_REPORT_WAIT_SECS;
 use super::{csv, put_status};
 use crate::call::{Call, CallWith, HandlerResult, Nothing, memory_of_records};
 use crate::json::requests::{AccountChange, AccountRequest, ReadsRequest};
 use crate::json::responses::{
     Account, AccountPage, HoldPage, KeyValue, ReadsResponse, ScanPage, Statement, UpdatePage,
 };
-use crate::json::text::{AccountName, CodeFilter, Cursor, DateTime, LedgerId, LedgerName, Limit, Pattern, paging};
+use crate::json::text::{AccountName, CodeFilter, Cursor, DateOrTime, LedgerId, LedgerName, Limit, Pattern, paging};
 use crate::problem::{Problem, kinds};
 
-const NEXT: HeaderName = HeaderName::from_static("drachma-next");
+/// The memory for reading and sorting the longest period.
+const PERIOD_MEMORY: usize = STATEMENT_LIMIT as usize * (size_of::<StatementEntry>() + 16);
+/// Maximum size of a statement as CSV, in bytes. Only very long texts reach it before the limit on entries.
+const FILE_LIMIT: usize = 32 << 20;
+const FILE_TIMED_OUT: &str =
+    "The file did not finish in time. A large one needs `Prefer: wait=900`, and all groups must respond.";
 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
@@ -25,7 +35,7 @@ pub(crate) struct AccountPath {
 
 /// Create an account
 ///
-/// May be repeated. Needs the role `manager`.
+/// May be repeated. Needs the permission `open`, and `issue` for an account without a floor.
 #[cfg_attr(test, utoipa::path(
     put, path = "/v1/ledgers/{ledger}/accounts/{name}", tag = "accounts", params(AccountPath),
     request_body = Option<AccountRequest>,
@@ -45,7 +55,7 @@ pub(crate) async fn create_account(
 
 /// Close or reopen an account
 ///
-/// Needs the role `manager`. A freeze, an overdraft limit and metadata are set by `update` in `POST /v1/transactions`.
+/// Needs the permission `control`. A freeze, an overdraft limit and metadata are set by `update` in `POST /v1/transactions`.
 #[cfg_attr(test, utoipa::path(
     patch, path = "/v1/ledgers/{ledger}/accounts/{name}", tag = "accounts", params(AccountPath),
     request_body = AccountChange,
@@ -68,8 +78,9 @@ pub(crate) async fn update_account(
 pub(crate) struct AccountParams {
     ledger: LedgerId,
     name: AccountName,
-    /// Returns the balance of everything that was posted before this date.
-    at: Option<DateTime>,
+    /// Returns the balance of everything before this date.
+    at: Option<DateOrTime>,
+    dates: Option<Dates>,
     include: Option<Include>,
 }
 
@@ -87,7 +98,7 @@ pub(crate) enum Include {
     responses((status = 200, description = "The account.", body = Account)),
 ))]
 pub(crate) async fn get_account(
-    CallWith(mut call, AccountParams { ledger, name, at, include }): CallWith<AccountParams>,
+    CallWith(mut call, AccountParams { ledger, name, at, dates, include }): CallWith<AccountParams>,
 ) -> HandlerResult {
     if include.is_some() {
         call.reserve(VALUES_MEMORY)?;
@@ -95,7 +106,16 @@ pub(crate) async fn get_account(
     let books = call.books().await?;
     let deadline = Some(call.time_left());
     let account = match at {
-        Some(at) => Account::from(books.account_at(&ledger.0, &name.0, at.0, deadline).await?).at(at),
+        Some(at) => {
+            let calendar = books.calendar_of_request(&ledger.0, &[Some(at.0)], deadline).await?;
+            let at = calendar.resolve(at.0);
+            let dates = if dates == Some(Dates::Effective) { DateBasis::Effective } else { DateBasis::Posted };
+            let past = books.account_at(&ledger.0, &name.0, at, dates, Some(call.time_left())).await?;
+            Account::from(past).at(at, dates, &calendar)
+        }
+        None if dates.is_some() => {
+            return Err(kinds::INVALID_REQUEST.because("`dates` needs `at`").in_parameter("dates"));
+        }
         None => Account::from(books.account(&ledger.0, &name.0, deadline).await?),
     };
     let account = match include {
@@ -180,7 +200,7 @@ pub(crate) async fn list_holds(
     call.ok(&HoldPage::from(page))
 }
 
-/// The date by which a statement selects; `posted` by default. The order is always that of posting.
+/// Which date of a transfer counts; `posted` by default, except in reports.
 #[derive(Deserialize, PartialEq)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -220,9 +240,9 @@ pub(crate) struct ListEntriesParams {
     ledger: LedgerId,
     name: AccountName,
     /// The start of the period, inclusive.
-    since: Option<DateTime>,
+    since: Option<DateOrTime>,
     /// The end of the period, exclusive.
-    until: Option<DateTime>,
+    until: Option<DateOrTime>,
     dates: Option<Dates>,
     order: Option<Order>,
     format: Option<Format>,
@@ -234,34 +254,76 @@ pub(crate) struct ListEntriesParams {
 ///
 /// Lists the posted transfers of a period, with the opening, running and closing balance. The first page in JSON also
 /// has the period's updates of the account.
+///
+/// By effective dates, it is sorted by them, and all pages show the period as it was at the first. As CSV, it is the
+/// whole period, whatever the `limit`. In both cases, a period with more than 100,000 entries is refused.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/ledgers/{ledger}/accounts/{name}/entries", tag = "accounts", params(ListEntriesParams),
     responses((
         status = 200, description = "A page.",
         content((Statement = "application/json"), (String = "text/csv")),
-        headers(("Drachma-Next" = String, description = "With CSV: the cursor for the next page, unless this is the last.")),
+        headers(
+            ("Drachma-Complete" = String, description = "With CSV: `true` or `false`, like `complete` in JSON."),
+            ("Drachma-Dates" = String, description = "With CSV: `posted` or `effective`."),
+            ("Drachma-Time-Zone" = String, description = "With CSV: the ledger's time zone."),
+        ),
     )),
 ))]
 pub(crate) async fn list_entries(CallWith(mut call, params): CallWith<ListEntriesParams>) -> HandlerResult {
     let ListEntriesParams { ledger, name, since, until, dates, order, format, cursor, limit } = params;
+    let bounds = [&since, &until].map(|date| date.as_ref().map(|date| date.0));
+    let calendar = call.books().await?.calendar_of_request(&ledger.0, &bounds, Some(call.time_left())).await?;
     let period = Period {
-        since: since.map(|since| since.0),
-        until: until.map(|until| until.0),
+        since: since.map(|since| calendar.resolve(since.0)),
+        until: until.map(|until| calendar.resolve(until.0)),
         effective: dates.map(|dates| dates == Dates::Effective),
         newest: order.map(|order| order == Order::Desc),
     };
+    if Format::is_csv(format, &call) {
+        if cursor.is_some() {
+            return Err(kinds::INVALID_REQUEST.because("a CSV file has no pages").in_parameter("cursor"));
+        }
+        let shared = Arc::clone(&call.shared);
+        let writing = Box::pin(statement_file(call, &ledger.0, &name.0, period, &calendar));
+        let response = shared.stopping.run_until_cancelled(writing).await;
+        return response.ok_or_else(|| kinds::UNAVAILABLE.because("this node is stopping"))?;
+    }
     let paging = paging(cursor, limit);
-    call.reserve(memory_of_statement(paging.limit, paging.cursor.is_none()))?;
+    let sorting = if period.dates(paging.cursor.as_ref()) == DateBasis::Effective { PERIOD_MEMORY } else { 0 };
+    call.reserve(sorting + memory_of_statement(paging.limit, paging.cursor.is_none()))?;
     let statement = call.books().await?.statement(&ledger.0, &name.0, period, &paging, Some(call.time_left())).await?;
-    if !Format::is_csv(format, &call) {
-        return call.ok(&Statement::from(statement));
+    call.ok(&Statement::new(statement, &calendar))
+}
+
+/// Responds with a whole statement as CSV. It is not streamed, because a failure halfway would leave the caller with
+/// status 200 and a file that looks whole.
+async fn statement_file(
+    mut call: Call,
+    ledger: &LedgerRef,
+    account: &AccountRef,
+    period: Period,
+    calendar: &Calendar,
+) -> HandlerResult {
+    let problem = |error| match error {
+        Error::Unknown(_) => kinds::UNAVAILABLE.with_detail(FILE_TIMED_OUT.to_owned()),
+        error => Problem::from(error),
+    };
+    let reading = PERIOD_MEMORY + memory_of_records(STATEMENT_LIMIT);
+    call.allow_wait(MAX_REPORT_WAIT_SECS);
+    call.reserve(reading)?;
+    let books = call.books().await?;
+    let mut statement =
+        books.whole_statement(ledger, account, period, Some(call.time_left())).await.map_err(problem)?;
+    let mut text = csv::STATEMENT_HEADER.to_owned();
+    while let Some(entries) = statement.next_entries(Some(call.time_left())).await.map_err(problem)? {
+        text += &csv::of_entries(&entries, period.dates(None), calendar);
+        if text.len() > FILE_LIMIT {
+            let detail = format!("A CSV file has at most {} MiB. Choose a shorter period.", FILE_LIMIT >> 20);
+            return Err(kinds::TOO_MANY_LINES.with_detail(detail));
+        }
+        call.reserve(reading + text.len())?;
     }
-    let mut response =
-        csv::respond(call, "attachment; filename=statement.csv", csv::of_statement(&statement.page.rows))?;
-    if let Some(next) = statement.page.next {
-        response.headers_mut().insert(NEXT, HeaderValue::try_from(next.to_string()).expect("a cursor is ASCII"));
-    }
-    Ok(response)
+    csv::respond(call, "attachment; filename=statement.csv", text, period.dates(None), calendar, statement.complete)
 }
 
 /// The first page also reads as many updates as entries.
@@ -276,9 +338,9 @@ pub(crate) struct ListUpdatesParams {
     ledger: LedgerId,
     name: AccountName,
     /// The start of the period, inclusive.
-    since: Option<DateTime>,
+    since: Option<DateOrTime>,
     /// The end of the period, exclusive.
-    until: Option<DateTime>,
+    until: Option<DateOrTime>,
     order: Option<Order>,
     cursor: Option<Cursor>,
     limit: Option<Limit>,
@@ -294,8 +356,10 @@ pub(crate) struct ListUpdatesParams {
 ))]
 pub(crate) async fn list_updates(CallWith(mut call, params): CallWith<ListUpdatesParams>) -> HandlerResult {
     let ListUpdatesParams { ledger, name, since, until, order, cursor, limit } = params;
-    let since = since.map(|since| since.0);
-    let until = until.map(|until| until.0);
+    let bounds = [&since, &until].map(|date| date.as_ref().map(|date| date.0));
+    let calendar = call.books().await?.calendar_of_request(&ledger.0, &bounds, Some(call.time_left())).await?;
+    let since = since.map(|since| calendar.resolve(since.0));
+    let until = until.map(|until| calendar.resolve(until.0));
     let newest = order.map(|order| order == Order::Desc);
     let period = Period { since, until, effective: None, newest };
     let paging = paging(cursor, limit);

@@ -1,44 +1,60 @@
 //! Statements and reports as CSV (RFC 4180).
 
 use axum::http::header::CONTENT_DISPOSITION;
-use axum::http::{HeaderValue, StatusCode};
-use drachma_client::books::{AccountType, Entry, Figures, ReportLine};
-use drachma_formats::date;
+use axum::http::{HeaderName, HeaderValue, StatusCode};
+use drachma_client::books::{AccountType, Calendar, DateBasis, Entry, Figures, ReportLine};
 use drachma_formats::escape::{csv_quoted, escape, escape_formulas};
 
 use crate::call::{Call, HandlerResult};
 
-const HEADER: &str = "at,effective_at,transaction,other,amount,balance,code,reference\r\n";
+const COMPLETE: HeaderName = HeaderName::from_static("drachma-complete");
+const DATES: HeaderName = HeaderName::from_static("drachma-dates");
+const TIME_ZONE: HeaderName = HeaderName::from_static("drachma-time-zone");
 
-pub(super) fn of_statement(entries: &[Entry]) -> String {
+pub(super) const STATEMENT_HEADER: &str = "at,effective_at,transaction,other,amount,balance,code,reference\r\n";
+
+pub(super) fn of_entries(entries: &[Entry], dates: DateBasis, calendar: &Calendar) -> String {
     let row = |Entry { at, effective_at, transaction, other, amount, balance, code, reference, .. }: &Entry| {
-        let at = date::show(at.0);
-        let effective_at = effective_at.map(|at| date::show(at.0)).unwrap_or_default();
+        // A spreadsheet needs the column of the order in every row.
+        let effective_at = if dates == DateBasis::Effective { effective_at.or(Some(*at)) } else { *effective_at };
+        let at = calendar.show(*at);
+        let effective_at = effective_at.map(|at| calendar.show(at)).unwrap_or_default();
         let transaction = transaction.as_ref().map(name_cell).unwrap_or_default();
         let other = name_cell(other);
         let reference = reference.as_deref().map(cell).unwrap_or_default();
         format!("{at},{effective_at},{transaction},{other},{amount},{balance},{code},{reference}\r\n")
     };
-    entries.iter().map(row).fold(HEADER.to_owned(), |text, row| text + &row)
+    entries.iter().map(row).collect()
 }
 
 pub(super) fn of_report(lines: &[ReportLine]) -> String {
     let row = |line: &ReportLine| {
-        let Figures { opening, debits, credits, change, closing } = line.figures;
+        let Figures { opening, debits, credits, change, closing_entries, closing } = line.figures;
+        let entries = closing_entries.map(|sum| format!("{sum},")).unwrap_or_default();
         let [opening, closing] = [opening, closing].map(|sum| sum.map(|sum| sum.to_string()).unwrap_or_default());
         let label = cell(&line.label);
         let kind = line.kind.map_or("", AccountType::name);
-        format!("{label},{kind},{opening},{debits},{credits},{change},{closing}\r\n")
+        format!("{label},{kind},{opening},{debits},{credits},{change},{entries}{closing}\r\n")
     };
-    lines
-        .iter()
-        .map(row)
-        .fold("label,type,opening,debits,credits,change,closing\r\n".to_owned(), |text, row| text + &row)
+    let has_entries = lines.iter().any(|line| line.figures.closing_entries.is_some());
+    let entries = if has_entries { "closing_entries," } else { "" };
+    let header = format!("label,type,opening,debits,credits,change,{entries}closing\r\n");
+    lines.iter().map(row).fold(header, |text, row| text + &row)
 }
 
-pub(super) fn respond(call: Call, disposition: &'static str, text: String) -> HandlerResult {
+pub(super) fn respond(
+    call: Call,
+    disposition: &'static str,
+    text: String,
+    dates: DateBasis,
+    calendar: &Calendar,
+    is_complete: bool,
+) -> HandlerResult {
     let mut response = call.respond(StatusCode::OK, "text/csv; charset=utf-8", text.into())?;
     response.headers_mut().insert(CONTENT_DISPOSITION, HeaderValue::from_static(disposition));
+    response.headers_mut().insert(DATES, HeaderValue::from_static(dates.name()));
+    response.headers_mut().insert(TIME_ZONE, HeaderValue::try_from(calendar.name()).expect("a zone's name is ASCII"));
+    response.headers_mut().insert(COMPLETE, HeaderValue::from_static(if is_complete { "true" } else { "false" }));
     Ok(response)
 }
 

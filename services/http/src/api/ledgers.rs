@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use drachma_client::books::LedgerDefinition;
+use drachma_client::books::Page;
 use serde::Deserialize;
 use tokio::time::timeout_at;
 
 use super::put_status;
 use crate::call::{CallWith, HandlerResult, MAX_WAIT_SECS};
 use crate::json::requests::LedgerRequest;
-use crate::json::responses::{Ledger, LedgerPage, TrialBalance};
+use crate::json::responses::{Ledger, LedgerPage, LedgerUpdatePage, TrialBalance};
 use crate::json::text::{Cursor, LedgerId, LedgerName, Limit, paging};
 use crate::problem::kinds;
 
@@ -23,26 +23,25 @@ pub(crate) struct LedgerNamePath {
 
 /// Define a ledger
 ///
-/// A definition never changes, and may be repeated. Needs the role `manager` for all ledgers.
+/// A definition never changes, and may be repeated. Needs the permission `books` for all ledgers.
 #[cfg_attr(test, utoipa::path(
     put, path = "/v1/ledgers/{ledger}", tag = "ledgers", params(LedgerNamePath), request_body = LedgerRequest,
     responses(
         (status = 201, description = "It was defined.", body = Ledger),
         (status = 200, description = "It existed with the same content.", body = Ledger),
-        (status = 409, description = "The name or the number has another definition."),
+        (status = 409, description = "The name or the number has another definition or time zone."),
     ),
 ))]
 pub(crate) async fn define_ledger(
     CallWith(call, LedgerNamePath { ledger }): CallWith<LedgerNamePath>,
 ) -> HandlerResult {
-    let LedgerRequest { number, scale } = call.body()?;
+    let LedgerRequest { number, scale, time_zone } = call.body()?;
     let books = call.books().await?;
     let deadline = Some(call.time_left());
-    let ledger = match number {
-        Some(number) => books.define(&LedgerDefinition { name: ledger.0, number, scale }, deadline).await?,
-        None => books.define_ledger(&ledger.0, scale, deadline).await?,
-    };
-    call.json(put_status(ledger.is_new), &Ledger::from(ledger.value))
+    let time_zone = time_zone.map(|zone| zone.0);
+    let ledger = books.define_in_zone(&ledger.0, scale, number, time_zone.as_ref(), deadline).await?;
+    let calendar = books.calendar(&(&ledger.value).into(), Some(call.time_left())).await?;
+    call.json(put_status(ledger.is_new), &Ledger::from((ledger.value, calendar.to_string())))
 }
 
 #[derive(Deserialize)]
@@ -58,8 +57,10 @@ pub(crate) struct LedgerPath {
     responses((status = 200, description = "The ledger.", body = Ledger)),
 ))]
 pub(crate) async fn get_ledger(CallWith(call, LedgerPath { ledger }): CallWith<LedgerPath>) -> HandlerResult {
-    let ledger = call.books().await?.ledger(&ledger.0, Some(call.time_left())).await?;
-    call.ok(&Ledger::from(ledger))
+    let books = call.books().await?;
+    let ledger = books.ledger(&ledger.0, Some(call.time_left())).await?;
+    let mut zones = books.time_zones(std::slice::from_ref(&ledger), Some(call.time_left())).await?;
+    call.ok(&Ledger::from((ledger, zones.remove(0))))
 }
 
 #[derive(Deserialize)]
@@ -80,8 +81,10 @@ pub(crate) struct ListLedgersParams {
 pub(crate) async fn list_ledgers(
     CallWith(call, ListLedgersParams { cursor, limit }): CallWith<ListLedgersParams>,
 ) -> HandlerResult {
-    let page = call.books().await?.ledgers(&paging(cursor, limit), Some(call.time_left())).await?;
-    call.ok(&LedgerPage::from(page))
+    let books = call.books().await?;
+    let Page { rows, next } = books.ledgers(&paging(cursor, limit), Some(call.time_left())).await?;
+    let zones = books.time_zones(&rows, Some(call.time_left())).await?;
+    call.ok(&LedgerPage::from(Page { rows: rows.into_iter().zip(zones).collect(), next }))
 }
 
 /// Get a trial balance
@@ -107,4 +110,26 @@ pub(crate) async fn get_trial_balance(CallWith(call, LedgerPath { ledger }): Cal
         return Err(kinds::UNAVAILABLE.because("the cluster did not answer in time"));
     };
     call.ok(&TrialBalance::from(sums?))
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
+#[serde(deny_unknown_fields)]
+pub(crate) struct LedgerUpdatesParams {
+    ledger: LedgerId,
+    cursor: Option<Cursor>,
+    limit: Option<Limit>,
+}
+
+/// List the updates of a ledger
+///
+/// Who has set its chart of accounts or its time zone, or closed a period, and when. The newest comes first.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/ledgers/{ledger}/updates", tag = "ledgers", params(LedgerUpdatesParams),
+    responses((status = 200, description = "A page.", body = LedgerUpdatePage)),
+))]
+pub(crate) async fn list_ledger_updates(CallWith(call, params): CallWith<LedgerUpdatesParams>) -> HandlerResult {
+    let paging = paging(params.cursor, params.limit);
+    let page = call.books().await?.ledger_updates(&params.ledger.0, &paging, Some(call.time_left())).await?;
+    call.ok(&LedgerUpdatePage::from(page))
 }

@@ -35,6 +35,7 @@ pub(crate) fn routes() -> Router<Arc<ServiceState>> {
         .route("/v1/ledgers", get(ledgers::list_ledgers))
         .route("/v1/ledgers/{ledger}", get(ledgers::get_ledger).put(ledgers::define_ledger))
         .route("/v1/ledgers/{ledger}/trial-balance", get(ledgers::get_trial_balance))
+        .route("/v1/ledgers/{ledger}/updates", get(ledgers::list_ledger_updates))
         .route("/v1/ledgers/{ledger}/chart", get(reports::get_chart).put(reports::set_chart))
         .route("/v1/ledgers/{ledger}/report", get(reports::get_report))
         .route("/v1/ledgers/{ledger}/close-period", post(reports::close_period))

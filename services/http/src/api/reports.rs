@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{HeaderName, HeaderValue};
 use drachma_client::books::{Books, DateBasis, Error, GroupBy, LedgerRef, ReportRequest};
 use serde::Deserialize;
 use tokio::time::timeout_at;
@@ -13,21 +12,19 @@ use super::csv;
 use super::ledgers::{LedgerNamePath, LedgerPath};
 use crate::call::{Call, CallWith, HandlerResult};
 use crate::json::reports::{Chart, ClosePeriodRequest, ClosedPeriod, Closing, Report};
-use crate::json::text::{DateTime, Depth, Flag, LedgerId, Pattern};
+use crate::json::text::{DateOrTime, DateTime, Depth, Flag, LedgerId, Pattern};
 use crate::problem::{Problem, kinds};
 
-const COMPLETE: HeaderName = HeaderName::from_static("drachma-complete");
-
 /// The longest `Prefer: wait` for a report or a closing, in seconds.
-const MAX_REPORT_WAIT_SECS: u64 = 900;
+pub(super) const MAX_REPORT_WAIT_SECS: u64 = 900;
 const REPORT_TIMED_OUT: &str = "The report did not finish in time. A large one needs `Prefer: wait=900`, and every move of a shard or an \
     account restarts it.";
-const CLOSING_TIMED_OUT: &str = "The closing did not finish in time. Repeat it; until then, some groups may reject late transfers, and \
-    reports may not be complete. It needs every group, and waits for transactions in doubt.";
+const CLOSING_TIMED_OUT: &str = "The closing has not finished yet. If it was accepted, the cluster finishes it by itself, \
+    and may reject late transfers already. Repeat the request to be sure. It needs every group.";
 
 /// Set a chart of accounts
 ///
-/// Replaces the ledger's chart, which regroups all reports, also those of the past. Needs the role `manager` for the
+/// Replaces the ledger's chart, which regroups the reports of open periods. Needs the permission `books` for the
 /// ledger.
 #[cfg_attr(test, utoipa::path(
     put, path = "/v1/ledgers/{ledger}/chart", tag = "reports", params(LedgerNamePath), request_body = Chart,
@@ -73,9 +70,10 @@ pub(crate) struct ReportParams {
     /// line.
     line: Option<String>,
     /// The start of the period, inclusive.
-    since: Option<DateTime>,
+    since: Option<DateOrTime>,
     /// The end of the period, exclusive.
-    until: Option<DateTime>,
+    until: Option<DateOrTime>,
+    /// `effective` by default.
     dates: Option<Dates>,
     /// With `false`, there are no opening and closing amounts, and only the period's transfers are read.
     balances: Option<Flag>,
@@ -94,7 +92,11 @@ pub(crate) struct ReportParams {
     responses((
         status = 200, description = "The report.",
         content((Report = "application/json"), (String = "text/csv")),
-        headers(("Drachma-Complete" = String, description = "With CSV: `true` or `false`, like `complete` in JSON.")),
+        headers(
+            ("Drachma-Complete" = String, description = "With CSV: `true` or `false`, like `complete` in JSON."),
+            ("Drachma-Dates" = String, description = "With CSV: `posted` or `effective`."),
+            ("Drachma-Time-Zone" = String, description = "With CSV: the ledger's time zone."),
+        ),
     )),
 ))]
 pub(crate) async fn get_report(CallWith(mut call, params): CallWith<ReportParams>) -> HandlerResult {
@@ -107,13 +109,16 @@ pub(crate) async fn get_report(CallWith(mut call, params): CallWith<ReportParams
             return Err(kinds::INVALID_REQUEST.because("`depth` needs by=name").in_parameter("depth"));
         }
     };
+    let bounds = [&since, &until].map(|date| date.as_ref().map(|date| date.0));
+    let calendar = call.books().await?.calendar_of_request(&ledger.0, &bounds, Some(call.time_left())).await?;
+    let dates = if dates == Some(Dates::Posted) { DateBasis::Posted } else { DateBasis::Effective };
     let request = ReportRequest {
         by,
         pattern: pattern.map(|pattern| pattern.0),
         line,
-        since: since.map(|since| since.0),
-        until: until.map(|until| until.0),
-        dates: if dates == Some(Dates::Effective) { DateBasis::Effective } else { DateBasis::Posted },
+        since: since.map(|since| calendar.resolve(since.0)),
+        until: until.map(|until| calendar.resolve(until.0)),
+        dates,
         balances: balances.is_none_or(|flag| flag.0),
         recompute: recompute.is_some_and(|flag| flag.0),
     };
@@ -122,12 +127,10 @@ pub(crate) async fn get_report(CallWith(mut call, params): CallWith<ReportParams
         with_report_permit(&mut call, |books, left| async move { books.report(&ledger.0, &request, left).await })
             .await?;
     if Format::is_csv(format, &call) {
-        let mut response = csv::respond(call, "attachment; filename=report.csv", csv::of_report(&report.lines))?;
-        let complete = if report.complete { "true" } else { "false" };
-        response.headers_mut().insert(COMPLETE, HeaderValue::from_static(complete));
-        return Ok(response);
+        let text = csv::of_report(&report.lines);
+        return csv::respond(call, "attachment; filename=report.csv", text, dates, &calendar, report.complete);
     }
-    call.ok(&Report::from(report))
+    call.ok(&Report::new(report, dates, &calendar))
 }
 
 /// Runs a computation that reads a whole ledger, once it is the user's turn. `work` gets the time that is left.
@@ -157,36 +160,46 @@ async fn with_report_permit<T, F: Future<Output = Result<T, Error>>>(
 
 /// Close a period
 ///
-/// Closes the ledger before a date, for good: transfers with an earlier `effective_at` are rejected with
-/// `period_closed`, and reports by effective dates become `complete`. It then computes and keeps the totals of the
-/// chart, for which `Prefer: wait` may be up to 900. Needs the role `manager` for the ledger. After a 503, repeat it;
-/// that is always safe.
+/// Closes the ledger before a date, for good, and keeps its chart and totals. Transfers with an earlier `effective_at`
+/// are rejected with `period_closed`, and reports by effective dates become `complete`. Check it with `dry_run` first.
+/// Needs the permission `books` in the ledger. `Prefer: wait` may be up to 900. The cluster finishes an accepted closing
+/// by itself; after a 503, repeat the request, which is always safe.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/ledgers/{ledger}/close-period", tag = "reports", params(LedgerNamePath),
     request_body = ClosePeriodRequest,
     responses(
-        (status = 200, description = "The period is closed, by this request or an earlier one.", body = ClosedPeriod),
+        (status = 200, description = "The period is closed, by this request or an earlier one; or the dry run has passed.", body = ClosedPeriod),
         (status = 409, description = "The ledger is closed up to a later date."),
     ),
 ))]
 pub(crate) async fn close_period(
     CallWith(mut call, LedgerNamePath { ledger }): CallWith<LedgerNamePath>,
 ) -> HandlerResult {
-    let ClosePeriodRequest { before, keep_totals } = call.body()?;
+    let ClosePeriodRequest { before, dry_run, .. } = call.body()?;
     let ledger = LedgerRef::from(ledger.0);
     call.allow_wait(MAX_REPORT_WAIT_SECS);
-    let closing = call.books().await?.close_period(&ledger, before.0, Some(call.time_left()));
+    let calendar =
+        match call.books().await?.calendar_of_request(&ledger, &[Some(before.0)], Some(call.time_left())).await {
+            Err(Error::Unknown(_)) => return Err(kinds::UNAVAILABLE.with_detail(CLOSING_TIMED_OUT.to_owned())),
+            calendar => calendar?,
+        };
+    let before = calendar.resolve(before.0);
+    if dry_run == Some(true) {
+        let (request, report) =
+            with_report_permit(
+                &mut call,
+                |books, left| async move { books.preview_closing(&ledger, before, left).await },
+            )
+            .await?;
+        return call.ok(&ClosedPeriod::new(before, &calendar, Some(Report::new(report, request.dates, &calendar))));
+    }
+    let closing = call.books().await?.close_period(&ledger, before, Some(call.time_left()));
     match call.shared.stopping.run_until_cancelled(closing).await {
         Some(Ok(_)) => {}
         None | Some(Err(Error::Unknown(_))) => return Err(kinds::UNAVAILABLE.with_detail(CLOSING_TIMED_OUT.to_owned())),
         Some(Err(error)) => return Err(error.into()),
     }
-    // The period is closed whatever becomes of its totals, and an error would say otherwise.
-    let totals_kept = keep_totals != Some(false)
-        && with_report_permit(&mut call, |books, left| async move { books.keep_totals(&ledger, left).await })
-            .await
-            .unwrap_or(false);
-    call.ok(&ClosedPeriod { closed_before: before, totals_kept })
+    call.ok(&ClosedPeriod::new(before, &calendar, None))
 }
 
 /// Get the closing date
@@ -195,6 +208,7 @@ pub(crate) async fn close_period(
     responses((status = 200, description = "How far the ledger is closed.", body = Closing)),
 ))]
 pub(crate) async fn get_closing(CallWith(call, LedgerPath { ledger }): CallWith<LedgerPath>) -> HandlerResult {
+    let closing_before = call.books().await?.closing_before(&ledger.0, Some(call.time_left())).await?;
     let closed_before = call.books().await?.closed_before(&ledger.0, Some(call.time_left())).await?;
-    call.ok(&Closing { closed_before: closed_before.map(DateTime) })
+    call.ok(&Closing { closed_before: closed_before.map(DateTime), closing_before: closing_before.map(DateTime) })
 }

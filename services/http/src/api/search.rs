@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use drachma_client::books::{CursorKind, Error, Outcomes, TransactionFilter, Transactions};
+use drachma_client::books::{CursorKind, DateBasis, Error, Outcomes, TransactionFilter, Transactions};
 use serde::Deserialize;
 
 use super::accounts::Dates;
 use crate::call::{CallWithRawParams, HandlerResult};
 use crate::json::responses::TransactionPage;
-use crate::json::text::{AccountName, Amount, Cursor, DateTime, LedgerId, Limit, Reference, paging};
+use crate::json::text::{AccountName, Amount, Cursor, DateOrTime, LedgerId, Limit, Reference, paging};
 use crate::problem::{Problem, kinds};
 use crate::strict;
 
@@ -35,14 +35,14 @@ pub(crate) struct Search {
     /// An account of `ledger` that it creates, or that is on either side of one of its transfers.
     account: Option<AccountName>,
     outcome: Option<OutcomeFilter>,
-    /// One of its texts as a whole, whatever the case of ASCII letters: its name or that of the payment that it
+    /// One of its texts as a whole, whatever the case of its letters: its name or that of the payment that it
     /// captures, releases or reverses, each with or without the part from `@` on; its reference; or a value of its
     /// metadata.
     text: Option<String>,
-    /// The start of the period, inclusive.
-    since: Option<DateTime>,
+    /// The start of the period, inclusive. A plain date needs `ledger` if the user's ledgers have different time zones.
+    since: Option<DateOrTime>,
     /// The end of the period, exclusive.
-    until: Option<DateTime>,
+    until: Option<DateOrTime>,
     dates: Option<Dates>,
     /// The amount of one of its transfers in `ledger`.
     amount: Option<Amount>,
@@ -63,8 +63,9 @@ pub(crate) struct Search {
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/transactions", tag = "transactions",
     params(Search, (
-        "metadata" = Option<BTreeMap<String, String>>, Query, style = DeepObject, explode,
-        description = "Up to 8 exact pairs of its metadata, each as `metadata[KEY]=VALUE`."
+        "metadata" = Option<Vec<String>>, Query, style = Form, explode,
+        description = "Up to 8 exact pairs of its metadata, each as `KEY=VALUE`. The parameter `metadata[KEY]=VALUE` \
+                       means the same, and also allows a key with `=`."
     )),
     responses((status = 200, description = "A page.", body = TransactionPage)),
 ))]
@@ -74,9 +75,14 @@ pub(crate) async fn search_transactions(CallWithRawParams(mut call, mut pairs): 
         || pairs.iter().any(|(name, _)| !matches!(name.as_str(), "reference" | "cursor" | "limit"));
     let mut search: Search = strict::parameters(pairs)?;
     let paging = paging(search.cursor.take(), search.limit.take());
-    let filter = search.filter(metadata)?;
+    let period = [search.since.take(), search.until.take()].map(|date| date.map(|date| date.0));
+    let mut filter = search.filter(metadata)?;
     call.reserve_records(paging.limit)?;
     let books = call.books().await?;
+    let calendar = books.calendar_for(filter.ledger.as_ref(), &period, Some(call.time_left())).await?;
+    let time_zone = calendar.as_ref().map(ToString::to_string);
+    let calendar = calendar.unwrap_or_default();
+    [filter.since, filter.until] = period.map(|date| date.map(|date| calendar.resolve(date)));
     let deadline = Some(call.time_left());
     // A reference alone searches only for transactions that have moved money, because callers treat a hit as proof of
     // payment. The general list also has others, such as payments of zero.
@@ -87,7 +93,12 @@ pub(crate) async fn search_transactions(CallWithRawParams(mut call, mut pairs): 
     } else {
         books.transactions(&filter, &paging, deadline).await.map_err(in_parameter)?
     };
-    call.ok(&TransactionPage::from(found))
+    let mut page = TransactionPage::from(found);
+    if period != [None, None] {
+        page.dates = Some(if filter.effective { DateBasis::Effective } else { DateBasis::Posted }.name());
+        page.time_zone = time_zone;
+    }
+    call.ok(&page)
 }
 
 /// The parts of a filter have the names of their parameters.
@@ -99,24 +110,31 @@ fn in_parameter(mut error: Error) -> Problem {
     }
 }
 
-/// Removes the parameters `metadata[KEY]`.
+/// Removes the parameters `metadata[KEY]=VALUE` and `metadata=KEY=VALUE`. Generated clients cannot send the first form.
 fn take_metadata(pairs: &mut Vec<(String, String)>) -> Result<BTreeMap<String, String>, Problem> {
     let mut metadata = BTreeMap::<String, String>::new();
     for (name, value) in std::mem::take(pairs) {
         let invalid = |cause: &str| Err(kinds::INVALID_REQUEST.because(cause).in_parameter("metadata"));
-        match name.strip_prefix("metadata[").and_then(|rest| rest.strip_suffix(']')) {
-            Some(key) if metadata.contains_key(key) => return invalid("a key of the metadata is given twice"),
-            Some(key) => {
-                metadata.insert(key.to_owned(), value);
+        let pair = match name.strip_prefix("metadata[").and_then(|rest| rest.strip_suffix(']')) {
+            Some(key) => Some((key, value.as_str())),
+            None if name == "metadata" => value.split_once('='),
+            None => {
+                pairs.push((name, value));
+                continue;
             }
-            None if name == "metadata" => return invalid("write each pair as `metadata[KEY]=VALUE`"),
-            None => pairs.push((name, value)),
+        };
+        let Some((key, value)) = pair else {
+            return invalid("write each pair as `metadata[KEY]=VALUE` or `metadata=KEY=VALUE`");
+        };
+        if metadata.insert(key.to_owned(), value.to_owned()).is_some() {
+            return invalid("a key of the metadata is given twice");
         }
     }
     Ok(metadata)
 }
 
 impl Search {
+    /// The filter without its period, which may need a time zone.
     fn filter(self, metadata: BTreeMap<String, String>) -> Result<TransactionFilter, Problem> {
         let [amount, min, max] =
             [self.amount, self.min_amount, self.max_amount].map(|bound| bound.map(|amount| amount.0));
@@ -135,8 +153,8 @@ impl Search {
             text: self.text,
             reference: self.reference.map(|reference| reference.0),
             metadata,
-            since: self.since.map(|since| since.0),
-            until: self.until.map(|until| until.0),
+            since: None,
+            until: None,
             effective: self.dates == Some(Dates::Effective),
             min_amount: amount.or(min),
             max_amount: amount.or(max),

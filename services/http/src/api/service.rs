@@ -8,7 +8,7 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use drachma_client::UserRole;
+use drachma_client::Permission;
 use serde::Deserialize;
 
 use crate::ServiceState;
@@ -33,15 +33,15 @@ pub(crate) struct ClusterParams {
 
 /// Get the state of the cluster
 ///
-/// Nodes, groups, shards, moves, problems and transactions in doubt. Needs the role `operator`, but no quorum: what a
+/// Nodes, groups, shards, moves, problems and transactions in doubt. Needs the permission `operate`, but no quorum: what a
 /// node or a group cannot tell is left out.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/cluster", tag = "service", params(ClusterParams),
     responses((status = 200, description = "What the nodes report.", body = ClusterReport)),
 ))]
 pub(crate) async fn get_cluster(CallWith(call, ClusterParams { activity }): CallWith<ClusterParams>) -> HandlerResult {
-    if !call.grant().await?.has(UserRole::Operator) {
-        return Err(kinds::DENIED.because("this needs the role `operator`"));
+    if !call.grant().await?.has(Permission::Operate) {
+        return Err(kinds::DENIED.because("this needs the permission `operate`"));
     }
     let books = call.books().await?;
     let seconds = activity.map_or(60, |seconds| seconds.0);

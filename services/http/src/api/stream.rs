@@ -85,7 +85,9 @@ pub(super) async fn read(
 ) -> Result<PageEnd, Problem> {
     let stopping = call.shared.stopping.clone();
     let mut reached = None;
-    match stopping.run_until_cancelled(follow(call, query, items, &mut reached)).await {
+    let ended = stopping.run_until_cancelled(follow(call, query, items, &mut reached)).await;
+    call.check_token()?;
+    match ended {
         Some(end) => end,
         // Only a long poll has a cursor, and it never waits once it has items.
         None => Ok(empty_page(reached.ok_or_else(|| kinds::UNAVAILABLE.because("the node is stopping"))?, true)),

@@ -63,6 +63,7 @@ pub(crate) async fn release(CallWith(call, TransactionPath { id }): CallWith<Tra
 /// Refund a payment or a capture
 ///
 /// Pays back posted transfers, in `full` or by `amounts`. All reversals of a transfer together never exceed it.
+/// With `force`, it is a chargeback.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/transactions/{id}/reverse", tag = "payments", params(TransactionPath),
     request_body = Option<AmountsRequest>,
@@ -74,9 +75,7 @@ pub(crate) async fn reverse(CallWith(call, TransactionPath { id }): CallWith<Tra
 
 fn with_amounts(call: &Call, action: impl FnOnce(Amounts) -> Action) -> Result<Payment, Problem> {
     // A missing body gets the same advice as one without amounts.
-    let mut request: AmountsRequest = call.optional_body()?;
-    let amounts = request.take_amounts()?;
-    request.payment(action(amounts))
+    call.optional_body::<AmountsRequest>()?.follow_up(action)
 }
 
 /// The path of a transaction. A path may contain `+`, but some proxies and libraries take it for a space.

@@ -22,7 +22,7 @@ const MAX_LEDGERS: usize = 16;
 /// A definition may be in the very group that is down.
 const DEFINITION_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The oldest transactions in doubt, as `GET /v1/cluster` has them. It needs the role `operator`, but no quorum.
+/// The oldest transactions in doubt, as `GET /v1/cluster` has them. It needs the permission `operate`, but no quorum.
 pub async fn list(admin: &Admin, books: &Books, health: &Health) -> InDoubtList {
     let InDoubtSurvey { mut transactions, omitted, silent } = InDoubtSurvey::take(admin, health).await;
     let total = omitted.saturating_add(transactions.len() as u64);

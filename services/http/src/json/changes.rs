@@ -65,6 +65,7 @@ impl ChangeTransaction {
             by: rows.iter().find_map(|row| row.by.as_ref()).and_then(some_string),
             changes: rows
                 .iter()
+                .filter(|row| !row.is_part_of_definition(rows))
                 .flat_map(|row| [Change::forced(&row.what), Change::new(&row.what)])
                 .flatten()
                 .collect(),
@@ -79,6 +80,7 @@ impl ChangeTransaction {
 #[serde(rename_all = "snake_case")]
 enum ChangeType {
     LedgerDefined,
+    LedgerUpdated,
     AccountCreated,
     AccountClosed,
     AccountOpened,
@@ -163,6 +165,9 @@ struct Change {
     /// The date for which a transfer counts, if its request gave one.
     #[serde(skip_serializing_if = "Option::is_none")]
     effective_at: Option<DateTime>,
+    /// For `ledger_updated`: `chart`, `time_zone`, or `closing` if a closing was accepted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    setting: Option<&'static str>,
     /// For `period_closed`: the first moment that stays open.
     #[serde(skip_serializing_if = "Option::is_none")]
     closed_before: Option<DateTime>,
@@ -235,6 +240,12 @@ impl Change {
                 kind: if switch.is_closed { ChangeType::AccountClosed } else { ChangeType::AccountOpened },
                 account: some_string(switch.account),
                 ledger: Some(switch.ledger),
+                ..Change::default()
+            }),
+            Transition::Updated(AppliedUpdate { ledger, setting: Some(setting), .. }) => Some(Change {
+                kind: ChangeType::LedgerUpdated,
+                ledger: Some(*ledger),
+                setting: Some(setting.as_str()),
                 ..Change::default()
             }),
             Transition::Updated(updated) if updated.account.is_definition() => {

@@ -59,6 +59,8 @@ enum EventType {
     AccountUpdated,
     #[serde(rename = "period.closed")]
     PeriodClosed,
+    #[serde(rename = "ledger.updated")]
+    LedgerUpdated,
 }
 
 /// Generators cannot handle alternatives, so the OpenAPI document adds the members of a transaction to those of
@@ -93,7 +95,7 @@ struct EventData {
     /// Your own data.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     metadata: BTreeMap<String, String>,
-    /// For an account or a closed period: its ledger.
+    /// The ledger of an account, a setting or a closed period.
     #[serde(skip_serializing_if = "Option::is_none")]
     ledger: Option<LedgerId>,
     /// For an account: its name.
@@ -114,6 +116,9 @@ struct EventData {
     /// For an update: `true` if it has set or deleted metadata. The pairs are not recorded.
     #[serde(skip_serializing_if = "Option::is_none")]
     metadata_changed: Option<bool>,
+    /// For `ledger.updated`: `chart`, `time_zone`, or `closing` if a closing was accepted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    setting: Option<&'static str>,
     /// For `period.closed`: the first moment that stays open.
     #[serde(skip_serializing_if = "Option::is_none")]
     closed_before: Option<DateTime>,
@@ -132,6 +137,7 @@ impl From<books::Event> for Event {
             EventKind::AccountCreated => EventType::AccountCreated,
             EventKind::AccountUpdated => EventType::AccountUpdated,
             EventKind::PeriodClosed => EventType::PeriodClosed,
+            EventKind::LedgerUpdated => EventType::LedgerUpdated,
         };
         let id = event.id.to_string();
         let cursor = event.cursor.to_string();
@@ -173,6 +179,12 @@ impl From<EventContent> for Data {
             EventContent::PeriodClosed { ledger, before, by } => EventData {
                 ledger: Some(ledger.into()),
                 closed_before: Some(DateTime(before)),
+                by: by.map(|user| user.to_string()),
+                ..EventData::default()
+            },
+            EventContent::LedgerUpdated { ledger, setting, by } => EventData {
+                ledger: Some(ledger.into()),
+                setting: Some(setting.as_str()),
                 by: by.map(|user| user.to_string()),
                 ..EventData::default()
             },

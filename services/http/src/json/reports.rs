@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
 use super::text::Amount;
-use super::text::{DateTime, LedgerId, Pattern};
+use super::text::{DateOrTime, DateTime, LedgerId, Pattern};
 use crate::problem::{Problem, kinds};
 use crate::strict::{self, at_most};
 
@@ -54,6 +54,11 @@ pub struct Chart {
     #[serde(deserialize_with = "at_most::<_, _, { books::CHART_LIMIT }>")]
     #[cfg_attr(test, schema(min_items = 1, max_items = 200))]
     lines: Vec<ChartLine>,
+    /// The transfer code of closing entries, which move income and expenses to retained earnings. Reports that use the
+    /// chart show them apart, so that they do not erase a period's profit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(minimum = 2, maximum = 65535))]
+    closing_code: Option<u16>,
 }
 
 /// A line of a chart. It needs `match` or `code`; with both, an account must have both.
@@ -82,6 +87,7 @@ impl Chart {
             selector: AccountSelector { pattern: pattern.map(|pattern| pattern.0), code },
         };
         let chart = books::Chart::new(self.lines.into_iter().map(line).collect());
+        let chart = chart.and_then(|chart| chart.with_closing_code(self.closing_code));
         chart.map_err(|error| kinds::INVALID_REQUEST.because(error.problem).at(&error.field))
     }
 }
@@ -94,7 +100,7 @@ impl From<&books::Chart> for Chart {
             pattern: line.selector.pattern.clone().map(Pattern),
             code: line.selector.code,
         };
-        Chart { lines: chart.lines().iter().map(line).collect() }
+        Chart { lines: chart.lines().iter().map(line).collect(), closing_code: chart.closing_code() }
     }
 }
 
@@ -111,21 +117,37 @@ pub fn chart_of_json(bytes: &[u8]) -> Result<books::Chart, String> {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ClosePeriodRequest {
-    /// The first moment that stays open. It must have passed.
-    pub(crate) before: DateTime,
-    /// With `false`, the totals of the chart are not computed and kept.
-    pub(crate) keep_totals: Option<bool>,
+    /// The first moment that stays open: a date in the ledger's time zone, or a time with its offset. It must have
+    /// passed.
+    pub(crate) before: DateOrTime,
+    /// With `true`, nothing is closed, and the response shows what would be.
+    pub(crate) dry_run: Option<bool>,
+    /// Ignored: a closing always keeps its totals.
+    #[serde(rename = "keep_totals")]
+    _keep_totals: Option<bool>,
 }
 
-/// The result of closing a period.
+/// The result of closing a period, or of a dry run.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ClosedPeriod {
-    /// Transfers with an earlier effective date are rejected.
+    /// Transfers with an earlier effective date are rejected, or after a dry run would be.
     pub closed_before: DateTime,
-    /// Whether this request has stored the totals of the ledger's chart. If the wait was too short for that, repeat it
-    /// with a longer one.
+    /// The ledger's time zone.
+    pub time_zone: String,
+    /// Only `false` after a dry run.
     pub totals_kept: bool,
+    /// Only after a dry run: the figures since the last closing, by the ledger's chart or else by code.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preview: Option<Report>,
+}
+
+impl ClosedPeriod {
+    /// The result of a closing; with a preview, that of a dry run.
+    pub fn new(before: books::Date, calendar: &books::Calendar, preview: Option<Report>) -> ClosedPeriod {
+        let time_zone = calendar.name().to_owned();
+        ClosedPeriod { closed_before: DateTime(before), time_zone, totals_kept: preview.is_none(), preview }
+    }
 }
 
 /// How far a ledger is closed.
@@ -135,6 +157,9 @@ pub struct Closing {
     /// Transfers with an earlier effective date are rejected. It is left out if no period is closed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub closed_before: Option<DateTime>,
+    /// The date of a closing that the cluster has accepted, and not finished yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub closing_before: Option<DateTime>,
 }
 
 /// The sums of a ledger in a period, at one moment in all groups. They may exceed 128 bits.
@@ -142,15 +167,19 @@ pub struct Closing {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Report {
     ledger: LedgerId,
-    /// Whether no transfer can join the period: it has ended or, by effective dates, is closed. A new chart still
-    /// regroups it.
+    /// The dates by which transfers count: `effective` or `posted`.
+    dates: &'static str,
+    /// The ledger's time zone, in which plain dates were read.
+    time_zone: String,
+    /// Whether no transfer can join the period: it has ended or, by effective dates, is closed. A
+    /// closing must also have kept the chart, if the report uses one.
     complete: bool,
     /// By chart, all its lines in order. Other lines are sorted, and appear only if they have transfers.
     lines: Vec<ReportLine>,
     totals: ReportTotals,
 }
 
-/// Declares a struct that ends with the five amounts. `#[serde(flatten)]` would put an `allOf` into the OpenAPI
+/// Declares a struct that ends with the amounts. `#[serde(flatten)]` would put an `allOf` into the OpenAPI
 /// document, for which generators write awkward types.
 macro_rules! with_figures {
     ($(#[$($attribute:tt)*])* struct $name:ident { $($fields:tt)* }) => {
@@ -172,6 +201,11 @@ macro_rules! with_figures {
             /// By how much they have changed the balance.
             #[cfg_attr(test, schema(value_type = Amount))]
             change: String,
+            /// By how much closing entries have changed it; only if the chart has a `closing_code`. They count in the
+            /// balances, but not in `debits`, `credits` and `change`.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            #[cfg_attr(test, schema(value_type = Option<Amount>))]
+            closing_entries: Option<String>,
             /// The balance at the end of the period; absent with `balances=false`.
             #[serde(skip_serializing_if = "Option::is_none")]
             #[cfg_attr(test, schema(value_type = Option<Amount>))]
@@ -224,28 +258,38 @@ impl From<books::Figures> for Figures {
     fn from(figures: books::Figures) -> Figures {
         let [opening, closing] = [figures.opening, figures.closing].map(|sum| sum.map(|sum| sum.to_string()));
         let [debits, credits, change] = [figures.debits, figures.credits, figures.change].map(|sum| sum.to_string());
-        Figures { opening, debits, credits, change, closing }
+        let closing_entries = figures.closing_entries.map(|sum| sum.to_string());
+        Figures { opening, debits, credits, change, closing_entries, closing }
     }
 }
 
 impl From<books::ReportLine> for ReportLine {
     fn from(books::ReportLine { label, kind, selector, figures }: books::ReportLine) -> ReportLine {
-        let Figures { opening, debits, credits, change, closing } = figures.into();
+        let Figures { opening, debits, credits, change, closing_entries, closing } = figures.into();
         let kind = kind.map(AccountType::from);
         let pattern = selector.pattern.map(Pattern);
         let code = selector.code;
-        ReportLine { label, kind, pattern, code, opening, debits, credits, change, closing }
+        ReportLine { label, kind, pattern, code, opening, debits, credits, change, closing_entries, closing }
     }
 }
 
-impl From<books::Report> for Report {
-    fn from(books::Report { ledger, complete, lines, types, earnings, all }: books::Report) -> Report {
+impl Report {
+    /// A report that was made by these dates, in this calendar.
+    pub fn new(report: books::Report, dates: books::DateBasis, calendar: &books::Calendar) -> Report {
         use books::AccountType::{Asset, Equity, Expense, Income, Liability};
+        let books::Report { ledger, complete, lines, types, earnings, all } = report;
         let total = |kind| types.iter().find(|total| total.0 == kind).map(|total| Figures::from(total.1));
         let [asset, liability, equity, income, expense] = [Asset, Liability, Equity, Income, Expense].map(total);
         let earnings = earnings.map(Figures::from);
         let all = all.into();
         let totals = ReportTotals { asset, liability, equity, income, expense, earnings, all };
-        Report { ledger: ledger.into(), complete, lines: lines.into_iter().map(ReportLine::from).collect(), totals }
+        Report {
+            ledger: ledger.into(),
+            dates: dates.name(),
+            time_zone: calendar.to_string(),
+            complete,
+            lines: lines.into_iter().map(ReportLine::from).collect(),
+            totals,
+        }
     }
 }

@@ -12,7 +12,7 @@ use drachma_formats::bytes::{from_hex, key_of, value_of};
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::text::{AccountName, Amount, DateTime, LedgerName, Quantity, Reference, TransactionId};
+use super::text::{AccountName, Amount, DateOrTime, LedgerName, Quantity, Reference, TimeZone, TransactionId};
 use crate::problem::{Problem, kinds};
 use crate::strict::at_most;
 
@@ -34,12 +34,12 @@ macro_rules! payment_request {
             #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
             #[cfg_attr(test, schema(max_items = 100))]
             transfers: Vec<NewTransfer>,
-            /// Accounts to create first, unless they exist with the same content. Needs the role `manager`.
+            /// Accounts to create first, unless they exist with the same content. Needs the permission `open`.
             #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
             #[cfg_attr(test, schema(max_items = 100))]
             create: Vec<NewAccount>,
             /// Changes to accounts, which `create` may make. `transfers` are subject to the earlier controls. Needs the
-            /// role `manager`.
+            /// permission `control`.
             #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
             #[cfg_attr(test, schema(max_items = 100))]
             update: Vec<AccountUpdate>,
@@ -56,12 +56,12 @@ macro_rules! payment_request {
             /// A capture, release or reversal without one gets that of the earlier transaction.
             reference: Option<Reference>,
             /// Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data
-            /// out.
+            /// out. A capture, release or reversal also gets the other pairs of the earlier transaction.
             #[serde(default, deserialize_with = "metadata")]
             metadata: BTreeMap<String, String>,
-            /// The date for which the transfers count, if that is not today. Needs the role `importer`. It is
+            /// The date for which the transfers count, if that is not today. Needs the permission `backdate`. It is
             /// at most a year ahead, and a reversal is not dated before its payment.
-            effective_at: Option<DateTime>,
+            effective_at: Option<DateOrTime>,
         }
 
         impl $name {
@@ -72,6 +72,7 @@ macro_rules! payment_request {
             pub fn payment(self, action: Action) -> Result<Payment, Problem> {
                 Ok(Payment {
                     action,
+                    force: false,
                     transfers: convert_items("transfers", self.transfers, NewTransfer::leg)?,
                     create: self.create.into_iter().map(Create::from).collect(),
                     update: self.update.into_iter().map(Into::into).collect(),
@@ -101,15 +102,25 @@ payment_request! {
         amounts: Option<Vec<Amount>>,
         /// `true` takes everything that is held, or not yet reversed.
         full: Option<bool>,
+        /// `true` posts these amounts even if their payers lack the money or are frozen. Needs the permission `force`.
+        /// A forced reversal is a chargeback, and counts against the same cap as refunds.
+        force: Option<bool>,
     }
 }
 
 impl AmountsRequest {
-    /// Takes out the amounts.
+    /// The capture or reversal for the client library.
     ///
     /// # Errors
-    /// Unless the request has exactly one of `amounts` and `full`.
-    pub fn take_amounts(&mut self) -> Result<Amounts, Problem> {
+    /// If members contradict each other, or one is missing.
+    pub fn follow_up(mut self, action: impl FnOnce(Amounts) -> Action) -> Result<Payment, Problem> {
+        let amounts = self.take_amounts()?;
+        let force = self.force == Some(true);
+        Ok(Payment { force, ..self.payment(action(amounts))? })
+    }
+
+    /// Takes out the amounts. The request must have exactly one of `amounts` and `full`.
+    fn take_amounts(&mut self) -> Result<Amounts, Problem> {
         const ADVICE: &str = "a capture or a reversal has either `amounts`, or `\"full\": true` for everything";
         // Generated clients send an empty list for one that was never set.
         match (self.amounts.take().filter(|amounts| !amounts.is_empty() || self.full != Some(true)), self.full) {
@@ -206,7 +217,7 @@ struct NewTransfer {
     /// Your own transfer type; 1 by default.
     #[cfg_attr(test, schema(maximum = 65535))]
     code: Option<u16>,
-    /// `true` posts it even if `from` lacks the money or is frozen. Needs the role `forcer`. A request forces all its
+    /// `true` posts it even if `from` lacks the money or is frozen. Needs the permission `force`. A request forces all its
     /// transfers from an account, or none, and no hold.
     force: Option<bool>,
 }
@@ -388,6 +399,9 @@ pub(crate) struct LedgerRequest {
     /// The number of digits after the point.
     #[cfg_attr(test, schema(maximum = 38, example = 2))]
     pub(crate) scale: u8,
+    /// The IANA time zone of its plain dates; UTC by default. A ledger from version 0.3.0 has none, and may get it once.
+    #[cfg_attr(test, schema(value_type = Option<String>, example = "America/Chicago"))]
+    pub(crate) time_zone: Option<TimeZone>,
 }
 
 /// The terms of a hold: either `seconds`, or `"expires": false`.

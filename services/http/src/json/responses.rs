@@ -34,7 +34,8 @@ macro_rules! pages {
 }
 
 pages!(
-    LedgerPage: books::Ledger => Ledger,
+    LedgerPage: (books::Ledger, String) => Ledger,
+    LedgerUpdatePage: books::UpdateRecord => LedgerUpdate,
     AccountPage: books::Account => Account,
     HoldPage: OpenHold => Hold,
     UpdatePage: books::ControlsChange => TermsChange
@@ -53,12 +54,24 @@ pub(crate) struct TransactionPage {
     /// alone.
     #[serde(skip_serializing_if = "Option::is_none")]
     searched_to: Option<DateTime>,
+    /// If the request has a period: the dates by which it selects, `posted` or `effective`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) dates: Option<&'static str>,
+    /// If the request has a plain date: its time zone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) time_zone: Option<String>,
 }
 
 impl From<books::Transactions> for TransactionPage {
     fn from(books::Transactions { page, searched_to }: books::Transactions) -> TransactionPage {
         let data = page.rows.into_iter().map(Transaction::from).collect();
-        TransactionPage { data, next: page.next.map(Cursor), searched_to: searched_to.map(DateTime) }
+        TransactionPage {
+            data,
+            next: page.next.map(Cursor),
+            searched_to: searched_to.map(DateTime),
+            dates: None,
+            time_zone: None,
+        }
     }
 }
 
@@ -126,7 +139,7 @@ pub struct Transaction {
     /// *Current:* the groups that own its name and its accounts; that of the name first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     groups: Vec<String>,
-    /// *Current,* for operators: the user who sent it.
+    /// *Current,* with the permission `authors`: the user who sent it.
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<String>,
 }
@@ -462,11 +475,13 @@ pub struct Ledger {
     number: u32,
     /// The number of digits after the point.
     scale: u8,
+    /// The IANA time zone of its plain dates.
+    time_zone: String,
 }
 
-impl From<books::Ledger> for Ledger {
-    fn from(ledger: books::Ledger) -> Ledger {
-        Ledger { number: ledger.number, scale: ledger.scale, name: ledger.into() }
+impl From<(books::Ledger, String)> for Ledger {
+    fn from((ledger, time_zone): (books::Ledger, String)) -> Ledger {
+        Ledger { number: ledger.number, scale: ledger.scale, name: ledger.into(), time_zone }
     }
 }
 
@@ -555,8 +570,8 @@ pub struct Account {
     /// The balance less `held`. With the rule `no_credit_balance`, the balance plus `incoming`.
     #[serde(skip_serializing_if = "Option::is_none")]
     available: Option<Amount>,
-    /// With the rule `no_overdraft`: `available` plus `overdraft_limit`, which it can pay unless it is frozen. It may
-    /// be negative.
+    /// With the rule `no_overdraft`: `available` plus `overdraft_limit`, but at most zero while it is frozen or
+    /// closed. It may be negative.
     #[serde(skip_serializing_if = "Option::is_none")]
     spendable: Option<Amount>,
     /// Reserved by holds from this account.
@@ -574,6 +589,12 @@ pub struct Account {
     /// The date that was asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     at: Option<DateTime>,
+    /// With `at`: the dates by which transfers count, `posted` or `effective`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dates: Option<&'static str>,
+    /// With `at`: the ledger's time zone, in which a plain date was read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time_zone: Option<String>,
     /// With `include=metadata`: your own data, as it is now.
     #[serde(skip_serializing_if = "Option::is_none")]
     metadata: Option<BTreeMap<String, String>>,
@@ -591,8 +612,10 @@ impl Account {
 
     /// Marks it as the account at a past date, of which only the balance is known.
     #[must_use]
-    pub fn at(self, at: DateTime) -> Account {
-        let bare = Account { frozen: None, overdraft_limit: None, spendable: None, at: Some(at), ..self };
+    pub fn at(self, at: books::Date, dates: books::DateBasis, calendar: &books::Calendar) -> Account {
+        let time_zone = Some(calendar.to_string());
+        let dated = Account { at: Some(DateTime(at)), dates: Some(dates.name()), time_zone, ..self };
+        let bare = Account { frozen: None, overdraft_limit: None, spendable: None, ..dated };
         Account { available: None, held: None, incoming: None, debits: None, credits: None, ..bare }
     }
 }
@@ -615,6 +638,8 @@ impl From<books::Account> for Account {
             debits: Some(Amount(account.ledger.amount(account.raw.debits_posted))),
             credits: Some(Amount(account.ledger.amount(account.raw.credits_posted))),
             at: None,
+            dates: None,
+            time_zone: None,
             metadata: None,
             metadata_truncated: None,
             ledger: account.ledger.into(),
@@ -666,6 +691,10 @@ impl From<OpenHold> for Hold {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Statement {
+    /// The dates by which entries are selected and ordered: `posted` or `effective`.
+    dates: &'static str,
+    /// The ledger's time zone, in which plain dates were read.
+    time_zone: String,
     /// The balance at the start of the period.
     opening: Amount,
     /// The balance at its end. Unless the statement is complete, later pages may show another one.
@@ -673,7 +702,7 @@ pub struct Statement {
     /// Whether the period has ended and nothing in it is in doubt, so that it never changes. By effective dates, it
     /// must be closed.
     complete: bool,
-    /// The entries, in the order of posting or its reverse.
+    /// The entries.
     data: Vec<Entry>,
     /// The `cursor` for the next page. Only null ends the list.
     #[cfg_attr(test, schema(value_type = Option<String>, required))]
@@ -686,12 +715,24 @@ pub struct Statement {
     updates_next: Option<Cursor>,
 }
 
-impl From<books::Statement> for Statement {
-    fn from(books::Statement { opening, closing, complete, page, updates, .. }: books::Statement) -> Statement {
+impl Statement {
+    /// A statement of a ledger with this calendar.
+    pub fn new(statement: books::Statement, calendar: &books::Calendar) -> Statement {
+        let books::Statement { dates, opening, closing, complete, page, updates, .. } = statement;
         let data = page.rows.into_iter().map(Entry::from).collect();
         let next = page.next.map(Cursor);
         let UpdatePage { data: updates, next: updates_next } = updates.into();
-        Statement { opening: Amount(opening), closing: Amount(closing), complete, data, next, updates, updates_next }
+        Statement {
+            dates: dates.name(),
+            time_zone: calendar.to_string(),
+            opening: Amount(opening),
+            closing: Amount(closing),
+            complete,
+            data,
+            next,
+            updates,
+            updates_next,
+        }
     }
 }
 
@@ -780,6 +821,34 @@ impl KeyValue {
     }
 }
 
+/// A change of a ledger's setting, or the closing of a period.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct LedgerUpdate {
+    /// When it took effect.
+    at: DateTime,
+    /// The user who asked for it, if you may see authors.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    by: Option<String>,
+    /// `chart`, `time_zone`, or `closing` if a closing was accepted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    setting: Option<&'static str>,
+    /// Instead of `setting`, for a finished closing: the first moment that stays open.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    closed_before: Option<DateTime>,
+}
+
+impl From<books::UpdateRecord> for LedgerUpdate {
+    fn from(books::UpdateRecord { updated, at, by, .. }: books::UpdateRecord) -> LedgerUpdate {
+        LedgerUpdate {
+            at: DateTime(at),
+            by: by.map(|user| user.to_string()),
+            setting: updated.setting.map(books::LedgerSetting::as_str),
+            closed_before: updated.setting.is_none().then_some(DateTime(updated.after.closed_before)),
+        }
+    }
+}
+
 /// The keys of a range, in order.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -810,8 +879,11 @@ pub struct Whoami {
     #[serde(skip_serializing_if = "Option::is_none")]
     user: Option<String>,
     /// `reader`, `poster`, `importer`, `forcer`, `manager`, `operator`, `backup` or `admin`, without those that another
-    /// one includes.
+    /// one includes; and the permissions that were given singly.
     roles: Vec<String>,
+    /// All that its roles allow: `read`, `write`, `pay`, `refund`, `issue`, `backdate`, `force`, `open`, `control`,
+    /// `books`, `authors`, `operate`, `backup` or `admin`.
+    permissions: Vec<String>,
     /// The numbers of its ledgers.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = Option<Vec<u64>>))]
@@ -837,6 +909,7 @@ impl Whoami {
         Whoami {
             user: grant.user().map(ToString::to_string),
             roles: grant.roles().iter().map(ToString::to_string).collect(),
+            permissions: grant.permissions().iter().map(|permission| permission.to_string()).collect(),
             ledgers: grant.ledgers().map(Vec::from),
             keys: grant.keys().map(Vec::from),
             names: grant.names().map(Vec::from),

@@ -3,7 +3,9 @@
 use std::fmt::{self, Display};
 use std::str::FromStr;
 
-use drachma_client::books::{self, AccountRef, Date, LedgerRef, PAGE_LIMIT, Paging, REFERENCE_LIMIT, TxnName};
+use drachma_client::books::{
+    self, AccountRef, Date, GivenDate, LedgerRef, PAGE_LIMIT, Paging, REFERENCE_LIMIT, TxnName,
+};
 use drachma_formats::date;
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -46,6 +48,8 @@ parsed! {
     Amount "a string" from_str;
     Quantity "a string" quantity;
     DateTime "a date and time, as a string" date_time;
+    DateOrTime "a date, or a date and time, as a string" date_or_time;
+    TimeZone "the name of a time zone, as a string" from_str;
     Reference "a string" reference;
     Cursor "a cursor" from_str;
     Pattern "a pattern, as a string" from_str;
@@ -197,6 +201,23 @@ impl Serialize for DateTime {
         serializer.serialize_str(&date::show(self.0.0))
     }
 }
+
+/// A date such as `2026-11-01`, for the start of that day in the ledger's time zone; or a date and time with an offset,
+/// by RFC 3339. From 1970 on.
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(value_type = String, example = "2026-11-01"))]
+pub struct DateOrTime(pub GivenDate);
+
+fn date_or_time(text: &str) -> Result<GivenDate, String> {
+    let is_plain = matches!(text.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _]);
+    let given = if is_plain { date::parse_given(text) } else { date_time(text).map(GivenDate::Instant) };
+    let expected =
+        "expected a date or a time with an offset, from 1970 to 9998, such as 2026-11-01 or 2026-11-01T00:00:00Z";
+    given.map_err(|_| expected.to_owned())
+}
+
+/// The name of a time zone in a request.
+pub(crate) struct TimeZone(pub(crate) books::Calendar);
 
 /// Takes a date and time with an offset, by RFC 3339 or as common libraries write it. The command line's `today` would
 /// mean another day in a retry, and a time without an offset another moment on another machine.

@@ -115,7 +115,7 @@ static REJECTIONS: &[ProblemType] = &[
     rejection("pending_already_voided", "Hold already released", "The hold was released before."),
     rejection("pending_expired", "Hold expired", "The hold has expired."),
     rejection("exceeds_pending_amount", "More than was held", "The amount to capture exceeds the held amount."),
-    rejection("not_reversible", "Not reversible", "The transaction to reverse has posted nothing."),
+    rejection("not_reversible", "Not reversible", "The transaction has posted nothing, or is itself a reversal."),
     rejection("exceeds_reversible", "More than was paid", "All reversals of a transfer together would exceed it."),
     rejection("no_such_transaction", "No such transaction", "The earlier transaction has not committed."),
 ];
