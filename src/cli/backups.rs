@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use drachma_admin::count;
 use drachma_backup::{BackupActivity, Error, moment};
 use drachma_client::ChangesError;
+use drachma_formats::date;
+use drachma_protocol::model::PeriodFence;
 use drachma_protocol::stream::LatePostings;
 use drachma_protocol::stream::chain::{BackupCorruption, FIRST_TIMESTAMP};
 use tokio::sync::watch::Receiver;
@@ -71,13 +73,24 @@ pub(crate) async fn with_progress<T>(
     ended
 }
 
-/// Warns of postings in closed periods. They do not fail the command: they cannot be undone, so every later backup
-/// would fail, too.
+/// Warns of closings whose kept totals differ from the postings.
+pub(crate) fn warn_of_wrong_closings(closings: &[PeriodFence]) {
+    if let Some(PeriodFence { ledger, before }) = closings.first() {
+        output::remark(format!(
+            "warning: the totals of {} differ from the postings, first in ledger {ledger} before {}. A restore \
+             recomputes them; compare its reports with those that you signed off",
+            count(closings.len() as u64, "closing"),
+            date::show(before.0)
+        ));
+    }
+}
+
+/// Warns of postings in closed periods.
 pub(crate) fn warn_of_late_postings(late: Option<LatePostings>) {
-    if let Some(LatePostings { transactions, first }) = late {
+    if let Some(LatePostings { transactions, first, .. }) = late {
         output::remark(format!(
             "warning: closed periods have changed, by {}; the first is {first}. A closing was recorded that not all groups \
-             enforced; `drachma changes` shows who sent it. Close a later date, and compare reports with --recompute",
+             enforced; `drachma changes` shows who sent it. Compare the reports that you signed off with --recompute",
             count(transactions, "later transaction")
         ));
     }
@@ -92,7 +105,7 @@ impl From<Error> for Failure {
             }
             Error::Store { .. } | Error::KeysTooFast => Failure::unavailable(error),
             Error::Changes(ChangesError::Denied) => {
-                Failure::failed("denied: a backup needs a user who may read everything")
+                Failure::failed("denied: a backup needs a user who may read everything, with the role backup")
                     .hint("`drachma access whoami` shows your rights")
             }
             Error::Object { corruption: BackupCorruption::FormatVersion(_), .. } => Failure::usage(error),

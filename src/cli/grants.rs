@@ -4,7 +4,7 @@
 use clap::Args;
 use drachma_client::books::LedgerRef;
 use drachma_config::TlsMode;
-use drachma_protocol::model::{DEFAULT_MAX_AMOUNT, UserName, UserRole};
+use drachma_protocol::model::{DEFAULT_MAX_AMOUNT, Permission, UserName, UserRole};
 use drachma_tls::{AccessText, AllowedKeys, Directory, MaxAmount, NewUser};
 
 use super::exit::Failure;
@@ -14,7 +14,8 @@ use super::{output, settings_without_warnings, users};
 /// The rights of a new user.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RightsArgs {
-    /// reader, poster, importer, forcer, manager, operator, backup or admin; several are comma-separated
+    /// reader, poster, importer, forcer, manager, operator, backup or admin; or single permissions: read, write, pay,
+    /// refund, issue, backdate, force, open, control, books, authors, operate. Several are comma-separated
     #[arg(long, value_delimiter = ',')]
     pub(crate) role: Vec<UserRole>,
     /// The user's ledgers, comma-separated, such as `EUR,USD`; or `none`. They must be defined [default: all]
@@ -44,7 +45,8 @@ impl RightsArgs {
         if ledgers.is_some() && names.is_none() {
             let reason = "transaction names are shared by all ledgers, so it could look up or use up those of others";
             return Err(Failure::usage(format!("a user with --ledgers needs --names: {reason}")).hint(format!(
-                "`--names {name}` allows only names such as `{name}:order-1`; `--names all` allows every name"
+                "`--names {name}` allows only names such as `{name}:order-1`; `--names all` allows every name. \
+                 To read or refund payments, a user needs their prefixes too"
             )));
         }
         // This is only a warning, because a cluster gets its users before it changes over to TLS.
@@ -63,9 +65,7 @@ impl RightsArgs {
         };
         let needs_all_keys = keys.is_empty() && roles == [UserRole::Backup];
         let keys = if keys == ["all"] || needs_all_keys { AllowedKeys::All } else { AllowedKeys::Parts(keys) };
-        let posts = roles
-            .iter()
-            .any(|role| matches!(role, UserRole::Poster | UserRole::Manager | UserRole::Importer | UserRole::Forcer));
+        let posts = roles.iter().any(|role| role.permissions().has(Permission::Pay));
         let max_amount = max_amount.or(posts.then_some(MaxAmount::DEFAULT));
         Ok((!roles.is_empty()).then(|| NewUser { name: name.clone(), roles, ledgers, keys, names, max_amount }))
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use drachma_client::Status;
-use drachma_client::books::{Date, Error, Payment, Receipt, Refusal, TxnName};
+use drachma_client::books::{Error, GivenDate, Payment, Receipt, Refusal, TxnName};
 use drachma_formats::literals::{name_argument, read};
 use drachma_http::Problem;
 use drachma_http::json::responses::Transaction;
@@ -29,9 +29,9 @@ pub(crate) struct RecordArgs {
     /// Your own data, which can never be erased; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     metadata: Vec<String>,
-    /// The date for which a payment or a reversal counts, such as 2026-11-01; needs the role importer [default: now]
-    #[arg(long, value_name = "DATE", value_parser = read::<Date>)]
-    effective_at: Option<Date>,
+    /// The date for which a payment, capture or reversal counts, such as 2026-11-01; needs the permission backdate [default: now]
+    #[arg(long, value_name = "DATE", value_parser = read::<GivenDate>)]
+    effective_at: Option<GivenDate>,
 }
 
 impl RecordArgs {

@@ -1,5 +1,9 @@
 //! Shortens and quotes keys and values for the terminal.
 
+use drachma_client::books::{Calendar, Date, DateBasis};
+use drachma_formats::date;
+use serde_json::Value;
+
 pub use super::output::ABSENT;
 
 use super::output::{is_printable, printable_bytes};
@@ -25,6 +29,25 @@ pub fn quoted(word: &str) -> String {
 /// terminal.
 pub fn word(bytes: &[u8]) -> Option<String> {
     std::str::from_utf8(bytes).ok().filter(|text| text.chars().all(is_printable)).map(quoted)
+}
+
+/// Converts the dates of an entry or a transaction to local time for a table, so that they show the ledger's days.
+pub(crate) fn in_local_time(mut row: Value, calendar: &Calendar) -> Value {
+    for member in ["at", "effective_at"] {
+        if let Some(Ok(micros)) = row[member].as_str().map(date::parse) {
+            row[member] = calendar.show(Date(micros)).into();
+        }
+    }
+    row
+}
+
+/// Says which dates an answer uses.
+pub(crate) fn period(dates: DateBasis, calendar: &Calendar, since: Option<Date>, until: Option<Date>) -> String {
+    let dates = if dates == DateBasis::Effective { "effective" } else { "posting" };
+    let show = |date| calendar.show(date).replace(".000000", "");
+    let since = since.map(|date| format!(", from {}", show(date))).unwrap_or_default();
+    let until = until.map(|date| format!(", before {}", show(date))).unwrap_or_default();
+    format!("By {dates} dates in {calendar}{since}{until}")
 }
 
 #[cfg(test)]

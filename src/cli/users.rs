@@ -133,7 +133,7 @@ pub async fn ensure_owner_token(cluster: &LocalCluster) -> Result<(), Failure> {
     }
     let owner = "owner".parse().map_err(Failure::usage)?;
     let token = Token::generate().ok_or_else(|| Failure::usage("the system has no random numbers"))?;
-    change_local(cluster, |users| users.add_token(&owner, token.digest())).await?;
+    change_local(cluster, |users| users.add_token(&owner, token.digest(), None)).await?;
     Ok(files::write(&directory.owner_token(), &format!("{}\n", token.as_str()))?)
 }
 

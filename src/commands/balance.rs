@@ -2,11 +2,10 @@
 
 use clap::Args;
 use drachma_client::Status;
-use drachma_client::books::{self, LedgerRef, Read, ReadValue};
+use drachma_client::books::{self, Calendar, GivenDate, LedgerRef, Read, ReadValue};
 use drachma_formats::date;
 use drachma_formats::json::Freshness;
 use drachma_http::json::responses;
-use drachma_http::json::text::DateTime;
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::{Account, Operation, Reply};
 use drachma_protocol::time::{Date, DateBasis};
@@ -29,9 +28,12 @@ pub(crate) struct BalanceArgs {
     accounts: Vec<String>,
     #[command(flatten)]
     ledger: LedgerArg,
-    /// The balance of all that was posted before this date: 2026-11-01, yesterday, 2026-11-01T10:00:00Z, 3d (ago)
-    #[arg(long, value_name = "DATE", value_parser = date::parse)]
-    at: Option<u64>,
+    /// The balance before this date, in the ledger's time zone: 2026-11-01, yesterday, 2026-11-01T10:00:00Z, 3d (ago)
+    #[arg(long, value_name = "DATE", value_parser = date::parse_given)]
+    at: Option<GivenDate>,
+    /// Count transfers at their effective dates, instead of when they were posted
+    #[arg(long, requires = "at")]
+    effective: bool,
     #[command(flatten)]
     level: LevelArgs,
 }
@@ -41,6 +43,13 @@ impl BalanceArgs {
         self.ledger.check(&self.accounts).map_err(Failure::usage)?;
         Ok(Action::connected(Requires::Data, async move |context, _| balance(context, &self).await))
     }
+}
+
+/// The date of a past balance.
+struct Past {
+    at: Date,
+    dates: DateBasis,
+    calendar: Calendar,
 }
 
 /// An account, with what a consistency level adds to it.
@@ -58,13 +67,22 @@ struct Reading<A> {
 /// The exit status is 1 if an account does not exist or replicas differ, and 3 if it cannot be read in time or the
 /// level was not met.
 async fn balance(context: &Context, args: &BalanceArgs) -> Outcome {
-    let accounts = match (args.at, &args.ledger.ledger) {
+    let mut past = None;
+    if let Some(given) = args.at {
+        let calendar = match &args.ledger.ledger {
+            Some(ledger) => context.books.calendar_of_request(ledger, &[args.at], Some(context.timeout)).await?,
+            None => context.books.calendar_for(None, &[args.at], Some(context.timeout)).await?.unwrap_or_default(),
+        };
+        let dates = if args.effective { DateBasis::Effective } else { DateBasis::Posted };
+        past = Some(Past { at: calendar.resolve(given), dates, calendar });
+    }
+    let accounts = match (&past, &args.ledger.ledger) {
         (None, None) => return by_number(context, args).await,
         (None, Some(ledger)) => by_name(context, args, ledger).await?,
-        (Some(date), _) => in_the_past(context, args, Date(date)).await?,
+        (Some(past), _) => in_the_past(context, args, past).await?,
     };
     let readings = accounts.into_iter().map(|account| Reading { account, slot: None, freshness: None });
-    show(context, args, readings.collect())?;
+    show(context, args, past.as_ref(), readings.collect())?;
     Ok(Exit::Done)
 }
 
@@ -84,7 +102,7 @@ async fn by_number(context: &Context, args: &BalanceArgs) -> Outcome {
         let slot = context.client.group_of(*id).and_then(|group| read.slots.get(&group)).map(|slot| slot.0);
         readings.push(Reading { account: in_whole_units(*account), slot, freshness: Some(freshness.clone()) });
     }
-    show(context, args, readings)?;
+    show(context, args, None, readings)?;
     Ok(requests.exit(Exit::Done, read.level_met))
 }
 
@@ -102,19 +120,20 @@ async fn by_name(context: &Context, args: &BalanceArgs, ledger: &LedgerRef) -> R
     args.accounts.iter().zip(found).map(existing).collect()
 }
 
-async fn in_the_past(context: &Context, args: &BalanceArgs, date: Date) -> Result<Vec<books::Account>, Failure> {
+async fn in_the_past(context: &Context, args: &BalanceArgs, past: &Past) -> Result<Vec<books::Account>, Failure> {
     args.level.require_linearizable(context)?;
     let timeout = Some(context.timeout);
     let mut accounts = Vec::new();
     for word in &args.accounts {
         accounts.push(match args.ledger.target(word).map_err(Failure::usage)? {
-            AccountTarget::Named(ledger, name) => context.books.account_at(&ledger, &name, date, timeout).await?,
+            AccountTarget::Named(ledger, name) => {
+                context.books.account_at(&ledger, &name, past.at, past.dates, timeout).await?
+            }
             AccountTarget::Numbered(id) => {
                 let failure = |status: Status| read_failure(&[id], status);
                 let now = context.client.read(id, timeout).await.account.map_err(failure)?;
                 let now = now.ok_or_else(|| no_account(id))?;
-                let then =
-                    context.client.balance_at(id, Some(date), DateBasis::Posted, timeout).await.map_err(failure)?;
+                let then = context.client.balance_at(id, Some(past.at), past.dates, timeout).await.map_err(failure)?;
                 in_whole_units(Account {
                     debits_posted: then.debits_posted,
                     credits_posted: then.credits_posted,
@@ -127,7 +146,15 @@ async fn in_the_past(context: &Context, args: &BalanceArgs, date: Date) -> Resul
 }
 
 /// For a single account, standard output has only the number, so that scripts can use it.
-fn show(context: &Context, args: &BalanceArgs, readings: Vec<Reading<books::Account>>) -> Result<(), Failure> {
+fn show(
+    context: &Context,
+    args: &BalanceArgs,
+    past: Option<&Past>,
+    readings: Vec<Reading<books::Account>>,
+) -> Result<(), Failure> {
+    if let (Some(past), Format::Table) = (past, context.format) {
+        output::remark(text::period(past.dates, &past.calendar, None, Some(past.at)));
+    }
     if let ([Reading { account, .. }], Format::Table) = (&readings[..], context.format) {
         output::line(account.balance)?;
         if args.at.is_none() && account.available != account.balance {
@@ -146,8 +173,8 @@ fn show(context: &Context, args: &BalanceArgs, readings: Vec<Reading<books::Acco
     let columns = [first, Column::number("balance", "/balance"), Column::number("available", "/available")];
     let objects = readings.into_iter().map(|Reading { account, slot, freshness }| {
         let mut account = responses::Account::from(account);
-        if let Some(date) = args.at {
-            account = account.at(DateTime(Date(date)));
+        if let Some(past) = past {
+            account = account.at(past.at, past.dates, &past.calendar);
         }
         Reading { account, slot, freshness }
     });

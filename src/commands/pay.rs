@@ -31,7 +31,7 @@ pub(crate) struct PayArgs {
     /// Only reserve the amount, for a time such as 7d; `txn capture` pays it, and `txn release` frees it
     #[arg(long, value_name = "DURATION|forever", value_parser = parse_hold)]
     hold: Option<Hold>,
-    /// Pay even if the debit account lacks the money or is frozen; needs the role forcer
+    /// Pay even if the debit account lacks the money or is frozen; needs the permission force
     #[arg(long, conflicts_with = "hold")]
     force: bool,
     /// Your own transfer type, such as 10 for top-ups

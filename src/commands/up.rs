@@ -9,13 +9,12 @@ use clap::Args;
 use drachma_actors::signals::StopSignals;
 use drachma_actors::storage;
 use drachma_admin::count;
-use drachma_client::Client;
-use drachma_client::books::Books;
+use drachma_client::{Client, Status, new_id};
 use drachma_config::address::split;
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::bootstrap::InitRefusal;
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::model::LedgerDefinition;
+use drachma_protocol::model::{LedgerDefinition, Transaction};
 
 use crate::cli::confirm::confirm;
 use crate::cli::context::print_config_warnings;
@@ -300,7 +299,9 @@ async fn define_demo(cluster: &LocalCluster) -> bool {
     }
     let Ok(name) = "demo".parse() else { return false };
     let Ok(client) = Client::connect(cluster.client_options(Some(READY_TIMEOUT))).await else { return false };
-    Books::new(client).define(&LedgerDefinition { name, number: 1, scale: 0 }, None).await.is_ok()
+    // The user has not chosen a time zone, so that stays open.
+    let definition = Transaction::define(new_id(), LedgerDefinition { name, number: 1, scale: 0 });
+    client.transact(&definition, None).await.status == Status::Committed
 }
 
 /// The console's address, and a request to try; nothing without HTTP. `console` is the command that opens it.

@@ -22,16 +22,28 @@ pub(crate) fn of_transfer(transfer: &Transfer) -> String {
 
 /// The content of a named transaction. Files have no captures, releases or reversals, so the action is left out.
 pub(crate) fn of_payment(payment: &Payment) -> String {
-    let Payment { action: _, transfers, create, update, hold, conditions, writes, reference, metadata, effective_at } =
-        payment;
+    let Payment {
+        action: _,
+        force: _,
+        transfers,
+        create,
+        update,
+        hold,
+        conditions,
+        writes,
+        reference,
+        metadata,
+        effective_at,
+    } = payment;
     let mut text = String::new();
     for Leg { ledger, from, to, amount, code, force } in transfers {
         let amount = if let Quantity::Exactly(amount) = amount { shortest(*amount) } else { "all".to_owned() };
         let force = if *force { " force" } else { "" };
         text += &format!("pay {ledger} {from} {to} {amount} {code}{force};");
     }
+    // A row keeps its name when its ledger gets a time zone.
     if let Some(date) = effective_at {
-        text += &format!("at {};", date.0);
+        text += &format!("at {};", date.in_utc().0);
     }
     if let Some(reference) = reference {
         text += &format!("reference {} {reference};", reference.len());

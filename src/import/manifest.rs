@@ -35,7 +35,7 @@ const PAGE_BYTES: usize = 64 * 1024;
 const ROWS_SHOWN: usize = 20;
 /// A run may give its rows a very short deadline, but cannot start without its manifest.
 const MIN_TIMEOUT: Duration = Duration::from_secs(5);
-const NEEDED_RIGHTS: &str = "the user needs the role poster and a prefix of names; see `drachma access whoami`";
+const NEEDED_RIGHTS: &str = "the user needs the permission pay and a prefix of names; see `drachma access whoami`";
 /// The delay after a concurrent run has taken the name of a page.
 const CONFLICT_BACKOFF: Duration = Duration::from_millis(20);
 
@@ -317,7 +317,7 @@ impl<'a> Manifest<'a> {
         let name = self.next_name()?;
         // With this condition, no restore has a page without those before it.
         let conditions = self.last_page.iter().cloned().map(Condition::Committed).collect();
-        let naming = Naming { name: name.clone(), ledgers: Vec::new(), note: note.into() };
+        let naming = Naming { name: name.clone(), ledgers: Vec::new(), note: note.into(), refund: None };
         let page = Transaction { conditions, ..Transaction::default() }.named(naming);
         match self.books.client().transact(&page, Some(self.timeout)).await.status {
             Status::Committed => {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use drachma_client::Client;
-use drachma_client::books::{Books, Code, LedgerRef};
+use drachma_client::books::{Books, Calendar, Code, LedgerRef};
 use drachma_formats::run_file::Action;
 
 use super::plan::{ONLY_SCENARIOS, RunPlan};
@@ -19,12 +19,26 @@ const MANIFEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for reading the user's rights, or the definition of a ledger.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Refuses a column `ledger` that leads to a ledger with decimal amounts, where `20` would pay 0.20.
+/// Refuses a column `ledger` that leads to a ledger with decimal amounts, where `20` would pay 0.20. Also refuses
+/// plain dates outside UTC, because the ids of rows depend on their dates, and are derived without a cluster.
 pub(super) async fn check_ledgers(client: &Client, plan: &RunPlan) -> Result<(), Failure> {
     let books = Books::new(client.clone());
     let mut checked = BTreeSet::from([NUMBERED_LEDGER]);
+    let mut checked_zones = BTreeSet::new();
     for index in 0..plan.scenario.len() {
         let Action::Transfer(transfer) = plan.scenario.row(index).action else { continue };
+        let has_plain_date = transfer.effective_at.0 > 0 && plan.scenario.has_plain_date(index);
+        if has_plain_date && checked_zones.insert(transfer.ledger) {
+            let calendar = books.calendar(&LedgerRef::Number(transfer.ledger), Some(LOOKUP_TIMEOUT)).await?;
+            if calendar != Calendar::default() {
+                let place = plan.scenario.location(index);
+                let message =
+                    format!("{place}: ledger {} is in {calendar}, so this date needs an offset", transfer.ledger);
+                return Err(Failure::usage(message).hint(
+                    "`drachma txn run` takes plain dates; to repeat a run from before the zone was set, append T00:00Z",
+                ));
+            }
+        }
         if !checked.insert(transfer.ledger) {
             continue;
         }

@@ -361,7 +361,7 @@ fn summarise(out: &mut impl Write, format: Format, summary: &Summary<'_>) -> io:
             }
         }
     }
-    let Some(audit) = summary.audit else { return writeln!(out, "audit: skipped, it needs the role operator") };
+    let Some(audit) = summary.audit else { return writeln!(out, "audit: skipped, it needs the permission operate") };
     let verdict = match audit.verdict {
         AuditVerdict::Clean => "clean",
         AuditVerdict::Incomplete => "incomplete",

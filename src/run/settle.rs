@@ -10,7 +10,7 @@ use drachma_client::Status;
 use drachma_client::books;
 use drachma_formats::run_file::Set;
 use drachma_protocol::ids::{AccountId, NodeId, TxnId};
-use drachma_protocol::model::{Account, UserRole};
+use drachma_protocol::model::{Account, Permission};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -33,7 +33,7 @@ impl Engine<'_> {
     /// Ends `set`; `rows` are those since the last call.
     pub(super) async fn settle(&mut self, set: &Set, rows: Range<usize>) -> Result<(), Failure> {
         // Only an operator may read single replicas, so other users get no audit.
-        if self.connection().client.grant(RESPONSE_TIMEOUT).await.is_ok_and(|grant| !grant.has(UserRole::Operator)) {
+        if self.connection().client.grant(RESPONSE_TIMEOUT).await.is_ok_and(|grant| !grant.has(Permission::Operate)) {
             self.is_audited = false;
             let open = self.resolve_open_rows().await?.into_iter().next();
             return open.map_or(Ok(()), |row| Err(Failure::unavailable(format!("row {row} has no final outcome"))));

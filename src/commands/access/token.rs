@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use drachma_formats::units;
 use drachma_protocol::model::UserName;
-use drachma_tls::{AccessText, Denial, Directory, Token, TokenHash};
+use drachma_tls::{AccessText, Denial, Directory, Expiry, Token, TokenHash};
 
 use crate::cli::block_on;
 use crate::cli::exit::{Exit, Failure, Outcome};
@@ -32,10 +33,13 @@ enum TokenCommand {
     Create {
         /// Lower-case letters, digits and hyphens
         user: UserName,
+        /// A lifetime such as `90d`, or a time such as `2027-03-01T00:00:00Z` [default: never]
+        #[arg(long, value_name = "WHEN", value_parser = expiry)]
+        expires: Option<Expiry>,
         #[command(flatten)]
         rights: RightsArgs,
     },
-    /// List the ids of all tokens
+    /// List the ids of all tokens, and when they expire
     List,
     /// Revoke a token
     Revoke {
@@ -53,13 +57,19 @@ pub(crate) fn token(args: TokenArgs, globals: &Globals) -> Outcome {
     let (_, directory) = users::directory(args.dir, globals)?;
     block_on(async {
         match args.command {
-            TokenCommand::Create { user, rights } => {
+            TokenCommand::Create { user, expires, rights } => {
                 let token = Token::generate().ok_or_else(|| Failure::usage("the system has no random numbers"))?;
-                create(&directory, user, token, rights, globals).await
+                create(&directory, user, token, expires, rights, globals).await
             }
             TokenCommand::List => {
                 let users = UserStore::find(&directory, globals).await?.read().await?;
-                output::print(globals.output, &["user", "id"], &users.access().tokens().map(row).collect::<Vec<_>>())?;
+                let mut rows = Vec::new();
+                for (user, hash) in users.access().tokens() {
+                    let expiry = users.access().expiry(hash);
+                    let state = if expiry.is_some_and(Expiry::has_passed) { "expired" } else { "valid" };
+                    rows.push([row((user, hash)), vec![Cell::text(state), Cell::maybe(expiry)]].concat());
+                }
+                output::print(globals.output, &["user", "id", "state", "expires"], &rows)?;
                 Ok(Exit::Done)
             }
             TokenCommand::Revoke { id } => revoke(&directory, &id, globals).await,
@@ -67,16 +77,31 @@ pub(crate) fn token(args: TokenArgs, globals: &Globals) -> Outcome {
     })
 }
 
+fn expiry(text: &str) -> Result<Expiry, String> {
+    let expiry = match units::parse(text) {
+        Ok(lifetime) => Expiry::after(lifetime).ok_or("this lifetime ends after the year 9999")?,
+        Err(_) => text.parse::<Expiry>().map_err(|form| format!("expected a lifetime such as `90d`, or {form}"))?,
+    };
+    if expiry.has_passed() { Err(format!("{expiry} has already passed")) } else { Ok(expiry) }
+}
+
 fn row((user, hash): (UserName, TokenHash)) -> Vec<Cell> {
     vec![Cell::text(user), Cell::text(hash.id())]
 }
 
-async fn create(directory: &Directory, user: UserName, token: Token, rights: RightsArgs, globals: &Globals) -> Outcome {
+async fn create(
+    directory: &Directory,
+    user: UserName,
+    token: Token,
+    expires: Option<Expiry>,
+    rights: RightsArgs,
+    globals: &Globals,
+) -> Outcome {
     let new = rights.user(&user, directory, globals).await?;
     let users = UserStore::find(directory, globals).await?;
     let changed = users.change(|users, _| {
         new.iter().try_for_each(|new| users.add_user(new, "add a token"))?;
-        users.add_token(&user, token.digest())
+        users.add_token(&user, token.digest(), expires)
     });
     let changed = changed.await?;
     match globals.output {

@@ -2,7 +2,7 @@
 
 use drachma_client::books::LedgerRef;
 use drachma_http::json::responses::Whoami;
-use drachma_protocol::model::UserRole;
+use drachma_protocol::model::Permission;
 
 use crate::cli::Context;
 use crate::cli::exit::{Exit, Outcome};
@@ -29,12 +29,14 @@ pub(crate) async fn whoami(context: &Context) -> Outcome {
     let ledgers = list(grant.ledgers().and(Some(&ledgers[..])));
     let row = vec![Cell::maybe(grant.user()), list(Some(&grant.roles())), ledgers, list(grant.keys())];
     output::print(context.format, &["user", "roles", "ledgers", "keys"], &[row])?;
+    let permissions: Vec<_> = grant.permissions().iter().map(Permission::as_str).collect();
+    output::remark(format!("Permissions: {}", permissions.join(", ")));
     if let Some(most) = grant.max_amount() {
         output::remark(format!("One transfer may move or hold at most {most} smallest units"));
     }
     if grant.user().is_none() {
         output::remark("This connection has no TLS, so it has no user and every right");
-    } else if grant.has(UserRole::Operator) && grant.keys().is_some() {
+    } else if grant.has(Permission::Operate) && grant.keys().is_some() {
         output::remark("An operator may read all keys");
     }
     Ok(Exit::Done)

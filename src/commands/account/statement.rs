@@ -1,16 +1,16 @@
 //! `drachma account statement` and `drachma account updates`.
 
 use clap::Args;
-use drachma_client::books::{self, AccountRef, LedgerRef, PAGE_LIMIT, Paging, Period};
+use drachma_client::books::{self, AccountRef, Calendar, GivenDate, LedgerRef, PAGE_LIMIT, Paging, Period};
 use drachma_formats::date;
 use drachma_http::json::responses::{Entry, Statement, TermsChange};
-use drachma_protocol::time::Date;
+use serde_json::json;
 
 use crate::cli::advice::IMPORTED_LATER;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::tables::{self, Column};
-use crate::cli::{Context, paging};
+use crate::cli::{Context, paging, text};
 
 const ENTRY_COLUMNS: &[Column] = &[
     Column::text("at", "/at"),
@@ -47,12 +47,12 @@ pub(crate) struct HistoryArgs {
     /// Newest first
     #[arg(long)]
     newest: bool,
-    /// Start date: 2026-11-01, yesterday, 2026-11-01T10:00:00Z, 3d (ago), or microseconds since 1970
-    #[arg(long, value_name = "DATE", value_parser = date::parse)]
-    since: Option<u64>,
+    /// Start date, in the ledger's time zone: 2026-11-01, yesterday, 2026-11-01T10:00:00Z, 3d (ago)
+    #[arg(long, value_name = "DATE", value_parser = date::parse_given)]
+    since: Option<GivenDate>,
     /// End date, exclusive; waits for transfers in doubt that may still get an earlier date
-    #[arg(long, value_name = "DATE", value_parser = date::parse)]
-    until: Option<u64>,
+    #[arg(long, value_name = "DATE", value_parser = date::parse_given)]
+    until: Option<GivenDate>,
     /// Continue from the cursor that the previous page printed
     #[arg(long, value_name = "CURSOR")]
     from: Option<String>,
@@ -62,10 +62,10 @@ pub(crate) struct HistoryArgs {
 }
 
 impl HistoryArgs {
-    fn period(&self, is_effective: bool) -> Period {
+    fn period(&self, calendar: &Calendar, is_effective: bool) -> Period {
         Period {
-            since: self.since.map(Date),
-            until: self.until.map(Date),
+            since: self.since.map(|date| calendar.resolve(date)),
+            until: self.until.map(|date| calendar.resolve(date)),
             effective: is_effective.then_some(true),
             newest: self.newest.then_some(true),
         }
@@ -77,7 +77,7 @@ impl HistoryArgs {
 pub(crate) struct StatementArgs {
     #[command(flatten)]
     history: HistoryArgs,
-    /// Select the period by effective dates; the order stays that of posting
+    /// Select and sort by effective dates; the period may have up to 100,000 entries
     #[arg(long)]
     effective: bool,
 }
@@ -86,18 +86,24 @@ pub(crate) struct StatementArgs {
 ///
 /// Exit status 1 if the account does not exist, 2 if the page is invalid, 3 if a group does not respond in time.
 pub(super) async fn statement(context: &Context, StatementArgs { history, effective }: &StatementArgs) -> Outcome {
-    let statement = read(context, history, history.period(*effective), history.limit).await?;
+    let calendar = context
+        .books
+        .calendar_of_request(&history.ledger, &[history.since, history.until], Some(context.timeout))
+        .await?;
+    let period = history.period(&calendar, *effective);
+    let statement = read(context, history, period, history.limit).await?;
     if statement.page.rows.is_empty() && history.from.is_none() && history.until.is_some() && !effective {
-        let by_effective_dates = read(context, history, history.period(true), 1).await;
+        let by_effective_dates = read(context, history, history.period(&calendar, true), 1).await;
         if by_effective_dates.is_ok_and(|other| !other.page.rows.is_empty()) {
             output::remark(IMPORTED_LATER);
         }
     }
     if context.format == Format::Json {
-        output::json_line(&Statement::from(statement))?;
+        output::json_line(&Statement::new(statement, &calendar))?;
         return Ok(Exit::Done);
     }
-    let books::Statement { ledger, opening, closing, complete, page, updates } = statement;
+    let books::Statement { ledger, dates, opening, closing, complete, page, updates } = statement;
+    output::line(text::period(dates, &calendar, period.since, period.until))?;
     let account = Cell::text(&history.account);
     let head = vec![account, Cell::text(ledger), Cell::wide(opening), Cell::wide(closing), Cell::Bool(complete)];
     output::print(context.format, &["account", "ledger", "opening", "closing", "complete"], &[head])?;
@@ -109,7 +115,8 @@ pub(super) async fn statement(context: &Context, StatementArgs { history, effect
             output::remark("More updates may exist; `drachma account updates` lists them");
         }
     }
-    paging::print(context, ENTRY_COLUMNS, page.rows.into_iter().map(Entry::from).collect(), page.next)
+    let rows = page.rows.into_iter().map(|entry| text::in_local_time(json!(Entry::from(entry)), &calendar));
+    paging::print(context, ENTRY_COLUMNS, rows.collect(), page.next)
 }
 
 /// Joins the pages of a statement until it has `limit` entries.
@@ -133,8 +140,11 @@ async fn read(context: &Context, args: &HistoryArgs, period: Period, limit: u32)
 
 /// Lists the updates of an account. Exit statuses as for [`statement`].
 pub(super) async fn updates(context: &Context, args: &HistoryArgs) -> Outcome {
+    let calendar =
+        context.books.calendar_of_request(&args.ledger, &[args.since, args.until], Some(context.timeout)).await?;
+    let period = args.period(&calendar, false);
     let (updates, next) = paging::collect(paging::cursor(&args.from)?, args.limit, async |page| {
-        context.books.updates(&args.ledger, &args.account, args.period(false), page, Some(context.timeout)).await
+        context.books.updates(&args.ledger, &args.account, period, page, Some(context.timeout)).await
     })
     .await?;
     paging::print(context, UPDATE_COLUMNS, updates.into_iter().map(TermsChange::from).collect(), next)

@@ -21,7 +21,7 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use self::users::{UNCONFIRMED, UserWatch};
-use crate::cli::backups::{warn_of_late_postings, with_interruptible_progress, with_progress};
+use crate::cli::backups::{warn_of_late_postings, warn_of_wrong_closings, with_interruptible_progress, with_progress};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::metrics::{metrics_page, serve_metrics};
@@ -96,7 +96,12 @@ pub(crate) fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
         (Some(BackupCommand::Verify { url }), None) if !has_write_options => block_on(async {
             let backup = Backup::open(url, args.key.as_deref()).await?;
             let verified = with_interruptible_progress(backup.activity(), "verified", backup.verify()).await?;
-            print(&backup, &verified, &backup.users().await?, globals.output)
+            let exit = print(&backup, &verified, &backup.users().await?, globals.output)?;
+            if !verified.are_closings_right() {
+                return Err(Failure::failed("the figures of a closed period have changed")
+                    .hint("the backup can be restored all the same"));
+            }
+            Ok(exit)
         }),
         _ => Err(Failure::usage("write the subcommand directly after `backup`, and without --follow or --metrics")),
     }
@@ -179,8 +184,10 @@ fn metrics(activity: &BackupActivity, has_users: bool, began: SystemTime) -> Str
 }
 
 fn print(backup: &Backup, verified: &VerificationReport, saved: &KnownUsers, format: Format) -> Outcome {
-    let VerificationReport { objects, transactions, checks, checked, ledgers, definitions, periods, late } = verified;
+    let VerificationReport { objects, transactions, checks, checked, ledgers, definitions, periods, late, .. } =
+        verified;
     warn_of_late_postings(*late);
+    warn_of_wrong_closings(&verified.wrong_closings);
     let cursor = |cut: Timestamp| ChangeCursor::before(backup.cluster(), cut).to_string();
     let hash = to_hex(backup.hash());
     let end = backup.end();
@@ -217,11 +224,13 @@ fn print(backup: &Backup, verified: &VerificationReport, saved: &KnownUsers, for
             "periods": periods,
             "access_list": saved.list.as_ref().map(|list| list.version.to_string()),
             "access_list_confirmed": saved.confirmed.map(|date| drachma_formats::date::show(date.0)),
+            "wrong_closings": verified.wrong_closings.len(),
             "late_transactions": late.map_or(0, |late| late.transactions),
         }))?;
         return Ok(Exit::Done);
     }
-    output::line(format!("The backup of cluster {} is intact, and its books are right.", backup.cluster()))?;
+    let verdict = if verified.are_closings_right() { "and its books are right" } else { "but its closings are wrong" };
+    output::line(format!("The backup of cluster {} is intact, {verdict}.", backup.cluster()))?;
     output::print(format, &headers, &rows)?;
     let contents = [count(objects, "object"), count(transactions, "transaction"), count(checks, "check")];
     let mut lines = vec![format!("contents    {}", contents.join(", "))];

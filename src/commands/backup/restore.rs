@@ -19,7 +19,7 @@ use drachma_protocol::ledger::{Restore, RestoreBlocker, RestoreProgress, ShardMe
 use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
 use drachma_protocol::message::moves::CopyState;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, RestoreCall};
-use drachma_protocol::model::{Change, TxnName};
+use drachma_protocol::model::{Change, Key, TxnName};
 use drachma_protocol::stream::{ChangeCursor, CursorError, Replay};
 use drachma_protocol::time::{Date, Timestamp};
 use tokio::task::JoinSet;
@@ -55,7 +55,8 @@ pub(crate) struct RestoreArgs {
     /// Check the backup, and write the new cluster's configuration to this file, with the nodes and groups of --config
     #[arg(long, value_name = "FILE", value_parser = crate::cli::files::local())]
     prepare: Option<PathBuf>,
-    /// Stop before the first change with this date or a later one [default: the end of the backup]
+    /// Stop before the first change with this date or a later one, in UTC unless it has an offset
+    /// [default: the end of the backup]
     #[arg(long, value_name = "DATE", value_parser = date::parse, group = "cut")]
     at: Option<u64>,
     /// Stop before this transaction: a name, an id, or ID@ACCOUNT
@@ -70,7 +71,7 @@ pub(crate) struct RestoreArgs {
     /// The new cluster's users, in the format of access.toml [default: the backup's newest access list]
     #[arg(long, value_name = "FILE", requires = "prepare", value_parser = crate::cli::files::local())]
     access: Option<PathBuf>,
-    /// Restore the ledger, but no keys
+    /// Restore the ledgers with their settings, but no keys and no account metadata
     #[arg(long)]
     without_keys: bool,
     /// If the backup has missed changes of some keys at that moment, restore only the other keys
@@ -238,17 +239,55 @@ async fn replay(
         bar.finish();
     }
     let (mut books, lost) = replayed.map_err(|ReplayFailure(failure)| failure)?;
-    if let planted @ 1.. = books.remove_forged_keys() {
+    warn_of_forged_keys(&books.remove_forged_keys());
+    for closing in books.remove_unfinished_closings() {
         output::remark(format!(
-            "warning: {planted} of the reserved keys are left out, because they were not set as charts of accounts. When they were \
-             written, any poster could write them"
+            "warning: the closing of ledger {} before {} had not finished, so that period is open. Check its figures, and \
+             close it again",
+            closing.ledger,
+            date::show(closing.before.0)
         ));
     }
+    warn_of_substitute_charts(&books);
+    crate::cli::backups::warn_of_wrong_closings(&backup.recompute_closings(&mut books, cut).await?);
     crate::cli::backups::warn_of_late_postings(books.late);
     if let Some(lost) = lost {
-        output::remark(format!("warning: the keys of {lost} are left out, because the backup lacks changes of them"));
+        output::remark(format!(
+            "warning: the keys of {lost} are left out, because the backup lacks changes of them. Ledgers keep those \
+             settings whose values are certain"
+        ));
     }
     Ok((books, count))
+}
+
+fn warn_of_substitute_charts(books: &Replay) {
+    let mut dates = BTreeMap::<u32, Vec<String>>::new();
+    for closing in books.closings() {
+        if closing.chart.is_some() && !books.keys.contains_key(&closing.fence.key()) {
+            dates.entry(closing.fence.ledger).or_default().push(date::show(closing.fence.before.0));
+        }
+    }
+    for (ledger, dates) in dates {
+        output::remark(format!(
+            "warning: the backup has no charts for the closings of ledger {ledger} before {}, so they keep its latest \
+             chart. Compare their reports with those that you signed off",
+            dates.join(", ")
+        ));
+    }
+}
+
+fn warn_of_forged_keys(forged: &[Key]) {
+    const SHOWN: usize = 5;
+    if forged.is_empty() {
+        return;
+    }
+    let names: Vec<_> = forged.iter().take(SHOWN).map(|key| key.as_bytes().escape_ascii().to_string()).collect();
+    output::remark(format!(
+        "warning: {} of the reserved keys are left out, because they were not set as valid charts or account metadata. \
+         Set those again that you need. The first are: {}",
+        forged.len(),
+        names.join(", ")
+    ));
 }
 
 fn report(format: output::Format, cut: ChangeCursor, (books, transactions): &(Replay, u64)) -> Outcome {

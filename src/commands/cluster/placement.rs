@@ -9,7 +9,7 @@ use drachma_admin::shard::ranges;
 use drachma_admin::{Admin, Error};
 use drachma_formats::units;
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::model::UserRole;
+use drachma_protocol::model::Permission;
 use drachma_protocol::placement::cluster::{GroupFact, GroupStage};
 use drachma_protocol::placement::configuration::Configuration;
 use drachma_protocol::placement::policy::{Policy, SettingUnit};
@@ -272,7 +272,7 @@ pub(super) async fn successor_access_list(
     file: Option<&Path>,
 ) -> Result<Option<String>, Failure> {
     let survey = users::survey(admin).await?;
-    let is_admin = admin.client().grant(admin.timeout()).await?.has(UserRole::Admin);
+    let is_admin = admin.client().grant(admin.timeout()).await?.has(Permission::Admin);
     match file {
         Some(_) if !is_admin => Err(Error::NotAdmin.into()),
         Some(file) => {

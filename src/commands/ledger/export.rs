@@ -33,7 +33,7 @@ pub(crate) struct ExportArgs {
 /// is damaged or a right is missing; 3 if a group does not respond in time; 130 if it is interrupted.
 pub(crate) async fn export(context: Option<&Context>, args: &ExportArgs, format: Format) -> Outcome {
     let destination = Destination::new(&args.directory)?;
-    let as_of = args.source.as_of()?;
+    let as_of = args.source.as_of(context, None).await?;
     let summary =
         args.source.input.read(context, as_of, async |source| source.export(&destination, args.format).await).await?;
     output::print(format, &summary.headers, &summary.rows)?;

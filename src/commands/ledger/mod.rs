@@ -8,7 +8,7 @@ mod trial_balance;
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use drachma_client::books::{LedgerDefinition, LedgerName};
+use drachma_client::books::{Calendar, Code, LedgerName, LedgerRef};
 use drachma_formats::literals::read;
 use drachma_http::json::responses::Ledger;
 use drachma_protocol::model::SCALE_LIMIT;
@@ -18,12 +18,12 @@ use crate::cli::action::{Action, Requires};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::tables::{self, Column, Created};
-use crate::cli::{Context, block_on, paging};
+use crate::cli::{Context, block_on, confirm, output, paging};
 
 /// `drachma ledger`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LedgerCommand {
-    /// Give a ledger its name and scale, which can never change; repeating it is harmless
+    /// Give a ledger its name, scale and time zone, which can never change; repeating it is harmless
     Define {
         /// The name, such as EUR
         name: LedgerName,
@@ -33,6 +33,13 @@ pub(crate) enum LedgerCommand {
         /// Name the ledger that has this number, with any raw accounts in it [default: an unused number]
         #[arg(long, value_parser = read::<u32>)]
         number: Option<u32>,
+        /// The IANA time zone of its days and months, such as America/Chicago; a ledger from 0.3.0 may get it once
+        /// [default: UTC]
+        #[arg(long, value_name = "ZONE")]
+        time_zone: Option<Calendar>,
+        /// Confirm that a ledger from 0.3.0 gets the time zone, which also moves its past days and months
+        #[arg(long, requires = "time_zone")]
+        yes: bool,
     },
     /// List the ledgers that have a name
     List,
@@ -68,8 +75,8 @@ pub(crate) enum LedgerCommand {
 impl LedgerCommand {
     pub(crate) fn action(self) -> Result<Action, Failure> {
         match &self {
-            LedgerCommand::TrialBalance(args) => args.source.as_of().map(drop)?,
-            LedgerCommand::Export(args) => args.source.as_of().map(drop)?,
+            LedgerCommand::TrialBalance(args) => args.source.check()?,
+            LedgerCommand::Export(args) => args.source.check()?,
             _ => {}
         }
         Ok(match self {
@@ -89,6 +96,25 @@ impl LedgerCommand {
     }
 }
 
+/// Asks before an existing ledger leaves UTC, because that regroups its past.
+async fn confirm_late_time_zone(context: &Context, name: &LedgerName, calendar: &Calendar) -> Result<(), Failure> {
+    let ledger = LedgerRef::Name(name.clone());
+    let timeout = Some(context.timeout);
+    let has_time_zone = match context.books.has_time_zone(&ledger, timeout).await {
+        Err(error) if error.code() == Some(Code::NoSuchLedger) => return Ok(()),
+        result => result?,
+    };
+    if has_time_zone || *calendar == Calendar::default() {
+        return Ok(());
+    }
+    output::remark("Transfers keep their instants, so some may fall in another day or month, also in closed periods");
+    if let Some(closed) = context.books.closed_before(&ledger, timeout).await? {
+        output::remark(format!("{name} stays closed before {}", calendar.show(closed)));
+    }
+    confirm::confirm(&format!("this moves {name} from UTC to {calendar} for good"))?;
+    Ok(())
+}
+
 /// Runs the subcommand.
 ///
 /// # Errors
@@ -97,19 +123,24 @@ pub(crate) async fn ledger(context: &Context, command: &LedgerCommand, globals: 
     let books = &context.books;
     let timeout = Some(context.timeout);
     match command {
-        LedgerCommand::Define { name, number, scale } => {
-            let defined = match *number {
-                Some(number) => {
-                    books.define(&LedgerDefinition { name: name.clone(), number, scale: *scale }, timeout).await?
-                }
-                None => books.define_ledger(name, *scale, timeout).await?,
-            };
-            let columns =
-                [Column::text("ledger", "/name"), Column::number("scale", "/scale"), Column::text("result", "/result")];
+        LedgerCommand::Define { name, number, scale, time_zone, yes } => {
+            if let Some(calendar) = time_zone
+                && !*yes
+            {
+                confirm_late_time_zone(context, name, calendar).await?;
+            }
+            let defined = books.define_in_zone(name, *scale, *number, time_zone.as_ref(), timeout).await?;
+            let calendar = books.calendar(&name.clone().into(), timeout).await?;
+            let columns = [
+                Column::text("ledger", "/name"),
+                Column::number("scale", "/scale"),
+                Column::text("time_zone", "/time_zone"),
+                Column::text("result", "/result"),
+            ];
             tables::print_outcome(
                 context.format,
                 &columns,
-                [Created::new(defined.is_new, Ledger::from(defined.value))],
+                [Created::new(defined.is_new, Ledger::from((defined.value, calendar.to_string())))],
             )?;
         }
         LedgerCommand::List => {
@@ -118,8 +149,10 @@ pub(crate) async fn ledger(context: &Context, command: &LedgerCommand, globals: 
                 Column::text("ledger", "/name"),
                 Column::number("scale", "/scale"),
                 Column::number("number", "/number"),
+                Column::text("time_zone", "/time_zone"),
             ];
-            tables::print(context.format, &columns, ledgers.into_iter().map(Ledger::from))?;
+            let zones = books.time_zones(&ledgers, timeout).await?;
+            tables::print(context.format, &columns, ledgers.into_iter().zip(zones).map(Ledger::from))?;
         }
         LedgerCommand::Chart { name, set } => report::chart(context, name, set.as_deref()).await?,
         LedgerCommand::ClosePeriod(args) => report::close_period(context, args, globals).await?,

@@ -6,23 +6,22 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use drachma_backup::export::{AsOf, FileFormat};
 use drachma_client::books::{
-    AccountType, Chart, Code, Date, DateBasis, Error, Figures, GroupBy, LedgerName, LedgerRef, Pattern, Report,
-    ReportRequest, Sum,
+    AccountType, Calendar, Chart, Code, Date, DateBasis, Error, Figures, GivenDate, GroupBy, LedgerName, LedgerRef,
+    Pattern, Report, ReportRequest, Sum,
 };
 use drachma_formats::escape::escape_formulas;
 use drachma_formats::json::Table;
-use drachma_formats::{date, text_file};
+use drachma_formats::{date, literals, text_file};
 use drachma_http::json::reports;
 use drachma_http::json::text::DateTime;
 use drachma_protocol::model::Total;
 
 use super::export::{file_format, print_as};
 use super::source::BackupSourceArgs;
-use crate::cli::advice::IMPORTED_LATER;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::{Context, confirm};
+use crate::cli::{Context, confirm, text};
 
 /// How long a cluster may compute a report, unless `--timeout` is given.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(900);
@@ -38,7 +37,8 @@ pub(crate) const HELP: &str = "By chart, the closing amounts are the balance she
 pub(crate) const CHART_HELP: &str = r#"The file has up to 200 lines. An account belongs to the first that matches its name, its code, or both:
   {"lines": [{"label": "Deposits", "type": "liability", "match": "customer:*"},
              {"label": "Fees", "type": "income", "code": 2}]}
-The types are asset, liability, equity, income and expense."#;
+The types are asset, liability, equity, income and expense. With "closing_code": 99 beside "lines", transfers with that
+code are closing entries: they change balances, but not a period's profit."#;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum GroupByArg {
@@ -48,6 +48,14 @@ enum GroupByArg {
     Name,
     /// The codes of accounts
     Code,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+enum DatesArg {
+    /// Its effective date, or without one the date of its posting
+    Effective,
+    /// The date of its posting
+    Posted,
 }
 
 /// `drachma ledger report`.
@@ -68,14 +76,17 @@ pub(crate) struct ReportArgs {
     /// Only the accounts of this line of the chart, or `unassigned`, with its sign
     #[arg(long, value_name = "LABEL")]
     line: Option<String>,
-    /// The start of the period, inclusive: 2026-10-01, today, 2h (ago)
-    #[arg(long, value_name = "DATE", value_parser = date::parse)]
-    since: Option<u64>,
+    /// The start of the period, inclusive, in the ledger's time zone: 2026-10-01, today, 2h (ago)
+    #[arg(long, value_name = "DATE", value_parser = date::parse_given)]
+    since: Option<GivenDate>,
     /// The end of the period, exclusive
-    #[arg(long, value_name = "DATE", value_parser = date::parse)]
-    until: Option<u64>,
-    /// Select the period by effective dates
-    #[arg(long)]
+    #[arg(long, value_name = "DATE", value_parser = date::parse_given)]
+    until: Option<GivenDate>,
+    /// Which date of a transfer counts
+    #[arg(long, value_enum, default_value = "effective")]
+    dates: DatesArg,
+    /// The same as --dates effective, as in other commands
+    #[arg(long, hide = true, overrides_with = "dates")]
     effective: bool,
     /// Leave out opening and closing amounts; a cluster then reads only the period's transfers
     #[arg(long)]
@@ -98,19 +109,20 @@ pub(crate) struct ReportArgs {
 pub(crate) struct ClosePeriodArgs {
     /// The ledger, such as EUR
     name: LedgerName,
-    /// The first moment that stays open: 2026-11-01T00:00:00+01:00 closes October in Berlin
-    #[arg(long, value_name = "DATE", value_parser = date::parse)]
-    before: u64,
-    /// Do not compute and keep the totals of the ledger's chart, which make reports of the period fast
-    #[arg(long)]
-    no_totals: bool,
+    /// The first day that stays open, in the ledger's time zone: 2026-11-01 closes October. A time of day needs its
+    /// offset: 2026-11-01T06:00:00+01:00
+    #[arg(long, value_name = "DATE", value_parser = closing_date)]
+    before: GivenDate,
+    /// Only show the moment and the figures that would become final
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
     /// Confirm that the period can never be opened again
     #[arg(long)]
     yes: bool,
 }
 
 impl ReportArgs {
-    fn request(&self) -> Result<ReportRequest, Failure> {
+    fn request(&self, calendar: &Calendar) -> Result<ReportRequest, Failure> {
         let by = match (self.by, self.depth) {
             (None | Some(GroupByArg::Chart), None) => GroupBy::Chart,
             (Some(GroupByArg::Code), None) => GroupBy::Code,
@@ -121,9 +133,13 @@ impl ReportArgs {
             by,
             pattern: self.pattern.clone(),
             line: self.line.clone(),
-            since: self.since.map(Date),
-            until: self.until.map(Date),
-            dates: if self.effective { DateBasis::Effective } else { DateBasis::Posted },
+            since: self.since.map(|since| calendar.resolve(since)),
+            until: self.until.map(|until| calendar.resolve(until)),
+            dates: if self.effective || self.dates == DatesArg::Effective {
+                DateBasis::Effective
+            } else {
+                DateBasis::Posted
+            },
             balances: !self.no_balances,
             recompute: self.recompute,
         })
@@ -136,7 +152,14 @@ impl ReportArgs {
 /// Exit status 2 if the options are invalid or the chart is missing; 1 if the ledger's debits and credits differ, a
 /// right is missing or the backup is damaged; 3 if a group does not respond in time.
 pub(crate) async fn report(context: Option<&Context>, args: &ReportArgs, globals: &Globals) -> Outcome {
-    let request = args.request()?;
+    let has_plain_date = [args.since, args.until].iter().flatten().any(|date| date.instant().is_none());
+    let calendar = match context {
+        Some(context) => {
+            context.books.calendar_of_request(&args.ledger, &[args.since, args.until], Some(context.timeout)).await?
+        }
+        None => args.input.calendar(Some(&args.ledger), has_plain_date).await?,
+    };
+    let request = args.request(&calendar)?;
     let chart = args.chart.as_deref().map(read_chart).transpose()?;
     let live = match context {
         Some(context) => of_cluster(context, &args.ledger, &request, globals.timeout).await?,
@@ -154,9 +177,10 @@ pub(crate) async fn report(context: Option<&Context>, args: &ReportArgs, globals
     }
     let outcome = check_report(&report, &request);
     if args.format.is_none() && context.map_or(globals.output, |context| context.format) == Format::Json {
-        output::json_line(&reports::Report::from(report))?;
+        output::json_line(&reports::Report::new(report, request.dates, &calendar))?;
     } else {
         print_tables(&report, &request, args.format)?;
+        output::remark(text::period(request.dates, &calendar, request.since, request.until));
     }
     outcome
 }
@@ -180,14 +204,25 @@ pub(super) fn check_balanced(difference: Sum) -> Outcome {
     Ok(Exit::Done)
 }
 
+/// The amounts that a report has, with their titles.
+fn columns(figures: Figures) -> impl Iterator<Item = (&'static str, Sum)> {
+    let all = [
+        ("opening", figures.opening),
+        ("debits", Some(figures.debits)),
+        ("credits", Some(figures.credits)),
+        ("change", Some(figures.change)),
+        ("closing_entries", figures.closing_entries),
+        ("closing", figures.closing),
+    ];
+    all.into_iter().filter_map(|(title, sum)| Some((title, sum?)))
+}
+
 /// Prints the lines and the totals, or only the lines in the format of an export.
 fn print_tables(report: &Report, request: &ReportRequest, format: Option<FileFormat>) -> Result<(), Failure> {
-    let amounts = ["opening", "debits", "credits", "change", "closing"];
-    let amounts = if request.balances { &amounts[..] } else { &amounts[1..4] };
-    let row = |mut cells: Vec<Cell>, Figures { opening, debits, credits, change, closing }| {
-        cells.extend(
-            [opening, Some(debits), Some(credits), Some(change), closing].into_iter().flatten().map(Cell::wide),
-        );
+    let amounts: Vec<_> = columns(report.all).map(|(title, _)| title).collect();
+    let amounts = &amounts[..];
+    let row = |mut cells: Vec<Cell>, figures| {
+        cells.extend(columns(figures).map(|(_, sum)| Cell::wide(sum)));
         cells
     };
     let mut lines = Table { headers: [&["label", "type"], amounts].concat(), rows: Vec::new() };
@@ -206,11 +241,11 @@ fn print_tables(report: &Report, request: &ReportRequest, format: Option<FileFor
         output::line("")?;
         output::print(Format::Table, &[&["total"], amounts].concat(), &totals)?;
     }
-    if request.dates == DateBasis::Effective {
+    if request.dates == DateBasis::Effective && request.until.is_some() {
         output::remark(if report.complete {
             "The period is closed, so these figures are final"
         } else {
-            "These figures are not final; `drachma ledger closing LEDGER` shows how far the ledger is closed"
+            "These figures are not final until a closing covers the period and keeps its chart; `drachma ledger closing LEDGER` shows how far the ledger is closed"
         });
     }
     Ok(())
@@ -239,22 +274,6 @@ async fn of_cluster(
         }
         found => found?,
     };
-
-    // An empty period may mean that its history was imported later. A report by effective dates shows that.
-    let is_empty = |report: &Report| report.all.debits.units == Total::ZERO && report.all.credits.units == Total::ZERO;
-    if is_empty(&found) && request.until.is_some() && request.dates == DateBasis::Posted {
-        let by_effective_date =
-            ReportRequest { by: GroupBy::Code, dates: DateBasis::Effective, balances: false, ..request.clone() };
-        // A timeout suggests many transfers in the period, but they may be of other accounts, so that hint is less
-        // definite.
-        match context.books.report(ledger, &by_effective_date, Some(context.timeout)).await {
-            Ok(by_effective_date) if is_empty(&by_effective_date) => {}
-            Ok(_) => output::remark(IMPORTED_LATER),
-            Err(_) => {
-                output::remark("hint: nothing was posted then; if the history was imported later, add --effective")
-            }
-        }
-    }
     Ok(Some(found))
 }
 
@@ -280,6 +299,9 @@ pub(super) async fn chart(context: &Context, name: &LedgerName, file: Option<&Pa
     if context.format == Format::Json {
         return Ok(output::json_line(&reports::Chart::from(&chart))?);
     }
+    if let Some(code) = chart.closing_code() {
+        output::remark(format!("Transfers with the code {code} are closing entries"));
+    }
     let rows = chart.lines().iter().map(|line| {
         let pattern = line.selector.pattern.as_ref();
         let code = line.selector.code;
@@ -293,55 +315,97 @@ pub(super) async fn chart(context: &Context, name: &LedgerName, file: Option<&Pa
     Ok(output::print(context.format, &["label", "type", "match", "code"], &rows.into_iter().collect::<Vec<_>>())?)
 }
 
-/// Closes a ledger's periods before a date, and keeps their totals.
+/// Reads a date that means the same whenever and wherever the command runs.
+fn closing_date(text: &str) -> Result<GivenDate, &'static str> {
+    match literals::read::<GivenDate>(text) {
+        Ok(given) if given.instant().is_some() || text.len() == "2026-11-01".len() => Ok(given),
+        _ => Err("a closing cannot be undone, so it needs a date such as 2026-11-01, or a time with its offset"),
+    }
+}
+
+/// Shows what the closing of a ledger's periods will do and, once the user confirms, closes them.
 ///
 /// # Errors
 /// Exit status 2 if the date is in the future, or the user does not confirm; 1 if a later date is closed, or a right is
-/// missing; 3 if a group does not respond in time.
+/// missing; 3 if the closing does not finish in time.
 pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, globals: &Globals) -> Result<(), Failure> {
-    let ClosePeriodArgs { name, before, no_totals, yes } = args;
+    let ClosePeriodArgs { name, before, dry_run, yes } = args;
+    let books = &context.books;
     let ledger = LedgerRef::Name(name.clone());
     let timeout = Some(context.timeout);
-    if !yes && Some(Date(*before)) > context.books.closed_before(&ledger, timeout).await? {
-        confirm::confirm(&format!("this closes {name} before {} for good", date::show(*before)))?;
+    let long_timeout = globals.timeout.or(Some(REPORT_TIMEOUT));
+    let calendar = books.calendar_of_request(&ledger, &[Some(*before)], timeout).await?;
+    let before = calendar.resolve(*before);
+    let effect = format!("{name} before {} ({}) for good", calendar.show(before), calendar.name());
+
+    if *dry_run || (!yes && Some(before) > books.closed_before(&ledger, timeout).await?) {
+        // An outage must not take the long timeout to show.
+        context.client.cut(None, timeout).await.map_err(Error::from)?;
+        let (request, report) = books.preview_closing(&ledger, before, long_timeout).await?;
+        if request.by == GroupBy::Chart && report.all.closing_entries.is_none() {
+            output::remark(
+                "hint: the chart that this closing keeps has no closing_code. If the period has closing entries, set \
+                 one first, or they cancel its profit",
+            );
+        }
+        if context.format == Format::Json {
+            let preview = reports::Report::new(report, request.dates, &calendar);
+            output::json_line(&reports::ClosedPeriod::new(before, &calendar, Some(preview)))?;
+        } else {
+            print_tables(&report, &request, None)?;
+        }
+        if request.by != GroupBy::Chart {
+            output::remark(
+                "warning: the ledger has no chart of accounts for the closing to keep; consider setting one first",
+            );
+        }
+        if *dry_run {
+            output::remark(format!("Dry run: this would close {effect}"));
+            return Ok(());
+        }
+        confirm::confirm(&format!("this closes {effect}"))?;
     }
-    let closing = context.books.close_period(&ledger, Date(*before), timeout).await.map_err(|error| match error {
-        Error::Unknown(_) => Failure::unavailable("the closing has not finished in time").hint(
-            "repeat it; until then, some groups may reject late transfers, and reports may not be final. It needs every group, and \
-             waits for transactions in doubt: see `drachma status`",
-        ),
+
+    let mut closing = books.close_period(&ledger, before, timeout).await.map(|closing| closing.is_new);
+    if matches!(closing, Err(Error::Unknown(_)))
+        && globals.timeout.is_none()
+        && context.client.cut(None, timeout).await.is_ok()
+    {
+        output::remark("Waiting for the cluster to add up the period");
+        closing = books.close_period(&ledger, before, long_timeout).await.map(|_| true);
+    }
+    let is_new = closing.map_err(|error| match error {
+        Error::Unknown(_) => Failure::unavailable("the closing has not finished yet").hint(format!(
+            "if `drachma ledger closing {name}` shows it, the cluster finishes it by itself, and may reject late transfers \
+             already; otherwise repeat it. `drachma status` says what it waits for"
+        )),
         error => error.into(),
     })?;
-    let kept = if *no_totals {
-        Ok(false)
-    } else {
-        context.books.keep_totals(&ledger, globals.timeout.or(Some(REPORT_TIMEOUT))).await
-    };
-    let totals_kept = kept == Ok(true);
     if context.format == Format::Json {
-        output::json_line(&reports::ClosedPeriod { closed_before: DateTime(closing.value), totals_kept })?;
-    } else {
-        let result = Cell::text(if closing.is_new { "closed" } else { "already closed" });
-        let row = vec![Cell::text(name), Cell::moment(closing.value), Cell::Bool(totals_kept), result];
-        output::print(context.format, &["ledger", "closed_before", "totals_kept", "result"], &[row])?;
+        return Ok(output::json_line(&reports::ClosedPeriod::new(before, &calendar, None))?);
     }
-    kept.map(drop).map_err(|error| {
-        Failure::from(error)
-            .hint("the period is closed, but its totals are not kept; repeating the command computes them")
-    })
+    let result = Cell::text(if is_new { "closed" } else { "already closed" });
+    let row = vec![Cell::text(name), Cell::text(calendar.show(before)), Cell::text(calendar.name()), result];
+    Ok(output::print(context.format, &["ledger", "closed_before", "time_zone", "result"], &[row])?)
 }
 
-/// Shows how far a ledger is closed.
+/// Shows how far a ledger is closed, and the closing in progress.
 ///
 /// # Errors
 /// Exit status 2 if the ledger is not defined; 1 if a right is missing; 3 if a group does not respond in time.
 pub(super) async fn closing(context: &Context, name: &LedgerName) -> Result<(), Failure> {
-    let closed = context.books.closed_before(&LedgerRef::Name(name.clone()), Some(context.timeout)).await?;
+    let ledger = LedgerRef::Name(name.clone());
+    let timeout = Some(context.timeout);
+    let closing = context.books.closing_before(&ledger, timeout).await?;
+    let closed = context.books.closed_before(&ledger, timeout).await?;
     if context.format == Format::Json {
-        return Ok(output::json_line(&reports::Closing { closed_before: closed.map(DateTime) })?);
+        let state = reports::Closing { closed_before: closed.map(DateTime), closing_before: closing.map(DateTime) };
+        return Ok(output::json_line(&state)?);
     }
-    let row = vec![Cell::text(name), closed.map_or(Cell::None, Cell::moment)];
-    Ok(output::print(context.format, &["ledger", "closed_before"], &[row])?)
+    let calendar = context.books.calendar_of_request(&ledger, &[], timeout).await?;
+    let cell = |date: Option<Date>| Cell::maybe(date.map(|date| calendar.show(date)));
+    let row = vec![Cell::text(name), cell(closed), cell(closing)];
+    Ok(output::print(context.format, &["ledger", "closed_before", "closing_before"], &[row])?)
 }
 
 #[cfg(test)]
@@ -352,10 +416,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_closing_date_is_neither_relative_nor_ambiguous() {
+        for text in ["2026-11-01", "2026-11-01T01:30:00-05:00", "2026-11-01T00:00:00Z"] {
+            assert!(closing_date(text).is_ok(), "{text}");
+        }
+        for text in ["today", "yesterday", "1m", "2026", "20261101", "1793491200", "11/01/2026", "2026-11-01T01:30:00"]
+        {
+            assert!(closing_date(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
     fn only_the_report_of_a_whole_ledger_must_balance() {
         let passes = |request: &ReportRequest, before, during| {
             let ledger = Ledger { name: None, number: 1, scale: 0 };
-            let lines = [(LineKey::Code(1), LineSums { before, during })];
+            let lines = [(LineKey::Code(1), LineSums { before, during, ..LineSums::default() })];
             check_report(&Report::of(ledger, request, None, lines.into(), false), request).is_ok()
         };
         let equal = Turnover { debits: 5.into(), credits: 5.into() };

@@ -6,9 +6,9 @@ use clap::Args;
 use drachma_backup::Backup;
 use drachma_backup::export::{AsOf, ExportError, ExportSource};
 use drachma_client::ChangesError;
+use drachma_client::books::{Calendar, GivenDate, LedgerRef};
 use drachma_formats::date;
 use drachma_protocol::stream::ChangeCursor;
-use drachma_protocol::time::Date;
 
 use crate::cli::accounts::not_in_backup;
 use crate::cli::advice::IMPORTED_LATER;
@@ -16,12 +16,14 @@ use crate::cli::backups::{warn_of_late_postings, with_interruptible_progress};
 use crate::cli::exit::Failure;
 use crate::cli::{Context, output, rights};
 
+const NO_SOURCE: &str = "there is no cluster to read; name a backup with --backup";
+
 /// The moment and the source of a report.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct SourceArgs {
     /// Count only changes dated before this: 2026-11-01, today, 2h (ago) [default: now, or the end of the backup]
-    #[arg(long, value_name = "DATE", value_parser = date::parse)]
-    at: Option<u64>,
+    #[arg(long, value_name = "DATE", value_parser = date::parse_given)]
+    at: Option<GivenDate>,
     /// Compare --at with each transfer's effective date, if it has one, whenever it was posted
     #[arg(long, requires = "at")]
     effective: bool,
@@ -44,18 +46,40 @@ pub(crate) struct BackupSourceArgs {
 }
 
 impl SourceArgs {
-    /// The moment that the options select. Fails if they contradict each other.
-    pub(super) fn as_of(&self) -> Result<AsOf, Failure> {
-        match (self.at, self.cursor) {
-            (None, cursor) => Ok(AsOf::Cursor(cursor)),
-            (Some(at), cursor) if self.effective => Ok(AsOf::Effective(Date(at), cursor)),
-            (Some(at), None) => Ok(AsOf::Date(Date(at))),
-            (Some(_), Some(_)) => Err(Failure::usage("--at cannot be used with --cursor, except with --effective")),
+    /// Fails if the options contradict each other.
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        if self.at.is_some() && self.cursor.is_some() && !self.effective {
+            return Err(Failure::usage("--at cannot be used with --cursor, except with --effective"));
         }
+        Ok(())
+    }
+
+    /// The moment that the options select in one ledger, or in all.
+    pub(super) async fn as_of(&self, context: Option<&Context>, ledger: Option<&LedgerRef>) -> Result<AsOf, Failure> {
+        let Some(given) = self.at else { return Ok(AsOf::Cursor(self.cursor)) };
+        let at = match (given.instant(), context) {
+            (Some(at), _) => at,
+            (None, Some(context)) => context.books.instant(ledger, given, Some(context.timeout)).await?,
+            (None, None) => self.input.calendar(ledger, true).await?.resolve(given),
+        };
+        Ok(if self.effective { AsOf::Effective(at, self.cursor) } else { AsOf::Date(at) })
     }
 }
 
 impl BackupSourceArgs {
+    /// The backup's calendar for one ledger, or for all. Only a plain date needs a zone that is lost or unknown.
+    pub(super) async fn calendar(&self, ledger: Option<&LedgerRef>, has_plain_date: bool) -> Result<Calendar, Failure> {
+        let url = self.backup.as_ref().ok_or_else(|| Failure::usage(NO_SOURCE))?;
+        let backup = Backup::open(url, self.key.as_deref()).await?;
+        let reading = async {
+            match backup.calendar(ledger).await {
+                Err(ExportError::LostTimeZone | ExportError::Books(_)) if !has_plain_date => Ok(Calendar::default()),
+                result => result,
+            }
+        };
+        with_interruptible_progress(backup.activity(), "read", reading).await
+    }
+
     /// Opens the backup or else the cluster, and runs `work` on it until it ends or the user interrupts it.
     pub(super) async fn read<T>(
         &self,
@@ -70,7 +94,7 @@ impl BackupSourceArgs {
                     .await?
             }
             (None, Some(context)) => ExportSource::of_cluster(&context.books, context.timeout, as_of).await?,
-            (None, None) => return Err(Failure::usage("there is no cluster to read; name a backup with --backup")),
+            (None, None) => return Err(Failure::usage(NO_SOURCE)),
         };
         warn_of_late_postings(source.late_postings());
         let result = with_interruptible_progress(source.activity(), "read", work(&mut source)).await;
@@ -84,8 +108,9 @@ impl BackupSourceArgs {
 impl From<ExportError> for Failure {
     fn from(error: ExportError) -> Failure {
         match error {
-            ExportError::FutureDate(_) => Failure::usage(error)
-                .hint("--at excludes the date itself, and is in UTC; leave it out to include everything"),
+            ExportError::FutureDate(_) => {
+                Failure::usage(error).hint("--at excludes the date itself; leave it out to include everything")
+            }
             ExportError::DateAfterBackup { .. } | ExportError::CursorAfterBackup(_) => {
                 Failure::usage(error).hint("name an earlier moment, or continue the backup with `drachma backup`")
             }
@@ -97,6 +122,9 @@ impl From<ExportError> for Failure {
             }
             ExportError::UnknownLedger { name, defined } => Failure::usage(not_in_backup(&name, defined)),
             ExportError::LostChart => Failure::failed(error).hint("give the chart with --chart FILE"),
+            ExportError::LostTimeZone => {
+                Failure::failed(error).hint("give times with an offset instead of plain dates")
+            }
             ExportError::Exists(_) => Failure::usage(error).hint("name a new directory"),
             ExportError::Write(..) | ExportError::Changes(ChangesError::Cursor(_)) => Failure::usage(error),
             ExportError::Changes(ChangesError::Denied) => rights::denied("read these changes"),

@@ -3,6 +3,7 @@
 use clap::Args;
 use drachma_backup::export::{AsOf, FileFormat};
 use drachma_client::books::{LedgerRef, Sums, TrialBalance};
+use drachma_formats::date;
 use drachma_formats::json::Table;
 use drachma_http::json::responses;
 
@@ -32,7 +33,8 @@ pub(crate) struct TrialBalanceArgs {
 /// Exit status 1 if debits and credits differ, 3 if a group does not respond in time.
 pub(crate) async fn trial_balance(context: Option<&Context>, args: &TrialBalanceArgs, format: Format) -> Outcome {
     let ledger = args.ledger.clone().unwrap_or(LedgerRef::Number(1));
-    let found = match (context, args.source.as_of()?) {
+    let as_of = args.source.as_of(context, Some(&ledger)).await?;
+    let found = match (context, as_of) {
         (Some(context), AsOf::Cursor(None)) => context.books.trial_balance(&ledger, Some(context.timeout)).await?,
         (_, as_of) => {
             args.source.input.read(context, as_of, async |source| source.trial_balance(&ledger).await).await?
@@ -43,6 +45,11 @@ pub(crate) async fn trial_balance(context: Option<&Context>, args: &TrialBalance
         (Some(file_format), _) => print_as(file_format, table(&found))?,
         (None, Format::Json) => output::json_line(&responses::TrialBalance::from(found))?,
         (None, Format::Table) => output::print_table(format, table(&found))?,
+    }
+    match as_of {
+        AsOf::Date(at) => output::remark(format!("By posting dates, before {}", date::show(at.0))),
+        AsOf::Effective(at, _) => output::remark(format!("By effective dates, before {}", date::show(at.0))),
+        AsOf::Cursor(_) => {}
     }
     if args.ledger.is_none() && format == Format::Table {
         output::remark("This is ledger 1 only; choose another with --ledger");

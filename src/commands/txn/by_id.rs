@@ -113,7 +113,9 @@ fn failure(context: &Context, id: TransferId, error: LookupError, action: &str) 
         LookupError::OtherAccount(other) => Failure::usage(format!("{id} has committed: it debited account {other}"))
             .hint(format!("--account takes the debit account: `drachma txn show --id {id} --account {other}`")),
         LookupError::NotFinal(_) => unanswered(id),
-        LookupError::Denied => rights::denied(action),
+        LookupError::Denied => rights::denied(format!(
+            "{action}: in its ledger, a lookup needs the permission `read`, and a cancel `write`"
+        )),
     }
 }
 

@@ -20,6 +20,9 @@ pub(crate) struct AmountsArgs {
     /// Instead of amounts, take everything that is left
     #[arg(long)]
     full: bool,
+    /// Post it even if a payer lacks the money or is frozen, as for a chargeback; needs the permission force
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     record: RecordArgs,
 }
@@ -39,7 +42,7 @@ impl AmountsArgs {
             return Err(Failure::usage("give either one amount for each transfer, or --full for everything"));
         }
         let amounts = if self.full { Amounts::Full } else { Amounts::Each(self.amounts) };
-        self.record.action(Payment { action: follow(self.earlier, amounts), ..Payment::default() })
+        self.record.action(Payment { action: follow(self.earlier, amounts), force: self.force, ..Payment::default() })
     }
 }
 

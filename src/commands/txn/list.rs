@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use clap::{Args, ValueEnum};
 use drachma_client::books::{
-    AccountRef, Amount, LedgerRef, Outcomes, PAGE_LIMIT, Paging, TransactionFilter, Transactions,
+    AccountRef, Amount, DateBasis, GivenDate, LedgerRef, Outcomes, PAGE_LIMIT, Paging, TransactionFilter, Transactions,
 };
 use drachma_formats::date;
 use drachma_http::json::responses::Transaction;
@@ -15,7 +15,7 @@ use crate::cli::action::{Action, Requires};
 use crate::cli::exit::{Failure, Outcome};
 use crate::cli::output::{self, Format};
 use crate::cli::tables::Column;
-use crate::cli::{Context, paging, payment};
+use crate::cli::{Context, paging, payment, text};
 
 const COLUMNS: &[Column] = &[
     Column::text("at", "/at"),
@@ -50,7 +50,7 @@ pub(crate) struct ListArgs {
     #[arg(long)]
     outcome: Option<OutcomeArg>,
     /// Only those with this whole text as their name, that of the payment they follow, their reference or a metadata
-    /// value; the case of ASCII letters is ignored
+    /// value; the case of letters is ignored
     #[arg(long, allow_hyphen_values = true)]
     text: Option<String>,
     /// Only those with this reference
@@ -69,11 +69,11 @@ pub(crate) struct ListArgs {
     #[arg(long, value_name = "AMOUNT", requires = "ledger")]
     max_amount: Option<Amount>,
     /// Start date: 2026-11-01, yesterday, 2026-11-01T10:00:00Z, 3d (ago), or microseconds since 1970
-    #[arg(long, value_name = "DATE", value_parser = date::parse)]
-    since: Option<u64>,
+    #[arg(long, value_name = "DATE", value_parser = date::parse_given)]
+    since: Option<GivenDate>,
     /// End date, exclusive
-    #[arg(long, value_name = "DATE", value_parser = date::parse)]
-    until: Option<u64>,
+    #[arg(long, value_name = "DATE", value_parser = date::parse_given)]
+    until: Option<GivenDate>,
     /// Select the period by effective dates
     #[arg(long)]
     effective: bool,
@@ -98,6 +98,7 @@ impl ListArgs {
         Ok(Action::connected(Requires::Data, async move |context, _| list(context, &self, &filter).await))
     }
 
+    /// The filter without its period, which may need a time zone.
     fn filter(&self) -> Result<TransactionFilter, Failure> {
         Ok(TransactionFilter {
             ledger: self.ledger.clone(),
@@ -110,8 +111,8 @@ impl ListArgs {
             text: self.text.clone(),
             reference: self.reference.clone(),
             metadata: payment::metadata(&self.metadata)?,
-            since: self.since.map(Date),
-            until: self.until.map(Date),
+            since: None,
+            until: None,
             effective: self.effective,
             min_amount: self.amount.or(self.min_amount),
             max_amount: self.amount.or(self.max_amount),
@@ -125,7 +126,7 @@ impl ListArgs {
             (self.outcome.is_none(), "--outcome any includes rejected transactions"),
             (self.text.is_some(), "--text matches a whole name, reference or metadata value, not a part of one"),
             (self.text.is_some() && self.account.is_none(), "to search by an account, use --ledger and --account"),
-            (is_exact, "--reference and --metadata match exactly; --text ignores the case of ASCII letters"),
+            (is_exact, "--reference and --metadata match exactly; --text ignores the case of letters"),
             (self.until.is_some() && !self.effective, "if the history was imported later, add --effective"),
         ];
         hints.into_iter().filter_map(|(applies, hint)| applies.then_some(hint))
@@ -138,6 +139,17 @@ impl ListArgs {
 /// Exit status 2 if the conditions or the cursor are invalid, 3 if a group does not respond in time.
 async fn list(context: &Context, args: &ListArgs, filter: &TransactionFilter) -> Outcome {
     let begun = Instant::now();
+    let period = [args.since, args.until];
+    let calendar = match &args.ledger {
+        Some(ledger) => context.books.calendar_of_request(ledger, &period, Some(context.timeout)).await?,
+        None => context.books.calendar_for(None, &period, Some(context.timeout)).await?.unwrap_or_default(),
+    };
+    let [since, until] = period.map(|date| date.map(|date| calendar.resolve(date)));
+    let filter = &TransactionFilter { since, until, ..filter.clone() };
+    if period != [None, None] && context.format == Format::Table {
+        let dates = if args.effective { DateBasis::Effective } else { DateBasis::Posted };
+        output::remark(text::period(dates, &calendar, since, until));
+    }
     let mut found = Vec::new();
     let mut cursor = paging::cursor(&args.from)?;
     let mut remaining = args.limit;
@@ -164,7 +176,10 @@ async fn list(context: &Context, args: &ListArgs, filter: &TransactionFilter) ->
     }
     match context.format {
         Format::Json => paging::print(context, COLUMNS, found, cursor),
-        Format::Table => paging::print(context, COLUMNS, found.iter().flat_map(transfer_rows).collect(), cursor),
+        Format::Table => {
+            let rows = found.iter().flat_map(transfer_rows).map(|row| text::in_local_time(row, &calendar));
+            paging::print(context, COLUMNS, rows.collect(), cursor)
+        }
     }
 }
 

@@ -2,13 +2,14 @@
 
 use clap::{ArgGroup, Args};
 use drachma_client::Status;
-use drachma_client::books::Code;
+use drachma_client::books::{Code, LedgerRef};
 use drachma_formats::bytes;
 use drachma_formats::literals::{name_argument, read};
 use drachma_http::Problem;
 use drachma_http::json::responses::{Cancellation, Transaction};
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::{Key, TxnName};
+use serde_json::json;
 
 use super::by_id::{self, IdOwner};
 use super::list::transfer_rows;
@@ -135,8 +136,16 @@ async fn show(context: &Context, name: &TxnName) -> Outcome {
     };
     let status = Status::from(details.receipt.outcome);
     let has_transfers = !details.receipt.transfers.is_empty();
+    let ledger = details.receipt.transfers.first().map(|line| LedgerRef::from(&line.ledger));
     let transaction = Transaction::from(details);
-    tables::print(context.format, RECORD_COLUMNS, [&transaction])?;
+    if let (Some(ledger), Format::Table) = (&ledger, context.format) {
+        // Times show their offset, so the outcome is worth printing even if the zone cannot be read.
+        let calendar = context.books.calendar(ledger, Some(context.timeout)).await.unwrap_or_default();
+        let row = text::in_local_time(json!(transaction), &calendar);
+        tables::print(context.format, RECORD_COLUMNS, [row])?;
+    } else {
+        tables::print(context.format, RECORD_COLUMNS, [&transaction])?;
+    }
     if context.format == Format::Table && has_transfers {
         output::line("")?;
         tables::print(context.format, TRANSFER_COLUMNS, transfer_rows(&transaction))?;

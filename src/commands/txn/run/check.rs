@@ -85,6 +85,9 @@ async fn validate(context: &Context, name: &TxnName, payment: &Payment) -> Resul
     loop {
         let answer = match payer.question() {
             DriverRequest::Ledger(ledger) => context.books.ledger(&ledger, timeout).await.map(DriverResponse::Ledger),
+            DriverRequest::TimeZones(ledgers) => {
+                context.books.time_zones(ledgers, timeout).await.map(DriverResponse::TimeZones)
+            }
             // The payer is about to refuse the date, unless the name has an outcome already.
             DriverRequest::ExistingRecord(name) => {
                 let mut records = context.client.records(&[context.books.txn(name)], timeout).await?;
