@@ -30,7 +30,7 @@ step_clients() {
   local venv=${DRACHMA_VENV:-$PWD/clients/python/.venv}
   [ -x "$venv/bin/pytest" ] || skip "run the step python first"
   build_optimised
-  local scripts=(clients/tests clients/generate.py deploy examples/postgres)
+  local scripts=(bench/webhooks.py clients/tests clients/generate.py deploy examples/postgres)
   "$venv/bin/ruff" format --check --no-cache --config clients/tests/ruff.toml "${scripts[@]}"
   "$venv/bin/ruff" check --no-cache --config clients/tests/ruff.toml "${scripts[@]}"
   DRACHMA_BIN=$(realpath "$drachma") "$venv/bin/pytest" -q clients/tests -k 'not generate'
@@ -59,4 +59,6 @@ step_console() {
     skip "there is no chromium or no node (Debian: apt-get install chromium nodejs)"
   build_optimised
   node tests/console/run.mjs "$drachma" "$browser"
+  command -v hledger >/dev/null || skip "there is no hledger to compare the months with (Debian: apt-get install hledger)"
+  node tests/console/calendars.mjs "$drachma" "$browser"
 }

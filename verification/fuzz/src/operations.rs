@@ -137,7 +137,7 @@ impl FuzzInput<'_> {
                 let amount = self.once_in(2).then(|| u128::from(self.below(9)));
                 let code = self.once_in(4).then_some(7);
                 let user_data_64 = self.once_in(4).then_some(1);
-                Operation::Capture(CaptureHold {
+                Operation::Capture(Box::new(CaptureHold {
                     id,
                     pending,
                     debit,
@@ -146,7 +146,7 @@ impl FuzzInput<'_> {
                     code,
                     user_data_64,
                     ..CaptureHold::default()
-                })
+                }))
             }
             12 => Operation::Release(self.release()),
             13 => {

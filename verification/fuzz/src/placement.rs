@@ -11,7 +11,7 @@ use drachma_protocol::message::load::{DiskUse, GroupLoad, GroupReport, NodeRepor
 use drachma_protocol::message::local::{CatalogApplied, Serve};
 use drachma_protocol::message::moves::OrderResult;
 use drachma_protocol::message::operator::{MoveDone, MovesPage, OperatorAnswer, OperatorCall};
-use drachma_protocol::message::placer::PlacerAnswer;
+use drachma_protocol::message::placer::InternalAnswer;
 use drachma_protocol::message::{LocalMessage, Message, TxnMessage};
 use drachma_protocol::placement::catalog::{Catalog, CatalogCommand, CatalogOrder, EventAdvance};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
@@ -64,8 +64,9 @@ pub(crate) fn placer(data: &[u8]) {
                     }
                 }
                 Effect::Send { to, message: Message::Txn(TxnMessage::Call(call)) } if !draw.once_in(8) => {
-                    let response = Response::Operator(answer(&mut draw, to.node, &call.call));
-                    let answer = Box::new(PlacerAnswer { group: to.group, number: call.number, response });
+                    let response =
+                        Response::Operator(answer(&mut draw, to.node, call.of_placer().expect("a placer's call")));
+                    let answer = Box::new(InternalAnswer { group: to.group, number: call.number, response });
                     inputs.push(Input::Message { from: to, message: Message::Txn(TxnMessage::Answer(answer)) });
                 }
                 _ => {}
@@ -117,7 +118,12 @@ fn answer(draw: &mut FuzzInput<'_>, node: NodeId, call: &OperatorCall) -> Operat
         }
         OperatorCall::Moves(_) => {
             let owners = (0..draw.below(2)).map(|_| draw.ownership()).collect();
-            OperatorAnswer::Moves(MovesPage { moves: Vec::new(), accounts: Vec::new(), owners })
+            OperatorAnswer::Moves(MovesPage {
+                moves: Vec::new(),
+                accounts: Vec::new(),
+                owners,
+                stuck_closings: Vec::new(),
+            })
         }
         _ => OperatorAnswer::Move(MoveDone { result: draw.pick(OrderResult::ALL).0 }),
     }

@@ -304,6 +304,7 @@ impl FuzzInput<'_> {
                     since: at.date,
                     until,
                     with_later: self.once_in(2),
+                    code: self.once_in(3).then_some(1),
                 })
             }
             _ => {

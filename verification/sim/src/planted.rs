@@ -243,11 +243,14 @@ fn controls_for(bug: Bug) -> Option<String> {
         | Bug::FreezeByNetEffect
         | Bug::ForgedUpdateReplayed
         | Bug::HoldPassesFence
+        | Bug::TotalsBeyondClosing
+        | Bug::KeptChartIgnored
         | Bug::ClosingReadLast => format!("{STEADY},loss=0"),
         // Only a transfer within a group takes that path.
         Bug::FenceBeforeOutcome => format!("{STEADY},loss=0,groups=1"),
         // A group must date an import later than another one dates the closing.
         Bug::RecordedUndrained => "kinds=wall-clock,replicas=1,members=0,policies=0,shard-moves=0,loss=0".to_owned(),
+        Bug::ClosingNotResumed => "kinds=kill,members=0,policies=0,shard-moves=0,loss=0".to_owned(),
         // A group must get its first shard after a closing.
         Bug::FencesStay => "kinds=none,loss=0,members=1000000,new-groups=3,shard-moves=200000".to_owned(),
         _ => return None,
@@ -279,6 +282,8 @@ fn focus_for(bug: Bug) -> Option<String> {
             format!("{ACROSS},loss=50,keys=100")
         }
         Bug::RejectedAtLow => format!("{ACROSS},loss=50"),
+        Bug::QueueUnbounded => format!("{ACROSS},loss=50,clients=12,keys=100"),
+        Bug::HiddenNameCounts => format!("{ACROSS},names=100,rights=50000"),
         // Holds must take most of the guarded account, just before a payment from it.
         Bug::AvailableIgnoresHolds => format!("{ACROSS},groups=1,replicas=1,names=100,pace=40,safety=40s"),
         // The user of one ledger must read another's account, in a transaction that begins with a key of another group.
@@ -317,7 +322,8 @@ fn options_for(bug: Bug) -> &'static str {
         Bug::NamesUnbounded | Bug::PosterImports | Bug::ReversalUnordered => "names=50,rights=300000",
         Bug::BundledVotesAtFirst | Bug::BundledVotesAllYes | Bug::BundledCommitsEarly => "flurries=50,names=15",
         // A sweep must meet a hold that is still open.
-        Bug::SweepIgnoresHolds => "payments=100000,operations=5,safety=10s",
+        Bug::SweepIgnoresHolds | Bug::ChargebackUncapped => "payments=100000,operations=5,safety=10s",
+        Bug::FloorUnchecked | Bug::RefundUnchecked => "names=50,rights=300000",
         Bug::AmountsUnbounded => "rights=300000",
         Bug::TxnBundleHasOneUser => "flurries=50,names=15,rights=300000",
         Bug::MarkFromLeadersClock | Bug::NowFromMarks | Bug::CompleteInDoubt => "audits=10000",
@@ -331,7 +337,7 @@ fn options_for(bug: Bug) -> &'static str {
         Bug::TwinRowsUnpaired => "hostile=50,upgrade=30000,kinds=none,members=0,stream=40000,safety=8s",
         Bug::ListByPosition => "books=10000,names=50,account-moves=50,shard-moves=400000",
         Bug::ReportBeyondCut | Bug::RunsByPostingDate => "books=10000,payments=200000",
-        Bug::LedgerKeysOpen => "books=10000",
+        Bug::ClientFences | Bug::LedgerKeysOpen | Bug::ReservedKeysWritable => "books=10000",
         Bug::OutcomesUnfiltered => "stream=10000,names=50",
         Bug::BalancesCopied | Bug::ServedBeforeAllCopies | Bug::OldCursorAccepted => {
             "stream=40000,restore=1,safety=10s"

@@ -2,7 +2,7 @@
 //! differ between a request and its retry, and between one leader and the next.
 
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::model::{DEFAULT_MAX_AMOUNT, Grant, UserName, UserRole};
+use drachma_protocol::model::{DEFAULT_MAX_AMOUNT, Grant, Permission, UserName, UserRole};
 use drachma_protocol::rng::Rng;
 
 use crate::client::key_ranges::KeyRanges;
@@ -12,6 +12,19 @@ use crate::shape::ClusterShape;
 
 /// Percentage of the versions of the file in which a user has fewer than all rights.
 const RESTRICTED: u64 = 15;
+
+/// Users with single permissions.
+const COMPOSED: [&[UserRole]; 5] = {
+    use Permission::{Authors, Backdate, Books, Control, Force, Open, Pay, Refund};
+    use UserRole::Only;
+    [
+        &[Only(Pay)],
+        &[Only(Refund), Only(Authors)],
+        &[Only(Refund), Only(Force), Only(Backdate)],
+        &[Only(Pay), Only(Refund), Only(Open)],
+        &[Only(Control), Only(Books)],
+    ]
+};
 
 /// A user's entry in a file. Checkers use it instead of the [`Grant`], whose logic they test.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -76,6 +89,9 @@ impl Rights {
         let names = rng.chance(50).then(|| pick(&mut rng, &PREFIXES));
         let max_amount = pick(&mut rng, &[None, None, Some(DEFAULT_MAX_AMOUNT), Some(2), Some(20)]);
         let roles = if roles == [Poster] && rng.chance(50) { &[Forcer] } else { roles };
+        if rng.chance(25) {
+            return Rights { roles: pick(&mut rng, &COMPOSED), keys, ..Rights::all(client) };
+        }
         Rights { roles, ledger, keys, names, max_amount, ..Rights::all(client) }
     }
 

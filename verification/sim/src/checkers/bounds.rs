@@ -241,8 +241,12 @@ impl Checker for Bounds {
                 }
             }
         }
-        if matches!(message, Message::Txn(TxnMessage::Call(call)) if call.call.is_change()) {
-            self.usage.add_request(0, false, 0);
+        if let Message::Txn(TxnMessage::Call(call)) = message {
+            match &call.call {
+                Call::Operator(order) if !order.is_change() => {}
+                Call::Command(command) => self.usage.add_request(1, true, command.body.len() as u64),
+                _ => self.usage.add_request(0, false, 0),
+            }
         }
         if sent.from.node == sent.to.node {
             return Ok(());

@@ -10,12 +10,16 @@ use drachma_protocol::ids::{AccountId, Origin, TxnId};
 use drachma_protocol::message::client::{Call, CancelCall, Request, Response, TransactionDone, VersionedReply};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::level::{WriteCall, WriteResult};
-use drachma_protocol::model::UserRole::{self, Forcer, Importer, Manager, Operator, Poster, Reader};
+use drachma_protocol::model::Permission::{
+    self, Authors, Backdate, Books, Control, Force, Issue, Open, Pay, Read, Refund, Write,
+};
+use drachma_protocol::model::UserRole::{self, Forcer, Importer, Manager, Only, Operator, Poster};
 use drachma_protocol::model::{
-    CreateResult, ItemResult, Label, NewAccount, Operation, Outcome, PlaceHold, Reason, RecordReply, Reply, Subject,
-    Transaction, Transfer, TransferResult, TxnName, Update, UpdateRecord, UserName,
+    CreateResult, Flags, ItemResult, Label, NewAccount, Operation, Outcome, PlaceHold, Reason, RecordReply, Reply,
+    Subject, Transaction, Transfer, TransferResult, TxnName, Update, UpdateRecord, UserName,
 };
 use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::from_slice;
 
 use super::owners::OwnershipHistory;
@@ -31,6 +35,7 @@ pub struct Grants {
     /// `None` in a run without users.
     owners: Option<OwnershipHistory>,
     ledgers: BTreeMap<AccountId, u32>,
+    without_floor: BTreeSet<AccountId>,
     /// The arrivals of each request. There are several if the network has duplicated it.
     arrivals: BTreeMap<Origin, Vec<Arrival>>,
     /// The ids that users have asked for with sufficient rights.
@@ -43,7 +48,7 @@ struct Arrival {
     rights: Rights,
     /// The permission for each transfer, transaction, new account or id of the request. A query has one for all its
     /// keys.
-    items: Vec<Permission>,
+    items: Vec<Allowed>,
     /// The index and accounts of each item that uses a forbidden account in its home group. If one of the accounts
     /// moves, the forbidden one may be in another group, so the permission becomes `AtHome`.
     may_separate: Vec<(usize, Vec<AccountId>)>,
@@ -51,7 +56,7 @@ struct Arrival {
 
 /// How much of an operation its user may do.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Permission {
+enum Allowed {
     Nothing,
     /// Everything in the home group. Only accounts of other groups are forbidden, and the home group may answer without
     /// asking those groups.
@@ -59,21 +64,27 @@ enum Permission {
     All,
 }
 
-/// Whether the rights include `role`, and the subject `is_within` their scope. Operators may read everything.
-fn has_role(rights: &Rights, role: UserRole, is_within: impl FnOnce() -> bool) -> bool {
-    let is_auditor = role == Reader && rights.roles.contains(&Operator);
-    let includes = |own: &UserRole| {
-        if [Importer, Forcer].contains(own) { role <= Poster || role == *own } else { (role..=Manager).contains(own) }
+/// Whether the rights include `needed`, and the subject `is_within` their scope. Operators may read everything.
+fn has_permission(rights: &Rights, needed: Permission, is_within: impl FnOnce() -> bool) -> bool {
+    let is_auditor = [Read, Authors].contains(&needed) && rights.roles.contains(&Operator);
+    let posts = [Read, Write, Pay, Refund, Issue].contains(&needed);
+    let includes = |own: &UserRole| match *own {
+        Poster => posts,
+        Importer => posts || needed == Backdate,
+        Forcer => posts || needed == Force,
+        Manager => posts || [Open, Control, Books].contains(&needed),
+        Only(only) => needed == only || needed == Read || (needed == Write && ![Read, Authors].contains(&only)),
+        _ => needed == Read,
     };
     is_auditor || rights.roles.iter().any(includes) && is_within()
 }
 
-fn has_ledger(rights: &Rights, role: UserRole, ledger: Option<u32>) -> bool {
-    has_role(rights, role, || rights.ledger.zip(ledger).is_none_or(|(own, ledger)| own == ledger))
+fn has_ledger(rights: &Rights, needed: Permission, ledger: Option<u32>) -> bool {
+    has_permission(rights, needed, || rights.ledger.zip(ledger).is_none_or(|(own, ledger)| own == ledger))
 }
 
-fn has_name(rights: &Rights, role: UserRole, name: &TxnName) -> bool {
-    has_role(rights, role, || rights.names.is_none_or(|prefix| name.as_str().split(':').next() == Some(prefix)))
+fn has_name(rights: &Rights, needed: Permission, name: &TxnName) -> bool {
+    has_permission(rights, needed, || rights.names.is_none_or(|prefix| name.as_str().split(':').next() == Some(prefix)))
 }
 
 /// What a cancel or lookup needs the right for.
@@ -81,20 +92,49 @@ fn subject_of(call: &CancelCall) -> Subject<'_> {
     call.name.as_ref().filter(|name| name.id() == call.txn.id).map_or(Subject::Account(call.txn.first), Subject::Name)
 }
 
-fn role_of(operation: &Operation) -> UserRole {
+fn access_of(operation: &Operation) -> Permission {
     match operation {
-        Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_) => Reader,
-        Operation::Update(update)
-            if *update == Update { forced: true, ..Update::of(update.account, update.ledger) } =>
-        {
-            Forcer
-        }
-        Operation::Create(_) | Operation::Close(_) | Operation::Open(_) | Operation::Update(_) => Manager,
-        Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) if transfer.effective_at.0 > 0 => {
-            Importer
-        }
-        _ => Poster,
+        Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_) => Read,
+        _ => Write,
     }
+}
+
+/// The permissions that the operation with this index needs, whatever the state is.
+fn needs_of(transaction: &Transaction, index: usize) -> Vec<Permission> {
+    let dated = |needed, date: Date| if date.0 > 0 { vec![needed, Backdate] } else { vec![needed] };
+    let bare = |update: &Update| Update::of(update.account, update.ledger);
+    let is_new = |update: &Update| transaction.creations().any(|new| new.id == update.account);
+    match &transaction.operations[index] {
+        Operation::Transfer(transfer) if transaction.is_refund(index) => dated(Refund, transfer.effective_at),
+        Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => {
+            dated(Pay, transfer.effective_at)
+        }
+        Operation::Capture(capture) => dated(Pay, capture.effective_at),
+        Operation::Release(_) => vec![Pay],
+        Operation::Create(new) if new.id.is_definition() => vec![Books],
+        Operation::Create(new) if has_floor(new.flags) => vec![Open],
+        Operation::Create(_) => vec![Open, Issue],
+        Operation::Update(update) if update.account.is_definition() => vec![Books],
+        Operation::Update(update) if *update == Update { forced: true, ..bare(update) } => vec![Force],
+        Operation::Update(update) if is_new(update) && *update == Update { metadata: true, ..bare(update) } => {
+            vec![Open]
+        }
+        Operation::Update(_) | Operation::Close(_) | Operation::Open(_) => vec![Control],
+        other => vec![access_of(other)],
+    }
+}
+
+/// Whether a transaction writes a reserved key of a ledger in which it updates nothing.
+fn writes_without_update(transaction: &Transaction) -> bool {
+    let writes = transaction.operations.iter().filter(|operation| operation.writes());
+    writes.flat_map(Operation::subjects).flatten().any(|subject| {
+        let Subject::Key(key) = subject else { return false };
+        key.is_reserved() && !transaction.updates().any(|update| Some(update.ledger) == key.ledger())
+    })
+}
+
+fn has_floor(flags: Flags) -> bool {
+    flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS)
 }
 
 /// The amount that an operation names.
@@ -134,19 +174,17 @@ impl Grants {
         row.by.clone().is_some_and(|user| self.authorized.contains(&(row.transaction, user)))
     }
 
-    fn may_use(&self, rights: &Rights, role: UserRole, subject: Subject<'_>) -> bool {
+    fn may_use(&self, rights: &Rights, needed: Permission, subject: Subject<'_>) -> bool {
         match subject {
             Subject::Account(account) if account.is_name_home() => false,
-            Subject::Account(account) => has_ledger(rights, role, self.ledgers.get(&account).copied()),
-            Subject::Key(key) if key.ledger().is_some() => {
-                has_ledger(rights, if role == Reader { Reader } else { Manager }, key.ledger())
-            }
-            Subject::Key(key) => has_role(rights, role, || {
+            Subject::Account(account) => has_ledger(rights, needed, self.ledgers.get(&account).copied()),
+            Subject::Key(key) if key.ledger().is_some() => has_ledger(rights, needed, key.ledger()),
+            Subject::Key(key) => has_permission(rights, needed, || {
                 rights.keys.as_ref().is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
             }),
             Subject::Name(name) => {
                 let ledger = name.home_ledger().or_else(|| self.ledgers.get(&name.home()?).copied());
-                has_name(rights, role, name) && (role == Reader || has_ledger(rights, role, ledger))
+                has_name(rights, needed, name) && (needed == Read || has_ledger(rights, needed, ledger))
             }
         }
     }
@@ -159,46 +197,68 @@ impl Grants {
         transaction: &Transaction,
         map: &ShardMap,
         location_of: fn(&ShardMap, AccountId) -> P,
-    ) -> Permission {
+    ) -> Allowed {
         let Transaction { conditions, operations, .. } = transaction;
         let defines = transaction.labels.iter().any(|label| matches!(label, Label::Ledger(_)));
-        if !operations.iter().all(|operation| has_ledger(rights, role_of(operation), operation.ledger()))
-            || !transaction.ledgers().all(|ledger| has_ledger(rights, Reader, Some(ledger)))
-            || transaction.updates().any(|update| update.forced && !has_ledger(rights, Forcer, Some(update.ledger)))
+        let is_permitted = |index: usize| {
+            needs_of(transaction, index)
+                .into_iter()
+                .all(|needed| has_ledger(rights, needed, operations[index].ledger()))
+        };
+        if !(0..operations.len()).all(is_permitted)
+            || !transaction.ledgers().all(|ledger| has_ledger(rights, Read, Some(ledger)))
+            || transaction.updates().any(|update| update.forced && !has_ledger(rights, Force, Some(update.ledger)))
+            || writes_without_update(transaction)
             || (defines && rights.ledger.is_some())
             || rights.max_amount.is_some_and(|most| operations.iter().any(|operation| amount_of(operation) > most))
         {
-            return Permission::Nothing;
+            return Allowed::Nothing;
         }
         let used = operations.iter().flat_map(|operation| {
-            operation.subjects().into_iter().flatten().map(|subject| (role_of(operation), subject))
+            operation.subjects().into_iter().flatten().map(|subject| (access_of(operation), subject))
         });
-        let used = used.chain(conditions.iter().filter_map(|condition| Some((Reader, condition.subject()?))));
-        let used = used.chain(transaction.name().map(|name| (Poster, Subject::Name(name))));
+        let used = used.chain(conditions.iter().filter_map(|condition| Some((Read, condition.subject()?))));
+        let used = used.chain(transaction.name().map(|name| (Write, Subject::Name(name))));
         let home = location_of(map, transaction.txn(map).first);
-        let allowed = used.map(|(role, subject)| match subject {
-            _ if self.may_use(rights, role, subject) => Permission::All,
+        let allowed = used.map(|(needed, subject)| match subject {
+            _ if self.may_use(rights, needed, subject) => Allowed::All,
             Subject::Account(account) if !account.is_name_home() && location_of(map, account) != home => {
-                Permission::AtHome
+                Allowed::AtHome
             }
-            _ => Permission::Nothing,
+            _ => Allowed::Nothing,
         });
-        allowed.min().unwrap_or(Permission::All)
+        let pays_freely = has_ledger(rights, Pay, None) && has_ledger(rights, Issue, None);
+        let most = if !pays_freely && self.issues_money(transaction) { Allowed::AtHome } else { Allowed::All };
+        allowed.fold(most, Allowed::min)
+    }
+
+    /// Whether it pays from an account without a floor, or has a forged refund. Only forgers send a proof without a
+    /// note. The checker `payments` checks the sums of the other refunds.
+    fn issues_money(&self, transaction: &Transaction) -> bool {
+        let lacks_note = transaction.naming.as_ref().is_none_or(|naming| naming.note.is_empty());
+        transaction.operations.iter().enumerate().any(|(index, operation)| match operation {
+            _ if transaction.is_refund(index) => lacks_note,
+            Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => {
+                self.without_floor.contains(&transfer.debit)
+            }
+            Operation::Capture(capture) => self.without_floor.contains(&capture.debit),
+            _ => false,
+        })
     }
 }
 
 impl Arrival {
-    fn allows(&self, index: usize, needed: Permission) -> bool {
+    fn allows(&self, index: usize, needed: Allowed) -> bool {
         self.items.get(index).is_none_or(|allowed| *allowed >= needed)
     }
 
     fn may_see(&self, shown: &Reply) -> bool {
-        let reads = |ledger: &u32| has_ledger(&self.rights, Reader, Some(*ledger));
+        let reads = |ledger: &u32| has_ledger(&self.rights, Read, Some(*ledger));
         match shown {
             Reply::Account(account) => reads(&account.ledger),
             Reply::Record(RecordReply::Found(record, by)) => {
-                let is_shown = by.is_none() || self.rights.roles.contains(&Operator);
-                is_shown && has_name(&self.rights, Reader, &record.name) && record.ledgers.iter().all(reads)
+                let is_shown = by.is_none() || has_ledger(&self.rights, Authors, None);
+                is_shown && has_name(&self.rights, Read, &record.name) && record.ledgers.iter().all(reads)
             }
             _ => true,
         }
@@ -206,9 +266,9 @@ impl Arrival {
 
     fn explains_done(&self, index: usize, done: &TransactionDone) -> bool {
         let needed = match done.result {
-            COMMITTED if !done.replayed => Permission::All,
-            TransferResult::Done(outcome) if outcome != Outcome::Rejected(Reason::ZeroId) => Permission::AtHome,
-            _ => Permission::Nothing,
+            COMMITTED if !done.replayed => Allowed::All,
+            TransferResult::Done(outcome) if outcome != Outcome::Rejected(Reason::ZeroId) => Allowed::AtHome,
+            _ => Allowed::Nothing,
         };
         self.allows(index, needed) && done.replies.iter().flatten().all(|shown| self.may_see(shown))
     }
@@ -227,14 +287,13 @@ impl Arrival {
     }
 
     fn explains_found(&self, found: Option<&Vec<VersionedReply>>) -> bool {
-        found
-            .is_none_or(|found| self.allows(0, Permission::All) && found.iter().all(|found| self.may_see(&found.reply)))
+        found.is_none_or(|found| self.allows(0, Allowed::All) && found.iter().all(|found| self.may_see(&found.reply)))
     }
 
     /// Whether the user's rights at this arrival justify the response.
     fn explains(&self, response: &Response) -> bool {
         // Nobody may use the identity of a name without the name.
-        if self.rights.are_all() && !self.items.contains(&Permission::Nothing) {
+        if self.rights.are_all() && !self.items.contains(&Allowed::Nothing) {
             return !response.has_denial();
         }
         match response {
@@ -249,7 +308,7 @@ impl Arrival {
                 WriteResult::Transaction(done) => self.explains_done(0, done),
                 WriteResult::Accepted(_) => true,
             },
-            Response::Outcome(_) => self.allows(0, Permission::All),
+            Response::Outcome(_) => self.allows(0, Allowed::All),
             Response::Read(done) => done.account.is_none_or(|account| self.may_see(&Reply::Account(account))),
             Response::Queried(done) => self.explains_found(done.found.as_ref()),
             Response::ReplicaRead(done) => self.explains_found(done.found.as_ref()),
@@ -278,25 +337,27 @@ impl Checker for Grants {
     fn on_sample(&mut self, sample: &AccountSample<'_>) -> Verdict {
         let Some(map) = self.owners.as_ref().map(OwnershipHistory::initial_map) else { return Ok(()) };
         let ordinary = sample.accounts.iter().filter(|account| !map.layout.is_reserved(account.id));
+        self.without_floor
+            .extend(ordinary.clone().filter(|account| !has_floor(account.flags)).map(|account| account.id));
         self.ledgers.extend(ordinary.map(|account| (account.id, account.ledger)));
         Ok(())
     }
 
     fn on_arrival(&mut self, origin: Origin, request: &Request, rights: &Rights) -> Verdict {
         let Some(map) = self.owners.as_ref().map(OwnershipHistory::initial_map) else { return Ok(()) };
-        let whole = |is_allowed| vec![if is_allowed { Permission::All } else { Permission::Nothing }];
+        let whole = |is_allowed| vec![if is_allowed { Allowed::All } else { Allowed::Nothing }];
         let keys = |operations: &[Operation]| {
             let mut keys = operations
                 .iter()
                 .filter_map(|operation| operation.subjects()[0])
                 .filter(|subject| matches!(subject, Subject::Key(_)));
-            whole(keys.all(|key| self.may_use(rights, Reader, key)))
+            whole(keys.all(|key| self.may_use(rights, Read, key)))
         };
         let mut may_separate = Vec::new();
         let items = match &request.call {
             Call::Command(command) | Call::Write(WriteCall { command, .. }) => {
                 let items = items_of(command);
-                let allowed: Vec<Permission> =
+                let allowed: Vec<Allowed> =
                     items.iter().map(|item| self.allowed(rights, item, map, ShardMap::owner_of)).collect();
                 for (index, item) in items.iter().enumerate() {
                     if allowed[index] < self.allowed(rights, item, map, |_, account| account) {
@@ -306,18 +367,18 @@ impl Checker for Grants {
                         ));
                     }
                 }
-                let asked = items.iter().zip(&allowed).filter(|(_, allowed)| **allowed == Permission::All);
+                let asked = items.iter().zip(&allowed).filter(|(_, allowed)| **allowed == Allowed::All);
                 self.authorized.extend(asked.map(|(item, _)| (item.txn(map), rights.user.clone())));
                 allowed
             }
             Call::Cancel(call @ CancelCall { txn, .. }) => {
-                let is_allowed = self.may_use(rights, Poster, subject_of(call));
+                let is_allowed = self.may_use(rights, Write, subject_of(call));
                 if is_allowed {
                     self.cancelled.insert(*txn);
                 }
                 whole(is_allowed)
             }
-            Call::Lookup(call) => whole(self.may_use(rights, Reader, subject_of(call))),
+            Call::Lookup(call) => whole(self.may_use(rights, Read, subject_of(call))),
             Call::Query(query) => keys(&query.operations),
             Call::ReplicaRead(read) => keys(&read.operations),
             _ => Vec::new(),
@@ -332,7 +393,7 @@ impl Checker for Grants {
             let parted =
                 may_separate.iter().filter(|(_, accounts)| accounts.iter().any(|account| owners.has_moved(*account)));
             for (index, _) in parted {
-                items[*index] = Permission::AtHome;
+                items[*index] = Allowed::AtHome;
             }
         }
         // A session repeats its stored response, whatever the rights are by then. New accounts are checked at the end.
@@ -389,7 +450,6 @@ impl Checker for Grants {
 #[cfg(test)]
 mod tests {
     use drachma_protocol::model::AccountControls;
-    use drachma_protocol::time::Date;
 
     use super::*;
 

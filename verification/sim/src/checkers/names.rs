@@ -129,10 +129,12 @@ impl NameHistory {
     fn check_record(&mut self, record: &Record, now: u64) -> Verdict {
         self.decide(record.decision, now)?;
         let may_have_won = |index: &usize| self.winner.is_none_or(|winner| winner == *index);
-        let mut contents = (0..self.contents.len()).filter(may_have_won).map(|index| &self.contents[index].0);
+        let contents = (0..self.contents.len()).filter(may_have_won).map(|index| &self.contents[index].0);
         let is_right = match record.decision.outcome {
             CANCELLED => record.operations.is_empty() && record.ledgers.is_empty() && record.note.is_empty(),
-            _ => contents.any(|content| Record::of(content, record.decision).as_ref() == Some(record)),
+            _ => contents
+                .filter_map(|content| Record::of(content, record.decision))
+                .any(|stored| stored == *record || stored.without_digest() == *record),
         };
         if is_right { Ok(()) } else { Err(format!("its record is {record:?}")) }
     }
@@ -291,7 +293,8 @@ impl Checker for Names {
 
     fn on_reply(&mut self, reply: &SentReply<'_>) -> Verdict {
         self.clock += 1;
-        let (Some((sent, request)), now) = (self.requests.get(&reply.to), self.clock) else { return Ok(()) };
+        let Some((sent, request)) = self.requests.get(&reply.to) else { return Ok(()) };
+        let now = self.clock;
         let mut check = |id: TransferId, check: &dyn Fn(&mut NameHistory) -> Verdict| {
             let name = self.names.entry(id).or_default();
             check(name).map_err(|text| format!("the name with the id {id}: {text}: {name:?}"))

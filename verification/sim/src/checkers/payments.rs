@@ -4,7 +4,7 @@
 //!   conflicts.
 //! - The ledger has done what the receipts say, and nothing else.
 //! - A hold has one end, which ends all its transfers.
-//! - The reversals of a transfer never exceed it, and none is rejected while it fits.
+//! - The reversals of a transfer never exceed it, forced or not, and none is rejected while it fits.
 //! - A sweep takes the amount that was available when the account was read.
 //!
 //! The checker uses only requests, results and the ledger's rows. It does not decode the notes that the payments
@@ -334,10 +334,13 @@ impl<'a> Books<'a> {
                 _ => (&earlier.from, &earlier.to, asked.unwrap_or(earlier.amount)),
             };
             (line.effect, &line.from, &line.to, line.amount) == (effect, from, to, amount)
+                && (line.forced == payment.force || units(line) == 0 || !name.has_committed())
         };
         let own_effect = if payment.hold.is_some() { Effect::Held } else { Effect::Posted };
         let recorded = |update: &AccountUpdate| AccountUpdate { metadata: BTreeMap::new(), ..update.clone() };
-        (&receipt.kind, receipt.hold, &receipt.metadata) == (&kind, payment.hold, &payment.metadata)
+        let mut metadata = original.map(|original| original.receipt.metadata.clone()).unwrap_or_default();
+        metadata.extend(payment.metadata.clone());
+        (&receipt.kind, receipt.hold, &receipt.metadata) == (&kind, payment.hold, &metadata)
             && derived.iter().zip(earlier).enumerate().all(follows)
             && receipt.updated.iter().cloned().eq(payment.update.iter().map(recorded))
             && own.len() == payment.transfers.len()

@@ -366,8 +366,11 @@ mod tests {
 
     #[test]
     fn a_name_has_exactly_the_postings_of_its_record_also_after_a_recovery() {
-        let capture =
-            Operation::Capture(CaptureHold { id: TransferId(8), debit: AccountId(1), ..CaptureHold::default() });
+        let capture = Operation::Capture(Box::new(CaptureHold {
+            id: TransferId(8),
+            debit: AccountId(1),
+            ..CaptureHold::default()
+        }));
         let operations = vec![(0, Operation::Transfer(transfer())), (1, capture)];
         let mut record = Record { operations, ..Record::cancelled("order".parse().unwrap(), Date(1)) };
         record.decision.outcome = Outcome::Committed;

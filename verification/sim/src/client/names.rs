@@ -12,7 +12,7 @@ use drachma_protocol::message::client::{Call, CancelCall};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{
     AccountName, Balance, BalanceCondition, Condition, Flags, Label, LedgerDefinition, Naming, NewAccount, Operation,
-    PlaceHold, Reason, ReleaseHold, Subject, Transaction, Transfer, TxnName,
+    PlaceHold, Reason, RefundProof, RefundedLeg, ReleaseHold, Subject, Transaction, Transfer, TxnName, reversal_id,
 };
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::{Date, Span};
@@ -207,7 +207,12 @@ fn payment(rng: &mut Rng, name: &TxnName) -> Transaction {
     }
     // Some notes take several rows.
     let note = vec![rng.next_u64() as u8; pick(rng, &[0, 40, 40, 700])].into();
-    transaction.named(Naming { name: name.clone(), ledgers: rng.chance(10).then_some(2).into_iter().collect(), note })
+    transaction.named(Naming {
+        name: name.clone(),
+        ledgers: rng.chance(10).then_some(2).into_iter().collect(),
+        note,
+        refund: None,
+    })
 }
 
 /// Reserves an amount of the guarded account, under an id that follows from the name.
@@ -223,10 +228,13 @@ fn release(rng: &mut Rng, of: TxnName) -> Transaction {
     with_name(fresh_name(rng), Transaction::new(TransferId(0), vec![Condition::Committed(of)], operations))
 }
 
-/// Pays only if a name has committed, and at most once for that name.
+/// Pays only if a name has committed, and at most once for that name. Its proof is forged: the name has no such leg.
 fn refund(rng: &mut Rng, of: TxnName) -> Transaction {
-    let operations = vec![Operation::Transfer(transfer(of.id().0 ^ 2, SHOP, GUARDED, 1))];
-    Transaction::new(TransferId(0), vec![Condition::Committed(of)], operations).named(fresh_name(rng))
+    let operations = vec![Operation::Transfer(transfer(reversal_id(&of, 0, 0).0, SHOP, GUARDED, 1))];
+    let legs = vec![RefundedLeg { operation: 0, leg: 0, paid: 1, slot: 0, earlier: Vec::new() }];
+    let refund = Some(Box::new(RefundProof { of: of.clone(), legs }));
+    let naming = Naming { refund, ..fresh_name(rng).into() };
+    Transaction::new(TransferId(0), vec![Condition::Committed(of)], operations).named(naming)
 }
 
 /// One of several definitions that exclude each other.

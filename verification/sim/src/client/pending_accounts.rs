@@ -211,7 +211,7 @@ impl Client {
 
     fn end_pending(&mut self, now: u64, own_hold: OwnHold, history: &mut History) {
         let operation = match self.rng.below(5) {
-            0..3 => Operation::Capture(self.draw_capture(own_hold)),
+            0..3 => Operation::Capture(self.draw_capture(own_hold).into()),
             _ => Operation::Release(self.draw_release(own_hold)),
         };
         self.send_single(now, operation, history);
@@ -254,7 +254,7 @@ impl Client {
             0 => {
                 operations.push(Operation::Hold(PlaceHold { transfer: self.pending_transfer(CHAINED), timeout: None }))
             }
-            1 => operations.insert(0, Operation::Capture(self.draw_capture(own_hold))),
+            1 => operations.insert(0, Operation::Capture(self.draw_capture(own_hold).into())),
             2 => operations.push(Operation::Release(self.draw_release(own_hold))),
             3 => operations.insert(0, Operation::Close(self.switched_account())),
             4 => operations.extend(self.creations(&operations)),

@@ -403,7 +403,7 @@ pub struct Swarm {
     /// Mean time between two turns of an operator who upgrades and downgrades nodes, in microseconds, if there is one.
     /// Only a [`Plan`](crate::plan::Plan) draws it.
     pub upgrade: Option<u64>,
-    /// Mean time between two steps of the cluster's creation, in microseconds, if it goes on while the first founders
+    /// Mean time between two steps of the cluster's creation, in microseconds, if it continues while the first founders
     /// run. It only does in runs with faults. Only a [`Plan`](crate::plan::Plan) draws it.
     pub late_founders: Option<u64>,
     /// How long the healed part may take to recover, in microseconds, if not [`Swarm::recovery_bound`].

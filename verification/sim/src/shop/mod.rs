@@ -38,8 +38,19 @@ use crate::faults::Swarm;
 use crate::history::{CallRecord, History, ShopRequest, ShopResult};
 
 /// The kinds of committed transactions. The coverage report counts the seeds in which each has occurred.
-pub const COMMITS: &[&str] =
-    &["payment", "hold", "capture", "release", "sweep", "reversal", "freeze", "limit", "forced posting", "closing"];
+pub const COMMITS: &[&str] = &[
+    "payment",
+    "hold",
+    "capture",
+    "release",
+    "sweep",
+    "reversal",
+    "chargeback",
+    "freeze",
+    "limit",
+    "forced posting",
+    "closing",
+];
 /// The other events of the shop that the coverage report counts.
 pub const CALL_EVENTS: &[&str] = &[
     "replay",
@@ -354,7 +365,7 @@ impl Shop {
         let question = machine.question();
         let requests = match &question {
             None => vec![RequestBody::Cancel(name.txn(&self.initial_map), Some(name.clone()))],
-            Some(DriverRequest::Ledger(_)) => Vec::new(),
+            Some(DriverRequest::Ledger(_) | DriverRequest::TimeZones(_)) => Vec::new(),
             Some(DriverRequest::Record(name) | DriverRequest::ExistingRecord(name)) => {
                 each(&[name.txn(&self.initial_map)], Operation::Record)
             }
@@ -471,6 +482,7 @@ fn answer_of(question: &DriverRequest<'_>, replies: Vec<Reply>) -> DriverRespons
     let mut replies = replies.into_iter();
     match question {
         DriverRequest::Ledger(_) => DriverResponse::Ledger(ledger()),
+        DriverRequest::TimeZones(ledgers) => DriverResponse::TimeZones(vec!["UTC".to_owned(); ledgers.len()]),
         DriverRequest::Record(_) | DriverRequest::ExistingRecord(_) => {
             DriverResponse::Record(replies.next().map_or(RecordReply::Absent, record))
         }
@@ -502,6 +514,7 @@ fn commit_kind(receipt: &Receipt, asked: &ShopRequest) -> Option<&'static str> {
     let kind = match receipt.kind {
         ReceiptKind::Capture(_) => "capture",
         ReceiptKind::Release(_) => "release",
+        ReceiptKind::Reversal(_) if moved.forced => "chargeback",
         ReceiptKind::Reversal(_) => "reversal",
         _ if moved.effect == Effect::Held => "hold",
         _ if moved.forced => "forced posting",

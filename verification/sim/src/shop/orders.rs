@@ -179,7 +179,8 @@ impl Orders {
         let of = || receipt.name.clone();
         for _ in 0..between(&mut self.rng, 1, 3) {
             let payment = match self.rng.below(10) {
-                0..3 => Action::Capture { of: of(), amounts: Amounts::Full }.into(),
+                0 => Payment { force: true, ..Action::Capture { of: of(), amounts: Amounts::Full }.into() },
+                1..3 => Action::Capture { of: of(), amounts: Amounts::Full }.into(),
                 3..7 => Action::Capture { of: of(), amounts: Amounts::Each(self.parts(held)) }.into(),
                 // In parts: something is held again.
                 7 => Payment {
@@ -196,12 +197,14 @@ impl Orders {
         }
     }
 
-    /// Reverses a payment several times at once, and perhaps again later. Together they often ask for too much.
+    /// Reverses a payment several times at once, and perhaps again later. Refunds race chargebacks, and together they
+    /// often ask for too much.
     fn refund(&mut self, of: &TxnName, posted: &[u64]) {
         let later = exponential(&mut self.rng, 500_000);
         for after in [0, 0, later, 0].into_iter().take(between(&mut self.rng, 1, 4) as usize) {
             let amounts = if self.rng.chance(70) { Amounts::Each(self.parts(posted)) } else { Amounts::Full };
-            self.issue(after, Action::Reverse { of: of.clone(), amounts }.into());
+            let force = self.rng.chance(30);
+            self.issue(after, Payment { force, ..Action::Reverse { of: of.clone(), amounts }.into() });
         }
         if self.rng.chance(40) {
             self.soon(later, of, ShopRequest::Lookup);
@@ -234,8 +237,10 @@ impl Orders {
         let text = |rng: &mut Rng| pick(rng, &["Aurora", "aurora", "dana@one", "dana@two", "stay-30"]).to_owned();
         payment.reference = rng.chance(25).then(|| text(rng));
         payment.metadata.extend(rng.chance(35).then(|| (pick(rng, &["merchant", "guest"]).to_owned(), text(rng))));
-        if payment.action == Action::Pay && payment.hold.is_none() && payment.effective_at.is_none() && rng.chance(30) {
-            payment.effective_at = Some(Date(EPOCH - 10 * SECOND + rng.below(90 * SECOND)));
+        let is_capture = matches!(payment.action, Action::Capture { .. });
+        let takes_any_date = is_capture || (payment.action == Action::Pay && payment.hold.is_none());
+        if takes_any_date && payment.effective_at.is_none() && rng.chance(30) {
+            payment.effective_at = Some(Date(EPOCH - 10 * SECOND + rng.below(90 * SECOND)).into());
         }
         payment
     }

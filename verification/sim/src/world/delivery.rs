@@ -140,7 +140,7 @@ fn receive(
                 let boot = cluster.nodes[node].boot;
                 return ctx.schedule_in(delay, Event::LocalInput { node, boot, to, input: Box::new(input) });
             }
-            if let Some(input) = runtime.intercept_placer_call(ctx, cluster, node, to, input) {
+            if let Some(input) = runtime.intercept_internal_call(ctx, cluster, node, to, input) {
                 cluster.nodes[node].receive(to, input);
             }
             runtime.run_node(ctx, cluster, node);

@@ -36,8 +36,8 @@ fn every_seed_passes_all_checkers() {
         // A handful of chosen seeds may well lack them.
         assert!(count < 12 || 2 * seeds > count, "only {seeds} of {count} seeds have committed a {kind}");
     }
-    for kind in ["freeze", "limit", "forced posting"] {
-        // They need a shop with controls, which not every seed has.
+    for kind in ["freeze", "limit", "forced posting", "chargeback"] {
+        // They are rarer, or need a shop with controls, which not every seed has.
         let seeds = summary.coverage.count(CoverageKind::PaymentSeeds, kind);
         assert!(count < 12 || 3 * seeds > count, "only {seeds} of {count} seeds have committed a {kind}");
     }

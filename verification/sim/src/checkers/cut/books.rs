@@ -1,7 +1,9 @@
 //! Compares the reads of the bookkeeper, the simulated client that requests reports, with the order of all changes.
 //!
 //! - A report equals a replay up to its cut, and no posting joins the period of a complete one.
-//! - By effective dates, a report is complete once its closing is acknowledged, and never without one.
+//! - By effective dates, a report is complete once its closing is acknowledged, and never without one. If it uses a
+//!   chart, that is the one which the closing has kept.
+//! - Each closing follows its request, with that date and chart, and its totals equal a replay.
 //! - A page of sorted accounts lacks none that was created below its cut.
 //! - The pages of a list are the filtered stream, reversed.
 //! - Events report each transaction once, with the money that it has posted, and no two events share an id.
@@ -18,9 +20,11 @@ use drachma_payments::{
 };
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::model::{
-    AccountSelector, Change, ChangeContent, Chart, Freeze, GroupBy, Grouping, Label, LineKey, LineSums, Operation,
-    Outcome, Pattern, PendingState, PlaceHold, Posting, Record, Sides, Transition, Turnover, TxnName,
+    AccountSelector, Change, ChangeContent, Chart, ClosingRequest, Freeze, GroupBy, Grouping, Label, LedgerSetting,
+    LineKey, LineSums, Operation, Outcome, Pattern, PendingState, PeriodFence, PlaceHold, Posting, Record, Sides,
+    Transition, Turnover, TxnName,
 };
+use drachma_protocol::stream::closing::KeptClosing;
 use drachma_protocol::stream::report::{ReportSums, SortedAccounts, SortedRequest, SumsRequest};
 use drachma_protocol::time::{Date, DateBasis, Moment, Timestamp};
 
@@ -39,8 +43,8 @@ struct Account {
     code: u16,
     name: Option<String>,
     created: Timestamp,
-    /// Each with its effective date. An opening balance has the date 0.
-    postings: Vec<(Moment, Date, Turnover)>,
+    /// Each with its effective date and its code. An opening balance has the date 0, and no code.
+    postings: Vec<(Moment, Date, Option<u16>, Turnover)>,
 }
 
 /// All changes, arranged for the questions.
@@ -53,6 +57,7 @@ struct Books<'a> {
 /// `all` is the order of all changes, and `opening` the state before them.
 pub(super) fn check(all: &[Change], opening: &ReplayState, history: &History) -> Verdict {
     let books = Books::of(all, opening);
+    books.check_closings()?;
     let mut ids = BTreeMap::new();
     for BooksRecord { invoked, rights, reading } in &history.books {
         let found = match reading {
@@ -190,6 +195,7 @@ enum ComparableEvent {
     /// With the freeze and the limit before and after it.
     Updated(AccountId, [(Freeze, u128); 2]),
     Closed(u32, Date),
+    Setting(u32, LedgerSetting),
     Expired(TxnId),
     /// With what it has posted, if its note follows the rules of payments.
     Named(String, Option<Vec<Movement>>),
@@ -221,6 +227,7 @@ fn summarize(event: &Event) -> ComparableEvent {
         EventContent::Created { account, .. } => ComparableEvent::Created(account.id),
         EventContent::Switched { ledger, name, .. } => ComparableEvent::Switched(name.id(ledger.number)),
         EventContent::PeriodClosed { ledger, before, .. } => ComparableEvent::Closed(ledger.number, *before),
+        EventContent::LedgerUpdated { ledger, setting, .. } => ComparableEvent::Setting(ledger.number, *setting),
         EventContent::Updated { ledger, name, change } => {
             let controls = [change.before, change.after].map(|state| (state.frozen, state.overdraft_limit.digits()));
             ComparableEvent::Updated(name.id(ledger.number), controls)
@@ -233,7 +240,8 @@ impl<'a> Books<'a> {
         let mut accounts = BTreeMap::<AccountId, Account>::new();
         let mut records = BTreeMap::new();
         for (id, account) in &opening.accounts {
-            let postings = vec![(Moment::default(), Date(0), turnover(account.debits_posted, account.credits_posted))];
+            let postings =
+                vec![(Moment::default(), Date(0), None, turnover(account.debits_posted, account.credits_posted))];
             accounts
                 .insert(*id, Account { ledger: account.ledger, code: account.code, postings, ..Account::default() });
         }
@@ -251,7 +259,7 @@ impl<'a> Books<'a> {
                     _ => (transfer.credit, turnover(0, transfer.amount)),
                 };
                 let effective = if transfer.effective_at > Date(0) { transfer.effective_at } else { at.date };
-                accounts.entry(id).or_default().postings.push((*at, effective, amounts));
+                accounts.entry(id).or_default().postings.push((*at, effective, Some(transfer.code), amounts));
             } else if let ChangeContent::Outcome(decided) = what
                 && let Some(record) = decided.decode_record()
             {
@@ -268,9 +276,49 @@ impl<'a> Books<'a> {
         if lines == sums.lines { Ok(()) } else { Err(format!("it has {sums:?}, but a replay gives {lines:?}")) }
     }
 
+    /// Checks that each request is finished before the next, as requested and with true totals.
+    fn check_closings(&self) -> Verdict {
+        let mut requests = BTreeMap::new();
+        for row in self.all {
+            let ChangeContent::Key((key, Some(value))) = &row.what else { continue };
+            if let Some(request) = ClosingRequest::from_entry(key, value)
+                && let Some(earlier) = requests.insert(request.fence.ledger, request)
+            {
+                return Err(format!("{earlier:?} is replaced before it has finished"));
+            }
+            let Some(kept) = KeptClosing::from_entry(key, value) else { continue };
+            let chart = kept.chart.as_ref().map(Chart::to_value);
+            let request = requests.remove(&kept.fence.ledger);
+            if !request.as_ref().is_some_and(|request| request.fence == kept.fence && request.chart == chart) {
+                return Err(format!("{kept:?} is recorded after {request:?}"));
+            }
+            for sums in kept.requests() {
+                // No posting of the period may follow the closing.
+                let lines = self.lines(&sums, row.at.timestamp, true)?;
+                if kept.totals(&sums).as_ref() != Some(&lines) {
+                    return Err(format!("a closing keeps {kept:?}, but a replay of {sums:?} gives {lines:?}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// What the first closing of a period with this end has kept, if the changes have its key.
+    fn first_closing(&self, ledger: u32, until: Option<Date>) -> Option<KeptClosing> {
+        let mut fences = self.all.iter().filter_map(|row| PeriodFence::of(row.what.updated()?));
+        let wanted = PeriodFence::key(fences.find(|fence| fence.ledger == ledger && until <= Some(fence.before))?);
+        self.all.iter().find_map(|row| match &row.what {
+            ChangeContent::Key((key, Some(value))) if *key == wanted => KeptClosing::from_entry(key, value),
+            _ => None,
+        })
+    }
+
     /// A complete report has every posting that its period ever gets. It `is_due` if its closing was known.
     fn check_period(&self, request: &ReportRequest, chart: Option<&Chart>, report: &Report, is_due: bool) -> Verdict {
+        let closing =
+            if request.needs_chart() { self.first_closing(report.ledger.number, request.until) } else { None };
         if !report.complete {
+            let is_due = is_due && closing.is_none_or(|closing| closing.chart.is_some());
             return if is_due { Err("its period is closed, but it is not complete".to_owned()) } else { Ok(()) };
         }
         let ReportRequest { since, until, dates: dated, balances, .. } = request.clone();
@@ -279,9 +327,18 @@ impl<'a> Books<'a> {
         if !updates.any(|update| update.ledger == ledger && until <= Some(update.after.closed_before)) {
             return Err("it is complete, but its period was never closed".to_owned());
         }
+        if let Some(kept) = closing.and_then(|closing| closing.chart)
+            && chart != Some(&kept)
+        {
+            return Err(format!("it is complete by {chart:?}, but its closing has kept {kept:?}"));
+        }
+        let closing_code = request.closing_code(chart);
         let grouping = request.grouping(chart).map_err(|error| error.to_string())?;
-        let lines =
-            self.lines(&SumsRequest { ledger, grouping, since, until, dated, balances }, Timestamp(u64::MAX), true)?;
+        let lines = self.lines(
+            &SumsRequest { ledger, grouping, since, until, dated, balances, closing_code },
+            Timestamp(u64::MAX),
+            true,
+        )?;
         let expected = Report::of(report.ledger.clone(), request, chart, lines, true);
         if expected == *report { Ok(()) } else { Err(format!("it is {report:?}, but a replay gives {expected:?}")) }
     }
@@ -296,10 +353,15 @@ impl<'a> Books<'a> {
         let mut lines = BTreeMap::<LineKey, LineSums>::new();
         for (id, account) in self.accounts.iter().filter(|(_, account)| account.ledger == request.ledger) {
             let mut own = LineSums::default();
-            for (at, effective, amounts) in &account.postings {
+            for (at, effective, code, amounts) in &account.postings {
                 let date = if request.dated == DateBasis::Effective { *effective } else { at.date };
                 match (is_within(date, None, request.until), at.timestamp < cut) {
-                    (true, true) if is_within(date, request.since, None) => own.during += *amounts,
+                    (true, true) if is_within(date, request.since, None) => {
+                        own.during += *amounts;
+                        if code.is_some() && *code == request.closing_code {
+                            own.closing_entries += *amounts;
+                        }
+                    }
                     (true, true) if request.balances => own.before += *amounts,
                     (true, false) if is_complete => {
                         return Err(format!("it is complete at {cut:?}, but {id} gets a posting at {at:?}"));
@@ -397,6 +459,7 @@ impl<'a> Books<'a> {
                 }
                 (_, Some(Transition::Switched(switch))) => _ = events.insert(ComparableEvent::Switched(switch.account)),
                 (_, Some(Transition::Updated(update))) if update.account.is_definition() => {
+                    events.extend(update.setting.map(|setting| ComparableEvent::Setting(update.ledger, setting)));
                     let has_changed = update.before != update.after;
                     if has_changed {
                         events.insert(ComparableEvent::Closed(update.ledger, update.after.closed_before));

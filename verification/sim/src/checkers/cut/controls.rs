@@ -39,7 +39,7 @@ pub(super) fn check_controls(before: &Account, after: &Account, rows: &[ChangeCo
         rows.iter().filter_map(ChangeContent::updated).any(|update| update.account == after.id && update.forced);
     let mut debited = 0_u128;
     let mut captured = 0_u128;
-    let mut is_credited = false;
+    let mut credited = 0_u128;
     for row in rows {
         let ended = row.hold().filter(|hold| hold.state != PendingState::Open);
         match (row.transfer_and_sides(), ended) {
@@ -47,14 +47,17 @@ pub(super) fn check_controls(before: &Account, after: &Account, rows: &[ChangeCo
                 debited = debited.saturating_add(transfer.amount)
             }
             (Some((transfer, Sides::Debit)), Some(hold)) if transfer.debit == after.id => captured += hold.posted,
-            (Some((transfer, Sides::Credit)), None) => is_credited |= transfer.credit == after.id,
+            (Some((transfer, Sides::Credit)), None) if transfer.credit == after.id => {
+                credited = credited.saturating_add(transfer.amount);
+            }
             _ => {}
         }
     }
     let is_frozen = match before.controls.frozen {
         Freeze::No => false,
         Freeze::Debits => debited > captured && !is_forced,
-        Freeze::All => debited > 0 && !is_forced || is_credited,
+        Freeze::All if is_forced => credited > debited || after.credits_pending > before.credits_pending,
+        Freeze::All => debited > 0 || credited > 0,
     };
     let takes = total_debits(after).saturating_sub(total_debits(before)) > after.credits_posted - before.credits_posted;
     let breaks_floor =
@@ -184,9 +187,12 @@ impl<'a> AccountHistories<'a> {
                 _ => None,
             })
         };
-        let is_late = |before: Date| {
-            transfers().any(|transfer| transfer.effective_at > Date(0) && transfer.effective_at < before)
+        let date = |operation: &Operation| match operation {
+            Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => transfer.effective_at,
+            Operation::Capture(capture) => capture.effective_at,
+            _ => Date(0),
         };
+        let is_late = |before: Date| operations().map(date).any(|date| date > Date(0) && date < before);
         let mut closings = self.history.closings.iter().filter(|closing| is_late(closing.before));
         let (reason, id) = match (record.decision.outcome, record.decision.blame) {
             (Outcome::Committed, _) => {
@@ -276,6 +282,7 @@ mod tests {
         let [debits, all] = [Freeze::Debits, Freeze::All].map(|frozen| wallet(0, 100, 0, frozen));
         assert!(passes(debits, [0, 10], false) && !passes(debits, [10, 10], false) && passes(debits, [10, 10], true));
         assert!(passes(all, [10, 0], true) && !passes(all, [10, 0], false) && !passes(all, [0, 10], true));
+        assert!(passes(all, [10, 10], true) && !passes(all, [10, 11], true) && !passes(all, [10, 10], false));
     }
 
     fn record(transfer: Transfer, outcome: Outcome) -> Record {

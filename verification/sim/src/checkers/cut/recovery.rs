@@ -22,7 +22,7 @@ use drachma_protocol::ids::{GroupId, Slot, TxnId};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::command::{Begin, Command, CommandKind, Entry, EntryContent, Submission};
 use drachma_protocol::model::{
-    Change, ChangeContent, ClosingTotals, Condition, Flags, Key, Operation, Outcome, OutcomeChange, PendingState,
+    Change, ChangeContent, Condition, Flags, Key, Operation, Outcome, OutcomeChange, PendingState, PeriodFence,
     Posting, PostingKind, Sides, Transaction, Transfer, Transition, Value,
 };
 use drachma_protocol::recover::{OmissionCause, OmittedTransaction, RecoveryFinding, RecoveryPlan};
@@ -638,7 +638,7 @@ impl RecoveryResult {
     fn check_closed_periods(&self, facts: &[WrittenRow]) -> Verdict {
         let closed = self.stream.closed_before(LEDGER);
         if let Some(key) =
-            self.keys.keys().find(|key| ClosingTotals::closing_of(key).is_some_and(|closing| closing.before > closed))
+            self.keys.keys().find(|key| PeriodFence::of_key(key).is_some_and(|closing| closing.before > closed))
         {
             return Err(format!("it keeps {key:?}, but is only closed before {closed:?}"));
         }

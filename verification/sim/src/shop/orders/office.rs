@@ -81,7 +81,7 @@ impl Orders {
         let to = pick(&mut self.rng, &[FEES, WALLETS[1], WALLETS[2]]);
         match self.rng.below(10) {
             _ if !self.is_open => {}
-            0..4 => self.issue(0, Payment { effective_at: Some(effective_at), ..pay(from, to, 7) }),
+            0..4 => self.issue(0, Payment { effective_at: Some(effective_at.into()), ..pay(from, to, 7) }),
             4..8 => {
                 let transfer = Transfer { effective_at, ..self.raw_transfer(from, to, 7) };
                 self.raw.push((0, Action::Transfer(transfer.into())));
@@ -91,7 +91,9 @@ impl Orders {
                 let Transfer { id: pending, debit, credit, .. } = transfer;
                 let id = TransferId(self.rng.next_u128());
                 let hold = Operation::Hold(PlaceHold { transfer, timeout: Some(Span(LONGEST_TIMEOUT)) });
-                let capture = Operation::Capture(CaptureHold { id, pending, debit, credit, ..CaptureHold::default() });
+                let effective_at = pick(&mut self.rng, &[Date(0), Date(0), Date(before.0 - 1), before]);
+                let capture = CaptureHold { id, pending, debit, credit, effective_at, ..CaptureHold::default() };
+                let capture = Operation::Capture(capture.into());
                 for (after, id, operation) in
                     [(0, pending, hold), (exponential(&mut self.rng, MEAN_UNDO_DELAY), id, capture)]
                 {

@@ -1,7 +1,7 @@
 //! Pretends that disks are lost, and recovers from the others with the real [`Collector`] and [`Merge`].
 //! [`recovery`](crate::checkers::cut::recovery) checks the result.
 //!
-//! A disaster only reads: it has its own random stream, and the run goes on as if nothing had happened. A replica
+//! A disaster only reads: it has its own random stream, and the run continues as if nothing had happened. A replica
 //! survives with what its disk has called durable. Up to two groups keep only a minority, or nothing; each of the
 //! others keeps a random majority.
 

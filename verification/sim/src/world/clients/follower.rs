@@ -484,7 +484,7 @@ fn check_newer_format(ctx: &mut Context<'_>, reader: &StreamReader, answers: &[O
     }
 }
 
-/// Whether a tenant may get this row. The stream must not show other tenants' names.
+/// Whether a tenant may get this row. The stream must not show other tenants' names, or any digest.
 fn may_see(rights: &Rights, row: &Change) -> bool {
     let is_own = |ledger| rights.ledger == Some(ledger);
     row.by.is_none()
@@ -492,8 +492,11 @@ fn may_see(rights: &Rights, row: &Change) -> bool {
             ChangeContent::Posted(posting) => is_own(posting.transfer.ledger),
             ChangeContent::Transition(transition) => is_own(transition.ledger()),
             ChangeContent::Key((key, _)) => key.ledger().is_none_or(is_own),
+            ChangeContent::Outcome(decided) if decided.digest.is_some() => false,
             ChangeContent::Outcome(decided) => decided.decode_record().is_none_or(|record| {
-                record.name.as_str().split(':').next() == rights.names && record.ledgers.into_iter().all(is_own)
+                record == record.clone().without_digest()
+                    && record.name.as_str().split(':').next() == rights.names
+                    && record.ledgers.into_iter().all(is_own)
             }),
         }
 }

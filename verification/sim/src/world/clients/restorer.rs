@@ -152,7 +152,8 @@ fn restore(
     lines: usize,
 ) -> Result<RunOutcome, String> {
     let (header, parts) = &backup;
-    let (books, has_keys) = backup::replay(&header.origin, parts, cut, |_, _| {})?;
+    let (mut books, has_keys) = backup::replay(&header.origin, parts, cut, |_, _| {})?;
+    books.remove_unfinished_closings();
     let expected = RestorePoint::new(backup::rows(parts), books.keys, cut)?;
     let latest = backup::rows(parts).filter(|row| row.at.timestamp < cut).map(|row| row.at.date.0).max();
     let [books_turn, controls] = [old.books.len(), old.closings.len()].map(|count| (count > 0).then_some(TURN));
@@ -321,7 +322,8 @@ impl Restorer {
     fn pieces(&self) -> Result<Restore, String> {
         let (BackupHeader { origin, .. }, parts) = &self.backup;
         let mut restore = Restore::new(&origin.layout, self.cut);
-        let (books, _) = backup::replay(origin, parts, self.cut, |rows, books| restore.add(rows, books))?;
+        let (mut books, _) = backup::replay(origin, parts, self.cut, |rows, books| restore.add(rows, books))?;
+        books.remove_unfinished_closings();
         restore
             .tables(&books)
             .into_iter()

@@ -161,7 +161,7 @@ fn set_wall_clocks(ctx: &mut Context<'_>, cluster: &mut Cluster) {
             other == id || cluster.nodes.index_of(other).is_some_and(|index| cluster.nodes[index].clocks.was_wrong(now))
         };
         let is_tolerable = cluster.groups_with(id).all(|group| group.tolerates(is_wrong));
-        // Correct half of the wrong clocks, or the same ones would stay wrong for ever.
+        // Correct half of the wrong clocks, or the same ones would stay wrong forever.
         let is_corrected = cluster.nodes[node].clocks.was_wrong(now) && ctx.rng.chance(50);
         let host = &mut cluster.nodes[node];
         if ctx.swarm.wrong_majority || (is_tolerable && !is_corrected) {

@@ -13,7 +13,7 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::load::{DiskUse, GroupReport, NodeReport};
 use drachma_protocol::message::operator::OperatorCall;
-use drachma_protocol::message::placer::PlacerCall;
+use drachma_protocol::message::placer::InternalCall;
 use drachma_protocol::model::MemberRole;
 use drachma_protocol::placement::catalog::{Catalog, CatalogCommand, CatalogOrder, EventAdvance, NodeMarker};
 use drachma_protocol::placement::event::{ClusterEvent, ClusterEventKind, EventAuthor, EventRequest, Goal, StepStage};
@@ -178,8 +178,11 @@ fn zone_violation(ctx: &Context<'_>, memberships: &Memberships, event: &ClusterE
 }
 
 /// Notes when a placer first asks for reports.
-pub(crate) fn on_call(nodes: &Nodes, placer_monitor: &mut PlacerMonitor, from: Address, call: &PlacerCall) {
-    let Some(node) = nodes.index_of(from.node).filter(|_| matches!(call.call, OperatorCall::Load(_))) else { return };
+pub(crate) fn on_call(nodes: &Nodes, placer_monitor: &mut PlacerMonitor, from: Address, call: &InternalCall) {
+    let Some(node) = nodes.index_of(from.node).filter(|_| matches!(call.of_placer(), Some(OperatorCall::Load(_))))
+    else {
+        return;
+    };
     let now = nodes[node].last_step_time;
     let first_poll = placer_monitor.first_polls.entry(from.node).or_insert((call.number, now));
     if first_poll.0 != call.number {

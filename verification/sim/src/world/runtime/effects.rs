@@ -89,7 +89,7 @@ impl Runtime {
                 }
                 let message = self.delayed.intercept(ctx, node, boot, from, to, message);
                 if let Some(input) =
-                    self.intercept_placer_call(ctx, cluster, node, to, Input::Message { from, message })
+                    self.intercept_internal_call(ctx, cluster, node, to, Input::Message { from, message })
                 {
                     cluster.nodes[node].enqueue_input(to, input);
                 }
@@ -163,7 +163,7 @@ impl Runtime {
                 let at = ctx.now + between(&mut ctx.rng, 1, longest);
                 ctx.schedule_at(at, Event::TaskDone { node, boot, role_slot, task });
             }
-            Effect::Reply { to, response } if self.reply_to_placer(ctx, cluster, from, to, &response) => {}
+            Effect::Reply { to, response } if self.answer_internal_call(ctx, cluster, from, to, &response) => {}
             Effect::Reply { to, response } => {
                 let role = cluster.nodes[node]
                     .role_slots

@@ -6,7 +6,7 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
 use drachma_protocol::message::members::ClusterDone;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
-use drachma_protocol::message::placer::{PlacerAnswer, PlacerCall};
+use drachma_protocol::message::placer::{InternalAnswer, InternalCall};
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
 use drachma_protocol::model::Grant;
 use drachma_protocol::placement::cluster::ClusterOrder;
@@ -45,8 +45,8 @@ impl Runtime {
         ctx.notify_checkers(|checker| checker.on_message(&sent));
     }
 
-    /// Handles an input as a node's gateway does, if it is a placer's call. Returns any other input.
-    pub(crate) fn intercept_placer_call(
+    /// Handles an input as a node's gateway does, if it is a placer's or a closer's call. Returns any other input.
+    pub(crate) fn intercept_internal_call(
         &mut self,
         ctx: &mut Context<'_>,
         cluster: &mut Cluster,
@@ -56,31 +56,36 @@ impl Runtime {
     ) -> Option<Input> {
         match input {
             Input::Message { from, message: Message::Txn(TxnMessage::Call(call)) } if to.role == RoleKind::Placer => {
-                self.on_placer_call(ctx, cluster, node, from.node, to.group, *call);
+                self.on_internal_call(ctx, cluster, node, from.node, to.group, *call);
                 None
             }
             other => Some(other),
         }
     }
 
-    fn on_placer_call(
+    fn on_internal_call(
         &mut self,
         ctx: &mut Context<'_>,
         cluster: &mut Cluster,
         node: usize,
         from: NodeId,
         group: GroupId,
-        call: PlacerCall,
+        call: InternalCall,
     ) {
         let Some(origin) = call.admit(cluster.nodes[node].map_sync.draft(), from, group) else { return };
         let is_allowed = self.admit_placer_call(ctx, cluster, group, &call);
         let paused = cluster.nodes[node].paused;
         let id = cluster.nodes[node].id;
-        let request = Request { group, call: Call::Operator(call.call) };
+        let by = call.grant();
+        let request = Request { group, call: call.call };
         let to = Address { node: id, group, role: ctx.role_factory.role_for(&request) };
         let response = match request.call {
             _ if paused && (!is_allowed || group == GroupId::NONE) => return,
             _ if !is_allowed => Response::refused(RefusalReason::Malformed),
+            Call::Map(call) => {
+                let response = maps::map_response(ctx, &cluster.nodes, node);
+                cluster.shards.locate((node, cluster.nodes[node].boot), response, &call.accounts)
+            }
             Call::Operator(OperatorCall::Load(_)) => {
                 Response::Operator(OperatorAnswer::Load(balancing::node_report(ctx, &mut cluster.nodes, node)))
             }
@@ -93,15 +98,13 @@ impl Runtime {
                     _ => Response::refused(RefusalReason::Overloaded),
                 }
             }
-            _ if cluster.nodes[node]
-                .enqueue_input(to, Input::Request { origin, request: request.clone(), by: Grant::UNRESTRICTED }) =>
-            {
+            _ if cluster.nodes[node].enqueue_input(to, Input::Request { origin, request: request.clone(), by }) => {
                 return;
             }
             _ if paused => return,
             _ => Response::refused(RefusalReason::WrongNode),
         };
-        self.reply_to_placer(ctx, cluster, to, origin, &response);
+        self.answer_internal_call(ctx, cluster, to, origin, &response);
     }
 
     /// Whether an order stays within the fault budgets, which also limit the operator who changes members.
@@ -110,9 +113,10 @@ impl Runtime {
         ctx: &mut Context<'_>,
         cluster: &mut Cluster,
         group: GroupId,
-        call: &PlacerCall,
+        call: &InternalCall,
     ) -> bool {
-        match &call.call {
+        let Some(order) = call.of_placer() else { return true };
+        match order {
             // A late order could move the state that was corrupted on purpose.
             call if ctx.is_state_corrupted => !call.is_change(),
             OperatorCall::ChangeMembers(change) => members::admit_order(ctx, cluster, group, call.number, change),
@@ -138,8 +142,8 @@ impl Runtime {
         }
     }
 
-    /// Sends a response if the request was a placer's, and returns whether it was.
-    pub(crate) fn reply_to_placer(
+    /// Sends a response if the request was a placer's or a closer's, and returns whether it was.
+    pub(crate) fn answer_internal_call(
         &mut self,
         ctx: &mut Context<'_>,
         cluster: &mut Cluster,
@@ -147,7 +151,7 @@ impl Runtime {
         origin: Origin,
         response: &Response,
     ) -> bool {
-        let Some((from, to, answer)) = PlacerAnswer::to(origin, role.node, response) else { return false };
+        let Some((from, to, answer)) = InternalAnswer::to(origin, role.node, response) else { return false };
         // The order may be in the log, although its leader was deposed.
         if matches!(response, Response::Operator(_)) {
             members::on_reply(ctx, &mut cluster.memberships, role.group, origin.correlation, response);
@@ -216,7 +220,7 @@ impl Runtime {
         request: Request,
         by: Grant,
     ) {
-        if request.call.role().is_some_and(|role| !by.has(role)) {
+        if request.call.permission().is_some_and(|needed| !by.has(needed)) {
             return reply(ctx, cluster, to, origin, &Response::refused(RefusalReason::Denied));
         }
         let Some(node) = cluster.nodes.index_of(to.node) else { return };

@@ -115,7 +115,7 @@ impl PlacerMonitor {
     ) {
         let Message::Txn(TxnMessage::Call(call)) = message else { return };
         balancing::on_call(&cluster.nodes, self, from, call);
-        let Some(key) = key_of_call(to.group, &call.call) else { return };
+        let Some(key) = call.of_placer().and_then(|order| key_of_call(to.group, order)) else { return };
         if !self.logged_orders.contains(&(from.group, key)) {
             let text = format!("the placer on {} orders a step that is not logged: {:?}", from.node, call.call);
             ctx.fail("events", ViolationClass::Safety, text);

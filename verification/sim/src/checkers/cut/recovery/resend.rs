@@ -18,8 +18,8 @@ use drachma_protocol::message::command::{
 use drachma_protocol::message::moves::MoveCommand;
 use drachma_protocol::message::output::{ApplyOutput, CommandResult};
 use drachma_protocol::model::{
-    ChangeContent, Grant, Key, Operation, Outcome, Posting, PostingKind, Reason, Sides, Subject, Transaction, Transfer,
-    TransferResult, Transition,
+    ChangeContent, ClosingRequest, Grant, Key, Operation, Outcome, Posting, PostingKind, Reason, Sides, Subject,
+    Transaction, Transfer, TransferResult, Transition, UserRole,
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::recover::RecoveryFinding;
@@ -97,7 +97,7 @@ impl Cluster {
         };
         let command =
             ClientCommand { kind, session: None, sequence: 0, deadline: STEP, epoch: Epoch(1), count: 1, body };
-        let outputs = self.apply(EntryContent::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]));
+        let outputs = self.apply(EntryContent::Commands(vec![Command::client(command, request.grant())]));
         for output in &outputs {
             let ApplyOutput::Client(output) = output else { continue };
             let result = match &output.result {
@@ -135,6 +135,17 @@ impl Request {
         })?;
         let unused = TransferId(u128::MAX / 3 - u128::from(at.0));
         Some(Request { transaction: Transaction::new(unused, Vec::new(), vec![operation]), single })
+    }
+
+    /// The rights to send it. Only its author may request a closing, and only a closer may record one.
+    fn grant(&self) -> Grant {
+        if let Some(author) = ClosingRequest::of(&self.transaction).and_then(|request| request.by) {
+            Grant::new(author, &[UserRole::Manager], None, None).expect("it has no bounds")
+        } else if self.transaction.updates().any(|update| update.closed_before.is_some()) {
+            Grant::of_closer(None)
+        } else {
+            Grant::UNRESTRICTED
+        }
     }
 
     /// Whether it may be rejected wherever it runs: by a condition, because its hold has expired or a total is full, or

@@ -1,36 +1,35 @@
-//! Closes periods of the shop's ledger, keeps their totals and reports on them, with the state machines of the client
-//! library.
+//! Closes periods of the shop's ledger and reports on them, with the state machines of the client library.
 //!
 //! The shop books around the end of a period while it is being closed, and now and then afterwards. A second job
-//! reports on the same period meanwhile. Any job may be killed halfway. After the healing, one more closing must
-//! succeed; a restored cluster only reports.
+//! reports on the same period meanwhile. Any job may be killed halfway. No client helps an accepted closing along, and
+//! the next one waits for it. So the closing after the healing only succeeds if the cluster has finished all others. A
+//! restored cluster only reports.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow::{Break, Continue};
 
 use drachma_payments::{
-    Code, Error, PeriodAnswer, PeriodCloser, PeriodMachine, PeriodQuestion, PeriodStep, ReportMachine, ReportRequest,
-    TotalsWriter,
+    ClosingRequester, Code, PeriodAnswer, PeriodMachine, PeriodQuestion, PeriodStep, ReportMachine, ReportRequest,
 };
 use drachma_protocol::ids::{GroupId, TransferId};
 use drachma_protocol::message::client::{Call, QueryCall, ReadCall, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{
-    AccountSelector, AccountType, Chart, ChartLine, GroupBy, LedgerDefinition, Operation, Reply, Transaction,
-    TransferResult,
+    AccountSelector, AccountType, Chart, ChartLine, GroupBy, LedgerDefinition, Operation, PeriodFence, Reply,
+    Transaction, TransferResult,
 };
 use drachma_protocol::rng::Rng;
 use drachma_protocol::stream::report::{self, ReportError, Reporter};
 use drachma_protocol::time::{Date, DateBasis};
 use drachma_protocol::wire::codec::to_vec;
 
-use super::{Bookkeeper, Job, Machine, NextStep, OWNER, report_calls};
+use super::{Bookkeeper, Job, Machine, NextStep, OWNER, report_calls, rights};
 use crate::clock::EPOCH;
 use crate::draw::{exponential, pick};
 use crate::history::{BooksRead, ClosingRecord};
 use crate::shop::{self, LEDGER, ShopAlarm};
 use crate::world::clients;
-use crate::world::clients::follower::{DEADLINE, leader_call};
+use crate::world::clients::follower::DEADLINE;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::shards::ShardTracker;
 use crate::world::context::Context;
@@ -57,7 +56,6 @@ enum Task {
     Define,
     Chart,
     Close(Date),
-    Keep,
     Report(Date),
 }
 
@@ -67,8 +65,6 @@ pub(crate) struct Period {
     question: PeriodQuestion,
     /// Answers [`PeriodQuestion::Sums`].
     reporter: Option<Reporter>,
-    /// The last chart that it has read.
-    chart: Option<Chart>,
     /// Whether its sums are held back until the concurrent closing has ended, so that the report straddles the closing.
     is_slow: bool,
     withheld: Option<PeriodAnswer>,
@@ -77,8 +73,7 @@ pub(crate) struct Period {
 enum TaskState {
     Send,
     /// With its index in the history.
-    Close(PeriodCloser, usize),
-    Keep(TotalsWriter),
+    Close(Box<ClosingRequester>, usize),
     Report(Box<ReportMachine>, ReportRequest),
 }
 
@@ -160,7 +155,7 @@ impl Period {
         let answer = match (responses, &mut self.reporter) {
             (None, _) => match self.withheld.take() {
                 Some(answer) => answer,
-                None if self.question == PeriodQuestion::Remap => PeriodAnswer::Remapped,
+                None if self.question == PeriodQuestion::Pause => PeriodAnswer::Paused,
                 None => return Ok(self.ask(ctx, shards, groups)),
             },
             (Some(responses), Some(reporter)) => match reporter.on_answers(responses) {
@@ -170,7 +165,7 @@ impl Period {
                 Err(ReportError::NoMemory(_)) if ctx.swarm.shape.lacks_memory > 0 => return Ok(NextStep::Begin),
                 other => return Err(format!("{:?} ends with {other:?}", self.question)),
             },
-            (Some(responses), None) => match self.read(responses.into_iter().flatten().collect()) {
+            (Some(responses), None) => match self.read(&responses.into_iter().flatten().collect::<Vec<_>>()) {
                 Some(answer) => answer,
                 None => return Ok(NextStep::Begin),
             },
@@ -207,10 +202,14 @@ impl Period {
                     Call::Query(QueryCall { operations, confirmed: true, deadline, epoch }),
                 )]
             }
-            PeriodQuestion::Leaders(question) => {
-                groups.iter().map(|group| (*group, leader_call(question.clone()))).collect()
+            PeriodQuestion::Scan(scan) => {
+                let operations = vec![Operation::Scan(scan.clone())];
+                vec![(
+                    map.owner_of_key(&scan.from),
+                    Call::Query(QueryCall { operations, confirmed: true, deadline, epoch }),
+                )]
             }
-            PeriodQuestion::Remap => Vec::new(),
+            PeriodQuestion::Pause => Vec::new(),
             PeriodQuestion::Sums(request) => {
                 let reporter = self.reporter.insert(Reporter::sums(map.layout.shards(), request.clone(), today(ctx)));
                 let report::ReporterStep::Ask(questions) = reporter.begin(groups) else {
@@ -229,20 +228,17 @@ impl Period {
     }
 
     /// The answer in the responses; `None` if they are not final.
-    fn read(&mut self, responses: Vec<Response>) -> Option<PeriodAnswer> {
+    fn read(&self, responses: &[Response]) -> Option<PeriodAnswer> {
         Some(match (&self.question, responses.first()?) {
-            (PeriodQuestion::Leaders(_), _) => {
-                let answer = |response| if let Response::Cut(answer) = response { Some(answer) } else { None };
-                PeriodAnswer::Leaders(responses.into_iter().map(answer).collect::<Option<_>>()?)
-            }
             (_, Response::Read(done)) => PeriodAnswer::Account(done.account),
-            (PeriodQuestion::Keys(keys), Response::Queried(done)) => {
+            (PeriodQuestion::Scan(_), Response::Queried(done)) => match &done.found.as_ref()?.first()?.reply {
+                Reply::Rows(found) => PeriodAnswer::Scanned(found.rows.clone()),
+                _ => return None,
+            },
+            (PeriodQuestion::Keys(_), Response::Queried(done)) => {
                 let value = |reply: &Reply| if let Reply::Value(value) = reply { Some(value.clone()) } else { None };
                 let values: Vec<_> =
                     done.found.as_ref()?.iter().map(|found| value(&found.reply)).collect::<Option<_>>()?;
-                if keys[0] == Chart::key(LEDGER) {
-                    self.chart = values[0].as_ref().and_then(Chart::from_value);
-                }
                 PeriodAnswer::Keys(values)
             }
             (_, Response::Transaction(done)) => match done.result {
@@ -256,8 +252,6 @@ impl Period {
     /// Passes an answer to its machine. An error is left only if nothing explains it.
     fn pass_on(&mut self, ctx: &Context<'_>, answer: PeriodAnswer) -> PeriodStep<NextStep> {
         let closings = &ctx.history.closings;
-        // Tenants overwrite the chart with other values.
-        let lacks_chart = |error: &Error| self.chart.is_none() && error.code() == Some(Code::NoSuchChart);
         let result = match &mut self.work {
             TaskState::Send => Ok(NextStep::End),
             TaskState::Close(closer, index) => match closer.on_answer(answer) {
@@ -269,21 +263,20 @@ impl Period {
                     {
                         Ok(NextStep::End)
                     }
+                    // A greedy client fills the group with keys.
+                    Some(Code::Invalid) if ctx.swarm.is_greedy() => Ok(NextStep::End),
                     _ => Err(error),
                 },
             },
-            TaskState::Keep(writer) => match writer.on_answer(answer) {
-                Continue(question) => return Continue(question),
-                // A greedy client fills the group with keys.
-                Break(Err(error)) if !lacks_chart(&error) && !ctx.swarm.is_greedy() => Err(error),
-                Break(_) => Ok(NextStep::End),
-            },
             TaskState::Report(reporting, request) => match reporting.on_answer(answer) {
                 Continue(question) => return Continue(question),
-                Break(Err(error)) if lacks_chart(&error) => Ok(NextStep::End),
+                // The first chart may not be set yet.
+                Break(Err(error)) if reporting.chart().is_none() && error.code() == Some(Code::NoSuchChart) => {
+                    Ok(NextStep::End)
+                }
                 Break(result) => result.map(|report| {
                     let request = request.clone();
-                    let chart = self.chart.clone();
+                    let chart = reporting.chart().cloned();
                     NextStep::Done(BooksRead::Period { request, chart, report: Box::new(report) })
                 }),
             },
@@ -297,13 +290,15 @@ fn today(ctx: &Context<'_>) -> Date {
 }
 
 /// One of few charts, so that the totals which are kept for one are found again.
-fn chart(rng: &mut Rng) -> Chart {
+pub(super) fn chart(rng: &mut Rng) -> Chart {
     let line = |pattern: &&str| {
         let selector = AccountSelector { pattern: Some(pattern.parse().expect("a valid pattern")), code: None };
         ChartLine { label: (*pattern).to_owned(), kind: AccountType::Asset, selector }
     };
     let patterns = pick::<&[&str]>(rng, &[&["till:bank", "till:*"], &["till:fees", "customer:*", "*"]]);
-    Chart::new(patterns.iter().map(line).collect()).expect("each line can get accounts")
+    Chart::new(patterns.iter().map(line).collect())
+        .and_then(|chart| chart.with_closing_code(rng.chance(30).then_some(shop::CODE)))
+        .expect("the chart is valid")
 }
 
 /// A report that ends at a closing, and may begin at another one.
@@ -332,14 +327,11 @@ fn begin(ctx: &mut Context<'_>, rng: &mut Rng, task: Task, is_slow: bool) -> Job
         }
         Task::Chart => (TaskState::Send, PeriodQuestion::Transact(chart(rng).put(id, LEDGER))),
         Task::Close(before) => {
-            let shards = ctx.swarm.shape.map.layout.shards();
-            let (closer, question) = first(PeriodCloser::new(shards, LEDGER, before, today(ctx), id));
+            let by = rights(OWNER).grant().user().cloned();
+            let (closer, question) =
+                first(ClosingRequester::new(PeriodFence { ledger: LEDGER, before }, by, today(ctx), id));
             ctx.history.closings.push(ClosingRecord { before, invoked: ctx.now, closed: None });
-            (TaskState::Close(closer, ctx.history.closings.len() - 1), question)
-        }
-        Task::Keep => {
-            let (writer, question) = first(TotalsWriter::new(LEDGER, id));
-            (TaskState::Keep(writer), question)
+            (TaskState::Close(Box::new(closer), ctx.history.closings.len() - 1), question)
         }
         Task::Report(until) => {
             let request = request(ctx, rng, until);
@@ -347,7 +339,7 @@ fn begin(ctx: &mut Context<'_>, rng: &mut Rng, task: Task, is_slow: bool) -> Job
             (TaskState::Report(Box::new(reporting), request), question)
         }
     };
-    let period = Period { work, question, reporter: None, chart: None, is_slow, withheld: None };
+    let period = Period { work, question, reporter: None, is_slow, withheld: None };
     Job::new(ctx, OWNER, Machine::Period(Box::new(period)))
 }
 
@@ -365,7 +357,7 @@ fn draw_tasks(ctx: &Context<'_>, rng: &mut Rng) -> VecDeque<Task> {
         is_new.then_some(Task::Define),
         (is_new || rng.chance(30)).then_some(Task::Chart),
         Some(Task::Close(before)),
-        rng.chance(70).then_some(Task::Keep),
+        rng.chance(20).then_some(Task::Chart),
         Some(Task::Report(before)),
     ];
     tasks.into_iter().flatten().collect()

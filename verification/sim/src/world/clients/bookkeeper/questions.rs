@@ -73,7 +73,16 @@ pub(crate) fn report(ctx: &Context<'_>, rng: &mut Rng, is_tenant: bool, today: D
     let grouping = Grouping { by, pattern: rng.chance(15).then(|| pattern(rng)), chart, only };
     let [since, until] = period(ctx, rng, today);
     let dated = pick(rng, &[DateBasis::Posted, DateBasis::Effective]);
-    SumsRequest { ledger: draw_ledger(ctx, rng, is_tenant), grouping, since, until, dated, balances: rng.chance(70) }
+    let closing_code = rng.chance(30).then(|| pick(rng, &[1, names::CODE, shop::CODE]));
+    SumsRequest {
+        closing_code,
+        ledger: draw_ledger(ctx, rng, is_tenant),
+        grouping,
+        since,
+        until,
+        dated,
+        balances: rng.chance(70),
+    }
 }
 
 /// A page of sorted accounts.

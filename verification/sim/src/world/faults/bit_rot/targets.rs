@@ -92,7 +92,7 @@ impl Target {
             _ => self.parts[0].start..self.parts.last()?.end,
         };
         let block = (at / size * size).max(within.start)..((at / size + 1) * size).min(within.end);
-        // A process goes on writing to a segment that has lost its name or its end, which would be a lost disk.
+        // A process continues writing to a segment that has lost its name or its end, which would be a lost disk.
         let is_open = match self.location {
             FaultTarget::File(File::Segment(segment)) => host.is_up() && host.disk.is_last(segment),
             _ => false,
