@@ -1,12 +1,14 @@
 //! Payments by name on a real cluster: replays, races, forgeries, rights, lists, moves and bundles.
 
+mod combinations;
+
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::str::FromStr;
 
 use drachma_client::books::{
-    Account, Action, Amounts, Books, Bound, Cancellation, Check, Code, Create, Cursor, Date, Error, GroupBy, Hold,
-    LedgerDefinition, Leg, Measure, Page, Paging, Payment, Period, Read, ReadValue, Receipt, ReceiptKind,
+    Account, Action, Amounts, Books, Bound, Cancellation, Check, Code, Create, Cursor, Date, DateBasis, Error, GroupBy,
+    Hold, LedgerDefinition, Leg, Measure, Page, Paging, Payment, Period, Read, ReadValue, Receipt, ReceiptKind,
     ReportRequest, Rule, Write,
 };
 use drachma_client::{Key, Operation, Outcome, PendingState, Put, Reason, Status, Transaction, TransferId, Value};
@@ -158,7 +160,8 @@ fn reports(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>, accoun
     let sorted = caller.all(async |paging| books.accounts_by_name(&ledger, None, None, paging, None).await);
     assert_eq!(sorted.iter().collect::<Vec<_>>(), expected);
     let end = caller.pay("after-the-period", &pay("bank till 1.00")).unwrap().at;
-    let request = ReportRequest { until: Some(end), ..ReportRequest::new(GroupBy::Name(255)) };
+    let request =
+        ReportRequest { until: Some(end), dates: DateBasis::Posted, ..ReportRequest::new(GroupBy::Name(255)) };
     let report = cluster.block_on(books.report(&ledger, &request, None)).unwrap();
     let used = expected.iter().filter(|account| account.raw.debits_posted > 0 || account.raw.credits_posted > 0);
     let lines = report.lines.iter().filter(|line| !line.label.contains(' '));
@@ -401,7 +404,7 @@ fn forgeries(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     let genuine = record(caller, "genuine");
     let Operation::Transfer(mut transfer) = genuine.operations[0].1 else { panic!("{genuine:?}") };
     transfer.amount = 1;
-    let naming = Naming { name: parse("forged"), ledgers: Vec::new(), note: genuine.note };
+    let naming = Naming { name: parse("forged"), ledgers: Vec::new(), note: genuine.note, refund: None };
     let forged = Transaction::new(TransferId(0), Vec::new(), vec![Operation::Transfer(transfer)]).named(naming);
     assert_eq!(cluster.block_on(cluster.client.transact(&forged, None)).status, Status::Committed);
     caller.expect("forged", &pay("bank bob 50.00"), "conflict shown");
@@ -415,7 +418,7 @@ fn rights(BlockingBooks { cluster, .. }: &BlockingBooks<'_>) {
     shop.expect("order", &pay("alice bob 20.00, bob fees 0.20"), "20.00 0.20");
     let error = shop.pay("shop-1", &pay("alicee bob 1.00")).unwrap_err();
     assert!(error.code() == Some(Code::Denied) && error.to_string().contains("does not exist"), "{error}");
-    shop.expect("shop-1", &Payment { effective_at: Some(Date(1)), ..pay("alice bob 1.00") }, "refused denied");
+    shop.expect("shop-1", &Payment { effective_at: Some(Date(1).into()), ..pay("alice bob 1.00") }, "refused denied");
     shop.expect("shop-1", &pay("alice bob 1.00"), "1.00");
     yen.expect("order", &Payment::of([Leg::parse("JPY", "a", "b", "0").unwrap()]), "conflict hidden");
     yen.expect("yen-1", &reverse("order", ""), "refused no_such_transaction");
@@ -429,7 +432,7 @@ fn lists(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     let since = caller.pay("inv-1", &with_reference(pay("payer a 1.00, payer a 1.00, a b 2.00, b c 2.00"))).unwrap().at;
     caller.expect("inv-2", &with_reference(hold("payer b 5.00, payer c 5.00", 600)), "5.00 5.00");
     caller.expect("inv-3", &capture("inv-2", "0.00 4.00"), "0.00 4.00");
-    let end = caller.pay("old", &Payment { effective_at: Some(Date(1000)), ..pay("payer c 10.00") }).unwrap().at;
+    let end = caller.pay("old", &Payment { effective_at: Some(Date(1000).into()), ..pay("payer c 10.00") }).unwrap().at;
     let found =
         caller.all(async |paging| books.search(paging.cursor.is_none().then_some("inv-88"), paging, None).await);
     assert_eq!(
@@ -467,7 +470,14 @@ fn lists(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     assert_eq!(page(first.page.next).unwrap().complete, first.complete);
     let imported = Period { until: Some(Date(2000)), effective: Some(true), ..Period::default() };
     assert_eq!(statement(imported), ("0.00 [old/c/-10.00] -10.00".to_owned(), false));
-    assert_eq!(cluster.block_on(books.account_at(&ledger, &payer, end, None)).unwrap().balance, parse("94.00"));
+    assert_eq!(
+        statement(Period { until: Some(end), newest: Some(true), ..imported }).0.split(' ').nth(1),
+        Some("[inv-3/c/84.00")
+    );
+    for (dates, balance) in [(DateBasis::Posted, "94.00"), (DateBasis::Effective, "84.00")] {
+        let past = cluster.block_on(books.account_at(&ledger, &payer, end, dates, None)).unwrap();
+        assert_eq!(past.balance, parse(balance));
+    }
     let banks = caller.all(async |paging| books.accounts(&ledger, Some(7), paging, None).await);
     assert_eq!(texts(banks.iter().map(|account| &account.name)), "bank");
 }

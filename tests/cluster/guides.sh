@@ -14,6 +14,7 @@ drachma() {
   case "$*" in *--follow* | "changes webhook "* | console) limit=1 expected=124 ;; esac
   case "$*" in
     console) set -- "$@" --no-open ;;
+    *--dry-run*) ;;
     *close-period* | *"recover collect"* | *"recover --data"*) set -- "$@" --yes ;;
   esac
   echo "[$SECONDS s] drachma $*" >&2

@@ -1,14 +1,16 @@
 //! Imports a journal of three years, and compares the balance sheet and the income statement of every month with
-//! hledger's.
+//! hledger's, also after moves and a restore. `tests/console/calendars.mjs` compares more time zones and interfaces.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::process::Command;
 
 use drachma_client::books::{
-    AccountType, Books, Create, Date, DateBasis, GroupBy, LedgerDefinition, Leg, Payment, ReportRequest, Rule,
+    AccountType, Books, Calendar, Create, Date, GroupBy, LedgerDefinition, Leg, Payment, Receipt, ReportRequest, Rule,
 };
+use drachma_client::new_id;
 use drachma_formats::date;
+use drachma_protocol::model::{LedgerSetting, Transaction, Value};
 use drachma_protocol::rng::Rng;
 use serde_json::json;
 
@@ -44,8 +46,12 @@ fn first_day(month: usize) -> String {
     format!("{}-{:02}-01", 2019 + month / 12, month % 12 + 1)
 }
 
+fn chicago() -> Calendar {
+    "America/Chicago".parse().unwrap()
+}
+
 fn moment(text: &str) -> Date {
-    Date(date::parse(text).unwrap())
+    chicago().resolve(date::parse_given(text).unwrap())
 }
 
 fn decimal(cents: i64) -> String {
@@ -73,7 +79,8 @@ fn journal(rng: &mut Rng) -> Vec<Entry> {
         rng.shuffle(&mut accounts);
         let pairs = accounts.chunks(2).take(1 + rng.below(3) as usize);
         let legs = pairs.map(|pair| (pair[0].clone(), pair[1].clone(), 1 + rng.below(10_000_000) as i64)).collect();
-        entries.push(Entry { month, at: date::show(at), legs });
+        let at = if at == start { first_day(month) } else { chicago().show(Date(at)) };
+        entries.push(Entry { month, at, legs });
     }
     entries
 }
@@ -132,10 +139,11 @@ fn hledger_statements(cluster: &TestCluster, journal: &[Entry]) -> Option<Statem
 fn drachma_statements(cluster: &TestCluster) -> Statements {
     let books = Books::new(cluster.client.clone());
     let ledger = "USD".parse().unwrap();
+    assert_eq!(cluster.block_on(books.calendar(&ledger, Some(TIMEOUT))), Ok(chicago()));
     let mut all = Statements::new();
     for month in 0..MONTHS {
         let [since, until] = [month, month + 1].map(|month| Some(moment(&first_day(month))));
-        let request = ReportRequest { since, until, dates: DateBasis::Effective, ..ReportRequest::new(GroupBy::Chart) };
+        let request = ReportRequest { since, until, ..ReportRequest::new(GroupBy::Chart) };
         let report = cluster.block_on(books.report(&ledger, &request, Some(TIMEOUT))).unwrap();
         let lines = report.lines.iter().map(|line| (line.label.as_str(), line.kind.unwrap(), line.figures));
         let types = report.types.iter().map(|(kind, figures)| (kind.name(), *kind, *figures));
@@ -154,14 +162,17 @@ fn import(cluster: &TestCluster, journal: &[Entry]) {
     let books = Books::new(cluster.client.clone());
     let wait = Some(TIMEOUT);
     let usd = LedgerDefinition { name: "USD".parse().unwrap(), number: 840, scale: 2 };
-    cluster.block_on(books.define(&usd, wait)).unwrap();
+    cluster.block_on(books.define_in_zone(&usd.name, usd.scale, Some(usd.number), Some(&chicago()), wait)).unwrap();
     for name in accounts() {
         let new = Create { rule: Rule::None, ..Create::new(usd.name.clone().into(), name.parse().unwrap()) };
         cluster.block_on(books.create(&new, wait)).unwrap();
     }
     let payment = |(index, Entry { at, legs, .. }): (usize, &Entry)| {
         let legs = legs.iter().map(|(from, to, cents)| Leg::parse("USD", from, to, &decimal(*cents)).unwrap());
-        (format!("old:{index}").parse().unwrap(), Payment { effective_at: Some(moment(at)), ..Payment::of(legs) })
+        (
+            format!("old:{index}").parse().unwrap(),
+            Payment { effective_at: Some(date::parse_given(at).unwrap()), ..Payment::of(legs) },
+        )
     };
     for batch in journal.iter().enumerate().map(payment).collect::<Vec<_>>().chunks(20) {
         assert!(cluster.block_on(books.pay_all(batch, wait)).iter().all(Result::is_ok));
@@ -180,7 +191,7 @@ fn shape(groups: usize) -> String {
 /// The commands that replay the stream agree with the cluster's report, and know effective dates.
 fn check_commands(cluster: &TestCluster, journal: &[Entry]) {
     for words in ["", " --by name --line assets:bank", " --depth 1 --no-balances --output json"] {
-        let line = format!("ledger report --ledger USD --since 2020-02-01 --until 2020-03-01 --effective{words}");
+        let line = format!("ledger report --ledger USD --since 2020-02-01 --until 2020-03-01{words}");
         // Progress and the remark on the open period may follow, on standard error.
         let live = cluster.run_cli(0, &line);
         let saved = cluster.run_cli(0, &format!("{line} --backup saved"));
@@ -200,6 +211,45 @@ fn check_commands(cluster: &TestCluster, journal: &[Entry]) {
         let line = format!("ledger export year-{index} --at 2020-01-01 --effective --output json{source}");
         cluster.assert_cli(0, &line, &format!("\"transfers\":{},", legs().count()));
     }
+}
+
+/// A ledger as version 0.3.0 defined it gets its zone once. Clients that knew it before follow, and retries replay.
+fn check_late_time_zone(cluster: &TestCluster) {
+    let books = Books::new(cluster.client.clone());
+    let old = LedgerDefinition { name: "AUD".parse().unwrap(), number: 36, scale: 2 };
+    cluster.block_on(cluster.client.transact(&Transaction::define(new_id(), old), Some(TIMEOUT)));
+    cluster.run_cli(0, "account create a b --ledger AUD --rule none");
+    let effective_at = date::parse_given("2020-02-01").ok();
+    let payment = Payment { effective_at, ..Payment::of([Leg::parse("AUD", "a", "b", "1.00").unwrap()]) };
+    let pay = |name: &str| cluster.block_on(books.pay(&name.parse().unwrap(), &payment, Some(TIMEOUT))).unwrap();
+    cluster.assert_cli(2, "ledger define AUD --scale 2 --time-zone Australia/Sydney", "from UTC to Australia/Sydney");
+    let first = pay("before");
+    cluster.scratch.file("old.csv", "from,to,amount,effective_at\na,b,20.00,2020-02-01\n");
+    for _ in 0..2 {
+        cluster.run_cli(0, "txn run old.csv --ledger AUD --run-id old/rows");
+        cluster.run_cli(0, "ledger define AUD --scale 2 --time-zone Australia/Sydney --yes");
+    }
+    assert_eq!(pay("before"), Receipt { replayed: true, ..first });
+    assert_eq!(pay("after").effective_at, Some(moment("2020-02-01T00:00+11:00")));
+    cluster.assert_cli(0, "balance b --ledger AUD", "22.00");
+
+    cluster.assert_cli(1, "ledger define AUD --scale 2 --time-zone Asia/Kolkata", "Australia/Sydney");
+    cluster.run_cli(0, "ledger define EUR --scale 2");
+    cluster.assert_cli(1, "ledger define EUR --scale 2 --time-zone Europe/Paris", "UTC");
+    for line in ["txn list --since", "changes --from", "ledger export mixed --at"] {
+        cluster.assert_cli(2, &format!("{line} 2020-02-01"), "ambiguous");
+    }
+}
+
+/// A raw client can store any name as a zone. Only plain dates then fail.
+fn check_unknown_time_zone(cluster: &TestCluster) {
+    let definition = LedgerDefinition { name: "MARS".parse().unwrap(), number: 4, scale: 0 };
+    let zone = Value::new(b"Mars/Gale".to_vec()).unwrap();
+    let mut transaction = Transaction::define(new_id(), definition);
+    transaction.operations.extend(LedgerSetting::TimeZone.operations(4, zone));
+    cluster.block_on(cluster.client.transact(&transaction, Some(TIMEOUT)));
+    cluster.assert_cli(2, "ledger report --ledger MARS --by code --until 2020-02-01", "Mars/Gale");
+    cluster.assert_cli(0, "ledger report --ledger MARS --by code --until 2020-02-01T00:00Z", "in UTC");
 }
 
 #[test]
@@ -228,4 +278,6 @@ fn every_month_of_an_imported_journal_has_the_statements_of_hledger() {
         TestCluster::start("journal_restored", &std::fs::read_to_string(cluster.scratch.path("new.toml")).unwrap());
     restored.run_cli(0, &format!("backup restore {saved}"));
     assert_eq!(drachma_statements(&restored), expected, "after a restore");
+    check_late_time_zone(&restored);
+    check_unknown_time_zone(&restored);
 }

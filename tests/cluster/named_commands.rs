@@ -271,8 +271,10 @@ fn lists(cluster: &TestCluster) {
         &line,
         json!([{"closing": "20.00", "complete": true, "data": [{"other": "customer:alice"}]}]),
     );
-    assert_eq!(cluster.run_cli(0, &format!("balance seller:bob --ledger EUR --at {}", date_of(0))), "0.00\n");
-    assert_eq!(cluster.run_cli(0, "balance 2 --at 2001-01-01"), "10\n");
+    let past = cluster.run_cli(0, &format!("balance seller:bob --ledger EUR --at {}", date_of(0)));
+    assert!(past.starts_with("0.00\nBy posting dates in UTC"), "{past}");
+    let past = cluster.run_cli(0, "balance 2 --at 2001-01-01");
+    assert_eq!(past, "10\nBy posting dates in UTC, before 2001-01-01T00:00:00Z\n");
     let sums = json!({"codes": [{"code": 1, "accounts": 4, "balance": "100.00"}, {"code": 2}], "balance": "0.00"});
     for ledger in ["EUR", "978"] {
         assert_prints(cluster, 0, &format!("ledger trial-balance --ledger {ledger}"), json!([sums]));

@@ -164,7 +164,7 @@ const checks = {
     await search('alice');
     await browser.sees('.figure', /Available 123,456,789,012,345,678,865\.03 EUR/);
     await browser.sees('.figure', /Held 15\.00 EUR/);
-    await browser.sees('[aria-label=Payments] tr', /^−20\.20 EUR Paid order-1/);
+    await browser.sees('[aria-label=Payments] tr', /^−20\.20 EUR Partly refunded order-1/);
     await browser.sees('[aria-label=Payments] tr', /^999\.00 EUR Rejected Insufficient funds -order-2/);
     await browser.sees('.series', /^EUR 123,456,789,012,345,678,880\.03$/);
     await isUsable();
@@ -277,6 +277,9 @@ const checks = {
     await browser.sees('[aria-label="Not in the chart"] tr', /^Unassigned .* 1\.00$/);
     await browser.click('.tree a', /^card:dana$/);
     await browser.sees('.sums', /Opening 92\.00 Closing 92\.00/);
+    // April was booked before March.
+    await visit('ledgers/USD/accounts/cash?view=statement&dates=effective&to=2024-04-30');
+    await browser.sees('[aria-label=Statement] tbody tr:first-child', /april .*−398\.00$/);
   },
 
   async 'books too large for one report or one page of a search can still be read'() {
@@ -286,6 +289,7 @@ const checks = {
       let empty = 5;
       window.fetch = async (url, options) => {
         if (/by=name/.test(url) && !/depth=|match=/.test(url)) return Response.json({ code: 'too_many_lines' }, { status: 400 });
+        if (/entries.*effective/.test(url)) return Response.json({ code: 'too_many_lines' }, { status: 400 });
         if (/transactions\?/.test(url) && empty-- > 0) return Response.json({ data: [], next: 'later', searched_to: '2025-01-01T00:00:00Z' });
         return real(url.replace('&cursor=later', ''), options);
       };
@@ -301,6 +305,10 @@ const checks = {
     await isUsable();
     await browser.click('.pager button', /Search further/);
     await browser.lists('td.lead a', ['fee-1']);
+    await visit('ledgers/USD/accounts/card:eu:10?dates=effective&view=statement');
+    await browser.sees('[aria-label=Balance] header', /at 25 moments USD 12\.08/);
+    await browser.click('button', /CSV/);
+    await browser.sees('[aria-label=Statement]', /Nothing was downloaded/);
     await browser.run(() => void (window.fetch = window.realFetch));
   },
 
@@ -338,14 +346,41 @@ const checks = {
     await pay('clearing-1', { transfers: [{ ...leg('fees', 'bank', '0.10'), force: true }] });
     await search('EUR/fees');
     await browser.sees('.badge', /Debits frozen/);
-    await browser.sees('.figure', /Spendable .* overdraft limit of 50\.00/);
+    await browser.sees('.figure', /Spendable 0\.00 EUR .* frozen/);
     await browser.sees('[aria-label=Metadata]', /tier gold/);
     await browser.sees('[aria-label=Payments] tr', /Forced clearing-1/);
+    await shoot(browser, 'frozen');
     await browser.click('.tabs a', /Updates/);
     await browser.sees('[aria-label=Updates] tr', /case-1 Debits frozen; Overdraft limit from 0\.00 to 50\.00; Metadata changed owner/);
     await isUsable();
     await browser.click('[aria-label=Updates] a', /case-1/);
     await browser.sees('[aria-label="Updates of accounts"] tr', /fees Debits frozen; Overdraft limit 50\.00/);
+  },
+
+  async 'lists show what has become of each payment, and find it in any alphabet'() {
+    const order = { reference: 'Straße Жуковского', transfers: [leg('alice', 'bob', '2.00')] };
+    await pay('lapsed', { ...order, hold: { seconds: 1 } });
+    for (const name of ['open', 'freed', 'taken']) await pay(name, { ...order, hold: { expires: false } });
+    await pay('disputed', order);
+    await pay('free', {}, 201, '/freed/release');
+    await pay('take', { full: true }, 201, '/taken/capture');
+    await pay('dispute', { full: true, force: true }, 201, '/disputed/reverse');
+    await until('the expiry', async () => (await cluster.expect(200, 'GET', '/transactions/lapsed')).hold.state === 'expired');
+    const states = ['Chargeback', 'Capture', 'Release', 'Refunded', 'Captured', 'Released', 'Held', 'Expired'];
+    await visit(`search/${encodeURIComponent('SSE ЖУК')}`);
+    await browser.lists('[aria-label="Similar payments"] .badge', states);
+    await visit(`transactions?text=${encodeURIComponent('STRASSE ЖУКОВСКОГО')}`);
+    await browser.lists('[aria-label=Transactions] .badge', states);
+    await shoot(browser, 'states');
+
+    await browser.run(() => {
+      const real = (window.realFetch = fetch);
+      window.fetch = (url, options) => (url.endsWith('/disputed') ? Promise.reject(new Error()) : real(url, options));
+    });
+    await browser.click('.heading button', /Refresh/);
+    await browser.sees('tr', /Present state unknown disputed/);
+    await isUsable();
+    await browser.run(() => void (window.fetch = window.realFetch));
   },
 
   async 'empty states are centred, whatever their icon'() {

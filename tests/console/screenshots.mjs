@@ -97,6 +97,7 @@ export async function showBooks(browser, cluster) {
   await show('accounts', 'ledgers/EUR?view=accounts', 'tbody tr');
   await show('transaction', 'transactions/auth-8', '.timeline');
   await show('transaction-rejected', 'transactions/order-4712', '.banner', /Rejected/);
+  await show('ledger-updates', 'ledgers/EUR?view=updates', 'tbody tr');
   await show('trial-balance', 'ledgers/EUR?view=trial-balance', '.figure');
   await browser.click('.tabs a', /Chart/);
   await browser.sees('.tree');

@@ -16,7 +16,14 @@ pub(crate) fn hold(transfer: Transfer) -> Operation {
 /// Captures a part of a hold, or all of it.
 pub(crate) fn capture(id: u128, held: Transfer, amount: Option<u128>) -> Operation {
     let Transfer { id: pending, debit, credit, .. } = held;
-    Operation::Capture(CaptureHold { id: TransferId(id), pending, debit, credit, amount, ..CaptureHold::default() })
+    Operation::Capture(Box::new(CaptureHold {
+        id: TransferId(id),
+        pending,
+        debit,
+        credit,
+        amount,
+        ..CaptureHold::default()
+    }))
 }
 
 pub(crate) fn release(id: u128, held: Transfer) -> Operation {

@@ -24,7 +24,14 @@ fn capture(id: u128, (pending, debit, credit): (u128, u128, u128), amount: Optio
     let pending = TransferId(pending);
     let debit = AccountId(debit);
     let credit = AccountId(credit);
-    Operation::Capture(CaptureHold { id: TransferId(id), pending, debit, credit, amount, ..CaptureHold::default() })
+    Operation::Capture(Box::new(CaptureHold {
+        id: TransferId(id),
+        pending,
+        debit,
+        credit,
+        amount,
+        ..CaptureHold::default()
+    }))
 }
 
 fn release(id: u128, (pending, debit, credit): (u128, u128, u128)) -> Operation {

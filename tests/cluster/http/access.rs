@@ -5,7 +5,7 @@ use drachma_client::{CreateResult, NewAccount, Status, TxnId};
 use drachma_protocol::placement::map::ShardMap;
 use serde_json::json;
 
-use super::api::{Api, leg, one};
+use super::api::{Api, Reply, leg, one};
 use super::{checks, run, start};
 use crate::support::TestCluster;
 
@@ -18,6 +18,8 @@ fn a_token_has_only_its_users_rights() {
         &api,
         checks![
             the_rights_are_those_of_the_token,
+            single_permissions_allow_one_task_and_a_denial_names_the_missing_one,
+            an_expired_token_gets_no_more_events,
             a_page_in_a_browser_cannot_pay,
             stored_markup_stays_data,
             the_first_contact_is_plain_http,
@@ -30,6 +32,60 @@ fn a_token_has_only_its_users_rights() {
             only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up,
         ],
     );
+}
+
+fn single_permissions_allow_one_task_and_a_denial_names_the_missing_one(cluster: &TestCluster, api: &Api) {
+    let [signup, checkout, desk, disputes] = cluster
+        .tokens([
+            "signup --role open",
+            "checkout --role pay",
+            "desk --role refund,authors",
+            "disputes --role refund,force",
+        ])
+        .map(|token| api.as_user(&token));
+    let lacks = |reply: Reply, permission: &str| {
+        reply.assert_problem(403, "denied").assert_contains(&format!("lacks the permission `{permission}`"));
+    };
+    for account in ["buyer", "seller"] {
+        signup.put(&format!("/v1/ledgers/EUR/accounts/{account}"), json!({})).assert_status(201);
+    }
+    lacks(signup.put("/v1/ledgers/EUR/accounts/mint", json!({"rule": "none"})), "issue");
+    let chart = json!({"lines": [{"label": "Cash", "type": "asset", "match": "bank"}]});
+    lacks(signup.put("/v1/ledgers/EUR/chart", chart), "books");
+    let top_up = one("bank", "buyer", "100.00");
+    lacks(desk.pay("top-up", &top_up), "pay");
+    lacks(checkout.pay("top-up", &top_up), "issue");
+    api.pay("top-up", &top_up).assert_status(201);
+
+    // Several names, so that their homes are in both groups.
+    for sale in ["sale-a", "sale-b", "sale-c", "sale-d"] {
+        let key = |step: &str| format!("{sale}:{step}");
+        let legs = [leg("buyer", "seller", "0.00"), leg("buyer", "seller", "9.00"), leg("buyer", "bank", "1.00")];
+        checkout.pay(&key("hold"), &json!({"transfers": legs, "hold": {"seconds": 600}})).assert_status(201);
+        let amounts = json!({"amounts": ["0.00", "8.00", "1.00"]});
+        checkout.follow(sale, &key("hold/capture"), amounts).assert_status(201);
+        desk.transaction(sale).has(json!({"by": "checkout"}));
+
+        let reverse = format!("{sale}/reverse");
+        let half = || json!({"amounts": ["0.00", "4.00", "0.50"]});
+        lacks(checkout.follow(&key("refund"), &reverse, half()), "refund");
+        let first = desk.follow(&key("refund"), &reverse, half()).assert_status(201);
+        disputes.follow(&key("refund"), &reverse, half()).assert_replays(&first);
+        let forced = || json!({"amounts": half()["amounts"], "force": true});
+        lacks(desk.follow(&key("chargeback"), &reverse, forced()), "force");
+        disputes.follow(&key("chargeback"), &reverse, forced()).assert_status(201);
+        desk.follow(&key("more"), &reverse, half()).has(json!({"code": "exceeds_reversible"}));
+    }
+    assert_eq!(api.balance("buyer"), "100.00");
+}
+
+fn an_expired_token_gets_no_more_events(cluster: &TestCluster, api: &Api) {
+    let [token] = cluster.tokens(["guest --role reader --expires 3s"]);
+    let guest = api.as_user(&token);
+    let poll = guest.with("Prefer", "wait=3").get("/v1/events?from=now");
+    poll.assert_problem(401, "unauthenticated").assert_contains("the token expired at");
+    guest.get("/v1/whoami").assert_problem(401, "unauthenticated");
+    cluster.assert_cli(0, "access token list", "expired");
 }
 
 fn the_rights_are_those_of_the_token(cluster: &TestCluster, api: &Api) {

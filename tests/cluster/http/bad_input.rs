@@ -137,9 +137,15 @@ fn wrong_paths_and_headers(_: &TestCluster, api: &Api) {
     for token in ["", "drm_", "drm_ä", &format!("drm_{:064}", 7)] {
         api.as_user(token).post(PAYMENTS, body.clone()).assert_problem(401, "unauthenticated");
     }
-    for query in
-        ["limit=0", "limit=1001", "cursor=00ff00ff00ff", "since=2026-11-01", "order=up", "limit=1&limit=2", "name=b"]
-    {
+    for query in [
+        "limit=0",
+        "limit=1001",
+        "cursor=00ff00ff00ff",
+        "since=2026-11-01T10:00",
+        "order=up",
+        "limit=1&limit=2",
+        "name=b",
+    ] {
         api.get(&format!("/v1/ledgers/EUR/accounts/alice/entries?{query}")).assert_problem(400, "invalid_request");
     }
     api.get("/v1/ledgers/0978").assert_problem(400, "invalid_request");

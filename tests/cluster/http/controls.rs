@@ -67,7 +67,7 @@ fn a_freeze_rejects_debits_or_all_transfers(_: &TestCluster, api: &Api) {
     }
     let updated = json!([{"ledger": "EUR", "name": "f:dana", "frozen": "debits", "overdraft_limit": null}]);
     api.pay("f:1", &frozen("f:dana", "debits")).assert_status(201).has(json!({"updated": updated, "transfers": []}));
-    get(api, "f:dana").has(json!({"frozen": "debits", "closed": false, "spendable": "80.00"}));
+    get(api, "f:dana").has(json!({"frozen": "debits", "closed": false, "available": "80.00", "spendable": "0.00"}));
     let blamed = json!({"account": "f:dana", "pointer": "#/transfers/0"});
     api.pay("f:2", &one("f:dana", "bank", "1.00")).assert_problem(402, "frozen").has(blamed);
     api.pay("f:3", &hold).assert_problem(402, "frozen");
@@ -174,12 +174,12 @@ fn forcing_needs_its_own_role(cluster: &TestCluster, api: &Api) {
     let [clearing, officer] =
         cluster.tokens(["clearing --role forcer", "officer --role manager"]).map(|token| api.as_user(&token));
     api.open(&[("x:dana", "10.00"), ("x:eve", "7.00")]);
-    clearing.pay("x:1", &frozen("x:dana", "all")).assert_problem(403, "denied").assert_contains("manager");
+    clearing.pay("x:1", &frozen("x:dana", "all")).assert_problem(403, "denied").assert_contains("`control`");
     officer.pay("x:1", &frozen("x:dana", "all")).assert_status(201);
     let late = json!({"transfers": [forced("x:dana", "bank", "87.50")]});
-    officer.pay("x:2", &late).assert_problem(403, "denied").assert_contains("forcer");
+    officer.pay("x:2", &late).assert_problem(403, "denied").assert_contains("`force`");
     let dated = json!({"transfers": late["transfers"], "effective_at": "2020-10-30T00:00:00Z"});
-    clearing.pay("x:2", &dated).assert_problem(403, "denied").assert_contains("importer");
+    clearing.pay("x:2", &dated).assert_problem(403, "denied").assert_contains("`backdate`");
     let mixed = json!({"transfers": [forced("x:dana", "bank", "1.00"), leg("x:dana", "x:eve", "1.00")]});
     clearing.pay("x:2", &mixed).assert_problem(400, "invalid_request").has(json!({"pointer": "#/transfers/1/force"}));
     let first =

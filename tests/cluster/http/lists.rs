@@ -46,11 +46,13 @@ pub(super) fn payments_are_found_by_account_text_metadata_amount_and_date(_: &Te
         ("ledger=978&account=l:dana&outcome=rejected", "l:declined"),
         ("ledger=JPY&account=l:dana", ""),
         ("text=L:AUTH", "l:capture l:auth"),
-        ("text=hotel+aurora&outcome=any", "l:declined l:auth"),
+        ("text=hotel+aurora&outcome=any", "l:capture l:declined l:auth"),
         ("text=hotel", ""),
-        ("metadata[merchant]=Hotel+Aurora", "l:auth"),
+        ("metadata[merchant]=Hotel+Aurora", "l:capture l:auth"),
         ("metadata%5Broom%5D=7&reference=stay-30", "l:capture"),
         ("metadata[room]=Hotel+Aurora", ""),
+        ("metadata=merchant%3DHotel+Aurora", "l:capture l:auth"),
+        ("metadata=merchant=Hotel+Aurora&metadata=room=a=b", ""),
         ("ledger=EUR&amount=87.5", "l:auth"),
         ("ledger=978&account=l:dana&min_amount=50.00&max_amount=80.00&outcome=any", "l:capture l:declined"),
         ("dates=effective&since=2019-03-01T00:00:00Z&until=2019-03-02T00:00:00Z", "l:import"),
@@ -59,7 +61,7 @@ pub(super) fn payments_are_found_by_account_text_metadata_amount_and_date(_: &Te
     ] {
         finds(api, query, expected);
     }
-    assert_eq!(api.list(PATH, "metadata[merchant]=Hotel+Aurora", 9), [held]);
+    assert_eq!(api.list(PATH, "metadata[merchant]=Hotel+Aurora", 9)[1..], [held]);
     let first = api.get(&format!("{PATH}?limit=1")).has(json!({"data": [last]})).json;
     assert!(first["searched_to"].as_str() >= last["at"].as_str(), "{first}");
     let entries = api.get("/v1/ledgers/EUR/accounts/l:hotel/entries").json;
@@ -75,6 +77,7 @@ pub(super) fn payments_are_found_by_account_text_metadata_amount_and_date(_: &Te
         "text=",
         "outcome=all",
         "metadata=a",
+        "metadata=a=1&metadata[a]=2",
         "metadata[a]=1&metadata[a]=2",
         format!("cursor={next}&text=other").as_str(),
         format!("cursor={next}&reference=other").as_str(),

@@ -39,15 +39,23 @@ fn a_closed_period_rejects_late_bookings_and_its_report_is_final() {
     for stranger in [&till, &tenant] {
         stranger.post(CLOSE, before("11-01")).assert_problem(403, "denied");
     }
-    till.post(CLOSE, before("11-01")).assert_contains("needs the role manager");
+    till.post(CLOSE, before("11-01")).assert_contains("the permission `books`");
     api.post(CLOSE, json!({"before": "2999-01-01T00:00:00Z"}))
         .assert_problem(400, "invalid_request")
         .has(json!({"pointer": "#/before"}));
     api.post("/v1/ledgers/USD/close-period", before("11-01")).assert_problem(404, "no_such_ledger");
+    for ambiguous in ["today", "1d", "2020-11-01T01:30:00"] {
+        api.post(CLOSE, json!({"before": ambiguous})).assert_problem(400, "invalid_request");
+    }
+    let preview = json!({"complete": false, "totals": {"all": {"debits": "120.00"}}});
+    finance
+        .post(CLOSE, json!({"before": "2020-11-01", "dry_run": true}))
+        .assert_status(200)
+        .has(json!({"closed_before": CLOSED_BEFORE, "time_zone": "UTC", "preview": preview}));
     api.pay("refusals-set-no-fence", &booking("09-01", "1.00")).assert_status(201);
 
-    // A closing stores the period's totals only if the ledger has a chart.
-    finance.post(CLOSE, before("10-01")).assert_status(200).has(json!({"totals_kept": false}));
+    // A closing needs no chart, and can be repeated.
+    finance.post(CLOSE, before("10-01")).assert_status(200);
     let chart = json!({"lines": [{"label": "Cash", "type": "asset", "match": "bank"}]});
     finance.put("/v1/ledgers/EUR/chart", chart).assert_status(200);
     finance.post(CLOSE, before("10-01")).assert_status(200).has(json!({"totals_kept": true}));
@@ -82,4 +90,36 @@ fn announces_each_closing_once(api: &Api) {
     let data = ["2020-10-01T00:00:00.000000Z", CLOSED_BEFORE].map(|before| json!({"data": closed(before)}));
     events.has(json!({"data": data})).assert_contains("finance");
     assert_eq!(api.stream("/v1/changes", "limit=1000").0.matches("\"type\":\"period_closed\"").count(), 2);
+}
+
+#[test]
+fn closing_entries_leave_the_profit_in_the_cluster_and_in_its_backup() {
+    let (cluster, api) = start("http-closing-entries", &[1]);
+    let mut lines = vec![json!({"label": "bank", "type": "asset", "match": "bank"})];
+    for (name, kind) in [("sales", "income"), ("retained", "equity")] {
+        api.put(&format!("/v1/ledgers/EUR/accounts/{name}"), json!({})).assert_status(201);
+        lines.push(json!({"label": name, "type": kind, "match": name}));
+    }
+    let chart = json!({"lines": lines, "closing_code": 99});
+    api.put("/v1/ledgers/EUR/chart", chart.clone()).assert_status(200).has(chart);
+    for (from, to, code) in [("bank", "sales", 1), ("sales", "retained", 99)] {
+        let mut transfer = leg(from, to, "9.00");
+        transfer["code"] = json!(code);
+        api.pay(to, &json!({"transfers": [transfer], "effective_at": "2020-10-31T00:00:00Z"})).assert_status(201);
+    }
+    let figures = json!({"totals": {
+        "earnings": {"change": "9.00", "closing_entries": "-9.00", "closing": "0.00"},
+        "equity": {"change": "0.00", "closing_entries": "9.00", "closing": "9.00"},
+    }});
+    for day in ["10-01", "11-01"] {
+        cluster.run_cli(0, &format!("ledger close-period EUR --before 2020-{day} --yes"));
+        api.get(&format!("/v1/ledgers/EUR/report?{OCTOBER}")).assert_status(200).has(figures.clone());
+    }
+    let sales = "income,0.00,0.00,9.00,9.00,-9.00,0.00";
+    api.get(&format!("/v1/ledgers/EUR/report?{OCTOBER}&format=csv")).assert_contains(sales);
+    cluster.assert_cli(0, "cluster audit", "clean");
+    let url = cluster.scratch.path("backup");
+    cluster.run_cli(0, &format!("backup {url}"));
+    cluster.assert_cli(0, &format!("backup verify {url} --output json"), "\"wrong_closings\":0");
+    cluster.assert_cli(0, &format!("ledger report --ledger EUR --until 2020-11-01 --as csv --backup {url}"), sales);
 }

@@ -60,7 +60,9 @@ fn a_report_has_the_signs_of_its_chart(cluster: &TestCluster, api: &Api) {
     };
     assert_eq!(api.get("/v1/ledgers/978/chart").json, chart());
     let closing = |label: &str, closing: &str| json!({"label": label, "closing": closing});
-    report("dates=effective").has(json!({
+    report("by=chart").has(json!({
+        "dates": "effective",
+        "time_zone": "UTC",
         "ledger": "EUR",
         "complete": false,
         "lines": [
@@ -78,7 +80,9 @@ fn a_report_has_the_signs_of_its_chart(cluster: &TestCluster, api: &Api) {
         ],
         "totals": {"liability": {"closing": "880.00"}, "earnings": {"change": "20.00"}, "all": {"closing": "0.00"}},
     }));
-    report("by=name").has(json!({"complete": true, "lines": [], "totals": {"asset": null}}));
+    report("by=chart&dates=posted").has(json!({"complete": false}));
+    report("by=name&dates=posted")
+        .has(json!({"dates": "posted", "complete": true, "lines": [], "totals": {"asset": null}}));
     let rolled_up = [("bank", "-900.05"), ("customer", "880.00"), ("fees", "20.00"), ("unnamed accounts", "0.05")];
     report("dates=effective&depth=1").has(json!({"lines": rolled_up.map(|(label, sum)| closing(label, sum))}));
     report("dates=effective&by=name&line=Fees").has(json!({"lines": [closing("fees", "20.00")]}));
@@ -86,7 +90,9 @@ fn a_report_has_the_signs_of_its_chart(cluster: &TestCluster, api: &Api) {
         .has(json!({"lines": [{"code": 2, "change": "780.00", "opening": null, "closing": null}]}));
     let csv = api.get(&format!("/v1/ledgers/EUR/report?{OCTOBER}&dates=effective&format=csv")).assert_status(200);
     assert_eq!(csv.header("drachma-complete"), "false");
-    let by_posting = api.get(&format!("/v1/ledgers/EUR/report?{OCTOBER}&by=name&format=csv")).assert_status(200);
+    assert_eq!(csv.header("drachma-time-zone"), "UTC");
+    let by_posting =
+        api.get(&format!("/v1/ledgers/EUR/report?{OCTOBER}&by=name&dates=posted&format=csv")).assert_status(200);
     assert_eq!(by_posting.header("drachma-complete"), "true");
     csv.assert_contains("label,type,opening,debits,credits,change,closing\r\n\"Cash\",")
         .assert_contains("\"'=Deposits\",liability,100.00,");
@@ -103,7 +109,8 @@ fn a_report_has_the_signs_of_its_chart(cluster: &TestCluster, api: &Api) {
         let printed: Value = serde_json::from_str(output.lines().next().unwrap()).unwrap();
         assert_eq!(printed, api.get(&format!("/v1/ledgers/EUR/{path}")).assert_status(200).json, "{command}");
     }
-    cluster.assert_cli(0, line, "imported later");
+    cluster.assert_cli(0, line, "By effective dates in UTC, from 2020-10-01T00:00:00Z");
+    cluster.assert_cli(0, &format!("{line} --dates posted"), "By posting dates in UTC");
     cluster.assert_cli(0, &format!("{line} --effective"), "--by name --line unassigned");
     let rows = "\nCash,asset,100.00,800.05,0.00,800.05,900.05\n'=Deposits,liability,";
     cluster.assert_cli(0, &format!("{line} --effective --as csv"), rows);
@@ -153,8 +160,18 @@ fn rights_to_the_ledger_alone_govern_its_chart(cluster: &TestCluster, api: &Api)
     let key: String = Chart::key(978).as_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
     for user in [&till, &tenant] {
         user.put(CHART, chart()).assert_problem(403, "denied");
-        user.pay("r20", &json!({"writes": [{"key": key, "put": "00", "hex": true}]})).assert_problem(403, "denied");
     }
+    for user in [&till, &tenant, &finance, api] {
+        let write = json!({"writes": [{"key": key, "put": "00", "hex": true}]});
+        user.pay("finance:r20", &write).assert_problem(403, "denied");
+    }
+    let update = json!({"setting": "chart", "by": "finance"});
+    let events = json!({"data": [{"data": {"ledger": "EUR", "by": "owner"}}, {"data": update}]});
+    finance.get("/v1/events?type=ledger.updated").has(events);
+    finance.get("/v1/ledgers/EUR/updates?limit=1").has(json!({"data": [update]}));
+    till.get("/v1/ledgers/EUR/updates?limit=1").has(json!({"data": [{"setting": "chart", "by": null}]}));
+    tenant.get("/v1/ledgers/978/updates").assert_problem(403, "denied");
+    assert!(cluster.run_cli(0, "changes").contains("ledger_updated"));
     let read = json!({"keys": [{"key": key, "hex": true}]});
     tenant.post("/v1/reads", read.clone()).assert_problem(403, "denied");
     till.post("/v1/reads", read).assert_status(200);

@@ -24,6 +24,8 @@ fn the_resources_show_what_was_paid() {
         checks![
             ledgers_and_accounts_are_created_once,
             a_statement_has_opening_running_and_closing_balances,
+            late_bookings_take_their_place_by_effective_date,
+            a_csv_statement_has_more_rows_than_any_page,
             a_search_finds_each_transaction_once,
             payments_are_found_by_account_text_metadata_amount_and_date,
             a_search_by_reference_alone_omits_payments_of_zero,
@@ -122,10 +124,14 @@ fn a_statement_has_opening_running_and_closing_balances(cluster: &TestCluster, a
     let then = api.get(&format!("/v1/ledgers/EUR/accounts/s:a?at={until}"));
     then.assert_status(200).has(json!({"balance": "1.00", "at": until, "available": null}));
 
-    let csv = api.get(&format!("{path}?since={since}&limit=1&format=csv")).assert_status(200);
+    let csv = api.get(&format!("{period}&limit=1&format=csv")).assert_status(200);
     let header = "at,effective_at,transaction,other,amount,balance,code,reference";
-    assert_eq!(csv.text, format!("{header}\r\n{since},,s:1,bank,5.00,15.00,1,\"inv-1\"\r\n"));
-    let next = csv.header("drachma-next");
+    let rows = ["bank,5.00,15.00", "s:b,-14.00,1.00"].map(|cells| format!("{since},,s:1,{cells},1,\"inv-1\"\r\n"));
+    assert_eq!(csv.text, format!("{header}\r\n{}", rows.concat()));
+    let next = api.get(&format!("{path}?since={since}&limit=1")).json["next"].as_str().unwrap().to_owned();
+    for other in ["format=csv", "dates=effective"] {
+        api.get(&format!("{path}?cursor={next}&{other}")).assert_problem(400, "invalid_request");
+    }
     assert_eq!(api.get(&format!("{path}?cursor={next}")).json["data"].as_array().unwrap().len(), 2);
     api.get(&format!("/v1/ledgers/EUR/accounts/s:b/entries?cursor={next}")).assert_problem(400, "invalid_request");
     let newest = api.get(&format!("{path}?limit=1&order=desc")).json["next"].as_str().unwrap().to_owned();
@@ -137,12 +143,55 @@ fn a_statement_has_opening_running_and_closing_balances(cluster: &TestCluster, a
     let dates = (None::<u64>, None::<u64>);
     let walk = (cluster.client.map().map.epoch, (1u16, 0u8), Some(bad.clone()));
     for (path, forged) in [
-        (path, books::Cursor::new(CursorKind::Statement, &(id, dates, (false, false, false)), &bad)),
+        (path, books::Cursor::new(CursorKind::Statement, &(id, dates, (false, false)), &bad)),
         ("/v1/ledgers/EUR/accounts/s:a/holds", books::Cursor::new(CursorKind::Holds, &id, &bad)),
         ("/v1/ledgers/EUR/accounts", books::Cursor::new(CursorKind::Accounts, &(978u32, None::<u16>), &walk)),
         ("/v1/transactions", books::Cursor::new(CursorKind::Search, &"inv-1".to_owned(), &walk)),
     ] {
         api.get(&format!("{path}?cursor={forged}")).assert_problem(400, "invalid_request");
+    }
+}
+
+fn late_bookings_take_their_place_by_effective_date(cluster: &TestCluster, api: &Api) {
+    api.open(&[("late:a", "500.00")]);
+    let book = |name, amount, day: &str| {
+        api.pay(name, &json!({"transfers": [leg("late:a", "bank", amount)], "effective_at": day})).assert_status(201);
+    };
+    book("late:rent", "400.00", "2020-03-01");
+    book("late:fee", "1.00", "2020-02-01");
+    let get = |rest: &str| api.get(&format!("/v1/ledgers/EUR/accounts/late:a{rest}"));
+    get("?at=2020-03-01").has(json!({"balance": "0.00", "dates": "posted", "time_zone": "UTC"}));
+    get("?at=2020-03-01&dates=effective").has(json!({"balance": "-1.00", "dates": "effective"}));
+    get("?dates=effective").assert_problem(400, "invalid_request");
+
+    let first = get("/entries?dates=effective&since=2020-02-02&limit=1");
+    let next = first.json["next"].as_str().unwrap().to_owned();
+    first.has(json!({"dates": "effective", "opening": "-1.00", "closing": "99.00", "data": [{"balance": "-401.00"}]}));
+    // Before the period, before the cursor, and after it.
+    for (name, day) in [("late:1", "2020-01-01"), ("late:2", "2020-02-15"), ("late:3", "2020-04-01")] {
+        book(name, "10.00", day);
+    }
+    let rest = json!({"dates": "effective", "opening": "-1.00", "data": [{"balance": "99.00"}], "next": null});
+    get(&format!("/entries?cursor={next}")).has(rest);
+    let csv = get("/entries?dates=effective&since=2020-02-02&format=csv").assert_status(200);
+    let balances: Vec<_> = csv.text.lines().map(|row| row.split(',').nth(5).unwrap()).collect();
+    assert_eq!(balances, ["balance", "-21.00", "-421.00", "-431.00", "69.00"]);
+    assert!(csv.text.lines().all(|row| row.split(',').nth(1) != Some("")), "{}", csv.text);
+    assert_eq!(csv.header("drachma-dates"), "effective");
+    let output = cluster.run_cli(0, "balance late:a --ledger EUR --at 2020-03-01 --effective");
+    assert!(output.starts_with("-21.00\n") && output.contains("By effective dates"), "{output}");
+}
+
+fn a_csv_statement_has_more_rows_than_any_page(_: &TestCluster, api: &Api) {
+    api.open(&[("csv:a", "1.00")]);
+    let payment = json!({"transfers": vec![leg("bank", "csv:a", "1.00"); 100]});
+    for number in 0..11 {
+        api.pay(&format!("csv:{number}"), &payment).assert_status(201);
+    }
+    for query in ["", "&dates=effective"] {
+        let csv = api.get(&format!("/v1/ledgers/EUR/accounts/csv:a/entries?format=csv{query}")).assert_status(200);
+        let balances: Vec<_> = csv.text.lines().skip(1).map(|row| row.split(',').nth(5).unwrap()).collect();
+        assert_eq!(balances, (1..=1101).map(|units| format!("{units}.00")).collect::<Vec<_>>());
     }
 }
 
@@ -153,6 +202,8 @@ fn a_search_finds_each_transaction_once(_: &TestCluster, api: &Api) {
     api.pay("f:2", &json!({"transfers": legs, "reference": "inv 88/ä", "hold": {"expires": false}})).assert_status(201);
     api.pay("f:3", &json!({"transfers": legs, "reference": "inv 88"})).assert_status(201);
     api.follow("f:4", "f:1/reverse", json!({"full": true})).assert_status(201);
+    assert_eq!(api.list("/v1/transactions", "text=INV+88%2F%C3%84", 100).len(), 3);
+    api.get("/v1/transactions?text=inv+88%2F%E4").assert_problem(400, "invalid_request");
     for limit in [1, 100] {
         assert_eq!(
             column(&api.list("/v1/transactions", "reference=inv+88%2F%C3%A4", limit), "id"),

@@ -72,7 +72,7 @@ pub(super) fn a_caller_cannot_misdate(cluster: &TestCluster, api: &Api) {
     // A caller whose clock is wrong sends it all the same. Its retries must learn that it has paid.
     let date = Date(date::parse("2925-03-01").unwrap());
     let payment =
-        Payment { effective_at: Some(date), ..Payment::of([Leg::parse("EUR", "bank", "y:a", "5.00").unwrap()]) };
+        Payment { effective_at: Some(date.into()), ..Payment::of([Leg::parse("EUR", "bank", "y:a", "5.00").unwrap()]) };
     let mut payer = Payer::new(&"y:typo".parse().unwrap(), Cow::Owned(payment), date).unwrap();
     payer.on_answer(Ok(DriverResponse::Ledger(Ledger { name: "EUR".parse().ok(), number: 978, scale: 2 })));
     let DriverRequest::Transact(transaction) = payer.question() else { panic!("a payment only needs its ledger") };

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use drachma_client::books::GivenDate;
 use drachma_client::{Operation, PlaceHold, Span, Status, Transaction, Transfer};
 use drachma_formats::literals::read;
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
@@ -67,7 +68,10 @@ fn only_stored_outcomes_remain(cluster: &TestCluster) {
     for (id, credit) in [(0x200, 2), (0x210, 11)] {
         assert_eq!(outcome_name(take_derived_id(id, credit)), "id_conflict");
         assert_eq!(outcome_name(cluster.submit(endless_hold(id + 1, credit))), "overflow");
-        let late = Transfer { effective_at: read("9999-06-01").unwrap(), ..transfer(id + 2, 1, credit, 1) };
+        let late = Transfer {
+            effective_at: read::<GivenDate>("9999-06-01").unwrap().in_utc(),
+            ..transfer(id + 2, 1, credit, 1)
+        };
         assert_eq!(outcome_name(cluster.submit(Operation::Transfer(late))), "overflow");
     }
 }

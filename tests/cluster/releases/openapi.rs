@@ -198,6 +198,12 @@ fn with_intended_changes(old: &Value) -> Value {
     let whoami = &mut document["components"]["schemas"]["Whoami"];
     whoami["properties"].as_object_mut().unwrap().remove("strict");
     whoami["required"].as_array_mut().unwrap().retain(|name| name != "strict");
+    // A CSV statement has no pages. An old client takes it for the last one.
+    let entries = &mut document["paths"]["/v1/ledgers/{ledger}/accounts/{name}/entries"]["get"];
+    entries["responses"]["200"]["headers"].as_object_mut().unwrap().remove("Drachma-Next");
+    // `metadata[KEY]=VALUE` is still served, but the document has the form that generated clients can send.
+    let search = document["paths"]["/v1/transactions"]["get"]["parameters"].as_array_mut().unwrap();
+    search.retain(|parameter| parameter["name"] != "metadata");
     document
 }
 

@@ -83,7 +83,7 @@ impl RecordedStep {
             Some(rows) if self.request.starts_with("drachma ") => {
                 assert_has(&answer, &old_commands::with_new_members(rows.clone()));
             }
-            Some(expected) => assert_has(&answer, expected),
+            Some(expected) => assert_has(&answer, &with_nothing_spendable_if_frozen(expected.clone())),
             None => {}
         }
         answer
@@ -154,6 +154,16 @@ fn written_out(path: &str, mut body: Value) -> Value {
         body["full"] = true.into();
     }
     body
+}
+
+/// Corrects a list of accounts from version 0.3.0, whose `spendable` ignored a freeze.
+fn with_nothing_spendable_if_frozen(mut page: Value) -> Value {
+    for account in page.get_mut("data").and_then(Value::as_array_mut).into_iter().flatten() {
+        if account["name"] == "card:eve" && account["frozen"] == "debits" {
+            account["spendable"] = "0".into();
+        }
+    }
+    page
 }
 
 /// Removes the `INCIDENTAL` members, at every depth.

@@ -236,7 +236,11 @@ fn the_command_line_says_which_right_is_missing_and_who_moved_money_or_accounts(
         cluster.run_cli(0, line);
     }
     let of_payments = [
-        ("access whoami --output json", 0, r#"{"user":"payments","roles":["poster"],"ledgers":[1],"keys":["orders"]"#),
+        (
+            "access whoami --output json",
+            0,
+            r#"{"user":"payments","roles":["poster"],"permissions":["read","write","pay","refund","issue"],"ledgers":[1],"keys":["orders"]"#,
+        ),
         ("transfer 1 1001 1", 0, "committed"),
         ("pay ~2 ~1002 1 --ledger one --hold forever --name held", 0, "committed"),
         ("access whoami", 0, "at most 2 smallest units"),
@@ -248,21 +252,21 @@ fn the_command_line_says_which_right_is_missing_and_who_moved_money_or_accounts(
         ("pay ~100001 ~200001 1 --ledger two --name other", 1, "may read no ledger named two"),
         ("kv put prices/1 0", 1, "payments may not write keys of `prices`"),
         ("kv get prices/1", 1, "denied"),
-        ("txn run price.json", 1, "refused: the user lacks"),
+        ("txn run price.json", 1, "payments may not write keys of `prices`"),
         ("kv del prices/1", 1, "payments may not write keys of `prices`"),
         ("kv get prices/1 --level any", 1, "denied"),
         ("balance 100001", 1, "may not read account 100001"),
         ("account statement ~100001 --ledger 2", 1, "denied"),
-        ("account create 100002", 1, "it needs the role manager"),
-        ("status", 1, "it needs the role operator"),
-        ("cluster events", 1, "it needs the role operator"),
+        ("account create 100002", 1, "lacks the permission `open`"),
+        ("status", 1, "it needs the permission operate"),
+        ("cluster events", 1, "it needs the permission operate"),
     ];
     for (command, status, part) in of_payments {
         assert_says(&cluster.cli_as("payments", &command.split(' ').collect::<Vec<_>>()), status, part);
     }
     cluster.restart(N1);
     let of_ops = [
-        ("transfer 1 2 1", 1, "ops may not post: it needs the role poster"),
+        ("transfer 1 2 1", 1, "ops lacks the permission `pay`"),
         ("log committed g2 --output json", 0, r#""by":"payments""#),
         ("txn show held --output json", 0, r#""by":"payments""#),
         ("log committed g1 --output json", 0, r#""by":"payments""#),

@@ -62,7 +62,7 @@ fn a_token_gives_a_node_its_users_rights_and_no_others_until_it_is_revoked() {
     assert_refused(connect("n1", &format!("drm_{:064}", 7)), "is not in the access list of n1");
 
     let listed = cluster.run_cli(0, "access token list");
-    let id = listed.lines().find_map(|line| line.strip_prefix("shop")).unwrap().trim();
+    let id = listed.lines().find_map(|line| line.strip_prefix("shop")?.split_whitespace().next()).unwrap();
     cluster.assert_cli(0, &format!("access token revoke {id}"), "shop");
     assert_eq!(pay(&as_shop, 2), Status::Unavailable);
     cluster.assert_cli(2, &format!("access token revoke {shop}"), "no such token");

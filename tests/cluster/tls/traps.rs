@@ -46,7 +46,7 @@ fn a_majority_is_only_stopped_on_purpose_and_a_revocation_without_it_outlasts_th
     home.run("up --detach");
     home.run("access cert user till --role poster");
     for line in ["cluster init", "node start n1 --timeout 100ms", "node stop n1"] {
-        refused(&format!("{line} --identity data/tls/till.pem"), 1, "needs the role operator");
+        refused(&format!("{line} --identity data/tls/till.pem"), 1, "needs the permission operate");
     }
     refused("node stop n2,n3 --timeout 2s", 1, "would cost a majority");
     home.run("node stop n3 --timeout 30s");
