@@ -144,7 +144,7 @@ async def test_lists(books: Books) -> None:
     assert shown(first.opening, first.closing, rest.closing, rest.next) == "100.00 93.00 93.00 None"
     imported = await books.statement("CHF", "payer", until=since, effective=True, newest=True)
     assert (imported.entries[-1].effective_at, imported.closing, imported.complete) == (old, Decimal(90), False)
-    assert [it.metadata for it in imported.entries] == [{"from": "csv"}, {}]
+    assert [it.metadata for it in imported.entries] == [{}, {"from": "csv"}]
     assert (await books.account("CHF", "payer", at=until)).balance == 93
 
     assert [one.name async for one in books.accounts("CHF", code=7)] == ["bank"]

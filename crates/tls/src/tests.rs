@@ -322,6 +322,6 @@ fn a_token_is_refused_from_its_expiry_on_and_can_still_be_revoked() {
     for token in [past, future] {
         assert_eq!(access(&list.without_token(&text, token)).unwrap().tokens().count(), 1);
     }
-    // A mistake must not make a token last for ever.
+    // A mistake must not make a token last forever.
     assert!(access(&text.replace("expires", "expire")).is_err() && access(&text.replace(":00Z", ":00")).is_err());
 }

@@ -21,7 +21,7 @@ const ROUND_TIMEOUT: Span = Span::from_millis(5_000);
 /// The pause before a refused call is repeated grows by this much each time.
 const RETRY_STEP: Span = Span::from_millis(5);
 /// How often a replica may refuse a call before the next one is asked, which has to load the ledger's names first.
-const PATIENCE: u64 = 8;
+const REFUSALS_PER_REPLICA: u64 = 8;
 
 /// The nodes to ask in each group.
 #[derive(Clone, Debug)]
@@ -109,7 +109,7 @@ impl OpenCall {
             Some(refused) if !self.is_for_any_replica() => {
                 contacts.leaders.redirect(group, node, refused.leader, refused.why == RefusalReason::NoQuorum);
             }
-            Some(_) if !self.refusals.is_multiple_of(PATIENCE) => {}
+            Some(_) if !self.refusals.is_multiple_of(REFUSALS_PER_REPLICA) => {}
             _ => contacts.skip_reader(group),
         }
     }
