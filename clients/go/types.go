@@ -1047,7 +1047,7 @@ type ReadsResponse struct {
 
 // The sums of a ledger in a period, at one moment in all groups. They may exceed 128 bits.
 type Report struct {
-	// Whether no transfer can join the period: it has ended or, by effective dates, is closed. By effective dates, a
+	// Whether no transfer can join the period: it has ended or, by effective dates, is closed. In either case, a
 	// closing must also have kept the chart, if the report uses one.
 	Complete bool `json:"complete"`
 	// The dates by which transfers count: `effective` or `posted`.

@@ -1026,7 +1026,7 @@ export interface ReadsResponse {
 /** The sums of a ledger in a period, at one moment in all groups. They may exceed 128 bits. */
 export interface Report {
   /**
-   * Whether no transfer can join the period: it has ended or, by effective dates, is closed. By effective dates, a
+   * Whether no transfer can join the period: it has ended or, by effective dates, is closed. In either case, a
    * closing must also have kept the chart, if the report uses one.
    */
   complete: boolean;

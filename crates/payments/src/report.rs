@@ -140,7 +140,7 @@ pub struct ReportLine {
 pub struct Report {
     /// The ledger.
     pub ledger: Ledger,
-    /// Whether no posting can join the period: it has ended or, by effective dates, is closed. By effective dates, a
+    /// Whether no posting can join the period: it has ended or, by effective dates, is closed. In either case, a
     /// closing must also have kept the chart, if the report uses one.
     pub complete: bool,
     /// All lines of the chart in its order; other lines only if they have postings, and sorted.

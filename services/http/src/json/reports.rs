@@ -171,7 +171,7 @@ pub struct Report {
     dates: &'static str,
     /// The ledger's time zone, in which plain dates were read.
     time_zone: String,
-    /// Whether no transfer can join the period: it has ended or, by effective dates, is closed. A
+    /// Whether no transfer can join the period: it has ended or, by effective dates, is closed. In either case, a
     /// closing must also have kept the chart, if the report uses one.
     complete: bool,
     /// By chart, all its lines in order. Other lines are sorted, and appear only if they have transfers.
