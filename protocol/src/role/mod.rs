@@ -94,8 +94,8 @@ pub enum Input {
         origin: Origin,
         /// The request.
         request: Request,
-        /// The user of the connection. The shell guarantees that it has the [role](crate::message::client::Call::role)
-        /// for the call.
+        /// The user of the connection. The shell guarantees that it has the
+        /// [permission](crate::message::client::Call::permission) for the call.
         by: Grant,
     },
     /// The records with this token, and all earlier ones, are as durable as the configuration promises.
