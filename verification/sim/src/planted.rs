@@ -323,7 +323,9 @@ fn options_for(bug: Bug) -> &'static str {
         Bug::BundledVotesAtFirst | Bug::BundledVotesAllYes | Bug::BundledCommitsEarly => "flurries=50,names=15",
         // A sweep must meet a hold that is still open.
         Bug::SweepIgnoresHolds | Bug::ChargebackUncapped => "payments=100000,operations=5,safety=10s",
-        Bug::FloorUnchecked | Bug::RefundUnchecked => "names=50,rights=300000",
+        Bug::FloorUnchecked => "names=50,rights=300000",
+        // A forged refund must come from one of the few users who may refund but not pay.
+        Bug::RefundUnchecked => "names=90,rights=50000",
         Bug::AmountsUnbounded => "rights=300000",
         Bug::TxnBundleHasOneUser => "flurries=50,names=15,rights=300000",
         Bug::MarkFromLeadersClock | Bug::NowFromMarks | Bug::CompleteInDoubt => "audits=10000",

@@ -228,10 +228,12 @@ fn release(rng: &mut Rng, of: TxnName) -> Transaction {
     with_name(fresh_name(rng), Transaction::new(TransferId(0), vec![Condition::Committed(of)], operations))
 }
 
-/// Pays only if a name has committed, and at most once for that name. Its proof is forged: the name has no such leg.
+/// Pays only if a name has committed, and at most once for each leg. Its proof is forged: the name has no such leg.
 fn refund(rng: &mut Rng, of: TxnName) -> Transaction {
-    let operations = vec![Operation::Transfer(transfer(reversal_id(&of, 0, 0).0, SHOP, GUARDED, 1))];
-    let legs = vec![RefundedLeg { operation: 0, leg: 0, paid: 1, slot: 0, earlier: Vec::new() }];
+    // Refunds of leg 0 race for one id. The others find theirs free, so only the proof stops a user who may not pay.
+    let leg = if rng.chance(40) { 0 } else { rng.next_u64() as u32 };
+    let operations = vec![Operation::Transfer(transfer(reversal_id(&of, leg, 0).0, SHOP, GUARDED, 1))];
+    let legs = vec![RefundedLeg { operation: 0, leg, paid: 1, slot: 0, earlier: Vec::new() }];
     let refund = Some(Box::new(RefundProof { of: of.clone(), legs }));
     let naming = Naming { refund, ..fresh_name(rng).into() };
     Transaction::new(TransferId(0), vec![Condition::Committed(of)], operations).named(naming)
