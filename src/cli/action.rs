@@ -29,11 +29,8 @@ impl Action {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Requires {
     Nothing,
-    /// Accounts or keys, which a cluster lacks until its restore has finished.
-    Data,
     /// The role `operator`.
     Operator,
-    OperatorAndData,
 }
 
 type Body = Box<dyn for<'a> FnOnce(&'a Context, &'a Globals) -> Pin<Box<dyn Future<Output = Outcome> + 'a>>>;
@@ -47,15 +44,11 @@ pub(crate) struct ConnectedAction {
 impl ConnectedAction {
     /// Checks what the command needs, and runs it.
     pub(crate) async fn run(self, context: &Context, globals: &Globals) -> Outcome {
-        if matches!(self.needs, Requires::Operator | Requires::OperatorAndData) {
+        if matches!(self.needs, Requires::Operator) {
             // A shell's connection may be older than the last change of members.
             let refresh = context.client.refresh_map(context.timeout);
             tokio::join!(rights::require_operator(context), refresh).0?;
         }
-        let command = (self.body)(context, globals);
-        match self.needs {
-            Requires::Data | Requires::OperatorAndData => context.with_data(command).await,
-            Requires::Nothing | Requires::Operator => context.explaining_refusal(command).await,
-        }
+        context.explaining_refusal((self.body)(context, globals)).await
     }
 }

@@ -234,7 +234,7 @@ pub(crate) const RUNBOOK: &str =
     "if a majority of its disks is permanently lost, or an entry cannot be applied, follow docs/operations/recover.md";
 
 /// The hint for a date that finds nothing, because the history was imported later.
-pub(crate) const IMPORTED_LATER: &str = "hint: nothing was posted then, but transfers that were imported later have such effective dates; --effective counts them";
+pub(crate) const IMPORTED_LATER: &str = "hint: nothing was posted then, but transfers that were imported later have such effective dates; --dates effective counts them";
 
 /// Prints each piece of advice once, on standard error.
 pub(crate) fn print_hints<'a>(advice: impl Iterator<Item = &'a str>) {

@@ -1,6 +1,6 @@
 //! Shows the progress and the warnings of commands that read or write a backup.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use drachma_admin::count;
 use drachma_backup::{BackupActivity, Error, moment};
@@ -13,7 +13,7 @@ use tokio::sync::watch::Receiver;
 
 use super::exit::{Exit, Failure};
 use super::output;
-use super::progress::Progress;
+use super::watch::StatusLine;
 
 /// Shows the progress of work on a backup until it ends or the user interrupts it.
 pub(crate) async fn with_interruptible_progress<T>(
@@ -36,8 +36,7 @@ pub(crate) async fn with_progress<T>(
     verb: &str,
     work: impl Future<Output = T>,
 ) -> T {
-    let mut progress = Progress::fractional();
-    let began = Instant::now();
+    let mut status_line = StatusLine::new(0);
     let mut reported = [None, None];
     let show = async {
         loop {
@@ -47,12 +46,11 @@ pub(crate) async fn with_progress<T>(
                 reported.iter_mut().zip([(&waiting, "continuing"), (&alarm, "the objects are there again")])
             {
                 if current != reported {
-                    progress.print_event(began.elapsed(), current.as_deref().unwrap_or(resolved_message));
+                    status_line.event(current.as_deref().unwrap_or(resolved_message));
                     reported.clone_from(current);
                 }
             }
-            progress.set_fraction(done);
-            progress.draw(began.elapsed(), |_| {
+            status_line.advance(done, || {
                 // The position is unknown until something has been read.
                 let at = if position > FIRST_TIMESTAMP {
                     format!(", reading at {}", moment(position))
@@ -65,12 +63,10 @@ pub(crate) async fn with_progress<T>(
             });
         }
     };
-    let ended = tokio::select! {
+    tokio::select! {
         ended = work => ended,
         never = show => never,
-    };
-    progress.finish();
-    ended
+    }
 }
 
 /// Warns of closings whose kept totals differ from the postings.
@@ -109,9 +105,12 @@ impl From<Error> for Failure {
                     .hint("`drachma access whoami` shows your rights")
             }
             Error::Object { corruption: BackupCorruption::FormatVersion(_), .. } => Failure::usage(error),
-            Error::Missing(_) | Error::Object { .. } | Error::Books { .. } | Error::Changes(_) => {
-                Failure::failed(error)
-            }
+            Error::Missing(_)
+            | Error::Object { .. }
+            | Error::Books { .. }
+            | Error::NotCovered { .. }
+            | Error::Scratch { .. }
+            | Error::Changes(_) => Failure::failed(error),
             _ => Failure::usage(error),
         }
     }

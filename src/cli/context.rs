@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -20,9 +19,6 @@ use super::level::LevelArgs;
 use super::output::{self, Format};
 use super::target::Topology;
 use crate::local::{ConfigOverrides, data, tls};
-
-/// How long a command waits to learn whether a restore is unfinished.
-const RESTORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a running command checks whether the nodes still accept its identity.
 const IDENTITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,25 +39,13 @@ pub struct Context {
     pub timeout: Duration,
     /// The consistency level of commands that do not set one.
     pub default_consistency: LevelArgs,
-    /// Set once no unfinished restore is suspected, so that a shell does not check before every command.
-    pub has_data: AtomicBool,
 }
 
 impl Context {
     /// A context for an existing connection to the cluster of these settings.
     pub fn new(client: Client, settings: Settings, format: Format, timeout: Duration) -> Context {
         let books = Books::new(client.clone());
-        let has_data = AtomicBool::new(!settings.is_restored());
-        Context {
-            client,
-            books,
-            settings,
-            verified: true,
-            format,
-            timeout,
-            default_consistency: LevelArgs::default(),
-            has_data,
-        }
+        Context { client, books, settings, verified: true, format, timeout, default_consistency: LevelArgs::default() }
     }
 
     /// Connects as specified by the global options.
@@ -108,24 +92,6 @@ impl Context {
         Ok(Context { verified, ..Context::new(client, settings, globals.output, timeout) })
     }
 
-    /// Runs a command that needs the cluster's data, unless the cluster waits for a restore: it would only time out, or
-    /// find nothing.
-    ///
-    /// # Errors
-    /// Those of the command; exit status 3 if a restore is unfinished.
-    pub async fn with_data(&self, command: impl Future<Output = Outcome>) -> Outcome {
-        if !self.has_data.load(Ordering::Relaxed) {
-            self.require_restored().await?;
-            self.has_data.store(true, Ordering::Relaxed);
-        }
-        let outcome = self.explaining_refusal(command).await;
-        // Without the cluster's configuration, nothing suggests a restore beforehand. Check only after a failure.
-        if !self.verified && matches!(outcome, Ok(Exit::Unavailable) | Err(Failure { exit: Exit::Unavailable, .. })) {
-            self.require_restored().await?;
-        }
-        outcome
-    }
-
     /// Fails if the nodes have stopped accepting the identity, which a request cannot tell from an outage.
     pub(crate) fn require_accepted(&self) -> Result<(), Failure> {
         self.client.refusal().map_or(Ok(()), |reason| Err(refused_identity(&reason)))
@@ -150,18 +116,6 @@ impl Context {
                 return outcome;
             }
         }
-    }
-
-    /// Asks the leaders whether they wait for a restore.
-    ///
-    /// # Errors
-    /// Exit status 3 if one does.
-    pub async fn require_restored(&self) -> Result<(), Failure> {
-        if !self.client.awaits_restore(Some(RESTORE_TIMEOUT)).await {
-            return Ok(());
-        }
-        Err(Failure::unavailable("the restore of this cluster is unfinished")
-            .hint("wait for `drachma backup restore URL`, or run it again: it continues where it stopped"))
     }
 
     /// The connection, for administration.

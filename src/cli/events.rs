@@ -10,6 +10,7 @@ use drachma_admin::event::{
 use drachma_admin::shard::describe;
 use drachma_protocol::placement::event::{EventStep, MoveGoal, SkipCause, TEXT_LIMIT};
 use drachma_protocol::placer::detail;
+use drachma_protocol::progress::fraction;
 
 use super::Context;
 use super::exit::{Exit, Outcome};
@@ -60,9 +61,10 @@ pub(crate) async fn run(
             output::remark(format!("Following event {}, which is already open", watcher.event().number));
         }
         let mut reported: Vec<_> = watcher.event().steps.iter().map(|step| step.stage.has_ended()).collect();
+        let mut copies = vec![FirstRound::default(); reported.len()];
         watcher
             .follow(admin, if detach { FollowUntil::Started } else { FollowUntil::Ended }, |current| {
-                show(current, &mut reported, status_line)
+                show(current, &mut reported, &mut copies, status_line)
             })
             .await
     });
@@ -95,7 +97,7 @@ pub(crate) async fn run(
 }
 
 /// Prints the moves that have ended since the last call, and updates the status line.
-fn show(watcher: &EventWatcher, reported: &mut [bool], status_line: &mut StatusLine) {
+fn show(watcher: &EventWatcher, reported: &mut [bool], copies: &mut [FirstRound], status_line: &mut StatusLine) {
     let event = watcher.event();
     let several = event.steps.len() > 1;
     for ((goal, step), is_reported) in event.goals().zip(reported) {
@@ -120,7 +122,37 @@ fn show(watcher: &EventWatcher, reported: &mut [bool], status_line: &mut StatusL
     }
     parts.dedup();
     let name = watcher.number().map_or_else(String::new, |number| format!("event {number}: "));
-    status_line.status(format!("{name}{}", output::printable(&parts.join("; "))));
+    let line = format!("{name}{}", output::printable(&parts.join("; ")));
+    match moved_fraction(watcher, copies) {
+        Some(done) => status_line.advance(done, || line),
+        None => status_line.status(line),
+    }
+}
+
+/// The first round of a move, which takes nearly all of its time.
+#[derive(Clone, Copy, Default)]
+struct FirstRound {
+    /// The most rows that this command has seen it have left.
+    rows: u64,
+    done: f64,
+}
+
+/// The completed fraction of an event, once it has begun to move shards or accounts. All steps count alike.
+fn moved_fraction(watcher: &EventWatcher, copies: &mut [FirstRound]) -> Option<f64> {
+    for wait in watcher.waits() {
+        let Some(status) = &wait.status else { continue };
+        let Some(copy) = copies.get_mut(wait.step as usize) else { continue };
+        copy.rows = copy.rows.max(status.rows_left);
+        if status.rounds > 0 {
+            copy.done = 1.0;
+        } else if status.rows_left > 0 {
+            copy.done = fraction(copy.rows - status.rows_left, copy.rows);
+        }
+    }
+    let steps = watcher.event().steps.iter().zip(&*copies);
+    let done: f64 = steps.map(|(step, copy)| if step.stage.has_ended() { 1.0 } else { copy.done }).sum();
+    let has_moves = copies.iter().any(|copy| copy.rows > 0 || copy.done > 0.0);
+    has_moves.then(|| done / copies.len() as f64)
 }
 
 /// What a step waits for, with the progress of a move.

@@ -6,11 +6,12 @@ use drachma_admin::member::MembershipPlan;
 use drachma_admin::{Error, Role};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::placement::event::MembersGoal;
+use drachma_protocol::progress::format_estimate;
 
+use super::Context;
 use super::events::{self, EventOptions};
 use super::exit::{Exit, Outcome};
 use super::output::{self, Cell};
-use super::{Context, watch};
 
 /// How members are changed.
 #[derive(Args, Clone, Debug)]
@@ -49,7 +50,7 @@ pub(crate) async fn execute(context: &Context, plan: MembershipPlan, options: &C
         let is_refused = step.zone_risk.is_some() && !options.event.force;
         if !options.dry_run && !is_refused && !copy.nodes.is_empty() {
             let size = output::bytes(copy.bytes);
-            let time = watch::format_estimate(copy.seconds);
+            let time = format_estimate(copy.seconds);
             output::remark(format!(
                 "Copying {} to {}: about {size}, {time}",
                 step.goal.group,

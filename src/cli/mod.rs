@@ -8,6 +8,7 @@ pub(crate) mod background;
 pub(crate) mod backups;
 pub(crate) mod confirm;
 pub(crate) mod context;
+pub(crate) mod dates;
 pub(crate) mod events;
 pub mod exit;
 pub(crate) mod external;

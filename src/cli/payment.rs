@@ -47,7 +47,7 @@ impl RecordArgs {
 
 /// The command that sends a named transaction.
 pub(crate) fn action(name: TxnName, payment: Payment) -> Action {
-    Action::connected(Requires::Data, async move |context, _| pay(context, &name, &payment).await)
+    Action::connected(Requires::Nothing, async move |context, _| pay(context, &name, &payment).await)
 }
 
 /// Reads the values of `--metadata`.

@@ -27,21 +27,14 @@ impl Progress {
         Progress::from_template("{bar:30} {msg}", Some(length.as_millis() as u64))
     }
 
-    /// For an operation that reports the completed fraction through `set_fraction`.
-    pub fn fractional() -> Progress {
-        Progress::from_template("{elapsed:>4} {bar:30} {wide_msg}", Some(BAR_STEPS))
-    }
-
-    /// For an operation whose length is unknown.
+    /// For an operation whose length is unknown. It gets a bar once it calls `set_fraction`.
     pub fn indeterminate() -> Progress {
         Progress::from_template("{elapsed:>4} {wide_msg}", None)
     }
 
     fn from_template(template: &str, length: Option<u64>) -> Progress {
         let bar = if std::io::stderr().is_terminal() {
-            let style = ProgressStyle::with_template(template);
-            ProgressBar::with_draw_target(length, ProgressDrawTarget::stderr())
-                .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+            ProgressBar::with_draw_target(length, ProgressDrawTarget::stderr()).with_style(style(template))
         } else {
             ProgressBar::hidden()
         };
@@ -49,7 +42,11 @@ impl Progress {
     }
 
     /// Sets the completed fraction, from 0 to 1.
-    pub fn set_fraction(&mut self, fraction: f64) {
+    pub(super) fn set_fraction(&mut self, fraction: f64) {
+        if self.position.is_none() {
+            self.bar.set_style(style("{elapsed:>4} {bar:12} {wide_msg}"));
+            self.bar.set_length(BAR_STEPS);
+        }
         self.position = Some((fraction * BAR_STEPS as f64) as u64);
     }
 
@@ -75,14 +72,12 @@ impl Progress {
         }
     }
 
-    /// Like `draw`, but the bar shows this completed fraction, from 0 to 1.
-    pub fn draw_fraction(&mut self, at: Duration, fraction: f64, line: impl FnOnce() -> String) {
-        self.draw(at, |_| line());
-        self.bar.set_position((fraction * self.bar.length().unwrap_or(0) as f64) as u64);
-    }
-
     /// Removes the status line.
     pub fn finish(&self) {
         self.bar.finish_and_clear();
     }
+}
+
+fn style(template: &str) -> ProgressStyle {
+    ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }

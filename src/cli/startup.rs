@@ -6,6 +6,7 @@ use drachma_client::{Client, ClientError};
 use drachma_protocol::ids::GroupId;
 
 use super::exit::Failure;
+use super::watch::StatusLine;
 use super::{output, rights};
 use crate::local::LocalCluster;
 
@@ -14,6 +15,11 @@ pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts all nodes, and waits until they are ready and every group has a leader.
 pub(crate) async fn bring_up(cluster: &mut LocalCluster, timeout: Duration) -> Result<(), Failure> {
+    let line = format!("the nodes are starting; {} show the time left", cluster.data().join("*.log").display());
+    StatusLine::new(10).follow(Box::pin(start_and_wait(cluster, timeout)), async || (None, line.clone())).await
+}
+
+async fn start_and_wait(cluster: &mut LocalCluster, timeout: Duration) -> Result<(), Failure> {
     let deadline = Instant::now() + timeout;
     let remaining = || deadline.saturating_duration_since(Instant::now());
     let groups: Vec<GroupId> = cluster.settings().groups().iter().map(|group| group.id).collect();

@@ -8,7 +8,7 @@
 //! | layer | modules |
 //! |---|---|
 //! | encoding and tables | [`wire`], [`table`], [`rng`], [`share`], [`planted`] |
-//! | basic types | [`ids`], [`time`], [`quorum`], [`durable`], [`format`](mod@format) |
+//! | basic types | [`ids`], [`time`], [`progress`], [`quorum`], [`durable`], [`format`](mod@format) |
 //! | data | [`model`]: accounts, transfers, keys, transactions; [`wal`]: the records of a replica's log |
 //! | data placement | [`placement`] |
 //! | messages | [`message`] |
@@ -21,6 +21,7 @@ pub mod message;
 pub mod model;
 pub mod placement;
 pub mod planted;
+pub mod progress;
 pub mod quorum;
 pub mod rng;
 pub mod share;

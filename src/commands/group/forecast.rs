@@ -4,11 +4,12 @@ use drachma_admin::group::{Forecast, MoveEstimate, Rebalance};
 use drachma_admin::shard;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::placement::layout::Layout;
+use drachma_protocol::progress::format_estimate;
 
+use crate::cli::Context;
 use crate::cli::exit::Failure;
 use crate::cli::moves::MoveOptions;
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::{Context, watch};
 
 /// From this share of transfers across groups on, locality is worth a hint.
 const MANY_ACROSS: f64 = 0.2;
@@ -42,7 +43,7 @@ pub(super) async fn show(context: &Context, rebalance: &Rebalance, options: &Mov
         map.owners.len(),
         if options.dry_run { "would move" } else { "will move" },
         output::bytes(routes.values().map(|route| route.bytes).fold(0, u64::saturating_add)),
-        watch::format_estimate(forecast.seconds.ceil() as u64)
+        format_estimate(forecast.seconds.ceil() as u64)
     ));
     output::remark(capacity(&forecast, &map.layout));
     if let moved @ 1.. = map.moved_account_count() {

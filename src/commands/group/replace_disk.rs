@@ -5,13 +5,15 @@ use std::time::Duration;
 use clap::Args;
 use drachma_admin::member::disk;
 use drachma_admin::{Admin, Error};
-use drachma_protocol::ids::{NodeId, ReplicaId};
-use drachma_protocol::message::operator::ReplaceDiskResult;
+use drachma_protocol::ids::{GroupId, NodeId, ReplicaId};
+use drachma_protocol::message::members::FollowerStatus;
+use drachma_protocol::message::operator::{ReplaceDiskDone, ReplaceDiskResult};
 use tokio::time::Instant;
 
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell};
+use crate::cli::watch::StatusLine;
 use crate::cli::{Context, advice, data_dir, settings_without_warnings};
 use crate::local::{DirectoryLock, LocalCluster, data};
 
@@ -27,7 +29,8 @@ pub(crate) struct ReplaceDiskArgs {
 
 /// How long the node may take to start.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The default timeout of the admission. It is long, because the node has to copy the whole state.
+/// The default timeout of an admission. It is long, because the node has to copy the whole state, and begins again if
+/// that copy has advanced.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Admits a node's new directory to each of its groups, one after the other.
@@ -59,11 +62,11 @@ pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globa
         ));
         return Ok(Exit::Done);
     }
-    let deadline = Instant::now() + globals.timeout.unwrap_or(ADMISSION_TIMEOUT);
+    let deadline = globals.timeout.map(|timeout| Instant::now() + timeout);
     let mut rows = Vec::new();
     for group in groups {
         let begun = Instant::now();
-        let admission = disk::admit(admin, group, args.node, deadline).await.map_err(advice::failure_after_retries)?;
+        let admission = admit(admin, group, args.node, deadline).await.map_err(advice::failure_after_retries)?;
         let state = if admission.end == ReplaceDiskResult::Already { "already a member" } else { "admitted" };
         rows.push(vec![
             Cell::text(group),
@@ -75,6 +78,39 @@ pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globa
     }
     output::print(context.format, &["group", "node", "state", "replica", "ms"], &rows)?;
     Ok(Exit::Done)
+}
+
+/// Admits the node to a group, and shows the progress of its copy meanwhile.
+async fn admit(
+    admin: &Admin,
+    group: GroupId,
+    node: NodeId,
+    deadline: Option<Instant>,
+) -> Result<ReplaceDiskDone, Error> {
+    let mut line = StatusLine::new(1);
+    let mut percent = 0;
+    loop {
+        let before = percent;
+        let end = deadline.unwrap_or_else(|| Instant::now() + ADMISSION_TIMEOUT);
+        let show_progress = async {
+            loop {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                if let Some((_, leader)) = admin.await_leader(group).await
+                    && let Some(copy) = FollowerStatus::copy_of(&leader.followers, node)
+                {
+                    percent = copy.percent;
+                    line.status(format!("{group}: {node} is {copy}"));
+                }
+            }
+        };
+        let result = tokio::select! {
+            result = disk::admit(admin, group, node, end) => result,
+            never = show_progress => never,
+        };
+        if result.is_ok() || deadline.is_some() || percent <= before {
+            return result;
+        }
+    }
 }
 
 /// Ensures that the node runs, if `up` has started its cluster here.

@@ -8,6 +8,7 @@ use drachma_actors::storage::{self, CheckReport, StorageError};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::version::supported_format;
+use crate::cli::watch::StatusLine;
 
 /// `drachma node disk`.
 #[derive(Clone, Debug, Subcommand)]
@@ -29,8 +30,10 @@ pub(crate) enum DiskCommand {
 /// # Errors
 /// Exit status 2 if the directory cannot be checked. The exit status is 1 if a file is damaged.
 pub(crate) fn disk(DiskCommand::Check { directory }: &DiskCommand, format: Format) -> Outcome {
+    let mut status_line = StatusLine::new(2);
+    let progress = move |done| status_line.advance(done, || "checking the files".to_owned());
     let CheckReport { bytes, damaged } =
-        storage::check(directory, supported_format()).map_err(|error| match error {
+        storage::check(directory, supported_format(), progress).map_err(|error| match error {
             StorageError::InUse { .. } => {
                 Failure::usage(error).hint("a running node checks its files itself; see `drachma cluster health`")
             }

@@ -64,7 +64,15 @@ impl JoiningNode<'_> {
         }
     }
 
+    fn other_restore(&self) -> Failure {
+        Failure::usage(format!("{} was restored for another cluster than the running one", self.directory().display()))
+            .hint("start the node with the configuration of that restore, or empty its directory to join this cluster")
+    }
+
     fn reason(&self) -> String {
+        if matches!(storage::restored(&self.directory(), self.node), Ok(Some(_))) {
+            return format!("{} is restored, and waits for `drachma cluster init`", self.node);
+        }
         let init =
             if self.is_founder() && self.settings.known_id().is_none() { " or for `drachma cluster init`" } else { "" };
         format!("{} has no data, and waits for its cluster{init}. If it has run before, mount its volume", self.node)
@@ -118,6 +126,10 @@ impl JoiningNode<'_> {
                 (Ok(found), None) => return Ok(Some((found, JoinMode::NewNode))),
                 (Ok(found), Some(state)) => {
                     let mode = state.on_cluster(found.client.cluster(), &found.survey.map);
+                    // Entering the cluster would delete the restore.
+                    if state.restored.is_some_and(|restored| restored.shape != found.settings.shape()) {
+                        return Err(self.other_restore());
+                    }
                     return Ok(Some((found, mode)));
                 }
                 // A founder keeps waiting after any error from a peer, because `cluster init` must still be able to

@@ -79,6 +79,7 @@ fn cluster(states: &[MemberState]) -> Health {
         votes: [VOTER, WITNESS].contains(&state),
         lag: 0,
         has_hole: false,
+        copy: None,
     };
     let replica = |(node, state)| SurveyedReplica { node, state, status: Some(status(state)), leader: None };
     let mut replicas: Vec<SurveyedReplica> = placed().map(replica).collect();

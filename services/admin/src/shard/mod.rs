@@ -12,7 +12,9 @@ use std::str::FromStr;
 
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::message::moves::{MoveAction, MoveOrder, OrderResult};
-use drachma_protocol::message::operator::{MovePhase, MoveStatus, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::operator::{
+    MovePhase, MoveStatus, NoArguments, OperatorAnswer, OperatorCall, RunningClosing,
+};
 pub use drachma_protocol::placement::event::MovePace;
 pub use drachma_protocol::placer::cancel_reason;
 use drachma_protocol::wire::codec::Nothing;
@@ -79,6 +81,16 @@ pub async fn moves(admin: &Admin) -> BTreeMap<(NodeId, GroupId), Vec<MoveStatus>
         Some((at, page.moves))
     };
     replicas.into_iter().zip(answers).filter_map(moves).collect()
+}
+
+/// The progress of a ledger's closing, while a leader adds up its postings. Only operators get it.
+pub async fn running_closing(admin: &Admin, ledger: u32) -> Option<RunningClosing> {
+    let replicas = admin.full_replicas(|_| true);
+    let answers = admin.ask_replicas(&replicas, OperatorCall::Moves(NoArguments {})).await;
+    answers.into_iter().find_map(|answer| {
+        let Ok(OperatorAnswer::Moves(page)) = answer else { return None };
+        page.running_closings.into_iter().find(|closing| closing.ledger == ledger)
+    })
 }
 
 /// How to stop a move.
