@@ -349,7 +349,7 @@ const (
 // A chart of accounts. An account belongs to the first line that selects it, and otherwise is `unassigned`.
 type Chart struct {
 	// The transfer code of closing entries, which move income and expenses to retained earnings. Reports that use the
-	// chart show them apart, so that they do not erase a period's profit.
+	// chart show them apart, so that they do not erase a period's profit. Each needs an `effective_at`.
 	ClosingCode int `json:"closing_code,omitzero"`
 	// The lines. One whose accounts all belong to an earlier one is refused.
 	Lines []ChartLine `json:"lines"`

@@ -103,6 +103,25 @@ async function checkLists(ledger, zone, entries) {
   await shoot(browser, `statement-${ledger}`);
 }
 
+/** Closing entries get a column of their own, and leave the year its profit. */
+async function checkClosingEntries() {
+  const ledger = 'CHF';
+  await cluster.expect([200, 201], 'PUT', `/ledgers/${ledger}`, { scale: 2 });
+  await cluster.command(`account create ${ACCOUNTS.join(' ')} --ledger ${ledger} --rule none`);
+  const lines = ACCOUNTS.map(label => ({ label, type: TYPES[label], match: label }));
+  await cluster.expect(200, 'PUT', `/ledgers/${ledger}/chart`, { lines, closing_code: 99 });
+  const transfers = [
+    ['bank', 'sales', '900.00', 1], ['rent', 'bank', '350.00', 1],
+    ['sales', 'owners', '900.00', 99], ['owners', 'rent', '350.00', 99],
+  ].map(([from, to, amount, code]) => ({ ledger, from, to, amount, code }));
+  await cluster.expect(201, 'POST', '/transactions', { effective_at: '2018-12-31', transfers }, 'year-end');
+  await cluster.command(`ledger close-period ${ledger} --before 2019-01-01 --yes`);
+  await browser.open(`${cluster.url}/#/ledgers/${ledger}?from=2018-01-01&to=2018-12-31`);
+  await browser.sees('th', /Closing entries/);
+  await browser.lists('.tree tbody tr:not(.type) td.sum', [550, 0, 550, 900, 350].map(shown));
+  await shoot(browser, 'report-closing-entries', { isWhole: true });
+}
+
 async function cleanUp() {
   await browser?.stop();
   await cluster.command('down').catch(() => {});
@@ -123,6 +142,7 @@ try {
     await checkLists(ledger, zone, entries);
     console.log(`ok ${MONTHS} months in ${zone} equal hledger's`);
   }
+  await checkClosingEntries();
   assert.match((await cluster.expect(400, 'GET', '/transactions?since=2018-04-01')).detail, /ambiguous/);
   assert.deepEqual(browser.complaints, [], 'the page has logged errors');
 } catch (error) {

@@ -69,19 +69,6 @@ impl Client {
         .await
     }
 
-    /// Whether the cluster was created for a restore that has not finished. Requests for its missing shards time out. A
-    /// group that does not respond in time does not count.
-    pub async fn awaits_restore(&self, deadline: Option<Duration>) -> bool {
-        let inner = &*self.inner;
-        let until = self.until(deadline);
-        let route = &inner.router.route([]);
-        let groups: BTreeSet<GroupId> = route.shards().owners.iter().copied().collect();
-        let accept = |answer| if let CutAnswer::AwaitsRestore(awaits) = answer { Some(awaits) } else { None };
-        let requests =
-            groups.iter().map(|group| ask(inner, route, *group, CutRequest::AwaitsRestore(Nothing {}), accept, until));
-        join_all(requests).await.iter().any(|answer| matches!(answer, Ok(true)))
-    }
-
     /// Whether an account will never get another posting or hold that is dated before `until`: that date has passed in
     /// its group, and no earlier transaction is in doubt there. A statement that is read after a `true` is final.
     ///

@@ -320,6 +320,7 @@ struct Inner {
     // The nodes that a session prefers.
     preferred_nodes: BTreeSet<NodeId>,
     cached_cut: changes::CachedCut,
+    report_progress: tokio::sync::watch::Sender<Option<f64>>,
 }
 
 /// The answer to a write.
@@ -395,6 +396,7 @@ impl Client {
             transactions: Batcher::default(),
             windows: SendWindows::default(),
             cached_cut: changes::CachedCut::default(),
+            report_progress: tokio::sync::watch::Sender::new(None),
             sequence: AtomicU64::new(1),
             deadline: options.deadline,
             preferred_nodes,

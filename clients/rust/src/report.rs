@@ -55,6 +55,12 @@ impl Client {
         }
     }
 
+    /// How far a running [report](Client::report) is in its pass over the postings, from 0 to 1. It is meant for a
+    /// progress bar: if this client and its clones run several, it is that of any one.
+    pub fn report_progress(&self) -> Option<f64> {
+        *self.inner.report_progress.borrow()
+    }
+
     /// A page of a ledger's named accounts, sorted by name. It takes one pass over all names, and needs a reader of the
     /// ledger.
     ///
@@ -102,6 +108,7 @@ async fn drive(inner: &Inner, mut reporter: Reporter, until: Option<Instant>) ->
                 answers.push(answer);
             }
             step = reporter.on_answers(answers)?;
+            inner.report_progress.send_replace(reporter.progress());
         }
         single::pause(&mut backoff, until).await;
         refresh_from_all_leaders(inner, until).await.map_err(ReportFailure::Status)?;

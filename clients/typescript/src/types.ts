@@ -351,7 +351,7 @@ export type ChangeType = "ledger_defined" | "ledger_updated" | "account_created"
 export interface Chart {
   /**
    * The transfer code of closing entries, which move income and expenses to retained earnings. Reports that use the
-   * chart show them apart, so that they do not erase a period's profit.
+   * chart show them apart, so that they do not erase a period's profit. Each needs an `effective_at`.
    */
   closing_code?: number;
   /** The lines. One whose accounts all belong to an earlier one is refused. */

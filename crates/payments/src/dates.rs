@@ -9,6 +9,8 @@ use crate::stored::VerifiedRecord;
 
 /// How far ahead a payment may be dated: a leap year.
 const AHEAD_LIMIT: Span = Span::from_millis(366 * 86_400_000);
+/// How far ahead a payment may be dated and still count as present, because callers' clocks differ.
+const CLOCK_TOLERANCE: Span = Span::from_millis(300_000);
 
 /// The instant of a payment's plain date. `zones` has those of the ledgers in which it moves money.
 pub(crate) fn resolve(
@@ -32,12 +34,17 @@ pub(crate) fn resolve(
 
 /// The refusal of a payment's effective date, if there is one. `original` is the record that its action refers to.
 pub(crate) fn refusal(payment: &Payment, original: Option<&VerifiedRecord>, now: Date) -> Option<Error> {
-    let effective_at = payment.effective_date()?;
+    let Some(effective_at) = payment.effective_date() else {
+        let Action::Reverse { .. } = payment.action else { return None };
+        let is_early = original?.committed_note()?.effective_at? > now + CLOCK_TOLERANCE;
+        return is_early
+            .then(|| invalid("the payment counts in the future; give its reversal the same effective date"));
+    };
     // Nodes refuse dates beyond the calendar, however wrong the caller's clock is.
     if effective_at > (now + AHEAD_LIMIT).min(Date::LAST) {
         Some(invalid("an effective date is at most a year ahead; check its year"))
     } else if reversed_date(payment, original).is_some_and(|paid_at| effective_at < paid_at) {
-        Some(invalid("a reversal cannot count before its payment does; give a later effective date, or none"))
+        Some(invalid("a reversal cannot count before its payment does; give a later effective date"))
     } else {
         None
     }

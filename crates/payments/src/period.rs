@@ -5,7 +5,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 use drachma_types::ids::{AccountId, TransferId};
 use drachma_types::model::{
-    Account, Chart, ClosingRequest, Key, LEDGERS_LIMIT, LineKey, LineSums, PeriodFence, Reason, Scan, Status,
+    Account, Chart, ClosingRequest, GroupBy, Key, LEDGERS_LIMIT, LineKey, LineSums, PeriodFence, Reason, Scan, Status,
     Transaction, UserName, Value,
 };
 use drachma_types::planted::{Bug, is_planted};
@@ -201,38 +201,61 @@ pub fn stored_closing(rows: &[(Key, Value)]) -> Result<Option<KeptClosing>, Erro
     rows.first().map(|(key, value)| KeptClosing::from_entry(key, value).ok_or_else(unreadable)).transpose()
 }
 
-/// Makes a report. For a closed period, it takes the chart of the first closing that covers the period, and works
-/// backward from that closing's totals. Otherwise it takes the current chart, and works backward from the accounts.
+/// Makes a report. A closed period has the chart of the first closing that covers it, and any other the current chart.
+///
+/// It finds the totals at the period's start and end, each from the nearest totals that are kept with its grouping, and
+/// reads only the postings in between. Without such totals, it works backward from the accounts. At most one of its
+/// sums reaches beyond the last closing, so the report still shows one cut.
 #[derive(Clone, Debug)]
 pub struct ReportMachine {
     ledger: Ledger,
     request: ReportRequest,
-    /// Whether its period was closed before anything else was read, and its chart is a kept one. A closing during the
-    /// report does not count, because the cut may lack an import that came before it.
+    /// The ledger's closing date, before anything else was read. A closing during the report does not count, because
+    /// the cut may lack an import that came before it.
+    closed: Date,
+    /// Whether its period is closed, and its chart is a kept one.
     is_final: bool,
     chart: Option<Chart>,
+    /// The totals of all postings before each of these dates.
+    totals: BTreeMap<Date, Lines>,
+    /// The dates for which it has not looked for the nearest closings yet.
+    unsearched: Vec<Date>,
     stage: ReportStage,
 }
 
 type Lines = BTreeMap<LineKey, LineSums>;
 
+/// The end of a period that has none.
+const NO_END: Date = Date(u64::MAX);
+
 /// What a [`ReportMachine`] waits for.
 #[derive(Clone, Debug)]
 enum ReportStage {
-    /// The closing date, a closing, the current chart, or the sums of the whole report.
+    /// The closing date, the closing with its chart, the current chart, or the sums of the whole report.
     WithoutTotals,
-    /// The postings between the period's end and the closing with these totals.
-    AfterPeriod(Lines),
-    /// The closing at the period's start, or else the period's postings. It has the totals at the period's end.
-    InPeriod(Lines),
+    /// The first closing with this date or a later one.
+    ClosingAfter(Date),
+    /// The next of the closings that lead up to this date.
+    ClosingBefore(Date),
+    /// The postings between a date with totals and one without.
+    Between { known: Date, wanted: Date },
     /// The closing date, which [`Bug::ClosingReadLast`] reads after these sums.
-    Summed(ReportSums),
+    Summed(Lines, bool),
 }
 
 impl ReportMachine {
     /// A report on a ledger.
     pub fn new(ledger: Ledger, request: ReportRequest) -> ReportMachine {
-        ReportMachine { ledger, request, is_final: false, chart: None, stage: ReportStage::WithoutTotals }
+        ReportMachine {
+            ledger,
+            request,
+            closed: Date(0),
+            is_final: false,
+            chart: None,
+            totals: BTreeMap::new(),
+            unsearched: Vec::new(),
+            stage: ReportStage::WithoutTotals,
+        }
     }
 
     /// The chart by which it groups, once it has read one.
@@ -249,19 +272,28 @@ impl ReportMachine {
         self.request.since.filter(|since| *since > Date(0))
     }
 
+    fn end(&self) -> Date {
+        self.request.until.unwrap_or(NO_END)
+    }
+
+    /// The dates at which it needs totals, in order.
+    fn boundaries(&self) -> impl Iterator<Item = Date> + use<> {
+        self.start().into_iter().chain([self.end()])
+    }
+
     fn request_closing(&self, since: Date) -> PeriodStep<Report> {
         Continue(PeriodQuestion::Scan(KeptClosing::first_since(self.ledger.number, since)))
     }
 
     fn without_closing(&mut self) -> Result<PeriodStep<Report>, Error> {
         if !self.request.needs_chart() {
-            return Ok(Continue(PeriodQuestion::Sums(self.sums()?)));
+            return self.begin_search(None);
         }
         self.is_final = false;
         Ok(Continue(PeriodQuestion::Keys(vec![Chart::key(self.ledger.number)])))
     }
 
-    fn on_closing(&mut self, closing: &KeptClosing) -> Result<PeriodStep<Report>, Error> {
+    fn on_covering_closing(&mut self, closing: &KeptClosing) -> Result<PeriodStep<Report>, Error> {
         if self.request.needs_chart() && closing.chart.is_none() {
             return Ok(self.request_closing(closing.next_date()));
         }
@@ -269,37 +301,101 @@ impl ReportMachine {
             return Ok(Continue(PeriodQuestion::Keys(vec![Chart::key(self.ledger.number)])));
         }
         self.chart.clone_from(&closing.chart);
-        let sums = self.sums()?;
-        let closed = Some(closing.fence.before);
-        let needs_earlier_postings = sums.balances || self.start().is_none();
-        let totals = if self.request.recompute { None } else { closing.totals(&sums) };
-        Ok(match totals {
-            Some(totals) if sums.until == closed => self.on_totals_at_end(totals),
-            Some(totals) if needs_earlier_postings => {
-                self.stage = ReportStage::AfterPeriod(totals);
-                Continue(PeriodQuestion::Sums(SumsRequest {
-                    since: sums.until,
-                    until: closed,
-                    balances: false,
-                    ..sums
-                }))
+        self.begin_search(Some(closing))
+    }
+
+    /// Begins to look for totals, now that the chart is known.
+    fn begin_search(&mut self, covering: Option<&KeptClosing>) -> Result<PeriodStep<Report>, Error> {
+        let ReportRequest { by, pattern, line, recompute, .. } = &self.request;
+        let may_be_kept = matches!(by, GroupBy::Chart | GroupBy::Code) && pattern.is_none() && line.is_none();
+        // Otherwise, working backward from the accounts reads no closed period either.
+        let reaches_closed_period = self.boundaries().any(|date| date <= self.closed);
+        if may_be_kept && reaches_closed_period && !recompute {
+            self.unsearched = self.boundaries().map(|date| date.min(self.closed)).collect();
+            if let Some(closing) = covering {
+                self.take_totals(closing)?;
             }
-            _ => Continue(PeriodQuestion::Sums(sums)),
-        })
-    }
-
-    fn on_totals_at_end(&mut self, end: Lines) -> PeriodStep<Report> {
-        let Some(start) = self.start() else { return self.finish(end, false) };
-        self.stage = ReportStage::InPeriod(end);
-        self.request_closing(start)
-    }
-
-    /// Finishes with the sums of the period, and the totals at its start.
-    fn finish_with_opening(&self, mut period: Lines, start: Lines) -> PeriodStep<Report> {
-        for (key, sums) in start {
-            period.entry(key).or_default().before = sums.during;
         }
-        self.finish(period, false)
+        self.search()
+    }
+
+    fn take_totals(&mut self, closing: &KeptClosing) -> Result<(), Error> {
+        if let Some(totals) = closing.totals(&self.sums()?) {
+            self.totals.insert(closing.fence.before, totals);
+        }
+        Ok(())
+    }
+
+    /// Looks for the closings around the next date, or else begins to read postings.
+    fn search(&mut self) -> Result<PeriodStep<Report>, Error> {
+        while let Some(date) = self.unsearched.pop() {
+            if !self.totals.contains_key(&date) {
+                self.stage = ReportStage::ClosingAfter(date);
+                return Ok(self.request_closing(date));
+            }
+        }
+        if self.totals.is_empty() || self.is_period_alone_cheaper() {
+            return Ok(Continue(PeriodQuestion::Sums(self.sums()?)));
+        }
+        self.request_missing_totals(false)
+    }
+
+    /// Takes a closing that was found for a date. `has_looked_back` says whether the scan began before that date.
+    fn on_nearby_closing(
+        &mut self,
+        rows: &[(Key, Value)],
+        date: Date,
+        has_looked_back: bool,
+    ) -> Result<PeriodStep<Report>, Error> {
+        let Some(closing) = stored_closing(rows)? else { return self.search() };
+        self.take_totals(&closing)?;
+        let found = closing.fence.before;
+        let scan = if found < date {
+            KeptClosing::first_since(self.ledger.number, closing.next_date())
+        } else if found > date && !has_looked_back {
+            KeptClosing::first_nearer(self.ledger.number, date, found)
+        } else {
+            return self.search();
+        };
+        self.stage = ReportStage::ClosingBefore(date);
+        Ok(Continue(PeriodQuestion::Scan(scan)))
+    }
+
+    /// The nearest date with totals.
+    fn nearest(&self, date: Date) -> Date {
+        self.totals.keys().copied().min_by_key(|known| known.0.abs_diff(date.0)).unwrap_or_default()
+    }
+
+    /// Whether it needs no balances, and its period is shorter than the ways from the nearest totals.
+    fn is_period_alone_cheaper(&self) -> bool {
+        let Some(start) = self.start() else { return false };
+        let ways = self.boundaries().map(|date| self.nearest(date).0.abs_diff(date.0)).fold(0, u64::saturating_add);
+        !self.request.balances && self.end().0.abs_diff(start.0) < ways
+    }
+
+    /// Requests the postings that lead to the next missing totals, or else finishes.
+    fn request_missing_totals(&mut self, has_ended: bool) -> Result<PeriodStep<Report>, Error> {
+        if let Some(wanted) = self.boundaries().find(|date| !self.totals.contains_key(date)) {
+            let known = self.nearest(wanted);
+            self.stage = ReportStage::Between { known, wanted };
+            let since = Some(known.min(wanted));
+            let until = Some(known.max(wanted)).filter(|until| *until != NO_END);
+            return Ok(Continue(PeriodQuestion::Sums(SumsRequest { since, until, balances: false, ..self.sums()? })));
+        }
+        let opening = self.start().map(|start| self.totals[&start].clone()).unwrap_or_default();
+        let mut lines = subtract(self.totals[&self.end()].clone(), &opening)?;
+        for (key, sums) in opening {
+            lines.entry(key).or_default().before = sums.during;
+        }
+        Ok(self.on_lines(lines, has_ended))
+    }
+
+    fn on_lines(&mut self, lines: Lines, has_ended: bool) -> PeriodStep<Report> {
+        if is_planted(Bug::ClosingReadLast) {
+            self.stage = ReportStage::Summed(lines, has_ended);
+            return read_definition(self.ledger.number);
+        }
+        self.finish(lines, has_ended)
     }
 
     fn finish(&self, lines: Lines, has_ended: bool) -> PeriodStep<Report> {
@@ -309,50 +405,47 @@ impl ReportMachine {
     }
 
     fn advance(&mut self, answer: PeriodAnswer) -> Result<PeriodStep<Report>, Error> {
-        Ok(match (std::mem::replace(&mut self.stage, ReportStage::WithoutTotals), answer) {
+        match (std::mem::replace(&mut self.stage, ReportStage::WithoutTotals), answer) {
             (stage, PeriodAnswer::Account(definition)) => {
-                let closed = closed_before(definition);
-                let until = self.request.until.unwrap_or(Date(u64::MAX));
-                self.is_final = closed > Date(0) && until <= closed;
+                self.closed = closed_before(definition);
+                self.is_final = self.closed > Date(0) && self.end() <= self.closed;
                 match stage {
-                    ReportStage::Summed(summed) => self.finish(summed.lines, summed.is_complete),
-                    _ if self.is_final => self.request_closing(until),
-                    _ => self.without_closing()?,
+                    ReportStage::Summed(lines, has_ended) => Ok(self.finish(lines, has_ended)),
+                    _ if self.is_final => Ok(self.request_closing(self.end())),
+                    _ => self.without_closing(),
                 }
             }
-            (ReportStage::AfterPeriod(totals), PeriodAnswer::Sums(later)) => {
-                self.on_totals_at_end(subtract(totals, &later.lines)?)
-            }
-            (ReportStage::InPeriod(end), PeriodAnswer::Scanned(rows)) => {
-                let sums = self.sums()?;
-                if let Some(closing) = stored_closing(&rows)?
-                    && sums.since == Some(closing.fence.before)
-                    && let Some(start) = closing.totals(&sums)
-                {
-                    return Ok(self.finish_with_opening(subtract(end, &start)?, start));
-                }
-                self.stage = ReportStage::InPeriod(end);
-                Continue(PeriodQuestion::Sums(SumsRequest { balances: false, ..sums }))
-            }
-            (ReportStage::InPeriod(end), PeriodAnswer::Sums(period)) => {
-                let start = subtract(end, &period.lines)?;
-                self.finish_with_opening(period.lines, start)
-            }
-            (_, PeriodAnswer::Scanned(rows)) => match stored_closing(&rows)? {
-                Some(closing) => self.on_closing(&closing)?,
-                None => self.without_closing()?,
+            (ReportStage::WithoutTotals, PeriodAnswer::Scanned(rows)) => match stored_closing(&rows)? {
+                Some(closing) => self.on_covering_closing(&closing),
+                None => self.without_closing(),
             },
             (ReportStage::WithoutTotals, PeriodAnswer::Keys(values)) => {
                 self.chart = stored_chart(values.iter().flatten().next())?;
-                Continue(PeriodQuestion::Sums(self.sums()?))
+                self.begin_search(None)
             }
-            (_, PeriodAnswer::Sums(summed)) if is_planted(Bug::ClosingReadLast) => {
-                self.stage = ReportStage::Summed(summed);
-                read_definition(self.ledger.number)
+            (ReportStage::WithoutTotals, PeriodAnswer::Sums(summed)) => {
+                Ok(self.on_lines(summed.lines, summed.is_complete))
             }
-            (_, PeriodAnswer::Sums(summed)) => self.finish(summed.lines, summed.is_complete),
-            _ => return Err(UNKNOWN),
-        })
+            (ReportStage::ClosingAfter(date), PeriodAnswer::Scanned(rows)) => {
+                self.on_nearby_closing(&rows, date, false)
+            }
+            (ReportStage::ClosingBefore(date), PeriodAnswer::Scanned(rows)) => {
+                self.on_nearby_closing(&rows, date, true)
+            }
+            (ReportStage::Between { known, wanted }, PeriodAnswer::Sums(between)) => {
+                let mut totals = self.totals[&known].clone();
+                if known < wanted {
+                    for (key, sums) in between.lines {
+                        *totals.entry(key).or_default() += sums;
+                    }
+                } else {
+                    totals = subtract(totals, &between.lines)?;
+                }
+                self.totals.insert(wanted, totals);
+                self.request_missing_totals(between.is_complete)
+            }
+            _ => Err(UNKNOWN),
+        }
     }
 }
 
@@ -372,8 +465,8 @@ impl PeriodMachine for ReportMachine {
     type Output = Report;
 
     fn begin(&mut self) -> PeriodStep<Report> {
-        let may_be_closed = self.request.until.is_some() && self.ledger.name.is_some();
-        if may_be_closed {
+        let has_dates = self.start().is_some() || self.request.until.is_some();
+        if has_dates && self.ledger.name.is_some() {
             return read_definition(self.ledger.number);
         }
         self.without_closing().unwrap_or_else(|error| Break(Err(error)))

@@ -93,6 +93,12 @@ fn requires_name(account: AccountId) -> bool {
     )
 }
 
+/// Whether a transaction is only allowed while an account is missing. It must be retried instead of waiting, because a
+/// waiting operation is not checked again, and another one may create the account first.
+pub(super) fn must_not_wait(transaction: &Transaction, by: &Grant) -> bool {
+    !by.has(Control) && transaction.updates().any(|update| update.metadata)
+}
+
 /// The home of a name, if it is a numbered account, whose ledger cannot be derived from the name.
 fn raw_home(name: &TxnName) -> Option<AccountId> {
     name.home().filter(|home| !home.is_named())

@@ -60,7 +60,7 @@ impl CreateArgs {
                 let account = account_name(word).map_err(Failure::usage)?;
                 accounts.push(Create { ledger: ledger.clone().into(), account, rule, code, history: !no_history });
             }
-            return Ok(Action::connected(Requires::Data, async move |context, _| {
+            return Ok(Action::connected(Requires::Nothing, async move |context, _| {
                 create_named(context, &accounts).await
             }));
         }
@@ -75,7 +75,7 @@ impl CreateArgs {
                 ..NewAccount::default()
             });
         }
-        Ok(Action::connected(Requires::Data, async move |context, _| create_numbered(context, &accounts).await))
+        Ok(Action::connected(Requires::Nothing, async move |context, _| create_numbered(context, &accounts).await))
     }
 }
 

@@ -44,27 +44,27 @@ impl AccountCommand {
             AccountCommand::Create(args) => args.action()?,
             AccountCommand::Show(args) => args.action()?,
             AccountCommand::List(args) => {
-                Action::connected(Requires::Data, async move |context, _| list::list(context, &args).await)
+                Action::connected(Requires::Nothing, async move |context, _| list::list(context, &args).await)
             }
             AccountCommand::Statement(args) => {
-                Action::connected(Requires::Data, async move |context, _| statement::statement(context, &args).await)
+                Action::connected(Requires::Nothing, async move |context, _| statement::statement(context, &args).await)
             }
             AccountCommand::Holds(args) => {
-                Action::connected(Requires::Data, async move |context, _| holds::holds(context, &args).await)
+                Action::connected(Requires::Nothing, async move |context, _| holds::holds(context, &args).await)
             }
             AccountCommand::Update(args) => args.action()?,
             AccountCommand::Updates(args) => {
-                Action::connected(Requires::Data, async move |context, _| statement::updates(context, &args).await)
+                Action::connected(Requires::Nothing, async move |context, _| statement::updates(context, &args).await)
             }
-            AccountCommand::Close(args) => {
-                Action::connected(Requires::Data, async move |context, _| update::set_closed(context, args, true).await)
-            }
-            AccountCommand::Open(args) => Action::connected(Requires::Data, async move |context, _| {
+            AccountCommand::Close(args) => Action::connected(Requires::Nothing, async move |context, _| {
+                update::set_closed(context, args, true).await
+            }),
+            AccountCommand::Open(args) => Action::connected(Requires::Nothing, async move |context, _| {
                 update::set_closed(context, args, false).await
             }),
             AccountCommand::Move(args) => {
                 args.ledger.check(&args.accounts).map_err(Failure::usage)?;
-                Action::connected(Requires::OperatorAndData, async move |context, _| {
+                Action::connected(Requires::Operator, async move |context, _| {
                     moves::move_accounts(context, &args).await
                 })
             }

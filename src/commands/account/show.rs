@@ -40,7 +40,7 @@ pub(crate) struct ShowArgs {
 impl ShowArgs {
     pub(super) fn action(self) -> Result<Action, Failure> {
         let target = self.ledger.target(&self.account).map_err(Failure::usage)?;
-        Ok(Action::connected(Requires::Data, async move |context, _| show(context, target, self.metadata).await))
+        Ok(Action::connected(Requires::Nothing, async move |context, _| show(context, target, self.metadata).await))
     }
 }
 

@@ -7,6 +7,7 @@ use drachma_http::json::responses::{Entry, Statement, TermsChange};
 use serde_json::json;
 
 use crate::cli::advice::IMPORTED_LATER;
+use crate::cli::dates::DatesArg;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::tables::{self, Column};
@@ -77,22 +78,22 @@ impl HistoryArgs {
 pub(crate) struct StatementArgs {
     #[command(flatten)]
     history: HistoryArgs,
-    /// Select and sort by effective dates; the period may have up to 100,000 entries
-    #[arg(long)]
-    effective: bool,
+    #[command(flatten)]
+    dates: DatesArg,
 }
 
 /// Shows the opening and closing balance of a period, and then a page of its entries.
 ///
 /// Exit status 1 if the account does not exist, 2 if the page is invalid, 3 if a group does not respond in time.
-pub(super) async fn statement(context: &Context, StatementArgs { history, effective }: &StatementArgs) -> Outcome {
+pub(super) async fn statement(context: &Context, StatementArgs { history, dates }: &StatementArgs) -> Outcome {
     let calendar = context
         .books
         .calendar_of_request(&history.ledger, &[history.since, history.until], Some(context.timeout))
         .await?;
-    let period = history.period(&calendar, *effective);
+    let is_effective = dates.is_effective();
+    let period = history.period(&calendar, is_effective);
     let statement = read(context, history, period, history.limit).await?;
-    if statement.page.rows.is_empty() && history.from.is_none() && history.until.is_some() && !effective {
+    if statement.page.rows.is_empty() && history.from.is_none() && history.until.is_some() && !is_effective {
         let by_effective_dates = read(context, history, history.period(&calendar, true), 1).await;
         if by_effective_dates.is_ok_and(|other| !other.page.rows.is_empty()) {
             output::remark(IMPORTED_LATER);

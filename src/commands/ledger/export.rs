@@ -7,11 +7,15 @@ use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use drachma_backup::export::{Destination, FileFormat};
 use drachma_formats::json::Table;
+use drachma_protocol::time::DateBasis;
 
 use super::source::SourceArgs;
 use crate::cli::Context;
 use crate::cli::exit::{Exit, Outcome};
 use crate::cli::output::{self, Format};
+
+/// An export shows the state that the books had, which no late booking changes.
+pub(super) const DEFAULT_DATES: DateBasis = DateBasis::Posted;
 
 /// `drachma ledger export`.
 #[derive(Args, Clone, Debug)]
@@ -33,7 +37,7 @@ pub(crate) struct ExportArgs {
 /// is damaged or a right is missing; 3 if a group does not respond in time; 130 if it is interrupted.
 pub(crate) async fn export(context: Option<&Context>, args: &ExportArgs, format: Format) -> Outcome {
     let destination = Destination::new(&args.directory)?;
-    let as_of = args.source.as_of(context, None).await?;
+    let as_of = args.source.as_of(context, None, DEFAULT_DATES).await?;
     let summary =
         args.source.input.read(context, as_of, async |source| source.export(&destination, args.format).await).await?;
     output::print(format, &summary.headers, &summary.rows)?;

@@ -75,8 +75,8 @@ pub(crate) enum LedgerCommand {
 impl LedgerCommand {
     pub(crate) fn action(self) -> Result<Action, Failure> {
         match &self {
-            LedgerCommand::TrialBalance(args) => args.source.check()?,
-            LedgerCommand::Export(args) => args.source.check()?,
+            LedgerCommand::TrialBalance(args) => args.source.check(trial_balance::DEFAULT_DATES)?,
+            LedgerCommand::Export(args) => args.source.check(export::DEFAULT_DATES)?,
             _ => {}
         }
         Ok(match self {
@@ -89,10 +89,18 @@ impl LedgerCommand {
             LedgerCommand::Export(args) if args.source.input.backup.is_some() => {
                 Action::standalone(move |globals| block_on(export::export(None, &args, globals.output)))
             }
-            command => Action::connected(Requires::Data, async move |context, globals| {
+            command => Action::connected(Requires::Nothing, async move |context, globals| {
                 ledger(context, &command, globals).await
             }),
         })
+    }
+}
+
+/// Whether a ledger exists, and has no time zone yet.
+async fn lacks_time_zone(context: &Context, name: &LedgerName) -> Result<bool, Failure> {
+    match context.books.has_time_zone(&name.clone().into(), Some(context.timeout)).await {
+        Err(error) if error.code() == Some(Code::NoSuchLedger) => Ok(false),
+        result => Ok(!result?),
     }
 }
 
@@ -100,13 +108,6 @@ impl LedgerCommand {
 async fn confirm_late_time_zone(context: &Context, name: &LedgerName, calendar: &Calendar) -> Result<(), Failure> {
     let ledger = LedgerRef::Name(name.clone());
     let timeout = Some(context.timeout);
-    let has_time_zone = match context.books.has_time_zone(&ledger, timeout).await {
-        Err(error) if error.code() == Some(Code::NoSuchLedger) => return Ok(()),
-        result => result?,
-    };
-    if has_time_zone || *calendar == Calendar::default() {
-        return Ok(());
-    }
     output::remark("Transfers keep their instants, so some may fall in another day or month, also in closed periods");
     if let Some(closed) = context.books.closed_before(&ledger, timeout).await? {
         output::remark(format!("{name} stays closed before {}", calendar.show(closed)));
@@ -125,9 +126,14 @@ pub(crate) async fn ledger(context: &Context, command: &LedgerCommand, globals: 
     match command {
         LedgerCommand::Define { name, number, scale, time_zone, yes } => {
             if let Some(calendar) = time_zone
-                && !*yes
+                && lacks_time_zone(context, name).await?
             {
-                confirm_late_time_zone(context, name, calendar).await?;
+                // A definition that differs must change nothing.
+                books.define_in_zone(name, *scale, *number, None, timeout).await?;
+                if !*yes && *calendar != Calendar::default() {
+                    confirm_late_time_zone(context, name, calendar).await?;
+                }
+                books.set_time_zone(name, calendar, timeout).await?;
             }
             let defined = books.define_in_zone(name, *scale, *number, time_zone.as_ref(), timeout).await?;
             let calendar = books.calendar(&name.clone().into(), timeout).await?;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use drachma_admin::{count, shard};
 use drachma_backup::export::{AsOf, FileFormat};
 use drachma_client::books::{
     AccountType, Calendar, Chart, Code, Date, DateBasis, Error, Figures, GivenDate, GroupBy, LedgerName, LedgerRef,
@@ -18,9 +19,11 @@ use drachma_protocol::model::Total;
 
 use super::export::{file_format, print_as};
 use super::source::BackupSourceArgs;
+use crate::cli::dates::DatesArg;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell, Format};
+use crate::cli::watch::StatusLine;
 use crate::cli::{Context, confirm, text};
 
 /// How long a cluster may compute a report, unless `--timeout` is given.
@@ -38,7 +41,7 @@ pub(crate) const CHART_HELP: &str = r#"The file has up to 200 lines. An account 
   {"lines": [{"label": "Deposits", "type": "liability", "match": "customer:*"},
              {"label": "Fees", "type": "income", "code": 2}]}
 The types are asset, liability, equity, income and expense. With "closing_code": 99 beside "lines", transfers with that
-code are closing entries: they change balances, but not a period's profit."#;
+code and an effective date are closing entries: they change balances, but not a period's profit."#;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum GroupByArg {
@@ -48,14 +51,6 @@ enum GroupByArg {
     Name,
     /// The codes of accounts
     Code,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
-enum DatesArg {
-    /// Its effective date, or without one the date of its posting
-    Effective,
-    /// The date of its posting
-    Posted,
 }
 
 /// `drachma ledger report`.
@@ -82,12 +77,8 @@ pub(crate) struct ReportArgs {
     /// The end of the period, exclusive
     #[arg(long, value_name = "DATE", value_parser = date::parse_given)]
     until: Option<GivenDate>,
-    /// Which date of a transfer counts
-    #[arg(long, value_enum, default_value = "effective")]
+    #[command(flatten)]
     dates: DatesArg,
-    /// The same as --dates effective, as in other commands
-    #[arg(long, hide = true, overrides_with = "dates")]
-    effective: bool,
     /// Leave out opening and closing amounts; a cluster then reads only the period's transfers
     #[arg(long)]
     no_balances: bool,
@@ -135,11 +126,7 @@ impl ReportArgs {
             line: self.line.clone(),
             since: self.since.map(|since| calendar.resolve(since)),
             until: self.until.map(|until| calendar.resolve(until)),
-            dates: if self.effective || self.dates == DatesArg::Effective {
-                DateBasis::Effective
-            } else {
-                DateBasis::Posted
-            },
+            dates: self.dates.given().unwrap_or(DateBasis::Effective),
             balances: !self.no_balances,
             recompute: self.recompute,
         })
@@ -261,7 +248,8 @@ async fn of_cluster(
     // Check with the short timeout that all groups are up, so that an outage does not take the report's timeout to
     // show.
     context.client.cut(None, Some(context.timeout)).await.map_err(Error::from)?;
-    let found = match context.books.report(ledger, request, timeout.or(Some(REPORT_TIMEOUT))).await {
+    let report = Box::pin(context.books.report(ledger, request, timeout.or(Some(REPORT_TIMEOUT))));
+    let found = match follow_report(context, report).await {
         Err(error) if error.code() == Some(Code::TooManyLines) => {
             output::remark("The report has more than 10,000 lines, so it is computed from the whole change stream");
             return Ok(None);
@@ -275,6 +263,26 @@ async fn of_cluster(
         found => found?,
     };
     Ok(Some(found))
+}
+
+/// Shows the progress of a report that this command computes.
+async fn follow_report<T>(context: &Context, work: impl Future<Output = T>) -> T {
+    StatusLine::new(2)
+        .follow(work, async || (context.client.report_progress(), "adding up the ledger".to_owned()))
+        .await
+}
+
+/// Shows the progress of a closing that the cluster computes.
+async fn follow_closing<T>(context: &Context, ledger: u32, work: impl Future<Output = T>) -> T {
+    let admin = context.admin();
+    let progress = async || match shard::running_closing(&admin, ledger).await {
+        Some(closing) => {
+            let later = count(u64::from(closing.totals_left.saturating_sub(1)), "more total");
+            (Some(f64::from(closing.millionths) / 1e6), format!("adding up the period, and then {later}"))
+        }
+        None => (None, "closing the period".to_owned()),
+    };
+    StatusLine::new(2).follow(work, progress).await
 }
 
 fn read_chart(path: &Path) -> Result<Chart, Failure> {
@@ -300,7 +308,7 @@ pub(super) async fn chart(context: &Context, name: &LedgerName, file: Option<&Pa
         return Ok(output::json_line(&reports::Chart::from(&chart))?);
     }
     if let Some(code) = chart.closing_code() {
-        output::remark(format!("Transfers with the code {code} are closing entries"));
+        output::remark(format!("Transfers with the code {code} and an effective date are closing entries"));
     }
     let rows = chart.lines().iter().map(|line| {
         let pattern = line.selector.pattern.as_ref();
@@ -341,7 +349,8 @@ pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, glob
     if *dry_run || (!yes && Some(before) > books.closed_before(&ledger, timeout).await?) {
         // An outage must not take the long timeout to show.
         context.client.cut(None, timeout).await.map_err(Error::from)?;
-        let (request, report) = books.preview_closing(&ledger, before, long_timeout).await?;
+        let preview = Box::pin(books.preview_closing(&ledger, before, long_timeout));
+        let (request, report) = follow_report(context, preview).await?;
         if request.by == GroupBy::Chart && report.all.closing_entries.is_none() {
             output::remark(
                 "hint: the chart that this closing keeps has no closing_code. If the period has closing entries, set \
@@ -372,7 +381,9 @@ pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, glob
         && context.client.cut(None, timeout).await.is_ok()
     {
         output::remark("Waiting for the cluster to add up the period");
-        closing = books.close_period(&ledger, before, long_timeout).await.map(|_| true);
+        let number = books.ledger(&ledger, timeout).await?.number;
+        let wait = Box::pin(books.close_period(&ledger, before, long_timeout));
+        closing = follow_closing(context, number, wait).await.map(|_| true);
     }
     let is_new = closing.map_err(|error| match error {
         Error::Unknown(_) => Failure::unavailable("the closing has not finished yet").hint(format!(

@@ -6,13 +6,14 @@ use clap::Args;
 use drachma_backup::Backup;
 use drachma_backup::export::{AsOf, ExportError, ExportSource};
 use drachma_client::ChangesError;
-use drachma_client::books::{Calendar, GivenDate, LedgerRef};
+use drachma_client::books::{Calendar, DateBasis, GivenDate, LedgerRef};
 use drachma_formats::date;
 use drachma_protocol::stream::ChangeCursor;
 
 use crate::cli::accounts::not_in_backup;
 use crate::cli::advice::IMPORTED_LATER;
 use crate::cli::backups::{warn_of_late_postings, with_interruptible_progress};
+use crate::cli::dates::DatesArg;
 use crate::cli::exit::Failure;
 use crate::cli::{Context, output, rights};
 
@@ -20,14 +21,14 @@ const NO_SOURCE: &str = "there is no cluster to read; name a backup with --backu
 
 /// The moment and the source of a report.
 #[derive(Args, Clone, Debug)]
+#[command(mut_group("DatesArg", |group| group.requires("at")))]
 pub(crate) struct SourceArgs {
     /// Count only changes dated before this: 2026-11-01, today, 2h (ago) [default: now, or the end of the backup]
     #[arg(long, value_name = "DATE", value_parser = date::parse_given)]
     at: Option<GivenDate>,
-    /// Compare --at with each transfer's effective date, if it has one, whenever it was posted
-    #[arg(long, requires = "at")]
-    effective: bool,
-    /// Count only changes before this cursor of the change stream; with --at, it needs --effective
+    #[command(flatten)]
+    dates: DatesArg,
+    /// Count only changes before this cursor of the change stream; with --at, it needs effective dates
     #[arg(long)]
     cursor: Option<ChangeCursor>,
     #[command(flatten)]
@@ -46,23 +47,32 @@ pub(crate) struct BackupSourceArgs {
 }
 
 impl SourceArgs {
-    /// Fails if the options contradict each other.
-    pub(super) fn check(&self) -> Result<(), Failure> {
-        if self.at.is_some() && self.cursor.is_some() && !self.effective {
-            return Err(Failure::usage("--at cannot be used with --cursor, except with --effective"));
+    fn is_effective(&self, default: DateBasis) -> bool {
+        self.dates.given().unwrap_or(default) == DateBasis::Effective
+    }
+
+    /// Fails if the options contradict each other. `default` is the command's kind of date.
+    pub(super) fn check(&self, default: DateBasis) -> Result<(), Failure> {
+        if self.at.is_some() && self.cursor.is_some() && !self.is_effective(default) {
+            return Err(Failure::usage("--at cannot be used with --cursor, except with --dates effective"));
         }
         Ok(())
     }
 
     /// The moment that the options select in one ledger, or in all.
-    pub(super) async fn as_of(&self, context: Option<&Context>, ledger: Option<&LedgerRef>) -> Result<AsOf, Failure> {
+    pub(super) async fn as_of(
+        &self,
+        context: Option<&Context>,
+        ledger: Option<&LedgerRef>,
+        default: DateBasis,
+    ) -> Result<AsOf, Failure> {
         let Some(given) = self.at else { return Ok(AsOf::Cursor(self.cursor)) };
         let at = match (given.instant(), context) {
             (Some(at), _) => at,
             (None, Some(context)) => context.books.instant(ledger, given, Some(context.timeout)).await?,
             (None, None) => self.input.calendar(ledger, true).await?.resolve(given),
         };
-        Ok(if self.effective { AsOf::Effective(at, self.cursor) } else { AsOf::Date(at) })
+        Ok(if self.is_effective(default) { AsOf::Effective(at, self.cursor) } else { AsOf::Date(at) })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use drachma_backup::export::{AsOf, FileFormat};
-use drachma_client::books::{LedgerRef, Sums, TrialBalance};
+use drachma_client::books::{DateBasis, LedgerRef, Sums, TrialBalance};
 use drachma_formats::date;
 use drachma_formats::json::Table;
 use drachma_http::json::responses;
@@ -13,6 +13,9 @@ use super::source::SourceArgs;
 use crate::cli::Context;
 use crate::cli::exit::Outcome;
 use crate::cli::output::{self, Cell, Format};
+
+/// A trial balance must agree with the reports of its date.
+pub(super) const DEFAULT_DATES: DateBasis = DateBasis::Effective;
 
 /// `drachma ledger trial-balance`.
 #[derive(Args, Clone, Debug)]
@@ -33,7 +36,7 @@ pub(crate) struct TrialBalanceArgs {
 /// Exit status 1 if debits and credits differ, 3 if a group does not respond in time.
 pub(crate) async fn trial_balance(context: Option<&Context>, args: &TrialBalanceArgs, format: Format) -> Outcome {
     let ledger = args.ledger.clone().unwrap_or(LedgerRef::Number(1));
-    let as_of = args.source.as_of(context, Some(&ledger)).await?;
+    let as_of = args.source.as_of(context, Some(&ledger), DEFAULT_DATES).await?;
     let found = match (context, as_of) {
         (Some(context), AsOf::Cursor(None)) => context.books.trial_balance(&ledger, Some(context.timeout)).await?,
         (_, as_of) => {

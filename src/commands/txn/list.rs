@@ -12,6 +12,7 @@ use drachma_protocol::time::Date;
 use serde_json::{Value, json};
 
 use crate::cli::action::{Action, Requires};
+use crate::cli::dates::DatesArg;
 use crate::cli::exit::{Failure, Outcome};
 use crate::cli::output::{self, Format};
 use crate::cli::tables::Column;
@@ -74,9 +75,8 @@ pub(crate) struct ListArgs {
     /// End date, exclusive
     #[arg(long, value_name = "DATE", value_parser = date::parse_given)]
     until: Option<GivenDate>,
-    /// Select the period by effective dates
-    #[arg(long)]
-    effective: bool,
+    #[command(flatten)]
+    dates: DatesArg,
     /// Continue from the cursor that the previous page printed; it contains the conditions
     #[arg(long, value_name = "CURSOR")]
     from: Option<String>,
@@ -95,7 +95,7 @@ enum OutcomeArg {
 impl ListArgs {
     pub(super) fn action(self) -> Result<Action, Failure> {
         let filter = self.filter()?;
-        Ok(Action::connected(Requires::Data, async move |context, _| list(context, &self, &filter).await))
+        Ok(Action::connected(Requires::Nothing, async move |context, _| list(context, &self, &filter).await))
     }
 
     /// The filter without its period, which may need a time zone.
@@ -113,7 +113,7 @@ impl ListArgs {
             metadata: payment::metadata(&self.metadata)?,
             since: None,
             until: None,
-            effective: self.effective,
+            effective: self.dates.is_effective(),
             min_amount: self.amount.or(self.min_amount),
             max_amount: self.amount.or(self.max_amount),
         })
@@ -127,7 +127,10 @@ impl ListArgs {
             (self.text.is_some(), "--text matches a whole name, reference or metadata value, not a part of one"),
             (self.text.is_some() && self.account.is_none(), "to search by an account, use --ledger and --account"),
             (is_exact, "--reference and --metadata match exactly; --text ignores the case of letters"),
-            (self.until.is_some() && !self.effective, "if the history was imported later, add --effective"),
+            (
+                self.until.is_some() && !self.dates.is_effective(),
+                "if the history was imported later, add --dates effective",
+            ),
         ];
         hints.into_iter().filter_map(|(applies, hint)| applies.then_some(hint))
     }
@@ -147,7 +150,7 @@ async fn list(context: &Context, args: &ListArgs, filter: &TransactionFilter) ->
     let [since, until] = period.map(|date| date.map(|date| calendar.resolve(date)));
     let filter = &TransactionFilter { since, until, ..filter.clone() };
     if period != [None, None] && context.format == Format::Table {
-        let dates = if args.effective { DateBasis::Effective } else { DateBasis::Posted };
+        let dates = args.dates.given().unwrap_or(DateBasis::Posted);
         output::remark(text::period(dates, &calendar, since, until));
     }
     let mut found = Vec::new();

@@ -39,7 +39,7 @@ impl TxnCommand {
     pub(crate) fn action(self) -> Result<Action, Failure> {
         Ok(match self {
             TxnCommand::Run(args) => {
-                Action::connected(Requires::Data, async move |context, _| run::run(context, &args).await)
+                Action::connected(Requires::Nothing, async move |context, _| run::run(context, &args).await)
             }
             TxnCommand::Show(selection) => selection.show()?,
             TxnCommand::List(args) => args.action()?,

@@ -91,7 +91,7 @@ impl TxnSelectorArgs {
 
     pub(super) fn show(self) -> Result<Action, Failure> {
         let selected = self.selected()?;
-        Ok(Action::connected(Requires::Data, async move |context, _| match selected {
+        Ok(Action::connected(Requires::Nothing, async move |context, _| match selected {
             TxnSelector::Name(name) => show(context, &name).await,
             TxnSelector::Id(id, Some(owner)) => by_id::show(context, id, &owner).await,
             TxnSelector::Id(id, None) => by_id::search(context, id).await,
@@ -106,11 +106,11 @@ impl TxnSelectorArgs {
         }
         match self.selected()? {
             TxnSelector::Name(name) => {
-                Ok(Action::connected(Requires::Data, async move |context, _| cancel(context, &name).await))
+                Ok(Action::connected(Requires::Nothing, async move |context, _| cancel(context, &name).await))
             }
-            TxnSelector::Id(id, Some(owner)) => {
-                Ok(Action::connected(Requires::Data, async move |context, _| by_id::cancel(context, id, &owner).await))
-            }
+            TxnSelector::Id(id, Some(owner)) => Ok(Action::connected(Requires::Nothing, async move |context, _| {
+                by_id::cancel(context, id, &owner).await
+            })),
             TxnSelector::Id(_, None) => Err(Failure::usage("an id belongs to an account or a key")
                 .hint("add --account with the debit account, or --key with the first key")),
         }
@@ -138,7 +138,9 @@ async fn show(context: &Context, name: &TxnName) -> Outcome {
     let has_transfers = !details.receipt.transfers.is_empty();
     let ledger = details.receipt.transfers.first().map(|line| LedgerRef::from(&line.ledger));
     let transaction = Transaction::from(details);
-    if let (Some(ledger), Format::Table) = (&ledger, context.format) {
+    if let Some(ledger) = &ledger
+        && context.format == Format::Table
+    {
         // Times show their offset, so the outcome is worth printing even if the zone cannot be read.
         let calendar = context.books.calendar(ledger, Some(context.timeout)).await.unwrap_or_default();
         let row = text::in_local_time(json!(transaction), &calendar);

@@ -97,7 +97,7 @@ fn cursors_of_lost_changes_are_refused(cluster: &mut TestCluster, api: &Api) {
         cluster.assert_cli(2, &line, "old disks");
     }
     cluster.run_cli(0, "backup again");
-    for command in ["changes --backup again --from", "backup restore again --prepare new.toml --cursor"] {
+    for command in ["changes --backup again --from", "backup restore again --prepare again.toml --cursor"] {
         cluster.assert_cli(2, &format!("{command} {}", lost[0]), "old disks");
     }
 
@@ -142,10 +142,14 @@ fn an_unreadable_transaction_is_reported_and_can_be_skipped() {
 
 #[test]
 fn a_cursor_beyond_the_restored_cut_is_refused() {
-    let [cut, beyond] = [10, 11].map(|timestamp| ChangeCursor::before(ClusterId(7), Timestamp(timestamp)));
-    let users = "[[user]]\nname = 'owner'\nroles = ['operator', 'admin']";
-    let restore = format!("[restore]\nusers = {users:?}\ncut = \"{cut}\"\nancestors = []\nnonce = \"a\"\n");
-    let cluster = TestCluster::with_http("http-diverged", &(configuration(1, &[&[1], &[1]]) + &restore));
+    let old = TestCluster::with_http("http-ancestor", &configuration(1, &[&[1], &[1]]));
+    old.run_cli(0, "backup saved");
+    old.scratch.file("shape.toml", &configuration(1, &[&[1], &[1]]));
+    old.scratch.run_line(0, "--config shape.toml backup restore saved --prepare new.toml");
+    let prepared = std::fs::read_to_string(old.scratch.path("new.toml")).unwrap();
+    let cluster = TestCluster::restored_with_http("http-diverged", &prepared, &old.scratch.path("saved"));
+    let source = cluster.local.settings().restore_source().unwrap();
+    let [cut, beyond] = [0, 1].map(|later| ChangeCursor::before(source.cluster, Timestamp(source.cut.0 + later)));
     let resumed = ChangeCursor { cluster: cluster.client.cluster(), ..cut };
     Api::new(&cluster)
         .get(&format!("/v1/changes?from={beyond}"))
@@ -364,9 +368,6 @@ fn a_flood_of_key_changes_costs_no_other_tenant_its_stream_or_its_restore_point(
     cluster.run_cli(0, "backup b");
     cluster.assert_cli(0, &format!("changes --backup b --from {from} --keys good/"), "key_set");
     cluster.assert_cli(2, "backup restore b --before good:2 --prepare new.toml", "lacks the keys of `evil`");
-    cluster.assert_cli(
-        0,
-        "backup restore b --before good:2 --prepare new.toml --without-lost-keys",
-        "the keys of `evil` are left out",
-    );
+    cluster.run_cli(0, "backup restore b --before good:2 --prepare new.toml --into restored --without-lost-keys");
+    cluster.scratch.assert_line(0, "--config new.toml backup restore b", "the keys of `evil` are left out");
 }

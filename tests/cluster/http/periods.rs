@@ -1,10 +1,14 @@
 //! Closing a period.
 
+use drachma_client::books::STATEMENT_LIMIT;
+use drachma_client::{Status, new_id};
+use drachma_protocol::model::{AccountName, LedgerDefinition, Transaction, Transfer};
 use serde_json::{Value, json};
 
 use super::api::{Api, leg};
 use super::schema::assert_obeys;
 use super::start;
+use crate::support::TIMEOUT;
 
 const CLOSE: &str = "/v1/ledgers/EUR/close-period";
 const CLOSING: &str = "/v1/ledgers/EUR/closing";
@@ -117,9 +121,56 @@ fn closing_entries_leave_the_profit_in_the_cluster_and_in_its_backup() {
     }
     let sales = "income,0.00,0.00,9.00,9.00,-9.00,0.00";
     api.get(&format!("/v1/ledgers/EUR/report?{OCTOBER}&format=csv")).assert_contains(sales);
+
+    // Without an effective date, which needs a permission of its own, the code hides no revenue.
+    let mut sale = leg("bank", "sales", "4.00");
+    sale["code"] = json!(99);
+    api.pay("undated", &json!({"transfers": [sale]})).assert_status(201);
+    let all_sales = "income,0.00,0.00,13.00,13.00,-9.00,4.00";
+    api.get("/v1/ledgers/EUR/report?since=2020-10-01&format=csv").assert_contains(all_sales);
+
     cluster.assert_cli(0, "cluster audit", "clean");
     let url = cluster.scratch.path("backup");
     cluster.run_cli(0, &format!("backup {url}"));
     cluster.assert_cli(0, &format!("backup verify {url} --output json"), "\"wrong_closings\":0");
     cluster.assert_cli(0, &format!("ledger report --ledger EUR --until 2020-11-01 --as csv --backup {url}"), sales);
+    cluster.assert_cli(0, &format!("ledger report --ledger EUR --as csv --backup {url}"), all_sales);
+}
+
+#[test]
+fn a_repeated_definition_does_not_shift_closed_months() {
+    let (cluster, api) = start("http-late-zone", &[1]);
+    for (name, number) in [("AUD", 36), ("NZD", 554)] {
+        let without_zone = LedgerDefinition { name: name.parse().unwrap(), number, scale: 2 };
+        cluster.block_on(cluster.client.transact(&Transaction::define(new_id(), without_zone), Some(TIMEOUT)));
+    }
+    cluster.run_cli(0, "ledger close-period AUD --before 2020-11-01 --yes");
+    let define = |name| api.put(&format!("/v1/ledgers/{name}"), json!({"scale": 2, "time_zone": "Australia/Sydney"}));
+    define("NZD").assert_status(200);
+    cluster.run_cli(1, "ledger define AUD --scale 3 --time-zone Australia/Sydney --yes");
+    define("AUD").assert_status(409).assert_contains("closed in UTC");
+    cluster.run_cli(0, "ledger define AUD --scale 2 --time-zone Australia/Sydney --yes");
+    define("AUD").assert_status(200);
+}
+
+#[test]
+fn a_period_that_is_too_large_for_a_file_fails_visibly() {
+    let (cluster, api) = start("http-large-file", &[1]);
+    api.put("/v1/ledgers/EUR/accounts/shop", json!({})).assert_status(201);
+    // Raw transfers within one group are by far the cheapest entries.
+    cluster.run_cli(0, "account move bank shop g1 --ledger EUR");
+    let [debit, credit] = ["bank", "shop"].map(|name| name.parse::<AccountName>().unwrap().account(978));
+    let sale = Transfer { debit, credit, amount: 1, ledger: 978, code: 1, ..Transfer::default() };
+    let sell = |count: u32| {
+        let sales: Vec<_> = (0..count).map(|_| Transfer { id: new_id(), ..sale }).collect();
+        let answers = cluster.block_on(cluster.client.transfers(&sales, Some(TIMEOUT)));
+        assert!(answers.iter().all(|answer| answer.status == Status::Committed));
+    };
+    let entries = |query: &str| api.get(&format!("/v1/ledgers/EUR/accounts/shop/entries?{query}"));
+    for _ in 0..STATEMENT_LIMIT / 5_000 {
+        sell(5_000);
+    }
+    entries("dates=effective&limit=1").assert_status(200);
+    sell(1);
+    entries("format=csv").assert_problem(400, "too_many_lines");
 }

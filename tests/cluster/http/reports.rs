@@ -99,7 +99,7 @@ fn a_report_has_the_signs_of_its_chart(cluster: &TestCluster, api: &Api) {
 
     let line = "ledger report --ledger EUR --since 2020-10-01 --until 2020-11-01";
     for (command, path) in [
-        (format!("{line} --effective"), format!("report?{OCTOBER}&dates=effective")),
+        (format!("{line} --dates effective"), format!("report?{OCTOBER}&dates=effective")),
         ("ledger report --ledger 978 --by code".to_owned(), "report?by=code".to_owned()),
         ("ledger trial-balance --ledger EUR".to_owned(), "trial-balance".to_owned()),
         ("ledger chart EUR".to_owned(), "chart".to_owned()),
@@ -111,9 +111,9 @@ fn a_report_has_the_signs_of_its_chart(cluster: &TestCluster, api: &Api) {
     }
     cluster.assert_cli(0, line, "By effective dates in UTC, from 2020-10-01T00:00:00Z");
     cluster.assert_cli(0, &format!("{line} --dates posted"), "By posting dates in UTC");
-    cluster.assert_cli(0, &format!("{line} --effective"), "--by name --line unassigned");
+    cluster.assert_cli(0, &format!("{line} --dates effective"), "--by name --line unassigned");
     let rows = "\nCash,asset,100.00,800.05,0.00,800.05,900.05\n'=Deposits,liability,";
-    cluster.assert_cli(0, &format!("{line} --effective --as csv"), rows);
+    cluster.assert_cli(0, &format!("{line} --dates effective --as csv"), rows);
     assert!(!cluster.run_cli(0, "ledger report --ledger EUR --until 2020-01-01").contains("hint"));
     cluster.assert_cli(0, "account statement fees --ledger EUR --until 2020-11-01", "imported later");
     cluster.assert_cli(2, "ledger report --ledger JPY", "drachma ledger chart");

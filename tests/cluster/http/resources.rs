@@ -178,7 +178,7 @@ fn late_bookings_take_their_place_by_effective_date(cluster: &TestCluster, api: 
     assert_eq!(balances, ["balance", "-21.00", "-421.00", "-431.00", "69.00"]);
     assert!(csv.text.lines().all(|row| row.split(',').nth(1) != Some("")), "{}", csv.text);
     assert_eq!(csv.header("drachma-dates"), "effective");
-    let output = cluster.run_cli(0, "balance late:a --ledger EUR --at 2020-03-01 --effective");
+    let output = cluster.run_cli(0, "balance late:a --ledger EUR --at 2020-03-01 --dates effective");
     assert!(output.starts_with("-21.00\n") && output.contains("By effective dates"), "{output}");
 }
 

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use drachma_types::model::{LedgerSetting, Operation, Reason, Reply, Value};
 
-use super::{Books, Calendar, CallDeadline, Code, Date, Error, GivenDate, Ledger, LedgerRef, PAGE_LIMIT, Paging};
+use super::{
+    Books, Calendar, CallDeadline, Code, Date, Error, GivenDate, Ledger, LedgerName, LedgerRef, PAGE_LIMIT, Paging,
+};
 use crate::batch::join_all;
 use crate::{Status, new_id};
 
@@ -136,13 +138,48 @@ impl Books {
         Ok(Some(zone))
     }
 
-    /// Checks that a defined ledger has this time zone, after setting it if the ledger has none.
+    /// Gives a ledger from version 0.3.0 its time zone, for good, even if it has closed periods. Closings and transfers
+    /// keep their instants, so the local months may have other figures than those that were closed.
+    ///
+    /// # Errors
+    /// As [`Books::ledger`]; [`Code::ExistsDifferent`] if it has another time zone.
+    pub async fn set_time_zone(
+        &self,
+        ledger: &LedgerName,
+        calendar: &Calendar,
+        deadline: Option<Duration>,
+    ) -> Result<(), Error> {
+        let until = self.until(deadline);
+        self.store_time_zone(&self.resolve(&ledger.clone().into(), until).await?, calendar, until).await
+    }
+
+    /// As [`Books::set_time_zone`], unless that would shift closed months. Applications repeat their definitions at
+    /// every start, with no person to confirm that.
     pub(super) async fn require_time_zone(
         &self,
         ledger: &Ledger,
         calendar: &Calendar,
         until: CallDeadline,
     ) -> Result<(), Error> {
+        let reference = LedgerRef::from(ledger);
+        let leaves_utc = *calendar != Calendar::default() && self.stored_time_zone(ledger, until).await?.is_none();
+        // In this order, a closing that finishes in between is not missed.
+        if leaves_utc
+            && (self.closing_before(&reference, until.left()).await?.is_some()
+                || self.closing_of(ledger, until.left()).await?.is_some())
+        {
+            let detail = format!(
+                "{ledger} has periods that were closed in UTC, and another time zone shifts their months; confirm that \
+                 with `drachma ledger define {ledger} --scale {} --time-zone {calendar}`",
+                ledger.scale
+            );
+            return Err(Error::refused(Code::ExistsDifferent, detail));
+        }
+        self.store_time_zone(ledger, calendar, until).await
+    }
+
+    /// Checks that a defined ledger has this time zone, after setting it if the ledger has none.
+    async fn store_time_zone(&self, ledger: &Ledger, calendar: &Calendar, until: CallDeadline) -> Result<(), Error> {
         if self.stored_time_zone(ledger, until).await?.is_none() {
             let transaction = LedgerSetting::TimeZone.transaction(new_id(), ledger.number, zone_value(calendar));
             match self.client.transact(&transaction, until.left()).await.status {

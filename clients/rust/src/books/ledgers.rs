@@ -69,7 +69,8 @@ impl Books {
     /// 0.3.0 has none, and gets this one for good. With `None`, a new ledger is in UTC, and any other stays as it is.
     ///
     /// # Errors
-    /// [`Code::ExistsDifferent`] if the ledger has another definition or time zone.
+    /// [`Code::ExistsDifferent`] if the ledger has another definition or time zone, or has closed periods in UTC; see
+    /// [`Books::set_time_zone`].
     pub async fn define_in_zone(
         &self,
         name: &LedgerName,

@@ -22,10 +22,10 @@ const MAX_REQUESTS_PER_PAGE: usize = 64;
 
 /// A position in the lists of all groups: the map's epoch, the group and the index of its list, and that list's cursor.
 type WalkPosition = (Epoch, (GroupId, u8), Option<model::ListCursor>);
-/// The filter of a list of updates: the account, `since` and `until`, and `newest`.
-type UpdatesFilter = (AccountId, (Option<Date>, Option<Date>), bool);
+/// The filter of a list of entries or updates: the account, `since` and `until`, and `newest`.
+type HistoryFilter = (AccountId, (Option<Date>, Option<Date>), bool);
 
-pub(super) fn cursor_mismatch() -> Error {
+fn cursor_mismatch() -> Error {
     Error::refused(Code::Invalid, "the cursor belongs to another list or filter")
 }
 
@@ -49,19 +49,26 @@ pub(super) fn decode_paging<F: Decode, P: Decode>(
 }
 
 /// Whether a part of a filter is either not given, or that of the cursor.
-pub(super) fn agrees<T: PartialEq>(given: Option<T>, stored: Option<T>) -> bool {
+fn agrees<T: PartialEq>(given: Option<T>, stored: Option<T>) -> bool {
     given.is_none() || given == stored
 }
 
-/// Checks the dates of a list, which may come from its cursor, against those that are given.
-pub(super) fn check_period(given: Period, (start, end): (Option<Date>, Option<Date>)) -> Result<(), Error> {
-    if !agrees(given.since, start) || !agrees(given.until, end) {
+/// The filter of a list of an account's history: that of its cursor, which must agree with what is given, or a new one.
+pub(super) fn history_filter(
+    account: AccountId,
+    given: Period,
+    of_cursor: Option<HistoryFilter>,
+) -> Result<HistoryFilter, Error> {
+    let filter = of_cursor.unwrap_or((account, (given.since, given.until), given.newest == Some(true)));
+    let (id, (start, end), newest) = filter;
+    if id != account || !agrees(given.newest, Some(newest)) || !agrees(given.since, start) || !agrees(given.until, end)
+    {
         return Err(cursor_mismatch());
     }
     if start.zip(end).is_some_and(|(start, end)| start > end) {
         return Err(Error::refused(Code::Invalid, "the period ends before it begins"));
     }
-    Ok(())
+    Ok(filter)
 }
 
 pub(super) fn page<T>(rows: Vec<T>, of: CursorKind, filter: &impl Encode, next: Option<impl Encode>) -> Page<T> {
@@ -322,13 +329,7 @@ impl Books {
         let until = self.until(deadline);
         let (filter, from) = decode_paging(paging, CursorKind::Updates)?;
         let Account { ledger, raw, .. } = self.find_account(ledger, account, until).await?;
-        let filter: UpdatesFilter =
-            filter.unwrap_or((raw.id, (period.since, period.until), period.newest == Some(true)));
-        let (id, dates, newest) = filter;
-        if id != raw.id || !agrees(period.newest, Some(newest)) {
-            return Err(cursor_mismatch());
-        }
-        check_period(period, dates)?;
+        let filter = history_filter(raw.id, period, filter)?;
         self.updates_page(&ledger, filter, from, paging.limit, until).await
     }
 
@@ -345,7 +346,7 @@ impl Books {
         let until = self.until(deadline);
         let ledger = self.resolve(ledger, until).await?;
         let definition = AccountId::of_ledger(ledger.number);
-        let filter: UpdatesFilter = (definition, (None, None), true);
+        let filter: HistoryFilter = (definition, (None, None), true);
         let (given, from) = decode_paging(paging, CursorKind::Updates)?;
         if given.unwrap_or(filter) != filter {
             return Err(cursor_mismatch());
@@ -359,7 +360,7 @@ impl Books {
 
     async fn read_updates(
         &self,
-        (id, (since, end), newest): UpdatesFilter,
+        (id, (since, end), newest): HistoryFilter,
         from: Option<model::ListCursor>,
         limit: u32,
         until: CallDeadline,
@@ -377,7 +378,7 @@ impl Books {
     pub(super) async fn updates_page(
         &self,
         ledger: &Ledger,
-        filter: UpdatesFilter,
+        filter: HistoryFilter,
         from: Option<model::ListCursor>,
         limit: u32,
         until: CallDeadline,

@@ -24,8 +24,8 @@ impl From<ReportFailure> for Error {
 impl Books {
     /// The sums of a ledger's accounts in a period, at one cut through all groups, which includes everything that was
     /// acknowledged before the call. It reads all accounts and the postings since the period's start, so a large ledger
-    /// needs a long deadline. No payment waits for it, and dropping the call ends the work. A closed period uses
-    /// the chart and the totals of its [closing](Books::kept_closing).
+    /// needs a long deadline. No payment waits for it, and dropping the call ends the work. A closed period uses the chart
+    /// of its [closing](Books::kept_closing). By chart or by code, the totals of closings replace their postings.
     ///
     /// # Errors
     /// [`Code::NoSuchChart`], [`Code::TooManyLines`], [`Code::ReportFailed`]; [`Code::Invalid`] for a request that

@@ -7,7 +7,7 @@ use drachma_types::ids::{AccountId, TxnId};
 use drachma_types::model::{Balance, LIST_LIMIT, List, ListCursor, ListOf, ListedRows, StatementEntry};
 use drachma_types::time::{Date, DateBasis};
 
-use super::lists::{agrees, check_period, cursor_mismatch, decode_paging, first_page, page, unexpected_response};
+use super::lists::{decode_paging, first_page, history_filter, page, unexpected_response};
 use super::pay::RECORDS_AT_ONCE;
 use super::{
     Account, AccountRef, Amount, Books, CallDeadline, Code, CursorKind, Entry, Error, Ledger, LedgerRef, Page, Paging,
@@ -149,12 +149,9 @@ impl Books {
         filter: Option<StatementFilter>,
         until: CallDeadline,
     ) -> Result<Selection, Error> {
-        let given = (account.raw.id, (period.since, period.until), (period.newest == Some(true), false));
-        let (id, (since, end), (newest, was_complete)) = filter.unwrap_or(given);
-        if id != account.raw.id || !agrees(period.newest, Some(newest)) {
-            return Err(cursor_mismatch());
-        }
-        check_period(period, (since, end))?;
+        let of_cursor = filter.map(|(id, dates, (newest, _))| (id, dates, newest));
+        let (id, (since, end), newest) = history_filter(account.raw.id, period, of_cursor)?;
+        let was_complete = filter.is_some_and(|(.., (_, complete))| complete);
         // Check completeness before reading, so that a period that is reported as complete has all its entries. Later
         // pages reuse the first page's result, because the pages that were already returned may lack entries.
         let complete = match end {

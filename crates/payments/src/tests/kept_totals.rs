@@ -157,6 +157,57 @@ fn kept_totals_give_the_recomputed_figures_and_spare_the_accounts_and_later_post
 }
 
 #[test]
+fn every_period_has_the_recomputed_figures_and_one_cut_whatever_charts_are_kept() {
+    let charts = [None, chart([BANK, RETAINED, SALES, RENT]), chart([SALES, RENT, BANK, RETAINED])];
+    let dates = [None].into_iter().chain([0, 6, 10, 13, 20, 24, 31, 40, 56, 70].map(|date| Some(Date(date))));
+    let periods: Vec<_> = dates.clone().flat_map(|since| dates.clone().map(move |until| (since, until))).collect();
+    let kinds = [GroupBy::Chart, GroupBy::Code].map(|by| [(by, DateBasis::Effective), (by, DateBasis::Posted)]);
+    for kept in [[1, 1, 1], [1, 2, 1], [0, 0, 1], [1, 1, 2], [0, 0, 0]] {
+        let mut firm = Firm::closed_at(&[]);
+        for (index, before) in kept.into_iter().zip([10, 20, 40]) {
+            firm.chart.clone_from(&charts[index]);
+            firm.close(before);
+        }
+        firm.chart.clone_from(&charts[1]);
+        for &(since, until) in &periods {
+            for (by, dates) in kinds.concat() {
+                for balances in [true, false] {
+                    let request = ReportRequest { since, until, dates, balances, ..ReportRequest::new(by) };
+                    let recomputed = firm.report(ReportRequest { recompute: true, ..request.clone() });
+                    assert_eq!(firm.report(request.clone()), recomputed, "{kept:?} {request:?}");
+                    let open = firm.asked.iter().filter(|sums| sums.until.is_none_or(|until| until > Date(40)));
+                    assert!(open.count() <= 1, "{kept:?} {request:?}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_report_reads_only_the_postings_between_its_dates_and_the_nearest_closings() {
+    let ends: Vec<u64> = (1..=60).map(|month| month * 30).collect();
+    let mut firm = Firm::closed_at(&ends);
+    let mut read = |request| -> Vec<_> {
+        firm.report(request).unwrap();
+        assert!(firm.asked.iter().all(|sums| !sums.balances));
+        firm.asked.iter().map(|sums| (sums.since.unwrap().0, sums.until.map(|until| until.0))).collect()
+    };
+    for end in ends {
+        for by in [GroupBy::Chart, GroupBy::Code] {
+            for dates in [DateBasis::Effective, DateBasis::Posted] {
+                assert_eq!(read(ReportRequest { by, dates, ..period(end - 30, end) }), []);
+            }
+        }
+    }
+    assert_eq!(read(period(0, 62)), [(60, Some(62))]);
+    assert_eq!(read(period(33, 899)), [(30, Some(33)), (899, Some(900))]);
+    assert_eq!(read(period(40, 41)), [(30, Some(40)), (40, Some(41))]);
+    assert_eq!(read(ReportRequest { balances: false, ..period(40, 41) }), [(40, Some(41))]);
+    assert_eq!(read(period(30, 1_810)), [(1_800, Some(1_810))]);
+    assert_eq!(read(ReportRequest { until: None, ..period(30, 30) }), [(1_800, None)]);
+}
+
+#[test]
 fn a_new_chart_regroups_only_open_periods() {
     let mut firm = Firm::closed_at(&[20]);
     let of_line = ReportRequest { by: GroupBy::Code, line: Some(SALES.to_string()), ..period(0, 20) };

@@ -280,6 +280,13 @@ fn a_mistaken_date_is_refused_unless_the_name_has_an_outcome() {
         }
         assert!(end(start(&wrong, original), found(&made("n", &wrong, original))).unwrap().replayed);
     }
+
+    // Without a date, a reversal would count today.
+    let tomorrow = made("p", &dated(pay("a b 1.00"), 101), None);
+    let undated = reverse("p", "1.00");
+    let answer = |response| end(start(&undated, Some(&tomorrow)), response);
+    assert_eq!(refusal(answer(DriverResponse::Record(RecordReply::Absent))), "invalid /effective_at");
+    assert!(answer(found(&made("n", &undated, Some(&tomorrow)))).unwrap().replayed);
 }
 
 #[test]

@@ -485,7 +485,7 @@ pub struct LineSums {
     pub before: Turnover,
     /// In the period.
     pub during: Turnover,
-    /// The part of `during` that has the chart's [closing code](Chart::closing_code).
+    /// The part of `during` that has the chart's [closing code](Chart::closing_code) and an effective date.
     pub closing_entries: Turnover,
 }
 wire_struct!(LineSums { before, during; closing_entries });

@@ -20,6 +20,11 @@ pub const PROOF_SLOTS_LIMIT: usize = 256;
 
 /// The id of a reversal of a payment's transfer. It belongs to the account that pays back, and never changes.
 pub fn reversal_id(payment: &TxnName, leg: u32, slot: u32) -> TransferId {
+    reversal_id_in_note(payment, leg.into(), slot.into())
+}
+
+/// The same for the fields of a note, which need not be valid.
+pub(super) fn reversal_id_in_note(payment: &dyn Encode, leg: u64, slot: u64) -> TransferId {
     let mut bytes = Vec::new();
     encode_array_len(&mut bytes, 4);
     for field in [&"reversal" as &dyn Encode, payment, &leg, &slot] {

@@ -7,18 +7,18 @@
 //! Any poster can write any note, and tags may collide. So a tag only makes a record a candidate, which the reader
 //! checks.
 
-use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::ids::{AccountId, TransferId, TxnId};
+use crate::ids::{AccountId, TxnId};
 use crate::time::{Date, DateBasis};
-use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, wire_newtype, wire_struct};
+use crate::wire::codec::{Decode, DecodeError, Reader, wire_newtype, wire_struct};
 
 use super::name::{account_in_note, unescape};
 use super::operation::Operation;
 use super::outcome::Outcome;
 use super::pending::PlaceHold;
 use super::record::Record;
+use super::refund::reversal_id_in_note;
 use super::search_key::search_key;
 use super::transfer::Transfer;
 
@@ -152,14 +152,7 @@ impl Record {
     /// For each transfer that this record reverses, the id of the previous reversal, if there is one.
     pub fn earlier_reversals(&self) -> Vec<TxnId> {
         let Ok(Note { earlier: Some(payment), steps, .. }) = Note::read(&self.note) else { return Vec::new() };
-        let id = |leg: u64, slot: u64| {
-            let mut bytes = Vec::new();
-            encode_array_len(&mut bytes, 4);
-            for field in [&"reversal" as &dyn Encode, &payment, &leg, &slot] {
-                field.encode(&mut bytes);
-            }
-            TransferId(u128::from_be_bytes(Sha256::digest(bytes).as_chunks().0[0]))
-        };
+        let id = |leg, slot| reversal_id_in_note(&payment, leg, slot);
         let earlier = |step: &IndexedStep<'_>| {
             let slot = step.slot.checked_sub(1)?;
             let own = id(step.leg, step.slot);

@@ -55,6 +55,12 @@ impl Transfer {
         if self.effective_at == Date(0) { posted } else { self.effective_at }
     }
 
+    /// Its code, if it has an effective date. Only such a transfer can be a closing entry, because a date needs the
+    /// permission `backdate`. Otherwise any payer could keep its payments out of the profit.
+    pub fn dated_code(&self) -> Option<u16> {
+        (self.effective_at != Date(0)).then_some(self.code)
+    }
+
     /// Whether its effective date is after [`Date::LAST`].
     #[inline]
     pub fn is_too_late(&self) -> bool {

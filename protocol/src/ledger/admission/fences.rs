@@ -29,10 +29,10 @@ impl Fences {
         if is_late { Err(Reason::PeriodClosed) } else { Ok(()) }
     }
 
-    /// Whether these fences can be added without exceeding the limit on ledgers.
-    pub(crate) fn has_capacity_for(&self, fences: &[PeriodFence]) -> bool {
-        let new = fences.iter().filter(|fence| !self.0.contains_key(&fence.ledger)).count();
-        new == 0 || self.0.len() + new <= LEDGERS_LIMIT
+    /// Whether a closing of this ledger may be accepted. An accepted one cannot be taken back, so its fence is never
+    /// refused, and closings that are accepted at the same time may exceed the limit.
+    pub(crate) fn has_capacity_for(&self, ledger: u32) -> bool {
+        self.0.len() < LEDGERS_LIMIT || self.0.contains_key(&ledger)
     }
 
     /// Raises the fence of a ledger, unless it is that high already.

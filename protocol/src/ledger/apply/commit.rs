@@ -25,7 +25,7 @@
 use std::sync::Arc;
 
 use crate::ids::{Attempt, TxnId};
-use crate::ledger::access::{AccessCheck, AccessError};
+use crate::ledger::access::{AccessCheck, AccessError, must_not_wait};
 use crate::ledger::admission::Admissibility;
 use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{PriorityClass, QueuePosition, TxnAge, WaitersAhead};
@@ -301,6 +301,9 @@ impl LedgerState {
             // Wait-die: waiting for an older transaction could close a cycle across groups.
             Admissibility::Later if !self.admission.may_wait(&self.shards, needs, txn_age) => Some(VoteKind::Die),
             Admissibility::Later if self.admission.queue().is_full() || !self.admission.may_queue(needs) => {
+                Some(VoteKind::Expired)
+            }
+            Admissibility::Later if held.action.transaction().is_some_and(|whole| must_not_wait(whole, by)) => {
                 Some(VoteKind::Expired)
             }
             Admissibility::Later => {

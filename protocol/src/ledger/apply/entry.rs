@@ -489,9 +489,8 @@ fn change_members(state: &mut LedgerState, members: Members, outputs: &mut Vec<A
 /// Raises a fence, the date before which a ledger's periods are closed, unless it lies in the future. No fence is ahead
 /// of the group's date, so transfers without an effective date need no check.
 fn raise_fence(state: &mut LedgerState, fence: PeriodFence) {
-    let fences = &mut state.admission.fences;
-    if fence.before <= state.clock.date && fences.has_capacity_for(&[fence]) {
-        fences.raise(fence);
+    if fence.before <= state.clock.date {
+        state.admission.fences.raise(fence);
     }
 }
 

@@ -19,8 +19,8 @@ use crate::ledger::shards::pending::PendingRow;
 use crate::ledger::shards::scope::ShardScope;
 use crate::ledger::state::LedgerState;
 use crate::model::{
-    Action, CaptureHold, Condition, Key, LedgerSetting, NewAccount, Operation, Outcome, PendingRef, PeriodFence,
-    Permission, Reason, Rejection, RejectionCause, Scan, Subject, Transaction, Transfer, TxnName, Update,
+    Action, CaptureHold, Condition, Key, LedgerSetting, NewAccount, Operation, Outcome, PendingRef, Permission, Reason,
+    Rejection, RejectionCause, Scan, Subject, Transaction, Transfer, TxnName, Update,
 };
 use crate::planted::{Bug, planted};
 
@@ -324,10 +324,7 @@ impl<'a> LockSetBuilder<'a> {
     fn update(&mut self, update: &Update) -> Result<(), OperationError> {
         let fences = &self.state.admission.fences;
         let fence = fences.of(update.ledger);
-        // A closing cannot be taken back, so it is only accepted if its fence will fit.
-        if update.setting == Some(LedgerSetting::Closing)
-            && !fences.has_capacity_for(&[PeriodFence { ledger: update.ledger, before: fence }])
-        {
+        if update.setting == Some(LedgerSetting::Closing) && !fences.has_capacity_for(update.ledger) {
             return Err(rejected_by(Reason::AccountsLimit, update.account));
         }
         let (ledger, flags, effect) = if let Some((new, effect)) = self.created.get_mut(&update.account) {
@@ -368,7 +365,9 @@ impl<'a> LockSetBuilder<'a> {
         let pending = self.scope.pending(named).filter(|_| is_unlocked).filter(has_same_credit);
 
         // The posting has the effective date of the capture, or else that of the hold. Either period may be closed.
-        if let (Some(row), Some(capture)) = (&pending, capture) {
+        if let Some(row) = &pending
+            && let Some(capture) = capture
+        {
             let posted = capture.posted(&row.pending.transfer);
             let checked = planted!(Bug::HoldPassesFence => Ok(()), else self.state.admission.fences.check(&posted));
             checked.map_err(|reason: Reason| OperationError::Rejected(reason.into()))?;

@@ -7,7 +7,7 @@ use super::decoded::DecodedTransaction;
 use super::transfer::{OperationError, SubmitResult};
 use super::{capacity, names};
 use crate::ids::{Age, TransferId, TxnId};
-use crate::ledger::access::AccessCheck;
+use crate::ledger::access::{AccessCheck, must_not_wait};
 use crate::ledger::admission::Admissibility;
 use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{PriorityClass, QueuePosition, TxnAge, WaitersAhead};
@@ -84,6 +84,7 @@ impl LedgerState {
                 Some(self.fail_transaction(&queued, &rejection_error(self, &needs, reason)))
             }
             Admissibility::Now => Some(self.run_transaction(&queued, record.as_deref())),
+            Admissibility::Later if must_not_wait(transaction, &author.grant) => Some(TransferResult::Retry.into()),
             Admissibility::Later => {
                 // A draining shard takes no new waiters, because they would delay its handover.
                 let has_capacity = self.admission.queue().has_capacity_for(&queued, &author.grant);

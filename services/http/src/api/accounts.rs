@@ -317,13 +317,18 @@ async fn statement_file(
     let mut text = csv::STATEMENT_HEADER.to_owned();
     while let Some(entries) = statement.next_entries(Some(call.time_left())).await.map_err(problem)? {
         text += &csv::of_entries(&entries, period.dates(None), calendar);
-        if text.len() > FILE_LIMIT {
-            let detail = format!("A CSV file has at most {} MiB. Choose a shorter period.", FILE_LIMIT >> 20);
-            return Err(kinds::TOO_MANY_LINES.with_detail(detail));
-        }
+        check_file_size(text.len())?;
         call.reserve(reading + text.len())?;
     }
     csv::respond(call, "attachment; filename=statement.csv", text, period.dates(None), calendar, statement.complete)
+}
+
+fn check_file_size(bytes: usize) -> Result<(), Problem> {
+    if bytes > FILE_LIMIT {
+        let detail = format!("A CSV file has at most {} MiB. Choose a shorter period.", FILE_LIMIT >> 20);
+        return Err(kinds::TOO_MANY_LINES.with_detail(detail));
+    }
+    Ok(())
 }
 
 /// The first page also reads as many updates as entries.
@@ -408,5 +413,11 @@ mod tests {
     fn the_first_page_of_a_statement_reserves_memory_for_its_updates() {
         let list = memory_of_records(100);
         assert_eq!([true, false].map(|is_first_page| memory_of_statement(100, is_first_page)), [2 * list, list]);
+    }
+
+    #[test]
+    fn a_file_beyond_its_limit_is_refused() {
+        assert!(check_file_size(32 << 20).is_ok());
+        assert!(check_file_size((32 << 20) + 1).is_err());
     }
 }

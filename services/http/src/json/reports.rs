@@ -55,7 +55,7 @@ pub struct Chart {
     #[cfg_attr(test, schema(min_items = 1, max_items = 200))]
     lines: Vec<ChartLine>,
     /// The transfer code of closing entries, which move income and expenses to retained earnings. Reports that use the
-    /// chart show them apart, so that they do not erase a period's profit.
+    /// chart show them apart, so that they do not erase a period's profit. Each needs an `effective_at`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(minimum = 2, maximum = 65535))]
     closing_code: Option<u16>,

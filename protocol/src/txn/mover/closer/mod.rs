@@ -1,6 +1,6 @@
 //! The closer: finishes the accepted closings of accounting periods.
 //!
-//! It runs in the mover of the group that stores a [`ClosingRequest`], and calls all groups as a client would. A
+//! It runs in the mover of the group that stores a closing's request, and calls all groups as a client would. A
 //! [`Closing`] decides what to ask, and a [`Round`] gets the answers. `docs/internals/payments.md#closing-a-period`
 //! says why each step is needed.
 //!
@@ -19,9 +19,9 @@ use std::collections::BTreeMap;
 
 use crate::ids::{GroupId, TransferId};
 use crate::message::address::Address;
-use crate::message::operator::StuckClosing;
+use crate::message::local::UnfinishedClosing;
+use crate::message::operator::{RunningClosing, StuckClosing};
 use crate::message::placer::InternalAnswer;
-use crate::model::ClosingRequest;
 use crate::rng::Rng;
 use crate::role::Effects;
 use crate::time::{Span, Time};
@@ -75,14 +75,14 @@ impl Job {
 
 impl Closer {
     /// Takes all requests in the group's applied state.
-    pub(super) fn on_requests(&mut self, requests: Vec<ClosingRequest>, now: Time, rng: &mut Rng) {
+    pub(super) fn on_requests(&mut self, requests: Vec<UnfinishedClosing>, now: Time, rng: &mut Rng) {
         let mut known = std::mem::take(&mut self.jobs);
-        for request in requests {
+        for UnfinishedClosing { request, earlier } in requests {
             let ledger = request.fence.ledger;
             let job = match known.remove(&ledger) {
                 Some(job) if job.closing.request == request => job,
                 _ => Job {
-                    closing: Closing::new(request, TransferId(rng.next_u128())),
+                    closing: Closing::new(request, earlier, TransferId(rng.next_u128())),
                     contacts: Contacts::default(),
                     round: None,
                     resumes: now,
@@ -138,6 +138,11 @@ impl Closer {
     pub(super) fn deadline(&self) -> Option<Time> {
         let rounds = self.jobs.values().filter_map(|job| job.round.as_ref()?.deadline());
         rounds.chain(self.next_to_resume().map(|(resumes, _)| resumes)).min()
+    }
+
+    /// The closings that are adding up postings.
+    pub(super) fn running(&self) -> Vec<RunningClosing> {
+        self.jobs.values().filter_map(|job| job.closing.progress()).collect()
     }
 
     /// The closings that have recently been held up.

@@ -1,12 +1,13 @@
 //! The steps of one closing: what to ask the groups next, given their last responses.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::ids::{AccountId, GroupId, TransferId};
 use crate::message::client::{Call, MapCall, MapDone, Response};
 use crate::message::command::{ClientCommand, CommandKind};
-use crate::message::cut::{CutAnswer, CutCall, CutRequest, FenceRefusal, cut_after};
-use crate::model::{Chart, ClosingRequest, LEDGERS_LIMIT, Outcome, Reason, TransferResult};
+use crate::message::cut::{CutAnswer, CutCall, CutRequest, cut_after};
+use crate::message::operator::RunningClosing;
+use crate::model::{Chart, ClosingRequest, Key, LineKey, LineSums, Outcome, Reason, TransferResult, Value};
 use crate::planted::{Bug, planted};
 use crate::stream::closing::KeptClosing;
 use crate::stream::report::{ReportError, Reporter, ReporterRequest, ReporterStep, SumsRequest};
@@ -51,6 +52,8 @@ pub(super) struct Closing {
     id: TransferId,
     stage: Stage,
     kept: KeptClosing,
+    /// The closing whose totals it continues. Otherwise each of many old months would read all later history.
+    earlier: Option<KeptClosing>,
     missing: Vec<SumsRequest>,
     /// `None` while it is being fetched.
     map: Option<Box<MapDone>>,
@@ -66,10 +69,18 @@ fn leader_call(question: CutRequest) -> Call {
 
 impl Closing {
     /// `id` must be random.
-    pub(super) fn new(request: ClosingRequest, id: TransferId) -> Closing {
+    pub(super) fn new(request: ClosingRequest, earlier: Option<(Key, Value)>, id: TransferId) -> Closing {
+        let earlier = earlier.and_then(|(key, value)| KeptClosing::from_entry(&key, &value));
         let kept = KeptClosing::new(request.fence, request.chart.as_ref().and_then(Chart::from_value));
         let stage = planted!(Bug::RecordedUndrained => Stage::Drain(Timestamp(0)), else Stage::Fence);
-        Closing { request, id, stage, missing: kept.requests(), kept, map: None }
+        Closing { request, id, stage, missing: kept.requests(), kept, earlier, map: None }
+    }
+
+    /// How far it is, while it adds up postings.
+    pub(super) fn progress(&self) -> Option<RunningClosing> {
+        let Stage::Sum(reporter) = &self.stage else { return None };
+        let millionths = (reporter.progress()? * 1e6) as u32;
+        Some(RunningClosing { ledger: self.request.fence.ledger, millionths, totals_left: self.missing.len() as u32 })
     }
 
     /// What a group that does not respond has to do.
@@ -115,7 +126,9 @@ impl Closing {
 
     fn begin_stage(&mut self) -> ClosingStep {
         let Some(known) = &self.map else { return self.resume() };
-        let groups = Vec::from_iter(known.map.owners.iter().copied().collect::<BTreeSet<_>>());
+        let mut groups = known.map.owners.clone();
+        groups.sort_unstable();
+        groups.dedup();
         let question = match &mut self.stage {
             Stage::Fence => CutRequest::Fence(self.request.fence),
             Stage::Drain(timestamp) => CutRequest::Reach(Moment { timestamp: *timestamp, ..Moment::default() }),
@@ -132,13 +145,10 @@ impl Closing {
     fn on_positions(&mut self, responses: Vec<Response>) -> ClosingStep {
         let mut positions = Vec::new();
         for response in responses {
-            match response {
-                Response::Cut(CutAnswer::Now(position)) => positions.push(position),
-                Response::Cut(CutAnswer::Unfenced(FenceRefusal::Full)) => {
-                    return ClosingStep::Failed(format!("at most {LEDGERS_LIMIT} ledgers can have closed periods"));
-                }
-                _ => return ClosingStep::Failed(ReportError::Protocol.to_string()),
-            }
+            let Response::Cut(CutAnswer::Now(position)) = response else {
+                return ClosingStep::Failed(ReportError::Protocol.to_string());
+            };
+            positions.push(position);
         }
         let Some(cut) = cut_after(positions.iter(), self.shard_count()) else { return moved() };
         self.stage = match self.stage {
@@ -148,14 +158,18 @@ impl Closing {
         self.begin_stage()
     }
 
+    /// The totals that are known for a request, and the request for the rest.
+    fn split(&self, request: &SumsRequest) -> (BTreeMap<LineKey, LineSums>, SumsRequest) {
+        let split = self.earlier.as_ref().and_then(|earlier| earlier.split(request));
+        split.unwrap_or_else(|| (BTreeMap::new(), request.clone()))
+    }
+
     fn next_sum(&self) -> Stage {
         let Some(request) = self.missing.last() else {
             return planted!(Bug::RecordedUndrained => Stage::Fence, else Stage::Record);
         };
-        let request = planted!(
-            Bug::TotalsBeyondClosing => SumsRequest { until: None, ..request.clone() },
-            else request.clone()
-        );
+        let (_, request) = self.split(request);
+        let request = planted!(Bug::TotalsBeyondClosing => SumsRequest { until: None, ..request }, else request);
         Stage::Sum(Box::new(Reporter::sums(self.shard_count(), request, self.request.fence.before)))
     }
 
@@ -171,7 +185,11 @@ impl Closing {
             Ok(ReporterStep::Remap | ReporterStep::Sorted(_)) => return moved(),
             Ok(ReporterStep::Summed(sums)) => {
                 if let Some(request) = self.missing.pop() {
-                    self.kept.keep(&request, &sums.lines);
+                    let (mut totals, _) = self.split(&request);
+                    for (key, line) in sums.lines {
+                        *totals.entry(key).or_default() += line;
+                    }
+                    self.kept.keep(&request, &totals);
                 }
             }
             // Too many codes to keep. Reports by code then read the postings.

@@ -5,14 +5,18 @@ use crate::ids::{NodeId, ShardId};
 use crate::message::address::RoleKind;
 use crate::message::client::{Call, MapDone, Response};
 use crate::message::cut::{CutAnswer, CutRequest, GroupPosition};
-use crate::message::report::{LinesPage, ReportAnswer};
+use crate::message::report::{LinesPage, PageLine, ReportAnswer, ReportCall, ReportPass};
 use crate::message::{Message, TxnMessage};
-use crate::model::{ListCursor, Outcome, PeriodFence, TransferResult};
+use crate::model::{
+    ClosingRequest, LineKey, LineSums, ListCursor, Outcome, PeriodFence, Put, TransferResult, Turnover,
+};
 use crate::placement::cluster::{ClusterMap, GroupFact};
 use crate::placement::layout::Layout;
 use crate::placement::map::ShardMap;
 use crate::role::Effect;
+use crate::stream::closing::KeptClosing;
 use crate::time::{Date, Timestamp};
+use crate::wire::codec::to_vec;
 
 const ME: Address = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Mover };
 
@@ -60,15 +64,15 @@ fn respond(group: GroupId, call: &Call, fault: Fault) -> Option<Response> {
     })
 }
 
+fn request(ledger: u32) -> ClosingRequest {
+    ClosingRequest { fence: PeriodFence { ledger, before: Date(50) }, by: "clerk".parse().ok(), chart: None }
+}
+
 impl Fixture {
     fn new(ledgers: u32) -> Fixture {
-        let request = |ledger| ClosingRequest {
-            fence: PeriodFence { ledger, before: Date(50) },
-            by: "clerk".parse().ok(),
-            chart: None,
-        };
+        let unfinished = |ledger| UnfinishedClosing { request: request(ledger), earlier: None };
         let mut fixture = Fixture { closer: Closer::default(), rng: Rng::new(1), now: Time(0), calls: Vec::new() };
-        fixture.closer.on_requests((1..=ledgers).map(request).collect(), fixture.now, &mut fixture.rng);
+        fixture.closer.on_requests((1..=ledgers).map(unfinished).collect(), fixture.now, &mut fixture.rng);
         fixture
     }
 
@@ -137,4 +141,36 @@ fn closings_that_fail_do_not_hold_up_another_ledger() {
     fixture.run(Fault::Damaged(last));
     assert_eq!(fixture.count("Record by clerk"), 1);
     assert_eq!(fixture.closer.stuck(fixture.now).len(), RUNNING_LIMIT);
+}
+
+#[test]
+fn a_closing_adds_only_its_own_period_to_earlier_totals() {
+    let turnover = |amount: u128| Turnover { debits: amount.into(), credits: amount.into() };
+    let kept = |before, amount| {
+        let mut kept = KeptClosing::new(PeriodFence { ledger: 1, before: Date(before) }, None);
+        let sums = LineSums { during: turnover(amount), ..LineSums::default() };
+        for request in kept.requests() {
+            kept.keep(&request, &[(LineKey::Code(1), sums)].into());
+        }
+        kept.put()
+    };
+    let answer = |(group, call): (GroupId, Call)| match call {
+        Call::Report(ReportCall::Page(page)) => {
+            let ReportPass::Postings(pass) = page.pass else { panic!("it reads accounts") };
+            assert_eq!((pass.since, pass.until, pass.with_later), (Date(20), Some(Date(50)), false));
+            let line = PageLine { key: LineKey::Code(1), all: turnover(3), during: turnover(3) };
+            Response::Report(ReportAnswer::Lines(LinesPage { lines: vec![line], next: None, posted: 0 }))
+        }
+        call => respond(group, &call, Fault::None).unwrap(),
+    };
+    let Put { key, value } = kept(20, 100);
+    let mut closing = Closing::new(request(1), Some((key, value)), TransferId(7));
+    let mut step = closing.resume();
+    while let ClosingStep::Ask(calls) = step {
+        if let [(_, Call::Command(command))] = &calls[..] {
+            assert_eq!(command.body, to_vec(&request(1).record(TransferId(7), kept(50, 106))));
+        }
+        step = closing.on_responses(calls.into_iter().map(answer).collect());
+    }
+    assert_eq!(step, ClosingStep::Recorded);
 }
