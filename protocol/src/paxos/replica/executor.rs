@@ -17,6 +17,7 @@ use super::Replica;
 use super::acceptor::Acceptor;
 use super::common::Context;
 use super::reads::Reads;
+use super::replay_cost;
 use crate::ids::{Ballot, Epoch, GroupId, ShardId, Slot};
 use crate::ledger::{Ledger, decode_ahead, next_erasure};
 use crate::lsm::{StorageTask, TaskPriority};
@@ -219,7 +220,8 @@ impl Executor {
         let timeline = self.ledger.timeline();
         if self.serving.is_some() && self.closings != *timeline.closing_dates() {
             self.closings.clone_from(timeline.closing_dates());
-            effects.send_local(RoleKind::Mover, LocalMessage::Closings(timeline.closings()));
+            let closings = timeline.closings().into_iter().map(|request| timeline.with_earlier_closing(request));
+            effects.send_local(RoleKind::Mover, LocalMessage::Closings(closings.collect()));
         }
     }
 
@@ -395,7 +397,9 @@ impl Replica {
                 break;
             }
             let ledger = &mut self.executor.ledger;
+            let rows_before = replay_cost::of_rows(ledger);
             let done = ledger.apply(budget, &mut self.executor.outputs);
+            self.snapshots.replay.on_slice(ledger, rows_before);
             // Each entry costs at least one operation, so that many small ones end the slice, too.
             budget = if done && !is_resumed { budget.saturating_sub(ledger.last_work().max(1)) } else { 0 };
             if done {

@@ -2,8 +2,8 @@
 //!
 //! **Taking one.** When enough of the log is applied, the replica captures its state, which is fast, and has it written
 //! in the background. Once the snapshot is durable, a record says that the log begins there. The configuration says how
-//! many bytes of entries are enough; if the last snapshot was larger, its size counts. So the disk never writes more
-//! for snapshots than for entries, however large the state grows. The leader waits longer than the others, so that the
+//! many bytes of entries are enough; if the last snapshot was larger, its size counts. Entries that are
+//! [costly to replay](super::replay_cost) make it due sooner. The leader waits longer than the others, so that the
 //! replicas take turns and it comes last.
 //!
 //! **Sending one.** A replica that no longer has the requested entries offers its snapshot instead. The other replica
@@ -38,9 +38,13 @@ use super::Replica;
 use super::acceptor::Acceptor;
 use super::common::{Common, Context};
 use super::gc::{GarbageCollector, SnapshotRequest};
+use super::replay_cost::ReplayCost;
 
 /// A snapshot that was requested this recently is not replaced, unless the log gets very long.
 const PIN_PERIOD: Span = Span::from_millis(1_000);
+/// For this long after such a request, only the log's size makes a snapshot due. The other replica has yet to load the
+/// state, and would otherwise find the entries after it deleted, again and again.
+const CATCH_UP_PERIOD: Span = Span::from_millis(60_000);
 /// The number of offers of one snapshot, and of attempts by one replica to fetch it, that keep it from being replaced.
 const PIN_LIMIT: u8 = 16;
 /// A group with history files takes a snapshot at least this often, unless it has applied nothing.
@@ -78,6 +82,7 @@ pub(super) struct OwnSnapshots {
     has_stale_files: bool,
     // Whether one is due or being written that frees disk space after a move.
     is_freeing: bool,
+    pub(super) replay: ReplayCost,
     pub(super) gc: GarbageCollector,
 }
 
@@ -122,6 +127,8 @@ struct SnapshotReaders {
     // How often this snapshot was offered, and how often each node has requested its first piece.
     offers: u8,
     attempts: BTreeMap<NodeId, u8>,
+    // The furthest entry that each of these nodes has requested since.
+    positions: BTreeMap<NodeId, Slot>,
 }
 
 impl SnapshotReaders {
@@ -146,6 +153,11 @@ impl SnapshotReaders {
     fn on_replaced(&mut self) {
         self.offers = 0;
         self.attempts.clear();
+        self.positions.clear();
+    }
+
+    fn may_be_catching_up(&self, now: Time) -> bool {
+        self.asked.is_some_and(|at| now < at + CATCH_UP_PERIOD)
     }
 
     fn is_pinned(&self, now: Time) -> bool {
@@ -214,11 +226,13 @@ impl OwnSnapshots {
     /// Counts the bytes of an applied entry.
     pub(super) fn on_entry(&mut self, bytes: usize) {
         self.applied_bytes += bytes as u64;
+        self.replay.on_entry(bytes);
     }
 
     /// The state was replaced by that of a newer snapshot.
     pub(super) fn on_installed(&mut self) {
         self.applied_bytes = 0;
+        self.replay = ReplayCost::default();
         self.has_stale_files = self.damage.unsaved > 0;
         self.gc = GarbageCollector::default();
     }
@@ -276,22 +290,25 @@ impl OwnSnapshots {
 
     /// Whether to take the next snapshot at this applied length.
     fn is_due(&self, applied: Slot, common: &Common) -> bool {
-        let interval = self.interval_bytes(common);
+        let every = common.config.snapshot_every;
+        let turn = OwnSnapshots::turn(common);
+        let interval = turn.map_or(u64::MAX, |(turn, replicas)| self.interval_bytes_at(every, turn, replicas));
+        let is_costly = turn.is_some_and(|(turn, replicas)| self.replay.is_due(every, turn, replicas));
+        let is_long = self.applied_bytes >= interval || (is_costly && !self.sending.may_be_catching_up(common.now));
         // Readers delay the next snapshot only until the log has grown to four intervals.
         let is_pinned = self.sending.is_pinned(common.now) && self.applied_bytes / 4 < interval;
         self.damage.is_urgent
             || self.damage.is_open
-            || (!is_pinned
-                && (self.has_stale_files || ((self.applied_bytes >= interval || self.due) && applied > self.start)))
+            || (!is_pinned && (self.has_stale_files || ((is_long || self.due) && applied > self.start)))
     }
 
-    /// The number of bytes to apply between two snapshots. Replicas take turns, and the leader comes last.
-    fn interval_bytes(&self, common: &Common) -> u64 {
-        let Some(Members { voters: nodes, .. }) = common.membership.known() else { return u64::MAX };
+    /// This replica's turn, and the number of voters. The leader comes last.
+    fn turn(common: &Common) -> Option<(usize, usize)> {
+        let Members { voters: nodes, .. } = common.membership.known()?;
         let position = |node: NodeId| nodes.iter().position(|other| other.node == node).unwrap_or(0);
         let leader = common.leader_node().map_or(0, position);
         let turn = (position(common.config.node) + nodes.len() - leader - 1) % nodes.len();
-        self.interval_bytes_at(common.config.snapshot_every, turn, nodes.len())
+        Some((turn, nodes.len()))
     }
 
     /// The bytes between two snapshots of the replica at position `turn` of `replicas`; the last one waits longest.
@@ -311,13 +328,23 @@ impl OwnSnapshots {
         common.config.seed.wrapping_add(self.rewrites)
     }
 
-    /// Offers the snapshot to a replica that requests entries from before it.
-    pub(super) fn offer(&mut self, node: NodeId, ledger: &Ledger, cx: &mut Context<'_>) {
+    /// Offers the snapshot to a replica that requests entries from before it, and its files if it `has_files`.
+    pub(super) fn offer(&mut self, node: NodeId, ledger: &Ledger, has_files: bool, cx: &mut Context<'_>) {
         self.sending.on_offer(cx.common.now);
         let size = ledger.view().used().disk_bytes().max(self.size) + ledger.files().disk_bytes();
-        let offer =
-            SnapshotPiece { slot: self.start, offset: 0, piece: Bytes::new(), size, version: self.version(cx.common) };
+        let version = self.version(cx.common);
+        let offer = SnapshotPiece { slot: self.start, offset: 0, piece: Bytes::new(), size, version, has_files };
         cx.send(node, PaxosMessage::SnapshotPiece(offer));
+    }
+
+    /// Keeps the log for a replica that has fetched the snapshot, as long as it advances through the entries after it.
+    /// Otherwise it would need the next snapshot, too, and might never catch up with a busy group.
+    pub(super) fn on_log_read(&mut self, node: NodeId, from: Slot, now: Time) {
+        let readers = &mut self.sending;
+        if readers.attempts.contains_key(&node) && readers.positions.get(&node) < Some(&from) {
+            readers.positions.insert(node, from);
+            readers.asked = Some(now);
+        }
     }
 
     /// Handles another replica's request for a piece of a snapshot.
@@ -347,7 +374,8 @@ impl OwnSnapshots {
     ) {
         let (node, version) = self.sending.readers.pop_front().expect("the shell only returns requested pieces");
         if let Some(piece) = piece {
-            return cx.send(node, PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece, size: 0, version }));
+            let piece = SnapshotPiece { slot, offset, piece, size: 0, version, has_files: false };
+            return cx.send(node, PaxosMessage::SnapshotPiece(piece));
         }
         cx.effects.notice(Event::SnapshotGone, format!("{slot} at {offset} cannot be read, for {node}"));
         if file::is_in_file(offset) {
@@ -392,9 +420,10 @@ impl Replica {
             self.snapshots.is_rewriting = true;
         }
         self.snapshots.gc.on_snapshot();
+        self.snapshots.replay = ReplayCost::after_snapshot(&self.executor.ledger);
 
-        self.transfer.begin_writing(&self.executor.ledger);
         let snapshot = self.executor.ledger.snapshot();
+        self.transfer.begin_writing(&self.executor.ledger, &snapshot);
         if snapshot.files().next().is_some() {
             effects.trace(Event::SnapshotLinked, || format!("{} files", snapshot.files().count()));
         }
@@ -412,9 +441,10 @@ impl Replica {
             self.snapshots.has_stale_files || (self.snapshots.due && self.executor.ledger.applied() > slot);
         self.snapshots.begin_log_at(slot, &mut self.acceptor, effects);
         effects.notice(Event::Snapshot, format!("at {slot}: the log begins there"));
-        if self.transfer.on_written(slot, self.executor.ledger.applied()) {
+        if self.transfer.on_written(slot, self.executor.ledger.applied(), effects) {
             self.acceptor.skip_to(slot);
         }
+        super::snapshot_transfer::advance_copy(self, effects);
         effects.push(Effect::Continue);
     }
 }
@@ -437,7 +467,7 @@ fn is_another_day(before: Time, now: Time) -> bool {
 /// fetched again.
 pub(super) fn on_abandoned(replica: &mut Replica, effects: &mut Effects) {
     let snapshots = &mut replica.snapshots;
-    if replica.transfer.on_abandoned() {
+    if replica.transfer.on_abandoned(effects) {
         snapshots.applied_bytes += std::mem::take(&mut snapshots.covered_bytes);
         snapshots.has_stale_files = true;
         snapshots.is_rewriting = false;
