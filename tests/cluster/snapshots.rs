@@ -1,5 +1,7 @@
 //! Snapshots limit the size of the log, and restore replicas that were down for too long.
 
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -12,6 +14,7 @@ use drachma_protocol::rng::Rng;
 use drachma_protocol::wire::codec::to_vec;
 
 use super::balance::has_line;
+use super::scrub::{entries_named, history, repair_log};
 use crate::support::load::{Load, LoadPlan, outcomes};
 use crate::support::{TIMEOUT, TestCluster, env_number, text, transfer, wait_until};
 
@@ -300,4 +303,51 @@ fn a_quiet_group_does_not_keep_the_log_of_a_busy_one() {
     cluster.start_all();
     let answer = cluster.block_on(cluster.client.transfer(quiet, Some(TIMEOUT)));
     assert_eq!((answer.status, answer.replayed), (Status::Committed, true));
+}
+
+#[test]
+fn new_replicas_copy_files_under_load_and_continue_after_a_kill() {
+    const CLUSTER: &str = r#"
+node = [{ id = "n1" }, { id = "n2" }, { id = "n3" }]
+group = [{ id = "g1", nodes = ["n1"] }]
+data_set = { accounts = 3000, initial_balance = 1000000 }
+storage = { segment_bytes = 1048576, scrub_every = "1s" }
+chaos = { allowed = true, small_tables = true }
+"#;
+    let mut cluster = TestCluster::start("new_replicas_copy_files_under_load_and_continue_after_a_kill", CLUSTER);
+    let [source, killed, other] = [1, 2, 3].map(NodeId);
+    let mut batches = Batches::new(&mut cluster);
+    batches.fill(&cluster, 1);
+    let files = cluster.local.data().join("n1/history");
+    wait_until("the rows are in files", || entries_named(&files, "", ".rows").len() >= 60);
+    while cluster.replica(source, 1).start.0 == 0 || history(&cluster, source).is_empty() {
+        repair_log(&cluster, source);
+    }
+    // Only then does it forget the first entries.
+    cluster.local.kill(source).unwrap();
+    cluster.start_node(source);
+    cluster.await_leader(G1, None);
+
+    cluster.run_cli(0, "group member add g1 n2 n3 --detach");
+    let copies = cluster.local.data().join("n2/history/g1.copy");
+    wait_until("a file has arrived", || {
+        !entries_named(&copies, "n1-", ".rows").is_empty() || cluster.log(killed).contains("files_copied")
+    });
+    cluster.local.kill(killed).unwrap();
+    // An open file keeps its inode from being reused.
+    let arrived = entries_named(&copies, "n1-", ".rows").into_iter().take(20);
+    let arrived: Vec<File> = arrived.map(|path| File::open(path).unwrap()).collect();
+    cluster.start_node(killed);
+    batches.fill(&cluster, 1);
+
+    for node in [killed, other] {
+        wait_until("it votes", || !cluster.replica(node, 1).foreign);
+        assert!(cluster.log(node).contains("files_copied"), "{}", cluster.log(node));
+    }
+    wait_until("nothing is left over", || !copies.exists());
+    assert!(arrived.is_empty() || arrived.iter().any(|file| file.metadata().unwrap().nlink() > 0));
+    let retries: Vec<Transfer> = batches.sent.iter().step_by(20).map(|(transfer, _)| *transfer).collect();
+    let answers = cluster.block_on(cluster.client.transfers(&retries, Some(TIMEOUT)));
+    assert!(answers.iter().all(|answer| answer.replayed));
+    cluster.verify(&batches.sent);
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
 use drachma_config::NodeLimits;
 use drachma_protocol::ids::GroupId;
-use drachma_protocol::lsm::{RowDevice, StorageTask, TaskPriority};
+use drachma_protocol::lsm::{RowDevice, StorageTask, TaskPriority, copy};
 use drachma_protocol::role::FreeSpace;
 use rustix::process::{Resource, getrlimit};
 
@@ -31,7 +31,7 @@ static OPEN_FILES: LazyLock<OpenCount> = LazyLock::new(Arc::default);
 /// The history files of a data directory.
 #[derive(Clone)]
 pub(super) struct HistoryFiles {
-    layout: DataLayout,
+    pub(super) layout: DataLayout,
     /// Set when the history is no longer needed.
     closed: Arc<AtomicBool>,
     open: &'static OpenCount,
@@ -41,6 +41,8 @@ pub(super) struct HistoryFiles {
     pub(super) group: GroupId,
     /// Whether loading a snapshot has failed for lack of space.
     pub(super) is_full: bool,
+    /// Whether files are synced while they grow, for the sake of a log on the same disk.
+    pub(super) syncs_in_steps: bool,
     /// The disk space that the current task may use.
     allowance: Option<SpaceBudget>,
 }
@@ -57,6 +59,7 @@ impl HistoryFiles {
             max_open,
             group: GroupId::NONE,
             is_full: false,
+            syncs_in_steps: true,
             allowance: None,
         }
     }
@@ -90,7 +93,11 @@ impl RowDevice for HistoryFiles {
         if let Some(allowance) = &mut self.allowance {
             allowance.take(bytes.len() as u64)?;
         }
-        file.append(bytes)
+        file.append(bytes, self.syncs_in_steps)
+    }
+
+    fn copies(&mut self) -> Option<&mut dyn copy::CopyStore> {
+        Some(self)
     }
 
     fn has_space(&self) -> bool {

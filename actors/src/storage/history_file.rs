@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
-use std::io::{ErrorKind, IoSliceMut, Result as IoResult, Seek};
+use std::io::{ErrorKind, IoSliceMut, Result as IoResult, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -58,10 +58,10 @@ fn watched() -> MutexGuard<'static, VecDeque<Weak<Inner>>> {
 pub(super) fn inspect(layout: &DataLayout) -> Vec<(GroupId, u64)> {
     let next: Vec<Weak<Inner>> = {
         let mut watched = watched();
-        watched.retain(|file| file.strong_count() > 0);
         let count = watched.len().min(INSPECTED_AT_ONCE);
-        watched.rotate_left(count);
-        watched.iter().rev().take(count).cloned().collect()
+        let existing: Vec<Weak<Inner>> = watched.drain(..count).filter(|file| file.strong_count() > 0).collect();
+        watched.extend(existing.iter().cloned());
+        existing
     };
     let own = next.iter().filter_map(Weak::upgrade).filter(|file| file.layout.data == layout.data);
     let changed: Vec<Arc<Inner>> = own.filter(|file| file.has_changed()).collect();
@@ -104,7 +104,16 @@ impl HistoryFile {
         directory: &Path,
         number: u64,
     ) -> Result<Option<HistoryFile>, StorageError> {
-        let linked = directory.join(files::rows_file(number));
+        HistoryFile::open_at(layout, group, directory.join(files::rows_file(number)), number)
+    }
+
+    /// As [`open`](Self::open), for a durable file with any name.
+    pub(super) fn open_at(
+        layout: &DataLayout,
+        group: GroupId,
+        linked: PathBuf,
+        number: u64,
+    ) -> Result<Option<HistoryFile>, StorageError> {
         let path = new_name(layout, factory::seed())?;
         match fs::hard_link(&linked, &path) {
             Err(error) if files::is_damage(&error) => return Ok(None),
@@ -116,10 +125,11 @@ impl HistoryFile {
         Ok(Some(file))
     }
 
-    pub(super) fn append(&self, bytes: &[u8]) -> Result<(), StorageError> {
+    pub(super) fn append(&self, bytes: &[u8], syncs_in_steps: bool) -> Result<(), StorageError> {
         let mut state = self.0.state();
         let (file, steps, _) = state.unsynced.as_mut().expect("a file is open until it is finished");
-        steps.write(file, bytes).map_err(StorageError::io(&self.0.path))
+        let written = if syncs_in_steps { steps.write(file, bytes) } else { file.write_all(bytes) };
+        written.map_err(StorageError::io(&self.0.path))
     }
 
     /// Ends the writing. Unless the file may stay open, it is synced and closed.

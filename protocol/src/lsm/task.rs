@@ -2,9 +2,10 @@
 //! repairing. Decoding entries ahead uses the same mechanism.
 
 use std::any::Any;
-use std::fmt;
 use std::sync::{Arc, OnceLock};
+use std::{fmt, io};
 
+use super::copy::CopyStore;
 use super::file::{Page, PageMiss, PagedFile, RowDevice, Unreadable, catch_holes};
 use super::gc::GcBatch;
 use super::id_index::Compaction;
@@ -71,7 +72,8 @@ pub enum TaskPriority {
     Normal,
     /// May involve all rows of the history.
     Background,
-    /// Reads rows for a shard move or a new index of ids, which must neither delay flushing nor wait for a long merge.
+    /// Reads rows for a shard move or a new index of ids, or copies files. That must neither delay flushing nor wait
+    /// for a long merge.
     Scan,
     /// Decodes an entry before it is applied. Nothing waits for such a task, so it may be dropped, and its end need not
     /// be reported.
@@ -80,6 +82,11 @@ pub enum TaskPriority {
 
 /// Where a task that only reads leaves its result.
 pub(crate) type ScanResult<T> = Arc<OnceLock<Result<T, Unreadable>>>;
+
+/// Where a task on copied files leaves its result.
+pub(crate) type CopyResult<T> = Arc<OnceLock<io::Result<T>>>;
+
+type CopyWork = dyn Fn(Option<&mut dyn CopyStore>) + Send + Sync;
 
 /// Work on the history of a ledger, to be done on a thread that may wait for a disk. The ledger continues meanwhile.
 #[derive(Clone)]
@@ -95,6 +102,7 @@ pub(super) enum TaskKind {
     Attributes(Arc<Job<RebuildAttributes>>),
     Run(Arc<Job<RebuildRun>>),
     Scan(TaskPriority, Arc<dyn Fn() + Send + Sync>),
+    Copy(Arc<CopyWork>),
     /// Dropping the last reference frees the value and its files.
     Free {
         _value: Arc<dyn Any + Send + Sync>,
@@ -125,6 +133,23 @@ impl StorageTask {
         (StorageTask(TaskKind::Scan(priority, Arc::new(work))), result)
     }
 
+    /// A task on the files that a replica copies from a peer, and the cell in which it leaves its result.
+    pub(crate) fn copy<T: Send + Sync + 'static>(
+        work: impl Fn(&mut dyn CopyStore) -> io::Result<T> + Send + Sync + 'static,
+    ) -> (StorageTask, CopyResult<T>) {
+        let result = Arc::new(OnceLock::new());
+        let cell = result.clone();
+        let work = move |store: Option<&mut dyn CopyStore>| {
+            cell.get_or_init(|| work(store.ok_or(io::ErrorKind::Unsupported)?));
+        };
+        (StorageTask(TaskKind::Copy(Arc::new(work))), result)
+    }
+
+    /// A task that deletes the files that a replica has copied from a peer.
+    pub fn clear_copies() -> StorageTask {
+        StorageTask::copy(|store| store.clear()).0
+    }
+
     /// A task that needs no disk, and whose result is optional.
     pub fn decode(work: impl Fn() + Send + Sync + 'static) -> StorageTask {
         StorageTask(TaskKind::Scan(TaskPriority::Decode, Arc::new(work)))
@@ -145,6 +170,10 @@ impl StorageTask {
             TaskKind::Run(job) => job.execute(device),
             TaskKind::Scan(_, work) => {
                 work();
+                Ok(())
+            }
+            TaskKind::Copy(work) => {
+                work(device.copies());
                 Ok(())
             }
             TaskKind::Free { .. } => Ok(()),
@@ -174,7 +203,7 @@ impl StorageTask {
             TaskKind::Compaction(job) if job.work.rewrites_runs() => TaskPriority::Background,
             TaskKind::Compaction(_) => TaskPriority::Normal,
             TaskKind::Gc(_) | TaskKind::Free { .. } => TaskPriority::Background,
-            TaskKind::Run(_) => TaskPriority::Scan,
+            TaskKind::Run(_) | TaskKind::Copy(_) => TaskPriority::Scan,
             TaskKind::Scan(priority, _) => *priority,
         }
     }
@@ -190,6 +219,7 @@ impl fmt::Debug for StorageTask {
             TaskKind::Repair(_) | TaskKind::Attributes(_) | TaskKind::Run(_) => "StorageTask(repair)",
             TaskKind::Scan(TaskPriority::Decode, _) => "StorageTask(decode)",
             TaskKind::Scan(..) => "StorageTask(scan)",
+            TaskKind::Copy(_) => "StorageTask(copy)",
             TaskKind::Free { .. } => "StorageTask(of no use)",
         })
     }

@@ -106,9 +106,6 @@ impl WaitingQuestion {
         let by = &self.ticket.by;
         match &self.ticket.call.question {
             CutRequest::Now(_) => QuestionState::Answer(Ok(CutAnswer::Now(timeline.now()))),
-            CutRequest::AwaitsRestore(_) => {
-                QuestionState::Answer(Ok(CutAnswer::AwaitsRestore(timeline.awaits_restore())))
-            }
             CutRequest::Complete(question) => {
                 let has_ended = question.until <= self.ticket.today.max(ledger.date());
                 let may_wait = now.since(self.since) < COMPLETE_TIMEOUT.min(Span(self.ticket.call.deadline.0 / 2));
@@ -155,16 +152,14 @@ impl WaitingQuestion {
     /// Waits for the fence's date, then for its entry, and last for a handover in progress.
     fn at_fence(&self, ledger: &Ledger, fence: PeriodFence, now: Time) -> QuestionState {
         let timeline = ledger.timeline();
-        match timeline.is_fenced(fence) {
-            Err(why) => QuestionState::Answer(Ok(CutAnswer::Unfenced(why))),
-            Ok(true) => QuestionState::Answer(Ok(CutAnswer::Now(timeline.now()))),
-            Ok(false) if fence.before > ledger.date() && fence.before <= self.today(now) => {
-                QuestionState::Wait(Moment { date: fence.before, ..Moment::default() })
-            }
-            Ok(false) if fence.before <= ledger.date() && fence.before > timeline.fence(fence.ledger) => {
-                QuestionState::Fence(fence)
-            }
-            Ok(false) => QuestionState::Wait(Moment::default()),
+        if timeline.is_fenced(fence) {
+            QuestionState::Answer(Ok(CutAnswer::Now(timeline.now())))
+        } else if fence.before > ledger.date() && fence.before <= self.today(now) {
+            QuestionState::Wait(Moment { date: fence.before, ..Moment::default() })
+        } else if fence.before <= ledger.date() && fence.before > timeline.fence(fence.ledger) {
+            QuestionState::Fence(fence)
+        } else {
+            QuestionState::Wait(Moment::default())
         }
     }
 

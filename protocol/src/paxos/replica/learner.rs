@@ -94,6 +94,14 @@ impl Learner {
         self.catch_up.get_or_insert(CatchUp { from, target: Slot(0), retry: now + RETRY_INTERVAL });
     }
 
+    /// Continues the catch-up with another replica. `lacks` is the first missing position.
+    pub(super) fn turn_to(&mut self, node: NodeId, lacks: Slot, cx: &mut Context<'_>) {
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.from = node;
+        }
+        self.request(cx.common.fetch(lacks), cx);
+    }
+
     /// Sends a request to the replica from which this one catches up.
     pub(super) fn request(&mut self, message: PaxosMessage, cx: &mut Context<'_>) {
         if let Some(from) = self.source() {
@@ -282,6 +290,9 @@ impl Replica {
             return cx.send(node, PaxosMessage::ChosenEntries(none));
         }
 
+        if (start..self.acceptor.log().start()).contains(&fetch.from) {
+            self.snapshots.on_log_read(node, fetch.from, cx.common.now);
+        }
         // Send the entries if the log still has them, and otherwise what replaces them.
         if self.learner.serve(node, fetch, start, self.acceptor.log(), cx) || has_no_state {
             return;
@@ -291,7 +302,7 @@ impl Replica {
             let leader = ledger.view().leader();
             return cx.send(node, PaxosMessage::LogStart(LogStart { start, applied, leader }));
         }
-        self.snapshots.offer(node, ledger, cx);
+        self.snapshots.offer(node, ledger, self.transfer.has_files(), cx);
     }
 
     /// Handles entries read back from the disk.
@@ -452,9 +463,6 @@ impl Replica {
         let index = others.iter().position(|node| *node == from).map_or(0, |index| index + 1);
         // The entries applied so far may be from a time when this node was the only member.
         let next = others.get(index % others.len().max(1)).copied().unwrap_or(from);
-        if let Some(catch_up) = &mut self.learner.catch_up {
-            catch_up.from = next;
-        }
-        self.learner.request(cx.common.fetch(lacks), cx);
+        self.learner.turn_to(next, lacks, cx);
     }
 }

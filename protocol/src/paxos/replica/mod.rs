@@ -2,8 +2,9 @@
 //!
 //! - **The log.** [`acceptor`] responds to candidates and leaders, once [`log_disk`] has persisted the log. [`learner`]
 //!   exchanges chosen entries with other replicas. A [`witness`] has only these parts.
-//! - **The state.** [`executor`] runs the ledger in slices. [`snapshots`] bounds the log, [`snapshot_transfer`] writes
-//!   and fetches snapshots, and [`report`] announces the members.
+//! - **The state.** [`executor`] runs the ledger in slices. [`snapshots`] bounds the log by its size and its
+//!   [`replay_cost`], [`snapshot_transfer`] writes and fetches snapshots, and [`report`] announces the members. An empty replica's [`file_copier`] gets the history
+//!   from a peer's [`file_lender`].
 //! - **Reads.** [`reads`] serves those that the leader has confirmed, [`cuts`] those that wait for its watermark, and
 //!   [`local_reads`] those at other consistency levels. [`streams`] serves the change stream, [`report_pages`] reports,
 //!   and [`operator`] the command line. [`scans`] computes totals.
@@ -19,6 +20,8 @@ mod common;
 mod cuts;
 mod executor;
 mod exports;
+mod file_copier;
+mod file_lender;
 mod gc;
 mod holes;
 mod learner;
@@ -31,6 +34,7 @@ mod peer_memory;
 mod planted;
 mod reads;
 mod reminders;
+mod replay_cost;
 mod report;
 mod report_pages;
 mod restore;
@@ -130,6 +134,8 @@ impl Replica {
     /// If the state is newer than the log.
     pub fn with_ledger(config: ReplicaConfig, mut recovered: RecoveredLog, ledger: Ledger) -> Replica {
         assert!(ledger.applied() <= recovered.start, "the log continues where the state ends");
+        let mut snapshots = OwnSnapshots::starting_at(recovered.start, recovered.skipped);
+        snapshots.replay = replay_cost::ReplayCost::after_snapshot(&ledger);
         Replica {
             common: Common::new(config),
             peers: PeerState::new(&mut recovered),
@@ -137,7 +143,7 @@ impl Replica {
             transfer: SnapshotTransfers::new(&ledger),
             executor: Executor::new(ledger),
             scans: TotalsScans::default(),
-            snapshots: OwnSnapshots::starting_at(recovered.start, recovered.skipped),
+            snapshots,
             reads: Reads::default(),
             local_reads: LocalReads::default(),
             exports: Exports::default(),
@@ -213,6 +219,11 @@ impl Replica {
             }
             PaxosMessage::ChosenEntries(chosen) => self.on_chosen_entries(node, chosen, effects),
             PaxosMessage::SnapshotPiece(piece) if !is_witness => self.on_snapshot_piece(node, &piece, effects),
+            PaxosMessage::FetchFile(fetch) => self.transfer.on_fetch_file(node, fetch, &mut cx),
+            PaxosMessage::FilePiece(piece) => {
+                self.transfer.copier.on_piece(node, piece, cx.common);
+                snapshot_transfer::advance_copy(self, effects);
+            }
             PaxosMessage::FetchRows(fetch) if !is_witness => row_repair::on_fetch(self, node, &fetch, effects),
             PaxosMessage::HistoryRows(rows) => self.learner.rows.on_rows(node, &rows, &self.executor.ledger, effects),
             PaxosMessage::Claims(update) if self.peers.reminders.is_own_voter(node, cx.common) => {
@@ -253,8 +264,11 @@ impl Replica {
         // A founder that starts late must be able to campaign, because only a witness may be left with the entries.
         let config = &self.common.config;
         let may_be_late = node == config.node && config.has_fixed_founders && config.founders.len() > 1;
-        if self.report.is_bootstrapped() && !may_be_late && prepare.length.max(self.acceptor.log().length()) == Slot(0)
-        {
+        let first = config.genesis.first_slot();
+        if node == config.node && chosen < first {
+            return; // It would begin a restored group without the snapshot.
+        }
+        if self.report.is_bootstrapped() && !may_be_late && prepare.length.max(self.acceptor.log().length()) <= first {
             // Empty logs would bootstrap the group again. An added group needs every founder for that, so one that
             // knows better prevents it.
             return effects.trace(Event::IgnoreNotMember, || format!("an empty candidate on {node}"));
@@ -338,6 +352,7 @@ impl Replica {
             is_memory_full: cx.common.space.is_memory_full,
             has_hole,
             disk: cx.common.space.disk.pressure(),
+            copy: self.transfer.copier.progress(),
         };
         cx.send_leader(node, PaxosMessage::HeartbeatAck(ack));
 
@@ -476,7 +491,8 @@ impl Role for Replica {
             Input::Snapshotted { slot, bytes } => self.on_snapshotted(slot, bytes, effects),
             Input::TaskDone => {
                 self.executor.on_task_done();
-                self.transfer.on_task_done(&mut self.learner, &mut self.common.with(effects));
+                self.snapshots.replay.on_task_done(self.executor.ledger.files().unlinked_batches());
+                snapshot_transfer::on_task_done(self, effects);
             }
             Input::SnapshotDamaged(slot) => self.snapshots.on_damaged(slot, &mut self.common.with(effects)),
             Input::SnapshotAbandoned => snapshots::on_abandoned(self, effects),
@@ -508,6 +524,7 @@ impl Role for Replica {
             Input::Memory(memory) => space::on_memory(self, memory),
             Input::Timer => {
                 self.retry_catch_up(effects);
+                snapshot_transfer::advance_copy(self, effects);
                 let cx = &mut self.common.with(effects);
                 self.reads.on_timer(cx);
                 self.local_reads.on_timer(now);
@@ -534,7 +551,7 @@ impl Role for Replica {
             .min()
     }
 
-    fn finish_start(&mut self) -> bool {
+    fn finish_start(&mut self) -> u64 {
         space::finish_start(self)
     }
 

@@ -65,7 +65,7 @@ mod tests {
     use crate::ledger::{Genesis, Ledger, LedgerLimits};
     use crate::message::address::{Address, RoleKind};
     use crate::message::command::{ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT, LeaderStart};
-    use crate::message::paxos::ChosenEntries;
+    use crate::message::paxos::{ChosenEntries, Prepare};
     use crate::message::{Message, PaxosMessage};
     use crate::model::{Grant, Member, Transfer};
     use crate::paxos::ReplicaConfig;
@@ -219,6 +219,33 @@ mod tests {
             holes::is_lost(&replica)
         });
         assert_eq!(is_lost, [false, false, false, true]);
+    }
+
+    #[test]
+    fn a_restored_group_gets_no_candidate_without_its_snapshot() {
+        let ballot = Ballot { round: 1, replica: ReplicaId(3) };
+        let at = |role| Address { node: config().node, group: GROUP, role };
+        let promises = |ancestors, start| {
+            let config = ReplicaConfig { genesis: Genesis { ancestors, ..genesis() }, ..config() };
+            let prepare = Prepare {
+                ballot,
+                accepted: Ballot::default(),
+                length: Slot(0),
+                chosen: Slot(0),
+                incarnation: config.incarnation,
+                reached: None,
+                request_number: 0,
+            };
+            let mut replica = Replica::new(config, RecoveredLog { start, chosen: start, ..RecoveredLog::default() });
+            let message = Message::Paxos(PaxosMessage::Prepare(prepare));
+            let input = Input::Message { from: at(RoleKind::Leader), message };
+            replica.step(Time(1), input, &mut Effects::new(at(RoleKind::Replica)));
+            replica.promise() == ballot
+        };
+        assert!(promises(Vec::new(), Slot(0)));
+        for start in [Slot(0), crate::ledger::RESTORED_SLOT] {
+            assert!(!promises(vec![(crate::ids::ClusterId(1), crate::time::Timestamp(1))], start));
+        }
     }
 
     #[test]

@@ -388,7 +388,7 @@ pub(super) fn on_fetch(replica: &mut Replica, node: NodeId, fetch: &FetchRows, e
     let ledger = &replica.executor.ledger;
     let cx = &mut replica.common.with(effects);
     match fetch.snapshot.filter(|slot| has_snapshot && *slot <= ledger.applied()) {
-        Some(slot) if slot <= replica.snapshots.start() => replica.snapshots.offer(node, ledger, cx),
+        Some(slot) if slot <= replica.snapshots.start() => replica.snapshots.offer(node, ledger, false, cx),
         Some(_) => replica.snapshots.on_due(cx.effects),
         None => {}
     }

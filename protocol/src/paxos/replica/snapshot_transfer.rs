@@ -5,20 +5,27 @@
 //! that is durable here, like one of its own snapshots, because the log has no entries from before it. Entries that
 //! this replica had accepted after it stay. If they do not continue what is chosen, a majority has accepted others
 //! under a higher ballot, and they count no more than before. Nothing that this replica has acknowledged is revoked.
+//!
+//! A replica without history files first [copies](super::file_copier) those of a peer.
+
+use std::sync::Arc;
 
 use crate::ids::{NodeId, Slot};
+use crate::ledger::history::lending::LendableFiles;
 use crate::ledger::snapshot::file::{SnapshotError, SnapshotReader};
-use crate::ledger::snapshot::{KnownRows, SnapshotDecodeError};
+use crate::ledger::snapshot::{KnownRows, Snapshot, SnapshotDecodeError};
 use crate::ledger::{Ledger, retained_since};
 use crate::lsm::StorageTask;
 use crate::message::PaxosMessage;
-use crate::message::paxos::{FetchSnapshot, SnapshotPiece};
+use crate::message::paxos::{FetchFile, FetchSnapshot, SnapshotPiece};
 use crate::role::{Effect, Effects, Event};
 use crate::time::Date;
 
 use super::Replica;
 use super::common::{Common, Context};
 use super::executor::run_tasks;
+use super::file_copier::{CopiedRows, FileCopier};
+use super::file_lender::{FileLender, release};
 use super::learner::Learner;
 use super::restore::first_missing;
 
@@ -29,25 +36,29 @@ const TRIES: u32 = 5;
 #[derive(Clone, Debug, Default)]
 pub(super) struct SnapshotTransfers {
     state: SnapshotTransfer,
-    // History rows of an abandoned snapshot, and its slot.
+    // History rows of an abandoned snapshot or of copied files, and its slot.
     known: Option<(Slot, KnownRows)>,
     // The last fetched snapshot was invalid: load the next one completely, without reusing any rows.
     refused: bool,
     // The last durable snapshot, and the one that is being written.
     stored: SnapshotInfo,
     next: SnapshotInfo,
+    pub(super) copier: FileCopier,
+    pub(super) lender: FileLender,
 }
 
 /// The metadata of a snapshot, kept so that its file need not be read.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct SnapshotInfo {
+    files: Option<Arc<LendableFiles>>,
     format_version: u8,
     retained_since: Option<Date>,
 }
 
 impl SnapshotInfo {
-    fn from_ledger(ledger: &Ledger) -> SnapshotInfo {
+    fn new(ledger: &Ledger, files: Option<Arc<LendableFiles>>) -> SnapshotInfo {
         SnapshotInfo {
+            files,
             format_version: ledger.format_version(),
             retained_since: retained_since(ledger.view()).map(|(date, _)| date),
         }
@@ -63,8 +74,8 @@ enum SnapshotTransfer {
     Writing(Slot),
     /// Fetches another replica's snapshot, piece by piece.
     Fetching(Box<SnapshotFetch>),
-    /// Writes the fetched snapshot.
-    Persisting(Box<Ledger>),
+    /// Writes the fetched snapshot. Repeating the last request makes the source keep the entries that follow.
+    Persisting(Box<Ledger>, FetchSnapshot),
     /// The fetched snapshot is durable, or need not be. It replaces the state in the next turn.
     Ready(Box<Ledger>),
 }
@@ -80,7 +91,20 @@ struct SnapshotFetch {
 impl SnapshotTransfers {
     /// For a replica that starts with this state.
     pub(super) fn new(ledger: &Ledger) -> SnapshotTransfers {
-        SnapshotTransfers { stored: SnapshotInfo::from_ledger(ledger), ..SnapshotTransfers::default() }
+        let files = LendableFiles::new(ledger.applied(), &ledger.files().0.snapshot());
+        SnapshotTransfers { stored: SnapshotInfo::new(ledger, files), ..SnapshotTransfers::default() }
+    }
+
+    /// Whether the snapshot at which the log begins links history files.
+    pub(super) fn has_files(&self) -> bool {
+        self.stored.files.is_some()
+    }
+
+    /// Handles another replica's request for a piece of these files.
+    pub(super) fn on_fetch_file(&mut self, node: NodeId, fetch: FetchFile, cx: &mut Context<'_>) {
+        if let Some(files) = &self.stored.files {
+            self.lender.on_fetch(node, fetch, files, cx);
+        }
     }
 
     /// [`retained_since`] for the snapshot at which the log begins.
@@ -100,24 +124,28 @@ impl SnapshotTransfers {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        matches!(self.state, SnapshotTransfer::Idle)
+        matches!(self.state, SnapshotTransfer::Idle) && !self.copier.is_active()
     }
 
     /// Records that a snapshot of the own state is being written.
-    pub(super) fn begin_writing(&mut self, ledger: &Ledger) {
+    pub(super) fn begin_writing(&mut self, ledger: &Ledger, snapshot: &Snapshot) {
         assert!(self.is_idle(), "only one snapshot is written at a time");
         self.state = SnapshotTransfer::Writing(ledger.applied());
         self.known = None;
-        self.next = SnapshotInfo::from_ledger(ledger);
+        self.next = SnapshotInfo::new(ledger, snapshot.lendable_files());
     }
 
     /// Handles a snapshot that has become durable. Returns whether it replaces the state, whose applied length is
     /// `applied`.
-    pub(super) fn on_written(&mut self, slot: Slot, applied: Slot) -> bool {
-        self.stored = self.next;
+    pub(super) fn on_written(&mut self, slot: Slot, applied: Slot, effects: &mut Effects) -> bool {
+        release(self.stored.files.take(), effects);
+        self.stored = std::mem::take(&mut self.next);
+        if self.has_files() {
+            self.copier.discard();
+        }
         match std::mem::take(&mut self.state) {
             SnapshotTransfer::Writing(at) if at == slot => {}
-            SnapshotTransfer::Persisting(ledger) if ledger.applied() == slot => {
+            SnapshotTransfer::Persisting(ledger, _) if ledger.applied() == slot => {
                 if slot > applied {
                     self.state = SnapshotTransfer::Ready(ledger);
                 }
@@ -128,16 +156,18 @@ impl SnapshotTransfers {
     }
 
     /// Handles a snapshot that could not be written. Returns whether it was one of the own state.
-    pub(super) fn on_abandoned(&mut self) -> bool {
+    pub(super) fn on_abandoned(&mut self, effects: &mut Effects) -> bool {
+        release(self.next.files.take(), effects);
         match std::mem::take(&mut self.state) {
             SnapshotTransfer::Writing(_) => true,
-            SnapshotTransfer::Persisting(_) => false,
+            SnapshotTransfer::Persisting(..) => false,
             _ => panic!("the shell abandoned a snapshot that was not requested"),
         }
     }
 
     /// Abandons the snapshot that is being fetched, but keeps its rows for the next one.
     pub(super) fn give_up_fetching(&mut self) {
+        self.copier.interrupt();
         match std::mem::take(&mut self.state) {
             SnapshotTransfer::Fetching(fetching) => {
                 let slot = fetching.loader.slot();
@@ -151,6 +181,30 @@ impl SnapshotTransfers {
     pub(super) fn drop_fetched(&mut self) {
         self.give_up_fetching();
         self.known = None;
+        self.copier.discard();
+    }
+
+    /// Whether an offered snapshot must wait for a copy of history files. Begins that copy if necessary.
+    fn copies_first(&mut self, node: NodeId, offer: &SnapshotPiece, own: &Ledger, common: &Common) -> bool {
+        let known = match &self.state {
+            SnapshotTransfer::Idle => self.known.as_ref().map(|(slot, _)| *slot),
+            SnapshotTransfer::Fetching(fetching) => Some(fetching.loader.slot()),
+            _ => return false,
+        };
+        if self.copier.waits_for_newer(known > Some(offer.slot), common.now) {
+            return true;
+        }
+        let may_copy = offer.has_files && self.is_idle() && !self.refused && !self.copier.has_failed();
+        // Only the copy knows how much an earlier one has left. But nothing is left once space was lacking.
+        let lacks_space = common.space.wanted > 0 && common.shortfall(offer.size) > 0;
+        let has_fetched_files =
+            self.known.as_ref().is_some_and(|(slot, rows)| *slot <= offer.slot && rows.files().size().0 > 0);
+        if !may_copy || lacks_space || has_fetched_files || own.files().size().0 > 0 {
+            return false;
+        }
+        self.known = None;
+        self.copier.begin(node, offer, common.now);
+        true
     }
 
     /// The bytes of history that a fetch of the snapshot at `slot` need not write again. `own` is the state that it
@@ -239,14 +293,17 @@ impl SnapshotTransfers {
                     error,
                     SnapshotError::Snapshot(SnapshotDecodeError::Inconsistent(_) | SnapshotDecodeError::Digest { .. })
                 );
-                self.refused |= is_state_invalid;
+                if is_state_invalid {
+                    self.refused = true;
+                    self.drop_fetched();
+                }
                 None
             }
         }
     }
 
-    /// Handles a completely fetched state. The local log begins at `start`.
-    fn on_fetched(&mut self, mut ledger: Box<Ledger>, start: Slot, effects: &mut Effects) {
+    /// Handles a completely fetched state, with its `last` piece. The local log begins at `start`.
+    fn on_fetched(&mut self, mut ledger: Box<Ledger>, last: &SnapshotPiece, start: Slot, effects: &mut Effects) {
         assert!(matches!(self.state, SnapshotTransfer::Fetching(_)), "the state was requested");
         self.known = None;
         if ledger.applied() < start {
@@ -254,9 +311,11 @@ impl SnapshotTransfers {
             self.state = SnapshotTransfer::Ready(ledger);
             return effects.push(Effect::Continue);
         }
-        self.next = SnapshotInfo::from_ledger(&ledger);
-        effects.push(Effect::Snapshot(ledger.snapshot()));
-        self.state = SnapshotTransfer::Persisting(ledger);
+        let snapshot = ledger.snapshot();
+        self.next = SnapshotInfo::new(&ledger, snapshot.lendable_files());
+        effects.push(Effect::Snapshot(snapshot));
+        let request = FetchSnapshot { slot: last.slot, offset: last.offset, version: last.version };
+        self.state = SnapshotTransfer::Persisting(ledger, request);
     }
 
     /// Requests the next piece of the snapshot that is being fetched.
@@ -270,11 +329,10 @@ impl SnapshotTransfers {
     /// Repeats a request while catching up. Returns whether the replica waits for a snapshot.
     pub(super) fn retry(&mut self, learner: &mut Learner, cx: &mut Context<'_>) -> bool {
         match &mut self.state {
+            SnapshotTransfer::Idle if self.copier.is_active() => learner.postpone_retry(cx.common.now),
             SnapshotTransfer::Idle | SnapshotTransfer::Writing(_) => return false,
-            SnapshotTransfer::Persisting(_) | SnapshotTransfer::Ready(_) => {
-                learner.postpone_retry(cx.common.now);
-                return true; // The snapshot is being written.
-            }
+            SnapshotTransfer::Persisting(_, last) => learner.request(PaxosMessage::FetchSnapshot(last.clone()), cx),
+            SnapshotTransfer::Ready(_) => learner.postpone_retry(cx.common.now),
             SnapshotTransfer::Fetching(fetching) => {
                 // While flushing has to catch up first, the request only keeps the snapshot from being deleted, so it
                 // does not count.
@@ -290,7 +348,7 @@ impl SnapshotTransfers {
     }
 
     /// Handles a finished storage task, which may belong to a fetched state.
-    pub(super) fn on_task_done(&mut self, learner: &mut Learner, cx: &mut Context<'_>) {
+    fn on_task_done(&mut self, learner: &mut Learner, cx: &mut Context<'_>) {
         let was_behind = self.flush_lags();
         self.collect_finished(cx.effects);
         if was_behind && !self.flush_lags() {
@@ -307,13 +365,34 @@ impl SnapshotTransfers {
                 fetching.loader.collect_finished();
                 run_tasks(|| fetching.loader.next_task(), effects);
             }
-            SnapshotTransfer::Persisting(ledger) | SnapshotTransfer::Ready(ledger) => ledger.collect_finished(),
+            SnapshotTransfer::Persisting(ledger, _) | SnapshotTransfer::Ready(ledger) => ledger.collect_finished(),
         }
     }
 
     /// Whether the next piece has to wait for flushing.
     fn flush_lags(&self) -> bool {
         matches!(&self.state, SnapshotTransfer::Fetching(fetching) if fetching.loader.flush_lags())
+    }
+}
+
+/// Handles a finished storage task, which may belong to a fetched state, a copy or a loan.
+pub(super) fn on_task_done(replica: &mut Replica, effects: &mut Effects) {
+    let cx = &mut replica.common.with(effects);
+    replica.transfer.on_task_done(&mut replica.learner, cx);
+    for file in replica.transfer.lender.on_task_done(cx) {
+        super::row_repair::on_damaged(replica, file, effects);
+    }
+    advance_copy(replica, effects);
+}
+
+/// Continues the copy of history files. At its end, asks the source for a snapshot.
+pub(super) fn advance_copy(replica: &mut Replica, effects: &mut Effects) {
+    let lacks = first_missing(replica);
+    let cx = &mut replica.common.with(effects);
+    let copied = replica.transfer.copier.advance(lacks, &replica.executor.ledger, cx);
+    if let Some(CopiedRows { source, slot, rows }) = copied {
+        replica.transfer.known = Some((slot, rows));
+        replica.learner.turn_to(source, lacks, cx);
     }
 }
 
@@ -346,23 +425,29 @@ impl Replica {
         }
         let is_wanted = self.learner.source() == Some(node);
         let is_newer = message.slot > self.executor.ledger.applied() && message.slot > first_missing(self);
-        if !is_wanted || (!is_newer && !skips) {
+        if !is_wanted || (!is_newer && !skips) || self.transfer.copier.is_active() {
             return;
         }
 
         self.learner.holes.on_offer();
+        let is_offer = message.piece.is_empty();
+        if is_offer && self.transfer.copies_first(node, message, &self.executor.ledger, &self.common) {
+            return advance_copy(self, effects);
+        }
         let cx = &mut self.common.with(effects);
         // It reuses the own history or the rows fetched so far, and needs some room for each piece.
-        let missing = message.size.saturating_sub(self.transfer.reused_bytes(message.slot, &self.executor.ledger));
-        let wanted = missing.max(message.piece.len() as u64);
-        cx.common.space.wanted = if cx.common.shortfall(wanted) > 0 { wanted } else { 0 };
-        if cx.common.space.wanted > 0 {
+        let wanted = if is_offer {
+            message.size.saturating_sub(self.transfer.reused_bytes(message.slot, &self.executor.ledger))
+        } else {
+            message.piece.len() as u64
+        };
+        if !cx.common.claim_space(wanted) {
             self.transfer.drop_fetched();
-        } else if message.piece.is_empty() {
+        } else if is_offer {
             self.transfer.accept(node, message, &self.executor.ledger, cx);
             self.transfer.request_piece(&mut self.learner, cx);
         } else if let Some(ledger) = self.transfer.take_piece(node, message, &mut self.learner, cx) {
-            self.transfer.on_fetched(ledger, self.snapshots.start(), cx.effects);
+            self.transfer.on_fetched(ledger, message, self.snapshots.start(), cx.effects);
         }
     }
 }
@@ -465,7 +550,9 @@ mod tests {
             replica.on_chosen_hint(source, slot, effects);
             replica.transfer = transfer.clone();
             replica.common.space.disk.free = free;
-            let offer = SnapshotPiece { slot, offset: 0, piece: Default::default(), size: written + 1_000, version: 1 };
+            let size = written + 1_000;
+            let piece = Default::default();
+            let offer = SnapshotPiece { slot, offset: 0, piece, size, version: 1, has_files: false };
             replica.on_snapshot_piece(source, &offer, effects);
             replica.transfer.give_up_fetching();
             (replica.common.lacks_space(), replica.transfer.known.map_or(0, |(_, rows)| rows.files().size().0))

@@ -27,6 +27,7 @@ const FORCED_SNAPSHOT_INTERVAL: Span = Span::from_millis(60_000);
 pub(super) fn on_disk(replica: &mut Replica, disk: FreeSpace, effects: &mut Effects) {
     let Common { space, now, .. } = &mut replica.common;
     space.disk = disk;
+    replica.transfer.lender.expire(*now, effects);
     if disk.pressure() == Pressure::Full && *now >= space.next_forced_snapshot && replica.transfer.is_idle() {
         space.next_forced_snapshot = *now + FORCED_SNAPSHOT_INTERVAL;
         replica.snapshots.on_due(effects);
@@ -53,10 +54,10 @@ pub(super) fn on_memory(replica: &mut Replica, memory: MemoryState) {
 }
 
 /// See [`Role::finish_start`](crate::role::Role::finish_start).
-pub(super) fn finish_start(replica: &mut Replica) -> bool {
+pub(super) fn finish_start(replica: &mut Replica) -> u64 {
     // Compress during the replay, too, because the allocator cannot return all memory after a peak.
     while compress_history(&mut replica.executor.ledger) {}
-    replica.executor.ledger.applied() >= replica.acceptor.log().chosen()
+    replica.acceptor.log().chosen().0.saturating_sub(replica.executor.ledger.applied().0)
 }
 
 impl Common {
@@ -79,6 +80,12 @@ impl Common {
     /// The bytes that the disk lacks for writing `bytes` more.
     pub(super) fn shortfall(&self, bytes: u64) -> u64 {
         bytes.saturating_add(self.kept_free()).saturating_sub(self.space.disk.free)
+    }
+
+    /// Whether the disk has room for `bytes` more of a peer's state. If not, the status shows it.
+    pub(super) fn claim_space(&mut self, bytes: u64) -> bool {
+        self.space.wanted = if self.shortfall(bytes) > 0 { bytes } else { 0 };
+        self.space.wanted == 0
     }
 
     /// Whether this replica has stopped copying its group.

@@ -1,7 +1,9 @@
 //! A test node's disk.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -10,7 +12,8 @@ use crate::format::NEXT;
 use crate::ids::{ClusterId, Slot};
 use crate::ledger::Ledger;
 use crate::ledger::snapshot::{Snapshot, file};
-use crate::lsm::StorageTask;
+use crate::lsm::copy::{CopyStore, MemoryCopies};
+use crate::lsm::{MemoryDevice, MemoryFile, RowDevice, RowFile, StorageTask};
 use crate::wal::lineage::Leadership;
 use crate::wal::record::{LogDamage, RecoveredLog, TruncationRecord, WalRecord};
 
@@ -39,6 +42,28 @@ pub(super) struct Disk {
     pub(super) snapshot: Option<Snapshot>,
     // Each token, with the number of records up to it.
     pub(super) writing: VecDeque<(PersistToken, usize)>,
+    // The number of history files created so far, those that snapshots link, and those copied from a peer.
+    pub(super) created: u64,
+    pub(super) linked: Vec<Arc<dyn RowFile>>,
+    pub(super) copies: MemoryCopies,
+}
+
+impl RowDevice for Disk {
+    type Error = Infallible;
+    type File = MemoryFile;
+
+    fn create(&mut self) -> Result<MemoryFile, Infallible> {
+        self.created += 1;
+        Ok(MemoryFile { number: ((self.incarnation as u64) << 16) + self.created, bytes: Vec::new() })
+    }
+
+    fn append(&mut self, file: &mut MemoryFile, bytes: &[u8]) -> Result<(), Infallible> {
+        MemoryDevice::default().append(file, bytes)
+    }
+
+    fn copies(&mut self) -> Option<&mut dyn CopyStore> {
+        Some(&mut self.copies)
+    }
 }
 
 impl Disk {
@@ -134,6 +159,8 @@ impl Disk {
             synced: self.synced,
             starts: self.starts + 50,
             snapshots: self.snapshots.clone(),
+            created: self.created,
+            linked: self.linked.clone(),
             ..Disk::default()
         }
     }
@@ -142,6 +169,7 @@ impl Disk {
     pub(super) fn write_snapshot(&mut self) -> Option<Slot> {
         let snapshot = self.snapshot.take()?;
         let slot = snapshot.slot();
+        self.linked.extend(snapshot.files().cloned());
         let mut writer = file::SnapshotWriter::new(ClusterId(1), GROUP, snapshot);
         let pieces = std::iter::from_fn(|| writer.next_piece()).map(Bytes::from).collect();
         self.snapshots.insert(slot, pieces);
@@ -168,6 +196,8 @@ impl Disk {
             if let Some(ledger) = loader.push(piece).expect("a written snapshot can be read") {
                 return *ledger;
             }
+            let mut open = |number| self.linked.iter().find(|file| file.number() == number).cloned();
+            loader.open_linked(&mut open).expect("the files are of this version");
         }
     }
 }

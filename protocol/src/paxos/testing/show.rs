@@ -58,11 +58,17 @@ pub(super) fn message(message: &PaxosMessage) -> String {
         PaxosMessage::FetchRows(m) => format!("log {} from {}", m.log, m.first),
         PaxosMessage::Claims(m) => format!("{} open, {} met", m.claims.open().count(), m.satisfied.len()),
         PaxosMessage::HistoryRows(m) => format!("log {} from {} {}", m.log, m.first, m.pages.len()),
+        PaxosMessage::FetchFile(m) => format!("{} at {}", file_name(m.file), m.offset),
+        PaxosMessage::FilePiece(m) => format!("{} at {}", file_name(m.file), m.offset),
         PaxosMessage::FetchSnapshot(m) => format!("{} at {}", m.slot, m.offset),
         PaxosMessage::SnapshotPiece(m) if m.piece.is_empty() => format!("{} is there", m.slot),
         PaxosMessage::SnapshotPiece(m) => format!("{} at {}", m.slot, m.offset),
     };
     format!("{kind} {rest}")
+}
+
+fn file_name(number: Option<u64>) -> String {
+    number.map_or_else(|| "the list".to_owned(), |number| format!("{number:x}"))
 }
 
 pub(super) fn response(response: &Response) -> String {

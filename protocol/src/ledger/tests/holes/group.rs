@@ -9,6 +9,7 @@ use crate::ids::{ClusterId, Incarnation, NodeId, Origin};
 use crate::ledger::snapshot::HistoryLog;
 use crate::ledger::snapshot::file::{self, SnapshotDevice, SnapshotName};
 use crate::ledger::snapshot::mirror::SnapshotCopy;
+use crate::lsm::copy::{CopyStore, MemoryCopies};
 use crate::lsm::{FileContent, FileLayout, RowDevice, RowFile, StorageTask};
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, Request, Response};
@@ -55,6 +56,7 @@ impl RowFile for File {
 #[derive(Clone, Default)]
 pub(super) struct Disk {
     pub(super) files: BTreeMap<u64, File>,
+    pub(super) copies: MemoryCopies,
     created: u64,
     unfinished: Vec<u8>,
     pub(super) snapshot: (Slot, Vec<u8>),
@@ -73,6 +75,14 @@ impl RowDevice for Disk {
         file.1.lock().unwrap().extend_from_slice(bytes);
         Ok(())
     }
+
+    fn copies(&mut self) -> Option<&mut dyn CopyStore> {
+        // Its own files must not get the numbers of copied ones.
+        if !self.copies.0.is_empty() {
+            self.created |= 1 << 32;
+        }
+        Some(&mut self.copies)
+    }
 }
 
 impl SnapshotDevice for Disk {
@@ -83,7 +93,10 @@ impl SnapshotDevice for Disk {
         Ok(())
     }
 
-    fn link(&mut self, _: GroupId, _: Slot, _: &dyn RowFile) -> Result<u64, Infallible> {
+    fn link(&mut self, _: GroupId, _: Slot, file: &dyn RowFile) -> Result<u64, Infallible> {
+        if let Some((name, bytes)) = self.copies.0.iter().find(|(name, _)| name.number == file.number()) {
+            self.files.insert(name.number, File(name.number, Arc::new(bytes.clone().into())));
+        }
         Ok(0)
     }
 
@@ -134,6 +147,10 @@ pub(super) struct Group {
     answers: Vec<Response>,
     /// The kind and the bytes of each delivered message.
     pub(super) sent: Vec<(&'static str, usize)>,
+    /// The file of each delivered request for a piece.
+    pub(super) requested: Vec<u64>,
+    /// The number of pieces of files after which the network loses them.
+    pub(super) pieces_left: usize,
 }
 
 fn address(node: usize) -> Address {
@@ -164,7 +181,16 @@ impl Group {
         };
         let nodes = (0..3).map(node).collect();
         let log = fixture.log.iter().cloned().map(Bytes::from).collect();
-        Group { nodes, log, now: Time(1), inputs: VecDeque::new(), answers: Vec::new(), sent: Vec::new() }
+        Group {
+            nodes,
+            log,
+            now: Time(1),
+            inputs: VecDeque::new(),
+            answers: Vec::new(),
+            sent: Vec::new(),
+            requested: Vec::new(),
+            pieces_left: usize::MAX,
+        }
     }
 
     pub(super) fn ledger(&self, node: usize) -> &Ledger {
@@ -209,6 +235,12 @@ impl Group {
             Effect::Send { to, message: Message::Paxos(message) } if to.role == RoleKind::Replica => {
                 let to = usize::from(to.node.0) - 1;
                 if !node.is_cut_off && !self.nodes[to].is_cut_off {
+                    match &message {
+                        PaxosMessage::FetchFile(fetch) => self.requested.extend(fetch.file),
+                        PaxosMessage::FilePiece(_) if self.pieces_left == 0 => return,
+                        PaxosMessage::FilePiece(_) => self.pieces_left -= 1,
+                        _ => {}
+                    }
                     self.sent.push((message.kind(), to_vec(&message).len()));
                     self.inputs.push_back((to, Input::Message { from: address(at), message: Message::Paxos(message) }));
                 }
@@ -273,7 +305,10 @@ impl Group {
         let config = config(at);
         let name = SnapshotName { cluster: CLUSTER, group: G1, slot: node.disk.snapshot.0 };
         let tables = (9, &config.genesis, PARTS);
-        let ledger = file::load(&mut node.disk.clone(), &mut node.disk, name, tables, FORMAT).unwrap();
+        let ledger = match name.slot {
+            Slot(0) => Ledger::with_parts(9, &config.genesis, PARTS),
+            _ => file::load(&mut node.disk.clone(), &mut node.disk, name, tables, FORMAT).unwrap(),
+        };
         let recovered = RecoveredLog { start: name.slot, chosen: node.replica.chosen(), ..RecoveredLog::default() };
         node.replica = Replica::with_ledger(config, recovered, ledger);
         self.deliver(at, Input::Turn);

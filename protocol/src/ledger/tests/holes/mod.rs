@@ -1,6 +1,7 @@
 //! Tests holes in the history, which are damaged or missing parts of its files: what readers get, and how replicas
 //! repair them.
 
+mod copies;
 mod group;
 
 use group::{Disk, Group, PARTS};

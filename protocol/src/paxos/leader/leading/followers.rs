@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::ids::{Ballot, Incarnation, NodeId, ReplicaId, Slot};
-use crate::message::members::FollowerStatus;
+use crate::message::members::{CopyProgress, FollowerStatus};
 use crate::message::memory::Pressure;
 use crate::message::paxos::{Accepted, Acknowledged, HeartbeatAck, Promise};
 use crate::model::Member;
@@ -66,6 +66,7 @@ struct FollowerHealth {
     is_memory_full: bool,
     disk: Pressure,
     has_hole: bool,
+    copy: Option<CopyProgress>,
 }
 
 /// The process of a replica that has promised this ballot. Messages of its other processes do not count.
@@ -334,6 +335,7 @@ impl Followers {
             votes: follower.voter.is_some(),
             lag: chosen.distance_from(follower.accepted.max(follower.chosen).min(chosen)) as u64,
             has_hole: follower.has_hole() == Some(true),
+            copy: follower.health.and_then(|health| health.copy),
         };
         self.iter().map(status).collect()
     }
@@ -420,6 +422,7 @@ impl Followers {
                 is_memory_full: ack.is_memory_full,
                 disk: ack.disk,
                 has_hole: ack.has_hole,
+                copy: ack.copy,
             });
         }
         follower.voter
