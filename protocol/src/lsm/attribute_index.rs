@@ -7,25 +7,23 @@
 //! A search in some ledgers never examines the rows of others. So neither where it stops nor what it costs tells a user
 //! anything about them.
 //!
-//! Dates mostly grow with the position, but not always: the index has the earliest and latest date of each run, and
-//! skips the runs outside the requested period. It has the same for effective dates, and a few [`TimestampRanges`] of
-//! timestamps.
+//! A search skips the runs outside the requested period by their [dates](super::dates).
 
 use std::cell::Cell;
 use std::collections::VecDeque;
-use std::hash::{BuildHasher, Hash};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-use foldhash::quality::FixedState;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::CHUNKS_PER_BATCH;
+use super::batch_files::BatchFiles;
+use super::dates::{DateBounds, DateTree};
 use super::effort;
 use super::file::{PageWriter, PagedFile, RowDevice, RowFile, reads};
 use crate::ids::TxnId;
-use crate::planted::{Bug, planted};
 use crate::time::{Date, DateBasis, Timestamp};
-use crate::wire::codec::{Decode, DecodeError, Encode, Reader, from_slice, wire_struct};
+use crate::wire::codec::{Decode, from_slice};
 
 /// Maximum number of rows in a run.
 pub(crate) const MAX_RUN_ROWS: usize = 4096;
@@ -46,6 +44,14 @@ pub(crate) const SEARCH_BUDGET: usize = 2048;
 const PAGE_COST: usize = 8;
 /// Ledgers that can be searched in a run in the time of one examined row.
 const LEDGERS_PER_UNIT: usize = 4;
+/// [Skips](DateTree::skip) in the time of one examined row.
+const SKIPS_PER_UNIT: usize = 32;
+
+/// A value by which rows are indexed.
+pub(crate) trait IndexKey: Eq {
+    /// Its kind and its value. Files store their hash, so these numbers never change.
+    fn kind_and_value(&self) -> (u8, u128);
+}
 
 /// A row that the index can find.
 pub(crate) trait Indexed {
@@ -64,7 +70,7 @@ pub(crate) trait Indexed {
     const FILTER_BITS: usize = 12;
 
     /// A value by which rows are indexed.
-    type Attribute: Eq + Hash;
+    type Attribute: IndexKey;
 
     /// The row's attributes.
     fn attributes(&self) -> impl Iterator<Item = Self::Attribute>;
@@ -106,139 +112,20 @@ pub(crate) trait Indexed {
     }
 }
 
-/// The timestamps of a run of rows, as a few inclusive ranges. With only one, a run that has both new rows and the old
-/// ones of a move would overlap every window of the change stream.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct TimestampRanges {
-    /// In ascending order, with space for one more while the nearest two are merged.
-    all: [(Timestamp, Timestamp); TimestampRanges::LIMIT + 1],
-    len: usize,
-}
-
-impl TimestampRanges {
-    const LIMIT: usize = 8;
-    const NONE: TimestampRanges =
-        TimestampRanges { all: [(Timestamp(0), Timestamp(0)); TimestampRanges::LIMIT + 1], len: 0 };
-    /// A timestamp that is at most this many nanoseconds after the last range extends it.
-    const NEAR: u64 = 10_000_000;
-
-    #[inline]
-    fn add(&mut self, timestamp: Timestamp) {
-        match self.all[..self.len].last_mut() {
-            Some((first, last))
-                if *first <= timestamp && timestamp.0.saturating_sub(last.0) <= TimestampRanges::NEAR =>
-            {
-                *last = timestamp.max(*last);
-            }
-            _ => self.insert(timestamp),
-        }
-    }
-
-    fn insert(&mut self, timestamp: Timestamp) {
-        let at = self.all[..self.len].partition_point(|(_, last)| *last < timestamp);
-        if at < self.len && self.all[at].0 <= timestamp {
-            return;
-        }
-        self.all.copy_within(at..self.len, at + 1);
-        self.all[at] = (timestamp, timestamp);
-        self.len += 1;
-
-        // Beyond the limit, merge the two ranges with the smallest gap.
-        let gap = |at: &usize| self.all[*at].0.0.saturating_sub(self.all[*at - 1].1.0);
-        if let Some(at) = (1..self.len).min_by_key(gap).filter(|_| self.len > TimestampRanges::LIMIT) {
-            self.all[at - 1].1 = self.all[at].1;
-            self.all.copy_within(at + 1.., at);
-            self.len -= 1;
-            self.all[self.len] = TimestampRanges::NONE.all[0];
-        }
-    }
-
-    /// The greatest timestamp below `until` that a row of the run may have.
-    fn newest_below(&self, until: Timestamp) -> Option<Timestamp> {
-        let (_, last) = self.all[..self.len].iter().rfind(|(first, _)| *first < until)?;
-        Some(Timestamp(last.0.min(until.0 - 1)))
-    }
-
-    /// Whether a row of the run may have one of these timestamps.
-    pub(crate) fn overlap(&self, wanted: &Range<Timestamp>) -> bool {
-        self.all[..self.len].iter().any(|(first, last)| *first < wanted.end && wanted.start <= *last)
-    }
-}
-
-impl Encode for TimestampRanges {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.all[..self.len].encode(out);
-    }
-}
-
-impl Decode for TimestampRanges {
-    fn decode(reader: &mut Reader<'_>) -> Result<TimestampRanges, DecodeError> {
-        let found = Vec::<(Timestamp, Timestamp)>::decode(reader)?;
-        let mut spans = TimestampRanges { len: found.len(), ..TimestampRanges::NONE };
-        spans.all[..TimestampRanges::LIMIT].get_mut(..found.len()).ok_or(DecodeError::Number)?.copy_from_slice(&found);
-        Ok(spans)
-    }
-}
-
-/// The earliest and latest dates of a run of rows.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-struct DateBounds {
-    posted: (Date, Date),
-    effective: (Date, Date),
-    timestamps: TimestampRanges,
-}
-wire_struct!(DateBounds { posted, effective, timestamps });
-
-impl DateBounds {
-    /// No rows yet.
-    const NONE: DateBounds = DateBounds {
-        posted: (Date(u64::MAX), Date(0)),
-        effective: (Date(u64::MAX), Date(0)),
-        timestamps: TimestampRanges::NONE,
-    };
-
-    /// The bounds for rows whose index cannot be read. They match every period, so that a search runs into the hole
-    /// instead of silently skipping these rows.
-    fn unknown() -> DateBounds {
-        let mut timestamps = TimestampRanges { len: 1, ..TimestampRanges::NONE };
-        timestamps.all[0] = (Timestamp(0), Timestamp(u64::MAX));
-        let all = DateBounds { posted: (Date(0), Date(u64::MAX)), effective: (Date(0), Date(u64::MAX)), timestamps };
-        planted!(Bug::UnknownDatesEmpty => DateBounds::NONE, else all)
-    }
-
-    fn add(&mut self, row: &impl Indexed) {
-        let with = |(first, last): (Date, Date), date| (first.min(date), last.max(date));
-        self.posted = with(self.posted, row.date());
-        self.effective = with(self.effective, row.effective());
-        if let Some(timestamp) = row.timestamp() {
-            self.timestamps.add(timestamp);
-        }
-    }
-
-    fn overlap(&self, wanted: &RangeInclusive<Date>, dated: DateBasis) -> bool {
-        let (first, last) = if dated == DateBasis::Posted { self.posted } else { self.effective };
-        first <= *wanted.end() && *wanted.start() <= last
-    }
-}
-
 /// Finds the rows of a log by their attributes.
 #[derive(Clone)]
 pub(crate) struct AttributeIndex {
-    hasher: FixedState,
+    seed: u64,
     /// Rows per run.
     rows_per_run: usize,
     /// The oldest runs, in batches of those flushed together.
-    flushed: Vec<Arc<FlushedAttributes>>,
+    flushed: BatchFiles<FlushedAttributes>,
     /// The full runs after them. Each is sorted by hash, then row.
     runs: VecDeque<Arc<Vec<u64>>>,
     /// Entries of the newest rows, unsorted.
     open: Vec<u64>,
-    /// The dates of each run, flushed ones included: 184 bytes for thousands of rows.
-    dates: Vec<DateBounds>,
+    dates: DateTree,
 }
-
-/// Dates, and which date of a row must be among them.
-pub(crate) type DateFilter<'a> = (&'a RangeInclusive<Date>, DateBasis);
 
 /// A search for rows.
 #[derive(Clone, Debug)]
@@ -280,14 +167,13 @@ impl AttributeIndex {
     /// An index without rows. `run` is the number of rows per run, at most `MAX_RUN_ROWS`.
     pub(crate) fn new(seed: u64, run: usize) -> AttributeIndex {
         assert!((1..=MAX_RUN_ROWS).contains(&run), "a row's number in its run fits an index entry");
-        let hasher = FixedState::with_seed(seed);
         AttributeIndex {
-            hasher,
+            seed,
             rows_per_run: run,
-            flushed: Vec::new(),
+            flushed: BatchFiles::default(),
             runs: VecDeque::new(),
             open: Vec::new(),
-            dates: Vec::new(),
+            dates: DateTree::new(run),
         }
     }
 
@@ -301,64 +187,24 @@ impl AttributeIndex {
             self.open.reserve(full.len());
             self.runs.push_back(Arc::new(full));
         }
-        self.dates.resize(run + 1, DateBounds::NONE);
+        let dates = self.dates.newest_run(run);
         let Some(row) = row else { return };
-        self.dates[run].add(row);
+        dates.add(row);
         let rest = hash_of_ledger(row.ledger()) | row_of_run as u64;
         for attribute in row.attributes() {
             self.open.push(self.hash(&attribute) | rest);
         }
     }
 
-    /// The end of the run that has a position, which must exist, and the timestamps of its rows.
-    pub(crate) fn timestamps(&self, position: u64) -> (u64, &TimestampRanges) {
-        let run = position as usize / self.rows_per_run;
-        (((run + 1) * self.rows_per_run) as u64, &self.dates[run].timestamps)
-    }
-
-    /// The number of runs.
-    pub(crate) fn run_count(&self) -> usize {
-        self.dates.len()
-    }
-
-    /// The start of the run that has a position, which must exist, and whether a row of that run may have such a
-    /// timestamp and date.
-    pub(crate) fn may_have(
-        &self,
-        position: u64,
-        wanted: &Range<Timestamp>,
-        (dates, dated): DateFilter<'_>,
-    ) -> (u64, bool) {
-        let run = &self.dates[position as usize / self.rows_per_run];
-        (position - position % self.rows_per_run as u64, run.overlap(dates, dated) && run.timestamps.overlap(wanted))
-    }
-
-    /// For each run before a position that may have rows in a period: the greatest timestamp below `until` that it may
-    /// have.
-    pub(crate) fn newest_below(&self, until: Timestamp, end: u64, (dates, dated): DateFilter<'_>) -> Vec<Timestamp> {
-        let runs = self.dates.iter().take((end as usize).div_ceil(self.rows_per_run));
-        runs.filter(|run| run.overlap(dates, dated)).filter_map(|run| run.timestamps.newest_below(until)).collect()
+    /// The dates and timestamps of the runs.
+    pub(crate) fn dates(&self) -> &DateTree {
+        &self.dates
     }
 
     /// The positions of the rows that may have an attribute, in the run that starts at `first`, in order.
-    pub(crate) fn positions_with(&self, first: u64, attribute: &impl Hash, ledgers: Option<&[u32]>) -> Vec<u64> {
+    pub(crate) fn positions_with(&self, first: u64, attribute: &impl IndexKey, ledgers: Option<&[u32]>) -> Vec<u64> {
         let rows = self.rows_with(first as usize / self.rows_per_run, &entries(self.hash(attribute), ledgers));
         rows.into_iter().map(|row| first + row).collect()
-    }
-
-    /// The dates that flushed rows at these positions may have.
-    pub(super) fn dates_of(&self, positions: &Range<u64>) -> RangeInclusive<Date> {
-        let runs = &self.dates
-            [positions.start as usize / self.rows_per_run..(positions.end as usize).div_ceil(self.rows_per_run)];
-        let widen = |(first, last): (Date, Date), run: &DateBounds| (first.min(run.posted.0), last.max(run.posted.1));
-        let (first, last) = runs.iter().fold(DateBounds::NONE.posted, widen);
-        first..=last
-    }
-
-    /// The lowest and the greatest timestamp that a flushed row may have.
-    pub(crate) fn timestamps_of(&self, position: u64) -> (Timestamp, Timestamp) {
-        let TimestampRanges { all, len } = &self.dates[position as usize / self.rows_per_run].timestamps;
-        (all[0].0, all[len.saturating_sub(1)].1)
     }
 
     /// Removes the entries of the newest run, which is not full.
@@ -368,38 +214,42 @@ impl AttributeIndex {
 
     /// The next runs to flush, if there are enough of them.
     pub(super) fn full(&self) -> Option<FullRuns> {
-        let first = self.flushed.len() * CHUNKS_PER_BATCH;
         (self.runs.len() >= CHUNKS_PER_BATCH).then(|| FullRuns {
             attributes: self.runs.iter().take(CHUNKS_PER_BATCH).cloned().collect(),
-            dates: self.dates[first..first + CHUNKS_PER_BATCH].to_vec(),
+            dates: self.dates.next_batch().to_vec(),
         })
     }
 
     /// Adds the flushed runs of a reopened log.
     pub(super) fn open(&mut self, flushed: Vec<Arc<FlushedAttributes>>) {
         assert!(self.flushed.is_empty() && self.runs.is_empty(), "flushed runs come first");
-        self.dates = flushed.iter().flat_map(|attributes| attributes.dates.iter().copied()).collect();
-        self.flushed = flushed;
+        for attributes in flushed {
+            self.dates.add_flushed(attributes.dates.clone());
+            self.flushed.push(attributes);
+        }
     }
 
-    pub(super) fn flushed(&self) -> &[Arc<FlushedAttributes>] {
+    pub(super) fn flushed(&self) -> &BatchFiles<FlushedAttributes> {
         &self.flushed
     }
 
     /// Replaces the oldest runs in memory by their flushed form.
     pub(super) fn add_flushed(&mut self, attributes: Arc<FlushedAttributes>) {
+        self.dates.add_flushed(attributes.dates.clone());
         self.flushed.push(attributes);
         self.runs.drain(..CHUNKS_PER_BATCH);
     }
 
     /// Replaces the file of a batch.
     pub(super) fn replace_flushed(&mut self, batch: usize, attributes: Arc<FlushedAttributes>) {
-        self.dates[batch * CHUNKS_PER_BATCH..][..CHUNKS_PER_BATCH].copy_from_slice(&attributes.dates);
-        self.flushed[batch] = attributes;
+        self.dates.replace_flushed(batch, attributes.dates.clone());
+        self.flushed.replace(batch, attributes);
     }
 
-    fn hash(&self, attribute: &impl Hash) -> u64 {
-        self.hasher.hash_one(attribute) & ATTRIBUTE_MASK
+    #[inline]
+    fn hash(&self, attribute: &impl IndexKey) -> u64 {
+        let (kind, value) = attribute.kind_and_value();
+        xxh3_64_with_seed(&value.to_le_bytes(), self.seed.wrapping_add(kind.into())) & ATTRIBUTE_MASK
     }
 
     /// Finds rows. Stops when it has examined as many runs and rows as `budget` allows, and reduces the budget
@@ -444,15 +294,14 @@ impl AttributeIndex {
         let entries = entries(self.hash(&wanted), ledgers.as_deref());
         let is_in_ledgers = |row: &T| ledgers.as_ref().is_none_or(|ledgers| ledgers.contains(&row.ledger()));
         let mut rows = Vec::new();
+        let mut skips = 0usize;
         while !positions.is_empty() {
             let edge = if newest_first { positions.end - 1 } else { positions.start };
             let first = edge - edge % self.rows_per_run as u64;
-            if !self.dates[edge as usize / self.rows_per_run].overlap(&dates, dated) {
-                // Free of charge: skipping a billion rows takes less time than reading a page.
-                if newest_first {
-                    positions.end = first;
-                } else {
-                    positions.start = first + self.rows_per_run as u64;
+            if self.dates.skip(&mut positions, newest_first, |run| run.has_dates(&dates, dated)) {
+                skips += 1;
+                if skips.is_multiple_of(SKIPS_PER_UNIT) && within_budget(budget, || ()).is_none() {
+                    return RowMatches { rows, next: Some(edge) };
                 }
                 continue;
             }
@@ -537,7 +386,13 @@ pub(super) struct FlushedAttributes {
     // The first entry of each page.
     fences: Box<[u64]>,
     // The dates of each run.
-    dates: Box<[DateBounds]>,
+    dates: Arc<[DateBounds]>,
+}
+
+impl AsRef<PagedFile> for FlushedAttributes {
+    fn as_ref(&self) -> &PagedFile {
+        &self.pages
+    }
 }
 
 impl FlushedAttributes {
@@ -592,7 +447,8 @@ impl FlushedAttributes {
     /// Opens a file written earlier; returns `None` if it is damaged.
     pub(super) fn open(file: Arc<dyn RowFile>) -> Option<FlushedAttributes> {
         let (pages, (fences, dates)) = PagedFile::open::<(Vec<u64>, Vec<DateBounds>)>(file)?;
-        Some(FlushedAttributes { pages, fences: fences.into(), dates: dates.into() })
+        let is_whole = dates.len() == CHUNKS_PER_BATCH;
+        is_whole.then(|| FlushedAttributes { pages, fences: fences.into(), dates: dates.into() })
     }
 
     /// Stands in for a file that cannot be opened. Every search in it meets a hole.
@@ -612,10 +468,10 @@ impl FlushedAttributes {
         let mut rows = Vec::new();
         for (next, _) in pages {
             let Some(page) = self.pages.page(page + next) else { break };
-            let attributes = page.as_chunks().0.iter().map(|attribute| u64::from_be_bytes(*attribute));
-            rows.extend(
-                attributes.filter(|attribute| (first..=last).contains(attribute)).map(|attribute| attribute & ROW_MASK),
-            );
+            let sorted = page.as_chunks().0;
+            let start = sorted.partition_point(|entry| u64::from_be_bytes(*entry) < first);
+            let from = sorted[start..].iter().map(|entry| u64::from_be_bytes(*entry));
+            rows.extend(from.take_while(|entry| *entry <= last).map(|entry| entry & ROW_MASK));
         }
         rows
     }
@@ -624,6 +480,12 @@ impl FlushedAttributes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl IndexKey for u64 {
+        fn kind_and_value(&self) -> (u8, u128) {
+            (1, u128::from(*self))
+        }
+    }
 
     /// A row with two of seven attributes.
     #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -770,5 +632,32 @@ mod tests {
         // Budget for a run and two rows.
         let page = index.find(RowQuery { attribute: 3, ..absent(false) }, &mut 3, row);
         assert_eq!(page, RowMatches { rows: vec![Row(2), Row(3)], next: Some(9) });
+    }
+
+    #[test]
+    fn stored_entries_never_change() {
+        let mut index = AttributeIndex::new(3, RUN as usize);
+        index.insert(5, Some(&Row(5)));
+        assert_eq!(index.open, [0xb615_4c70_0000_0005, 0xdbe3_1400_0000_0005]);
+        assert_eq!((hash_of_ledger(978), FIRST_OF_RUN), (0x6fef_0000, 1 << 32));
+    }
+
+    #[test]
+    fn skipping_runs_without_a_summary_uses_up_the_budget() {
+        let mut index = AttributeIndex::new(3, 1);
+        for position in 0..1_000 {
+            index.insert(position, Some(&Row(position)));
+        }
+        let query = RowQuery {
+            attribute: 3,
+            ledgers: None,
+            dated: DateBasis::Posted,
+            positions: 0..1_000,
+            dates: Date(1_080)..=Date(2_000),
+            newest_first: false,
+            limit: 10,
+        };
+        assert_eq!(index.find(query.clone(), &mut 2, row).next, Some(3 * SKIPS_PER_UNIT as u64 - 1));
+        assert_eq!(pages_of(&index, query.clone(), 2), pages_of(&index, query, SEARCH_BUDGET));
     }
 }

@@ -78,22 +78,20 @@ fn bits(hash: u64) -> [u64; WORDS] {
 
 #[cfg(test)]
 mod tests {
-    use std::hash::BuildHasher;
-
-    use foldhash::quality::FixedState;
+    use xxhash_rust::xxh3::xxh3_64;
 
     use super::BloomFilter;
 
     #[test]
     fn the_filter_has_no_false_negatives_and_few_false_positives() {
-        let hasher = FixedState::with_seed(1);
+        let hash = |id: u64| xxh3_64(&id.to_le_bytes());
         let ids = 100_000u64;
         let mut filter = BloomFilter::with_bits(12 * ids as usize);
         for id in 0..ids {
-            filter.add(hasher.hash_one(id));
+            filter.add(hash(id));
         }
-        assert!((0..ids).all(|id| filter.may_have(hasher.hash_one(id))));
-        let wrong = (ids..11 * ids).filter(|id| filter.may_have(hasher.hash_one(id))).count();
+        assert!((0..ids).all(|id| filter.may_have(hash(id))));
+        let wrong = (ids..11 * ids).filter(|id| filter.may_have(hash(*id))).count();
         assert!(wrong < 5_000, "{wrong} false positives in a million");
     }
 }

@@ -10,8 +10,8 @@
 //! Pages are compressed with LZ4, except in the files of new raw transfers, where that would be a large part of their
 //! cost.
 
-use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::ops::Range;
 use std::path::Path;
@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
+use super::copy::CopyStore;
 use super::effort;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::{Decode, Encode, Reader, encode_array_len, from_stored};
@@ -54,6 +55,11 @@ pub trait RowDevice {
     /// Whether loading a snapshot should flush its rows. Otherwise they stay in memory until the replica runs.
     fn has_space(&self) -> bool {
         true
+    }
+
+    /// The files that the group's replica copies from a peer. Without such a store, it fetches their rows.
+    fn copies(&mut self) -> Option<&mut dyn CopyStore> {
+        None
     }
 }
 
@@ -158,8 +164,8 @@ impl RowFile for MemoryFile {
     }
 }
 
-/// The version of this format, including that of the rows.
-const VERSION: u16 = 1;
+/// The version of this format, including that of the rows and the hashes in the indexes.
+const VERSION: u16 = 2;
 /// Bytes collected before a write.
 const WRITE_BUFFER_BYTES: usize = 256 * 1024;
 /// The size of a checksum in bytes.
@@ -168,11 +174,15 @@ const CHECKSUM_BYTES: usize = 8;
 const INDEX_HEAD: usize = CHECKSUM_BYTES + size_of::<u16>();
 /// The page number of the index, for its checksum.
 const INDEX_PAGE: usize = usize::MAX;
+/// The files whose last page a thread keeps in memory: about 2 MiB, and at most 16 MiB.
+const CACHED_FILES: usize = 256;
 
 thread_local! {
     static READS: Cell<usize> = const { Cell::new(0) };
     /// Within [`catch_holes`]: whether a read has met a hole.
     static HAS_FAILED: Cell<Option<bool>> = const { Cell::new(None) };
+    /// The caches in which this thread has left a page, the oldest first.
+    static CACHES: RefCell<VecDeque<Weak<Mutex<PageCache>>>> = const { RefCell::new(VecDeque::new()) };
 }
 
 /// Counts the files that were found damaged, so that a log need not look at all of its files in each turn. It only
@@ -234,7 +244,13 @@ pub(crate) struct PagedFile {
     is_repair: bool,
     /// Whether the file must be replaced.
     is_damaged: AtomicBool,
-    cache: Mutex<PageCache>,
+    cache: Arc<Mutex<PageCache>>,
+}
+
+impl AsRef<PagedFile> for PagedFile {
+    fn as_ref(&self) -> &PagedFile {
+        self
+    }
 }
 
 /// The pages of a file that are in memory, and those that cannot be read.
@@ -258,8 +274,12 @@ impl PageCache {
     fn pin(&mut self, number: usize, page: &Page) {
         let is_new = self.pinned.insert(number, (Arc::downgrade(&page.0), page.1)).is_none();
         if is_new && self.pinned.len().is_multiple_of(32) {
-            self.pinned.retain(|_, (bytes, _)| bytes.strong_count() > 0);
+            self.forget_released();
         }
+    }
+
+    fn forget_released(&mut self) {
+        self.pinned.retain(|_, (bytes, _)| bytes.strong_count() > 0);
     }
 }
 
@@ -281,7 +301,7 @@ impl PagedFile {
             is_compressed,
             is_repair: false,
             is_damaged: AtomicBool::new(false),
-            cache: Mutex::default(),
+            cache: Arc::default(),
         }
     }
 
@@ -376,6 +396,23 @@ impl PagedFile {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Keeps the page that was read last. Another file may have to give up its own.
+    fn keep(&self, number: usize, page: &Page) {
+        let had_page = self.cache().last.replace((number, page.clone())).is_some();
+        if had_page {
+            return;
+        }
+        let oldest = CACHES.with_borrow_mut(|caches| {
+            caches.push_back(Arc::downgrade(&self.cache));
+            if caches.len() > CACHED_FILES { caches.pop_front()?.upgrade() } else { None }
+        });
+        if let Some(oldest) = oldest {
+            let mut cache = oldest.lock().unwrap_or_else(PoisonError::into_inner);
+            cache.last = None;
+            cache.forget_released();
+        }
+    }
+
     /// Reads a page, which must exist; `None` for a hole, see [`catch_holes`].
     pub(super) fn page(&self, number: usize) -> Option<Page> {
         if let Some(page) = self.cache().get(number) {
@@ -383,7 +420,7 @@ impl PagedFile {
         }
         READS.set(READS.get().wrapping_add(1));
         let page = self.uncached(number)?;
-        self.cache().last = Some((number, page.clone()));
+        self.keep(number, &page);
         Some(page)
     }
 
@@ -399,8 +436,8 @@ impl PagedFile {
                 let page = self.read_with(number, |offset, into| self.file.read_at_once(offset, into));
                 let page = page.ok_or(PageMiss::OnDisk)?;
                 READS.set(READS.get().wrapping_add(1));
+                self.keep(number, &page);
                 cache = self.cache();
-                cache.last = Some((number, page.clone()));
                 page
             }
         };
@@ -591,6 +628,27 @@ pub(crate) fn is_intact(number: u64, page: usize, bytes: &[u8]) -> bool {
     bytes.split_at_checked(CHECKSUM_BYTES).is_some_and(|(head, content)| head == checksum(&file, page, content))
 }
 
+/// Reads a file, and returns whether its index and all its pages are intact.
+pub(crate) fn is_whole(file: &dyn RowFile) -> bool {
+    let read_ends = || page_ends(file.number(), find_index(file)?.start, &read_index(file)?);
+    let Some(ends) = read_ends() else { return false };
+    let mut start = 0;
+    let mut page = 0;
+    // Many pages in each read, because a read opens the file.
+    for ends in ends.chunks(64) {
+        let first = start;
+        let bytes = read_range(file, first..ends[ends.len() - 1]);
+        for end in ends {
+            if !is_intact(file.number(), page, &bytes[(start - first) as usize..(end - first) as usize]) {
+                return false;
+            }
+            start = *end;
+            page += 1;
+        }
+    }
+    true
+}
+
 /// Whether an index may begin with these bytes.
 pub(crate) fn may_be_index(bytes: &[u8]) -> bool {
     let rest = bytes.get(CHECKSUM_BYTES..).and_then(|rest| rest.strip_prefix(&VERSION.to_be_bytes()));
@@ -699,6 +757,7 @@ mod tests {
             assert!(open(&bytes[..at], number).is_none(), "cut at {at}");
             bytes[at] ^= 1;
             let read = open(&bytes, number).map(|(pages, _)| [0, 1].map(|page| pages.read(page).is_some()));
+            assert!(!is_whole(&MemoryFile { number, bytes: bytes.clone() }), "byte {at}");
             // Eleven bytes per page, then the index.
             assert_eq!(read, [Some([false, true]), Some([true, false])].get(at / 11).copied().flatten(), "byte {at}");
             bytes[at] ^= 1;
@@ -709,5 +768,34 @@ mod tests {
         assert_eq!(rotten.holes(2), [(1, false)]);
         let read = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| rotten.page(0).is_some()));
         assert!(read.is_err(), "a reader that expects no hole gets no result");
+    }
+
+    #[test]
+    fn only_some_files_keep_a_page_but_pinned_pages_stay() {
+        let files: Vec<PagedFile> = (0..2 * CACHED_FILES).map(|_| written(&[b"one"], false)).collect();
+        files[0].page(0).unwrap();
+        let _pinned = files[0].pin(0).unwrap();
+        for pages in &files {
+            pages.page(0).unwrap();
+        }
+        assert_eq!(files.iter().filter(|pages| pages.cache().last.is_some()).count(), CACHED_FILES);
+        assert_eq!([files[0].pin(0).err(), files[1].pin(0).err()], [None, Some(PageMiss::OnDisk)]);
+    }
+
+    #[test]
+    fn a_file_with_the_hashes_of_version_1_is_refused() {
+        let pages = written(&[], false);
+        let mut file = MemoryFile { number: 1, bytes: read_range(&**pages.file(), 0..pages.bytes()) };
+        file.bytes[INDEX_HEAD - 1] = 1;
+        let sum = checksum(&file, INDEX_PAGE, &file.bytes[CHECKSUM_BYTES..file.bytes.len() - size_of::<u64>()]);
+        file.bytes[..CHECKSUM_BYTES].copy_from_slice(&sum);
+        assert_eq!(other_version(&file), Some(1));
+        assert!(PagedFile::open::<u64>(Arc::new(file)).is_none());
+    }
+
+    #[test]
+    fn checksums_never_change() {
+        let file = MemoryFile { number: 5, bytes: Vec::new() };
+        assert_eq!(u64::from_be_bytes(checksum(&file, 2, b"page")), 0x9917_a51d_7fd2_c667);
     }
 }

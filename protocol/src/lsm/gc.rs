@@ -315,7 +315,7 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
         match batch {
             None => {}
             Some(Batch::Files(rows, attributes)) => {
-                self.stored.flushed[number] = rows.clone();
+                self.stored.flushed.replace(number, rows.clone());
                 self.index.replace_flushed(number, attributes.clone());
             }
             Some(Batch::Memory(chunks)) => {
@@ -481,7 +481,7 @@ mod tests {
             if let Some(page) = hole {
                 file.bytes[pages.ends()[page] as usize - 1] ^= 1;
             }
-            log.stored.flushed[0] = Arc::new(PagedFile::open::<u64>(Arc::new(file)).unwrap().0);
+            log.stored.flushed.replace(0, Arc::new(PagedFile::open::<u64>(Arc::new(file)).unwrap().0));
             log
         };
         let [kept, collected, other]: [fn(u64) -> bool; 3] = [|_| false, |at| at % 3 == 0, |at| at % 4 == 1];

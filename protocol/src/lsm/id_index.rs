@@ -16,6 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use foldhash::quality::FixedState;
 use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::bloom::BloomFilter;
 use super::file::{PageWriter, PagedFile, RowDevice, RowFile};
@@ -77,12 +78,20 @@ pub(super) struct IdRun {
     filter: BloomFilter,
 }
 
-/// The parameters of the filters of runs. The tables have the same hashes, so a lookup computes only one.
+/// The parameters of the filters of runs.
 #[derive(Clone)]
 pub(super) struct FilterParams {
-    hasher: FixedState,
+    seed: u64,
     /// Bits per id.
     bits: usize,
+}
+
+impl FilterParams {
+    /// The hash of an id in the filters. With another one, stored filters would miss ids, and retries would pay again.
+    #[inline]
+    fn hash(&self, txn: TxnId) -> u64 {
+        xxh3_64_with_seed([txn.id.0.to_le_bytes(), txn.first.0.to_le_bytes()].as_flattened(), self.seed)
+    }
 }
 
 /// The index of a run's file.
@@ -99,10 +108,10 @@ impl IdRun {
     pub(super) fn write<D: RowDevice>(
         ids: impl Iterator<Item = IdEntry>,
         capacity: usize,
-        FilterParams { hasher, bits }: &FilterParams,
+        filters: &FilterParams,
         mut writer: PageWriter<'_, D>,
     ) -> Result<IdRun, D::Error> {
-        let mut filter = BloomFilter::with_bits(capacity * bits);
+        let mut filter = BloomFilter::with_bits(capacity * filters.bits);
         let mut fences = Vec::new();
         let mut page = Vec::new();
         let mut len = 0;
@@ -115,7 +124,7 @@ impl IdRun {
             if page.is_empty() {
                 fences.push(entry.0);
             }
-            let hash = hasher.hash_one(entry.0);
+            let hash = filters.hash(entry.0);
             planted!(Bug::FilterForgets => if !hash.is_multiple_of(16) { filter.add(hash) }, else filter.add(hash));
             encode(&entry, &mut page);
             len += 1;
@@ -264,6 +273,8 @@ fn table(seed: u64, rows: usize) -> Table {
 #[derive(Clone)]
 pub(super) struct IdIndex {
     seed: u64,
+    /// The hash of the tables. It is faster than that of the filters, but may differ between builds.
+    hasher: FixedState,
     filters: FilterParams,
     /// Number of rows per table, and per run when it is first written.
     rows_per_table: usize,
@@ -298,7 +309,8 @@ impl IdIndex {
     pub(super) fn new(seed: u64, rows: usize, batches: usize, bits: usize) -> IdIndex {
         IdIndex {
             seed,
-            filters: FilterParams { hasher: FixedState::with_seed(seed), bits },
+            hasher: FixedState::with_seed(seed),
+            filters: FilterParams { seed, bits },
             rows_per_table: rows * batches,
             batches,
             tables_in_runs: 0,
@@ -314,10 +326,11 @@ impl IdIndex {
         }
     }
 
-    /// Adds the ids of a reopened log's first `tables` tables, which are in `runs`.
-    pub(super) fn open(&mut self, tables: usize, runs: Vec<Arc<IdRun>>) {
+    /// Adds the ids of a reopened log's first `batches` batches, which are all in `runs`.
+    pub(super) fn open(&mut self, batches: usize, runs: Vec<Arc<IdRun>>) {
         assert!(self.tables_in_runs == 0 && self.tables.is_empty(), "ids in runs come first");
-        self.tables_in_runs = tables;
+        self.tables_in_runs = batches / self.batches;
+        self.flushed.resize_with(batches % self.batches, Arc::default);
         self.replace_runs(runs);
     }
 
@@ -351,6 +364,13 @@ impl IdIndex {
         self.tables_in_runs
     }
 
+    /// The number of leading batches that have no ids outside the runs. Balances, and the postings of named payments,
+    /// have no ids at all, so their batches count before their table is full.
+    pub(super) fn covered_batches(&self) -> usize {
+        let unfinished_table = self.flushed.iter().take(self.batches - 1);
+        self.tables_in_runs * self.batches + unfinished_table.take_while(|ids| ids.is_empty()).count()
+    }
+
     /// The runs.
     pub(super) fn runs(&self) -> &[Arc<IdRun>] {
         &self.runs
@@ -363,7 +383,7 @@ impl IdIndex {
         if self.is_empty() {
             return None;
         }
-        let hash = self.filters.hasher.hash_one(txn);
+        let hash = self.hasher.hash_one(txn);
         let absent =
             self.absent.get(hash as usize % NEGATIVE_CACHE_SIZE).and_then(|cached| cached.filter(|(id, _)| *id == txn));
         if matches!(absent, Some((_, true))) {
@@ -374,7 +394,8 @@ impl IdIndex {
             return newer;
         }
         let mut found = Candidates::new();
-        for page in self.runs.iter().filter_map(|run| run.pages.page(run.page_of(txn, hash)?)) {
+        let filter_hash = self.filters.hash(txn);
+        for page in self.runs.iter().filter_map(|run| run.pages.page(run.page_of(txn, filter_hash)?)) {
             find_in_page(txn, &page, &mut found);
         }
         check(found)
@@ -421,14 +442,18 @@ impl IdIndex {
             return;
         }
         let mut hashes = SmallVec::<[u64; 32]>::new();
-        hashes.extend(txns.iter().map(|txn| self.filters.hasher.hash_one(txn)));
+        hashes.extend(txns.iter().map(|txn| self.hasher.hash_one(txn)));
         for (_, table) in self.tables() {
             black_box(hashes.iter().fold(0, |all, hash| all | table.peek_hash(*hash)));
         }
         if txns.iter().all(|txn| *txn > self.last) {
             return;
         }
-        for run in &self.runs {
+        for (hash, txn) in hashes.iter_mut().zip(txns) {
+            *hash = self.filters.hash(*txn);
+        }
+        // Ids that grow with time leave many runs, and each of them is in the range of only one.
+        for run in self.runs.iter().filter(|run| txns.iter().any(|txn| run.covers(*txn))) {
             black_box(hashes.iter().fold(0, |all, hash| all | run.filter.peek(*hash)));
         }
     }
@@ -444,13 +469,15 @@ impl IdIndex {
         if self.is_empty() {
             return Ok(Candidates::new());
         }
-        let hash = self.filters.hasher.hash_one(txn);
+        let hash = self.hasher.hash_one(txn);
         let mut found = self.find_in_tables(hash);
         let in_tables = found.len();
-        let runs = if txn <= self.last { &self.runs[..] } else { &[] };
-        for run in runs {
-            let Some(page) = run.page_of(txn, hash) else { continue };
-            find_in_page(txn, pins.add(&run.pages, page)?, &mut found);
+        if txn <= self.last {
+            let filter_hash = self.filters.hash(txn);
+            for run in &self.runs {
+                let Some(page) = run.page_of(txn, filter_hash) else { continue };
+                find_in_page(txn, pins.add(&run.pages, page)?, &mut found);
+            }
         }
         if let Some(cached) =
             self.absent.get_mut(hash as usize % NEGATIVE_CACHE_SIZE).filter(|_| found.len() == in_tables)
@@ -480,7 +507,7 @@ impl IdIndex {
             self.tables.push_back(Arc::new(full));
             self.forget_absent();
         }
-        let hash = self.filters.hasher.hash_one(txn);
+        let hash = self.hasher.hash_one(txn);
         if let Some(cached) = self.absent.get_mut(hash as usize % NEGATIVE_CACHE_SIZE) {
             cached.take_if(|(absent, _)| *absent == txn);
         }
@@ -810,5 +837,16 @@ mod tests {
             found >= MAX_ACCOUNTS_PER_ID && found <= runs * MAX_ACCOUNTS_PER_ID && found < fixture.ids.len(),
             "{found} in {runs} runs"
         );
+    }
+
+    #[test]
+    fn stored_filters_never_change() {
+        let txn = |number: u128| TxnId { id: TransferId(number << 100 | number), first: AccountId(7) };
+        let filters = FilterParams { seed: 3, bits: 12 };
+        assert_eq!(filters.hash(txn(1)), 0xff85_8667_1b69_3b7a);
+        let mut device = MemoryDevice::default();
+        let writer = PageWriter::new(&mut device, false).unwrap();
+        let run = IdRun::write((0..100).map(txn).zip(0..), 100, &filters, writer).unwrap();
+        assert_eq!(xxh3_64_with_seed(&run.filter.to_bytes(), 0), 0xdb52_42ff_2933_cf41);
     }
 }

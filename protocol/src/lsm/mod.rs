@@ -14,7 +14,10 @@
 //! damaged indexes again.
 
 pub(crate) mod attribute_index;
+mod batch_files;
 mod bloom;
+pub mod copy;
+pub(crate) mod dates;
 pub(crate) mod effort;
 pub mod file;
 pub(crate) mod gc;
@@ -29,7 +32,7 @@ pub use file::{MemoryDevice, MemoryFile, RowDevice, RowFile, Unreadable, catch_h
 pub(crate) use job::{Job, Runnable};
 pub use rebuild::{FileContent, FileLayout, RowFileDamage};
 use task::TaskKind;
-pub(crate) use task::{PageReads, PageRef, PinnedPages, ScanResult};
+pub(crate) use task::{CopyResult, PageReads, PageRef, PinnedPages, ScanResult};
 pub use task::{StorageTask, TaskPriority};
 
 use crate::collections::table::PARTS;

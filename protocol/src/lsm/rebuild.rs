@@ -181,24 +181,39 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             .is_some()
     }
 
+    /// Reads all pages of the files whose numbers are chosen, which marks the damaged ones.
+    pub(crate) fn scrub(&self, is_chosen: impl Fn(u64) -> bool) {
+        for (_, pages) in self.files().filter(|(_, pages)| is_chosen(pages.file().number())) {
+            for number in 0..pages.ends().len() {
+                pages.read(number);
+            }
+        }
+    }
+
     /// The damaged files. Cheap if there are none.
     #[inline]
     pub(crate) fn damaged(&mut self) -> &[FileContent] {
         let damaged_count = damaged_file_count();
-        if self.damage.searched.replace(damaged_count) != Some(damaged_count) {
-            self.damage.parts = self.files().filter(|(_, pages)| pages.is_damaged()).map(|(part, _)| part).collect();
-        } else if !self.damage.parts.is_empty() {
-            let mut parts = std::mem::take(&mut self.damage.parts);
-            parts.retain(|part| self.file(*part).is_some_and(PagedFile::is_damaged));
-            self.damage.parts = parts;
+        if self.damage.searched != Some(damaged_count) || !self.damage.parts.is_empty() {
+            self.damage.parts = self.damaged_files().into_iter().map(|(part, _)| part).collect();
+            self.damage.searched = Some(damaged_count);
         }
         &self.damage.parts
+    }
+
+    /// The damaged files. Examines the others only if damage has been found since the last search.
+    fn damaged_files(&self) -> Vec<(FileContent, &PagedFile)> {
+        let is_damaged = |(_, pages): &(FileContent, &PagedFile)| pages.is_damaged();
+        if self.damage.searched != Some(damaged_file_count()) {
+            return self.files().filter(is_damaged).collect();
+        }
+        self.damage.parts.iter().filter_map(|part| Some((*part, self.file(*part)?))).filter(is_damaged).collect()
     }
 
     /// The known damage.
     pub(crate) fn findings(&self) -> Vec<RowFileDamage> {
         let mut all = Vec::new();
-        for (part, pages) in self.files().filter(|(_, pages)| pages.is_damaged()) {
+        for (part, pages) in self.damaged_files() {
             let batch = self.positions(part);
             let is_unreadable = pages.has_holes();
             let count = if matches!(part, FileContent::Rows(_)) {
@@ -214,7 +229,13 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
                 let first = batch.start + (adjacent[0].0 * ROWS_PER_PAGE) as u64;
                 let is_lost = adjacent[0].1;
                 let rows = first..first + (adjacent.len() * ROWS_PER_PAGE) as u64;
-                all.push(RowFileDamage { part, dates: self.index.dates_of(&rows), rows, is_unreadable, is_lost });
+                all.push(RowFileDamage {
+                    part,
+                    dates: self.index.dates().dates_of(&rows),
+                    rows,
+                    is_unreadable,
+                    is_lost,
+                });
             }
         }
         all
@@ -255,13 +276,13 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             return None;
         }
         let batches = self.ids.rows_per_table() / rows;
-        let files = &self.stored.flushed[table * batches..][..batches];
+        let files: Vec<_> = self.stored.flushed.range(table * batches..(table + 1) * batches).cloned().collect();
         // The ids in a hole would be left out, and a retried transfer would then be posted twice.
         if planted!(Bug::RebuildSkipsHoles => false, else files.iter().any(|pages| pages.has_holes())) {
             return None;
         }
         let id = |row: &[u8]| RowOrGap::<T>::from_bytes(row).row()?.id();
-        let job = Job::new(RebuildRun { table, files: files.to_vec(), rows, id, filters: self.ids.filters().clone() });
+        let job = Job::new(RebuildRun { table, files, rows, id, filters: self.ids.filters().clone() });
         Some(StorageTask(TaskKind::Run(self.damage.next_run.insert(job).clone())))
     }
 

@@ -267,10 +267,10 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     /// Uses the new file, unless the old one has been replaced meanwhile.
     pub(crate) fn end_repair(&mut self, PendingFileRepair(job, lost): PendingFileRepair) {
-        let old = self.stored.flushed.get_mut(job.work.batch).filter(|old| Arc::ptr_eq(old, &job.work.file));
-        if let (Some(old), Some(Ok(new))) = (old, job.result()) {
+        let is_current = self.stored.flushed.get(job.work.batch).is_some_and(|old| Arc::ptr_eq(old, &job.work.file));
+        if is_current && let Some(Ok(new)) = job.result() {
             new.set_lost(lost);
-            *old = new.clone();
+            self.stored.flushed.replace(job.work.batch, new.clone());
         }
     }
 }

@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use super::attribute_index::{AttributeIndex, FlushedAttributes, FullRuns, Indexed, within_budget};
+use super::batch_files::BatchFiles;
 use super::file::{Page, PageWriter, PagedFile, RowDevice, RowFile, other_version};
 use super::gc::GcPass;
 use super::id_index::{IdEntry, IdIndex, IdRun};
@@ -184,7 +185,7 @@ pub(crate) struct StoredRows {
     /// Rows per chunk.
     pub(super) rows_per_chunk: usize,
     /// The flushed rows: one file per batch.
-    pub(super) flushed: Vec<Arc<PagedFile>>,
+    pub(super) flushed: BatchFiles<PagedFile>,
     /// The full chunks after them.
     pub(super) full: VecDeque<Arc<RowBlock>>,
     last: RowBlock,
@@ -326,7 +327,7 @@ impl RowSums {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct LinkedFiles {
     /// The seed of the hashes in the files.
-    seed: u64,
+    pub(crate) seed: u64,
     /// Rows per batch.
     batch: u64,
     /// For each batch, the file numbers of its rows and of their attributes.
@@ -404,10 +405,10 @@ pub(crate) struct RowLog<T> {
     sums: RowSums,
     /// The sums at the end of the last full chunk.
     sums_of_chunks: RowSums,
-    /// The sums at the end of each table of ids that is not in a run yet.
+    /// The sums at the end of each batch that is not linked yet.
     sums_at_ends: VecDeque<RowSums>,
-    /// The sums at the end of the last table whose ids are in a run.
-    sums_of_runs: RowSums,
+    /// The sums at the end of the last linked batch.
+    sums_of_linked: RowSums,
     pub(super) flush: Option<Arc<Job<FlushBatch>>>,
     pub(super) gc: Option<GcPass>,
     /// Batches that begin before this position are always compressed when they are flushed. Only they may have gaps.
@@ -422,8 +423,12 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// An empty log. `seed` is for the hashes; `parts`, a power of two, is the number of parts of the ledger's tables.
     pub(crate) fn new(seed: u64, parts: usize) -> RowLog<T> {
         let chunk = parts * ROWS_PER_PART;
-        let stored =
-            StoredRows { rows_per_chunk: chunk, flushed: Vec::new(), full: VecDeque::new(), last: RowBlock::default() };
+        let stored = StoredRows {
+            rows_per_chunk: chunk,
+            flushed: BatchFiles::default(),
+            full: VecDeque::new(),
+            last: RowBlock::default(),
+        };
         let batches = (parts / PARTS_PER_RUN_BATCH / T::WEIGHT).max(1);
         RowLog {
             seed,
@@ -431,7 +436,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             sums: RowSums::default(),
             sums_of_chunks: RowSums::default(),
             sums_at_ends: VecDeque::new(),
-            sums_of_runs: RowSums::default(),
+            sums_of_linked: RowSums::default(),
             index: AttributeIndex::new(seed, chunk),
             ids: IdIndex::new(seed, chunk * CHUNKS_PER_BATCH, batches, T::FILTER_BITS),
             flush: None,
@@ -466,29 +471,43 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         runs: Vec<Arc<IdRun>>,
         sums: RowSums,
     ) -> RowLog<T> {
-        self.stored.flushed = rows;
-        self.ids.open(self.stored.len() / self.ids.rows_per_table(), runs);
+        for pages in rows {
+            self.stored.flushed.push(pages);
+        }
+        self.ids.open(self.stored.flushed.len(), runs);
         self.index.open(attributes);
         self.sums = sums;
         self.sums_of_chunks = sums;
-        self.sums_of_runs = sums;
+        self.sums_of_linked = sums;
         self
     }
 
-    /// The number of batches that a snapshot links: those whose ids are in runs.
+    /// The number of batches that a snapshot links: those whose ids, if they have any, are in runs.
     fn linked(&self) -> usize {
-        self.ids.tables_in_runs() * self.ids.rows_per_table() / (self.stored.rows_per_chunk * CHUNKS_PER_BATCH)
+        self.ids.covered_batches()
+    }
+
+    /// The number of flushed batches after those.
+    pub(crate) fn unlinked_batches(&self) -> usize {
+        self.stored.flushed.len() - self.linked()
     }
 
     /// Whether a snapshot would have to read a hole, because it contains the rows of files that it does not link.
     pub(crate) fn has_unlinked_holes(&self) -> bool {
-        self.stored.flushed[self.linked()..].iter().any(|pages| pages.has_holes())
+        self.stored.flushed.range(self.linked()..self.stored.flushed.len()).any(|pages| pages.has_holes())
+    }
+
+    /// Whether all its rows are in the first of these files.
+    pub(crate) fn is_prefix_of(&self, links: &LinkedFiles) -> bool {
+        let own = self.stored.flushed.iter().map(|pages| pages.file().number());
+        let linked = links.batches.iter().take(self.stored.flushed.len()).map(|(rows, _)| *rows);
+        self.len() == self.stored.first_in_memory() && own.eq(linked)
     }
 
     /// Whether the files belong to a log with the same parameters.
     pub(crate) fn fits(&self, links: &LinkedFiles) -> bool {
         let batch = (self.stored.rows_per_chunk * CHUNKS_PER_BATCH) as u64;
-        links.rows() == 0 || (links.batch == batch && links.rows().is_multiple_of(self.ids.rows_per_table() as u64))
+        links.rows() == 0 || links.batch == batch
     }
 
     pub(crate) fn len(&self) -> u64 {
@@ -509,9 +528,13 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     /// The size of its files.
     pub(crate) fn file_bytes(&self) -> u64 {
-        let attributes = self.index.flushed().iter().map(|attributes| attributes.pages());
-        let runs = self.ids.runs().iter().map(|run| run.pages());
-        self.stored.flushed.iter().map(|rows| &**rows).chain(attributes).chain(runs).map(PagedFile::bytes).sum()
+        let runs: u64 = self.ids.runs().iter().map(|run| run.pages().bytes()).sum();
+        self.stored.flushed.bytes() + self.index.flushed().bytes() + runs
+    }
+
+    /// The number of its files.
+    pub(crate) fn file_count(&self) -> u64 {
+        (self.stored.flushed.len() + self.index.flushed().len() + self.ids.runs().len()) as u64
     }
 
     /// The first result of `of_row` for the rows that record an id, newest first. It also gets their positions.
@@ -647,7 +670,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         let next = last.empty_like();
         full.push_back(Arc::new(std::mem::replace(last, next)));
         self.sums_of_chunks = self.sums;
-        if self.stored.len().is_multiple_of(self.ids.rows_per_table()) {
+        if self.stored.full.len().is_multiple_of(CHUNKS_PER_BATCH) {
             self.sums_at_ends.push_back(self.sums);
         }
     }
@@ -677,10 +700,10 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         if self.has_unlinked_holes() {
             let linked = self.linked();
             let runs = self.ids.runs().to_vec();
-            let rows = self.stored.flushed[..linked].to_vec();
-            let attributes = self.index.flushed()[..linked].to_vec();
+            let rows = self.stored.flushed.range(0..linked).cloned().collect();
+            let attributes = self.index.flushed().range(0..linked).cloned().collect();
             let empty = RowLog::new(self.seed, self.stored.rows_per_chunk / ROWS_PER_PART);
-            *self = empty.with_files(rows, attributes, runs, self.sums_of_runs);
+            *self = empty.with_files(rows, attributes, runs, self.sums_of_linked);
         }
         if !self.stored.last.ends.is_empty() {
             self.stored.last = RowBlock::default();
@@ -715,22 +738,20 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     pub(crate) fn snapshot(&self) -> RowsSnapshot {
         let batch = self.stored.rows_per_chunk * CHUNKS_PER_BATCH;
         let linked = self.linked();
-        if linked == 0 {
-            return RowsSnapshot { stored: self.stored.clone(), links: LinkedFiles::default(), files: Vec::new() };
-        }
-        let rows = &self.stored.flushed[..linked];
-        let attributes = &self.index.flushed()[..linked];
-        let batches = rows.iter().zip(attributes).map(|(rows, attributes)| (rows.file(), attributes.pages().file()));
-        let runs = self.ids.runs().iter().map(|run| run.pages().file());
-        let links = LinkedFiles {
-            seed: self.seed,
-            batch: batch as u64,
-            batches: batches.clone().map(|(rows, attributes)| (rows.number(), attributes.number())).collect(),
-            runs: runs.clone().map(|file| file.number()).collect(),
-            sums: self.sums_of_runs,
+        let attributes = self.index.flushed().clone();
+        let runs: Vec<_> = self.ids.runs().iter().map(|run| run.pages().file().clone()).collect();
+        let links = match linked {
+            0 => LinkedFiles::default(),
+            _ => LinkedFiles {
+                seed: self.seed,
+                batch: batch as u64,
+                batches: self.stored.flushed.numbers().zip(attributes.numbers()).take(linked).collect(),
+                runs: runs.iter().map(|file| file.number()).collect(),
+                sums: self.sums_of_linked,
+            },
         };
-        let files = batches.flat_map(|(rows, attributes)| [rows, attributes]).chain(runs).cloned();
-        RowsSnapshot { files: files.collect(), links, stored: self.stored.clone() }
+        let files = SnapshotRowFiles { batches: linked, rows: self.stored.flushed.clone(), attributes, runs };
+        RowsSnapshot { stored: self.stored.clone(), links, files }
     }
 
     /// The next rows to flush or runs to merge, unless either is in progress.
@@ -760,6 +781,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// Frees the memory of flushed rows, and the files of merged runs. Returns whether a lookup may now read other
     /// pages.
     pub(crate) fn collect_finished(&mut self) -> bool {
+        let linked_before = self.linked();
         let mut has_changed = false;
         if let Some(flushed) = self.flush.as_ref().and_then(|job| job.result()?.ok()).cloned() {
             let FlushedRows { rows, attributes, ids, compresses_ids } = flushed;
@@ -770,10 +792,9 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             self.flush = None;
             has_changed = true;
         }
-        let before = self.ids.tables_in_runs();
         has_changed |= self.ids.take_merged();
-        for _ in before..self.ids.tables_in_runs() {
-            self.sums_of_runs = self.sums_at_ends.pop_front().expect("a table whose ids are in a run is full");
+        for _ in linked_before..self.linked() {
+            self.sums_of_linked = self.sums_at_ends.pop_front().expect("a flushed batch is full");
         }
         has_changed | self.take_rebuilt()
     }
@@ -797,8 +818,25 @@ pub(crate) struct RowsSnapshot {
     stored: StoredRows,
     /// Links that replace the first rows.
     pub(crate) links: LinkedFiles,
-    /// The linked files.
-    pub(crate) files: Vec<Arc<dyn RowFile>>,
+    pub(crate) files: SnapshotRowFiles,
+}
+
+/// Keeps the files that a snapshot links. Making or cloning it does not visit them.
+#[derive(Clone)]
+pub(crate) struct SnapshotRowFiles {
+    /// The number of linked batches.
+    batches: usize,
+    rows: BatchFiles<PagedFile>,
+    attributes: BatchFiles<FlushedAttributes>,
+    runs: Vec<Arc<dyn RowFile>>,
+}
+
+impl SnapshotRowFiles {
+    /// The files, in the order of [`LinkedFiles::numbers`].
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<dyn RowFile>> {
+        let batches = self.rows.iter().zip(self.attributes.iter()).take(self.batches);
+        batches.flat_map(|(rows, attributes)| [rows.file(), attributes.pages().file()]).chain(&self.runs)
+    }
 }
 
 impl RowsSnapshot {
@@ -878,8 +916,9 @@ mod tests {
 
     /// Reopens the log from its snapshot.
     fn reopened(log: &RowLog<Row>) -> RowLog<Row> {
-        let RowsSnapshot { links, files, .. } = log.snapshot();
-        let mut open = |number| files.iter().find(|file| file.number() == number).cloned();
+        let snapshot = log.snapshot();
+        let links = snapshot.links.clone();
+        let mut open = |number| snapshot.files.iter().find(|file| file.number() == number).cloned();
         let mut read = Vec::new();
         links.read(links.rows() / 2, 1, &mut open, &mut read);
         assert_eq!(read, if links.rows() > 0 { to_vec(&row(links.rows() / 2)) } else { Vec::new() });
@@ -889,6 +928,69 @@ mod tests {
         }
         assert_eq!(again.sums(), log.sums());
         again
+    }
+
+    /// A row that records an id unless it is 0.
+    #[derive(Clone)]
+    struct MaybeNamed {
+        id: u64,
+    }
+    wire_struct!(MaybeNamed { id });
+
+    fn txn(id: u64) -> TxnId {
+        TxnId { id: TransferId(id.into()), ..TxnId::default() }
+    }
+
+    impl Indexed for MaybeNamed {
+        type Attribute = u64;
+
+        fn attributes(&self) -> impl Iterator<Item = u64> {
+            [0].into_iter()
+        }
+
+        fn date(&self) -> Date {
+            Date(1)
+        }
+
+        fn id(&self) -> Option<TxnId> {
+            (self.id > 0).then(|| txn(self.id))
+        }
+    }
+
+    #[test]
+    fn batches_without_ids_are_linked_before_their_table_is_full_and_no_id_is_lost() {
+        let parts = 4 * PARTS_PER_RUN_BATCH;
+        let batch = (parts * ROWS_PER_PART * CHUNKS_PER_BATCH) as u64;
+        let ids = [batch + 7, 6 * batch];
+        let mut device = MemoryDevice::default();
+        let mut fill = |log: &mut RowLog<MaybeNamed>, end: u64| {
+            for position in log.len()..end {
+                log.push(&MaybeNamed { id: if ids.contains(&position) { position } else { 0 } }, position.into());
+            }
+            while let Some(task) = log.next_task() {
+                task.execute(&mut device).unwrap();
+                log.collect_finished();
+            }
+        };
+
+        let mut log = RowLog::new(1, parts);
+        for (flushed, linked) in [(1, 1), (3, 1), (4, 4), (6, 6), (7, 6), (9, 9)] {
+            let end = flushed * batch + 1;
+            fill(&mut log, end);
+            let sums = log.sums();
+            let snapshot = log.snapshot();
+            let links = snapshot.links.clone();
+            assert_eq!(links.rows(), linked * batch);
+            assert!(log.fits(&links));
+
+            let mut open = |number| snapshot.files.iter().find(|file| file.number() == number).cloned();
+            log = RowLog::open(&links, parts, &mut open).unwrap();
+            fill(&mut log, end);
+            assert_eq!(log.sums(), sums);
+            for id in ids {
+                assert_eq!(log.find_map(txn(id), |position, _| Some(position)), (id < end).then_some(id));
+            }
+        }
     }
 
     #[test]

@@ -7,8 +7,8 @@ use drachma_protocol::message::operator::{
 
 use crate::{Admin, Error};
 
-/// The bytes per second at which a new replica of a loaded group gets the state.
-pub(crate) const SNAPSHOT_RATE: u64 = 8 << 20;
+/// The bytes per second at which a new replica of a loaded group copies its files, on a modest disk and network.
+pub(crate) const SNAPSHOT_RATE: u64 = 64 << 20;
 /// The bytes of an account in a copy.
 const ACCOUNT_BYTES: u64 = 25;
 /// The bytes of a posted transfer in a copy, with the outcome of its id.

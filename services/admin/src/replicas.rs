@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::client::GroupNodes;
-use drachma_protocol::message::members::FollowerStatus;
+use drachma_protocol::message::members::{CopyProgress, FollowerStatus};
 use drachma_protocol::message::operator::{
     LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus,
 };
@@ -98,6 +98,11 @@ impl SurveyedGroup {
     /// The number of chosen entries that a replica lacks, if the leader hears it.
     pub fn lag(&self, node: NodeId) -> Option<u64> {
         lag(&self.leader()?.1.followers, node)
+    }
+
+    /// The progress of a replica that copies history files, if the leader hears it.
+    pub fn copy(&self, node: NodeId) -> Option<CopyProgress> {
+        FollowerStatus::copy_of(&self.leader()?.1.followers, node)
     }
 
     /// Whether the other replicas follow a node, or their leader hears it.

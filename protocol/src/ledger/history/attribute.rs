@@ -1,12 +1,12 @@
 //! The indexed attributes of history rows.
 
 use crate::ids::AccountId;
-use crate::lsm::attribute_index::Indexed;
+use crate::lsm::attribute_index::{IndexKey, Indexed};
 use crate::model::{PendingTransfer, PostedTransfer, Sides, Tag, Transfer};
 use crate::time::Date;
 
 /// An attribute of rows.
-#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Attribute {
     /// Selects the postings, pending transfers or balances of an account.
     Account(AccountId),
@@ -30,6 +30,25 @@ pub(crate) enum Attribute {
     Spread,
     /// Selects the updates of an account.
     Updates(AccountId),
+}
+
+impl IndexKey for Attribute {
+    #[inline]
+    fn kind_and_value(&self) -> (u8, u128) {
+        match *self {
+            Attribute::Account(account) => (0, account.0),
+            Attribute::Code(code) => (1, code.into()),
+            Attribute::Data128(data) => (2, data),
+            Attribute::Data64(data) => (3, data.into()),
+            Attribute::Data32(data) => (4, data.into()),
+            Attribute::Creation => (5, 0),
+            Attribute::Definition => (6, 0),
+            Attribute::Record => (7, 0),
+            Attribute::Tag(tag) => (8, tag.0.into()),
+            Attribute::Spread => (9, 0),
+            Attribute::Updates(account) => (10, account.0),
+        }
+    }
 }
 
 impl Indexed for PostedTransfer {
@@ -77,4 +96,29 @@ fn accounts_here(transfer: &Transfer, sides: Sides) -> impl Iterator<Item = Attr
     let debit = (sides != Sides::Credit).then_some(Attribute::Account(transfer.debit));
     let credit = (sides != Sides::Debit).then_some(Attribute::Account(transfer.credit));
     debit.into_iter().chain(credit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_numbers_of_attributes_never_change() {
+        let by_kind = [
+            (Attribute::Account(AccountId(u128::MAX)), u128::MAX),
+            (Attribute::Code(7), 7),
+            (Attribute::Data128(7), 7),
+            (Attribute::Data64(7), 7),
+            (Attribute::Data32(7), 7),
+            (Attribute::Creation, 0),
+            (Attribute::Definition, 0),
+            (Attribute::Record, 0),
+            (Attribute::Tag(Tag(7)), 7),
+            (Attribute::Spread, 0),
+            (Attribute::Updates(AccountId(7)), 7),
+        ];
+        for (kind, (attribute, value)) in (0..).zip(by_kind) {
+            assert_eq!(attribute.kind_and_value(), (kind, value));
+        }
+    }
 }

@@ -21,6 +21,17 @@ impl HistoryFileSet<'_> {
         self.0.len()
     }
 
+    /// The rows in one log, counted in the same way.
+    #[inline]
+    pub(crate) fn rows_in(self, log: HistoryLog) -> u64 {
+        log.len_in(self.0)
+    }
+
+    /// The number of files.
+    pub fn count(self) -> u64 {
+        HistoryLog::ALL.into_iter().map(|log| in_log!(self.0, log, rows => rows.file_count())).sum()
+    }
+
     /// The bytes that the history takes on a disk: its files, and an estimate for the rows in memory.
     pub fn disk_bytes(self) -> u64 {
         let (files, rows) = self.size();
@@ -53,6 +64,18 @@ impl HistoryFileSet<'_> {
     /// Reads all rows, and returns whether they add up to the sums that the state's digest covers.
     pub fn verify_sums(self) -> bool {
         HistoryLog::ALL.into_iter().all(|log| in_log!(self.0, log, rows => adds_up(rows)))
+    }
+
+    /// Reads all pages of the files whose numbers are chosen. Any damage is then among the [holes](Self::holes).
+    pub(crate) fn scrub(self, is_chosen: impl Fn(u64) -> bool) {
+        for log in HistoryLog::ALL {
+            in_log!(self.0, log, rows => rows.scrub(&is_chosen));
+        }
+    }
+
+    /// The number of flushed batches whose rows a snapshot would repeat.
+    pub(crate) fn unlinked_batches(self) -> usize {
+        HistoryLog::ALL.into_iter().map(|log| in_log!(self.0, log, rows => rows.unlinked_batches())).sum()
     }
 
     /// Whether a snapshot would have to read a hole.

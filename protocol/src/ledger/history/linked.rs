@@ -125,9 +125,9 @@ pub struct HistoryPosition {
 /// The history files that a snapshot links to, and the history's state that is local to this replica.
 #[derive(Clone, Debug)]
 pub(crate) struct LinkedHistory {
-    files: [LinkedFiles; LOGS],
+    pub(super) files: [LinkedFiles; LOGS],
     rows_by_shard: Vec<u64>,
-    needs_gc: bool,
+    pub(super) needs_gc: bool,
 }
 
 impl Encode for LinkedHistory {
@@ -210,7 +210,7 @@ impl HistorySnapshot {
 
     /// The linked files. They exist as long as the snapshot does.
     pub(crate) fn files(&self) -> impl Iterator<Item = &Arc<dyn RowFile>> {
-        self.logs.iter().flat_map(|rows| &rows.files)
+        self.logs.iter().flat_map(|rows| rows.files.iter())
     }
 }
 

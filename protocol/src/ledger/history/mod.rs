@@ -26,6 +26,7 @@ pub(crate) mod balances;
 pub(crate) mod footprint;
 pub(crate) mod gc;
 pub(crate) mod holes;
+pub(crate) mod lending;
 pub(crate) mod linked;
 pub(crate) mod outcomes;
 pub(crate) mod posted;
@@ -117,6 +118,11 @@ impl History {
     /// An estimate of the rows that a copy of a shard would have.
     pub(crate) fn rows_of(&self, shard: ShardId) -> u64 {
         self.rows_by_shard[usize::from(shard.0)]
+    }
+
+    /// Replaces that estimate.
+    pub(crate) fn set_rows_of(&mut self, shard: ShardId, rows: u64) {
+        self.rows_by_shard[usize::from(shard.0)] = rows;
     }
 
     /// Counts a new row of a shard.

@@ -15,7 +15,7 @@ use super::footprint::Footprint;
 use super::linked::HistoryLog;
 use super::posted::PostedRow;
 use super::prefetch::HistoryLookup;
-use super::records::EncodedRecord;
+use super::records::{self, EncodedRecord};
 use super::row_owners::{RowOrigin, RowOwners};
 use super::{History, count_row_of};
 use crate::ids::TxnId;
@@ -70,7 +70,7 @@ pub(crate) struct OutcomeRow {
     pub(crate) within: Option<TxnId>,
     /// The number of transfers that the group had posted by then. The transaction's own are the last of these.
     pub(crate) posted: u64,
-    /// The number of rows in the log of [records](super::records) by then. Its own record, if it has one, begins there.
+    /// The number of rows in the log of [records] by then. Its own record, if it has one, begins there.
     pub(crate) records: u64,
     /// The user who asked for the operation, or cancelled it.
     pub(crate) by: UserNumber,
@@ -115,6 +115,9 @@ pub(crate) type OutcomeWithId = (TxnId, OutcomeRow);
 
 impl Indexed for OutcomeWithId {
     type Attribute = Attribute;
+
+    // A snapshot repeats the rows whose ids are not in a run, and named payments need one about this often.
+    const WEIGHT: usize = 4;
 
     const BEFORE_ID: usize = 2;
 
@@ -253,10 +256,14 @@ fn compare(
     }
 }
 
-/// Adds the outcome of an id that arrives with its first account.
-pub(crate) fn import(history: &mut History, txn: TxnId, row: OutcomeRow) {
+/// Adds the outcome of an id that arrives with its first account, and its encoded record if it is a name.
+pub(crate) fn import(history: &mut History, txn: TxnId, row: OutcomeRow, record: Option<&Bytes>) {
     let row = OutcomeRow { posted: history.posted.len(), records: history.records.len(), is_pinned: false, ..row };
-    push(history, &(txn, row));
+    let with_id = (txn, row);
+    push(history, &with_id);
+    if let Some(record) = record {
+        records::import(history, txn, &with_id.1, record);
+    }
 }
 
 fn new_row(

@@ -5,7 +5,7 @@
 
 use super::linked::HistoryLog;
 use super::row_owners::{RowOrigin, RowOwners};
-use super::{History, count_row_of};
+use super::{History, shard_for};
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::digest::RowHasher;
 use crate::ledger::history::attribute::Attribute;
@@ -125,13 +125,24 @@ impl History {
     }
 }
 
-/// Adds a row that arrives with its accounts. An id moves with its debit account, so a credit side records none.
+/// Adds a row that arrives with its accounts, and has it compressed.
 pub(crate) fn import(history: &mut History, row: PostedRow) {
+    add(history, row);
+    history.posted.compress_on_flush();
+}
+
+/// Adds a row from another group or a backup. An id stays with its debit account, so a credit side records none.
+pub(crate) fn add(history: &mut History, row: PostedRow) {
     let transfer = row.posted.transfer;
     let is_credit = row.posted.sides == Sides::Credit;
-    count_row_of(history, if is_credit { transfer.credit } else { transfer.debit }, row.origin(history.posted.len()));
+    let origin = row.origin(history.posted.len());
+    let debit = if is_credit { None } else { shard_for(history, transfer.debit, origin) };
+    let credit = if row.posted.sides == Sides::Debit { None } else { shard_for(history, transfer.credit, origin) };
+    let shards = if debit == credit { [debit, None] } else { [debit, credit] };
+    for shard in shards.into_iter().flatten() {
+        history.count_row(shard);
+    }
     history.push_posted(&PostedRow { is_outcome: row.is_outcome && !is_credit, ..row }, transfer.checksum());
-    history.posted.compress_on_flush();
 }
 
 /// A posted transfer with only those of its sides whose accounts satisfy `counts`; `None` if there are none.

@@ -272,14 +272,9 @@ pub(crate) fn read_encoded(history: &History, position: u64, outcome: &OutcomeRo
 }
 
 /// Adds the encoded record of the outcome that has just arrived.
-///
-/// # Panics
-/// Unless the last outcome is that of the name, recorded at its home, and has no record yet.
-pub(crate) fn import(history: &mut History, txn: TxnId, bytes: Bytes) {
-    let last = history.outcomes.len().checked_sub(1).and_then(|position| history.outcomes.at(position));
-    let (_, outcome) = last.filter(|(id, row)| *id == txn && !row.is_pinned).expect("a record follows its outcome");
-    let record = from_slice::<Record>(&bytes).ok();
-    push(history, txn, &outcome, &bytes, record.as_ref().map(index_keys).as_ref());
+pub(super) fn import(history: &mut History, txn: TxnId, outcome: &OutcomeRow, bytes: &Bytes) {
+    let record = from_slice::<Record>(bytes).ok();
+    push(history, txn, outcome, bytes, record.as_ref().map(index_keys).as_ref());
 }
 
 /// Adds the rows of an encoded record. `outcome` is the last row of its log.

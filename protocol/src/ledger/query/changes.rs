@@ -147,19 +147,22 @@ fn scan_log<T: Clone + Decode + Encode + Indexed>(
     convert: impl Fn(u64, T) -> Option<Change>,
 ) {
     let mut scan = RowScanner::<T>::new(log.stored());
+    let dates = log.index().dates();
+    let not_passed = wanted.start..Timestamp(u64::MAX);
     while *next < end && !budget.is_spent() {
-        let (run_end, spans) = log.index().timestamps(*next);
-        let run_end = run_end.min(end);
         budget.spend(1, 0);
-
-        // Skip a whole run if it has no wanted timestamp.
-        if !spans.overlap(wanted) {
-            if *bookmark == *next && !spans.overlap(&(wanted.start..Timestamp(u64::MAX))) {
-                *bookmark = run_end;
-            }
-            *next = run_end;
+        let mut left = *next..end;
+        if *bookmark == *next && dates.skip(&mut left, false, |runs| runs.has_timestamps(&not_passed)) {
+            *bookmark = left.start;
+            *next = left.start;
+            continue;
+        }
+        if dates.skip(&mut left, false, |runs| runs.has_timestamps(wanted)) {
+            *next = left.start;
+            continue;
         }
 
+        let run_end = dates.run_at(*next).end.min(end);
         while *next < run_end && !budget.is_spent() {
             let row = scan.once(*next);
             let timestamp = row.as_ref().and_then(Indexed::timestamp);

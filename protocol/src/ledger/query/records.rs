@@ -13,6 +13,7 @@ use crate::ledger::history::attribute::Attribute;
 use crate::ledger::history::outcomes::OutcomeWithId;
 use crate::ledger::history::records::{self, Fragment, FragmentTags};
 use crate::lsm::attribute_index::{AttributeIndex, within_budget};
+use crate::lsm::dates::DateBounds;
 use crate::lsm::effort;
 use crate::lsm::row_log::RowScanner;
 use crate::message::changes::{ListedRecord, PAGE_BYTES, RecordsPage, RecordsRequest};
@@ -108,7 +109,7 @@ pub(super) fn page(
     let steps = rows.saturating_mul(STEPS_PER_ROW);
     let budget = SearchBudget { steps, bytes: PAGE_BYTES, rows: (limit as usize).max(1) };
     let mut search = Search::new(history, filter, by, budget);
-    let mut window = position.unwrap_or_else(|| search.window(until, FIRST_RUNS));
+    let mut window = position.unwrap_or_else(|| search.window(until, FIRST_RUNS).0);
     window.until = window.until.min(until);
     window.tagged = window.tagged.min(history.records().len());
 
@@ -119,9 +120,10 @@ pub(super) fn page(
         if window.tagged == 0 {
             // A reader that stops loses the work on its last window, so none should take much more than a page.
             let runs = if is_begun_here { window.runs.saturating_mul(2) } else { (window.runs / 2).max(1) };
-            window = search.window(wanted.start.min(window.until), runs);
+            let (next, work) = search.window(wanted.start.min(window.until), runs);
+            window = next;
             is_begun_here = true;
-            search.budget.spend((1 + history.records().index().run_count() / ENTRIES_PER_STEP).min(steps.div_ceil(4)));
+            search.budget.spend((1 + work / ENTRIES_PER_STEP).min(steps.div_ceil(4)));
         }
     }
 
@@ -150,21 +152,34 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The window that ends at a timestamp. It is never empty, unless that is 0.
-    fn window(&self, until: Timestamp, runs: u32) -> Window {
+    /// The window that ends at a timestamp, and the number of dates examined. It is never empty, unless it ends at 0.
+    fn window(&self, until: Timestamp, runs: u32) -> (Window, usize) {
         let records = self.history.records();
-        let newest = records.index().newest_below(until, records.len(), (&self.dates, self.filter.dated));
-        let since = window_start(newest, until, runs);
-        Window { since, until, runs, tagged: records.len() }
+        let is_wanted = |bounds: &DateBounds| bounds.has_dates(&self.dates, self.filter.dated);
+        let (since, work) = records.index().dates().window_start(until, runs, is_wanted);
+        (Window { since, until, runs, tagged: records.len() }, work)
     }
 
     /// Searches the log of records backwards from the position `end`, and lowers `end` to where the search has stopped.
     fn search_window(&mut self, wanted: &Range<Timestamp>, end: &mut u64) {
-        let index = self.history.records().index();
+        let dates = self.history.records().index().dates();
+        let mut skips = 0usize;
         while *end > 0 && !self.budget.is_spent() {
-            let (first, may_have) = index.may_have(*end - 1, wanted, (&self.dates, self.filter.dated));
-            let may_have = planted!(Bug::ListByPosition => true, else may_have);
-            let mut candidates = if may_have { self.candidates(first) } else { Vec::new() };
+            let is_wanted = |runs: &DateBounds| {
+                let may_have = runs.has_dates(&self.dates, self.filter.dated) && runs.has_timestamps(wanted);
+                planted!(Bug::ListByPosition => true, else may_have)
+            };
+            let mut left = 0..*end;
+            if dates.skip(&mut left, true, is_wanted) {
+                *end = left.end;
+                skips += 1;
+                if skips.is_multiple_of(ENTRIES_PER_STEP) {
+                    self.budget.spend(1);
+                }
+                continue;
+            }
+            let first = dates.run_at(*end - 1).start;
+            let mut candidates = self.candidates(first);
             candidates.truncate(candidates.partition_point(|position| *position < *end));
             for position in candidates.into_iter().rev() {
                 let before = self.bytes_read();
@@ -249,15 +264,5 @@ impl<'a> Search<'a> {
         let len = self.fragments.len();
         let fragment = |at| self.fragments.once(at);
         Some((row.at.timestamp, txn, records::reassemble(position, &row, len, fragment)?))
-    }
-}
-
-/// Where a window that ends at `until` begins, given the newest timestamp below that of each run. It covers the runs
-/// that reach its end, and the next few.
-fn window_start(mut newest: Vec<Timestamp>, until: Timestamp, runs: u32) -> Timestamp {
-    newest.retain(|timestamp| timestamp.next() < until);
-    match newest.len().checked_sub((runs as usize).saturating_add(1)) {
-        Some(index) => newest.select_nth_unstable(index).1.next(),
-        None => Timestamp(0),
     }
 }

@@ -16,6 +16,7 @@ use crate::ledger::shards::AccountRef;
 use crate::ledger::shards::accounts::{AccountLookup, Residence};
 use crate::ledger::state::LedgerState;
 use crate::lsm::attribute_index::Indexed;
+use crate::lsm::dates::DateBounds;
 use crate::lsm::effort;
 use crate::lsm::row_log::RowScanner;
 use crate::message::client::RefusalReason;
@@ -243,12 +244,15 @@ impl<'a> Page<'a> {
         let row_owners = state.history.row_owners();
         let mut scan = RowScanner::<PostedRow>::new(log.stored());
         let by = planted!(Bug::RunsByPostingDate => DateBasis::Posted, else window.dated);
+        let dates = log.index().dates();
+        let is_wanted =
+            |runs: &DateBounds| runs.has_dates(&window.dates, by) && runs.has_timestamps(&window.timestamps);
         while next < end && self.steps > 0 {
-            let (run_end, _) = log.index().timestamps(next);
-            let (run_start, may_have) = log.index().may_have(next, &window.timestamps, (&window.dates, by));
+            let Range { start: run_start, end: run_end } = dates.run_at(next);
+            let mut left = next..end;
             let mut run_steps = 1;
-            if !may_have {
-                next = run_end;
+            if dates.skip(&mut left, false, is_wanted) {
+                next = left.start;
             } else if let Some(code) = window.code {
                 // Closing entries are rare, so the index rules out nearly every run.
                 let found = log.index().positions_with(run_start, &Attribute::Code(code), Some(&[self.request.ledger]));
@@ -259,7 +263,7 @@ impl<'a> Page<'a> {
                 self.spend(DECODE_STEPS);
                 match scan.once(next) {
                     Some(row) if row.posted.transfer.ledger != self.request.ledger => {}
-                    Some(row) if window.code.is_some_and(|code| code != row.posted.transfer.code) => {}
+                    Some(row) if window.code.is_some() && window.code != row.posted.transfer.dated_code() => {}
                     Some(row)
                         if window.timestamps.contains(&row.moment().timestamp)
                             && window.dates.contains(&date(&row.posted, window.dated)) =>

@@ -8,8 +8,12 @@
 //! rows with earlier dates. The index skips the runs without such dates, so only rows near the date are read. If that
 //! takes more than one request, the cursor carries the sum. The same works with effective dates.
 //!
+//! An account that is no longer used has no such first row, and all later history would be searched for it. So a long
+//! search also goes back to the last row with an earlier date, and subtracts the earlier rows with later dates.
+//!
 //! **An account that does not store its balances** has its postings instead. Its balance at a date is the present one,
-//! less the postings of that date or later.
+//! less the postings of that date or later; or the initial one, plus the earlier postings. A statement takes the side
+//! with less history.
 
 use super::cursor::{
     AccountCursor, AccountRows, ForeignCursor, ListedAccount, PageWithUsers, decode_cursor, encode_cursor, fingerprint,
@@ -19,7 +23,7 @@ use crate::ids::{AccountId, TransferId};
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::history::balances::{AccountTotals, BalanceCause, BalanceChange, BalanceRow};
 use crate::ledger::history::posted::{PostedRow, with_sides};
-use crate::ledger::shards::accounts::AccountLookup;
+use crate::ledger::shards::accounts::{AccountLookup, initial_credits};
 use crate::ledger::state::LedgerState;
 use crate::lsm::attribute_index::RowQuery;
 use crate::model::{BalancesAt, Flags, List, ListOf, ListedRows, PostedTransfer, StatementEntry};
@@ -32,13 +36,13 @@ use crate::wire::codec::{wire_struct, wire_tags};
 enum StatementPhase {
     /// Searches for the first row of the date or later.
     FindFirst,
-    /// Adds the rows after it with earlier dates.
+    /// Adds the following rows with earlier dates.
     AddLate,
     /// There is no such first row: searches for the account's last row.
     FindLast,
     /// Lists the rows of the period.
     List,
-    /// Without stored balances: subtracts the rows of the date or later, the newest first.
+    /// Subtracts the preceding rows of the date or later, the newest first.
     TakeLater,
 }
 wire_tags!(StatementPhase { 1 => FindFirst, 2 => AddLate, 3 => FindLast, 4 => List, 5 => TakeLater });
@@ -50,7 +54,7 @@ struct StatementCursor {
     place: AccountCursor,
     /// The sum so far. While listing, the totals between the last row and the next.
     totals: AccountTotals,
-    /// The position of the newest row of the log when the statement began.
+    /// No row after this position had an earlier date when the statement began. At first, the end of the log.
     newest: u64,
 }
 wire_struct!(StatementCursor { step, place, totals, newest });
@@ -124,8 +128,12 @@ pub(super) fn page(
     }
 
     let newest = rows.all.end.saturating_sub(1);
+    let is_backwards = list.newest || matches!(list.of, ListOf::BalanceAt(_));
+    let date = if is_backwards { list.until } else { Some(list.since.unwrap_or_default()) };
     let (step, position, totals) = if is_stored {
         (StatementPhase::FindFirst, rows.all.start, AccountTotals::default())
+    } else if date.is_some_and(|date| index.dates().has_fewer_before(&rows.all, date, list.of.date_basis())) {
+        (StatementPhase::AddLate, rows.all.start, AccountTotals::posted(0, initial_credits(&state.shards, account)))
     } else {
         (
             StatementPhase::TakeLater,
@@ -199,13 +207,47 @@ fn starting_balance(
     row_budget: &mut usize,
 ) -> Result<Option<StatementCursor>, StatementCursor> {
     while progress.step != StatementPhase::List {
-        let Some(next) = search(rows, list, progress, row_budget) else { return Ok(None) };
+        let goes_both_ways = progress.step == StatementPhase::FindFirst && progress.newest > rows.all.start;
+        // The search forward needs at least a run and a row to get anywhere.
+        let reserved = if goes_both_ways && *row_budget >= 4 { *row_budget / 2 } else { 0 };
+        *row_budget -= reserved;
+        let next = search(rows, list, progress, row_budget);
+        *row_budget += reserved;
+        let Some(mut next) = next else { return Ok(None) };
+        if goes_both_ways && next.step == StatementPhase::FindFirst {
+            next = search_back(rows, list, next, row_budget);
+        }
         if next.step == progress.step {
             return Err(next);
         }
         progress = next;
     }
     Ok(Some(progress))
+}
+
+fn starting_date(list: &List) -> Date {
+    if list.newest { list.until.unwrap_or(Date(u64::MAX)) } else { list.since.unwrap_or_default() }
+}
+
+/// Continues the search for the last row with an earlier date than that where the list begins.
+fn search_back(
+    rows: &AccountRows<'_, BalanceRow>,
+    list: &List,
+    from: StatementCursor,
+    row_budget: &mut usize,
+) -> StatementCursor {
+    let earlier = List { since: None, until: Some(starting_date(list)), newest: true, from: None, ..*list };
+    let search = index_query(&earlier, rows.attribute, rows.all.clone(), Some(from.newest));
+    match rows.index.first(search, row_budget, |position| rows.at(position)) {
+        Err(newest) => StatementCursor { newest, ..from },
+        Ok(None) => StatementCursor { newest: rows.all.start, ..from },
+        Ok(Some(last)) => StatementCursor {
+            step: StatementPhase::TakeLater,
+            place: AccountCursor { position: last.position, ..from.place },
+            totals: AccountTotals::of(&last.row.after),
+            newest: last.position,
+        },
+    }
 }
 
 /// Continues the current phase of [`starting_balance`]. The returned cursor is in the same phase if the budget runs
@@ -218,7 +260,7 @@ fn search(
 ) -> Option<StatementCursor> {
     let all = rows.all.clone();
     let position = from.place.position;
-    let date = if list.newest { list.until.unwrap_or(Date(u64::MAX)) } else { list.since.unwrap_or_default() };
+    let date = starting_date(list);
     let (since, until, newest) = match from.step {
         StatementPhase::FindFirst => (Some(date), None, false),
         StatementPhase::AddLate => (None, Some(date), false),

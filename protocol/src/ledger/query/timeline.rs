@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use super::changes::{self, ChangeScan, ScanBudget};
 use super::cursor::encode_cursor;
-use crate::ids::{GroupId, ShardId};
+use crate::ids::ShardId;
 use crate::ledger::Ledger;
 use crate::ledger::access::AccessCheck;
 use crate::ledger::commit::Participation;
@@ -15,12 +15,17 @@ use crate::ledger::shards::key_changes::{self, ChangeQueue};
 use crate::ledger::shards::keys;
 use crate::ledger::state::LedgerState;
 use crate::message::client::RefusalReason;
-use crate::message::cut::{CompletenessRequest, FenceRefusal, GroupPosition};
+use crate::message::cut::{CompletenessRequest, GroupPosition};
+use crate::message::local::UnfinishedClosing;
 use crate::message::moves::{DeparturePhase, HistoryCursor};
-use crate::model::{Change, ClosingRequest, Grant, KeyParts, PeriodFence, Permission, Subject, UserName};
+use crate::model::{Change, ClosingRequest, Grant, KeyParts, PeriodFence, Permission, Scan, Subject, UserName};
 use crate::placement::map::Ownership;
 use crate::planted::{Bug, planted};
+use crate::stream::closing::KeptClosing;
 use crate::time::{Date, Moment, Timestamp};
+
+/// The maximum number of a ledger's closings that are passed to find its last one. An earlier one serves, too.
+const PASSED_CLOSINGS_LIMIT: u32 = 4_096;
 
 /// Answers which changes a group has, and which it may still get.
 #[derive(Clone, Copy)]
@@ -66,11 +71,6 @@ impl<'a> Timeline<'a> {
         let map = self.state.shards.map();
         let group = self.state.shards.group();
         map.shards_of(group).into_iter().filter_map(|shard| map.ownership(shard)).collect()
-    }
-
-    /// Whether one of the group's shards has yet to arrive from a backup.
-    pub(crate) fn awaits_restore(self) -> bool {
-        self.state.shards.map().owners.contains(&GroupId::NONE)
     }
 
     /// The group's latest timestamp, its shards, and a bookmark at the end of its history.
@@ -128,19 +128,21 @@ impl<'a> Timeline<'a> {
         keys.filter_map(|key| ClosingRequest::from_entry(&key, self.state.shards.value(&key)?)).collect()
     }
 
+    /// A request with the closing that it can continue. All keys of a ledger are in one shard.
+    pub(crate) fn with_earlier_closing(self, request: ClosingRequest) -> UnfinishedClosing {
+        let fence = request.fence;
+        let nearer = KeptClosing::first_nearer(fence.ledger, fence.before, self.state.clock.date);
+        let scan = Scan { to: Some(fence.key()), limit: PASSED_CLOSINGS_LIMIT, ..nearer };
+        UnfinishedClosing { request, earlier: keys::last(&self.state.shards, &scan) }
+    }
+
     /// Whether the shards that are here will never admit another transfer that counts before a fence, in this group or
     /// a later one. That is false while a shard is frozen: it may have been sealed before the fence was set, and would
     /// leave without it.
-    ///
-    /// # Errors
-    /// If the group cannot take the fence.
-    pub fn is_fenced(self, fence: PeriodFence) -> Result<bool, FenceRefusal> {
-        let LedgerState { clock, admission, moves, .. } = self.state;
-        if !admission.fences.has_capacity_for(&[fence]) {
-            return Err(FenceRefusal::Full);
-        }
+    pub fn is_fenced(self, fence: PeriodFence) -> bool {
+        let LedgerState { clock, moves, .. } = self.state;
         let is_sealed = moves.undecided().any(|departure| matches!(departure.phase, DeparturePhase::Frozen(_)));
-        Ok(fence.before <= self.fence(fence.ledger).min(clock.date) && !is_sealed)
+        fence.before <= self.fence(fence.ledger).min(clock.date) && !is_sealed
     }
 
     /// The rows of the history from a position on that count for this group, log by log. For checkers.

@@ -90,7 +90,7 @@ pub enum SnapshotDecodeError {
 /// The first rows of a group's history. They are determined by its log, so every snapshot that is not older begins with
 /// them.
 #[derive(Clone)]
-pub struct KnownRows(History);
+pub struct KnownRows(pub(crate) History);
 
 impl fmt::Debug for KnownRows {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -440,6 +440,7 @@ impl SnapshotDecoder {
             Section::Head => Ok(()),
             Section::Linked => {
                 let linked: LinkedHistory = decode(reader)?;
+                history::lending::inherit_garbage(&mut ledger.history, &linked);
                 let most = [counts.posted, counts.ids, counts.balances, counts.transitions, counts.records];
                 if HistoryLog::ALL.into_iter().zip(most).any(|(log, most)| linked.of(log).rows() > most) {
                     Err("more rows in files than there are")

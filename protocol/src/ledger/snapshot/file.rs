@@ -94,6 +94,12 @@ pub trait SnapshotDevice {
 
     /// Reports that [`read`] had to take a part from the other file. The replica should learn of it.
     fn record_damaged(&mut self, group: GroupId, slot: Slot);
+
+    /// Where [`read`] keeps the decoded list of a snapshot's files, which it needs for every chunk of rows. The device
+    /// empties it when it completes another snapshot of the group.
+    fn cached_list(&mut self, _group: GroupId, _slot: Slot) -> Option<&mut Option<Arc<LinkedRows>>> {
+        None
+    }
 }
 
 /// The size of the header in bytes.
@@ -341,13 +347,15 @@ pub fn read<D: SnapshotDevice>(
     }
 }
 
-/// Reads rows of the history from a position on, as a chunk.
-fn read_rows<D: SnapshotDevice>(
+/// The list of the files that a snapshot links; `None` if it is damaged.
+fn read_list<D: SnapshotDevice>(
     device: &mut D,
     group: GroupId,
     slot: Slot,
-    at: HistoryPosition,
-) -> Result<Option<Bytes>, D::Error> {
+) -> Result<Option<Arc<LinkedRows>>, D::Error> {
+    if let Some(Some(list)) = device.cached_list(group, slot) {
+        return Ok(Some(list.clone()));
+    }
     let mut offset = HEADER_BYTES;
     let mut description = Vec::new();
     while let Some(bytes) = read_chunk(device, group, slot, offset)? {
@@ -357,7 +365,21 @@ fn read_rows<D: SnapshotDevice>(
         }
         offset += bytes.len() as u64;
     }
-    let Ok(linked) = LinkedRows::new(&description) else { return Ok(None) };
+    let list = LinkedRows::new(&description).ok().map(Arc::new);
+    if let Some(cached) = device.cached_list(group, slot) {
+        cached.clone_from(&list);
+    }
+    Ok(list)
+}
+
+/// Reads rows of the history from a position on, as a chunk.
+fn read_rows<D: SnapshotDevice>(
+    device: &mut D,
+    group: GroupId,
+    slot: Slot,
+    at: HistoryPosition,
+) -> Result<Option<Bytes>, D::Error> {
+    let Some(linked) = read_list(device, group, slot)? else { return Ok(None) };
     let mut opened = Ok(());
     let rows = linked.read(at, &mut |number| open_linked(device, group, slot, number, &mut opened));
     opened?;

@@ -6,6 +6,7 @@
 //! *stamp*.
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::LinkedRows;
 use super::file::{
@@ -137,6 +138,37 @@ impl SnapshotSource {
         let count = read(side, offset + CHUNK_HEAD_BYTES as u64, &mut bytes[CHUNK_HEAD_BYTES..])?;
         Ok((count == length - CHUNK_HEAD_BYTES && is_intact_chunk(offset, &bytes)).then(|| bytes.into()))
     }
+}
+
+/// Reads a snapshot of any cluster, and passes it to `write` as one of the cluster in `name`, because a restore writes
+/// its snapshots before their cluster has an id. Returns a hash of the contents, which is the same for every cluster;
+/// `None` if a part is in neither file.
+///
+/// # Errors
+/// If `read` or `write` fails.
+pub fn restamp<E>(
+    read: ReadAt<'_, E>,
+    name: SnapshotName,
+    mut write: impl FnMut(&[u8]) -> Result<(), E>,
+) -> Result<Option<u64>, E> {
+    let Ok(sources) = sources(read, None, name.group, name.slot)? else { return Ok(None) };
+    let header = Header { name, edition: 1 };
+    write(&header.encode())?;
+    let mut offset = HEADER_BYTES;
+    let mut hash = 0;
+    while let Some((chunk, _)) = sources[0].chunk(read, offset)? {
+        let mut chunk = Vec::from(chunk);
+        chunk[12..16].copy_from_slice(&header.stamp().to_be_bytes());
+        let checksum = wire::checksum(&chunk[4..]);
+        chunk[..4].copy_from_slice(&checksum.to_be_bytes());
+        write(&chunk)?;
+        if chunk.len() == CHUNK_HEAD_BYTES {
+            return Ok(Some(hash));
+        }
+        hash = xxh3_64_with_seed(&chunk[CHUNK_HEAD_BYTES..], hash);
+        offset += chunk.len() as u64;
+    }
+    Ok(None)
 }
 
 /// The state of a snapshot's files.

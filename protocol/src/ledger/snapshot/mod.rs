@@ -37,6 +37,7 @@ use super::admission::queue::QueuedOperation;
 use super::commit::bundles::BundleRecord;
 use super::commit::{CoordinatorRecord, Participation};
 use super::digest::DigestSum;
+use super::history::lending::LendableFiles;
 use super::history::linked::HistorySnapshot;
 use super::replies::RepliesSnapshot;
 use super::section::SectionRows;
@@ -345,6 +346,11 @@ impl Snapshot {
     /// The files of the history that the snapshot links. They exist as long as the snapshot does.
     pub fn files(&self) -> impl Iterator<Item = &Arc<dyn RowFile>> {
         self.0.history.files()
+    }
+
+    /// The same files, for replicas that copy them; `None` if there are none.
+    pub(crate) fn lendable_files(&self) -> Option<Arc<LendableFiles>> {
+        LendableFiles::new(self.slot(), &self.0.history)
     }
 
     /// The digest of the state, as in the ledger's totals. Scans all accounts, about 0.1 s for a million, so the thread

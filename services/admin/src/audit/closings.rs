@@ -35,9 +35,7 @@ async fn check_ledgers(books: &Books, timeout: Duration, report: &mut AuditRepor
     loop {
         let page = books.ledgers(&paging, Some(timeout)).await?;
         for ledger in &page.rows {
-            if let Some(finding) = first_difference(books, ledger, timeout).await? {
-                report.violated(format!("ledger {ledger}: {finding}"));
-            }
+            check_ledger(&Cluster { books, timeout }, ledger, report).await?;
         }
         paging.cursor = page.next;
         if paging.cursor.is_none() {
@@ -46,14 +44,49 @@ async fn check_ledgers(books: &Books, timeout: Duration, report: &mut AuditRepor
     }
 }
 
+/// The reads of this check. A sound cluster never stores false totals, so tests replace it.
+trait ClosingSource {
+    async fn closed_before(&self, ledger: u32) -> Result<Option<Date>, Error>;
+    async fn kept_closing(&self, ledger: u32, since: Date) -> Result<Option<KeptClosing>, Error>;
+    async fn sums(&self, request: &SumsRequest) -> Result<BTreeMap<LineKey, LineSums>, Error>;
+}
+
+struct Cluster<'a> {
+    books: &'a Books,
+    timeout: Duration,
+}
+
+impl ClosingSource for Cluster<'_> {
+    async fn closed_before(&self, ledger: u32) -> Result<Option<Date>, Error> {
+        self.books.closed_before(&LedgerRef::Number(ledger), Some(self.timeout)).await
+    }
+
+    async fn kept_closing(&self, ledger: u32, since: Date) -> Result<Option<KeptClosing>, Error> {
+        self.books.kept_closing(ledger, since, Some(self.timeout)).await
+    }
+
+    async fn sums(&self, request: &SumsRequest) -> Result<BTreeMap<LineKey, LineSums>, Error> {
+        // An outage or a transaction in doubt must not take the long timeout to show.
+        self.books.client().cut(request.until, Some(self.timeout)).await?;
+        Ok(self.books.client().report(request, Some(SUMS_TIMEOUT)).await?.lines)
+    }
+}
+
+async fn check_ledger(source: &impl ClosingSource, ledger: &Ledger, report: &mut AuditReport) -> Result<(), Error> {
+    if let Some(finding) = first_difference(source, ledger.number).await? {
+        report.violated(format!("ledger {ledger}: {finding}"));
+    }
+    Ok(())
+}
+
 /// Describes the ledger's first closing with wrong totals.
-async fn first_difference(books: &Books, ledger: &Ledger, timeout: Duration) -> Result<Option<String>, Error> {
+async fn first_difference(source: &impl ClosingSource, ledger: u32) -> Result<Option<String>, Error> {
     // Read first, so that a closing that finishes meanwhile does not look lost.
-    let closed = books.closed_before(&LedgerRef::Number(ledger.number), Some(timeout)).await?;
+    let closed = source.closed_before(ledger).await?;
     let mut verified: Option<KeptClosing> = None;
     loop {
         let since = verified.as_ref().map_or(Date(0), KeptClosing::next_date);
-        let closing = match books.kept_closing(ledger.number, since, Some(timeout)).await {
+        let closing = match source.kept_closing(ledger, since).await {
             Err(error) if error.code() == Some(Code::ReportFailed) => return Ok(Some(error.to_string())),
             found => found?,
         };
@@ -61,11 +94,9 @@ async fn first_difference(books: &Books, ledger: &Ledger, timeout: Duration) -> 
             let is_lost = closed > verified.map(|verified| verified.fence.before);
             return Ok(is_lost.then(|| "its last closing lacks its chart and totals".to_owned()));
         };
-        // An outage or a transaction in doubt must not take the long timeout to show.
-        books.client().cut(Some(closing.fence.before), Some(timeout)).await?;
         for request in closing.requests() {
             let Some(kept) = closing.totals(&request) else { continue };
-            if kept != recompute(books.client(), request, verified.as_ref()).await? {
+            if kept != recompute(source, request, verified.as_ref()).await? {
                 return Ok(Some(format!(
                     "the totals of the closing before {} differ from the postings; `drachma ledger report --recompute` \
                      shows the true figures, and `drachma backup verify` finds late postings",
@@ -79,20 +110,64 @@ async fn first_difference(books: &Books, ledger: &Ledger, timeout: Duration) -> 
 
 /// Continues from the totals of a verified closing if it can, so that not every closing reads the whole history.
 async fn recompute(
-    client: &Client,
-    mut request: SumsRequest,
+    source: &impl ClosingSource,
+    request: SumsRequest,
     verified: Option<&KeptClosing>,
 ) -> Result<BTreeMap<LineKey, LineSums>, Error> {
-    let mut lines = BTreeMap::new();
-    if let Some(verified) = verified
-        && let Some(totals) = verified.totals(&request)
-    {
-        lines = totals;
-        request.since = Some(verified.fence.before);
-        request.balances = false;
-    }
-    for (key, sums) in client.report(&request, Some(SUMS_TIMEOUT)).await?.lines {
+    let (mut lines, rest) =
+        verified.and_then(|verified| verified.split(&request)).unwrap_or((BTreeMap::new(), request));
+    for (key, sums) in source.sums(&rest).await? {
         *lines.entry(key).or_default() += sums;
     }
     Ok(lines)
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::model::{PeriodFence, Turnover};
+
+    use super::*;
+
+    fn lines(amount: u64) -> BTreeMap<LineKey, LineSums> {
+        let total = u128::from(amount).into();
+        let during = Turnover { debits: total, credits: total };
+        [(LineKey::Code(1), LineSums { during, ..LineSums::default() })].into()
+    }
+
+    /// A ledger that posts 1 at every date, is closed before 50, and has closings with these dates and totals.
+    struct Stored(&'static [(u64, u64)]);
+
+    impl ClosingSource for Stored {
+        async fn closed_before(&self, _: u32) -> Result<Option<Date>, Error> {
+            Ok(Some(Date(50)))
+        }
+
+        async fn kept_closing(&self, ledger: u32, since: Date) -> Result<Option<KeptClosing>, Error> {
+            let Some(&(before, total)) = self.0.iter().find(|(before, _)| *before >= since.0) else { return Ok(None) };
+            let mut kept = KeptClosing::new(PeriodFence { ledger, before: Date(before) }, None);
+            for request in kept.requests() {
+                kept.keep(&request, &lines(total));
+            }
+            Ok(Some(kept))
+        }
+
+        async fn sums(&self, request: &SumsRequest) -> Result<BTreeMap<LineKey, LineSums>, Error> {
+            Ok(lines(request.until.unwrap().0 - request.since.unwrap_or_default().0))
+        }
+    }
+
+    #[tokio::test]
+    async fn false_totals_and_a_lost_closing_fail_the_audit() {
+        for (stored, verdict) in [
+            (Stored(&[(20, 20), (50, 50)]), AuditVerdict::Clean),
+            (Stored(&[(20, 20), (50, 51)]), AuditVerdict::Violated),
+            (Stored(&[(20, 21), (50, 50)]), AuditVerdict::Violated),
+            (Stored(&[(20, 21), (50, 51)]), AuditVerdict::Violated),
+            (Stored(&[(20, 20)]), AuditVerdict::Violated),
+        ] {
+            let mut report = AuditReport::default();
+            check_ledger(&stored, &Ledger { name: None, number: 978, scale: 2 }, &mut report).await.unwrap();
+            assert_eq!(report.verdict, verdict, "{:?}", stored.0);
+        }
+    }
 }

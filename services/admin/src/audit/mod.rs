@@ -37,6 +37,7 @@ mod tests;
 mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use drachma_client::Client;
@@ -44,6 +45,7 @@ use drachma_protocol::ids::{Epoch, GroupId, NodeId, TxnId};
 use drachma_protocol::message::client::MapDone;
 use drachma_protocol::message::operator::Totals;
 use drachma_protocol::model::{Outcome, PostedTransfer, Transfer};
+use drachma_protocol::progress::fraction;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -83,7 +85,43 @@ pub async fn audit(
     acknowledged: impl Iterator<Item = Transfer>,
     settle: Duration,
 ) -> AuditReport {
-    let audit = Audit { reader: ReplicaReader::new(client.clone(), RESPONSE_TIMEOUT), map: client.map(), opening };
+    audit_with_progress(client, opening, acknowledged, settle, &AuditProgress::default()).await
+}
+
+/// How many postings an audit has compared, counted on each replica.
+#[derive(Debug, Default)]
+pub struct AuditProgress {
+    compared: AtomicU64,
+    total: AtomicU64,
+}
+
+impl AuditProgress {
+    /// The completed fraction, while the audit compares postings. [`Client::report_progress`] has that of closings.
+    pub fn postings(&self) -> Option<f64> {
+        let total = self.total.load(Ordering::Relaxed);
+        (total > 0).then(|| fraction(self.compared.load(Ordering::Relaxed), total))
+    }
+
+    fn reset(&self, total: u64) {
+        self.compared.store(0, Ordering::Relaxed);
+        self.total.store(total, Ordering::Relaxed);
+    }
+
+    fn add(&self, rows: u32) {
+        self.compared.fetch_add(rows.into(), Ordering::Relaxed);
+    }
+}
+
+/// Like [`audit`], and keeps `progress` up to date.
+pub async fn audit_with_progress(
+    client: &Client,
+    opening: Option<OpeningBalances>,
+    acknowledged: impl Iterator<Item = Transfer>,
+    settle: Duration,
+    progress: &AuditProgress,
+) -> AuditReport {
+    let reader = ReplicaReader::new(client.clone(), RESPONSE_TIMEOUT);
+    let audit = Audit { reader, map: client.map(), opening, progress };
     let mut passes = 1;
     let (round, mut findings) = loop {
         let round = audit.settle(settle).await;
@@ -153,7 +191,8 @@ fn fewer_postings(node: NodeId, group: GroupId, read: u64, reported: u64) -> Rep
     ReplicaError { node, group, reason: format!("it returned only {read} of its {reported} postings") }
 }
 
-struct Audit {
+struct Audit<'a> {
+    progress: &'a AuditProgress,
     reader: ReplicaReader,
     map: MapDone,
     opening: Option<OpeningBalances>,
@@ -167,7 +206,7 @@ struct Round {
     placement: Placement,
 }
 
-impl Audit {
+impl Audit<'_> {
     /// Checks everything but the acknowledged transfers.
     async fn check(&self, Round { groups, is_stable, placement }: &Round) -> AuditFindings {
         let mut findings = AuditFindings::default();
@@ -178,11 +217,14 @@ impl Audit {
             findings.report.skipped("not every group has listed its shards");
         }
         totals::check(groups, is_cut, &mut findings.report);
+        let postings = groups.iter().flat_map(|view| view.responding()).map(|(_, totals)| totals.posted);
+        self.progress.reset(postings.fold(0, u64::saturating_add));
         for group in groups {
             if let Err(error) = self.compare_group(group, &mut findings).await {
                 findings.report.incomplete(no_response(&error));
             }
         }
+        self.progress.reset(0);
         if !is_cut || !totals::is_quiet(groups) {
             findings.report.skipped("the groups did not come to rest, so their postings were not matched");
         } else if let Err(error) = self.match_groups(groups, &mut findings).await {
@@ -287,6 +329,7 @@ impl Audit {
             }
             ranges.push((from, rows, digest.digest));
             from += u64::from(rows);
+            self.progress.add(rows);
         }
         Ok(ranges)
     }
@@ -312,6 +355,7 @@ impl Audit {
                 return Ok(None);
             }
             let found = self.reader.digest(node, group, from, rows).await?;
+            self.progress.add(rows);
             if found.rows != u64::from(rows) || found.digest != digest {
                 return Ok(Some(from));
             }
@@ -347,6 +391,14 @@ impl Audit {
             }
             for row in others {
                 comparison.add_other(row);
+            }
+            // The differences of a whole history would not fit in memory.
+            if comparison.unmatched() > MATCH_LIMIT {
+                findings.report.violated(format!(
+                    "{group}: more than {MATCH_LIMIT} postings of {other} differ from those of {reference}, from \
+                     number {start} on"
+                ));
+                return Ok(());
             }
         }
         let differences = comparison.differences();

@@ -81,6 +81,11 @@ impl Comparison {
         }
     }
 
+    /// The number of ids whose postings have differed so far.
+    pub(super) fn unmatched(&self) -> u64 {
+        self.unmatched.len() as u64
+    }
+
     /// The differences after all postings were added, in the order of ids.
     pub(super) fn differences(self) -> Vec<Difference> {
         let unmatched: BTreeMap<Key, Pair> = self.unmatched.into_iter().collect();

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::moves::{ACCOUNTS_PER_MOVE_LIMIT, AccountSkipReason, MOVED_HOLDS_LIMIT};
@@ -12,6 +11,7 @@ use drachma_protocol::placement::event::{AccountsGoal, REQUEST_BYTES, STEPS_LIMI
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::plan::reshard::{HostCapacity, PlannedMove};
 use drachma_protocol::placer::skip_reason;
+use drachma_protocol::wire::checksum;
 use drachma_protocol::wire::codec::Encode;
 use tokio::time::{Instant, sleep};
 
@@ -146,12 +146,12 @@ impl PlanReview {
             bytes <= REQUEST_BYTES
         };
         let goals: Vec<_> = self.moves.iter().cloned().map(Goal::Accounts).take_while(fits).take(STEPS_LIMIT).collect();
-        let mut digest = DefaultHasher::new();
+        let mut encoded = Vec::new();
         for planned in plan {
-            (planned.account, planned.to, planned.host).hash(&mut digest);
+            (planned.account, planned.to, planned.host).encode(&mut encoded);
         }
         let name: String = name.chars().filter(|character| !character.is_control()).take(TEXT_LIMIT / 8).collect();
-        let subject = format!("{name} #{:08x}", digest.finish() as u32);
+        let subject = format!("{name} #{:08x}", checksum(&encoded));
         (!goals.is_empty()).then(|| request(ClusterEventKind::Reshard, subject, goals))
     }
 
