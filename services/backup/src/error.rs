@@ -66,7 +66,8 @@ pub enum Error {
     },
     /// The cut is in a period for which the backup lacks changes of keys.
     #[error(
-        "the backup has no valid keys at {}; pass --without-keys, or choose a period that `drachma backup verify` lists",
+        "the backup has no valid keys at {}; pass --without-lost-keys or --without-keys, or choose a period that \
+         `drachma backup verify` lists",
         moment(*.0)
     )]
     NoKeys(Timestamp),
@@ -94,6 +95,25 @@ pub enum Error {
     /// The opening accounts alone exceed the machine's memory.
     #[error("the backup has {0} opening accounts, which do not fit into this machine's memory; use a larger one")]
     TooLarge(u64),
+    /// The saved state of a reader is damaged, or does not fit the backup or the cut.
+    #[error("cannot continue the earlier restore: {0}; restore into an empty directory")]
+    Resume(String),
+    /// The scratch file of a restore failed.
+    #[error("cannot use {}: {cause}; check its disk and the free space, and run the command again", path.display())]
+    Scratch {
+        /// The file.
+        path: std::path::PathBuf,
+        /// The file system's error.
+        cause: std::io::Error,
+    },
+    /// A new backup cannot replace an old one.
+    #[error("this backup does not cover {old}, so keep both: {cause}")]
+    NotCovered {
+        /// The location of the old backup.
+        old: String,
+        /// What the new one lacks.
+        cause: String,
+    },
     /// A temporary file failed.
     #[error("cannot use a temporary file: {0}; set TMPDIR to a directory with more space")]
     Temporary(#[source] std::io::Error),

@@ -32,7 +32,7 @@ impl HistoryDigest {
 }
 
 /// Whether the cluster keeps a row permanently.
-fn is_permanent(row: &Change) -> bool {
+pub(crate) fn is_permanent(row: &Change) -> bool {
     !matches!(row.what, ChangeContent::Key(_))
 }
 

@@ -8,20 +8,27 @@
 //! cluster's state at one timestamp so that a replay can be compared with it. The *tip* says how far the chain reaches.
 
 mod bucket;
+mod closings;
+mod coverage;
+mod duplicates;
 mod error;
 pub mod export;
+mod fetch;
 mod files;
 mod fork;
+mod ledger_settings;
 mod location;
 mod log_marks;
 mod missing_objects;
+mod parts;
 mod read;
 mod recover;
+mod scratch;
 mod store;
 #[cfg(test)]
 mod tests;
-mod time_zones;
 mod users;
+mod verified_reader;
 mod verify;
 mod write;
 
@@ -32,4 +39,5 @@ pub use read::{Backup, Windows, fits_memory};
 pub use recover::BackupBuilder;
 pub use store::BackupActivity;
 pub use users::KnownUsers;
+pub use verified_reader::{KeyChoice, VerifiedBooks, VerifiedReader};
 pub use verify::VerificationReport;

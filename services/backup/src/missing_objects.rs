@@ -7,13 +7,13 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use drachma_types::stream::chain::{BackupCorruption, Envelope, hash_of};
 
-use crate::store::BackupStore;
+use crate::store::{BackupStore, PAGE, random};
 use crate::{Backup, Error};
 
 /// The pause between two rounds.
 const PERIOD: Duration = Duration::from_secs(5);
-/// The objects that a round looks for, besides both ends of the chain. S3 lists this many with one request.
-pub(crate) const PAGE: u64 = 1000;
+/// The number of pages of objects in a sample.
+const SAMPLE_PAGES: u64 = 16;
 const CHECK_FAILED: &str = "cannot check that the objects exist";
 
 /// Looks for the objects of a backup in rounds, whose cost does not depend on its size.
@@ -60,10 +60,14 @@ impl MissingObjectScan {
         }
     }
 
-    /// Looks for all objects up to `last`.
-    pub(crate) async fn scan_all(mut self, last: u64) -> Result<(), Error> {
+    /// Looks for the objects up to `last`: for all in a young backup, and else for some pages from a random one on.
+    pub(crate) async fn scan_sample(mut self, last: u64) -> Result<(), Error> {
         self.store.enable_retries();
-        for _ in 0..last.div_ceil(PAGE) {
+        let pages = last.div_ceil(PAGE);
+        if pages > SAMPLE_PAGES {
+            self.next = 1 + (u64::from_le_bytes(random()?) % pages) * PAGE;
+        }
+        for _ in 0..pages.min(SAMPLE_PAGES) {
             self.scan_next_page(last).await?;
         }
         Ok(())

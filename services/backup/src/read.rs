@@ -5,22 +5,25 @@ use std::path::Path;
 use bytes::Bytes;
 use drachma_types::ids::{ClusterId, GroupId};
 use drachma_types::message::changes::StreamOrigin;
-use drachma_types::model::{Change, KeyParts};
+use drachma_types::model::KeyParts;
+use drachma_types::stream::ChangeWindow;
 use drachma_types::stream::chain::{
     BackupCorruption, BackupHeader, BackupLink, BackupPart, BackupTip, ChangeBatch, FIRST_TIMESTAMP, UsersLocation,
     hash_of,
 };
-use drachma_types::stream::{ChangeWindow, Replay, SettingsSearch};
 use drachma_types::time::{Date, Timestamp};
 use drachma_types::wal::lineage::LogMark;
 use tokio::sync::watch;
 
 use crate::Error;
 use crate::log_marks::LogMarks;
+use crate::parts::PartReader;
 use crate::store::{BackupActivity, BackupStore, machine_memory};
 
 /// An estimate of the memory for an account in the books.
 const ACCOUNT_BYTES: u64 = 256;
+/// The number of objects that are read back to name the keys of a gap in an error.
+const GAP_SEARCH_OBJECTS: u64 = 64;
 
 /// A position in the chain, just after an object.
 #[derive(Clone)]
@@ -61,15 +64,14 @@ impl Backup {
     pub async fn open_readable(url: &str, key: Option<&Path>) -> Result<(Backup, Option<Error>), Error> {
         let store = BackupStore::open(url, key, false)?;
         let bootstrap = store.get(0).await?;
-        let numbers = store.list_numbers().await?;
+        let mut number = store.last_number().await?;
         let mut backup = match bootstrap {
             Some(bootstrap) => Backup::from_header(store, &bootstrap)?,
-            None if numbers.is_empty() => return Err(Error::Usage(format!("there is no backup in {url}"))),
+            None if number == 0 => return Err(Error::Usage(format!("there is no backup in {url}"))),
             None => return Err(Error::Missing(store.object_url(0))),
         };
         // Binary search for the last readable object, beginning at the end. Format versions never decrease, because no
         // writer continues a backup that it cannot read.
-        let mut number = numbers.last().copied().unwrap_or(0);
         let mut beyond = number;
         let mut newer = None;
         while number > backup.last.number {
@@ -98,12 +100,32 @@ impl Backup {
         Ok(Backup { store, header, last: first.clone(), first, next_marks: LogMarks::default() })
     }
 
-    /// Moves the end of the backup to the object numbered `last`, if one is given.
-    pub(crate) async fn up_to(mut self, last: Option<&u64>) -> Result<Backup, Error> {
-        if let Some(&last) = last {
-            self.last = self.position_after(last).await?;
+    /// The backup as it was when its [last object](Backup::last_object) had this number and this hash.
+    ///
+    /// # Errors
+    /// If it has no such object.
+    pub async fn ending_at(mut self, number: u64, hash: &[u8]) -> Result<Backup, Error> {
+        if number < self.last.number {
+            self.last = if number == 0 { self.first.clone() } else { self.position_after(number).await? };
+        }
+        if self.hash() != hash {
+            return Err(Error::Usage(format!(
+                "{} is another backup than the restore was prepared for, or lacks its object {number}; name that \
+                 backup, or prepare again",
+                self.store.url
+            )));
         }
         Ok(self)
+    }
+
+    /// Its random id, which only its copies share.
+    pub fn id(&self) -> u128 {
+        self.header.id
+    }
+
+    /// The number of its last object.
+    pub fn last_object(&self) -> u64 {
+        self.last.number
     }
 
     /// The cluster that was backed up.
@@ -144,14 +166,7 @@ impl Backup {
     /// An object with its hash and size, if it exists.
     pub(crate) async fn read_link(&self, number: u64) -> Result<Option<(BackupLink, Bytes, usize)>, Error> {
         let Some(bytes) = self.store.get(number).await? else { return Ok(None) };
-        let link: BackupLink = self.store.unseal(number, &bytes)?;
-        if link.backup != self.header.id {
-            Err(self.store.corrupt(number, BackupCorruption::Foreign))
-        } else if link.number != number {
-            Err(self.store.corrupt(number, BackupCorruption::Unlinked))
-        } else {
-            Ok(Some((link, hash_of(&bytes), bytes.len())))
-        }
+        Ok(Some((self.store.unseal_link(self.id(), number, &bytes)?, hash_of(&bytes), bytes.len())))
     }
 
     pub(crate) async fn position_after(&self, number: u64) -> Result<ChainPosition, Error> {
@@ -162,11 +177,19 @@ impl Backup {
 
     /// The position before the object that covers a timestamp, by binary search.
     pub(crate) async fn position_before(&self, timestamp: Timestamp) -> Result<ChainPosition, Error> {
+        self.last_position_where(|tip| tip.end <= timestamp).await
+    }
+
+    /// Bisects for the last position before the end whose tip is early enough.
+    pub(crate) async fn last_position_where(
+        &self,
+        is_early: impl Fn(&BackupTip) -> bool,
+    ) -> Result<ChainPosition, Error> {
         let mut before = self.first.clone();
         let mut beyond = self.last.number;
         while beyond - before.number > 1 {
             let middle = self.position_after(before.number.midpoint(beyond)).await?;
-            if middle.tip.end <= timestamp { before = middle } else { beyond = middle.number }
+            if is_early(&middle.tip) { before = middle } else { beyond = middle.number }
         }
         Ok(before)
     }
@@ -177,7 +200,7 @@ impl Backup {
     }
 
     pub(crate) fn parts(&self, after: ChainPosition) -> PartReader<'_> {
-        PartReader { backup: self, tip: after.tip.clone(), object: after, packed: Vec::new().into_iter() }
+        PartReader::new(self, after)
     }
 
     /// The changes from a timestamp on, without the opening accounts.
@@ -189,79 +212,62 @@ impl Backup {
         }
     }
 
-    /// Replays all changes below `cut`, and returns the books at the cut. `each` sees every transaction with the books
-    /// after it. With `without_keys`, the only keys are the settings and closings of ledgers.
+    /// The timestamp of the first change with this date or a later one, and whether it is the backup's very first.
     ///
     /// # Errors
-    /// Those of `each`; if the cut is beyond the end, or keys are wanted and not known there; if the backup is damaged.
-    pub async fn replay<E: From<Error>>(
-        &self,
-        cut: Timestamp,
-        without_keys: bool,
-        each: impl AsyncFnMut(&[Change], &Replay) -> Result<(), E>,
-    ) -> Result<Replay, E> {
-        let (mut books, lost) = self.replay_without_lost_keys(cut, each).await?;
-        match lost {
-            _ if without_keys => books.keys.retain(|key, _| key.is_of_ledger()),
-            Some(lost) if lost.listed().is_some() => return Err(Error::LostKeys { cut, parts: lost }.into()),
-            Some(_) => return Err(Error::NoKeys(cut).into()),
-            None => {}
+    /// If an object is missing or damaged, or the store fails.
+    pub async fn first_dated(&self, date: Date) -> Result<Option<(Timestamp, bool)>, Error> {
+        // Dates are not in order, but no timestamp is below its date.
+        let mut parts = self.parts(self.position_before(date.into()).await?);
+        let mut is_first = parts.tip.newest == Timestamp(0);
+        while let Some(part) = parts.next().await? {
+            for row in part.rows() {
+                if row.at.date >= date {
+                    return Ok(Some((row.at.timestamp, is_first)));
+                }
+                is_first = false;
+            }
         }
-        Ok(books)
+        Ok(None)
     }
 
-    /// Like [`Backup::replay`], but tolerates a cut for which some keys are unknown. The books then lack those keys,
-    /// and the second value says which they are. They keep those settings and closings of ledgers that are certain.
+    /// Checks, without a replay, that a cut can be restored with all keys.
     ///
     /// # Errors
-    /// Those of `each`; if the cut is beyond the end, or the backup is damaged.
-    pub async fn replay_without_lost_keys<E: From<Error>>(
-        &self,
-        cut: Timestamp,
-        mut each: impl AsyncFnMut(&[Change], &Replay) -> Result<(), E>,
-    ) -> Result<(Replay, Option<KeyParts>), E> {
-        if cut > self.end() {
-            return Err(Error::BeyondEnd { cut, end: self.end() }.into());
+    /// If it cannot, or an object near it is missing or damaged.
+    pub async fn check_keys_at(&self, cut: Timestamp) -> Result<(), Error> {
+        self.check_cut(cut)?;
+        let mut parts = self.parts(self.position_before(cut).await?);
+        let mut tip = parts.tip.clone();
+        // A scan may end exactly at the cut, and a gap may begin there.
+        while tip.end <= cut && parts.next().await?.is_some() && (tip.end < cut || parts.tip.end == cut) {
+            tip = parts.tip.clone();
         }
-        fits_memory(self.origin())?;
-        let mut books = Replay::new(self.origin());
-        let mut parts = self.parts(self.first.clone());
-        let mut has_keys = true;
-        while parts.tip.end <= cut {
-            let since = parts.tip.end;
-            let part = match parts.next().await {
-                // Damage after the cut does not matter.
-                Err(Error::Missing(_) | Error::Object { .. }) if since == cut => break,
-                part => part?,
-            };
-            let Some(part) = part else { break };
-            let Some(transactions) = part.transactions_below(since, cut) else { break };
-            for rows in transactions {
-                books.apply(rows).map_err(|error| parts.books_error(error))?;
-                each(rows, &books).await?;
-            }
-            part.apply_keys_and_checks(&parts.tip, &mut books).map_err(|error| parts.books_error(error))?;
-            has_keys = parts.tip.has_keys_at(cut);
+        if tip.has_keys_at(cut) {
+            return Ok(());
         }
-        let lost = (!has_keys).then(|| books.lost.clone());
-        if let Some(lost) = &lost {
-            books.keys.retain(|key, _| !lost.has(key));
-            books.keys.extend(self.search_settings(cut).await?.finish());
+        match self.lost_keys_at(cut).await? {
+            parts if parts.listed().is_some() => Err(Error::LostKeys { cut, parts }),
+            _ => Err(Error::NoKeys(cut)),
         }
-        Ok((books, lost))
     }
 
-    async fn search_settings(&self, cut: Timestamp) -> Result<SettingsSearch, Error> {
-        let mut search = SettingsSearch::new(cut);
-        let mut parts = self.parts(self.first.clone());
-        loop {
-            match parts.next().await {
-                Ok(Some(part)) => search.add(&part),
-                Ok(None) => return Ok(search),
-                Err(Error::Missing(_) | Error::Object { .. }) if parts.tip.end >= cut => return Ok(search),
-                Err(error) => return Err(error),
-            }
+    /// The keys of the gap that a cut is in; all keys if that gap has begun long before.
+    async fn lost_keys_at(&self, cut: Timestamp) -> Result<KeyParts, Error> {
+        let number = self.position_before(cut).await?.number.saturating_sub(GAP_SEARCH_OBJECTS);
+        let mut parts = self.parts(if number == 0 { self.first.clone() } else { self.position_after(number).await? });
+        let mut lost = KeyParts::default();
+        while parts.tip.end < cut {
+            let begins_gap = parts.tip.has_keys_at(parts.tip.end);
+            let Some(part) = parts.next().await? else { break };
+            let BackupPart::Changes(batch @ ChangeBatch { trimmed: Some(_), .. }) = part else { continue };
+            if begins_gap { lost = batch.lost } else { lost.add(&batch.lost, KeyParts::LIMIT) }
         }
+        Ok(lost)
+    }
+
+    pub(crate) fn check_cut(&self, cut: Timestamp) -> Result<(), Error> {
+        if cut > self.end() { Err(Error::BeyondEnd { cut, end: self.end() }) } else { Ok(()) }
     }
 }
 
@@ -278,78 +284,9 @@ pub(crate) fn fits(accounts: u64, memory: Option<u64>) -> Result<(), Error> {
     if memory.is_some_and(|memory| accounts > memory / ACCOUNT_BYTES) { Err(Error::TooLarge(accounts)) } else { Ok(()) }
 }
 
-/// The parts of a backup in their order. Holds one object at a time.
-pub(crate) struct PartReader<'a> {
-    backup: &'a Backup,
-    /// The state after the last part.
-    pub(crate) tip: BackupTip,
-    object: ChainPosition,
-    packed: std::vec::IntoIter<Bytes>,
-}
-
-impl PartReader<'_> {
-    pub(crate) async fn next(&mut self) -> Result<Option<BackupPart>, Error> {
-        let Backup { store, header, last, .. } = self.backup;
-        loop {
-            let number = self.object.number;
-            if let Some(packed) = self.packed.next() {
-                let part = store.unpack(number, &packed)?;
-                self.tip
-                    .advance(&part, header.origin.layout.shards())
-                    .map_err(|corruption| store.corrupt(number, corruption))?;
-                let rows = if let BackupPart::Changes(batch) = &part { batch.rows.len() } else { 0 };
-                store.activity.send_modify(|activity| {
-                    activity.changes += rows as u64;
-                    activity.position = self.tip.end;
-                });
-                return Ok(Some(part));
-            }
-
-            // The current object is exhausted. Check it against its summary.
-            if self.tip != self.object.tip {
-                return Err(store.corrupt(number, BackupCorruption::Invalid("its summary differs from its parts")));
-            }
-            if number == last.number {
-                return if self.object.hash == last.hash {
-                    Ok(None)
-                } else {
-                    Err(store.corrupt(number, BackupCorruption::Unlinked))
-                };
-            }
-
-            // Load the next object, which must name the current one by its hash.
-            let found = self.backup.read_link(number + 1).await?;
-            let (link, hash, size) = found.ok_or_else(|| Error::Missing(store.object_url(number + 1)))?;
-            if link.previous != self.object.hash {
-                return Err(store.corrupt(link.number, BackupCorruption::Unlinked));
-            }
-            let earlier = self.object.users_at.map(|users_at| users_at.object);
-            let newest = if link.users.is_some() { Some(link.number) } else { earlier };
-            if link.users_at.map(|users_at| users_at.object) != newest {
-                return Err(
-                    store.corrupt(link.number, BackupCorruption::Invalid("it does not point to the newest users"))
-                );
-            }
-            let done = number as f64 / last.number as f64;
-            store.activity.send_modify(|activity| {
-                activity.bytes += size as u64;
-                activity.done = done;
-            });
-            self.object =
-                ChainPosition { number: link.number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks };
-            self.packed = link.parts.into_iter();
-        }
-    }
-
-    /// The error for a broken rule in the last part.
-    pub(crate) fn books_error(&self, cause: impl ToString) -> Error {
-        Error::Books { place: self.backup.store.object_url(self.object.number), cause: cause.to_string() }
-    }
-}
-
 /// The changes of a backup; see [`Backup::windows`].
 pub struct Windows<'a> {
-    parts: PartReader<'a>,
+    pub(crate) parts: PartReader<'a>,
     since: Timestamp,
     has_begun: bool,
 }

@@ -23,7 +23,6 @@ impl Backup {
         let mut parts = self.parts(self.first.clone());
         while let Some(part) = parts.next().await? {
             each(&part, &parts.tip)?;
-            tokio::task::yield_now().await;
         }
         Ok(())
     }

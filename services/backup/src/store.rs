@@ -1,25 +1,26 @@
 //! The objects of a backup in a directory or a bucket: their names, encryption, and retries.
 
-use std::io::Read;
+use std::io::{self, Read};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use drachma_types::format::STREAM;
 use drachma_types::stream::chain::{
-    self, BackupCorruption, BackupPart, Envelope, LARGEST_PART, OBJECT_LIMIT, PART_LIMIT,
+    self, BackupCorruption, BackupLink, BackupPart, Envelope, LARGEST_PART, OBJECT_LIMIT, PART_LIMIT,
 };
 use drachma_types::time::Timestamp;
 use drachma_types::wire::codec::{Decode, Encode, from_slice, to_vec};
 use drachma_types::wire::hex::from_hex;
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::TryStreamExt;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Name;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{GetResult, ObjectStore, ObjectStoreExt, PutMode};
 use tokio::sync::watch;
 
 use crate::location::Location;
@@ -36,6 +37,10 @@ const MEMORY_PER_BYTE: u64 = 128;
 const ASSUMED_MEMORY: u64 = 16 << 30;
 /// The bytes by which an object may exceed its largest part: it has smaller ones, too.
 const OBJECT_OVERHEAD: u64 = OBJECT_LIMIT as u64 - PART_LIMIT as u64;
+/// The number of objects that S3 lists with one request.
+pub(crate) const PAGE: u64 = 1000;
+/// Names with more than twelve digits would not sort by their numbers.
+const NUMBER_LIMIT: u64 = 1_000_000_000_000;
 
 /// What a command has done so far, for progress lines and metrics.
 #[derive(Clone, Debug, Default)]
@@ -113,6 +118,24 @@ fn object_name(number: u64) -> Name {
     if number == 0 { Name::from("founding") } else { Name::from(format!("changes/{number:012}")) }
 }
 
+/// The number of the object with this name within `changes`.
+fn object_number(name: &str) -> Option<u64> {
+    if name.len() == 12 && name.bytes().all(|byte| byte.is_ascii_digit()) { name.parse().ok() } else { None }
+}
+
+/// The highest number in a directory of objects. It reads only their names.
+fn last_in_directory(directory: &Path) -> io::Result<u64> {
+    let entries = match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+        entries => entries?,
+    };
+    let mut last = None;
+    for entry in entries {
+        last = last.max(entry?.file_name().to_str().and_then(object_number));
+    }
+    Ok(last.unwrap_or(0))
+}
+
 impl BackupStore {
     /// With `creates`, a missing directory is created. A bucket never is.
     pub(crate) fn open(url: &str, key: Option<&Path>, creates: bool) -> Result<BackupStore, Error> {
@@ -146,6 +169,12 @@ impl BackupStore {
             directory,
             key,
         })
+    }
+
+    /// The same store, with these objects as its bucket.
+    #[cfg(test)]
+    pub(crate) fn with_bucket(self, objects: Arc<dyn ObjectStore>) -> BackupStore {
+        BackupStore { objects, directory: None, ..self }
     }
 
     /// From now on, retries requests during an outage of a bucket. The errors of a directory are not transient.
@@ -218,31 +247,62 @@ impl BackupStore {
         }
     }
 
-    /// The numbers of the objects after the bootstrap object, in ascending order.
-    pub(crate) async fn list_numbers(&self) -> Result<Vec<u64>, Error> {
+    /// The number of the last object; 0 if none follows the bootstrap object. In a bucket, it bisects with pages of the
+    /// listing. Probing single objects would mistake a hole for the end.
+    pub(crate) async fn last_number(&self) -> Result<u64, Error> {
+        if let Some(directory) = &self.directory {
+            let last = last_in_directory(&directory.join("changes"));
+            return last.map_err(|error| Error::Store { place: self.url.clone(), cause: error.to_string() });
+        }
+        let mut at_least = 0;
+        let mut at_most = NUMBER_LIMIT - 1;
+        while at_least < at_most {
+            let is_near = at_most - at_least < PAGE;
+            let after = if is_near { at_least } else { at_least.midpoint(at_most).min(at_least * 16) };
+            let page = self.list_after(after, PAGE as usize).await?;
+            match page.iter().max() {
+                Some(&last) if page.len() < PAGE as usize => return Ok(last),
+                Some(&last) => at_least = last,
+                None => at_most = after,
+            }
+        }
+        Ok(at_least)
+    }
+
+    /// The numbers of the next `count` objects in a bucket.
+    async fn list_after(&self, after: u64, count: usize) -> Result<Vec<u64>, Error> {
+        let offset = Name::from(format!("changes/{after:012}"));
         self.retry(self.url.clone(), || async {
             let mut numbers = Vec::new();
-            let mut listed = self.objects.list(Some(&Name::from("changes")));
-            while let Some(object) = listed.next().await {
-                let location = object?.location;
-                let number = location.filename().and_then(|filename| filename.parse().ok());
-                numbers.extend(number.filter(|number| object_name(*number) == location));
+            let mut listed = self.objects.list_with_offset(Some(&Name::from("changes")), &offset);
+            while numbers.len() < count
+                && let Some(object) = listed.try_next().await?
+            {
+                if let Some(number) = object.location.as_ref().strip_prefix("changes/").and_then(object_number)
+                    && number > after
+                {
+                    numbers.push(number);
+                }
             }
-            numbers.sort_unstable();
             Ok(numbers)
+        })
+        .await
+    }
+
+    /// The size of an object in bytes, if it exists.
+    pub(crate) async fn size(&self, number: u64) -> Result<Option<u64>, Error> {
+        self.retry(self.object_url(number), || async {
+            match self.objects.head(&object_name(number)).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(None),
+                found => found.map(|object| Some(object.size)),
+            }
         })
         .await
     }
 
     /// Whether an object exists.
     pub(crate) async fn exists(&self, number: u64) -> Result<bool, Error> {
-        self.retry(self.object_url(number), || async {
-            match self.objects.head(&object_name(number)).await {
-                Err(object_store::Error::NotFound { .. }) => Ok(false),
-                found => found.map(|_| true),
-            }
-        })
-        .await
+        Ok(self.size(number).await?.is_some())
     }
 
     /// The first of these objects that does not exist. The range must not include the bootstrap object.
@@ -250,18 +310,41 @@ impl BackupStore {
         let mut listed = Vec::new();
         // A directory can only be listed as a whole.
         if self.directory.is_none() && !numbers.is_empty() {
-            let prefix = Name::from("changes");
-            let before = Name::from(format!("changes/{:012}", numbers.start - 1));
-            let page = || self.objects.list_with_offset(Some(&prefix), &before).take(numbers.clone().count());
-            listed = self.retry(self.url.clone(), || page().map_ok(|object| object.location).try_collect()).await?;
+            listed = self.list_after(numbers.start - 1, numbers.clone().count()).await?;
         }
         for number in numbers {
             // A listing may lag, so each gap is confirmed.
-            if listed.binary_search(&object_name(number)).is_err() && !self.exists(number).await? {
+            if listed.binary_search(&number).is_err() && !self.exists(number).await? {
                 return Ok(Some(number));
             }
         }
         Ok(None)
+    }
+
+    /// Requests an object. The response has its size, and takes no memory until its body is read.
+    pub(crate) async fn request(&self, number: u64) -> Result<GetResult, Error> {
+        let found = self.retry(self.object_url(number), || async {
+            match self.objects.get(&object_name(number)).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(None),
+                found => found.map(Some),
+            }
+        });
+        let response = found.await?.ok_or_else(|| Error::Missing(self.object_url(number)))?;
+        self.check_part_size(response.meta.size.saturating_sub(OBJECT_OVERHEAD))
+            .map_err(|corruption| self.corrupt(number, corruption))?;
+        Ok(response)
+    }
+
+    /// Decodes an object, which must have this number in the backup with this id.
+    pub(crate) fn unseal_link(&self, backup: u128, number: u64, bytes: &Bytes) -> Result<BackupLink, Error> {
+        let link: BackupLink = self.unseal(number, bytes)?;
+        if link.backup != backup {
+            Err(self.corrupt(number, BackupCorruption::Foreign))
+        } else if link.number != number {
+            Err(self.corrupt(number, BackupCorruption::Unlinked))
+        } else {
+            Ok(link)
+        }
     }
 
     /// The bytes of an object, if it exists.
@@ -329,7 +412,8 @@ impl BackupStore {
     /// other.
     pub(crate) fn unseal<T: Decode>(&self, number: u64, bytes: &Bytes) -> Result<T, Error> {
         let Envelope { format_version, is_encrypted, content } =
-            Envelope::open(bytes).map_err(|corruption| self.corrupt(number, corruption))?;
+            Envelope::open_with(bytes, |sealed| digest(&SHA256, sealed))
+                .map_err(|corruption| self.corrupt(number, corruption))?;
         let refused = |text: &str| match number {
             0 => Error::Usage(format!("the backup in {} {text}", self.url)),
             _ => self.corrupt(number, BackupCorruption::Foreign),

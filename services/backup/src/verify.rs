@@ -1,26 +1,16 @@
 //! Verifies, without a cluster, that a backup is complete and that its books are correct.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
-use std::fs::File;
-use std::io::{self, Write};
-use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::collections::BTreeMap;
 
-use drachma_types::ids::{AccountId, TransferId, TxnId};
 use drachma_types::model::{ChangeContent, Label, LedgerDefinition, PeriodFence, Transition};
-use drachma_types::stream::chain::BackupPart;
-use drachma_types::stream::closing::Recount;
 use drachma_types::stream::{LatePostings, LedgerSums, Replay, Verifier};
 use drachma_types::time::Timestamp;
 
-use crate::read::fits_memory;
-use crate::{Backup, Error};
-
-/// The number of ids that are sorted in memory: 32 MiB.
-const IDS_PER_RUN: usize = 1 << 20;
-/// The size of an id in the temporary file, in bytes.
-const ID_BYTES: usize = 32;
+use crate::coverage::Coverage;
+use crate::duplicates::DuplicateFinder;
+use crate::ledger_settings::LedgerSettings;
+use crate::scratch::ScratchFile;
+use crate::{Backup, Error, KeyChoice, VerifiedReader};
 
 /// What a correct backup contains.
 #[derive(Clone, Debug)]
@@ -44,6 +34,7 @@ pub struct VerificationReport {
     pub late: Option<LatePostings>,
     /// The closings whose kept totals differ from the postings. A restore corrects them.
     pub wrong_closings: Vec<PeriodFence>,
+    pub(crate) settings: LedgerSettings,
 }
 
 impl VerificationReport {
@@ -54,166 +45,71 @@ impl VerificationReport {
 }
 
 impl Backup {
-    /// Reads and replays the whole backup. Needs 32 bytes in a temporary file for each id.
+    /// The postings that have joined closed periods, unless all precede the cluster's restore. That has warned of them,
+    /// and has counted them in the totals.
+    pub fn own_late_postings(&self, books: &Replay) -> Option<LatePostings> {
+        let restored_at = self.origin().ancestors.last().map_or(Timestamp(0), |(_, cut)| *cut);
+        books.late.filter(|late| late.last_at >= restored_at)
+    }
+
+    /// Reads and replays the whole backup. Needs about 25 bytes in temporary files for each payment.
     ///
     /// # Errors
     /// The first damaged object or broken rule.
     pub async fn verify(&self) -> Result<VerificationReport, Error> {
-        fits_memory(self.origin())?;
-        let mut verifier = Verifier::new(self.origin());
-        let mut parts = self.parts(self.first.clone());
-        let mut ids = DuplicateFinder::default();
+        self.verify_covering(None).await
+    }
+
+    /// Verifies the backup, and in the same pass proves that it has every ledger row of an `old` one, which may then
+    /// be deleted.
+    ///
+    /// # Errors
+    /// Those of [`Backup::verify`]; if it cannot replace the old backup, or that is damaged.
+    pub async fn verify_covering(&self, old: Option<&Backup>) -> Result<VerificationReport, Error> {
+        let mut coverage = match old {
+            Some(old) => Some(Coverage::begin(self, old).await?),
+            None => None,
+        };
+        let mut reader = VerifiedReader::new(self, self.end(), ScratchFile::temporary()?).await?;
+        let mut ids = DuplicateFinder::new()?;
         let mut definitions = BTreeMap::new();
-        while let Some(part) = parts.next().await? {
-            verifier.apply(&part, &parts.tip, &mut ids.unsorted).map_err(|fault| parts.books_error(fault))?;
-            if let BackupPart::Changes(changes) = &part {
-                for row in &changes.rows {
-                    if let ChangeContent::Transition(transition) = &row.what
-                        && let Transition::Created((_, Some(Label::Ledger(definition)))) = &**transition
-                    {
-                        definitions.insert(definition.number, definition.clone());
-                    }
+        while let Some(rows) = reader.next(|_, _| {}).await? {
+            if let Some(coverage) = &mut coverage {
+                coverage.compare(&rows).await?;
+            }
+            for row in rows {
+                if let Some(id) = Verifier::decided_id(&row) {
+                    ids.add(id)?;
+                }
+                if let ChangeContent::Transition(transition) = row.what
+                    && let Transition::Created((_, Some(Label::Ledger(definition)))) = *transition
+                {
+                    definitions.insert(definition.number, definition);
                 }
             }
-            if ids.unsorted.len() >= IDS_PER_RUN {
-                ids.spill().map_err(Error::Temporary)?;
-            }
-            // Decoding never waits, and the caller may want to show progress.
-            tokio::task::yield_now().await;
+        }
+        if let Some(coverage) = coverage {
+            coverage.finish().await?;
         }
         let wrong = |cause| Error::Books { place: self.store.url.clone(), cause };
-        if let Some(id) = ids.find_duplicate().map_err(Error::Temporary)? {
+        if let Some(id) = ids.find(self).await? {
             return Err(wrong(format!("id {id} has two outcomes")));
         }
-        let ledgers = verifier.sums().map_err(wrong)?;
-        let Verifier { mut books, transactions, checks, periods, .. } = verifier;
-        if !self.has_keys() {
-            // An unfinished scan may have the key of a closing that follows the backup's end.
-            books.keys.retain(|key, _| !books.lost.has(key));
-        }
-        let wrong_closings = self.recompute_closings(&mut books, self.end()).await?;
-        // A restore has warned of the late postings before it, and has counted them in the totals.
-        let restored_at = self.origin().ancestors.last().map_or(Timestamp(0), |(_, cut)| *cut);
-        let late = books.late.filter(|late| late.last_at >= restored_at);
-        let checked = (checks > 0).then_some(parts.tip.checked);
+        let ledgers = reader.verifier().sums().map_err(wrong)?;
+        let checks = reader.verifier().checks;
+        let periods = reader.verifier().periods.clone();
+        let verified = reader.finish(KeyChoice::WithoutLost).await?;
         Ok(VerificationReport {
             objects: self.last.number + 1,
-            transactions,
+            transactions: verified.transactions,
             checks,
-            checked,
+            checked: (checks > 0).then_some(self.last.tip.checked),
             ledgers,
             definitions,
             periods,
-            late,
-            wrong_closings,
+            late: self.own_late_postings(&verified.books),
+            settings: LedgerSettings::of(&verified),
+            wrong_closings: verified.wrong_closings,
         })
-    }
-
-    /// Gives the books at a cut the recomputed totals of their closings, and returns the closings that had wrong ones.
-    /// If any period is closed, this reads the backup up to the cut once more.
-    ///
-    /// # Errors
-    /// If the backup is damaged.
-    pub async fn recompute_closings(&self, books: &mut Replay, cut: Timestamp) -> Result<Vec<PeriodFence>, Error> {
-        let closings = books.closings();
-        if closings.is_empty() {
-            return Ok(books.replace_closings(&[]));
-        }
-        self.store.activity.send_modify(|activity| {
-            activity.changes = 0;
-            activity.bytes = 0;
-        });
-        let mut recount = Recount::new(self.origin(), closings);
-        let mut parts = self.parts(self.first.clone());
-        while parts.tip.end < cut
-            && let Some(part) = parts.next().await?
-        {
-            let BackupPart::Changes(changes) = &part else { continue };
-            for row in changes.rows.iter().filter(|row| row.at.timestamp < cut) {
-                recount.add(row);
-            }
-            tokio::task::yield_now().await;
-        }
-        Ok(books.replace_closings(&recount.finish()))
-    }
-}
-
-/// Finds a duplicate id with an external merge sort.
-#[derive(Default)]
-struct DuplicateFinder {
-    unsorted: Vec<TxnId>,
-    file: Option<File>,
-    runs: Vec<Run>,
-}
-
-/// Sorted ids in the file.
-struct Run {
-    unread: Range<u64>,
-    /// The buffered ids in reverse order, so that `pop` returns the next one.
-    read: Vec<TxnId>,
-}
-
-impl Run {
-    fn next(&mut self, file: &File) -> io::Result<Option<TxnId>> {
-        if self.read.is_empty() {
-            let mut bytes = vec![0; (self.unread.end - self.unread.start).min(512 * ID_BYTES as u64) as usize];
-            file.read_exact_at(&mut bytes, self.unread.start)?;
-            self.unread.start += bytes.len() as u64;
-            self.read.extend(bytes.as_chunks::<16>().0.as_chunks::<2>().0.iter().rev().map(|pair| {
-                let [id, first] = pair.map(u128::from_le_bytes);
-                TxnId { id: TransferId(id), first: AccountId(first) }
-            }));
-        }
-        Ok(self.read.pop())
-    }
-}
-
-impl DuplicateFinder {
-    fn spill(&mut self) -> io::Result<()> {
-        let file = self.file.take().map_or_else(tempfile::tempfile, Ok)?;
-        let start = self.runs.last().map_or(0, |run| run.unread.end);
-        self.runs.push(Run { unread: start..start + (self.unsorted.len() * ID_BYTES) as u64, read: Vec::new() });
-        self.unsorted.sort_unstable();
-        let mut out = io::BufWriter::with_capacity(1 << 16, self.file.insert(file));
-        for txn in self.unsorted.drain(..) {
-            out.write_all([txn.id.0, txn.first.0].map(u128::to_le_bytes).as_flattened())?;
-        }
-        out.flush()
-    }
-
-    fn find_duplicate(mut self) -> io::Result<Option<TxnId>> {
-        self.spill()?;
-        let Some(file) = &self.file else { return Ok(None) };
-        let mut heads = BinaryHeap::new();
-        let mut previous = None;
-        for (index, run) in self.runs.iter_mut().enumerate() {
-            heads.extend(run.next(file)?.map(|id| Reverse((id, index))));
-        }
-        while let Some(Reverse((id, index))) = heads.pop() {
-            if previous.replace(id) == Some(id) {
-                return Ok(previous);
-            }
-            heads.extend(self.runs[index].next(file)?.map(|id| Reverse((id, index))));
-        }
-        Ok(None)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_id_is_found_twice_in_different_runs() {
-        let txn = |id| TxnId { id: TransferId(id), first: AccountId(u128::MAX - id) };
-        for again in [None, Some(txn(0)), Some(txn(2999))] {
-            let mut ids = DuplicateFinder::default();
-            for run in 0..3 {
-                ids.unsorted.extend((0..1000).rev().map(|n| txn(3 * n + run)));
-                ids.spill().unwrap();
-            }
-            ids.unsorted.extend(again);
-            assert_eq!(ids.find_duplicate().unwrap(), again);
-        }
     }
 }

@@ -73,13 +73,13 @@ impl Backup {
         cluster: ClusterId,
         origin: StreamOrigin,
     ) -> Result<Backup, Error> {
-        let numbers = store.list_numbers().await?;
-        if numbers.is_empty() && store.get(0).await?.is_none() {
+        let last = store.last_number().await?;
+        if last == 0 && store.get(0).await?.is_none() {
             let header = BackupHeader { id: u128::from_le_bytes(random()?), cluster, origin };
             store.create(0, &store.seal(&header)?).await?;
         }
         let bytes = store.get(0).await?.ok_or_else(|| Error::Missing(store.object_url(0)))?;
-        let backup = Backup::from_header(store, &bytes)?;
+        let mut backup = Backup::from_header(store, &bytes)?;
         let url = backup.store.url.clone();
         if backup.cluster() != cluster {
             return Err(Error::OtherCluster { url, found: backup.cluster(), expected: cluster });
@@ -90,22 +90,20 @@ impl Backup {
             let why = "so two writers could destroy a backup; use a store that supports `If-None-Match: *`";
             return Err(Error::Usage(format!("{url} ignores conditional writes, {why}")));
         }
-        // A listing may miss an object that another writer has just added, so each gap is confirmed.
-        for number in 1..numbers.last().copied().unwrap_or(0) {
-            if numbers.binary_search(&number).is_err() {
-                backup.position_after(number).await?;
-            }
+        if last > 0 {
+            MissingObjectScan::new(&backup).scan_sample(last).await?;
+            backup.check_sample(last).await?;
+            backup.last = backup.position_after(last).await?;
         }
-        backup.check_sample(&numbers).await?;
-        backup.up_to(numbers.last()).await
+        Ok(backup)
     }
 
     /// Checks some objects, from a random one on. Reading all would make each run as long as a verification.
-    async fn check_sample(&self, numbers: &[u64]) -> Result<(), Error> {
-        let start = usize::from_le_bytes(random()?) % numbers.len().max(1);
+    async fn check_sample(&self, last: u64) -> Result<(), Error> {
+        let start = 1 + u64::from_le_bytes(random()?) % last;
         let mut bytes = 0;
-        for number in numbers[start..].iter().chain(&numbers[..start]).take(SAMPLE_OBJECTS) {
-            bytes += self.read_link(*number).await?.ok_or_else(|| Error::Missing(self.store.object_url(*number)))?.2;
+        for number in (start..=last).chain(1..start).take(SAMPLE_OBJECTS) {
+            bytes += self.read_link(number).await?.ok_or_else(|| Error::Missing(self.store.object_url(number)))?.2;
             if bytes >= SAMPLE_BYTES {
                 break;
             }
@@ -134,7 +132,7 @@ impl Backup {
         self.report_progress(0, 0, None);
         if follows {
             self.store.retry_timeout = Duration::MAX;
-            // `create` has just found all objects.
+            // `create` has just looked for missing objects.
             self.store.activity.send_modify(|activity| activity.intact_at = Some(SystemTime::now()));
             return tokio::select! {
                 Err(error) = scan.run() => Err(error),
@@ -145,7 +143,7 @@ impl Backup {
             return Ok(false);
         }
         tokio::select! {
-            found = scan.scan_all(self.last.number) => found.map(|()| true),
+            found = scan.scan_sample(self.last.number) => found.map(|()| true),
             () = stop => Ok(false),
         }
     }

@@ -66,11 +66,14 @@ enum BackupCommand {
         /// A directory, or s3://BUCKET/PREFIX
         #[arg(value_parser = crate::cli::files::location)]
         url: String,
+        /// Also prove that URL has the whole ledger history of the backup OLD; run this before deleting OLD
+        #[arg(long, value_name = "OLD", value_parser = crate::cli::files::location)]
+        covers: Option<String>,
+        /// The encryption key of OLD; required if OLD is encrypted, even with the same key
+        #[arg(long, value_name = "FILE", requires = "covers")]
+        old_key: Option<PathBuf>,
     },
-    /// Fill a new cluster from a backup
-    #[command(
-        after_help = "Run it with --prepare to get the new cluster's configuration, start that cluster, and run it again."
-    )]
+    /// Build a new cluster's data from a backup, or keep a standby
     Restore(Box<restore::RestoreArgs>),
     /// Build a new cluster from the disks that survive a lost majority
     Recover(Box<recover::RecoverArgs>),
@@ -89,22 +92,44 @@ pub(crate) fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
             )))
         }
         (None, Some(url)) => {
-            run_connected(globals, async |context| context.with_data(write(url, &args, context)).await)
+            run_connected(globals, async |context| context.explaining_refusal(write(url, &args, context)).await)
         }
         (Some(BackupCommand::Restore(args)), None) if !has_write_options => restore::restore(args, globals),
         (Some(BackupCommand::Recover(args)), None) if !has_write_options => recover::recover(args, globals),
-        (Some(BackupCommand::Verify { url }), None) if !has_write_options => block_on(async {
+        (Some(BackupCommand::Verify { url, covers, old_key }), None) if !has_write_options => block_on(async {
             let backup = Backup::open(url, args.key.as_deref()).await?;
-            let verified = with_interruptible_progress(backup.activity(), "verified", backup.verify()).await?;
-            let exit = print(&backup, &verified, &backup.users().await?, globals.output)?;
-            if !verified.are_closings_right() {
-                return Err(Failure::failed("the figures of a closed period have changed")
-                    .hint("the backup can be restored all the same"));
-            }
-            Ok(exit)
+            let old = match covers {
+                Some(url) => Some(open_old(url, old_key.as_deref()).await?),
+                None => None,
+            };
+            verify(&backup, old.as_ref(), globals.output).await
         }),
         _ => Err(Failure::usage("write the subcommand directly after `backup`, and without --follow or --metrics")),
     }
+}
+
+/// Opens the backup that `--covers` names, whose key has an option of its own.
+async fn open_old(url: &str, key: Option<&Path>) -> Result<Backup, Failure> {
+    match Backup::open(url, key).await {
+        Err(drachma_backup::Error::Usage(text)) => Err(Failure::usage(text.replace(" --key", " --old-key"))),
+        opened => Ok(opened?),
+    }
+}
+
+async fn verify(backup: &Backup, old: Option<&Backup>, format: Format) -> Outcome {
+    let verified = with_interruptible_progress(backup.activity(), "verified", backup.verify_covering(old)).await?;
+    let exit = print(backup, old, &verified, &backup.users().await?, format)?;
+    if old.is_some_and(|old| old.cluster() != backup.cluster()) {
+        output::remark(
+            "warning: only the ledger is covered. The cluster was restored since the old backup, and keys are not \
+             compared. Keep the old backup if that restore has left out any keys or account metadata",
+        );
+    }
+    if !verified.are_closings_right() {
+        return Err(Failure::failed("the figures of a closed period have changed")
+            .hint("the backup can be restored all the same"));
+    }
+    Ok(exit)
 }
 
 /// Creates or extends a backup, together with the cluster's access list.
@@ -183,7 +208,13 @@ fn metrics(activity: &BackupActivity, has_users: bool, began: SystemTime) -> Str
     metrics_page("backup", &rows)
 }
 
-fn print(backup: &Backup, verified: &VerificationReport, saved: &KnownUsers, format: Format) -> Outcome {
+fn print(
+    backup: &Backup,
+    old: Option<&Backup>,
+    verified: &VerificationReport,
+    saved: &KnownUsers,
+    format: Format,
+) -> Outcome {
     let VerificationReport { objects, transactions, checks, checked, ledgers, definitions, periods, late, .. } =
         verified;
     warn_of_late_postings(*late);
@@ -222,6 +253,7 @@ fn print(backup: &Backup, verified: &VerificationReport, saved: &KnownUsers, for
             "hash": hash,
             "ledgers": ledgers,
             "periods": periods,
+            "covers": old.map(|old| to_hex(old.hash())),
             "access_list": saved.list.as_ref().map(|list| list.version.to_string()),
             "access_list_confirmed": saved.confirmed.map(|date| drachma_formats::date::show(date.0)),
             "wrong_closings": verified.wrong_closings.len(),
@@ -245,6 +277,18 @@ fn print(backup: &Backup, verified: &VerificationReport, saved: &KnownUsers, for
         Some(cut) => format!("checked     against the cluster's state up to {}", moment(*cut)),
         None => "checked     never against the cluster's state: no run of `drachma backup` has finished".to_owned(),
     });
+    if let Some(old) = old {
+        lines.push(format!(
+            "covers      the old backup's ledger history, to its end at {}; not its earlier values of keys",
+            moment(old.end())
+        ));
+        if old.cluster() != backup.cluster() {
+            lines.push(format!(
+                "restored    from cluster {}; keys that the restore left out are only in the old backup",
+                old.cluster()
+            ));
+        }
+    }
     lines.push(format!("users       {}", users::describe(saved)));
     lines.extend([format!("cursor      {}", cursor(end)), format!("last hash   {hash}")]);
     output::line(lines.join("\n"))?;

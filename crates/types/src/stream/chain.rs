@@ -84,8 +84,16 @@ impl Envelope {
     /// # Errors
     /// If they are damaged, or of a higher format version.
     pub fn open(bytes: &Bytes) -> Result<Envelope, BackupCorruption> {
+        Envelope::open_with(bytes, |sealed| Sha256::digest(sealed))
+    }
+
+    /// Like [`Envelope::open`], with a faster implementation of SHA-256.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn open_with<H: AsRef<[u8]>>(bytes: &Bytes, sha256: fn(&[u8]) -> H) -> Result<Envelope, BackupCorruption> {
         let (sealed, hash) = bytes.split_last_chunk::<32>().ok_or(BackupCorruption::Checksum)?;
-        if Sha256::digest(sealed)[..] != hash[..] {
+        if sha256(sealed).as_ref() != hash {
             return Err(BackupCorruption::Checksum);
         }
         match sealed.strip_prefix(MAGIC) {
@@ -254,6 +262,11 @@ impl BackupPart {
         pack(self, LARGEST_PART)
     }
 
+    /// Its changes; none unless it is a batch.
+    pub fn rows(&self) -> &[Change] {
+        if let BackupPart::Changes(batch) = self { &batch.rows } else { &[] }
+    }
+
     /// The part's transactions below a cut; `None` if a replay up to that cut ends before this part. `since` is the end
     /// of the previous parts. Keys and checks exactly at the cut follow its last changes, so they still count.
     pub fn transactions_below(&self, since: Timestamp, cut: Timestamp) -> Option<Vec<&[Change]>> {
@@ -288,7 +301,10 @@ impl BackupPart {
             BackupPart::Keys(page) => {
                 books.keys.extend(page.rows.iter().filter(|(key, _)| books.lost.has(key)).cloned())
             }
-            BackupPart::Check(check) => books.check(check, tip.has_keys_at(tip.end))?,
+            BackupPart::Check(check) => {
+                books.hash_accounts();
+                books.check(check, tip.has_keys_at(tip.end))?;
+            }
         }
         books.is_in_gap = !tip.has_keys_at(tip.end);
         Ok(())

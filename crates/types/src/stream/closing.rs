@@ -1,21 +1,22 @@
 //! What a closing keeps: the ledger's chart, and the totals of all postings before its date.
 //!
 //! The cluster computes the totals with a [`Reporter`](super::report::Reporter). A [`Recount`] computes them a second
-//! way, from the change stream.
+//! way, from a [`PostingJournal`] of the change stream.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use super::OpeningWindows;
+use smallvec::SmallVec;
+
 use super::report::SumsRequest;
-use crate::ids::AccountId;
+use super::{OpeningWindows, Replay};
 use crate::message::changes::StreamOrigin;
 use crate::model::{
-    Change, ChangeContent, Chart, GroupBy, Grouping, Key, Label, LineKey, LineSums, NewAccount, PeriodFence, Put, Scan,
+    Change, ChangeContent, Chart, GroupBy, Grouping, Key, Label, LineKey, LineSums, PeriodFence, Put, Scan, Total,
     Transfer, Transition, Turnover, Value,
 };
-use crate::time::{Date, DateBasis, Moment, Timestamp};
-use crate::wire::codec::{from_slice, to_vec};
+use crate::time::{Date, DateBasis};
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, from_slice, to_vec};
 
 /// The maximum number of account codes whose totals a closing keeps. With it, the largest closing fits one value.
 pub const KEPT_CODES_LIMIT: usize = 1_000;
@@ -97,6 +98,12 @@ impl KeptClosing {
         Some(stored.into_iter().map(line).collect())
     }
 
+    /// Splits a request of a later closing into the totals that this one keeps for it, and the request for the postings
+    /// in between.
+    pub fn split(&self, later: &SumsRequest) -> Option<(BTreeMap<LineKey, LineSums>, SumsRequest)> {
+        Some((self.totals(later)?, SumsRequest { since: Some(self.fence.before), balances: false, ..later.clone() }))
+    }
+
     /// Whether all its totals are those of a recomputed closing.
     pub fn agrees_with(&self, recomputed: &KeptClosing) -> bool {
         self.totals.iter().zip(&recomputed.totals).all(|(own, other)| own.is_none() || own == other)
@@ -112,6 +119,13 @@ impl KeptClosing {
         let from = PeriodFence { ledger, before: date }.key();
         // `:` follows the digits.
         Scan { from, to: Some(Key::of_ledger(ledger, "closings/:")), limit: 1 }
+    }
+
+    /// The scan for a ledger's first closing that is at most as far before `date` as `later` is after it. Working
+    /// forward from there probably reads fewer postings than working backward from `later`.
+    pub fn first_nearer(ledger: u32, date: Date, later: Date) -> Scan {
+        let distance = later.0.saturating_sub(date.0);
+        KeptClosing::first_since(ledger, Date(date.0.saturating_sub(distance)))
     }
 
     /// The earliest date that the next closing can have.
@@ -145,13 +159,67 @@ fn are_alike(one: &SumsRequest, other: &SumsRequest) -> bool {
         && one.closing_code == other.closing_code
 }
 
-/// Recomputes the totals of closings from all changes. This takes a pass of its own, because a closing's date and chart
-/// follow its postings in the stream.
+/// What a [`Recount`] needs of the accounts and postings, in about 16 bytes for each posting. A closing's date and chart
+/// follow its postings in the stream, so a reader keeps this journal instead of reading the stream twice.
+#[derive(Default)]
+pub struct PostingJournal {
+    /// A sequence of values. A posting begins with the indexes of its accounts, and an account with `None`.
+    block: Vec<u8>,
+    /// The date of the block's last posting. The next one stores only its difference.
+    date: Date,
+}
+
+impl PostingJournal {
+    /// A journal with the opening accounts, which the books must have.
+    pub fn opening(origin: &StreamOrigin, books: &Replay) -> PostingJournal {
+        let mut journal = PostingJournal::default();
+        for row in OpeningWindows::with_reserved(origin).flat_map(|window| window.rows) {
+            journal.add(&row, books);
+        }
+        journal
+    }
+
+    /// Adds the next row that the books have accepted.
+    pub fn add(&mut self, row: &Change, books: &Replay) {
+        match &row.what {
+            ChangeContent::Posted(posting) if posting.transfer.amount > 0 => {
+                let Transfer { debit, credit, amount, effective_at, .. } = posting.transfer;
+                let Some((debit, credit)) = books.account_index(debit).zip(books.account_index(credit)) else { return };
+                Some((debit as u64, credit as u64)).encode(&mut self.block);
+                amount.encode(&mut self.block);
+                posting.transfer.dated_code().encode(&mut self.block);
+                row.at.date.0.wrapping_sub(self.date.0).cast_signed().encode(&mut self.block);
+                effective_at.encode(&mut self.block);
+                self.date = row.at.date;
+            }
+            ChangeContent::Transition(transition) => {
+                if let Transition::Created((account, label)) = &**transition {
+                    let name = if let Some(Label::Account { name, .. }) = label { Some(name.as_str()) } else { None };
+                    None::<(u64, u64)>.encode(&mut self.block);
+                    (account.ledger, account.code, name).encode(&mut self.block);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The size of the current block, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.block.len()
+    }
+
+    /// Ends the current block, and returns it for [`Recount::add`].
+    pub fn take(&mut self) -> Vec<u8> {
+        std::mem::take(self).block
+    }
+}
+
+/// Recomputes the totals of closings from a [`PostingJournal`].
 pub struct Recount {
     closings: Vec<KeptClosing>,
     by_ledger: BTreeMap<u32, Vec<Series>>,
-    /// For each account of those ledgers, the number of its line in each series.
-    lines: BTreeMap<AccountId, Box<[u16]>>,
+    /// For each account: its ledger, and the number of its line in each series of that ledger.
+    accounts: Vec<(u32, SmallVec<[u16; 8]>)>,
 }
 
 /// One kind of totals, for all closings that group alike. A posting is added once, however many closings follow it.
@@ -171,6 +239,18 @@ impl Series {
         }
     }
 
+    /// Adds a posting between the lines with these numbers.
+    fn post(&mut self, date: Date, debit: u16, credit: u16, amount: Total, code: Option<u16>) {
+        let Some((_, (_, lines))) = self.periods.range_mut((Excluded(date), Unbounded)).next() else { return };
+        for (number, debits, credits) in [(debit, amount, Total::ZERO), (credit, Total::ZERO, amount)] {
+            let sums = lines.entry(number).or_default();
+            sums.during += Turnover { debits, credits };
+            if code.is_some() && code == self.request.closing_code {
+                sums.closing_entries += Turnover { debits, credits };
+            }
+        }
+    }
+
     fn line_key(&self, number: u16) -> LineKey {
         if self.request.grouping.by == GroupBy::Code {
             LineKey::Code(number)
@@ -181,8 +261,8 @@ impl Series {
 }
 
 impl Recount {
-    /// Begins with the opening accounts. It takes only the dates and the charts of the closings.
-    pub fn new(origin: &StreamOrigin, closings: impl IntoIterator<Item = KeptClosing>) -> Recount {
+    /// Takes only the dates and the charts of the closings.
+    pub fn new(closings: impl IntoIterator<Item = KeptClosing>) -> Recount {
         let closings: Vec<_> = closings.into_iter().map(|kept| KeptClosing::new(kept.fence, kept.chart)).collect();
         let mut by_ledger = BTreeMap::<u32, Vec<Series>>::new();
         for (index, closing) in closings.iter().enumerate() {
@@ -195,49 +275,41 @@ impl Recount {
                 }
             }
         }
-        let mut recount = Recount { closings, by_ledger, lines: BTreeMap::new() };
-        for row in OpeningWindows::with_reserved(origin).flat_map(|window| window.rows) {
-            recount.add(&row);
-        }
-        recount
+        Recount { closings, by_ledger, accounts: Vec::new() }
     }
 
-    /// Adds the next row of a stream that a [`Replay`](super::Replay) has accepted.
-    pub fn add(&mut self, row: &Change) {
-        match &row.what {
-            ChangeContent::Posted(posting) if posting.transfer.amount > 0 => self.post(&posting.transfer, row.at),
-            ChangeContent::Transition(transition) => {
-                if let Transition::Created((account, label)) = &**transition {
-                    self.create(account, label.as_ref());
-                }
-            }
-            _ => {}
-        }
-    }
+    /// Adds the next block of the journal.
+    ///
+    /// # Errors
+    /// If it is not that block.
+    pub fn add(&mut self, block: &[u8]) -> Result<(), DecodeError> {
+        let reader = &mut Reader::stored(block);
+        let mut posted_at = Date(0);
+        while reader.remaining() > 0 {
+            let Some((debit, credit)) = Option::<(u64, u64)>::decode(reader)? else {
+                let (ledger, code, name) = <(u32, u16, Option<String>)>::decode(reader)?;
+                let all = self.by_ledger.get(&ledger).into_iter().flatten();
+                self.accounts.push((ledger, all.map(|series| series.line_number(name.as_deref(), code)).collect()));
+                continue;
+            };
+            let amount = u128::decode(reader)?.into();
+            let code = Option::<u16>::decode(reader)?;
+            posted_at.0 = posted_at.0.wrapping_add_signed(i64::decode(reader)?);
+            let effective_at = match Date::decode(reader)? {
+                Date(0) => posted_at,
+                given => given,
+            };
 
-    fn create(&mut self, account: &NewAccount, label: Option<&Label>) {
-        let Some(all) = self.by_ledger.get(&account.ledger) else { return };
-        let name = if let Some(Label::Account { name, .. }) = label { Some(name.as_str()) } else { None };
-        self.lines.insert(account.id, all.iter().map(|series| series.line_number(name, account.code)).collect());
-    }
-
-    fn post(&mut self, transfer: &Transfer, at: Moment) {
-        let Some(all) = self.by_ledger.get_mut(&transfer.ledger) else { return };
-        let is_opening_balance = at.timestamp == Timestamp(0);
-        for (account, debits, credits) in [(transfer.debit, transfer.amount, 0), (transfer.credit, 0, transfer.amount)]
-        {
-            let Some(numbers) = self.lines.get(&account) else { continue };
-            let turnover = Turnover { debits: debits.into(), credits: credits.into() };
-            for (Series { request, periods }, number) in all.iter_mut().zip(numbers) {
-                let date = if request.dated == DateBasis::Posted { at.date } else { transfer.effective_date(at.date) };
-                let Some((_, (_, lines))) = periods.range_mut((Excluded(date), Unbounded)).next() else { continue };
-                let sums = lines.entry(*number).or_default();
-                sums.during += turnover;
-                if request.closing_code == Some(transfer.code) && !is_opening_balance {
-                    sums.closing_entries += turnover;
-                }
+            let account = |index| self.accounts.get(index as usize).ok_or(DecodeError::Expected("a known account"));
+            let (ledger, debit_lines) = account(debit)?;
+            let (_, credit_lines) = account(credit)?;
+            let Some(all) = self.by_ledger.get_mut(ledger) else { continue };
+            for (series, (debit, credit)) in all.iter_mut().zip(debit_lines.iter().zip(credit_lines)) {
+                let date = if series.request.dated == DateBasis::Posted { posted_at } else { effective_at };
+                series.post(date, *debit, *credit, amount, code);
             }
         }
+        Ok(())
     }
 
     /// The closings in their given order, with their totals.
@@ -258,13 +330,13 @@ impl Recount {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{TransferId, TxnId};
+    use crate::ids::{AccountId, TransferId, TxnId};
     use crate::model::{
-        AccountControls, AccountSelector, AccountType, CHART_LIMIT, ChartLine, LABEL_LIMIT, Posting, PostingKind,
-        Sides, Total, Update,
+        AccountControls, AccountSelector, AccountType, CHART_LIMIT, ChartLine, LABEL_LIMIT, NewAccount, Posting,
+        PostingKind, Sides, Update,
     };
     use crate::placement::layout::Layout;
-    use crate::stream::Replay;
+    use crate::time::{Moment, Timestamp};
 
     const LEDGER: u32 = 978;
 
@@ -337,7 +409,7 @@ mod tests {
             (1, created(definition, 0)),
             (2, created(AccountId(1), 1)),
             (3, created(AccountId(2), 2)),
-            (19, paid(1, 0, 1)),
+            (19, paid(1, 0, 99)),
             (20, paid(10, 0, 1)),
             (30, paid(100, 19, 99)),
             (40, closed(0, 20)),
@@ -357,9 +429,13 @@ mod tests {
             books.apply(&[row]).unwrap();
         }
         books.keys.extend(keys.into_iter().map(|put| (put.key, put.value)));
-        let mut recount = Recount::new(&origin, books.closings());
-        for row in history() {
-            recount.add(&row);
+        let mut recount = Recount::new(books.closings());
+        let mut journal = PostingJournal::opening(&origin, &books);
+        for rows in history().chunks(5) {
+            for row in rows {
+                journal.add(row, &books);
+            }
+            recount.add(&journal.take()).unwrap();
         }
         (books, recount.finish())
     }

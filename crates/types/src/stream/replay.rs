@@ -16,6 +16,7 @@ use crate::model::{
 use crate::planted::{Bug, planted};
 use crate::table::Table;
 use crate::time::{Date, Timestamp};
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
 /// What is wrong with a stream.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -51,6 +52,50 @@ pub struct LatePostings {
     /// The timestamp of the last.
     pub last_at: Timestamp,
 }
+wire_struct!(LatePostings { transactions, first, last_at });
+
+/// The digest of the accounts that have not changed since the last check. A backup has a check for every hour, so
+/// hashing all accounts for each would take longer than replaying the changes.
+#[derive(Clone, Default)]
+struct UnchangedAccounts {
+    digest: u128,
+    /// Whether the digest includes the account with this index. Newer accounts have no entry.
+    is_included: Vec<bool>,
+    /// The indexes of the entries that are false.
+    changed: Vec<usize>,
+}
+
+impl UnchangedAccounts {
+    /// Takes an account out, before it changes.
+    fn exclude(&mut self, index: usize, account: &Account) {
+        if self.is_included.get(index) == Some(&true) {
+            let mut sums = Checksums::default();
+            sums.add_account(account);
+            self.digest = self.digest.wrapping_sub(sums.accounts);
+            self.is_included[index] = false;
+            self.changed.push(index);
+        }
+    }
+
+    fn digest_of_all(&self, accounts: &[(Account, bool)]) -> u128 {
+        let mut sums = Checksums { accounts: self.digest, ..Checksums::default() };
+        for index in self.changed.iter().copied().chain(self.is_included.len()..accounts.len()) {
+            sums.add_account(&accounts[index].0);
+        }
+        sums.accounts
+    }
+
+    fn include_all(&mut self, accounts: &[(Account, bool)]) {
+        self.digest = self.digest_of_all(accounts);
+        for index in self.changed.drain(..) {
+            self.is_included[index] = true;
+        }
+        self.is_included.resize(accounts.len(), true);
+    }
+}
+
+/// The number of parts of the table of accounts.
+const TABLE_PARTS: usize = 64;
 
 /// The accounts, open holds and keys after some changes. It does not remember ids.
 #[derive(Clone)]
@@ -58,6 +103,7 @@ pub struct Replay {
     /// In the order of creation, each with whether it has a posting.
     accounts: Vec<(Account, bool)>,
     account_indexes: Table<AccountId, usize>,
+    unchanged: UnchangedAccounts,
     holds: BTreeMap<TxnId, (PendingTransfer, Option<UserName>)>,
     /// The keys. After a gap in their changes, replace them with a scan.
     pub keys: BTreeMap<Key, Value>,
@@ -80,10 +126,53 @@ pub struct Replay {
     pub late: Option<LatePostings>,
 }
 
+impl Encode for Replay {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.accounts.encode(out);
+        self.holds.encode(out);
+        self.keys.encode(out);
+        self.lost.encode(out);
+        self.is_in_gap.encode(out);
+        self.outcomes.encode(out);
+        self.settings.encode(out);
+        self.with_metadata.iter().collect::<Vec<_>>().encode(out);
+        self.chart_commits.encode(out);
+        self.has_updates.encode(out);
+        self.closings.encode(out);
+        self.late.encode(out);
+    }
+}
+
+impl Decode for Replay {
+    fn decode(reader: &mut Reader<'_>) -> Result<Replay, DecodeError> {
+        let accounts = Vec::<(Account, bool)>::decode(reader)?;
+        let mut account_indexes = Table::new(0, TABLE_PARTS);
+        for (index, (account, _)) in accounts.iter().enumerate() {
+            account_indexes.insert(account.id, index);
+        }
+        Ok(Replay {
+            accounts,
+            account_indexes,
+            unchanged: UnchangedAccounts::default(),
+            holds: Decode::decode(reader)?,
+            keys: Decode::decode(reader)?,
+            lost: Decode::decode(reader)?,
+            is_in_gap: Decode::decode(reader)?,
+            outcomes: Decode::decode(reader)?,
+            settings: Decode::decode(reader)?,
+            with_metadata: Vec::decode(reader)?.into_iter().collect(),
+            chart_commits: Decode::decode(reader)?,
+            has_updates: Decode::decode(reader)?,
+            closings: Decode::decode(reader)?,
+            late: Decode::decode(reader)?,
+        })
+    }
+}
+
 impl Replay {
     /// The books before the first change, with the opening accounts.
     pub fn new(origin: &StreamOrigin) -> Replay {
-        let mut books = Replay::empty(64);
+        let mut books = Replay::empty(TABLE_PARTS);
         for window in OpeningWindows::with_reserved(origin) {
             // An origin from outside may overflow a reserved account. A check then finds that the books differ.
             for rows in window.transactions() {
@@ -101,6 +190,7 @@ impl Replay {
         Replay {
             accounts: Vec::new(),
             account_indexes: Table::new(0, parts),
+            unchanged: UnchangedAccounts::default(),
             holds: BTreeMap::new(),
             keys: BTreeMap::new(),
             lost: KeyParts::default(),
@@ -151,6 +241,11 @@ impl Replay {
     /// An account.
     pub fn account(&self, id: AccountId) -> Option<&Account> {
         self.account_indexes.get(&id).map(|index| &self.accounts[*index].0)
+    }
+
+    /// The place of an account in the order of creation.
+    pub(super) fn account_index(&self, id: AccountId) -> Option<usize> {
+        self.account_indexes.get(&id).copied()
     }
 
     /// Whether a transfer was posted to an account. Opening balances do not count.
@@ -384,10 +479,13 @@ impl Replay {
     }
 
     fn in_ledger(&mut self, id: AccountId, ledger: u32) -> Result<&mut (Account, bool), String> {
-        let found = self.account_indexes.get(&id).map(|index| &mut self.accounts[*index]);
-        found
-            .filter(|(account, _)| account.ledger == ledger)
-            .ok_or_else(|| format!("ledger {ledger} has no account {id}"))
+        match self.account_index(id) {
+            Some(index) if self.accounts[index].0.ledger == ledger => {
+                self.unchanged.exclude(index, &self.accounts[index].0);
+                Ok(&mut self.accounts[index])
+            }
+            _ => Err(format!("ledger {ledger} has no account {id}")),
+        }
     }
 
     fn update(
@@ -452,16 +550,19 @@ impl Replay {
         Ok(())
     }
 
+    /// Hashes the accounts, so that later checks only hash those that change.
+    pub(super) fn hash_accounts(&mut self) {
+        self.unchanged.include_all(&self.accounts);
+    }
+
     /// Compares the books, which must have exactly the changes below the check's cut, with the state that the cluster
     /// had.
     ///
     /// # Errors
     /// If they differ.
     pub fn check(&self, check: &StateCheck, with_keys: bool) -> Result<(), ReplayError> {
-        let mut sums = Checksums { outcomes: self.outcomes, ..Checksums::default() };
-        for account in self.accounts() {
-            sums.add_account(account);
-        }
+        let accounts = self.unchanged.digest_of_all(&self.accounts);
+        let mut sums = Checksums { accounts, outcomes: self.outcomes, holds: 0 };
         for (hold, _) in self.holds() {
             sums.add_hold(hold);
         }

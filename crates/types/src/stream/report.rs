@@ -25,6 +25,7 @@ use crate::model::{
     Account, AccountName, AccountSelector, Grouping, LINES_LIMIT, LineKey, LineSums, ListCursor, Turnover,
 };
 use crate::planted::{Bug, planted};
+use crate::progress::fraction;
 use crate::time::{Date, DateBasis, Moment, Timestamp};
 
 /// The maximum number of lines before the last page. Those whose postings all follow the period drop out at the end.
@@ -45,7 +46,7 @@ pub struct SumsRequest {
     pub dated: DateBasis,
     /// Whether the sums before the period are wanted.
     pub balances: bool,
-    /// The code of the transfers that are also summed as [`LineSums::closing_entries`].
+    /// Transfers with this code and an effective date are also summed as [`LineSums::closing_entries`].
     pub closing_code: Option<u16>,
 }
 
@@ -188,6 +189,7 @@ pub struct Reporter {
     cut: Timestamp,
     /// The groups that have more pages.
     open: Vec<GroupScan>,
+    progress: Option<f64>,
 }
 
 /// A request, and what was found so far.
@@ -237,7 +239,20 @@ impl Reporter {
     }
 
     fn new(shards: usize, job: Job) -> Reporter {
-        Reporter { shards, job, groups: Vec::new(), phase: Phase::Names, cut: Timestamp(0), open: Vec::new() }
+        Reporter {
+            shards,
+            job,
+            groups: Vec::new(),
+            phase: Phase::Names,
+            cut: Timestamp(0),
+            open: Vec::new(),
+            progress: None,
+        }
+    }
+
+    /// While it reads postings: the fraction of them that the slowest group has passed. Each pass begins anew.
+    pub fn progress(&self) -> Option<f64> {
+        self.progress
     }
 
     /// Begins, and drops what an earlier attempt has found. `groups` are those that own shards, as far as the driver
@@ -263,6 +278,7 @@ impl Reporter {
     /// # Errors
     /// If there will be no result.
     pub fn on_answers(&mut self, answers: Vec<Option<Response>>) -> Result<ReporterStep, ReportError> {
+        self.progress = None;
         let Some(answers) = answers.into_iter().collect::<Option<Vec<Response>>>() else {
             return Ok(ReporterStep::Remap);
         };
@@ -280,6 +296,11 @@ impl Reporter {
             Phase::Pages => {
                 for (scan, answer) in std::mem::take(&mut self.open).into_iter().zip(answers) {
                     let answer = replica_answer(scan.group, answer)?;
+                    if matches!(scan.pass, ReportPass::Postings(_))
+                        && let ReportAnswer::Lines(LinesPage { next: Some(next), posted, .. }) = &answer
+                    {
+                        self.progress = Some(fraction(*next, *posted).min(self.progress.unwrap_or(1.0)));
+                    }
                     self.open.extend(self.job.add(scan, answer)?);
                 }
                 if self.job.switch_to_forward()? { Ok(self.begin(&self.groups.clone())) } else { self.request_pages() }

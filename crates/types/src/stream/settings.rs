@@ -8,14 +8,16 @@ use std::collections::BTreeMap;
 use super::chain::BackupPart;
 use crate::model::{Change, ChangeContent, Key, Value};
 use crate::time::Timestamp;
+use crate::wire::codec::wire_struct;
 
 /// Collects the values at a cut from all parts of a backup, including those after the cut.
+#[derive(Default)]
 pub struct SettingsSearch {
-    cut: Timestamp,
     /// The end of the changes so far.
     end: Timestamp,
     keys: BTreeMap<Key, Version>,
 }
+wire_struct!(SettingsSearch { end, keys });
 
 /// What the last update before the cut has written to a key.
 #[derive(Default)]
@@ -25,19 +27,15 @@ struct Version {
     /// The timestamp of the next update.
     replaced_at: Option<Timestamp>,
 }
+wire_struct!(Version { found, replaced_at });
 
 impl SettingsSearch {
-    /// A search for the values after all changes below `cut`.
-    pub fn new(cut: Timestamp) -> SettingsSearch {
-        SettingsSearch { cut, end: Timestamp(0), keys: BTreeMap::new() }
-    }
-
-    /// Takes the next part.
-    pub fn add(&mut self, part: &BackupPart) {
+    /// Takes the next part. The cut may grow until a part reaches beyond it.
+    pub fn add(&mut self, part: &BackupPart, cut: Timestamp) {
         match part {
             BackupPart::Changes(batch) => {
                 for row in &batch.rows {
-                    self.add_row(row);
+                    self.add_row(row, cut);
                 }
                 self.end = batch.until;
             }
@@ -51,14 +49,14 @@ impl SettingsSearch {
     }
 
     /// In the rows of a transaction, updates come before keys.
-    fn add_row(&mut self, row: &Change) {
+    fn add_row(&mut self, row: &Change, cut: Timestamp) {
         let at = row.at.timestamp;
         if let ChangeContent::Key((key, Some(value))) = &row.what {
             self.add_value(key, value, at);
         }
         let Some(updated) = row.what.updated() else { return };
         for key in updated.ledger_keys() {
-            if at < self.cut {
+            if at < cut {
                 self.keys.insert(key, Version::default());
             } else if let Some(version) = self.keys.get_mut(&key) {
                 version.replaced_at.get_or_insert(at);

@@ -7,6 +7,7 @@ use crate::message::changes::StreamOrigin;
 use crate::model::{Change, ChangeContent, Operation, Outcome, PostingKind};
 use crate::placement::layout::Layout;
 use crate::time::Timestamp;
+use crate::wire::codec::wire_struct;
 
 use super::Replay;
 use super::chain::{BackupPart, BackupTip, FIRST_TIMESTAMP, KeyState};
@@ -23,6 +24,7 @@ pub struct Verifier {
     /// The number of checks that have matched.
     pub checks: u64,
 }
+wire_struct!(Verifier { books, layout, periods, transactions, checks });
 
 /// The sums over the accounts of a ledger. Reserved accounts do not count, although their amounts do.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -51,18 +53,51 @@ impl Verifier {
     pub fn apply(&mut self, part: &BackupPart, tip: &BackupTip, decided: &mut Vec<TxnId>) -> Result<(), String> {
         if let BackupPart::Changes(batch) = part {
             for rows in batch.transactions() {
-                self.books.apply(rows).map_err(|error| error.to_string())?;
-                agrees_with_outcome(rows).map_err(|fault| format!("transaction {} {fault}", rows[0].txn))?;
-                decided.extend(rows.iter().filter_map(|row| match &row.what {
-                    ChangeContent::Posted(posting) if posting.kind == PostingKind::Alone => {
-                        Some(TxnId::from(&posting.transfer))
-                    }
-                    ChangeContent::Outcome(outcome) => Some(outcome.id),
-                    _ => None,
-                }));
-                self.transactions += 1;
+                self.apply_transaction(rows)?;
             }
         }
+        Verifier::check_outcomes(part)?;
+        decided.extend(part.rows().iter().filter_map(Verifier::decided_id));
+        self.end_part(part, tip)
+    }
+
+    /// The id that gets its outcome by a row.
+    pub fn decided_id(row: &Change) -> Option<TxnId> {
+        match &row.what {
+            ChangeContent::Posted(posting) if posting.kind == PostingKind::Alone => {
+                Some(TxnId::from(&posting.transfer))
+            }
+            ChangeContent::Outcome(outcome) => Some(outcome.id),
+            _ => None,
+        }
+    }
+
+    /// The step of [`Verifier::apply`] that needs no books, and can therefore run on any thread.
+    ///
+    /// # Errors
+    /// If the rows of a transaction contradict its outcome or its record.
+    pub fn check_outcomes(part: &BackupPart) -> Result<(), String> {
+        let BackupPart::Changes(batch) = part else { return Ok(()) };
+        for rows in batch.transactions() {
+            agrees_with_outcome(rows).map_err(|fault| format!("transaction {} {fault}", rows[0].txn))?;
+        }
+        Ok(())
+    }
+
+    /// The step of [`Verifier::apply`] for each transaction.
+    ///
+    /// # Errors
+    /// If the books do not allow it.
+    pub fn apply_transaction(&mut self, rows: &[Change]) -> Result<(), String> {
+        self.transactions += 1;
+        self.books.apply(rows).map_err(|error| error.to_string())
+    }
+
+    /// The last step of [`Verifier::apply`].
+    ///
+    /// # Errors
+    /// If the part is a check, and the books differ from it.
+    pub fn end_part(&mut self, part: &BackupPart, tip: &BackupTip) -> Result<(), String> {
         part.apply_keys_and_checks(tip, &mut self.books).map_err(|error| error.to_string())?;
         self.checks += u64::from(matches!(part, BackupPart::Check(_)));
         if let KeyState::Valid(from) = tip.keys

@@ -192,7 +192,7 @@ impl OpeningWindows {
     }
 
     /// All of them. A cluster without opening accounts has reserved ones, too, although no consumer needs them.
-    pub(super) fn with_reserved(origin: &StreamOrigin) -> OpeningWindows {
+    pub fn with_reserved(origin: &StreamOrigin) -> OpeningWindows {
         OpeningWindows { origin: origin.clone(), ids: 0..=origin.accounts.into(), per_window: OPENING_ACCOUNTS }
     }
 

@@ -116,7 +116,7 @@ fn add_posting(
     if request.until.is_some_and(|until| date >= until) {
         return;
     }
-    let code = if request.needs_chart() { transfer.code } else { 0 };
+    let code = if request.needs_chart() { transfer.dated_code().unwrap_or(0) } else { 0 };
     for (account, debits, credits) in [(transfer.debit, transfer.amount, 0), (transfer.credit, 0, transfer.amount)] {
         let LineSums { before, during, .. } = accounts.entry((account, code)).or_default();
         let sums = if request.since.is_some_and(|since| date < since) { before } else { during };

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use super::error::ExportError;
 use super::tally::{Cutoff, ExportRow, ExportTally};
+use crate::ledger_settings::LedgerSettings;
 use crate::read::Backup;
 use crate::store::BackupActivity;
 
@@ -121,6 +122,8 @@ pub struct ExportSource<'a> {
     limit: Timestamp,
     activity: watch::Sender<BackupActivity>,
     late_postings: Option<LatePostings>,
+    /// Empty for a cluster.
+    settings: LedgerSettings,
     is_imported_later: bool,
 }
 
@@ -169,12 +172,14 @@ impl<'a> ExportSource<'a> {
                 (Cutoff::Effective(date, cursor), limit)
             }
         };
-        let (activity, late_postings) = match &backend {
+        let (activity, verified) = match &backend {
             Backend::Cluster { .. } => (watch::Sender::default(), None),
             // Verify the whole backup: only its later state checks prove that no row before the cutoff is missing.
-            Backend::Backup(backup) => (backup.store.activity.clone(), backup.verify().await?.late),
+            Backend::Backup(backup) => (backup.store.activity.clone(), Some(backup.verify().await?)),
         };
-        Ok(ExportSource { backend, origin, end, limit, activity, late_postings, is_imported_later: false })
+        let late_postings = verified.as_ref().and_then(|verified| verified.late);
+        let settings = verified.map(|verified| verified.settings).unwrap_or_default();
+        Ok(ExportSource { backend, origin, end, limit, activity, late_postings, settings, is_imported_later: false })
     }
 
     /// The progress of reading.
@@ -201,7 +206,7 @@ impl<'a> ExportSource<'a> {
     /// The chart for a period with this end, and whether a closing has kept it. Otherwise it is the latest one.
     pub(super) async fn chart(&self, ledger: u32, until: Option<Date>) -> Result<(Option<Chart>, bool), ExportError> {
         let mut since = until.unwrap_or(Date(u64::MAX));
-        let backup = match &self.backend {
+        match &self.backend {
             Backend::Cluster { books, timeout } => {
                 while let Some(closing) = books.kept_closing(ledger, since, Some(*timeout)).await? {
                     if closing.chart.is_some() {
@@ -209,23 +214,10 @@ impl<'a> ExportSource<'a> {
                     }
                     since = closing.next_date();
                 }
-                return Ok((books.chart(&LedgerRef::Number(ledger), Some(*timeout)).await?, false));
+                Ok((books.chart(&LedgerRef::Number(ledger), Some(*timeout)).await?, false))
             }
-            Backend::Backup(backup) => backup,
-        };
-        let (mut books, lost) =
-            backup.replay_without_lost_keys::<crate::Error>(backup.end(), async |_, _| Ok(())).await?;
-        let key = Chart::key(ledger);
-        if lost.is_some_and(|lost| lost.has(&key)) {
-            return Err(ExportError::LostChart);
+            Backend::Backup(_) => self.settings.chart(ledger, since),
         }
-        books.remove_forged_keys();
-        for closing in books.closings() {
-            if closing.fence.ledger == ledger && closing.fence.before >= since && closing.chart.is_some() {
-                return Ok((closing.chart, true));
-            }
-        }
-        Ok((books.keys.get(&key).and_then(Chart::from_value), false))
     }
 
     /// The time zone of each ledger, unless a backup has lost it.
@@ -234,7 +226,7 @@ impl<'a> ExportSource<'a> {
             Backend::Cluster { books, timeout } => {
                 return Ok(books.time_zones(ledgers, Some(*timeout)).await?.into_iter().map(Some).collect());
             }
-            Backend::Backup(backup) => backup.time_zones().await?,
+            Backend::Backup(_) => &self.settings.zones,
         };
         let zone = |ledger: &Ledger| match &ledger.name {
             Some(name) => zones.get(&name.account())?.clone(),
@@ -279,6 +271,7 @@ impl<'a> ExportSource<'a> {
             take(&window)?;
         }
         let mut windows = backup.windows(Timestamp(1));
+        windows.parts.expect_cut(if let Cutoff::Date(date) = self.end { date.into() } else { self.limit }).await?;
         while let Some(window) = windows.next().await? {
             if take(&window)? {
                 break;

@@ -1,5 +1,8 @@
 //! Backups that are written by hand, with the faults that a correct writer never makes.
 
+mod reading;
+mod rotation;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -9,22 +12,23 @@ use drachma_types::message::changes::{ShardKeys, StreamOrigin};
 use drachma_types::message::command::FORMAT;
 use drachma_types::message::cut::StateCheck;
 use drachma_types::model::{
-    AccountControls, Change, ChangeContent, Decision, Key, KeyParts, LedgerSetting, NewAccount, Operation, Outcome,
-    OutcomeChange, PeriodFence, Posting, PostingKind, Record, Sides, Transfer, Transition, TxnName, Update, Value,
+    AccountControls, AccountSelector, AccountType, Change, ChangeContent, ChartLine, Checksums, Decision, Key,
+    KeyParts, LedgerSetting, NewAccount, Operation, Outcome, OutcomeChange, PeriodFence, Posting, PostingKind, Record,
+    Sides, Transfer, Transition, TxnName, Update, Value,
 };
 use drachma_types::placement::access::{AccessList, AccessVersion};
 use drachma_types::placement::layout::Layout;
 use drachma_types::rng::Rng;
-use drachma_types::stream::ChangeWindow;
 use drachma_types::stream::chain::{BackupCorruption, BackupPart, BackupTip, ChangeBatch, Envelope, FIRST_TIMESTAMP};
 use drachma_types::stream::closing::KeptClosing;
+use drachma_types::stream::{ChangeWindow, Verifier};
 use drachma_types::time::{Date, Moment, Timestamp};
 use drachma_types::wire::codec::to_vec;
 use tempfile::TempDir;
 
-use crate::missing_objects::{MissingObjectScan, PAGE};
-use crate::store::BackupStore;
-use crate::{Backup, Error, KnownUsers};
+use crate::missing_objects::MissingObjectScan;
+use crate::store::{BackupStore, PAGE};
+use crate::{Backup, Error, KeyChoice, KnownUsers, VerifiedBooks};
 
 fn url(directory: &Path) -> &str {
     directory.to_str().unwrap()
@@ -34,10 +38,13 @@ fn object(directory: &TempDir, number: u64) -> PathBuf {
     directory.path().join(format!("changes/{number:012}"))
 }
 
-/// A writer for a cluster with two shards, and two accounts with 10 each.
+/// Two shards, and two accounts with 10 each.
+fn origin() -> StreamOrigin {
+    StreamOrigin { layout: Layout::hash(2), accounts: 2, initial_balance: 10, ancestors: Vec::new() }
+}
+
 async fn writer(directory: &TempDir) -> Result<Backup, Error> {
-    let origin = StreamOrigin { layout: Layout::hash(2), accounts: 2, initial_balance: 10, ancestors: Vec::new() };
-    Backup::create_in(BackupStore::open(url(directory.path()), None, true)?, ClusterId(1), origin).await
+    Backup::create_in(BackupStore::open(url(directory.path()), None, true)?, ClusterId(1), origin()).await
 }
 
 async fn append(backup: &mut Backup, part: &BackupPart) -> bool {
@@ -59,6 +66,50 @@ async fn write_backup(parts: &[BackupPart]) -> (TempDir, Backup) {
 async fn verify_error(directory: &TempDir) -> String {
     let verified = async { Backup::open(url(directory.path()), None).await?.verify().await };
     verified.await.unwrap_err().to_string()
+}
+
+/// The books at a cut. A reader that is saved and continued at many earlier cuts must agree.
+async fn restored(backup: &Backup, cut: u64, keys: KeyChoice) -> Result<VerifiedBooks, Error> {
+    let scratch = tempfile::NamedTempFile::new().unwrap();
+    let mut reader = backup.read_verified(Timestamp(cut), scratch.path(), None).await?;
+    let mut rows = Vec::new();
+    while reader.next(|transaction, _| rows.extend_from_slice(transaction)).await?.is_some() {}
+    let whole = reader.finish(keys).await;
+
+    let mut saved = None::<Vec<u8>>;
+    let mut pieces = Vec::new();
+    for step in (1..cut).step_by(3) {
+        let mut reader = backup.read_verified(Timestamp(step), scratch.path(), saved.as_deref()).await.unwrap();
+        pieces.extend(reader.next(|_, _| {}).await.unwrap().unwrap_or_default());
+        saved = Some(reader.save().unwrap());
+        // A crash loses this work.
+        reader.next(|_, _| {}).await.unwrap();
+        reader.save().unwrap();
+    }
+    let mut reader = backup.read_verified(Timestamp(cut), scratch.path(), saved.as_deref()).await.unwrap();
+    while reader.next(|transaction, _| pieces.extend_from_slice(transaction)).await.unwrap().is_some() {}
+    assert_eq!(pieces, rows);
+    let summary = |result: &Result<VerifiedBooks, Error>| match result {
+        Ok(verified) => Ok(to_vec(&(&verified.books, verified.transactions, &verified.wrong_closings))),
+        Err(error) => Err(error.to_string()),
+    };
+    assert_eq!(summary(&reader.finish(keys).await), summary(&whole));
+    whole
+}
+
+/// The parts, and then the check of a cluster with that history.
+fn checked(parts: &[BackupPart]) -> Vec<BackupPart> {
+    let mut verifier = Verifier::new(&origin());
+    let mut tip = BackupTip::EMPTY;
+    for part in parts {
+        tip.advance(part, 2).unwrap();
+        verifier.apply(part, &tip, &mut Vec::new()).unwrap();
+    }
+    let mut sums = Checksums::default();
+    for account in verifier.books.accounts() {
+        sums.add_account(account);
+    }
+    [parts, &[BackupPart::Check(StateCheck { cut: tip.end, sums, keys: None })]].concat()
 }
 
 fn transfer(id: u128, amount: u128) -> Transfer {
@@ -177,7 +228,7 @@ async fn the_scan_reports_a_missing_object_until_it_is_back_and_checks_a_page_pe
                 "{path:?}"
             );
         }
-        assert!(matches!(MissingObjectScan::new(&backup).scan_all(last).await, Err(Error::Missing(_))), "{path:?}");
+        assert!(matches!(MissingObjectScan::new(&backup).scan_sample(last).await, Err(Error::Missing(_))), "{path:?}");
         fs::rename(&aside, &path).unwrap();
         scan.scan_next_page(last).await.unwrap();
     }
@@ -227,7 +278,7 @@ async fn the_part_before_a_newer_format_version_can_be_restored() {
         let (backup, newer) = open().await;
         assert!(newer.unwrap().to_string().contains(&format!("{number:012} has format version")));
         assert_eq!((backup.end(), backup.verify().await.unwrap().transactions), (end, number - 1));
-        backup.replay::<Error>(end, false, async |_, _| Ok(())).await.unwrap();
+        restored(&backup, end.0, KeyChoice::All).await.unwrap();
     }
 }
 
@@ -339,8 +390,7 @@ async fn a_gap_in_some_keys_leaves_the_others_restorable_at_every_cut() {
     ])
     .await;
     let keys = async |cut| {
-        let (books, lost) =
-            backup.replay_without_lost_keys::<Error>(Timestamp(cut), async |_, _| Ok(())).await.unwrap();
+        let VerifiedBooks { books, lost, .. } = restored(&backup, cut, KeyChoice::WithoutLost).await.unwrap();
         (books.keys.into_iter().collect::<Vec<_>>(), lost.map(|lost| lost.to_string()))
     };
     for (cut, value) in [(11, "1"), (13, "2"), (20, "2"), (24, "2")] {
@@ -348,8 +398,9 @@ async fn a_gap_in_some_keys_leaves_the_others_restorable_at_every_cut() {
     }
     assert_eq!(keys(25).await, (vec![evil("9"), good("3")], None));
     assert_eq!(keys(40).await, (vec![evil("9")], Some("`good`".to_owned())));
-    let refused = backup.replay::<Error>(Timestamp(13), false, async |_, _| Ok(())).await;
+    let refused = restored(&backup, 13, KeyChoice::All).await;
     assert!(matches!(refused, Err(Error::LostKeys { .. })));
+    assert!(backup.check_keys_at(Timestamp(40)).await.unwrap_err().to_string().contains("the keys of `good`;"));
 }
 
 #[tokio::test]
@@ -361,8 +412,12 @@ async fn settings_survive_a_gap_unless_they_are_replaced_before_the_scan() {
         let update = Update { setting: Some(setting), ..Update::of(definition, 1) };
         transition(at, Transition::Updated(update.applied_to(AccountControls::default())))
     };
-    let chart = |version: i64| (Chart.key(1), Value::from(version));
-    let zone = (TimeZone.key(1), Value::from(0));
+    let chart = |version: u16| {
+        let selector = AccountSelector { pattern: None, code: Some(version) };
+        let line = ChartLine { label: "Cash".to_owned(), kind: AccountType::Asset, selector };
+        (Chart.key(1), drachma_types::model::Chart::new(vec![line]).unwrap().to_value())
+    };
+    let zone = (TimeZone.key(1), Value::new("UTC").unwrap());
     let defined = transition(2, Transition::Created((NewAccount::new(definition, 1), None)));
     let (_directory, backup) = write_backup(&[
         changes(10, vec![defined, set(4, Chart), put(4, chart(1)), put(5, pair("a", "1"))]),
@@ -375,7 +430,7 @@ async fn settings_survive_a_gap_unless_they_are_replaced_before_the_scan() {
     for (cut, expected) in
         [(12, vec![chart(1)]), (14, vec![chart(1), zone.clone()]), (15, vec![zone.clone()]), (30, vec![chart(3), zone])]
     {
-        let books = backup.replay::<Error>(Timestamp(cut), true, async |_, _| Ok(())).await.unwrap();
+        let books = restored(&backup, cut, KeyChoice::None).await.unwrap().books;
         assert_eq!(Vec::from_iter(books.keys), expected, "{cut}");
     }
 }
@@ -396,8 +451,9 @@ async fn a_scan_replaces_all_keys_and_cuts_in_the_gap_are_refused() {
         [(FIRST_TIMESTAMP, Timestamp(10)), (Timestamp(25), Timestamp(30))]
     );
     let keys = async |cut, without_keys| {
-        let books = backup.replay::<Error>(Timestamp(cut), without_keys, async |_, _| Ok(())).await;
-        books.map(|books| books.keys.into_iter().collect::<Vec<_>>())
+        let verified = restored(&backup, cut, if without_keys { KeyChoice::None } else { KeyChoice::All }).await;
+        assert!(without_keys || backup.check_keys_at(Timestamp(cut)).await.is_ok() == verified.is_ok());
+        verified.map(|verified| verified.books.keys.into_iter().collect::<Vec<_>>())
     };
     assert_eq!(keys(10, false).await.unwrap(), [pair("deleted in the gap", "1")]);
     for cut in 11..25 {
@@ -457,11 +513,8 @@ async fn false_totals_and_late_postings_are_found_and_a_restore_gets_the_true_to
         ],
     );
     let continued = async |rows| write_backup(&[closed.clone(), changes(20, rows)]).await;
-    let restored = async |backup: &Backup, cut| {
-        let mut books = backup.replay::<Error>(Timestamp(cut), false, async |_, _| Ok(())).await.unwrap();
-        backup.recompute_closings(&mut books, Timestamp(cut)).await.unwrap();
-        books.closings().remove(0)
-    };
+    let restored =
+        async |backup: &Backup, cut| restored(backup, cut, KeyChoice::All).await.unwrap().books.closings().remove(0);
     let stored = |kept: &KeptClosing| put(11, (fence.key(), kept.to_value()));
 
     let mut forged = KeptClosing::new(fence, None);
