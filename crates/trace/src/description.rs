@@ -176,6 +176,8 @@ impl Description {
             PaxosMessage::FetchRows(m) => format!("of log {} from row {}", m.log, m.first),
             PaxosMessage::Claims(m) => format!("{} open, {} met", m.claims.open().count(), m.satisfied.len()),
             PaxosMessage::HistoryRows(m) => format!("of log {} from row {}, {} pages", m.log, m.first, m.pages.len()),
+            PaxosMessage::FetchFile(m) => format!("{:016x}, byte {}", m.file.unwrap_or_default(), m.offset),
+            PaxosMessage::FilePiece(m) => format!("{:016x}, byte {}", m.file.unwrap_or_default(), m.offset),
             PaxosMessage::FetchSnapshot(m) => format!("at {}, byte {}", m.slot, m.offset),
             PaxosMessage::SnapshotPiece(m) => format!("at {}, byte {}", m.slot, m.offset),
         };

@@ -216,10 +216,13 @@ bugs! {
     HoleIsGap = "hole-is-gap", Safety: "A page of the history that cannot be read counts as gaps.";
     GapsTooEarly = "gaps-too-early", Safety:
         "A repair takes the gaps of a replica that has applied more entries.";
+    CopyWithOwnSeed = "copy-with-own-seed", Safety: "A new replica searches copied indexes with its own hashes.";
+    CopyNotVerified = "copy-not-verified", Safety: "A new replica does not check the files that it copies.";
     RepairInPlace = "repair-in-place", Safety: "A repair changes the file that the last snapshot links.";
     ChunksMixed = "chunks-mixed", Safety: "A repair mixes the pages of two replicas in a garbage-collected chunk.";
     UnknownDatesEmpty = "unknown-dates-empty", Safety:
         "Rows whose attribute file cannot be opened match no period.";
+    SummaryOfLastRun = "summary-of-last-run", Safety: "A summary of dates covers only the last of its runs.";
     RebuildSkipsHoles = "rebuild-skips-holes", Safety: "A rebuilt run lacks the ids of unreadable rows.";
     HoleStopsSnapshots = "hole-stops-snapshots", Liveness:
         "No snapshot is taken while the history has a hole.";
@@ -461,8 +464,13 @@ bugs! {
     OutcomesUnchecked = "outcomes-unchecked", Safety: "A check of a backup compares sums, but not outcomes.";
     BalancesCopied = "balances-copied", Safety:
         "Restored running balances begin with a copy of the totals after their transaction, and are not recomputed.";
-    ServedBeforeAllCopies = "served-before-all-copies", Safety:
-        "A restored shard serves as soon as its own copy is complete.";
+    EmptyFounderAccepted = "empty-founder-accepted", Safety:
+        "`init` creates a restored cluster although a founder has no finished restore.";
+    UnequalFoundersAccepted = "unequal-founders-accepted", Safety:
+        "`init` creates a restored cluster although two founders have different states of a group.";
+    RestoredClockNotRaised = "restored-clock-not-raised", Safety:
+        "A restored group takes its dates and timestamps from the new nodes' clocks alone.";
+    RestoredFencesNotRaised = "restored-fences-not-raised", Safety: "A restored group has no fences for closed periods.";
     OldCursorAccepted = "old-cursor-accepted", Safety:
         "A restored cluster takes a cursor of the old one that is beyond its cut.";
     // Recovery from a lost majority.

@@ -1,9 +1,13 @@
 //! A group's initial state and limits.
 
-use crate::ids::{ClusterId, GroupId};
+use crate::ids::{ClusterId, GroupId, Slot};
 use crate::placement::map::ShardMap;
 use crate::time::{Span, Timestamp};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader};
+
+/// The slot of a restored snapshot, at which the first leader begins the log. It is not 0, so that an empty replica
+/// lacks something, and fetches the snapshot.
+pub const RESTORED_SLOT: Slot = Slot(1);
 
 /// The initial state of a group. Derived from the cluster's configuration, and the same on every replica.
 #[derive(Clone, Debug)]
@@ -23,8 +27,14 @@ pub struct Genesis {
 }
 
 impl Genesis {
-    /// The map of the group's first state. In a restored cluster its shards belong to [`GroupId::NONE`] until they
-    /// arrive from the backup, with their opening accounts.
+    /// The position before which the group's log must not begin: restored shards come from a snapshot.
+    pub(crate) fn first_slot(&self) -> Slot {
+        let is_restored = !self.ancestors.is_empty() && self.map.owners.contains(&self.group);
+        if is_restored { RESTORED_SLOT } else { Slot(0) }
+    }
+
+    /// The map of an empty replica. In a restored cluster the group's shards belong to [`GroupId::NONE`] in it, so that
+    /// they never serve without the restored snapshot.
     pub(crate) fn initial_map(&self) -> ShardMap {
         let mut map = self.map.clone();
         let awaited = map.owners.iter_mut().filter(|owner| **owner == self.group && !self.ancestors.is_empty());

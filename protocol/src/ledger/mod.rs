@@ -41,7 +41,6 @@ mod access;
 mod admission;
 mod apply;
 pub mod commit;
-mod copies;
 mod digest;
 mod genesis;
 pub(crate) mod history;
@@ -49,7 +48,7 @@ mod meter;
 mod moves;
 mod query;
 mod replies;
-mod restore;
+pub mod restore;
 pub(crate) mod salvage;
 mod section;
 mod sessions;
@@ -87,8 +86,7 @@ use shards::accounts::AccountLookup;
 use snapshot::Snapshot;
 
 pub use commit::bundles::Bundles;
-pub use copies::{RestoreBlocker, RestoreProgress, ShardMessage};
-pub use genesis::{Genesis, LedgerLimits};
+pub use genesis::{Genesis, LedgerLimits, RESTORED_SLOT};
 pub use history::holes::{HistoryFileSet, HistoryRepairs};
 pub use history::outcomes::PriorOutcome;
 pub use query::account_locations::LocationView;
@@ -105,7 +103,6 @@ pub(crate) use query::shared_scan::SharedScan;
 pub(crate) use query::sums::{TrialBalanceScan, since_bookmark};
 pub use query::timeline::{KeyQueue, Timeline};
 pub use query::totals::TotalsScan;
-pub use restore::{Restore, RestoreError, ShardTables};
 pub(crate) use shards::evaluate::{merge_replies, swap_replies};
 pub use state::{LedgerState, LedgerView};
 
@@ -220,6 +217,7 @@ impl Ledger {
         let mut entry = self.entry.take().expect("no entry was begun");
         let mut steps = 0;
         let reads_before = reads();
+        self.last_work = 0;
 
         // Take at least one step, so that every budget makes progress.
         while !self.state.history.awaits_pages() && (steps == 0 || self.last_work < budget) {

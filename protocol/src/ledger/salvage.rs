@@ -308,7 +308,7 @@ fn salvage_log<T: Clone + Decode + Encode + Indexed, E>(
         }
 
         // The row is unreadable. Bound its timestamp, and merge it with an adjacent lost range.
-        let (from, to) = known.map_or_else(|| log.index().timestamps_of(position), |at| (at, at));
+        let (from, to) = known.map_or_else(|| log.index().dates().timestamps_of(position), |at| (at, at));
         let follows = last_lost.replace(position).is_some_and(|last| last + 1 == position);
         match holes.last_mut() {
             Some(last) if follows => {

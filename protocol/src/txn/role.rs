@@ -13,14 +13,14 @@ use crate::ids::{AccountId, GroupId, NodeId, Origin};
 use crate::message::Message;
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{RefusalReason, Refused, Request};
-use crate::message::local::{Follow, LocalMessage, Serve};
+use crate::message::local::{Follow, LocalMessage, Serve, UnfinishedClosing};
 use crate::message::memory::Pressure;
 use crate::message::moves::PieceResponse;
 use crate::message::output::TxnOutput;
 use crate::message::placer::InternalAnswer;
 use crate::message::txn::VoteKind;
 use crate::message::txn::{Redirect, Relay, TxnMessage};
-use crate::model::{Action, ClosingRequest, Grant, Reason, Rejection};
+use crate::model::{Action, Grant, Reason, Rejection};
 use crate::placement::Participants;
 use crate::placement::account_locations::AccountLocator;
 use crate::placement::cluster::GroupFact;
@@ -172,7 +172,7 @@ pub trait ServingRole: Sized {
     /// Handles the bytes that copies of shards may take on the disks of this group.
     fn on_free_space(&mut self, _: u64) {}
     /// Handles the list of the group's unfinished closings.
-    fn on_closings(&mut self, _: Vec<ClosingRequest>, _: &mut Context<'_>) {}
+    fn on_closings(&mut self, _: Vec<UnfinishedClosing>, _: &mut Context<'_>) {}
     /// Handles a node's response to a call. The role must check that it has asked that node.
     fn on_answer(&mut self, _: Address, _: &InternalAnswer, _: &mut Context<'_>) {}
 

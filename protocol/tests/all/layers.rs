@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// first two rows.
 const TYPES: &[&[&str]] = &[
     &["wire", "table", "rng", "share", "planted"],
-    &["ids", "time", "quorum", "durable", "format"],
+    &["ids", "time", "quorum", "durable", "format", "progress"],
     &["model", "wal"],
     &["placement"],
     &["message"],
@@ -21,7 +21,7 @@ const TYPES: &[&[&str]] = &[
 /// The same for this crate. It has both its own modules and those that it re-exports.
 const ENGINE: &[&[&str]] = &[
     &["wire", "collections", "rng", "share", "planted", "golden"],
-    &["ids", "time", "quorum", "durable", "format"],
+    &["ids", "time", "quorum", "durable", "format", "progress"],
     &["model", "lsm", "wal"],
     &["placement", "message", "stream"],
     &["ledger", "balancer", "mirror", "bootstrap"],
@@ -42,8 +42,8 @@ const LEDGER: &[&[&str]] = &[
     &["moves"],
     &["state"],
     &["access"],
-    &["apply", "query", "restore", "snapshot"],
-    &["salvage", "copies"],
+    &["apply", "query", "snapshot"],
+    &["salvage", "restore"],
 ];
 
 /// Test code outside `tests.rs` files and `tests` folders, which is exempt.

@@ -4,6 +4,7 @@
 
 mod bad_peers;
 mod codec_properties;
+mod hashes;
 mod hazards;
 mod layers;
 mod messages;

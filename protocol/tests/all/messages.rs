@@ -19,8 +19,8 @@ use drachma_protocol::message::client::{
 };
 use drachma_protocol::message::command::{Capacity, ClientCommand, CommandKind};
 use drachma_protocol::message::cut::{
-    CheckRequest, CodeTotals, CompletenessRequest, CutAnswer, CutCall, CutRequest, FenceRefusal, GroupPosition,
-    KeysCheck, StateCheck, TrialBalance, TrialBalanceRequest,
+    CheckRequest, CodeTotals, CompletenessRequest, CutAnswer, CutCall, CutRequest, GroupPosition, KeysCheck,
+    StateCheck, TrialBalance, TrialBalanceRequest,
 };
 use drachma_protocol::message::damage::{DamageStatus, Hole};
 use drachma_protocol::message::erasure::{ErasureStatus, RetentionStatus};
@@ -35,7 +35,7 @@ use drachma_protocol::message::load::{
     PlacementStatus, ShardSize, ZoneRisk,
 };
 use drachma_protocol::message::members::{
-    ClaimsCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FinalizeUpgradeCall,
+    ClaimsCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, CopyProgress, FinalizeUpgradeCall,
     FinalizeUpgradeDone, FinalizeUpgradeResult, FollowerStatus, MembersCall, MembersDone, MembersResult,
 };
 use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus};
@@ -49,8 +49,8 @@ use drachma_protocol::message::operator::{
     LeaderTransferResult, LedgerTotals, LocateAccountsCall, LocateAccountsPage, LogPage, MoveAccountsCall, MoveCall,
     MoveDone, MovePhase, MoveStatus, MovedAccountsCall, MovedAccountsPage, MovesPage, NoArguments, NodeStatus,
     OperatorAnswer, OperatorCall, OutcomesCall, OutcomesPage, PageCall, Performance, PostedDigest, PostedPage,
-    ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult, ReplicaStatus, RestoreCall, RestoreDone, ShardStatus,
-    ShardsPage, StuckClosing, Totals,
+    ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult, ReplicaStatus, RunningClosing, ShardStatus, ShardsPage,
+    StuckClosing, Totals,
 };
 use drachma_protocol::message::placer::{
     CatalogCall, CatalogDone, EventCall, EventPage, EventSummary, EventsCall, EventsPage, PlacementCall, PlacementPage,
@@ -247,12 +247,12 @@ fn every_definition_matches_the_code() {
         LedgerTotals, OutcomesPage, Performance, KindPerformance, KeysCall, KeysPage,
         LeaderTransferCall, LeaderTransferDone, ReplaceDiskCall, ReplaceDiskDone, TokenBody,
         GroupSlot, FaultsCall, LinkFaults, Failpoint, FaultsDone, ClocksStatus, ClockStatus,
-        BootstrapInfo, ShardsPage, ShardStatus, MoveCall, MoveDone, MovesPage, MoveStatus, StuckClosing,
+        BootstrapInfo, ShardsPage, ShardStatus, MoveCall, MoveDone, MovesPage, MoveStatus, StuckClosing, RunningClosing,
         MoveAccountsCall, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus,
         MovedAccountsCall, MovedAccountsPage, LocateAccountsCall, LocateAccountsPage, AccountLocation, HistoryStatus,
         FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
         ErasureStatus, RetentionStatus, HoldsStatus, MemoryStatus, ProblemsPage, Problem,
-        DamageStatus, Hole, ClaimsCall, RestoreCall, RestoreDone, FinalizeUpgradeCall, FinalizeUpgradeDone,
+        CopyProgress, DamageStatus, Hole, ClaimsCall, FinalizeUpgradeCall, FinalizeUpgradeDone,
     );
     choices!(definitions, checked, owned, KINDS:
         Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply,
@@ -303,7 +303,7 @@ fn every_definition_matches_the_code() {
         definitions, checked: KeysRequest, ShardKeys, Change, ChangeFilter, Posting, OutcomeChange, AccountClosure
     );
     records!(definitions, checked: RecordsRequest, RecordFilter, RecordsPage, ListedRecord);
-    choices!(definitions, checked, named, ALL: PostingKind, FinalizeUpgradeResult, FenceRefusal);
+    choices!(definitions, checked, named, ALL: PostingKind, FinalizeUpgradeResult);
     for pair in ["AmountRange", "Moment", "Ancestor", "Creation", "KeyChange"] {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());

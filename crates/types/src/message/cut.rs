@@ -11,7 +11,7 @@ use crate::model::{Checksums, Key, ListCursor, PeriodFence, Total};
 use crate::placement::map::Ownership;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Span, Timestamp};
-use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, Reader, wire_enum, wire_struct, wire_tags};
+use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, Reader, wire_enum, wire_struct};
 
 /// A request to a group's leader, which responds once a quorum has confirmed its leadership.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -37,13 +37,11 @@ pub enum CutRequest {
     Reach(Moment),
     /// The group's part of a check, for a reader of everything. `Moved` as for `Sums`.
     Check(CheckRequest),
-    /// Whether the group still waits for a shard from a backup.
-    AwaitsRestore(Nothing),
     /// As `Now`, once the group has this fence, and will pass it on with all its shards. It waits for the date. Only
     /// a closer may ask.
     Fence(PeriodFence),
 }
-wire_enum!(CutRequest { 1 => Now, 2 => Sums, 3 => Complete, 4 => Reach, 5 => Check, 6 => AwaitsRestore, 7 => Fence });
+wire_enum!(CutRequest { 1 => Now, 2 => Sums, 3 => Complete, 4 => Reach, 5 => Check, 7 => Fence });
 
 /// Asks for the digests of the state at a cut.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -129,20 +127,8 @@ pub enum CutAnswer {
     Complete(bool),
     /// The digests of the group's state.
     Check(StateCheck),
-    /// True until the restore has committed the group's last shard.
-    AwaitsRestore(bool),
-    /// The group cannot take the fence.
-    Unfenced(FenceRefusal),
 }
-wire_enum!(CutAnswer { 1 => Now, 2 => Sums, 3 => Complete, 5 => Check, 6 => AwaitsRestore, 7 => Unfenced });
-
-/// Why a group cannot take a fence.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum FenceRefusal {
-    /// It has fences for [`LEDGERS_LIMIT`](crate::model::LEDGERS_LIMIT) other ledgers.
-    Full,
-}
-wire_tags!(FenceRefusal { 2 => Full });
+wire_enum!(CutAnswer { 1 => Now, 2 => Sums, 3 => Complete, 5 => Check });
 
 /// The current position of a group's history.
 #[derive(Clone, Debug, Eq, PartialEq)]

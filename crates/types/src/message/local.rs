@@ -9,7 +9,7 @@ use crate::ids::{AccountId, Ballot, MoveId, NodeId, Origin, ReplicaId, ShardId, 
 use crate::message::memory::Pressure;
 use crate::message::moves::{Departure, PieceRequest, PieceResponse};
 use crate::message::output::{ClientOutput, CoordinatedTxn, InDoubt, PreparedBundle, TxnOutput};
-use crate::model::{ClosingRequest, Grant, Members, Operation, Subject};
+use crate::model::{ClosingRequest, Grant, Key, Members, Operation, Subject, Value};
 use crate::placement::account_locations::MovedAccountList;
 use crate::placement::catalog::{Catalog, CatalogResult};
 use crate::placement::map::{Ownership, ShardMap};
@@ -71,7 +71,16 @@ pub enum LocalMessage {
     Catalog(CatalogApplied),
     /// Replica to mover: all unfinished closings that the group stores, after `Serve` if there are any, and after each
     /// change.
-    Closings(Vec<ClosingRequest>),
+    Closings(Vec<UnfinishedClosing>),
+}
+
+/// A closing that a group has to finish.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct UnfinishedClosing {
+    /// Its request.
+    pub request: ClosingRequest,
+    /// The key and value of an earlier closing of its ledger, if that is nearer to its date than the present is.
+    pub earlier: Option<(Key, Value)>,
 }
 
 macro_rules! kinds {

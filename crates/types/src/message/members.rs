@@ -5,9 +5,11 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::model::{Members, REPLICAS_LIMIT};
 use crate::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult};
+use crate::progress::ProgressEstimate;
+use crate::time::Span;
 use crate::wal::claim::Claims;
 use crate::wal::lineage::{Lineage, LogMark};
-use crate::wire::codec::wire_tags;
+use crate::wire::codec::{wire_struct, wire_tags};
 use crate::wire::tolerant::{strict, strict_field, tolerant};
 
 strict_field!(MembersResult, CloseResult, FinalizeUpgradeResult, Members, Claims, Lineage);
@@ -154,6 +156,40 @@ pub struct FollowerStatus {
     /// Whether it has said that it needs a peer to repair its disk.
     #[serde(default)]
     pub has_hole: bool,
+    /// Its progress, while it copies a peer's history files.
+    #[serde(default)]
+    pub copy: Option<CopyProgress>,
+}
+
+impl FollowerStatus {
+    /// The progress of a node among these followers, if it copies history files and the leader hears it.
+    pub fn copy_of(followers: &[FollowerStatus], node: NodeId) -> Option<CopyProgress> {
+        followers.iter().find(|follower| follower.node == node && follower.is_heard)?.copy
+    }
+}
+
+/// How far a new replica has copied a peer's history files. It prints as `copying files: 37 %, about 4 min left`.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct CopyProgress {
+    /// The copied part of the bytes.
+    pub percent: u8,
+    /// The estimated time left; 0 if it is unknown.
+    pub seconds_left: u32,
+}
+wire_struct!(CopyProgress { percent, seconds_left });
+
+impl From<ProgressEstimate> for CopyProgress {
+    fn from(estimate: ProgressEstimate) -> CopyProgress {
+        let seconds = estimate.left.map_or(0, |left| left.0.div_ceil(1_000_000));
+        CopyProgress { percent: estimate.percent, seconds_left: u32::try_from(seconds).unwrap_or(u32::MAX) }
+    }
+}
+
+impl std::fmt::Display for CopyProgress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let left = (self.seconds_left > 0).then(|| Span::from_millis(u64::from(self.seconds_left) * 1_000));
+        write!(f, "copying files: {}", ProgressEstimate { percent: self.percent, left })
+    }
 }
 
 /// A node's cluster map.

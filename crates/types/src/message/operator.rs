@@ -34,7 +34,7 @@ mod shards;
 pub use shards::{
     AccountLocation, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, LocateAccountsCall,
     LocateAccountsPage, MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovedAccountsCall,
-    MovedAccountsPage, MovesPage, RestoreCall, RestoreDone, ShardStatus, ShardsPage, StuckClosing,
+    MovedAccountsPage, MovesPage, RunningClosing, ShardStatus, ShardsPage, StuckClosing,
 };
 
 /// An operator's request. Goes to a group, except where noted.
@@ -116,8 +116,6 @@ pub enum OperatorCall {
     MovedAccounts(MovedAccountsCall),
     /// Where some accounts are in a group, and whether they can move.
     LocateAccounts(LocateAccountsCall),
-    /// Copy a shard from a backup. Only for the leader of the group that waits for it.
-    Restore(RestoreCall),
     /// Finalize a group's upgrade to the next format version. Only for the leader.
     FinalizeUpgrade(FinalizeUpgradeCall),
     /// The node's access list. To [`GroupId::NONE`].
@@ -134,7 +132,7 @@ wire_enum!(OperatorCall {
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => Claims, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
     40 => Load, 41 => Measure, 42 => Activity,
-    50 => MoveAccounts, 51 => AccountOrder, 52 => MovedAccounts, 53 => LocateAccounts, 60 => Restore,
+    50 => MoveAccounts, 51 => AccountOrder, 52 => MovedAccounts, 53 => LocateAccounts,
     61 => FinalizeUpgrade, 70 => Access, 71 => SetAccess, 72 => Deny,
 });
 
@@ -154,7 +152,6 @@ impl OperatorCall {
                 | OperatorCall::Claims(_)
                 | OperatorCall::Catalog(_)
                 | OperatorCall::MoveAccounts(_)
-                | OperatorCall::Restore(_)
                 | OperatorCall::FinalizeUpgrade(_)
                 | OperatorCall::SetAccess(_)
                 | OperatorCall::Deny(_)
@@ -250,8 +247,6 @@ pub enum OperatorAnswer {
     MovedAccounts(MovedAccountsPage),
     /// To [`OperatorCall::LocateAccounts`].
     LocateAccounts(LocateAccountsPage),
-    /// To [`OperatorCall::Restore`].
-    Restore(RestoreDone),
     /// To [`OperatorCall::FinalizeUpgrade`].
     FinalizeUpgrade(FinalizeUpgradeDone),
     /// To [`OperatorCall::Access`] and [`OperatorCall::Deny`].
@@ -266,7 +261,7 @@ wire_enum!(OperatorAnswer {
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => Claims, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
     40 => Load, 41 => Measure, 42 => Activity,
-    50 => MoveAccounts, 51 => AccountOrder, 52 => MovedAccounts, 53 => LocateAccounts, 60 => Restore,
+    50 => MoveAccounts, 51 => AccountOrder, 52 => MovedAccounts, 53 => LocateAccounts,
     61 => FinalizeUpgrade, 70 => Access, 71 => AccessRefused,
 });
 
@@ -276,7 +271,7 @@ tolerant! {
     ReplicaStatus, NodeStatus, AccountsPage, PostedPage, PostedDigest, LogPage, InDoubtPage, Totals, OutcomesPage,
     Performance, LeaderTransferDone, KeysPage, ReplaceDiskDone, BootstrapInfo, ShardsPage, MoveCall, MoveDone,
     MovesPage, MoveAccountsCall, AccountOrderCall, AccountOrderPage, MovedAccountsCall, MovedAccountsPage,
-    LocateAccountsCall, LocateAccountsPage, RestoreCall, RestoreDone,
+    LocateAccountsCall, LocateAccountsPage,
 }
 
 /// The argument of calls that have none yet.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::durable::Durable;
 use crate::ids::{Ballot, Incarnation, ReplicaId, Slot};
+use crate::message::members::CopyProgress;
 use crate::message::memory::Pressure;
 use crate::time::{Date, Time};
 use crate::wal::claim::Claims;
@@ -63,12 +64,17 @@ pub enum PaxosMessage {
     HistoryRows(HistoryRows),
     /// Between replicas and leader roles: entries that the group is said to have chosen.
     Claims(ClaimsUpdate),
+    /// Replica to replica: requests a piece of a history file, or of their list.
+    FetchFile(FetchFile),
+    /// The response to [`FetchFile`].
+    FilePiece(FilePiece),
 }
 wire_enum!(PaxosMessage {
     1 => PreVoteRequest, 2 => PreVoteReply, 3 => Prepare, 4 => Promise, 5 => Synchronise, 6 => Accept, 7 => Accepted,
     8 => Commit, 9 => Heartbeat, 10 => HeartbeatAck, 11 => Refused, 12 => Missing, 13 => FetchChosen,
     14 => ChosenEntries, 15 => StartElection, 16 => FetchSnapshot, 17 => SnapshotPiece, 18 => ReadIndex,
-    19 => ReadIndexReply, 20 => LogStart, 21 => FetchRows, 22 => HistoryRows, 23 => Claims,
+    19 => ReadIndexReply, 20 => LogStart, 21 => FetchRows, 22 => HistoryRows, 23 => Claims, 24 => FetchFile,
+    25 => FilePiece,
 });
 
 impl PaxosMessage {
@@ -104,6 +110,8 @@ impl PaxosMessage {
             | PaxosMessage::FetchRows(_)
             | PaxosMessage::HistoryRows(_)
             | PaxosMessage::Claims(_)
+            | PaxosMessage::FetchFile(_)
+            | PaxosMessage::FilePiece(_)
             | PaxosMessage::FetchSnapshot(_)
             | PaxosMessage::SnapshotPiece(_)
             | PaxosMessage::ReadIndex(_)
@@ -364,10 +372,12 @@ pub struct HeartbeatAck {
     pub has_hole: bool,
     /// How short its node is of disk space.
     pub disk: Pressure,
+    /// Its progress, while it copies a peer's history files.
+    pub copy: Option<CopyProgress>,
 }
 wire_struct!(HeartbeatAck {
     ballot, round, chosen, members, process_nonce, clock, digest, free_space, supported_format, snapshot_format;
-    is_memory_full, has_hole, disk
+    is_memory_full, has_hole, disk, copy
 });
 
 /// A digest of a replica's whole state. Equal on all replicas at the same slot.
@@ -469,8 +479,36 @@ pub struct SnapshotPiece {
     /// Distinguishes snapshots of the same slot. Their pieces must not be mixed, because garbage collection may have
     /// removed different rows.
     pub version: u64,
+    /// In an announcement: whether the snapshot links history files, which a replica can copy.
+    pub has_files: bool,
 }
-wire_struct!(SnapshotPiece { slot, offset, piece, size, version });
+wire_struct!(SnapshotPiece { slot, offset, piece, size, version; has_files });
+
+/// Requests a piece of a history file that the receiver's snapshot links.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct FetchFile {
+    /// The file's number; `None` for the list of the files.
+    pub file: Option<u64>,
+    /// The offset of the piece.
+    pub offset: u64,
+    /// Its length in bytes.
+    pub length: u64,
+    /// Whether the file has arrived damaged. The receiver then verifies it instead of sending a piece.
+    pub is_suspect: bool,
+}
+wire_struct!(FetchFile { file, offset, length, is_suspect });
+
+/// A piece of a history file, or of their list.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct FilePiece {
+    /// The request's file.
+    pub file: Option<u64>,
+    /// The request's offset.
+    pub offset: u64,
+    /// Fewer than requested at the end of the list, and none if the sender no longer has the file.
+    pub bytes: Bytes,
+}
+wire_struct!(FilePiece { file, offset, bytes });
 
 /// Requests a chunk of the history. Each position of a log has the same row on every replica, or a gap that garbage
 /// collection has left.

@@ -95,7 +95,7 @@ pub struct PostingsPass {
     pub until: Option<Date>,
     /// Whether the postings after the period are read, too.
     pub with_later: bool,
-    /// Only the transfers with this code.
+    /// Only the transfers with this code and an effective date.
     pub code: Option<u16>,
 }
 wire_struct!(PostingsPass { grouping, dated, since, until, with_later; code });

@@ -7,7 +7,7 @@
 //! Optional fields at the end of a struct are omitted while they have their defaults. Only
 //! [`Tolerant`](super::tolerant::Tolerant) messages may have more fields than this version knows.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -646,6 +646,25 @@ impl<T: Decode> Decode for Vec<T> {
             items.push(T::decode(reader)?);
         }
         if len > most { Err(DecodeError::TooMany(most)) } else { Ok(items) }
+    }
+}
+
+impl<K: Encode, V: Encode> Encode for BTreeMap<K, V> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode_array_len(out, self.len());
+        for entry in self {
+            entry.encode(out);
+        }
+    }
+}
+
+impl<K: Decode + Ord, V: Decode> Decode for BTreeMap<K, V> {
+    fn decode(reader: &mut Reader<'_>) -> Result<BTreeMap<K, V>, DecodeError> {
+        let entries = Vec::<(K, V)>::decode(reader)?;
+        if !entries.is_sorted_by(|one, next| one.0 < next.0) {
+            return Err(DecodeError::Expected("keys in ascending order"));
+        }
+        Ok(entries.into_iter().collect())
     }
 }
 

@@ -12,12 +12,12 @@
 use std::collections::BTreeMap;
 
 use super::departure::mover_output;
-use crate::ids::{GroupId, MoveId, ShardGeneration, ShardId};
+use crate::ids::{MoveId, ShardGeneration, ShardId};
 use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::posted::{PostedRow, with_sides};
 use crate::ledger::history::row_owners::OwnershipPeriod;
 use crate::ledger::history::transitions::TransitionRow;
-use crate::ledger::history::{balances, outcomes, posted, records, transitions};
+use crate::ledger::history::{balances, outcomes, posted, transitions};
 use crate::ledger::moves::{Arrival, Moves, ShardRow, arrival_key, may_arrive};
 use crate::ledger::section::InvalidRow;
 use crate::ledger::shards::copy::ShardCopy;
@@ -115,13 +115,6 @@ fn has_capacity(state: &LedgerState, size: Capacity) -> bool {
         && (size.holds == 0
             || state.capacity.holds == 0
             || all().map(|size| size.holds).fold(0, u64::saturating_add) <= state.capacity.holds)
-}
-
-/// The capacity that a copy needs. A restore ignores the limit on holds, because their money is reserved whatever the
-/// limit is.
-fn required_capacity(id: MoveId, copy: &ShardCopy) -> Capacity {
-    let size = copy.size();
-    Capacity { holds: if id.source == GroupId::NONE { 0 } else { size.holds }, ..size }
 }
 
 /// The first host shard that cannot take its accounts from `copy`. The copy must not be in `arrivals`, or it would
@@ -225,10 +218,7 @@ impl PieceImport {
                 planted!(Bug::AccountOutcomesStay => if id.is_account_move() { return Ok(()) }, else {});
                 row.by = user(row.by);
                 row.period = period;
-                outcomes::import(&mut state.history, txn, row);
-                if let Some(record) = record {
-                    records::import(&mut state.history, txn, record);
-                }
+                outcomes::import(&mut state.history, txn, row, record.as_ref());
             }
             ShardRow::Transition(row) => {
                 let Some(transition) = row.transition.restricted_to(is_in) else { return foreign };
@@ -280,14 +270,7 @@ impl PieceImport {
             Some(seal) if differs(seal) => CopyState::Differs,
             Some(_) if progress.refusal.is_some() || !is_possible(copy) => CopyState::Partial,
             // The shard and this group may both have grown since the offer.
-            Some(_)
-                if !has_capacity(state, required_capacity(id, copy))
-                    || !state.shards.has_capacity_for(copy.ledgers()) =>
-            {
-                CopyState::NoRoom
-            }
-            // A restore must not fail for a limit that each of the old groups has kept.
-            Some(seal) if id.source != GroupId::NONE && !state.admission.fences.has_capacity_for(&seal.fences) => {
+            Some(_) if !has_capacity(state, copy.size()) || !state.shards.has_capacity_for(copy.ledgers()) => {
                 CopyState::NoRoom
             }
             Some(seal) if seal.date > state.clock.date + MAX_DATE_SKEW => CopyState::DatesDiffer,

@@ -480,9 +480,15 @@ pub(crate) fn opening(shards: &Shards) -> u64 {
     shards.accounts.opening
 }
 
-/// Takes the number of opening accounts from the genesis, because snapshots do not store it.
+/// The credits of an account before its first posting.
+pub(crate) fn initial_credits(shards: &Shards, account: AccountId) -> u128 {
+    if (1..=u128::from(opening(shards))).contains(&account.0) { shards.accounts.initial_balance } else { 0 }
+}
+
+/// Takes the number and the balance of the opening accounts from the genesis, because snapshots do not store them.
 pub(crate) fn set_opening(shards: &mut Shards, genesis: &Genesis) {
     shards.accounts.opening = genesis.accounts;
+    shards.accounts.initial_balance = genesis.initial_balance;
 }
 
 /// Creates the opening accounts.

@@ -186,6 +186,13 @@ fn shard_keys<'a>(shards: &'a Shards, key: &Key) -> Option<&'a SortedKeys> {
     shards.own.get(shards.map.shard_of_key(key)).map(|shard| &shard.keys)
 }
 
+/// The last of the rows of a range below a part, up to its limit.
+pub(crate) fn last(shards: &Shards, scan: &Scan) -> Option<(Key, Value)> {
+    let rows = shard_keys(shards, &scan.from)?.from(Some(&scan.from));
+    let (key, value) = rows.take_while(|(key, _)| scan.covers(key)).take(scan.limit as usize).last()?;
+    Some((key.clone(), value.clone()))
+}
+
 /// The rows of a range, up to its limit, up to [`SCAN_LIMIT`] rows, and up to half of [`REPLIES_LIMIT`] bytes.
 pub(crate) fn scan(shards: &Shards, scan: &Scan) -> ScanRows {
     let mut found = ScanRows::default();

@@ -172,6 +172,8 @@ struct AccountCounts {
     by_ledger: UsageByUser<u32>,
     /// The accounts with ids from 1 to this number were created at bootstrap, across all groups.
     opening: u64,
+    /// The credits with which each of them begins.
+    initial_balance: u128,
     /// The sides of open pending transfers at all accounts.
     hold_sides: u64,
 }

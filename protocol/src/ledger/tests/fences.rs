@@ -6,7 +6,6 @@ use super::moving::{MoveDriver, move_shard, reloaded};
 use super::phases::{capture_hold, release_hold};
 use super::*;
 use crate::ids::ShardId;
-use crate::message::cut::FenceRefusal;
 use crate::message::moves::{CopyState, MoveCommand};
 use crate::message::txn::BundleRefusal;
 use crate::model::{CaptureHold, LEDGERS_LIMIT, Operation, PeriodFence, PlaceHold};
@@ -31,7 +30,7 @@ impl LedgerFixture {
     /// Sets a fence, which the closing of that period needs.
     pub(super) fn fence(&mut self, fence: PeriodFence) {
         self.run_one(Command::Fence(fence));
-        assert_eq!(self.ledger.timeline().is_fenced(fence), Ok(true));
+        assert!(self.ledger.timeline().is_fenced(fence));
     }
 }
 
@@ -50,21 +49,21 @@ fn a_fence_rejects_only_earlier_effective_dates_of_its_ledger_also_after_a_snaps
 }
 
 #[test]
-fn a_fence_only_rises_and_needs_its_date_and_room() {
+fn a_fence_only_rises_and_needs_its_date_but_is_never_refused_for_room() {
     let mut fixture = november(G1);
     fixture.run([50, 40, 101].map(|date| Command::Fence(PeriodFence { ledger: 1, before: Date(date) })));
     assert_eq!(fixture.ledger.timeline().fence(1), Date(50));
 
     let last = PeriodFence { ledger: LEDGERS_LIMIT as u32 + 1, ..OCTOBER };
     fixture.run((2..=last.ledger).map(|ledger| Command::Fence(PeriodFence { ledger, ..OCTOBER })).collect::<Vec<_>>());
-    assert_eq!(fixture.ledger.timeline().is_fenced(last), Err(FenceRefusal::Full));
+    assert!(fixture.ledger.timeline().is_fenced(last));
     fixture.fence(PeriodFence { ledger: 1, before: Date(100) });
 
     let mut source = november(G2);
-    source.fence(last);
+    source.fence(PeriodFence { ledger: last.ledger + 1, ..last });
     let mut moving = MoveDriver::start(ShardId(1), &mut source, &mut fixture);
     moving.freeze(&mut source, 1);
-    assert_eq!(moving.round(&mut source, &mut fixture), CopyState::NoRoom);
+    assert_eq!(moving.round(&mut source, &mut fixture), CopyState::Complete);
 }
 
 #[test]
@@ -99,19 +98,19 @@ fn a_group_does_not_confirm_a_fence_while_a_shard_may_leave_without_it() {
     moving.freeze(&mut g1, 1);
     assert_eq!(moving.round(&mut g1, &mut g2), CopyState::Complete);
     g1.run_one(Command::Fence(OCTOBER));
-    assert_eq!((g1.ledger.timeline().is_fenced(OCTOBER), g2.ledger.timeline().fence(1)), (Ok(false), Date(0)));
+    assert_eq!((g1.ledger.timeline().is_fenced(OCTOBER), g2.ledger.timeline().fence(1)), (false, Date(0)));
 
     let mut after_move = g1.clone();
     moving.commit(&mut after_move, 1).expect("the shard is frozen");
     let timeline = after_move.ledger.timeline();
-    assert_eq!(timeline.is_fenced(OCTOBER), Ok(true));
+    assert!(timeline.is_fenced(OCTOBER));
     assert!(
         timeline.now().shards.iter().all(|owned| owned.shard != ShardId(0)),
         "the answer does not cover that shard"
     );
 
     g1.step(MoveCommand::Reopen(moving.attempt(1)));
-    assert_eq!(g1.ledger.timeline().is_fenced(OCTOBER), Ok(true));
+    assert!(g1.ledger.timeline().is_fenced(OCTOBER));
     moving.finish(&mut g1, &mut g2);
     assert_eq!(g2.ledger.timeline().fence(1), OCTOBER.before);
 }

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::model::{
-    AccountSelector, AccountType, Chart, ChartLine, ClosingRequest, LedgerDefinition, PeriodFence, Transaction,
-    UserRole,
+    AccountSelector, AccountType, Chart, ChartLine, ClosingRequest, LEDGERS_LIMIT, LedgerDefinition, PeriodFence,
+    Transaction, UserRole,
 };
 use crate::stream::closing::KeptClosing;
 
@@ -88,4 +88,34 @@ fn an_accepted_closing_finishes_after_a_new_chart_and_in_a_full_group() {
     fixture.fence(before(50).fence);
     assert_eq!(fixture.record_closing(&record(5, &before(50))), COMMITTED);
     assert_eq!(fixture.request_closing(6, &with_chart), rejected(Reason::KeyBytesLimit));
+}
+
+#[test]
+fn the_limit_on_ledgers_refuses_a_new_closing_but_never_stops_an_accepted_one() {
+    let fill = |fixture: &mut LedgerFixture| {
+        let fence = |ledger| Command::Fence(PeriodFence { ledger, before: Date(1) });
+        fixture.run((1_000..).take(LEDGERS_LIMIT).map(fence).collect::<Vec<_>>());
+    };
+    let mut late = with_ledger();
+    fill(&mut late);
+    assert_eq!(late.request_closing(2, &before(50)), rejected(Reason::AccountsLimit));
+
+    let mut overtaken = with_ledger();
+    assert_eq!(overtaken.request_closing(2, &before(50)), COMMITTED);
+    fill(&mut overtaken);
+    overtaken.fence(before(50).fence);
+    assert_eq!(overtaken.record_closing(&record(3, &before(50))), COMMITTED);
+    assert_eq!(overtaken.request_closing(4, &before(60)), COMMITTED);
+}
+
+#[test]
+fn a_closing_continues_the_last_one_unless_the_present_is_nearer() {
+    let mut fixture = with_ledger();
+    for date in [10, 20] {
+        assert_eq!(fixture.request_closing(date.into(), &before(date)), COMMITTED);
+        fixture.fence(before(date).fence);
+        assert_eq!(fixture.record_closing(&record(u128::from(date) + 1, &before(date))), COMMITTED);
+    }
+    let earlier = |date| fixture.ledger.timeline().with_earlier_closing(before(date)).earlier.map(|(key, _)| key);
+    assert_eq!([30, 90].map(earlier), [Some(before(20).fence.key()), None]);
 }

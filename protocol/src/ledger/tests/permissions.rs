@@ -1,6 +1,6 @@
 //! Tests that no single permission can be stretched into another, whatever its user sends.
 
-use super::keys::{CrossGroupTxn, pay};
+use super::keys::{CrossGroupTxn, pay, transaction_of};
 use super::names::{name, name_in, named, record, run, send, user};
 use super::*;
 use crate::message::changes::{ChangesAnswer, ChangesCall, RowsRequest};
@@ -158,6 +158,31 @@ fn opening_accounts_gives_no_credit_and_changes_no_existing_account() {
         assert_eq!(send(&mut fixture, &signup, &transaction).result, DENIED, "{operations:?}");
         assert!(transaction.explain_denial(&signup).starts_with(&format!("u lacks the permission `{missing}`")));
     }
+}
+
+#[test]
+fn first_metadata_never_waits_while_another_transaction_could_create_its_account() {
+    let new = account(102, Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
+    let described = Operation::Update(Update { metadata: true, ..Update::of(new.id, 1) });
+    let paying = |credit| transaction_of(7, &[pay(1, credit, 1), Operation::Create(new), described.clone()]);
+    let mut fixture = LedgerFixture::new(G1);
+    assert_eq!(fixture.begin(move_money(1, 1, 11, 10), 1, 5), [VoteKind::Yes]);
+
+    let signup = with(&[Open, Pay]);
+    assert_eq!(send(&mut fixture, &signup, &paying(2)).result, TransferResult::Retry);
+    let vote = |by| votes(&fixture.clone().run_one(sent_by(by, CrossGroupTxn::new(paying(11), 2).begin())));
+    let manager = with(&[Open, Pay, Control]);
+    assert_eq!(vote(&signup), [VoteKind::Expired]);
+    assert_eq!(vote(&manager), []);
+}
+
+#[test]
+fn a_slot_that_cannot_be_verified_leaves_the_refund_to_a_poster() {
+    let mut fixture = paid();
+    fixture.committed(&transaction_of(back(0, 1).id.0, &[pay(BANK, 1, 1), pay(BANK, 1, 4)]));
+    let second = refund(1, &name(0), claim(1, &[]), back(1, 5));
+    assert_eq!(send(&mut fixture, &with(&[Refund]), &second).result, DENIED);
+    assert_eq!(send(&mut fixture, &with(&[Refund, Pay, Issue]), &second).result, COMMITTED);
 }
 
 #[test]

@@ -60,7 +60,7 @@ fn every_record_of_an_id_is_found_wherever_it_is_stored() {
             fixture.ledger.collect_finished();
         }
     }
-    assert!(fixture.ledger.history.posted().snapshot().files.len() > 8, "most rows are flushed");
+    assert!(fixture.ledger.history.posted().snapshot().files.iter().count() > 8, "most rows are flushed");
     for n in 1..=IDS {
         let plain = if n.is_multiple_of(3) { None } else { Some(1) };
         let expected = [(1, plain), (2, plain), (3, Some(2)), (3, Some(1)), (3, Some(1))];

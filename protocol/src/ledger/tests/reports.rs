@@ -209,7 +209,7 @@ impl Bank {
                 if let Some(key) = request.grouping.line_of(Some(name.as_str()), *code) {
                     let line = lines.entry(key.owned()).or_default();
                     *(if is_before { &mut line.before } else { &mut line.during }) += sums;
-                    if !is_before && request.closing_code == Some(transfer.code) {
+                    if !is_before && request.closing_code == Some(transfer.code) && transfer.effective_at > Date(0) {
                         line.closing_entries += sums;
                     }
                 }
@@ -273,7 +273,12 @@ fn closing_entries_are_summed_at_the_same_cut() {
         SumsRequest { dated: DateBasis::Effective, balances: false, ..month.clone() },
         month,
     ] {
-        let summed = Bank::new(16).check(&request, |bank, round| bank.pay(round % 2, Date(400)));
+        let mut bank = Bank::new(16);
+        // One of these has the code. Most earlier transfers with it have no effective date, and do not count.
+        for _ in 0..11 {
+            bank.pay(0, Date(400));
+        }
+        let summed = bank.check(&request, |bank, round| bank.pay(round % 2, Date(400)));
         assert!(summed.lines.values().any(|sums| !sums.closing_entries.is_zero()), "{request:?}");
     }
 }

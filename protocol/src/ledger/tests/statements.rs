@@ -5,12 +5,14 @@ use super::lists::ALL;
 use super::*;
 use crate::ids::ShardId;
 use crate::lsm::attribute_index::SEARCH_BUDGET;
+use crate::lsm::effort;
+use crate::message::changes::{ChangesAnswer, ChangesCall, RowsRequest};
 use crate::model::{
-    BalancesAt, CaptureHold, Flags, List, ListFilter, ListOf, ListedRows, Operation, PlaceHold, ReleaseHold,
-    StatementEntry,
+    BalancesAt, CaptureHold, ChangeFilter, Flags, List, ListFilter, ListOf, ListedRows, Operation, PlaceHold,
+    ReleaseHold, StatementEntry,
 };
 use crate::rng::Rng;
-use crate::time::DateBasis;
+use crate::time::{DateBasis, Timestamp};
 
 /// The account that stores its balance after each change.
 const WITH_HISTORY: AccountId = AccountId(101);
@@ -262,4 +264,72 @@ fn an_entry_leads_to_its_transfer_and_money_arrives_before_it_leaves() {
         [Some(0), None].map(|date| balance_at(&fixture, (other, DateBasis::Posted), date, SEARCH_BUDGET)),
         [10, 15]
     );
+}
+
+/// A fixture with runs of four rows, and with the accounts for [`age`].
+fn small_fixture() -> LedgerFixture {
+    let mut fixture = LedgerFixture::bootstrap(FORMAT, Ledger::with_parts(3, &genesis(G1, LedgerLimits::default()), 1));
+    let new = |(id, flags)| NewAccount { flags, ..NewAccount::new(AccountId(id), 1) };
+    fixture.create(&[(101, Flags::HISTORY), (102, Flags::NONE), (103, Flags::HISTORY), (104, Flags::NONE)].map(new));
+    fixture
+}
+
+/// Posts and flushes hundreds of transfers between two other accounts.
+fn age(fixture: &mut LedgerFixture, hundreds: usize) {
+    for _ in 0..hundreds {
+        fixture.time += 100;
+        let first = u128::from(fixture.time);
+        fixture.run_one(transfers(&(first..first + 100).map(|id| move_money(id, 103, 104, 1)).collect::<Vec<_>>()));
+        fixture.run_tasks();
+    }
+}
+
+#[test]
+fn a_search_that_goes_back_subtracts_the_earlier_rows_with_later_dates() {
+    let mut fixture = small_fixture();
+    // These rows keep the search forward busy.
+    age(&mut fixture, 20);
+    for (amount, date) in [(1, 3), (2, 8), (4, 4)] {
+        let transfer = Transfer { effective_at: Date(date), ..move_money(amount, 102, 101, amount) };
+        assert_eq!(fixture.transfer(transfer), Some(COMMITTED));
+    }
+    let of = (WITH_HISTORY, DateBasis::Effective);
+    assert_eq!([2, 4, 5, 9].map(|date| balance_at(&fixture, of, Some(date), 64)), [0, 1, 5, 7]);
+    for (since, until, expected) in [(None, Some(Date(5)), vec![5, 1]), (Some(Date(4)), None, vec![3, 7])] {
+        let list = List { of: ListOf::Entries(of), since, until, newest: since.is_none(), ..ALL };
+        assert!(entries(&fixture, list, 64).iter().map(|entry| entry.credits_posted).eq(expected));
+    }
+}
+
+#[test]
+fn an_old_statement_and_an_old_window_of_the_stream_cost_the_same_at_any_age() {
+    let mut fixture = small_fixture();
+    for (date, debit, credit) in [(10, 102, 101), (20, 101, 1), (30, 102, 101)] {
+        fixture.time = date;
+        assert_eq!(fixture.transfer(move_money(date.into(), debit, credit, date.into())), Some(COMMITTED));
+    }
+    let until = fixture.ledger.timeline().watermark().timestamp;
+    // An account with stored balances that is no longer used, one without, and one with an initial balance.
+    let [young, old] = [30, 120].map(|hundreds| {
+        age(&mut fixture, hundreds);
+        [(101, 20), (102, -40), (1, 30)].map(|(account, closing)| {
+            let of = (AccountId(account), DateBasis::Posted);
+            let list = List { of: ListOf::Entries(of), since: Some(Date(15)), until: Some(Date(50)), ..ALL };
+            let read = || (entries(&fixture, list, SEARCH_BUDGET), balance_at(&fixture, of, Some(50), SEARCH_BUDGET));
+            let ((rows, balance), spent) = effort::measure(read);
+            let last = rows.last().map(|entry| entry.credits_posted as i128 - entry.debits_posted as i128);
+            assert_eq!((last, balance), (Some(closing), closing));
+            spent
+        })
+    });
+    // At another age, other pages are cached.
+    let slack = 40 * effort::ROW;
+    assert!(young.iter().zip(old).all(|(young, old)| old <= young + young / 2 + slack), "{young:?}, then {old:?}");
+
+    let epoch = fixture.ledger.view().map().epoch;
+    let filter = ChangeFilter::NONE;
+    let request = RowsRequest { epoch, since: Timestamp(0), until, filter, position: None, needs_all_rights: false };
+    let origin = genesis(G1, LedgerLimits::default());
+    let answer = fixture.ledger.changes(&ChangesCall::Rows(request), &Grant::UNRESTRICTED, &origin, 20);
+    assert!(matches!(answer, Ok(ChangesAnswer::Rows(page)) if page.is_last), "one small page passes all later runs");
 }

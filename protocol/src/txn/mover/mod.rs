@@ -69,7 +69,6 @@
 
 mod closer;
 mod imports;
-mod restore;
 mod source;
 mod stream;
 #[cfg(test)]
@@ -83,7 +82,7 @@ use crate::ids::{Ballot, GroupId, MoveId, NodeId, Origin, ShardId};
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, RefusalReason, Request, Response};
 use crate::message::command::Command;
-use crate::message::local::{Follow, Serve};
+use crate::message::local::{Follow, Serve, UnfinishedClosing};
 use crate::message::members::CloseDone;
 use crate::message::moves::{
     ACCOUNTS_PER_MOVE_LIMIT, AccountOrder, CopyProgress, CopyState, HistoryCursor, MoveAction, MoveCommand,
@@ -93,13 +92,12 @@ use crate::message::operator::{MoveDone, MoveStatus, MovesPage, OperatorAnswer, 
 use crate::message::output::TxnOutput;
 use crate::message::placer::InternalAnswer;
 use crate::message::{LocalMessage, TxnMessage};
-use crate::model::{ClosingRequest, Grant};
+use crate::model::Grant;
 use crate::planted::{Bug, planted};
 use crate::role::{Event, RoleSummary};
 use crate::time::Time;
 use closer::Closer;
 use imports::Imports;
-use restore::RestoreState;
 use source::OutgoingMove;
 use stream::{GroupPace, gentle_window};
 
@@ -128,7 +126,6 @@ pub struct ServingMover {
     open: Vec<ShardId>,
     proposals: Vec<MoveCommand>,
     imports: Imports,
-    restoring: RestoreState,
     closer: Closer,
     /// The bytes that copies may still take on the fullest disk of this group.
     free_space: u64,
@@ -205,6 +202,7 @@ impl ServingMover {
             accounts,
             owners: cx.shared.map.moved(),
             stuck_closings: self.closer.stuck(cx.now),
+            running_closings: self.closer.running(),
         }
     }
 
@@ -288,7 +286,6 @@ impl ServingMover {
     fn report_open_shards(&mut self, cx: &mut Context<'_>) {
         // Only *plain* shards qualify: those to and from which no account has moved.
         let mut open = cx.shared.map.plain_shards_of(cx.shared.me.group);
-        open.retain(|shard| !self.restoring.awaited.contains(shard));
         for (id, _) in self.sources.iter().filter(|(_, source)| source.is_handing_over()) {
             open.retain(|shard| *shard != id.shard && !id.is_account_move()); // Accounts may be in any shard.
         }
@@ -317,7 +314,6 @@ impl ServingRole for ServingMover {
             open: serve.map.plain_shards_of(cx.shared.me.group),
             proposals: Vec::new(),
             imports: Imports::default(),
-            restoring: RestoreState::new(&serve.map),
             closer: Closer::default(),
             free_space: u64::MAX,
             pace: GroupPace::default(),
@@ -327,11 +323,8 @@ impl ServingRole for ServingMover {
 
     // Refuses all waiting orders. They may still take effect, and can be repeated.
     fn end(&mut self, follow: &Follow, cx: &mut Context<'_>) {
-        let restores = self.restoring.calls.drain(..).map(|(origin, ..)| origin);
-        let refusals = std::mem::take(&mut self.orders)
-            .into_values()
-            .chain(restores)
-            .map(|origin| (origin, Response::Refused(refused(follow))));
+        let refusals =
+            std::mem::take(&mut self.orders).into_values().map(|origin| (origin, Response::Refused(refused(follow))));
         cx.shared.answers.send(refusals, cx.effects);
     }
 
@@ -371,11 +364,6 @@ impl ServingRole for ServingMover {
                     self.ended.insert(id.shard, source.last_status(cx));
                 }
             }
-            // A stream without a source group restores a backup.
-            MoveOutput::Progress(progress) if progress.stream.id.source == GroupId::NONE => {
-                self.restoring.on_progress(progress, cx)
-            }
-            MoveOutput::Ended(id) if id.source == GroupId::NONE => self.restoring.on_ended(id, cx),
             MoveOutput::Progress(progress) if progress.stream.id.source != here => {
                 self.imports.on_progress(progress.stream, progress.pieces);
                 respond_to_source(progress.stream.id.source, MoveMessage::Progress(progress), cx);
@@ -398,7 +386,7 @@ impl ServingRole for ServingMover {
         self.free_space = free_space;
     }
 
-    fn on_closings(&mut self, requests: Vec<ClosingRequest>, cx: &mut Context<'_>) {
+    fn on_closings(&mut self, requests: Vec<UnfinishedClosing>, cx: &mut Context<'_>) {
         self.closer.on_requests(requests, cx.now, &mut cx.shared.rng);
     }
 
@@ -422,7 +410,7 @@ impl ServingRole for ServingMover {
         phase: &mut RolePhase<ServingMover>,
         origin: Origin,
         request: Request,
-        by: Grant,
+        _by: Grant,
         cx: &mut Context<'_>,
     ) {
         let response = match (phase, request.call) {
@@ -433,9 +421,6 @@ impl ServingRole for ServingMover {
             }
             (RolePhase::Serving(serving), Call::Operator(OperatorCall::MoveAccounts(call))) => {
                 return serving.on_account_order(origin, call.order, cx);
-            }
-            (RolePhase::Serving(serving), Call::Operator(OperatorCall::Restore(call))) => {
-                return serving.on_restore(origin, &call, &by, cx);
             }
             (RolePhase::Serving(serving), Call::Operator(OperatorCall::Close(_))) => {
                 return serving.propose_order(origin, MoveCommand::Close, cx);

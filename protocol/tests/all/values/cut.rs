@@ -1,8 +1,8 @@
 //! Questions about cuts, and their answers.
 
 use drachma_protocol::message::cut::{
-    CheckRequest, CodeTotals, CompletenessRequest, CutAnswer, CutCall, CutRequest, FenceRefusal, GroupPosition,
-    KeysCheck, StateCheck, TrialBalance, TrialBalanceRequest,
+    CheckRequest, CodeTotals, CompletenessRequest, CutAnswer, CutCall, CutRequest, GroupPosition, KeysCheck,
+    StateCheck, TrialBalance, TrialBalanceRequest,
 };
 use drachma_protocol::model::{Checksums, PeriodFence, Total};
 use drachma_protocol::time::Timestamp;
@@ -25,7 +25,6 @@ pub(crate) fn fence() -> impl Strategy<Value = PeriodFence> {
 pub(crate) fn call() -> impl Strategy<Value = CutCall> {
     let question = prop_oneof![
         Just(CutRequest::Now(Nothing {})),
-        Just(CutRequest::AwaitsRestore(Nothing {})),
         fence().prop_map(CutRequest::Fence),
         super::moment().prop_map(CutRequest::Reach),
         (timestamp(), cursor()).prop_map(|(cut, bookmark)| CutRequest::Check(CheckRequest { cut, bookmark })),
@@ -48,9 +47,7 @@ pub(crate) fn answer() -> impl Strategy<Value = CutAnswer> {
         (timestamp(), vec(ownership(), 0..4), cursor())
             .prop_map(|(last, shards, bookmark)| CutAnswer::Now(GroupPosition { last, shards, bookmark })),
         (timestamp(), vec(row, 0..4)).prop_map(|(cut, codes)| CutAnswer::Sums(TrialBalance { cut, codes })),
-        Just(FenceRefusal::Full).prop_map(CutAnswer::Unfenced),
         any::<bool>().prop_map(CutAnswer::Complete),
-        any::<bool>().prop_map(CutAnswer::AwaitsRestore),
         (
             timestamp(),
             [u128s(), u128s(), u128s()],

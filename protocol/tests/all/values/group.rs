@@ -417,6 +417,7 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
                     snapshot_format: process_nonce as u8,
                     is_memory_full: process_nonce % 2 == 1,
                     has_hole: process_nonce % 3 == 1,
+                    copy: members::copy_progress(round),
                     disk: [Pressure::None, Pressure::Full, Pressure::Exhausted][(round % 3) as usize],
                 })
             }
@@ -461,7 +462,14 @@ fn catching_up() -> impl Strategy<Value = PaxosMessage> {
                 piece: piece.into(),
                 size: offset,
                 version: slot.0,
+                has_files: offset % 2 == 1,
             })
+        }),
+        (option::of(u64s()), u64s(), u64s(), any::<bool>()).prop_map(|(file, offset, length, is_suspect)| {
+            PaxosMessage::FetchFile(paxos::FetchFile { file, offset, length, is_suspect })
+        }),
+        (option::of(u64s()), u64s(), any::<Vec<u8>>()).prop_map(|(file, offset, bytes)| {
+            PaxosMessage::FilePiece(paxos::FilePiece { file, offset, bytes: bytes.into() })
         }),
     ]
 }

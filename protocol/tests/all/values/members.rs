@@ -3,7 +3,7 @@
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::health::{Impact, Problem, ProblemsPage};
 use drachma_protocol::message::members::{
-    ClaimsCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FinalizeUpgradeCall,
+    ClaimsCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, CopyProgress, FinalizeUpgradeCall,
     FinalizeUpgradeDone, FinalizeUpgradeResult, FollowerStatus, MembersCall, MembersDone, MembersResult,
 };
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
@@ -45,6 +45,10 @@ pub(super) fn members() -> BoxedStrategy<Members> {
         .boxed()
 }
 
+pub(super) fn copy_progress(number: u64) -> Option<CopyProgress> {
+    (number % 3 == 1).then_some(CopyProgress { percent: (number % 101) as u8, seconds_left: number as u32 })
+}
+
 pub(super) fn follower() -> impl Strategy<Value = FollowerStatus> {
     (node(), any::<bool>(), any::<bool>(), u64s()).prop_map(|(node, is_heard, votes, lag)| FollowerStatus {
         node,
@@ -52,6 +56,7 @@ pub(super) fn follower() -> impl Strategy<Value = FollowerStatus> {
         votes,
         lag,
         has_hole: lag % 2 == 1,
+        copy: copy_progress(lag),
     })
 }
 

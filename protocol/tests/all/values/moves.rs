@@ -10,8 +10,7 @@ use drachma_protocol::message::moves::{
 use drachma_protocol::message::operator::{
     AccountLocation, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, LocateAccountsCall,
     LocateAccountsPage, MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovedAccountsCall,
-    MovedAccountsPage, MovesPage, NoArguments, OperatorAnswer, OperatorCall, RestoreCall, RestoreDone, ShardStatus,
-    ShardsPage,
+    MovedAccountsPage, MovesPage, NoArguments, OperatorAnswer, OperatorCall, ShardStatus, ShardsPage,
 };
 use drachma_protocol::message::txn::{LogPosition, MovedAccountsRequest, Reminder};
 use drachma_protocol::placement::account_locations::{Location, MovedAccountList};
@@ -210,7 +209,6 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
         u64s().prop_map(|number| OperatorCall::AccountOrder(AccountOrderCall { number })),
         shard().prop_map(|from| OperatorCall::MovedAccounts(MovedAccountsCall { from })),
         vec(account_id(), 0..4).prop_map(|accounts| OperatorCall::LocateAccounts(LocateAccountsCall { accounts })),
-        piece().prop_map(|piece| OperatorCall::Restore(RestoreCall::new(&MoveMessage::Piece(piece)))),
     ]
     .boxed()
 }
@@ -266,7 +264,8 @@ pub(super) fn answer(map: impl Strategy<Value = ShardMap> + 'static) -> BoxedStr
             moves,
             accounts,
             owners: Vec::new(),
-            stuck_closings: Vec::new()
+            stuck_closings: Vec::new(),
+            running_closings: Vec::new()
         })),
         account_answer(),
     ]
@@ -291,7 +290,6 @@ fn account_answer() -> BoxedStrategy<OperatorAnswer> {
         option::of(order).prop_map(|order| OperatorAnswer::AccountOrder(AccountOrderPage { order })),
         page.prop_map(OperatorAnswer::MovedAccounts),
         vec(found, 0..3).prop_map(|accounts| OperatorAnswer::LocateAccounts(LocateAccountsPage { accounts })),
-        Just(OperatorAnswer::Restore(RestoreDone::new(None))),
     ]
     .boxed()
 }

@@ -1,15 +1,12 @@
-//! The arguments and responses of operator requests about shards, moves and restores.
+//! The arguments and responses of operator requests about shards and moves.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AccountId, Epoch, GroupId, ShardGeneration, ShardId, Slot};
-use crate::message::moves::{
-    AccountOrder, AccountSkipReason, CancelReason, CopyProgress, DeparturePhase, MoveMessage, MoveOrder, OrderResult,
-};
+use crate::message::moves::{AccountOrder, AccountSkipReason, CancelReason, DeparturePhase, MoveOrder, OrderResult};
 use crate::placement::account_locations::MovedAccountList;
 use crate::placement::map::{Ownership, ShardMap};
-use crate::wire::codec::{DecodeError, from_slice, to_vec, wire_tags};
+use crate::wire::codec::wire_tags;
 use crate::wire::tolerant::strict;
 
 /// The shards of a group.
@@ -61,56 +58,6 @@ pub struct MoveDone {
     pub result: OrderResult,
 }
 
-/// A step in the copy of a shard from a backup. May be repeated.
-#[derive(Clone, Deserialize, Eq, PartialEq, Serialize)]
-pub struct RestoreCall {
-    /// An encoded [`MoveMessage`] of [`GroupId::NONE`]: an offer, a piece, or a commit.
-    #[serde(with = "strict")]
-    pub message: Bytes,
-}
-
-impl RestoreCall {
-    /// The call with this message.
-    pub fn new(message: &MoveMessage) -> RestoreCall {
-        RestoreCall { message: to_vec(message).into() }
-    }
-
-    /// Whether it has rows. They only take effect between an offer and a commit.
-    pub fn is_piece(&self) -> bool {
-        matches!(from_slice(&self.message), Ok(MoveMessage::Piece(_)))
-    }
-}
-
-/// Without the rows, because the audit log shows every call that changes the cluster.
-impl std::fmt::Debug for RestoreCall {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RestoreCall").field("bytes", &self.message.len()).finish()
-    }
-}
-
-/// The response to [`RestoreCall`], once the message has taken effect.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct RestoreDone {
-    /// The encoded [`CopyProgress`]; empty if the group does not wait for the shard, or no longer.
-    #[serde(with = "strict")]
-    pub progress: Bytes,
-}
-
-impl RestoreDone {
-    /// The response with this progress.
-    pub fn new(progress: Option<CopyProgress>) -> RestoreDone {
-        RestoreDone { progress: progress.map(|progress| to_vec(&progress).into()).unwrap_or_default() }
-    }
-
-    /// The progress; `None` if the group does not wait for the shard.
-    ///
-    /// # Errors
-    /// If it is malformed.
-    pub fn decoded(&self) -> Result<Option<CopyProgress>, DecodeError> {
-        (!self.progress.is_empty()).then(|| from_slice(&self.progress)).transpose()
-    }
-}
-
 /// The moves of which a group is the source.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct MovesPage {
@@ -126,6 +73,20 @@ pub struct MovesPage {
     /// The closings of periods that this group cannot finish at present.
     #[serde(default)]
     pub stuck_closings: Vec<StuckClosing>,
+    /// The closings for which it is adding up postings.
+    #[serde(default)]
+    pub running_closings: Vec<RunningClosing>,
+}
+
+/// The progress of a closing.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct RunningClosing {
+    /// The ledger.
+    pub ledger: u32,
+    /// The completed part of the current pass over the postings, in millionths.
+    pub millionths: u32,
+    /// The number of totals that it has yet to compute, each in a pass of its own.
+    pub totals_left: u32,
 }
 
 /// An accepted closing that is held up.
