@@ -37,6 +37,7 @@ mod outcomes;
 mod panics;
 mod performance;
 mod problems;
+mod progress;
 mod reports;
 mod role_actor;
 mod role_driver;

@@ -120,7 +120,7 @@ pub fn run(
     }
     let peers = view::peer_connections(&map, config.node);
     let limits = NodeLimits::default().within_memory(config.memory).within_file_limit(
-        raise_file_limit(),
+        storage::raise_file_limit(),
         peers,
         config.http.is_some(),
     );
@@ -542,15 +542,4 @@ pub fn abort_on_panic() {
             std::process::abort();
         }
     }));
-}
-
-// Ten thousand connections need more file descriptors than most shells allow. Returns the new limit.
-fn raise_file_limit() -> usize {
-    use rustix::process::{Resource, getrlimit, setrlimit};
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::warn!(%error, "cannot raise the limit of open files");
-    }
-    getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files as usize)
 }

@@ -27,6 +27,7 @@ use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::progress::fraction;
 use drachma_protocol::role::{CLOCK_INTERVAL, Effect, Effects, Event, FreeSpace, Input, Role, Trace};
 use drachma_protocol::scrub::ScrubStatus;
 use drachma_protocol::time::{Date, Span, Time};
@@ -38,6 +39,7 @@ use crate::counters::Counters;
 use crate::mailbox::{MailboxRegistry, MapDiscovery, name};
 use crate::memory::{self, MemoryWatch};
 use crate::panics;
+use crate::progress::{ProgressLog, WHILE_STARTING};
 use crate::storage::{
     DiskSpace, LogAge, LogClosed, LogFull, LogHandle, LogProgress, SnapshotState, StorageError, StoredAccess,
 };
@@ -330,8 +332,8 @@ pub(crate) struct RoleDriver {
     // Bytes of entries accepted since the last turn, which may not have reached the log yet.
     admitted: usize,
     wants_another_turn: bool,
-    // Whether this is a replica that has not replayed its log yet.
-    is_starting: bool,
+    // Until a replica has replayed its log: the progress, and the most entries that it has had left.
+    replay: Option<(ProgressLog, u64)>,
     // When the role gets the wall-clock time again.
     clock_at: Time,
     quota: LogQuota,
@@ -350,7 +352,7 @@ impl RoleDriver {
             backlog: VecDeque::new(),
             admitted: 0,
             wants_another_turn: false,
-            is_starting: me.role == RoleKind::Replica,
+            replay: (me.role == RoleKind::Replica).then(|| (ProgressLog::new(WHILE_STARTING), 0)),
             clock_at: Time(0),
             quota: LogQuota::default(),
         }
@@ -423,13 +425,25 @@ impl RoleDriver {
         if !self.replies.is_empty() {
             self.wiring.registry.gateway().deliver(std::mem::take(&mut self.replies));
         }
-        if self.is_starting && self.role.finish_start() {
-            self.is_starting = false;
+        self.follow_replay();
+        std::mem::take(&mut self.wants_another_turn)
+    }
+
+    fn follow_replay(&mut self) {
+        let Some((progress, entries)) = &mut self.replay else { return };
+        let left = self.role.finish_start();
+        *entries = left.max(*entries);
+        if left == 0 {
+            self.replay = None;
             // The replay has flushed history, too, and only the thread that has allocated memory can return it.
             memory::release_free();
             self.wiring.log.release_memory();
+        } else if let Some(estimate) = progress.advance(fraction(*entries - left, *entries))
+            // A replica that is quarantined, or waits for a peer, stands still and reports a problem instead.
+            && estimate.left.is_some()
+        {
+            tracing::info!(group = %self.me.group, "replaying the log: {estimate}");
         }
-        std::mem::take(&mut self.wants_another_turn)
     }
 
     // Whether the log has capacity for an input. Only refuses entries from other nodes: heartbeats, promises and

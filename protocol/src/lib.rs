@@ -35,5 +35,5 @@ pub mod txn;
 pub mod wal;
 
 pub use drachma_types::{
-    durable, format, ids, message, model, placement, planted, quorum, rng, share, stream, time, wire,
+    durable, format, ids, message, model, placement, planted, progress, quorum, rng, share, stream, time, wire,
 };

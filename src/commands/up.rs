@@ -23,7 +23,7 @@ use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::startup::{READY_TIMEOUT, bring_up};
 use crate::cli::{block_on, data_dir, settings, users};
-use crate::local::bootstrap::{ClusterIdFile, explain};
+use crate::local::bootstrap::{ClusterIdFile, explain, restore_advice};
 use crate::local::{ConfigOverrides, DirectoryLock, LocalCluster, LocalOptions, data, http_port, ports};
 
 /// `drachma up`.
@@ -220,16 +220,31 @@ fn check_ports_free(settings: &Settings, with_http: bool) -> Result<(), Failure>
 
 /// Checks the directories, and empties them for --fresh. Unless their data is kept, a cluster must be created next.
 fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure> {
-    let found = data::inspect(cluster.settings(), cluster.data())?;
+    let is_restored = cluster.settings().is_restored();
+    if args.fresh && is_restored {
+        return Err(Failure::usage(format!("{} has [restore], so --fresh cannot apply", cluster.settings().origin()))
+            .hint("restore into an empty directory; for an empty ledger, use a configuration without [restore]"));
+    }
+    let mut found = data::inspect(cluster.settings(), cluster.data())?;
+    let unused = if is_restored { OldData::Restored } else { OldData::None };
     if !args.fresh && cluster.is_half_created() {
-        return Ok(OldData::None);
+        return Ok(unused);
+    }
+    if args.fresh {
+        // A restore may have taken hours, so deleting one needs the same confirmation.
+        let has_restore =
+            |node: &NodeId| matches!(storage::restored(&data::directory(cluster.data(), *node), *node), Ok(Some(_)));
+        found.non_empty.extend(found.empty.iter().copied().filter(has_restore));
     }
     if found.non_empty.is_empty() {
         if !args.fresh {
             refuse_if_recorded(cluster)?;
+            check_restores(cluster)?;
         }
-        cluster.erase()?;
-        return Ok(OldData::None);
+        if !is_restored {
+            cluster.erase()?;
+        }
+        return Ok(unused);
     }
     if args.fresh {
         if !args.yes {
@@ -251,9 +266,26 @@ fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure
     let mut found = data::inspect(cluster.settings(), cluster.data())?;
     found.empty.retain(|node| data::is_local(cluster.settings(), cluster.data(), *node));
     if !found.empty.is_empty() {
-        return Err(missing_disks(cluster.data(), &found));
+        return Err(missing_disks(cluster.data(), &found, is_restored));
     }
     Ok(OldData::Kept)
+}
+
+/// Fails unless the directories have exactly the restore that the configuration names, or none if it names none.
+fn check_restores(cluster: &LocalCluster) -> Result<(), Failure> {
+    let settings = cluster.settings();
+    if let Some(refusal) = cluster.refusal()?
+        && let Some(advice) = restore_advice(&refusal)
+    {
+        return Err(Failure::usage(explain(&refusal, settings, &cluster.id_file().0)).hint(advice));
+    }
+    let unfinished = cluster.data().join(storage::RestoreDirectory::NAME);
+    if !settings.is_restored() && !data::is_empty(&unfinished)? {
+        return Err(Failure::usage(format!("{} has a standby or an unfinished restore", unfinished.display())).hint(
+            "to finish it, see docs/operations/backup.md#restore-a-backup; for an empty ledger, use --data DIR",
+        ));
+    }
+    Ok(())
 }
 
 /// Fails if a cluster's id is recorded here although no node has data. Volumes that are not mounted must not lead to a
@@ -265,26 +297,29 @@ fn refuse_if_recorded(cluster: &LocalCluster) -> Result<(), Failure> {
         recorded = recorded.or(record.read(settings)?.map(|id| (id, record.0)));
     }
     let Some((id, file)) = recorded else { return Ok(()) };
-    Err(Failure::usage(explain(&InitRefusal::Recorded(id), settings, &file)).hint(format!(
-        "mount the nodes' volumes in {}. Only for a new, empty ledger, use `drachma up --fresh`",
-        cluster.data().display()
-    )))
+    let otherwise = if settings.is_restored() {
+        "To give up that cluster with all its payments since the restore, delete that record"
+    } else {
+        "Only for a new, empty ledger, use `drachma up --fresh`"
+    };
+    Err(Failure::usage(explain(&InitRefusal::Recorded(id), settings, &file))
+        .hint(format!("mount the nodes' volumes in {}. {otherwise}", cluster.data().display())))
 }
 
 /// The failure if only some nodes have data. The others are not formatted, because a node that has lost its disk must
 /// not vote as if it had promised nothing.
-fn missing_disks(root: &Path, found: &data::Inventory) -> Failure {
+fn missing_disks(root: &Path, found: &data::Inventory, is_restored: bool) -> Failure {
+    let fresh = if is_restored { "" } else { ". To delete everything and start over, use `drachma up --fresh`" };
     Failure::usage(format!(
         "{}: found data of {}, but none of {}; a disk was lost, or is not mounted",
         root.display(),
         output::list(&found.non_empty),
         output::list(&found.empty)
     ))
-    .hint(
+    .hint(format!(
         "mount the missing disk, but never restore an old copy of it. If it is lost for good, follow \
-         docs/operations/recover.md#replace-a-disk; if a group has lost its majority, docs/operations/recover.md. \
-         To delete everything and start over, use `drachma up --fresh`",
-    )
+         docs/operations/recover.md#replace-a-disk; if a group has lost its majority, docs/operations/recover.md{fresh}"
+    ))
 }
 
 /// Names the sample's ledger `demo`, so that the first payment over HTTP is one request. Returns whether that payment
@@ -292,7 +327,7 @@ fn missing_disks(root: &Path, found: &data::Inventory) -> Failure {
 async fn define_demo(cluster: &LocalCluster) -> bool {
     let settings = cluster.settings();
     let has_accounts = settings.accounts() > 0;
-    // A restored cluster has the ledgers of its backup, and does not serve before it is filled.
+    // A restored cluster has the ledgers of its backup.
     let is_sample = settings.name() == "sample" && !settings.is_restored();
     if !is_sample || !has_accounts {
         return false;
@@ -330,6 +365,7 @@ fn first_steps(cluster: &LocalCluster, has_demo: bool, console: &str) -> Option<
 enum OldData {
     None,
     Deleted,
+    Restored,
     Kept,
 }
 
@@ -338,6 +374,7 @@ impl OldData {
         match self {
             OldData::None => "new cluster",
             OldData::Deleted => "new cluster; deleted the old data",
+            OldData::Restored => "restored cluster",
             OldData::Kept => "existing cluster",
         }
     }
@@ -347,6 +384,7 @@ impl OldData {
         match self {
             OldData::None => format!("Created a new cluster in {data}"),
             OldData::Deleted => format!("Deleted the previous cluster's data in {data}, and created a new cluster"),
+            OldData::Restored => format!("Created a new cluster from the restored data in {data}"),
             OldData::Kept => format!("Restarted the cluster in {data}"),
         }
     }

@@ -54,6 +54,30 @@ impl ClusterIdFile {
     }
 }
 
+/// A run of `init` for the cluster of these settings.
+pub(crate) fn init_for(settings: &Settings, users: Option<String>) -> Init {
+    let init = Init::new(settings.nodes().iter().map(|node| node.id).collect(), settings.shape(), users);
+    if settings.is_restored() { init.with_restore(settings.initial_map().clone()) } else { init }
+}
+
+/// What to do if the founders' restores are the reason for a refusal.
+pub(crate) fn restore_advice(refusal: &InitRefusal) -> Option<&'static str> {
+    match refusal {
+        InitRefusal::NotRestored(_) => Some(
+            "run `drachma backup restore URL` for each of them, with this configuration and without --standby. It \
+             continues an interrupted restore or a standby",
+        ),
+        InitRefusal::OtherRestore(..) => Some(
+            "use the configuration that `drachma backup restore --prepare` wrote, unchanged and without --single. If \
+             the nodes were restored with different ones, choose one, and repeat the restore on the other nodes",
+        ),
+        InitRefusal::UnequalRestores(..) => {
+            Some("empty both directories, and restore them again with the same version of Drachma")
+        }
+        _ => None,
+    }
+}
+
 /// Says why no cluster is created. `record` is where the id is recorded.
 pub(crate) fn explain(refusal: &InitRefusal, settings: &Settings, record: &Path) -> String {
     let record = record.display();
@@ -68,6 +92,19 @@ pub(crate) fn explain(refusal: &InitRefusal, settings: &Settings, record: &Path)
         InitRefusal::OtherShape(node, shape) => {
             let difference = drachma_config::difference(&settings.shape(), shape);
             format!("{node} has another configuration than {} (- here, + there):\n{difference}", settings.origin())
+        }
+        InitRefusal::NotRestored(nodes) => {
+            let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+            format!("{} restores a backup, but there is no finished restore on {}", settings.origin(), nodes.join(", "))
+        }
+        InitRefusal::OtherRestore(node, shape) => {
+            let difference = drachma_config::difference(&settings.shape(), shape);
+            let difference = difference.trim_end();
+            let origin = settings.origin();
+            format!("{node} was restored with another configuration than {origin} (- here, + there):\n{difference}")
+        }
+        InitRefusal::UnequalRestores(group, [one, other]) => {
+            format!("{one} and {other} have restored different data for {group}")
         }
     }
 }
@@ -100,7 +137,9 @@ impl<'a> Founder<'a> {
             return Ok(None);
         }
         let stored = storage::binding(&directory, self.unbound.node).map_err(LocalError::data)?;
-        Ok(Some(EmptyNode { binding: stored.unwrap_or_else(|| self.unbound.clone()), shape: self.shape.clone() }))
+        let binding = stored.unwrap_or_else(|| self.unbound.clone());
+        let restored = storage::restored(&directory, self.unbound.node).map_err(LocalError::data)?;
+        Ok(Some(EmptyNode { binding, shape: self.shape.clone(), restored }))
     }
 
     /// Carries out an order, unless it is outdated.
@@ -151,6 +190,16 @@ impl LocalCluster {
         self.settings.nodes().iter().any(|node| is_bound(node.id))
     }
 
+    /// Why these directories cannot found the cluster, if they cannot. Changes nothing.
+    pub(crate) fn refusal(&self) -> Result<Option<InitRefusal>, LocalError> {
+        let answer = |node| Founder::new(&self.settings, &self.data, node)?.answer();
+        let answers = self.settings.nodes().iter().map(|node| answer(node.id)).collect::<Result<_, _>>()?;
+        Ok(match init_for(&self.settings, None).step(answers) {
+            InitStep::Refuse(refusal) => Some(refusal),
+            _ => None,
+        })
+    }
+
     /// Does what `drachma cluster init` does, but directly on the directories, before the nodes start.
     ///
     /// # Errors
@@ -170,7 +219,7 @@ impl LocalCluster {
         let id_file = self.id_file();
         let founders = nodes.iter().map(|node| Founder::new(&self.settings, &self.data, *node));
         let mut founders = founders.collect::<Result<Vec<_>, _>>()?;
-        let mut init = Init::new(nodes, self.settings.shape(), users).with_record(id_file.read(&self.settings)?, None);
+        let mut init = init_for(&self.settings, users).with_record(id_file.read(&self.settings)?, None);
         let id = loop {
             match init.step(founders.iter().map(Founder::answer).collect::<Result<BTreeMap<_, _>, _>>()?) {
                 InitStep::Send(orders) => execute_all(&mut founders, orders)?,
@@ -185,7 +234,8 @@ impl LocalCluster {
                 InitStep::Done(id) => break id,
                 InitStep::Refuse(refusal) => {
                     let reason = explain(&refusal, &self.settings, &id_file.0);
-                    return Err(LocalError::Data(format!("{reason}; `drachma up --fresh` starts over")));
+                    let advice = restore_advice(&refusal).unwrap_or("`drachma up --fresh` starts over");
+                    return Err(LocalError::Data(format!("{reason}; {advice}")));
                 }
                 InitStep::Wait(_) => unreachable!("a configuration has nodes, and each directory has answered"),
             }

@@ -306,7 +306,10 @@ impl LocalCluster {
     /// # Errors
     /// If one is running, or a file operation fails.
     pub fn format_all(&mut self) -> Result<(), LocalError> {
-        self.erase()?;
+        // A restored cluster is created from the data that the restore has put there.
+        if !self.settings.is_restored() {
+            self.erase()?;
+        }
         self.initialize()
     }
 

@@ -50,7 +50,7 @@ pub use http::HttpConfig;
 pub use memory::{MemorySettings, sharing_groups};
 pub use node::{Fsync, NodeConfig, NodeLimits, StorageConfig, Timers, TlsConfig};
 pub use placement::shards_row;
-pub use restore::RestoredUsers;
+pub use restore::{RestoreSource, RestoredKeys, RestoredUsers};
 pub use shape::difference;
 pub use tls::TlsMode;
 use tracing_subscriber::filter::{ParseError, Targets};
@@ -388,8 +388,13 @@ impl Settings {
             http: self.http_config(node),
             faults: self.chaos,
             clock_ahead: self.clocks.iter().find(|(id, _)| *id == node).map_or(0, |(_, ahead)| *ahead),
-            table_parts: if self.small_tables { 1 } else { PARTS },
+            table_parts: self.table_parts(),
         })
+    }
+
+    /// See [`NodeConfig::table_parts`].
+    pub fn table_parts(&self) -> usize {
+        if self.small_tables { 1 } else { PARTS }
     }
 
     /// The same cluster, with nodes that accept requests for fault injection.

@@ -47,6 +47,8 @@ pub(super) struct Raw {
 #[serde(deny_unknown_fields)]
 pub(super) struct Restore {
     pub(super) cut: Spanned<String>,
+    pub(super) backup: Option<Spanned<String>>,
+    pub(super) keys: Option<Spanned<String>>,
     #[serde(default)]
     pub(super) ancestors: Vec<Spanned<String>>,
     pub(super) users: Option<String>,

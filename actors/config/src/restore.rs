@@ -1,4 +1,4 @@
-//! `[restore]`: a cluster that is bootstrapped without data, and gets it from a backup.
+//! `[restore]`: a cluster whose founders' directories are built from a backup.
 
 use drachma_protocol::ids::ClusterId;
 use drachma_protocol::message::changes::StreamOrigin;
@@ -20,6 +20,44 @@ pub(super) struct Restore {
     pub(super) ancestors: Vec<(ClusterId, Timestamp)>,
     /// Tells two restores of one cut apart.
     nonce: String,
+    /// See [`RestoreSource::backup`].
+    backup: String,
+    keys: RestoredKeys,
+}
+
+/// Which keys a restore takes from its backup.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum RestoredKeys {
+    /// All of them.
+    #[default]
+    All,
+    /// Those of which the backup has missed no change.
+    WithoutLost,
+    /// Only the settings of ledgers.
+    None,
+}
+
+impl RestoredKeys {
+    fn name(self) -> &'static str {
+        match self {
+            RestoredKeys::All => "all",
+            RestoredKeys::WithoutLost => "without_lost",
+            RestoredKeys::None => "none",
+        }
+    }
+}
+
+/// What every machine of a restore must build from.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct RestoreSource {
+    /// The cluster of the backup.
+    pub cluster: ClusterId,
+    /// The changes below this timestamp are restored.
+    pub cut: Timestamp,
+    /// Identifies the backup, in up to 128 letters, digits and hyphens. Empty in the configurations of version 0.3.0.
+    pub backup: String,
+    /// The keys to restore.
+    pub keys: RestoredKeys,
 }
 
 /// The first users of a restored cluster. They are not part of its bootstrap record, and nodes do not pass them on.
@@ -46,7 +84,9 @@ pub(super) fn users(raw: &raw::Raw) -> Option<RestoredUsers> {
 }
 
 pub(super) fn check(source: &ConfigSource<'_>, raw: &raw::Raw) -> Result<Restore, SettingsError> {
-    let Some(raw::Restore { cut, ancestors, nonce, .. }) = &raw.restore else { return Ok(Restore::default()) };
+    let Some(raw::Restore { cut, ancestors, nonce, backup, keys, .. }) = &raw.restore else {
+        return Ok(Restore::default());
+    };
     let read = |text: &Spanned<String>| match text.get_ref().parse() {
         Ok(ChangeCursor { cluster, timestamp, txn: None }) if timestamp.0 > 0 => Ok((cluster, timestamp)),
         _ => Err(source
@@ -63,7 +103,19 @@ pub(super) fn check(source: &ConfigSource<'_>, raw: &raw::Raw) -> Result<Restore
     if !(1..=64).contains(&text.len()) || !text.chars().all(|c| c.is_ascii_alphanumeric()) {
         return Err(source.error(nonce.span(), "nonce must have 1 to 64 letters and digits"));
     }
-    Ok(Restore { ancestors, nonce: text.clone() })
+    let mut restore = Restore { ancestors, nonce: text.clone(), ..Restore::default() };
+    if let Some(backup) = backup {
+        restore.backup.clone_from(backup.get_ref());
+        if restore.backup.len() > 128 || !restore.backup.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
+            return Err(source.error(backup.span(), "backup must have at most 128 letters, digits and hyphens"));
+        }
+    }
+    if let Some(keys) = keys {
+        let choices = [RestoredKeys::All, RestoredKeys::WithoutLost, RestoredKeys::None];
+        let chosen = choices.into_iter().find(|choice| choice.name() == keys.get_ref());
+        restore.keys = chosen.ok_or_else(|| source.error(keys.span(), "keys must be all, without_lost or none"))?;
+    }
+    Ok(restore)
 }
 
 impl Restore {
@@ -72,15 +124,27 @@ impl Restore {
     }
 
     /// Its lines in a shape.
-    pub(super) fn lines(&self) -> impl Iterator<Item = String> {
-        self.cuts().map(|cut| format!("{RESTORED} from {cut}, nonce {}", self.nonce))
+    pub(super) fn lines(&self) -> Vec<String> {
+        let mut lines: Vec<_> = self.cuts().map(|cut| format!("{RESTORED} up to {cut}")).collect();
+        if !lines.is_empty() {
+            lines.push(format!("{RESTORED} from backup {}", self.backup));
+            lines.push(format!("{RESTORED} keys: {}", self.keys.name()));
+            lines.push(format!("{RESTORED} with nonce {}", self.nonce));
+        }
+        lines
     }
 
     /// Its table in `cluster.toml`, if it has one.
     pub(super) fn table(&self) -> String {
         let mut cuts: Vec<_> = self.cuts().map(|cut| format!("\"{cut}\"")).collect();
         let Some(cut) = cuts.pop() else { return String::new() };
-        format!("\n[restore]\ncut = {cut}\nancestors = [{}]\nnonce = \"{}\"\n", cuts.join(", "), self.nonce)
+        format!(
+            "\n[restore]\ncut = {cut}\nancestors = [{}]\nbackup = \"{}\"\nkeys = \"{}\"\nnonce = \"{}\"\n",
+            cuts.join(", "),
+            self.backup,
+            self.keys.name(),
+            self.nonce
+        )
     }
 }
 
@@ -95,21 +159,59 @@ impl Settings {
         !self.restore.ancestors.is_empty()
     }
 
-    /// The `cluster.toml` of a new cluster with these nodes and groups, for the backup of `cluster` up to `cut`. It has
+    /// What the cluster is restored from, if anything.
+    pub fn restore_source(&self) -> Option<RestoreSource> {
+        let &(cluster, cut) = self.restore.ancestors.last()?;
+        Some(RestoreSource { cluster, cut, backup: self.restore.backup.clone(), keys: self.restore.keys })
+    }
+
+    /// The `cluster.toml` of a new cluster with these nodes and groups, which is restored from `source`. It has
     /// the backup's layout, with the shards spread evenly. `nonce` should be random.
     ///
     /// # Panics
     /// If the layout is invalid.
-    pub fn for_restore(&self, cluster: ClusterId, cut: Timestamp, origin: &StreamOrigin, nonce: u128) -> String {
+    pub fn for_restore(&self, source: &RestoreSource, origin: &StreamOrigin, nonce: u128) -> String {
+        let RestoreSource { cluster, cut, backup, keys } = source.clone();
         let earlier = origin.ancestors.iter().map(|(ancestor, own)| (*ancestor, cut.min(*own)));
         let settings = Settings {
             id: None,
             map: ShardMap::new(origin.layout.clone(), placement::spread(origin.layout.shards(), &self.groups)),
             accounts: origin.accounts,
             initial_balance: origin.initial_balance,
-            restore: Restore { ancestors: earlier.chain([(cluster, cut)]).collect(), nonce: format!("{nonce:032x}") },
+            restore: Restore {
+                ancestors: earlier.chain([(cluster, cut)]).collect(),
+                nonce: format!("{nonce:032x}"),
+                backup,
+                keys,
+            },
             ..self.clone()
         };
         shape::to_toml(&settings, &self.read_only)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_backup_the_cut_and_the_keys_are_part_of_the_shape() {
+        let sample = Settings::sample();
+        let layout = sample.map.layout.clone();
+        let origin = StreamOrigin { layout, accounts: 0, initial_balance: 0, ancestors: Vec::new() };
+        let shape_of = |source: &RestoreSource| {
+            let settings = Settings::parse(&sample.for_restore(source, &origin, 1), "new.toml").unwrap();
+            assert_eq!(settings.restore_source().as_ref(), Some(source));
+            settings.shape()
+        };
+        let backup = "3-af".to_owned();
+        let source = RestoreSource { cluster: ClusterId(7), cut: Timestamp(9), backup, keys: RestoredKeys::All };
+        for other in [
+            RestoreSource { cut: Timestamp(10), ..source.clone() },
+            RestoreSource { backup: "3-b0".to_owned(), ..source.clone() },
+            RestoreSource { keys: RestoredKeys::WithoutLost, ..source.clone() },
+        ] {
+            assert_ne!(shape_of(&other), shape_of(&source));
+        }
     }
 }

@@ -51,7 +51,6 @@ impl Responder {
                 OperatorCall::Move(_)
                 | OperatorCall::MoveAccounts(_)
                 | OperatorCall::Moves(_)
-                | OperatorCall::Restore(_)
                 | OperatorCall::Close(_) => Responder::Role(RoleKind::Mover),
                 OperatorCall::Catalog(_)
                 | OperatorCall::SetAccess(_)

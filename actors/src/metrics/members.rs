@@ -107,6 +107,7 @@ mod tests {
                 votes: false,
                 lag: 70,
                 has_hole: false,
+                copy: None,
             }],
             members: Some(Box::new(members)),
         };

@@ -213,7 +213,8 @@ fn a_leader_reports_a_lagging_or_silent_member_with_advice() {
     let leads = |is_heard, lag| {
         let problems = after(60, |_, leader, _| {
             leader.phase = LeaderPhase::Serving;
-            leader.followers = vec![FollowerStatus { node: NodeId(2), is_heard, votes: true, lag, has_hole: false }];
+            leader.followers =
+                vec![FollowerStatus { node: NodeId(2), is_heard, votes: true, lag, has_hole: false, copy: None }];
         });
         problems.current().pop().map(|problem| format!("{}; {}", problem.text, problem.advice))
     };

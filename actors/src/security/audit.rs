@@ -91,8 +91,6 @@ impl AuditLog {
                 let denial = &denial[..denial.floor_char_boundary(TEXT_LIMIT)];
                 tracing::info!(target: "audit", user = user(), call = "Deny", denial, "{TEXT}");
             }
-            // There is one for each 32 KiB of a backup. The offer and the commit of each shard are logged.
-            Call::Operator(OperatorCall::Restore(call)) if call.is_piece() => {}
             Call::Operator(call) if call.is_change() => {
                 tracing::info!(target: "audit", user = user(), %group, ?call, "{TEXT}")
             }

@@ -27,11 +27,11 @@ pub struct CheckReport {
     pub damaged: BTreeMap<PathBuf, String>,
 }
 
-/// Verifies the checksums of all files that a node would use.
+/// Verifies the checksums of all files that a node would use. `progress` gets the completed fraction.
 ///
 /// # Errors
 /// If it is not a data directory, is in use, has a newer format, or cannot be read for another reason than damage.
-pub fn check(data: &Path, supported_format: u8) -> Result<CheckReport, StorageError> {
+pub fn check(data: &Path, supported_format: u8, progress: impl FnMut(f64)) -> Result<CheckReport, StorageError> {
     let layout = DataLayout::new(data);
     let mut report = CheckReport::default();
     let _lock = lock_shared(&layout)?;
@@ -67,7 +67,7 @@ pub fn check(data: &Path, supported_format: u8) -> Result<CheckReport, StorageEr
         unverifiable_promises.map(|(group, _)| DataFile::Promise(*group)).collect();
     let unverifiable_segment = (inventory.end.offset == 0).then_some(DataFile::Segment(inventory.end.segment));
     let mut files = ScrubFiles::new(layout.clone(), || Some(inventory.clone()), is_running);
-    let result = scrub::check_all(&mut files, |file, bytes, corruption| {
+    let result = scrub::check_all(&mut files, progress, |file, bytes, corruption| {
         report.bytes += bytes;
         let Some(corruption) = corruption else { return };
         if unverifiable_promises.contains(&file) || unverifiable_segment == Some(file) {

@@ -78,6 +78,17 @@ pub enum StorageError {
         /// The reason.
         what: &'static str,
     },
+    /// A founder's restored files have changed since the restore.
+    #[error(
+        "{path}: the restored files of {group} are damaged, incomplete or from another restore. Empty this directory, \
+         and run `drachma backup restore` for its node again"
+    )]
+    RestoreDamaged {
+        /// The data directory.
+        path: PathBuf,
+        /// The group.
+        group: GroupId,
+    },
     /// The identity file is unreadable.
     #[error("{path}: {what}; the node cannot use its data directory without this file")]
     BadIdentity {
@@ -249,7 +260,8 @@ impl StorageError {
         matches!(self, StorageError::SnapshotDamaged { .. })
     }
 
-    pub(super) fn is_disk_full(&self) -> bool {
+    /// Whether the disk or a quota is full.
+    pub fn is_disk_full(&self) -> bool {
         matches!(self.io_kind(), Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
     }
 

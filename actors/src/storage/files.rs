@@ -12,6 +12,7 @@ use std::time::Duration;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::mirror::SnapshotCopy;
 use rustix::fs::{FlockOperation, flock};
+use rustix::process::{Resource, getrlimit, setrlimit};
 
 use super::{StorageError, private};
 
@@ -146,6 +147,11 @@ impl DataLayout {
         self.data.join("history")
     }
 
+    /// The directory with the history files that a group's replica is copying from a peer.
+    pub(super) fn copies(&self, group: GroupId) -> PathBuf {
+        self.history().join(format!("{group}.copy"))
+    }
+
     /// The directory with the replicas that were moved aside.
     pub(super) fn aside(&self) -> PathBuf {
         self.data.join("aside")
@@ -229,6 +235,16 @@ pub(super) fn lock(layout: &DataLayout) -> Result<File, StorageError> {
     let write = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
     write.map_err(StorageError::io(&path))?;
     Ok(file)
+}
+
+/// Ten thousand connections need more file descriptors than most shells allow. Returns the new limit.
+pub(crate) fn raise_file_limit() -> usize {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::warn!(%error, "cannot raise the limit of open files");
+    }
+    getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files as usize)
 }
 
 /// The name of a file of the history.

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use drachma_protocol::bootstrap::DiskBinding;
 use drachma_protocol::ids::{DirectoryId, Incarnation};
+use drachma_protocol::ledger::RESTORED_SLOT;
 use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::{ClusterMap, ReconcileAction};
 use drachma_protocol::wal::segment::LogOwner;
@@ -28,7 +29,7 @@ pub(crate) fn format(data: &Path, identity: &DirectoryIdentity, map: &ClusterMap
     format_with_users(data, identity, map, None, None)
 }
 
-/// Formats a directory that is empty or does not exist, with the empty replicas that `map` gives the node, and the
+/// Formats a directory that has at most restored snapshots, with the replicas that `map` gives the node, and the
 /// cluster's first access list unless the map knows a later one. Returns the directory's new random id.
 pub(super) fn format_with_users(
     data: &Path,
@@ -65,7 +66,9 @@ pub(super) fn format_with_users(
             groups.push((group, bound.unwrap_or(Incarnation::new(random_id()?, is_witness))));
         }
     }
-    store::format(FileDevice::new(layout.clone()), owner, &groups, FIRST_SEGMENT)?;
+    let restored = binding.map(|binding| binding.restored_replicas(identity.cluster, map)).unwrap_or_default();
+    let snapshots: Vec<_> = restored.into_iter().map(|(group, _)| (group, RESTORED_SLOT)).collect();
+    store::format(FileDevice::new(layout.clone()), owner, &groups, &snapshots, FIRST_SEGMENT)?;
 
     // The identity comes last: a directory that has one is completely formatted.
     StoredIdentity { owner, bootstrap: identity.bootstrap.clone() }.write(&layout, false)?;
@@ -89,7 +92,8 @@ fn require_empty(layout: &DataLayout) -> Result<(), StorageError> {
         let LogOwner { cluster, node, .. } = stored.owner;
         return Err(StorageError::AlreadyFormatted { path, cluster, node });
     }
-    match entries(&path).map(|entries| entries.iter().all(|entry| entry.ends_with(BOOTSTRAP))) {
+    let allowed = [path.join(BOOTSTRAP), layout.snapshots(), layout.mirrors()];
+    match entries(&path).map(|entries| entries.iter().all(|entry| allowed.contains(entry))) {
         Ok(true) => Ok(()),
         Ok(false) => Err(StorageError::NotEmpty { path }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),

@@ -259,6 +259,10 @@ impl LogHandle {
         let (done, deleted) = bounded(1);
         self.queue.send(LogRequest::DeleteReplica(group, done)).map_err(|_| LogClosed)?;
         deleted.recv().map_err(|_| LogClosed)?;
+        if self.directory.layout.copies(group).exists() {
+            // As a task, so that it follows the replica's last write.
+            self.history.run_task(group, StorageTask::clear_copies());
+        }
         self.snapshots.remove_group(group)
     }
 

@@ -7,7 +7,7 @@
 //! | `access` | the cluster's [access list](drachma_protocol::placement::access) and the node's own revocations |
 //! | `twins/` | second copies of `identity`, `map`, `access` and the snapshots |
 //! | `cluster.toml` | only on a node that joined without a configuration: the one that it took from its cluster |
-//! | `bootstrap` | only until the directory is complete: the cluster to which `drachma cluster init` has bound it |
+//! | `bootstrap` | only until the directory is complete: its restore, and the cluster to which it is bound |
 //! | `lock` | held by the process that uses the directory |
 //! | `ballast` | empty space that the node frees for its log and its small files when the disk is full |
 //! | `boot` | only under a relaxed fsync policy: the boot id of the machine with possibly unsynced writes |
@@ -37,6 +37,7 @@
 mod access_file;
 mod aside;
 mod check;
+mod copies;
 mod damage;
 mod device;
 mod direct;
@@ -52,11 +53,13 @@ mod joining;
 mod map_file;
 mod metadata;
 mod mirror;
+mod offline;
 mod open;
 mod prepare;
 pub mod private;
 mod quarantine;
 mod reader;
+mod restored_files;
 mod scrub;
 mod shared;
 mod snapshot_files;
@@ -71,6 +74,8 @@ mod volume;
 mod history_tests;
 #[cfg(test)]
 mod map_tests;
+#[cfg(test)]
+mod restored_tests;
 #[cfg(test)]
 mod scrub_tests;
 #[cfg(test)]
@@ -95,6 +100,7 @@ pub use check::{CheckReport, check};
 pub use damage::NodeDamage;
 pub use error::StorageError;
 pub use fatal::EXIT_DISK;
+pub(crate) use files::raise_file_limit;
 #[cfg(test)]
 pub(crate) use format::format;
 pub use handle::{DiskSpace, LogClosed, LogFull, LogHandle, LogProgress};
@@ -103,11 +109,12 @@ pub use joining::{JoiningDirectory, settings_file};
 pub use map_file::cluster_map;
 pub use metadata::damaged_metadata_files;
 pub use mirror::{MirroredContents, MirroredFile};
+pub use offline::{OfflineGroup, RestoreDirectory};
 pub use open::{LogFiles, open};
 pub use reader::LogReader;
 pub(crate) use snapshot_files::load;
 pub use survivor::{SurvivingDirectory, refuse_collected};
-pub use vacant::{VacantDirectory, binding, is_vacant};
+pub use vacant::{VacantDirectory, binding, has_intact_restore, is_vacant, restored};
 
 /// The owner of a directory.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -7,7 +7,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use drachma_protocol::ids::GroupId;
@@ -21,11 +21,14 @@ use super::fatal::AbortOnPanic;
 use super::files::{self, DataLayout};
 use super::{LogEvent, LogHandle, StorageError, damaged_metadata_files, direct, private};
 use crate::clock::{Clock, duration};
+use crate::progress::ProgressLog;
 
 /// Minimum time between two log lines about the same file, or about failures other than damage.
 const WARN_EVERY: Span = Span::from_millis(600_000);
 /// Maximum number of damaged files that the scrubber logs in that time.
 const LOGGED_LIMIT: usize = 100;
+/// The time between two log lines about the progress of a pass over the history.
+const PROGRESS_EVERY: Duration = Duration::from_secs(3_600);
 
 /// The scrubber's access to the files of a data directory.
 pub(super) struct ScrubFiles<F> {
@@ -203,6 +206,7 @@ impl ScrubHandle {
     fn run(&self, mut scrubber: Scrubber, requests: &Receiver<ScrubRequest>, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
         let mut files = ScrubFiles::new(log.directory.layout.clone(), || log.inventory().ok(), true);
         let mut warned = Date(0);
+        let mut progress = ProgressLog::new(PROGRESS_EVERY);
         let mut logged = BTreeMap::new();
         loop {
             match requests.recv_timeout(duration(scrubber.deadline().since(self.now()))) {
@@ -223,6 +227,13 @@ impl ScrubHandle {
             if let Some(error) = files.error.take().filter(|_| now.since(warned) >= WARN_EVERY) {
                 tracing::warn!(%error, "cannot scrub; trying again");
                 warned = now;
+            }
+            if let Some(done) = scrubber.history_progress() {
+                if let Some(estimate) = progress.advance(done) {
+                    tracing::info!("scrubbing the history: {estimate}");
+                }
+            } else {
+                progress = ProgressLog::new(PROGRESS_EVERY);
             }
             *lock(&self.status) = (scrubber.status(now), now);
         }

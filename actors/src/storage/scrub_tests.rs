@@ -132,7 +132,7 @@ fn damage_at_the_start_or_the_end_of_any_file_is_found_in_a_running_and_in_a_sto
     let (log, _ledger) = with_snapshot(&directory);
     let mut device = HookedDevice::new(&directory, &log, |_, _| Ok(()));
     assert_eq!(device.pass(), []);
-    assert!(matches!(check(&directory.0, FORMAT), Err(StorageError::InUse { .. })));
+    assert!(matches!(check(&directory.0, FORMAT, |_| {}), Err(StorageError::InUse { .. })));
     // Without an identity or a snapshot's beginning, the files that depend on them cannot be checked.
     let all = needed(&directory);
     let snapshot = directory.0.join("snapshots/g1-1.snapshot");
@@ -160,16 +160,16 @@ fn damage_at_the_start_or_the_end_of_any_file_is_found_in_a_running_and_in_a_sto
     log.handle.close();
 
     // The offline check finds the same damage.
-    assert!(check(&directory.0, FORMAT).unwrap().damaged.is_empty());
+    assert!(check(&directory.0, FORMAT, |_| {}).unwrap().damaged.is_empty());
     flip_last();
-    assert_eq!(check(&directory.0, FORMAT).unwrap().damaged.into_keys().collect::<BTreeSet<_>>(), damaged);
+    assert_eq!(check(&directory.0, FORMAT, |_| {}).unwrap().damaged.into_keys().collect::<BTreeSet<_>>(), damaged);
     flip_last();
     // The log cannot be recovered, but the other files are checked all the same.
     let segment = directory.segment(1);
     let rows = linked(&directory).remove(0);
     flip(&segment, 20_000);
     fs::remove_file(&rows).unwrap();
-    let found = check(&directory.0, FORMAT).unwrap().damaged;
+    let found = check(&directory.0, FORMAT, |_| {}).unwrap().damaged;
     assert_eq!((found.len(), &*found[&rows], found.contains_key(&segment)), (2, "missing", true), "{found:?}");
 }
 

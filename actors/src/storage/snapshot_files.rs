@@ -11,11 +11,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use drachma_protocol::ids::{GroupId, Slot};
-use drachma_protocol::ledger::snapshot::SnapshotDecodeError;
 use drachma_protocol::ledger::snapshot::file::{self, LoadError, SnapshotDevice, SnapshotError, SnapshotName};
 use drachma_protocol::ledger::snapshot::mirror::SnapshotCopy;
+use drachma_protocol::ledger::snapshot::{LinkedRows, SnapshotDecodeError};
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::lsm::RowFile;
+use drachma_protocol::progress::fraction;
 
 use super::files::{self, DataLayout, IncrementalSync};
 use super::history::HistoryFiles;
@@ -23,16 +24,32 @@ use super::history_file::HistoryFile;
 use super::stamp::{FileStamp, FileStamps, warn_of_change};
 use super::volume::Volume;
 use super::{StorageError, private};
+use crate::progress::{ProgressLog, WHILE_STARTING};
+
+/// Opening a history file takes about as long as loading this many bytes of a snapshot.
+const BYTES_PER_OPEN: u64 = 4096;
 
 /// The snapshots of a data directory.
 pub(super) struct SnapshotFiles {
     pub(super) layout: DataLayout,
+    /// Whether no other thread writes snapshots here. Their links would look like orphans.
+    pub(super) is_sole_writer: bool,
     unfinished: BTreeMap<GroupId, UnfinishedSnapshot>,
     /// The snapshot of each group that was read last.
     reading: BTreeMap<(GroupId, SnapshotCopy), (Slot, File)>,
+    /// The lists of files in the snapshots whose rows peers have read.
+    lists: BTreeMap<(GroupId, Slot), Option<Arc<LinkedRows>>>,
     /// The snapshots in which reads have met damage.
     pub(super) damaged: BTreeSet<(GroupId, Slot)>,
     watched: BTreeMap<GroupId, WatchedSnapshot>,
+    loading: Option<LoadProgress>,
+}
+
+/// The progress of loading a snapshot, in bytes.
+struct LoadProgress {
+    log: ProgressLog,
+    done: u64,
+    total: u64,
 }
 
 /// The last snapshot of a group, as this process has left it.
@@ -58,10 +75,30 @@ impl SnapshotFiles {
     pub(super) fn new(layout: DataLayout) -> SnapshotFiles {
         SnapshotFiles {
             layout,
+            is_sole_writer: true,
             unfinished: BTreeMap::new(),
             reading: BTreeMap::new(),
+            lists: BTreeMap::new(),
             damaged: BTreeSet::new(),
             watched: BTreeMap::new(),
+            loading: None,
+        }
+    }
+
+    /// Like `new`, but logs the progress of loading this snapshot.
+    fn for_loading(layout: DataLayout, group: GroupId, slot: Slot) -> SnapshotFiles {
+        let bytes = fs::metadata(layout.snapshot(group, slot)).map_or(0, |file| file.len());
+        let links = fs::read_dir(layout.linked_history(group, slot)).map_or(0, Iterator::count);
+        let total = bytes + links as u64 * BYTES_PER_OPEN;
+        let loading = Some(LoadProgress { log: ProgressLog::new(WHILE_STARTING), done: 0, total });
+        SnapshotFiles { loading, ..SnapshotFiles::new(layout) }
+    }
+
+    fn count_loaded(&mut self, group: GroupId, bytes: u64) {
+        let Some(LoadProgress { log, done, total }) = &mut self.loading else { return };
+        *done += bytes;
+        if let Some(estimate) = log.advance(fraction(*done, *total)) {
+            tracing::info!(%group, "loading the snapshot: {estimate}");
         }
     }
 
@@ -117,6 +154,7 @@ impl SnapshotFiles {
     ) -> Result<(), StorageError> {
         self.unfinished.remove(&group);
         self.watched.remove(&group);
+        self.lists.retain(|(of, _), _| *of != group);
         self.reading.retain(|(of, _), _| *of != group);
         self.layout.remove_unfinished_snapshot(group)?;
         for (_, slot, _) in self.layout.complete_snapshots()?.into_iter().filter(|(of, ..)| *of == group) {
@@ -131,7 +169,9 @@ impl SnapshotDevice for SnapshotFiles {
     type Error = StorageError;
 
     fn begin_snapshot(&mut self, group: GroupId) -> Result<(), StorageError> {
-        self.remove_orphans(None)?;
+        if self.is_sole_writer {
+            self.remove_orphans(None)?;
+        }
         let mut files = Vec::new();
         for side in SnapshotCopy::BOTH {
             self.layout.make_directory(&self.layout.snapshots_side(side))?;
@@ -164,6 +204,7 @@ impl SnapshotDevice for SnapshotFiles {
         slot: Slot,
         number: u64,
     ) -> Result<Option<Arc<dyn RowFile>>, StorageError> {
+        self.count_loaded(group, BYTES_PER_OPEN);
         let file = HistoryFile::open(&self.layout, group, &self.layout.linked_history(group, slot), number)?;
         Ok(file.map(|file| Arc::new(file) as Arc<dyn RowFile>))
     }
@@ -191,6 +232,7 @@ impl SnapshotDevice for SnapshotFiles {
             return Err(StorageError::io(path)(std::io::ErrorKind::NotFound.into()));
         }
 
+        self.lists.retain(|(of, _), _| *of != group);
         let mut sides = FileStamps::default();
         for (side, file, _) in written {
             let to = self.layout.snapshot_side(group, slot, side);
@@ -217,6 +259,9 @@ impl SnapshotDevice for SnapshotFiles {
         offset: u64,
         into: &mut [u8],
     ) -> Result<usize, StorageError> {
+        if side == SnapshotCopy::Primary {
+            self.count_loaded(group, into.len() as u64);
+        }
         let path = self.layout.snapshot_side(group, slot, side);
         let mut read = || {
             if self.reading.get(&(group, side)).is_none_or(|(open, _)| *open != slot) {
@@ -228,6 +273,10 @@ impl SnapshotDevice for SnapshotFiles {
             Err(error) if files::is_damage(&error) => Ok(0),
             read => read.map_err(StorageError::io(&path)),
         }
+    }
+
+    fn cached_list(&mut self, group: GroupId, slot: Slot) -> Option<&mut Option<Arc<LinkedRows>>> {
+        Some(self.lists.entry((group, slot)).or_default())
     }
 
     fn record_damaged(&mut self, group: GroupId, slot: Slot) {
@@ -251,14 +300,14 @@ pub(crate) fn load(
     let linked = layout.linked_history(name.group, name.slot);
     let mut history = HistoryFiles::new(layout.clone());
     history.group = group;
-    let load =
-        || match file::load(&mut SnapshotFiles::new(layout.clone()), &mut history, name, tables, supported_format) {
-            Err(LoadError::Device(error)) => {
-                history.is_full = error.is_disk_full();
-                Err(error)
-            }
-            loaded => Ok(loaded),
-        };
+    let snapshots = || SnapshotFiles::for_loading(layout.clone(), group, name.slot);
+    let load = || match file::load(&mut snapshots(), &mut history, name, tables, supported_format) {
+        Err(LoadError::Device(error)) => {
+            history.is_full = error.is_disk_full();
+            Err(error)
+        }
+        loaded => Ok(loaded),
+    };
     let loaded = Volume::new(layout.clone(), 0).retry_until_written(load)?;
     loaded.map_err(|error| match error {
         LoadError::Device(error) => error,

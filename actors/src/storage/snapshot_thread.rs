@@ -27,8 +27,12 @@ use super::{LogClosed, LogEvent, SnapshotState, StorageError, history_file};
 /// thread also pauses for as long as it has worked, so it uses at most half a core.
 const MAX_WRITE_RATE: u64 = 64 << 20;
 
-/// The niceness of the thread, so that threads serving clients have precedence when there are not enough cores.
-const NICE: i32 = 10;
+/// Files that are linked between two pauses, unless one must be synced. A pause costs more than a link.
+const LINKS_AT_ONCE: usize = 64;
+
+/// The niceness of the thread, so that threads serving clients have precedence when there are not enough cores. It is
+/// low, because the log that a restart replays grows for as long as a snapshot takes.
+const NICE: i32 = 3;
 
 /// How long after a snapshot the files of the previous one are deleted. The log deletes that snapshot first.
 const CLEANUP_DELAY: Duration = Duration::from_millis(250);
@@ -358,7 +362,15 @@ impl SnapshotThread {
         let now = Instant::now();
         let Some(current) = self.current.as_mut().filter(|current| current.next <= now) else { return Ok(()) };
         let written = if let Some(file) = current.writer.next_file() {
-            self.files.link(current.group, current.slot, &*file)?
+            let mut synced = self.files.link(current.group, current.slot, &*file)?;
+            for _ in 1..LINKS_AT_ONCE {
+                if synced > 0 {
+                    break;
+                }
+                let Some(file) = current.writer.next_file() else { break };
+                synced = self.files.link(current.group, current.slot, &*file)?;
+            }
+            synced
         } else if let Some(piece) = current.writer.next_piece() {
             let bytes = SnapshotWriter::COPIES * piece.len() as u64;
             self.budget.take(bytes)?;

@@ -590,7 +590,7 @@ fn a_damaged_entry_is_a_hole_and_the_log_goes_on() {
     log.handle.clone().close();
     assert_eq!((log.handle.damage().status().repaired, directory.segment(2).exists()), (1, false));
     assert!(
-        super::check(&directory.0, FORMAT)
+        super::check(&directory.0, FORMAT, |_| {})
             .unwrap()
             .damaged
             .keys()

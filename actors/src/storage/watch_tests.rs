@@ -106,7 +106,7 @@ fn an_idle_node_restores_its_small_files() {
     log.inspect();
     assert_eq!(log.handle.damage().status().found, 8, "its own repairs are no damage");
     log.handle.close();
-    assert!(check(&directory.0, FORMAT).unwrap().damaged.is_empty());
+    assert!(check(&directory.0, FORMAT, |_| {}).unwrap().damaged.is_empty());
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn a_snapshot_that_has_lost_a_file_is_reported_and_the_next_one_is_whole() {
         assert!(matches!(log.event(), LogEvent::SnapshotDamaged(G1, Slot(1))), "{name}");
         log.snapshot(G1, &mut ledger);
         log.handle.close();
-        assert!(check(&directory.0, FORMAT).unwrap().damaged.is_empty(), "{name}");
+        assert!(check(&directory.0, FORMAT, |_| {}).unwrap().damaged.is_empty(), "{name}");
     }
 }
 

@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 
 use super::node::{ClusterSpec, EmptyNode, InitOrder};
-use crate::ids::{ClusterId, NodeId};
+use super::restore;
+use crate::ids::{ClusterId, GroupId, NodeId};
+use crate::placement::cluster::ClusterMap;
 use crate::planted::{Bug, planted};
 use crate::wire::checksum;
 
@@ -52,6 +54,12 @@ pub enum InitRefusal {
     },
     /// This founder has another configuration, with this shape.
     OtherShape(NodeId, String),
+    /// These founders of a restored cluster have no finished restore.
+    NotRestored(Vec<NodeId>),
+    /// This founder's disk was restored for another configuration, with this shape.
+    OtherRestore(NodeId, String),
+    /// These two founders have restored different states of a group.
+    UnequalRestores(GroupId, [NodeId; 2]),
 }
 
 /// One run of `init`. Only one at a time may use a record.
@@ -60,6 +68,8 @@ pub struct Init {
     founders: Vec<NodeId>,
     shape: String,
     users: Option<String>,
+    /// The first map, if the cluster is restored from a backup.
+    restored: Option<ClusterMap>,
     recorded: Option<ClusterId>,
     replaces: Option<ClusterId>,
     previous: BTreeMap<NodeId, FounderState>,
@@ -69,7 +79,13 @@ impl Init {
     /// A run for the nodes of `founders`, which must all have this shape.
     pub fn new(mut founders: Vec<NodeId>, shape: String, users: Option<String>) -> Init {
         founders.sort_unstable();
-        Init { founders, shape, users, recorded: None, replaces: None, previous: BTreeMap::new() }
+        Init { founders, shape, users, restored: None, recorded: None, replaces: None, previous: BTreeMap::new() }
+    }
+
+    /// Requires that the founders have restored the data groups of the cluster's first `map`.
+    #[must_use]
+    pub fn with_restore(self, map: ClusterMap) -> Init {
+        Init { restored: Some(map), ..self }
     }
 
     /// Adds the id in the record, and that of a cluster which the operator has given up.
@@ -113,6 +129,7 @@ impl Init {
         if let Some(other) = empty.iter().find(|founder| founder.shape != self.shape) {
             return Err(InitRefusal::OtherShape(other.binding.node, other.shape.clone()));
         }
+        restore::check(self.restored.as_ref(), &empty)?;
         if !silent.is_empty() || empty.is_empty() {
             return Ok(InitStep::Wait(silent));
         }
@@ -141,7 +158,8 @@ impl Init {
         }
         // Runs may bring different users, so the first founder decides between them.
         let Some(spec) = founders[0].binding.spec_of(cluster) else {
-            let spec = ClusterSpec { cluster, shape: self.shape.clone(), users: self.users.clone() };
+            let restored = self.restored.iter().flat_map(ClusterMap::data_groups).map(|fact| fact.group).collect();
+            let spec = ClusterSpec { cluster, shape: self.shape.clone(), users: self.users.clone(), restored };
             return Ok(InitStep::Send(orders(&founders[..1], Some(&spec))));
         };
         let mut unbound = founders.clone();

@@ -7,7 +7,7 @@
 use super::node::DiskBinding;
 use crate::ids::{ClusterId, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::model::Member;
-use crate::placement::cluster::GroupFact;
+use crate::placement::cluster::{ClusterMap, GroupFact, ReconcileAction};
 use crate::planted::{Bug, planted};
 
 /// The first members of a group in the map with which `cluster` was created, in the order of their nodes.
@@ -26,6 +26,22 @@ impl DiskBinding {
     pub fn replica(&self, cluster: ClusterId, group: GroupId, is_witness: bool) -> Option<Incarnation> {
         let is_bound = planted!(Bug::EmptiedFounderVotes => true, else self.spec_of(cluster).is_some());
         is_bound.then(|| bound_replica(cluster, group, self.node, is_witness))
+    }
+
+    /// The groups whose logs begin at a restored snapshot if this disk is formatted with `map`, each with whether its
+    /// replica is a witness, and so needs no files. All other replicas begin empty, whatever the disk contains.
+    pub fn restored_replicas(&self, cluster: ClusterId, map: &ClusterMap) -> Vec<(GroupId, bool)> {
+        let Some(spec) = self.spec_of(cluster) else { return Vec::new() };
+        let mut replicas = Vec::new();
+        for action in map.reconcile_actions(self.node, []) {
+            if let ReconcileAction::CreateReplica { group, is_witness } = action
+                && spec.restored.contains(&group)
+                && map.group(group).is_some_and(|fact| fact.founders.contains(&self.node))
+            {
+                replicas.push((group, is_witness));
+            }
+        }
+        replicas
     }
 }
 

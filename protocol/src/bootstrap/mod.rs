@@ -9,9 +9,11 @@
 mod init;
 mod members;
 mod node;
+mod restore;
 #[cfg(test)]
 mod tests;
 
 pub use init::{FounderState, Init, InitRefusal, InitStep, is_from_init};
 pub use members::first_members;
 pub use node::{ClusterSpec, DiskBinding, EmptyNode, FounderAction, InitOrder, JoinMode};
+pub use restore::{RestoredDisk, restored_groups};

@@ -1,6 +1,7 @@
 //! The decisions of a node that has no data.
 
-use crate::ids::{ClusterId, NodeId};
+use super::restore::RestoredDisk;
+use crate::ids::{ClusterId, GroupId, NodeId};
 use crate::placement::cluster::ClusterMap;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::wire_struct;
@@ -14,8 +15,10 @@ pub struct ClusterSpec {
     pub shape: String,
     /// Its first access list; `None` without TLS.
     pub users: Option<String>,
+    /// The groups whose logs begin at a restored snapshot.
+    pub restored: Vec<GroupId>,
 }
-wire_struct!(ClusterSpec { cluster, shape, users });
+wire_struct!(ClusterSpec { cluster, shape, users, restored });
 
 /// The state of a disk without data. It is only stored once it is bound to a cluster, so that a machine image taken
 /// earlier cannot duplicate its random number.
@@ -44,15 +47,17 @@ impl DiskBinding {
     }
 }
 
-/// A node without data, as it describes itself to `init`.
+/// A node that has never run, as it describes itself to `init`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct EmptyNode {
     /// Its disk.
     pub binding: DiskBinding,
     /// The part of its configuration that never changes once the cluster exists.
     pub shape: String,
+    /// The finished restore on its disk. Changing that ends the disk's binding.
+    pub restored: Option<RestoredDisk>,
 }
-wire_struct!(EmptyNode { binding, shape });
+wire_struct!(EmptyNode { binding, shape, restored });
 
 /// An order of `init` to one founder.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -11,7 +11,7 @@ use crate::placement::cluster::{ClusterMap, GroupFact};
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 fn empty(node: NodeId, disk: u128) -> EmptyNode {
-    EmptyNode { binding: DiskBinding::unbound(node, disk), shape: "shape".to_owned() }
+    EmptyNode { binding: DiskBinding::unbound(node, disk), shape: "shape".to_owned(), restored: None }
 }
 
 fn init(users: &str) -> Init {
@@ -126,10 +126,13 @@ fn only_a_bound_disk_enters_as_a_first_member() {
     let fact = GroupFact::bootstrap(GroupId(1), vec![NODES[1], NODES[0]], vec![NODES[0]]);
     let mut map = ClusterMap::bootstrap(NODES.map(|node| (node, node.to_string())), [fact.clone()]);
     let cluster = ClusterId(5);
-    let spec = ClusterSpec { cluster, shape: String::new(), users: None };
+    let spec = ClusterSpec { cluster, shape: String::new(), users: None, restored: vec![fact.group] };
     let mut bound = empty(NODES[0], 7);
     assert_eq!(bound.binding.replica(cluster, fact.group, true), None);
+    assert_eq!(bound.binding.restored_replicas(cluster, &map), []);
     bound.binding.spec = Some(spec.clone());
+    assert_eq!(bound.binding.restored_replicas(cluster, &map), [(fact.group, true)]);
+    assert_eq!(bound.binding.restored_replicas(ClusterId(6), &map), []);
     let member = first_members(cluster, &fact)[0];
     assert_eq!((member.node, member.replica), (NODES[0], ReplicaId(2)));
     assert_eq!(bound.binding.replica(cluster, fact.group, true), Some(member.incarnation));
@@ -140,4 +143,58 @@ fn only_a_bound_disk_enters_as_a_first_member() {
     map.nodes[2].is_removed = true;
     let admissions = [1, 3, 4].map(|node| empty(NodeId(node), 7).on_cluster(cluster, &map));
     assert_eq!(admissions, [JoinMode::WithoutVote, JoinMode::Removed, JoinMode::NewNode]);
+}
+
+/// One group, in which n3 is a witness, and so has nothing to restore.
+fn restoring_init() -> Init {
+    let fact = GroupFact::bootstrap(GroupId(1), NODES.to_vec(), vec![NODES[2]]);
+    init("a").with_restore(ClusterMap::bootstrap(NODES.map(|node| (node, node.to_string())), [fact]))
+}
+
+fn restore(fixture: &mut InitFixture, node: NodeId, disk: u128, shape: &str, digest: u128) {
+    let restored = Some(RestoredDisk { node, shape: shape.to_owned(), digests: vec![(GroupId(1), digest)] });
+    fixture.answers.insert(node, FounderState::Empty(EmptyNode { restored, ..empty(node, disk) }));
+}
+
+#[test]
+fn a_restored_cluster_has_no_empty_or_mixed_founders() {
+    let [n1, n2, _] = NODES;
+    let mut fixture = InitFixture::new(7);
+    let assert_refused = |fixture: &mut InitFixture, refusal| {
+        let before = fixture.answers.clone();
+        assert_eq!(fixture.run(restoring_init(), 10), InitStep::Refuse(refusal));
+        assert_eq!(fixture.answers, before, "no disk is bound");
+    };
+    assert_refused(&mut fixture, InitRefusal::NotRestored(vec![n1, n2]));
+    restore(&mut fixture, n1, 7, "shape", 1);
+    assert_refused(&mut fixture, InitRefusal::NotRestored(vec![n2]));
+    restore(&mut fixture, n2, 7, "another cut", 1);
+    assert_refused(&mut fixture, InitRefusal::OtherRestore(n2, "another cut".to_owned()));
+    restore(&mut fixture, n2, 7, "shape", 2);
+    assert_refused(&mut fixture, InitRefusal::UnequalRestores(GroupId(1), [n1, n2]));
+
+    restore(&mut fixture, n2, 7, "shape", 1);
+    assert!(matches!(fixture.run(restoring_init(), 10), InitStep::Done(_)));
+    assert_eq!((fixture.created.len(), &fixture.created[0].restored), (3, &vec![GroupId(1)]));
+}
+
+#[test]
+fn an_empty_cluster_is_not_created_over_a_restore() {
+    let mut fixture = InitFixture::new(7);
+    restore(&mut fixture, NODES[1], 7, "restored", 1);
+    let refusal = InitRefusal::OtherRestore(NODES[1], "restored".to_owned());
+    assert_eq!(fixture.run(init("a"), 10), InitStep::Refuse(refusal));
+}
+
+#[test]
+fn a_disk_that_is_restored_after_the_binding_creates_nothing() {
+    let mut fixture = InitFixture::new(7);
+    for node in &NODES[..2] {
+        restore(&mut fixture, *node, 7, "shape", 1);
+    }
+    let create = fixture.run(restoring_init(), 5);
+    restore(&mut fixture, NODES[1], 8, "shape", 1);
+    fixture.deliver(create);
+    assert!(matches!(fixture.run(restoring_init(), 10), InitStep::Done(_)));
+    assert_eq!(fixture.created.len(), 2);
 }

@@ -14,7 +14,7 @@ use super::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use crate::format::{FORMAT, NEXT};
 use crate::ids::{AccountId, Ballot, GroupId, Incarnation, NodeId, Origin, ReplicaId, Slot};
 use crate::ledger::{Genesis, Ledger, LedgerLimits};
-use crate::lsm::{MemoryDevice, TaskPriority};
+use crate::lsm::TaskPriority;
 use crate::message::address::{Address, RoleKind};
 use crate::message::bundle::bundle_commands;
 use crate::message::client::{Call, Request, Response};
@@ -244,7 +244,7 @@ impl TestGroup {
                 {
                     return unread.push(task);
                 }
-                let Ok(()) = task.execute(&mut MemoryDevice::default());
+                let Ok(()) = task.execute(&mut self.node(me.node).disk);
                 if task.priority() != TaskPriority::Decode {
                     self.step(me.node, me.role, Input::TaskDone);
                     self.step(me.node, me.role, Input::Turn);

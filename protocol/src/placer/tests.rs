@@ -201,6 +201,7 @@ impl PlacerFixture {
                     owners: self.shards.moved(),
                     accounts: self.account_moves(),
                     stuck_closings: Vec::new(),
+                    running_closings: Vec::new(),
                 })
             }
             OperatorCall::Move(call) => OperatorAnswer::Move(MoveDone { result: self.move_order(call.order) }),
@@ -240,8 +241,14 @@ impl PlacerFixture {
     }
 
     fn status(&self, group: GroupId) -> LeaderStatus {
-        let follower =
-            |node| FollowerStatus { node, is_heard: !self.down.contains(&node), votes: true, lag: 7, has_hole: false };
+        let follower = |node| FollowerStatus {
+            node,
+            is_heard: !self.down.contains(&node),
+            votes: true,
+            lag: 7,
+            has_hole: false,
+            copy: None,
+        };
         let members = self.members.get(&group);
         LeaderStatus {
             phase: LeaderPhase::Serving,

@@ -178,10 +178,10 @@ pub trait Role {
     /// The latest time at which this role needs [`Input::Timer`].
     fn deadline(&self) -> Option<Time>;
 
-    /// Compacts this role's state after startup, and returns whether the role has replayed its log. The shell calls it
-    /// until it returns true. It can take longer than a step, and no result depends on it.
-    fn finish_start(&mut self) -> bool {
-        true
+    /// Compacts this role's state after startup, and returns the number of entries left to replay. The shell calls it
+    /// until that is 0. It can take longer than a step, and no result depends on it.
+    fn finish_start(&mut self) -> u64 {
+        0
     }
 
     /// The state that the role's driver needs when it stops this role.

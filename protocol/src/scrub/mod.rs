@@ -24,6 +24,7 @@ pub use health::DiskHealth;
 use crate::ids::GroupId;
 use crate::mirror::MirrorFormat;
 use crate::planted::{Bug, planted};
+use crate::progress::fraction;
 use crate::time::{Date, Span};
 use crate::wire::codec::{from_slice, to_vec, wire_struct};
 use check::{CheckProgress, FileCheck};
@@ -141,6 +142,12 @@ impl Scrubber {
         }
     }
 
+    /// The completed fraction of the pass over the history, while one is running.
+    pub fn history_progress(&self) -> Option<f64> {
+        let PassState { is_running, listed, queue, .. } = &self.history;
+        is_running.then(|| fraction(listed.saturating_sub(queue.len()) as u64, *listed as u64))
+    }
+
     /// Its progress.
     pub fn status(&self, now: Date) -> ScrubStatus {
         let [log, history] = [&self.log, &self.history].map(|passes| PassStatus {
@@ -153,16 +160,21 @@ impl Scrubber {
 }
 
 /// Reads all files of a stopped node without pauses, and passes each with its size and any corruption to `report`.
+/// `progress` gets the completed fraction of the files.
 ///
 /// # Errors
 /// If a read fails for another reason than damage.
 pub fn check_all(
     device: &mut impl ScrubDevice,
+    mut progress: impl FnMut(f64),
     mut report: impl FnMut(DataFile, u64, Option<FileCorruption>),
 ) -> Result<(), TransientError> {
     let inventory = device.inventory()?;
     let (history, _) = check::history_files(&inventory, device)?;
-    for file in inventory.start_files().into_iter().chain(history) {
+    let mut files = inventory.start_files();
+    files.extend(history);
+    for (index, file) in files.iter().copied().enumerate() {
+        progress(fraction(index as u64, files.len() as u64));
         let mut check = FileCheck::new(file);
         let mut bytes = 0;
         loop {
@@ -198,6 +210,8 @@ struct PassState {
     inventory: Option<FileInventory>,
     /// Whether the previous file was missing.
     was_missing: bool,
+    /// The number of files in the last list, including the finished ones.
+    listed: usize,
     /// The files that the pass has yet to finish.
     queue: VecDeque<DataFile>,
     /// The check of the first queued file, and whether it is a second read that confirms corruption.
@@ -228,6 +242,7 @@ impl PassState {
             fast_passes: 0,
             inventory: None,
             was_missing: false,
+            listed: 0,
             queue: VecDeque::new(),
             check: None,
             bytes: 0,
@@ -302,6 +317,7 @@ impl PassState {
         }
         self.is_partial |= !is_complete;
         files.truncate(planted!(Bug::ScrubSkipsLast => files.len().saturating_sub(1), else files.len()));
+        self.listed = files.len();
         files.retain(|file| self.cursor.after.is_none() || file.history_key() > self.cursor.after);
         // A large file may outlast several snapshots.
         let first = files.first().copied();

@@ -67,8 +67,8 @@ impl<E> From<WalDamage> for StoreError<E> {
     }
 }
 
-/// Creates a log on an empty device, with a first segment of `size` bytes, and adds `groups` to it. All of it is
-/// durable afterwards.
+/// Creates a log on an empty device, with a first segment of `size` bytes, and adds `groups` to it. Those in
+/// `snapshots` begin at the given slots. All of it is durable afterwards.
 ///
 /// # Errors
 /// If the device fails.
@@ -79,6 +79,7 @@ pub fn format<D: Device>(
     mut device: D,
     owner: LogOwner,
     groups: &[(GroupId, Incarnation)],
+    snapshots: &[(GroupId, Slot)],
     size: u32,
 ) -> Result<D, D::Error> {
     let (appender, header) = Appender::new(owner, device.create(1, size, SEGMENT_HEADER_BYTES + RECORD_HEAD_BYTES)?);
@@ -86,6 +87,10 @@ pub fn format<D: Device>(
     device.sync(header.segment)?;
     let mut store = WalStore::new(device, appender, size);
     store.add_groups(groups)?;
+    for (group, slot) in snapshots {
+        store.push(*group, &WalRecord::Snapshot(*slot))?;
+        store.flush()?;
+    }
     // The final record proves that the groups were there: otherwise damage to them would look like an interrupted
     // write.
     store.close()?;

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use drachma_admin::audit::{self, AuditReport, AuditVerdict, OpeningBalances, SETTLE_TIMEOUT};
+use drachma_admin::audit::{self, AuditProgress, AuditReport, AuditVerdict, OpeningBalances, SETTLE_TIMEOUT};
 
 use crate::cli::Context;
 use crate::cli::exit::{Exit, Outcome};
 use crate::cli::output::{self, Cell, Format};
+use crate::cli::watch::StatusLine;
 
 /// Runs `drachma cluster audit`. `settle` is how long the replicas may take to reach the same position; nothing for the
 /// default.
@@ -18,7 +19,15 @@ pub(crate) async fn audit(context: &Context, settle: Option<Duration>) -> Outcom
     // The opening balances are only known if the configuration is this cluster's.
     let opening =
         verified.then(|| OpeningBalances { accounts: settings.accounts(), balance: settings.initial_balance() });
-    let report = audit::audit(client, opening, std::iter::empty(), settle.unwrap_or(SETTLE_TIMEOUT)).await;
+    let settle = settle.unwrap_or(SETTLE_TIMEOUT);
+    let progress = AuditProgress::default();
+    let work = Box::pin(audit::audit_with_progress(client, opening, std::iter::empty(), settle, &progress));
+    let status = async || match (progress.postings(), client.report_progress()) {
+        (Some(done), _) => (Some(done), "comparing the postings".to_owned()),
+        (None, Some(done)) => (Some(done), "recomputing closed periods".to_owned()),
+        (None, None) => (None, "auditing".to_owned()),
+    };
+    let report = StatusLine::new(2).follow(work, status).await;
     print(&report, *format)?;
     Ok(report.verdict.into())
 }

@@ -1,4 +1,4 @@
-//! `drachma cluster init`: creates a cluster from nodes that wait with empty directories.
+//! `drachma cluster init`: creates a cluster from nodes that wait with empty or restored directories.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use clap::Args;
 use drachma_actors::waiting::{CallError, call_all};
 use drachma_client::Identity;
 use drachma_config::{Settings, TlsMode};
-use drachma_protocol::bootstrap::{FounderState, Init, InitRefusal, InitStep};
+use drachma_protocol::bootstrap::{FounderState, InitRefusal, InitStep};
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_tls::{Credentials, Directory};
 use tokio::time::sleep;
@@ -19,7 +19,7 @@ use crate::cli::output::{self, Cell};
 use crate::cli::startup::READY_TIMEOUT;
 use crate::cli::survey::ClusterSurvey;
 use crate::cli::{block_on, connect, data_dir, identity, settings};
-use crate::local::bootstrap::{CONFIGURED_ID, ClusterIdFile, explain};
+use crate::local::bootstrap::{CONFIGURED_ID, ClusterIdFile, explain, init_for, restore_advice};
 use crate::local::{DirectoryLock, tls};
 
 /// The pause before nodes that were not ready are asked again.
@@ -43,8 +43,8 @@ pub(crate) struct InitArgs {
 /// Creates the cluster unless it exists, and waits until its groups have begun.
 ///
 /// # Errors
-/// Exit status 1 if that would be a second cluster, 2 for a wrong configuration or identity, 3 if a node does not
-/// respond.
+/// Exit status 1 if that would be a second cluster, 2 for a wrong configuration, identity or restore, 3 if a node does
+/// not respond.
 pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
     let settings = settings(globals)?;
     if settings.is_sample() {
@@ -123,10 +123,9 @@ struct InitDriver {
 
 impl InitDriver {
     async fn create(&mut self, replaces: Option<ClusterId>) -> Result<ClusterId, Failure> {
-        let founders = self.settings.nodes().iter().map(|node| node.id).collect();
         // A cluster that exists needs no users from this machine.
         let users = tls::initial_users(&self.settings, &self.tls);
-        let init = Init::new(founders, self.settings.shape(), users.clone().unwrap_or_default());
+        let init = init_for(&self.settings, users.clone().unwrap_or_default());
         let mut init = init.with_record(self.recorded, replaces);
         let mut has_remarked = false;
         loop {
@@ -277,6 +276,12 @@ impl InitDriver {
         };
         let reason = explain(&refusal, &self.settings, &self.source);
         match refusal {
+            InitRefusal::Recorded(id) if self.settings.is_restored() && self.settings.known_id().is_none() => {
+                Failure::failed(reason).hint(format!(
+                    "mount the nodes' volumes. To give up that cluster with all its payments since the restore, add \
+                     --replace {id}"
+                ))
+            }
             InitRefusal::Recorded(id) => {
                 let how = if self.id_file.0 == Path::new(self.settings.origin()) {
                     "remove `id` from the configuration".to_owned()
@@ -289,6 +294,9 @@ impl InitDriver {
                 ))
             }
             InitRefusal::OtherShape(..) => Failure::usage(reason).hint("restart all nodes with the same configuration"),
+            InitRefusal::NotRestored(_) | InitRefusal::OtherRestore(..) | InitRefusal::UnequalRestores(..) => {
+                Failure::usage(reason).hint(restore_advice(&refusal).unwrap_or_default())
+            }
             InitRefusal::NotEmpty(..) | InitRefusal::OtherCluster { .. } => {
                 Failure::failed(reason).hint("check the addresses in the configuration, and which volumes are mounted")
             }

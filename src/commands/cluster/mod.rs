@@ -49,7 +49,7 @@ impl ClusterCommand {
             ClusterCommand::Health(args) => {
                 Action::connected(Requires::Operator, async move |context, _| health::health(context, &args).await)
             }
-            ClusterCommand::Audit => Action::connected(Requires::OperatorAndData, async |context, globals| {
+            ClusterCommand::Audit => Action::connected(Requires::Operator, async |context, globals| {
                 audit::audit(context, globals.timeout).await
             }),
             ClusterCommand::Events(args) => {

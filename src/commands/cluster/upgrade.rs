@@ -27,8 +27,7 @@ const HEADERS: [&str; 5] = ["node", "group", "version", "level", "remark"];
 /// Runs the command.
 ///
 /// # Errors
-/// Exit status 1 if a node or a change of members is in the way, 3 if the cluster or a group is unavailable, or a
-/// restore is unfinished.
+/// Exit status 1 if a node or a change of members is in the way, 3 if the cluster or a group is unavailable.
 pub(crate) async fn upgrade(context: &Context, command: UpgradeCommand) -> Outcome {
     let admin = &context.admin();
     match command {
@@ -43,8 +42,6 @@ pub(crate) async fn upgrade(context: &Context, command: UpgradeCommand) -> Outco
             }
         }
         UpgradeCommand::Finish => {
-            // A restore needs the format version with which the cluster was created.
-            context.require_restored().await?;
             let report = |group, version| {
                 output::remark(format!("Finalized the upgrade of {group} to format version {version}"))
             };

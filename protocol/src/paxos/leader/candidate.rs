@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::ids::{Ballot, Incarnation, NodeId, ReplicaId, Slot};
+use crate::ledger::RESTORED_SLOT;
 use crate::message::address::RoleKind;
 use crate::message::local::ApplyProgress;
 use crate::message::paxos::{Prepare, Promise, Refused};
@@ -581,8 +582,11 @@ impl Candidate {
         let start = self.chosen;
         assert_eq!(self.applied, start, "a leader knows the members, so it has applied all chosen entries");
 
-        // The first leader of a group names its members in the first entry.
-        let is_first_leader = start == Slot(0) && entries.is_empty();
+        // The first leader of a group names its members in the first entry. In a restored group, that follows a
+        // snapshot.
+        let is_just_restored =
+            start == RESTORED_SLOT && self.leader == Ballot::default() && membership.known().is_none();
+        let is_first_leader = (start == Slot(0) || is_just_restored) && entries.is_empty();
         let replica = |node: &NodeId, promise: &Promise| membership.voter_id(*node, promise.incarnation);
         let members = is_first_leader.then(|| {
             if let Some(fixed) = membership.first() {

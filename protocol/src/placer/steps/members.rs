@@ -239,6 +239,8 @@ impl MembersStep<'_> {
                 }
                 _ => continue,
             };
+            let copy = FollowerStatus::copy_of(self.followers, node);
+            let state = copy.map(|copy| format!("{node} is {copy}")).or(state);
             is_silent |= state.is_none();
             parts.push(state.unwrap_or_else(|| format!("no response from {node}")));
         }
