@@ -63,8 +63,8 @@ refused up --detach
 
 printf '\n# The result is restored into two groups\n'
 drachma --config shape.toml backup restore salvage/backup --prepare new.toml
-drachma --config new.toml up --detach
 drachma --config new.toml backup restore salvage/backup
+drachma --config new.toml up --detach
 
 printf '\n# What has come back, before any retry\n'
 list_restored

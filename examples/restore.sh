@@ -50,8 +50,8 @@ drachma backup verify backups --key backup.key | tee verify.txt
 hash=$(awk '/^last hash/ { print $3 }' backup.txt)
 grep -Eq "^last hash +$hash\$" verify.txt || fail "the backup does not end with the object that was stored last"
 drachma --config shape.toml backup restore backups --key backup.key --prepare new.toml
-drachma --config new.toml up --detach
 drachma --config new.toml backup restore backups --key backup.key
+drachma --config new.toml up --detach
 
 printf '\n# What has come back, before any retry\n'
 list_restored

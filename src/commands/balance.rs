@@ -14,6 +14,7 @@ use serde::Serialize;
 use crate::cli::accounts::{AccountTarget, LedgerArg, account_name, account_number, in_whole_units};
 use crate::cli::action::{Action, Requires};
 use crate::cli::advice::{no_account, read_failure};
+use crate::cli::dates::DatesArg;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::level::{LevelArgs, ReadFailure, RequestSender};
 use crate::cli::output::{self, Format};
@@ -22,6 +23,7 @@ use crate::cli::{Context, text};
 
 /// `drachma balance`.
 #[derive(Args, Debug)]
+#[command(mut_group("DatesArg", |group| group.requires("at")))]
 pub(crate) struct BalanceArgs {
     /// The account, or several, read as one consistent snapshot
     #[arg(required = true, value_name = "ACCOUNT")]
@@ -31,9 +33,8 @@ pub(crate) struct BalanceArgs {
     /// The balance before this date, in the ledger's time zone: 2026-11-01, yesterday, 2026-11-01T10:00:00Z, 3d (ago)
     #[arg(long, value_name = "DATE", value_parser = date::parse_given)]
     at: Option<GivenDate>,
-    /// Count transfers at their effective dates, instead of when they were posted
-    #[arg(long, requires = "at")]
-    effective: bool,
+    #[command(flatten)]
+    dates: DatesArg,
     #[command(flatten)]
     level: LevelArgs,
 }
@@ -41,7 +42,7 @@ pub(crate) struct BalanceArgs {
 impl BalanceArgs {
     pub(crate) fn action(self) -> Result<Action, Failure> {
         self.ledger.check(&self.accounts).map_err(Failure::usage)?;
-        Ok(Action::connected(Requires::Data, async move |context, _| balance(context, &self).await))
+        Ok(Action::connected(Requires::Nothing, async move |context, _| balance(context, &self).await))
     }
 }
 
@@ -73,7 +74,7 @@ async fn balance(context: &Context, args: &BalanceArgs) -> Outcome {
             Some(ledger) => context.books.calendar_of_request(ledger, &[args.at], Some(context.timeout)).await?,
             None => context.books.calendar_for(None, &[args.at], Some(context.timeout)).await?.unwrap_or_default(),
         };
-        let dates = if args.effective { DateBasis::Effective } else { DateBasis::Posted };
+        let dates = args.dates.given().unwrap_or(DateBasis::Posted);
         past = Some(Past { at: calendar.resolve(given), dates, calendar });
     }
     let accounts = match (&past, &args.ledger.ledger) {
@@ -152,10 +153,14 @@ fn show(
     past: Option<&Past>,
     readings: Vec<Reading<books::Account>>,
 ) -> Result<(), Failure> {
-    if let (Some(past), Format::Table) = (past, context.format) {
+    if let Some(past) = past
+        && context.format == Format::Table
+    {
         output::remark(text::period(past.dates, &past.calendar, None, Some(past.at)));
     }
-    if let ([Reading { account, .. }], Format::Table) = (&readings[..], context.format) {
+    if let [Reading { account, .. }] = &readings[..]
+        && context.format == Format::Table
+    {
         output::line(account.balance)?;
         if args.at.is_none() && account.available != account.balance {
             let name = text::quoted(&account.name.to_string());

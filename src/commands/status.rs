@@ -90,11 +90,6 @@ async fn show_replicas(context: &Context) -> Outcome {
         }
     }
 
-    if context.settings.is_restored()
-        && let Err(unfinished) = context.require_restored().await
-    {
-        output::remark(format!("hint: {unfinished}"));
-    }
     let versions = groups.iter().chain(&placement).filter_map(|group| Some(group.members.as_ref()?.format_version));
     if let Some((lowest, supported)) = versions.min().zip(nodes.values().map(|status| status.supported_format).max())
         && lowest < supported
@@ -194,7 +189,9 @@ fn growth_hint(placement: &SurveyedGroup, up: impl Iterator<Item = NodeId>) -> O
 /// A replica's part in a change of members, its lag if it does not vote, and what a witness has to keep.
 fn member_remarks(group: &SurveyedGroup, replica: &SurveyedReplica) -> Vec<String> {
     let mut remarks: Vec<_> = replica.state.describe_change().into_iter().collect();
-    if matches!(replica.state, MemberState::Joining(_) | MemberState::Member(Role::ReadOnly)) {
+    if let Some(copy) = group.copy(replica.node) {
+        remarks.push(copy.to_string());
+    } else if matches!(replica.state, MemberState::Joining(_) | MemberState::Member(Role::ReadOnly)) {
         remarks.extend(group.lag(replica.node).filter(|lag| *lag > 0).map(|lag| format!("{lag} entries behind")));
     }
     if group.leader().is_some_and(|(leader, _)| leader == replica.node) {

@@ -40,7 +40,7 @@ fn whole_number<T: Literal>(word: &str) -> Result<T, String> {
 
 impl TransferArgs {
     pub(crate) fn action(self) -> Result<Action, Failure> {
-        Ok(Action::connected(Requires::Data, async move |context, _| transfer(context, self).await))
+        Ok(Action::connected(Requires::Nothing, async move |context, _| transfer(context, self).await))
     }
 }
 

@@ -185,15 +185,15 @@ impl Command {
             Command::Ledger(command) => command.action()?,
             Command::Changes(args) => args.action()?,
             Command::Kv(command) => {
-                Action::connected(Requires::Data, async move |context, _| kv::keys(context, &command).await)
+                Action::connected(Requires::Nothing, async move |context, _| kv::keys(context, &command).await)
             }
             Command::Status(args) => Action::connected(Requires::Operator, async move |context, _| {
                 status::status(context, args.actors).await
             }),
             Command::Leader(args) => args.action(),
-            Command::Db(args) => Action::connected(Requires::OperatorAndData, async move |context, _| {
-                db::db(context, &args.target).await
-            }),
+            Command::Db(args) => {
+                Action::connected(Requires::Operator, async move |context, _| db::db(context, &args.target).await)
+            }
             Command::Log(args) => args.action(),
             Command::Performance => {
                 Action::connected(Requires::Operator, async |context, _| performance::performance(context).await)
@@ -206,9 +206,9 @@ impl Command {
             Command::Shard(command) => {
                 Action::connected(Requires::Operator, async move |context, _| shard::shard(context, &command).await)
             }
-            Command::Reshard(args) => Action::connected(Requires::OperatorAndData, async move |context, _| {
-                reshard::reshard(context, &args).await
-            }),
+            Command::Reshard(args) => {
+                Action::connected(Requires::Operator, async move |context, _| reshard::reshard(context, &args).await)
+            }
             Command::Access(args) => args.action()?,
             Command::Backup(args) => Action::standalone(move |globals| backup::backup(args, globals)),
             Command::Bench(args) => Action::standalone(move |_| bench(args.arguments)),

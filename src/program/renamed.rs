@@ -85,6 +85,9 @@ pub fn check(words: &[impl AsRef<str>]) -> Result<(), Failure> {
         }
         None if typed.first() == Some(&"transfer") => check_transfer(words),
         None if typed.first() == Some(&"node") => check_node(words),
+        None if words.iter().take_while(|word| word.as_ref() != "--").any(|word| word.as_ref() == "--effective") => {
+            Err(Failure::usage("`--effective` is now `--dates effective`"))
+        }
         None => Ok(()),
     }
 }
@@ -166,6 +169,7 @@ mod tests {
         assert_eq!(answer("lookup a").as_deref(), Some("`lookup` is now `txn show` or `txn cancel`"));
         assert_eq!(answer("transfer help void").as_deref(), Some("`transfer void` is now `txn release`"));
         assert_eq!(answer("txn a.jsonl").as_deref(), Some("`txn FILE` is now `txn run FILE`"));
+        assert_eq!(answer("txn list --effective").as_deref(), Some("`--effective` is now `--dates effective`"));
     }
 
     #[test]

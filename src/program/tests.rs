@@ -93,7 +93,7 @@ fn valid_command_lines_parse_and_invalid_ones_are_usage_errors() {
         "ledger trial-balance --ledger EUR",
         "account create a b --ledger EUR --rule no_credit_balance --no-history",
         "account list --ledger EUR --code 2",
-        "account statement a --ledger EUR --effective --since 2026-11-01",
+        "account statement a --ledger EUR --dates effective --since 2026-11-01",
         "account move a,b g2 --ledger EUR",
         "balance a ~5 --ledger EUR --at yesterday",
         "account holds a --ledger EUR",

@@ -10,7 +10,6 @@ use std::process::{Command, Stdio};
 use drachma::local::{data, ports};
 use drachma_client::{ChangeCursor, Status, Timestamp};
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -177,6 +176,8 @@ fn a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
     cluster.assert_cli(2, "backup b --key wrong", "another key");
     cluster.assert_cli(2, "backup verify nowhere", "there is no backup");
     cluster.run_cli(0, "backup other --key key");
+    cluster.assert_cli(2, "backup verify other --key key --covers b", "with --old-key");
+    assert_eq!(cluster.backup_json("verify other --key key --covers b --old-key key")["covers"], last["hash"]);
     let [first, foreign] = ["b", "other"].map(|name| cluster.scratch.0.join(name).join("changes/000000000001"));
     let mut bytes = fs::read(&first).unwrap();
     bytes[100] ^= 1;
@@ -289,42 +290,18 @@ fn keys_are_scanned_after_the_cluster_has_dropped_their_changes() {
     let in_gap = ChangeCursor::before(from.cluster, Timestamp(from.timestamp.0 - 1));
     cluster.assert_cli(2, &format!("backup restore b --cursor {in_gap} --prepare gap.toml"), "no valid keys at 20");
     cluster.run_cli(0, &format!("backup restore b --cursor {in_gap} --prepare gap.toml --without-keys"));
-    a_restore_resumes_after_a_kill_and_survives_a_failover(&cluster);
+    a_restore_without_keys_has_the_balances(&cluster);
 }
 
-fn a_restore_resumes_after_a_kill_and_survives_a_failover(old: &TestCluster) {
+fn a_restore_without_keys_has_the_balances(old: &TestCluster) {
     old.pay_across(1..101);
     old.run_cli(0, "backup b");
     old.scratch.file("shape.toml", &configuration(4, &[&[1, 2, 3], &[4]]));
     let words = ["--config", "shape.toml", "backup", "restore", "b", "--without-keys", "--prepare", "new.toml"];
     let output = crate::support::command(&old.scratch.0, &words).output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    let mut new = TestCluster::start("backup-restored", &fs::read_to_string(old.scratch.0.join("new.toml")).unwrap());
-
-    // Without g2, no run can finish.
-    new.local.kill(NodeId(4)).unwrap();
-    let leader = new.leader(1);
-    let line = format!("backup restore {} --without-keys --timeout 30s", old.scratch.path("b"));
-    let applied = || match new.ask(leader, 1, OperatorCall::Shards(NoArguments {})) {
-        OperatorAnswer::Shards(page) => page.applied,
-        other => panic!("{other:?}"),
-    };
-    let begin = || {
-        let before = applied();
-        let run = KillOnDrop(new.spawn(&line));
-        wait_until("the restore has reached g1", || applied() > before);
-        run
-    };
-    // The first restore is killed. During the second, the leader of g1 is killed.
-    drop(begin());
-    let mut run = begin();
-    new.local.kill(leader).unwrap();
-    new.await_leader(GroupId(1), Some(leader));
-    new.start_all();
-    let mut printed = String::new();
-    run.0.stderr.take().unwrap().read_to_string(&mut printed).unwrap();
-    assert!(run.0.wait().unwrap().success(), "{printed}");
-
+    let prepared = fs::read_to_string(old.scratch.0.join("new.toml")).unwrap();
+    let new = TestCluster::restored("backup-restored", &prepared, &old.scratch.path("b"));
     for line in ["balance 1", "balance 1100"] {
         assert_eq!(new.run_cli(0, line), old.run_cli(0, line));
     }
@@ -371,6 +348,7 @@ fn a_cluster_on_older_disks_does_not_continue_its_backup() {
     // The early backup contains none of the lost transfers, so it can be continued.
     cluster.run_cli(0, "backup early");
     assert_eq!(cluster.backup_json("verify early")["transactions"], 30);
+    cluster.assert_cli(1, "backup verify early --covers b", "they first differ in transaction");
 }
 
 /// Starts SeaweedFS on nine ports. The filer has the fifth, S3 the seventh, and S3 with TLS the ninth.

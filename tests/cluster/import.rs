@@ -227,10 +227,7 @@ fn restore_into_one_group(cluster: &TestCluster) -> TestCluster {
     let layout = cluster.scratch.file("one.toml", &configuration(1, &[&[1]]).replace("g2", "g1"));
     let prepared = cluster.scratch.run(&["--config", &layout, "backup", "restore", &backup, "--prepare", "new.toml"]);
     assert!(prepared.status.success(), "{prepared:?}");
-    let restored =
-        TestCluster::start("import-copy", &std::fs::read_to_string(cluster.scratch.path("new.toml")).unwrap());
-    restored.run_cli(0, &format!("backup restore {backup}"));
-    restored
+    TestCluster::restored("import-copy", &std::fs::read_to_string(cluster.scratch.path("new.toml")).unwrap(), &backup)
 }
 
 #[test]

@@ -206,9 +206,9 @@ fn check_commands(cluster: &TestCluster, journal: &[Entry]) {
     let total = format!(",{0},{0},0.00\n", decimal(legs().map(|(_, _, cents)| *cents).sum()));
     for (index, source) in ["", " --backup saved"].into_iter().enumerate() {
         let line = format!("ledger trial-balance --ledger USD --at 2020-01-01 --as csv{source}");
-        cluster.assert_cli(0, &line, "imported later");
-        cluster.assert_cli(0, &format!("{line} --effective"), &total);
-        let line = format!("ledger export year-{index} --at 2020-01-01 --effective --output json{source}");
+        cluster.assert_cli(0, &format!("{line} --dates posted"), "imported later");
+        cluster.assert_cli(0, &line, &total);
+        let line = format!("ledger export year-{index} --at 2020-01-01 --dates effective --output json{source}");
         cluster.assert_cli(0, &line, &format!("\"transfers\":{},", legs().count()));
     }
 }
@@ -274,9 +274,8 @@ fn every_month_of_an_imported_journal_has_the_statements_of_hledger() {
     let shape = cluster.scratch.file("shape.toml", &shape(2));
     let output = cluster.scratch.run(&["--config", &shape, "backup", "restore", &saved, "--prepare", "new.toml"]);
     assert!(output.status.success(), "{output:?}");
-    let restored =
-        TestCluster::start("journal_restored", &std::fs::read_to_string(cluster.scratch.path("new.toml")).unwrap());
-    restored.run_cli(0, &format!("backup restore {saved}"));
+    let prepared = std::fs::read_to_string(cluster.scratch.path("new.toml")).unwrap();
+    let restored = TestCluster::restored("journal_restored", &prepared, &saved);
     assert_eq!(drachma_statements(&restored), expected, "after a restore");
     check_late_time_zone(&restored);
     check_unknown_time_zone(&restored);

@@ -256,7 +256,7 @@ fn lists(cluster: &TestCluster) {
     assert_prints(cluster, 0, "txn list --text late --outcome any", json!([{"code": "cancelled", "transfers": []}]));
     cluster.assert_cli(2, "txn list --metadata basket", "KEY=VALUE");
     cluster.assert_cli(0, "txn list --text auth --outcome any", "not a part of one");
-    cluster.assert_cli(0, "txn list --until 2020-01-01", "add --effective");
+    cluster.assert_cli(0, "txn list --until 2020-01-01", "add --dates effective");
     assert_prints(cluster, 0, "txn show auth-2", json!([{"hold": {"state": "released"}}]));
     let first = rows(cluster, 0, "account statement seller:bob --ledger EUR --limit 2").remove(0);
     let line = format!("account statement seller:bob --ledger EUR --from {}", first["next"].as_str().unwrap());
@@ -344,7 +344,7 @@ fn imports(cluster: &TestCluster) {
         json!([{"id": "old:1", "replayed": true}, {"id": "old:2", "outcome": "committed"}]),
     );
     assert_balances(cluster, "old:a", "10.00");
-    let line = "account statement old:a --ledger EUR --effective --since 2020-02-01 --until 2020-03-01";
+    let line = "account statement old:a --ledger EUR --dates effective --since 2020-02-01 --until 2020-03-01";
     let entry = json!({"transaction": "old:2", "effective_at": "2020-02-01T00:00:00.000000Z"});
     assert_prints(
         cluster,

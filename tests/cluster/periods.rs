@@ -8,7 +8,7 @@ use drachma_protocol::model::{ClosingRequest, Outcome, PeriodFence, Reason};
 use crate::support::{TIMEOUT, TestCluster, configuration, wait_until};
 
 const CLOSE: &str = "ledger close-period EUR --before 2020-11-01";
-const REPORT: &str = "ledger report --ledger EUR --effective --until 2020-11-01 --output json";
+const REPORT: &str = "ledger report --ledger EUR --dates effective --until 2020-11-01 --output json";
 
 /// The outcome of a payment with an effective date in 2020.
 fn book(cluster: &TestCluster, name: &str, day: &str) -> Outcome {
@@ -77,8 +77,7 @@ fn a_closed_period_stays_closed_in_a_new_group_and_after_a_restore_and_a_recover
     let shape = cluster.scratch.file("shape.toml", &configuration(1, &[&[1], &[1]]));
     let output = cluster.scratch.run(&["--config", &shape, "backup", "restore", &url, "--prepare", &prepared]);
     assert!(output.status.success(), "{output:?}");
-    let restored = TestCluster::start("periods_restored", &std::fs::read_to_string(&prepared).unwrap());
-    restored.run_cli(0, &format!("backup restore {url}"));
+    let restored = TestCluster::restored("periods_restored", &std::fs::read_to_string(&prepared).unwrap(), &url);
     assert_final(&restored, &report, "restored");
     restored.assert_cli(0, "cluster audit", "clean");
 

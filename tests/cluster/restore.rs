@@ -1,15 +1,16 @@
-//! A backup of three groups is restored into two, on real processes.
+//! Restores and standbys, on real files and processes.
 
-use drachma_backup::Backup;
-use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, CursorError, Timestamp};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, CursorError, Status, Timestamp};
 use drachma_protocol::format::NEXT;
-use drachma_protocol::ids::ShardId;
-use drachma_protocol::ledger::Restore;
-use drachma_protocol::message::moves::MoveMessage;
-use drachma_protocol::message::operator::{OperatorCall, RestoreCall};
 use drachma_protocol::stream::chain::Envelope;
 
-use crate::support::{TIMEOUT, TestCluster, configuration};
+use super::disks::{Tmpfs, mount};
+use crate::support::{BINARY, ScratchDir, TIMEOUT, TestCluster, configuration, content, skip, transfer};
 
 /// Commands, each with its exit status at the first time and at every repetition.
 const PAYMENTS: [(i32, &str); 8] = [
@@ -26,32 +27,6 @@ const PAYMENTS: [(i32, &str); 8] = [
 const READS: [&str; 6] =
     ["balance 1", "balance 1001", "balance 3", "balance 2000", "balance alice --ledger EUR", "kv get greeting"];
 
-/// Simulates a restore that was killed midway: all shards are copied, but only the first is committed.
-fn restore_partially(cluster: &mut TestCluster, url: &str, cut: Timestamp) {
-    let backup = cluster.block_on(Backup::open(url, None)).unwrap();
-    let mut restore = Restore::new(&backup.origin().layout, cut);
-    let replay = backup.replay(cut, false, async |transaction, books| {
-        restore.add(transaction, books);
-        Ok::<(), drachma_backup::Error>(())
-    });
-    let books = cluster.block_on(replay).unwrap();
-    for tables in restore.tables(&books) {
-        restore.seal(tables).unwrap();
-    }
-    let map = cluster.local.settings().shard_map();
-    let leaders = [cluster.leader(1), cluster.leader(2)];
-    let send = |shard: ShardId, message| {
-        let group = map.owner(shard).0;
-        cluster.ask(leaders[usize::from(group) - 1], group, OperatorCall::Restore(RestoreCall::new(&message)));
-    };
-    for piece in restore.pieces() {
-        let shard = piece.stream.id.shard;
-        send(shard, MoveMessage::Offer(Restore::offer(shard)));
-        send(shard, MoveMessage::Piece(piece));
-    }
-    send(ShardId(0), MoveMessage::End(restore.end(ShardId(0))));
-}
-
 /// Checks each option that chooses the point to restore to. The last transaction of the backup has the name `late`.
 fn every_option_finds_its_cut(old: &TestCluster, url: &str) {
     let output = old.run_cli(0, &format!("changes --backup {url} --from 2001-01-01 --output json"));
@@ -65,18 +40,21 @@ fn every_option_finds_its_cut(old: &TestCluster, url: &str) {
         (format!("--cursor {before}"), 1),
         (format!("--cursor {after}"), 0),
     ] {
-        let output = old.run_cli(0, &format!("backup restore {url} {options} --prepare cut.toml --output json"));
+        let output = old.run_cli(0, &format!("backup restore {url} {options} --standby --into cut --output json"));
         let report = super::shell::objects(output.lines().next().unwrap()).remove(0);
         assert_eq!(
             report["transactions"].to_string().trim_matches('"'),
             (all.len() - dropped).to_string(),
             "{options}"
         );
-        std::fs::remove_file(old.scratch.0.join("cut.toml")).unwrap();
+        fs::remove_dir_all(old.scratch.0.join("cut")).unwrap();
     }
     let beyond = ChangeCursor::before(old.client.cluster(), Timestamp(u64::MAX));
     for (options, part) in [
-        ("--at 2200-01-01".to_owned(), "ends before this date"),
+        ("--at 2026-01-01".to_owned(), "depends on a time zone"),
+        ("--at 2001-01-01T00:00:00Z".to_owned(), "no change before this date"),
+        ("--before never".to_owned(), "no transaction `never`"),
+        ("--at 2200-01-01T00:00:00Z".to_owned(), "ends before this date"),
         (format!("--cursor {beyond}"), "ends before this cursor"),
         (format!("--cursor {:032x}-{:016x}", 1, 1), "another cluster"),
     ] {
@@ -108,42 +86,43 @@ fn three_groups_are_restored_into_two() {
     let prepared = path("new.toml");
     old.run_cli(0, &format!("backup {url}"));
 
-    old.assert_cli(2, &format!("backup restore {url}"), "not created for a restore");
-    old.assert_cli(2, &format!("backup restore {url} --at 2001-01-01"), "no change before this date");
-    old.assert_cli(2, &format!("backup restore {url} --before never"), "no transaction `never`");
+    old.assert_cli(2, &format!("backup restore {url}"), "was not prepared for this backup");
     every_option_finds_its_cut(&old, &url);
-    std::fs::write(&shape, configuration(3, &[&[1, 2, 3], &[1, 2, 3]])).unwrap();
+    fs::write(&shape, configuration(3, &[&[1, 2, 3], &[1, 2, 3]])).unwrap();
     let words = ["--config", &shape, "backup", "restore", &url, "--before", "late", "--prepare", &prepared];
     let output = crate::support::command(&old.scratch.0, &words).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 
-    // The new cluster serves nothing until its restore is complete.
-    let mut new = TestCluster::start("restore_new", &std::fs::read_to_string(&prepared).unwrap());
+    old.scratch.assert_line(2, "--config new.toml backup restore backup", "never replaces data");
+    old.scratch.assert_line(2, "--config new.toml backup restore backup --into x --at 1h", "already has a cut");
+    old.scratch.assert_line(2, "--config new.toml backup restore backup --into x --node n4", "has no node n4");
+
+    // Each node restores itself, and the cluster needs all of them.
+    let scratch = ScratchDir::new("restore_new");
+    fs::copy(&prepared, scratch.path("cluster.toml")).unwrap();
+    for node in ["n1", "n2", "n3"] {
+        assert_no_cluster(&scratch);
+        scratch.run_line(0, &format!("backup restore {url} --node {node}"));
+    }
+    scratch.assert_line(0, &format!("backup restore {url}"), "are restored");
+    scratch.run_line(0, &format!("backup restore {url} --prepare later.toml"));
+    scratch.assert_line(2, &format!("--config later.toml backup restore {url}"), "with another configuration");
+    // Repeating the command mends a directory that has lost files.
+    for folder in ["data/n2/snapshots", "data/n2/twins"] {
+        fs::remove_dir_all(scratch.path(folder)).unwrap();
+    }
+    scratch.run_line(0, &format!("backup restore {url}"));
+    let new = TestCluster::start_restored("restore_new", scratch);
     let origin = new.block_on(new.client.origin(Some(TIMEOUT))).unwrap();
     let [(ancestor, cut)] = origin.ancestors[..] else { panic!("{origin:?}") };
     assert_eq!(ancestor, old.local.settings().cluster_id());
     assert_ne!(ancestor, new.local.settings().cluster_id());
-    for line in [
-        "cluster audit",
-        "changes",
-        "balance 1",
-        "transfer 1 2 1",
-        "account list --ledger 1",
-        "kv get a",
-        "backup none",
-        "cluster upgrade finish",
-    ] {
-        new.assert_cli(3, line, "restore of this cluster is unfinished");
-    }
     let data = new.local.data().display().to_string();
     let output = crate::support::command(&old.scratch.0, &["--config", &shape, "--data", &data, "cluster", "audit"])
         .output()
         .unwrap();
     assert!(crate::support::text(&output.stderr).contains("has a restored cluster"), "{output:?}");
-    restore_partially(&mut new, &url, cut);
-    new.assert_cli(3, "cluster audit", "restore of this cluster is unfinished");
-    new.run_cli(0, &format!("backup restore {url}"));
-    new.assert_cli(2, &format!("backup restore {url}"), "already restored");
+    new.scratch.assert_line(2, &format!("backup restore {url}"), "never replaces data");
 
     for (status, line) in &PAYMENTS {
         drop(new.run_cli(*status, line));
@@ -174,13 +153,13 @@ fn a_backup_that_a_newer_version_has_continued_is_only_restored_up_to_a_cut() {
     let back_up = |payment: &str| {
         old.run_cli(0, payment);
         old.run_cli(0, &format!("backup {url}"));
-        crate::support::content(std::path::Path::new(&url))
+        content(Path::new(&url))
     };
     let before = back_up("transfer 1 2 3 --id a1");
     let after = back_up("transfer 1 2 4 --id a2");
     for (path, bytes) in after.into_iter().filter(|(path, _)| !before.contains_key(path)) {
         let newer = Envelope { format_version: NEXT, ..Envelope::open(&bytes.into()).unwrap() };
-        std::fs::write(path, newer.seal()).unwrap();
+        fs::write(path, newer.seal()).unwrap();
     }
 
     old.assert_cli(2, &format!("backup verify {url}"), "use a newer release");
@@ -196,9 +175,208 @@ fn a_backup_that_a_newer_version_has_continued_is_only_restored_up_to_a_cut() {
     let cursor = refusal.split_once("--cursor ").unwrap().1.trim();
     assert!(prepare(0, &["--cursor", cursor]).contains("reads the backup only up to"));
 
-    let new = TestCluster::start("continued_new", &std::fs::read_to_string(&prepared).unwrap());
-    new.assert_cli(0, &format!("backup restore {url}"), "reads the backup only up to");
+    old.assert_cli(2, &format!("backup restore {url} --standby --into standby"), "use a newer release");
+    let new = TestCluster::restored("continued_new", &fs::read_to_string(&prepared).unwrap(), &url);
     // a1 was restored, so another amount conflicts with it. a2 was not, so its id is free.
     new.run_cli(6, "transfer 1 2 1 --id a1");
     new.run_cli(0, "transfer 1 2 1 --id a2");
+}
+
+const STANDBY: &str = "--config shape.toml backup restore backup --into data --standby";
+const PREPARE: &str = "--config shape.toml backup restore backup --prepare cluster.toml";
+const FINISH: &str = "backup restore backup";
+
+/// A cluster, and another machine that has its `backup`, and a `shape.toml` whose history files are small.
+struct Sites {
+    old: TestCluster,
+    spare: ScratchDir,
+    paid: u128,
+}
+
+impl Sites {
+    fn new(name: &str) -> Sites {
+        let old = TestCluster::start(name, &configuration(1, &[&[1], &[1]]));
+        let spare = ScratchDir::new(name);
+        spare.file("shape.toml", &(configuration(2, &[&[1], &[2]]) + "[chaos]\nallowed = true\nsmall_tables = true\n"));
+        let mut sites = Sites { old, spare, paid: 0 };
+        sites.pay_and_back_up();
+        sites
+    }
+
+    fn pay_and_back_up(&mut self) {
+        pay(&self.old, self.paid + 1..=self.paid + 100);
+        self.paid += 100;
+        self.old.run_cli(0, &format!("backup {}", self.spare.path("backup")));
+    }
+
+    /// Starts the restored cluster, which must have every payment once, even after a retry.
+    fn assert_restored(self) {
+        assert!(!self.spare.0.join("data/restore").exists());
+        let new = TestCluster::start_restored("finished", self.spare);
+        for _ in 0..2 {
+            assert_eq!(new.run_cli(0, "balance 2000").lines().next().unwrap(), (10 + self.paid).to_string());
+            assert_eq!(new.posted_at(2000).len() as u128, self.paid);
+            pay(&new, 1..=self.paid);
+        }
+        new.run_cli(0, "cluster audit");
+    }
+}
+
+fn pay(cluster: &TestCluster, ids: std::ops::RangeInclusive<u128>) {
+    for id in ids {
+        assert_eq!(
+            cluster.block_on(cluster.client.transfer(transfer(id, id, 2000, 1), None)).status,
+            Status::Committed
+        );
+    }
+}
+
+/// Checks that the prepared cluster cannot be created from what is in `data`.
+#[track_caller]
+fn assert_no_cluster(scratch: &ScratchDir) {
+    scratch.refused(&["up", "--port", "0"], 2, &["no finished restore"]);
+}
+
+fn files_in(scratch: &ScratchDir, directory: &str) -> Vec<PathBuf> {
+    content(&scratch.0.join(directory)).into_keys().collect()
+}
+
+/// Flips a bit in the middle of a file, or flips it back.
+fn flip(path: &Path) {
+    let mut bytes = fs::read(path).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn a_standby_continues_only_its_own_restore_and_reads_only_what_is_new() {
+    let mut sites = Sites::new("standby");
+    sites.pay_and_back_up();
+    sites.pay_and_back_up();
+    sites.spare.run_line(0, &format!("{STANDBY} --before 20"));
+    sites.spare.assert_line(0, STANDBY, "Continuing");
+    for file in files_in(&sites.spare, "data") {
+        for path in [file.as_path(), file.parent().unwrap()] {
+            assert_eq!(fs::metadata(path).unwrap().mode() & 0o077, 0, "{}", path.display());
+        }
+    }
+
+    let snapshots = content(&sites.spare.0.join("data/restore/snapshots"));
+    sites.spare.assert_line(2, &format!("{STANDBY} --before 20"), "already restored beyond");
+    sites.old.run_cli(0, &format!("backup {}", sites.spare.path("other")));
+    sites.spare.assert_line(2, &STANDBY.replace("restore backup", "restore other"), "has a restore with");
+    sites.spare.file("one.toml", &configuration(1, &[&[1]]).replace("g2", "g1"));
+    sites.spare.assert_line(2, &STANDBY.replace("shape.toml", "one.toml"), "has a restore with");
+    sites.spare.assert_line(2, &STANDBY.replace("data", &sites.old.scratch.path("data")), "never replaces data");
+    assert!(content(&sites.spare.0.join("data/restore/snapshots")) == snapshots, "a refusal changes nothing");
+
+    // This run ends after all groups have written their snapshots, and before the manifest names them.
+    sites.pay_and_back_up();
+    let obstacle = sites.spare.0.join("data/restore/manifest.next");
+    fs::create_dir(&obstacle).unwrap();
+    sites.spare.assert_line(1, STANDBY, "repeat the command");
+    fs::remove_dir(obstacle).unwrap();
+
+    sites.spare.run_line(0, PREPARE);
+    assert_no_cluster(&sites.spare);
+    sites.spare.assert_line(2, &STANDBY.replace("shape.toml", "cluster.toml"), "has a fixed cut");
+    sites.spare.run_line(2, "backup restore other --into elsewhere");
+    flip(&files_in(&sites.spare, "backup/changes")[0]);
+    sites.spare.assert_line(0, &format!("{FINISH} --node n1"), "also has the groups of other nodes");
+    assert_no_cluster(&sites.spare);
+    sites.spare.run_line(0, FINISH);
+    sites.assert_restored();
+}
+
+#[test]
+fn damage_to_the_backup_or_the_standby_stops_a_restore() {
+    let mut sites = Sites::new("standby-damage");
+    sites.pay_and_back_up();
+    sites.pay_and_back_up();
+    let spare = &sites.spare;
+    spare.run_line(0, PREPARE);
+    let object = &files_in(spare, "backup/changes")[1];
+    flip(object);
+    spare.assert_line(1, FINISH, object.file_name().unwrap().to_str().unwrap());
+    assert_no_cluster(spare);
+    flip(object);
+
+    spare.run_line(0, STANDBY);
+    let manifest = spare.0.join("data/restore/manifest");
+    flip(&manifest);
+    spare.assert_line(2, FINISH, "damaged");
+    flip(&manifest);
+
+    // A missing file shows at once.
+    let is_rows = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "rows");
+    let all = files_in(spare, "data/restore/snapshots").into_iter().filter(is_rows);
+    let rows = all.max_by_key(|path| fs::metadata(path).unwrap().len()).unwrap();
+    let link = spare.0.join("link");
+    fs::rename(&rows, &link).unwrap();
+    spare.assert_line(1, FINISH, "damaged or missing");
+    assert_no_cluster(spare);
+    fs::hard_link(&link, &rows).unwrap();
+
+    // A flipped bit shows within a month of daily runs.
+    flip(&link);
+    let words: Vec<_> = STANDBY.split(' ').collect();
+    assert!((0..30).any(|_| !spare.run(&words).status.success()));
+    spare.assert_line(1, FINISH, "damaged or missing");
+    flip(&link);
+    spare.run_line(0, FINISH);
+    sites.assert_restored();
+}
+
+#[test]
+fn a_restore_continues_after_a_full_disk() {
+    let mut sites = Sites::new("standby-full");
+    let disk = sites.spare.0.join("data/restore");
+    fs::create_dir_all(&disk).unwrap();
+    if !mount("size=16m,mode=700", &disk) {
+        return skip("mounting a small file system for a restore needs root");
+    }
+    let mounted = Tmpfs(disk.clone());
+    sites.spare.run_line(0, STANDBY);
+    sites.pay_and_back_up();
+    sites.spare.run_line(0, PREPARE);
+    let filler = disk.join("history/filler");
+    assert!(fs::write(&filler, vec![1; 16 << 20]).is_err());
+    let output = sites.spare.run(&FINISH.split(' ').collect::<Vec<_>>());
+    assert!(!output.status.success() && crate::support::text(&output.stderr).contains("No space left"), "{output:?}");
+    assert_no_cluster(&sites.spare);
+
+    // The nodes' directories are on another disk, so they get copies.
+    fs::remove_file(filler).unwrap();
+    sites.spare.assert_line(0, FINISH, "Continuing");
+    drop(mounted);
+    fs::remove_dir(disk).unwrap();
+    sites.assert_restored();
+}
+
+#[test]
+fn a_restore_continues_after_a_kill_at_any_sync() {
+    if !Command::new("strace").args(["-e", "trace=none", "true"]).output().is_ok_and(|output| output.status.success()) {
+        return skip("killing a restore at a system call needs strace");
+    }
+    let mut sites = Sites::new("standby-kills");
+    let run_with_kills = |scratch: &ScratchDir, line: &str| {
+        // Each thread counts its own calls. So first stop the groups' threads, then only the main one.
+        for (threads, calls) in [("-f", 8), ("-q", u16::MAX)] {
+            for call in 1..calls {
+                let mut strace = Command::new("strace");
+                strace.args([threads, "-e", "trace=fsync", "-e", &format!("inject=fsync:signal=KILL:when={call}")]);
+                let output = strace.arg(BINARY).args(line.split(' ')).current_dir(&scratch.0).output().unwrap();
+                if let Some(status) = output.status.code() {
+                    assert!(status == 0 && call > 1, "{output:?}");
+                    break;
+                }
+            }
+        }
+    };
+    run_with_kills(&sites.spare, STANDBY);
+    sites.pay_and_back_up();
+    sites.spare.run_line(0, PREPARE);
+    run_with_kills(&sites.spare, FINISH);
+    sites.assert_restored();
 }

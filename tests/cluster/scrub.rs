@@ -64,7 +64,7 @@ fn damage_and_await_repair(path: &Path, offset: u64) {
 }
 
 /// Gives a node a snapshot of each group, by damaging the segment that it is writing.
-fn repair_log(cluster: &TestCluster, node: NodeId) {
+pub(crate) fn repair_log(cluster: &TestCluster, node: NodeId) {
     let first = entries_named(&directory(cluster, node).join("segments"), "", ".segment").remove(0);
     flip(&first, 4_100);
     wait_until("the damaged segment is deleted", || !first.exists());

@@ -157,7 +157,7 @@ until drachma access status; do sleep 1; done
 # docs/guides/reports.md#close-a-period. The month ends now, so that it has all of the shop's payments so far.
 phase "Close a month" 3
 month_end=$(date -u +%FT%TZ) last_day=$(date -u -d '1 hour ago' +%FT%TZ)
-month=(--ledger EUR --effective --until "$month_end")
+month=(--ledger EUR --dates effective --until "$month_end")
 rent=(pay rent bank 30.00 --ledger EUR --effective-at "$last_day")
 cat >chart.json <<'END'
 {"lines": [
@@ -275,6 +275,8 @@ mode = "required"
 address = "0.0.0.0:7100"
 certificate = "/etc/drachma/https.pem"
 END
+# This stands in for a share that the nodes' user can read.
+for node in n11 n12 n13; do tar -C /mnt -c backups | ssh $node "mount -t tmpfs tmpfs /mnt && tar -C /mnt -x && chmod -R a+rX /mnt"; done
 follow docs/operations/backup.md#on-separate-machines
 shop use n11 n12 n13
 shop totals | check "payments in doubt had committed, and their retries are replays" '.[0].replayed_after_cut_off > 0'

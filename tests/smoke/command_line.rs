@@ -50,7 +50,7 @@ fn no_command_takes_a_remote_location_for_a_local_path() {
                       backup recover merge x --backup";
     let of_files = "ledger export,backup recover --data x --into,backup recover collect --data x,\
                     backup restore x --prepare,reshard export,reshard plan,access cert create --dir,run x --history,\
-                    kv get k --session,cluster config check --data,man";
+                    backup restore x --into,kv get k --session,cluster config check --data,man";
     for (commands, place) in [(of_backups, "s3:/vault"), (of_backups, "user@host:x"), (of_files, "s3://vault/x")] {
         for subcommand in commands.split(',') {
             refused(&scratch, &format!("{subcommand} {place}"), 2, "looks like a remote location");

@@ -99,9 +99,7 @@ fn a_restored_backup_has_the_balances_and_answers_retries() {
     original.local.kill_all(&original.nodes()).unwrap();
 
     let settings = std::fs::read_to_string(original.scratch.path("restored.toml")).unwrap();
-    let restored = TestCluster::start("restored", &settings);
-    std::fs::rename(original.scratch.path("copy"), restored.scratch.path("copy")).unwrap();
-    run(&restored, "backup restore copy");
+    let restored = TestCluster::restored("restored", &settings, &original.scratch.path("copy"));
     assert_eq!(run(&restored, "balance 1").trim(), "7");
     commit(&restored, 1);
     assert_eq!(run(&restored, "balance 1001").trim(), "13");

@@ -190,9 +190,32 @@ impl TestCluster {
         cluster
     }
 
+    /// The cluster of a prepared configuration, restored from `backup`: an absolute path, and any options for it.
+    pub(crate) fn restored(name: &str, prepared: &str, backup: &str) -> TestCluster {
+        TestCluster::start_restored(name, ScratchDir::restored(name, prepared, backup))
+    }
+
+    /// Like `restored`, with TLS and HTTP.
+    pub(crate) fn restored_with_http(name: &str, prepared: &str, backup: &str) -> TestCluster {
+        let scratch = ScratchDir::restored(name, prepared, backup);
+        let settings = scratch.settings().with_tls(TlsMode::Required);
+        let mut cluster = TestCluster::new_in(scratch, Path::new(BINARY), name, settings, true);
+        cluster.processes = cluster.pids();
+        cluster
+    }
+
+    /// The cluster whose prepared `cluster.toml` and restored `data` are in this directory.
+    pub(crate) fn start_restored(name: &str, scratch: ScratchDir) -> TestCluster {
+        let settings = scratch.settings();
+        TestCluster::new_in(scratch, Path::new(BINARY), name, settings, false)
+    }
+
     /// Formats and starts the nodes, and waits until every group has a leader.
     fn new(executable: &Path, name: &str, settings: Settings, http: bool) -> TestCluster {
-        let scratch = ScratchDir::new(name);
+        TestCluster::new_in(ScratchDir::new(name), executable, name, settings, http)
+    }
+
+    fn new_in(scratch: ScratchDir, executable: &Path, name: &str, settings: Settings, http: bool) -> TestCluster {
         let options = LocalOptions { executable: Some(executable.into()), ..LocalOptions::embedded() };
         let mut local = LocalCluster::create(settings, scratch.0.join("data"), options).expect("a cluster");
         if http {

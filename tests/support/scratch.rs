@@ -45,6 +45,30 @@ impl ScratchDir {
         cluster.and_then(|mut cluster| cluster.initialize()).expect("a new cluster");
     }
 
+    /// A directory with a prepared `cluster.toml`, and the `data` that is restored with it from `backup`.
+    pub(crate) fn restored(name: &str, prepared: &str, backup: &str) -> ScratchDir {
+        let scratch = ScratchDir::new(name);
+        scratch.file("cluster.toml", prepared);
+        scratch.run_line(0, &format!("backup restore {backup} --into data"));
+        scratch
+    }
+
+    /// Runs a command line that must end with this status. Returns standard output, then standard error.
+    #[track_caller]
+    pub(crate) fn run_line(&self, status: i32, line: &str) -> String {
+        let output = command(&self.0, &line.split(' ').collect::<Vec<_>>()).output().expect("the binary runs");
+        let printed = text(&output.stdout) + &text(&output.stderr);
+        assert_eq!(output.status.code(), Some(status), "{line}:\n{printed}");
+        printed
+    }
+
+    /// Runs a command line that must exit with `status` and print `part`.
+    #[track_caller]
+    pub(crate) fn assert_line(&self, status: i32, line: &str, part: &str) {
+        let printed = self.run_line(status, line);
+        assert!(printed.contains(part), "{line}: no `{part}` in:\n{printed}");
+    }
+
     /// Every file in it, with its bytes.
     pub(crate) fn content(&self) -> BTreeMap<PathBuf, Vec<u8>> {
         content(&self.0)

@@ -221,25 +221,18 @@ pub(super) fn warn_of_later_revocations(users: &RestoredUsers, directory: &Direc
     Ok(())
 }
 
-/// Refuses to fill a cluster whose users the backup has replaced since `--prepare`.
+/// Refuses to restore a cluster whose users the backup has replaced since `--prepare`.
 pub(super) async fn check_unchanged(backup: &Backup, settings: &Settings) -> Result<(), Failure> {
     let saved = backup.users().await?;
-    if settings.restored_users().is_none() && saved.list.is_some() {
-        output::remark(format!(
-            "warning: without the prepared configuration, the cluster's users are not checked. The backup now has {}: repeat \
-             any revocation since --prepare",
-            describe(&saved)
-        ));
-    }
     let is_enforced = settings.tls_mode() != TlsMode::Off;
     let Some(prepared) = settings.restored_users().filter(|users| is_enforced && !users.is_override) else {
         return Ok(());
     };
     if effective_list(&saved, settings)?.is_some_and(|(text, _)| text.lines().ne(prepared.text.lines())) {
         let reason = format!("the backup's users have changed since --prepare: it now has {}", describe(&saved));
-        return Err(Failure::usage(reason).hint(
-            "this cluster may admit revoked users. Delete its data directories, and begin again with --prepare",
-        ));
+        return Err(
+            Failure::usage(reason).hint("the new cluster might admit revoked users; begin again with --prepare")
+        );
     }
     Ok(())
 }

@@ -114,7 +114,7 @@ impl ChangesArgs {
         self.selection.check().map_err(Failure::usage)?;
         Ok(match self.backup.clone() {
             Some(url) => Action::standalone(move |globals| block_on(of_backup(&url, &self, globals.output))),
-            None => Action::connected(Requires::Data, async move |context, _| changes(context, &self).await),
+            None => Action::connected(Requires::Nothing, async move |context, _| changes(context, &self).await),
         })
     }
 
@@ -192,12 +192,7 @@ pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
                 printed?
             }
             Ok(None) => return Ok(print_end_cursor(stream.cursor(), context.format)),
-            Err(error) => {
-                if error == ChangesError::Waiting(Vec::new()) {
-                    context.require_restored().await?;
-                }
-                waits.check_retryable(context, error).map(|()| false)?
-            }
+            Err(error) => waits.check_retryable(context, error).map(|()| false)?,
         };
     }
     Ok(Exit::Done)

@@ -54,7 +54,7 @@ enum LogCommand {
 impl LogArgs {
     pub(crate) fn action(self) -> Action {
         if let Some(LogCommand::Committed(args)) = self.command {
-            return Action::connected(Requires::OperatorAndData, async move |context, _| {
+            return Action::connected(Requires::Operator, async move |context, _| {
                 committed::committed(context, &args.target).await
             });
         }

@@ -166,6 +166,9 @@ impl Release {
         for command in ["backup", "backup verify"] {
             cluster.run_cli(0, &format!("{command} {}", backups.path("plain")));
         }
+        // The move has changed no row of the stream.
+        cluster.run_cli(0, "backup rotated");
+        cluster.run_cli(0, &format!("backup verify rotated --covers {}", backups.path("plain")));
     }
 
     fn check_backups(&self) {
@@ -184,6 +187,9 @@ impl Release {
         self.replay(ANSWERS, &cluster, &api);
         self.replay(FOLLOW_UPS, &cluster, &api);
         cluster.run_cli(0, "cluster audit");
+        // The restore has kept every field of every row.
+        cluster.run_cli(0, "backup rotated");
+        cluster.assert_cli(0, &format!("backup verify rotated --covers {url} --old-key {key}"), "only the ledger");
     }
 }
 
@@ -203,9 +209,7 @@ fn restore(backup: &str, shape: &str) -> TestCluster {
     let line = format!("--config shape.toml backup restore {backup} --access users.toml --prepare new.toml");
     let prepared = scratch.run(&line.split(' ').collect::<Vec<_>>());
     assert!(prepared.status.success(), "{prepared:?}");
-    let cluster = TestCluster::with_http("restored", &fs::read_to_string(scratch.path("new.toml")).unwrap());
-    cluster.run_cli(0, &format!("backup restore {backup}"));
-    cluster
+    TestCluster::restored_with_http("restored", &fs::read_to_string(scratch.path("new.toml")).unwrap(), backup)
 }
 
 fn read_json(path: &Path) -> Value {
@@ -292,6 +296,7 @@ fn a_restore_leaves_out_a_planted_chart() {
     let cluster = restore(&backups.path("backup"), &configuration(1, &[&[1], &[1]]));
     Api::new(&cluster).get("/v1/ledgers/EUR/chart").assert_problem(404, "no_such_chart");
     cluster.scratch.file("users.toml", USERS);
-    let prepare = format!("backup restore {} --access users.toml --prepare again.toml", backups.path("backup"));
-    cluster.assert_cli(0, &prepare, "1 of the reserved keys");
+    let line = format!("backup restore {}", backups.path("backup"));
+    cluster.run_cli(0, &format!("{line} --access users.toml --prepare again.toml --into again"));
+    cluster.scratch.assert_line(0, &format!("--config again.toml {line}"), "1 of the reserved keys");
 }

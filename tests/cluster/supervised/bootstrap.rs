@@ -232,3 +232,38 @@ fn a_waiting_node_answers_probes_and_survives_hostile_callers() {
     }
     assert!(site.run("cluster init").contains("created"));
 }
+
+#[test]
+fn init_takes_only_founders_with_the_same_finished_restore() {
+    let site = Deployment::new("restored", &ALL, "");
+    let nodes = ALL.map(|node| site.boot(node, "data"));
+    site.run("cluster init");
+    site.pay(1, "");
+    site.run("backup saved");
+    site.run("backup restore saved --prepare early.toml --into new");
+    site.pay(2, "");
+    site.run("backup saved");
+    site.run("backup restore saved --prepare late.toml --into new");
+    drop(nodes);
+
+    site.run("--config late.toml backup restore saved --node n1");
+    site.refuses("up --data new --fresh", 2, "--yes");
+    site.shell("mv late.toml cluster.toml");
+    site.refuses("up --fresh --yes", 2, "--fresh cannot apply");
+    site.run("backup restore saved --node n2");
+    let [_n1, _n2, n3] = ALL.map(|node| site.boot(node, "new"));
+    site.refuses("cluster init", 2, "no finished restore on n3");
+    site.run("--config early.toml backup restore saved --node n3");
+    site.refuses("cluster init", 2, "n3 was restored with another configuration");
+    site.shell("mv new/n3 early");
+    site.run("backup restore saved --node n3");
+    assert!(site.run("cluster init").contains("created"));
+    site.pay(2, "");
+    assert_eq!(site.run("balance 1"), "8\n");
+
+    // A directory that is restored later is a new disk.
+    drop(n3);
+    site.run("backup restore saved --node n3 --into later");
+    let _n3 = site.node("n3 --data later");
+    wait_until("it warns", || site.log().contains("no vote until `drachma group member replace-disk n3`"));
+}

@@ -66,16 +66,12 @@ fn a_restore_to_an_earlier_moment_has_the_newest_users_of_a_continuous_backup() 
     assert!(prepare(&old, &format!("{backup} --access data/tls/access.last")).0.contains("is only revoked directly"));
     let (output, prepared) = prepare(&old, &format!("{backup} --before 7"));
     assert!(["g0/7, as of 20", " ago)", "1 direct revocation"].iter().all(|part| output.contains(part)), "{output}");
-    let new = TestCluster::with_http("users-restored", &prepared.unwrap());
-    assert_eq!(statuses(&new, &tokens), [200, 401, 401], "from its first start");
-    new.run_cli(0, &format!("backup restore {backup}"));
+    let new = TestCluster::restored_with_http("users-restored", &prepared.unwrap(), &backup);
     assert_eq!(statuses(&new, &tokens), [200, 401, 401]);
 
-    let early = TestCluster::with_http("users-outdated", &outdated);
-    early.scratch.file("prepared.toml", &outdated);
-    let line =
-        format!("--config prepared.toml --endpoints {} backup restore {backup} --timeout 30s", early.address(N1));
-    early.scratch.refused(&line.split(' ').collect::<Vec<_>>(), 2, &["have changed since --prepare"]);
+    old.scratch.file("outdated.toml", &outdated);
+    let line = format!("--config outdated.toml backup restore {backup} --into early");
+    old.scratch.assert_line(2, &line, "have changed since --prepare");
 }
 
 #[test]

@@ -3,17 +3,13 @@
 use std::process::Output;
 
 use drachma_client::{LookupError, Status};
-use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, SessionId, ShardId, Slot, TransferId, TxnId};
-use drachma_protocol::ledger::Restore;
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, SessionId, Slot, TransferId, TxnId};
 use drachma_protocol::message::changes::ChangesCall;
 use drachma_protocol::message::client::{Call, CancelCall, LeaderCall, MapCall, PingCall, QueryCall, ReadCall};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::cut::{CutCall, CutRequest};
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
-use drachma_protocol::message::moves::{MoveMessage, MovePiece};
-use drachma_protocol::message::operator::{
-    LeaderTransferCall, NoArguments, OperatorCall, PageCall, ReplaceDiskCall, RestoreCall,
-};
+use drachma_protocol::message::operator::{LeaderTransferCall, NoArguments, OperatorCall, PageCall, ReplaceDiskCall};
 use drachma_protocol::message::report::ReportCall;
 use drachma_protocol::model::{NewAccount, Operation, PlaceHold, Transaction, Transfer, UserRole};
 use drachma_protocol::time::Span;
@@ -117,46 +113,6 @@ fn each_role_may_make_exactly_its_own_calls() {
     let changes = log.lines().filter(|line| line.contains("changes the cluster"));
     // The owner has added the users.
     assert_eq!(changes.filter(|line| !line.contains(r#"user="owner" group=g0 call="SetAccess""#)).count(), 3, "{log}");
-    a_restore_needs_an_operator_who_manages_everything(&cluster);
-}
-
-fn a_restore_needs_an_operator_who_manages_everything(cluster: &TestCluster) {
-    cluster.add_users(&["both --keys all --role operator,manager"]);
-    // The list refuses operators with bounds, but a node's own file can still have them.
-    let mut file = String::new();
-    for (user, bounds) in
-        [("ledgers", "keys = 'all'\nledgers = [1]"), ("keys", "keys = ['a']"), ("names", "keys = 'all'\nnames = ['a']")]
-    {
-        file += &format!("[[user]]\nname = '{user}'\nroles = ['operator', 'manager']\nrescue = true\n{bounds}\n");
-    }
-    drachma_tls::files::write(&cluster.local.tls().access(), &file).unwrap();
-    cluster.run_cli(0, "access cert renew ledgers keys names");
-    crate::support::wait_until("the node has read its file", || cluster.counter(N1, "tls_reloads") > 0);
-    let offer = Restore::offer(ShardId(0));
-    let piece = MovePiece {
-        stream: offer.stream,
-        number: 0,
-        rows: Default::default(),
-        history: Default::default(),
-        seal: None,
-    };
-    let [offer, piece] = [MoveMessage::Offer(offer), MoveMessage::Piece(piece)]
-        .map(|message| Call::Operator(OperatorCall::Restore(RestoreCall::new(&message))));
-    for user in ["operator", "manager", "ledgers", "keys", "names", "both"] {
-        let mut connection = cluster.raw_client_as(user, N1);
-        for call in [&piece, &offer] {
-            assert_eq!(connection.call(1, call.clone()).has_denial(), user != "both", "{user}");
-        }
-    }
-    let logged = || {
-        cluster
-            .log(N1)
-            .lines()
-            .filter(|connection| connection.contains("RestoreCall") && connection.contains("both"))
-            .count()
-    };
-    cluster.wait_until("the offer is logged", || logged() > 0);
-    assert_eq!(logged(), 1, "pieces are not logged");
 }
 
 #[test]

@@ -16,11 +16,12 @@ use drachma_protocol::time::Date;
 
 use super::file::{self, SalvageFile};
 use super::report::format_timestamp;
-use super::{StepProgress, begin_file, commit_rename, lock_directory, path_error, tls_directories, unfinished_path};
+use super::{begin_file, commit_rename, lock_directory, path_error, tls_directories, unfinished_path};
 use crate::cli::exit::Failure;
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::version::supported_format;
+use crate::cli::watch::StatusLine;
 use crate::cli::{block_on, confirm, logging};
 use crate::local::data;
 
@@ -201,15 +202,15 @@ fn save(mut survivor: SurvivingDirectory, path: &Path) -> Result<(), Failure> {
     let mut file = SalvageFile::new(begin_file(path)?, &unfinished_path(path));
     let mut warnings = Vec::new();
     for replica in std::mem::take(&mut survivor.replicas) {
-        let mut bar = StepProgress::new();
+        let mut bar = StatusLine::new(1);
         let name = format!("{} on {}", replica.group, replica.node);
         let mut blocks = 0;
         let replayed = (!replica.incarnation.is_witness())
-            .then(|| survivor.replay(&replica, |done| bar.show(done, || format!("replaying {name}"))));
+            .then(|| survivor.replay(&replica, |done| bar.advance(done, || format!("replaying {name}"))));
         let contents = match replayed {
             Some(Ok(collector)) => Some(collector.finish(|block| {
                 blocks += 1;
-                bar.show(1.0, || format!("saved {blocks} blocks of {name}"));
+                bar.advance(1.0, || format!("saved {blocks} blocks of {name}"));
                 file.push(block)
             })?),
             Some(Err(error)) => {

@@ -15,10 +15,11 @@ use drachma_protocol::stream::ReplayError;
 
 use super::file::{self, SalvageFile};
 use super::report::RecoveryReport;
-use super::{MergeArgs, StepProgress, begin_directory, commit_rename, lock_directory, path_error, unfinished_path};
+use super::{MergeArgs, begin_directory, commit_rename, lock_directory, path_error, unfinished_path};
 use crate::cli::confirm;
 use crate::cli::exit::Failure;
 use crate::cli::output::{self, Format};
+use crate::cli::watch::StatusLine;
 
 /// The name of the result. It only exists once it is verified and confirmed.
 pub(super) const BACKUP: &str = "backup";
@@ -116,11 +117,11 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
         begin_directory(&result)?;
         report.show_plan(format)?;
         let mut builder = runtime.block_on(BackupBuilder::create(url(&draft)?, merge.origin()))?;
-        let mut bar = StepProgress::new();
+        let mut bar = StatusLine::new(1);
         let mut blocks = 0;
         let read = |salvage: usize, number| {
             blocks += 1;
-            bar.show(f64::min(blocks as f64 / total as f64, 1.0), || format!("merged {blocks} blocks"));
+            bar.advance(f64::min(blocks as f64 / total as f64, 1.0), || format!("merged {blocks} blocks"));
             locations[salvage].0.block(locations[salvage].1, number).map_err(Interruption::Failed)
         };
         let write = |merged| {
@@ -255,13 +256,13 @@ async fn verify(url: &str) -> Result<VerificationReport, Failure> {
 
 /// Shows the progress of reading a backup. It installs no signal handler, so that Ctrl-C still ends the later steps.
 async fn with_progress<T>(backup: &Backup, verb: &str, work: impl Future<Output = T>) -> T {
-    let mut bar = StepProgress::new();
+    let mut bar = StatusLine::new(1);
     let activity = backup.activity();
     let show = async {
         loop {
             tokio::time::sleep(Duration::from_millis(200)).await;
             let activity = activity.borrow().clone();
-            bar.show(activity.done, || format!("{verb} {} changes", activity.changes));
+            bar.advance(activity.done, || format!("{verb} {} changes", activity.changes));
         }
     };
     tokio::select! {

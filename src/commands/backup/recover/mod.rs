@@ -12,7 +12,6 @@ mod report;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use drachma_actors::storage::{SurvivingDirectory, private};
@@ -20,7 +19,6 @@ use drachma_tls::Directory;
 
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
-use crate::cli::progress::Progress;
 use crate::cli::{output, settings_without_warnings};
 use crate::local::tls;
 
@@ -177,26 +175,4 @@ fn commit_rename(path: &Path) -> Result<(), Failure> {
     // directory.
     let _ = sync(&parent.join(".."));
     sync(parent).map_err(path_error(parent))
-}
-
-/// The progress bar of one step. A short step shows none.
-struct StepProgress(Progress, Instant);
-
-impl StepProgress {
-    fn new() -> StepProgress {
-        StepProgress(Progress::fractional(), Instant::now())
-    }
-
-    fn show(&mut self, done: f64, line: impl FnOnce() -> String) {
-        if self.1.elapsed() >= Duration::from_secs(1) {
-            self.0.set_fraction(done);
-            self.0.draw(self.1.elapsed(), |_| line());
-        }
-    }
-}
-
-impl Drop for StepProgress {
-    fn drop(&mut self) {
-        self.0.finish();
-    }
 }

@@ -6,31 +6,26 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use drachma_actors::storage::{self, SurvivingDirectory};
+use drachma_actors::storage::{self, RestoreDirectory, SurvivingDirectory};
 use drachma_admin::count;
 use drachma_backup::Backup;
-use drachma_client::Client;
-use drachma_config::{Settings, TlsMode};
+use drachma_config::{RestoredKeys, Settings, TlsMode};
 use drachma_protocol::ids::ClusterId;
 use drachma_tls::Directory;
 
 use super::merge::{self, BACKUP, REPORT};
 use super::{
-    RecoverArgs, begin_directory, begin_file, collect, commit_rename, file, lock_directory, path_error,
-    tls_directories, unfinished_path,
+    RecoverArgs, begin_file, collect, commit_rename, file, lock_directory, path_error, tls_directories, unfinished_path,
 };
 use crate::cli::exit::Failure;
 use crate::cli::globals::Globals;
-use crate::cli::{Context, block_on, output, settings, startup, timeout};
+use crate::cli::{block_on, output, settings};
 use crate::commands::backup::{restore, users};
 use crate::local::{LocalCluster, LocalOptions};
 
 const CONFIG: &str = "cluster.toml";
 const INPUTS: &str = "inputs";
 const DATA: &str = "data";
-/// The temporary `access.toml` during the restore. The recovered list need not have a user who may restore.
-const RESTORER: &str =
-    "[[user]]\nname = 'owner'\nroles = ['manager', 'operator', 'admin']\nkeys = 'all'\nrescue = true\n";
 
 /// Runs the steps that are not finished, and says how to start the new cluster.
 pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Result<(), Failure> {
@@ -81,7 +76,7 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
     // machines since.
     if !config.exists() {
         if !data.exists() {
-            block_on(build_cluster(&template, into, args.access.as_deref(), &old_tls, globals))?;
+            block_on(build_cluster(&template, into, args.access.as_deref(), &old_tls))?;
         } else if !unfinished_path(&config).exists() || unfinished_path(&data).exists() {
             return Err(Failure::usage(format!("{} is not from this recovery; move it elsewhere", data.display())));
         }
@@ -128,22 +123,20 @@ fn check_sources(args: &RecoverArgs, survivors: &[SurvivingDirectory], into: &Pa
     block_on(async { Ok(Backup::open(url, args.merge.key.as_deref()).await.map(drop)?) })
 }
 
-/// Bootstraps the new cluster on this machine, restores the backup into it, and stops it. Meanwhile it has other ports
-/// and certificates, so that no client reaches it.
+/// Restores the backup into the directories of all nodes, and creates the new cluster in them. No node runs.
 async fn build_cluster(
     template: &Settings,
     into: &Path,
     access: Option<&Path>,
     old_tls: &[Directory],
-    globals: &Globals,
 ) -> Result<(), Failure> {
     let location = into.join(BACKUP);
     let config = into.join(CONFIG);
     let data = into.join(DATA);
     let url = merge::url(&location)?;
-    let draft = begin_directory(&data)?;
+    let draft = unfinished_path(&data);
     let backup = Backup::open(url, None).await?;
-    let mut text = template.for_restore(backup.cluster(), backup.end(), backup.origin(), crate::id::random()?);
+    let mut text = restore::configuration(template, &backup, backup.end(), RestoredKeys::All)?;
     if let Some(users) = users::choose(&backup.users().await?, access, template)? {
         if !users.is_override && template.tls_mode() != TlsMode::Off {
             for directory in old_tls {
@@ -153,11 +146,10 @@ async fn build_cluster(
         text = users.add_to(&text);
     }
     let settings = Settings::parse(&text, &config.display().to_string())?;
-    let id = restore_into(&settings, &draft, url, &backup, globals).await?;
-    std::fs::remove_file(draft.join(CONFIG)).map_err(path_error(&draft))?;
-    if settings.tls_mode() != TlsMode::Off {
-        std::fs::remove_dir_all(draft.join("tls")).map_err(path_error(&draft))?;
-    }
+    // An interrupted run may have begun to create a cluster. Keep only its checkpoint.
+    remove_entries(&draft, |entry| !entry.ends_with(RestoreDirectory::NAME))?;
+    Box::pin(restore::Destination::new(&settings, &draft, None)?.restore(&backup)).await?;
+    let id = create_cluster(&settings, &draft)?;
     let text = settings.with_id(id).with_data_dir(std::path::absolute(&data)?).to_toml();
     let mut file = begin_file(&config)?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(path_error(&config))?;
@@ -165,24 +157,26 @@ async fn build_cluster(
 }
 
 /// Returns the id of the new cluster.
-async fn restore_into(
-    settings: &Settings,
-    data: &Path,
-    url: &str,
-    backup: &Backup,
-    globals: &Globals,
-) -> Result<ClusterId, Failure> {
-    let mut cluster = LocalCluster::create(settings.clone(), data.to_owned(), LocalOptions::embedded())?;
-    if settings.tls_mode() != TlsMode::Off {
-        let nodes: Vec<_> = settings.nodes().iter().map(|node| node.id).collect();
-        cluster.tls().create_missing(&nodes, Some(RESTORER))?;
-    }
-    cluster.format_all()?;
-    startup::bring_up(&mut cluster, startup::READY_TIMEOUT).await?;
-    let timeout = timeout(globals, settings);
-    let client = Client::connect(cluster.client_options(Some(startup::READY_TIMEOUT))).await?;
-    restore::restore_all(url, backup, &Context::new(client, cluster.settings().clone(), globals.output, timeout))
-        .await?;
-    cluster.stop_all()?;
+fn create_cluster(settings: &Settings, data: &Path) -> Result<ClusterId, Failure> {
+    // The operator brings the old certificates, so create none, and leave their directory alone.
+    let settings = settings.clone().with_tls(TlsMode::Off).with_tls_dir(None);
+    let mut cluster = LocalCluster::create(settings, data.to_owned(), LocalOptions::detached())?;
+    cluster.initialize()?;
+    remove_entries(data, |entry| entry.ends_with("tls"))?;
     Ok(cluster.settings().cluster_id())
+}
+
+/// Deletes some of the files and folders in a directory, if it exists.
+fn remove_entries(directory: &Path, is_unwanted: impl Fn(&Path) -> bool) -> Result<(), Failure> {
+    if !directory.exists() {
+        return Ok(());
+    }
+    for entry in std::fs::read_dir(directory).map_err(path_error(directory))? {
+        let path = entry.map_err(path_error(directory))?.path();
+        if is_unwanted(&path) {
+            let removed = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
+            removed.map_err(path_error(&path))?;
+        }
+    }
+    Ok(())
 }

@@ -115,7 +115,7 @@ pub(crate) fn webhook(args: &WebhookArgs, globals: &Globals) -> Outcome {
         let mut sender = Sender { args, receiver: Arc::new(receiver), file, set_aside, activity };
         let outcome = tokio::select! {
             () = stop.wait() => Ok(Exit::Done),
-            outcome = context.with_data(run(context, &mut sender)) => outcome,
+            outcome = context.explaining_refusal(run(context, &mut sender)) => outcome,
         };
         sender.file.sync().and(outcome)
     })

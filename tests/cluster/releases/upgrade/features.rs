@@ -152,10 +152,10 @@ fn new_forms(cluster: &TestCluster, api: &Api) {
 
 /// The only payments of 2020 are two old top-ups of 100.00.
 fn reports_and_closing(cluster: &TestCluster, api: &Api) {
-    let by_name = rows(cluster, "ledger report --ledger EUR --by name --effective --until 2020-03-01");
+    let by_name = rows(cluster, "ledger report --ledger EUR --by name --dates effective --until 2020-03-01");
     assert_eq!(column(by_name[0]["lines"].as_array().unwrap(), "closing"), json!(["100.00", "100.00", "-200.00"]));
     assert_eq!(by_name[0]["totals"]["all"]["closing"], "0.00");
-    let by_code = rows(cluster, "ledger trial-balance --ledger EUR --effective --at 2020-03-01");
+    let by_code = rows(cluster, "ledger trial-balance --ledger EUR --dates effective --at 2020-03-01");
     assert_eq!(column(by_code[0]["codes"].as_array().unwrap(), "balance"), json!(["-200.00", "200.00"]));
     assert_eq!(by_code[0]["balance"], "0.00");
     let cash = json!({"label": "Cash", "type": "asset", "match": "bank"});

@@ -1,0 +1,121 @@
+//! Finds the cut that the options of a restore name.
+
+use clap::Args;
+use drachma_backup::Backup;
+use drachma_formats::date;
+use drachma_formats::literals::not_an_option;
+use drachma_protocol::ids::{AccountId, TransferId};
+use drachma_protocol::model::{Change, TxnName};
+use drachma_protocol::stream::{ChangeCursor, CursorError};
+use drachma_protocol::time::{Date, GivenDate, Timestamp};
+
+use crate::cli::backups::with_progress;
+use crate::cli::exit::Failure;
+use crate::cli::output;
+
+#[derive(Args, Debug)]
+#[group(multiple = false)]
+pub(super) struct CutArgs {
+    /// Stop before the first change at or after this moment: a time with an offset (2026-11-01T10:00:00Z), or an age
+    /// (24h) [default: the end of the backup]
+    #[arg(long, value_name = "MOMENT", value_parser = instant)]
+    at: Option<Date>,
+    /// Stop before this transaction: a name, an id, or ID@ACCOUNT
+    #[arg(long, value_name = "NAME", value_parser = not_an_option, allow_hyphen_values = true)]
+    before: Option<String>,
+    /// Stop at this cursor of the change stream
+    #[arg(long, value_name = "CURSOR")]
+    cursor: Option<ChangeCursor>,
+}
+
+/// Other commands read a plain date in their ledger's time zone. A cut applies to all ledgers, and a wrong guess would
+/// drop hours of payments.
+fn instant(text: &str) -> Result<Date, String> {
+    match date::parse_given(text)? {
+        GivenDate::Instant(date) => Ok(date),
+        _ => {
+            Err("this depends on a time zone; write a time with an offset (2026-11-01T00:00:00+01:00, or Z for UTC), \
+                  or an age (24h)"
+                .to_owned())
+        }
+    }
+}
+
+impl CutArgs {
+    pub(super) fn is_given(&self) -> bool {
+        self.at.is_some() || self.before.is_some() || self.cursor.is_some()
+    }
+
+    /// The cut that the options name, or else the end of the backup at `url`.
+    pub(super) async fn find(&self, backup: &Backup, url: &str) -> Result<Timestamp, Failure> {
+        if let Some(cursor) = self.cursor {
+            at_cursor(backup, cursor, url).await
+        } else if let Some(date) = self.at {
+            at_date(backup, date, url).await
+        } else if let Some(text) = &self.before {
+            with_progress(backup.activity(), "searched", before_transaction(backup, text, url)).await
+        } else {
+            Ok(backup.end())
+        }
+    }
+}
+
+fn beyond_end(backup: &Backup, noun: &str, url: &str) -> Failure {
+    let complete = date::show(backup.complete_before().0);
+    Failure::usage(format!("the backup ends before this {noun}; it is complete up to {complete}"))
+        .hint(format!("`drachma backup verify {url}` shows what it has"))
+}
+
+async fn at_cursor(backup: &Backup, cursor: ChangeCursor, url: &str) -> Result<Timestamp, Failure> {
+    let cursor = cursor.in_stream(backup.cluster(), backup.origin()).map_err(Failure::usage)?;
+    let cut = Timestamp(cursor.timestamp.0.saturating_add(cursor.txn.is_some().into()).max(1));
+    if cut > backup.end() {
+        return Err(beyond_end(backup, "cursor", url));
+    }
+    if backup.proves(&cursor).await? { Ok(cut) } else { Err(Failure::usage(CursorError::Lost)) }
+}
+
+async fn at_date(backup: &Backup, date: Date, url: &str) -> Result<Timestamp, Failure> {
+    output::remark(format!("Leaving out the changes from {} on", date::show(date.0)));
+    match backup.first_dated(date).await? {
+        Some((_, true)) => Err(Failure::usage("the backup has no change before this date")),
+        Some((cut, false)) => Ok(cut),
+        None if date <= backup.complete_before() => Ok(backup.end()),
+        None => Err(beyond_end(backup, "date", url)),
+    }
+}
+
+async fn before_transaction(backup: &Backup, text: &str, url: &str) -> Result<Timestamp, Failure> {
+    let (id, account) = match text.split_once('@') {
+        Some((id, account)) => {
+            account.parse::<AccountId>().map_or((None, None), |account| (id.parse().ok(), Some(account)))
+        }
+        None => (text.parse::<TransferId>().ok(), None),
+    };
+    let name = text.parse::<TxnName>().ok().map(|name| name.id());
+    let is_wanted = |row: &&Change| {
+        (Some(row.txn.id) == id && account.is_none_or(|account| account == row.txn.first)) || Some(row.txn.id) == name
+    };
+    let mut windows = backup.windows(Timestamp(1));
+    while let Some(window) = windows.next().await? {
+        if let Some(row) = window.rows.iter().find(is_wanted) {
+            return Ok(row.at.timestamp);
+        }
+    }
+    Err(Failure::usage(format!("the backup has no transaction `{}`", output::printable(text)))
+        .hint(format!("`drachma changes --backup {url}` lists its transactions")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_moment_that_depends_on_a_time_zone_is_refused() {
+        for text in ["2026-11-01", "2026-11-01T10:00:00", "today", "yesterday"] {
+            assert!(instant(text).unwrap_err().contains("time zone"), "{text}");
+        }
+        assert_eq!(instant("2026-11-01T01:00:00+01:00"), Ok(Date(1_793_491_200_000_000)));
+        assert!(instant("24h").unwrap().0 <= date::now() - GivenDate::DAY.0);
+    }
+}
