@@ -123,6 +123,7 @@ fn answer(draw: &mut FuzzInput<'_>, node: NodeId, call: &OperatorCall) -> Operat
                 accounts: Vec::new(),
                 owners,
                 stuck_closings: Vec::new(),
+                running_closings: Vec::new(),
             })
         }
         _ => OperatorAnswer::Move(MoveDone { result: draw.pick(OrderResult::ALL).0 }),

@@ -231,6 +231,7 @@ fn paxos_message(world: &World, draw: &mut FuzzInput<'_>, node: NodeId, to: Role
                 snapshot_format: FORMAT,
                 is_memory_full: round % 4 == 3,
                 has_hole: round % 5 == 4,
+                copy: None,
                 disk: [Pressure::None, Pressure::Full, Pressure::Exhausted][(round % 7).saturating_sub(4) as usize],
             })
         }
@@ -308,7 +309,14 @@ fn paxos_message(world: &World, draw: &mut FuzzInput<'_>, node: NodeId, to: Role
             // A snapshot offer, or arbitrary bytes.
             let piece = entries.into_iter().next().filter(|_| draw.once_in(2)).unwrap_or_default();
             let offset = if draw.once_in(2) { 64 } else { draw.number() };
-            PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece, size: 0, version: 0 })
+            PaxosMessage::SnapshotPiece(SnapshotPiece {
+                slot,
+                offset,
+                piece,
+                size: 0,
+                version: 0,
+                has_files: offset != 64,
+            })
         }
         (false, _) => PaxosMessage::ChosenEntries(ChosenEntries { start: slot, entries, chosen }),
     }

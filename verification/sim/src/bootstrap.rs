@@ -7,13 +7,14 @@
 //!
 //! - all disks with a vote have the same charter;
 //! - a disk has a vote only if it was bound to that cluster when its id was recorded;
+//! - in a restored cluster, a disk has a vote only if it has the right restore;
 //! - a record changes only if the operator has asked for that;
 //! - without further faults, one more `init` lets every bound founder create the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::bootstrap::{
-    ClusterSpec, DiskBinding, EmptyNode, FounderAction, FounderState, Init, InitOrder, InitStep, JoinMode,
+    ClusterSpec, DiskBinding, EmptyNode, FounderAction, FounderState, Init, InitOrder, InitStep, JoinMode, RestoredDisk,
 };
 use drachma_protocol::ids::{ClusterId, NodeId};
 use drachma_protocol::placement::cluster::ClusterMap;
@@ -59,6 +60,8 @@ struct InitRun {
 pub(crate) struct BootstrapSimulation {
     initial_map: ClusterMap,
     nodes: Vec<NodeId>,
+    /// What a restore gives each founder that needs one; empty for a new ledger.
+    restores: BTreeMap<NodeId, RestoredDisk>,
     rng: Rng,
     /// The percentage of lost answers. Three times as many orders are lost, and as many are duplicated.
     loss: u64,
@@ -77,10 +80,11 @@ pub(crate) struct BootstrapSimulation {
 }
 
 impl BootstrapSimulation {
-    /// Empty founders of a cluster with the map `first`.
-    pub(crate) fn new(first: ClusterMap, mut rng: Rng) -> BootstrapSimulation {
+    /// The founders of a cluster with the map `first`. Those without a restore are empty.
+    pub(crate) fn new(first: ClusterMap, restores: Vec<RestoredDisk>, mut rng: Rng) -> BootstrapSimulation {
         let mut simulation = BootstrapSimulation {
             nodes: first.nodes.iter().map(|fact| fact.node).collect(),
+            restores: restores.into_iter().map(|disk| (disk.node, disk)).collect(),
             loss: pick(&mut rng, &[0, 2, 10]),
             rng,
             founders: BTreeMap::new(),
@@ -112,11 +116,28 @@ impl BootstrapSimulation {
         self.founders.iter().any(|(other, founder)| *other != node && founder.vote.is_some())
     }
 
-    /// Gives a founder an empty disk.
+    /// Gives a founder a new disk, on which its restore is repeated.
     pub(crate) fn wipe(&mut self, node: NodeId) {
         self.pending_formats.remove(&node);
-        let state = EmptyNode { binding: DiskBinding::unbound(node, self.rng.next_u128()), shape: String::new() };
+        let binding = DiskBinding::unbound(node, self.rng.next_u128());
+        let state = EmptyNode { binding, shape: String::new(), restored: self.restores.get(&node).cloned() };
         self.founders.insert(node, Founder { state, cluster: None, vote: None });
+    }
+
+    /// May give the new disk of a founder an unfinished or a wrong restore.
+    fn spoil_restore(&mut self, node: NodeId) {
+        let restored = &mut self.founders.get_mut(&node).expect("it is a founder").state.restored;
+        let Some(disk) = restored else { return };
+        match self.rng.below(4) {
+            0 => *restored = None,
+            1 => disk.shape.push_str("another cut"),
+            2 => disk.digests[0].1 = self.rng.next_u128(),
+            _ => {}
+        }
+    }
+
+    fn has_right_restore(&self, node: NodeId) -> bool {
+        self.founders[&node].state.restored.as_ref() == self.restores.get(&node)
     }
 
     fn wipe_all(&mut self) {
@@ -133,13 +154,19 @@ impl BootstrapSimulation {
             let node = pick(&mut self.rng, &self.nodes);
             let peer = pick(&mut self.rng, &self.nodes);
             match (self.rng.below(80 * size), self.founders[&peer].cluster) {
-                (0, _) => self.wipe_all(),
-                (1 | 2, _) => self.wipe(node),
+                (0, _) => {
+                    self.wipe_all();
+                    self.spoil_restore(node);
+                }
+                (1 | 2, _) => {
+                    self.wipe(node);
+                    self.spoil_restore(node);
+                }
                 (3..=22, Some(cluster)) => self.discover_cluster(node, cluster, self.initial_map.clone())?,
                 _ => self.step()?,
             }
         }
-        if !self.pending_formats.is_empty() {
+        if !self.pending_formats.is_empty() || !self.nodes.iter().all(|node| self.has_right_restore(*node)) {
             self.wipe_all();
         }
         for _ in 0..self.rng.below(200 * size) {
@@ -213,6 +240,7 @@ impl BootstrapSimulation {
 
     fn begin(&mut self, operator: usize, replaces: Option<ClusterId>) {
         let init = Init::new(self.nodes.clone(), String::new(), Some(operator.to_string()));
+        let init = if self.restores.is_empty() { init } else { init.with_restore(self.initial_map.clone()) };
         let init = init.with_record(self.records[operator], replaces);
         self.runs[operator] = Some(InitRun { init, replaces, unasked: self.nodes.clone(), answers: BTreeMap::new() });
     }
@@ -239,6 +267,14 @@ impl BootstrapSimulation {
                 return Ok(());
             }
             InitStep::Create(spec, orders) => {
+                for EmptyNode { binding, restored, .. } in orders.iter().map(|order| &order.seen) {
+                    if restored.as_ref() != self.restores.get(&binding.node) {
+                        return Err(violation(format!(
+                            "`init` accepts {} with the restore {restored:?}",
+                            binding.node
+                        )));
+                    }
+                }
                 let disks = orders.iter().map(|order| order.seen.binding.disk).collect();
                 self.clusters.entry(spec.cluster).or_insert(disks);
                 self.orders.extend(orders);
@@ -303,6 +339,9 @@ impl BootstrapSimulation {
 
     fn give_vote(&mut self, node: NodeId, spec: ClusterSpec) -> CheckResult {
         let cluster = spec.cluster;
+        if !self.has_right_restore(node) {
+            return Err(violation(format!("{node} votes with the restore {:?}", self.founders[&node].state.restored)));
+        }
         if let Some(other) = self.spec().filter(|other| **other != spec) {
             return Err(violation(format!("two clusters: {node} creates {spec:?} beside {other:?}")));
         }
@@ -333,7 +372,12 @@ mod tests {
     fn every_seed_ends_with_one_cluster() {
         for seed in 0..100 {
             let shape = ClusterShape::draw(&mut Rng::new(seed), 1 + seed as u16 % 3);
-            let mut simulation = BootstrapSimulation::new(shape.cluster(), Rng::new(seed));
+            let restore = |node| {
+                let digests = shape.groups_on(node).into_iter().map(|group| (group, 7)).collect();
+                RestoredDisk { node, shape: String::new(), digests }
+            };
+            let restores = if seed % 2 == 0 { Vec::new() } else { shape.nodes().into_iter().map(restore).collect() };
+            let mut simulation = BootstrapSimulation::new(shape.cluster(), restores, Rng::new(seed));
             assert_eq!(simulation.create(), Ok(()), "seed {seed}");
             assert_eq!(simulation.pending_formats.len(), 1, "the others are left to the world");
             assert_eq!(simulation.finish(), Ok(()), "seed {seed}");

@@ -189,8 +189,8 @@ const BACKUPS: &[&str] = &[
     "restored",
     "restored without keys",
     "restore killed",
-    "restore hindered",
-    "leader crashed in a restore",
+    "restore continued",
+    "leader crashed after a restore",
     "retry after a restore",
 ];
 

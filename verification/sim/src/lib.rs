@@ -50,6 +50,7 @@ mod panics;
 pub mod plan;
 pub mod planted;
 pub mod recorded;
+mod restore;
 pub mod roles;
 pub mod run;
 pub mod script;

@@ -208,11 +208,14 @@ fn damage_for(bug: Bug) -> Option<String> {
     const SWEPT: &str = "groups=2,shard-moves=400000,damage-in=rows,scrub=6000000";
     let list = match bug {
         Bug::HoleIsGap => format!("{BUSY},groups=1,damage-in=rows"),
+        Bug::CopyWithOwnSeed => format!("{BUSY},groups=1,members=300000,damage=0"),
+        Bug::CopyNotVerified => format!("{BUSY},groups=1,members=300000,damage-in=rows+indexes,scrub=6000000"),
         Bug::GapsTooEarly => format!("{BUSY},{SWEPT}"),
         Bug::RepairInPlace => format!("{BARE},reads=0,pace=20,{BUSY},{SWEPT}"),
         // Only then has a chunk more than one page.
         Bug::ChunksMixed => format!("{BUSY},{SWEPT},pages=32,batch=100,safety=40s,damage-by=flip"),
         Bug::UnknownDatesEmpty => format!("{BUSY},groups=1,damage-in=indexes,damage-by=missing,scrub=6000000"),
+        Bug::SummaryOfLastRun => format!("{BUSY},groups=1"),
         Bug::RebuildSkipsHoles => format!("{BUSY},groups=1,damage-in=rows+indexes,damage=50000"),
         Bug::HoleStopsSnapshots => format!("{BUSY},groups=1,damage-in=rows+snapshots,destroy=1"),
         Bug::RemovedBesideHole => "members=300000,damage=200000,damage-in=rows+snapshots+log".to_owned(),
@@ -341,8 +344,12 @@ fn options_for(bug: Bug) -> &'static str {
         Bug::ReportBeyondCut | Bug::RunsByPostingDate => "books=10000,payments=200000",
         Bug::ClientFences | Bug::LedgerKeysOpen | Bug::ReservedKeysWritable => "books=10000",
         Bug::OutcomesUnfiltered => "stream=10000,names=50",
-        Bug::BalancesCopied | Bug::ServedBeforeAllCopies | Bug::OldCursorAccepted => {
-            "stream=40000,restore=1,safety=10s"
+        Bug::BalancesCopied | Bug::OldCursorAccepted => "stream=40000,restore=1,safety=10s",
+        Bug::RestoredFencesNotRaised => {
+            "stream=40000,restore=1,payments=500000,controls=300000,operations=5,safety=20s"
+        }
+        Bug::EmptyFounderAccepted | Bug::UnequalFoundersAccepted | Bug::RestoredClockNotRaised => {
+            "groups=1,kinds=none,stream=10000,restore=1,safety=2s"
         }
         Bug::HoldingsIgnored | Bug::RowsOfAnyEpoch | Bug::DepartedRowsRead => {
             "stream=10000,account-moves=50,shard-moves=200000"

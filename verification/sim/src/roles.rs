@@ -232,11 +232,7 @@ impl SimulatedRoleFactory for RealRoles {
                 | OperatorCall::ChangeMembers(_),
             ) => RoleKind::Leader,
             Call::Operator(
-                OperatorCall::Move(_)
-                | OperatorCall::MoveAccounts(_)
-                | OperatorCall::Moves(_)
-                | OperatorCall::Close(_)
-                | OperatorCall::Restore(_),
+                OperatorCall::Move(_) | OperatorCall::MoveAccounts(_) | OperatorCall::Moves(_) | OperatorCall::Close(_),
             ) => RoleKind::Mover,
             Call::Operator(OperatorCall::Catalog(_) | OperatorCall::SetAccess(_)) => RoleKind::Placer,
             Call::Query(query) if !query.confirmed => RoleKind::Replica,

@@ -63,7 +63,7 @@ use events::Event;
 use faults::bit_rot::{self, BitRot, scrubbers};
 use faults::links::BrokenLink;
 use faults::scripted::ScriptRunner;
-use operators::creation::Creation;
+use operators::creation::{Creation, Restores};
 use operators::members::{self, MemberOperator};
 use operators::moves::ShardOperator;
 use operators::submitter::{self, Submitter};
@@ -142,12 +142,23 @@ impl<'a> World<'a> {
         rng: &mut Rng,
         lines: usize,
     ) -> Self {
+        World::with_restores(swarm, role_factory, checkers, Restores::default(), rng, lines)
+    }
+
+    fn with_restores(
+        swarm: &'a Swarm,
+        role_factory: &'a dyn SimulatedRoleFactory,
+        checkers: Checkers,
+        restores: Restores,
+        rng: &mut Rng,
+        lines: usize,
+    ) -> Self {
         let mut streams = RandomStreams::new(rng);
         let clients = Clients::new(swarm, &mut streams);
         let mut ctx = Context::new(swarm, role_factory, checkers, streams.shared, TraceRetention::lines(lines));
         let mut cluster = Cluster::new(swarm, streams.nodes, streams.network.clone());
 
-        let mut creation = Creation::new(&swarm.shape, side_stream(&streams.base, b"init"));
+        let mut creation = Creation::new(&swarm.shape, restores, side_stream(&streams.base, b"init"));
         let created = creation.begin(&mut ctx, &mut cluster);
         ctx.check(created);
 
@@ -312,10 +323,7 @@ impl<'a> World<'a> {
             Event::SnapshotRead { node, role_slot, slot, offset, piece, .. } => {
                 runtime.complete_io(ctx, cluster, node, role_slot, Input::SnapshotRead { slot, offset, piece });
             }
-            Event::TaskDone { node, role_slot, task, .. } => {
-                let Ok(()) = task.execute(&mut cluster.nodes[node].disk.history());
-                runtime.complete_io(ctx, cluster, node, role_slot, Input::TaskDone);
-            }
+            Event::TaskDone { node, role_slot, task, .. } => runtime.finish_task(ctx, cluster, node, role_slot, &task),
             Event::MapSaved { node, map, .. } => maps::on_map_saved(ctx, cluster, runtime, node, &map),
             Event::Map { node, from, message } => maps::on_map(ctx, cluster, runtime, node, from, &message),
             Event::ExchangeMaps => runtime.maps.exchange(ctx, cluster),

@@ -75,8 +75,8 @@ impl PostRunChecks {
             ["shape.toml", "toml", "data"].map(|extension| backup.with_extension(extension));
         std::fs::write(&shape, SHAPE).map_err(|error| format!("{}: {error}", shape.display()))?;
         run(command_with(old, &shape, &["backup", "restore"]).arg(backup).arg("--prepare").arg(&config))?;
+        run(command_with(old, &config, &["backup", "restore"]).arg(backup).arg("--into").arg(&directory))?;
         let new = start(&config, &directory).await.map_err(|failure| format!("no cluster for {after}: {failure}"))?;
-        run(command(&new, &["backup", "restore"]).arg(backup))?;
         self.compare(&new, after).await
     }
 

@@ -60,14 +60,20 @@ pub(super) fn empty(genesis: &Genesis) -> Ledger {
 }
 
 impl Cluster {
-    pub(super) fn bootstrap(map: &ShardMap, format_version: u8, ancestors: Vec<(ClusterId, Timestamp)>) -> Cluster {
+    /// Starts each group from the state that `initial` returns.
+    pub(super) fn bootstrap(
+        map: &ShardMap,
+        format_version: u8,
+        ancestors: Vec<(ClusterId, Timestamp)>,
+        initial: impl Fn(&Genesis) -> Ledger,
+    ) -> Cluster {
         let ids: Vec<_> = (1..).map(GroupId).take_while(|group| map.owners.contains(group)).collect();
         let group = |group: &GroupId| {
             let map = map.clone();
             let limits = LedgerLimits::default();
             let ancestors = ancestors.clone();
             let genesis = Genesis { group: *group, map, accounts: 2, initial_balance: 10, limits, ancestors };
-            Group { ledger: empty(&genesis), genesis, log: Vec::new() }
+            Group { ledger: initial(&genesis), genesis, log: Vec::new() }
         };
         let groups = ids.iter().map(group).collect();
         let order = Vec::new();

@@ -37,7 +37,7 @@ pub fn history(data: &[u8]) -> Checked {
     let mut draw = FuzzInput::new(data);
     let map = map_of(draw.pick(&[2, 3, 1]));
     let other = map_of(draw.pick(&[1, 2, 3]));
-    let mut cluster = Cluster::bootstrap(&map, draw.pick(&[NEXT, NEXT, FORMAT]), Vec::new());
+    let mut cluster = Cluster::bootstrap(&map, draw.pick(&[NEXT, NEXT, FORMAT]), Vec::new(), cluster::empty);
     let turns = usize::from(draw.byte()) % TURNS;
     let mut below = |bound| u64::from(draw.byte()) % bound;
     let mut hostile = Hostile::new(&map, 1, &mut below);

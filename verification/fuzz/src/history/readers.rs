@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_formats::date;
 use drachma_protocol::format::FORMAT;
-use drachma_protocol::ids::{ClusterId, GroupId, ShardId, Slot, TxnId};
-use drachma_protocol::ledger::{Ledger, LedgerQueryResult, Restore};
+use drachma_protocol::ids::{ClusterId, GroupId, Slot, TxnId};
+use drachma_protocol::ledger::restore::{GroupBuilder, RestoreTarget, RowSplitter};
+use drachma_protocol::ledger::{Ledger, LedgerQueryResult};
 use drachma_protocol::lsm::MemoryDevice;
 use drachma_protocol::message::changes::{ChangesCall, StreamOrigin};
 use drachma_protocol::message::client::Response;
-use drachma_protocol::message::command::Command;
+use drachma_protocol::message::command::{Capacity, Command};
 use drachma_protocol::message::cut::CutRequest;
-use drachma_protocol::message::moves::MoveCommand;
 use drachma_protocol::message::operator::AccountsCall;
 use drachma_protocol::model::{
     Account, Change, ChangeContent, ChangeFilter, Grant, List, ListOf, ListedRows, Operation, Reply, StatementEntry,
@@ -269,20 +269,17 @@ impl Backup {
     /// Restores it into a new cluster, which must then have the same rows and books.
     pub(super) fn restore(&self, map: &ShardMap) {
         let cut = self.parts.last().map_or(FIRST_TIMESTAMP, |(_, tip)| tip.end);
-        let mut restore = Restore::new(&self.origin.layout, cut);
-        let books = self.replay(|rows, books| restore.add(rows, books));
-        for tables in restore.tables(&books) {
-            restore.seal(tables).expect("a shard takes its tables");
-        }
-        let mut cluster = Cluster::bootstrap(map, FORMAT, vec![(CLUSTER, cut)]);
+        let mut cluster = Cluster::bootstrap(map, FORMAT, vec![(CLUSTER, cut)], |genesis| {
+            let target = RestoreTarget { backup: 1, map: map.clone(), groups: vec![genesis.group], parts: 16 };
+            let mut splitter = RowSplitter::new(&target);
+            let books = self.replay(|rows, books| splitter.add(rows, books));
+            let mut builder = GroupBuilder::new(&target, genesis.group, 1);
+            for rows in splitter.take() {
+                builder.add(&mut MemoryDevice::default(), rows).expect("a group takes its history");
+            }
+            builder.into_ledger(genesis, Capacity::default(), &books).expect("a group takes its tables")
+        });
         cluster.date = self.rows().map(|row| row.at.date).fold(cluster.date, Date::max);
-        let shards = (0..map.owners.len() as u16).map(ShardId);
-        let offers = shards.clone().map(|shard| (shard, MoveCommand::Expect(Restore::offer(shard))));
-        let pieces = restore.pieces().into_iter().map(|piece| (piece.stream.id.shard, MoveCommand::Import(piece)));
-        let ends = shards.map(|shard| (shard, MoveCommand::End(restore.end(shard))));
-        for (shard, command) in offers.chain(pieces).chain(ends) {
-            cluster.run(map.owner(shard), Command::Move(command));
-        }
         let parts = stream(&mut cluster, Some(cut));
         assert_eq!(sorted(parts.iter().flat_map(rows)), sorted(self.rows()), "a restore keeps all rows");
         self.assert_books(&cluster);

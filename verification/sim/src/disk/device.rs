@@ -15,6 +15,7 @@ use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::file::SnapshotDevice;
 use drachma_protocol::ledger::snapshot::mirror::SnapshotCopy;
 use drachma_protocol::lsm::RowFile;
+use drachma_protocol::lsm::copy::MemoryCopies;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::wal::device;
 use drachma_protocol::wal::index::RecordPosition;
@@ -171,10 +172,14 @@ pub struct Device {
     snapshot_ops: BTreeMap<GroupId, Vec<Op>>,
     /// The files of the history, linked or not.
     pub history: rows::Files,
+    /// The history files that each group's replica is copying from a peer.
+    pub(super) copies: BTreeMap<GroupId, MemoryCopies>,
     /// The files of each group's unfinished snapshot.
     writing: BTreeMap<GroupId, Vec<(SnapshotCopy, File)>>,
     /// Whether a read for a peer has met damage in a snapshot, and the replica does not know yet.
     pub has_unreported_damage: bool,
+    /// Whether finishing a snapshot completes its operations, for a caller that reads it at once.
+    pub awaits_snapshots: bool,
     /// The scrubber's cursor.
     pub cursor: Vec<u8>,
     pending_fault: Option<DeviceFault>,
@@ -263,6 +268,7 @@ impl Device {
 
     /// Deletes the snapshots of a group that has left, also those that its log never recorded.
     pub(super) fn remove_group(&mut self, group: GroupId) {
+        self.copies.remove(&group);
         let is_own = |file: &File| match file {
             File::Snapshot(owner, _) | File::Mirror(owner, _) | File::Linked(owner, ..) => *owner == group,
             _ => false,
@@ -390,6 +396,10 @@ impl Device {
     /// The machine has lost power: of the dirty writes the first ones have reached the disk or, if `torn`, a random set
     /// of their sectors.
     fn lose_power(&mut self, torn: bool, rng: &mut Rng) {
+        // The names of copied files are never synced.
+        for copies in self.copies.values_mut() {
+            copies.0.retain(|_, _| rng.chance(80));
+        }
         for (file, content) in std::mem::take(&mut self.removed) {
             if rng.chance(50) {
                 self.files.entry(file).or_insert(content);
@@ -748,8 +758,9 @@ impl SnapshotDevice for Device {
         // An earlier snapshot of the same slot may refer to the file.
         if self.look_up(file).is_err() {
             self.enqueue_for_snapshot(group, Op::Create { file, size: 0 });
-            self.files.entry(file).or_default().linked = Some(linked);
         }
+        // A peer may have copied the earlier file, and returned it under the same number.
+        self.files.entry(file).or_default().linked = Some(linked);
         let (op, fails) = self.next_sync(file);
         self.enqueue_for_snapshot(group, op);
         if fails { Err(self.fail(DeviceError::Sync)) } else { Ok(size) }
@@ -786,6 +797,9 @@ impl SnapshotDevice for Device {
             self.enqueue_for_snapshot(group, Op::Rename(file, File::of_snapshot(group, slot, side)));
         }
         self.enqueue_for_snapshot(group, Op::SyncNames);
+        if self.awaits_snapshots {
+            self.complete_snapshot_ops(group);
+        }
         Ok(())
     }
 

@@ -30,9 +30,10 @@ use bytes::Bytes;
 use drachma_protocol::format::NEXT;
 use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, Incarnation, NodeId, Slot};
 use drachma_protocol::ledger::snapshot::file::{self, LoadError, SnapshotDevice, SnapshotError, SnapshotName};
-use drachma_protocol::ledger::snapshot::mirror::SnapshotChecker;
-use drachma_protocol::ledger::{Genesis, Ledger, snapshot as ledger};
-use drachma_protocol::lsm::MemoryDevice;
+use drachma_protocol::ledger::snapshot::mirror::{self, SnapshotChecker};
+use drachma_protocol::ledger::{Genesis, Ledger, RESTORED_SLOT, snapshot as ledger};
+use drachma_protocol::lsm::copy::CopyName;
+use drachma_protocol::lsm::{MemoryDevice, StorageTask};
 use drachma_protocol::mirror::needs_mirrors;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::rng::Rng;
@@ -403,6 +404,15 @@ impl Disk {
         self.device().history.clone()
     }
 
+    /// Does a task on a group's history. Returns the copies of a peer's files that it has completed.
+    pub(crate) fn run_task(&mut self, group: GroupId, task: &StorageTask) -> Vec<(CopyName, Vec<u8>)> {
+        let files = self.history();
+        let copies = self.device_mut().copies.entry(group).or_default();
+        let mut device = rows::GroupFiles { files, copies, completed: Vec::new() };
+        let Ok(()) = task.execute(&mut device);
+        device.completed
+    }
+
     /// The node goes down.
     pub fn crash(&mut self, crash: Crash, rng: &mut Rng) {
         self.queued.clear();
@@ -500,7 +510,9 @@ impl Disk {
 
     /// Whether at least the first entry of a group's log is acknowledged.
     pub fn has_begun(&self, group: GroupId) -> bool {
-        self.acknowledged.get(&group).is_some_and(|state| state.chosen > Slot(0) || !state.tail.is_empty())
+        let Some(state) = self.acknowledged.get(&group) else { return false };
+        let first = if state.start == RESTORED_SLOT { RESTORED_SLOT } else { Slot(0) };
+        state.chosen > first || !state.tail.is_empty()
     }
 
     /// Whether the log of any group may have a truncated tail.
@@ -543,10 +555,37 @@ impl Disk {
     /// # Panics
     /// If it is not empty.
     pub fn format(&mut self, directory: DirectoryId, replicas: &[(GroupId, Incarnation)]) {
+        self.format_at(directory, replicas, &[]);
+    }
+
+    /// Takes the snapshot of a group from the device on which it was restored, before this disk is formatted.
+    pub(crate) fn install(&mut self, built: &mut Device, group: GroupId) -> Result<(), DeviceError> {
+        let name = SnapshotName { cluster: self.owner.cluster, group, slot: RESTORED_SLOT };
+        let device = self.device_mut();
+        device.history = built.history.clone();
+        device.begin_snapshot(group)?;
+        for (_, file) in built.links(group).filter(|(slot, _)| *slot == name.slot) {
+            device.link(group, name.slot, file)?;
+        }
+        let mut read = |side, at, into: &mut [u8]| built.read_snapshot((group, name.slot, side), at, into);
+        let hash = mirror::restamp(&mut read, name, |piece| device.append_snapshot(group, piece))?;
+        hash.ok_or(DeviceError::Missing(device::File::Snapshot(group, name.slot)))?;
+        device.finish_snapshot(group, name.slot)?;
+        device.complete_snapshot_ops(group);
+        Ok(())
+    }
+
+    /// Like [`format`](Self::format), with logs that begin at these snapshots.
+    pub(crate) fn format_at(
+        &mut self,
+        directory: DirectoryId,
+        replicas: &[(GroupId, Incarnation)],
+        snapshots: &[(GroupId, Slot)],
+    ) {
         assert!(!self.formatted, "the directory is empty");
         self.owner.directory = directory;
         self.hosted = replicas.iter().copied().collect();
-        let formatted = store::format(self.take(), self.owner, replicas, SEGMENT);
+        let formatted = store::format(self.take(), self.owner, replicas, snapshots, SEGMENT);
         let mut device = formatted.expect("a new device does not fail");
         device.complete_ops();
         self.state = State::Down(device);

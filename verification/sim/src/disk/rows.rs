@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use bytes::Bytes;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::HistoryLog;
+use drachma_protocol::lsm::copy::{CopyName, CopyStore, MemoryCopies};
 use drachma_protocol::lsm::{RowDevice, RowFile};
 use drachma_protocol::rng::Rng;
 
@@ -115,6 +118,63 @@ impl Files {
     /// The file with this number, if a ledger, a task or a snapshot has it.
     pub fn get(&self, number: u64) -> Option<File> {
         Some(File { number, content: self.directory().files.get(&number)?.upgrade()? })
+    }
+}
+
+/// The device for a task of one group, with the files that its replica copies from a peer.
+pub(crate) struct GroupFiles<'a> {
+    pub(crate) files: Files,
+    pub(crate) copies: &'a mut MemoryCopies,
+    /// The copies that the task has completed, with their bytes.
+    pub(crate) completed: Vec<(CopyName, Vec<u8>)>,
+}
+
+impl RowDevice for GroupFiles<'_> {
+    type Error = Infallible;
+    type File = File;
+
+    fn create(&mut self) -> Result<File, Infallible> {
+        self.files.create()
+    }
+
+    fn append(&mut self, file: &mut File, bytes: &[u8]) -> Result<(), Infallible> {
+        self.files.append(file, bytes)
+    }
+
+    fn copies(&mut self) -> Option<&mut dyn CopyStore> {
+        Some(self)
+    }
+}
+
+impl CopyStore for GroupFiles<'_> {
+    fn list(&mut self) -> io::Result<Vec<(CopyName, u64)>> {
+        self.copies.list()
+    }
+
+    fn write(&mut self, name: CopyName, pieces: &[(u64, Bytes)]) -> io::Result<()> {
+        self.copies.write(name, pieces)
+    }
+
+    fn open(&mut self, name: CopyName) -> io::Result<Arc<dyn RowFile>> {
+        let bytes = self.copies.0.get(&name).ok_or(io::ErrorKind::NotFound)?.clone();
+        let file = File { number: name.number, content: Arc::new(Mutex::new(Content { bytes, ..Content::default() })) };
+        if name.is_complete {
+            self.files.directory().files.insert(file.number, Arc::downgrade(&file.content));
+        }
+        Ok(Arc::new(file))
+    }
+
+    fn complete(&mut self, name: CopyName) -> io::Result<()> {
+        self.completed.extend(self.copies.0.get(&name).map(|bytes| (name, bytes.clone())));
+        self.copies.complete(name)
+    }
+
+    fn remove(&mut self, name: CopyName) -> io::Result<()> {
+        self.copies.remove(name)
+    }
+
+    fn clear(&mut self) -> io::Result<()> {
+        self.copies.clear()
     }
 }
 

@@ -277,7 +277,7 @@ fn a_replica_that_comes_back_has_nothing_of_the_one_before() {
     };
     let mut seen = BTreeSet::new();
     for seed in 0..100 {
-        let mut device = store::format(Device::default(), owner, &[(G, Incarnation(1))], SEGMENT).unwrap();
+        let mut device = store::format(Device::default(), owner, &[(G, Incarnation(1))], &[], SEGMENT).unwrap();
         device.complete_ops();
         let (mut store, _) = open(device);
         store.push(G, &WalRecord::Promise(ballot(5))).unwrap();

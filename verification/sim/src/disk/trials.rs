@@ -60,7 +60,7 @@ pub(super) struct LogFixture(pub(super) WalStore<Device>);
 impl LogFixture {
     pub(super) fn new(owner: LogOwner, is_new_format: bool) -> LogFixture {
         let groups = [(G1, Incarnation(1)), (G2, Incarnation(2))];
-        let device = store::format(Device::default(), owner, &groups, SEGMENT).expect(NO_DEVICE_FAILURE);
+        let device = store::format(Device::default(), owner, &groups, &[], SEGMENT).expect(NO_DEVICE_FAILURE);
         let (mut store, _) = WalStore::open(device, owner, SEGMENT, u8::MAX).expect("a new log opens");
         if is_new_format {
             store.upgrade_format().expect(NO_DEVICE_FAILURE);

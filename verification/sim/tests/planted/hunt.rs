@@ -28,7 +28,13 @@ fn bugs_of_replication_commits_and_payments_are_found() {
 
 #[test]
 fn the_bugs_of_init_are_found() {
-    for bug in [Bug::EmptiedFounderVotes, Bug::OutdatedInitObeyed, Bug::InitIgnoresRecord] {
+    for bug in [
+        Bug::EmptiedFounderVotes,
+        Bug::OutdatedInitObeyed,
+        Bug::InitIgnoresRecord,
+        Bug::EmptyFounderAccepted,
+        Bug::UnequalFoundersAccepted,
+    ] {
         let found = find_seed(&REAL, bug, seeds(0, 4 * SEEDS_PER_BUG));
         assert_eq!(found.map(|(_, violation)| violation.checker), Some("bootstrap"), "{}", bug.name());
     }

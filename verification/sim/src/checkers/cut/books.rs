@@ -259,7 +259,8 @@ impl<'a> Books<'a> {
                     _ => (transfer.credit, turnover(0, transfer.amount)),
                 };
                 let effective = if transfer.effective_at > Date(0) { transfer.effective_at } else { at.date };
-                accounts.entry(id).or_default().postings.push((*at, effective, Some(transfer.code), amounts));
+                let code = (transfer.effective_at > Date(0)).then_some(transfer.code);
+                accounts.entry(id).or_default().postings.push((*at, effective, code, amounts));
             } else if let ChangeContent::Outcome(decided) = what
                 && let Some(record) = decided.decode_record()
             {

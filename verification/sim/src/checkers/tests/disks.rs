@@ -259,6 +259,7 @@ fn a_candidate_whose_ballot_is_not_durable_and_a_follower_of_two_are_found() {
             snapshot_format: FORMAT,
             is_memory_full: false,
             has_hole: false,
+            copy: None,
             disk: Pressure::None,
         };
         disks.sends(2, RoleKind::Replica, PaxosMessage::HeartbeatAck(ack));

@@ -1,27 +1,25 @@
 //! Restores a cut of a backup into a second world, with other groups and nodes. [`RestorePoint`] checks the result.
 //!
-//! The operator takes the decisions of `drachma backup restore` with the same [`RestoreProgress`]. It is killed and
-//! started again, while leaders crash. As soon as the first shard may serve, clients of the old cluster repeat some of
-//! their requests, each twice.
+//! Every founder [builds its own groups](crate::restore), and `init` creates the cluster from them. Some founders start
+//! late or lose their disks. From the start, clients of the old cluster repeat some of their requests, each twice.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{GroupId, ShardId, TxnId};
-use drachma_protocol::ledger::{LedgerLimits, Restore, RestoreBlocker, RestoreProgress, ShardMessage};
+use drachma_protocol::bootstrap::restored_groups;
+use drachma_protocol::format::FORMAT;
+use drachma_protocol::ids::{ClusterId, GroupId, TxnId};
+use drachma_protocol::ledger::LedgerLimits;
 use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, StreamOrigin};
 use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::command::{ClientCommand, CommandKind};
-use drachma_protocol::message::moves::CopyState;
-use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, RestoreCall};
+use drachma_protocol::message::command::{ClientCommand, CommandKind, Entry, EntryContent};
 use drachma_protocol::model::{ChangeContent, Operation, Outcome as Decided, Reason, TransferResult, Transition};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::stream::chain::{BackupHeader, BackupPart, FIRST_TIMESTAMP};
 use drachma_protocol::stream::{ChangeCursor, CursorError};
-use drachma_protocol::time::{Span, Timestamp};
+use drachma_protocol::time::{Date, LogTime, Span, Timestamp};
 use drachma_protocol::wire::codec::{Nothing, to_vec};
 
-use crate::backup;
 use crate::checkers::cut::restored::RestorePoint;
 use crate::checkers::{Checkers, Violation, ViolationClass, conservation, digests, liveness, prefix, rows};
 use crate::clock::EPOCH;
@@ -31,19 +29,22 @@ use crate::draw::{between, exponential, pick, shuffle};
 use crate::ending::RunVerdict;
 use crate::faults::{FaultKind, Swarm};
 use crate::history::{ClosingRecord, History};
+use crate::restore::RestoreJob;
 use crate::roles::RealRoles;
 use crate::shape::ClusterShape;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::nodes::Nodes;
 use crate::world::context::Context;
 use crate::world::events::Event;
+use crate::world::operators::creation::Restores;
 use crate::world::{RunOutcome, World};
+use crate::{backup, panics};
 
 /// Its client number, counted from the first after the ordinary clients.
 pub(crate) const CLIENT: u32 = 8;
 /// The mean time between two turns, in microseconds.
 const TURN: u64 = 30_000;
-/// When a request without an answer is repeated, and when a run that has ended is begun again, in microseconds.
+/// When a request without an answer is repeated, in microseconds.
 const RETRY_AFTER: u64 = 300_000;
 /// How long there are faults, and how long the cluster may take after them, in microseconds.
 const SAFETY: u64 = 2_000_000;
@@ -53,39 +54,14 @@ const RETRIES: usize = 16;
 /// The most lines of the second world's trace in a report.
 const LINES: usize = 200;
 
-/// The operator who restores the backup, and the old cluster's clients who retry.
+/// The old cluster's clients, who retry.
 pub(crate) struct Restorer {
     rng: Rng,
-    backup: (BackupHeader, Vec<BackupPart>),
+    old_cluster: ClusterId,
     cut: Timestamp,
-    run: Invocation,
-    /// How many more times the operator is killed.
-    kills: u64,
     /// The requests without a final answer, by correlation id.
     open: BTreeMap<u64, PendingRequest>,
-    last_correlation: u64,
-    /// The shards whose copies the cluster has called complete, to any run.
-    complete: BTreeSet<ShardId>,
-    /// The requests that are held back until the first copies end.
-    later: Vec<(Purpose, Request)>,
     answers: Vec<(TxnId, Decided)>,
-}
-
-/// The state of one run of the restore command, which is lost when that is killed.
-struct Invocation {
-    copies: RestoreProgress,
-    next: Phase,
-}
-
-/// What a run does when all its messages are answered.
-enum Phase {
-    /// Not before this time.
-    Offers(u64),
-    Pieces,
-    Seals(Box<Restore>),
-    Ends(Box<Restore>),
-    Exit,
-    Nothing,
 }
 
 struct PendingRequest {
@@ -96,7 +72,6 @@ struct PendingRequest {
 
 #[derive(Clone, Copy, Debug)]
 enum Purpose {
-    Copy(ShardId),
     Retry(TxnId),
     Origin,
 }
@@ -120,7 +95,7 @@ pub(crate) fn after_run(
             let cuts: Vec<_> = backup::rows(&parts).map(|row| row.at.timestamp).chain([FIRST_TIMESTAMP]).collect();
             let cut = Timestamp(pick(rng, &cuts).0 + rng.below(2));
             let cut = if is_recovered || rng.chance(20) { end } else { cut.min(end) };
-            restore((header, parts), cut, &outcome.history, rng, lines)
+            restore(&header, &parts, cut, &outcome.history, rng, lines)
         });
     match restored {
         Ok(second) => {
@@ -143,44 +118,40 @@ pub(crate) fn after_run(
 /// outcome keeps `lines` of the trace.
 ///
 /// # Errors
-/// If the backup cannot be replayed up to the cut.
+/// If the backup cannot be restored up to the cut.
 fn restore(
-    backup: (BackupHeader, Vec<BackupPart>),
+    header: &BackupHeader,
+    parts: &[BackupPart],
     cut: Timestamp,
     old: &History,
     rng: &mut Rng,
     lines: usize,
 ) -> Result<RunOutcome, String> {
-    let (header, parts) = &backup;
     let (mut books, has_keys) = backup::replay(&header.origin, parts, cut, |_, _| {})?;
     books.remove_unfinished_closings();
     let expected = RestorePoint::new(backup::rows(parts), books.keys, cut)?;
-    let latest = backup::rows(parts).filter(|row| row.at.timestamp < cut).map(|row| row.at.date.0).max();
     let [books_turn, controls] = [old.books.len(), old.closings.len()].map(|count| (count > 0).then_some(TURN));
     let swarm = Swarm { books: books_turn, controls, ..draw_swarm(header, cut, rng) };
     let roles = RealRoles::new(swarm.shape.clone());
-    let mut world = World::new(&swarm, &roles, checkers(parts), rng, lines);
+    let latest = backup::rows(parts).filter(|row| row.at.timestamp < cut).map(|row| row.at.date).max();
+    let genesis = swarm.shape.genesis(GroupId::NONE);
+    let table_parts = swarm.shape.parts;
+    let job = RestoreJob { origin: &header.origin, parts, genesis, table_parts, drops_closings: true };
+    let restores = panics::catch(|| build(&job, &swarm.shape, latest.unwrap_or_default(), rng))??;
+    let events: Vec<_> = restores.machines.values().flat_map(|machine| machine.events.clone()).collect();
+    let mut world = World::with_restores(&swarm, &roles, checkers(parts), restores, rng, lines);
     // Each may be beyond the cut.
     world.ctx.history.closings =
         old.closings.iter().map(|closing| ClosingRecord { closed: None, ..*closing }).collect();
-    // Sometimes the backup has dates in the new cluster's future.
-    world.ctx.now = latest.unwrap_or(0).saturating_sub(EPOCH + pick(rng, &[0, 0, 0, 2_000_000]));
-    let mut later = retries(&swarm.shape.map, old, &expected, rng);
-    later.push((Purpose::Origin, Request { group: GroupId(1), call: Call::Changes(ChangesCall::Origin(Nothing {})) }));
-    let run = Invocation { copies: RestoreProgress::default(), next: Phase::Offers(0) };
-    let kills = rng.below(3);
-    let restorer = Restorer {
-        rng: rng.fork(),
-        backup,
-        cut,
-        run,
-        kills,
-        open: BTreeMap::new(),
-        last_correlation: 0,
-        complete: BTreeSet::new(),
-        later,
-        answers: Vec::new(),
-    };
+    for event in events {
+        world.ctx.count(CoverageKind::Backup, event);
+    }
+    let mut requests = retries(&swarm.shape.map, old, &expected, rng);
+    requests
+        .push((Purpose::Origin, Request { group: GroupId(1), call: Call::Changes(ChangesCall::Origin(Nothing {})) }));
+    let open = (1..).zip(requests.into_iter().map(|(purpose, request)| PendingRequest { purpose, request, due: 0 }));
+    let restorer =
+        Restorer { rng: rng.fork(), old_cluster: header.cluster, cut, open: open.collect(), answers: Vec::new() };
     world.ctx.is_restored = true;
     world.clients.restorer = Some(Box::new(restorer));
     world.ctx.schedule_in(TURN, Event::Restore);
@@ -193,6 +164,33 @@ fn restore(
         world.ctx.count(CoverageKind::Backup, if has_keys { "restored" } else { "restored without keys" });
     }
     Ok(world.outcome())
+}
+
+/// Restores each founder on its own machine. `latest` is the last date below the cut.
+fn build(job: &RestoreJob<'_>, shape: &ClusterShape, latest: Date, rng: &mut Rng) -> Result<Restores, String> {
+    // Sometimes the backup has dates in the new cluster's future.
+    let now = latest.0.saturating_sub(EPOCH + pick(rng, &[0, 0, 0, 2_000_000]));
+    let mut restores = Restores { now, ..Restores::default() };
+    let map = shape.cluster();
+    let mut digests = BTreeMap::new();
+    for node in shape.nodes() {
+        let groups = restored_groups(&map, node);
+        if groups.is_empty() {
+            continue;
+        }
+        let interruptions = pick(rng, &[0, 0, 1, 3]);
+        let machine = job.build(groups, interruptions, rng)?;
+        for &(group, digest) in &machine.digests {
+            if *digests.entry(group).or_insert(digest) != digest {
+                return Err(format!("{node} has restored another state of {group} than its peers"));
+            }
+        }
+        restores.machines.insert(node, machine);
+    }
+    // The checker of digests compares each replica's date with this one.
+    let entry = Entry { format: FORMAT, time: LogTime(0), date: latest, content: EntryContent::Commands(Vec::new()) };
+    restores.logs = digests.into_keys().map(|group| (group, vec![to_vec(&entry).into()])).collect();
+    Ok(restores)
 }
 
 /// The checkers that work without the clients' requests to the old cluster.
@@ -213,7 +211,7 @@ fn checkers(backup: &[BackupPart]) -> Checkers {
     checkers
 }
 
-/// A cluster with the backup's layout, and faults that lose no disk.
+/// A cluster with the backup's layout, and faults that damage no file.
 fn draw_swarm(BackupHeader { cluster, origin, .. }: &BackupHeader, cut: Timestamp, rng: &mut Rng) -> Swarm {
     let shards = origin.layout.shards() as u16;
     let groups = between(rng, 1, shards.min(4).into()) as u16;
@@ -225,11 +223,14 @@ fn draw_swarm(BackupHeader { cluster, origin, .. }: &BackupHeader, cut: Timestam
         initial_balance: origin.initial_balance,
         ancestors: origin.ancestors.iter().copied().chain([(*cluster, cut)]).collect(),
         limits: LedgerLimits::default(),
+        witnesses: rng.chance(25).into(),
         ..ClusterShape::draw(rng, groups)
     };
     let mut swarm = Swarm::draw(rng).without_faults(shape, pick(rng, &[100, 2_000]));
     let kinds = [FaultKind::Kill, FaultKind::PowerLoss, FaultKind::CrashPoint, FaultKind::Pause, FaultKind::Partition];
     swarm.kinds = kinds.into_iter().filter(|_| rng.chance(50)).collect();
+    swarm.kinds.extend(rng.chance(30).then_some(FaultKind::Wipe));
+    swarm.late_founders = pick(rng, &[None, Some(3_000), Some(20_000)]);
     swarm.mean_gap = 400_000;
     swarm.mean_length = 200_000;
     swarm.network.loss = pick(rng, &[0, 10]);
@@ -292,88 +293,9 @@ fn retries(map: &ShardMap, old: &History, expected: &RestorePoint, rng: &mut Rng
 }
 
 impl Restorer {
-    fn queue(&mut self, purpose: Purpose, request: Request) {
-        self.last_correlation += 1;
-        self.open.insert(self.last_correlation, PendingRequest { purpose, request, due: 0 });
-    }
-
-    fn is_copying(&self) -> bool {
-        self.open.values().any(|open| matches!(open.purpose, Purpose::Copy(_)))
-    }
-
-    /// The run ends, and another begins. What it has sent may still arrive.
-    fn begin_again(&mut self, now: u64) {
-        self.open.retain(|_, open| !matches!(open.purpose, Purpose::Copy(_)));
-        self.run =
-            Invocation { copies: RestoreProgress::default(), next: Phase::Offers(now + self.rng.below(RETRY_AFTER)) };
-    }
-
-    fn on_blocker(&mut self, ctx: &mut Context<'_>, blocker: &RestoreBlocker) {
-        match blocker {
-            RestoreBlocker::Copy(copy) if matches!(copy.state, CopyState::DatesDiffer | CopyState::DiskFull) => {
-                ctx.count(CoverageKind::Backup, "restore hindered");
-                self.begin_again(ctx.now + RETRY_AFTER);
-            }
-            _ => ctx.fail("restore", ViolationClass::Safety, format!("the restore stops: {blocker:?}")),
-        }
-    }
-
-    /// Makes all pieces, as every run does.
-    fn pieces(&self) -> Result<Restore, String> {
-        let (BackupHeader { origin, .. }, parts) = &self.backup;
-        let mut restore = Restore::new(&origin.layout, self.cut);
-        let (mut books, _) = backup::replay(origin, parts, self.cut, |rows, books| restore.add(rows, books))?;
-        books.remove_unfinished_closings();
-        restore
-            .tables(&books)
-            .into_iter()
-            .try_for_each(|tables| restore.seal(tables))
-            .map_err(|error| error.to_string())?;
-        Ok(restore)
-    }
-
-    /// The messages of the run's next step.
-    fn step(&mut self, ctx: &mut Context<'_>) -> Result<Vec<ShardMessage>, RestoreBlocker> {
-        let (messages, next) = match std::mem::replace(&mut self.run.next, Phase::Nothing) {
-            Phase::Offers(at) if ctx.now < at => (Vec::new(), Phase::Offers(at)),
-            Phase::Offers(_) => (RestoreProgress::offers(ctx.swarm.shape.map.owners.len()), Phase::Pieces),
-            // An earlier run was killed after its last end.
-            Phase::Pieces if self.run.copies.is_empty() => (Vec::new(), Phase::Exit),
-            Phase::Pieces => match self.pieces() {
-                Ok(mut restore) => (self.run.copies.missing_pieces(&mut restore)?, Phase::Seals(Box::new(restore))),
-                Err(text) => {
-                    ctx.fail("restore", ViolationClass::Safety, text);
-                    (Vec::new(), Phase::Nothing)
-                }
-            },
-            Phase::Seals(restore) => (self.run.copies.repeat_seals()?, Phase::Ends(restore)),
-            Phase::Ends(restore) => (self.run.copies.ends(&restore)?, Phase::Exit),
-            Phase::Exit | Phase::Nothing => (Vec::new(), Phase::Nothing),
-        };
-        self.run.next = next;
-        Ok(messages)
-    }
-
-    /// No shard serves before the cluster has called every copy complete.
-    fn check_serving(&self, ctx: &mut Context<'_>, cluster: &Cluster) {
-        let complete = self.complete.len();
-        let shards = ctx.swarm.shape.map.owners.len();
-        if complete == shards {
-            return;
-        }
-        let serving = cluster.replicas().find_map(|(_, ledger, group)| ledger.view().map().shards_of(group).pop());
-        if let Some(shard) = serving {
-            ctx.fail(
-                "restore",
-                ViolationClass::Safety,
-                format!("{shard} serves, and {complete} of {shards} copies are complete"),
-            );
-        }
-    }
-
     /// The old cluster's cursors are valid up to the cut, and no further.
     fn check_cursors(&self, ctx: &mut Context<'_>, nodes: &Nodes, origin: &StreamOrigin) {
-        let old = self.backup.0.cluster;
+        let old = self.old_cluster;
         let cut = self.cut;
         let new = nodes.cluster_id();
         let last = ChangeCursor::before(old, cut);
@@ -390,23 +312,8 @@ impl Restorer {
     }
 
     /// Returns whether the answer is final.
-    fn on_answer(
-        &mut self,
-        ctx: &mut Context<'_>,
-        cluster: &mut Cluster,
-        purpose: Purpose,
-        response: &Response,
-    ) -> bool {
+    fn on_answer(&mut self, ctx: &mut Context<'_>, cluster: &Cluster, purpose: Purpose, response: &Response) -> bool {
         let result = match (purpose, response) {
-            (Purpose::Copy(shard), Response::Operator(OperatorAnswer::Restore(done))) => {
-                let Ok(progress) = done.decoded() else { return false };
-                self.complete.extend(progress.filter(|progress| progress.state == CopyState::Complete).map(|_| shard));
-                if let Err(blocker) = self.run.copies.on_progress(shard, progress) {
-                    self.on_blocker(ctx, &blocker);
-                }
-                self.disturb(ctx, cluster, shard);
-                return true;
-            }
             (Purpose::Origin, Response::Changes(ChangesAnswer::Origin(origin))) => {
                 self.check_cursors(ctx, &cluster.nodes, origin);
                 return true;
@@ -423,55 +330,25 @@ impl Restorer {
         true
     }
 
-    /// May kill the operator or the shard's leader. A restore is so short that random faults would mostly miss it.
-    fn disturb(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, shard: ShardId) {
-        let map = &ctx.swarm.shape.map;
-        let shards = map.owners.len() as u64;
-        let leader = cluster.leaders.get(&map.owner(shard)).copied();
-        if self.kills > 0 && self.rng.below(2 * shards) == 0 {
-            self.kills -= 1;
-            ctx.count(CoverageKind::Backup, "restore killed");
-            self.begin_again(ctx.now);
+    /// May kill a leader. The first leaderships are so short that random faults would mostly miss them.
+    fn disturb(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster) {
+        if ctx.healed || self.open.is_empty() || !self.rng.chance(10) {
+            return;
         }
-        let leader = leader.and_then(|node| cluster.nodes.index_of(node)).filter(|_| !ctx.healed);
-        if let Some(node) = leader.filter(|_| self.rng.below(3 * shards) == 0) {
-            ctx.count(CoverageKind::Backup, "leader crashed in a restore");
+        let group = pick(&mut self.rng, &ctx.swarm.shape.map.owners);
+        if let Some(node) = cluster.leaders.get(&group).and_then(|node| cluster.nodes.index_of(*node)) {
+            ctx.count(CoverageKind::Backup, "leader crashed after a restore");
             cluster.crash(ctx, node, Crash::Kill, self.rng.below(RETRY_AFTER));
         }
     }
 
-    /// Takes the next step of the restore, and sends the requests that are due.
+    /// Sends the requests that are due.
     pub(crate) fn on_turn(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster) {
         let now = ctx.now;
-        let swarm = ctx.swarm;
-        let map = &swarm.shape.map;
         ctx.schedule_in(1 + exponential(&mut self.rng, TURN), Event::Restore);
-        self.check_serving(ctx, cluster);
-
-        if !self.is_copying() {
-            match self.step(ctx) {
-                Ok(messages) => {
-                    for (shard, message) in messages {
-                        let call = Call::Operator(OperatorCall::Restore(RestoreCall::new(&message)));
-                        self.queue(Purpose::Copy(shard), Request { group: map.owner(shard), call });
-                    }
-                }
-                Err(blocker) => self.on_blocker(ctx, &blocker),
-            }
-        }
-        if matches!(self.run.next, Phase::Exit) {
-            for (purpose, request) in std::mem::take(&mut self.later) {
-                self.queue(purpose, request);
-            }
-        }
-
+        self.disturb(ctx, cluster);
         let Restorer { rng, open, .. } = self;
-        let wave = 4 + map.owners.len() / 3;
-        // Retries wait for the ends, so they must not take the places of a later run's messages.
-        let (copies, others): (Vec<_>, Vec<_>) =
-            open.iter_mut().partition(|(_, open)| matches!(open.purpose, Purpose::Copy(_)));
-        let waves = copies.into_iter().take(wave).chain(others.into_iter().take(RETRIES));
-        for (correlation, open) in waves.filter(|(_, open)| open.due <= now) {
+        for (correlation, open) in open.iter_mut().take(RETRIES).filter(|(_, open)| open.due <= now) {
             let group = open.request.group;
             let client = ctx.swarm.client_count + CLIENT;
             let leader = cluster.leaders.get(&group).copied().filter(|_| rng.chance(95));
@@ -489,7 +366,6 @@ impl Restorer {
         correlation: u64,
         response: &Response,
     ) {
-        self.check_serving(ctx, cluster);
         if let Some(open) = self.open.remove(&correlation)
             && !self.on_answer(ctx, cluster, open.purpose, response)
         {
@@ -499,7 +375,6 @@ impl Restorer {
 
     /// Describes what the restore still waits for.
     pub(crate) fn pending_work(&self) -> Option<String> {
-        let open = self.open.values().next().map(|open| open.purpose);
-        (open.is_some() || !matches!(self.run.next, Phase::Nothing)).then(|| format!("the restore waits for {open:?}"))
+        self.open.values().next().map(|open| format!("the restore waits for {:?}", open.purpose))
     }
 }

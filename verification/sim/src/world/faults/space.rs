@@ -47,13 +47,7 @@ pub(crate) fn count_refused_copy(ctx: &mut Context<'_>, message: &Message) {
 /// Checks that a leader without disk space proposes no part of a copy. It may not have heard about its followers'
 /// disks, so they are not checked.
 pub(crate) fn check_proposals(ctx: &mut Context<'_>, nodes: &Nodes, node: usize, commands: &[Command]) {
-    // The offer of a restore has no size, and a repeated seal no rows.
-    let is_restored = !ctx.swarm.shape.ancestors.is_empty();
-    let copies = |command: &Command| match command {
-        Command::Move(MoveCommand::Expect(_)) => !is_restored,
-        Command::Move(MoveCommand::Import(piece)) => !is_restored || !piece.rows.is_empty(),
-        _ => false,
-    };
+    let copies = |command: &Command| matches!(command, Command::Move(MoveCommand::Expect(_) | MoveCommand::Import(_)));
     if nodes[node].is_low_on_space && has_drawn_faults(ctx) && commands.iter().any(copies) {
         let text = format!("{} takes the copy of a shard, and its disk has no space", nodes[node].id);
         ctx.fail("moves", ViolationClass::Safety, text);

@@ -6,7 +6,12 @@
 //! never return. The group must begin all the same, and only a *bound* disk, one that `init` has recorded for a
 //! founder, may ever hold one of its first members.
 
-use drachma_protocol::ids::{DirectoryId, Incarnation, NodeId};
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use drachma_protocol::bootstrap::RestoredDisk;
+use drachma_protocol::ids::{DirectoryId, GroupId, Incarnation, NodeId};
+use drachma_protocol::ledger::RESTORED_SLOT;
 use drachma_protocol::placement::cluster::ReconcileAction;
 use drachma_protocol::rng::Rng;
 
@@ -17,6 +22,7 @@ use crate::disk::{Crash, Disk};
 use crate::draw::{exponential, pick};
 use crate::faults::FaultKind;
 use crate::node::Node;
+use crate::restore::Machine;
 use crate::shape::ClusterShape;
 use crate::trace_event::TraceEvent;
 use crate::world::cluster::Cluster;
@@ -30,15 +36,30 @@ use crate::world::runtime::Runtime;
 /// Mean time between two attempts to empty a founder, in microseconds. A first election takes about as long.
 const WIPE_EVERY: u64 = 150_000;
 
+/// What the founders begin with. The default is a new ledger.
+#[derive(Default)]
+pub(crate) struct Restores {
+    /// The time at which the nodes start.
+    pub(crate) now: u64,
+    pub(crate) machines: BTreeMap<NodeId, Machine>,
+    /// The checkers number entries from 0, so for them an entry without commands stands for each restored snapshot.
+    pub(crate) logs: BTreeMap<GroupId, Vec<Bytes>>,
+}
+
 /// The creation of a run's cluster.
 pub(crate) struct Creation {
     bootstrap: BootstrapSimulation,
+    restores: Restores,
     rng: Rng,
 }
 
 impl Creation {
-    pub(crate) fn new(shape: &ClusterShape, mut rng: Rng) -> Creation {
-        Creation { bootstrap: BootstrapSimulation::new(shape.cluster(), rng.fork()), rng }
+    pub(crate) fn new(shape: &ClusterShape, restores: Restores, mut rng: Rng) -> Creation {
+        let mut disks = Vec::new();
+        for (node, machine) in &restores.machines {
+            disks.push(RestoredDisk { node: *node, shape: String::new(), digests: machine.digests.clone() });
+        }
+        Creation { bootstrap: BootstrapSimulation::new(shape.cluster(), disks, rng.fork()), restores, rng }
     }
 
     /// The first access list: that of the run of `init` which has won.
@@ -49,7 +70,9 @@ impl Creation {
     /// Creates the cluster on at least one founder. It starts no node.
     pub(crate) fn begin(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster) -> Result<(), Violation> {
         let swarm = ctx.swarm;
-        let Creation { bootstrap, rng } = self;
+        let Creation { bootstrap, restores, rng } = self;
+        ctx.now = restores.now;
+        cluster.chosen.clone_from(&restores.logs);
         bootstrap.create()?;
         let cluster_id = bootstrap.spec().expect("the cluster is created").cluster;
         for host in cluster.nodes.iter_mut() {
@@ -78,7 +101,7 @@ impl Creation {
             cluster.nodes.iter().any(|host| host.is_waiting) || cluster.memberships.all().any(is_unstarted);
         let Some(mean) = ctx.swarm.late_founders.filter(|_| is_unfinished && !ctx.healed) else { return };
         let founders = self.founders(&cluster.nodes);
-        let Creation { bootstrap, rng } = self;
+        let Creation { bootstrap, rng, .. } = self;
         let pause = 1 + exponential(rng, mean);
         let node = pick(rng, &founders);
         let peer = pick(rng, &founders);
@@ -144,7 +167,19 @@ impl Creation {
             }
             let host = &mut cluster.nodes[node];
             host.directory = DirectoryId(binding.disk);
-            host.disk = Disk::new(cluster_id, id, host.directory, &replicas, map);
+            let restored = binding.restored_replicas(cluster_id, &map);
+            host.disk = Disk::empty(cluster_id, id, host.directory, map);
+            let mut snapshots = Vec::new();
+            for (group, is_witness) in restored {
+                if !is_witness {
+                    let machine = self.restores.machines.get_mut(&id).expect("every full replica was restored");
+                    let installed = host.disk.install(&mut machine.device, group);
+                    ctx.check(installed.map_err(|error| violation(format!("{id} cannot found {group}: {error}"))));
+                }
+                host.disk.expect_snapshot(group, RESTORED_SLOT, &self.restores.logs[&group]);
+                snapshots.push((group, RESTORED_SLOT));
+            }
+            host.disk.format_at(host.directory, &replicas, &snapshots);
             host.is_waiting = false;
             if !host.has_replaced_disk() && cluster.groups_with(id).any(|group| group.members.is_some()) {
                 ctx.count(CoverageKind::Growth, "founder late");

@@ -3,7 +3,7 @@
 
 use drachma_protocol::ids::Slot;
 use drachma_protocol::ledger::snapshot::Snapshot;
-use drachma_protocol::lsm::{MemoryDevice, TaskPriority};
+use drachma_protocol::lsm::{MemoryDevice, StorageTask, TaskPriority};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::bundle::bundle_commands;
 use drachma_protocol::message::command::Command;
@@ -199,6 +199,27 @@ impl Runtime {
                 audits::on_trace(ctx, cluster, &mut self.bit_rot, from, &trace);
             }
         }
+    }
+
+    /// Does a storage task whose time has passed. A copy that it completes must equal the file that was once written.
+    pub(crate) fn finish_task(
+        &mut self,
+        ctx: &mut Context<'_>,
+        cluster: &mut Cluster,
+        node: usize,
+        role_slot: usize,
+        task: &StorageTask,
+    ) {
+        let replica = cluster.nodes[node].role_slots[role_slot].address;
+        for (name, bytes) in cluster.nodes[node].disk.run_task(replica.group, task) {
+            let Some(source) = cluster.nodes.index_of(name.source) else { continue };
+            let Some(original) = cluster.nodes[source].disk.history().get(name.number) else { continue };
+            if original.content().bytes != bytes {
+                let text = format!("{} has accepted a damaged copy of {:016x}", role_name(replica), name.number);
+                return ctx.fail("healing", ViolationClass::Safety, text);
+            }
+        }
+        self.complete_io(ctx, cluster, node, role_slot, Input::TaskDone);
     }
 
     /// Starts a sync, if there is something to sync and none is in progress. Creating or deleting a replica goes first.

@@ -9,13 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::format::FORMAT;
-use drachma_protocol::ids::{AccountId, Ballot, Epoch, GroupId, ReplicaId, ShardId, TransferId};
-use drachma_protocol::ledger::{Genesis, Ledger, LedgerLimits, Restore};
+use drachma_protocol::ids::{AccountId, Ballot, ClusterId, Epoch, GroupId, ReplicaId, TransferId};
+use drachma_protocol::ledger::{Genesis, Ledger, LedgerLimits};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::command::{
     Capacity, ClientCommand, Command, CommandKind, Entry, EntryContent, LeaderStart,
 };
-use drachma_protocol::message::moves::MoveCommand;
 use drachma_protocol::message::output::{ApplyOutput, CommandResult};
 use drachma_protocol::model::{
     ChangeContent, ClosingRequest, Grant, Key, Operation, Outcome, Posting, PostingKind, Reason, Sides, Subject,
@@ -23,6 +22,7 @@ use drachma_protocol::model::{
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::recover::RecoveryFinding;
+use drachma_protocol::rng::Rng;
 use drachma_protocol::stream::Replay;
 use drachma_protocol::stream::chain::{BackupPart, FIRST_TIMESTAMP};
 use drachma_protocol::time::{Date, LogTime, Span};
@@ -33,6 +33,7 @@ use super::super::{accounts, keys};
 use super::{Recoveries, RecoveryResult, Stream, StreamPosition, position_of, write_keys};
 use crate::backup;
 use crate::checkers::Verdict;
+use crate::restore::RestoreJob;
 
 const GROUP: GroupId = GroupId(1);
 /// The log time of an entry, so that no request has to wait for a budget.
@@ -48,36 +49,22 @@ impl Cluster {
     fn restore(origin: &StreamOrigin, parts: &[BackupPart]) -> Result<Cluster, String> {
         let tips = backup::tips(origin, parts)?;
         let cut = tips.last().map_or(FIRST_TIMESTAMP, |tip| tip.end);
-        let mut books = Replay::new(origin);
-        let mut restore = Restore::new(&origin.layout, cut);
-        for (part, tip) in parts.iter().zip(&tips) {
-            for rows in part.transactions_below(FIRST_TIMESTAMP, cut.next()).unwrap_or_default() {
-                books.apply(rows).map_err(|error| error.to_string())?;
-                restore.add(rows, &books);
-            }
-            part.apply_keys_and_checks(tip, &mut books).map_err(|error| error.to_string())?;
-        }
-        for tables in restore.tables(&books) {
-            restore.seal(tables).map_err(|error| error.to_string())?;
-        }
         let genesis = Genesis {
             group: GROUP,
             map: ShardMap::new(origin.layout.clone(), vec![GROUP; origin.layout.shards()]),
             accounts: origin.accounts,
             initial_balance: origin.initial_balance,
             limits: LedgerLimits::default(),
-            ancestors: origin.ancestors.clone(),
+            ancestors: vec![(ClusterId(1), cut)],
         };
+        // No operator repeats a closing here, and all keys must end as in the run.
+        let job = RestoreJob { origin, parts, genesis, table_parts: 16, drops_closings: false };
+        let ledger = job.load(&mut job.build(vec![GROUP], 0, &mut Rng::new(0))?, GROUP)?;
         let date = backup::rows(parts).map(|row| row.at.date).max().unwrap_or_default();
-        let mut cluster = Cluster { ledger: Ledger::with_parts(0, &genesis, 16), date };
+        let mut cluster = Cluster { ledger, date };
         let ballot = Ballot { round: 1, replica: ReplicaId(1) };
         let start = LeaderStart { ballot, members: Some(Vec::new()), capacity: Capacity::default() };
         cluster.apply(EntryContent::LeaderStart(start));
-        let shards = (0..origin.layout.shards() as u16).map(ShardId);
-        let offers = shards.clone().map(|shard| MoveCommand::Expect(Restore::offer(shard)));
-        let pieces = restore.pieces().into_iter().map(MoveCommand::Import);
-        let ends = shards.map(|shard| MoveCommand::End(restore.end(shard)));
-        cluster.apply(EntryContent::Commands(offers.chain(pieces).chain(ends).map(Command::Move).collect()));
         Ok(cluster)
     }
 

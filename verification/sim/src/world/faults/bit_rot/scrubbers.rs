@@ -118,7 +118,7 @@ impl Scrubbers {
             let report = |file, _, corruption: Option<_>| {
                 unclean.extend(corruption.map(|corruption| (node, format!("{file:?}: {corruption}"))))
             };
-            scrub::check_all(&mut host.disk, report).expect("the simulated disk is never busy");
+            scrub::check_all(&mut host.disk, |_| {}, report).expect("the simulated disk is never busy");
         }
     }
 }
