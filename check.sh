@@ -46,7 +46,7 @@ case ${1:-gate} in
   full)
     gate
     run_steps timed slow-tests generated scenarios disks rot release upgrade containers packages kubernetes life
-    run_steps cost flood memory fuzzers many-seeds large-models random-tests planted
+    run_steps cost flood memory large fuzzers many-seeds large-models random-tests planted
     ;;
   *) run_steps "$@" ;;
 esac

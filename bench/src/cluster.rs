@@ -14,7 +14,7 @@ use drachma_admin::audit::OpeningBalances;
 use drachma_bench::http::HttpEndpoints;
 use drachma_client::{Client, ClientError, Identity, Options as ClientOptions};
 use drachma_config::{Settings, TlsMode};
-use drachma_protocol::ids::{AccountId, NodeId};
+use drachma_protocol::ids::AccountId;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, Totals};
 use drachma_protocol::model::{CreateResult, Flags, NewAccount, UserRole};
 use drachma_tls::{AllowedKeys, NewUser, USER_DAYS};
@@ -26,8 +26,6 @@ use crate::result::StoredCounts;
 
 /// How long nodes may take to start and to elect leaders.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a node may take to apply its log again.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 /// The default timeout of a request.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// How long a node may take to report its state.
@@ -72,12 +70,23 @@ impl Cluster {
         }
         let globals =
             Globals { config: options.config.clone(), identity: options.identity.clone(), ..Globals::default() };
-        let settings = cli::current_settings(&globals, &cli::settings(&globals)?);
+        let cluster = Cluster::running(&globals)?;
+        let endpoints =
+            if options.endpoints.is_empty() { cluster.endpoints.clone() } else { options.endpoints.clone() };
+        Ok(Cluster { endpoints, deadline: options.deadline, ..cluster })
+    }
+
+    /// The running cluster of a configuration.
+    ///
+    /// # Errors
+    /// If that is invalid.
+    pub(crate) fn running(globals: &Globals) -> Result<Cluster, Failure> {
+        let settings = cli::current_settings(globals, &cli::settings(globals)?);
         Ok(Cluster {
             local: None,
-            endpoints: if options.endpoints.is_empty() { settings.seeds(None) } else { options.endpoints.clone() },
-            identity: cli::identity(&globals, &settings),
-            deadline: options.deadline,
+            endpoints: settings.seeds(None),
+            identity: cli::identity(globals, &settings),
+            deadline: DEADLINE,
             _detached: None,
             _directory: None,
         })
@@ -214,35 +223,6 @@ impl Cluster {
         Ok(local.client_options(Some(DEADLINE)).with_identity(file))
     }
 
-    /// Kills a node.
-    ///
-    /// # Errors
-    /// If it does not run.
-    pub(crate) fn kill(&mut self, node: NodeId) -> Result<(), Failure> {
-        Ok(self.local()?.kill(node)?)
-    }
-
-    /// Starts a node again, and returns at once.
-    ///
-    /// # Errors
-    /// If its process cannot be started.
-    pub(crate) fn start_node(&mut self, node: NodeId) -> Result<(), Failure> {
-        Ok(self.local()?.start(node)?)
-    }
-
-    /// Waits until a node has applied what its leaders have chosen.
-    ///
-    /// # Errors
-    /// If it does not start, or takes too long.
-    pub(crate) async fn wait_caught_up(&mut self, node: NodeId) -> Result<(), Failure> {
-        let local = self.local()?;
-        local.wait_ready(node, CATCH_UP_TIMEOUT).await?;
-        if !local.wait_caught_up(node, CATCH_UP_TIMEOUT).await {
-            return Err(Failure::unavailable(format!("{node} has not caught up")));
-        }
-        Ok(())
-    }
-
     /// Starts an operator's command, whose arguments are `words` followed by `paths`. Dropping the process kills it.
     ///
     /// # Errors
@@ -262,11 +242,6 @@ impl Cluster {
         command.args(words.split(' ')).args(paths).args(["--endpoints", &endpoints]);
         command.arg("--config").arg(data.join("cluster.toml")).arg("--data").arg(data);
         Ok(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?)
-    }
-
-    /// The data directory of a node.
-    pub(crate) fn directory(&mut self, node: NodeId) -> Result<PathBuf, Failure> {
-        Ok(self.local()?.data().join(node.to_string()))
     }
 
     /// The initial balances of its accounts, if known.

@@ -117,11 +117,6 @@ impl UsageSnapshot {
         self.nodes.values().filter_map(|node| node.process)
     }
 
-    /// The highest peak resident memory among the nodes on this machine, in bytes.
-    pub(crate) fn peak(&self) -> Option<u64> {
-        self.nodes.values().filter_map(|node| node.used).map(|used| used.memory).max()
-    }
-
     /// The resources used since `before`, per operation. `calls` are the system calls, if they were counted.
     pub(crate) fn since(&self, before: &UsageSnapshot, calls: Option<u64>, operations: u64) -> Cost {
         let per = |count: u64| (count as f64 / operations.max(1) as f64 * 1e6).round() / 1e6;

@@ -12,6 +12,7 @@ mod clients;
 mod cluster;
 mod cost;
 mod experiments;
+mod fill;
 mod options;
 mod page;
 mod result;
@@ -27,7 +28,7 @@ use drachma::cli::exit::{Failure, Outcome};
 use drachma::cli::output::Format;
 use tokio::task::LocalSet;
 
-use experiments::{costly, large, scale, stream, upgrade};
+use experiments::{costly, objects, scale, stream, upgrade};
 use options::{Cli, Command};
 
 // The same allocator as in the nodes.
@@ -52,9 +53,10 @@ fn main() -> ExitCode {
     }
     let outcome = fail_on_panic(|| match cli.command {
         Command::Run(options) => run::main(&options),
-        Command::Large(options) => on_one_thread(large::measure(&options)),
+        Command::Fill(options) => on_one_thread(fill::send(&options)),
         Command::Costly(options) => on_one_thread(costly::measure(&options)),
         Command::Upgrade(options) => on_one_thread(upgrade::measure(&options)),
+        Command::Objects(options) => on_one_thread(objects::measure(&options)),
         Command::Stream(options) => on_one_thread(stream::measure(&options)),
         Command::Scale(options) => on_one_thread(scale::measure(&options)),
         Command::Page(options) => page::main(&options),

@@ -39,14 +39,16 @@ pub(crate) enum Command {
     Page(PageOptions),
     /// Cap each node at a share of a core, and measure capacity against groups
     Scale(experiments::scale::ScaleOptions),
-    /// Measure a node's memory per account while it writes snapshots under load, and the time of its restart
-    Large(experiments::large::LargeOptions),
+    /// Send a numbered series of raw transfers to a running cluster, or repeat a sample of it
+    Fill(crate::fill::FillOptions),
     /// Send the costliest requests that the limits allow as one user, and time the transfers of another
     Costly(experiments::costly::CostlyOptions),
     /// Upgrade nine nodes to another build under load, go back, upgrade again and finish
     Upgrade(experiments::upgrade::UpgradeOptions),
     /// Measure the change stream, and the backup, verification and restore of a large cluster
     Stream(experiments::stream::StreamOptions),
+    /// Verify a backup with many small objects in a simulated, distant bucket
+    Objects(experiments::objects::ObjectsOptions),
 }
 
 /// `drachma-bench page`.

@@ -250,10 +250,7 @@ fn backups_and_a_restore_are_measured() {
 }
 
 #[test]
-fn the_memory_during_a_snapshot_and_a_restart_are_measured() {
-    for replicas in [1, 3] {
-        let output =
-            experiment(&format!("large --accounts 1000 --transfers 40000 --snapshot-every 1 --replicas {replicas}"));
-        assert!(output.contains("peak with snapshots") && output.contains("restart after a kill"), "{output}");
-    }
+fn a_backup_of_many_objects_is_verified_to_its_end() {
+    let output = experiment("objects --objects 2100 --transfers 1 --latency 1ms");
+    assert!(output.contains("2100 transactions"), "{output}");
 }

@@ -30,7 +30,7 @@ step_clients() {
   local venv=${DRACHMA_VENV:-$PWD/clients/python/.venv}
   [ -x "$venv/bin/pytest" ] || skip "run the step python first"
   build_optimised
-  local scripts=(bench/webhooks.py clients/tests clients/generate.py deploy examples/postgres)
+  local scripts=(bench clients/tests clients/generate.py deploy examples/postgres)
   "$venv/bin/ruff" format --check --no-cache --config clients/tests/ruff.toml "${scripts[@]}"
   "$venv/bin/ruff" check --no-cache --config clients/tests/ruff.toml "${scripts[@]}"
   DRACHMA_BIN=$(realpath "$drachma") "$venv/bin/pytest" -q clients/tests -k 'not generate'

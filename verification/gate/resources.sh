@@ -13,5 +13,12 @@ step_memory() {
   DRACHMA_NODE=$(realpath "$target/release/drachma") test_optimised --test cluster memory::a_flood_in_512_mib -- --ignored --nocapture
 }
 
+# The benchmark of long histories, at a tiny size.
+step_large() {
+  build_release
+  bench/large.py "$target/release/drachma" --sizes 10e3 --accounts 500 --months 3 --behind 2e3 --small
+  bench/large.py "$target/release/drachma" --sizes 2e6 --raw --steps restart audit backup restore
+}
+
 # 10,000 clients that reconnect at once.
 step_flood() { DRACHMA_FLOOD=full test_optimised --test cluster clients_that_reconnect_at_once -- --nocapture; }

@@ -3,8 +3,8 @@
 //! They share the clients of [`transfers`] and [`payer`], and the formatting of [`spread`].
 
 pub(crate) mod costly;
-pub(crate) mod large;
-mod payer;
+pub(crate) mod objects;
+pub(crate) mod payer;
 pub(crate) mod scale;
 mod spread;
 pub(crate) mod stream;

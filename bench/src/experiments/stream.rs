@@ -19,7 +19,7 @@ use drachma_formats::units;
 use drachma_protocol::stream::chain::FIRST_TIMESTAMP;
 use drachma_protocol::time::Timestamp;
 use hdrhistogram::Histogram;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
 use super::spread::spread;
@@ -38,7 +38,7 @@ const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The steps by which two builds are compared, as the prefixes of their output lines.
-const COMPARED: [&str; 5] = ["catching up", "backup", "backup verify", "backup restore --prepare", "backup restore"];
+const COMPARED: [&str; 4] = ["catching up", "backup", "backup verify", "backup restore"];
 
 /// The options of `drachma-bench stream`.
 #[derive(Args, Clone, Debug)]
@@ -147,6 +147,27 @@ fn comparison(outputs: &[Vec<String>; 2]) -> Result<String, String> {
     Ok(text)
 }
 
+/// Waits for a command that has just started, and describes its time and memory.
+async fn time_command(words: &str, child: Child) -> Result<String, Failure> {
+    let started_at = Instant::now();
+    let mut last = ProcessUsage::default();
+    let process = child.id().unwrap_or_default().to_string();
+    let watch = async {
+        loop {
+            // A process that has ended has no memory.
+            last = process_usage(&process).filter(|usage| usage.memory > 0).unwrap_or(last);
+            sleep(PROCESS_POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        ended = output(words, child) => ended?,
+        never = watch => never,
+    };
+    let seconds = started_at.elapsed().as_secs_f64();
+    let cpu = (last.user + last.system) as f64 / 1e6;
+    Ok(format!("{words}: {seconds:.2} s, {} MiB, {cpu:.1} s of CPU", last.memory >> 20))
+}
+
 /// `drachma-bench stream`.
 pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
     if let Some(other) = &options.against {
@@ -199,10 +220,14 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
     drop(cluster);
 
     // Restore into a new cluster, and compare it with the original.
-    let mut cluster = Cluster::of(&std::fs::read_to_string(config)?, data("restored"), TlsMode::Off).await?;
+    let restored = data("restored").unwrap_or(temporary.path().join("restored"));
+    let mut restore = Command::new(std::env::current_exe()?);
+    restore.args(["backup", "restore"]).arg(&full).arg("--config").arg(&config).arg("--into").arg(&restored);
+    let child = restore.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
+    line(time_command("backup restore", child).await?)?;
+    let mut cluster = Cluster::of(&std::fs::read_to_string(config)?, Some(restored), TlsMode::Off).await?;
     let client = cluster.connect().await?;
-    let mut bench = Bench { cluster: &mut cluster, client, seed: 0 };
-    bench.command("backup restore", &[&full]).await?;
+    let bench = Bench { cluster: &mut cluster, client, seed: 0 };
     let is_complete = bench.catch_up("catching up, restored").await? == changes;
     let audit = audit::audit(&bench.client, bench.cluster.opening(), std::iter::empty(), SETTLE_TIMEOUT).await;
     audit.findings.iter().try_for_each(line)?;
@@ -255,26 +280,9 @@ impl Bench<'_> {
     /// Runs a command, and shows its time and resources.
     async fn command(&mut self, words: &str, paths: &[&Path]) -> Result<(), Failure> {
         let before = UsageSnapshot::now(&self.client).await;
-        let started_at = Instant::now();
-        let mut last = ProcessUsage::default();
-        let child = self.cluster.spawn(words, paths)?;
-        let process = child.id().unwrap_or_default().to_string();
-        let watch = async {
-            loop {
-                // A process that has ended has no memory.
-                last = process_usage(&process).filter(|usage| usage.memory > 0).unwrap_or(last);
-                sleep(PROCESS_POLL_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            ended = output(words, child) => ended?,
-            never = watch => never,
-        };
-        let seconds = started_at.elapsed().as_secs_f64();
+        let own = time_command(words, self.cluster.spawn(words, paths)?).await?;
         let others = self.cpu_since(&before).await;
-        let cpu = (last.user + last.system) as f64 / 1e6;
-        let memory = last.memory >> 20;
-        Ok(line(format!("{words}: {seconds:.2} s, {memory} MiB, {cpu:.1} s of CPU; {others}"))?)
+        Ok(line(format!("{own}; {others}"))?)
     }
 
     async fn cpu_since(&self, before: &UsageSnapshot) -> String {

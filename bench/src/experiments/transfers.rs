@@ -13,10 +13,9 @@ use drachma::cli::output::{line, remark};
 use drachma_admin::audit::{self, AuditVerdict, SETTLE_TIMEOUT};
 use drachma_client::{Client, Status};
 use drachma_protocol::ids::{AccountId, TransferId};
-use drachma_protocol::model::{BATCH_LIMIT, Transfer};
+use drachma_protocol::model::Transfer;
 use drachma_protocol::rng::Rng;
 use hdrhistogram::Histogram;
-use tokio::task::JoinSet;
 
 use super::payer::{Payer, pair};
 use crate::cluster::Cluster;
@@ -24,10 +23,6 @@ use crate::stats::histogram;
 
 /// The titles of the columns of [`Load::row`].
 pub(crate) const HEADER: &str = "     per s    p50 ms    p99 ms    max ms";
-/// Concurrent batches that write the history.
-const PRELOAD_CONCURRENCY: usize = 4;
-/// The timeout of a batch.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Makes transfers with unique ids.
 struct Transfers {
@@ -35,8 +30,6 @@ struct Transfers {
     rng: Rng,
     /// The number of transfers so far.
     last: u128,
-    /// The difference between successive ids. It is odd, so they never repeat.
-    stride: u128,
 }
 
 impl Transfers {
@@ -45,15 +38,7 @@ impl Transfers {
         let indexes = pair(&mut self.rng, self.accounts.end() - first + 1);
         let [debit, credit] = indexes.map(|index| AccountId(u128::from(first + index)));
         self.last += 1;
-        Transfer {
-            id: TransferId(self.last.wrapping_mul(self.stride)),
-            debit,
-            credit,
-            amount: 1,
-            ledger: 1,
-            code: 1,
-            ..Transfer::default()
-        }
+        Transfer { id: TransferId(self.last), debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
     }
 }
 
@@ -74,12 +59,8 @@ pub(crate) type SharedLoad = Rc<RefCell<Load>>;
 impl Load {
     /// A load with a set of clients for each range of accounts.
     pub(crate) fn new(ranges: impl IntoIterator<Item = RangeInclusive<u64>>) -> Load {
-        let transfers = ranges.into_iter().map(|accounts| Transfers {
-            rng: Rng::new(*accounts.start()),
-            accounts,
-            last: 0,
-            stride: 1,
-        });
+        let transfers =
+            ranges.into_iter().map(|accounts| Transfers { rng: Rng::new(*accounts.start()), accounts, last: 0 });
         Load {
             transfers: transfers.collect(),
             latencies: Vec::new(),
@@ -87,19 +68,6 @@ impl Load {
             acknowledged: Vec::new(),
             should_stop: false,
         }
-    }
-
-    /// Spreads the ids over all numbers, so that they cost as much as random ones. Otherwise they ascend.
-    pub(crate) fn with_scattered_ids(mut self) -> Load {
-        for set in &mut self.transfers {
-            set.stride = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
-        }
-        self
-    }
-
-    /// Whether any transfer has failed.
-    pub(crate) fn has_failed(&self) -> bool {
-        self.failed > 0
     }
 
     /// Makes the clients stop after their current requests.
@@ -176,29 +144,6 @@ pub(crate) async fn payments(mut payer: Payer, set: usize, load: SharedLoad) {
         }
     }
     load.borrow_mut().acknowledged.append(&mut payer.acknowledged);
-}
-
-/// Sends batches of a set until it has sent `until` transfers, or the load is over.
-async fn batches(client: Client, set: usize, until: u128, load: SharedLoad) {
-    while !load.borrow().should_stop && load.borrow().transfers[set].last < until {
-        let batch: Vec<Transfer> = {
-            let transfers = &mut load.borrow_mut().transfers[set];
-            (0..(until - transfers.last).min(BATCH_LIMIT as u128)).map(|_| transfers.next()).collect()
-        };
-        let answers = client.transfers(&batch, Some(RESPONSE_TIMEOUT)).await;
-        for (transfer, answer) in batch.into_iter().zip(answers) {
-            load.borrow_mut().record(transfer, answer.status);
-        }
-    }
-}
-
-/// Writes a history of `count` transfers of the first set.
-pub(crate) async fn preload(client: &Client, count: u64, load: &SharedLoad) {
-    let mut tasks = JoinSet::new();
-    for _ in 0..PRELOAD_CONCURRENCY {
-        tasks.spawn_local(batches(client.clone(), 0, count.into(), load.clone()));
-    }
-    while tasks.join_next().await.is_some() {}
 }
 
 /// Audits the cluster after the load, and shows whether everything went well.
