@@ -349,5 +349,5 @@ chaos = { allowed = true, small_tables = true }
     let retries: Vec<Transfer> = batches.sent.iter().step_by(20).map(|(transfer, _)| *transfer).collect();
     let answers = cluster.block_on(cluster.client.transfers(&retries, Some(TIMEOUT)));
     assert!(answers.iter().all(|answer| answer.replayed));
-    cluster.verify(&batches.sent);
+    cluster.verify_replicas(&batches.sent, 3);
 }
