@@ -19,6 +19,7 @@ use crate::disk::device::File;
 use crate::disk::faults::FileFaults;
 use crate::node::Node;
 use crate::world::cluster::Cluster;
+use crate::world::cluster::transport::FRAME_TIMEOUT;
 use crate::world::context::Context;
 use crate::world::events::Event;
 use crate::world::runtime::Runtime;
@@ -46,6 +47,8 @@ pub(crate) struct ErasureCheck {
 pub(crate) struct ErasureDeadline {
     /// When the cluster had recovered, in microseconds.
     pub(crate) recovered_at: u64,
+    /// How much longer a link may stay blocked, in microseconds.
+    blocked_for: u64,
     /// The beginnings of the entries that were chosen by then.
     markers: BTreeSet<Vec<u8>>,
 }
@@ -53,8 +56,8 @@ pub(crate) struct ErasureDeadline {
 impl ErasureCheck {
     /// Checks the disks once the deadline has passed. Returns whether the check is complete.
     pub(crate) fn is_over(&self, ctx: &mut Context<'_>, cluster: &Cluster) -> bool {
-        let Some(ErasureDeadline { recovered_at, markers }) = &self.deadline else { return true };
-        let deadline = recovered_at + period(ctx).0 + grace(period(ctx)).0 + SLACK;
+        let Some(ErasureDeadline { recovered_at, blocked_for, markers }) = &self.deadline else { return true };
+        let deadline = recovered_at + blocked_for + period(ctx).0 + grace(period(ctx)).0 + SLACK;
         if ctx.now < deadline {
             return false;
         }
@@ -86,7 +89,10 @@ impl ErasureCheck {
         let due = entries().filter(|bytes| !may_stay(bytes));
         let markers = due.filter_map(|bytes| Some(bytes.get(..MARKER_BYTES)?.to_vec())).collect();
         ctx.count(CoverageKind::Growth, "erasure checked");
-        self.deadline = Some(ErasureDeadline { recovered_at: ctx.now, markers });
+        // A frame whose length was damaged before the healing blocks its link until it times out. Meanwhile a leader
+        // may not hear a full replica, and a witness must keep the entries that this replica might lack.
+        let blocked_for = if cluster.transport.network.is_in_mid_frame() { FRAME_TIMEOUT } else { 0 };
+        self.deadline = Some(ErasureDeadline { recovered_at: ctx.now, blocked_for, markers });
         // They have given their verdicts on a history that has ended.
         ctx.checkers = Checkers::none();
         true
