@@ -401,7 +401,7 @@ pub struct Refused {
     pub incarnation: Incarnation,
     /// The ballot under which this replica's log was last accepted.
     pub accepted: Ballot,
-    /// As in [`Promise::reached`]; `None` if the log may be truncated.
+    /// As in [`Promise::reached`]; `None` if the log may be truncated, or the promise is not on disk yet.
     pub reached: Option<Slot>,
 }
 wire_struct!(Refused { ballot, promised, incarnation, accepted, reached });

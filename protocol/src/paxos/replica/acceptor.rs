@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::durable::PersistToken;
 use crate::ids::{Ballot, NodeId, Slot};
 use crate::message::PaxosMessage;
 use crate::message::paxos::{
@@ -47,6 +48,8 @@ const KEEP_BYTES: usize = 4 * 1024 * 1024;
 #[derive(Clone, Debug)]
 pub(super) struct Acceptor {
     promise: Ballot,
+    // The token of the promise's record, until that is on disk.
+    unwritten_promise: Option<PersistToken>,
     horizon: BallotHorizon,
     accepted: Ballot,
     log: LogWindow,
@@ -97,6 +100,7 @@ impl Acceptor {
         let log = LogWindow::new(recovered.chosen, recovered.leader, recovered.tail).led_by(recovered.leadership);
         Acceptor {
             promise: recovered.promise,
+            unwritten_promise: None,
             horizon: BallotHorizon::default(),
             accepted: recovered.accepted,
             reached: recovered.reached,
@@ -134,7 +138,7 @@ impl Acceptor {
     }
 
     /// The token of the last records, unless they are on disk.
-    pub(super) fn last_unwritten(&self) -> Option<crate::durable::PersistToken> {
+    pub(super) fn last_unwritten(&self) -> Option<PersistToken> {
         self.disk.last_unwritten()
     }
 
@@ -189,6 +193,7 @@ impl Acceptor {
         self.promise = ballot;
         self.sync = None;
         planted!(Bug::PromiseNotWritten => (), else self.persist(vec![WalRecord::Promise(ballot)], effects));
+        self.unwritten_promise = self.disk.last_unwritten();
         effects.send_local(RoleKind::Leader, LocalMessage::Promised(ballot));
         true
     }
@@ -262,7 +267,10 @@ impl Acceptor {
         let promised = self.highest_known(last_leader);
         let incarnation = cx.common.config.incarnation;
         let accepted = self.accepted;
-        let reached = (!self.tail.maybe_truncated).then_some(self.reached);
+        // A crash undoes a promise that is not on disk, and the replica may then acknowledge more under a lower ballot.
+        // A late refusal with its present position would make its disk look like an old copy.
+        let is_final = !self.tail.maybe_truncated && self.unwritten_promise.is_none();
+        let reached = is_final.then_some(self.reached);
         let refused = Refused { ballot, promised, incarnation, accepted, reached };
         cx.send_leader(node, PaxosMessage::Refused(refused));
     }
@@ -499,7 +507,8 @@ impl Acceptor {
     }
 
     /// Everything up to this token is on disk, so the messages that wait for it can be sent.
-    pub(super) fn on_persisted(&mut self, token: crate::durable::PersistToken, cx: &mut Context<'_>) {
+    pub(super) fn on_persisted(&mut self, token: PersistToken, cx: &mut Context<'_>) {
+        self.unwritten_promise = self.unwritten_promise.filter(|unwritten| *unwritten > token);
         self.disk.on_persisted(token);
         self.disk.release(cx);
     }
