@@ -125,7 +125,7 @@ impl History {
     }
 }
 
-/// Adds a row that arrives with its accounts, and has it compressed.
+/// Adds a row of a moved account, and marks its batch for compression.
 pub(crate) fn import(history: &mut History, row: PostedRow) {
     add(history, row);
     history.posted.compress_on_flush();
