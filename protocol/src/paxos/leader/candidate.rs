@@ -386,7 +386,7 @@ impl Candidate {
         }
         self.ask_voters(cx);
 
-        if self.are_tails_lost(&cx.common.membership) {
+        if self.are_tails_lost(cx.common) {
             cx.effects.send_local(RoleKind::Replica, LocalMessage::TailsLost(Nothing {}));
             return PhaseChange::Stay;
         }
@@ -464,10 +464,18 @@ impl Candidate {
     ///
     /// Waiting for a log that reaches as far as each damaged one did could take forever: the damaged log's last entry
     /// may be unchosen, or its promise may be for a candidate that has failed.
-    fn are_tails_lost(&self, membership: &Membership) -> bool {
-        let lost = self
-            .complete_promises()
-            .filter(|(_, promise)| planted!(Bug::LostTailsElect => false, else promise.lost_tail));
+    ///
+    /// An old copy of a disk has provably lost entries too, so it counts beside a lost tail. Old copies alone are left
+    /// to the claims, since a group that was restored as a whole must be able to start.
+    fn are_tails_lost(&self, common: &Common) -> bool {
+        let has_lost_tail = |promise: &Promise| planted!(Bug::LostTailsElect => false, else promise.lost_tail);
+        if !self.complete_promises().any(|(_, promise)| has_lost_tail(promise)) {
+            return false;
+        }
+        let membership = &common.membership;
+        let old_copies = self.old_copies(common);
+        let lost =
+            self.complete_promises().filter(|(node, promise)| has_lost_tail(promise) || old_copies.contains(node));
         let lost: Vec<ReplicaId> =
             lost.filter_map(|(node, promise)| membership.voter_id(*node, promise.incarnation)).collect();
         membership.is_any_majority(|replica| lost.contains(&replica))
