@@ -35,10 +35,10 @@ impl<const BITS: u32> Partition<BITS> {
     }
 
     fn insert(&mut self, word: u64) {
-        let free = |line: &CacheLine| line.0.iter().position(|word| *word == 0);
-        let found = self.lines_of(word >> BITS).find_map(|at| Some((at, free(&self.lines[at])?)));
-        let (line, at) = found.expect("a quarter of the words is free");
-        self.lines[line].0[at] = word;
+        let line = self.lines_of(word >> BITS).find(|at| self.lines[*at].0.last() == Some(&0));
+        let CacheLine(words) = &mut self.lines[line.expect("a quarter of the words is free")];
+        // A binary search has no branch to mispredict.
+        words[words.partition_point(|used| *used != 0)] = word;
     }
 
     /// Counts one more entry, and doubles the capacity once three quarters are used.
@@ -94,13 +94,19 @@ impl<const BITS: u32> HashIndex<BITS> {
         let part = &self.parts[part];
         for line in part.lines_of(upper) {
             let CacheLine(words) = &part.lines[line];
-            // No branch per word, because most lines do not contain the key.
+            // No branch per word: most lines do not contain the key, and the others have it anywhere.
+            let mut matches = 0u32;
             if words.iter().fold(false, |any_match, word| any_match | (word >> BITS == upper)) {
-                let numbers = words.iter().filter(|word| *word >> BITS == upper && **word != 0);
-                let found = numbers.map(|word| (word & ((1 << BITS) - 1)) - 1).find(|number| has_key(*number));
-                if found.is_some() {
-                    return found;
+                matches = words.iter().rfold(0, |bits, word| bits << 1 | u32::from(word >> BITS == upper));
+            }
+            while matches != 0 {
+                let word = words[matches.trailing_zeros() as usize];
+                if let Some(number) = (word & ((1 << BITS) - 1)).checked_sub(1)
+                    && has_key(number)
+                {
+                    return Some(number);
                 }
+                matches &= matches - 1;
             }
             if words[words.len() - 1] == 0 {
                 break;

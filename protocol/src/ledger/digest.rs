@@ -19,9 +19,11 @@ impl RowHasher {
     }
 
     /// Appends a field. A row has at most 80 bytes.
-    pub(crate) fn put(mut self, field: &[u8]) -> RowHasher {
-        self.bytes[self.len..self.len + field.len()].copy_from_slice(field);
-        self.len += field.len();
+    #[inline]
+    pub(crate) fn put(&mut self, field: &[u8]) -> &mut RowHasher {
+        let end = self.len + field.len();
+        self.bytes[self.len..end].copy_from_slice(field);
+        self.len = end;
         self
     }
 

@@ -1,6 +1,8 @@
 //! Checks with one memory access whether a run may contain an id: a blocked Bloom filter (Putze, Sanders and
 //! Singler, "Cache-, Hash- and Space-Efficient Bloom Filters", section 3).
 
+use std::hint::black_box;
+
 use bytes::Bytes;
 
 use crate::collections::index::CacheLine;
@@ -8,6 +10,20 @@ use crate::collections::index::CacheLine;
 /// Bits per block: a cache line.
 const BLOCK: usize = 8 * size_of::<CacheLine>();
 const WORDS: usize = BLOCK / u64::BITS as usize;
+
+/// What to look for in a filter of any size. It is computed once for all the filters that a lookup checks.
+pub(super) struct Probe {
+    hash: u64,
+    bits: [u64; WORDS],
+}
+
+impl Probe {
+    /// The probe for the id with this hash.
+    #[inline]
+    pub(super) fn new(hash: u64) -> Probe {
+        Probe { hash, bits: bits(hash) }
+    }
+}
 
 /// A blocked Bloom filter.
 pub(super) struct BloomFilter {
@@ -37,28 +53,32 @@ impl BloomFilter {
 
     /// Encodes the filter.
     pub(super) fn to_bytes(&self) -> Bytes {
-        self.blocks.iter().flat_map(|block| block.0).flat_map(|word| word.to_be_bytes()).collect()
+        let blocks: Vec<_> = self.blocks.iter().map(|block| block.0.map(u64::to_be_bytes)).collect();
+        blocks.into_flattened().into_flattened().into()
     }
 
-    /// Adds an id, given its hash.
-    pub(super) fn add(&mut self, hash: u64) {
-        let at = self.block(hash);
-        for (word, bit) in self.blocks[at].0.iter_mut().zip(bits(hash)) {
-            *word |= bit;
+    /// Adds some ids, given their hashes. Their blocks are loaded first, so that the cache misses overlap.
+    pub(super) fn add_all(&mut self, hashes: &[u64]) {
+        self.warm(hashes);
+        for hash in hashes {
+            let at = self.block(*hash);
+            for (word, bit) in self.blocks[at].0.iter_mut().zip(bits(*hash)) {
+                *word |= bit;
+            }
         }
     }
 
-    /// Reads a word of the block for `hash`. Calling this for many hashes in a tight loop prefetches their blocks in
-    /// parallel.
-    pub(super) fn peek(&self, hash: u64) -> u64 {
-        self.blocks[self.block(hash)].0[0]
+    /// Loads the blocks for these hashes into the CPU cache, in parallel.
+    pub(super) fn warm(&self, hashes: &[u64]) {
+        black_box(hashes.iter().fold(0, |all, hash| all | self.blocks[self.block(*hash)].0[0]));
     }
 
     /// Whether the id may have been added: `false` is certain.
-    pub(super) fn may_have(&self, hash: u64) -> bool {
+    #[inline]
+    pub(super) fn may_have(&self, probe: &Probe) -> bool {
         // Checks all words without a branch: stopping at the first missing bit would be mispredicted, and would keep
         // the processor from fetching the next blocks in parallel.
-        let words = self.blocks[self.block(hash)].0.iter().zip(bits(hash));
+        let words = self.blocks[self.block(probe.hash)].0.iter().zip(&probe.bits);
         words.fold(0, |lacking, (word, bit)| lacking | (!word & bit)) == 0
     }
 
@@ -70,6 +90,7 @@ impl BloomFilter {
 
 /// The lower half selects one bit in each word of the block, with a different odd factor for each, so that no
 /// computation waits for another.
+#[inline]
 fn bits(hash: u64) -> [u64; WORDS] {
     const FACTORS: [u32; WORDS] =
         [0x9e37_79b1, 0x85eb_ca77, 0xc2b2_ae3d, 0x27d4_eb2f, 0x1656_67b1, 0xd3a2_646d, 0xfd70_46c5, 0xb55a_4f09];
@@ -80,18 +101,19 @@ fn bits(hash: u64) -> [u64; WORDS] {
 mod tests {
     use xxhash_rust::xxh3::xxh3_64;
 
-    use super::BloomFilter;
+    use super::{BloomFilter, Probe};
 
     #[test]
     fn the_filter_has_no_false_negatives_and_few_false_positives() {
         let hash = |id: u64| xxh3_64(&id.to_le_bytes());
         let ids = 100_000u64;
-        let mut filter = BloomFilter::with_bits(12 * ids as usize);
-        for id in 0..ids {
-            filter.add(hash(id));
+        let hashes: Vec<u64> = (0..ids).map(hash).collect();
+        for (bits, limit) in [(12, 5_000), (18, 600)] {
+            let mut filter = BloomFilter::with_bits(bits * hashes.len());
+            filter.add_all(&hashes);
+            assert!(hashes.iter().all(|hash| filter.may_have(&Probe::new(*hash))));
+            let wrong = (ids..11 * ids).filter(|id| filter.may_have(&Probe::new(hash(*id)))).count();
+            assert!(wrong < limit, "{wrong} false positives in a million with {bits} bits");
         }
-        assert!((0..ids).all(|id| filter.may_have(hash(id))));
-        let wrong = (ids..11 * ids).filter(|id| filter.may_have(hash(*id))).count();
-        assert!(wrong < 5_000, "{wrong} false positives in a million");
     }
 }

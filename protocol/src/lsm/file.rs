@@ -165,7 +165,7 @@ impl RowFile for MemoryFile {
 }
 
 /// The version of this format, including that of the rows and the hashes in the indexes.
-const VERSION: u16 = 2;
+const VERSION: u16 = 3;
 /// Bytes collected before a write.
 const WRITE_BUFFER_BYTES: usize = 256 * 1024;
 /// The size of a checksum in bytes.

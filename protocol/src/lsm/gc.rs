@@ -367,7 +367,7 @@ mod tests {
     }
 
     fn txn(position: u64) -> TxnId {
-        TxnId { id: TransferId(u128::from(position * 7_919 % 100_003)), first: AccountId(1) }
+        TxnId { id: TransferId(u128::from(position * 7_919 % 100_003) << 104), first: AccountId(u128::MAX) }
     }
 
     fn digest(position: u64) -> u128 {

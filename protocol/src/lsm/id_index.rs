@@ -6,9 +6,7 @@
 //! size are merged, as in O'Neil et al., "The Log-Structured Merge-Tree". Runs of ids that grow with time do not
 //! overlap and are not merged. A new id that is greater than all runs, as such ids are, is looked up in none of them.
 
-use std::cmp::Reverse;
-use std::collections::binary_heap::PeekMut;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::VecDeque;
 use std::hash::BuildHasher;
 use std::hint::black_box;
 use std::sync::Arc;
@@ -18,9 +16,10 @@ use foldhash::quality::FixedState;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::bloom::BloomFilter;
+use super::bloom::{BloomFilter, Probe};
 use super::file::{PageWriter, PagedFile, RowDevice, RowFile};
 use super::gc::{PositionSet, is_worth_rewriting};
+use super::sorted_ids::{IdEntry, MergedIds, PackedIds};
 use super::{Job, PageRef, PinnedPages, Runnable, StorageTask, TaskKind};
 use crate::collections::index::HashIndex;
 use crate::ids::{AccountId, TransferId, TxnId};
@@ -34,38 +33,22 @@ const MAX_DISJOINT_RUNS: usize = 64;
 /// Maximum size of a merged run, in batches of rows: 134 million ids. A merge has the run's filter in memory three
 /// times.
 const MAX_RUN_BATCHES: usize = 2048;
-/// Ids per page: 10 KiB. A page has more if the entries of an id would be split otherwise.
+/// Ids per page: at most 10 KiB. A page has more if the entries of an id would be split otherwise.
 const IDS_PER_PAGE: usize = 256;
-/// Bytes per entry: an id and the position of its row.
-const ENTRY_BYTES: usize = 40;
+/// Maximum number of new runs with [larger filters](IdIndex::filters_for_new_run): those of two merges.
+const MAX_LARGER_FILTERS: usize = 2 * FANOUT;
 /// Maximum number of accounts per id that a search by id finds in one run.
 const MAX_ACCOUNTS_PER_ID: usize = 1024;
 /// Size of the cache of ids known to be in no run: a multiple of the ids prefetched at once.
 const NEGATIVE_CACHE_SIZE: usize = 512;
 
-/// An id, and the position of the row with its outcome.
-pub(super) type IdEntry = (TxnId, u64);
-
 /// The positions of the rows that may record an id.
 pub(super) type Candidates = SmallVec<[u64; 2]>;
 
-fn encode((TxnId { id, first }, position): &IdEntry, page: &mut Vec<u8>) {
-    page.extend_from_slice(&id.0.to_be_bytes());
-    page.extend_from_slice(&first.0.to_be_bytes());
-    page.extend_from_slice(&position.to_be_bytes());
-}
-
-fn decode(row: &[u8; ENTRY_BYTES]) -> IdEntry {
-    let number = |at: usize| u128::from_be_bytes(*row[at..].first_chunk().expect("the number is within the row"));
-    let txn = TxnId { id: TransferId(number(0)), first: AccountId(number(16)) };
-    (txn, u64::from_be_bytes(*row.last_chunk().expect("the number is within the row")))
-}
-
 /// Adds the positions of an id's entries in a page.
 fn find_in_page(txn: TxnId, page: &[u8], found: &mut Candidates) {
-    let ids = page.as_chunks().0;
-    let from = ids[ids.partition_point(|entry| decode(entry).0 < txn)..].iter().map(decode);
-    found.extend(from.take_while(|entry| entry.0 == txn).map(|(_, position)| position));
+    let ids = PackedIds::from_bytes(page);
+    found.extend(ids.entries_from(txn).take_while(|entry| entry.0 == txn).map(|(_, position)| position));
 }
 
 /// A sorted file of flushed ids.
@@ -113,26 +96,31 @@ impl IdRun {
     ) -> Result<IdRun, D::Error> {
         let mut filter = BloomFilter::with_bits(capacity * filters.bits);
         let mut fences = Vec::new();
-        let mut page = Vec::new();
         let mut len = 0;
-        let mut last = TxnId::default();
+        let mut write_page = |page: &[IdEntry]| {
+            let hashes = page.iter().map(|(txn, _)| filters.hash(*txn));
+            let hashes: Vec<u64> = planted!(
+                Bug::FilterForgets => hashes.filter(|hash| !hash.is_multiple_of(16)).collect(),
+                else hashes.collect()
+            );
+            filter.add_all(&hashes);
+            fences.push(page[0].0);
+            len += page.len();
+            writer.push(PackedIds::from_sorted(page).as_bytes())
+        };
+
+        let mut page: Vec<IdEntry> = Vec::new();
         for entry in ids {
-            if page.len() >= IDS_PER_PAGE * ENTRY_BYTES && entry.0 != last {
-                writer.push(&page)?;
+            if page.len() >= IDS_PER_PAGE && entry.0 != page[page.len() - 1].0 {
+                write_page(&page)?;
                 page.clear();
             }
-            if page.is_empty() {
-                fences.push(entry.0);
-            }
-            let hash = filters.hash(entry.0);
-            planted!(Bug::FilterForgets => if !hash.is_multiple_of(16) { filter.add(hash) }, else filter.add(hash));
-            encode(&entry, &mut page);
-            len += 1;
-            last = entry.0;
+            page.push(entry);
         }
         if !page.is_empty() {
-            writer.push(&page)?;
+            write_page(&page)?;
         }
+        let last = page.last().map(|(txn, _)| *txn).unwrap_or_default();
         let footer = RunFooter { fences, last, len: len as u64, filter: filter.to_bytes() };
         Ok(IdRun { pages: Arc::new(writer.finish(&footer)?), fences: footer.fences.into(), last, len, filter })
     }
@@ -164,8 +152,9 @@ impl IdRun {
     }
 
     /// The page that contains an id if any does; `None` if the run does not have the id.
-    fn page_of(&self, txn: TxnId, hash: u64) -> Option<usize> {
-        if !self.covers(txn) || !self.filter.may_have(hash) {
+    #[inline]
+    fn page_of(&self, txn: TxnId, probe: &Probe) -> Option<usize> {
+        if !self.covers(txn) || !self.filter.may_have(probe) {
             return None;
         }
         let before = |fence: &TxnId| planted!(Bug::FenceOffByOne => *fence < txn, else *fence <= txn);
@@ -182,9 +171,13 @@ impl IdRun {
 
     /// All entries from a page on, read page by page.
     fn entries_from(&self, page: usize) -> impl Iterator<Item = IdEntry> {
-        (page..self.fences.len())
-            .map_while(|page| self.pages.page(page))
-            .flat_map(|page| (0..page.len() / ENTRY_BYTES).map(move |at| decode(&page.as_chunks().0[at])))
+        self.pages_from(page).flatten()
+    }
+
+    /// The entries of each page from this one on.
+    fn pages_from(&self, page: usize) -> impl Iterator<Item = Vec<IdEntry>> {
+        let pages = (page..self.fences.len()).map_while(|page| self.pages.page(page));
+        pages.map(PackedIds::from_bytes).map(|ids| ids.entries(0..ids.len()).collect())
     }
 
     pub(super) fn pages(&self) -> &PagedFile {
@@ -200,7 +193,7 @@ impl IdRun {
 /// Merges the ids of flushed batches, or several runs, into one run; or purges or copies a run.
 pub(super) struct Compaction {
     filters: FilterParams,
-    batches: Vec<Arc<Vec<IdEntry>>>,
+    batches: Vec<Arc<PackedIds>>,
     runs: Vec<Arc<IdRun>>,
     /// For a purge: the rows whose entries are left out.
     stale: Option<Arc<PositionSet>>,
@@ -234,23 +227,17 @@ impl Runnable for Compaction {
             };
         }
 
-        // Otherwise merge the sorted sources, with a heap of the next entry of each.
+        // Otherwise merge the sorted sources, unpacking a page of each at a time.
         let runs = planted!(Bug::RunLostInMerge => self.runs.get(1..).unwrap_or_default(), else self.runs.as_slice());
-        let batches =
-            self.batches.iter().map(|ids| -> Box<dyn Iterator<Item = IdEntry>> { Box::new(ids.iter().copied()) });
-        let runs = runs.iter().map(|run| -> Box<dyn Iterator<Item = IdEntry>> { Box::new(run.entries_from(0)) });
-        let mut sources: Vec<_> = batches.chain(runs).collect();
-        let first = sources.iter_mut().enumerate().filter_map(|(at, ids)| Some(Reverse((ids.next()?, at))));
-        let mut next: BinaryHeap<_> = first.collect();
-        let merged = std::iter::from_fn(|| {
-            let mut least = next.peek_mut()?;
-            let Reverse((entry, source)) = *least;
-            match sources[source].next() {
-                Some(entry) => *least = Reverse((entry, source)),
-                None => drop(PeekMut::pop(least)),
-            }
-            Some(entry)
-        });
+        let mut sources: Vec<Box<dyn Iterator<Item = Vec<IdEntry>>>> = Vec::new();
+        for ids in &self.batches {
+            let starts = (0..ids.len()).step_by(IDS_PER_PAGE);
+            sources.push(Box::new(starts.map(|start| ids.entries(start..start + IDS_PER_PAGE).collect())));
+        }
+        for run in runs {
+            sources.push(Box::new(run.pages_from(0)));
+        }
+        let merged = MergedIds::new(sources.into_iter().map(Iterator::flatten).collect());
 
         let ids = self.batches.iter().map(|ids| ids.len()).chain(self.runs.iter().map(|run| run.len)).sum();
         if ids == 0 {
@@ -287,7 +274,7 @@ pub(super) struct IdIndex {
     /// The newest table, unless no row in it has an id.
     open: Option<Table>,
     /// Sorted ids of the batches that were flushed but are not in runs yet.
-    flushed: VecDeque<Arc<Vec<IdEntry>>>,
+    flushed: VecDeque<Arc<PackedIds>>,
     /// The runs, the newest last.
     runs: Vec<Arc<IdRun>>,
     /// The greatest id in the runs.
@@ -343,9 +330,18 @@ impl IdIndex {
         self.forget_absent();
     }
 
-    /// The parameters for a new run's Bloom filter.
+    /// The usual parameters of a run's Bloom filter.
     pub(super) fn filters(&self) -> &FilterParams {
         &self.filters
+    }
+
+    /// Each run causes equally many needless reads, but the new ones have few of the ids. So half as many bits again
+    /// cost little memory there, and prevent most of these reads (Dayan et al., "Monkey: Optimal Navigable Key-Value
+    /// Store"). Runs that do not overlap are never merged, so only some get them.
+    fn filters_for_new_run(&self) -> FilterParams {
+        let FilterParams { seed, bits } = self.filters;
+        let small_runs = self.runs.iter().filter(|run| run.size_class(self.rows_per_table) == 0).count();
+        FilterParams { seed, bits: if small_runs < MAX_LARGER_FILTERS { bits + bits / 2 } else { bits } }
     }
 
     /// Clears the cache, because a new run may contain cached ids.
@@ -389,31 +385,31 @@ impl IdIndex {
         if matches!(absent, Some((_, true))) {
             return None;
         }
-        let newer = Some(self.find_in_tables(hash)).filter(|found| !found.is_empty()).and_then(&mut check);
+        let mut in_tables = Candidates::new();
+        self.find_in_tables(hash, &mut in_tables);
+        let newer = if in_tables.is_empty() { None } else { check(in_tables) };
         if newer.is_some() || absent.is_some() || txn > self.last {
             return newer;
         }
         let mut found = Candidates::new();
-        let filter_hash = self.filters.hash(txn);
-        for page in self.runs.iter().filter_map(|run| run.pages.page(run.page_of(txn, filter_hash)?)) {
+        let probe = Probe::new(self.filters.hash(txn));
+        for page in self.runs.iter().filter_map(|run| run.pages.page(run.page_of(txn, &probe)?)) {
             find_in_page(txn, &page, &mut found);
         }
         check(found)
     }
 
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.open.is_none() && self.tables.is_empty() && self.runs.is_empty()
     }
 
-    fn find_in_tables(&self, hash: u64) -> Candidates {
-        let mut found = Candidates::new();
+    fn find_in_tables(&self, hash: u64, found: &mut Candidates) {
         for (after, table) in self.tables() {
             table.find_hash(hash, |row| {
                 found.push(self.first_of(after) + row);
                 false
             });
         }
-        found
     }
 
     /// The positions, from `from` on, of flushed rows with this id under any account. Incomplete if very many accounts
@@ -426,8 +422,7 @@ impl IdIndex {
             );
         };
         for ids in &self.flushed {
-            let first = ids.partition_point(|entry| entry.0.id < id);
-            add(&mut ids[first..].iter().copied().take_while(|entry| entry.0.id == id));
+            add(&mut ids.entries_from(TxnId { id, first: AccountId(0) }).take_while(|entry| entry.0.id == id));
         }
         for run in &self.runs {
             add(&mut run.entries_with(id));
@@ -454,7 +449,7 @@ impl IdIndex {
         }
         // Ids that grow with time leave many runs, and each of them is in the range of only one.
         for run in self.runs.iter().filter(|run| txns.iter().any(|txn| run.covers(*txn))) {
-            black_box(hashes.iter().fold(0, |all, hash| all | run.filter.peek(*hash)));
+            run.filter.warm(&hashes);
         }
     }
 
@@ -463,20 +458,22 @@ impl IdIndex {
         black_box(self.open.as_ref().map(|table| txns.iter().fold(0, |all, txn| all | table.peek(txn))));
     }
 
-    /// The positions that [`find_map`](Self::find_map) may check. Pins the pages that it reads, without waiting for the
-    /// disk. The error is a page that must be read first.
-    pub(super) fn prefetch(&mut self, txn: TxnId, pins: &mut PinnedPages) -> Result<Candidates, PageRef> {
-        if self.is_empty() {
-            return Ok(Candidates::new());
-        }
+    /// Adds the positions that [`find_map`](Self::find_map) may check to `found`. Pins the pages that it reads, without
+    /// waiting for the disk. The error is a page that must be read first.
+    pub(super) fn prefetch(
+        &mut self,
+        txn: TxnId,
+        pins: &mut PinnedPages,
+        found: &mut Candidates,
+    ) -> Result<(), PageRef> {
         let hash = self.hasher.hash_one(txn);
-        let mut found = self.find_in_tables(hash);
+        self.find_in_tables(hash, found);
         let in_tables = found.len();
         if txn <= self.last {
-            let filter_hash = self.filters.hash(txn);
+            let probe = Probe::new(self.filters.hash(txn));
             for run in &self.runs {
-                let Some(page) = run.page_of(txn, filter_hash) else { continue };
-                find_in_page(txn, pins.add(&run.pages, page)?, &mut found);
+                let Some(page) = run.page_of(txn, &probe) else { continue };
+                find_in_page(txn, pins.add(&run.pages, page)?, found);
             }
         }
         if let Some(cached) =
@@ -484,7 +481,7 @@ impl IdIndex {
         {
             *cached = Some((txn, in_tables == 0));
         }
-        Ok(found)
+        Ok(())
     }
 
     /// The tables whose ids are not in runs, newest first, each with the number of tables after it.
@@ -516,7 +513,7 @@ impl IdIndex {
     }
 
     /// Adds the sorted ids of the next flushed batch.
-    pub(super) fn add_flushed(&mut self, ids: Arc<Vec<IdEntry>>, is_compressed: bool) {
+    pub(super) fn add_flushed(&mut self, ids: Arc<PackedIds>, is_compressed: bool) {
         self.flushed.push_back(ids);
         self.compresses_next |= is_compressed;
     }
@@ -540,7 +537,8 @@ impl IdIndex {
         } else {
             runs.iter().any(|run| run.pages.is_compressed())
         };
-        let job = Job::new(Compaction { filters: self.filters.clone(), batches, runs, stale: None, is_compressed });
+        let filters = if runs.is_empty() { self.filters_for_new_run() } else { self.filters.clone() };
+        let job = Job::new(Compaction { filters, batches, runs, stale: None, is_compressed });
         self.jobs[usize::from(job.work.rewrites_runs())] = Some(job.clone());
         Some(StorageTask(TaskKind::Compaction(job)))
     }
@@ -632,9 +630,8 @@ mod tests {
             for _ in 0..BATCH_ROWS {
                 fixture.add(rng.next_u128(), 1);
             }
-            let mut ids: Vec<IdEntry> = fixture.ids[first as usize..].iter().copied().zip(first..).collect();
-            ids.sort_unstable();
-            fixture.index.add_flushed(Arc::new(ids), false);
+            let ids: Vec<IdEntry> = fixture.ids[first as usize..].iter().copied().zip(first..).collect();
+            fixture.index.add_flushed(Arc::new(PackedIds::from_unsorted(&ids)), false);
             while let Some(task) = fixture.index.next_merge(None) {
                 skipped += usize::from(task.skip());
                 task.execute(&mut MemoryDevice::default()).unwrap();
@@ -685,7 +682,7 @@ mod tests {
             let found = find(&self.index);
             let mut pins = PinnedPages::default();
             let mut read = Vec::new();
-            while let Err(PageRef(pages, page, _)) = self.index.prefetch(txn, &mut pins) {
+            while let Err(PageRef(pages, page, _)) = self.index.prefetch(txn, &mut pins, &mut Candidates::new()) {
                 read.push(pages.read_ahead(page).unwrap());
             }
             assert_eq!(find(&self.index), found, "{txn:?} was prefetched");
@@ -704,9 +701,8 @@ mod tests {
             while (self.flushed + but + 1) * self.rows <= self.ids.len() {
                 let first = self.flushed * self.rows;
                 let rows = self.ids[first..first + self.rows].iter().zip(first as u64..);
-                let mut ids: Vec<IdEntry> = rows.map(|(txn, position)| (*txn, position)).collect();
-                ids.sort_unstable();
-                self.index.add_flushed(Arc::new(ids), self.flushed.is_multiple_of(5));
+                let ids: Vec<IdEntry> = rows.map(|(txn, position)| (*txn, position)).collect();
+                self.index.add_flushed(Arc::new(PackedIds::from_unsorted(&ids)), self.flushed.is_multiple_of(5));
                 self.flushed += 1;
                 while let Some(job) = self.index.next_merge(None) {
                     job.execute(&mut MemoryDevice::default()).unwrap();
@@ -785,6 +781,21 @@ mod tests {
         }
         assert_eq!((fixture.merged, fixture.index.runs.len()), (0, 15));
         assert_eq!(fixture.find(fixture.ids[0]), Some(0));
+    }
+
+    #[test]
+    fn only_some_new_runs_have_larger_filters() {
+        const TABLE: usize = 256;
+        let bits_per_id = |tables: usize, id: fn(u128) -> u128| -> Vec<usize> {
+            let mut fixture = IndexFixture::with(1, TABLE, 1);
+            for n in 0..tables * TABLE {
+                fixture.add(id(n as u128), 1);
+                fixture.flush(0);
+            }
+            fixture.index.runs.iter().map(|run| run.filter.to_bytes().len() * 8 / run.len).collect()
+        };
+        assert_eq!(bits_per_id(FANOUT + 1, u128::reverse_bits), [12, 18]);
+        assert_eq!(bits_per_id(MAX_LARGER_FILTERS + 1, |n| n)[MAX_LARGER_FILTERS - 1..], [18, 12]);
     }
 
     #[test]

@@ -26,6 +26,7 @@ mod job;
 pub(crate) mod rebuild;
 pub(crate) mod repair;
 pub(crate) mod row_log;
+mod sorted_ids;
 mod task;
 
 pub use file::{MemoryDevice, MemoryFile, RowDevice, RowFile, Unreadable, catch_holes};

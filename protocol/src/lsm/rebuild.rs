@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use super::attribute_index::{AttributeIndex, FlushedAttributes, Indexed};
 use super::file::{PageWriter, PagedFile, RowDevice, damaged_file_count};
-use super::id_index::{FilterParams, IdEntry, IdRun};
+use super::id_index::{FilterParams, IdRun};
 use super::row_log::{ROWS_PER_PAGE, RowLog, RowOrGap, read_rows};
+use super::sorted_ids::IdEntry;
 use super::{CHUNKS_PER_BATCH, Job, Runnable, StorageTask, TaskKind};
 use crate::ids::TxnId;
 use crate::planted::{Bug, planted};

@@ -15,8 +15,9 @@ use super::attribute_index::{AttributeIndex, FlushedAttributes, FullRuns, Indexe
 use super::batch_files::BatchFiles;
 use super::file::{Page, PageWriter, PagedFile, RowDevice, RowFile, other_version};
 use super::gc::GcPass;
-use super::id_index::{IdEntry, IdIndex, IdRun};
+use super::id_index::{Candidates, IdIndex, IdRun};
 use super::rebuild::RebuildState;
+use super::sorted_ids::PackedIds;
 use super::{
     CHUNKS_PER_BATCH, Job, MAX_UNFLUSHED_BATCHES, PARTS_PER_RUN_BATCH, PageRef, PinnedPages, ROWS_PER_PART, Runnable,
     StorageTask, TaskKind,
@@ -117,7 +118,8 @@ impl RowBlock {
     }
 
     pub(super) fn rows(&self) -> impl Iterator<Item = &[u8]> {
-        (0..self.ends.len()).map(|index| self.row(index))
+        let bytes = self.plain();
+        self.ends.iter().scan(0, move |start, end| Some(&bytes[std::mem::replace(start, *end) as usize..*end as usize]))
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -152,9 +154,12 @@ pub(super) fn write_rows<D: RowDevice>(
     chunks: &[Arc<RowBlock>],
     mut writer: PageWriter<'_, D>,
 ) -> Result<Arc<PagedFile>, D::Error> {
-    let rows: Vec<&[u8]> = chunks.iter().flat_map(|chunk| chunk.rows()).collect();
+    let mut remaining = chunks.iter().flat_map(|chunk| chunk.rows()).peekable();
+    let mut rows = Vec::new();
     let mut page = Vec::new();
-    for rows in rows.chunks(ROWS_PER_PAGE) {
+    while remaining.peek().is_some() {
+        rows.clear();
+        rows.extend(remaining.by_ref().take(ROWS_PER_PAGE));
         page.clear();
         encode_page(rows.iter().copied(), &mut page);
         writer.push(&page)?;
@@ -278,7 +283,7 @@ pub(super) struct FlushedRows {
     rows: Arc<PagedFile>,
     attributes: Arc<FlushedAttributes>,
     /// The ids of its rows, sorted.
-    ids: Arc<Vec<IdEntry>>,
+    ids: Arc<PackedIds>,
     compresses_ids: bool,
 }
 
@@ -294,13 +299,19 @@ impl Runnable for FlushBatch {
         let attributes = FlushedAttributes::write(&self.attributes, is_kept, PageWriter::new(device, is_compressed)?)?;
         let pages = write_rows(self.first, &self.chunks, PageWriter::new(device, is_compressed)?)?;
         let rows = self.chunks.iter().flat_map(|chunk| chunk.rows());
-        let ids = rows.zip(self.first..).filter_map(|(row, position)| Some(((self.id)(row)?, position)));
-        let mut ids: Vec<IdEntry> = ids.collect();
-        ids.sort(); // Fast, because ids mostly arrive almost in order.
+        let mut ids = Vec::new();
+        for (row, position) in rows.zip(self.first..) {
+            let Some(txn) = (self.id)(row) else { continue };
+            // Usually all rows have an id, or none.
+            if ids.is_empty() {
+                ids.reserve_exact(self.chunks.iter().map(|chunk| chunk.ends.len()).sum());
+            }
+            ids.push((txn, position));
+        }
         Ok(FlushedRows {
             rows: pages,
             attributes: Arc::new(attributes),
-            ids: Arc::new(ids),
+            ids: Arc::new(PackedIds::from_unsorted(&ids)),
             compresses_ids: self.must_compress,
         })
     }
@@ -603,11 +614,15 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     /// Prepares the lookup of an id. Pins the pages that it reads, and returns the one that must be read first, if
     /// there is one: a page of ids, later a page of rows.
+    #[inline]
     pub(crate) fn prefetch(&mut self, txn: TxnId, pins: &mut PinnedPages) -> Option<PageRef> {
-        let found = match self.ids.prefetch(txn, pins) {
-            Ok(found) => found,
-            Err(page) => return Some(page),
-        };
+        if self.ids.is_empty() {
+            return None;
+        }
+        let mut found = Candidates::new();
+        if let Err(page) = self.ids.prefetch(txn, pins, &mut found) {
+            return Some(page);
+        }
         found.iter().find_map(|position| self.pin_row(*position, pins))
     }
 

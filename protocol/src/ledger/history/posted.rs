@@ -15,7 +15,7 @@ use crate::lsm::attribute_index::Indexed;
 use crate::model::{PostedTransfer, Sides};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
-use crate::wire::codec::{from_slice, to_vec, wire_struct};
+use crate::wire::codec::{Decode, DecodeError, Reader, from_slice, to_vec, wire_struct};
 
 /// A posted transfer.
 #[derive(Clone, Copy)]
@@ -31,12 +31,13 @@ pub(crate) struct PostedRow {
     /// Its timestamp, as the [distance](Moment::lead) from its date.
     pub(crate) lead: u64,
 }
-wire_struct!(PostedRow { posted, is_outcome, by, period, lead });
+// `is_outcome` comes first, so that flushing needs only the beginning of a row.
+wire_struct!(PostedRow { is_outcome, posted, by, period, lead });
 
 impl Indexed for PostedRow {
     type Attribute = Attribute;
 
-    const BEFORE_ID: usize = 3;
+    const BEFORE_ID: usize = 4;
     const IS_COMPRESSED: bool = false;
 
     fn attributes(&self) -> impl Iterator<Item = Attribute> {
@@ -63,10 +64,26 @@ impl Indexed for PostedRow {
         self.is_outcome.then(|| TxnId::from(&self.posted.transfer))
     }
 
+    fn id_in(row: &[u8]) -> Option<TxnId> {
+        read_id(&mut Reader::new(row)).expect("rows in the log decode")
+    }
+
     /// A transaction costs so much more than a raw transfer that packing its postings adds little.
     fn is_worth_compressing(row: &[u8]) -> bool {
         from_slice::<PostedRow>(row).is_ok_and(|row| row.posted.transaction.is_some())
     }
+}
+
+/// Reads the beginning of a row, and returns the id whose outcome it is, if any.
+fn read_id(reader: &mut Reader<'_>) -> Result<Option<TxnId>, DecodeError> {
+    reader.array_len()?;
+    if !bool::decode(reader)? {
+        return Ok(None);
+    }
+    // The posting begins with its transfer, and that with its id and its debit account.
+    reader.array_len()?;
+    reader.array_len()?;
+    Ok(Some(TxnId { id: Decode::decode(reader)?, first: Decode::decode(reader)? }))
 }
 
 impl PostedRow {
@@ -148,4 +165,26 @@ pub(crate) fn add(history: &mut History, row: PostedRow) {
 /// A posted transfer with only those of its sides whose accounts satisfy `counts`; `None` if there are none.
 pub(crate) fn with_sides(posted: PostedTransfer, counts: impl Fn(AccountId) -> bool) -> Option<PostedTransfer> {
     Some(PostedTransfer { sides: posted.sides.restricted_to(&posted.transfer, counts)?, ..posted })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::TransferId;
+    use crate::model::Transfer;
+
+    #[test]
+    fn the_id_at_the_beginning_of_an_encoded_row_is_that_of_the_row() {
+        for (id, debit, date) in [(1, u128::MAX, 0), (u128::MAX, 300, 0), (1 << 40, 2, 7)] {
+            let id = TransferId(id);
+            let transfer = Transfer { id, debit: AccountId(debit), effective_at: Date(date), ..Transfer::default() };
+            let posted = PostedTransfer { transfer, sides: Sides::Both, posted_at: Date(9), transaction: None };
+            for is_outcome in [false, true] {
+                let row = PostedRow { posted, is_outcome, by: UserNumber(3), period: 0, lead: 0 };
+                let bytes = to_vec(&row);
+                assert_eq!(PostedRow::id_in(&bytes), row.id());
+                assert!(bytes[PostedRow::BEFORE_ID..].starts_with(&to_vec(&id)));
+            }
+        }
+    }
 }

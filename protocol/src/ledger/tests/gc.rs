@@ -140,7 +140,8 @@ fn move_shard(shard: ShardId, from: &mut Pair, to: &mut Pair) {
 fn transfer(id: u128) -> Transfer {
     let (debit, credit, amount) =
         [(1, 2, 1), (2, 1, 1), (101, 102, 1), (102, 101, 1), (101, 1, 1), (1, 101, 1), (102, 101, 0)][id as usize % 7];
-    move_money(id, debit, credit, amount)
+    // With user data, the rows outweigh the fixed size of these small files.
+    Transfer { user_data_128: 1 << 64, user_data_64: 1 << 32, ..move_money(id, debit, credit, amount) }
 }
 
 /// g1 with transfers, transactions, rejections and recorded balances in s0 and s2; and an empty g2.
