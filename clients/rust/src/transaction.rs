@@ -23,7 +23,7 @@ use drachma_types::model::{
     List, ListPage, OPERATIONS_LIMIT, Operation, Outcome, Reason, Reply, SMALL_TRANSACTIONS_LIMIT, Subject,
     Transaction, TransferResult,
 };
-use drachma_types::wire::codec::{Encode, Nothing, to_vec};
+use drachma_types::wire::codec::{Encode, Nothing, to_vec_with_capacity};
 use drachma_types::wire::frame::LIMIT_CLIENT;
 use tokio::time::Instant;
 
@@ -39,6 +39,8 @@ use crate::{Inner, Status, TransactionAnswer};
 
 /// Maximum difference in bytes between a request and its body.
 pub(crate) const ENVELOPE_BYTES: usize = 1024;
+/// Enough for an encoded payment with a reference and some metadata.
+const TYPICAL_PAYMENT_BYTES: usize = 384;
 /// Maximum number of optimistic attempts before a read across groups takes locks.
 const OPTIMISTIC_READ_ATTEMPTS: u32 = 3;
 
@@ -106,7 +108,7 @@ pub(crate) async fn transact(
     if transaction.id == TransferId(0) {
         return TransactionAnswer::unsent(Reason::ZeroId);
     }
-    let body = Bytes::from(to_vec(transaction));
+    let body = Bytes::from(to_vec_with_capacity(transaction, TYPICAL_PAYMENT_BYTES));
     let mut sent = PriorAttempts::default();
     // A malformed one would invalidate the whole command.
     if body.len() <= SMALL_TRANSACTION_BYTES

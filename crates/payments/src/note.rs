@@ -273,10 +273,9 @@ impl Encode for Note {
     fn encode(&self, out: &mut Vec<u8>) {
         let Note { digest, kind, steps, hold, reference, metadata, effective_at, is_doomed, culprit } = self;
         let (tag, of, _) = kind_parts(kind);
-        let metadata: Vec<_> = metadata.iter().collect();
         let digest = Bin(digest);
         let hold = hold_seconds(*hold);
-        Fields(&[&VERSION, &digest, &tag, &of, steps, &hold, reference, &metadata, effective_at, is_doomed, culprit])
+        Fields(&[&VERSION, &digest, &tag, &of, steps, &hold, reference, metadata, effective_at, is_doomed, culprit])
             .encode(out);
     }
 }

@@ -18,7 +18,7 @@ use drachma_types::model::{
 };
 use drachma_types::planted::{Bug, planted};
 use drachma_types::time::Date;
-use drachma_types::wire::codec::{Encode, encode_array_len, to_vec};
+use drachma_types::wire::codec::{Encode, encode_array_len, to_vec_with_capacity};
 
 use crate::amount::Amount;
 use crate::error::{Code, Error};
@@ -31,6 +31,9 @@ use crate::slots::{REVERSALS_LIMIT, ReversalSlots, refund_proof};
 use crate::stored::VerifiedRecord;
 use crate::update;
 use crate::view::{Effect, Ledgers, ReceiptKind};
+
+/// Enough for the note, or the encoded request, of a payment with a reference and some metadata.
+const TYPICAL_NOTE_BYTES: usize = 256;
 
 /// The state on which a plan depends.
 pub(crate) struct PlanInputs {
@@ -349,7 +352,6 @@ impl PaymentPlan {
         let amounts: Option<Vec<(u128, u8)>> =
             amounts.map(|amounts| amounts.iter().map(|amount| amount.normalized()).collect());
         let hold = hold_seconds(payment.hold);
-        let metadata: Vec<_> = payment.metadata.iter().collect();
         let PaymentPlan { creations, conditions, writes, .. } = self;
         let rest = [
             &tag as &dyn Encode,
@@ -360,10 +362,10 @@ impl PaymentPlan {
             conditions,
             writes,
             &payment.reference,
-            &metadata,
+            &payment.metadata,
             &payment.effective_date(),
         ];
-        let mut bytes = Vec::with_capacity(128);
+        let mut bytes = Vec::with_capacity(TYPICAL_NOTE_BYTES);
         // Updates count only if there are any, so that stored digests stay the same.
         let updates = self.has_updates().then_some(&self.updates);
         encode_array_len(&mut bytes, 1 + rest.len() + usize::from(updates.is_some()));
@@ -439,8 +441,8 @@ impl PaymentPlan {
             return Err(Error::refused(Code::Invalid, detail));
         }
         let refund = refund_proof(&inputs.slots, &transaction.operations);
-        let naming =
-            Naming { name: self.name.clone(), ledgers: self.ledgers.clone(), note: to_vec(&note).into(), refund };
+        let encoded = to_vec_with_capacity(&note, TYPICAL_NOTE_BYTES);
+        let naming = Naming { name: self.name.clone(), ledgers: self.ledgers.clone(), note: encoded.into(), refund };
         let transaction = transaction.named(naming);
         match transaction.validation_error() {
             Some(fault) => Err(Error::refused(Code::Invalid, format!("a transaction needs {fault}"))),

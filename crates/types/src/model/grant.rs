@@ -218,7 +218,8 @@ impl Grant {
     /// writer in that account's ledger. The ledger of a raw account is not checked here, because only the state has it.
     pub fn may_decide(&self, name: &TxnName) -> bool {
         let writes_in = |ledger| self.has_in_ledger(Permission::Write, ledger);
-        self.has(Permission::Write) && self.may_use(name) && name.home_ledger().is_none_or(writes_in)
+        let writes_at_home = self.has_in_all_ledgers(Permission::Write) || name.home_ledger().is_none_or(writes_in);
+        self.has(Permission::Write) && self.may_use(name) && writes_at_home
     }
 
     /// Whether the user may know the outcome of a name. Operators read everything.

@@ -32,11 +32,41 @@ pub const MAX_NAME_LENGTH: usize = 255;
 /// The maximum scale of a ledger. An amount has 38 digits, and a 39th that cannot take every value.
 pub const SCALE_LIMIT: u8 = 38;
 
-/// The characters of all names, besides letters and digits.
-const SIGNS: &str = "-_.:=";
-const ACCOUNT_SIGNS: &str = "-_.:=@";
+/// The characters of a kind of name: ASCII letters, digits, and some signs.
+struct Alphabet {
+    signs: &'static str,
+    /// Whether each byte is allowed. With comparisons, a random key would cause many mispredicted branches.
+    allows: [bool; 256],
+}
+
+impl Alphabet {
+    const fn with_signs(signs: &'static str) -> Alphabet {
+        let mut allows = [false; 256];
+        let mut byte = 0u8;
+        while byte.is_ascii() {
+            allows[byte as usize] = byte.is_ascii_alphanumeric();
+            byte += 1;
+        }
+        let mut rest = signs.as_bytes();
+        while let [sign, others @ ..] = rest {
+            allows[*sign as usize] = true;
+            rest = others;
+        }
+        Alphabet { signs, allows }
+    }
+
+    /// The first character of a text that is not allowed.
+    fn first_wrong(&self, text: &str) -> Option<char> {
+        let start = text.bytes().position(|byte| !self.allows[usize::from(byte)])?;
+        // All earlier bytes are ASCII, so a character begins here.
+        text[start..].chars().next()
+    }
+}
+
+static LEDGER_ALPHABET: Alphabet = Alphabet::with_signs("-_.:=");
+static ACCOUNT_ALPHABET: Alphabet = Alphabet::with_signs("-_.:=@");
 /// Transactions are often named by generators, so their names have the characters of base64 and of URLs, too.
-const TRANSACTION_SIGNS: &str = "-_.:=+/~";
+static TRANSACTION_ALPHABET: Alphabet = Alphabet::with_signs("-_.:=+/~");
 
 /// The length of a UUID with its hyphens.
 const UUID_LENGTH: usize = 36;
@@ -174,11 +204,11 @@ fn describe_length(stored: &str) -> String {
 /// Brackets may only enclose a UUID, as Windows writes it. Elsewhere they are the sign of a template that was not
 /// filled in: under `order-{id}`, every order but the first would be a replay or a conflict.
 fn check_transaction(text: &str) -> Result<(), NameError> {
-    if text.split('/').skip(1).any(|segment| segment.starts_with('.')) {
+    if text.contains("/.") {
         // A proxy that decodes paths would turn the cancel of `a/../b` into that of `b`.
         return Err(NameError { of: TRANSACTION, problem: "must not contain `/.`".to_owned() });
     }
-    let plain = check(text, TRANSACTION, TRANSACTION_SIGNS);
+    let plain = check(text, TRANSACTION, &TRANSACTION_ALPHABET);
     if plain.is_ok() || text.len() > MAX_NAME_LENGTH {
         return plain;
     }
@@ -190,14 +220,13 @@ fn check_transaction(text: &str) -> Result<(), NameError> {
             masked.replace_range(start..start + window.len(), &"0".repeat(window.len()));
         }
     }
-    check(&masked, TRANSACTION, TRANSACTION_SIGNS)
+    check(&masked, TRANSACTION, &TRANSACTION_ALPHABET)
 }
 
-/// Checks the length and the characters of a stored name. `signs` are allowed besides letters and digits.
-fn check(text: &str, of: &'static str, signs: &str) -> Result<(), NameError> {
-    let is_wrong = |letter: &char| !letter.is_ascii_alphanumeric() && !signs.contains(*letter);
-    let problem = if let Some(wrong) = text.chars().find(is_wrong) {
-        format!("may only contain ASCII letters, digits and the signs `{signs}`, not {wrong:?}")
+/// Checks the length and the characters of a stored name.
+fn check(text: &str, of: &'static str, alphabet: &Alphabet) -> Result<(), NameError> {
+    let problem = if let Some(wrong) = alphabet.first_wrong(text) {
+        format!("may only contain ASCII letters, digits and the signs `{}`, not {wrong:?}", alphabet.signs)
     } else if !(1..=MAX_NAME_LENGTH).contains(&text.len()) {
         format!("must have 1 to {MAX_NAME_LENGTH} characters, not {}", describe_length(text))
     } else if matches!(text.as_bytes()[0], b'-' | b'_' | b'.' | b':' | b'=' | b'@') {
@@ -360,7 +389,7 @@ fn parse_home(text: &str) -> Result<AccountId, NameError> {
     let named = text.split_once(':').and_then(|(ledger, name)| Some((canonical::<u32>(ledger)?, name)));
     let problem = "must not contain `@`, unless it has an account after `@`, in the form `LEDGER_NUMBER:ACCOUNT`";
     let (ledger, name) = named.ok_or_else(|| wrong(problem))?;
-    check(name, "the account after `@`", ACCOUNT_SIGNS)?;
+    check(name, "the account after `@`", &ACCOUNT_ALPHABET)?;
     Ok(named_account(ledger, name))
 }
 
@@ -395,7 +424,7 @@ impl AccountName {
     }
 
     fn from_stored(text: &str) -> Result<AccountName, NameError> {
-        check(text, "an account", ACCOUNT_SIGNS)?;
+        check(text, "an account", &ACCOUNT_ALPHABET)?;
         Ok(AccountName { text: unescape(text).into() })
     }
 }
@@ -415,7 +444,7 @@ impl LedgerName {
 
     fn from_stored(text: &str) -> Result<LedgerName, NameError> {
         let of = "a ledger";
-        check(text, of, SIGNS)?;
+        check(text, of, &LEDGER_ALPHABET)?;
         if text.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(NameError { of, problem: "must not consist of digits only: that is a number".to_owned() });
         }
@@ -592,6 +621,16 @@ mod tests {
         }
         assert!("a/../b".parse::<TxnName>().is_err() && "/./b".parse::<TxnName>().is_err());
         assert!("a/b".parse::<AccountName>().is_err() && "a+b".parse::<LedgerName>().is_err());
+    }
+
+    #[test]
+    fn an_alphabet_has_exactly_ascii_letters_digits_and_its_signs() {
+        for alphabet in [&LEDGER_ALPHABET, &ACCOUNT_ALPHABET, &TRANSACTION_ALPHABET] {
+            for letter in ('\0'..='\u{800}').chain([char::MAX]) {
+                let is_wrong = !letter.is_ascii_alphanumeric() && !alphabet.signs.contains(letter);
+                assert_eq!(alphabet.first_wrong(&format!("a{letter}b")), is_wrong.then_some(letter));
+            }
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! Any poster can write any note, and tags may collide. So a tag only makes a record a candidate, which the reader
 //! checks.
 
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::ids::{AccountId, TxnId};
@@ -41,10 +42,10 @@ impl Tag {
         let end = text.bytes().skip(1).position(|byte| byte == b'@').map_or(text.len(), |at| at + 1);
         let add = |seed, chunk: &[u8]| {
             let mut buffer = [0; 64];
-            let lower = &mut buffer[..chunk.len()];
-            lower.copy_from_slice(chunk);
-            lower.make_ascii_lowercase();
-            xxh3_64_with_seed(lower, seed)
+            buffer[..chunk.len()].copy_from_slice(chunk);
+            // The whole buffer takes a few vector instructions, whereas a part of it needs a loop.
+            buffer.make_ascii_lowercase();
+            xxh3_64_with_seed(&buffer[..chunk.len()], seed)
         };
         Tag(text.as_bytes()[..end].chunks(64).fold(1, add) as u32)
     }
@@ -176,9 +177,9 @@ struct Note<'a> {
     kind: u64,
     /// The name of the earlier payment.
     earlier: Option<&'a str>,
-    steps: Vec<IndexedStep<'a>>,
+    steps: SmallVec<[IndexedStep<'a>; 1]>,
     /// The name of the earlier payment, the reference, and the values of the metadata.
-    texts: Vec<&'a str>,
+    texts: SmallVec<[&'a str; 8]>,
     effective_at: Option<Date>,
 }
 

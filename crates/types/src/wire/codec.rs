@@ -361,7 +361,12 @@ const INITIAL_CAPACITY: usize = 128;
 
 /// Encodes one value.
 pub fn to_vec<T: Encode + ?Sized>(value: &T) -> Vec<u8> {
-    let mut out = Vec::with_capacity(INITIAL_CAPACITY);
+    to_vec_with_capacity(value, INITIAL_CAPACITY)
+}
+
+/// Encodes one value that probably takes at most `capacity` bytes.
+pub fn to_vec_with_capacity<T: Encode + ?Sized>(value: &T, capacity: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(capacity);
     value.encode(&mut out);
     out
 }

@@ -22,13 +22,15 @@ use crate::paxos::{PART_BYTES, split_into_parts};
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Timer};
 use crate::time::{Span, Time};
-use crate::wire::codec::to_vec;
+use crate::wire::codec::{Encode, to_vec_with_capacity};
 
 use super::followers::{Follower, Followers};
 use super::log_clock::LogClock;
 
+/// Enough for the fields of an entry besides its content.
+const ENTRY_HEAD_BYTES: usize = 64;
 /// Maximum size of an entry in bytes: its largest command, and its head.
-const ENTRY_LIMIT: usize = COMMAND_LIMIT + 64;
+const ENTRY_LIMIT: usize = COMMAND_LIMIT + ENTRY_HEAD_BYTES;
 /// Maximum number of entries that are proposed but not chosen.
 const WINDOW_SLOTS: usize = 8;
 /// Maximum size in bytes of entries that are proposed but not chosen. A single entry is always allowed.
@@ -118,7 +120,8 @@ impl Replication {
         let config = &cx.common.config;
         let version = cx.common.membership.format_version().unwrap_or(config.initial_format);
         let format = planted!(Bug::LeaderWritesOwnLevel => config.supported_format, else version);
-        let entry = Bytes::from(to_vec(&Entry { format, time, date, content }));
+        let capacity = ENTRY_HEAD_BYTES + content.encoded_len();
+        let entry = Bytes::from(to_vec_with_capacity(&Entry { format, time, date, content }, capacity));
         let slot = self.log.length();
         let chosen = self.log.chosen();
         let bytes = entry.len();
