@@ -143,8 +143,8 @@ enum HistoryRequest {
 /// Passes tasks to the threads. Never blocks.
 #[derive(Clone)]
 pub(super) struct HistoryHandle {
-    /// One for each [`TaskPriority`].
-    queues: [Sender<HistoryRequest>; 5],
+    /// One for each [`TaskPriority`], except that the last one, decoding, may have several.
+    queues: Vec<Sender<HistoryRequest>>,
     closed: Arc<AtomicBool>,
     threads: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
@@ -152,8 +152,13 @@ pub(super) struct HistoryHandle {
 impl HistoryHandle {
     /// Begins a task on a group's history; completed by `LogEvent::TaskDone`.
     pub(super) fn run_task(&self, group: GroupId, task: StorageTask) {
+        let mut index = task.priority() as usize;
+        if task.priority() == TaskPriority::Decode {
+            // A group keeps its thread, which then decodes its entries in order and frees what it has allocated.
+            index += group.0 as usize % (self.queues.len() - index);
+        }
         // Once the threads have ended, no caller waits for the result.
-        let _ = self.queues[task.priority() as usize].send(HistoryRequest::Task(group, task));
+        let _ = self.queues[index].send(HistoryRequest::Task(group, task));
     }
 
     /// Asks each thread to [release](memory::release_free) its free memory once its queued tasks are done.
@@ -176,6 +181,9 @@ impl HistoryHandle {
         }
     }
 }
+
+/// The maximum number of threads that decode entries ahead.
+const MAX_DECODE_THREADS: usize = 8;
 
 /// Starts the threads. `lock` protects the directory until they have ended. A disk error ends the process.
 pub(super) fn start(
@@ -245,8 +253,12 @@ pub(super) fn start(
         })?);
         Ok::<_, Error>(queue)
     };
-    let queues =
-        [start("history-read")?, start("history")?, start("history-merge")?, start("history-scan")?, start("decode")?];
+    let mut queues = vec![start("history-read")?, start("history")?, start("history-merge")?, start("history-scan")?];
+    // Decoding a transaction takes about half as long as applying it, so one thread cannot keep up with many groups.
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    for _ in 0..(cores / 2).clamp(1, MAX_DECODE_THREADS) {
+        queues.push(start("decode")?);
+    }
     Ok(HistoryHandle { queues, closed: files.closed.clone(), threads: Arc::new(Mutex::new(threads)) })
 }
 

@@ -97,7 +97,7 @@ fn a_panic_while_decoding_ahead_is_left_to_the_replica() {
     let directory = Directory::formatted();
     let log = Log::start(directory.open().unwrap());
     let (began, has_begun) = std::sync::mpsc::channel();
-    let fail = move || {
+    let fail = move |_: usize| {
         began.send(()).unwrap();
         panic!("this entry cannot be decoded");
     };

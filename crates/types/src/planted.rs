@@ -192,6 +192,8 @@ bugs! {
     BundleEndTooEarly = "bundle-end-too-early", Safety:
         "The target is told the end of a bundle before that is applied at home.";
     BundlesNotSeen = "bundles-not-seen", Safety: "An attempt does not look into bundles for its id.";
+    LateBundlePrepared = "late-bundle-prepared", Liveness:
+        "A home prepares a bundle that a lagging coordinator has proposed for an earlier leadership.";
     BundlesForgotten = "bundles-forgotten", Liveness: "A new leader does not take over open bundles.";
     BundleAborted = "bundle-aborted", Safety: "A new leader ends an open bundle without its votes.";
     BundledVotesAllYes = "bundled-votes-all-yes", Safety:

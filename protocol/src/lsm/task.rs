@@ -102,6 +102,7 @@ pub(super) enum TaskKind {
     Attributes(Arc<Job<RebuildAttributes>>),
     Run(Arc<Job<RebuildRun>>),
     Scan(TaskPriority, Arc<dyn Fn() + Send + Sync>),
+    Decode(Arc<dyn Fn(usize) + Send + Sync>),
     Copy(Arc<CopyWork>),
     /// Dropping the last reference frees the value and its files.
     Free {
@@ -150,9 +151,16 @@ impl StorageTask {
         StorageTask::copy(|store| store.clear()).0
     }
 
-    /// A task that needs no disk, and whose result is optional.
-    pub fn decode(work: impl Fn() + Send + Sync + 'static) -> StorageTask {
-        StorageTask(TaskKind::Scan(TaskPriority::Decode, Arc::new(work)))
+    /// A task that needs no disk, and whose result is optional. `work` gets the most transactions that it may decode.
+    pub fn decode(work: impl Fn(usize) + Send + Sync + 'static) -> StorageTask {
+        StorageTask(TaskKind::Decode(Arc::new(work)))
+    }
+
+    /// Runs a decoding task for at most this many transactions, to simulate a thread that is late. Ignores other tasks.
+    pub fn decode_at_most(&self, transactions: usize) {
+        if let TaskKind::Decode(work) = &self.0 {
+            work(transactions);
+        }
     }
 
     /// Does the work. [`Ledger::collect_finished`](crate::ledger::Ledger::collect_finished) then uses the result.
@@ -170,6 +178,10 @@ impl StorageTask {
             TaskKind::Run(job) => job.execute(device),
             TaskKind::Scan(_, work) => {
                 work();
+                Ok(())
+            }
+            TaskKind::Decode(work) => {
+                work(usize::MAX);
                 Ok(())
             }
             TaskKind::Copy(work) => {
@@ -205,6 +217,7 @@ impl StorageTask {
             TaskKind::Gc(_) | TaskKind::Free { .. } => TaskPriority::Background,
             TaskKind::Run(_) | TaskKind::Copy(_) => TaskPriority::Scan,
             TaskKind::Scan(priority, _) => *priority,
+            TaskKind::Decode(_) => TaskPriority::Decode,
         }
     }
 }
@@ -217,7 +230,7 @@ impl fmt::Debug for StorageTask {
             TaskKind::Compaction(_) => "StorageTask(ids)",
             TaskKind::Gc(_) => "StorageTask(sweep)",
             TaskKind::Repair(_) | TaskKind::Attributes(_) | TaskKind::Run(_) => "StorageTask(repair)",
-            TaskKind::Scan(TaskPriority::Decode, _) => "StorageTask(decode)",
+            TaskKind::Decode(_) => "StorageTask(decode)",
             TaskKind::Scan(..) => "StorageTask(scan)",
             TaskKind::Copy(_) => "StorageTask(copy)",
             TaskKind::Free { .. } => "StorageTask(of no use)",

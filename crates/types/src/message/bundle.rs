@@ -55,6 +55,12 @@ pub struct BundleSteps {
 }
 
 impl BundleSteps {
+    /// The number of bytes after the steps that were returned.
+    #[inline]
+    pub fn remaining(&self) -> usize {
+        self.bundle.body.len() - self.offset
+    }
+
     fn decode(&self, reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
         let is_home = self.bundle.home == self.bundle.target;
         let fields = reader.array_len()?;

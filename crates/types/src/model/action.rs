@@ -83,6 +83,12 @@ impl EncodedAction {
         }
     }
 
+    /// Whether it claims to be an [`Action::Transaction`].
+    #[inline]
+    pub fn is_transaction(&self) -> bool {
+        self.kind == ActionKind::Transaction
+    }
+
     /// The same as [`Action::digest`], because each value has only one valid encoding.
     pub fn digest(&self) -> ContentDigest {
         ContentDigest::of_encoded(&self.body)

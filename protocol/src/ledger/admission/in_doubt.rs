@@ -83,22 +83,32 @@ impl InDoubtSums {
     }
 }
 
-/// An account with in-doubt or waiting operations. Most have only bundled transfers, so everything else is boxed, and
-/// an entry fits in one cache line with its key.
-#[derive(Clone, Default)]
-pub(crate) struct AccountInDoubt {
-    // The transfers in bundles: their amounts on each side, and their number.
+/// The sums of [plain](AccountEffect::is_plain) effects, without the padding that would push an entry beyond 64 bytes.
+#[derive(Clone, Copy, Default)]
+#[repr(C, packed(8))]
+struct PlainSums {
     debits: u128,
     credits: u128,
-    bundled: usize,
-    unbundled: Option<Box<UnbundledOperations>>,
+}
+
+/// An account with in-doubt or waiting operations. Most have only bundled transfers or a single payment, so everything
+/// else is boxed, and an entry fits in one cache line with its key.
+#[derive(Clone, Default)]
+pub(crate) struct AccountInDoubt {
+    // The effects of the transfers in bundles and of `payment`: their amounts on each side, and their number.
+    plain_sums: PlainSums,
+    plain: usize,
+    /// The age of one prepared transaction with a plain effect. No result depends on which one it is, so that may
+    /// differ between replicas.
+    payment: Option<Box<TxnAge>>,
+    others: Option<Box<OtherOperations>>,
 }
 
 const _: () = assert!(size_of::<(AccountRef, AccountInDoubt)>() <= 64);
 
-/// The operations at an account that are not in bundles of transfers.
+/// The remaining operations at an account.
 #[derive(Clone, Default)]
-struct UnbundledOperations {
+struct OtherOperations {
     sums: InDoubtSums,
     /// The transactions prepared here, oldest first.
     prepared: SmallMap<TxnAge, ()>,
@@ -119,58 +129,127 @@ struct UnbundledOperations {
 impl AccountInDoubt {
     /// Whether any prepared transaction changes the account.
     pub(crate) fn in_doubt(&self) -> bool {
-        self.bundled > 0 || self.has(|others| others.writers > 0)
+        self.plain > 0 || self.has(|others| others.writers > 0)
     }
 
-    /// Whether there are operations outside bundles, and they satisfy `predicate`.
-    fn has(&self, predicate: impl FnOnce(&UnbundledOperations) -> bool) -> bool {
-        self.unbundled.as_deref().is_some_and(predicate)
+    /// Whether there are other operations, and they satisfy `predicate`.
+    fn has(&self, predicate: impl FnOnce(&OtherOperations) -> bool) -> bool {
+        self.others.as_deref().is_some_and(predicate)
     }
 
     /// All amounts in doubt.
     fn sums(&self) -> InDoubtSums {
-        let AccountInDoubt { debits, credits, .. } = *self;
+        let PlainSums { debits, credits } = self.plain_sums;
         let nets = |takes, grants| NetChange { takes, frees: 0, grants };
-        let bundled =
+        let plain =
             InDoubtSums { debits, credits, debit_nets: nets(debits, credits), credit_nets: nets(credits, debits) };
-        self.unbundled.as_ref().map_or(bundled, |others| bundled.checked_add(others.sums).expect(NO_OVERFLOW))
+        self.others.as_ref().map_or(plain, |others| plain.checked_add(others.sums).expect(NO_OVERFLOW))
     }
 
-    /// Adds one side of a plain transfer that was granted.
-    fn add_bundled(&mut self, effect: &AccountEffect) {
-        self.debits = self.debits.checked_add(effect.debit.grows).expect(NO_OVERFLOW);
-        self.credits = self.credits.checked_add(effect.credit.grows).expect(NO_OVERFLOW);
-        self.bundled += 1;
+    /// Adds a plain effect that was granted.
+    fn add_plain(&mut self, effect: &AccountEffect) {
+        let PlainSums { debits, credits } = self.plain_sums;
+        self.plain_sums.debits = debits.checked_add(effect.debit.grows).expect(NO_OVERFLOW);
+        self.plain_sums.credits = credits.checked_add(effect.credit.grows).expect(NO_OVERFLOW);
+        self.plain += 1;
+    }
+
+    fn remove_plain(&mut self, effect: &AccountEffect) {
+        let PlainSums { debits, credits } = self.plain_sums;
+        self.plain_sums.debits = debits.checked_sub(effect.debit.grows).expect(WAS_HELD);
+        self.plain_sums.credits = credits.checked_sub(effect.credit.grows).expect(WAS_HELD);
+        self.plain = self.plain.checked_sub(1).expect(WAS_HELD);
+    }
+
+    fn is_prepared(&self, txn_age: TxnAge) -> bool {
+        self.payment.as_deref() == Some(&txn_age) || self.has(|others| others.prepared.get(&txn_age).is_some())
+    }
+
+    fn all_prepared_younger(&self, txn_age: TxnAge) -> bool {
+        let oldest_other = self.others.as_ref().and_then(|others| others.prepared.iter().next());
+        self.payment.as_deref().is_none_or(|payment| txn_age < *payment)
+            && oldest_other.is_none_or(|(oldest, ())| txn_age < *oldest)
+    }
+
+    /// Adds the effect of a transaction that has voted yes.
+    fn hold(&mut self, effect: &AccountEffect, txn_age: TxnAge) {
+        assert!(!self.is_prepared(txn_age), "a transaction is prepared only once at an account");
+        if self.payment.is_none() && effect.is_plain() {
+            self.payment = Some(Box::new(txn_age));
+            return self.add_plain(effect);
+        }
+        self.change_others(|others| {
+            others.prepared.insert(txn_age, ());
+            others.sums = others.sums.checked_add(InDoubtSums::of(effect)).expect(NO_OVERFLOW);
+            others.writers += usize::from(effect.writes());
+            others.readers += usize::from(effect.read);
+            others.reconfigurations += usize::from(effect.reconfigured);
+            others.updates += usize::from(effect.updated);
+        });
+    }
+
+    /// Removes the effect of a transaction.
+    fn release(&mut self, effect: &AccountEffect, txn_age: TxnAge) {
+        if self.payment.as_deref() == Some(&txn_age) {
+            self.payment = None;
+            return self.remove_plain(effect);
+        }
+        self.change_others(|others| {
+            others.prepared.remove(&txn_age).expect(WAS_HELD);
+            others.sums.sub(InDoubtSums::of(effect));
+            others.writers = others.writers.checked_sub(usize::from(effect.writes())).expect(WAS_HELD);
+            others.readers = others.readers.checked_sub(usize::from(effect.read)).expect(WAS_HELD);
+            others.reconfigurations =
+                others.reconfigurations.checked_sub(usize::from(effect.reconfigured)).expect(WAS_HELD);
+            others.updates = others.updates.checked_sub(usize::from(effect.updated)).expect(WAS_HELD);
+        });
+    }
+
+    /// Changes the other operations, and frees their memory if none is left.
+    fn change_others(&mut self, change: impl FnOnce(&mut OtherOperations)) {
+        let others = self.others.get_or_insert_default();
+        change(others);
+        if others.prepared.is_empty() && others.claims.is_empty() {
+            let counts = [
+                others.writers,
+                others.readers,
+                others.reconfigurations,
+                others.updates,
+                others.waiting_for_quiescence.len(),
+            ];
+            assert!(
+                others.sums == InDoubtSums::default() && counts == [0; 5],
+                "no effect is in doubt without a transaction"
+            );
+            self.others = None;
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.plain == 0 && self.others.is_none()
     }
 
     /// The first waiting operation after `after`, or the first of all.
     pub(crate) fn next_claim(&self, after: Option<QueuePosition>) -> Option<QueuePosition> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.unbundled.as_ref()?.claims.range((from, Bound::Unbounded)).next().map(|(key, _)| *key)
+        self.others.as_ref()?.claims.range((from, Bound::Unbounded)).next().map(|(key, _)| *key)
     }
 }
 
-impl UnbundledOperations {
+impl OtherOperations {
     /// Whether an older read, closing or opening waits here. Prepares may not overtake it, or it would starve on a busy
     /// account.
     fn has_older_read(&self, txn_age: TxnAge) -> bool {
         self.waiting_for_quiescence.first().is_some_and(|oldest| *oldest < txn_age)
     }
 
-    /// Whether all prepared and waiting operations here are younger than `txn_age`, so that a prepare may wait for
-    /// them. Waiting prepares are queued so that the last one is the oldest; operations of this group are ordered by
-    /// age.
-    fn all_younger(&self, txn_age: TxnAge) -> bool {
+    /// Whether all waiting operations here are younger than `txn_age`, so that a prepare may wait for them. Waiting
+    /// prepares are queued so that the last one is the oldest; operations of this group are ordered by age.
+    fn all_waiting_younger(&self, txn_age: TxnAge) -> bool {
         let local = QueuePosition { class: PriorityClass::Local, arrival: 0 };
         let oldest_prepare = self.claims.range(..local).next_back().map(|(_, claim)| claim.txn_age);
         let oldest_local = self.claims.range(local..).next().map(|(_, claim)| claim.txn_age);
-        self.all_prepared_younger(txn_age)
-            && oldest_prepare.is_none_or(|other| txn_age < other)
-            && oldest_local.is_none_or(|other| txn_age < other)
-    }
-
-    fn all_prepared_younger(&self, txn_age: TxnAge) -> bool {
-        self.prepared.iter().next().is_none_or(|(oldest, ())| txn_age < *oldest)
+        oldest_prepare.is_none_or(|other| txn_age < other) && oldest_local.is_none_or(|other| txn_age < other)
     }
 
     /// Whether the operations ahead need more than `spare`.
@@ -383,8 +462,8 @@ impl InDoubtEffects {
         if row.busy { self.busy.get(&place) } else { None }
     }
 
-    fn unbundled(&self, shards: &Shards, place: AccountRef) -> Option<&UnbundledOperations> {
-        self.at(shards, place)?.unbundled.as_deref()
+    fn others(&self, shards: &Shards, place: AccountRef) -> Option<&OtherOperations> {
+        self.at(shards, place)?.others.as_deref()
     }
 
     fn at_mut(&mut self, shards: &mut Shards, place: AccountRef) -> &mut AccountInDoubt {
@@ -392,34 +471,19 @@ impl InDoubtEffects {
         self.busy.or_default(place)
     }
 
-    /// Changes the operations at an account that are not in bundles. Removes the account if it has no operations
-    /// afterwards.
-    fn change(&mut self, shards: &mut Shards, place: AccountRef, change: impl FnOnce(&mut UnbundledOperations)) {
+    /// Changes the other operations at an account. Removes the account if it has no operations afterwards.
+    fn change(&mut self, shards: &mut Shards, place: AccountRef, change: impl FnOnce(&mut OtherOperations)) {
         let busy = self.at_mut(shards, place);
-        let others = busy.unbundled.get_or_insert_default();
-        change(others);
-        if others.prepared.is_empty() && others.claims.is_empty() {
-            let counts = [
-                others.writers,
-                others.readers,
-                others.reconfigurations,
-                others.updates,
-                others.waiting_for_quiescence.len(),
-            ];
-            assert!(
-                others.sums == InDoubtSums::default() && counts == [0; 5],
-                "no effect is in doubt without a transaction"
-            );
-            busy.unbundled = None;
-            if busy.bundled == 0 {
-                self.remove(shards, place);
-            }
+        busy.change_others(change);
+        if busy.is_empty() {
+            self.remove(shards, place);
         }
     }
 
     fn remove(&mut self, shards: &mut Shards, place: AccountRef) {
         let busy = self.busy.remove(&place).expect("a busy account has an entry");
-        assert!((busy.debits, busy.credits) == (0, 0), "no amount is in doubt without a transfer");
+        let PlainSums { debits, credits } = busy.plain_sums;
+        assert!((debits, credits) == (0, 0), "no amount is in doubt without a transfer");
         shards.row_mut(place).busy = false;
     }
 
@@ -465,48 +529,37 @@ impl InDoubtEffects {
     /// Whether an older read, closing or opening waits at one of the prepare's accounts.
     pub(crate) fn read_is_ahead(&self, shards: &Shards, effects: &AccountEffects, txn_age: TxnAge) -> bool {
         let mut writes = effects.as_slice().iter().filter(|effect| effect.writes());
-        writes.any(|effect| self.unbundled(shards, effect.place).is_some_and(|busy| busy.has_older_read(txn_age)))
+        writes.any(|effect| self.others(shards, effect.place).is_some_and(|busy| busy.has_older_read(txn_age)))
     }
 
     /// The wait-die rule: a prepare may wait only if it is older than everything that blocks it.
     pub(crate) fn may_wait(&self, shards: &Shards, effects: &AccountEffects, txn_age: TxnAge) -> bool {
-        effects.as_slice().iter().filter_map(|e| self.unbundled(shards, e.place)).all(|busy| busy.all_younger(txn_age))
+        let mut others = effects.as_slice().iter().filter_map(|effect| self.others(shards, effect.place));
+        self.may_keep_waiting(shards, effects, txn_age) && others.all(|others| others.all_waiting_younger(txn_age))
     }
 
     /// Whether a waiting prepare is still older than everything prepared since it began to wait, so that it may keep
     /// waiting.
     pub(crate) fn may_keep_waiting(&self, shards: &Shards, effects: &AccountEffects, txn_age: TxnAge) -> bool {
-        let mut busy = effects.as_slice().iter().filter_map(|e| self.unbundled(shards, e.place));
+        let mut busy = effects.as_slice().iter().filter_map(|effect| self.at(shards, effect.place));
         busy.all(|busy| busy.all_prepared_younger(txn_age))
     }
 
     /// Adds the effects of a transaction that has voted yes.
     pub(crate) fn hold(&mut self, shards: &mut Shards, effects: &AccountEffects, txn_age: TxnAge) {
         for effect in effects.as_slice() {
-            self.change(shards, effect.place, |others| {
-                assert!(others.prepared.get(&txn_age).is_none(), "a transaction is prepared only once at an account");
-                others.prepared.insert(txn_age, ());
-                others.sums = others.sums.checked_add(InDoubtSums::of(effect)).expect(NO_OVERFLOW);
-                others.writers += usize::from(effect.writes());
-                others.readers += usize::from(effect.read);
-                others.reconfigurations += usize::from(effect.reconfigured);
-                others.updates += usize::from(effect.updated);
-            });
+            self.at_mut(shards, effect.place).hold(effect, txn_age);
         }
     }
 
     /// Removes the effects of a transaction.
     pub(crate) fn release(&mut self, shards: &mut Shards, effects: &AccountEffects, txn_age: TxnAge) {
         for effect in effects.as_slice() {
-            self.change(shards, effect.place, |others| {
-                others.prepared.remove(&txn_age).expect(WAS_HELD);
-                others.sums.sub(InDoubtSums::of(effect));
-                others.writers = others.writers.checked_sub(usize::from(effect.writes())).expect(WAS_HELD);
-                others.readers = others.readers.checked_sub(usize::from(effect.read)).expect(WAS_HELD);
-                others.reconfigurations =
-                    others.reconfigurations.checked_sub(usize::from(effect.reconfigured)).expect(WAS_HELD);
-                others.updates = others.updates.checked_sub(usize::from(effect.updated)).expect(WAS_HELD);
-            });
+            let busy = self.busy.get_mut(&effect.place).expect(WAS_HELD);
+            busy.release(effect, txn_age);
+            if busy.is_empty() {
+                self.remove(shards, effect.place);
+            }
         }
     }
 
@@ -525,7 +578,7 @@ impl InDoubtEffects {
         if let Some(fit) = refused.or_else(|| fits.iter().find(|fit| **fit == Admissibility::Later)) {
             return *fit;
         }
-        self.at_mut(shards, effect.place).add_bundled(effect);
+        self.at_mut(shards, effect.place).add_plain(effect);
         Admissibility::Now
     }
 
@@ -535,20 +588,23 @@ impl InDoubtEffects {
         let ends = |row: &AccountRow| row.balances.debits_pending as usize | usize::from(row.busy);
         black_box(places.iter().fold(0, |all, place| all | ends(shards.row(*place))));
         let entries = places.iter().filter_map(|place| self.busy.get(place));
-        black_box(
-            entries
-                .fold(0, |all, busy| all | busy.bundled | busy.unbundled.as_ref().map_or(0, |others| others.writers)),
-        );
+        for busy in entries {
+            black_box(busy.plain);
+            if let Some(payment) = &busy.payment {
+                black_box(**payment);
+            }
+            if let Some(others) = &busy.others {
+                black_box((others.sums, others.prepared.is_empty(), others.writers));
+            }
+        }
     }
 
     /// Removes an effect added by [`InDoubtEffects::hold_bundled`]. Returns whether operations wait at the account.
     pub(crate) fn release_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect) -> bool {
         let busy = self.busy.get_mut(&effect.place).expect(WAS_HELD);
-        busy.debits = busy.debits.checked_sub(effect.debit.grows).expect(WAS_HELD);
-        busy.credits = busy.credits.checked_sub(effect.credit.grows).expect(WAS_HELD);
-        busy.bundled = busy.bundled.checked_sub(1).expect(WAS_HELD);
+        busy.remove_plain(effect);
         let is_awaited = busy.has(|others| !others.claims.is_empty());
-        if busy.bundled == 0 && busy.unbundled.is_none() {
+        if busy.is_empty() {
             self.remove(shards, effect.place);
         }
         is_awaited
@@ -607,8 +663,7 @@ impl InDoubtEffects {
         self.check(shards, effects)?;
         let fits = |effect: &AccountEffect| {
             let Some(busy) = self.at(shards, effect.place) else { return true };
-            busy.sums().checked_add(InDoubtSums::of(effect)).is_some()
-                && !busy.has(|others| others.prepared.get(&txn_age).is_some())
+            busy.sums().checked_add(InDoubtSums::of(effect)).is_some() && !busy.is_prepared(txn_age)
         };
         if !effects.as_slice().iter().all(fits) {
             return Err("more in doubt at an account than fits, or a transaction twice");
@@ -621,7 +676,7 @@ impl InDoubtEffects {
     pub(crate) fn load_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect) -> Result<(), InvalidRow> {
         let busy = self.at_mut(shards, effect.place);
         busy.sums().checked_add(InDoubtSums::of(effect)).ok_or("more in doubt at an account than fits")?;
-        busy.add_bundled(effect);
+        busy.add_plain(effect);
         Ok(())
     }
 

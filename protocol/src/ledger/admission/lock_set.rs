@@ -84,6 +84,15 @@ impl AccountEffect {
         AccountEffect { place, credit: SideChange::of(amount), ..AccountEffect::default() }
     }
 
+    /// Whether it is a single [`debit`](Self::debit) or [`credit`](Self::credit), and nothing else.
+    pub(super) fn is_plain(&self) -> bool {
+        match (self.debit.grows, self.credit.grows) {
+            (0, 0) => false,
+            (0, amount) => *self == AccountEffect::credit(self.place, amount),
+            (amount, _) => *self == AccountEffect::debit(self.place, amount),
+        }
+    }
+
     /// Whether it changes the account.
     pub(crate) fn writes(&self) -> bool {
         self.reconfigured || !self.debit.is_none() || !self.credit.is_none()
@@ -131,6 +140,9 @@ impl AccountEffect {
 pub(crate) struct AccountEffects(SmallVec<[AccountEffect; 2]>);
 
 impl AccountEffects {
+    /// Scanning this many effects is cheaper than a lookup in an index.
+    pub(crate) const FEW: usize = 4;
+
     /// Adds an effect on another account.
     pub(crate) fn push(&mut self, effect: AccountEffect) {
         self.0.push(effect);
@@ -138,6 +150,10 @@ impl AccountEffects {
 
     pub(crate) fn as_slice(&self) -> &[AccountEffect] {
         &self.0
+    }
+
+    pub(crate) fn as_mut_slice(&mut self) -> &mut [AccountEffect] {
+        &mut self.0
     }
 
     /// The effects that `others` does not contain. An effect on the same account with another amount counts as

@@ -3,6 +3,8 @@
 //! The transfers of a transaction take effect together, by their net effect, but each has its own row. The rows of an
 //! account are ordered so that each of them obeys its rule: money arrives before it leaves.
 
+use smallvec::SmallVec;
+
 use crate::ids::{TransferId, TxnId};
 use crate::ledger::history::balances::{AccountTotals, BalanceCause, BalanceChange, BalanceRow};
 use crate::ledger::shards::post::LocalPosting;
@@ -15,7 +17,7 @@ use crate::model::{Account, BalancesAt, Flags, PendingRef, Transfer};
 /// The changes of one operation or transaction to accounts that store their balances.
 #[derive(Default)]
 pub(super) struct BalanceLegs {
-    legs: Vec<Leg>,
+    legs: SmallVec<[Leg; 2]>,
     /// `None` for a separate transfer.
     transaction: Option<TxnId>,
 }
@@ -32,7 +34,7 @@ struct Leg {
 impl BalanceLegs {
     /// An empty list for the changes of a transaction.
     pub(super) fn for_transaction(transaction: TxnId) -> BalanceLegs {
-        BalanceLegs { legs: Vec::new(), transaction: Some(transaction) }
+        BalanceLegs { legs: SmallVec::new(), transaction: Some(transaction) }
     }
 
     /// Adds a change of both sides of a transfer, as far as they are in the scope.
@@ -48,8 +50,12 @@ impl BalanceLegs {
         [reserved, released, posted]: [u128; 3],
     ) {
         for (place, is_debit) in [(debit, true), (credit, false)] {
-            let Some(place) = place.filter(|place| shards.row(*place).flags.has(Flags::HISTORY)) else { continue };
-            let is_limited = is_debit != shards.row(place).flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS);
+            let Some(place) = place else { continue };
+            let flags = shards.row(place).flags;
+            if !flags.has(Flags::HISTORY) {
+                continue;
+            }
+            let is_limited = is_debit != flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS);
             let change = BalanceChange { is_debit, reserved, released, posted };
             let cause = BalanceCause::of(transfer, is_debit, self.transaction);
             self.legs.push(Leg { place, transfer: transfer.id, change, cause, is_limited });

@@ -332,11 +332,11 @@ impl LedgerState {
             }
             let next = batch.body.items.get(batch.next..batch.prefetched).unwrap_or_default();
             if next.len() > 2 {
-                let mut ahead = prefetch::CacheWarmer::default();
+                let mut ahead = prefetch::CacheWarmer::new(self, next.len());
                 for upcoming in next {
-                    ahead.add(upcoming.transaction.txn(self.shards.map()), Some(&upcoming.transaction));
+                    ahead.add(&upcoming.transaction);
                 }
-                ahead.warm(self);
+                ahead.warm();
             }
             for upcoming in next {
                 prefetch::transaction(&mut self.history, &self.shards, &upcoming.transaction);

@@ -83,7 +83,7 @@ impl BundlePreparation {
 
         let is_home = is_home(state, id);
         let bundles = &state.commits.bundles;
-        let stale = is_home && id.ballot != state.clock.leader;
+        let stale = planted!(Bug::LateBundlePrepared => false, else is_home && id.ballot != state.clock.leader);
         let row = table::bundle(stale, bundles.open(id).is_some(), bundles.has_ended(id));
         state.commits.count_row(row.row());
         match row {

@@ -30,6 +30,7 @@ use crate::ledger::admission::Admissibility;
 use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{PriorityClass, QueuePosition, TxnAge, WaitersAhead};
 use crate::ledger::admission::queue::QueuedKind;
+use crate::ledger::apply::decoded::DecodedAction;
 use crate::ledger::apply::needs::LockSetBuilder;
 use crate::ledger::apply::transfer::{OperationError, standalone_posting, stop_waiting};
 use crate::ledger::apply::{capacity, names};
@@ -54,8 +55,7 @@ use crate::message::command::{Begin, Cancel, Decide, Prepare, Resolve, Verdict};
 use crate::message::output::{ApplyOutput, CommandResult, CoordinatedTxn, TxnOutput};
 use crate::message::txn::VoteKind;
 use crate::model::{
-    Action, ContentDigest, Grant, NewAccount, OperationReply, Outcome, Permission, Reason, Reply, Transaction,
-    TransferResult,
+    Action, Grant, NewAccount, OperationReply, Outcome, Permission, Reason, Reply, Transaction, TransferResult,
 };
 use crate::placement::account_locations::AccountLocator;
 use crate::planted::{Bug, planted};
@@ -110,21 +110,25 @@ impl LedgerState {
         ApplyOutput::Txn(TxnOutput::Voted { txn, attempt, vote, counter: self.clock.ages, at, values })
     }
 
-    /// Coordinator: begins a transaction. `action` is `None` if it is malformed.
-    pub(crate) fn begin_transaction(&mut self, begin: Begin, action: Option<Action>, outputs: &mut Vec<ApplyOutput>) {
+    /// Coordinator: begins a transaction. `decoded` is `None` if its action is malformed.
+    pub(crate) fn begin_transaction(
+        &mut self,
+        begin: Begin,
+        decoded: Option<DecodedAction>,
+        outputs: &mut Vec<ApplyOutput>,
+    ) {
         let Begin { txn, attempt, .. } = begin;
-        let Some(action) = action else { return outputs.push(ApplyOutput::Txn(TxnOutput::Void { txn, attempt })) };
+        let Some(decoded) = decoded else { return outputs.push(ApplyOutput::Txn(TxnOutput::Void { txn, attempt })) };
         self.clock.observe_age(begin.age.counter);
 
         // Summarise the state of the id, and look it up in the decision table.
-        let digest = begin.action.digest();
-        let known = self.view().prior_outcome(txn, digest);
+        let known = self.view().prior_outcome(txn, decoded.digest);
         let record = self.commits.compare_record(txn, attempt);
         let live = matches!(record, RecordState::Live | RecordState::LiveOther);
         let is_held_or_nested = self.commits.held(txn).is_some() || self.commits.is_nested(txn);
         let bundled = planted!(Bug::BundlesNotSeen => false, else self.commits.bundles.is_in_progress(txn));
         let has_rival = self.admission.queue().position_of(txn).is_some() || bundled || (!live && is_held_or_nested);
-        let row = if may_coordinate(&self.shards, &begin, &action) {
+        let row = if may_coordinate(&self.shards, &begin, &decoded.action) {
             table::begin(attempt.ballot == self.clock.leader, known, record, has_rival)
         } else {
             BeginRow::Stale
@@ -134,7 +138,7 @@ impl LedgerState {
         // Check the user's rights before revealing a stored outcome or its replies.
         let replies = if known == PriorOutcome::Committed { self.replies.get(txn) } else { None };
         let access = AccessCheck::cross_group(self, &begin.by);
-        let allowed = access.action(txn, &action).and(access.replies(replies.as_deref().unwrap_or_default()));
+        let allowed = access.action(txn, &decoded.action).and(access.replies(replies.as_deref().unwrap_or_default()));
         let output = match row {
             BeginRow::Stale | BeginRow::UnderWay | BeginRow::Ended => TxnOutput::Void { txn, attempt },
             BeginRow::Repeated => return,
@@ -150,13 +154,14 @@ impl LedgerState {
             {
                 TxnOutput::Void { txn, attempt }
             }
-            BeginRow::Fresh | BeginRow::Again => return self.begin_attempt(begin, action, digest, outputs),
+            BeginRow::Fresh | BeginRow::Again => return self.begin_attempt(begin, decoded, outputs),
         };
         outputs.push(ApplyOutput::Txn(output));
     }
 
     /// Creates the coordinator's record for a new attempt, and votes on this group's own part.
-    fn begin_attempt(&mut self, begin: Begin, action: Action, digest: ContentDigest, outputs: &mut Vec<ApplyOutput>) {
+    fn begin_attempt(&mut self, begin: Begin, decoded: DecodedAction, outputs: &mut Vec<ApplyOutput>) {
+        let DecodedAction { action, digest, record: cached } = decoded;
         let Begin { txn, attempt, age, participants, action: _, deadline, by } = begin;
         let number = self.users.number(by.user());
         // The deadline travels as a duration, because the log times of different groups cannot be compared.
@@ -176,7 +181,8 @@ impl LedgerState {
             swapped: Vec::new(),
             by: by.clone(),
         };
-        self.commits.insert_record(CoordinatorRecord { record, digest, requesters: Vec::new() }, self.shards.group());
+        let coordination = CoordinatorRecord { record, digest, requesters: Vec::new(), cached };
+        self.commits.insert_record(coordination, self.shards.group());
         outputs.push(ApplyOutput::Txn(TxnOutput::Begun { txn, attempt }));
 
         let held = Participation {
@@ -199,14 +205,19 @@ impl LedgerState {
     }
 
     /// Participant: prepares a transaction.
-    pub(crate) fn prepare_transaction(&mut self, prepare: Prepare, action: Action, outputs: &mut Vec<ApplyOutput>) {
-        let Prepare { txn, attempt, age, participants, action: encoded, deadline, by: grant } = prepare;
+    pub(crate) fn prepare_transaction(
+        &mut self,
+        prepare: Prepare,
+        decoded: DecodedAction,
+        outputs: &mut Vec<ApplyOutput>,
+    ) {
+        let Prepare { txn, attempt, age, participants, action: _, deadline, by: grant } = prepare;
         self.clock.observe_age(age.counter);
         if attempt.home == self.shards.group() {
             return; // This group decides it, and prepares its own part with the `Begin`.
         }
 
-        let digest = encoded.digest();
+        let DecodedAction { action, digest, .. } = decoded;
         let vote = if action.txn(self.shards.map()) != txn {
             Some(VoteKind::No(Reason::IdConflict.into()))
         } else {
@@ -442,12 +453,16 @@ impl LedgerState {
             let own = attempt.home == self.shards.group() && held.attempt == attempt && held.waiting.is_none();
             own && held.action.transaction().is_none_or(|transaction| transaction.matches_replies(&replies))
         });
+        let prepared_by = if prepared { held.map(|held| held.by) } else { None };
         let row = table::decide(record, prepared, verdict);
         self.commits.count_row(row.row());
         match row {
             DecideRow::NoBegin | DecideRow::OtherAttempt | DecideRow::Second | DecideRow::Unprepared => {}
             DecideRow::Commit | DecideRow::Abort | DecideRow::Reject(_) => {
-                let by = self.users.number(self.commits.record(txn).and_then(|record| record.by.user()));
+                let by = match prepared_by {
+                    Some(by) => by,
+                    None => self.users.number(self.commits.record(txn).and_then(|record| record.by.user())),
+                };
                 self.apply_decision(txn, verdict, at, replies, by, outputs);
             }
         }
@@ -472,7 +487,7 @@ impl LedgerState {
         let record = self.commits.record(txn).expect("only a live record can be decided");
         let action = record.action.clone();
         let keeps_replies = action.transaction().is_some_and(|transaction| transaction.keeps_id(&record.by));
-        let (attempt, digest, requesters) = self.commits.decide(txn, verdict, at, swapped.clone());
+        let (attempt, digest, requesters, cached) = self.commits.decide(txn, verdict, at, swapped.clone());
 
         // Releasing before applying is safe: the woken operations run only after this step.
         let held = self.release_attempt(txn);
@@ -489,8 +504,10 @@ impl LedgerState {
                 }
                 done.replies = (!requesters.is_empty()).then(|| replies.clone());
             }
+            let rejection = verdict.rejection();
+            let cached = cached.as_deref();
             done.decision =
-                names::record_decision(self, digest, action.transaction(), verdict.rejection(), None, footprint, stamp);
+                names::record_decision(self, digest, action.transaction(), rejection, cached, footprint, stamp);
         }
 
         // The record remains until all participants have acknowledged, so that a new leader can resend the decision.
@@ -527,7 +544,8 @@ impl LedgerState {
                     Bug::WrittenAtPrepare => (Default::default(), swapped),
                     else (evaluation.writes, swapped)
                 );
-                Some(self.execute(held.txn, transaction, Some(held.listed(&self.shards)), writes, swapped, stamp))
+                let listed = Some(held.listed(&self.shards));
+                Some(self.execute(transaction, listed, &held.needs.effects, writes, swapped, stamp))
             }
         }
     }
@@ -541,7 +559,9 @@ impl LedgerState {
 
         let own = is_deciding(self, txn);
         let held = if own { HeldAttempt::Own } else { self.commits.compare_held(txn, attempt) };
-        let known = match self.view().outcome(txn) {
+        // A held attempt takes precedence over a stored outcome.
+        let outcome = if held == HeldAttempt::Nothing { self.view().outcome(txn) } else { None };
+        let known = match outcome {
             None => PriorOutcome::Open,
             Some(Outcome::Committed) => PriorOutcome::Committed,
             Some(Outcome::Rejected(reason)) => PriorOutcome::Rejected(reason),

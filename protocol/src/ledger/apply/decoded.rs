@@ -1,5 +1,5 @@
 //! Decodes and hashes the transactions of upcoming entries on a background thread, while they are being synced and
-//! earlier entries are being applied.
+//! earlier entries are being applied. They are in the commands of clients, and in each `Begin` and `Prepare`.
 //!
 //! That thread only fills a cache: for a position in an entry, what the bytes there decode to. Applying takes the same
 //! steps with and without it, and never waits for it. If it is late, applying decodes the rest of the command itself,
@@ -16,10 +16,10 @@ use bytes::Bytes;
 use crate::ids::Slot;
 use crate::ledger::history::records::EncodedRecord;
 use crate::lsm::StorageTask;
-use crate::message::command::{ClientCommand, Command, CommandKind, Entry, Submission};
-use crate::model::{ContentDigest, Decision, Record, Transaction};
+use crate::message::command::{Begin, ClientCommand, Command, CommandKind, Entry, Prepare, Submission};
+use crate::model::{Action, ContentDigest, Decision, EncodedAction, Record, Transaction};
 use crate::wal::entry;
-use crate::wire::codec::{Decode, DecodeError, Reader};
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader};
 
 /// The maximum number of entries that are decoded and not applied.
 const MAX_ENTRIES: usize = 16;
@@ -44,7 +44,7 @@ pub(crate) struct DecodedTransaction {
     pub(super) transaction: Arc<Transaction>,
     /// The digest of its content.
     pub(super) digest: ContentDigest,
-    /// If it was decoded ahead: its record, for the case that it commits at the date of its entry.
+    /// If it was decoded ahead at its home: its record, for the case that it commits at the date of its entry.
     pub(crate) record: Option<Arc<EncodedRecord>>,
 }
 
@@ -57,10 +57,20 @@ impl DecodedTransaction {
     }
 }
 
+/// The action of a `Begin` or `Prepare`, with the values derived from its bytes.
+#[derive(Clone)]
+pub(crate) struct DecodedAction {
+    pub(super) action: Action,
+    /// The digest of its content.
+    pub(super) digest: ContentDigest,
+    /// See [`DecodedTransaction::record`].
+    pub(super) record: Option<Arc<EncodedRecord>>,
+}
+
 /// A transaction that was decoded ahead.
 struct CachedTransaction {
-    /// The end offset of its command, minus the bytes from this transaction to the end of the body. Keys are unique and
-    /// ascending.
+    /// The end offset of its command, minus the bytes from this transaction to the end of the body. A `Begin` or
+    /// `Prepare` counts from its last byte. So a key lies within its command, and keys are unique and ascending.
     key: usize,
     /// Its size in the entry.
     len: usize,
@@ -82,12 +92,14 @@ impl DecodedEntry {
         DecodedEntry { entry: entry.clone(), pieces, skip_until: AtomicUsize::new(0) }
     }
 
-    /// Fills the cache until the memory budget is used up. Runs on the background thread.
-    fn fill(&self) {
+    /// Fills the cache with up to `limit` transactions, within the memory budget. Runs on the background thread.
+    fn fill(&self, limit: usize) {
+        let Some(date) = Entry::date(&self.entry) else { return };
+        let commit = Decision::of(None, date);
         let mut piece = Vec::<CachedTransaction>::new();
         let mut budget = self.entry.len().min(MAX_BYTES) * EXPANSION;
-        let wanted = commands(&self.entry).take_while(|_| self.skip_until.load(Relaxed) < self.entry.len());
-        for found in wanted.filter_map(|(command, end)| self.transactions(&command, end)).flatten() {
+        let wanted = commands(&self.entry).take_while(|_| self.is_wanted(self.entry.len()));
+        for found in wanted.flat_map(|(command, end)| self.transactions(command, end, commit)).take(limit) {
             let Some(left) = budget.checked_sub(memory(&found)) else { break };
             if piece.last().is_some_and(|last| last.key / PIECE_BYTES != found.key / PIECE_BYTES) {
                 self.publish(std::mem::take(&mut piece));
@@ -98,23 +110,33 @@ impl DecodedEntry {
         self.publish(piece);
     }
 
-    /// Decodes the transactions of a command that ends at `end`, until one is malformed or applying takes over.
-    fn transactions(&self, command: &Command, end: usize) -> Option<impl Iterator<Item = CachedTransaction> + use<'_>> {
-        let ClientCommand { kind, body, .. } = with_transactions(command)?.clone();
-        let decision = Decision::of(None, Entry::date(&self.entry)?);
-        let mut reader = Reader::new(&body);
-        let count = if kind == CommandKind::Transaction { 1 } else { reader.array_len().ok()? };
-        let mut left = reader.remaining();
-        Some((0..count).take_while(move |_| self.skip_until.load(Relaxed) < end).map_while(move |_| {
-            let key = end - left;
-            let from = &body[body.len() - left..];
-            let mut reader = Reader::new(from);
-            let mut decoded = DecodedTransaction::read(&mut reader, from).ok()?;
-            let record = Record::of(&decoded.transaction, decision);
-            decoded.record = record.map(|record| Arc::new(EncodedRecord::of(&record)));
-            left = reader.remaining();
-            Some(CachedTransaction { key, len: from.len() - left, decoded })
-        }))
+    /// Whether applying has not yet taken over the command that ends at `end`.
+    fn is_wanted(&self, end: usize) -> bool {
+        self.skip_until.load(Relaxed) < end
+    }
+
+    /// Decodes the transactions of a command that ends at `end`, until applying takes over.
+    fn transactions(
+        &self,
+        command: Command,
+        end: usize,
+        commit: Decision,
+    ) -> Box<dyn Iterator<Item = CachedTransaction> + '_> {
+        if !may_have_transactions(&command) || !self.is_wanted(end) {
+            return Box::new(std::iter::empty());
+        }
+        match command {
+            Command::Client(Submission { command, .. }) => {
+                Box::new(decode_body(command, end, commit).take_while(move |_| self.is_wanted(end)))
+            }
+            Command::TxnBundle(bundle) => {
+                let mut steps = bundle.steps();
+                let located = std::iter::from_fn(move || Some((steps.next()?, end - steps.remaining())));
+                let wanted = located.take_while(move |_| self.is_wanted(end));
+                Box::new(wanted.filter_map(move |(step, step_end)| decode_step(&step, step_end, commit)))
+            }
+            step => Box::new(decode_step(&step, end, commit).into_iter()),
+        }
     }
 
     fn publish(&self, piece: Vec<CachedTransaction>) {
@@ -130,11 +152,41 @@ impl DecodedEntry {
         let piece = self.pieces[key / PIECE_BYTES].get().map_or(&[][..], Vec::as_slice);
         let found = piece.binary_search_by_key(&key, |found| found.key).ok().map(|at| &piece[at]);
         // Write at most once per command, to avoid contention with the thread that polls this.
-        if found.is_none() && self.skip_until.load(Relaxed) < end {
+        if found.is_none() && self.is_wanted(end) {
             self.skip_until.store(end, Relaxed);
         }
         found
     }
+}
+
+/// Decodes the transactions of a client's command that ends at `end`, until one is malformed.
+fn decode_body(command: ClientCommand, end: usize, commit: Decision) -> impl Iterator<Item = CachedTransaction> {
+    let ClientCommand { kind, body, .. } = command;
+    let mut reader = Reader::new(&body);
+    let count = if kind == CommandKind::Transaction { 1 } else { reader.array_len().unwrap_or(0) };
+    let mut left = reader.remaining();
+    (0..count).map_while(move |_| {
+        let key = end - left;
+        let from = &body[body.len() - left..];
+        let mut reader = Reader::new(from);
+        let mut decoded = DecodedTransaction::read(&mut reader, from).ok()?;
+        decoded.record = encode_record(&decoded.transaction, commit);
+        left = reader.remaining();
+        Some(CachedTransaction { key, len: from.len() - left, decoded })
+    })
+}
+
+/// Decodes the transaction of a `Begin` or `Prepare` that ends at `end`.
+fn decode_step(step: &Command, end: usize, commit: Decision) -> Option<CachedTransaction> {
+    let encoded = action_of(step)?;
+    let Action::Transaction(transaction) = encoded.decode()? else { return None };
+    let record = if matches!(step, Command::Begin(_)) { encode_record(&transaction, commit) } else { None };
+    let decoded = DecodedTransaction { transaction, digest: encoded.digest(), record };
+    Some(CachedTransaction { key: end - 1, len: encoded.encoded_len(), decoded })
+}
+
+fn encode_record(transaction: &Transaction, decision: Decision) -> Option<Arc<EncodedRecord>> {
+    Record::of(transaction, decision).map(|record| Arc::new(EncodedRecord::of(&record)))
 }
 
 /// An estimate in bytes. The transaction and its record each have a copy of the texts.
@@ -153,9 +205,22 @@ fn commands(entry: &Bytes) -> impl Iterator<Item = (Command, usize)> {
     (0..count).map_while(move |_| Some((Command::decode(&mut reader).ok()?, entry.len() - reader.remaining())))
 }
 
-fn with_transactions(command: &Command) -> Option<&ClientCommand> {
-    let Command::Client(Submission { command, .. }) = command else { return None };
-    matches!(command.kind, CommandKind::Transaction | CommandKind::TransactionsAtOnce).then_some(command)
+fn action_of(command: &Command) -> Option<&EncodedAction> {
+    match command {
+        Command::Begin(Begin { action, .. }) | Command::Prepare(Prepare { action, .. }) => Some(action),
+        _ => None,
+    }
+}
+
+/// Does not search bundles, because this also runs on the applying thread.
+fn may_have_transactions(command: &Command) -> bool {
+    match command {
+        Command::Client(Submission { command, .. }) => {
+            matches!(command.kind, CommandKind::Transaction | CommandKind::TransactionsAtOnce)
+        }
+        Command::TxnBundle(_) => true,
+        other => action_of(other).is_some_and(EncodedAction::is_transaction),
+    }
 }
 
 /// The end of a command in the entry that is being applied.
@@ -178,6 +243,21 @@ impl CommandEnd {
             Some(found) => reader.take(found.len).map(|_| found.decoded.clone()),
             None => DecodedTransaction::read(reader, from),
         }
+    }
+
+    /// The action of a `Begin` or `Prepare`, unless it is malformed. `after` is the number of bytes that follow the
+    /// step in its bundle, or 0 if it is the command itself.
+    pub(super) fn action(&self, step: &Command, after: usize) -> Option<DecodedAction> {
+        let encoded = action_of(step)?;
+        // Other actions are never cached, and a miss would make the background thread skip the rest of the bundle.
+        if encoded.is_transaction()
+            && let Some(entry) = &self.entry
+            && let Some(found) = entry.find(self.offset, after + 1)
+        {
+            let DecodedTransaction { transaction, digest, record } = found.decoded.clone();
+            return Some(DecodedAction { action: Action::Transaction(transaction), digest, record });
+        }
+        Some(DecodedAction { action: encoded.decode()?, digest: encoded.digest(), record: None })
     }
 }
 
@@ -204,7 +284,7 @@ impl Lookahead {
         let (_, spent) = self.entries.pop_front_if(|(slot, _)| *slot < applied)?;
         spent.skip_until.store(usize::MAX, Relaxed);
         // The task only holds the last reference, until its thread drops it.
-        Some(StorageTask::decode(move || drop(Arc::clone(&spent))))
+        Some(StorageTask::decode(move |_| drop(Arc::clone(&spent))))
     }
 
     /// A task that decodes the next entry from `first` on that has transactions and at least `min_bytes`.
@@ -223,11 +303,11 @@ impl Lookahead {
             let slot = self.next.max(first);
             let entry = entry_at(slot)?;
             self.next = slot.next();
-            let has_transactions = |(command, _): (Command, usize)| with_transactions(&command).is_some();
+            let has_transactions = |(command, _): (Command, usize)| may_have_transactions(&command);
             if entry.len() >= min_bytes && commands(entry).take(FIRST_COMMANDS).any(has_transactions) {
                 let decoded = Arc::new(DecodedEntry::new(entry));
                 self.entries.push_back((slot, Arc::clone(&decoded)));
-                return Some(StorageTask::decode(move || decoded.fill()));
+                return Some(StorageTask::decode(move |limit| decoded.fill(limit)));
             }
         }
     }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::arrival::{self, PieceImport};
 use super::batch::{AccountBatch, BatchBuffers, TransactionBatch, TransferBatch};
 use super::bundle::{BundlePreparation, BundleResolution};
-use super::decoded::{CommandEnd, DecodedEntry, DecodedTransaction};
+use super::decoded::{CommandEnd, DecodedAction, DecodedEntry, DecodedTransaction};
 use super::transfer::stop_waiting;
 use super::{close, departure, prefetch};
 use crate::format::OLDEST;
@@ -66,10 +66,15 @@ pub(crate) struct EntryCursor {
 #[derive(Clone)]
 struct DecodedCommand {
     command_ref: CommandRef,
-    end: CommandEnd,
     command: Command,
     /// The action of a `Begin` or `Prepare`, unless it is malformed.
-    action: Option<Action>,
+    decoded: Option<DecodedAction>,
+}
+
+impl DecodedCommand {
+    fn action(&self) -> Option<&Action> {
+        self.decoded.as_ref().map(|decoded| &decoded.action)
+    }
 }
 
 /// A command that takes more than one step.
@@ -92,6 +97,8 @@ pub(super) enum ApplyJob {
 const COMMANDS_AHEAD: usize = 64;
 /// The limit on the steps of their transactions. It bounds memory, because each id may pin two pages.
 const STEPS_AHEAD: usize = 1024;
+/// Records of a `Forget` that are loaded into the CPU cache together.
+const RECORDS_AHEAD: usize = 16;
 
 /// A single-group transaction that is not part of a batch.
 #[derive(Clone)]
@@ -164,17 +171,13 @@ impl EntryCursor {
     }
 
     fn next_command(&mut self) -> Option<DecodedCommand> {
-        let command = match self.steps.next() {
-            Some(step) => step,
-            None => self.decode_command()?,
+        let (command, after) = match self.steps.next() {
+            Some(step) => (step, self.steps.remaining()),
+            None => (self.decode_command()?, 0),
         };
         let command_ref = CommandRef { index: self.next.index - 1, ..self.next };
-        let action = match &command {
-            Command::Begin(begin) => begin.action.decode(),
-            Command::Prepare(prepare) => prepare.action.decode(),
-            _ => None,
-        };
-        Some(DecodedCommand { command_ref, end: self.position.clone(), command, action })
+        let decoded = self.position.action(&command, after);
+        Some(DecodedCommand { command_ref, command, decoded })
     }
 
     /// Decodes the next command of the entry. The steps of a bundle follow it as commands of their own.
@@ -220,7 +223,7 @@ impl LedgerState {
         } else if let Some(job) = cursor.job.take() {
             cursor.job = self.step_job(job, &mut cursor.buffers, outputs);
         } else if let Some(next) = cursor.ahead.pop_front() {
-            cursor.job = self.apply_command(next, &mut cursor.buffers, outputs);
+            cursor.job = self.apply_command(next, cursor, outputs);
         } else {
             self.history.unpin_pages();
             match cursor.next_command() {
@@ -232,7 +235,7 @@ impl LedgerState {
                 }
                 // A client's command prefetches its own pages when it is opened.
                 Some(next @ DecodedCommand { command: Command::Client(_), .. }) => {
-                    cursor.job = self.apply_command(next, &mut cursor.buffers, outputs);
+                    cursor.job = self.apply_command(next, cursor, outputs);
                 }
                 Some(next) => self.look_ahead(next, cursor),
             }
@@ -243,10 +246,11 @@ impl LedgerState {
     /// Decodes several commands from `next` on, and requests their history pages so that the disk reads them together.
     /// Stops at a command that does its own prefetching, or may change which ids this group owns.
     fn look_ahead(&mut self, next: DecodedCommand, cursor: &mut EntryCursor) {
+        cursor.ahead.reserve(COMMANDS_AHEAD);
         let mut next = Some(next);
         let mut steps = 0;
         while let Some(decoded) = next {
-            steps += decoded.action.as_ref().map_or(0, Action::steps);
+            steps += decoded.action().map_or(0, Action::steps);
             let is_last = cursor.ahead.len() + 1 == COMMANDS_AHEAD
                 || steps >= STEPS_AHEAD
                 || matches!(
@@ -258,14 +262,14 @@ impl LedgerState {
         }
 
         if cursor.ahead.len() > 2 {
-            let mut ahead = prefetch::CacheWarmer::default();
+            let mut ahead = prefetch::CacheWarmer::new(self, cursor.ahead.len());
             for upcoming in &cursor.ahead {
-                ahead.add_command(&upcoming.command, upcoming.action.as_ref());
+                ahead.add_command(&upcoming.command, upcoming.action());
             }
-            ahead.warm(self);
+            ahead.warm();
         }
         for upcoming in &cursor.ahead {
-            prefetch::command(&mut self.history, &self.shards, &upcoming.command, upcoming.action.as_ref());
+            prefetch::command(&mut self.history, &self.shards, &upcoming.command, upcoming.action());
         }
     }
 
@@ -299,13 +303,16 @@ impl LedgerState {
     fn apply_command(
         &mut self,
         next: DecodedCommand,
-        buffers: &mut BatchBuffers,
+        cursor: &mut EntryCursor,
         outputs: &mut Vec<ApplyOutput>,
     ) -> Option<ApplyJob> {
-        let DecodedCommand { command_ref, end, command, action } = next;
-        self.admission.budget.add_debt(action.as_ref().map_or(0, Action::steps));
+        self.admission.budget.add_debt(next.action().map_or(0, Action::steps));
+        let DecodedCommand { command_ref, command, decoded } = next;
         match command {
             Command::Client(Submission { command, by }) => {
+                assert!(cursor.ahead.is_empty(), "decoding stops at the end of a client's command");
+                let end = cursor.position.clone();
+                let buffers = &mut cursor.buffers;
                 let by = self.users.author(by);
                 match self.open_client_command(command_ref, end, &command, by, buffers) {
                     Ok(OpenedCommand::Job(job @ ApplyJob::Transaction(_))) if self.history.lacks_pages() => {
@@ -316,9 +323,9 @@ impl LedgerState {
                     Err(reason) => outputs.push(client_output(command_ref, CommandResult::Refused(reason))),
                 }
             }
-            Command::Begin(begin) => self.begin_transaction(begin, action, outputs),
+            Command::Begin(begin) => self.begin_transaction(begin, decoded, outputs),
             // Only a faulty coordinator sends a malformed one. It gets no vote.
-            Command::Prepare(prepare) => self.prepare_transaction(prepare, action?, outputs),
+            Command::Prepare(prepare) => self.prepare_transaction(prepare, decoded?, outputs),
             Command::Decide(decide) => self.decide_transaction(decide, outputs),
             Command::Resolve(resolve) => self.resolve_transaction(resolve, outputs),
             Command::Forget(forget) => {
@@ -450,6 +457,11 @@ impl LedgerState {
             ApplyJob::Accounts(batch) => self.step_accounts(batch, outputs).map(ApplyJob::Accounts),
             ApplyJob::Transactions(batch) => self.step_transactions(batch, outputs).map(ApplyJob::Transactions),
             ApplyJob::Forget(mut ended) => {
+                if ended.len().is_multiple_of(RECORDS_AHEAD)
+                    && let Some(next) = ended.as_slice().get(..RECORDS_AHEAD)
+                {
+                    prefetch::warm_ended(&self.commits, next);
+                }
                 let (txn, attempt) = ended.next()?;
                 self.commits.forget(txn, attempt, self.shards.group());
                 Some(ApplyJob::Forget(ended))

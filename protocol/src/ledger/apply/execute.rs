@@ -3,12 +3,16 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
+use smallvec::SmallVec;
+
 use super::balances::BalanceLegs;
 use super::controls::PendingUpdates;
 use crate::collections::small_map::SmallMap;
-use crate::ids::{TransferId, TxnId};
+use crate::ids::{AccountId, TransferId, TxnId};
+use crate::ledger::admission::lock_set::AccountEffects;
 use crate::ledger::history::footprint::{Footprint, LocalEffects, part_hash};
 use crate::ledger::meter::LoadSample;
+use crate::ledger::shards::AccountRef;
 use crate::ledger::shards::accounts::AccountLookup;
 use crate::ledger::shards::evaluate::{nested_operations, swapped};
 use crate::ledger::shards::post::LocalPosting;
@@ -24,17 +28,43 @@ use crate::planted::{Bug, planted};
 
 impl LedgerState {
     /// Executes a transaction's operations on the `listed` shards, which are this group's share of a cross-group
-    /// transaction, or with `None` on all shards of this group. `values` contains the previous values of its swaps'
-    /// keys.
+    /// transaction, or with `None` on all shards of this group. `effects` are those that were granted to it. `values`
+    /// contains the previous values of its swaps' keys.
     pub(crate) fn execute(
         &mut self,
-        txn: TxnId,
+        transaction: &Transaction,
+        listed: Option<ParticipantShare<'_>>,
+        effects: &AccountEffects,
+        writes: SmallMap<Key, Option<Value>>,
+        values: &[OperationReply],
+        stamp: Stamp,
+    ) -> Footprint {
+        let txn = stamp.txn;
+        let mut local = LocalEffects::default();
+        if !transaction.operations.iter().all(|operation| matches!(operation, Operation::Transfer(_))) {
+            local = self.create_and_write(transaction, listed, writes, values, stamp);
+            self.move_money(transaction, listed, None, stamp);
+        } else if !effects.as_slice().is_empty() {
+            // Without effects, this group only has a name or a condition of the payment.
+            self.move_money(transaction, listed, Some(effects), stamp);
+        }
+
+        // Record the operations that have their own ids, so that they cannot run again outside this transaction.
+        for (named, operation) in nested_operations(self.shards.scope(listed), txn, transaction) {
+            self.record_outcome(named, Some(operation.digest()), None, stamp);
+        }
+        Footprint::of(txn, transaction, local)
+    }
+
+    /// Creates a transaction's accounts, and writes its keys.
+    fn create_and_write(
+        &mut self,
         transaction: &Transaction,
         listed: Option<ParticipantShare<'_>>,
         mut writes: SmallMap<Key, Option<Value>>,
         values: &[OperationReply],
         stamp: Stamp,
-    ) -> Footprint {
+    ) -> LocalEffects {
         let unchanged = unchanged_accounts(self.shards.scope(listed), transaction);
         let mut local = LocalEffects { group: self.shards.group(), unchanged, ..LocalEffects::default() };
 
@@ -70,10 +100,22 @@ impl LedgerState {
         self.admission
             .budget
             .charge_bytes(stamp.by, key_bytes_before.saturating_sub(self.shards.key_sums().bytes) as usize);
+        local
+    }
 
-        // Move the money. The postings are computed first, because a capture needs the row of the hold that it ends.
-        // Controls change last, so the transaction itself is subject to the old ones.
-        let (posts, legs) = postings(self.shards.scope(listed), txn, transaction);
+    /// Executes a transaction's operations on existing accounts. `effects` must cover all its accounts in the scope.
+    fn move_money(
+        &mut self,
+        transaction: &Transaction,
+        listed: Option<ParticipantShare<'_>>,
+        effects: Option<&AccountEffects>,
+        stamp: Stamp,
+    ) {
+        // The postings are computed first, because a capture needs the row of the hold that it ends. Controls change
+        // last, so the transaction itself is subject to the old ones.
+        let txn = stamp.txn;
+        let mut legs = BalanceLegs::for_transaction(txn);
+        let posts = postings(self.shards.scope(listed), txn, transaction, effects, &mut legs);
         let updates = PendingUpdates::of(&mut self.shards, listed, transaction, &posts);
         for operation in &transaction.operations {
             self.execute_transition(operation, listed, stamp);
@@ -81,12 +123,6 @@ impl LedgerState {
         self.post_all(&posts, stamp, Some(txn));
         legs.write(self, stamp);
         updates.finish(self, stamp);
-
-        // Record the operations that have their own ids, so that they cannot run again outside this transaction.
-        for (named, operation) in nested_operations(self.shards.scope(listed), txn, transaction) {
-            self.record_outcome(named, Some(operation.digest()), None, stamp);
-        }
-        Footprint::of(txn, transaction, local)
     }
 
     /// Executes an operation on a hold, or one that closes or opens an account.
@@ -144,10 +180,31 @@ pub(super) fn create(state: &mut LedgerState, new: NewAccount, label: Option<&La
     state.history.add_transition(Transition::Created((new, label.cloned())), stamp);
 }
 
-/// A transaction's postings in a scope, and all its changes to the accounts there that keep a balance history.
-fn postings(scope: ShardScope<'_>, txn: TxnId, transaction: &Transaction) -> (Vec<LocalPosting>, BalanceLegs) {
-    let mut posts = Vec::new();
-    let mut legs = BalanceLegs::for_transaction(txn);
+/// The accounts of a transfer in a scope. The checks have found them already, and left them in `effects`.
+fn places(
+    scope: ShardScope<'_>,
+    transfer: &Transfer,
+    effects: Option<&AccountEffects>,
+) -> (Option<AccountRef>, Option<AccountRef>) {
+    let effects = match effects.map(AccountEffects::as_slice) {
+        Some(effects) if effects.len() <= AccountEffects::FEW => effects,
+        _ => return scope.account_refs(transfer.debit, transfer.credit),
+    };
+    let find = |id: AccountId| effects.iter().map(|effect| effect.place).find(|place| scope.row(*place).id == id);
+    let found = (find(transfer.debit), find(transfer.credit));
+    debug_assert_eq!(found, scope.account_refs(transfer.debit, transfer.credit), "granted accounts stay in place");
+    found
+}
+
+/// A transaction's postings in a scope. Adds all its changes to the accounts there to `legs`.
+fn postings(
+    scope: ShardScope<'_>,
+    txn: TxnId,
+    transaction: &Transaction,
+    effects: Option<&AccountEffects>,
+    legs: &mut BalanceLegs,
+) -> SmallVec<[LocalPosting; 1]> {
+    let mut posts: SmallVec<[LocalPosting; 1]> = SmallVec::new();
     for (index, operation) in transaction.operations.iter().enumerate() {
         let transfer = match operation {
             Operation::Transfer(transfer) => Some(*transfer),
@@ -167,7 +224,7 @@ fn postings(scope: ShardScope<'_>, txn: TxnId, transaction: &Transaction) -> (Ve
         let Some(transfer) = transfer else { continue };
         let id = if transfer.id == TransferId(0) { txn.posting_id(index) } else { transfer.id };
         let transfer = Transfer { id, ..transfer };
-        let places = scope.account_refs(transfer.debit, transfer.credit);
+        let places = places(scope, &transfer, effects);
         let Some(posting) = LocalPosting::new(transfer, transfer.checksum(), places) else { continue };
         planted!(Bug::ChainInPart => if !posts.is_empty() { continue }, else {});
         match operation {
@@ -176,5 +233,5 @@ fn postings(scope: ShardScope<'_>, txn: TxnId, transaction: &Transaction) -> (Ve
         }
         posts.push(posting);
     }
-    (posts, legs)
+    posts
 }

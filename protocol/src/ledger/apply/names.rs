@@ -17,7 +17,7 @@ use crate::planted::{Bug, planted};
 /// Stores a transaction's outcome at its home. If it has a name, also stores its record and returns the decision.
 ///
 /// `transaction` is `None` for other kinds of action, and `rejection` is `None` for a commit. `cached` is a record that
-/// was encoded in advance, and is used only if it predicted the decision.
+/// was encoded in advance, and is used only if it predicted the outcome.
 pub(super) fn record_decision(
     state: &mut LedgerState,
     digest: ContentDigest,
@@ -28,13 +28,13 @@ pub(super) fn record_decision(
     stamp: Stamp,
 ) -> Option<Decision> {
     let decision = Decision::of(rejection, stamp.date);
-    let cached = cached.filter(|record| record.is_for(decision));
+    let cached = cached.and_then(|record| record.with_decision(decision));
     let encoded = match transaction {
         Some(transaction) if cached.is_none() => Record::of(transaction, decision),
         _ => None,
     };
     let encoded = encoded.map(|record| EncodedRecord::of(&record));
-    let record = cached.or(encoded.as_ref());
+    let record = cached.as_deref().or(encoded.as_ref());
     store_outcome(state, stamp.txn, Some(digest), rejection, record, footprint, stamp);
     record.map(|_| decision)
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-use crate::collections::small_map::SmallMap;
 use crate::ids::{AccountId, Slot, TxnId};
 use crate::ledger::admission::in_doubt::check_new_account;
 use crate::ledger::admission::lock_set::{AccountEffect, AccountEffects, LockSet};
@@ -28,7 +27,9 @@ use crate::planted::{Bug, planted};
 pub(super) struct LockSetBuilder<'a> {
     state: &'a LedgerState,
     scope: ShardScope<'a>,
-    effects: SmallMap<AccountRef, AccountEffect>,
+    effects: AccountEffects,
+    // The positions of all effects except the first few.
+    positions: BTreeMap<AccountRef, usize>,
     // One element per use, with whether the use is a write.
     keys: SmallVec<[(Key, bool); 4]>,
     // Locks on ranges of keys, pending transfers, and ids of accounts.
@@ -54,13 +55,30 @@ fn add_to_effect(effect: &mut AccountEffect, debit: SideChange, credit: SideChan
 
 impl<'a> LockSetBuilder<'a> {
     fn new(state: &'a LedgerState, scope: ShardScope<'a>) -> LockSetBuilder<'a> {
-        let effects = SmallMap::default();
-        let created = BTreeMap::new();
-        LockSetBuilder { state, scope, effects, keys: SmallVec::new(), others: Vec::new(), created, elsewhere: false }
+        LockSetBuilder {
+            state,
+            scope,
+            effects: AccountEffects::default(),
+            positions: BTreeMap::new(),
+            keys: SmallVec::new(),
+            others: Vec::new(),
+            created: BTreeMap::new(),
+            elsewhere: false,
+        }
     }
 
     fn effect(&mut self, place: AccountRef) -> &mut AccountEffect {
-        self.effects.or_insert(place, AccountEffect { place, ..AccountEffect::default() })
+        let known = self.effects.as_slice();
+        let next = known.len();
+        let position = match known.iter().take(AccountEffects::FEW).position(|effect| effect.place == place) {
+            Some(position) => position,
+            None if next < AccountEffects::FEW => next,
+            None => *self.positions.entry(place).or_insert(next),
+        };
+        if position == next {
+            self.effects.push(AccountEffect { place, ..AccountEffect::default() });
+        }
+        &mut self.effects.as_mut_slice()[position]
     }
 
     /// Checks that the new accounts allow the transaction's effects on them.
@@ -73,18 +91,23 @@ impl<'a> LockSetBuilder<'a> {
         })
     }
 
+    #[inline]
     fn into_lock_set(mut self) -> LockSet {
+        if !self.keys.is_empty() {
+            self.lock_keys();
+        }
+        // The order decides which account a rejection blames.
+        self.effects.as_mut_slice().sort_unstable_by_key(|effect| effect.place);
+        LockSet::new(self.effects, self.others)
+    }
+
+    /// Adds one lock for each key.
+    fn lock_keys(&mut self) {
         // Sort the strongest use of each key first, so that it is the one kept.
         self.keys.sort_unstable_by(|left, right| left.0.cmp(&right.0).then(right.1.cmp(&left.1)));
         self.keys.dedup_by(|next, first| next.0 == first.0);
-        let mut effects = AccountEffects::default();
-        for (_, effect) in self.effects.into_entries() {
-            effects.push(effect);
-        }
         let lock = |(key, written)| if written { Lock::Exclusive(key) } else { Lock::Shared(key) };
-        let mut locks = self.others;
-        locks.extend(self.keys.into_iter().map(lock));
-        LockSet::new(effects, locks)
+        self.others.extend(self.keys.drain(..).map(lock));
     }
 
     /// The needs of an action in a scope.
@@ -479,6 +502,21 @@ mod tests {
     use crate::ids::TransferId;
     use crate::ledger::LedgerLimits;
     use crate::ledger::tests::{G1, G2, LedgerFixture, genesis, move_money};
+
+    #[test]
+    fn any_number_of_accounts_has_one_effect_each_in_the_order_of_their_rows() {
+        let fixture = LedgerFixture::new(G1);
+        for last in 2..=10 {
+            let chain = (2..=last).rev().map(|account| Operation::Transfer(move_money(0, account, account - 1, 1)));
+            let transaction = Transaction::new(TransferId(1), Vec::new(), chain.clone().chain(chain).collect());
+            let scope = fixture.ledger.shards.scope(None);
+            let Ok(needs) = LockSetBuilder::of_transaction(&fixture.ledger, &transaction, scope) else {
+                panic!("all accounts are here")
+            };
+            let found = needs.effects.as_slice().iter().map(|effect| (scope.row(effect.place).id, effect.debit.posts));
+            assert!(found.eq((1..=last).map(|account| (AccountId(account), if account == 1 { 0 } else { 2 }))));
+        }
+    }
 
     #[test]
     fn a_group_with_all_accounts_but_not_the_name_does_not_run_a_transaction_alone() {

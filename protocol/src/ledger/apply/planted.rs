@@ -42,7 +42,7 @@ pub(super) fn write_prepared(state: &mut LedgerState, held: &Participation) {
     if let Some(transaction) = held.action.transaction() {
         let writes = evaluate_prepared(held.scope(&state.shards), transaction).writes;
         let stamp = state.clock.stamp(held.by, held.txn);
-        state.execute(held.txn, transaction, Some(held.listed(&state.shards)), writes, &[], stamp);
+        state.execute(transaction, Some(held.listed(&state.shards)), &held.needs.effects, writes, &[], stamp);
     }
 }
 

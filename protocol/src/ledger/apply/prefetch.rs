@@ -5,14 +5,16 @@
 
 use std::hint::black_box;
 
-use crate::ids::{AccountId, TxnId};
+use crate::ids::{AccountId, Attempt, TxnId};
 use crate::ledger::admission::order::QueuePosition;
 use crate::ledger::admission::queue::QueuedKind;
 use crate::ledger::commit::bundles::transfers_of;
+use crate::ledger::commit::{CommitRecords, CoordinatorRecord};
 use crate::ledger::history::{History, prefetch};
 use crate::ledger::shards::Shards;
+use crate::ledger::shards::scope::ShardScope;
 use crate::ledger::state::LedgerState;
-use crate::message::command::{Bundle, BundleEnd, Command};
+use crate::message::command::{Begin, Bundle, BundleEnd, Command, Prepare};
 use crate::model::{Action, Condition, Operation, PendingRef, Subject, Transaction};
 
 /// Requests the pages for a command, and for the `action` that it prepares. Clients' commands are handled when they are
@@ -121,51 +123,125 @@ fn hold_end(history: &mut History, shards: &Shards, named: PendingRef) {
 const OPERATIONS_AHEAD: usize = 4;
 
 /// The data that the next transactions use.
-#[derive(Default)]
-pub(super) struct CacheWarmer {
+///
+/// Each pass over it follows one pointer of every transaction, so that no load depends on the one before.
+pub(super) struct CacheWarmer<'a> {
+    state: &'a LedgerState,
     ids: Vec<TxnId>,
-    accounts: Vec<[AccountId; 2]>,
-    /// The transactions that are prepared here and about to be decided.
-    held: Vec<TxnId>,
+    /// The transactions that are about to be checked.
+    new: Vec<(&'a Transaction, ShardScope<'a>)>,
+    /// The attempts that are about to be decided or resolved.
+    ending: Vec<TxnId>,
+    /// Those of them that this group decides.
+    deciding: Vec<TxnId>,
 }
 
-impl CacheWarmer {
-    /// Adds a transaction that is about to be checked or executed.
-    pub(super) fn add(&mut self, txn: TxnId, transaction: Option<&Transaction>) {
-        self.ids.push(txn);
-        for operation in
-            transaction.map_or(&[][..], |transaction| &transaction.operations).iter().take(OPERATIONS_AHEAD)
-        {
-            if let [Some(Subject::Account(one)), Some(Subject::Account(other))] = operation.subjects() {
-                self.accounts.push([one, other]);
-            }
-        }
+impl<'a> CacheWarmer<'a> {
+    /// For `count` transactions.
+    pub(super) fn new(state: &'a LedgerState, count: usize) -> CacheWarmer<'a> {
+        let ids = Vec::with_capacity(count);
+        CacheWarmer { state, ids, new: Vec::with_capacity(count), ending: Vec::new(), deciding: Vec::new() }
+    }
+
+    /// Adds a single-group transaction.
+    pub(super) fn add(&mut self, transaction: &'a Transaction) {
+        self.ids.push(transaction.txn(self.state.shards.map()));
+        self.new.push((transaction, self.state.shards.scope(None)));
     }
 
     /// Adds a command, if it is a step of a transaction across groups.
-    pub(super) fn add_command(&mut self, command: &Command, action: Option<&Action>) {
-        match (command.transaction(), action) {
-            (Some(txn), Some(action)) => self.add(txn, action.transaction()),
-            (Some(txn), None) => self.held.push(txn),
-            (None, _) => {}
+    pub(super) fn add_command(&mut self, command: &'a Command, action: Option<&'a Action>) {
+        let Some(txn) = command.transaction() else { return };
+        self.ids.push(txn);
+        match command {
+            Command::Begin(Begin { participants, .. }) | Command::Prepare(Prepare { participants, .. }) => {
+                let shards = &self.state.shards;
+                if let Some(transaction) = action.and_then(Action::transaction) {
+                    self.new.push((transaction, shards.scope(Some(participants.share(shards.group())))));
+                }
+            }
+            Command::Decide(_) => {
+                self.ending.push(txn);
+                self.deciding.push(txn);
+            }
+            _ => self.ending.push(txn),
         }
     }
 
     /// Reads all the collected data, which loads it into the CPU cache.
-    pub(super) fn warm(mut self, state: &LedgerState) {
-        let held: Vec<_> = self.held.iter().filter_map(|txn| state.commits.held(*txn)).collect();
-        let records = self.held.iter().filter_map(|txn| state.commits.record(*txn));
-        black_box(records.fold(0, |all, record| all | record.deadline.0));
+    pub(super) fn warm(self) {
+        let LedgerState { history, shards, admission, commits, .. } = self.state;
+        history.posted().warm_for_lookup(&self.ids);
+        history.outcomes().warm_for_lookup(&self.ids);
 
-        let effects = held.iter().flat_map(|attempt| attempt.needs.effects.as_slice().iter().take(OPERATIONS_AHEAD));
-        let places: Vec<_> = effects.map(|effect| effect.place).collect();
-        state.admission.prefetch(&state.shards, &places);
-
-        for attempt in held {
-            self.add(attempt.txn, attempt.action.transaction());
+        let records = warm_records(commits, self.deciding.iter().copied());
+        for encoded in records.iter().filter_map(|record| record.cached.as_deref()) {
+            encoded.warm();
         }
-        state.history.posted().warm_for_lookup(&self.ids);
-        state.history.outcomes().warm_for_lookup(&self.ids);
-        state.shards.lookup_all(&self.accounts, &mut Vec::new());
+        let mut held = Vec::with_capacity(self.ending.len());
+        held.extend(self.ending.iter().filter_map(|txn| commits.held(*txn)));
+        for attempt in &held {
+            black_box((attempt.txn_age, attempt.attempt, attempt.digest, attempt.waiting, attempt.claim.key_bytes));
+            black_box((attempt.participants.groups().next(), attempt.needs.effects.as_slice().first().copied()));
+        }
+
+        let mut transactions = Vec::with_capacity(self.ids.len());
+        transactions.extend(self.new.iter().map(|(transaction, _)| *transaction));
+        transactions.extend(held.iter().filter_map(|attempt| attempt.action.transaction()));
+        warm_transactions(&transactions);
+
+        // A held attempt knows the rows of its accounts.
+        let mut places = Vec::with_capacity(2 * self.ids.len());
+        places.extend(shards.likely_rows(&self.new_accounts()).flatten());
+        for attempt in held {
+            places.extend(attempt.needs.effects.as_slice().iter().take(OPERATIONS_AHEAD).map(|effect| effect.place));
+        }
+        admission.prefetch(shards, &places);
+    }
+
+    /// The first accounts of the new transactions, except those that are left to other groups.
+    fn new_accounts(&self) -> Vec<AccountId> {
+        let mut accounts = Vec::with_capacity(2 * self.new.len());
+        for (transaction, scope) in &self.new {
+            for operation in transaction.operations.iter().take(OPERATIONS_AHEAD) {
+                if let [Some(Subject::Account(one)), Some(Subject::Account(other))] = operation.subjects() {
+                    accounts.extend([one, other].into_iter().filter(|account| !scope.excludes(*account)));
+                }
+            }
+        }
+        accounts
+    }
+}
+
+/// Loads the records that are about to be forgotten into the CPU cache, with everything that is freed with them.
+pub(super) fn warm_ended(commits: &CommitRecords, ended: &[(TxnId, Attempt)]) {
+    let records = warm_records(commits, ended.iter().map(|(txn, _)| *txn));
+    let mut transactions = Vec::with_capacity(records.len());
+    transactions.extend(records.iter().filter_map(|found| found.record.action.transaction()));
+    warm_transactions(&transactions);
+}
+
+fn warm_records(commits: &CommitRecords, ids: impl ExactSizeIterator<Item = TxnId>) -> Vec<&CoordinatorRecord> {
+    let mut records = Vec::with_capacity(ids.len());
+    records.extend(ids.filter_map(|txn| commits.coordination(txn)));
+    for CoordinatorRecord { record, digest, requesters, .. } in records.iter().copied() {
+        black_box((record.attempt, record.verdict, record.swapped.len(), *digest, requesters.len()));
+        black_box(record.participants.groups().next());
+    }
+    records
+}
+
+fn warm_transactions(transactions: &[&Transaction]) {
+    for transaction in transactions {
+        black_box((transaction.id, transaction.naming.is_some()));
+    }
+    for transaction in transactions {
+        black_box(transaction.naming.as_ref().map(|naming| (naming.name.id(), naming.note.len())));
+        if let Some(Operation::Transfer(transfer)) = transaction.operations.first() {
+            black_box(*transfer);
+        }
+    }
+    for naming in transactions.iter().filter_map(|transaction| transaction.naming.as_deref()) {
+        black_box((naming.name.as_str().bytes().next(), naming.ledgers.first().copied()));
     }
 }

@@ -83,7 +83,7 @@ impl LedgerState {
             Admissibility::Never(reason) => {
                 Some(self.fail_transaction(&queued, &rejection_error(self, &needs, reason)))
             }
-            Admissibility::Now => Some(self.run_transaction(&queued, record.as_deref())),
+            Admissibility::Now => Some(self.run_transaction(&queued, &needs, record.as_deref())),
             Admissibility::Later if must_not_wait(transaction, &author.grant) => Some(TransferResult::Retry.into()),
             Admissibility::Later => {
                 // A draining shard takes no new waiters, because they would delay its handover.
@@ -123,7 +123,7 @@ impl LedgerState {
                 Admissibility::Later => return self.admission.keep_waiting(&mut self.shards, position, &needs),
                 Admissibility::Never(reason) => self.fail_transaction(&queued, &rejection_error(self, &needs, reason)),
                 Admissibility::Now if self.admission.budget.try_admit(queued.by, &queued.transaction) => {
-                    self.run_transaction(&queued, None)
+                    self.run_transaction(&queued, &needs, None)
                 }
                 Admissibility::Now => TransferResult::Retry.into(),
             },
@@ -158,7 +158,12 @@ impl LedgerState {
 
     /// Evaluates and executes a transaction whose accounts have headroom and whose locks are free. `cached` is its
     /// record, if that was encoded in advance.
-    fn run_transaction(&mut self, queued: &QueuedTransaction, cached: Option<&EncodedRecord>) -> TransactionDone {
+    fn run_transaction(
+        &mut self,
+        queued: &QueuedTransaction,
+        needs: &LockSet,
+        cached: Option<&EncodedRecord>,
+    ) -> TransactionDone {
         let QueuedTransaction { txn, ref transaction, digest, by } = *queued;
         let scope = self.shards.scope(None);
         let mut evaluation = Evaluation::default();
@@ -172,7 +177,7 @@ impl LedgerState {
 
         // All checks have passed, and nothing below can fail.
         let stamp = self.clock.stamp(by, txn);
-        let footprint = self.execute(txn, transaction, None, evaluation.writes, &evaluation.replies, stamp);
+        let footprint = self.execute(transaction, None, &needs.effects, evaluation.writes, &evaluation.replies, stamp);
         let replies = merge_replies(transaction, evaluation.replies);
         let mut decision = None;
         if transaction.writes() {

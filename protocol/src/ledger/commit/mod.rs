@@ -31,6 +31,7 @@ use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{QueuePosition, TxnAge};
 use crate::ledger::admission::queue::{Requester, WaitQueue};
 use crate::ledger::digest::DigestSum;
+use crate::ledger::history::records::EncodedRecord;
 use crate::ledger::section::{InvalidRow, SectionRow};
 use crate::ledger::shards::Shards;
 use crate::ledger::shards::evaluate::nested_ids;
@@ -45,7 +46,7 @@ use crate::model::{Action, ContentDigest, Operation, OperationReply, REQUESTERS_
 use crate::placement::{ParticipantShare, Participants};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment};
-use crate::wire::codec::{Encode, wire_struct};
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 use bundles::{BundledTransfer, Bundles};
 use table::{HeldAttempt, RecordState, RowCounts};
 
@@ -92,16 +93,22 @@ pub(crate) struct CapacityClaims {
 
 impl CapacityClaims {
     fn add(&mut self, held: &Participation, shards: &Shards) {
-        self.key_bytes.add(held.by.owner(), held.claim.key_bytes as usize);
-        self.hold_sides.add(held.by.owner(), held.added_sides(shards) as usize);
+        let sides = held.added_sides(shards) as usize;
+        if sides > 0 || held.claim.key_bytes > 0 {
+            self.key_bytes.add(held.by.owner(), held.claim.key_bytes as usize);
+            self.hold_sides.add(held.by.owner(), sides);
+        }
         for ledger in &held.claim.accounts {
             self.accounts.add(Some(ledger), 1);
         }
     }
 
     fn remove(&mut self, held: &Participation, shards: &Shards) {
-        self.key_bytes.remove(held.by.owner(), held.claim.key_bytes as usize);
-        self.hold_sides.remove(held.by.owner(), held.added_sides(shards) as usize);
+        let sides = held.added_sides(shards) as usize;
+        if sides > 0 || held.claim.key_bytes > 0 {
+            self.key_bytes.remove(held.by.owner(), held.claim.key_bytes as usize);
+            self.hold_sides.remove(held.by.owner(), sides);
+        }
         for ledger in &held.claim.accounts {
             self.accounts.remove(Some(ledger), 1);
         }
@@ -146,8 +153,23 @@ pub(crate) struct CoordinatorRecord {
     pub(crate) digest: ContentDigest,
     /// Clients that sent the same transfer as one within this group, and get the result of the decision.
     pub(crate) requesters: Vec<Requester>,
+    /// Until the decision: the record of its name, if that was encoded ahead. Replicas differ in this, so it is neither
+    /// stored nor part of the digest.
+    pub(crate) cached: Option<Arc<EncodedRecord>>,
 }
-wire_struct!(CoordinatorRecord { record, digest, requesters });
+
+impl Encode for CoordinatorRecord {
+    fn encode(&self, out: &mut Vec<u8>) {
+        (&self.record, &self.digest, &self.requesters).encode(out);
+    }
+}
+
+impl Decode for CoordinatorRecord {
+    fn decode(reader: &mut Reader<'_>) -> Result<CoordinatorRecord, DecodeError> {
+        let (record, digest, requesters) = Decode::decode(reader)?;
+        Ok(CoordinatorRecord { record, digest, requesters, cached: None })
+    }
+}
 
 /// All transactions across groups that are in progress.
 #[derive(Clone)]
@@ -295,7 +317,12 @@ impl CommitRecords {
 
     /// The record of a coordinated transaction.
     pub(crate) fn record(&self, txn: TxnId) -> Option<&CoordinatedTxn> {
-        self.coordinated.get(&txn).map(|coordination| &coordination.record)
+        self.coordination(txn).map(|coordination| &coordination.record)
+    }
+
+    /// The same record, with this group's bookkeeping for it.
+    pub(crate) fn coordination(&self, txn: TxnId) -> Option<&CoordinatorRecord> {
+        self.coordinated.get(&txn).map(|coordination| &**coordination)
     }
 
     /// Whether this group coordinates an undecided attempt.
@@ -423,15 +450,15 @@ impl CommitRecords {
         assert!(record.vote.replace(vote).is_none(), "the coordinator's group votes once on each attempt");
     }
 
-    /// Records the decision on a live record. Returns the attempt, the digest of its content, and the clients that get
-    /// the result.
+    /// Records the decision on a live record. Returns the attempt, the digest of its content, the clients that get
+    /// the result, and the cached record of its name.
     pub(crate) fn decide(
         &mut self,
         txn: TxnId,
         verdict: Verdict,
         at: Moment,
         swapped: Vec<OperationReply>,
-    ) -> (Attempt, ContentDigest, Vec<Requester>) {
+    ) -> (Attempt, ContentDigest, Vec<Requester>, Option<Arc<EncodedRecord>>) {
         let coordination = Arc::make_mut(self.coordinated.get_mut(&txn).expect("only a live record can be decided"));
         assert!(coordination.record.verdict.is_none(), "only the first decision counts");
         coordination.record.verdict = Some(verdict);
@@ -439,7 +466,7 @@ impl CommitRecords {
         coordination.record.swapped = swapped;
         let requesters = std::mem::take(&mut coordination.requesters);
         self.attached -= requesters.len();
-        (coordination.record.attempt, coordination.digest, requesters)
+        (coordination.record.attempt, coordination.digest, requesters, coordination.cached.take())
     }
 
     /// Asserts the invariants that hold between two entries.
@@ -531,7 +558,7 @@ impl SectionRow for Participation {
 
 impl SectionRow for CoordinatorRecord {
     fn digest(&self, sum: &mut DigestSum) {
-        let CoordinatorRecord { record, digest, requesters } = self;
+        let CoordinatorRecord { record, digest, requesters, cached: _ } = self;
         // The action has its own digest, and the values are computed on request.
         let CoordinatedTxn {
             txn,
@@ -574,7 +601,7 @@ impl CommitRecords {
 
     /// Loads the next coordinator's record of a snapshot.
     pub(crate) fn load_record(&mut self, coordination: CoordinatorRecord, group: GroupId) -> Result<(), InvalidRow> {
-        let CoordinatorRecord { record, digest: _, requesters } = &coordination;
+        let CoordinatorRecord { record, requesters, .. } = &coordination;
         let decided = record.verdict.is_some();
         if self.coordinated.get(&record.txn).is_some() || (decided && !requesters.is_empty()) {
             return Err("a coordinator's record twice, or with a recipient that was already notified");

@@ -10,7 +10,9 @@
 //! Each fragment has a [`FragmentTags`], by which lists find the record. Each replica derives it, also for a record
 //! that a move or a restore brings. Only a record that cannot be decoded has none.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -137,8 +139,12 @@ impl Fragment {
 }
 
 /// A record that is ready to be stored. It depends on nothing but the record.
+#[derive(Clone)]
+#[cfg_attr(test, derive(Debug, PartialEq))]
 pub(crate) struct EncodedRecord {
     decision: Decision,
+    /// Where the decision is in `bytes`.
+    decision_range: Range<usize>,
     bytes: Bytes,
     /// The record's first ledger, or 0, and its index keys.
     index_keys: (u32, RecordIndexKeys),
@@ -149,14 +155,47 @@ impl EncodedRecord {
     pub(crate) fn of(record: &Record) -> EncodedRecord {
         // The record of a payment fits without growing the buffer.
         let mut bytes = Vec::with_capacity(record.note.len() + FRAGMENT_BYTES / 2);
-        record.encode(&mut bytes);
+        encode_array_len(&mut bytes, 6);
+        record.name.encode(&mut bytes);
+        let start = bytes.len();
+        record.decision.encode(&mut bytes);
+        let decision_range = start..bytes.len();
+        record.ledgers.encode(&mut bytes);
+        record.operations.encode(&mut bytes);
+        record.labels.encode(&mut bytes);
+        record.note.encode(&mut bytes);
+        debug_assert_eq!(bytes, crate::wire::codec::to_vec(record), "these are the fields of a record");
+
         let checksum = checksum::of_record(&bytes);
-        EncodedRecord { decision: record.decision, bytes: bytes.into(), index_keys: index_keys(record), checksum }
+        let index_keys = index_keys(record);
+        EncodedRecord { decision: record.decision, decision_range, bytes: bytes.into(), index_keys, checksum }
     }
 
-    /// Whether it was made for this decision.
-    pub(crate) fn is_for(&self, decision: Decision) -> bool {
-        self.decision == decision
+    /// The record of the same transaction with this decision. `None` for another outcome, because that also changes
+    /// other fields and the index keys.
+    pub(crate) fn with_decision(&self, decision: Decision) -> Option<Cow<'_, EncodedRecord>> {
+        if decision == self.decision {
+            return Some(Cow::Borrowed(self));
+        }
+        if decision.outcome != self.decision.outcome {
+            return None;
+        }
+        let Range { start, end } = self.decision_range;
+        let mut bytes = Vec::with_capacity(self.bytes.len());
+        bytes.extend_from_slice(&self.bytes[..start]);
+        decision.encode(&mut bytes);
+        let decision_range = start..bytes.len();
+        bytes.extend_from_slice(&self.bytes[end..]);
+
+        let checksum = checksum::of_record(&bytes);
+        let index_keys = self.index_keys.clone();
+        Some(Cow::Owned(EncodedRecord { decision, decision_range, bytes: bytes.into(), index_keys, checksum }))
+    }
+
+    /// Loads its beginning into the CPU cache.
+    pub(crate) fn warm(&self) {
+        let bytes = [0, 64, 128].map(|at: usize| self.bytes.get(at).copied());
+        std::hint::black_box((self.decision, bytes, self.index_keys.1.tags.first().copied()));
     }
 
     /// Adds its rows. `outcome` is the last row of its log. Returns its [checksum].

@@ -286,15 +286,18 @@ impl Shards {
         insert(self, shard, account, slot.next());
     }
 
+    /// Loads the index buckets of accounts together, and finds the likely row of each without reading it.
+    pub(crate) fn likely_rows(&self, accounts: &[AccountId]) -> impl Iterator<Item = Option<AccountRef>> {
+        black_box(accounts.iter().fold(0, |all, account| all | self.index.peek(account)));
+        let is_here = move |number| self.has(AccountRef::from_number(number));
+        accounts.iter().map(move |account| self.index.find(account, is_here).map(AccountRef::from_number))
+    }
+
     /// Looks up pairs of accounts. It makes several passes over them, so that their cache misses overlap.
     pub(crate) fn lookup_all(&self, pairs: &[[AccountId; 2]], found: &mut Vec<[AccountLookup; 2]>) {
         let accounts = pairs.as_flattened();
-
-        // Load the index buckets, and find the likely row of each account without reading it.
-        black_box(accounts.iter().fold(0, |all, account| all | self.index.peek(account)));
         let mut likely: SmallVec<[Option<AccountRef>; 64]> = SmallVec::new();
-        let is_here = |number| self.has(AccountRef::from_number(number));
-        likely.extend(accounts.iter().map(|account| self.index.find(account, is_here).map(AccountRef::from_number)));
+        likely.extend(self.likely_rows(accounts));
 
         // Load these rows, by reading one field in each of their cache lines.
         let ends = |row: &AccountRow| row.balances.debits_pending as u64 | u64::from(row.busy);

@@ -96,8 +96,17 @@ impl<'a> ShardScope<'a> {
         }
     }
 
+    /// Whether the attempt leaves an id to another group. That is known without the index of the accounts.
+    pub(crate) fn excludes(self, account: AccountId) -> bool {
+        let Some(listed) = self.listed else { return false };
+        listed.relocated.shard_of(&self.shards.map, account).is_some_and(|shard| !self.has(shard))
+    }
+
     /// Looks up an id. Accounts in other shards are [`Remote`](AccountLookup::Remote).
     pub(crate) fn lookup(self, account: AccountId) -> AccountLookup {
+        if self.excludes(account) {
+            return AccountLookup::Remote;
+        }
         let found = visible_to(self.shards, self.viewer, account, self.shards.lookup(account));
         let Some(listed) = self.listed else { return found };
         let is_in = match found {

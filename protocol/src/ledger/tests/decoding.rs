@@ -1,14 +1,21 @@
 //! Tests that no result depends on which thread has decoded an entry, or when.
 
-use super::keys::{all_done, at_once, command, key_of, pay, put, transaction_of};
-use super::names::named;
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use super::keys::{CrossGroupTxn, all_done, at_once, command, key_of, pay, put, transaction_of};
+use super::names::{name_in, named};
 use super::*;
 use crate::ledger::admission::budget::STEPS_PER_USER;
 use crate::ledger::decode_ahead;
+use crate::ledger::history::records::EncodedRecord;
 use crate::lsm::{MemoryDevice, StorageTask};
+use crate::message::bundle::{TxnBundle, bundle_commands};
 use crate::message::client::RefusalReason;
+use crate::message::command::Forget;
 use crate::message::operator::Totals;
-use crate::model::{Condition, HeldCondition, Operation, Transaction};
+use crate::model::{Condition, Decision, HeldCondition, Operation, Record, Transaction};
+use crate::wire::codec::from_slice;
 
 fn payment(number: usize, conditions: &[Condition], operations: &[Operation]) -> Transaction {
     named(&format!("payment-{number}@~1").parse().unwrap(), conditions, operations)
@@ -82,7 +89,7 @@ fn bootstrapped() -> Ledger {
 
 #[test]
 fn results_do_not_depend_on_which_thread_decodes_an_entry() {
-    // The records that are prepared for an entry with an old date must not be used.
+    // The records that are prepared for an entry with an old date must get the date of the group.
     for date in [60, 40] {
         let start = bootstrapped();
         let entry = encoded(date, mixed());
@@ -118,7 +125,9 @@ fn applying_uses_what_is_decoded_in_time_and_the_task_skips_what_applying_has_ta
     let (found, is_taken) = ledger.lookahead.cached();
     assert_eq!((found.len(), is_taken), (61, false));
     let decision = all_done(&outputs)[0].done.decision.unwrap();
-    assert!(found.iter().all(|decoded| decoded.record.as_ref().is_some_and(|record| record.is_for(decision))));
+    for decoded in found {
+        assert!(matches!(decoded.record.unwrap().with_decision(decision), Some(Cow::Borrowed(_))));
+    }
     assert!(decode_ahead(&mut ledger, 0, |_| None).is_some() && ledger.lookahead.cached().0.is_empty(), "it is freed");
 
     let mut ledger = bootstrapped();
@@ -126,6 +135,86 @@ fn applying_uses_what_is_decoded_in_time_and_the_task_skips_what_applying_has_ta
     apply(&mut ledger, &entry, Some((5, &task)));
     let (found, is_taken) = ledger.lookahead.cached();
     assert_eq!((found.len(), is_taken), (1, true));
+}
+
+/// A payment between the groups. Those of g1 differ in their accounts, so that none waits.
+fn across(home: GroupId, number: usize) -> CrossGroupTxn {
+    let operation = if home == G1 { pay(1 + number as u128 % 8, 11, 1) } else { pay(11, 9, 1) };
+    CrossGroupTxn::new(named(&name_in(home, "across", number), &[], &[operation]), 1 + number as u64)
+}
+
+/// Bundled and single steps of g1, with 40 transactions to begin and 40 to prepare.
+fn first_steps() -> Vec<Command> {
+    let mut steps = vec![Command::Forget(Forget::default()), begin(move_money(1, 10, 11, 1), 100, 100)];
+    steps.extend((0..39).map(|number| across(G1, number).begin()));
+    steps.push(across(G1, 0).decide(Verdict::Commit, Vec::new()));
+    steps.extend((0..39).map(|number| across(G2, number).prepare()));
+    let mut commands = bundle_commands(steps, G1);
+
+    // The unread end of a bundle must not shift the keys of the commands after it.
+    let Some(Command::TxnBundle(last)) = commands.pop() else { panic!("the prepares are bundled") };
+    let body = [&last.body[..], &[0; 50]].concat().into();
+    commands.push(Command::TxnBundle(TxnBundle { body, ..last }));
+    commands.extend([across(G1, 39).begin(), across(G2, 39).prepare()]);
+    commands
+}
+
+#[test]
+fn applying_finds_every_step_that_is_decoded_in_time_and_only_the_home_encodes_a_record() {
+    let entry = encoded(60, first_steps());
+    let mut ledger = bootstrapped();
+    carry_out(&task_for(&mut ledger, &entry));
+    apply(&mut ledger, &entry, None);
+    let (found, is_taken) = ledger.lookahead.cached();
+    assert_eq!((found.len(), is_taken), (80, false));
+
+    // An undecided transaction holds on to its record. The first one is decided.
+    let references: Vec<_> = found.iter().flat_map(|decoded| &decoded.record).map(Arc::strong_count).collect();
+    assert_eq!(references[1..], [references[0] + 1; 39]);
+}
+
+#[test]
+fn results_do_not_depend_on_how_many_steps_are_decoded_ahead() {
+    let Command::Begin(valid) = across(G1, 40).begin() else { unreachable!("it is one") };
+    let action = from_slice(&to_vec(&(2u8, Bytes::from_static(b"malformed")))).unwrap();
+    let mut commands = first_steps();
+    commands.extend(bundle_commands([Command::Begin(Begin { action, ..valid.clone() }), Command::Begin(valid)], G1));
+    commands.push(at_once(&payments(0..2)));
+    let first = encoded(60, commands);
+
+    let [overflow, cancelled] = [Reason::Overflow, Reason::Cancelled].map(|reason| Verdict::Reject(reason.into()));
+    let verdicts = [Verdict::Commit, Verdict::Abort, overflow, cancelled];
+    let decisions = (1..=40).map(|number| across(G1, number).decide(verdicts[number % 4], Vec::new()));
+    let resolutions = (0..40).map(|number| across(G2, number).resolve(Verdict::Commit, Vec::new()));
+    // This date has a longer encoding than the one in the cached records.
+    let second = encoded(70_000, bundle_commands(decisions.chain(resolutions), G1));
+
+    let mut ledger = bootstrapped();
+    let expected = [apply(&mut ledger, &first, None), apply(&mut ledger, &second, None)];
+    assert_eq!([expected[0].1.posted, expected[1].1.posted], [3, 53]);
+    for count in (0..90).step_by(4) {
+        let mut ledger = bootstrapped();
+        task_for(&mut ledger, &first).decode_at_most(count);
+        assert_eq!(ledger.lookahead.cached().0.len(), count.min(83));
+        assert_eq!([apply(&mut ledger, &first, None), apply(&mut ledger, &second, None)], expected, "{count} ahead");
+
+        let mut ledger = bootstrapped();
+        let task = task_for(&mut ledger, &first);
+        let results = [apply(&mut ledger, &first, Some((count, &task))), apply(&mut ledger, &second, None)];
+        assert_eq!(results, expected, "at step {count}");
+    }
+}
+
+#[test]
+fn a_cached_record_takes_another_date_but_no_other_outcome() {
+    let transaction = payment(0, &[], &[pay(1, 2, 1)]);
+    let record = |decision| EncodedRecord::of(&Record::of(&transaction, decision).unwrap());
+    let cached = record(Decision::of(None, Date(300)));
+    for date in [0, 300, 301, 1 << 50].map(Date) {
+        let commit = Decision::of(None, date);
+        assert_eq!(cached.with_decision(commit).as_deref(), Some(&record(commit)));
+        assert_eq!(cached.with_decision(Decision::of(Some(Reason::Overflow.into()), date)), None);
+    }
 }
 
 #[test]
@@ -165,5 +254,6 @@ fn only_a_few_large_entries_with_transactions_are_decoded_ahead() {
     let small = encoded(60, vec![at_once(&payments(0..2))]);
     assert_eq!([small.len(), small.len() + 1].map(|least| tasks(least, small.clone())), [16, 0]);
     assert_eq!(tasks(0, encoded(60, vec![transfers(&[move_money(1, 1, 2, 1)])])), 0);
+    assert_eq!(tasks(0, encoded(60, vec![begin(move_money(1, 1, 11, 1), 1, 1)])), 0);
     assert_eq!(tasks(0, encoded(60, vec![with_body(at_once(&payments(0..1)), |_| vec![0; 600_000])])), 2);
 }

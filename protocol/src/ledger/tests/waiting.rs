@@ -213,6 +213,24 @@ fn a_prepare_waits_only_for_younger_ones() {
 }
 
 #[test]
+fn each_prepared_transaction_keeps_its_age_and_amount_in_any_order() {
+    let old = (outgoing(1, 1, 5), 10);
+    let young = (outgoing(2, 1, 3), 30);
+    for order in [[old, young], [young, old]] {
+        for (aborted, expected) in [(old.0, vec![]), (young.0, vec![VoteKind::Die])] {
+            let mut fixture = LedgerFixture::new(G1);
+            for (transfer, age) in order {
+                assert_eq!(fixture.begin(transfer, 1, age), [VoteKind::Yes]);
+            }
+            assert_eq!(fixture.begin(outgoing(3, 1, 3), 1, 20), [VoteKind::Die], "both amounts count");
+            fixture.decide(aborted, 1, Verdict::Abort);
+            assert_eq!(fixture.begin(outgoing(4, 1, 2 + aborted.amount), 1, 40), [VoteKind::Yes]);
+            assert_eq!(fixture.begin(outgoing(5, 1, 1), 1, 20), expected, "it waits only if the older one is gone");
+        }
+    }
+}
+
+#[test]
 fn a_waiting_prepare_is_rejected_when_the_decision_leaves_no_room() {
     let mut fixture = LedgerFixture::new(G1);
     let young = outgoing(1, 1, 8);

@@ -57,7 +57,7 @@ fn assert_copied(group: &mut Group, source: usize, fixture: &LedgerFixture) {
 #[test]
 fn a_copy_continues_with_its_source_and_its_complete_files_after_either_node_restarts() {
     let fixture = new_fixture();
-    for (restarted, pieces) in [(SOURCE, 14), (EMPTY, 19)] {
+    for (restarted, pieces) in [(SOURCE, 14), (EMPTY, 15)] {
         let mut group = interrupted(&fixture, pieces);
         let complete = complete_copies(&group);
         assert!(!complete.is_empty() && group.ledger(EMPTY).applied() == Slot(0));
