@@ -31,9 +31,9 @@ pub struct RoleInit {
 }
 
 /// The roles of a group.
-pub type Roles = Vec<(RoleKind, Box<dyn Role>)>;
+pub type Roles = Vec<(RoleKind, Box<dyn Role + Send>)>;
 
-/// Creates the roles of a group. Called whenever a group starts, on the thread that will run them.
+/// Creates the roles of a group. Called whenever a group starts, on the thread that will run its replica.
 pub trait RoleFactory: Send + Sync {
     /// Returns the roles that the group runs; see [`RoleKind::of`].
     fn build(&self, init: RoleInit) -> Roles;

@@ -4,10 +4,6 @@
 //! So a crash at any step only repeats the step. A replica is moved aside before it is taken out of the log. Its files
 //! are only deleted if its group's log has confirmed that it is no longer needed, and, if the group has closed, its own
 //! state has no shard.
-//!
-//! If a node hosts a single data group, that group runs on the main thread and shares its links. So does the placement
-//! group, which has little to do. A data group that starts beside another one gets its own thread, unless the node has
-//! too few cores for that.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,16 +19,16 @@ use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, GroupStage, Re
 use drachma_protocol::placement::map_sync::persistent_peers;
 use drachma_protocol::role::{Input, LastState};
 use drachma_protocol::wal::record::RecoveredLog;
-use tokio::sync::oneshot;
 
 use crate::factory::RoleInit;
 use crate::gateway::{GatewayActor, GroupStopped};
-use crate::group::{self, GroupEnvironment, StartedGroup};
+use crate::group::{self, GroupEnvironment, StartedGroup, ThreadLayout};
 use crate::mailbox::{Halt, MailboxRegistry};
 use crate::map_sync::MapSyncDriver;
 use crate::role_driver::blocking;
 use crate::storage::LogClosed;
 use crate::transport::{LinkObserver, Links};
+use crate::view::data_groups_of;
 
 /// Time for which the files of a replica stay aside after its confirmed removal. Short, because the space may be
 /// needed.
@@ -53,16 +49,15 @@ pub(crate) struct GroupHost {
 
 struct RunningGroup {
     halts: Vec<Recipient<Halt>>,
-    /// `None` on the main thread.
-    thread: Option<Arbiter>,
+    threads: Vec<Arbiter>,
 }
 
 /// Receives the events of the main thread's links.
 struct MainObserver {
     map_sync: Rc<MapSyncDriver>,
     registry: MailboxRegistry,
-    /// The groups on the main thread.
-    groups: RefCell<BTreeSet<GroupId>>,
+    /// The groups that have roles on the main thread, with these roles.
+    groups: RefCell<BTreeMap<GroupId, Vec<RoleKind>>>,
 }
 
 impl LinkObserver for MainObserver {
@@ -70,8 +65,8 @@ impl LinkObserver for MainObserver {
         if up {
             self.map_sync.with(|map_sync, _| map_sync.on_link_up(node));
         }
-        for group in self.groups.borrow().iter() {
-            self.registry.deliver_to_all(*group, &[Input::Link { node, up }]);
+        for (group, roles) in self.groups.borrow().iter() {
+            self.registry.deliver_to_each(*group, roles, &[Input::Link { node, up }]);
         }
     }
 
@@ -165,7 +160,7 @@ impl GroupHost {
         let mut threads = Vec::new();
         for running in self.running.into_values() {
             halt(running.halts).await;
-            threads.extend(running.thread);
+            threads.extend(running.threads);
         }
         threads
     }
@@ -257,64 +252,69 @@ impl GroupHost {
         self.map_sync.send_owners(group, &self.map_sync.draft().owners);
     }
 
+    /// Chooses the threads of a group that starts now. It keeps them until it stops.
+    fn layout(&self, group: GroupId) -> ThreadLayout {
+        let node = self.environment.identity.node;
+        let map = self.environment.identity.view.map();
+        // The placement group has little to do.
+        if !self.has_thread_per_group || map.is_placement(group) {
+            return ThreadLayout::Main;
+        }
+        // A node's only data group stays with the gateway, so that its local requests cross threads only for the log.
+        if data_groups_of(&map, node) == 1 { ThreadLayout::MainAndTxn } else { ThreadLayout::OwnAndTxn }
+    }
+
     // All groups get their mailboxes before any begins, so that no message between them is lost.
     async fn start(&mut self, groups: Vec<RoleInit>) {
-        let map = self.environment.identity.view.map();
-        let all = self.running.keys().copied().chain(groups.iter().map(|init| init.group));
-        let has_one_data_group = all.filter(|group| !map.is_placement(*group)).count() == 1;
         let mut started = Vec::new();
         let mut quarantines = Vec::new();
         for init in groups {
             let group = init.group;
-            let (parts, thread) = if has_one_data_group || !self.has_thread_per_group || map.is_placement(group) {
-                (group::start(&self.environment, init, Some(self.links.clone())), None)
-            } else {
-                start_on_own_thread(self.environment.clone(), init).await
-            };
+            let parts = group::start(&self.environment, init, self.layout(group), self.links.clone()).await;
             let quarantine = blocking(&self.environment.log, move |log| Ok(log.quarantined(group))).await;
             quarantines.extend(quarantine.ok().flatten().map(|slot| (group, slot)));
-            started.push((group, parts, thread));
+            started.push((group, parts));
         }
 
-        let mut start_signals = Vec::new();
-        for (group, StartedGroup { mailboxes, halts, begin }, thread) in started {
+        let mut waiting = Vec::new();
+        for (group, StartedGroup { mailboxes, halts, start_signals, main_roles, threads }) in started {
             self.environment.registry.insert(group, mailboxes);
-            start_signals.push((group, thread.is_none(), begin));
-            self.running.insert(group, RunningGroup { halts, thread });
+            waiting.push((group, start_signals));
+            self.running.insert(group, RunningGroup { halts, threads });
+            if !main_roles.is_empty() {
+                self.observer.groups.borrow_mut().insert(group, main_roles);
+            }
         }
         self.share_links();
         for (group, slot) in quarantines {
             self.environment.registry.quarantine(group, Some(slot));
         }
 
-        for (group, is_on_main_thread, begin) in start_signals {
+        for (group, start_signals) in waiting {
             self.announce(group);
-            if is_on_main_thread {
-                self.observer.groups.borrow_mut().insert(group);
+            if let Some(roles) = self.observer.groups.borrow().get(&group) {
                 let links = self.links.states().into_iter().map(|(node, up)| Input::Link { node, up });
-                self.environment.registry.deliver_to_all(group, &links.collect::<Vec<_>>());
+                self.environment.registry.deliver_to_each(group, roles, &links.collect::<Vec<_>>());
             }
-            // The group's thread lives until it is stopped here.
-            let _ = begin.send(());
+            for signal in start_signals {
+                // The group's threads live until they are stopped here.
+                let _ = signal.send(());
+            }
         }
     }
 
     async fn stop(&mut self, group: GroupId) -> LastState {
-        let Some(RunningGroup { halts, thread }) = self.running.remove(&group) else { return UNKNOWN_STATE };
+        let Some(RunningGroup { halts, threads }) = self.running.remove(&group) else { return UNKNOWN_STATE };
         self.environment.registry.remove(group);
         let last = halt(halts).await;
         // This arrives after the roles' last responses. It fails if the node stops.
         let _ = self.gateway.send(GroupStopped(group)).await;
-        match thread {
-            Some(thread) => {
-                thread.stop();
-                // A panic on that thread would have ended the process.
-                let _ = tokio::task::spawn_blocking(move || thread.join()).await;
-            }
-            None => {
-                self.observer.groups.borrow_mut().remove(&group);
-            }
+        for thread in threads {
+            thread.stop();
+            // A panic on that thread would have ended the process.
+            let _ = tokio::task::spawn_blocking(move || thread.join()).await;
         }
+        self.observer.groups.borrow_mut().remove(&group);
         self.share_links();
         last
     }
@@ -322,9 +322,8 @@ impl GroupHost {
     /// Tells the main thread's links how many data groups use them.
     fn share_links(&self) {
         let map = self.environment.identity.view.map();
-        let here =
-            self.running.iter().filter(|(group, running)| running.thread.is_none() && !map.is_placement(**group));
-        self.links.set_group_count(here.count());
+        let groups = self.observer.groups.borrow();
+        self.links.set_group_count(groups.keys().filter(|group| !map.is_placement(**group)).count());
     }
 }
 
@@ -340,16 +339,6 @@ async fn halt(roles: Vec<Recipient<Halt>>) -> LastState {
         all.is_forked |= last.is_forked;
     }
     all
-}
-
-async fn start_on_own_thread(environment: GroupEnvironment, init: RoleInit) -> (StartedGroup, Option<Arbiter>) {
-    let arbiter = Arbiter::new();
-    let (done, parts) = oneshot::channel();
-    arbiter.spawn_fn(move || {
-        // The receiver waits below.
-        let _ = done.send(group::start(&environment, init, None));
-    });
-    (parts.await.expect("a new thread runs its first task, and a panic there ends the process"), Some(arbiter))
 }
 
 #[cfg(test)]

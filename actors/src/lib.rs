@@ -24,6 +24,7 @@ mod erasure;
 pub mod factory;
 mod gateway;
 mod group;
+mod group_sync;
 mod group_view;
 mod host;
 mod listeners;

@@ -265,19 +265,17 @@ impl MailboxRegistry {
         })
     }
 
-    /// Delivers a batch to every role of a group, if this node has it.
-    pub(crate) fn deliver_to_all(&self, group: GroupId, inputs: &[Input]) {
-        for mailbox in self.read().get(&group).into_iter().flatten().flatten() {
-            mailbox.deliver(inputs.to_vec(), 0);
+    /// Delivers a batch to each of these roles of a group, if this node runs them.
+    pub(crate) fn deliver_to_each(&self, group: GroupId, roles: &[RoleKind], inputs: &[Input]) {
+        for role in roles {
+            // The group may have stopped.
+            let _ = self.deliver(group, *role, inputs.to_vec());
         }
     }
 
     /// Begins or ends the quarantine of a group's replica; see [`Input::Quarantine`].
     pub(crate) fn quarantine(&self, group: GroupId, slot: Option<Slot>) {
-        for role in [RoleKind::Replica, RoleKind::Leader] {
-            // The group may have stopped.
-            let _ = self.deliver(group, role, vec![Input::Quarantine(slot)]);
-        }
+        self.deliver_to_each(group, &[RoleKind::Replica, RoleKind::Leader], &[Input::Quarantine(slot)]);
     }
 
     /// Whether this node has a group.
@@ -290,18 +288,32 @@ impl MailboxRegistry {
         self.with(group, role, |mailbox| mailbox.is_some())
     }
 
+    /// Whether inputs wait for the leader or the replica of another group, which may then append to the log.
+    pub(crate) fn is_other_group_ready(&self, own: GroupId) -> bool {
+        for (_, mailboxes) in self.read().iter().filter(|(group, _)| **group != own) {
+            for role in [RoleKind::Leader, RoleKind::Replica] {
+                if let Some(mailbox) = &mailboxes[role as usize]
+                    && mailbox.gauge.depth.load(Ordering::Relaxed) > 0
+                {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
     /// The groups of this node.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
         self.read().keys().copied().collect()
     }
 
-    /// The total busy time of each group's thread, as the runtime counts it.
-    pub(crate) fn busy_times(&self) -> BTreeMap<GroupId, Span> {
+    /// For each group, the total busy time of each role's thread, as the runtime counts it.
+    pub(crate) fn busy_times(&self) -> BTreeMap<GroupId, Vec<Span>> {
         let busy_time =
             |mailbox: &Mailbox| Span(mailbox.thread.metrics().worker_total_busy_duration(0).as_micros() as u64);
         let of_group =
-            |(group, all): (&GroupId, &GroupMailboxes)| Some((*group, busy_time(all.iter().flatten().next()?)));
-        self.read().iter().filter_map(of_group).collect()
+            |(group, all): (&GroupId, &GroupMailboxes)| (*group, all.iter().flatten().map(busy_time).collect());
+        self.read().iter().map(of_group).collect()
     }
 
     pub(crate) fn gateway(&self) -> &GatewayMailbox {

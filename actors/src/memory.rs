@@ -17,12 +17,15 @@ pub(crate) struct MemoryWatch {
     settings: Mutex<MemorySettings>,
     groups: u64,
     is_full: AtomicBool,
+    /// The number of the last interval in which a role asked, and the resident bytes at that time.
+    measured: Mutex<Option<(u64, u64)>>,
 }
 
 impl MemoryWatch {
     /// `groups` share the budget.
     pub(crate) fn new(settings: MemorySettings, groups: u64) -> MemoryWatch {
-        MemoryWatch { settings: Mutex::new(settings), groups, is_full: AtomicBool::new(false) }
+        let settings = Mutex::new(settings);
+        MemoryWatch { settings, groups, is_full: AtomicBool::new(false), measured: Mutex::default() }
     }
 
     pub(crate) fn settings(&self) -> MemorySettings {
@@ -35,9 +38,14 @@ impl MemoryWatch {
         *self.settings.lock().unwrap_or_else(PoisonError::into_inner) = settings;
     }
 
-    /// The memory state for the roles.
-    pub(crate) fn state(&self) -> MemoryState {
-        let resident = anonymous();
+    /// The memory state for the roles. Measuring is slow, so all calls with the same `interval` share one measurement.
+    pub(crate) fn state(&self, interval: u64) -> MemoryState {
+        let mut measured = self.measured.lock().unwrap_or_else(PoisonError::into_inner);
+        let resident = match *measured {
+            Some((last, resident)) if last == interval => resident,
+            _ => anonymous(),
+        };
+        *measured = Some((interval, resident));
         let is_low = is_near_limit(resident, self.settings().bytes());
         let is_full = self.update_is_full(resident);
         MemoryState { is_low, is_full, backlog: self.settings().backlog(self.groups) }
@@ -88,6 +96,14 @@ fn anonymous() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_measurement_is_only_reused_within_its_interval() {
+        let mut settings = MemorySettings::default();
+        settings.budget = Some(1 << 40);
+        let watch = MemoryWatch { measured: Mutex::new(Some((7, 1 << 40))), ..MemoryWatch::new(settings, 1) };
+        assert_eq!([7, 7, 8].map(|interval| watch.state(interval).is_full), [true, true, false]);
+    }
 
     #[test]
     fn a_node_is_full_shortly_before_its_budget_and_stays_so_for_a_while() {

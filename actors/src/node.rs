@@ -1,8 +1,7 @@
 //! A node: its listener, groups and log.
 //!
-//! With one data group everything runs on one thread: roles, links, gateway and connections. So requests cross threads
-//! only for the log. With several groups and enough cores, each group has its own thread, and the gateway the main one.
-//! The log always has its own, and so have TLS handshakes and the HTTP API.
+//! The main thread runs the gateway and the inbound connections. The groups run there too, or with enough cores on
+//! further threads; see `group.rs`. The log always has its own thread, and so have TLS handshakes and the HTTP API.
 //!
 //! To start, a node recovers its log, loads the snapshots at which the groups' logs begin, starts the log thread,
 //! starts the groups that its cluster map gives it, and listens. It stops in reverse order. A panic on any thread ends

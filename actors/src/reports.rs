@@ -15,8 +15,8 @@ use crate::storage::DiskSpace;
 pub(crate) struct LoadReporter {
     /// The requests that wait for the next poll.
     pub(crate) waiting: Vec<Origin>,
-    /// The busy time of each group's thread at the previous report.
-    busy_times: BTreeMap<GroupId, Span>,
+    /// The busy times of each group's threads at the previous report.
+    busy_times: BTreeMap<GroupId, Vec<Span>>,
     /// The disk space of each replica when it last responded.
     bytes: BTreeMap<GroupId, u64>,
 }
@@ -32,8 +32,8 @@ impl LoadReporter {
     ) -> NodeReport {
         let before = std::mem::replace(&mut self.busy_times, registry.busy_times());
         let of_group = |(group, view): (&GroupId, &mut GroupView)| {
-            let busy = self.busy_times.get(group)?.0.saturating_sub(before.get(group).map_or(0, |span| span.0));
-            GroupReport::of(*group, view.leader.as_ref()?, view.load.take()?, Span(busy), &host)
+            let busy = busiest(before.get(group).map_or(&[], Vec::as_slice), self.busy_times.get(group)?);
+            GroupReport::of(*group, view.leader.as_ref()?, view.load.take()?, busy, &host)
         };
         let groups = views.iter_mut().filter_map(of_group).collect();
         self.bytes.retain(|group, _| self.busy_times.contains_key(group));
@@ -43,5 +43,22 @@ impl LoadReporter {
         let own = |log: u64| self.bytes.values().copied().fold(0, u64::saturating_add).max(log);
         let disk = space.map(|DiskSpace { free, log, .. }| DiskUse { free, total: free.saturating_add(own(log)) });
         NodeReport { uptime, disk, groups, supported_format, is_disk_failing }
+    }
+}
+
+/// The longest time that one of a group's threads has worked between two readings. A new group has no earlier one.
+fn busiest(before: &[Span], after: &[Span]) -> Span {
+    let before = before.iter().copied().chain(std::iter::repeat(Span(0)));
+    after.iter().zip(before).map(|(after, before)| Span(after.0.saturating_sub(before.0))).max().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_is_as_busy_as_its_busiest_thread_since_the_last_report() {
+        assert_eq!(busiest(&[], &[Span(90), Span(10)]), Span(90));
+        assert_eq!(busiest(&[Span(90), Span(10)], &[Span(95), Span(40)]), Span(30));
     }
 }

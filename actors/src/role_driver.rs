@@ -1,9 +1,9 @@
 //! Steps one pure role, and executes its effects in order.
 //!
-//! The driver makes no decisions and never blocks. It collects a handler run's messages to the node's other roles and
-//! to the gateway, and sends them at the end, one batch per recipient. It also flushes the links then, so all messages
-//! of a turn to other nodes are sent before the next turn applies anything. Links that several groups share
-//! [wait](Links::flush_soon) for all of them.
+//! The driver makes no decisions, and only waits for [the group's other thread](crate::group_sync). It collects a
+//! handler run's messages to the node's other roles and to the gateway, and sends them at the end, one batch per
+//! recipient. It also flushes the links then, so all messages of a turn to other nodes are sent before the next turn
+//! applies anything. Links that several groups share [wait](Links::flush_soon) for all of them.
 //!
 //! **The log's credit.** Entries from other nodes reach a replica only while the log has capacity for them in addition
 //! to [`LOG_RESERVE`]. Otherwise they are dropped and counted, and the protocol resends them. All other records of a
@@ -36,6 +36,7 @@ use drachma_protocol::wire::frame::LIMIT_PEER;
 
 use crate::clock::Clock;
 use crate::counters::Counters;
+use crate::group_sync::GroupSync;
 use crate::mailbox::{MailboxRegistry, MapDiscovery, name};
 use crate::memory::{self, MemoryWatch};
 use crate::panics;
@@ -55,11 +56,13 @@ const RETRY_AFTER: Span = Span::from_millis(1);
 
 /// The node's interface to its storage. Tests replace it.
 pub(crate) trait NodeStorage: Send + Sync {
-    /// Queues records; completed by `Persisted`.
+    /// Queues records; completed by `Persisted`, but perhaps only after [`wake`](NodeStorage::wake).
     ///
     /// # Errors
     /// If the queue is full. Nothing was queued.
     fn append(&self, group: GroupId, token: PersistToken, records: Vec<WalRecord>) -> Result<(), LogFull>;
+    /// Begins to write the queued records.
+    fn wake(&self);
     /// Requests entries; completed by `Fetched`.
     fn fetch(&self, group: GroupId, from: Slot, until: Slot, bytes: usize);
     /// Begins to write a snapshot; completed by `Snapshotted`.
@@ -252,7 +255,11 @@ impl NodeStorage for LogHandle {
     }
 
     fn append(&self, group: GroupId, token: PersistToken, records: Vec<WalRecord>) -> Result<(), LogFull> {
-        LogHandle::append(self, group, token, records)
+        LogHandle::enqueue(self, group, token, records)
+    }
+
+    fn wake(&self) {
+        LogHandle::wake(self);
     }
 
     fn fetch(&self, group: GroupId, from: Slot, until: Slot, bytes: usize) {
@@ -300,11 +307,12 @@ impl NodeStorage for LogHandle {
     }
 }
 
-/// Everything to which a role's driver is connected, shared by the roles of a group.
+/// Everything to which a role's driver is connected, shared by a group's roles on one thread.
 #[derive(Clone)]
 pub(crate) struct RoleWiring {
     pub(crate) clock: Clock,
     pub(crate) registry: MailboxRegistry,
+    pub(crate) sync: Arc<GroupSync>,
     /// The links of this thread.
     pub(crate) links: Rc<Links>,
     pub(crate) log: Arc<dyn NodeStorage>,
@@ -331,6 +339,8 @@ pub(crate) struct RoleDriver {
     backlog: VecDeque<QueuedLogRequest>,
     // Bytes of entries accepted since the last turn, which may not have reached the log yet.
     admitted: usize,
+    // Whether this handler run has queued records in the log.
+    has_appended: bool,
     wants_another_turn: bool,
     // Until a replica has replayed its log: the progress, and the most entries that it has had left.
     replay: Option<(ProgressLog, u64)>,
@@ -351,6 +361,7 @@ impl RoleDriver {
             replies: Vec::new(),
             backlog: VecDeque::new(),
             admitted: 0,
+            has_appended: false,
             wants_another_turn: false,
             replay: (me.role == RoleKind::Replica).then(|| (ProgressLog::new(WHILE_STARTING), 0)),
             clock_at: Time(0),
@@ -371,9 +382,14 @@ impl RoleDriver {
         self.role.last_state()
     }
 
+    // Begins a handler run, which `finish` ends.
+    fn begin_run(&self) -> Time {
+        self.wiring.sync.begin_run(self.me.role, &self.wiring.clock)
+    }
+
     /// Passes a batch of inputs to the role.
     pub(crate) fn on_inputs(&mut self, inputs: Vec<Input>) {
-        let now = self.now();
+        let now = self.begin_run();
         for input in inputs {
             if self.admits(&input) {
                 self.step(now, input);
@@ -385,13 +401,14 @@ impl RoleDriver {
 
     /// Gives the role a turn, because no inputs are waiting.
     pub(crate) fn turn(&mut self) {
-        self.step(self.now(), Input::Turn);
+        let now = self.begin_run();
+        self.step(now, Input::Turn);
         self.admitted = 0;
     }
 
     /// Passes a timer input to the role if its [`deadline`](RoleDriver::deadline) has come; returns whether it has.
     pub(crate) fn fire_timer(&mut self) -> bool {
-        let now = self.now();
+        let now = self.begin_run();
         let due = self.role.deadline().is_some_and(|deadline| deadline <= now);
         if due {
             self.step(now, Input::Timer);
@@ -408,7 +425,25 @@ impl RoleDriver {
     /// Ends a handler run: sends the collected messages. Returns whether the role requests another turn.
     pub(crate) fn finish(&mut self) -> bool {
         self.offer_backlog();
+        if std::mem::take(&mut self.has_appended) {
+            self.wake_log();
+        }
+        // This comes first, so that other threads work while this one writes to its sockets.
+        self.deliver_local();
         self.wiring.links.flush_soon();
+        if !self.replies.is_empty() {
+            self.wiring.registry.gateway().deliver(std::mem::take(&mut self.replies));
+        }
+        self.follow_replay();
+        self.wiring.sync.end_run(self.me.role);
+        std::mem::take(&mut self.wants_another_turn)
+    }
+
+    fn deliver_local(&mut self) {
+        if self.local.is_empty() {
+            return;
+        }
+        let _delivery = self.wiring.sync.lock_delivery();
         for (group, role, mut inputs) in self.local.drain(..) {
             if role == RoleKind::Placer && matches!(self.me.role, RoleKind::Placer | RoleKind::Mover) {
                 // These roles only send calls to that address, and repeat those that are dropped.
@@ -422,11 +457,19 @@ impl RoleDriver {
                 self.wiring.counters.peer_messages_misrouted.add(inputs.len() as u64);
             }
         }
-        if !self.replies.is_empty() {
-            self.wiring.registry.gateway().deliver(std::mem::take(&mut self.replies));
+    }
+
+    // The other groups of this thread that are ready run first. Otherwise the log would begin a sync for the first
+    // group alone, and the others would need a second one.
+    fn wake_log(&self) {
+        if !self.wiring.links.is_shared() || !self.wiring.registry.is_other_group_ready(self.me.group) {
+            return self.wiring.log.wake();
         }
-        self.follow_replay();
-        std::mem::take(&mut self.wants_another_turn)
+        let log = self.wiring.log.clone();
+        actix_rt::spawn(async move {
+            tokio::task::yield_now().await;
+            log.wake();
+        });
     }
 
     fn follow_replay(&mut self) {
@@ -465,12 +508,14 @@ impl RoleDriver {
     fn step(&mut self, now: Time, input: Input) {
         // Roles read no clock and measure nothing, so they get the date, the disk space and the memory as inputs.
         if now >= self.clock_at && matches!(self.me.role, RoleKind::Replica | RoleKind::Leader) {
-            self.clock_at = now + CLOCK_INTERVAL;
+            // All roles have the same intervals, so that they can share a fresh measurement of the memory.
+            let interval = now.0 / CLOCK_INTERVAL.0;
+            self.clock_at = Time((interval + 1) * CLOCK_INTERVAL.0);
             if self.me.role == RoleKind::Replica {
                 self.role.step(now, Input::Clock(self.wiring.clock.date()), &mut self.effects);
                 self.role.step(now, Input::Space(self.wiring.log.free_space()), &mut self.effects);
             }
-            self.role.step(now, Input::Memory(self.wiring.memory.state()), &mut self.effects);
+            self.role.step(now, Input::Memory(self.wiring.memory.state(interval)), &mut self.effects);
         }
 
         if !panics::run_catching(|| self.role.step(now, input, &mut self.effects)) {
@@ -540,6 +585,7 @@ impl RoleDriver {
                     if self.wiring.log.append(self.me.group, *token, records.clone()).is_err() {
                         return;
                     }
+                    self.has_appended = true;
                 }
                 QueuedLogRequest::Fetch(from, until, bytes) => {
                     self.wiring.log.fetch(self.me.group, *from, *until, *bytes)

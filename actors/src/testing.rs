@@ -46,6 +46,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 /// A log that only records its requests. It never confirms them.
 pub(crate) struct TestLog {
     pub(crate) appended: Mutex<Vec<(GroupId, PersistToken)>>,
+    pub(crate) wake_ups: AtomicUsize,
     pub(crate) credit: AtomicUsize,
     // The number of further appends to refuse.
     pub(crate) refusals: AtomicUsize,
@@ -57,6 +58,7 @@ impl TestLog {
     pub(crate) fn new() -> Arc<TestLog> {
         Arc::new(TestLog {
             appended: Mutex::default(),
+            wake_ups: AtomicUsize::new(0),
             credit: AtomicUsize::new(usize::MAX),
             refusals: AtomicUsize::new(0),
             snapshots: Mutex::default(),
@@ -76,6 +78,10 @@ impl NodeStorage for TestLog {
         }
         self.appended.lock().unwrap().push((group, token));
         Ok(())
+    }
+
+    fn wake(&self) {
+        self.wake_ups.fetch_add(1, Ordering::SeqCst);
     }
 
     fn fetch(&self, _: GroupId, _: Slot, _: Slot, _: usize) {}
@@ -128,12 +134,14 @@ impl<F: FnMut(Time, Input, &mut Effects, &mut Option<Time>)> Role for ClosureRol
 }
 
 /// Creates a role from a closure.
-pub(crate) fn closure_role(act: impl FnMut(Time, Input, &mut Effects, &mut Option<Time>) + 'static) -> Box<dyn Role> {
+pub(crate) fn closure_role(
+    act: impl FnMut(Time, Input, &mut Effects, &mut Option<Time>) + Send + 'static,
+) -> Box<dyn Role + Send> {
     Box::new(ClosureRole { act, deadline: None })
 }
 
 /// A role that does nothing.
-pub(crate) fn idle() -> Box<dyn Role> {
+pub(crate) fn idle() -> Box<dyn Role + Send> {
     closure_role(|_, _, _, _| {})
 }
 
@@ -183,7 +191,7 @@ pub(crate) fn map(nodes: &[(u16, String)], groups: &[u16]) -> ClusterMap {
     ClusterMap::bootstrap(nodes.iter().map(|(node, address)| (NodeId(*node), address.clone())), groups)
 }
 
-/// The configuration of node `id` among `nodes`.
+/// The configuration of node `id` among `nodes`. All its roles share one thread, and so one link to each peer.
 pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
     let map = ShardMap::new(Layout::hash(1), vec![GroupId(1)]);
     let genesis = Genesis {
@@ -221,7 +229,7 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
             supported_format: FORMAT,
         },
         memory: drachma_config::MemorySettings::default(),
-        thread_per_group: Some(true),
+        thread_per_group: Some(false),
         metrics: None,
         http: None,
         tls: None,
@@ -229,6 +237,11 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
         clock_ahead: 0,
         table_parts: drachma_protocol::collections::table::PARTS,
     }
+}
+
+/// The same, with threads for its groups.
+pub(crate) fn config_with_threads(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
+    NodeConfig { thread_per_group: Some(true), ..config(id, nodes) }
 }
 
 /// A node that runs on a separate thread until it is stopped. Its timeouts use real time, so tests that start one are
@@ -473,7 +486,7 @@ pub(crate) fn read(size: usize) -> Call {
 }
 
 /// The roles of a group, with `played` in place of one of them.
-pub(crate) fn roles_with(role: RoleKind, played: Box<dyn Role>) -> Roles {
+pub(crate) fn roles_with(role: RoleKind, played: Box<dyn Role + Send>) -> Roles {
     let mut roles = Vec::from(RoleKind::ALL.map(|kind| (kind, idle())));
     roles[role as usize].1 = played;
     roles

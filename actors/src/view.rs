@@ -62,10 +62,15 @@ impl MapView {
     }
 }
 
-/// Maximum number of connections that a node opens to each other one: one for its main thread, and one for each data
-/// group.
+/// The number of data groups that have a replica on a node.
+pub(crate) fn data_groups_of(map: &ClusterMap, node: NodeId) -> usize {
+    map.data_groups().filter(|fact| fact.nodes().any(|other| other == node)).count()
+}
+
+/// Maximum number of connections that a node opens to each other one: one for its main thread, and one for each of a
+/// data group's two threads.
 pub(crate) fn links_of(map: &ClusterMap, node: NodeId) -> usize {
-    1 + map.data_groups().filter(|fact| fact.nodes().any(|other| other == node)).count()
+    1 + 2 * data_groups_of(map, node)
 }
 
 /// Maximum number of connections from a node: as many as it needs, and as many again while they are being replaced.

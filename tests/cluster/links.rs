@@ -40,7 +40,8 @@ fn silent(to: NodeId) -> LinkFaults {
 
 #[test]
 fn transfers_and_moves_go_around_a_broken_link_between_leaders() {
-    let mut cluster = TestCluster::start("relays", &(configuration(6, &[&[1, 2, 3], &[4, 5, 6]]) + CHAOS));
+    let text = configuration(6, &[&[1, 2, 3], &[4, 5, 6]]) + CHAOS + "[limits]\nthread_per_group = true\n";
+    let mut cluster = TestCluster::start("relays", &text);
     for (round, (is_there_broken, is_back_broken)) in (1..).zip([(true, false), (false, true), (true, true)]) {
         let first = cluster.leader(1);
         let second = cluster.leader(2);

@@ -44,7 +44,7 @@ pub struct NodeConfig {
     pub storage: StorageConfig,
     /// The memory budget, and the limits of a group while this node leads it.
     pub memory: MemorySettings,
-    /// Whether each of several groups gets its own thread; `None` leaves that to the number of cores.
+    /// Whether data groups get threads of their own; `None` leaves that to the number of cores.
     pub thread_per_group: Option<bool>,
     /// The address on which metrics are served, as `host:port`; `None` for no metrics.
     pub metrics: Option<String>,
@@ -62,7 +62,7 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// Whether each of several groups gets its own thread on a machine with this number of cores. With fewer than four,
+    /// Whether data groups get threads of their own on a machine with this number of cores. With fewer than four,
     /// the log, the history and the HTTP API need the other cores, and further threads would mostly wake each other.
     pub fn has_thread_per_group(&self, cores: usize) -> bool {
         self.thread_per_group.unwrap_or(cores >= 4)
@@ -169,7 +169,8 @@ pub struct NodeLimits {
     /// Maximum size in bytes of the messages from outside that wait in a mailbox. Further messages from peers are
     /// dropped.
     pub mailbox_bytes: usize,
-    /// Maximum number of bytes that wait for a peer's socket, per group. Further frames are dropped and counted.
+    /// Maximum number of bytes that wait for a peer's socket, per group and thread. Further frames are dropped and
+    /// counted.
     pub link_bytes: usize,
     /// Minimum time without a frame after which a link that was opened on demand is closed.
     pub link_idle: Span,

@@ -1,5 +1,6 @@
 //! Tests whole nodes that follow their cluster map.
 
+use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex, mpsc};
 
@@ -8,6 +9,7 @@ use drachma_protocol::ids::{GroupId, NodeId, ReplicaId, ShardGeneration, ShardId
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{Call, MapCall, RefusalReason, Response};
 use drachma_protocol::message::hello::ConnectionRefusal;
+use drachma_protocol::message::local::LocalMessage;
 use drachma_protocol::message::members::{ClusterCall, ClusterDone};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact};
@@ -16,8 +18,8 @@ use drachma_protocol::role::Input;
 use drachma_protocol::wire::frame::FrameKind;
 
 use crate::testing::{
-    ClosureFactory, ConnectionEvent, RawConnection, TestNode, closure_role, config, directory, echo_roles, idle, map,
-    peer_hello, read, response_of_size, roles_with,
+    ClosureFactory, ConnectionEvent, RawConnection, TIMEOUT, TestNode, closure_role, config, config_with_threads,
+    directory, echo_roles, map, peer_hello, read, response_of_size, roles_with,
 };
 
 /// This node, and a peer that does not run.
@@ -156,16 +158,71 @@ fn coordinators_and_clients_get_announced_owners() {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn groups_share_the_main_thread_or_have_their_own() {
-    for is_apart in [false, true] {
+fn each_role_runs_on_its_thread_and_hears_only_of_that_threads_links() {
+    let cases = [
+        (&[1, 2][..], false, "main main main main main"),
+        (&[1], true, "main main g1-txn g1-txn main"),
+        (&[1, 2], true, "g1 g1 g1-txn g1-txn g1"),
+    ];
+    for (groups, is_apart, expected) in cases {
         let (sender, receiver) = mpsc::channel();
-        let factory = ClosureFactory(move |_| {
-            let _ = sender.send(std::thread::current().id());
-            roles_with(RoleKind::Leader, idle())
+        let factory = ClosureFactory(move |group| {
+            let reporter = |kind| {
+                let sender = sender.clone();
+                closure_role(move |_, input, _, _| {
+                    if group == GroupId(1) && matches!(input, Input::Link { .. }) {
+                        let name = std::fs::read_to_string("/proc/thread-self/comm").unwrap();
+                        // The node's main thread inherits the test's name.
+                        let name = if name.starts_with('g') { name.trim() } else { "main" };
+                        sender.send((kind, name.to_owned())).unwrap();
+                    }
+                })
+            };
+            Vec::from(RoleKind::ALL.map(|kind| (kind, reporter(kind))))
         });
         let config = NodeConfig { thread_per_group: Some(is_apart), ..config(1, &nodes()) };
-        let _node = TestNode::start_in(&[1, 2], config, NodeLimits::default(), Arc::new(factory));
-        assert_eq!(receiver.recv().unwrap() != receiver.recv().unwrap(), is_apart);
+        let mut node = TestNode::start_in(groups, config, NodeLimits::default(), Arc::new(factory));
+        let threads: BTreeMap<RoleKind, String> = (0..5).map(|_| receiver.recv_timeout(TIMEOUT).unwrap()).collect();
+        assert_eq!(threads.into_values().collect::<Vec<_>>().join(" "), expected);
+        node.stop();
+        assert_eq!(receiver.try_iter().count(), 0, "each role hears once that the peer is down");
+    }
+}
+
+#[test]
+#[ignore = "gate: starts whole nodes"]
+fn a_reaction_on_another_thread_overtakes_no_message_of_the_same_handler_run() {
+    const ROUNDS: usize = 5_000;
+    let (sender, receiver) = mpsc::channel();
+    let factory = ClosureFactory(move |_| {
+        // The replica writes to the coordinator first, which writes to the leader at once. The leader begins the next
+        // round when it has heard from both.
+        let note = || LocalMessage::Room(0);
+        let replica = closure_role(move |_, input, effects, _| {
+            if matches!(input, Input::Groups(_) | Input::Message { .. }) {
+                effects.send_local(RoleKind::Coordinator, note());
+                effects.send_local(RoleKind::Leader, note());
+            }
+        });
+        let coordinator = closure_role(move |_, input, effects, _| {
+            if matches!(input, Input::Message { .. }) {
+                effects.send_local(RoleKind::Leader, note());
+            }
+        });
+        let sender = sender.clone();
+        let mut senders = Vec::new();
+        let leader = closure_role(move |_, input, effects, _| {
+            let Input::Message { from, .. } = input else { return };
+            senders.push(from.role);
+            if senders.len() == 2 && sender.send(std::mem::take(&mut senders)).is_ok() {
+                effects.send_local(RoleKind::Replica, note());
+            }
+        });
+        vec![(RoleKind::Replica, replica), (RoleKind::Leader, leader), (RoleKind::Coordinator, coordinator)]
+    });
+    let _node = TestNode::start(config_with_threads(1, &nodes()), NodeLimits::default(), Arc::new(factory));
+    for senders in receiver.into_iter().take(ROUNDS) {
+        assert_eq!(senders, [RoleKind::Replica, RoleKind::Coordinator]);
     }
 }
 
@@ -184,7 +241,7 @@ fn the_placement_group_shares_the_main_thread_and_serves_only_operators() {
     });
     let mut map = map(&nodes(), &[1]);
     map.learn_group(&GroupFact::bootstrap_placement(GroupId(7), vec![NodeId(1)]));
-    let node = TestNode::start_with(map, config(1, &nodes()), NodeLimits::default(), Arc::new(factory));
+    let node = TestNode::start_with(map, config_with_threads(1, &nodes()), NodeLimits::default(), Arc::new(factory));
     assert_eq!(receiver.recv().unwrap(), receiver.recv().unwrap());
     let mut client = node.client();
     let refused = Response::refused(RefusalReason::WrongNode);

@@ -37,7 +37,7 @@ pub(super) fn all(groups: &BTreeMap<GroupId, GroupView>, writer: &mut MetricsWri
 fn placement_status(placement: Option<&PlacementStatus>, writer: &mut MetricsWriter<'_>) -> fmt::Result {
     type Gauge = (&'static str, &'static str, fn(&GroupLoadStatus, &PlacementStatus) -> f64);
     const GAUGES: [Gauge; 4] = [
-        ("group_busy_ratio", "Share of the time that the leader's thread works", |group, _| {
+        ("group_busy_ratio", "Share of the time that the leader's busiest thread works", |group, _| {
             f64::from(group.busy) / 100.0
         }),
         ("group_load", "Operations per second, weighted by their cost", |group, _| group.load as f64),

@@ -12,7 +12,7 @@ use drachma_protocol::wal::record::RecoveredLog;
 use crate::clock::Clock;
 use crate::counters::Counters;
 use crate::factory::RoleInit;
-use crate::group::{self, GroupEnvironment};
+use crate::group::{self, GroupEnvironment, ThreadLayout};
 use crate::mailbox::{GatewayMailbox, Mailbox, MailboxRegistry, MapDiscovery, Replies};
 use crate::tasks::Tasks;
 use crate::testing::{CLUSTER, ClosureFactory, TIMEOUT, TestLog, closure_role, roles_with};
@@ -46,7 +46,7 @@ impl Handler<MapDiscovery> for NullGateway {
 }
 
 // Starts a group whose replica behaves as `act` defines.
-fn start_replica<A>(act: A) -> (Mailbox, Vec<Recipient<Halt>>)
+async fn start_replica<A>(act: A) -> (Mailbox, Vec<Recipient<Halt>>)
 where
     A: FnMut(Time, Input, &mut Effects, &mut Option<Time>) + Clone + Send + Sync + 'static,
 {
@@ -76,10 +76,12 @@ where
         tasks: Tasks::default(),
     };
     let init = RoleInit { group: GROUP, map: Arc::default(), recovered: RecoveredLog::default(), ledger: None };
-    let started = group::start(&environment, init, None);
+    let started = group::start(&environment, init, ThreadLayout::Main, environment.links(GROUP)).await;
     let replica = started.mailboxes[0].clone().unwrap();
     registry.insert(GROUP, started.mailboxes);
-    started.begin.send(()).unwrap();
+    for signal in started.start_signals {
+        signal.send(()).unwrap();
+    }
     (replica, started.halts)
 }
 
@@ -107,7 +109,8 @@ fn a_turn_ends_after_all_queued_inputs() {
                 _ => panic!("nothing else was sent"),
             };
             sender.send(code).unwrap();
-        });
+        })
+        .await;
         assert_eq!(receive(&seen).await, 0, "the first turn");
         for number in [1, 3, 5] {
             replica
@@ -136,7 +139,8 @@ fn other_tasks_run_between_slices_of_work() {
                 slices = 1_000_000;
             }
             _ => {}
-        });
+        })
+        .await;
         // Without a pause between slices, this task would not run before the last one.
         for _ in 0..3 {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -159,7 +163,8 @@ fn the_timer_is_set_anew_when_the_deadline_comes_earlier() {
                 *deadline = Some(now + Span::from_millis(3_600_000));
             }
             _ => {}
-        });
+        })
+        .await;
         for _ in 0..3 {
             replica.deliver(vec![Input::Persisted(PersistToken(0))], 0);
             let (now, deadline) = receive(&seen).await;
@@ -182,7 +187,8 @@ fn the_timer_does_not_fire_before_a_deadline_that_moved_away() {
                 sender.send((now, deadline.take().unwrap())).unwrap();
             }
             _ => {}
-        });
+        })
+        .await;
         for _ in 0..4 {
             replica.deliver(vec![Input::Persisted(PersistToken(0))], 0);
         }
@@ -199,7 +205,8 @@ fn a_halted_actor_handles_no_more_inputs() {
             if let Input::Persisted(token) = input {
                 sender.send(token.0).unwrap();
             }
-        });
+        })
+        .await;
         replica.deliver(vec![Input::Persisted(PersistToken(1))], 0);
         for halt in halts {
             halt.send(Halt).await.unwrap();

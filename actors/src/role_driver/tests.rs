@@ -78,7 +78,8 @@ fn driver_for(role: RoleKind, pure: Box<dyn Role>, log: &Arc<TestLog>) -> (RoleD
     let counters = Arc::new(Counters::default());
     let links = Rc::new(Links::new(0, Default::default(), counters.clone()));
     let memory = Arc::new(MemoryWatch::new(drachma_config::MemorySettings::default(), 1));
-    let wiring = RoleWiring { clock: Clock::start(), registry, links, log: log.clone(), counters, memory };
+    let sync = Arc::default();
+    let wiring = RoleWiring { clock: Clock::start(), registry, sync, links, log: log.clone(), counters, memory };
     (RoleDriver::new(me(role), pure, wiring), seen)
 }
 
@@ -256,4 +257,28 @@ fn while_records_wait_for_the_log_no_entries_are_let_in() {
         driver.on_inputs(vec![accept(2, 10)]);
         assert_eq!(driver.wiring.counters.log_full_dropped.get(), 1);
     });
+}
+
+#[test]
+fn the_log_is_woken_once_per_run_and_only_waits_for_ready_groups_of_the_same_thread() {
+    for (groups_on_thread, is_other_ready, at_once) in [(1, true, 1), (2, false, 1), (2, true, 0)] {
+        in_system(async {
+            let log = TestLog::new();
+            let (mut driver, seen) = driver_for(RoleKind::Replica, closure_role(|_, _, _, _| {}), &log);
+            let other = Mailbox::new(Probe("other", seen).start().recipient(), Arc::default());
+            driver.wiring.registry.insert(GroupId(2), RoleKind::ALL.map(|_| Some(other.clone())));
+            driver.wiring.links.set_group_count(groups_on_thread);
+            if is_other_ready {
+                other.deliver(Vec::new(), 0);
+            }
+            driver.turn();
+            driver.persist(PersistToken(1), record());
+            driver.persist(PersistToken(2), record());
+            driver.finish();
+            assert_eq!(log.wake_ups.load(Ordering::SeqCst), at_once);
+            // The other group appends nothing, and the records must not wait for it to do so.
+            run_actors().await;
+            assert_eq!(log.wake_ups.load(Ordering::SeqCst), 1);
+        });
+    }
 }

@@ -254,7 +254,7 @@ impl Device for FileDevice {
     fn write(&mut self, at: RecordPosition, bytes: &[u8]) -> Result<(), StorageError> {
         self.samples[0] = bytes.first_chunk().map(|first| (at, *first));
         let written = self.segment(at.segment)?.write_all_at(bytes, u64::from(at.offset));
-        written.map_err(StorageError::io(&self.layout.segment(at.segment)))
+        written.map_err(|error| StorageError::Io { path: self.layout.segment(at.segment), error })
     }
 
     fn sync(&mut self, segment: u32) -> Result<(), StorageError> {
@@ -263,7 +263,7 @@ impl Device for FileDevice {
             Some((current, file)) if *current == segment => file.sync_data(),
             _ => File::open(self.layout.segment(segment)).and_then(|file| file.sync_data()),
         };
-        synced.map_err(StorageError::io(&self.layout.segment(segment)))?;
+        synced.map_err(|error| StorageError::Io { path: self.layout.segment(segment), error })?;
         count(&self.shared.counters.syncs, 1);
         let micros = begun.elapsed().as_micros() as u64;
         count(&self.shared.counters.sync_micros, micros);

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::SystemTime;
 
-use crossbeam_channel::{Sender, bounded};
+use crossbeam_channel::bounded;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{GroupId, Incarnation, Slot};
 use drachma_protocol::ledger::snapshot::Snapshot;
@@ -28,7 +28,7 @@ use super::files::DataLayout;
 use super::history::HistoryHandle;
 use super::metadata::MetadataFiles;
 use super::scrub::ScrubHandle;
-use super::shared::{AppendRequest, CREDIT, FetchRequest, LogRequest, SharedLogState, count};
+use super::shared::{AppendRequest, CREDIT, FetchRequest, LogQueue, LogRequest, SharedLogState, count};
 use super::snapshot_thread::SnapshotHandle;
 use super::volume::Volume;
 use super::{LogAge, LogEvent, NodeDamage, SnapshotState, StorageError, aside, identity, quarantine};
@@ -36,7 +36,7 @@ use super::{LogAge, LogEvent, NodeDamage, SnapshotState, StorageError, aside, id
 /// Sends requests to the threads of a data directory. Cheap to clone. Only the methods that say so block.
 #[derive(Clone)]
 pub struct LogHandle {
-    pub(super) queue: Sender<LogRequest>,
+    pub(super) queue: LogQueue,
     pub(super) directory: Arc<OpenDirectory>,
     pub(super) shared: Arc<SharedLogState>,
     pub(super) snapshots: SnapshotHandle,
@@ -96,7 +96,7 @@ impl LogHandle {
     /// The files that the log needs now. Blocks.
     pub(super) fn inventory(&self) -> Result<FileInventory, LogClosed> {
         let (done, inventory) = bounded(1);
-        self.queue.send(LogRequest::Inventory(done)).map_err(|_| LogClosed)?;
+        self.queue.send(LogRequest::Inventory(done))?;
         inventory.recv().map_err(|_| LogClosed)
     }
 
@@ -195,7 +195,7 @@ impl LogHandle {
     pub fn create_replica(&self, group: GroupId, is_witness: bool) -> Result<RecoveredLog, LogClosed> {
         let incarnation = Incarnation::new(identity::random_id().unwrap_or_else(|error| fail(&error)), is_witness);
         let (done, created) = bounded(1);
-        self.queue.send(LogRequest::CreateReplica(group, incarnation, done)).map_err(|_| LogClosed)?;
+        self.queue.send(LogRequest::CreateReplica(group, incarnation, done))?;
         self.snapshots.add_group(group);
         created.recv().map_err(|_| LogClosed)
     }
@@ -207,7 +207,7 @@ impl LogHandle {
     /// If the log is closed.
     pub fn move_aside(&self, group: GroupId, is_confirmed: bool) -> Result<Option<PathBuf>, LogClosed> {
         let (done, moved) = bounded(1);
-        self.queue.send(LogRequest::MoveAside(group, is_confirmed, done)).map_err(|_| LogClosed)?;
+        self.queue.send(LogRequest::MoveAside(group, is_confirmed, done))?;
         moved.recv().map_err(|_| LogClosed)
     }
 
@@ -257,7 +257,7 @@ impl LogHandle {
     pub fn delete_replica(&self, group: GroupId) -> Result<(), LogClosed> {
         // The log first, because it must not begin at a deleted snapshot. After a crash, opening it deletes the rest.
         let (done, deleted) = bounded(1);
-        self.queue.send(LogRequest::DeleteReplica(group, done)).map_err(|_| LogClosed)?;
+        self.queue.send(LogRequest::DeleteReplica(group, done))?;
         deleted.recv().map_err(|_| LogClosed)?;
         if self.directory.layout.copies(group).exists() {
             // As a task, so that it follows the replica's last write.
@@ -305,12 +305,24 @@ impl LogHandle {
     /// # Errors
     /// If there is not enough credit. Nothing was queued.
     pub fn append(&self, group: GroupId, token: PersistToken, records: Vec<WalRecord>) -> Result<(), LogFull> {
+        self.enqueue(group, token, records)?;
+        self.wake();
+        Ok(())
+    }
+
+    /// Makes the log thread write the queued records.
+    pub(crate) fn wake(&self) {
+        self.queue.wake();
+    }
+
+    /// The same as `append`, but the records may wait until `wake` is called, and share a sync with later ones.
+    pub(crate) fn enqueue(&self, group: GroupId, token: PersistToken, records: Vec<WalRecord>) -> Result<(), LogFull> {
         let cost = cost(&records);
         if !self.shared.take_credit(cost) {
             count(&self.shared.counters.refused, 1);
             return Err(LogFull);
         }
-        self.queue.send(LogRequest::Append(AppendRequest { group, token, records, cost })).map_err(|_| {
+        self.queue.requests.send(LogRequest::Append(AppendRequest { group, token, records, cost })).map_err(|_| {
             self.shared.return_credit(cost);
             LogFull
         })

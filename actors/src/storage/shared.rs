@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::SyncSender;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crossbeam_channel::Sender;
@@ -12,7 +13,7 @@ use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wal::record::{RecoveredLog, WalRecord};
 use drachma_protocol::wal::store::DamagedFile;
 
-use super::LogAge;
+use super::{LogAge, LogClosed};
 
 /// Maximum number of bytes that are queued or being written. Each append takes credit for its size until it is
 /// persisted.
@@ -47,6 +48,29 @@ pub(super) enum LogRequest {
     /// Ends the thread; for the files this is like a crash.
     #[cfg(test)]
     Crash,
+}
+
+/// The sending side of the log thread's queue.
+#[derive(Clone)]
+pub(super) struct LogQueue {
+    pub(super) requests: Sender<LogRequest>,
+    /// An idle thread waits for this instead of the requests, so that it can get several of them at once. The standard
+    /// library's channel also does not spin before it sleeps.
+    pub(super) wake_ups: SyncSender<()>,
+}
+
+impl LogQueue {
+    /// Queues a request, and wakes the thread.
+    pub(super) fn send(&self, request: LogRequest) -> Result<(), LogClosed> {
+        self.requests.send(request).map_err(|_| LogClosed)?;
+        self.wake();
+        Ok(())
+    }
+
+    pub(super) fn wake(&self) {
+        // This only fails if a wake-up is pending, or the thread has ended.
+        let _ = self.wake_ups.try_send(());
+    }
 }
 
 /// Records to make durable.

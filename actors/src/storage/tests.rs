@@ -494,6 +494,19 @@ fn queued_appends_share_one_sync_and_each_group_gets_only_its_last_token() {
 }
 
 #[test]
+fn enqueued_records_are_written_after_a_wake_up_or_on_closing() {
+    let directory = Directory::formatted();
+    let (send, events) = unbounded();
+    let log = directory.open().unwrap().log.start(Arc::new(move |event: LogEvent| drop(send.send(event))));
+    log.enqueue(G1, PersistToken(1), vec![accept(0, 0, b"first")]).unwrap();
+    log.wake();
+    assert!(matches!(events.recv().unwrap(), LogEvent::Persisted(G1, PersistToken(1))));
+    log.enqueue(G1, PersistToken(2), vec![accept(1, 0, b"second")]).unwrap();
+    log.close();
+    assert!(events.try_iter().any(|event| matches!(event, LogEvent::Persisted(G1, PersistToken(2)))));
+}
+
+#[test]
 fn a_fetch_finds_what_was_appended_before_it_however_much_is_queued() {
     let directory = Directory::formatted();
     let (send, events) = unbounded();

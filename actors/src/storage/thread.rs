@@ -14,10 +14,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
+use crossbeam_channel::{Receiver, unbounded};
 use drachma_config::Fsync;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::GroupId;
@@ -29,7 +30,7 @@ use super::fatal::{AbortOnPanic, cannot_start, fail};
 use super::handle::{LogHandle, OpenDirectory};
 use super::history::{self, HistoryFiles};
 use super::open::{self, LogFiles};
-use super::shared::{AppendRequest, FetchRequest, LogRequest, SharedLogState, count};
+use super::shared::{AppendRequest, FetchRequest, LogQueue, LogRequest, SharedLogState, count};
 use super::snapshot_files::SnapshotFiles;
 use super::snapshot_thread::{self, SnapshotSizes};
 use super::stamp::warn_of_change;
@@ -46,7 +47,9 @@ impl LogFiles {
     /// Starts the log thread, and the threads for snapshots and history. They call `sink` for every event; it must not
     /// block. After a disk error they log it and end the process.
     pub fn start(mut self, sink: Arc<dyn Fn(LogEvent) + Send + Sync>) -> LogHandle {
-        let (queue, requests) = unbounded();
+        let (request_sender, requests) = unbounded();
+        let (wake_up_sender, wake_ups) = mpsc::sync_channel(1);
+        let queue = LogQueue { requests: request_sender, wake_ups: wake_up_sender };
         // Do not count what opening the directory did.
         let shared = Arc::<SharedLogState>::default();
         self.store.device_mut().shared = shared.clone();
@@ -71,7 +74,7 @@ impl LogFiles {
             volume: volume.clone(),
             damage: self.damage.clone(),
         });
-        let log = LogThread::new(self, requests, shared.clone(), snapshots.sizes(), volume.clone(), sink);
+        let log = LogThread::new(self, requests, wake_ups, shared.clone(), snapshots.sizes(), volume.clone(), sink);
         let thread = std::thread::Builder::new().name("log".into()).spawn(move || {
             let _guard = AbortOnPanic;
             log.run().unwrap_or_else(|error| fail(&error));
@@ -115,6 +118,7 @@ enum Shutdown {
 struct LogThread {
     files: LogFiles,
     requests: Receiver<LogRequest>,
+    wake_ups: mpsc::Receiver<()>,
     shared: Arc<SharedLogState>,
     sizes: SnapshotSizes,
     volume: Arc<Volume>,
@@ -141,6 +145,7 @@ impl LogThread {
     fn new(
         files: LogFiles,
         requests: Receiver<LogRequest>,
+        wake_ups: mpsc::Receiver<()>,
         shared: Arc<SharedLogState>,
         sizes: SnapshotSizes,
         volume: Arc<Volume>,
@@ -154,6 +159,7 @@ impl LogThread {
             damaged: files.store.damaged_segments().clone(),
             files,
             requests,
+            wake_ups,
             shared,
             sizes,
             sink,
@@ -259,12 +265,11 @@ impl LogThread {
         Ok(())
     }
 
-    /// Takes all waiting requests, or waits for one if there is nothing to do.
+    /// Takes all waiting requests. If there is nothing to do, it first waits to be woken.
     fn receive(&mut self) -> Result<(), StorageError> {
         if self.queued.is_empty() && self.fetches.is_empty() && self.shutdown.is_none() {
             match self.wait() {
-                Ok(request) => self.on_request(request)?,
-                Err(RecvTimeoutError::Timeout) => {}
+                Ok(()) | Err(RecvTimeoutError::Timeout) => {}
                 // All handles are gone without closing the log.
                 Err(RecvTimeoutError::Disconnected) => self.shutdown = Some(Shutdown::Abrupt),
             }
@@ -275,14 +280,14 @@ impl LogThread {
         Ok(())
     }
 
-    fn wait(&self) -> Result<LogRequest, RecvTimeoutError> {
+    fn wait(&self) -> Result<(), RecvTimeoutError> {
         let sync = match (self.files.fsync, self.dirty_since) {
             (Fsync::Interval(span), Some(since)) => Some(since + Duration::from_micros(span.0)),
             _ => None,
         };
         match sync.into_iter().chain(self.files.store.is_summary_due().then_some(self.next_summary)).min() {
-            Some(deadline) => self.requests.recv_deadline(deadline),
-            None => self.requests.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            Some(deadline) => self.wake_ups.recv_timeout(deadline.saturating_duration_since(Instant::now())),
+            None => self.wake_ups.recv().map_err(|_| RecvTimeoutError::Disconnected),
         }
     }
 

@@ -159,6 +159,11 @@ impl Links {
         self.groups.set(groups.max(1));
     }
 
+    /// Whether several data groups use these links, and therefore run on this thread.
+    pub(crate) fn is_shared(&self) -> bool {
+        self.groups.get() > 1
+    }
+
     fn budget(&self) -> usize {
         self.group_budget.saturating_mul(self.groups.get())
     }
@@ -221,7 +226,7 @@ impl Links {
     /// Flushes after a handler run. If several groups share the links, the others that are ready run first, so that a
     /// peer gets their messages with one write, and syncs their entries together.
     pub(crate) fn flush_soon(self: &Rc<Self>) {
-        if self.groups.get() == 1 {
+        if !self.is_shared() {
             self.flush();
         } else if !self.dirty.borrow().is_empty() && !self.is_flush_due.replace(true) {
             let links = self.clone();

@@ -20,7 +20,8 @@ use drachma_protocol::wire::frame::{self, FrameKind};
 
 use crate::factory::RoleFactory;
 use crate::testing::{
-    CLUSTER, ClosureFactory, ConnectionEvent, TestNode, closure_role, config, count, map, response_of_size, roles_with,
+    CLUSTER, ClosureFactory, ConnectionEvent, TestNode, closure_role, config, config_with_threads, count, map,
+    response_of_size, roles_with,
 };
 
 #[derive(Debug, Eq, PartialEq)]
@@ -148,7 +149,7 @@ fn a_link_is_opened_for_the_first_frame_and_closed_when_it_is_idle() {
     let mut map = map(&nodes, &[]);
     map.groups.extend([1, 2].map(|group| GroupFact::bootstrap(GroupId(group), vec![NodeId(1)], Vec::new())));
     let limits = NodeLimits { link_idle: Span::from_millis(20), ..NodeLimits::default() };
-    let node = TestNode::start_with(map, config(1, &nodes), limits, bulk_sender());
+    let node = TestNode::start_with(map, config_with_threads(1, &nodes), limits, bulk_sender());
     let accept = || {
         let mut stream = peer.accept().unwrap().0;
         let mut out = Vec::new();

@@ -19,8 +19,8 @@ use drachma_protocol::time::Span;
 use drachma_protocol::wire::frame::{self, FrameKind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
 
 use crate::testing::{
-    ClosureFactory, ConnectionEvent, RawConnection, TestNode, client_hello, closure_role, config, count, directory,
-    echo_roles, idle, peer_hello, read, response_of_size, roles_with,
+    ClosureFactory, ConnectionEvent, RawConnection, TestNode, client_hello, closure_role, config, config_with_threads,
+    count, directory, echo_roles, idle, peer_hello, read, response_of_size, roles_with,
 };
 
 const KIB: usize = 1024;
@@ -170,7 +170,7 @@ fn peer_messages_to_a_full_mailbox_are_dropped_and_counted() {
     });
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, "127.0.0.1:1".to_owned())];
     // With a second group, roles have their own threads, and the node continues to read.
-    let node = TestNode::start_in(&[1, 2], config(1, &nodes), NodeLimits::default(), Arc::new(factory));
+    let node = TestNode::start_in(&[1, 2], config_with_threads(1, &nodes), NodeLimits::default(), Arc::new(factory));
     let mut peer = peer_of(&node);
     let frame = accept_frame(LIMIT_PEER);
     // The first message is being handled and does not count. Those after it may have 64 MiB, plus one beyond the limit.
@@ -371,7 +371,7 @@ fn connections_that_say_nothing_keep_out_no_node_and_no_client() {
     assert_eq!(silent[0].refusal(), ConnectionRefusal::Overloaded, "before Hello");
     assert_eq!(silent[1].refusal(), ConnectionRefusal::Overloaded, "a client");
     assert_eq!(silent[2].refusal(), ConnectionRefusal::Overloaded, "a node's old connection");
-    assert!(node.count("connections_open") <= 8, "two before Hello, two clients, and four of a node with one group");
+    assert!(node.count("connections_open") <= 10, "two before Hello, two clients, and six of a node with one group");
 }
 
 #[test]
@@ -617,7 +617,7 @@ fn messages_for_a_group_that_is_not_here_are_counted_and_survived() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn each_of_several_groups_answers() {
-    let config = config(1, &[(1, "127.0.0.1:0".to_owned())]);
+    let config = config_with_threads(1, &[(1, "127.0.0.1:0".to_owned())]);
     let node = TestNode::start_in(&[1, 2], config, NodeLimits::default(), echo_roles());
     let mut client = node.client();
     for correlation in 0..100 {

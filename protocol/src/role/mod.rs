@@ -3,6 +3,26 @@
 //! A role is a pure state machine. The shell (or the simulator) calls [`Role::step`] with each input and carries out
 //! the effects in order. When no input is left, the role gets [`Input::Turn`]: this is when leaders propose and
 //! replicas apply. After each step the shell reads [`Role::deadline`], and at that time provides [`Input::Timer`].
+//!
+//! # Order of inputs
+//!
+//! A node's roles may run on several threads. The shell guarantees only the following, and the simulator varies the
+//! rest.
+//!
+//! - Each role has one queue. Messages within a node are neither lost nor repeated, and keep their sender's order.
+//! - A step's messages to its own group on its node are queued at once: no reaction to one overtakes another.
+//! - Replica, leader, mover and placer of a group share a thread, so none of them sleeps through an election.
+//! - All roles read the same monotonic clock.
+//!
+//! In particular, a role must expect these:
+//!
+//! - Coordinator and participant [may lag](crate::message::address::RoleKind::may_lag) behind the others for any time,
+//!   or keep running while those stand still. A proposal may then reach a *later* leadership of the same node. That is
+//!   harmless, because each command names its attempt or bundle, and with that its ballot.
+//! - A step's responses, and its messages to other groups and nodes, may arrive before or after those to its own group.
+//! - Each thread has its own connections, so roles may disagree about [`Input::Link`].
+//! - Messages between nodes may be lost, repeated and reordered. Those of one role to another usually keep their order,
+//!   but only efficiency may depend on that.
 
 mod effects;
 mod event;

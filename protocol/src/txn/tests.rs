@@ -219,6 +219,7 @@ scripts! {
     only_what_is_applied_is_acknowledged,
     other_content_under_a_known_id_is_never_begun,
     preparing_ends_at_three_quarters_of_the_deadline,
+    proposals_of_an_earlier_leadership_do_not_confuse_the_next,
     the_target_hears_the_end_of_a_bundle_when_it_is_applied,
     the_decision_that_is_applied_first_stands,
     the_home_that_the_attempt_names_decides_g4,

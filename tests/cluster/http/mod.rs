@@ -29,12 +29,13 @@ use api::Api;
 /// Whatever the machine, these tests run the HTTP server on several threads.
 const THREADS: &str = "[http]\nthreads = 3\n";
 
-/// A cluster with two groups, the ledgers EUR and JPY, and in each a `bank` that may go below zero.
+/// A cluster with two groups, the ledgers EUR and JPY, and in each a `bank` that may go below zero. The groups
+/// have their own threads, as on a large machine.
 fn start(name: &str, nodes: &[u16]) -> (TestCluster, Api) {
-    start_with(name, nodes, "")
+    start_with(name, nodes, "[limits]\nthread_per_group = true\n")
 }
 
-/// The same with more sections in its configuration.
+/// The same with other sections in its configuration.
 fn start_with(name: &str, nodes: &[u16], more: &str) -> (TestCluster, Api) {
     let cluster = TestCluster::with_http(name, &(configuration(nodes.len() as u16, &[nodes, nodes]) + THREADS + more));
     let api = Api::new(&cluster);

@@ -60,18 +60,18 @@ fn a_revoked_or_removed_user_loses_open_connections_and_others_notice_nothing() 
 
 #[test]
 fn a_revoked_node_neither_sends_nor_receives() {
-    // Each thread has its own links, and all of them must close.
+    // Each of five threads has its own links, and all of them must close.
     let text = configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + "[limits]\nthread_per_group = true\n";
     let cluster = TestCluster::start("revoked-node", &text);
     let mut connection = cluster.raw_connection_as("n3", N1);
     connection.send_bytes(&hello_frame(&cluster.hello_of(NodeId(3))));
     assert!(matches!(connection.receive(), Received::Welcome));
-    wait_until("n1 has all its links", || cluster.counter(N1, "links_made") >= 4);
+    wait_until("n1 has all its links", || cluster.counter(N1, "links_made") >= 10);
     // n3 may be cut off before it gets that list, so the exit status can be 3.
     let revoked = cluster.cli(&["access", "cert", "revoke", "n3", "--timeout", "10s"]);
     assert!(matches!(revoked.status.code(), Some(0 | 3)), "{revoked:?}");
     assert_eq!(connection.expect_goodbye(), ConnectionRefusal::Stranger);
-    wait_until("n1 closes its links to n3", || cluster.counter(N1, "links_lost") >= 2);
+    wait_until("n1 closes its links to n3", || cluster.counter(N1, "links_lost") >= 5);
     cluster.assert_serves(1);
 }
 

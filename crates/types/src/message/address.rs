@@ -21,6 +21,14 @@ pub enum RoleKind {
 }
 
 impl RoleKind {
+    /// Whether the role may run on another thread than its group's leader, and so fall behind it for any time.
+    ///
+    /// The mover may not: its commands and its list of open shards name no ballot, so a later leadership of the same
+    /// node would take them for current ones.
+    pub const fn may_lag(self) -> bool {
+        matches!(self, RoleKind::Coordinator | RoleKind::Participant)
+    }
+
     /// Every role.
     pub const ALL: [RoleKind; 6] = [
         RoleKind::Replica,

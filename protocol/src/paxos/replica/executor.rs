@@ -349,7 +349,7 @@ impl Replica {
             self.snapshots.gc.skip_cooldown();
         }
 
-        // Before the outputs, so that a client that gets `Moved` finds the new owner in this node's map.
+        // Before the outputs, so that a client that gets `Moved` usually finds the new owner in this node's map.
         self.executor.send_owners(effects);
         self.executor.send_closings(effects);
         // Respond to reads that went through the log first, before others see a later value.
