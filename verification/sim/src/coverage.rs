@@ -98,6 +98,17 @@ pub enum Wire {
 /// What bundles of transactions contain: the steps that roles propose, and what participants report.
 const BUNDLED: &[&str] = &["Begin", "Decide", "Prepare", "Resolve", "several users", "Vote", "Resolved", "waiting"];
 
+/// What stalls within a node, and what follows.
+const STALLS: &[&str] = &[
+    "single role",
+    "transaction thread",
+    "group thread",
+    "beyond the leader timeout",
+    "late delivery",
+    "delivery after an election",
+    "link of one thread",
+];
+
 /// What can happen to a disk, and the consequences.
 const DAMAGES: &[&str] = &[
     "bit flipped",
@@ -230,6 +241,8 @@ pub enum CoverageKind {
     Fault,
     /// Crashes at a chosen point.
     Point,
+    /// Stalls of single threads.
+    Stall,
     /// Damage to frames and connections.
     Wire,
     /// Damage to disks, and the consequences.
@@ -296,9 +309,10 @@ pub enum CoverageKind {
 
 impl CoverageKind {
     /// Every kind, in the order of the report.
-    pub const ALL: [CoverageKind; 33] = [
+    pub const ALL: [CoverageKind; 34] = [
         CoverageKind::Fault,
         CoverageKind::Point,
+        CoverageKind::Stall,
         CoverageKind::Wire,
         CoverageKind::Damage,
         CoverageKind::BitRot,
@@ -337,6 +351,7 @@ impl CoverageKind {
         match self {
             CoverageKind::Fault => "faults",
             CoverageKind::Point => "crash and pause points",
+            CoverageKind::Stall => "stalls of threads",
             CoverageKind::Wire => "frames and connections",
             CoverageKind::Damage => "damage to disks",
             CoverageKind::BitRot => "damage to be repaired",
@@ -377,6 +392,7 @@ impl CoverageKind {
         match self {
             CoverageKind::Fault => FaultKind::ALL.iter().map(|kind| kind.name()).collect(),
             CoverageKind::Point => TrapPoint::all().into_iter().map(TrapPoint::name).collect(),
+            CoverageKind::Stall => STALLS.to_vec(),
             CoverageKind::Wire => WIRES.to_vec(),
             CoverageKind::Damage => DAMAGES.to_vec(),
             CoverageKind::BitRot => {
@@ -439,13 +455,7 @@ pub const UNREACHABLE: &[(CoverageKind, &str, &str)] = &[
         "resolve-11",
         "a commit needs this group's yes to that attempt, which no other attempt replaces (row prepare-10)",
     ),
-    (
-        CoverageKind::Row,
-        "bundle-1",
-        "a bundle begins only with a group heard a moment ago; a leader elected anew has told its coordinator by then",
-    ),
     (CoverageKind::Row, "bundle-4", "a coordinator proposes each bundle once, and its leader once"),
-    (CoverageKind::Row, "bundle-end-2", "a coordinator proposes each end once, and a new one only what has not ended"),
     (CoverageKind::Row, "bundle-end-5", "an end follows from the votes of both groups, which never change"),
     (
         CoverageKind::Event,

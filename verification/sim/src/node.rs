@@ -21,7 +21,7 @@ use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, ReconcileActio
 use drachma_protocol::placement::map::Ownership;
 use drachma_protocol::placement::map_sync::ClusterMapSync;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::role::{Effects, Input, Role, RoleSummary};
+use drachma_protocol::role::{Effect, Effects, Input, Role, RoleSummary};
 use drachma_protocol::time::{Date, Time};
 use drachma_protocol::wal::record::RecoveredLog;
 
@@ -147,6 +147,10 @@ pub struct RoleSlot {
     pub effects: Effects,
     /// Whether the role needs another step, even if its mailbox is empty.
     pub needs_turn: bool,
+    /// While its thread is stalled: when it continues, in simulated time.
+    pub stalled_until: Option<u64>,
+    /// The messages of its last step that roles of its node only get after the stall.
+    pub undelivered: Vec<Effect>,
     /// When it next gets readings of the node's wall clock, disk space and memory.
     pub next_readings_at: Time,
     /// When the simulator will check its deadline, in simulated time.
@@ -212,7 +216,7 @@ pub struct Node {
     /// If the node runs on an old copy of its disk: the groups that must detect the rollback, each with the node's
     /// replica id in that copy.
     pub outdated: BTreeMap<GroupId, ReplicaId>,
-    /// The groups whose log was possibly truncated at some start from that old copy.
+    /// The groups that may keep that old copy, because of possibly truncated logs.
     pub outdated_in_doubt: Vec<GroupId>,
     /// Its disk is down to its reserve until the faults end, if the run has faults.
     pub is_low_on_space: bool,
@@ -435,6 +439,8 @@ impl Node {
                     .collect(),
                 effects: Effects::new(address),
                 needs_turn: true,
+                stalled_until: None,
+                undelivered: Vec::new(),
                 next_readings_at: Time(0),
                 timer_at: None,
                 fetch_done_at: 0,
@@ -484,6 +490,7 @@ impl Node {
             role_slot.role = Box::new(StoppedRole);
             role_slot.address.group = GroupId::NONE;
             role_slot.mailbox.clear();
+            role_slot.undelivered.clear();
         }
     }
 
@@ -588,9 +595,11 @@ impl Node {
         order
     }
 
-    /// A random role slot that has something to do.
+    /// A random role slot that has something to do, and is not stalled.
     pub fn next_role_slot(&mut self) -> Option<usize> {
-        let busy = |role_slot: &&RoleSlot| role_slot.needs_turn || !role_slot.mailbox.is_empty();
+        let busy = |role_slot: &&RoleSlot| {
+            (role_slot.needs_turn || !role_slot.mailbox.is_empty()) && role_slot.stalled_until.is_none()
+        };
         let count = self.role_slots.iter().filter(busy).count();
         if count == 0 {
             return None;

@@ -59,6 +59,10 @@ impl Plan {
         swarm.late_founders = side_rng.chance(30).then(|| pick(&mut side_rng, &[3_000, 20_000, 100_000]));
         self.size().apply(&mut swarm);
         self.with.apply(&mut swarm);
+        // After the overrides, which may have removed all faults.
+        if self.with.number("stalls").is_none() && FaultKind::ALL.into_iter().any(|kind| swarm.has(kind)) {
+            swarm.stalls = pick(&mut Rng::new(self.seed ^ 0x7374_616c_6c73), &[0, 0, 300_000, 2_000_000]);
+        }
         if let Some(variation) = self.with.number("vary").filter(|variation| *variation > 0) {
             rng = Rng::new(rng.next_u64() ^ variation.wrapping_mul(0xd134_2543_de82_ef95));
         }
@@ -161,6 +165,7 @@ const KNOBS: &[Knob] = &[
     knob("duplicate", 1000, |s| s.network.duplicate, |s, n| s.network.duplicate = n),
     knob("straggler", 1000, |s| s.network.straggler, |s, n| s.network.straggler = n),
     knob("echoes", 1000, |s| s.duplicate_proposals, |s, n| s.duplicate_proposals = n),
+    knob("stalls", 3_600_000_000, |s| s.stalls, |s, n| s.stalls = n),
     knob("slow", 1000, |s| s.disk.slow, |s, n| s.disk.slow = n),
     knob("torn", 1000, |s| s.disk.torn, |s, n| s.disk.torn = n),
     knob("damage", 3_600_000_000, |s| s.bit_rot.gap.unwrap_or(0), |s, n| s.bit_rot.gap = (n > 0).then_some(n)),
@@ -206,6 +211,7 @@ const KNOBS: &[Knob] = &[
     knob("upgrade", 3_600_000_000, |s| s.upgrade.unwrap_or(0), |s, n| s.upgrade = (n > 0).then_some(n)),
     knob("late-founders", 60_000_000, |s| s.late_founders.unwrap_or(0), |s, n| s.late_founders = (n > 0).then_some(n)),
     knob("holds", 1_000_000, |s| s.shape.holds, |s, n| s.shape.holds = n),
+    knob("queue", 1_000_000, |s| s.shape.limits.waiting as u64, |s, n| s.shape.limits.waiting = n as usize).at_least(2),
     knob("lacks-memory", 100, |s| s.shape.lacks_memory, |s, n| s.shape.lacks_memory = n),
     knob("erasure", 60, |s| s.shape.erasure, |s, n| s.shape.erasure = n),
     knob("rights", 3_600_000_000, |s| s.rights.unwrap_or(0), |s, n| s.rights = (n > 0).then_some(n)),
@@ -247,6 +253,7 @@ kinds=KIND+KIND (or none) faults=N (only the first N) skip=N+N (not these, count
 gap=N (microseconds between two faults); safety=DURATION (of faults and load) liveness=DURATION (to come \
 to rest: too short, and a sound run fails); \
 loss=N duplicate=N straggler=N (of 1000 messages) echoes=N (of 1000 proposals, which come again later) \
+stalls=N (microseconds between two stalls of threads at the same point; 0 for none) \
 slow=N (of 1000 syncs) torn=N (of 1000 power losses); \
 damage=N (microseconds between two faults that damage any replicas of a group; 0 for none) \
 damage-in=PLACE+PLACE damage-by=MANNER+MANNER destroy=N (1 to destroy every copy of a unit) \
@@ -279,6 +286,7 @@ repairs=N (microseconds between two looks at the disks, lost ones of which are r
 upgrade=N (microseconds between two restarts with another version, or orders to finalize an upgrade; 0 for none) \
 late-founders=N (microseconds between two steps of the cluster's creation, in runs with faults; 0 for all at once) \
 holds=N (the least limit of open holds; 0 for none) lacks-memory=N (percent of the time, on each node) \
+queue=N (the limit of waiting operations in a group) \
 erasure=N (seconds after which old values of keys are erased; 0 for never) \
 rights=N (microseconds between two changes of the users' rights; 0 for no users) \
 greedy=1 (a client that aims at every limit; 0 for none) \

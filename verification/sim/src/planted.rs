@@ -198,7 +198,7 @@ pub fn overrides(bug: Bug) -> Overrides {
     // In a stuck cluster, the bookkeeper may circle for minutes before that counts as a failure.
     let books = if bug.harm() == BugImpact::Liveness { "books=0" } else { "" };
     // These lists choose the length of a run, and reduce the cluster where the bug allows it.
-    format!("size=large,{list},{books}").parse().expect("it is a valid list")
+    format!("size=large,stalls=0,{list},{books}").parse().expect("it is a valid list")
 }
 
 /// The damage that shows a bug of healing.
@@ -241,14 +241,9 @@ fn controls_for(bug: Bug) -> Option<String> {
     let list = match bug {
         // The payment must overtake the decision on its way to the account's group.
         Bug::UpdateUnlocked | Bug::RejectedByOldTerms => format!("{STEADY},loss=50,straggler=50"),
-        Bug::FloorBindsCredits
-        | Bug::SweepUnguarded
-        | Bug::FreezeByNetEffect
-        | Bug::ForgedUpdateReplayed
-        | Bug::HoldPassesFence
-        | Bug::TotalsBeyondClosing
-        | Bug::KeptChartIgnored
-        | Bug::ClosingReadLast => format!("{STEADY},loss=0"),
+        Bug::FloorBindsCredits | Bug::SweepUnguarded | Bug::FreezeByNetEffect | Bug::ForgedUpdateReplayed => {
+            format!("{STEADY},loss=0")
+        }
         // Only a transfer within a group takes that path.
         Bug::FenceBeforeOutcome => format!("{STEADY},loss=0,groups=1"),
         // A group must date an import later than another one dates the closing.
@@ -279,14 +274,24 @@ fn focus_for(bug: Bug) -> Option<String> {
     const ACROSS: &str = "kinds=none,clients=4,pace=20,safety=10s";
     const LAGGING: &str = "kinds=partition+one-way+bridge+clog+swizzle,gap=300000";
     const ONE_GROUP: &str = "groups=1,clients=3,pace=10,batch=1,safety=30s";
+    const QUIET: &str = "kinds=none,replicas=1,straggler=0,slow=0,moves=0,greedy=0,lacks-memory=0,holds=0";
+    const CLOSINGS: &str = "groups=2,clients=1,operations=5,payments=500000,controls=300000,safety=10s";
+    // Clients pause for about a second after each operation, so they only reach their pace with as many in flight.
+    const CROWD: &str = "clients=4,pace=40,in-flight=40";
     let list = match bug {
         // Lost messages keep transactions in doubt for longer.
         Bug::ConditionUnlocked | Bug::ScanUnlocked | Bug::QueryInDoubt | Bug::VersionsStay => {
             format!("{ACROSS},loss=50,keys=100")
         }
+        // A coordinator must stall until its node leads again, and no later leader may find the bundle.
+        Bug::LateBundlePrepared => format!("{ACROSS},groups=2,replicas=3,stalls=20000,moves=200000,safety=3s"),
         Bug::RejectedAtLow => format!("{ACROSS},loss=50"),
-        Bug::QueueUnbounded => format!("{ACROSS},loss=50,clients=12,keys=100"),
-        Bug::HiddenNameCounts => format!("{ACROSS},names=100,rights=50000"),
+        Bug::QueueUnbounded => format!("{QUIET},{CROWD},queue=2,batch=1,loss=50,keys=100,safety=2s"),
+        // A refund of a committed name must come from one of the few users who cannot see it, or may not pay freely.
+        Bug::HiddenNameCounts | Bug::RefundUnchecked => format!("{QUIET},{CROWD},groups=1,names=100,rights=200000"),
+        Bug::HoldPassesFence | Bug::TotalsBeyondClosing | Bug::KeptChartIgnored | Bug::ClosingReadLast => {
+            format!("{QUIET},{CLOSINGS}")
+        }
         // Holds must take most of the guarded account, just before a payment from it.
         Bug::AvailableIgnoresHolds => format!("{ACROSS},groups=1,replicas=1,names=100,pace=40,safety=40s"),
         // The user of one ledger must read another's account, in a transaction that begins with a key of another group.
@@ -308,6 +313,8 @@ fn focus_for(bug: Bug) -> Option<String> {
         }
         Bug::ReadWhileHandingOver => format!("{ONE_GROUP},reads=50,moves=200000"),
         Bug::RecoveredNotSynced => format!("{ONE_GROUP},kinds=crash-loop+failed-sync+power-loss,gap=200000"),
+        // The operator only restores an old copy while all disks of the group are intact.
+        Bug::OldCopyVotes => format!("{ONE_GROUP},kinds=none,greedy=0,repairs=100000"),
         Bug::TruncatedLogVotes => format!("{ONE_GROUP},destroy=0,damage=100000,damage-in=tail,safety=20s"),
         _ => return None,
     };
@@ -327,8 +334,6 @@ fn options_for(bug: Bug) -> &'static str {
         // A sweep must meet a hold that is still open.
         Bug::SweepIgnoresHolds | Bug::ChargebackUncapped => "payments=100000,operations=5,safety=10s",
         Bug::FloorUnchecked => "names=50,rights=300000",
-        // A forged refund must come from one of the few users who may refund but not pay.
-        Bug::RefundUnchecked => "names=90,rights=50000",
         Bug::AmountsUnbounded => "rights=300000",
         Bug::TxnBundleHasOneUser => "flurries=50,names=15,rights=300000",
         Bug::MarkFromLeadersClock | Bug::NowFromMarks | Bug::CompleteInDoubt => "audits=10000",

@@ -230,6 +230,7 @@ impl Search<'_> {
             "loss",
             "duplicate",
             "straggler",
+            "stalls",
             "slow",
             "torn",
         ] {

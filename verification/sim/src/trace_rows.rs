@@ -43,7 +43,7 @@ impl TraceEvent<'_> {
                 let kind = match *label {
                     "is down" => RowKind::Down,
                     "starts" => RowKind::Up,
-                    "synced" | "writes a snapshot" | "reaches" | "has lost" => RowKind::Event,
+                    "synced" | "writes a snapshot" | "reaches" | "has lost" | "stalls" => RowKind::Event,
                     _ => RowKind::Fault,
                 };
                 Row { words: Description::new(detail), ..row(kind, node, label) }

@@ -74,6 +74,7 @@ use runtime::Runtime;
 use runtime::delays::DelayedProposals;
 use runtime::maps::{self, ClusterMaps};
 use runtime::placement::PlacerMonitor;
+use runtime::stalls::Stalls;
 
 /// Interval at which the accounts of all replicas are checked, in microseconds.
 const SAMPLE_EVERY: u64 = 250_000;
@@ -169,6 +170,7 @@ impl<'a> World<'a> {
         let runtime = Runtime {
             maps: ClusterMaps::new(swarm.shape.cluster(), creation.users(), maps_rng),
             delayed: DelayedProposals::default(),
+            stalls: Stalls::new(side_stream(&streams.base, b"stalls")),
             placer_monitor: PlacerMonitor::default(),
             member_operator: MemberOperator::new(swarm, changer_rng, growth_rng),
             shard_operator: ShardOperator::new(swarm, streams.scenarios.clone()),
@@ -310,6 +312,10 @@ impl<'a> World<'a> {
             Event::Timer { node, role_slot, .. } => runtime.on_timer(ctx, cluster, node, role_slot),
             Event::Continue { node, role_slot, .. } => runtime.continue_turn(ctx, cluster, node, role_slot),
             Event::LocalInput { node, to, input, .. } => runtime.deliver(ctx, cluster, node, to, *input),
+            Event::StallOver { node, .. } => runtime.end_stalls(ctx, cluster, node),
+            Event::ThreadReconnects { node, role_slot, peer, .. } => {
+                runtime.reconnect_thread(ctx, cluster, node, role_slot, peer);
+            }
             Event::StepDone { node, .. } => runtime.on_step_done(ctx, cluster, node),
             Event::Synced { node, .. } => runtime.on_synced(ctx, cluster, node),
             Event::Fetched { node, role_slot, start, entries, .. } => {

@@ -156,6 +156,7 @@ impl Checker for Bounds {
     fn on_begin(&mut self, swarm: &Swarm) {
         let shape = &swarm.shape;
         self.is_fault_free = swarm.kinds.is_empty()
+            && swarm.stalls == 0
             && swarm.upgrade.is_none()
             && swarm.network.loss == 0
             && swarm.network.straggler == 0

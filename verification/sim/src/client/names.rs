@@ -209,7 +209,8 @@ fn payment(rng: &mut Rng, name: &TxnName) -> Transaction {
     let note = vec![rng.next_u64() as u8; pick(rng, &[0, 40, 40, 700])].into();
     transaction.named(Naming {
         name: name.clone(),
-        ledgers: rng.chance(10).then_some(2).into_iter().collect(),
+        // A second ledger hides the name from the users of the first.
+        ledgers: rng.chance(25).then_some(2).into_iter().collect(),
         note,
         refund: None,
     })

@@ -341,6 +341,9 @@ pub struct Swarm {
     /// The mean of that delay in microseconds. If the node loses leadership meanwhile, the proposal waits until it
     /// leads again.
     pub mean_begin_delay: u64,
+    /// Mean time between two stalls of threads at the same point, in microseconds; 0 for none. Only a
+    /// [`Plan`](crate::plan::Plan) draws it.
+    pub stalls: u64,
     /// The most nodes that may be down at a time, except in a blackout.
     pub max_down: usize,
     /// The behaviour of the clients.
@@ -456,6 +459,7 @@ impl Swarm {
             mean_duplicate_delay: pick(rng, &[200, 5_000, 500_000]),
             delayed_begins: pick(rng, &[0, 0, 0, 10, 100]),
             mean_begin_delay: pick(rng, &[5_000, 500_000]),
+            stalls: 0,
             max_down: pick(rng, &[1, 1, 2, shape.nodes().len()]),
             clients: draw_client_options(rng, SAFETY),
             client_count: between(rng, 1, 5) as u32,

@@ -65,6 +65,18 @@ pub(crate) enum Event {
     DelayedProposal {
         number: u64,
     },
+    /// A stalled thread may continue.
+    StallOver {
+        node: usize,
+        boot: u32,
+    },
+    /// The thread of a role has replaced its own connection to a peer.
+    ThreadReconnects {
+        node: usize,
+        boot: u32,
+        role_slot: usize,
+        peer: NodeId,
+    },
     /// A step that took time is complete.
     StepDone {
         node: usize,
@@ -226,6 +238,8 @@ impl Event {
             Event::Timer { node, boot, .. }
             | Event::Continue { node, boot, .. }
             | Event::LocalInput { node, boot, .. }
+            | Event::StallOver { node, boot }
+            | Event::ThreadReconnects { node, boot, .. }
             | Event::StepDone { node, boot }
             | Event::Synced { node, boot }
             | Event::Fetched { node, boot, .. }

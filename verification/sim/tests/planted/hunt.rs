@@ -127,6 +127,23 @@ fn the_bugs_of_bundles_of_transactions_are_found() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
+fn the_bugs_that_need_many_requests_are_found_by_their_checkers() {
+    for (bug, checker) in
+        [(Bug::QueueUnbounded, "bounds"), (Bug::RefundUnchecked, "grants"), (Bug::HiddenNameCounts, "names")]
+    {
+        let found = hunt(&REAL, bug, seeds(0, SEEDS_PER_BUG)).found;
+        assert_eq!(found.map(|(_, violation)| violation.checker), Some(checker), "{}", bug.name());
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
+fn a_bundle_of_an_earlier_leadership_is_found_when_threads_stall() {
+    assert!(hunt(&REAL, Bug::LateBundlePrepared, seeds(0, 20 * SEEDS_PER_BUG)).found.is_some());
+}
+
+#[test]
 fn retries_of_a_report_do_not_extend_the_time_to_recover() {
     let with = "books=10000,clients=1,operations=20,safety=3s,damage=0,pages=1,controls=0,members=0,shard-moves=0,\
                 policies=0,stream=0,audits=0,payments=0,upgrade=0";

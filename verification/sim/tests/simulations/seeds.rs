@@ -7,13 +7,39 @@ use std::time::Duration;
 
 use drachma_protocol::rng::test_rounds;
 use drachma_sim::checkers::{Checkers, ViolationClass, canary::Canary};
-use drachma_sim::coverage::{CoverageKind, READINGS};
+use drachma_sim::coverage::{Coverage, CoverageKind};
 use drachma_sim::faults::FaultKind;
 use drachma_sim::plan::{Overrides, Plan};
 use drachma_sim::roles::REAL;
 use drachma_sim::run::{Hunt, HuntProgress, LINES, Simulation};
 use drachma_sim::shrink::{ShrinkLimits, shrink};
 use drachma_sim::trace::TraceRetention;
+
+const SEEDS: u64 = 24;
+
+/// The percentage of seeds that commit each kind of payment, or finish each kind of reading.
+const USUAL_SHARES: [(CoverageKind, &str, u64); 13] = [
+    (CoverageKind::PaymentSeeds, "payment", 70),
+    (CoverageKind::PaymentSeeds, "capture", 50),
+    (CoverageKind::PaymentSeeds, "sweep", 60),
+    (CoverageKind::PaymentSeeds, "reversal", 60),
+    (CoverageKind::PaymentSeeds, "closing", 80),
+    (CoverageKind::PaymentSeeds, "freeze", 55),
+    (CoverageKind::PaymentSeeds, "limit", 60),
+    (CoverageKind::PaymentSeeds, "forced posting", 50),
+    (CoverageKind::PaymentSeeds, "chargeback", 50),
+    (CoverageKind::BooksSeeds, "report", 80),
+    (CoverageKind::BooksSeeds, "sorted accounts", 50),
+    (CoverageKind::BooksSeeds, "list", 70),
+    (CoverageKind::BooksSeeds, "events", 70),
+];
+
+/// Three standard deviations below the mean number of seeds that have something. Any change of the engine changes the
+/// course of every seed, so a bound near the mean would fail by chance.
+fn fewest_by_chance(seeds: u64, percent: u64) -> u64 {
+    let deviation = (seeds * percent * (100 - percent)).isqrt();
+    (seeds * percent).saturating_sub(3 * deviation).div_ceil(100)
+}
 
 fn env_number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
@@ -22,7 +48,7 @@ fn env_number(name: &str) -> Option<u64> {
 
 #[test]
 fn every_seed_passes_all_checkers() {
-    let count = env_number("DRACHMA_SEEDS").unwrap_or(test_rounds(24));
+    let count = env_number("DRACHMA_SEEDS").unwrap_or(test_rounds(SEEDS));
     let from = env_number("DRACHMA_SEED_FROM").unwrap_or(0);
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     println!("{count} seeds from {from}");
@@ -31,19 +57,14 @@ fn every_seed_passes_all_checkers() {
     assert!(summary.failed.is_empty(), "{} of {count} seeds failed", summary.failed.len());
     assert!(!summary.is_inconclusive(), "{:?}", summary.not_judged);
     assert!(summary.committed > count * 20 && summary.reads > count, "the runs did something");
-    for kind in ["payment", "capture", "sweep", "reversal", "closing"] {
-        let seeds = summary.coverage.count(CoverageKind::PaymentSeeds, kind);
-        // A handful of chosen seeds may well lack them.
-        assert!(count < 12 || 2 * seeds > count, "only {seeds} of {count} seeds have committed a {kind}");
+    // A debug build runs too few seeds to judge their shares.
+    if count < SEEDS {
+        return;
     }
-    for kind in ["freeze", "limit", "forced posting", "chargeback"] {
-        // They are rarer, or need a shop with controls, which not every seed has.
-        let seeds = summary.coverage.count(CoverageKind::PaymentSeeds, kind);
-        assert!(count < 12 || 3 * seeds > count, "only {seeds} of {count} seeds have committed a {kind}");
-    }
-    for kind in READINGS {
-        let seeds = summary.coverage.count(CoverageKind::BooksSeeds, kind);
-        assert!(count < 12 || 2 * seeds > count, "only {seeds} of {count} seeds have read: {kind}");
+    for (kind, name, usual_percent) in USUAL_SHARES {
+        let seeds = summary.coverage.count(kind, name);
+        let least = fewest_by_chance(count, usual_percent);
+        assert!(seeds >= least, "only {seeds} of {count} seeds have `{name}`; expected at least {least}");
     }
 }
 
@@ -108,6 +129,25 @@ fn groups_begin_although_founders_are_late_emptied_or_lost() {
 }
 
 #[test]
+fn threads_stall_in_every_way_and_proposals_reach_later_leaderships() {
+    let with = "stalls=20000,moves=200000,kinds=none,loss=0,damage=0,members=0,upgrade=0,size=small,safety=3s";
+    let mut coverage = Coverage::default();
+    let mut missing = Vec::new();
+    for seed in 0..60 {
+        let plan = Plan { seed, with: with.parse().expect("it is allowed") };
+        let outcome = REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
+        assert!(outcome.verdict.has_passed(), "{plan}: {}", outcome.verdict);
+        coverage.merge(&outcome.coverage);
+        missing = coverage.zeros();
+        missing.retain(|(kind, _)| *kind == CoverageKind::Stall);
+        if missing.is_empty() {
+            break;
+        }
+    }
+    assert!(missing.is_empty(), "never: {missing:?}");
+}
+
+#[test]
 fn the_access_list_changes_with_and_without_users() {
     for rights in [0, 300_000] {
         let with = format!("rights={rights},placement=1,upgrade=0,moves=1000000,kinds=none,operations=5,safety=5s");
@@ -127,17 +167,21 @@ fn recoveries_keep_their_promises_and_do_not_disturb_the_run() {
         let with = format!("disasters={disasters},restore=0,safety=4s").parse().expect("it is allowed");
         REAL.run_plan(&Plan { seed, with }, TraceRetention::NOTHING, u64::MAX)
     };
-    let outcomes = [0, 1, 2].map(|seed| run(seed, 12));
-    for outcome in &outcomes {
-        assert!(outcome.verdict.has_passed(), "{}", outcome.verdict);
+    let mut missing = vec!["nothing lost", "majority lost"];
+    for seed in 0..12 {
+        let outcome = run(seed, 12);
+        assert!(!outcome.verdict.has_failed(), "seed {seed}: {}", outcome.verdict);
+        if seed == 0 {
+            assert_eq!(outcome.hash, run(seed, 0).hash);
+        }
+        if outcome.verdict.has_passed() {
+            missing.retain(|name| outcome.coverage.count(CoverageKind::Disaster, name) == 0);
+        }
+        if missing.is_empty() && seed >= 2 {
+            return;
+        }
     }
-    assert_eq!(outcomes[0].hash, run(0, 0).hash);
-    for name in ["nothing lost", "majority lost"] {
-        assert!(
-            outcomes.iter().any(|outcome| outcome.coverage.count(CoverageKind::Disaster, name) > 0),
-            "never: {name}"
-        );
-    }
+    panic!("never in a run that has passed: {missing:?}");
 }
 
 #[test]

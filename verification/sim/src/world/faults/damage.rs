@@ -28,8 +28,10 @@
 //! If all replicas of a group that may vote are in doubt, it can only elect with all of them; with one of them lost it
 //! would be stuck forever, and rightly so. So torn writes (a power loss or a failed sync, which cause doubt without
 //! damage) do not happen to the other nodes of a group with a damaged one, and no node is damaged while an undamaged
-//! one is in doubt. An added group's first leader needs every replica, so no node is damaged here before a majority of
-//! undamaged ones has the first entry. `creation` empties the cluster's founders before that.
+//! one is in doubt. A torn write only shows at its node's next start, so the two still meet now and then.
+//!
+//! An added group's first leader needs every replica, so no node is damaged here before a majority of undamaged ones
+//! has the first entry. `creation` empties the cluster's founders before that.
 
 use drachma_protocol::ids::DirectoryId;
 use drachma_protocol::rng::Rng;

@@ -28,6 +28,7 @@ use crate::coverage::CoverageKind;
 use crate::disk::{Crash, Disk};
 use crate::draw::{exponential, pick};
 use crate::faults::TrapPoint;
+use crate::node::Node;
 use crate::trace_event::TraceEvent;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::memberships::Membership;
@@ -176,11 +177,33 @@ fn groups_that_must_notice(ctx: &Context<'_>, cluster: &Cluster, node: usize) ->
     Some(outdated).filter(|outdated| !outdated.is_empty())
 }
 
-/// A node that runs on an old copy of its disk, and a group that has not noticed.
+/// A node has started with a possibly truncated log. Its group may then keep an old copy of a disk in two cases:
 ///
-/// A group need not notice a copy whose log is also possibly truncated. That replica itself says that it may have
-/// lost promises and entries, so a shorter log contradicts nothing, and it is in no quorum until a leader has
-/// synchronised it. The planted bug `old-copy-votes` shows that other copies must still be noticed.
+/// - The log is the copy's own. That replica itself says that it may have lost promises and entries, so a shorter log
+///   contradicts nothing, and it vouches for no quorum until a leader has synchronised it.
+/// - The intact voters are no majority, as when a write was torn before the rollback and shows only now. An election
+///   then needs every voter's promise, and keeps them all. That is safe: a torn write was never acknowledged, so each
+///   entry that the copy helped to choose is in another promise, and each ballot that it has forgotten is durable at
+///   that ballot's candidate. Once synchronised, the copy lacks nothing.
+///
+/// The checks of safety apply in both cases. The planted bug `old-copy-votes` shows that other copies must be noticed.
+pub(crate) fn on_start_in_doubt(cluster: &mut Cluster, started: usize, group: GroupId) {
+    let voters = cluster.memberships.voters(group);
+    let is_intact = |host: &Node| {
+        !host.may_have_lost_votes() && host.disk.acknowledged(group).is_some_and(|log| !log.maybe_truncated)
+    };
+    let intact = cluster.nodes.iter().filter(|host| voters.contains(&host.id) && is_intact(host)).count();
+    let needs_all_voters = 2 * intact <= voters.len();
+    for node in 0..cluster.nodes.len() {
+        let host = &mut cluster.nodes[node];
+        if host.outdated.contains_key(&group) && (node == started || needs_all_voters) {
+            host.outdated_in_doubt.push(group);
+        }
+    }
+}
+
+/// A node that runs on an old copy of its disk, and a group that has not noticed. [`on_start_in_doubt`] has the
+/// exceptions.
 pub(crate) fn unnoticed_rollback(cluster: &Cluster) -> Option<(NodeId, GroupId)> {
     for node in cluster.nodes.iter().filter(|node| cluster.healthy.contains(&node.id)) {
         for (group, replica) in &node.outdated {

@@ -3,7 +3,7 @@
 
 use drachma_protocol::ids::Slot;
 use drachma_protocol::ledger::snapshot::Snapshot;
-use drachma_protocol::lsm::{MemoryDevice, StorageTask, TaskPriority};
+use drachma_protocol::lsm::{StorageTask, TaskPriority};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::bundle::bundle_commands;
 use drachma_protocol::message::command::Command;
@@ -87,6 +87,9 @@ impl Runtime {
                 if matches!((&message, to.role), (Message::Local(LocalMessage::Serve(_)), RoleKind::Coordinator)) {
                     self.delayed.on_new_leadership(ctx, node, from.group);
                 }
+                if matches!(message, Message::Local(LocalMessage::Serve(_))) {
+                    self.stalls.on_serve(ctx, &mut cluster.nodes[node], node, to);
+                }
                 let message = self.delayed.intercept(ctx, node, boot, from, to, message);
                 if let Some(input) =
                     self.intercept_internal_call(ctx, cluster, node, to, Input::Message { from, message })
@@ -149,14 +152,12 @@ impl Runtime {
                     }
                     // A good disk never hangs: see `Swarm::scripted`.
                     TaskPriority::Normal | TaskPriority::Background => ctx.rng.chance(10) && ctx.swarm.disk.slow > 0,
-                    // Decoding ahead happens at once or never, which makes the replicas of a group differ in what they
-                    // have decoded; the checkers verify that their states still agree. No random number is drawn,
+                    // Decoding ahead happens fully, partly or never, which makes the replicas of a group differ in what
+                    // they have decoded; the checkers verify that their states still agree. No random number is drawn,
                     // because a seed must give the same run with or without these tasks.
                     TaskPriority::Decode => {
-                        if !(ctx.now + node as u64).is_multiple_of(3) {
-                            let Ok(()) = task.execute(&mut MemoryDevice::default());
-                        }
-                        return;
+                        let limits = [0, usize::MAX, 1, usize::MAX, 3];
+                        return task.decode_at_most(limits[(ctx.now as usize + node) % limits.len()]);
                     }
                 };
                 let longest = if is_slow { LONGEST_SNAPSHOT } else { LONGEST_FETCH };

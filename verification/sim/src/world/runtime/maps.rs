@@ -307,7 +307,7 @@ pub(crate) fn finish_reconcile(ctx: &mut Context<'_>, cluster: &mut Cluster, nod
     let Some(ReconcileAction::CreateReplica { group, .. }) = host.reconciling.take() else { return };
     let recovered = host.disk.acknowledged(group).cloned().unwrap_or_default();
     host.start_group(group, recovered.clone(), ctx.role_factory);
-    super::check_recovered(ctx, &mut cluster.nodes, node, &[(group, recovered)]);
+    super::check_recovered(ctx, cluster, node, &[(group, recovered)]);
     cluster.transport.report_down_links(&mut cluster.nodes, node, group);
     members::isolate_founders(ctx, cluster, node, group);
     cluster.nodes.arm_timers(ctx, node);

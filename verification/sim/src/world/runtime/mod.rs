@@ -1,7 +1,7 @@
 //! Starts nodes and runs their roles.
 //!
 //! Roles are run as in production: all waiting inputs are passed in, and then the role gets its turn. Which role of a
-//! node goes first is drawn at random.
+//! node goes first is drawn at random, and [`stalls`] lets some of them fall behind.
 
 pub(crate) mod access;
 pub(crate) mod balancing;
@@ -10,6 +10,7 @@ mod effects;
 mod gateway;
 pub(crate) mod maps;
 pub(crate) mod placement;
+pub(crate) mod stalls;
 mod work;
 
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
@@ -21,7 +22,6 @@ use drachma_protocol::time::Date;
 use drachma_protocol::wal::record::RecoveredLog;
 
 use super::cluster::Cluster;
-use super::cluster::nodes::Nodes;
 use super::context::Context;
 use super::events::{Event, LinkChange};
 use super::faults::bit_rot::removals::RemovalTrigger;
@@ -38,6 +38,7 @@ use crate::trace_event::{Party, TraceEvent};
 use delays::DelayedProposals;
 use maps::ClusterMaps;
 use placement::PlacerMonitor;
+use stalls::Stalls;
 use work::StepCost;
 
 /// Up to this slot, the state of every replica is hashed after each slice of entries; later only at multiples of
@@ -50,6 +51,7 @@ const HASH_EVERY: u64 = 8;
 pub(crate) struct Runtime {
     pub(crate) maps: ClusterMaps,
     pub(crate) delayed: DelayedProposals,
+    pub(crate) stalls: Stalls,
     pub(crate) placer_monitor: PlacerMonitor,
     pub(crate) member_operator: MemberOperator,
     pub(crate) shard_operator: ShardOperator,
@@ -144,6 +146,9 @@ impl Runtime {
             let Some(role_slot) = cluster.nodes[node].next_role_slot() else { return };
             let waiting = cluster.nodes[node].role_slots[role_slot].mailbox.len();
             for _ in 0..waiting {
+                if self.stalls.before_step(ctx, &mut cluster.nodes[node], node, role_slot) {
+                    break;
+                }
                 let Some(input) = cluster.nodes[node].role_slots[role_slot].mailbox.pop_front() else { break };
                 cluster.nodes[node].role_slots[role_slot].needs_turn = true;
                 self.step(ctx, cluster, node, role_slot, input);
@@ -151,7 +156,7 @@ impl Runtime {
                     return;
                 }
             }
-            if waiting == 0 {
+            if waiting == 0 && !self.stalls.before_step(ctx, &mut cluster.nodes[node], node, role_slot) {
                 cluster.nodes[node].role_slots[role_slot].needs_turn = false;
                 self.step(ctx, cluster, node, role_slot, Input::Turn);
             }
@@ -197,10 +202,21 @@ impl Runtime {
         // The checkers must see what the step has applied before any of its effects.
         self.observe_applied(ctx, cluster, node, role_slot);
         audits::after_step(ctx, &cluster.nodes, &mut self.bit_rot, node, role_slot);
+        let mut late_groups = None;
         while let Some(effect) = effects.pop() {
             work.add(&effect);
             if let (Some(_), Effect::Reply { to, .. }) = (&trigger, &effect) {
                 answered.push(*to);
+            }
+            let host = &mut cluster.nodes[node];
+            if let Effect::Send { to, .. } = &effect
+                && to.node == host.id
+            {
+                let late = late_groups.get_or_insert_with(|| self.stalls.before_delivery(ctx, host, node, role_slot));
+                if late.includes(*to) {
+                    host.role_slots[role_slot].undelivered.push(effect);
+                    continue;
+                }
             }
             self.execute_with_traps(ctx, cluster, node, role_slot, effect);
             if !cluster.nodes.is_current(node, boot) {
@@ -236,7 +252,7 @@ impl Runtime {
             return cluster.nodes.start_later(ctx, node);
         }
         match cluster.nodes[node].start(ctx.now, ctx.role_factory) {
-            Ok(logs) => check_recovered(ctx, &mut cluster.nodes, node, &logs),
+            Ok(logs) => check_recovered(ctx, cluster, node, &logs),
             Err(error) => return on_start_refused(ctx, cluster, &mut self.upgrader, node, &error),
         }
 
@@ -413,13 +429,13 @@ pub(crate) fn on_start_refused(
 }
 
 /// Shows the checkers what a node has recovered from its disk.
-fn check_recovered(ctx: &mut Context<'_>, nodes: &mut Nodes, node: usize, logs: &[(GroupId, RecoveredLog)]) {
-    let host = &mut nodes[node];
+fn check_recovered(ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize, logs: &[(GroupId, RecoveredLog)]) {
     for (group, recovered) in logs {
-        if recovered.maybe_truncated && host.outdated.contains_key(group) {
-            host.outdated_in_doubt.push(*group);
+        if recovered.maybe_truncated {
+            disks::on_start_in_doubt(cluster, node, *group);
         }
     }
+    let host = &cluster.nodes[node];
     let damaged = host.may_have_lost_votes();
     let node = host.id;
     for (group, recovered) in logs {
