@@ -4,6 +4,7 @@ use drachma_admin::group::{Forecast, MoveEstimate, Rebalance};
 use drachma_admin::shard;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::placement::layout::Layout;
+use drachma_protocol::placement::plan::capacity::ThroughputGain;
 use drachma_protocol::progress::format_estimate;
 
 use crate::cli::Context;
@@ -15,6 +16,8 @@ use crate::cli::output::{self, Cell, Format};
 const MANY_ACROSS: f64 = 0.2;
 /// If that share rises by this much, the hint suggests a reshard plan.
 const MORE_ACROSS: f64 = 0.05;
+/// A smaller change of throughput is within the error of the estimate.
+const NOTICEABLE_CHANGE: f64 = 0.1;
 
 /// Shows the moves and the capacity afterwards: as the result of a dry run, otherwise as remarks.
 pub(super) async fn show(context: &Context, rebalance: &Rebalance, options: &MoveOptions) -> Result<(), Failure> {
@@ -61,19 +64,28 @@ fn capacity(forecast: &Forecast, layout: &Layout) -> String {
         Some(count) => format!("from the last {count} transfers"),
         None => "assuming random accounts; there are too few transfers to measure".to_owned(),
     };
-    let [(first, gain), others @ ..] = &forecast.gains;
+    let mut rows = Vec::new();
+    for (kind, gain) in &forecast.gains {
+        let times = |factor: f64| Cell::text(format!("{factor:.1} times"));
+        rows.push(vec![
+            Cell::text(kind.name),
+            times(gain.on_busy_machines),
+            times(gain.with_idle_cores),
+            Cell::text(verdict(*gain)),
+        ]);
+    }
     let mut text = format!(
         "Transfers across groups: {:.0} % now, {:.0} % afterwards ({source})\n\
-         Expected capacity: {gain:.2} times the present one for {}, if each group has its own machines",
+         Machines: {} now, {} afterwards (by the nodes' addresses)\n\
+         Calculated throughput, relative to the present one:\n{}",
         forecast.across_now * 100.0,
         forecast.across_after * 100.0,
-        first.name
+        forecast.machines_now,
+        forecast.machines_after,
+        output::table(&["payments", "on_busy_machines", "with_idle_cores", "gain"], &rows).trim_end()
     );
-    for (kind, gain) in others {
-        text += &format!("\n  {gain:.2} times for {}", kind.name);
-    }
     if forecast.across_after >= MANY_ACROSS {
-        text += &format!("\nhint: a transfer across groups costs {:.1} times as much. ", first.cost);
+        text += "\nhint: a transfer across groups costs several times as much. ";
         text += &match layout {
             Layout::Hash(hash) => format!(
                 "Accounts stay together if their ids differ only in the lowest `locality_bits` bits ({} in this cluster)",
@@ -86,4 +98,15 @@ fn capacity(forecast: &Forecast, layout: &Layout) -> String {
         text += "\nhint: afterwards, `drachma reshard plan` shows whether moving accounts brings their partners together again";
     }
     text
+}
+
+/// Says when throughput rises.
+fn verdict(gain: ThroughputGain) -> &'static str {
+    let rises = |factor: f64| factor >= 1.0 + NOTICEABLE_CHANGE;
+    match (rises(gain.on_busy_machines), rises(gain.with_idle_cores)) {
+        (true, true) => "yes",
+        (true, false) => "only on busy machines",
+        (false, true) => "only with idle cores",
+        (false, false) => "none",
+    }
 }

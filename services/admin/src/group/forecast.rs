@@ -8,9 +8,10 @@ use drachma_protocol::message::operator::{PageCall, PostedPage, ShardStatus};
 use drachma_protocol::model::{PostedTransfer, Sides};
 use drachma_protocol::placement::account_locations::AccountLocator;
 use drachma_protocol::placement::plan::balance::choose_by_traffic;
-use drachma_protocol::placement::plan::capacity::{GroupTraffic, KINDS, Traffic, WorkloadKind};
+use drachma_protocol::placement::plan::capacity::{GroupTraffic, KINDS, ThroughputGain, Traffic, WorkloadKind};
 use drachma_protocol::placement::plan::reshard::CurrentPlacement;
 
+use super::Rebalance;
 use crate::shard::{self, MovePace, ShardMoveStep, ShardSurvey, Targets};
 use crate::{Admin, Error, estimate, reshard};
 
@@ -35,9 +36,12 @@ pub struct Forecast {
     pub across_now: f64,
     /// That share after the moves.
     pub across_after: f64,
-    /// For each of the [`KINDS`] of payments between the same accounts: the capacity after the moves, relative to the
-    /// present one, if each group has its own machines.
-    pub gains: [(WorkloadKind, f64); KINDS.len()],
+    /// The number of machines that hold shards at present. Nodes with the same host in their address count as one.
+    pub machines_now: usize,
+    /// That number after the moves.
+    pub machines_after: usize,
+    /// The gain for each of the [`KINDS`] of payments between the same accounts.
+    pub gains: [(WorkloadKind, ThroughputGain); KINDS.len()],
 }
 
 /// The moves from one group to another.
@@ -57,8 +61,7 @@ pub struct MoveEstimate {
 
 pub(super) async fn forecast(
     admin: &Admin,
-    survey: &ShardSurvey,
-    targets: &Targets,
+    Rebalance { survey, targets, machines, .. }: &Rebalance,
     pace: MovePace,
 ) -> Result<Option<Forecast>, Error> {
     let steps = shard::steps(survey, targets)?;
@@ -86,14 +89,17 @@ pub(super) async fn forecast(
     let now = load(&survey.map().owners);
     let after = load(&owners);
     let traffic = traffic(sample.as_deref());
-    let gain =
-        |kind: WorkloadKind| (kind, kind.capacity(&traffic, &owners) / kind.capacity(&traffic, &survey.map().owners));
+    let gain = |kind: WorkloadKind| (kind, kind.gain(&traffic, &survey.map().owners, &owners, machines));
+    let machines_in_use =
+        |owners: &[GroupId]| machines.iter().filter(|groups| groups.iter().any(|group| owners.contains(group))).count();
     Ok(Some(Forecast {
         routes,
         seconds,
         sample: sample.as_ref().map(Vec::len),
         across_now: now.across(),
         across_after: after.across(),
+        machines_now: machines_in_use(&survey.map().owners),
+        machines_after: machines_in_use(&owners),
         gains: KINDS.map(gain),
     }))
 }

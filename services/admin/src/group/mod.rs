@@ -58,6 +58,8 @@ impl GroupSpec {
 #[derive(Debug)]
 pub struct Rebalance {
     survey: ShardSurvey,
+    /// For each machine, the group of each of its full voters.
+    machines: Vec<Vec<GroupId>>,
     /// The group that each of them goes to.
     pub targets: Targets,
     /// The targets that have fewer voters than a group whose shards they get, and so survive fewer failures.
@@ -65,11 +67,21 @@ pub struct Rebalance {
 }
 
 impl Rebalance {
-    fn new<'a>(groups: impl Iterator<Item = &'a GroupFact>, survey: ShardSurvey, targets: Targets) -> Rebalance {
-        let voters: BTreeMap<GroupId, usize> = groups.map(|fact| (fact.group, fact.voters.len())).collect();
-        let is_weaker = |(shard, to): &(&ShardId, &GroupId)| voters.get(to) < voters.get(&survey.owner(**shard).owner);
+    fn new(map: &ClusterMap, added: Option<&GroupFact>, survey: ShardSurvey, targets: Targets) -> Rebalance {
+        let groups: BTreeMap<_, _> = map.data_groups().chain(added).map(|fact| (fact.group, fact)).collect();
+        let voters = |group: GroupId| groups.get(&group).map(|fact| fact.voters.len());
+        let is_weaker = |(shard, to): &(&ShardId, &GroupId)| voters(**to) < voters(survey.owner(**shard).owner);
         let weaker = targets.iter().filter(is_weaker).map(|(_, to)| *to).collect();
-        Rebalance { survey, targets, weaker }
+
+        let mut by_host = BTreeMap::<&str, Vec<GroupId>>::new();
+        for fact in groups.values() {
+            let full_voters = fact.voters.iter().filter(|node| !fact.witnesses.contains(node));
+            for node in full_voters.filter_map(|node| map.node(*node)) {
+                let host = node.address.rsplit_once(':').map_or(node.address.as_str(), |(host, _)| host);
+                by_host.entry(host).or_default().push(fact.group);
+            }
+        }
+        Rebalance { survey, machines: by_host.into_values().collect(), targets, weaker }
     }
 
     /// Estimates the cost of the moves, and the capacity afterwards; `None` if no shard moves.
@@ -77,7 +89,7 @@ impl Rebalance {
     /// # Errors
     /// If a shard is moving to another group, or a leader does not respond.
     pub async fn forecast(&self, admin: &Admin, pace: MovePace) -> Result<Option<Forecast>, Error> {
-        forecast::forecast(admin, &self.survey, &self.targets, pace).await
+        forecast::forecast(admin, self, pace).await
     }
 
     fn goals(&self) -> Result<Vec<Goal>, Error> {
@@ -130,7 +142,7 @@ impl AdditionPlan {
         forecast::refine_by_traffic(admin, &survey, &mut targets).await?;
         // Moves between other groups keep their rate, or stay paused.
         targets.retain(|shard, to| *to == group || survey.undecided_move(*shard).is_none());
-        let rebalance = Some(Rebalance::new(map.data_groups().chain([&order]), survey, targets));
+        let rebalance = Some(Rebalance::new(&map, Some(&order), survey, targets));
         Ok(AdditionPlan { map, order, exists, rebalance })
     }
 
@@ -174,7 +186,7 @@ pub enum RemovalPlan {
     /// The group's shards must move before it can close.
     Working {
         /// The moves.
-        rebalance: Rebalance,
+        rebalance: Box<Rebalance>,
         /// The nodes that are in no group afterwards.
         freed: Vec<NodeId>,
     },
@@ -204,7 +216,7 @@ impl RemovalPlan {
         targets.retain(|shard, _| [survey.owner(*shard).owner, survey.eventual_owner(*shard)].contains(&group));
         let freed =
             fact.nodes().filter(|node| checks::hosted_groups(&map, *node).all(|hosted| hosted == group)).collect();
-        Ok(RemovalPlan::Working { rebalance: Rebalance::new(map.data_groups(), survey, targets), freed })
+        Ok(RemovalPlan::Working { rebalance: Box::new(Rebalance::new(&map, None, survey, targets)), freed })
     }
 
     /// The event that removes the group for which this was planned, unless that is done.

@@ -3,6 +3,9 @@
 //! A transfer across groups costs more than one within a group, and the more groups there are, the more transfers
 //! cross. So with a share x of them at c times the cost, n equal groups carry only n / (1 + (c - 1) x) times what one
 //! does. Groups are rarely equal, so the busiest one is taken as the limit.
+//!
+//! That limit is either a machine's processors, which all its replicas share, or a group's busiest thread. Crossing
+//! groups adds its work mostly to that thread, so the two limits have different costs.
 
 use std::collections::BTreeMap;
 
@@ -10,38 +13,84 @@ use crate::ids::{GroupId, ShardId};
 
 /// The cost of an unbatched transfer across groups, relative to one within a group. Balancing also weighs shards by it.
 pub const COST_OF_SINGLES: f64 = 2.8;
-/// The cost of a named payment across two groups.
+// Like the one above, these are the column "cost across" of `drachma-bench scale`.
+const COST_OF_BATCHES: f64 = 3.6;
+const COST_OF_HOLDS: f64 = 5.0;
 const COST_OF_NAMED: f64 = 4.1;
+// Most of the cost of HTTP is the same wherever the accounts are.
+const COST_OVER_HTTP: f64 = 2.6;
+// These are fitted to `bench/payments.sh ceiling`, with `PAYMENT=home` and `PAYMENT=uuid`.
+const THREAD_COST_WITH_HOME: f64 = 5.9;
+const THREAD_COST_OF_PLAIN_NAMES: f64 = 7.0;
 
-/// The kinds of payments, single transfers first. The costs are the column "cost across" of `drachma-bench scale`; see
-/// docs/reference/performance.md#several-groups.
+/// The kinds of payments, the most common first. See docs/reference/performance.md#several-groups for their costs.
 pub const KINDS: [WorkloadKind; 6] = [
-    WorkloadKind { name: "single transfers", cost: COST_OF_SINGLES, has_hashed_home: false },
-    WorkloadKind { name: "large batches", cost: 3.6, has_hashed_home: false },
-    WorkloadKind { name: "holds and other transactions", cost: 5.0, has_hashed_home: false },
-    WorkloadKind { name: "payments whose names end in the payer", cost: COST_OF_NAMED, has_hashed_home: false },
-    // Most of the cost of HTTP is the same wherever the accounts are.
-    WorkloadKind { name: "such payments over HTTP", cost: 2.6, has_hashed_home: false },
-    WorkloadKind { name: "payments with plain names", cost: COST_OF_NAMED, has_hashed_home: true },
+    WorkloadKind {
+        name: "HTTP, plain names such as UUIDs",
+        machine_cost: COST_OVER_HTTP,
+        thread_cost: THREAD_COST_OF_PLAIN_NAMES,
+        has_hashed_home: true,
+    },
+    WorkloadKind::with_home("HTTP, names that end in the payer", COST_OVER_HTTP),
+    WorkloadKind::with_home("Rust client, names that end in the payer", COST_OF_NAMED),
+    WorkloadKind::raw("single raw transfers", COST_OF_SINGLES),
+    WorkloadKind::raw("large raw batches", COST_OF_BATCHES),
+    WorkloadKind::raw("raw holds and other transactions", COST_OF_HOLDS),
 ];
 
 /// A kind of payment between two accounts.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct WorkloadKind {
-    /// What to call it, in the plural.
+    /// What to call it.
     pub name: &'static str,
-    /// Its cost across two groups relative to that within one, on nodes under full load.
-    pub cost: f64,
+    /// The nodes' processor time for a payment across two groups, relative to that within one, under full load.
+    machine_cost: f64,
+    /// The same for the busiest threads of the groups.
+    thread_cost: f64,
     /// Whether it also needs the group that the hash of its name gives.
-    pub has_hashed_home: bool,
+    has_hashed_home: bool,
+}
+
+/// A cluster's throughput after a change, relative to that before, for each of its possible limits.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct ThroughputGain {
+    /// If all cores of the busiest machine are in use. The machines count as equally fast.
+    pub on_busy_machines: f64,
+    /// If every thread has a core, so that a group's busiest thread is the limit.
+    pub with_idle_cores: f64,
 }
 
 impl WorkloadKind {
-    /// The payments of this kind that a cluster can carry, relative to a single group. `owners` has the group of each
-    /// shard.
-    pub fn capacity(&self, traffic: &Traffic, owners: &[GroupId]) -> f64 {
+    const fn with_home(name: &'static str, machine_cost: f64) -> WorkloadKind {
+        WorkloadKind { name, machine_cost, thread_cost: THREAD_COST_WITH_HOME, has_hashed_home: false }
+    }
+
+    /// Raw requests have been measured only for whole nodes, so that cost stands in for the thread's.
+    const fn raw(name: &'static str, cost: f64) -> WorkloadKind {
+        WorkloadKind { name, machine_cost: cost, thread_cost: cost, has_hashed_home: false }
+    }
+
+    /// The gain from moving shards. `now` and `after` have the group of each shard, and `machines` has the group of
+    /// each replica on each machine.
+    pub fn gain(
+        &self,
+        traffic: &Traffic,
+        now: &[GroupId],
+        after: &[GroupId],
+        machines: &[Vec<GroupId>],
+    ) -> ThroughputGain {
+        let now = self.load(traffic, now);
+        let after = self.load(traffic, after);
+        let busiest_machine = |load: &GroupTraffic| load.busiest_machine(self.machine_cost, machines);
+        ThroughputGain {
+            on_busy_machines: busiest_machine(&now) / busiest_machine(&after),
+            with_idle_cores: after.capacity(self.thread_cost) / now.capacity(self.thread_cost),
+        }
+    }
+
+    fn load(&self, traffic: &Traffic, owners: &[GroupId]) -> GroupTraffic {
         let load = traffic.load(owners);
-        if self.has_hashed_home { load.with_hashed_homes(owners) } else { load }.capacity(self.cost)
+        if self.has_hashed_home { load.with_hashed_homes(owners) } else { load }
     }
 }
 
@@ -59,6 +108,13 @@ pub enum Traffic {
 struct Shares {
     within: f64,
     across: f64,
+}
+
+impl Shares {
+    /// The group's work, relative to that of a single group with all transfers.
+    fn work(&self, cost: f64) -> f64 {
+        self.within + self.across * cost / 2.0
+    }
 }
 
 /// The traffic of each group under one assignment of shards.
@@ -129,7 +185,13 @@ impl GroupTraffic {
     /// The transfers that the cluster can carry, relative to a single group. Each group of a transfer across groups
     /// bears half of `cost`.
     pub fn capacity(&self, cost: f64) -> f64 {
-        1.0 / self.0.values().map(|shares| shares.within + shares.across * cost / 2.0).fold(f64::EPSILON, f64::max)
+        1.0 / self.0.values().map(|shares| shares.work(cost)).fold(f64::EPSILON, f64::max)
+    }
+
+    /// The work of the machine that has most. Every replica applies all transfers of its group.
+    fn busiest_machine(&self, cost: f64, machines: &[Vec<GroupId>]) -> f64 {
+        let work = |group: &GroupId| self.0.get(group).map_or(0.0, |shares| shares.work(cost));
+        machines.iter().map(|groups| groups.iter().map(work).sum::<f64>()).fold(f64::EPSILON, f64::max)
     }
 }
 
@@ -164,9 +226,29 @@ mod tests {
         assert!((together.across() - 2.0 / 3.0).abs() < 1e-9 && (random.across() - 8.0 / 9.0).abs() < 1e-9);
         assert!((random.capacity(2.8) - 1.03).abs() < 0.01);
         // The estimate for a kind needs no sample of homes.
-        let hashed = WorkloadKind { name: "", cost: 2.8, has_hashed_home: true };
+        let hashed = WorkloadKind { has_hashed_home: true, ..WorkloadKind::raw("", 2.8) };
         for (traffic, load) in [(sampled((0..3).map(|shard| (shard, shard))), together), (Traffic::Random, random)] {
-            assert!((hashed.capacity(&traffic, &owners(3)) - load.capacity(2.8)).abs() < 1e-9);
+            assert!((hashed.load(&traffic, &owners(3)).capacity(2.8) - load.capacity(2.8)).abs() < 1e-9);
+        }
+    }
+
+    #[test]
+    fn a_group_on_the_same_machine_adds_a_thread_but_no_processor() {
+        let kind = WorkloadKind { name: "", machine_cost: 2.0, thread_cost: 4.0, has_hashed_home: false };
+        let local = sampled((0..12).map(|shard| (shard, shard)));
+        let shared = vec![vec![GroupId(1), GroupId(2)]];
+        let separate = vec![vec![GroupId(1)], vec![GroupId(2)]];
+        let overlapping = [shared.clone(), separate.clone()].concat();
+        for (traffic, machines, on_busy_machines, with_idle_cores) in [
+            (&local, &separate, 2.0, 2.0),
+            (&local, &shared, 1.0, 2.0),
+            (&local, &overlapping, 1.0, 2.0),
+            (&Traffic::Random, &separate, 4.0 / 3.0, 0.8),
+            (&Traffic::Random, &shared, 2.0 / 3.0, 0.8),
+        ] {
+            let gain = kind.gain(traffic, &owners(1), &owners(2), machines);
+            assert!((gain.on_busy_machines - on_busy_machines).abs() < 1e-9, "{machines:?}: {gain:?}");
+            assert!((gain.with_idle_cores - with_idle_cores).abs() < 1e-9, "{machines:?}: {gain:?}");
         }
     }
 
