@@ -20,8 +20,8 @@ const COST_OF_NAMED: f64 = 4.1;
 // Most of the cost of HTTP is the same wherever the accounts are.
 const COST_OVER_HTTP: f64 = 2.6;
 // These are fitted to `bench/payments.sh ceiling`, with `PAYMENT=home` and `PAYMENT=uuid`.
-const THREAD_COST_WITH_HOME: f64 = 5.9;
-const THREAD_COST_OF_PLAIN_NAMES: f64 = 7.0;
+const THREAD_COST_WITH_HOME: f64 = 4.8;
+const THREAD_COST_OF_PLAIN_NAMES: f64 = 4.1;
 
 /// The kinds of payments, the most common first. See docs/reference/performance.md#several-groups for their costs.
 pub const KINDS: [WorkloadKind; 6] = [
