@@ -286,6 +286,9 @@ fn a_small_disk_takes_no_shard_and_no_replica_until_it_is_enlarged() {
     cluster.await_output("cluster health", |output| {
         ["30", "31"].iter().any(|free| output.contains(&format!("{free} of 96 MiB")))
     });
+    // A running replica learns the free space only at intervals, so possibly after the health check.
+    cluster.local.stop_all().unwrap();
+    cluster.start_all();
     cluster.assert_cli(1, "shard move s0 g2", "too little free disk space");
     cluster.run_cli(0, "group member add g1 n2 --even --detach");
     wait_until("the learner says what it lacks", || shows(&cluster, "more disk space"));
