@@ -101,7 +101,7 @@ impl Stalls {
         LateGroups(0)
     }
 
-    /// A role is told to serve. If it is stalled, it mostly continues soon, so that the proposals of its last
+    /// Usually resumes a stalled role soon after it receives `Serve`, so that the proposals of its last
     /// leadership race with the first steps of the new one.
     pub(crate) fn on_serve(&mut self, ctx: &mut Context<'_>, host: &mut Node, node: usize, to: Address) {
         let Some(slot) = host.role_slot_of(to) else { return };
