@@ -5,7 +5,7 @@
 #
 #   PART                 tarball, deb, image, wheel, npm or crates. Default: all for which this machine has the tools
 #   --out DIR            where the packages go. Default: target/packages
-#   --binaries DIR       take the binaries from here, instead of building them
+#   --binaries DIR       take the binaries from here, instead of running compile.sh
 #   --image NAME         the image's name. Default: localhost/drachma:VERSION
 #   --base-image NAME    default: that of deploy/docker/Dockerfile
 #
@@ -19,7 +19,7 @@ here=$root/deploy/packages
 source "$root/deploy/testing.sh"
 
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$root/Cargo.toml")
-target=${CARGO_TARGET_DIR:-$root/target}
+target=$(realpath -m "${CARGO_TARGET_DIR:-$root/target}")
 python=${PYTHON:-python3}
 programs=(drachma drachma-bench drachma-verification)
 all=(tarball deb image wheel npm crates)
@@ -69,8 +69,8 @@ tree=$work/drachma-$version
 stage() {
   [ ! -d "$tree" ] || return 0
   if [ -z "$binaries" ]; then
-    (cd "$root" && cargo build --locked --release --workspace --target-dir "$target")
-    binaries=$target/release
+    CARGO_TARGET_DIR=$target "$here/compile.sh"
+    binaries=$target/programs
   fi
   local program drachma=$tree/bin/drachma share=$tree/share doc=$tree/share/doc/drachma
   for program in "${programs[@]}"; do

@@ -15,8 +15,11 @@ step_containers() {
 }
 
 step_packages() {
-  [ -n "${DRACHMA_BINARIES:-}" ] || build_release
-  deploy/packages/test.sh "${DRACHMA_BINARIES:-$target/release}"
+  [ -n "${DRACHMA_BINARIES:-}" ] || deploy/packages/compile.sh
+  local binaries=${DRACHMA_BINARIES:-$target/programs}
+  deploy/packages/test.sh "$binaries"
+  command -v wrk >/dev/null || skip "there is no wrk to put the packaged program under load"
+  deploy/packages/train.sh "$binaries/drachma" "$binaries/drachma-bench"
 }
 
 step_kubernetes() {
