@@ -82,6 +82,15 @@ impl FaultDelivery {
         disarmed
     }
 
+    /// Whether a node has confirmed a failpoint, or has a request that it has not confirmed.
+    pub(super) fn may_have_failpoint(&self, node: NodeId) -> bool {
+        match self.confirmed.get(&node) {
+            Some(Some(call)) => call.trap.is_some(),
+            Some(None) => true,
+            None => false,
+        }
+    }
+
     /// Whether a node is known to have no faults.
     pub(super) fn is_fault_free(&self, node: NodeId) -> bool {
         self.confirmed.get(&node).is_none_or(|confirmed| *confirmed == Some(FaultsCall::default()))

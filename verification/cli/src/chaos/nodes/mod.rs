@@ -6,6 +6,7 @@
 
 mod bit_rot;
 mod disks;
+mod failpoint;
 mod fault_delivery;
 mod monitor;
 mod rules;
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use drachma_client::Client;
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::faults::{Failpoint, FailpointStep};
+use drachma_protocol::message::faults::Failpoint;
 use drachma_protocol::message::moves::{Destination, MoveAction, MoveOrder, OrderResult};
 use drachma_protocol::message::operator::{
     LeaderTransferCall, LeaderTransferResult, MoveCall, NoArguments, OperatorAnswer, OperatorCall,
@@ -27,6 +28,7 @@ use drachma_sim::script::{FOREVER, USUAL_STEP};
 use tokio::task::JoinSet;
 
 use bit_rot::BitRot;
+use failpoint::ArmedFailpoint;
 use fault_delivery::FaultDelivery;
 use rules::{LinkFault, Rule};
 
@@ -48,6 +50,8 @@ enum ScheduledAction {
     Start(NodeId),
     Resume(NodeId),
     EndSlowdown(NodeId),
+    /// Stop expecting a node to trigger a withdrawn failpoint.
+    Disarm(NodeId),
     RemoveRule(u64),
     /// Stall all links of a node until then.
     Clog(NodeId, Instant),
@@ -57,20 +61,13 @@ impl ScheduledAction {
     /// The node whose process it concerns.
     fn node(&self) -> Option<NodeId> {
         match self {
-            ScheduledAction::Start(node) | ScheduledAction::Resume(node) | ScheduledAction::EndSlowdown(node) => {
-                Some(*node)
-            }
+            ScheduledAction::Start(node)
+            | ScheduledAction::Resume(node)
+            | ScheduledAction::EndSlowdown(node)
+            | ScheduledAction::Disarm(node) => Some(*node),
             ScheduledAction::RemoveRule(_) | ScheduledAction::Clog(..) => None,
         }
     }
-}
-
-/// A failpoint, and for how many microseconds the node that triggers it stays down or paused.
-#[derive(Clone, Copy, Debug)]
-struct ArmedFailpoint {
-    node: NodeId,
-    failpoint: Failpoint,
-    length: u64,
 }
 
 /// The processes and their faults.
@@ -259,21 +256,16 @@ impl Nodes {
         self.schedule(length, ScheduledAction::RemoveRule(self.last_rule));
     }
 
-    /// Makes a node end or pause at a point of its work. Without a given node, one that will reach it soon is chosen.
+    /// Makes a node end or pause at a point of its work. Without a given node, each tick corrects the choice.
     fn arm_failpoint(&mut self, node: Option<NodeId>, point: TrapPoint, pause: bool, length: u64) {
         let Some((step, before)) = point.step() else { return };
-        let leaders = self.leaders.known();
-        let needs_follower = matches!(step, FailpointStep::Promise | FailpointStep::Accepted);
-        let mut candidates = self.running();
-        candidates.retain(|node| leaders.values().any(|leader| leader == node) != needs_follower);
-        let drawn = if candidates.is_empty() {
-            None
-        } else {
-            Some(candidates[self.rng.below(candidates.len() as u64) as usize])
-        };
-        self.failpoint =
-            node.or(drawn).map(|node| ArmedFailpoint { node, failpoint: Failpoint { step, before, pause }, length });
-        self.armed.extend(self.failpoint.map(|armed| (armed.node, armed)));
+        let all = self.all();
+        self.failpoint = Some(ArmedFailpoint {
+            node: node.unwrap_or_else(|| all[self.rng.below(all.len() as u64) as usize]),
+            is_for_any_node: node.is_none(),
+            failpoint: Failpoint { step, before, pause },
+            length,
+        });
     }
 
     fn on_failpoint_triggered(&mut self, triggered: ArmedFailpoint) {

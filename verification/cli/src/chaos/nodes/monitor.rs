@@ -15,6 +15,10 @@ use super::rules::LinkFault;
 use super::{FaultEvidence, Nodes, ScheduledAction, disks, rules};
 use drachma::cli::exit::{Exit, Failure};
 
+/// How long a node may still trigger a failpoint after confirming its withdrawal, in microseconds. One thread can
+/// confirm while another has reached the failpoint and is flushing the log.
+const DISARM_DELAY: u64 = 3_000_000;
+
 impl Nodes {
     /// Carries out what is due, and checks the nodes.
     ///
@@ -31,6 +35,7 @@ impl Nodes {
                 ScheduledAction::Start(node) => self.start(node)?,
                 ScheduledAction::Resume(node) => self.resume(node)?,
                 ScheduledAction::EndSlowdown(node) => self.end_slowdown(node)?,
+                ScheduledAction::Disarm(node) => self.disarm(node),
                 ScheduledAction::RemoveRule(number) => self.rules.retain(|rule| rule.number != number),
                 ScheduledAction::Clog(node, until) => {
                     let length = until.saturating_duration_since(now);
@@ -43,6 +48,7 @@ impl Nodes {
         self.detect_exits()?;
         self.repair_disks();
         self.slow_down()?;
+        self.retarget_failpoint();
         self.deliver_faults();
         Ok(())
     }
@@ -146,17 +152,31 @@ impl Nodes {
         Ok(())
     }
 
+    fn disarm(&mut self, node: NodeId) {
+        // The node may have got a new failpoint meanwhile.
+        if !self.delivery.may_have_failpoint(node) {
+            self.armed.remove(&node);
+        }
+    }
+
+    fn retarget_failpoint(&mut self) {
+        let running = self.running();
+        if let Some(armed) = &mut self.failpoint {
+            let leaders: Vec<NodeId> = self.leaders.known().into_values().collect();
+            armed.retarget(&running, &leaders, &mut self.rng);
+        }
+    }
+
     /// Sends every node its current faults for frames.
     fn deliver_faults(&mut self) {
         for node in self.delivery.collect_confirmations() {
-            // The node is disarmed, unless a new failpoint is about to be sent to it.
-            if self.failpoint.is_none_or(|armed| armed.node != node) {
-                self.armed.remove(&node);
+            if self.armed.contains_key(&node) {
+                self.schedule(DISARM_DELAY, ScheduledAction::Disarm(node));
             }
         }
         for node in self.running().into_iter().filter(|node| !self.starting.contains(node)).collect::<Vec<_>>() {
             let armed = self.failpoint.filter(|armed| armed.node == node);
-            self.armed.extend(armed.map(|armed| (node, armed))); // It may have been killed and restarted since.
+            self.armed.extend(armed.map(|armed| (node, armed)));
             let failpoint = armed.map(|armed| armed.failpoint);
             self.delivery.deliver(node, FaultsCall { trap: failpoint, ..rules::call(&self.rules, node) });
         }
