@@ -29,6 +29,8 @@ const MARGIN: u64 = 2_000_000;
 /// The mean pause of a client that pays or books, and of one that freezes or closes, in milliseconds.
 const SHORT_PAUSE: u64 = 30;
 const LONG_PAUSE: u64 = 500;
+/// Timeout of each request after the faults have ended. The number of these requests grows with the length of the run.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// From the first attempt of a request to its final answer.
 type Interval = Range<Instant>;
@@ -190,14 +192,16 @@ impl ClosedPeriods {
         let mut clerk = Clerk::new(site, rng);
         for Period { before, report, .. } in &self.0 {
             for recompute in [false, true] {
-                let now = clerk.report(*before, recompute).await?;
+                let answer = timeout(CHECK_TIMEOUT, clerk.report(*before, recompute)).await;
+                let now = answer.map_err(|_| "a report has no answer".to_owned())??;
                 if ["complete", "lines", "totals"].into_iter().any(|member| now[member] != report[member]) {
                     return Err(format!("the report before {} was {report}, and is {now}", date::show(*before)));
                 }
             }
         }
         let Some(last) = self.0.last() else { return Ok(()) };
-        clerk.expect(booking(last.before - 1, 1), "period_closed").await.map(drop)
+        let answer = timeout(CHECK_TIMEOUT, clerk.expect(booking(last.before - 1, 1), "period_closed")).await;
+        answer.map_err(|_| "a late booking has no answer".to_owned())?.map(drop)
     }
 }
 
@@ -334,6 +338,10 @@ impl Clerk {
 
     async fn book(&mut self) -> Result<(), String> {
         let effective = date::now() - self.rng.below(2 * MARGIN);
+        self.book_at(effective).await
+    }
+
+    async fn book_at(&mut self, effective: u64) -> Result<(), String> {
         let cents = 1 + self.rng.below(10_000);
         let (during, outcome) = self.transact(&booking(effective, cents)).await?;
         self.observations().bookings.push(Booking { during, effective, cents, outcome });
@@ -346,7 +354,8 @@ impl Clerk {
         let (during, _) = self.send("POST", &format!("{PATH}/close-period"), &body).await?;
         let report = self.report(before, true).await?;
         self.observations().periods.push(Period { during, before, report });
-        Ok(())
+        // After a slow closing, the other clients' bookings no longer reach back into its period.
+        self.book_at(before - 1).await
     }
 
     async fn report(&mut self, before: u64, recompute: bool) -> Result<Value, String> {

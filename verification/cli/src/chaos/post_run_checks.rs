@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Duration;
 
 use drachma::cli::exit::Failure;
 use drachma::local::{LocalCluster, LocalOptions, data};
@@ -23,8 +22,6 @@ const SHAPE: &str = r#"
 node = [{ id = "n1" }]
 group = [{ id = "g1", nodes = ["n1"] }, { id = "g2", nodes = ["n1"] }]
 "#;
-/// How long one cluster may take for the reports of all periods.
-const REPORTS_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Checks that the closed periods of a run survive operations on the whole cluster.
 pub(super) struct PostRunChecks {
@@ -82,10 +79,7 @@ impl PostRunChecks {
 
     async fn compare(&mut self, local: &LocalCluster, after: &str) -> Result<(), String> {
         let site = HttpEndpoints::of(local).map_err(|failure| failure.to_string())?;
-        let compared = tokio::time::timeout(REPORTS_TIMEOUT, self.closed.check_unchanged(site, self.rng.fork())).await;
-        compared
-            .unwrap_or_else(|_| Err("a report has no answer".to_owned()))
-            .map_err(|problem| format!("after {after}, {problem}"))
+        self.closed.check_unchanged(site, self.rng.fork()).await.map_err(|problem| format!("after {after}, {problem}"))
     }
 }
 
