@@ -66,9 +66,14 @@ require() { ! grep -q "^$1: " "$work/failed" || report; }
 
 # report [full]: prints the summary, and exits. With `full`, a skip is a failure.
 report() {
-  local list skips verdict
+  local step list skips verdict
   printf '\n%-14s %8s %12s\n' step seconds 'CPU seconds'
   awk '{ printf "%-14s %8d %12d\n", $1, $2, $3 + $4 }' "$work/times"
+  # Often only the end of a long log is shown or kept.
+  while IFS=: read -r step _; do
+    printf '\nthe last lines of %s:\n' "$step"
+    tail -n 40 "$work/$step.log" | awk '{ print "  " substr($0, 1, 400) }'
+  done <"$work/failed"
   for list in skipped failed; do
     [ ! -s "$work/$list" ] || { printf '\n%s:\n' "$list"; sed 's/^/  /' "$work/$list"; }
   done
