@@ -57,7 +57,7 @@ use crate::problems::{CHECK_EVERY, NodeHealth, ProblemTracker, RecentGrowth};
 use crate::reports::LoadReporter;
 use crate::role_driver::{NodeStorage, blocking};
 use crate::security::{AuditLog, Security};
-use crate::transport::{ConnectedClient, Faults, InboundHandler, Links, ReconnectSignal, admission};
+use crate::transport::{ConnectedClient, Faults, InboundHandler, Links, Reachability, ReconnectSignal, admission};
 use crate::view::MapView;
 
 mod access;
@@ -245,6 +245,7 @@ pub(crate) struct NodeContext {
     pub(crate) is_cut_off: Arc<AtomicBool>,
     /// The links of the main thread.
     pub(crate) links: Rc<Links>,
+    pub(crate) reachability: Reachability,
     /// The settings that were fixed at bootstrap.
     pub(crate) bootstrap: BootstrapInfo,
     pub(crate) clock: Clock,
@@ -635,7 +636,7 @@ impl GatewayActor {
     }
 
     fn health(&mut self) -> NodeHealth {
-        let NodeContext { disk, links, security, counters, clock, .. } = &self.context;
+        let NodeContext { disk, reachability, security, counters, clock, .. } = &self.context;
         let now = clock.now();
         let duplicates = counters.twins_refused.get() + counters.map_conflicts.get();
         let oversized = counters.link_oversized_dropped.get() + counters.responses_oversized.get();
@@ -645,7 +646,7 @@ impl GatewayActor {
             settings: self.context.memory.settings(),
             stalled: disk.stalled_for(now),
             damage: self.log.damage(),
-            links: links.states(),
+            links: reachability.peers(),
             certificate_expires: security.as_ref().map(|security| security.expires_in()),
             certificate_due: security.as_ref().and_then(|security| security.due()),
             is_revoked: security.as_ref().is_some_and(|security| security.is_revoked()),

@@ -30,7 +30,7 @@ use crate::role_actor::{ActorRole, RoleActor};
 use crate::role_driver::{NodeStorage, RoleDriver, RoleWiring};
 use crate::security::Security;
 use crate::tasks::Tasks;
-use crate::transport::{Faults, LinkObserver, Links, LocalIdentity, ReconnectSignal};
+use crate::transport::{Faults, LinkObserver, Links, LocalIdentity, Reachability, ReconnectSignal};
 
 /// Everything that the groups of a node share. Can be sent to another thread.
 #[derive(Clone)]
@@ -46,6 +46,7 @@ pub(crate) struct GroupEnvironment {
     /// Time after which an unused link may be closed.
     pub(crate) link_idle: Duration,
     pub(crate) reconnect: ReconnectSignal,
+    pub(crate) reachability: Reachability,
     pub(crate) clock: Clock,
     pub(crate) registry: MailboxRegistry,
     pub(crate) log: Arc<dyn NodeStorage>,
@@ -67,8 +68,11 @@ impl GroupEnvironment {
 
     /// New links for a thread of a group, or with [`GroupId::NONE`] for the main thread.
     pub(crate) fn links(&self, group: GroupId) -> Rc<Links> {
-        let links = Links::new(self.link_bytes, self.reconnect.clone(), self.counters.clone());
-        Rc::new(links.with_faults(self.faults.clone(), self.seed(group)).with_security(self.security.clone()))
+        let links = Links::new(self.link_bytes, self.reconnect.clone(), self.counters.clone())
+            .with_reachability(self.reachability.clone())
+            .with_faults(self.faults.clone(), self.seed(group))
+            .with_security(self.security.clone());
+        Rc::new(links)
     }
 }
 

@@ -54,7 +54,7 @@ use crate::signals::ShutdownSignal;
 use crate::storage::{self, LogEvent, RecoveredDirectory, StorageError};
 use crate::tasks::Tasks;
 use crate::transport::seeds::{self, PeerDiscovery};
-use crate::transport::{Faults, Links, LocalIdentity, ReconnectSignal, ServerState, admission, listener};
+use crate::transport::{Faults, Links, LocalIdentity, Reachability, ReconnectSignal, ServerState, admission, listener};
 use crate::view::{self, MapView};
 
 pub use crate::listeners::{HttpApiFactory, TokenAuthenticator};
@@ -333,6 +333,7 @@ async fn assemble(
         link_bytes: limits.link_bytes,
         link_idle: duration(limits.link_idle),
         reconnect: ReconnectSignal::default(),
+        reachability: Reachability::default(),
         clock,
         log: (disk.start)(sink(registry.clone())),
         registry,
@@ -435,6 +436,7 @@ fn node_context(
         memory: environment.memory.clone(),
         is_cut_off: Arc::default(),
         links,
+        reachability: environment.reachability.clone(),
         bootstrap: BootstrapInfo { configuration, settings, access: String::new() },
         clock,
         counters,

@@ -31,7 +31,7 @@ impl MetricsSnapshot {
         writer.gauges(("problem", "1 while the node has a problem of this kind"), borrowed(&problems))?;
         let links = self.health.links.iter().map(|(peer, is_up)| (vec![label("peer", Some(peer))], flag(*is_up)));
         let links: Vec<Row> = links.collect();
-        writer.gauges(("link_up", "1 if this node's connection to a peer is up"), borrowed(&links))?;
+        writer.gauges(("link_up", "1 if all connections to a peer are up"), borrowed(&links))?;
         let space = |bytes: fn(DiskSpace) -> u64| self.health.space.map(|space| (Labels::new(), bytes(space) as f64));
         writer.gauges(("disk_free_bytes", "Free space on the disk of the data directory"), space(|disk| disk.free))?;
         writer.gauges(("disk_size_bytes", "Size of the disk of the data directory"), space(|disk| disk.total))?;

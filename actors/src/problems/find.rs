@@ -40,7 +40,7 @@ pub(crate) struct NodeHealth {
     pub(crate) stalled: Span,
     /// The damage of the files that belong to no single replica.
     pub(crate) damage: DamageStatus,
-    /// Whether each open link is up. In a large cluster, most peers have none.
+    /// For each peer, whether the open links of all threads are up. In a large cluster, most peers have none.
     pub(crate) links: Vec<(NodeId, bool)>,
     /// Seconds until the node's certificate expires; `None` without TLS.
     pub(crate) certificate_expires: Option<u64>,

@@ -16,7 +16,7 @@ use crate::group::{self, GroupEnvironment, ThreadLayout};
 use crate::mailbox::{GatewayMailbox, Mailbox, MailboxRegistry, MapDiscovery, Replies};
 use crate::tasks::Tasks;
 use crate::testing::{CLUSTER, ClosureFactory, TIMEOUT, TestLog, closure_role, roles_with};
-use crate::transport::{LocalIdentity, ReconnectSignal};
+use crate::transport::{LocalIdentity, Reachability, ReconnectSignal};
 use crate::view::MapView;
 
 use super::*;
@@ -68,6 +68,7 @@ where
         memory: Arc::new(crate::memory::MemoryWatch::new(drachma_config::MemorySettings::default(), 1)),
         link_idle: Duration::from_secs(30),
         reconnect: ReconnectSignal::default(),
+        reachability: Reachability::default(),
         clock: Clock::start(),
         registry: registry.clone(),
         log: TestLog::new(),

@@ -13,7 +13,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -66,6 +66,7 @@ pub(crate) struct Links {
     pending: RefCell<BTreeMap<NodeId, PendingFrames>>,
     demand: Notify,
     reconnect: ReconnectSignal,
+    reachability: Reachability,
     // Links with data to flush.
     dirty: RefCell<Vec<NodeId>>,
     is_flush_due: Cell<bool>,
@@ -123,6 +124,35 @@ impl ReconnectSignal {
     }
 }
 
+/// The state of one link. It counts until it is dropped, so a closed link or a stopped thread leaves nothing behind.
+struct LinkState {
+    peer: NodeId,
+    is_up: bool,
+}
+
+/// The states of the links of all threads, for the node's problems and metrics.
+#[derive(Clone, Default)]
+pub(crate) struct Reachability(Arc<Mutex<Vec<Weak<LinkState>>>>);
+
+impl Reachability {
+    fn publish(&self, peer: NodeId, is_up: bool) -> Arc<LinkState> {
+        let state = Arc::new(LinkState { peer, is_up });
+        let mut states = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        states.retain(|other| other.strong_count() > 0);
+        states.push(Arc::downgrade(&state));
+        state
+    }
+
+    /// For each peer with a link, whether all links to it are up. A link counts once its first attempt has ended.
+    pub(crate) fn peers(&self) -> Vec<(NodeId, bool)> {
+        let mut peers: BTreeMap<NodeId, bool> = BTreeMap::new();
+        for state in self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade) {
+            *peers.entry(state.peer).or_insert(true) &= state.is_up;
+        }
+        peers.into_iter().collect()
+    }
+}
+
 impl Links {
     /// Links without peers, until they are started. `budget` is the maximum number of bytes that wait for each, per
     /// group.
@@ -134,6 +164,7 @@ impl Links {
             pending: RefCell::default(),
             demand: Notify::new(),
             reconnect,
+            reachability: Reachability::default(),
             dirty: RefCell::default(),
             is_flush_due: Cell::new(false),
             counters,
@@ -146,6 +177,11 @@ impl Links {
     pub(crate) fn with_faults(self, faults: Option<Arc<Faults>>, seed: u64) -> Links {
         let budget = self.group_budget;
         Links { injector: faults.map(|faults| FaultInjector::new(faults, seed, budget)), ..self }
+    }
+
+    /// The same links, which publish their states in `reachability`.
+    pub(crate) fn with_reachability(self, reachability: Reachability) -> Links {
+        Links { reachability, ..self }
     }
 
     /// The same links with TLS.
@@ -405,6 +441,7 @@ impl Links {
             refusal: None,
             rng,
             up: up.clone(),
+            published: None,
         };
         let peer = Peer { address, outbox, up, is_used: Cell::new(true), _task: end.clone().drop_guard() };
         self.peers.borrow_mut().insert(node, peer);
@@ -438,6 +475,7 @@ struct Link {
     rng: Rng,
     // The last reported state.
     up: Rc<Cell<Option<bool>>>,
+    published: Option<Arc<LinkState>>,
 }
 
 /// The receiving side of a link, and the peer's certificate if it uses TLS.
@@ -667,6 +705,9 @@ impl Link {
         }
         self.refusal = refusal;
         self.links.flush_pending(self.node);
+        if self.published.as_ref().is_none_or(|state| state.is_up != up) {
+            self.published = Some(self.links.reachability.publish(self.node, up));
+        }
         let before = self.up.replace(Some(up));
         // An on-demand link counts as up from the start, so its first connection is not reported.
         if before == Some(up) || (up && before.is_none() && !self.is_watched) {
@@ -716,6 +757,19 @@ mod tests {
         }
         assert_eq!(outbox.waiting(), 0);
         (at_once, outbox.progress())
+    }
+
+    #[test]
+    fn a_peer_is_reachable_while_all_open_links_to_it_are_up() {
+        let reachability = Reachability::default();
+        let broken = [2, 3].map(|peer| reachability.publish(NodeId(peer), false));
+        let _intact = reachability.publish(NodeId(2), true);
+        assert_eq!(reachability.peers(), [(NodeId(2), false), (NodeId(3), false)]);
+        drop(broken);
+        assert_eq!(reachability.peers(), [(NodeId(2), true)]);
+
+        let _opened = reachability.publish(NodeId(4), true);
+        assert_eq!(reachability.0.lock().unwrap().len(), 2, "closed links take no memory");
     }
 
     #[test]

@@ -1,16 +1,18 @@
 //! Tests that links between whole nodes are opened and reopened, and never block.
 
 use std::io::{Read, Write};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use drachma_config::NodeLimits;
 use drachma_protocol::ids::{Ballot, GroupId, NodeId, Slot};
 use drachma_protocol::message::address::{Address, RoleKind};
+use drachma_protocol::message::client::{Call, Response};
 use drachma_protocol::message::hello::{ConnectionRefusal, Welcome};
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::message::paxos::{Accept, FetchChosen};
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::placement::cluster::GroupFact;
@@ -140,31 +142,63 @@ fn frames_for_a_peer_that_does_not_read_are_dropped_beyond_the_budget() {
     assert!(count(&client.status(), "link_full_dropped") >= 32);
 }
 
+// A node with two groups, each with its own threads and links. Neither has a member on n2, which is `peer`.
+fn node_with_distant_peer(peer: &TcpListener) -> TestNode {
+    let nodes = [(1, "127.0.0.1:0".to_owned()), (2, peer.local_addr().unwrap().to_string())];
+    let mut map = map(&nodes, &[]);
+    map.groups.extend([1, 2].map(|group| GroupFact::bootstrap(GroupId(group), vec![NodeId(1)], Vec::new())));
+    let limits = NodeLimits { link_idle: Span::from_millis(20), ..NodeLimits::default() };
+    TestNode::start_with(map, config_with_threads(1, &nodes), limits, bulk_sender())
+}
+
+// Accepts a link in the name of n2.
+fn accept_link(peer: &TcpListener) -> TcpStream {
+    let mut stream = peer.accept().unwrap().0;
+    let mut out = Vec::new();
+    let welcome = Welcome { version: frame::NEWEST, cluster: CLUSTER, node: NodeId(2) };
+    frame::encode(&mut out, frame::NEWEST, FrameKind::Welcome, 0, &welcome);
+    stream.write_all(&out).unwrap();
+    stream
+}
+
+#[test]
+#[ignore = "gate: starts whole nodes"]
+fn a_broken_link_of_a_groups_thread_is_a_problem() {
+    let peer = TcpListener::bind("127.0.0.1:0").unwrap();
+    let node = node_with_distant_peer(&peer);
+    let _of_main_thread = accept_link(&peer);
+    drop(peer);
+    let mut client = node.client();
+    client.read(0, 1);
+    assert_eq!(client.response().0, 0);
+
+    let begun = Instant::now();
+    loop {
+        client.request(1, GroupId::NONE.0, Call::Operator(OperatorCall::Problems(NoArguments {})));
+        let (_, Response::Operator(OperatorAnswer::Problems(page))) = client.response() else {
+            panic!("the problems were asked for")
+        };
+        if page.problems.iter().any(|problem| problem.kind == "link_down") {
+            break;
+        }
+        assert!(begun.elapsed() < Duration::from_secs(30), "the link is not among {:?}", page.problems);
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    assert_eq!(node.count("links_lost"), 0, "the main thread's link is still up");
+}
+
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn a_link_is_opened_for_the_first_frame_and_closed_when_it_is_idle() {
     let peer = TcpListener::bind("127.0.0.1:0").unwrap();
-    let nodes = [(1, "127.0.0.1:0".to_owned()), (2, peer.local_addr().unwrap().to_string())];
-    // With two groups, each has its own thread and links. Neither has a member on n2.
-    let mut map = map(&nodes, &[]);
-    map.groups.extend([1, 2].map(|group| GroupFact::bootstrap(GroupId(group), vec![NodeId(1)], Vec::new())));
-    let limits = NodeLimits { link_idle: Span::from_millis(20), ..NodeLimits::default() };
-    let node = TestNode::start_with(map, config_with_threads(1, &nodes), limits, bulk_sender());
-    let accept = || {
-        let mut stream = peer.accept().unwrap().0;
-        let mut out = Vec::new();
-        let welcome = Welcome { version: frame::NEWEST, cluster: CLUSTER, node: NodeId(2) };
-        frame::encode(&mut out, frame::NEWEST, FrameKind::Welcome, 0, &welcome);
-        stream.write_all(&out).unwrap();
-        stream
-    };
-    let _of_main_thread = accept();
+    let node = node_with_distant_peer(&peer);
+    let _of_main_thread = accept_link(&peer);
     let mut client = node.client();
     for correlation in 0..2 {
         client.read(correlation, 1);
         assert_eq!(client.response().0, correlation);
         let mut received = Vec::new();
-        accept().read_to_end(&mut received).unwrap();
+        accept_link(&peer).read_to_end(&mut received).unwrap();
         assert!(received.len() > 1 << 20, "the frame has waited for the connection");
     }
     assert_eq!(["links_made", "links_lost", "link_down_dropped"].map(|name| node.count(name)), [3, 0, 0]);

@@ -62,7 +62,7 @@ pub(crate) use client::ConnectedClient;
 use duplicate_node::PeerProcesses;
 pub(crate) use faults::Faults;
 pub(crate) use hello::LocalIdentity;
-pub(crate) use link::{LinkObserver, Links, ReconnectSignal};
+pub(crate) use link::{LinkObserver, Links, Reachability, ReconnectSignal};
 use slots::ConnectionSlots;
 
 /// Configures the socket of a connection: no delayed sending, and the operating system detects when the other side has
