@@ -599,10 +599,14 @@ def parse_options() -> argparse.Namespace:
     add = parser.add_argument_group("for new data").add_argument
     add("--raw", action="store_true", help="send raw transfers")
     add("--small", action="store_true", help="have the files and index ranges of 1,024 times as many payments")
-    add("--accounts", type=count, default=100_000, help="(%(default)s)")
+    add("--accounts", type=count, help="(100000, or 100 with --small)")
     add("--months", type=count, default=60, help="closed months at the start of the history (%(default)s)")
     add("--memory", type=count, default=4_096, help="a node's budget in MiB (%(default)s)")
-    return parser.parse_args()
+    parsed = parser.parse_args()
+    if parsed.accounts is None:
+        # The accounts shrink with the tables, so that each has as many rows in a file, and a closing as many steps.
+        parsed.accounts = 100 if parsed.small else 100_000
+    return parsed
 
 
 options = parse_options()
