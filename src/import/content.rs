@@ -5,9 +5,8 @@
 use std::collections::BTreeMap;
 
 use drachma_client::books::{AccountUpdate, Amount, Bound, Check, Create, Leg, Measure, Payment, Quantity, Write};
-use drachma_formats::bytes::to_hex;
 use drachma_protocol::model::Transfer;
-use drachma_protocol::wire::codec::{Encode, to_vec};
+use drachma_protocol::wire::hex::to_hex;
 
 /// The content of a transfer in a scenario, without its id.
 pub(crate) fn of_transfer(transfer: &Transfer) -> String {
@@ -53,11 +52,11 @@ pub(crate) fn of_payment(payment: &Payment) -> String {
         text += &format!("hold {};", hold.seconds().unwrap_or(0));
     }
     for Create { ledger, account, rule, code, history } in create {
-        text += &format!("create {ledger} {account} {} {code} {history};", encoded(&rule.flags()));
+        text += &format!("create {ledger} {account} {} {code} {history};", to_hex(&rule.flags()));
     }
     for AccountUpdate { ledger, account, frozen, overdraft_limit, metadata } in update {
         let limit = overdraft_limit.map(shortest).unwrap_or_default();
-        text += &format!("update {ledger} {account} {} {limit};{}", encoded(frozen), pairs(metadata));
+        text += &format!("update {ledger} {account} {} {limit};{}", to_hex(frozen), pairs(metadata));
     }
     text.extend(conditions.iter().map(condition));
     text.extend(writes.iter().map(write));
@@ -76,18 +75,18 @@ fn condition(condition: &Check) -> String {
     match condition {
         Check::AtLeast(bound) => format!("at_least {};", compared(bound)),
         Check::AtMost(bound) => format!("at_most {};", compared(bound)),
-        Check::Is(value) => format!("is {};", encoded(value)),
-        Check::IsNot(value) => format!("is_not {};", encoded(value)),
+        Check::Is(value) => format!("is {};", to_hex(value)),
+        Check::IsNot(value) => format!("is_not {};", to_hex(value)),
         Check::Committed(name) => format!("committed {name};"),
     }
 }
 
 fn write(write: &Write) -> String {
     match write {
-        Write::Put(put) => format!("put {};", encoded(put)),
-        Write::Delete(key) => format!("delete {};", encoded(key)),
-        Write::Append(put) => format!("append {};", encoded(put)),
-        Write::Add(add) => format!("add {};", encoded(add)),
+        Write::Put(put) => format!("put {};", to_hex(put)),
+        Write::Delete(key) => format!("delete {};", to_hex(key)),
+        Write::Append(put) => format!("append {};", to_hex(put)),
+        Write::Add(add) => format!("add {};", to_hex(add)),
     }
 }
 
@@ -99,8 +98,4 @@ fn pairs(metadata: &BTreeMap<String, String>) -> String {
 fn shortest(amount: Amount) -> String {
     let text = amount.to_string();
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { text }
-}
-
-fn encoded(value: &impl Encode) -> String {
-    to_hex(&to_vec(value))
 }

@@ -1,6 +1,7 @@
 //! Keys and values as text or hexadecimal digits.
 
 use drachma_types::model::{KEY_LIMIT, Key, VALUE_LIMIT, Value};
+use drachma_types::wire::hex;
 
 /// Hexadecimal digits, two for each byte.
 pub fn to_hex(bytes: &[u8]) -> String {
@@ -12,13 +13,7 @@ pub fn to_hex(bytes: &[u8]) -> String {
 /// # Errors
 /// If the text is not an even number of hexadecimal digits.
 pub fn from_hex(text: &str) -> Result<Vec<u8>, String> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let pair = |pair: &[u8]| match pair {
-        [high, low] => Some((digit(*high)? << 4 | digit(*low)?) as u8),
-        _ => None,
-    };
-    let bytes: Option<Vec<u8>> = text.as_bytes().chunks(2).map(pair).collect();
-    bytes.ok_or_else(|| "expected an even number of hexadecimal digits, such as 00ff".to_owned())
+    hex::from_hex(text).ok_or_else(|| "expected an even number of hexadecimal digits, such as 00ff".to_owned())
 }
 
 /// The key with these bytes.

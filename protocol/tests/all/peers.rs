@@ -23,6 +23,7 @@ use drachma_protocol::placement::map::{MovedAccountTally, Ownership};
 use drachma_protocol::placement::map_sync::MapMessage;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 use drachma_protocol::wire::frame::{self, FrameKind};
+use drachma_protocol::wire::hex::from_hex;
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
@@ -153,8 +154,7 @@ fn reencode(name: &str, bytes: &[u8]) -> Option<Vec<u8>> {
 /// The names of the samples that today's code cannot read, or would write differently.
 fn changed(text: &str) -> Vec<&str> {
     let differs = |(name, hex): &(&str, &str)| {
-        let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-        let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+        let bytes = from_hex(hex).unwrap();
         reencode(name, &bytes).as_ref() != Some(&bytes)
     };
     text.lines().map(|line| line.split_once(' ').unwrap()).filter(differs).map(|(name, _)| name).collect()

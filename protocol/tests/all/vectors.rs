@@ -34,6 +34,7 @@ use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wire::codec::{Decode, Encode, Nothing, from_slice, to_vec};
 use drachma_protocol::wire::frame::{self, FrameKind};
+use drachma_protocol::wire::hex::from_hex;
 use rmp::Marker;
 use serde_json::{Map, Value, json};
 
@@ -50,7 +51,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn unhex(text: &str) -> Vec<u8> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+    from_hex(text).unwrap()
 }
 
 /// Decodes MessagePack without any knowledge of types, as an independent check.

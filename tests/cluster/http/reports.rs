@@ -1,5 +1,6 @@
 //! Charts of accounts, reports, and accounts sorted by name.
 
+use drachma_formats::bytes::to_hex;
 use drachma_protocol::model::Chart;
 use serde_json::{Value, json};
 
@@ -157,7 +158,7 @@ fn rights_to_the_ledger_alone_govern_its_chart(cluster: &TestCluster, api: &Api)
     for target in [CHART, "/v1/ledgers/978/report?by=code", "/v1/ledgers/978/accounts?order=name"] {
         tenant.get(target).assert_problem(403, "denied");
     }
-    let key: String = Chart::key(978).as_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+    let key = to_hex(Chart::key(978).as_bytes());
     for user in [&till, &tenant] {
         user.put(CHART, chart()).assert_problem(403, "denied");
     }

@@ -14,8 +14,8 @@ use crate::ids::ShardId;
 use crate::ledger::LedgerQueryResult;
 use crate::model::UserRole::{self, Forcer, Importer, Manager, Operator, Poster, Reader};
 use crate::model::{
-    AccountControls, Flags, Freeze, LedgerDefinition, List, ListOf, ListedRows, Operation, PeriodFence, Reply,
-    Transaction, Update, UpdateRecord,
+    AccountControls, Flags, Freeze, List, ListOf, ListedRows, Operation, PeriodFence, Reply, Transaction, Update,
+    UpdateRecord,
 };
 
 const FROZEN: TransferResult = rejected(Reason::Frozen);
@@ -314,12 +314,7 @@ fn the_list_of_updates_names_their_authors_to_managers_and_a_retry_may_have_anot
 
 #[test]
 fn a_closing_date_only_rises_and_never_passes_the_fence() {
-    let map = ShardMap::new(Layout::hash(1), vec![G1]);
-    let mut fixture =
-        LedgerFixture::bootstrap(FORMAT, Ledger::new(7, &Genesis { map, ..genesis(G1, LedgerLimits::default()) }));
-    let definition = LedgerDefinition { name: "EUR".parse().unwrap(), number: 978, scale: 2 };
-    fixture.committed(&Transaction::define(TransferId(1), definition));
-    fixture.time = 100;
+    let mut fixture = periods::with_ledger();
     let account = AccountId::of_ledger(978);
     fixture.fence(PeriodFence { ledger: 978, before: Date(60) });
     let results = [(2, 61), (3, 50), (4, 50), (5, 49)].map(|(id, date)| {

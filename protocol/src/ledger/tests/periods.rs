@@ -23,7 +23,7 @@ impl LedgerFixture {
 }
 
 /// A group with all shards and the ledger 978, at the date 100.
-fn with_ledger() -> LedgerFixture {
+pub(super) fn with_ledger() -> LedgerFixture {
     let map = ShardMap::new(Layout::hash(1), vec![G1]);
     let mut fixture =
         LedgerFixture::bootstrap(FORMAT, Ledger::new(7, &Genesis { map, ..genesis(G1, LedgerLimits::default()) }));

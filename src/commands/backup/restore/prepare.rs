@@ -6,6 +6,7 @@ use std::path::Path;
 use drachma_actors::storage::private;
 use drachma_backup::{Backup, KnownUsers, moment};
 use drachma_config::{RestoreSource, RestoredKeys, Settings};
+use drachma_formats::bytes::to_hex;
 use drachma_protocol::stream::ChangeCursor;
 use drachma_protocol::time::Timestamp;
 
@@ -24,8 +25,7 @@ pub(in crate::commands::backup) fn configuration(
     cut: Timestamp,
     keys: RestoredKeys,
 ) -> Result<String, Failure> {
-    let digits: Vec<_> = backup.hash().iter().map(|byte| format!("{byte:02x}")).collect();
-    let end = format!("{}-{}", backup.last_object(), digits.concat());
+    let end = format!("{}-{}", backup.last_object(), to_hex(backup.hash()));
     let source = RestoreSource { cluster: backup.cluster(), cut, backup: end, keys };
     Ok(template.for_restore(&source, backup.origin(), crate::id::random()?))
 }
