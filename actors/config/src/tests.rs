@@ -81,6 +81,7 @@ fn the_sample_spells_out_the_default_values() {
 fn the_example_clusters_parse_without_warnings() {
     for (file, text, nodes, groups) in [
         ("4x5.toml", include_str!("../../../examples/clusters/4x5.toml"), 20, 4),
+        ("1x3.toml", include_str!("../../../examples/clusters/1x3.toml"), 3, 1),
         ("1x1.toml", include_str!("../../../examples/clusters/1x1.toml"), 1, 1),
     ] {
         let settings = Settings::parse(text, file).unwrap();

@@ -160,11 +160,6 @@ impl AccountDirectory {
         accounts.iter().take(LOCATE_LIMIT).filter_map(locate).collect()
     }
 
-    /// The number of moved accounts.
-    pub fn moved_count(&self) -> usize {
-        self.hosts.len()
-    }
-
     fn generation(&self, shard: ShardId) -> ShardGeneration {
         self.lists.get(&shard).map_or(ShardGeneration(0), |list| list.of.generation)
     }
@@ -279,8 +274,8 @@ mod tests {
         let mut directory = AccountDirectory::default();
         assert_eq!(directory.sync_with(&map(&[of(0, 2, 0), of(1, 3, 1)])), [of(1, 3, 1)]);
         assert!(directory.learn(&map(&[]), list(1, 3, &[A])));
-        assert_eq!((directory.sync_with(&map(&[of(1, 3, 1)])), directory.moved_count()), (vec![], 1));
-        assert_eq!((directory.sync_with(&map(&[of(1, 4, 0)])), directory.moved_count()), (vec![], 0));
+        assert_eq!((directory.sync_with(&map(&[of(1, 3, 1)])), directory.hosts.len()), (vec![], 1));
+        assert_eq!((directory.sync_with(&map(&[of(1, 4, 0)])), directory.hosts.len()), (vec![], 0));
     }
 
     #[test]
