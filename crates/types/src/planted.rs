@@ -21,11 +21,11 @@ pub enum BugImpact {
 }
 
 macro_rules! bugs {
-    ($($variant:ident = $name:literal, $harm:ident: $rule:literal;)+) => {
+    ($($variant:ident = $name:literal, $impact:ident: $description:literal;)+) => {
         /// A realistic bug. Its description says what goes wrong.
         #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
         pub enum Bug {
-            $(#[doc = $rule] $variant,)+
+            $(#[doc = $description] $variant,)+
         }
 
         impl Bug {
@@ -38,13 +38,13 @@ macro_rules! bugs {
             }
 
             /// A sentence that describes it.
-            pub const fn rule(self) -> &'static str {
-                match self { $(Bug::$variant => $rule),+ }
+            pub const fn description(self) -> &'static str {
+                match self { $(Bug::$variant => $description),+ }
             }
 
             /// The consequence by which it must be found.
-            pub const fn harm(self) -> BugImpact {
-                match self { $(Bug::$variant => BugImpact::$harm),+ }
+            pub const fn impact(self) -> BugImpact {
+                match self { $(Bug::$variant => BugImpact::$impact),+ }
             }
         }
     };
@@ -589,7 +589,7 @@ mod tests {
         for bug in Bug::ALL {
             assert_eq!(Bug::from_name(bug.name()), Some(*bug));
             assert!(bug.name().bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-'), "{}", bug.name());
-            assert!(bug.rule().ends_with('.'), "{}", bug.rule());
+            assert!(bug.description().ends_with('.'), "{}", bug.description());
         }
         assert_eq!(Bug::from_name("no-such-bug"), None);
     }

@@ -75,7 +75,9 @@ impl TimestampRanges {
     /// Beyond the limit, merges the two ranges with the smallest gap.
     fn shrink(&mut self) {
         let gap = |at: &usize| self.all[*at].0.0.saturating_sub(self.all[*at - 1].1.0);
-        if let Some(at) = (1..self.len).min_by_key(gap).filter(|_| self.len > TimestampRanges::LIMIT) {
+        if self.len > TimestampRanges::LIMIT
+            && let Some(at) = (1..self.len).min_by_key(gap)
+        {
             self.all[at - 1].1 = self.all[at].1;
             self.all.copy_within(at + 1.., at);
             self.len -= 1;

@@ -157,7 +157,7 @@ fn by_model(bug: Bug, name: ModelName, bounds: &Options) -> Option<Violation> {
     let _planting = PlantedBugGuard::new(Some(bug));
     let report = model::check(name, bounds, &|_| {});
     let broken = report.verdicts.into_iter().find(model::PropertyResult::is_broken)?;
-    let class = if bug.harm() == BugImpact::Liveness { ViolationClass::Liveness } else { ViolationClass::Safety };
+    let class = if bug.impact() == BugImpact::Liveness { ViolationClass::Liveness } else { ViolationClass::Safety };
     Some(Violation { checker: "model", class, text: broken.name.to_owned() })
 }
 
@@ -196,7 +196,7 @@ pub fn overrides(bug: Bug) -> Overrides {
         }
     };
     // In a stuck cluster, the bookkeeper may circle for minutes before that counts as a failure.
-    let books = if bug.harm() == BugImpact::Liveness { "books=0" } else { "" };
+    let books = if bug.impact() == BugImpact::Liveness { "books=0" } else { "" };
     // These lists choose the length of a run, and reduce the cluster where the bug allows it.
     format!("size=large,stalls=0,{list},{books}").parse().expect("it is a valid list")
 }
@@ -404,7 +404,7 @@ fn options_for(bug: Bug) -> &'static str {
 /// Whether a violation has the class expected of this bug: a bug that only blocks requests must show as a liveness
 /// failure, and a bug that breaks safety as a safety failure, not as the standstill that may follow.
 fn shows(bug: Bug, violation: &Violation) -> bool {
-    (bug.harm() == BugImpact::Liveness) == (violation.class == ViolationClass::Liveness)
+    (bug.impact() == BugImpact::Liveness) == (violation.class == ViolationClass::Liveness)
 }
 
 /// The first seed with such a violation. Seeds are started in order, and every smaller one is run to its end.
@@ -445,16 +445,16 @@ impl fmt::Display for HuntResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = self.bug.name();
         let time = self.time.as_secs_f64();
-        let rule = self.bug.rule();
+        let description = self.bug.description();
         match &self.found {
             Some((seed, Violation { checker, class, .. })) => {
                 let seeds = self.seeds;
                 let class = format!("{class:?}").to_lowercase();
-                write!(f, "{name:26} {seeds:>6} {seed:>12}  {checker:14} {class:9} {time:>7.1}  {rule}")
+                write!(f, "{name:26} {seeds:>6} {seed:>12}  {checker:14} {class:9} {time:>7.1}  {description}")
             }
             None => {
                 let tried = format!("none of {}", self.seeds);
-                write!(f, "{name:26} {tried:>19}  {:14} {:9} {time:>7.1}  {rule}", "NOT FOUND", "")
+                write!(f, "{name:26} {tried:>19}  {:14} {:9} {time:>7.1}  {description}", "NOT FOUND", "")
             }
         }
     }

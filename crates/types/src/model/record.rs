@@ -23,7 +23,7 @@ pub const RECORD_LIMIT: usize = 256 * 1024;
 /// The bytes with which the note of a payment begins. The digest of its request follows.
 const NOTE_HEAD: [u8; 4] = [0x9b, 1, 0xc4, 32];
 
-/// What a payment's note has instead of its digest, for a user who may not see that.
+/// The placeholder for the digest in a payment's note, for a user who may not see it.
 pub const WITHHELD_DIGEST: [u8; 32] = [0; 32];
 
 /// The part of a transaction that caused its rejection.
@@ -227,7 +227,8 @@ impl Record {
         } else {
             let needs_digest = by.sees_digests() || author.as_ref() == by.user() || self.may_be_repeated_by(by);
             let record = if needs_digest { self } else { self.without_digest() };
-            RecordReply::Found(Box::new(record), author.filter(|_| by.has(Permission::Authors)))
+            let author = if by.has(Permission::Authors) { author } else { None };
+            RecordReply::Found(Box::new(record), author)
         }
     }
 }

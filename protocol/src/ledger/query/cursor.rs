@@ -57,8 +57,13 @@ pub(super) struct ListedAccount {
 
 /// The ledgers whose rows a user may list; `None` for all.
 pub(super) fn readable_ledgers(by: &Grant) -> Option<Vec<u32>> {
-    let own = || by.ledgers().filter(|_| by.has(Permission::Read)).unwrap_or_default().to_vec();
-    (!by.has_in_all_ledgers(Permission::Read)).then(own)
+    if by.has_in_all_ledgers(Permission::Read) {
+        None
+    } else if by.has(Permission::Read) {
+        Some(by.ledgers().unwrap_or_default().to_vec())
+    } else {
+        Some(Vec::new())
+    }
 }
 
 /// The content of a list's cursor; `None` for the first page, and `Err` if it is not one of this kind of list.

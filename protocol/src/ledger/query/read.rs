@@ -178,7 +178,7 @@ impl LedgerView<'_> {
     }
 
     /// One attempt that this group coordinates.
-    pub fn coordinated_one(self, txn: TxnId, attempt: Attempt) -> Option<CoordinatedTxn> {
+    pub fn coordinated_attempt(self, txn: TxnId, attempt: Attempt) -> Option<CoordinatedTxn> {
         self.state.commits.record(txn).filter(|record| record.attempt == attempt).cloned()
     }
 }

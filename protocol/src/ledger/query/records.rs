@@ -133,9 +133,9 @@ pub(super) fn page(
 
 impl<'a> Search<'a> {
     fn new(history: &'a History, filter: &'a RecordFilter, by: &'a Grant, budget: SearchBudget) -> Search<'a> {
-        let own = by.ledgers().filter(|_| !by.has_in_all_ledgers(Permission::Read));
+        let own = if by.has_in_all_ledgers(Permission::Read) { None } else { by.ledgers() };
         // Records without a ledger are indexed under 0. A user with limited ledgers gets them only through a name
-        // prefix, or it could search everybody's.
+        // prefix, or it could search those of all users.
         let ledgers = own.map(|own| own.iter().copied().chain((!by.sees_all_names()).then_some(0)).collect());
         let rejected = (filter.is_committed == Some(false)).then_some(Tag::REJECTED);
         Search {

@@ -24,7 +24,7 @@ fn a_commit_takes_effect_in_both_groups_and_is_forgotten_at_the_end() {
     assert!(is_resolved(&g2.resolve(transfer, 1, Verdict::Commit)));
     assert_eq!((g1.balance(1), g2.balance(11)), (6, 14));
     assert_eq!(
-        g1.ledger.view().coordinated_one(TxnId::from(&transfer), attempt(1)).and_then(|r| r.verdict),
+        g1.ledger.view().coordinated_attempt(TxnId::from(&transfer), attempt(1)).and_then(|r| r.verdict),
         Some(Verdict::Commit)
     );
     let forget = Forget {

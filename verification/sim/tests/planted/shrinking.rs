@@ -156,7 +156,7 @@ fn a_shrunk_failure_has_at_most_a_tenth_of_the_events() {
     for name in PLANTED {
         let Some(bug) = Bug::from_name(name) else { panic!("there is no bug {name}") };
         let _planting = PlantedBugGuard::new(Some(bug));
-        results.push((*name, find_and_shrink(name, &REAL, bug.harm() == BugImpact::Liveness)));
+        results.push((*name, find_and_shrink(name, &REAL, bug.impact() == BugImpact::Liveness)));
     }
     for (name, mutant) in [
         ("last-entry-forgotten", Mutant::LastEntryForgotten),
