@@ -26,7 +26,7 @@ func (c *Client) LedgerUpdates(ledger string) List[LedgerUpdate, LedgerUpdatePag
 type ReportOptions struct {
 	// By says what a line is: "chart", "code" or "name". The default is "chart", or with Depth, "name".
 	By string
-	// Depth joins the names that share so many of their first segments, which colons separate.
+	// Depth joins the names that share this many of their first segments, which colons separate.
 	Depth int
 	// Match selects the accounts whose name matches this pattern with at most one *, such as "customer:*".
 	Match string

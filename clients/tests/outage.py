@@ -18,7 +18,7 @@ class Front:
     overloaded   responds with 429 and `Retry-After`
     gateway      responds with 503 and `Retry-After`, but not as a node
     group        holds the requests whose key has the word "down" as long as they prefer, and then responds with 503
-    idle         holds the requests for changes, as a node does while there are none, but for ever
+    idle         holds the requests for changes, as a node does while there are none, but forever
     """
 
     def __init__(self, cluster_id: str) -> None:

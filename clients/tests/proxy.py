@@ -132,7 +132,7 @@ def _cut(one: socket.socket) -> None:
 
 
 def _owner(source_port: int, port: int, pids: list[int]) -> int | None:
-    """The process among these that has opened a connection, or 0. `None` if it is closed, so that nobody can tell."""
+    """The process among these that has opened a connection, or 0. `None` if it is closed, and has no owner."""
     if not pids:
         return 0
     inodes = _inodes(source_port, port)

@@ -60,7 +60,7 @@ pub(crate) fn init_for(settings: &Settings, users: Option<String>) -> Init {
     if settings.is_restored() { init.with_restore(settings.initial_map().clone()) } else { init }
 }
 
-/// What to do if the founders' restores are the reason for a refusal.
+/// Advice for a refusal that the founders' restores have caused.
 pub(crate) fn restore_advice(refusal: &InitRefusal) -> Option<&'static str> {
     match refusal {
         InitRefusal::NotRestored(_) => Some(

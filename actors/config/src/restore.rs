@@ -47,7 +47,7 @@ impl RestoredKeys {
     }
 }
 
-/// What every machine of a restore must build from.
+/// The backup and the cut from which every machine of a restore must build.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RestoreSource {
     /// The cluster of the backup.
@@ -159,7 +159,7 @@ impl Settings {
         !self.restore.ancestors.is_empty()
     }
 
-    /// What the cluster is restored from, if anything.
+    /// The source of the cluster's restore, if it has one.
     pub fn restore_source(&self) -> Option<RestoreSource> {
         let &(cluster, cut) = self.restore.ancestors.last()?;
         Some(RestoreSource { cluster, cut, backup: self.restore.backup.clone(), keys: self.restore.keys })

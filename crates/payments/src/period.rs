@@ -228,7 +228,7 @@ type Lines = BTreeMap<LineKey, LineSums>;
 /// The end of a period that has none.
 const NO_END: Date = Date(u64::MAX);
 
-/// What a [`ReportMachine`] waits for.
+/// The answer that a [`ReportMachine`] waits for.
 #[derive(Clone, Debug)]
 enum ReportStage {
     /// The closing date, the closing with its chart, the current chart, or the sums of the whole report.

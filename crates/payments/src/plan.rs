@@ -530,7 +530,7 @@ impl PaymentPlan {
     }
 
     /// Whether a record is that of this request, although an amount that depends on the state may differ. The
-    /// digest alone proves nothing, because anybody can put it into a note.
+    /// digest alone proves nothing, because any client can put it into a note.
     pub(crate) fn is_answered_by(&self, stored: &VerifiedRecord) -> bool {
         let Some(other) = &stored.note else { return false };
         let is_same = |(index, (own, recorded)): (usize, (&NoteStep, &NoteStep))| {

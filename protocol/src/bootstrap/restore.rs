@@ -1,4 +1,4 @@
-//! What `init` requires of the founders of a cluster that is restored from a backup.
+//! The checks that `init` makes on the founders of a cluster that is restored from a backup.
 //!
 //! Each machine builds its own snapshots, and no log entry vouches for them. Replicas that began with different states
 //! would never agree, and one that began empty would take every used id for a free one.

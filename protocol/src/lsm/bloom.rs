@@ -11,7 +11,7 @@ use crate::collections::index::CacheLine;
 const BLOCK: usize = 8 * size_of::<CacheLine>();
 const WORDS: usize = BLOCK / u64::BITS as usize;
 
-/// What to look for in a filter of any size. It is computed once for all the filters that a lookup checks.
+/// The bits to look for in a filter of any size. It is computed once for all the filters that a lookup checks.
 pub(super) struct Probe {
     hash: u64,
     bits: [u64; WORDS],

@@ -10,7 +10,8 @@
 //! rest.
 //!
 //! - Each role has one queue. Messages within a node are neither lost nor repeated, and keep their sender's order.
-//! - A step's messages to its own group on its node are queued at once: no reaction to one overtakes another.
+//! - A step's messages to its own group on its node are queued at once: nothing that these roles send each other in
+//!   reaction to one overtakes another.
 //! - Replica, leader, mover and placer of a group share a thread, so none of them sleeps through an election.
 //! - All roles read the same monotonic clock.
 //!

@@ -28,7 +28,7 @@ impl Backup {
     }
 }
 
-/// What a verification keeps for exports, so that they need no replay of their own.
+/// The settings that a verification keeps for exports, so that they need no replay of their own.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LedgerSettings {
     /// The zone of each account that defines a ledger; `None` if its key is lost.

@@ -33,7 +33,7 @@ pub(crate) struct PartPosition {
 }
 wire_struct!(PartPosition { object, hash, parts, tip });
 
-/// What the reader meets next.
+/// The reader's next step.
 enum Step {
     /// The beginning of an object, whose parts follow.
     Object {

@@ -48,7 +48,7 @@ pub struct VerifiedBooks {
     pub is_checked: bool,
 }
 
-/// What a reader has derived from the changes below `end`.
+/// The state that a reader has derived from the changes below `end`.
 struct ReaderState {
     end: Timestamp,
     verifier: Verifier,

@@ -152,7 +152,7 @@ export class Resource {
     redraw();
   }
 
-  /** Ends the request in progress. A report that nobody waits for would delay the user's next one. */
+  /** Ends the request in progress. An abandoned report would delay the user's next one. */
   stop() {
     this.#running?.abort();
     this.isBusy = false;

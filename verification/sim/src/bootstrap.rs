@@ -60,7 +60,7 @@ struct InitRun {
 pub(crate) struct BootstrapSimulation {
     initial_map: ClusterMap,
     nodes: Vec<NodeId>,
-    /// What a restore gives each founder that needs one; empty for a new ledger.
+    /// The restored disk of each founder that needs one; empty for a new ledger.
     restores: BTreeMap<NodeId, RestoredDisk>,
     rng: Rng,
     /// The percentage of lost answers. Three times as many orders are lost, and as many are duplicated.

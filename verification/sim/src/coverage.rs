@@ -98,7 +98,7 @@ pub enum Wire {
 /// What bundles of transactions contain: the steps that roles propose, and what participants report.
 const BUNDLED: &[&str] = &["Begin", "Decide", "Prepare", "Resolve", "several users", "Vote", "Resolved", "waiting"];
 
-/// What stalls within a node, and what follows.
+/// The kinds of stalls within a node, and their consequences.
 const STALLS: &[&str] = &[
     "single role",
     "transaction thread",

@@ -29,7 +29,7 @@ use crate::draw::pick;
 /// The most batches of rows in one run.
 const BATCHES: u64 = 6;
 
-/// What all machines restore.
+/// The input of a restore, which all machines share.
 pub(crate) struct RestoreJob<'a> {
     pub(crate) origin: &'a StreamOrigin,
     pub(crate) parts: &'a [BackupPart],
@@ -47,7 +47,7 @@ pub(crate) struct Machine {
     manifest: Option<Bytes>,
     /// The digests of its groups, once the restore has finished.
     pub(crate) digests: Vec<(GroupId, u128)>,
-    /// What has happened to its runs, for the coverage.
+    /// The events of its runs, for the coverage.
     pub(crate) events: Vec<&'static str>,
 }
 

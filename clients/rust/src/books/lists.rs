@@ -333,7 +333,7 @@ impl Books {
         self.updates_page(&ledger, filter, from, paging.limit, until).await
     }
 
-    /// Who has changed the settings of a defined ledger, or closed its periods, newest first.
+    /// The changes of a defined ledger's settings and its closings, with their users, newest first.
     ///
     /// # Errors
     /// [`Code::NoSuchLedger`]; [`Code::Invalid`] for a cursor of another list.

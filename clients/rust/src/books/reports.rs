@@ -63,7 +63,7 @@ impl Books {
         }
     }
 
-    /// What a ledger's first closing with this date or a later one has kept.
+    /// The chart and totals of a ledger's first closing with this date or a later one.
     ///
     /// # Errors
     /// [`Code::ReportFailed`] if it is unreadable.

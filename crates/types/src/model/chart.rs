@@ -454,7 +454,7 @@ impl Turnover {
         *self == Turnover::default()
     }
 
-    /// What remains without a part; `None` if that has more debits or more credits.
+    /// The remainder without a part; `None` if that has more debits or more credits.
     pub fn checked_sub(mut self, part: Turnover) -> Option<Turnover> {
         if part.debits > self.debits || part.credits > self.credits {
             return None;

@@ -28,7 +28,7 @@ pub const METADATA_KEY_LIMIT: usize = 255;
 /// Maximum length of a time zone's name in bytes.
 const ZONE_NAME_LIMIT: usize = 64;
 
-/// What an [`Update`] of a ledger's definition can set.
+/// A setting that an [`Update`] of a ledger's definition can set.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum LedgerSetting {
     /// Its [`Chart`] of accounts.
@@ -95,7 +95,7 @@ impl LedgerSetting {
 pub(crate) struct MetadataPair {
     pub(crate) ledger: u32,
     pub(crate) account: AccountId,
-    /// What it counts towards [`METADATA_LIMIT`].
+    /// Its size, as counted towards [`METADATA_LIMIT`].
     bytes: usize,
 }
 

@@ -1,4 +1,4 @@
-//! What a closing keeps: the ledger's chart, and the totals of all postings before its date.
+//! The data that a closing keeps: the ledger's chart, and the totals of all postings before its date.
 //!
 //! The cluster computes the totals with a [`Reporter`](super::report::Reporter). A [`Recount`] computes them a second
 //! way, from a [`PostingJournal`] of the change stream.

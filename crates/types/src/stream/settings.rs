@@ -19,7 +19,7 @@ pub struct SettingsSearch {
 }
 wire_struct!(SettingsSearch { end, keys });
 
-/// What the last update before the cut has written to a key.
+/// The value that the last update before the cut has written to a key.
 #[derive(Default)]
 struct Version {
     /// The first value that was found since, and the timestamp of the last change that it may include.

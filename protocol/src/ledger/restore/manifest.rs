@@ -115,7 +115,7 @@ impl RestoreManifest {
         bytes
     }
 
-    /// What the restore builds.
+    /// The restore's target.
     pub fn target(&self) -> &RestoreTarget {
         &self.target
     }

@@ -29,7 +29,7 @@ pub const UNFOUNDED: ClusterId = ClusterId(0);
 
 const START_OVER: &str = "restore into an empty directory";
 
-/// What a restore builds on one machine. It stays the same when the restore is continued.
+/// The target of a restore on one machine. It stays the same when the restore is continued.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RestoreTarget {
     /// The id of the backup.
@@ -53,7 +53,7 @@ pub enum RestoreError<E> {
     Fault(#[from] RestoreFault),
 }
 
-/// What is wrong with the backup, the new cluster's shape, or the files of an earlier run.
+/// A defect in the backup, the new cluster's shape, or the files of an earlier run.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum RestoreFault {
     /// The manifest cannot be read.

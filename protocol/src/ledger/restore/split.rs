@@ -124,7 +124,7 @@ pub(super) fn restricted_to(change: &Change, is_own: impl Fn(AccountId) -> bool)
     Some(Change { at: change.at, txn: change.txn, by: change.by.clone(), what })
 }
 
-/// What a transaction has done to balances: each transfer with the amounts that it has reserved, released and posted.
+/// A transaction's effects on balances: each transfer with the amounts that it has reserved, released and posted.
 fn movements(transaction: &[Change]) -> Vec<(&Transfer, [u128; 3])> {
     let mut all = Vec::new();
     // The capture of a hold and its posting are one change of the balances.

@@ -53,7 +53,7 @@ impl From<Infallible> for DiskFull {
     }
 }
 
-/// What survives the end of a run: finished snapshots, the files that they link, and the manifest.
+/// The durable state of a run: finished snapshots, the files that they link, and the manifest.
 #[derive(Clone, Default)]
 struct Disk {
     snapshots: BTreeMap<(GroupId, Slot), Vec<u8>>,

@@ -1,4 +1,4 @@
-//! What a restore tells the operator: its result, what it has left out, and the next steps.
+//! Prints a restore's result, its omissions, and the next steps.
 
 use std::collections::BTreeMap;
 use std::path::Path;

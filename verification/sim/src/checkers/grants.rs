@@ -292,7 +292,7 @@ impl Arrival {
 
     /// Whether the user's rights at this arrival justify the response.
     fn explains(&self, response: &Response) -> bool {
-        // Nobody may use the identity of a name without the name.
+        // No user may use the identity of a name without the name.
         if self.rights.are_all() && !self.items.contains(&Allowed::Nothing) {
             return !response.has_denial();
         }

@@ -268,7 +268,7 @@ class Books:
 
         - `effective=False` counts a transfer at the date of its posting, instead of at its effective date.
         - `by` says what a line is. The default is `chart`, or with `depth`, `name`.
-        - `depth` joins the names that share so many of their first segments, which colons separate.
+        - `depth` joins the names that share this many of their first segments, which colons separate.
         - `match` selects accounts by a pattern with at most one `*`, such as `customer:*`.
         - `line` selects those of the chart's line with this label, or `unassigned`. They get the line's sign.
         - `balances=False` leaves out `opening` and `closing`, which is much faster for a period long ago.

@@ -278,7 +278,7 @@ def batch_item(index: int, it: Payment) -> dict[str, object]:
 
 def transactions(it: Filter) -> dict[str, object]:
     """The query of a list of transactions."""
-    # A misspelt `account` must not list everybody's payments.
+    # A misspelt `account` must not list the payments of all accounts.
     _check_keywords(it, Filter)
     query = {name: it.get(name) for name in ("ledger", "account", "text", "reference")}
     # Without an outcome, a reference alone would be a search.

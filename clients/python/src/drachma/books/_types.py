@@ -88,7 +88,7 @@ class Update:
 
 @dataclass(frozen=True)
 class Hold:
-    """Reserves a payment's transfers instead of posting them: for so many `seconds`, or with `expires=False`."""
+    """Reserves a payment's transfers instead of posting them: for this many `seconds`, or with `expires=False`."""
 
     seconds: int | None = None
     _: KW_ONLY

@@ -41,7 +41,7 @@ pub const KINDS: [WorkloadKind; 6] = [
 /// A kind of payment between two accounts.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct WorkloadKind {
-    /// What to call it.
+    /// Its name in the output.
     pub name: &'static str,
     /// The nodes' processor time for a payment across two groups, relative to that within one, under full load.
     machine_cost: f64,

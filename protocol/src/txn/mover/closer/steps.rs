@@ -17,7 +17,7 @@ use crate::wire::codec::to_vec;
 /// How long a group may keep a call waiting.
 const DEADLINE: Span = Span::from_millis(2_000);
 
-/// What the closer does next.
+/// The closer's next step.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum ClosingStep {
     /// Make these calls. [`GroupId::NONE`] stands for the closer's own node.
@@ -83,7 +83,7 @@ impl Closing {
         Some(RunningClosing { ledger: self.request.fence.ledger, millionths, totals_left: self.missing.len() as u32 })
     }
 
-    /// What a group that does not respond has to do.
+    /// The action that the closer awaits from a silent group.
     pub(super) fn awaited(&self) -> &'static str {
         match self.stage {
             Stage::Fence => "stop late transfers",

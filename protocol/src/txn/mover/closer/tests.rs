@@ -20,7 +20,7 @@ use crate::wire::codec::to_vec;
 
 const ME: Address = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Mover };
 
-/// What is wrong with the second group.
+/// The second group's fault.
 #[derive(Clone, Copy, PartialEq)]
 enum Fault {
     None,

@@ -304,7 +304,7 @@ impl<'a> Books<'a> {
         Ok(())
     }
 
-    /// What the first closing of a period with this end has kept, if the changes have its key.
+    /// The chart and totals of the first closing of a period with this end, if the changes have its key.
     fn first_closing(&self, ledger: u32, until: Option<Date>) -> Option<KeptClosing> {
         let mut fences = self.all.iter().filter_map(|row| PeriodFence::of(row.what.updated()?));
         let wanted = PeriodFence::key(fences.find(|fence| fence.ledger == ledger && until <= Some(fence.before))?);

@@ -16,7 +16,7 @@
 //! - It has another directory id, so its group does not admit it.
 //! - It has an older copy of its data; its group notices that and no longer admits it.
 //!
-//! In none of these cases does it vote with less than it had acknowledged without anybody noticing. One case would be
+//! In none of these cases does it vote undetected with less than it had acknowledged. One case would be
 //! different: if the very last write of a node is lost, or goes elsewhere and leaves zeros, it looks exactly like a
 //! write that was never made. An entry that just one majority has accepted could then be lost by a single such node,
 //! even with an undamaged majority: {A, B} have it, A forgets it, {A, C} elect without it. So a misdirected write is

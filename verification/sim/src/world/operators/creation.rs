@@ -36,7 +36,7 @@ use crate::world::runtime::Runtime;
 /// Mean time between two attempts to empty a founder, in microseconds. A first election takes about as long.
 const WIPE_EVERY: u64 = 150_000;
 
-/// What the founders begin with. The default is a new ledger.
+/// The founders' initial state. The default is a new ledger.
 #[derive(Default)]
 pub(crate) struct Restores {
     /// The time at which the nodes start.
