@@ -14,7 +14,7 @@ pub(crate) const NUMBERED_LEDGER: u32 = 1;
 /// The option `--ledger` of a command that also takes numbered accounts.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct LedgerArg {
-    /// The ledger, such as EUR. Without it, accounts are numbers and amounts are whole units
+    /// The ledger, such as EUR. Without it, accounts are numbers and amounts are in the smallest unit (cents)
     #[arg(long)]
     pub(crate) ledger: Option<LedgerRef>,
 }

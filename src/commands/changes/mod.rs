@@ -48,7 +48,7 @@ pub(crate) struct ChangesArgs {
     /// Add the changes of the keys that begin with this text; '' for all keys
     #[arg(long, value_name = "PREFIX")]
     keys: Option<String>,
-    /// Read this backup instead of a cluster: a directory, or s3://BUCKET/PATH
+    /// Read this backup instead of a cluster: a directory, or s3://BUCKET/PREFIX
     #[arg(long, value_name = "URL", value_parser = crate::cli::files::location)]
     pub backup: Option<String>,
     /// The file with the backup's encryption key

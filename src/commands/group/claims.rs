@@ -23,7 +23,7 @@ pub(crate) struct ClaimsArgs {
     /// Dismiss although the group lacks a move of shards, because the stop has interrupted that move
     #[arg(long, requires = "dismiss")]
     during_move: bool,
-    /// Confirm that the group shall serve without the claimed writes
+    /// Confirm that the group may serve without the claimed writes
     #[arg(long, requires = "dismiss")]
     yes: bool,
 }

@@ -88,7 +88,8 @@ fn capacity(forecast: &Forecast, layout: &Layout) -> String {
         text += "\nhint: a transfer across groups costs several times as much. ";
         text += &match layout {
             Layout::Hash(hash) => format!(
-                "Accounts stay together if their ids differ only in the lowest `locality_bits` bits ({} in this cluster)",
+                "Numbered accounts stay together if their ids differ only in the lowest `locality_bits` bits \
+                 ({} in this cluster)",
                 hash.locality_bits
             ),
             Layout::Range(_) => "Keep ranges that pay each other in one group, with `drachma shard load`".to_owned(),

@@ -42,7 +42,7 @@ pub(crate) enum GroupCommand {
         /// How fast shards move
         #[command(flatten)]
         pace: RateLimitArgs,
-        /// Print the planned moves and the expected capacity, without changing anything
+        /// Print the planned moves and the expected throughput, without changing anything
         #[arg(long)]
         dry_run: bool,
         /// How to submit the change
@@ -56,7 +56,7 @@ pub(crate) enum GroupCommand {
         /// How fast shards move
         #[command(flatten)]
         pace: RateLimitArgs,
-        /// Print the planned moves and the expected capacity, without changing anything
+        /// Print the planned moves and the expected throughput, without changing anything
         #[arg(long)]
         dry_run: bool,
         /// How to submit the change

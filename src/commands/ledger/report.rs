@@ -37,7 +37,7 @@ pub(crate) const HELP: &str = "By chart, the closing amounts are the balance she
     Assets and expenses are debits less credits; all other amounts are credits less debits. Without --timeout, it waits up to 15 \
     minutes.";
 
-pub(crate) const CHART_HELP: &str = r#"The file has up to 200 lines. An account belongs to the first that matches its name, its code, or both:
+pub(crate) const CHART_HELP: &str = r#"A chart has up to 200 lines. An account belongs to the first that matches its name, its code, or both:
   {"lines": [{"label": "Deposits", "type": "liability", "match": "customer:*"},
              {"label": "Fees", "type": "income", "code": 2}]}
 The types are asset, liability, equity, income and expense. With "closing_code": 99 beside "lines", transfers with that

@@ -101,7 +101,7 @@ enum Workload {
     Holds,
     /// Named payments of the Rust client, with the payer as home
     Named,
-    /// The same, with names that say no home
+    /// The same, with plain names, whose hash selects the home
     NamedHash,
     /// Named payments over HTTP, with the payer as home
     Http,
