@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, Ballot, ClusterId, Epoch, GroupId, ReplicaId, TransferId};
 use drachma_protocol::ledger::{Genesis, Ledger, LedgerLimits};
+use drachma_protocol::lsm::MemoryDevice;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::command::{
     Capacity, ClientCommand, Command, CommandKind, Entry, EntryContent, LeaderStart,
@@ -73,7 +74,13 @@ impl Cluster {
         let entry = Entry { format: FORMAT, time: LogTime(slot.0 * STEP.0), date: self.date, content };
         let mut outputs = Vec::new();
         self.ledger.begin(slot, to_vec(&entry));
-        while !self.ledger.apply(512, &mut outputs) {}
+        while !self.ledger.apply(512, &mut outputs) {
+            // A restore leaves a long history in files. Reading comes before the other tasks, and writes nothing.
+            if self.ledger.is_reading() {
+                let task = self.ledger.next_task().expect("the restored files are intact");
+                let Ok(()) = task.execute(&mut MemoryDevice::default());
+            }
+        }
         outputs
     }
 
