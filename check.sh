@@ -21,7 +21,7 @@ gate() {
   require build
 
   lane 0 tests properties sockets optimised
-  lane 0 format book workflow licences alerts unit typescript go
+  lane 0 format book workflow licences alerts chart unit typescript go
   wait_for_lanes
   require optimised
 

@@ -73,4 +73,7 @@ import_image() {
 }
 
 # Makes localhost/$project-base, which stands in for the base image of the Dockerfile.
-import_base() { import_image base "bash sh cat chmod chown id install mv setpriv sleep touch"; }
+import_base() {
+  install -D -m 644 {,"$work/base"}/etc/ssl/certs/ca-certificates.crt
+  import_image base "bash sh base64 cat chmod chown curl id install ln mkdir mv openssl setpriv sleep touch"
+}

@@ -30,6 +30,9 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: mdbook@0.5.2,cargo-deny@0.19.0
+      - uses: azure/setup-helm@v4
+        with:
+          version: v4.2.0
       # Without these, the gate would skip the Python tests, the alert rules and this file.
       - name: Install the other programs
         run: |

@@ -8,6 +8,7 @@
 # Needs cargo and a C compiler.
 ARG BUILD_IMAGE=rust:1.95-slim-trixie
 # Needs bash, coreutils, setpriv, and a C library at least as new as the one that the binary was built with.
+# Without apt-get, it also needs curl, openssl and the public CAs.
 ARG BASE_IMAGE=debian:trixie-slim
 
 FROM ${BUILD_IMAGE} AS build
@@ -27,6 +28,9 @@ FROM ${BASE_IMAGE}
 LABEL org.opencontainers.image.title="Drachma" \
       org.opencontainers.image.description="A sharded, replicated ledger and key-value store" \
       org.opencontainers.image.licenses="MIT OR Apache-2.0"
+# Buckets and webhooks need the public CAs. The Helm chart creates its Secrets with curl and openssl.
+RUN (command -v curl && command -v openssl) || (apt-get update \
+    && apt-get install --yes --no-install-recommends ca-certificates curl openssl && rm -r /var/lib/apt/lists/*)
 RUN install -d -o 10001 -g 10001 -m 700 /var/lib/drachma
 COPY --chmod=755 deploy/docker/drachma-ready /usr/local/bin/
 COPY --from=licences / /usr/local/share/doc/drachma/

@@ -37,6 +37,8 @@ step_alerts() {
   promtool check rules --lint-fatal deploy/prometheus/alerts.yml
 }
 
+step_chart() { deploy/kubernetes/lint.sh; }
+
 # The systemd unit: valid, and as hardened as it was.
 step_unit() {
   [[ $(systemd-analyze --help 2>&1) == *--offline* ]] || skip "there is no systemd-analyze 250 or later"

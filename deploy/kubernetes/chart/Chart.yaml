@@ -1,0 +1,6 @@
+apiVersion: v2
+name: drachma
+description: A sharded, replicated ledger and key-value store
+version: 0.4.0
+appVersion: 0.4.0
+kubeVersion: ">=1.30.0-0"

@@ -1,0 +1,86 @@
+#!/bin/bash
+# Adds the missing certificates to a release's Secrets, and renews those of an earlier generation. It can be interrupted
+# and repeated. templates/certificates.yaml sets the variables, and grants no right to change the CA.
+set -euo pipefail
+umask 077
+
+account=/var/run/secrets/kubernetes.io/serviceaccount
+secrets=https://kubernetes.default.svc/api/v1/namespaces/$NAMESPACE/secrets
+
+fail() { echo "error: $1" >&2; exit 1; }
+
+# request OPTION... URL: prints the status of a call to Kubernetes, and writes its body to the file `response`.
+request() {
+  curl --silent --show-error --max-time 20 --retry 3 --cacert $account/ca.crt --header @authorization \
+    --output response --write-out '%{http_code}' "$@"
+}
+
+# load SECRET: writes its files to a directory of that name, if the Secret exists.
+load() {
+  local status data entry='"([^"]+)": *"([^"]*)"(.*)' object='"data": *\{([^}]*)\}'
+  status=$(request "$secrets/$RELEASE-$1")
+  [ "$status" != 404 ] || return 0
+  [ "$status" = 200 ] || fail "cannot read the Secret $RELEASE-$1: $(cat response)"
+  mkdir "$1"
+  [[ $(cat response) =~ $object ]] || return 0
+  data=${BASH_REMATCH[1]}
+  while [[ $data =~ $entry ]]; do
+    base64 --decode <<<"${BASH_REMATCH[2]}" >"$1/${BASH_REMATCH[1]}"
+    data=${BASH_REMATCH[3]}
+  done
+}
+
+# store SECRET FILE...: adds the files to the Secret. Fails if another Job has created it since `load`.
+store() {
+  local file status data='' target=(--header 'Content-Type: application/json' "$secrets")
+  [ ! -d "$1" ] || target=(--request PATCH --header 'Content-Type: application/merge-patch+json' "$secrets/$RELEASE-$1")
+  for file in "${@:2}"; do data+=",\"$file\":\"$(base64 --wrap 0 "$file")\""; done
+  status=$(request --data-binary @- "${target[@]}" <<<"{\"metadata\":{\"name\":\"$RELEASE-$1\"},\"data\":{${data#,}}}")
+  [[ $status == 20[01] ]] || fail "cannot write the Secret $RELEASE-$1: $(cat response)"
+  echo "Stored in $RELEASE-$1: ${*:2}"
+}
+
+issue_identity() { drachma access cert renew "$1" --dir . --days 3653 --output json >/dev/null; }
+
+# Some clients refuse a server's certificate that is valid for more than 825 days.
+issue_https() {
+  openssl req -config /dev/null -x509 -CA ca.pem -CAkey ca.key -days 825 -subj "/CN=$RELEASE" \
+    -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -keyout https.key -out https.crt \
+    -addext "subjectAltName=$HTTPS_NAMES" -addext extendedKeyUsage=serverAuth -addext authorityKeyIdentifier=keyid
+  cat https.key https.crt >"$1.pem"
+}
+
+# update SECRET ISSUER NAME...: issues and stores each NAME.pem that is missing or of an earlier generation.
+update() {
+  local name stored=1 files=()
+  [ ! -e "$1/generation" ] || stored=$(cat "$1/generation")
+  for name in "${@:3}"; do
+    if [ ! -e "$1/$name.pem" ] || [ "$stored" -lt "$GENERATION" ]; then
+      [ -e ca.key ] || fail "$name.pem needs the cluster's CA: restore the Secret $RELEASE-ca from your copy"
+      "$2" "$name"
+      files+=("$name.pem")
+    fi
+  done
+  [ ${#files[@]} -eq 0 ] || store "$1" "${files[@]}" ca.pem generation
+}
+
+echo "Authorization: Bearer $(cat $account/token)" >authorization
+echo "$CONFIG" >cluster.toml
+echo "$ACCESS" >access.toml
+echo "$GENERATION" >generation
+# A mistake in the values fails here, and not at the next restart of a node.
+drachma cluster config check
+for secret in ca nodes users https; do load $secret; done
+
+# A second CA would split the cluster, so any trace of a first one rules it out.
+if [ -d ca ]; then
+  mv ca/ca.key ca/ca.pem .
+elif [[ ! -d nodes && ! -d users && -z $CLUSTER_ID ]]; then
+  drachma access cert create --dir . --output json >/dev/null
+  store ca ca.key ca.pem
+fi
+
+read -ra nodes <<<"$NODE_IDS"
+update nodes issue_identity "${nodes[@]}"
+update users issue_identity owner backup webhook prometheus
+[ -z "$HTTPS_NAMES" ] || update https issue_https tls-combined
