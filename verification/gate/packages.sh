@@ -22,7 +22,10 @@ step_packages() {
   deploy/packages/train.sh "$binaries/drachma" "$binaries/drachma-bench"
 }
 
+# To use a cluster of your own, set DRACHMA_KUBE_CONTEXT and DRACHMA_KUBE_LOAD_IMAGE to the script's two options.
 step_kubernetes() {
+  local cluster=()
+  [ -z "${DRACHMA_KUBE_CONTEXT:-}" ] || cluster=(--context "$DRACHMA_KUBE_CONTEXT" --load-image "$DRACHMA_KUBE_LOAD_IMAGE")
   [ -n "${DRACHMA_BINARIES:-}" ] || build_release
-  deploy/kubernetes/test.sh "${DRACHMA_BINARIES:-$target/release}"
+  deploy/kubernetes/test.sh "${cluster[@]}" "${DRACHMA_BINARIES:-$target/release}"
 }

@@ -1,0 +1,18 @@
+# Runs shop.go. scenario.sh fills in the image.
+apiVersion: v1
+kind: Pod
+metadata: { name: shop }
+spec:
+  # Its books are in memory.
+  restartPolicy: Never
+  activeDeadlineSeconds: 3600
+  containers:
+    - name: shop
+      image: TOOLS_IMAGE
+      imagePullPolicy: IfNotPresent
+      command: [shop]
+      env:
+        - { name: SSL_CERT_FILE, value: /etc/shop/ca.pem }
+        - { name: TOKEN, valueFrom: { secretKeyRef: { name: shop, key: payments.token } } }
+      volumeMounts: [{ name: secret, mountPath: /etc/shop }]
+  volumes: [{ name: secret, secret: { secretName: shop } }]
