@@ -3,7 +3,7 @@
 #
 #   deploy/packages/build.sh [OPTION...] [PART...]
 #
-#   PART                 tarball, deb, image, wheel, npm or crates. Default: all for which this machine has the tools
+#   PART                 tarball, deb, image, chart, wheel, npm or crates. Default: all whose tools are installed
 #   --out DIR            where the packages go. Default: target/packages
 #   --binaries DIR       take the binaries from here, instead of running compile.sh
 #   --image NAME         the image's name. Default: localhost/drachma:VERSION
@@ -22,7 +22,7 @@ version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$root/Cargo.toml")
 target=$(realpath -m "${CARGO_TARGET_DIR:-$root/target}")
 python=${PYTHON:-python3}
 programs=(drachma drachma-bench drachma-verification)
-all=(tarball deb image wheel npm crates)
+all=(tarball deb image chart wheel npm crates)
 out=$target/packages binaries='' image=localhost/drachma:$version base_image='' parts=()
 
 usage() { echo "$1; see $0 --help" >&2; exit 2; }
@@ -53,6 +53,7 @@ lacks() {
   case $1 in
     tarball | image) tools=(cargo "$python") ;;
     deb) tools=(cargo "$python" dpkg-deb dpkg-shlibdeps) ;;
+    chart) tools=(helm) ;;
     wheel) tools=("$python") ;;
     npm) tools=(npm) ;;
     crates) tools=(cargo) ;;
@@ -87,8 +88,8 @@ stage() {
   "$drachma" completions zsh >"$share/zsh/site-functions/_drachma"
   "$drachma" completions fish >"$share/fish/vendor_completions.d/drachma.fish"
   # Errors and alerts name pages by their paths in the repository, so these are kept.
-  (cd "$root" && cp -r --parents README.md CHANGELOG.md LICENSE-* cluster.toml docs deploy/{grafana,prometheus} \
-    deploy/kubernetes/{cluster.toml,drachma.yaml} "$doc")
+  (cd "$root" && cp -rL --parents README.md CHANGELOG.md LICENSE-* cluster.toml docs deploy/{grafana,prometheus} \
+    deploy/kubernetes/chart "$doc")
   (cd "$root" && "$python" "$here/notices.py" "${programs[@]}") >"$doc/LICENSE-THIRD-PARTY"
   chmod -R u=rwX,go=rX "$tree"
 }
@@ -151,6 +152,14 @@ make_image() {
   "$engine" save "$image" | gzip -n >"$work/new/drachma-$version-image-$(uname -m).tar.gz"
 }
 
+make_chart() {
+  cp -rL "$root/deploy/kubernetes/chart" "$work/chart"
+  cp "$root"/LICENSE-* "$work/chart"
+  helm package "$work/chart" --destination "$work" >/dev/null
+  # Helm's name for the file is also that of the npm package.
+  mv "$work/drachma-$version.tgz" "$work/new/drachma-$version-chart.tgz"
+}
+
 make_wheel() {
   sources python pyproject.toml README.md src
   rm -rf "$work"/python/src/*.egg-info
@@ -159,7 +168,13 @@ make_wheel() {
 
 make_npm() {
   sources typescript package.json package-lock.json .npmrc tsconfig.json README.md src
-  (cd "$work/typescript" && npm ci --no-audit --no-fund --silent && npm pack --silent --pack-destination "$work/new" >/dev/null)
+  (
+    cd "$work/typescript"
+    npm ci --no-audit --no-fund --silent
+    # That has compiled the client. With its script `prepare`, npm would warn at each installation.
+    npm pkg delete scripts
+    npm pack --silent --pack-destination "$work/new" >/dev/null
+  )
 }
 
 # Without --no-verify, cargo would compile each crate. test.sh compiles them together, as an application does.

@@ -165,6 +165,17 @@ if begin image; then
     drachma balance 2'
 fi
 
+# deploy/kubernetes/test.sh installs the chart's folder and pays, so the package only has to give the same objects.
+if begin chart; then
+  follow "Helm chart" >/dev/null
+  render() { helm template drachma "$1" --set prometheus.rules=true; }
+  render "${chart:?}" >packaged.yaml
+  render "$root/deploy/kubernetes/chart" | diff - packaged.yaml
+  prints "localhost/$("$binary" -V | tr ' ' :)" cat packaged.yaml
+  tar -xzf "$chart"
+  licensed drachma
+fi
+
 if begin wheel; then
   if works "${PYTHON:-python3}" -c 'import ensurepip'; then
     "${PYTHON:-python3}" -m venv venv
