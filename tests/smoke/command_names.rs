@@ -7,8 +7,8 @@ use drachma::program::{command_tree, renamed};
 use crate::docs::{Markdown, Repository, assert_none};
 
 /// The files and folders that have the commands of earlier releases.
-const HISTORICAL: [&str; 6] =
-    ["CHANGELOG.md", "tests/old-backups/", "tests/releases/", "tests/unreleased/", "tests/cluster/releases/", file!()];
+const HISTORICAL: [&str; 5] =
+    ["CHANGELOG.md", "tests/old-backups/", "tests/releases/", "tests/cluster/releases/", file!()];
 
 /// What is wrong with the commands in a text.
 fn mistakes(tree: &clap::Command, text: &str) -> Vec<String> {

@@ -258,7 +258,7 @@ fn clients_and_manifests_have_the_version_of_the_workspace() {
     for (file, text) in [
         ("clients/python/pyproject.toml", format!("\nversion = \"{}\"", version.replace("-dev", ".dev0"))),
         ("clients/typescript/package.json", format!("\"version\": \"{version}\"")),
-        ("deploy/kubernetes/drachma.yaml", format!("localhost/drachma:{version}\n")),
+        ("deploy/kubernetes/chart/Chart.yaml", format!("\nversion: {version}\nappVersion: {version}\n")),
         ("docs/operations/deploy.md", format!("localhost/drachma:{version}`")),
     ] {
         assert!(fs::read_to_string(root().join(file)).unwrap().contains(&text), "{file} lacks {text:?}");

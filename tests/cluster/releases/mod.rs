@@ -70,9 +70,9 @@ impl Release {
         Release(Path::new(ROOT).join("tests/releases").join(version))
     }
 
-    /// What a build between releases has recorded. It promises nothing, but reveals a format that changes by accident.
-    fn development() -> Release {
-        Release(Path::new(ROOT).join("tests/unreleased"))
+    /// Whether the whole promise holds for it. Of 0.3.0, only the backups and most HTTP requests carry over.
+    fn is_covered(&self) -> bool {
+        !self.0.ends_with("0.3.0")
     }
 
     /// A folder of `tests/old-backups`, which has only some of a release's files.
@@ -115,10 +115,13 @@ impl Release {
         scratch
     }
 
-    /// As [`each`](Self::each), with the development recording instead of 0.3.0, whose data directories are refused.
+    /// As [`each`](Self::each), without the release whose data directories are refused.
     fn each_with_data(check: impl Fn(&Release) + Sync) {
-        let development = Release::development();
-        Release::each(|release| check(if release.0.ends_with("0.3.0") { &development } else { release }));
+        Release::each(|release| {
+            if release.is_covered() {
+                check(release);
+            }
+        });
     }
 
     fn replay(&self, file: &str, cluster: &TestCluster, api: &Api) {
@@ -161,8 +164,9 @@ impl Release {
         self.replay(ANSWERS, &cluster, &api);
         self.replay(FOLLOW_UPS, &cluster, &api);
         cluster.run_cli(0, "cluster audit");
-        // This compares all rows, old and new, with the live state.
         let backups = self.unpack(BACKUPS);
+        backups.assert_line(0, "access export --backup encrypted --key key", "name = \"till\"");
+        // This compares all rows, old and new, with the live state.
         for command in ["backup", "backup verify"] {
             cluster.run_cli(0, &format!("{command} {}", backups.path("plain")));
         }
@@ -247,7 +251,7 @@ fn copied_bytes(cluster: &mut TestCluster) -> Option<u64> {
 fn every_release_is_recorded() {
     let changelog = fs::read_to_string(Path::new(ROOT).join("CHANGELOG.md")).unwrap();
     let headings = changelog.lines().filter_map(|line| line.strip_prefix("## ")?.split(' ').next());
-    // A version such as 0.4.0-dev is not a release. The changelog begins after 0.3.0, whose backups must still restore.
+    // A version such as 0.5.0-dev is not a release. The changelog begins after 0.3.0, whose backups must still restore.
     let is_release = |version: &&str| version.chars().all(|c| c.is_ascii_digit() || c == '.');
     for version in headings.chain(["0.3.0", VERSION]).filter(is_release) {
         assert!(

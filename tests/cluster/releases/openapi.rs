@@ -181,7 +181,7 @@ fn breaks(old: &Value, new: &Value) -> Vec<String> {
     comparison.breaks
 }
 
-/// The document of an earlier release, with the changes that were made on purpose since.
+/// The document of 0.3.0, with the changes that 0.4.0 has made on purpose.
 fn with_intended_changes(old: &Value) -> Value {
     const UUID: &str = "[{][0-9A-Fa-f-]{36}[}]|[(][0-9A-Fa-f-]{36}[)]";
     let text = old
@@ -211,7 +211,8 @@ fn with_intended_changes(old: &Value) -> Value {
 fn the_api_of_every_release_is_still_served() {
     Release::each(|release| {
         let [old, new] = release.then_and_now(OPENAPI);
-        let breaks = breaks(&with_intended_changes(&old), &new);
+        let old = if release.is_covered() { old } else { with_intended_changes(&old) };
+        let breaks = breaks(&old, &new);
         assert!(breaks.is_empty(), "incompatible changes in {OPENAPI}:\n{}", breaks.join("\n"));
     });
 }

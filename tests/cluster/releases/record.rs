@@ -7,6 +7,7 @@ mod access;
 mod books;
 mod payments;
 mod unfinished;
+mod year;
 
 use std::fs;
 use std::path::Path;
@@ -24,6 +25,7 @@ use crate::http::api::Api;
 use crate::support::{ScratchDir, TestCluster, content, wait_until};
 use books::Book;
 use payments::{follow_ups, named_writes, raw_writes, reads, totals};
+use year::Year;
 
 const CLUSTER: &str = r#"[cluster]
 name = "release"
@@ -82,8 +84,9 @@ const MOST_BYTES: usize = 2_000_000;
 
 /// Runs the writes of a round, and returns them.
 fn round(cluster: &TestCluster, api: &Api, n: u32) -> Vec<RecordedStep> {
-    let steps = [raw_writes(n), Book(n).writes(), named_writes(n)].concat();
-    for step in Book(n).opening().iter().chain(&steps) {
+    let steps = [raw_writes(n), Book(n).writes(), Year(n).writes(), named_writes(n)].concat();
+    let openings = [Book(n).opening(), Year(n).opening()].concat();
+    for step in openings.iter().chain(&steps) {
         step.run(cluster, api);
     }
     await_expiry(api, &format!("expired-{n}"));
@@ -196,9 +199,11 @@ fn record_cluster(release: &Release) {
     cluster.run_cli(0, "shard move s3 g1");
 
     // The reads come last, so they show a retry that pays again.
-    let steps = [first, second, reads(1), reads(2), Book(1).reads(), Book(2).reads(), totals(&cursor)].concat();
+    let reads_of = |n| [reads(n), Book(n).reads(), Year(n).reads()].concat();
+    let steps = [first, second, reads_of(1), reads_of(2), totals(&cursor)].concat();
     write(release, ANSWERS, steps.into_iter().map(|step| step.recorded(&cluster, &api)));
-    write(release, FOLLOW_UPS, [1, 2].into_iter().flat_map(|n| [follow_ups(n), Book(n).follow_ups()].concat()));
+    let follow_ups_of = |n| [follow_ups(n), Book(n).follow_ups(), Year(n).follow_ups()].concat();
+    write(release, FOLLOW_UPS, [1, 2].into_iter().flat_map(follow_ups_of));
     let unsaved = [rights, key_changes, vec![reply]].concat();
     let unsaved: Vec<_> = unsaved.into_iter().map(|step| step.recorded(&cluster, &api)).collect();
 
@@ -229,11 +234,11 @@ fn record_cluster(release: &Release) {
 }
 
 #[test]
-#[ignore = "run for each release, and after a change of formats; see tests/releases/README.md"]
+#[ignore = "run once for each release; see tests/releases/README.md"]
 fn record() {
-    let is_release = !VERSION.contains('-');
-    let target = if is_release { Release::of(VERSION) } else { Release::development() };
-    assert!(!is_release || !target.0.exists(), "{} exists, and a release is never recorded again", target.0.display());
+    assert!(!VERSION.contains('-'), "{VERSION} is not a release; see CONTRIBUTING.md#make-a-release");
+    let target = Release::of(VERSION);
+    assert!(!target.0.exists(), "{} exists, and a release is never recorded again", target.0.display());
     assert!(
         std::env::var_os("DRACHMA_NEXT_FORMAT").is_none(),
         "no release has the test format version; unset DRACHMA_NEXT_FORMAT"
@@ -258,10 +263,7 @@ fn record() {
     let bytes: usize = files.values().map(Vec::len).sum();
     assert!(bytes <= MOST_BYTES, "{bytes} bytes are too many for the repository");
     fs::create_dir_all(&target.0).unwrap();
-    let only_for_releases = [OPENAPI, NAMED_VECTORS, PEER_VECTORS, SETTINGS].map(|file| draft.copy_of(file));
     for (path, bytes) in files {
-        if is_release || !only_for_releases.contains(&path) {
-            fs::write(target.0.join(path.file_name().unwrap()), bytes).unwrap();
-        }
+        fs::write(target.0.join(path.file_name().unwrap()), bytes).unwrap();
     }
 }

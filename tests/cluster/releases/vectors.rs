@@ -5,9 +5,10 @@
 
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::hello::{ConnectionRefusal, Goodbye, Hello, Welcome};
+use drachma_protocol::message::hello::{Goodbye, Hello, Welcome};
 use drachma_protocol::wire::codec::from_slice;
 use drachma_protocol::wire::frame::{self, FrameKind};
+use drachma_protocol::wire::hex::from_hex;
 use serde_json::{Value, json};
 
 use super::{NAMED_VECTORS, Release, VECTORS, today};
@@ -15,7 +16,7 @@ use crate::support::{RawConnection, Received};
 
 fn bytes(vector: &Value) -> Vec<u8> {
     let hex = vector["hex"].as_str().unwrap();
-    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+    from_hex(hex).unwrap()
 }
 
 /// Decodes a frame. Returns whether its message may get more fields, or nothing if it is invalid.
@@ -67,7 +68,7 @@ fn lost(old: &Value, new: &Value) -> Vec<String> {
     lost
 }
 
-/// A node accepts the release's handshake, and answers its first request; or says that its protocol is too old.
+/// A node accepts the release's handshake, and answers its first request.
 pub(super) fn a_client_connects(release: &Release, mut connection: RawConnection) {
     let [old, _] = release.then_and_now(VECTORS);
     let mut send = |name: &str| {
@@ -76,13 +77,6 @@ pub(super) fn a_client_connects(release: &Release, mut connection: RawConnection
         connection.receive()
     };
     let received = send("a client that does not know the cluster");
-    if old["version"].as_u64().unwrap() < u64::from(*frame::VERSIONS.start()) {
-        assert!(
-            matches!(&received, Received::Goodbye(goodbye) if goodbye.refusal == ConnectionRefusal::Version),
-            "{received:?}"
-        );
-        return;
-    }
     assert!(matches!(received, Received::Welcome), "{received:?}");
     let received = send("ask for the map");
     assert!(matches!(received, Received::Answer(_, Response::Map(_))), "{received:?}");

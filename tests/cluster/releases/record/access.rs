@@ -14,8 +14,10 @@ const REVOKED: &str = "revoked.token";
 const DENIED: &str = "denied.token";
 /// This one's user has a `max_amount`.
 const BOUNDED: &str = "bounded.token";
+/// This one has an expiry date, and its user has single permissions.
+const NARROW: &str = "narrow.token";
 /// The files with the tokens.
-pub(super) const TOKENS: [&str; 4] = [TOKEN, REVOKED, DENIED, BOUNDED];
+pub(super) const TOKENS: [&str; 5] = [TOKEN, REVOKED, DENIED, BOUNDED, NARROW];
 
 /// Adds a user to the list, and writes the token to a file.
 fn add_user(cluster: &TestCluster, file: &str, user: &str) -> String {
@@ -37,6 +39,7 @@ pub(super) fn change(cluster: &TestCluster) -> Vec<RecordedStep> {
     let token = add_user(cluster, DENIED, "stolen --role reader");
     cluster.revoke_directly(&token);
     add_user(cluster, BOUNDED, "till --role manager --max-amount 5");
+    add_user(cluster, NARROW, "support --role refund,authors --expires 2120-01-01T00:00:00Z");
     let allowed = first_payment("JPY", "till");
     let mut excess = allowed.clone();
     excess["transfers"][0]["amount"] = json!("6");
@@ -45,5 +48,7 @@ pub(super) fn change(cluster: &TestCluster) -> Vec<RecordedStep> {
         RecordedStep::new(401, "GET /v1/whoami").by(DENIED),
         RecordedStep::named(201, "allowed", "", allowed).by(BOUNDED),
         RecordedStep::named(403, "excess", "", excess).by(BOUNDED),
+        RecordedStep::new(200, "GET /v1/transactions/allowed").by(NARROW),
+        RecordedStep::named(403, "gift", "", first_payment("JPY", "friend")).by(NARROW),
     ]
 }
