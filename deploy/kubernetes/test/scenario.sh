@@ -93,9 +93,9 @@ clean_up() {
   set +e
   trap - ERR
   if [ $status -ne 0 ]; then
-    kubectl -n drachma get pods,pvc,pdb -o wide
-    kubectl -n drachma events --types Warning | tail -n 15
-    kubectl -n drachma logs -l app.kubernetes.io/instance=drachma --all-containers --ignore-errors --prefix --tail 25
+    kubectl get pods,pvc,pdb -n drachma -o wide
+    kubectl events -n drachma --types Warning | tail -n 15
+    kubectl logs -n drachma -l app.kubernetes.io/instance=drachma --all-containers --ignore-errors --prefix --tail 25
     kubectl -n shop logs shop --tail 30
   fi
   works kubectl delete namespace drachma shop --wait=false
