@@ -1,8 +1,8 @@
 //! Runs erasure on each node's log, and checks its deadline.
 //!
 //! After the cluster has recovered and passed all other checks, it stays idle until the deadline. Then no log may have
-//! an entry from before, and no snapshot a change of a key or a stored reply. Every value that a client has sent is in
-//! one of those entries.
+//! an entry from before, and no snapshot a change of a key or a stored reply from before. Every value that a client has
+//! stored by then is in one of those entries.
 
 use std::collections::BTreeSet;
 
@@ -63,11 +63,12 @@ impl ErasureCheck {
         }
         let nodes = || cluster.nodes.iter().filter(|node| must_erase(cluster, node));
         let is_due = |node: &&Node| ctx.now >= deadline + SNAPSHOT_HOLD || !may_be_held(cluster, node);
-        if let Some(text) = nodes().filter(is_due).find_map(|node| unerased_data(ctx, node, markers)) {
+        let due_until = latest_date(*recovered_at);
+        if let Some(text) = nodes().filter(is_due).find_map(|node| unerased_data(ctx, node, markers, due_until)) {
             ctx.fail("erasure", ViolationClass::Safety, text);
             return true;
         }
-        nodes().all(|node| is_due(&node) || unerased_data(ctx, node, markers).is_none())
+        nodes().all(|node| is_due(&node) || unerased_data(ctx, node, markers, due_until).is_none())
     }
 
     /// Returns false if there is no deadline: without the setting, or while a wrong clock has left dates in the future.
@@ -77,7 +78,7 @@ impl ErasureCheck {
             return false;
         }
         let entries = || cluster.chosen.values().flatten();
-        if entries().filter_map(|bytes| Entry::date(bytes)).max() > Some(Date(EPOCH + ctx.now + SLACK / 10))
+        if entries().filter_map(|bytes| Entry::date(bytes)).max() > Some(latest_date(ctx.now))
             || !cluster.healthy_replicas().all(is_set)
         {
             ctx.count(CoverageKind::Growth, "erasure had no deadline");
@@ -97,6 +98,11 @@ impl ErasureCheck {
         ctx.checkers = Checkers::none();
         true
     }
+}
+
+/// The latest date that sound clocks give an entry at this time, which is in microseconds.
+fn latest_date(now: u64) -> Date {
+    Date(EPOCH + now + SLACK / 10)
 }
 
 fn period(ctx: &Context<'_>) -> Span {
@@ -155,7 +161,7 @@ fn must_erase(cluster: &Cluster, node: &Node) -> bool {
 }
 
 /// Describes the first thing on a node's disk that should be gone.
-fn unerased_data(ctx: &Context<'_>, node: &Node, markers: &BTreeSet<Vec<u8>>) -> Option<String> {
+fn unerased_data(ctx: &Context<'_>, node: &Node, markers: &BTreeSet<Vec<u8>>, due_until: Date) -> Option<String> {
     let device = node.disk.device();
     let shape = &ctx.swarm.shape;
     device.files().into_iter().find_map(|(file, _)| {
@@ -169,10 +175,16 @@ fn unerased_data(ctx: &Context<'_>, node: &Node, markers: &BTreeSet<Vec<u8>>) ->
             }
             File::Snapshot(group, slot) | File::Mirror(group, slot) => {
                 let ledger = node.disk.peek(slot, &shape.genesis(group), shape.parts)?;
+                // The network can delay a request until after the recovery. What it writes has a later deadline. This
+                // hides nothing from before, because the date is that of the oldest data.
+                let oldest = retained_since(ledger.view());
+                if oldest.is_some_and(|(date, _)| date > due_until) {
+                    return None;
+                }
                 let shards = (0..shape.map.layout.shards() as u16).map(ShardId);
                 let mut queues = shards.filter_map(|shard| ledger.timeline().key_queues(shard)).flatten();
                 let has_change = queues.any(|queue| !queue.numbers().is_empty());
-                has_change.then_some("a change of a key").or(retained_since(ledger.view()).map(|(_, cause)| cause))?
+                has_change.then_some("a change of a key").or(oldest.map(|(_, cause)| cause))?
             }
             _ => return None,
         };
