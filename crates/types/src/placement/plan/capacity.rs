@@ -17,8 +17,8 @@ pub const COST_OF_SINGLES: f64 = 2.8;
 const COST_OF_BATCHES: f64 = 3.6;
 const COST_OF_HOLDS: f64 = 5.0;
 const COST_OF_NAMED: f64 = 4.1;
-// Most of the cost of HTTP is the same wherever the accounts are.
-const COST_OVER_HTTP: f64 = 2.6;
+// The cost of HTTP itself is the same wherever the accounts are.
+const COST_OVER_HTTP: f64 = 3.4;
 // These are fitted to `bench/payments.sh ceiling`, with `PAYMENT=home` and `PAYMENT=uuid`.
 const THREAD_COST_WITH_HOME: f64 = 4.8;
 const THREAD_COST_OF_PLAIN_NAMES: f64 = 4.1;
