@@ -465,17 +465,17 @@ impl Candidate {
     /// Waiting for a log that reaches as far as each damaged one did could take forever: the damaged log's last entry
     /// may be unchosen, or its promise may be for a candidate that has failed.
     ///
-    /// An old copy of a disk has provably lost entries too, so it counts beside a lost tail. Old copies alone are left
-    /// to the claims, since a group that was restored as a whole must be able to start.
+    /// An old copy of a disk has provably lost entries too, so it counts beside a lost tail. That includes a copy of a
+    /// running disk, which may end in a torn write. Old copies alone are left to the claims, since a group that was
+    /// restored as a whole must be able to start.
     fn are_tails_lost(&self, common: &Common) -> bool {
         let has_lost_tail = |promise: &Promise| planted!(Bug::LostTailsElect => false, else promise.lost_tail);
         if !self.complete_promises().any(|(_, promise)| has_lost_tail(promise)) {
             return false;
         }
         let membership = &common.membership;
-        let old_copies = self.old_copies(common);
-        let lost =
-            self.complete_promises().filter(|(node, promise)| has_lost_tail(promise) || old_copies.contains(node));
+        let has_forgotten = |node: NodeId| self.promised_by().any(|other| self.shows_less(node, other, common));
+        let lost = self.complete_promises().filter(|(node, promise)| has_lost_tail(promise) || has_forgotten(**node));
         let lost: Vec<ReplicaId> =
             lost.filter_map(|(node, promise)| membership.voter_id(*node, promise.incarnation)).collect();
         membership.is_any_majority(|replica| lost.contains(&replica))
@@ -561,15 +561,22 @@ impl Candidate {
     }
 
     /// Whether the promise of `node` shows less than it had acknowledged, as the replica on `other` remembers it.
-    fn is_contradicted_by(&self, other: NodeId, node: NodeId, common: &Common) -> bool {
+    fn shows_less(&self, node: NodeId, other: NodeId, common: &Common) -> bool {
         let promise =
             |node| self.promises.get(&node).filter(|partial| partial.is_complete).map(|partial| &partial.promise);
         let (Some(other), Some(promise)) = (promise(other), promise(node)) else { return false };
         let shown = (promise.accepted, promise.reached);
         let has = (other.accepted, other.reached);
         let peer_progress = PeerProgress::from(other.evidence.remembered.clone());
-        let replica = common.membership.voter_id(node, promise.incarnation).filter(|_| !promise.maybe_truncated);
+        let replica = common.membership.voter_id(node, promise.incarnation);
         replica.is_some_and(|replica| peer_progress.contradicts(replica, self.ballot, shown, has))
+    }
+
+    /// Whether the replica on `other` proves that `node` runs on an old copy of its disk. A log that may be truncated
+    /// has another reason to show less.
+    fn is_contradicted_by(&self, other: NodeId, node: NodeId, common: &Common) -> bool {
+        let is_intact = self.promises.get(&node).is_some_and(|partial| !partial.promise.maybe_truncated);
+        is_intact && self.shows_less(node, other, common)
     }
 
     /// The nodes whose promises show less than they had acknowledged.
