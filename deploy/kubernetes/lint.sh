@@ -42,7 +42,8 @@ expect 1 'minAvailable: 5$' "$all"
 expect 2 'zone = "c"' "$all"
 expect 1 'key_change_seconds = 604800$' "$all"
 expect "$(grep -c -- '- alert:' ../prometheus/alerts.yml)" '- alert:' "$all"
-expect 0 '0123456789abcdef|s3://b/new|shop\.example' "$restoring"
+expect 0 'id = .*0123456789abcdef|s3://b/new|shop\.example' "$restoring"
+expect 1 'CLUSTER_ID, value: "0123456789abcdef' "$restoring"
 expect 1 '^ +from:' networkPolicy.clients=null,networkPolicy.monitors=null
 
 for wrong in group=2 groups=0 replicas=2 'zones={a,b}' 'zones={a,a,b}' 'removedGroups={g1}' clusterId=ledger \

@@ -97,8 +97,8 @@ backup:
   env: {}
 
 restore:
-  # The backup from which new nodes build their data, with the key and credentials above. While it is set, `clusterId`
-  # is ignored, and neither the backup nor webhooks run.
+  # The backup from which new nodes build their data, with the key and credentials above. While it is set, the nodes
+  # ignore `clusterId`, and neither the backup nor webhooks run.
   url: ""
 
 # A sender for each receiver. Add them after `drachma cluster init`. For example:

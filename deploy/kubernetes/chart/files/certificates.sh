@@ -56,7 +56,8 @@ update() {
   [ ! -e "$1/generation" ] || stored=$(cat "$1/generation")
   for name in "${@:3}"; do
     if [ ! -e "$1/$name.pem" ] || [ "$stored" -lt "$GENERATION" ]; then
-      [ -e ca.key ] || fail "$name.pem needs the cluster's CA: restore the Secret $RELEASE-ca from your copy"
+      [ -e ca.key ] || fail "$name.pem needs the cluster's CA: restore the Secret $RELEASE-ca from your copy.
+If the CA and all its certificates are lost, clear the value clusterId once, to get a new one"
       "$2" "$name"
       files+=("$name.pem")
     fi
@@ -75,7 +76,11 @@ for secret in ca nodes users https; do load $secret; done
 # A second CA would split the cluster, so any trace of a first one rules it out.
 if [ -d ca ]; then
   mv ca/ca.key ca/ca.pem .
-elif [[ ! -d nodes && ! -d users && -z $CLUSTER_ID ]]; then
+  for secret in nodes users https; do
+    [ ! -e $secret/ca.pem ] || [ "$(<$secret/ca.pem)" = "$(<ca.pem)" ] ||
+      fail "the Secrets $RELEASE-ca and $RELEASE-$secret have different CAs: restore $RELEASE-ca from your copy"
+  done
+elif [[ ! -d nodes && ! -d users && ! -d https && -z $CLUSTER_ID ]]; then
   drachma access cert create --dir . --output json >/dev/null
   store ca ca.key ca.pem
 fi

@@ -27,7 +27,7 @@ spec:
       env:
         - { name: RELEASE, value: {{ quote $name }} }
         - { name: NAMESPACE, value: {{ quote .Release.Namespace }} }
-        - { name: CLUSTER_ID, value: {{ include "drachma.clusterId" . | quote }} }
+        - { name: CLUSTER_ID, value: {{ .Values.clusterId | default "" | quote }} }
         - { name: GENERATION, value: {{ int .Values.tls.generation | quote }} }
         - { name: NODE_IDS, value: "{{ range include "drachma.nodes" . | fromYamlArray }}{{ .id }} {{ end }}" }
         - { name: HTTPS_NAMES, value: "{{ if not .Values.tls.httpsSecret }}DNS:{{ join ",DNS:" $hosts }}{{ end }}" }
