@@ -8,7 +8,7 @@ image:
   # Such as [{ name: registry }].
   pullSecrets: []
 
-# Each group gets its own nodes: with three replicas, g1 has n1 to n3, and g2 has n4 to n6.
+# Each group gets its own nodes: with three replicas, g1 has n1 to n3, and g2 has n4 to n6. Never lower it.
 groups: 1
 # 1, 3, 5 or 7. It determines the nodes' ids, so do not change it later.
 replicas: 3

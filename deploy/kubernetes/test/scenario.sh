@@ -73,6 +73,14 @@ evict() {
     <<<"{\"apiVersion\": \"policy/v1\", \"kind\": \"Eviction\", \"metadata\": {\"name\": \"drachma-$1-0\"}}"
 }
 
+# refuses REASON COMMAND...: fails unless the chart's Job stops this command of Helm, and logs the reason.
+refuses() {
+  local job=app.kubernetes.io/component=certificates
+  exits 1 "${@:2}"
+  prints "$1" k logs -l $job
+  k delete jobs --all --cascade=foreground
+}
+
 # Prints the fingerprints of the certificates that the nodes present, on both ports.
 certificates() {
   # shellcheck disable=SC2016
@@ -178,6 +186,18 @@ check_books 0
 begin "Add a group"
 follow "Grow by a group"
 audit 6
+check_books 0
+
+begin "Refuse changes that would stop a group, or bring in a second CA"
+before=$(containers)
+refuses 'would stop n4' change --set groups=1
+refuses 'would stop n4' helm rollback drachma 1 -n drachma
+k get secret drachma-ca -o 'jsonpath={.data.ca\.pem}' >encoded-ca
+set_ca() { k patch secret drachma-ca --patch "{\"data\": {\"ca.pem\": \"$1\"}}"; }
+set_ca "$(echo another | base64)"
+refuses 'have different CAs' change --set tls.generation=2
+set_ca "$(<encoded-ca)"
+[ "$(containers)" = "$before" ] || fail "a refused change has stopped a node"
 check_books 0
 
 begin "Renew the certificates"

@@ -1,6 +1,7 @@
 #!/bin/bash
-# Adds the missing certificates to a release's Secrets, and renews those of an earlier generation. It can be interrupted
-# and repeated. templates/certificates.yaml sets the variables, and grants no right to change the CA.
+# Refuses values that would harm a release. Then adds the missing certificates to its Secrets, and renews those of an
+# earlier generation. It can be interrupted and repeated. templates/certificates.yaml sets the variables, and grants no
+# right to change the CA.
 set -euo pipefail
 umask 077
 
@@ -72,6 +73,13 @@ echo "$GENERATION" >generation
 # A mistake in the values fails here, and not at the next restart of a node.
 drachma cluster config check
 for secret in ca nodes users https; do load $secret; done
+
+# Helm deletes the StatefulSets that the values no longer have, all at once and despite the disruption budget.
+for file in nodes/n*.pem; do
+  [[ $file =~ n([0-9]+)\.pem$ ]] || continue
+  [ "${BASH_REMATCH[1]}" -le "$LAST_NODE" ] || fail "these values would stop n${BASH_REMATCH[1]}, which may have data.
+Keep the values groups and replicas, as --reset-then-reuse-values does. To drop a removed group, list it in removedGroups"
+done
 
 # A second CA would split the cluster, so any trace of a first one rules it out.
 if [ -d ca ]; then

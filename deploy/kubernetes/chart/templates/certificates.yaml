@@ -1,7 +1,7 @@
 {{- /* The Job's Secrets are not part of the release, so no upgrade, rollback or uninstall removes them. */}}
 {{- define "drachma.hook" -}}
 annotations:
-  helm.sh/hook: pre-install,pre-upgrade
+  helm.sh/hook: pre-install,pre-upgrade,pre-rollback
   helm.sh/hook-weight: {{ quote . }}
   helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 {{- end }}
@@ -30,6 +30,7 @@ spec:
         - { name: CLUSTER_ID, value: {{ .Values.clusterId | default "" | quote }} }
         - { name: GENERATION, value: {{ int .Values.tls.generation | quote }} }
         - { name: NODE_IDS, value: "{{ range include "drachma.nodes" . | fromYamlArray }}{{ .id }} {{ end }}" }
+        - { name: LAST_NODE, value: {{ mul .Values.groups .Values.replicas | quote }} }
         - { name: HTTPS_NAMES, value: "{{ if not .Values.tls.httpsSecret }}DNS:{{ join ",DNS:" $hosts }}{{ end }}" }
         # A hook runs before the ConfigMap exists.
         - { name: CONFIG, value: {{ include "drachma.config" . | quote }} }
