@@ -188,10 +188,11 @@ follow "Grow by a group"
 audit 6
 check_books 0
 
-begin "Refuse changes that would stop a group, or bring in a second CA"
+begin "Refuse changes that would stop nodes, or bring in a second CA"
 before=$(containers)
 refuses 'would stop n4' change --set groups=1
 refuses 'would stop n4' helm rollback drachma 1 -n drachma
+refuses 'access\.toml' change --set 'tls.extraAccess=[[user'
 k get secret drachma-ca -o 'jsonpath={.data.ca\.pem}' >encoded-ca
 set_ca() { k patch secret drachma-ca --patch "{\"data\": {\"ca.pem\": \"$1\"}}"; }
 set_ca "$(echo another | base64)"

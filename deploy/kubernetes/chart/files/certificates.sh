@@ -70,8 +70,11 @@ echo "Authorization: Bearer $(cat $account/token)" >authorization
 echo "$CONFIG" >cluster.toml
 echo "$ACCESS" >access.toml
 echo "$GENERATION" >generation
-# A mistake in the values fails here, and not at the next restart of a node.
+# A mistake in the values fails here, and not at the next restart of a node. Creating throwaway certificates reads
+# access.toml, even if the release needs no new one.
 drachma cluster config check
+install -D -m 600 -t throwaway access.toml
+drachma access cert create --dir throwaway --output json >/dev/null
 for secret in ca nodes users https; do load $secret; done
 
 # Helm deletes the StatefulSets that the values no longer have, all at once and despite the disruption budget.

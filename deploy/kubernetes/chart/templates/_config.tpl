@@ -19,6 +19,11 @@
 {{ if not .Values.restore.url }}{{ .Values.clusterId | default "" }}{{ end }}
 {{- end }}
 
+{{/* access.toml. */}}
+{{- define "drachma.access" -}}
+{{ print (.Files.Get "files/access.toml") (.Values.tls.extraAccess | default "") | trim }}
+{{- end }}
+
 {{/* cluster.toml. Values are written as JSON, because toToml turns integers into floats. */}}
 {{- define "drachma.config" -}}
 # Nodes and groups apply only to a new cluster. Afterwards, commands change them.

@@ -34,7 +34,7 @@ spec:
         - { name: HTTPS_NAMES, value: "{{ if not .Values.tls.httpsSecret }}DNS:{{ join ",DNS:" $hosts }}{{ end }}" }
         # A hook runs before the ConfigMap exists.
         - { name: CONFIG, value: {{ include "drachma.config" . | quote }} }
-        - { name: ACCESS, value: {{ .Files.Get "files/access.toml" | quote }} }
+        - { name: ACCESS, value: {{ include "drachma.access" . | quote }} }
       resources: {{ toJson .Values.toolResources }}
       volumeMounts:
         - { name: keys, mountPath: /var/lib/drachma }

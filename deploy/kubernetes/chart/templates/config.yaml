@@ -9,4 +9,4 @@ kind: ConfigMap
 metadata: {{- include "drachma.metadata" (list .) | nindent 2 }}
 data:
   cluster.toml: | {{- include "drachma.config" . | nindent 4 }}
-  access.toml: | {{- print (.Files.Get "files/access.toml") (.Values.tls.extraAccess | default "") | trim | nindent 4 }}
+  access.toml: | {{- include "drachma.access" . | nindent 4 }}
