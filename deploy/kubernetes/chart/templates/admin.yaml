@@ -46,7 +46,14 @@ spec:
           projected:
             defaultMode: 0400
             sources: {{- include "drachma.clientFiles" (list . "owner") | nindent 14 }}
-              - secret: { name: {{ .Release.Name }}-ca, optional: true }
+              - secret:
+                  name: {{ .Release.Name }}-users
+                  items: [{ key: ca.pem, path: ca.pem }]
+              # With your own CA, its key is elsewhere.
+              - secret:
+                  name: {{ .Release.Name }}-ca
+                  items: [{ key: ca.key, path: ca.key }]
+                  optional: true
               {{- with .Values.backup.keySecret }}
               - secret: { name: {{ quote . }} }
               {{- end }}
