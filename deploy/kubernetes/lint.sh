@@ -47,6 +47,7 @@ expect 1 'CLUSTER_ID, value: "0123456789abcdef' "$restoring"
 expect 1 '^ +from:' networkPolicy.clients=null,networkPolicy.monitors=null
 
 for wrong in group=2 groups=0 replicas=2 'zones={a,b}' 'zones={a,a,b}' 'removedGroups={g1}' clusterId=ledger \
-  storage.size=100 config.tls.mode=off backup.url=/backups webhooks.shop.url=https://shop.example; do
+  storage.size=100 config.tls.mode=off backup.url=/backups webhooks.shop.url=https://shop.example \
+  'config.placement.ranges[0].first=1' backup.env.LIMIT=10000000; do
   if works render "$wrong"; then fail "the chart accepts $wrong"; fi
 done
