@@ -1,3 +1,19 @@
+{{- /*
+The alert for a missing pod. Takes the root context, a pattern for the pod's name after the release's, the alert's name,
+its severity, and its section of the runbook.
+*/}}
+{{- define "drachma.missingPod" -}}
+{{- $release := (first .).Release }}
+{{- $pod := print $release.Name "-" (index . 1) -}}
+- alert: {{ index . 2 }}
+  expr: absent(up{namespace="{{ $release.Namespace }}", instance=~"{{ $pod }}"})
+  for: 5m
+  labels: { severity: {{ index . 3 }}, namespace: {{ quote $release.Namespace }}, instance: {{ quote $pod }} }
+  annotations:
+    summary: the pod {{ $pod }} is missing, or cannot start
+    runbook: {{ index . 4 }}
+{{- end }}
+
 {{- $metadata := include "drachma.metadata" (list .) | fromYaml }}
 {{- $_ := merge $metadata.labels (.Values.prometheus.labels | default dict) }}
 {{- if .Values.prometheus.monitor }}
@@ -27,6 +43,28 @@ spec:
           targetLabel: job
           sourceLabels: [__meta_kubernetes_pod_container_name]
           replacement: drachma-$1
+---
+# A pod that cannot start has no address, so Prometheus has no target that it could report as down.
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata: {{- merge (dict "name" (print .Release.Name "-pods")) $metadata | toYaml | nindent 2 }}
+spec:
+  groups:
+    - name: drachma-pods
+      rules:
+        {{- range include "drachma.nodes" . | fromYamlArray }}
+        {{- $runbook := "docs/operations/runbook.md#node_down" }}
+        {{- include "drachma.missingPod" (list $ (print .id "-0") "DrachmaNodeDown" "critical" $runbook) | nindent 8 }}
+        {{- end }}
+        {{- if .Values.backup.url }}
+        {{- $runbook := "docs/operations/runbook.md#backup_behind" }}
+        {{- include "drachma.missingPod" (list $ "backup-.*" "DrachmaBackupBehind" "critical" $runbook) | nindent 8 }}
+        {{- end }}
+        {{- range $receiver, $_ := .Values.webhooks }}
+        {{- $pod := print "webhook-" $receiver "-0" }}
+        {{- $runbook := "docs/operations/runbook.md#webhook_behind" }}
+        {{- include "drachma.missingPod" (list $ $pod "DrachmaWebhookBehind" "warning" $runbook) | nindent 8 }}
+        {{- end }}
 {{- end }}
 {{- if .Values.prometheus.rules }}
 {{- $alerts := .Files.Get "files/alerts.yml" | fromYaml }}
