@@ -21,6 +21,7 @@ guide=$root/docs/operations/containers.md
 chart=$root/deploy/kubernetes/chart
 version=next
 bucket=s3://ledger
+receiver=http://shop.shop.svc:8081/hook
 nodes=app.kubernetes.io/component=node
 all_agree='0 missing entries, 0 extra entries, 0 wrong balances'
 
@@ -38,13 +39,14 @@ start_pod() {
 shop() { kubectl -n shop exec shop -- curl --silent --show-error --fail-with-body --max-time 180 "127.0.0.1:8080/$1"; }
 
 # check_books FAILED: fails unless the shop has paid since the last check, its count of failed payments matches this
-# pattern, and the ledger agrees with its books.
+# pattern, the ledger agrees with its books, and a webhook has announced each payment.
 check_books() {
   local report
   eventually "the cluster is healthy" drachma cluster health
   report=$(shop check) || fail "the shop cannot check its books: $report"
   echo "shop: $report"
   [[ $report =~ ^[1-9][0-9]*\ paid,\ $1\ failed,.*\;\ $all_agree$ ]] || fail "expected $1 failed payments, $all_agree"
+  eventually "each payment is announced" prints '^0 payments lack a webhook$' shop webhooks
 }
 audit() { eventually "$1 replicas agree" prints "^clean +yes +$1 " drachma cluster audit --timeout 30s; }
 
@@ -137,7 +139,7 @@ restrict
 follow "Record the cluster's id"
 prints '^access.toml https.pem node.pem$' k exec drachma-n1-0 -- bash -c 'cd /etc/drachma/tls && echo *'
 
-begin "Open the shop, and back up"
+begin "Open the shop, back up, and send webhooks"
 follow "Connect an application"
 drachma ledger define shop --scale 0
 drachma account create bank customer-{0..7} --ledger shop --rule none
@@ -145,6 +147,7 @@ kubectl -n shop create secret generic shop --from-file payments.token --from-fil
 start_pod shop.yaml
 before=$(containers)
 AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test-secret AWS_REGION=us-east-1 follow "Back up to a bucket"
+follow "Send webhooks"
 [ "$(containers)" = "$before" ] || fail "a change of values has restarted a node"
 check_books 0
 

@@ -36,10 +36,15 @@ var (
 		sync.Mutex
 		// The payments 1 to count have begun.
 		count int
+		// The count at the last check.
+		checked int
 		// These three begin again at each check.
 		paid, failed int
 		slowest      time.Duration
 	}
+
+	// The names of the payments for which a webhook has arrived.
+	announced sync.Map
 )
 
 // call sends one request, and returns the response's body if it has the expected status.
@@ -180,10 +185,32 @@ func check() (string, error) {
 	found, err := differences()
 	report := fmt.Sprintf("%d paid, %d failed, slowest %.1f s; %s",
 		books.paid, books.failed, books.slowest.Seconds(), found)
+	books.checked = books.count
 	books.paid = 0
 	books.failed = 0
 	books.slowest = 0
 	return report, err
+}
+
+// receive records a webhook.
+func receive(response http.ResponseWriter, request *http.Request) {
+	var event struct{ Data struct{ ID string } }
+	if err := json.NewDecoder(request.Body).Decode(&event); err != nil {
+		http.Error(response, err.Error(), http.StatusBadRequest)
+		return
+	}
+	announced.Store(event.Data.ID, true)
+}
+
+// webhooks counts the payments up to the last check for which no webhook has arrived.
+func webhooks() (string, error) {
+	lacking := 0
+	for n := 1; n <= books.checked; n++ {
+		if _, found := announced.Load("shop-" + strconv.Itoa(n)); !found {
+			lacking++
+		}
+	}
+	return fmt.Sprintf("%d payments lack a webhook", lacking), nil
 }
 
 // repeat sends a sample of the old payments again. This would also mend a lost one, so call it only after a check.
@@ -223,9 +250,11 @@ func main() {
 		}()
 	}
 	handle("/check", check)
+	handle("/webhooks", webhooks)
 	handle("/repeat", repeat)
 	handle("/plant", plant)
 	handle("/pause", func() (string, error) { counter.Lock(); return "paused", nil })
 	handle("/resume", func() (string, error) { counter.Unlock(); return "resumed", nil })
+	go func() { log.Fatal(http.ListenAndServe(":8081", http.HandlerFunc(receive))) }()
 	log.Fatal(http.ListenAndServe("127.0.0.1:8080", nil))
 }
