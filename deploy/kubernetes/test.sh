@@ -72,7 +72,7 @@ import_image tools "bash curl grep weed $work/shop"
 "$engine" save "$repository-tools" >"$work/archives/tools.tar"
 
 cd "$work/home"
-scenario=(timeout --foreground --verbose 1h "$here/scenario.sh" "$repository" "$work/archives")
+scenario=(timeout --foreground --verbose 1h "$here/scenario.sh" "$binary" "$repository" "$work/archives")
 if [ -n "$context" ]; then
   "${scenario[@]}" "$context" "$load_image"
 else

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Follows docs/operations/containers.md#run-on-kubernetes while a shop pays. ../test.sh runs it in an empty directory.
 #
-#   scenario.sh REPOSITORY ARCHIVES CONTEXT LOAD-IMAGE
+#   scenario.sh BINARY REPOSITORY ARCHIVES CONTEXT LOAD-IMAGE
 #
 # The functions k, drachma and change come from the guide, which reads some variables that look unused here.
 # shellcheck disable=SC2034
@@ -12,10 +12,11 @@ here=$(realpath "$(dirname "$0")")
 root=$(realpath "$here/../../..")
 # shellcheck source=../../testing.sh
 source "$root/deploy/testing.sh"
-[ $# -eq 4 ] && [ "$(kubectl config current-context)" = "$3" ] || fail "run deploy/kubernetes/test.sh instead"
-repository=$1
-archives=$2
-load_image=$4
+[ $# -eq 5 ] && [ "$(kubectl config current-context)" = "$4" ] || fail "run deploy/kubernetes/test.sh instead"
+binary=$1
+repository=$2
+archives=$3
+load_image=$5
 
 guide=$root/docs/operations/containers.md
 chart=$root/deploy/kubernetes/chart
@@ -245,6 +246,32 @@ check_books '[1-9][0-9]*'
 shop repeat
 eventually "the new backup verifies" drachma backup verify "$bucket/second" --key /etc/drachma/backup.key
 check_books 0
+
+begin "Lose two of a group's three volumes, and recover"
+follow "Keep these outside the namespace"
+# The shop does not resend payments that have committed, so the survivor must have them all.
+shop pause
+audit 6
+k delete pvc data-drachma-n{1,2}-0 --wait=false
+k delete pod drachma-n{1,2}-0
+survivors="n3 n4 n5 n6" follow "Recover from a lost majority"
+shop resume
+"$binary" backup recover merge salvage --yes
+(
+  cd salvage/backup
+  find . -type f -printf '%P\n' | while read -r object; do
+    kubectl -n shop exec -i s3 -- curl --silent --show-error --fail --form file=@- \
+      "127.0.0.1:8888/buckets/ledger/merged/$object" <"$object" >/dev/null
+  done
+)
+drachma backup verify "$bucket/merged"
+kubectl delete namespace drachma
+# The guide describes in words how this restore differs.
+eval "$(commands "$guide" "Restore a lost namespace" | sed -e 's| --key [^ ]*||' \
+  -e 's|restore.url="$bucket/first"|&,backup.keySecret=|' -e 's|backup.url="$bucket/second"|&,backup.keySecret=backup-key|' \
+  -e 's|/first|/merged|' -e 's|/second|/third|')"
+audit 6
+check_books '[1-9][0-9]*'
 
 begin "Prove that the shop notices a lost and a doubled payment"
 shop plant
