@@ -195,7 +195,6 @@ check_books 0
 begin "Refuse changes that would stop nodes, or bring in a second CA"
 before=$(containers)
 refuses 'would stop n4' change --set groups=1
-refuses 'would stop n4' helm rollback drachma 1 -n drachma
 refuses 'access\.toml' change --set 'tls.extraAccess=[[user'
 k get secret drachma-ca -o 'jsonpath={.data.ca\.pem}' >encoded-ca
 set_ca() { k patch secret drachma-ca --patch "{\"data\": {\"ca.pem\": \"$1\"}}"; }
@@ -223,7 +222,8 @@ k delete pvc --all --wait=false
 # The admin pod goes too, so that only the values know the cluster's id.
 k delete pods --all
 shop resume
-change
+# The sender of webhooks exits as long as there is no cluster.
+change --wait=false
 for node in n{1..6}; do
   eventually "$node waits" prints "$node has no data, and waits" k exec "drachma-$node-0" -- drachma-ready
 done
@@ -233,6 +233,7 @@ exits 1 drachma cluster init
 
 begin "Delete the namespace, and restore from the bucket"
 kubectl delete namespace drachma
+shop forget
 (
   # The namespace is restricted before the chart arrives, so that this also covers the restore's init containers.
   # shellcheck disable=SC2329

@@ -213,6 +213,12 @@ func webhooks() (string, error) {
 	return fmt.Sprintf("%d payments lack a webhook", lacking), nil
 }
 
+// forget drops the record of webhooks, to show that a restored cluster sends them all again.
+func forget() (string, error) {
+	announced.Clear()
+	return "forgotten", nil
+}
+
 // repeat sends a sample of the old payments again. This would also mend a lost one, so call it only after a check.
 func repeat() (string, error) {
 	counter.Lock()
@@ -251,6 +257,7 @@ func main() {
 	}
 	handle("/check", check)
 	handle("/webhooks", webhooks)
+	handle("/forget", forget)
 	handle("/repeat", repeat)
 	handle("/plant", plant)
 	handle("/pause", func() (string, error) { counter.Lock(); return "paused", nil })

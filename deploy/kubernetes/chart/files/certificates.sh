@@ -80,8 +80,10 @@ for secret in ca nodes users https; do load $secret; done
 # Helm deletes the StatefulSets that the values no longer have, all at once and despite the disruption budget.
 for file in nodes/n*.pem; do
   [[ $file =~ n([0-9]+)\.pem$ ]] || continue
-  [ "${BASH_REMATCH[1]}" -le "$LAST_NODE" ] || fail "these values would stop n${BASH_REMATCH[1]}, which may have data.
-Keep the values groups and replicas, as --reset-then-reuse-values does. To drop a removed group, list it in removedGroups"
+  node=n${BASH_REMATCH[1]}
+  [ "${node#n}" -le "$LAST_NODE" ] || fail "these values would stop $node, which may have data.
+Keep the values groups and replicas, as --reset-then-reuse-values does. To drop a removed group, list it in removedGroups.
+If $node has never been in a group, remove $node.pem from the Secret $RELEASE-nodes"
 done
 
 # A second CA would split the cluster, so any trace of a first one rules it out.
@@ -91,7 +93,7 @@ if [ -d ca ]; then
     [ ! -e $secret/ca.pem ] || [ "$(<$secret/ca.pem)" = "$(<ca.pem)" ] ||
       fail "the Secrets $RELEASE-ca and $RELEASE-$secret have different CAs: restore $RELEASE-ca from your copy"
   done
-elif [[ ! -d nodes && ! -d users && ! -d https && -z $CLUSTER_ID ]]; then
+elif [[ ! -d nodes && ! -d users && ! -e https/ca.pem && -z $CLUSTER_ID ]]; then
   drachma access cert create --dir . --output json >/dev/null
   store ca ca.key ca.pem
 fi

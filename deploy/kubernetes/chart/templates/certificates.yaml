@@ -1,7 +1,7 @@
 {{- /* The Job's Secrets are not part of the release, so no upgrade, rollback or uninstall removes them. */}}
 {{- define "drachma.hook" -}}
 annotations:
-  helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+  helm.sh/hook: pre-install,pre-upgrade
   helm.sh/hook-weight: {{ quote . }}
   helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 {{- end }}
