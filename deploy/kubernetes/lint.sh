@@ -41,10 +41,13 @@ expect 0 '\bn[456]\b' "$all"
 expect 1 'minAvailable: 5$' "$all"
 expect 2 'zone = "c"' "$all"
 expect 1 'key_change_seconds = 604800$' "$all"
-expect "$(grep -c -- '- alert:' ../prometheus/alerts.yml)" '- alert:' prometheus.rules=true
-# Six nodes, the backup and the webhook; an unfinished restore leaves the last two missing.
-expect 8 'expr: absent\(up\{namespace="default", instance=~"ledger-(n[123789]-0|backup-\.\*|webhook-shop-0)"' "$restoring"
-expect 0 'id = .*0123456789abcdef|s3://b/new|shop\.example' "$restoring"
+# Six nodes, the backup and the webhook have an alert each, also while a restore keeps the last two from running.
+pods=8
+expect $(($(grep -c -- '- alert:' ../prometheus/alerts.yml) + pods)) '- alert:' "$all"
+expect $pods 'expr: absent\(up\{namespace="default", instance=~"ledger-(n[123789]-0|backup-\.\*|webhook-shop-0)"' "$restoring"
+expect 0 's3://b/new|shop\.example' "$restoring"
+# During a restore, only the Job gets the old id.
+expect 1 0123456789abcdef "$restoring"
 expect 1 'CLUSTER_ID, value: "0123456789abcdef' "$restoring"
 expect 1 '^ +from:' networkPolicy.clients=null,networkPolicy.monitors=null
 
