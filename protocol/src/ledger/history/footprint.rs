@@ -5,7 +5,7 @@
 //! keys. It moves with its outcome, and keeps that row below 1 KiB. Backups have no footprints, because their
 //! transactions are whole.
 
-use std::collections::BTreeSet;
+use smallvec::SmallVec;
 
 use crate::ids::{GroupId, TransferId, TxnId};
 use crate::model::{Condition, Key, Operation, Subject, Transaction};
@@ -50,7 +50,7 @@ impl Footprint {
                 _ => {}
             }
         }
-        let mut keys = BTreeSet::new();
+        let mut keys: SmallVec<[&Key; 4]> = SmallVec::new();
         for operation in &transaction.operations {
             if operation.is_recorded() {
                 // A capture ends its hold, and posts a transfer.
@@ -60,11 +60,13 @@ impl Footprint {
                 footprint.reads_keys |= !matches!(operation, Operation::Put(_) | Operation::Delete(_));
                 for subject in operation.subjects() {
                     if let Some(Subject::Key(key)) = subject {
-                        keys.insert(key);
+                        keys.push(key);
                     }
                 }
             }
         }
+        keys.sort_unstable();
+        keys.dedup();
         footprint.keys = keys.len() as u32;
         footprint.local = (local.unchanged > 0 || local.keys > 0).then_some(local);
         footprint
