@@ -169,6 +169,8 @@ fn a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
     let sums = verified["ledgers"].as_array().unwrap().iter().find(|sums| sums["ledger"] == "1").unwrap();
     // The opening balances (2,000 accounts of 10), plus 150 transfers of 1.
     assert_eq!((&sums["debits"], &sums["held"]), (&"20150".into(), &"3".into()));
+    let euros = verified["ledgers"].as_array().unwrap().iter().find(|sums| sums["ledger"] == "EUR").unwrap();
+    assert_eq!(euros["accounts"], 2, "as in the trial balance, the ledger's definition is no account");
 
     // A missing or wrong key, and then a damaged, a foreign and a missing object.
     cluster.assert_cli(2, "backup verify b", "is encrypted");

@@ -26,7 +26,8 @@ pub struct Verifier {
 }
 wire_struct!(Verifier { books, layout, periods, transactions, checks });
 
-/// The sums over the accounts of a ledger. Reserved accounts do not count, although their amounts do.
+/// The sums over the accounts of a ledger. Reserved accounts and those of its definition do not count, although their
+/// amounts do.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct LedgerSums {
     /// The number of accounts.
@@ -118,7 +119,7 @@ impl Verifier {
         let mut totals = BTreeMap::<u32, (u64, [(u64, u128); 4])>::new();
         for account in self.books.accounts() {
             let (accounts, totals) = totals.entry(account.ledger).or_default();
-            *accounts += u64::from(!self.layout.is_reserved(account.id));
+            *accounts += u64::from(!self.layout.is_reserved(account.id) && !account.id.is_definition());
             let amounts =
                 [account.debits_posted, account.credits_posted, account.debits_pending, account.credits_pending];
             for ((overflows, total), amount) in totals.iter_mut().zip(amounts) {
