@@ -266,7 +266,10 @@ fn print(
     output::print(format, &headers, &rows)?;
     let contents = [count(objects, "object"), count(transactions, "transaction"), count(checks, "check")];
     let mut lines = vec![format!("contents    {}", contents.join(", "))];
-    lines.extend(periods.iter().map(|(from, to)| format!("restorable  from {} to {}", moment(*from), moment(*to))));
+    // Before the gap in a restored cluster's keys lies only its creation, when it was still empty.
+    for (from, to) in periods.iter().filter(|(_, to)| *to != FIRST_TIMESTAMP || *to == end) {
+        lines.push(format!("restorable  from {} to {}", moment(*from), moment(*to)));
+    }
     if *periods != [(FIRST_TIMESTAMP, end)] {
         lines.push(format!(
             "restorable  from the cluster's creation to {}, with --without-lost-keys or --without-keys",
