@@ -13,6 +13,10 @@ use crate::local::LocalCluster;
 /// The longest time for the nodes to recover their logs and for the groups to elect leaders.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A cluster that was created without TLS has no access list, so with TLS its nodes admit no user.
+const UNREACHABLE_HINT: &str = "see the nodes' logs. If you have just added [tls] to an existing cluster, follow \
+    docs/operations/security.md#migrating-from-plain-connections";
+
 /// Starts all nodes, and waits until they are ready and every group has a leader.
 pub(crate) async fn bring_up(cluster: &mut LocalCluster, timeout: Duration) -> Result<(), Failure> {
     let line = format!("the nodes are starting; {} show the time left", cluster.data().join("*.log").display());
@@ -42,12 +46,14 @@ async fn start_and_wait(cluster: &mut LocalCluster, timeout: Duration) -> Result
     Ok(())
 }
 
-/// Fails if the identity may not watch the nodes, which would otherwise look like a group without a leader.
+/// Fails if the nodes accept no client, or the identity may not watch them. Either would otherwise look like a group
+/// without a leader.
 pub(crate) async fn require_operator(cluster: &LocalCluster, timeout: Duration) -> Result<(), Failure> {
     match Client::connect(cluster.client_options(Some(timeout))).await {
         Ok(client) => rights::require_operator_of(&client, timeout).await,
         Err(error @ ClientError::Identity(_)) => Err(Failure::usage(error)
             .hint("`drachma access cert user owner` renews owner.pem; --identity names another file")),
-        Err(_) => Ok(()),
+        Err(error @ ClientError::Unreachable(_)) => Err(Failure::unavailable(error).hint(UNREACHABLE_HINT)),
+        Err(ClientError::Waiting(_) | ClientError::Protocol(_)) => Ok(()),
     }
 }

@@ -429,7 +429,11 @@ fn announce(
     }
     let [config, data] = [("config", &globals.config), ("data", &globals.data)]
         .map(|(name, path)| path.as_ref().map(|path| format!(" --{name} {}", path.display())).unwrap_or_default());
-    first_steps(cluster, has_demo, &format!("`drachma console{config}{data}`")).iter().try_for_each(output::line)?;
+    if let Some(steps) = first_steps(cluster, has_demo, &format!("`drachma console{config}{data}`")) {
+        output::line(steps)?;
+    } else if settings.tls_mode() == TlsMode::Off {
+        output::line("No HTTP API, console or users: these need [tls] in the configuration")?;
+    }
     let location = if data.is_empty() { config } else { data };
     let how = if detached { format!("`drachma down{location}`") } else { "Ctrl-C".to_owned() };
     output::line(format!("{how} stops the nodes"))?;
