@@ -96,7 +96,7 @@ async fn show_replicas(context: &Context) -> Outcome {
     {
         output::remark(advice::unfinished_upgrade(supported));
     }
-    for hint in replacement_hints(context, &groups, &nodes).await {
+    for hint in replacement_hints(context, &groups, &reports, &nodes).await {
         output::remark(hint);
     }
     if let Some(hint) = placement.and_then(|group| growth_hint(&group, nodes.keys().copied())) {
@@ -138,11 +138,12 @@ fn report_outages(groups: &[SurveyedGroup], reports: &ProblemReports, format: Fo
     exit
 }
 
-/// The command that replaces a node that is down, if possible by one of its zone. A group without a leader cannot
-/// replace any.
+/// The command that replaces a node that is down, if possible by one of its zone. A group without a leader or a
+/// majority cannot replace any.
 async fn replacement_hints(
     context: &Context,
     groups: &[SurveyedGroup],
+    reports: &ProblemReports,
     up: &BTreeMap<NodeId, NodeStatus>,
 ) -> Vec<String> {
     let has = |group: &SurveyedGroup, node: NodeId| group.replicas.iter().any(|replica| replica.node == node);
@@ -150,7 +151,9 @@ async fn replacement_hints(
         |replica: &&SurveyedReplica| matches!(replica.state, MemberState::Member(_)) && !up.contains_key(&replica.node);
     let mut dead: BTreeSet<NodeId> =
         groups.iter().flat_map(|group| &group.replicas).filter(is_dead).map(|replica| replica.node).collect();
-    let is_replaceable = |node: NodeId| groups.iter().all(|group| !has(group, node) || group.leader().is_some());
+    // A leader that has just lost its majority still reports that it serves.
+    let serves = |group: &SurveyedGroup| group.leader().is_some() && reports.outage(group).is_none();
+    let is_replaceable = |node: NodeId| groups.iter().all(|group| !has(group, node) || serves(group));
     dead.retain(|node| replicas::absence(groups, *node) == Absence::Down && is_replaceable(*node));
     let mut spares: Vec<_> = up.keys().copied().filter(|node| !groups.iter().any(|group| has(group, *node))).collect();
     let map = if !dead.is_empty() && spares.len() > 1 {
