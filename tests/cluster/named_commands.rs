@@ -79,6 +79,7 @@ fn defines_ledgers_and_accounts(cluster: &TestCluster) {
     cluster.run_cli(0, "account create bank --ledger EUR --rule none --code 2");
     let results = json!([{"result": "exists_different"}, {"name": "customer:alice", "result": "created"}, {}, {}]);
     assert_prints(cluster, 1, "account create bank customer:alice fees 42 --ledger EUR", results);
+    cluster.assert_cli(1, "account create bank --ledger EUR", "rule, code and history never change");
     let alice = json!([{"rule": "no_overdraft", "history": true, "closed": false, "balance": "0.00", "ledger": "EUR"}]);
     assert_prints(cluster, 0, "account show customer:alice --ledger EUR", alice);
     cluster.assert_cli(1, "account show ~42 --ledger EUR", "ledger EUR has no account ~42");

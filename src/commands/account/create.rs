@@ -25,6 +25,9 @@ const RULES: [(Rule, &str); 4] = [
     (Rule::None, "No limit"),
 ];
 
+const EXISTS_DIFFERENT_HINT: &str =
+    "hint: an account's rule, code and history never change; create another account for the new ones";
+
 /// `drachma account create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
@@ -34,10 +37,10 @@ pub(crate) struct CreateArgs {
     /// Their ledger (currency), such as EUR. Without it, they are numbered accounts for `drachma transfer`
     #[arg(long, value_parser = ledger_name)]
     ledger: Option<LedgerName>,
-    /// Your own account type
+    /// Your own account type; cannot be changed later
     #[arg(long, default_value_t = 1, value_parser = read::<u16>)]
     code: u16,
-    /// The limit on the balance
+    /// The limit on the balance; cannot be changed later
     #[arg(long, default_value = Rule::NoOverdraft.name(), value_parser = rule_parser())]
     rule: Rule,
     /// Store no past balances, which saves space but slows statements of old periods; cannot be changed later
@@ -103,12 +106,16 @@ async fn create_named(context: &Context, accounts: &[Create]) -> Outcome {
             }
         }
     }
+    let exists_different = rows.iter().any(|row| matches!(row, Creation::Refused { .. }));
     if !rows.is_empty() {
         tables::print_outcome(
             context.format,
             &[Column::text("account", "/name"), Column::text("result", "/result")],
             rows,
         )?;
+    }
+    if exists_different {
+        output::remark(EXISTS_DIFFERENT_HINT);
     }
     outcome
 }
@@ -141,6 +148,9 @@ async fn create_numbered(context: &Context, accounts: &[NewAccount]) -> Outcome 
         &[Column::number("account", "/number"), Column::text("result", "/result")],
         rows,
     )?;
+    if results.contains(&Ok(CreateResult::ExistsDifferent)) {
+        output::remark(EXISTS_DIFFERENT_HINT);
+    }
     for (account, _) in accounts.iter().zip(results).filter(|(_, result)| *result == Ok(CreateResult::Moved)) {
         let ranges = ranges(&context.client.map().map);
         output::remark(format!(
