@@ -146,7 +146,9 @@ fn advice(reason: Reason) -> Option<&'static str> {
     Some(match reason {
         Reason::NoFloor => "Only an account that was created with the rule no_overdraft can have an overdraft limit",
         Reason::Frozen => "`drachma account updates` shows the freeze; a manager ends it with `drachma account update`",
-        Reason::NotReversible => "Release a hold, or reverse its capture. To undo a refund, make a new payment",
+        Reason::NotReversible => {
+            "End a hold with `drachma txn release`, or reverse its capture. To undo a refund, make a new payment"
+        }
         Reason::PeriodClosed => "A closed period cannot be opened again; use an effective date after the closing",
         _ => return None,
     })
