@@ -215,6 +215,19 @@ fn port_moves_every_port_of_every_node_or_changes_nothing() {
 }
 
 #[test]
+fn a_cluster_without_tls_says_what_it_lacks_and_how_to_add_it() {
+    let workdir = UserDirectory::new("plain");
+    let nodes = "[[node]]\nid = 'n1'\n[[group]]\nid = 'g1'\nnodes = ['n1']";
+    workdir.0.file("cluster.toml", nodes);
+    assert!(workdir.assert_prints("up --detach --port 0").contains("No HTTP API, console or users"));
+    workdir.assert_prints("down");
+
+    // The command waits for its whole timeout, because an access list might still arrive.
+    workdir.0.file("cluster.toml", &format!("[tls]\n{nodes}"));
+    workdir.0.refused(&["up", "--detach", "--timeout", "10s"], 3, &["#migrating-from-plain-connections"]);
+}
+
+#[test]
 fn the_usual_mistakes_say_what_to_do() {
     let workdir = UserDirectory::new("mistakes");
     let port = workdir.up("--single --port 0")[0];

@@ -109,6 +109,19 @@ fn a_live_leader_and_a_dead_node_are_replaced_under_load() {
     cluster.finish(load, 6);
 }
 
+#[test]
+fn status_advises_a_replacement_only_while_the_group_has_a_majority() {
+    let mut cluster = start("status_advises_a_replacement", 4, &["n1 n2 n3"]);
+    cluster.await_leadership(NodeId(1));
+    cluster.local.kill(NodeId(2)).unwrap();
+    cluster.await_words("status", "`drachma group member replace n2 n4`");
+
+    // For a moment, n1 still takes itself for the leader.
+    cluster.local.kill(NodeId(3)).unwrap();
+    let advice = text(&cluster.cli(&["status"]).stderr);
+    assert!(advice.contains("g1 does not serve") && !advice.contains("member replace"), "{advice}");
+}
+
 /// A removed disk that is plugged in again neither votes nor serves, and its node deletes the replica.
 #[test]
 fn a_replaced_node_that_returns_deletes_its_replica() {

@@ -142,7 +142,8 @@ fn three_groups_are_restored_into_two() {
     // The digests of the new cluster's live state agree with a replay of its rows.
     let again = path("again");
     new.run_cli(0, &format!("backup {again}"));
-    new.run_cli(0, &format!("backup verify {again}"));
+    let verified = new.run_cli(0, &format!("backup verify {again}"));
+    assert!(verified.contains("restorable  from") && !verified.contains("to the cluster's creation"), "{verified}");
 }
 
 #[test]
