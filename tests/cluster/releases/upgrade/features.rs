@@ -56,8 +56,9 @@ fn lists(cluster: &TestCluster, api: &Api) {
         ("ledger=EUR&outcome=rejected", json!(["too-much-2", "too-much-1"])),
         ("ledger=EUR&account=alice-1&amount=20.00", json!(["order-1"])),
         ("ledger=EUR&min_amount=100.00", json!(["top-up-2", "top-up-1"])),
+        // A refund inherits the reference and the metadata of its payment.
         ("text=invoice-2", json!(["refund-2", "order-2"])),
-        ("metadata[note]=f%C3%BCr%20Bob", json!(["order-2", "order-1"])),
+        ("metadata[note]=f%C3%BCr%20Bob", json!(["refund-2", "order-2", "refund-1", "order-1"])),
     ] {
         assert_eq!(column(&api.list("/v1/transactions", query, 100), "id"), names, "{query}");
     }
@@ -100,7 +101,9 @@ fn apply_settings(cluster: &TestCluster) {
     let settings = fs::read_to_string(&path).unwrap();
     let settings = settings.replace("[limits]\n", "[limits]\nholds = 1\nkey_change_seconds = 2\n");
     fs::write(path, settings.replace("[storage]\n", "[storage]\nscrub_every = \"20s\"\n")).unwrap();
-    cluster.run_cli(0, "cluster rolling-restart --wait 2m");
+    // A local cluster takes over a new configuration only in `up`.
+    cluster.run_cli(0, "down");
+    cluster.run_cli(0, "up --detach");
 }
 
 /// An old key changes twice, and both changes are erased before the backup reads them.
@@ -127,8 +130,8 @@ fn restore_in_a_gap(cluster: &TestCluster, api: &Api) {
 fn holds_limit(cluster: &TestCluster, api: &Api) {
     cluster.assert_cli(0, "status", "of [limits] holds");
     let hold = json!({"transfers": vec![leg("alice-1", "bob-1", "1.00"); 2], "hold": {"seconds": 60}});
-    // This reason shows that the ledger applies the test format version.
-    api.pay("one-too-many", &hold).assert_problem(402, "other");
+    // The test format version gives a reason that has no code of its own, instead of `holds_limit`.
+    api.pay("one-too-many", &hold).assert_problem(402, "rejected");
     Release::old_backup(REQUESTS).replay(FOLLOW_UPS, cluster, api);
 }
 
