@@ -167,9 +167,14 @@ fn play(seed: u64) -> BTreeSet<&'static str> {
             break;
         };
         let is_interrupted = run.rng.chance(30);
+        let mut may_have_torn_bases = false;
         if is_interrupted {
+            let (started, _) = WalStore::open(device, OWNER, SEGMENT, u8::MAX).unwrap();
+            // A start that leaves a damaged segment writes bases into a new one. A power failure can tear them like any
+            // other write, so the log then has a bad end although the stop before was graceful.
+            may_have_torn_bases = crash == TORN && started.position().segment > summary.position.segment;
             // After a kill, a power failure could take unsynced records that were readable above.
-            device = LogFixture(WalStore::open(device, OWNER, SEGMENT, u8::MAX).unwrap().0).crash(crash, seed);
+            device = LogFixture(started).crash(crash, seed);
         }
         log = LogFixture::open(device).0;
 
@@ -191,10 +196,10 @@ fn play(seed: u64) -> BTreeSet<&'static str> {
                 progress(&state) >= progress(&floor[index]) || harm.summary,
                 "{context}: {group} is below its floor"
             );
-            assert!(
-                !state.maybe_truncated || !is_graceful || harm.summary || harm.tail,
-                "{context}: {group} is in doubt"
-            );
+            if is_graceful && !harm.summary && !harm.tail {
+                assert!(!foreseen.maybe_truncated, "{context}: {group} is in doubt before the start");
+                assert!(!state.maybe_truncated || may_have_torn_bases, "{context}: {group} is in doubt");
+            }
             assert!(
                 !state.lost_tail || harm.is_any || acknowledged[index].lost_tail,
                 "{context}: {group} has lost its tail"
