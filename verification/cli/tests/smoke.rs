@@ -32,6 +32,8 @@ fn chaos_without_a_script_says_what_to_type() {
     }
 }
 
+// No node starts from a build with planted bugs.
+#[cfg(not(feature = "planted"))]
 #[test]
 fn the_suggested_script_passes_on_real_processes_outside_the_repository() {
     let scratch = tempfile::tempdir().unwrap();
