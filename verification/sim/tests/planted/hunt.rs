@@ -103,7 +103,7 @@ fn the_bugs_of_payments_are_found_by_their_checker() {
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_bugs_of_updates_and_closings_are_found() {
     let bugs = Bug::ALL.iter().filter(|bug| (Bug::UpdateUnlocked..=Bug::ClosingReadLast).contains(bug));
-    let findings: Vec<_> = bugs.map(|bug| hunt(&REAL, *bug, seeds(0, SEEDS_PER_BUG))).collect();
+    let findings: Vec<_> = bugs.map(|bug| hunt(&REAL, *bug, seeds(0, 4 * SEEDS_PER_BUG))).collect();
     for finding in &findings {
         println!("{finding}");
     }
