@@ -251,6 +251,34 @@ fn flip(path: &Path) {
 }
 
 #[test]
+fn a_cut_before_a_word_that_matches_two_transactions_is_refused() {
+    let old = TestCluster::start("restore_ambiguous", &configuration(1, &[&[1], &[1]]));
+    for line in [
+        "ledger define EUR --number 978 --scale 2",
+        "account create bank --ledger EUR --rule none",
+        "account create alice --ledger EUR",
+        "transfer 1 2 1 --id 1a",
+        "transfer 1 2 1 --id 2b",
+        "transfer 1 2 1 --id 3c",
+        "backup backup",
+    ] {
+        old.run_cli(0, line);
+    }
+    // The second matches are in another object of the backup.
+    for line in ["transfer 3 4 1 --id 1a", "pay bank alice 1.00 --ledger EUR --name 2b", "backup backup"] {
+        old.run_cli(0, line);
+    }
+    let restore = |word: &str| format!("backup restore backup --before {word} --prepare {word}.toml");
+    old.assert_cli(2, &restore("1a"), "01a@3 of 20");
+    old.assert_cli(2, &restore("2b"), "`2b` matches several transactions");
+    let cuts = ["1a@1", "3c", "1a@3"].map(|word| {
+        let output = old.run_cli(0, &restore(word));
+        output.lines().find(|line| line.starts_with("Leaving out the changes from")).unwrap().to_owned()
+    });
+    assert!(cuts.is_sorted_by(|earlier, later| earlier < later), "{cuts:?}");
+}
+
+#[test]
 fn a_standby_continues_only_its_own_restore_and_reads_only_what_is_new() {
     let mut sites = Sites::new("standby");
     sites.pay_and_back_up();
@@ -301,6 +329,10 @@ fn damage_to_the_backup_or_the_standby_stops_a_restore() {
     flip(object);
     spare.assert_line(1, FINISH, object.file_name().unwrap().to_str().unwrap());
     assert_no_cluster(spare);
+    // A transaction before the damage can still be the cut.
+    let before = |word: &str| format!("{} --before {word}", PREPARE.replace("cluster.toml", "early.toml"));
+    spare.assert_line(1, &before("20"), "020@32` stops at the first match");
+    spare.run_line(0, &before("20@32"));
     flip(object);
 
     spare.run_line(0, STANDBY);

@@ -53,7 +53,7 @@ impl CutArgs {
         } else if let Some(date) = self.at {
             at_date(backup, date, url).await
         } else if let Some(text) = &self.before {
-            with_progress(backup.activity(), "searched", before_transaction(backup, text, url)).await
+            before_transaction(backup, text, url).await
         } else {
             Ok(backup.end())
         }
@@ -66,6 +66,10 @@ fn beyond_end(backup: &Backup, noun: &str, url: &str) -> Failure {
         .hint(format!("`drachma backup verify {url}` shows what it has"))
 }
 
+fn announce(date: Date) {
+    output::remark(format!("Leaving out the changes from {} on", date::show(date.0)));
+}
+
 async fn at_cursor(backup: &Backup, cursor: ChangeCursor, url: &str) -> Result<Timestamp, Failure> {
     let cursor = cursor.in_stream(backup.cluster(), backup.origin()).map_err(Failure::usage)?;
     let cut = Timestamp(cursor.timestamp.0.saturating_add(cursor.txn.is_some().into()).max(1));
@@ -76,7 +80,7 @@ async fn at_cursor(backup: &Backup, cursor: ChangeCursor, url: &str) -> Result<T
 }
 
 async fn at_date(backup: &Backup, date: Date, url: &str) -> Result<Timestamp, Failure> {
-    output::remark(format!("Leaving out the changes from {} on", date::show(date.0)));
+    announce(date);
     match backup.first_dated(date).await? {
         Some((_, true)) => Err(Failure::usage("the backup has no change before this date")),
         Some((cut, false)) => Ok(cut),
@@ -86,6 +90,16 @@ async fn at_date(backup: &Backup, date: Date, url: &str) -> Result<Timestamp, Fa
 }
 
 async fn before_transaction(backup: &Backup, text: &str, url: &str) -> Result<Timestamp, Failure> {
+    let row = with_progress(backup.activity(), "searched", find_transaction(backup, text, url)).await?;
+    announce(row.at.date);
+    Ok(row.at.timestamp)
+}
+
+/// The first row of the transaction that `text` names.
+///
+/// An id is only unique for its first account, and a name may look like an id. So unless `text` has the account, this
+/// reads the whole backup and refuses a second match: a cut at the wrong transaction would drop payments.
+async fn find_transaction(backup: &Backup, text: &str, url: &str) -> Result<Change, Failure> {
     let (id, account) = match text.split_once('@') {
         Some((id, account)) => {
             account.parse::<AccountId>().map_or((None, None), |account| (id.parse().ok(), Some(account)))
@@ -96,14 +110,32 @@ async fn before_transaction(backup: &Backup, text: &str, url: &str) -> Result<Ti
     let is_wanted = |row: &&Change| {
         (Some(row.txn.id) == id && account.is_none_or(|account| account == row.txn.first)) || Some(row.txn.id) == name
     };
+    let text = output::printable(text);
+    let mut found: Option<Change> = None;
     let mut windows = backup.windows(Timestamp(1));
-    while let Some(window) = windows.next().await? {
-        if let Some(row) = window.rows.iter().find(is_wanted) {
-            return Ok(row.at.timestamp);
+    while found.is_none() || account.is_none() {
+        let window = windows.next().await.map_err(|error| match &found {
+            Some(first) => Failure::from(error).hint(format!("`--before {}` stops at the first match", first.txn)),
+            None => Failure::from(error),
+        })?;
+        let Some(window) = window else { break };
+        for row in window.rows.iter().filter(is_wanted) {
+            let first = found.get_or_insert_with(|| row.clone());
+            if first.txn != row.txn {
+                let matches = format!("{} and {}", describe(first), describe(row));
+                return Err(Failure::usage(format!("`{text}` matches several transactions, among them {matches}"))
+                    .hint("choose one with `--before ID@ACCOUNT`"));
+            }
         }
     }
-    Err(Failure::usage(format!("the backup has no transaction `{}`", output::printable(text)))
-        .hint(format!("`drachma changes --backup {url}` lists its transactions")))
+    found.ok_or_else(|| {
+        Failure::usage(format!("the backup has no transaction `{text}`"))
+            .hint(format!("`drachma changes --backup {url}` lists its transactions"))
+    })
+}
+
+fn describe(row: &Change) -> String {
+    format!("{} of {}", row.txn, date::show(row.at.date.0))
 }
 
 #[cfg(test)]
