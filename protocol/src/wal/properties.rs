@@ -779,3 +779,58 @@ fn a_role_that_breaks_its_invariant_is_stopped_before_the_disk() {
     let record = AcceptRecord { slot: Slot(5), chosen: Slot(0), entry: Bytes::new() };
     let _ = world.appender.push(GROUPS[0], &WalRecord::Accept(record));
 }
+
+/// Writes and syncs the pending records.
+fn flush(log: &mut Appender, disk: &mut [Vec<u8>]) {
+    let pending = log.pending();
+    let segment = &mut disk[pending.position.segment as usize - 1];
+    segment[pending.position.offset as usize..][..pending.bytes.len()].copy_from_slice(pending.bytes);
+    log.written();
+    log.synced();
+}
+
+fn add_segment(header: &SegmentHeader, disk: &mut Vec<Vec<u8>>) {
+    let mut segment = header.encode().to_vec();
+    segment.resize(header.size as usize, 0);
+    disk.push(segment);
+}
+
+#[test]
+fn damage_that_hides_the_replacement_of_a_replica_costs_only_the_entries_in_it() {
+    let group = GROUPS[0];
+    let learn = |slot: u64| WalRecord::Learn(LearnRecord { start: Slot(slot), entries: vec![Bytes::from("entry")] });
+    let mut disk = Vec::new();
+    let (mut log, header) = Appender::new(OWNER, 5000);
+    add_segment(&header, &mut disk);
+    log.push_enter(group, Incarnation(1)).unwrap();
+    log.end_segment();
+    flush(&mut log, &mut disk);
+    log.is_v2 = true;
+    add_segment(&log.begin_segment(5000), &mut disk);
+    for slot in 0..3 {
+        log.push(group, &learn(slot)).unwrap();
+    }
+    let damage_start = log.position().offset as usize;
+    log.push_leave(group).unwrap();
+    log.push_enter(group, Incarnation(2)).unwrap();
+    log.push(group, &learn(0)).unwrap();
+    let intact = log.position();
+    log.push(group, &learn(1)).unwrap();
+    flush(&mut log, &mut disk);
+    disk[1][damage_start..intact.offset as usize].fill(0);
+
+    // The first start finds the new replica in the summary, and the second one in the bases that the first has written.
+    for start in 1..=2 {
+        let mut recoverer = Recoverer::new(OWNER).with_summary(Some(log.summary(false)));
+        for (number, bytes) in (1..).zip(&disk) {
+            recoverer.segment(number, bytes).unwrap();
+        }
+        log = recoverer.finish().unwrap().appender;
+        // The old replica's entries must not fill the hole, because its log may have forked.
+        assert_eq!([0, 1].map(|slot| log.locate(group, Slot(slot))), [None, Some(intact)], "start {start}");
+        log.end_segment();
+        flush(&mut log, &mut disk);
+        add_segment(&log.begin_segment(5000), &mut disk);
+        flush(&mut log, &mut disk);
+    }
+}

@@ -318,7 +318,11 @@ impl Recoverer {
             // An earlier start found the log truncated here. Repeat its conclusion for the groups whose bases it could
             // not write.
             self.assess_breaks(is_next);
-            self.floors.on_break(None, None);
+            if (before, header.chain) == (self.cursor.sequence, self.cursor.chain) {
+                self.floors.on_restart();
+            } else {
+                self.floors.on_break(None, None);
+            }
             self.proven = before;
         } else {
             let follows = header.maybe_truncated == (self.cursor.end != SegmentEnd::Continued)
