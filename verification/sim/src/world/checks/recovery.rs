@@ -245,7 +245,9 @@ pub(crate) fn unfinished(group: GroupId, node: NodeId, ledger: &Ledger) -> Optio
     if !departures.is_empty() || !arrivals.is_empty() {
         return Some(format!("{group} on {node} still has moves: {departures:?} {arrivals:?}"));
     }
-    let is_near = |due: Date| due.since(ledger.date()).0 < hostile::CENTURY.0 / 2;
+    // Holds time out within seconds, or after at least a century. The century may begin in 1970, before the clocks have
+    // agreed, and then ends only about four decades after the run. This check finds the planted bug `expiry-not-told`.
+    let is_near = |due: Date| due.since(ledger.date()).0 < hostile::CENTURY.0 / 4;
     if ledger.view().next_expiry().is_some() || ledger.view().next_due().is_some_and(is_near) {
         return Some(format!("{group} on {node} holds what is to expire"));
     }
