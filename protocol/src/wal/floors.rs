@@ -43,10 +43,9 @@ struct Group {
 /// the same unbroken run shows it to be chosen. Then it is right forever, whatever else is lost.
 #[derive(Debug, Default)]
 struct ChosenEntryFinder {
-    /// Runs of chosen entries from before the last break, in ascending order. The break may hide that their replica was
-    /// replaced.
-    before_break: Vec<EntryIndex>,
-    /// Those since the last break.
+    /// Runs of chosen entries from before the last [gap](Floors::on_gap) or the first break, in ascending order.
+    before_gap: Vec<EntryIndex>,
+    /// The later ones.
     chosen: Vec<EntryIndex>,
     /// The last entries of the log that were written since the break, and are not known to be chosen. Some that the log
     /// has dropped may follow. They do no harm: a record replaces them before any can show their slots to be chosen.
@@ -54,13 +53,13 @@ struct ChosenEntryFinder {
 }
 
 impl ChosenEntryFinder {
-    fn after_break(before_break: Vec<EntryIndex>) -> ChosenEntryFinder {
-        ChosenEntryFinder { before_break, ..ChosenEntryFinder::default() }
+    fn after_gap(before_gap: Vec<EntryIndex>) -> ChosenEntryFinder {
+        ChosenEntryFinder { before_gap, ..ChosenEntryFinder::default() }
     }
 
     /// All runs of chosen entries, in ascending order.
     fn into_runs(self) -> Vec<EntryIndex> {
-        let mut runs = self.before_break;
+        let mut runs = self.before_gap;
         for mut run in self.chosen {
             run.release(runs.last().map_or(Slot(0), EntryIndex::len));
             if !run.is_empty() {
@@ -135,24 +134,26 @@ impl Floors {
         self.groups.len()
     }
 
-    /// Notes a break after the record with a sequence number. `None` says that an earlier start has assessed the
-    /// break, and that the next bases replace the states.
+    /// Notes a break after the record with a sequence number. `None` says that no record is missing, but that the next
+    /// bases replace the states.
     ///
     /// Nothing in a damaged record can be trusted, not even its group. So a break concerns all groups; `only` is for
     /// the planted bug.
     pub(super) fn on_break(&mut self, after: Option<u64>, only: Option<GroupId>) {
         self.is_complete = false;
         for (_, group) in self.groups.iter_mut().filter(|(id, _)| only.is_none_or(|only| only == **id)) {
-            group.salvage = Some(ChosenEntryFinder::after_break(group.take_salvage().into_runs()));
+            let known = || group.log.as_ref().map(GroupLog::chosen_runs).unwrap_or_default();
+            let salvage = group.salvage.take().unwrap_or_else(|| ChosenEntryFinder::after_gap(known()));
+            group.salvage = Some(ChosenEntryFinder { open: EntryIndex::default(), ..salvage });
             group.broken_after = group.broken_after.or(after);
         }
     }
 
-    /// Notes that the next bases replace the states, and that they provably follow the last record.
-    pub(super) fn on_restart(&mut self) {
-        self.is_complete = false;
+    /// Notes that reading continues after a break with something that does not follow the last record. Unlike a torn
+    /// write, such a gap may hide that a replica was replaced.
+    pub(super) fn on_gap(&mut self) {
         for group in self.groups.values_mut() {
-            group.salvage = Some(ChosenEntryFinder { open: EntryIndex::default(), ..group.take_salvage() });
+            group.salvage = group.salvage.take().map(|salvage| ChosenEntryFinder::after_gap(salvage.into_runs()));
         }
     }
 
@@ -241,12 +242,6 @@ impl Floors {
 }
 
 impl Group {
-    /// The chosen entries that were found so far.
-    fn take_salvage(&mut self) -> ChosenEntryFinder {
-        let known = || self.log.as_ref().map(GroupLog::chosen_runs).unwrap_or_default();
-        self.salvage.take().unwrap_or_else(|| ChosenEntryFinder::after_break(known()))
-    }
-
     /// Continues from a base after a break. `position` is that of its record, unless it is in the summary.
     fn take_floor(&mut self, base: &BaseRecord, position: Option<RecordPosition>) {
         // An earlier replica of the group may have been replaced because its log had forked. The empty log of a group
@@ -255,8 +250,8 @@ impl Group {
             self.log.as_ref().is_none_or(|log| [base.incarnation, Incarnation::default()].contains(&log.incarnation()));
         let mut salvage = self.salvage.take().unwrap_or_default();
         if !is_same {
-            // The records since the last break are the new replica's, because no `Enter` follows them.
-            salvage.before_break.clear();
+            // Only a gap can have hidden the replacement, so the entries since the last one are not the old replica's.
+            salvage.before_gap.clear();
         }
         salvage.choose(base.chosen);
         let length = base.chosen.plus(base.tail.len());

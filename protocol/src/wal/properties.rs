@@ -795,9 +795,9 @@ fn add_segment(header: &SegmentHeader, disk: &mut Vec<Vec<u8>>) {
     disk.push(segment);
 }
 
-#[test]
-fn damage_that_hides_the_replacement_of_a_replica_costs_only_the_entries_in_it() {
-    let group = GROUPS[0];
+/// A log of the second format in which a replica with three entries is replaced. Damage hides that, and the new
+/// replica's first entry. Also returns the position of its second one.
+fn log_with_a_hidden_replacement(group: GroupId) -> (Appender, Vec<Vec<u8>>, RecordPosition) {
     let learn = |slot: u64| WalRecord::Learn(LearnRecord { start: Slot(slot), entries: vec![Bytes::from("entry")] });
     let mut disk = Vec::new();
     let (mut log, header) = Appender::new(OWNER, 5000);
@@ -818,19 +818,53 @@ fn damage_that_hides_the_replacement_of_a_replica_costs_only_the_entries_in_it()
     log.push(group, &learn(1)).unwrap();
     flush(&mut log, &mut disk);
     disk[1][damage_start..intact.offset as usize].fill(0);
+    (log, disk, intact)
+}
 
-    // The first start finds the new replica in the summary, and the second one in the bases that the first has written.
-    for start in 1..=2 {
-        let mut recoverer = Recoverer::new(OWNER).with_summary(Some(log.summary(false)));
+#[test]
+fn damage_that_hides_the_replacement_of_a_replica_costs_only_the_entries_in_it() {
+    let group = GROUPS[0];
+    for is_torn in [false, true] {
+        let (mut log, mut disk, intact) = log_with_a_hidden_replacement(group);
+        disk[1][log.position().offset as usize] = is_torn.into();
+        // The first start finds the new replica in the summary, and the second in the bases that the first has written.
+        for start in 1..=2 {
+            let mut recoverer = Recoverer::new(OWNER).with_summary(Some(log.summary(false)));
+            for (number, bytes) in (1..).zip(&disk) {
+                recoverer.segment(number, bytes).unwrap();
+            }
+            log = recoverer.finish().unwrap().appender;
+            // The old replica's entries must not fill the hole, because its log may have forked.
+            let found = [0, 1].map(|slot| log.locate(group, Slot(slot)));
+            assert_eq!(found, [None, Some(intact)], "start {start}, torn: {is_torn}");
+            log.end_segment();
+            flush(&mut log, &mut disk);
+            add_segment(&log.begin_segment(5000), &mut disk);
+            flush(&mut log, &mut disk);
+        }
+    }
+}
+
+#[test]
+fn entries_between_two_gaps_are_not_used_for_a_replica_that_either_gap_may_have_created() {
+    let group = GROUPS[0];
+    let (mut log, mut disk, _) = log_with_a_hidden_replacement(group);
+    // The records that replace the replica again are lost, and the next base has the same slots.
+    log.push_leave(group).unwrap();
+    log.push_enter(group, Incarnation(3)).unwrap();
+    log.push(group, &WalRecord::Learn(LearnRecord { start: Slot(0), entries: vec![Bytes::from("other"); 2] })).unwrap();
+    let summary = log.summary(false);
+    log.end_segment();
+    log.written();
+    log.synced();
+    add_segment(&log.begin_segment(5000), &mut disk);
+    flush(&mut log, &mut disk);
+    for summary in [summary, log.summary(false)] {
+        let mut recoverer = Recoverer::new(OWNER).with_summary(Some(summary));
         for (number, bytes) in (1..).zip(&disk) {
             recoverer.segment(number, bytes).unwrap();
         }
-        log = recoverer.finish().unwrap().appender;
-        // The old replica's entries must not fill the hole, because its log may have forked.
-        assert_eq!([0, 1].map(|slot| log.locate(group, Slot(slot))), [None, Some(intact)], "start {start}");
-        log.end_segment();
-        flush(&mut log, &mut disk);
-        add_segment(&log.begin_segment(5000), &mut disk);
-        flush(&mut log, &mut disk);
+        let recovered = recoverer.finish().unwrap().appender;
+        assert_eq!([0, 1].map(|slot| recovered.locate(group, Slot(slot))), [None, None]);
     }
 }

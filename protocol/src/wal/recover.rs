@@ -309,6 +309,7 @@ impl Recoverer {
         }
         let is_next = number == self.cursor.segment + 1;
         let before = header.sequence.saturating_sub(1);
+        let is_chained = (before, header.chain) == (self.cursor.sequence, self.cursor.chain);
         // Earlier segments were deleted, or restored by a crash after later ones were deleted. They are not needed, or
         // else `finish` finds out.
         self.gap = if is_next { self.gap } else { Some(number - 1) };
@@ -318,18 +319,13 @@ impl Recoverer {
             // An earlier start found the log truncated here. Repeat its conclusion for the groups whose bases it could
             // not write.
             self.assess_breaks(is_next);
-            if (before, header.chain) == (self.cursor.sequence, self.cursor.chain) {
-                self.floors.on_restart();
-            } else {
-                self.floors.on_break(None, None);
-            }
+            self.floors.on_break(None, None);
             self.proven = before;
         } else {
             let follows = header.maybe_truncated == (self.cursor.end != SegmentEnd::Continued)
                 && self.cursor.end != SegmentEnd::Unknown;
             let has_bases = !self.floors.is_complete() || usize::from(header.bases) == self.floors.len();
-            if !(is_next && follows && has_bases && (before, header.chain) == (self.cursor.sequence, self.cursor.chain))
-            {
+            if !(is_next && follows && has_bases && is_chained) {
                 match self.cursor.end {
                     SegmentEnd::Bad { offset, .. } if is_next => {
                         self.damage.push(damage(self.cursor.segment, offset, Corruption::Record))
@@ -346,6 +342,9 @@ impl Recoverer {
             }
             // A segment is begun after the one before is synced.
             self.proven = self.proven.max(before);
+        }
+        if !is_chained {
+            self.floors.on_gap();
         }
 
         let cursor = &mut self.cursor;
@@ -418,6 +417,7 @@ impl Recoverer {
 
     /// Continues with an intact record that does not follow the previous one.
     fn resume(&mut self, offset: u32, head: &RecordHead) {
+        self.floors.on_gap();
         let cursor = &mut self.cursor;
         cursor.offset = offset;
         cursor.sequence = head.sequence.saturating_sub(1);
@@ -444,6 +444,7 @@ impl Recoverer {
                 self.gap = Some(position.segment)
             }
             self.record_break(false);
+            self.floors.on_gap();
             let cursor = &mut self.cursor;
             cursor.unsynced = position.max(RecordPosition { segment: cursor.segment, offset: cursor.offset });
             cursor.segment = cursor.unsynced.segment;
