@@ -102,14 +102,19 @@ impl Disk {
         }
     }
 
-    /// Whether a fault is in bytes that no record needs. There are two such cases:
+    /// Whether a fault is in bytes that no record needs. There are three such cases:
     ///
+    /// - It is in the promise file of a deleted replica, which a crash has left behind. A start only reads the files of
+    ///   the groups in its log, and a new replica of the group overwrites the whole file.
     /// - It lies after the last record of an earlier segment. A start has taken it for a torn write, and the log has
     ///   continued in the next segment. The bytes stay, like those of any torn write, until their segment is deleted.
     /// - Its whole segment is missing, and the log has no entry there or before, and waits for no repair of it. The
     ///   replicas have then learnt its entries again, and no file is left to delete. If they had not, the checkers of
     ///   the entries would fail.
     pub fn is_abandoned(&self, target: FaultTarget, fault: &DiskFault) -> bool {
+        if let (State::Up(store), FaultTarget::File(File::Promise(group))) = (&self.state, target) {
+            return !store.groups().contains_key(&group);
+        }
         let (State::Up(store), FaultTarget::File(File::Segment(segment))) = (&self.state, target) else { return false };
         let is_missing =
             self.faults().iter().any(|(other, known)| *other == target && known.effect == FaultEffect::Missing);
