@@ -112,10 +112,12 @@ impl Disk {
     ///   replicas have then learnt its entries again, and no file is left to delete. If they had not, the checkers of
     ///   the entries would fail.
     pub fn is_abandoned(&self, target: FaultTarget, fault: &DiskFault) -> bool {
-        if let (State::Up(store), FaultTarget::File(File::Promise(group))) = (&self.state, target) {
-            return !store.groups().contains_key(&group);
-        }
-        let (State::Up(store), FaultTarget::File(File::Segment(segment))) = (&self.state, target) else { return false };
+        let State::Up(store) = &self.state else { return false };
+        let segment = match target {
+            FaultTarget::File(File::Segment(segment)) => segment,
+            FaultTarget::File(File::Promise(group)) => return !store.groups().contains_key(&group),
+            _ => return false,
+        };
         let is_missing =
             self.faults().iter().any(|(other, known)| *other == target && known.effect == FaultEffect::Missing);
         let is_used = store.groups().values().any(|log| log.oldest().is_some_and(|oldest| oldest <= segment));
