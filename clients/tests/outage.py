@@ -25,6 +25,8 @@ class Front:
         self.cluster_id, self.fault, self.urls = cluster_id, "", []
         # The requests that a fault has hit, and the connections that are open now and were at most.
         self.attempts = self.open = self.peak = 0
+        # The responses that it has made up.
+        self.refusals = 0
         self._servers: list[asyncio.Server] = []
 
     async def listen(self, node_port: int) -> None:
@@ -63,6 +65,7 @@ class Front:
                         await asyncio.wait_for(reader.read(), seconds)
                         return
                 if fault:
+                    self.refusals += 1
                     writer.write(self._problem(fault))
                     continue
                 node = node or await asyncio.open_connection(NODE, port)

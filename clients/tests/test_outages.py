@@ -159,7 +159,9 @@ def test_calls_that_wait_do_not_hold_up_the_others(cluster: Cluster, programs: P
         assert await driver.pay("first") == "committed"
         front.fault = fault
         await driver.ask("pay" if fault == "group" else "changes", "down", copies=2000)
-        await until(lambda: front.attempts)
+        # A slot goes to the oldest and the newest call by turns, so one in the middle of the queue is served last.
+        # The payments therefore begin once the burst has queued, when its first calls have waited in vain.
+        await until(lambda: front.refusals if fault == "group" else front.attempts)
         for index in range(5):
             assert await driver.pay(f"beside-{index}") == "committed"
         # So they were not served in order.

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"drachma"
@@ -266,11 +267,18 @@ func main() {
 		}
 		switch client := clients[l.Token]; {
 		case l.Copies > 0:
+			// As in the other drivers, the copies begin before the call on the next line.
+			var begun sync.WaitGroup
+			begun.Add(l.Copies)
 			for index := range l.Copies {
 				one := l
 				one.Key += strconv.Itoa(index)
-				go func() { ended <- answer(client, one) }()
+				go func() {
+					begun.Done()
+					ended <- answer(client, one)
+				}()
 			}
+			begun.Wait()
 			running += l.Copies
 			output.Encode(result{})
 		case l.Call == "join":
