@@ -1,54 +1,31 @@
-//! The node: one actix actor per role, plus networking and storage.
+//! The roles of a Drachma node, as pure state machines. `drachma-node` runs each of them in an actix actor.
 //!
-//! `drachma-protocol` makes every decision; this crate only transports bytes, time and files. [`node::run`] starts a
-//! node from its [`NodeConfig`](drachma_config::NodeConfig).
+//! This crate never reads a clock, opens a file or a socket, starts a thread or asks the operating system for
+//! randomness. Every role is a state machine behind [`role::Role`]: it takes inputs and returns effects, which the node
+//! or the simulator carries out. This makes every decision testable.
 //!
-//! The path of an input: a connection task (`transport`) reads a socket, decodes all complete frames of one read, and
-//! passes them on as one message per role: those of a peer directly to the role's `mailbox`, those of a client via the
-//! `gateway`. The role's actor (`role_actor`) steps its pure role with each of them (`role_driver`) and carries out the
-//! effects: messages to roles of this node go to their mailboxes, messages to other nodes into the buffers of the
-//! `transport`'s links, records to the log thread (`storage`), responses to the gateway. Nothing here blocks: a full
-//! queue drops and counts (`counters`), or stops reading.
+//! | protocol, with its proof | roles |
+//! |---|---|
+//! | [`paxos`] | the [`leader`] orders a group's commands; each [`replica`] stores and applies them |
+//! | [`two_phase_commit`] | the [`coordinator`] decides a transaction across groups; each [`participant`] votes on it |
 //!
-//! The node follows its cluster map. `map_sync` writes the map and exchanges it with peers, and all threads read it
-//! through a `view`. The `host` starts and stops groups accordingly, and the `transport` its links.
-//!
-//! Everything that needs an operator is collected in `problems`.
+//! Three more roles change the cluster: the [`mover`] moves shards and accounts, the [`closer`] closes accounting
+//! periods, and the [`placer`] carries out changes of groups and members. Outside any group, a node creates its cluster
+//! by [`bootstrap`], and learns the cluster map by [`gossip`].
 
-#![cfg_attr(test, allow(clippy::unwrap_used))]
-
-mod clock;
-mod counters;
-mod disk;
-mod erasure;
-pub mod factory;
-mod gateway;
-mod group;
-mod group_sync;
-mod group_view;
-mod host;
-mod listeners;
-pub mod logging;
-mod mailbox;
-mod map_sync;
-mod memory;
-mod metrics;
-pub mod node;
-mod outcomes;
-mod panics;
-mod performance;
-mod problems;
-mod progress;
-mod reports;
-mod role_actor;
-mod role_driver;
-mod security;
-pub mod signals;
-pub mod storage;
-mod tasks;
 #[cfg(test)]
-mod testing;
-mod transport;
-mod view;
-pub mod waiting;
-pub mod web;
+mod bad_peer_tests;
+pub mod bootstrap;
+mod closer;
+pub mod coordinator;
+#[cfg(test)]
+mod golden;
+pub mod gossip;
+pub mod leader;
+pub mod mover;
+pub mod participant;
+pub mod paxos;
+pub mod placer;
+pub mod replica;
+pub mod role;
+pub mod two_phase_commit;

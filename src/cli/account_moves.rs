@@ -4,7 +4,7 @@ use drachma_admin::event::{ClusterEvent, EventState, Goal};
 use drachma_admin::reshard::{PlanReview, StayReason};
 use drachma_protocol::message::moves::AccountSkipReason;
 use drachma_protocol::placement::event::SkipCause;
-use drachma_protocol::placement::plan::reshard::PlannedMove;
+use drachma_protocol::placement::plan::PlannedMove;
 
 use super::Context;
 use super::exit::{Exit, Outcome};

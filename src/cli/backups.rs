@@ -6,9 +6,9 @@ use drachma_admin::count;
 use drachma_backup::{BackupActivity, Error, moment};
 use drachma_client::ChangesError;
 use drachma_formats::date;
+use drachma_ledger::backup::LatePostings;
+use drachma_ledger::backup::chain::{BackupCorruption, FIRST_TIMESTAMP};
 use drachma_protocol::model::PeriodFence;
-use drachma_protocol::stream::LatePostings;
-use drachma_protocol::stream::chain::{BackupCorruption, FIRST_TIMESTAMP};
 use tokio::sync::watch::Receiver;
 
 use super::exit::{Exit, Failure};

@@ -4,12 +4,12 @@
 use std::io;
 
 use clap::Args;
+use drachma_actors::placer::detail;
 use drachma_admin::event::{
     ClusterEvent, EventRequest, EventState, EventWatcher, FollowUntil, Goal, StepStage, StepWait,
 };
 use drachma_admin::shard::describe;
 use drachma_protocol::placement::event::{EventStep, MoveGoal, SkipCause, TEXT_LIMIT};
-use drachma_protocol::placer::detail;
 use drachma_protocol::progress::fraction;
 
 use super::Context;

@@ -2,8 +2,8 @@
 
 use std::io::IsTerminal;
 
-use drachma_actors::logging;
 use drachma_config::LogSettings;
+use drachma_node::logging;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 

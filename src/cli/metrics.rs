@@ -16,7 +16,7 @@ pub(crate) async fn serve_metrics(
 ) -> Result<(), Failure> {
     let listener = TcpListener::bind(address).await;
     let listener = listener.map_err(|error| Failure::usage(format!("cannot listen on {address}: {error}")))?;
-    tokio::spawn(drachma_actors::web::serve_metrics(listener, page));
+    tokio::spawn(drachma_node::web::serve_metrics(listener, page));
     Ok(())
 }
 

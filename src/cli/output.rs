@@ -195,7 +195,7 @@ pub fn value(bytes: &[u8]) -> io::Result<()> {
 
 /// Prints a remark for the user to standard error. Write errors are ignored.
 pub fn remark(text: impl Display) {
-    let _ = drachma_actors::logging::Stderr.write_all(format!("{}\n", printable_lines(&text.to_string())).as_bytes());
+    let _ = drachma_node::logging::Stderr.write_all(format!("{}\n", printable_lines(&text.to_string())).as_bytes());
 }
 
 /// Prints the outcome of a change, like [`print()`]. If the reader of standard output has gone away, it goes to

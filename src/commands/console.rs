@@ -5,9 +5,9 @@ use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
 
 use clap::Args;
-use drachma_actors::signals::StopSignals;
 use drachma_client::{Identity, Options};
 use drachma_http::{Access, ServiceConfig};
+use drachma_node::signals::StopSignals;
 use tokio::net::TcpListener;
 
 use tempfile::TempDir;
@@ -67,7 +67,7 @@ pub(crate) async fn console(args: &ConsoleArgs, context: &Context, globals: &Glo
     }
     let _page = if args.no_open { None } else { open(&url) };
     tokio::select! {
-        () = drachma_actors::web::serve_locally(listener, service) => Ok(Exit::Done),
+        () = drachma_node::web::serve_locally(listener, service) => Ok(Exit::Done),
         () = stop.wait() => Ok(Exit::Interrupted),
     }
 }

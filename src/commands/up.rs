@@ -6,13 +6,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use drachma_actors::signals::StopSignals;
-use drachma_actors::storage;
+use drachma_actors::bootstrap::InitRefusal;
 use drachma_admin::count;
 use drachma_client::{Client, Status, new_id};
 use drachma_config::address::split;
 use drachma_config::{Settings, TlsMode};
-use drachma_protocol::bootstrap::InitRefusal;
+use drachma_node::signals::StopSignals;
+use drachma_node::storage;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::{LedgerDefinition, Transaction};
 

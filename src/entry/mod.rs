@@ -27,7 +27,7 @@ pub fn main() -> ExitCode {
     {
         return status;
     }
-    drachma_actors::node::abort_on_panic();
+    drachma_node::node::abort_on_panic();
     let outcome = command.task().and_then(|task| match task {
         Task::Run(args) => run::run(&args, &globals),
         Task::Shell(args) => shell::shell(&args, &globals),
@@ -37,6 +37,6 @@ pub fn main() -> ExitCode {
         }
     });
     let exit = outcome.unwrap_or_else(|failure| failure.report(globals.output));
-    drachma_actors::logging::flush();
+    drachma_node::logging::flush();
     exit.into()
 }

@@ -15,10 +15,10 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use drachma_actors::bootstrap::is_from_init;
 use drachma_admin::count;
 use drachma_client::books::{Books, Code, TxnName};
 use drachma_client::{ChangesError, Status};
-use drachma_protocol::bootstrap::is_from_init;
 use drachma_protocol::ids::{TransferId, TxnId};
 use drachma_protocol::model::{Condition, Naming, Outcome, Reason, RecordReply, Transaction};
 

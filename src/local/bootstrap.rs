@@ -1,5 +1,5 @@
 //! The file operations of bootstrapping a cluster: formatting a founder's directory, and recording the cluster's id.
-//! The decisions are made in `drachma_protocol::bootstrap`.
+//! The decisions are made in `drachma_actors::bootstrap`.
 //!
 //! A *founder* is a node of the initial cluster. Its *shape* is a summary of its configuration, which must be the same
 //! on all founders.
@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use drachma_actors::storage::{self, VacantDirectory};
-use drachma_config::Settings;
-use drachma_protocol::bootstrap::{
+use drachma_actors::bootstrap::{
     ClusterSpec, DiskBinding, EmptyNode, FounderAction, FounderState, Init, InitOrder, InitRefusal, InitStep,
 };
+use drachma_config::Settings;
+use drachma_node::storage::{self, VacantDirectory};
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_tls::files::{self, Protection};
 

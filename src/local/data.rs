@@ -4,8 +4,8 @@ use std::fs::{File, TryLockError};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use drachma_actors::storage::{self, DirectoryIdentity, VacantDirectory, private};
 use drachma_config::Settings;
+use drachma_node::storage::{self, DirectoryIdentity, VacantDirectory, private};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::placement::cluster::ClusterMap;
 

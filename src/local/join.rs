@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
-use drachma_actors::storage;
+use drachma_node::storage;
 use drachma_protocol::ids::NodeId;
 
 use super::{LocalCluster, LocalError, data, state};

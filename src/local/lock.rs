@@ -8,8 +8,8 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use drachma_actors::logging::Stderr;
-use drachma_actors::storage::private;
+use drachma_node::logging::Stderr;
+use drachma_node::storage::private;
 
 use super::LocalError;
 

@@ -24,9 +24,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use drachma_actors::storage::private;
 use drachma_client::Client;
 use drachma_config::Settings;
+use drachma_node::storage::private;
 use drachma_protocol::ids::NodeId;
 use rustix::process::Signal;
 

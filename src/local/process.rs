@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use drachma_actors::storage::private;
+use drachma_node::storage::private;
 use drachma_protocol::ids::NodeId;
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use tokio::sync::watch;

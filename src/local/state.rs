@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use drachma_actors::storage::private;
 use drachma_config::Settings;
+use drachma_node::storage::private;
 use drachma_protocol::ids::NodeId;
 use serde::{Deserialize, Serialize};
 

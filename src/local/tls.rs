@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use drachma_actors::storage::{self, StoredAccess};
 use drachma_client::{Identity, Options};
 use drachma_config::{Settings, TlsMode};
+use drachma_node::storage::{self, StoredAccess};
 use drachma_protocol::ids::NodeId;
 use drachma_tls::{AccessText, Directory, Domain, FileError};
 

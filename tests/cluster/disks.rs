@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use drachma::local::data;
-use drachma_actors::storage::LogReader;
 use drachma_config::Settings;
+use drachma_node::storage::LogReader;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};

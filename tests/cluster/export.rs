@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 
+use drachma_ledger::backup::chain::{BackupLink, BackupPart, Envelope};
 use drachma_protocol::message::cut::StateCheck;
-use drachma_protocol::stream::chain::{BackupLink, BackupPart, Envelope};
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 use serde_json::Value;
 

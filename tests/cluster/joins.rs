@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use drachma::local::{data, ports};
-use drachma_actors::storage::{self, JoiningDirectory};
+use drachma_node::storage::{self, JoiningDirectory};
 use drachma_protocol::ids::{GroupId, Incarnation, NodeId, Slot};
 use drachma_protocol::message::members::ClusterCall;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};

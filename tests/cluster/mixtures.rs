@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use drachma_client::{Client, Recorder, Status};
+use drachma_ledger::LedgerLimits;
 use drachma_protocol::ids::{GroupId, ShardId, TransferId};
-use drachma_protocol::ledger::LedgerLimits;
 use drachma_protocol::message::operator::{KeysCall, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{Condition, Key, KeyCondition, Operation, Put, Reason, Reply, Swap, Transaction, Value};
 use drachma_protocol::rng::Rng;

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use drachma_admin::audit::{AuditVerdict, audit};
 use drachma_client::Status;
+use drachma_ledger::wal::segment::{self, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader};
+use drachma_ledger::wal::writer::Appender;
 use drachma_protocol::ids::{GroupId, NodeId, TransferId};
+use drachma_protocol::log::record::{SynchroniseRecord, WalRecord};
 use drachma_protocol::message::command::{Command, CommandKind, Entry, EntryContent};
 use drachma_protocol::model::Transfer;
-use drachma_protocol::wal::record::{SynchroniseRecord, WalRecord};
-use drachma_protocol::wal::segment::{self, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader};
-use drachma_protocol::wal::writer::Appender;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
 use crate::support::{TestCluster, configuration, text, transfer};

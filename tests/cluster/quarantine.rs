@@ -3,13 +3,13 @@
 use std::sync::{Arc, mpsc};
 
 use drachma::local::data;
-use drachma_actors::storage;
 use drachma_client::Status;
+use drachma_node::storage;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{Ballot, GroupId, NodeId, Slot};
+use drachma_protocol::log::record::{LearnRecord, WalRecord};
 use drachma_protocol::message::command::{Capacity, Entry, EntryContent, FORMAT, LeaderStart};
 use drachma_protocol::time::{Date, LogTime};
-use drachma_protocol::wal::record::{LearnRecord, WalRecord};
 use drachma_protocol::wire::codec::to_vec;
 
 use crate::support::{TIMEOUT, TestCluster, configuration, content, text, transfer, wait_until};

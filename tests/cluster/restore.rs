@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, CursorError, Status, Timestamp};
+use drachma_ledger::backup::chain::Envelope;
 use drachma_protocol::format::NEXT;
-use drachma_protocol::stream::chain::Envelope;
 
 use super::disks::{Tmpfs, mount};
 use crate::support::{BINARY, ScratchDir, TIMEOUT, TestCluster, configuration, content, skip, transfer};

@@ -7,6 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
+
+use drachma_sim::bugs::Bug;
 
 /// A module path, starting from the crate's root.
 type Module = Vec<String>;
@@ -117,7 +120,7 @@ fn of_folders(imports: &Imports) -> Imports {
 
 #[test]
 fn no_file_and_no_folder_imports_what_imports_it() {
-    for package in ["actors", "clients/rust"] {
+    for package in ["actors/node", "clients/rust"] {
         let imports = imports(&modules(&root().join(package)));
         assert!(imports.values().map(BTreeSet::len).sum::<usize>() > 50, "{package}: the imports are found");
         assert_eq!(cycles(of_folders(&imports)), Imports::new(), "{package}: folders");
@@ -160,14 +163,104 @@ fn each_module_in_commands_is_a_top_level_command() {
     }
 }
 
-/// The folders of the packages in `crates/` and `services/`, and that of the configuration.
-fn libraries() -> Vec<PathBuf> {
-    let entries = ["crates", "services"].into_iter().flat_map(|folder| fs::read_dir(root().join(folder)).unwrap());
-    entries.map(|entry| entry.unwrap().path()).chain([root().join("actors/config")]).collect()
+/// The modules of the three pure crates, lowest first. A module may only import those of earlier rows.
+const MODULE_LAYERS: [(&str, &[&str]); 3] = [
+    (
+        "protocol",
+        &[
+            "wire planted",
+            "rng share",
+            "ids",
+            "time quorum durable format",
+            "progress",
+            "model log",
+            "placement",
+            "stream message",
+        ],
+    ),
+    (
+        "ledger",
+        &[
+            "collections output catalog",
+            "lsm wal mirror backup digest section genesis",
+            "users meter",
+            "history",
+            "shards",
+            "admission",
+            "commit",
+            "sessions replies",
+            "moves",
+            "state",
+            "access",
+            "apply query snapshot",
+            "salvage restore scrub",
+            "recover",
+        ],
+    ),
+    // No role imports another, so they only meet through messages. The closer is run by the mover.
+    (
+        "actors",
+        &[
+            "bootstrap gossip golden role",
+            "paxos two_phase_commit closer",
+            "replica leader coordinator participant mover placer",
+        ],
+    ),
+];
+
+#[test]
+fn each_module_of_the_pure_crates_imports_only_lower_layers() {
+    let mut violations = Vec::new();
+    for (package, layers) in MODULE_LAYERS {
+        let layer = |name: &str| {
+            let position = layers.iter().position(|layer| layer.split(' ').any(|module| module == name));
+            position.unwrap_or_else(|| panic!("{package}/src/{name} has no layer: give it one"))
+        };
+        let imports = imports(&modules(&root().join(package)));
+        assert!(imports.values().map(BTreeSet::len).sum::<usize>() > 100, "{package}: the imports are found");
+        for (module, imported) in imports.iter().filter(|(module, _)| !module.is_empty()) {
+            for other in imported.iter().filter(|other| other[0] != module[0]) {
+                if layer(&other[0]) >= layer(&module[0]) {
+                    violations.push(format!("{package}: {} imports {}", module.join("::"), other.join("::")));
+                }
+            }
+        }
+    }
+    assert!(violations.is_empty(), "use what lies below, or move what is used: {violations:#?}");
 }
 
+/// Otherwise a path such as `crate::message` would lead to another crate.
+#[test]
+fn no_crate_exports_a_module_of_another() {
+    for package in FOLDERS.values() {
+        for (module, code) in modules(package) {
+            for (at, _) in code.match_indices("pub use drachma_") {
+                let mut exported = Vec::new();
+                paths(&code[at + "pub use ".len()..], &[], &mut exported);
+                for path in exported {
+                    let source = FOLDERS[&path[0].replace('_', "-")].join("src").join(path[1..].join("/"));
+                    let is_module = source.is_dir() || source.with_extension("rs").is_file();
+                    assert!(!is_module, "{}: {module:?} exports {}", package.display(), path.join("::"));
+                }
+            }
+        }
+    }
+}
+
+/// The name of each package of the workspace, and its folder.
+static FOLDERS: LazyLock<BTreeMap<String, PathBuf>> = LazyLock::new(|| {
+    let folder = |package: &serde_json::Value| Path::new(package["manifest_path"].as_str().unwrap()).with_file_name("");
+    packages().iter().map(|package| (package["name"].as_str().unwrap().to_owned(), folder(package))).collect()
+});
+
+/// The packages below the program that know nothing of a terminal.
+const LIBRARIES: [&str; 12] = [
+    "protocol", "formats", "framing", "tls", "ledger", "config", "payments", "admin", "backup", "http", "trace",
+    "workload",
+];
+
 /// The top folders, from the tools down to the foundations.
-const LAYERS: [&str; 8] = ["verification", "bench", "src", "services", "clients", "actors", "protocol", "crates"];
+const LAYERS: [&str; 8] = ["verification", "bench", "src", "services", "clients", "actors", "ledger", "protocol"];
 
 /// The position in [`LAYERS`] of the package in this folder.
 fn layer(package: &Path) -> usize {
@@ -220,17 +313,18 @@ fn crates_depend_only_on_what_is_below_them() {
     let uses = |package: &str, other: &str| trees[package].iter().any(|line| name(line) == other);
     assert!(uses("drachma-bench", "drachma") && uses("drachma", "tokio"), "the dependencies are found");
     // An application compiles no engine, and an edit of the engine rebuilds none of these.
-    for package in ["client", "payments", "framing", "tls", "formats", "workload", "trace", "backup"] {
-        assert!(!uses(&format!("drachma-{package}"), "drachma-protocol"), "{package} depends on the engine");
+    for package in ["client", "payments", "framing", "tls", "formats", "workload", "trace"] {
+        assert!(!uses(&format!("drachma-{package}"), "drachma-ledger"), "{package} depends on the engine");
     }
     for (package, forbidden) in [
-        ("drachma-actors", &["drachma-client"][..]),
+        ("drachma-node", &["drachma-client"][..]),
         // They need no async runtime.
+        ("drachma-actors", &["tokio"]),
         ("drachma-formats", &["tokio"]),
         ("drachma-config", &["tokio"]),
         ("drachma-payments", &["tokio"]),
         // These take minutes to build with instrumentation.
-        ("drachma-fuzz", &["drachma-actors", "drachma-client"]),
+        ("drachma-fuzz", &["drachma-node", "drachma-client"]),
         // The first `cargo run` builds no test tools.
         ("drachma", &["drachma-sim", "drachma-workload"]),
     ] {
@@ -242,8 +336,8 @@ fn crates_depend_only_on_what_is_below_them() {
 
 #[test]
 fn libraries_neither_print_nor_know_exit_statuses() {
-    for library in libraries() {
-        for (module, code) in modules(&library) {
+    for library in LIBRARIES.map(|name| &FOLDERS[&format!("drachma-{name}")]) {
+        for (module, code) in modules(library) {
             for word in ["print!", "println!", "stdout()", "stderr()", "ExitCode", "process::exit"] {
                 let place = format!("{}: {}", library.display(), module.join("::"));
                 assert!(!code.contains(word), "{place} uses `{word}`; return a value or an error instead");
@@ -334,4 +428,21 @@ fn files_of(path: &Path) -> Vec<(PathBuf, String)> {
     }
     files.push((path.to_owned(), text));
     files
+}
+
+/// The compiler cannot check this, because the list of planted bugs lies above the code that they are planted in.
+#[test]
+fn the_listed_bugs_are_those_that_are_planted() {
+    let mut planted = BTreeSet::new();
+    for package in FOLDERS.values() {
+        for (_, code) in modules(package).into_iter().filter(|(_, code)| code.contains("planted!(")) {
+            for rest in code.split("Bug::").skip(1) {
+                planted.insert(rest.chars().take_while(char::is_ascii_alphanumeric).collect::<String>());
+            }
+        }
+    }
+    planted.remove("");
+    let listed: BTreeSet<String> = Bug::ALL.iter().map(|bug| bug.identifier().to_owned()).collect();
+    let unmatched: Vec<_> = planted.symmetric_difference(&listed).collect();
+    assert!(unmatched.is_empty(), "either not planted, or not in verification/sim/src/bugs.rs: {unmatched:?}");
 }

@@ -12,6 +12,7 @@ mod support;
 mod command_line;
 mod command_names;
 mod docs;
+mod hazards;
 mod imports;
 mod payments;
 mod runner;

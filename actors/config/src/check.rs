@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use drachma_formats::text_file::position;
 use drachma_formats::units;
+use drachma_ledger::LedgerLimits;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{GroupId, IdError, NodeId};
-use drachma_protocol::ledger::LedgerLimits;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::zones::FIRST_PLACEMENT_GROUP;

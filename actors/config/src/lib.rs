@@ -25,9 +25,9 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use drachma_formats::text_file::{self, TextError};
-use drachma_protocol::collections::table::PARTS;
+use drachma_ledger::collections::table::PARTS;
+use drachma_ledger::{Genesis, LedgerLimits};
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
-use drachma_protocol::ledger::{Genesis, LedgerLimits};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::map::ShardMap;
 

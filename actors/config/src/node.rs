@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use drachma_ledger::Genesis;
 use drachma_protocol::ids::{ClusterId, NodeId};
-use drachma_protocol::ledger::Genesis;
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::frame::LIMIT_PEER;

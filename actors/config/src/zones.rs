@@ -1,8 +1,8 @@
 //! The zones of nodes, and warnings about a cluster's layout.
 
+use drachma_actors::placer::plan::balance::too_few_shards;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::placement::cluster::{ClusterMap, ZONE_LIMIT, is_zone_name};
-use drachma_protocol::placement::plan::balance::too_few_shards;
 
 use super::Settings;
 

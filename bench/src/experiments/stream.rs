@@ -16,7 +16,7 @@ use drachma_bench::driver::{OperationKind, WorkloadDriver};
 use drachma_client::{ChangeCursor, ChangeFilter, Client};
 use drachma_config::TlsMode;
 use drachma_formats::units;
-use drachma_protocol::stream::chain::FIRST_TIMESTAMP;
+use drachma_ledger::backup::chain::FIRST_TIMESTAMP;
 use drachma_protocol::time::Timestamp;
 use hdrhistogram::Histogram;
 use tokio::process::{Child, Command};

@@ -6,9 +6,9 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use drachma_types::ids::{Epoch, GroupId};
-use drachma_types::message::client::{Call, MapDone, ReadCall, Response};
-use drachma_types::placement::map::ShardMap;
+use drachma_protocol::ids::{Epoch, GroupId};
+use drachma_protocol::message::client::{Call, MapDone, ReadCall, Response};
+use drachma_protocol::placement::map::ShardMap;
 use tokio::time::Instant;
 
 use crate::backoff::Backoff;

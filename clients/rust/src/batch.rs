@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use drachma_types::ids::{AccountId, GroupId, NodeId, TransferId};
-use drachma_types::message::client::{Call, RefusalReason, Response, TransactionDone, TransfersDone};
-use drachma_types::message::command::{ClientCommand, CommandKind};
-use drachma_types::model::{BATCH_LIMIT, Outcome, Reason, Transfer, TransferResult};
-use drachma_types::wire::frame::LIMIT_CLIENT;
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
+use drachma_protocol::message::client::{Call, RefusalReason, Response, TransactionDone, TransfersDone};
+use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::model::{BATCH_LIMIT, Outcome, Reason, Transfer, TransferResult};
+use drachma_protocol::wire::frame::LIMIT_CLIENT;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::task::{coop, yield_now};

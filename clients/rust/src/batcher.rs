@@ -12,11 +12,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use drachma_types::ids::{AccountId, GroupId};
-use drachma_types::message::client::{Call, RefusalReason, Response, TransactionDone, TransactionItem};
-use drachma_types::message::command::{ClientCommand, CommandKind};
-use drachma_types::model::TransferResult;
-use drachma_types::wire::codec::Encode;
+use drachma_protocol::ids::{AccountId, GroupId};
+use drachma_protocol::message::client::{Call, RefusalReason, Response, TransactionDone, TransactionItem};
+use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::model::TransferResult;
+use drachma_protocol::wire::codec::Encode;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::Instant;

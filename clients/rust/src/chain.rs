@@ -4,7 +4,7 @@
 //! whole or not at all. A chain is sent as one transaction, whatever groups it involves. Members outside chains are
 //! sent separately, plain transfers together as a batch.
 
-use drachma_types::model::{OPERATIONS_LIMIT, Operation, Outcome, Reason, Transaction, Transfer};
+use drachma_protocol::model::{OPERATIONS_LIMIT, Operation, Outcome, Reason, Transaction, Transfer};
 use tokio::time::Instant;
 
 use crate::batch::join_all;
@@ -157,7 +157,7 @@ pub(crate) async fn execute_linked(client: &Client, batch: &[Linked], deadline: 
 
 #[cfg(test)]
 mod tests {
-    use drachma_types::ids::{AccountId, TransferId};
+    use drachma_protocol::ids::{AccountId, TransferId};
 
     use super::*;
 

@@ -10,12 +10,12 @@ mod prefetch;
 use std::time::{Duration, SystemTime};
 
 use drachma_payments::{Lister, Listing};
-use drachma_types::ids::GroupId;
-use drachma_types::message::changes::{ChangesAnswer, ChangesCall, KeysRequest, ShardKeys, StreamOrigin};
-use drachma_types::model::{Change, ChangeFilter};
-use drachma_types::stream::{ChangeCursor, ChangeWindow, CursorError, OpeningWindows, StreamError, StreamReader};
-use drachma_types::time::Timestamp;
-use drachma_types::wire::codec::Nothing;
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, KeysRequest, ShardKeys, StreamOrigin};
+use drachma_protocol::model::{Change, ChangeFilter};
+use drachma_protocol::stream::{ChangeCursor, ChangeWindow, CursorError, OpeningWindows, StreamError, StreamReader};
+use drachma_protocol::time::Timestamp;
+use drachma_protocol::wire::codec::Nothing;
 use tokio::time::Instant;
 
 use crate::backoff::random;

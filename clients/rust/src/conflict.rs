@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use drachma_types::ids::TxnId;
-use drachma_types::model::{Outcome, Transaction, Transfer};
+use drachma_protocol::ids::TxnId;
+use drachma_protocol::model::{Outcome, Transaction, Transfer};
 use tokio::time::Instant;
 
 use crate::batch::join_all;

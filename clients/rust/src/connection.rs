@@ -15,10 +15,10 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use drachma_framing::{FrameCodec, ReadError};
-use drachma_types::ids::GroupId;
-use drachma_types::message::client::{Call, PingCall, PingDone, Request, Response, TransactionItem};
-use drachma_types::message::hello::{ConnectionRefusal, Goodbye};
-use drachma_types::wire::frame::{self, FrameKind, LIMIT_CLIENT};
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::message::client::{Call, PingCall, PingDone, Request, Response, TransactionItem};
+use drachma_protocol::message::hello::{ConnectionRefusal, Goodbye};
+use drachma_protocol::wire::frame::{self, FrameKind, LIMIT_CLIENT};
 use futures_util::StreamExt;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};

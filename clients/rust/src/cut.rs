@@ -4,15 +4,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use drachma_types::ids::{AccountId, GroupId};
-use drachma_types::message::client::{Call, RefusalReason, Response};
-use drachma_types::message::cut::{
+use drachma_protocol::ids::{AccountId, GroupId};
+use drachma_protocol::message::client::{Call, RefusalReason, Response};
+use drachma_protocol::message::cut::{
     CheckRequest, CompletenessRequest, CutAnswer, CutCall, CutRequest, StateCheck, TrialBalance, TrialBalanceRequest,
     cut_after,
 };
-use drachma_types::model::ListCursor;
-use drachma_types::time::{Date, Moment, Timestamp};
-use drachma_types::wire::codec::Nothing;
+use drachma_protocol::model::ListCursor;
+use drachma_protocol::time::{Date, Moment, Timestamp};
+use drachma_protocol::wire::codec::Nothing;
 use tokio::time::Instant;
 
 use crate::all_groups::refresh_from_all_leaders;

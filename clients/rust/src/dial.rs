@@ -11,10 +11,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use drachma_framing::{ReadError, greet};
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::message::hello::Hello;
+use drachma_protocol::wire::frame::{self, FrameKind, LIMIT_HELLO, LIMIT_PEER};
 use drachma_tls::{Credentials, Purpose};
-use drachma_types::ids::NodeId;
-use drachma_types::message::hello::Hello;
-use drachma_types::wire::frame::{self, FrameKind, LIMIT_HELLO, LIMIT_PEER};
 use futures_util::StreamExt;
 use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, Join, ReadBuf, join};
 use tokio::net::{TcpStream, lookup_host};
@@ -238,8 +238,8 @@ impl AsyncRead for HttpDetector {
 
 #[cfg(test)]
 mod tests {
-    use drachma_types::ids::ClusterId;
-    use drachma_types::message::hello::Welcome;
+    use drachma_protocol::ids::ClusterId;
+    use drachma_protocol::message::hello::Welcome;
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use drachma_types::ids::{AccountId, GroupId, TransferId, TxnId};
-use drachma_types::model::{IdRecord, LIST_LIMIT, List, ListOf, ListedRows, Outcome};
+use drachma_protocol::ids::{AccountId, GroupId, TransferId, TxnId};
+use drachma_protocol::model::{IdRecord, LIST_LIMIT, List, ListOf, ListedRows, Outcome};
 use tokio::time::Instant;
 
 use crate::all_groups::between_moves;
@@ -191,8 +191,8 @@ fn merge_records(found: Vec<IdRecord>) -> Vec<IdRecord> {
 
 #[cfg(test)]
 mod tests {
-    use drachma_types::model::{PendingState, Transfer};
-    use drachma_types::time::Date;
+    use drachma_protocol::model::{PendingState, Transfer};
+    use drachma_protocol::time::Date;
 
     use super::*;
 

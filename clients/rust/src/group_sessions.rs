@@ -13,11 +13,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use drachma_types::ids::{AccountId, GroupId, NodeId, Session, SessionId};
-use drachma_types::message::client::{Call, RefusalReason, Response};
-use drachma_types::message::command::{ClientCommand, CommandKind};
-use drachma_types::model::{BATCH_LIMIT, CreateResult, NewAccount};
-use drachma_types::wire::codec::{Encode, encode_array_len, to_vec};
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, Session, SessionId};
+use drachma_protocol::message::client::{Call, RefusalReason, Response};
+use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::model::{BATCH_LIMIT, CreateResult, NewAccount};
+use drachma_protocol::wire::codec::{Encode, encode_array_len, to_vec};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 

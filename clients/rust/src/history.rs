@@ -12,13 +12,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use drachma_types::ids::TxnId;
-use drachma_types::message::history::{
+use drachma_protocol::ids::TxnId;
+use drachma_protocol::message::history::{
     HistoryLine, LineKind, RecordedAnswer, RecordedOperation, RecordedOutcome, RecordedRequest,
 };
-use drachma_types::message::level::Level;
-use drachma_types::model::{Account, Operation, Outcome, Reason, Reply, Transaction, Transfer};
-use drachma_types::wire::codec::Nothing;
+use drachma_protocol::message::level::Level;
+use drachma_protocol::model::{Account, Operation, Outcome, Reason, Reply, Transaction, Transfer};
+use drachma_protocol::wire::codec::Nothing;
 
 use crate::{Answer, Client, Status, TransactionAnswer};
 

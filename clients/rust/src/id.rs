@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use drachma_types::ids::TransferId;
+use drachma_protocol::ids::TransferId;
 
 use crate::backoff::random;
 

@@ -139,9 +139,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use drachma_types::message::client::{Call, CancelCall, MapCall, ReadCall, Response};
-use drachma_types::message::hello::Hello;
-use drachma_types::placement::account_locations::LOCATE_LIMIT;
+use drachma_protocol::message::client::{Call, CancelCall, MapCall, ReadCall, Response};
+use drachma_protocol::message::hello::Hello;
+use drachma_protocol::placement::account_locations::LOCATE_LIMIT;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -163,26 +163,27 @@ use crate::transaction::SmallTransaction;
 use crate::window::SendWindows;
 
 // All types that the functions here take and return.
-pub use drachma_types::ids::{AccountId, ClusterId, Epoch, GroupId, NodeId, ShardId, Slot, TransferId, TxnId};
-pub use drachma_types::message::changes::{KeysRequest, ShardKeys, StreamOrigin};
-pub use drachma_types::message::client::MapDone;
-pub use drachma_types::message::cut::{CodeTotals, StateCheck, TrialBalance};
-pub use drachma_types::message::level::Level;
-pub use drachma_types::message::operator;
-pub use drachma_types::message::token::{InvalidSessionToken, SessionToken};
-pub use drachma_types::model::Total;
-pub use drachma_types::model::{
+pub use drachma_protocol::ids::{AccountId, ClusterId, Epoch, GroupId, NodeId, ShardId, Slot, TransferId, TxnId};
+pub use drachma_protocol::message::changes::{KeysRequest, ShardKeys, StreamOrigin};
+pub use drachma_protocol::message::client::MapDone;
+pub use drachma_protocol::message::cut::{CodeTotals, StateCheck, TrialBalance};
+pub use drachma_protocol::message::level::Level;
+pub use drachma_protocol::message::token::{InvalidSessionToken, SessionToken};
+pub use drachma_protocol::model::Total;
+pub use drachma_protocol::model::{
     Account, Add, Balance, BalanceCondition, BalancesAt, CaptureHold, Condition, CreateResult, Flags, Grant, IdRecord,
     Key, KeyCondition, List, ListCursor, ListFilter, ListOf, ListPage, ListedRows, NewAccount, Operation, Outcome,
     PendingState, PendingTransfer, Permission, Permissions, PlaceHold, PostedTransfer, Put, Reason, ReleaseHold, Reply,
     Scan, ScanRows, Sides, StatementEntry, Status, Swap, SwappedValues, Transaction, Transfer, UserName, UserRole,
     Value,
 };
-pub use drachma_types::model::{Change, ChangeContent, ChangeFilter, OutcomeChange, Posting, PostingKind, Transition};
-pub use drachma_types::model::{Grouping, LineKey, LineSums, Turnover};
-pub use drachma_types::stream::report::{ReportError, ReportSums, SortedAccounts, SortedRequest, SumsRequest};
-pub use drachma_types::stream::{ChangeCursor, ChangeWindow, CursorError, StreamError};
-pub use drachma_types::time::{Date, DateBasis, LogTime, Span, Timestamp};
+pub use drachma_protocol::model::{
+    Change, ChangeContent, ChangeFilter, OutcomeChange, Posting, PostingKind, Transition,
+};
+pub use drachma_protocol::model::{Grouping, LineKey, LineSums, Turnover};
+pub use drachma_protocol::stream::report::{ReportError, ReportSums, SortedAccounts, SortedRequest, SumsRequest};
+pub use drachma_protocol::stream::{ChangeCursor, ChangeWindow, CursorError, StreamError};
+pub use drachma_protocol::time::{Date, DateBasis, LogTime, Span, Timestamp};
 
 pub use crate::find::LookupError;
 pub use crate::history::{RecordedCall, Recorder, Recording};
@@ -346,7 +347,7 @@ pub struct TransactionAnswer {
     /// longer stored.
     pub replies: Option<Vec<Reply>>,
     /// For a named transaction with an outcome: the decision, the same in every repeat. `None` after an `id_conflict`.
-    pub decision: Option<drachma_types::model::Decision>,
+    pub decision: Option<drachma_protocol::model::Decision>,
     /// How often the request was put on a connection.
     pub attempts: u32,
 }

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use drachma_types::ids::NodeId;
-use drachma_types::message::hello::Welcome;
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::message::hello::Welcome;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;

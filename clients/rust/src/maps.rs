@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_types::ids::{GroupId, NodeId};
-use drachma_types::message::client::{GroupNodes, MapDone, NodeAddress};
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::client::{GroupNodes, MapDone, NodeAddress};
 
 /// Checks the invariants on which the client relies. A map may name owners and members that it does not describe,
 /// because its node learns each fact separately.
@@ -70,9 +70,9 @@ pub(crate) fn is_gone(map: &MapDone, group: GroupId) -> bool {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use drachma_types::ids::ReplicaId;
-    use drachma_types::placement::layout::Layout;
-    use drachma_types::placement::map::ShardMap;
+    use drachma_protocol::ids::ReplicaId;
+    use drachma_protocol::placement::layout::Layout;
+    use drachma_protocol::placement::map::ShardMap;
 
     use super::*;
 

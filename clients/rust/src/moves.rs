@@ -4,7 +4,7 @@
 //! owner answers `Moved`, too. A group that is down says nothing, so the [retry loop](crate::request) looks for moves
 //! itself.
 
-use drachma_types::ids::NodeId;
+use drachma_protocol::ids::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::backoff::Backoff;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use drachma_types::ids::{Ballot, GroupId, NodeId};
-use drachma_types::message::client::{Call, RefusalReason, Request, Response};
-use drachma_types::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
-use drachma_types::model::Grant;
-use drachma_types::placement::cluster::ClusterMap;
-use drachma_types::quorum::Quorum;
-use drachma_types::wire::codec::Nothing;
+use drachma_protocol::ids::{Ballot, GroupId, NodeId};
+use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
+use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::model::Grant;
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::quorum::Quorum;
+use drachma_protocol::wire::codec::Nothing;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::connection::SendError;

@@ -4,7 +4,7 @@
 //! If the leader is slow, the other nodes get [copies](crate::request) of a request. They usually refuse them, but
 //! their refusals may arrive after the leader's denial.
 
-use drachma_types::message::client::{RefusalReason, Response};
+use drachma_protocol::message::client::{RefusalReason, Response};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 

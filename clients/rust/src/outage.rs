@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use drachma_types::ids::GroupId;
+use drachma_protocol::ids::GroupId;
 
 use crate::hedge::RetryBudget;
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use drachma_types::ids::{GroupId, NodeId};
-use drachma_types::message::client::{Call, RefusalReason, Response};
-use drachma_types::message::level::{PositionCall, PositionDone};
-use drachma_types::time::Span;
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::client::{Call, RefusalReason, Response};
+use drachma_protocol::message::level::{PositionCall, PositionDone};
+use drachma_protocol::time::Span;
 use tokio::time::Instant;
 
 use crate::maps;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use drachma_types::ids::{GroupId, NodeId, Slot};
-use drachma_types::message::client::{Call, RefusalReason, Request, Response};
-use drachma_types::message::level::{ReplicaReadCall, ReplicaReadDone};
-use drachma_types::model::{Operation, Reason, Reply};
-use drachma_types::time::Span;
+use drachma_protocol::ids::{GroupId, NodeId, Slot};
+use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
+use drachma_protocol::message::level::{ReplicaReadCall, ReplicaReadDone};
+use drachma_protocol::model::{Operation, Reason, Reply};
+use drachma_protocol::time::Span;
 use tokio::time::{Instant, timeout_at};
 
 use crate::backoff::{Backoff, random};

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use drachma_types::ids::{GroupId, NodeId};
-use drachma_types::message::client::{Call, RefusalReason, Response};
-use drachma_types::message::report::{ReportAnswer, ReportCall};
-use drachma_types::stream::report::{
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::client::{Call, RefusalReason, Response};
+use drachma_protocol::message::report::{ReportAnswer, ReportCall};
+use drachma_protocol::stream::report::{
     ReportError, ReportSums, Reporter, ReporterRequest, ReporterStep, SortedAccounts, SortedRequest, SumsRequest,
 };
-use drachma_types::time::Date;
-use drachma_types::wire::codec::Nothing;
+use drachma_protocol::time::Date;
+use drachma_protocol::wire::codec::Nothing;
 use tokio::time::Instant;
 
 use crate::all_groups::refresh_from_all_leaders;

@@ -30,11 +30,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use drachma_types::ids::{Epoch, GroupId, NodeId};
-use drachma_types::message::client::{Call, RefusalReason, Refused, Request, Response};
-use drachma_types::message::command::{ClientCommand, CommandKind};
-use drachma_types::time::Span;
-use drachma_types::wire::codec::{Encode, encode_array_len};
+use drachma_protocol::ids::{Epoch, GroupId, NodeId};
+use drachma_protocol::message::client::{Call, RefusalReason, Refused, Request, Response};
+use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::time::Span;
+use drachma_protocol::wire::codec::{Encode, encode_array_len};
 use tokio::time::{Instant, sleep_until};
 
 use crate::backoff::Backoff;

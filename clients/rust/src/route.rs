@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use drachma_types::ids::{AccountId, Epoch, GroupId, ShardId};
-use drachma_types::message::client::MapDone;
-use drachma_types::model::Subject;
-use drachma_types::placement::account_locations::{AccountLocator, LOCATE_LIMIT};
-use drachma_types::placement::map::ShardMap;
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, ShardId};
+use drachma_protocol::message::client::MapDone;
+use drachma_protocol::model::Subject;
+use drachma_protocol::placement::account_locations::{AccountLocator, LOCATE_LIMIT};
+use drachma_protocol::placement::map::ShardMap;
 
 /// The version of the client's routing information when it routed a request.
 #[derive(Clone, Copy, Debug)]

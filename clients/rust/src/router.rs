@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use drachma_types::ids::{AccountId, ClusterId, GroupId, NodeId};
-use drachma_types::message::client::{Call, MapCall, MapDone, Request, Response};
-use drachma_types::message::hello::{Caller, Hello};
-use drachma_types::placement::account_locations::{AccountLocator, ClientLocationCache};
-use drachma_types::placement::map::MovedAccountTally;
-use drachma_types::placement::routes::Routes;
+use drachma_protocol::ids::{AccountId, ClusterId, GroupId, NodeId};
+use drachma_protocol::message::client::{Call, MapCall, MapDone, Request, Response};
+use drachma_protocol::message::hello::{Caller, Hello};
+use drachma_protocol::placement::account_locations::{AccountLocator, ClientLocationCache};
+use drachma_protocol::placement::map::MovedAccountTally;
+use drachma_protocol::placement::routes::Routes;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
@@ -642,7 +642,7 @@ pub(crate) async fn fetch_map(link: &Link, call: MapCall) -> Result<(MapDone, Cl
 
 /// The Hello of a client that does not know its cluster.
 pub(crate) fn hello() -> Hello {
-    use drachma_types::wire::frame::VERSIONS;
+    use drachma_protocol::wire::frame::VERSIONS;
     let lowest = *VERSIONS.start();
     let highest = *VERSIONS.end();
     Hello {
@@ -659,8 +659,8 @@ pub(crate) fn hello() -> Hello {
 
 #[cfg(test)]
 mod tests {
-    use drachma_types::ids::{ShardGeneration, ShardId};
-    use drachma_types::placement::map::Ownership;
+    use drachma_protocol::ids::{ShardGeneration, ShardId};
+    use drachma_protocol::placement::map::Ownership;
 
     use super::*;
 

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use drachma_types::ids::{AccountId, GroupId, TxnId};
-use drachma_types::model::{
+use drachma_protocol::ids::{AccountId, GroupId, TxnId};
+use drachma_protocol::model::{
     BalancesAt, IdRecord, Label, List, ListOf, ListedRows, OPERATIONS_LIMIT, Operation, PendingTransfer, RecordReply,
     Reply,
 };
-use drachma_types::time::{Date, DateBasis};
+use drachma_protocol::time::{Date, DateBasis};
 use tokio::time::Instant;
 
 use crate::batch::join_all;

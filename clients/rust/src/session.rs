@@ -20,16 +20,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use drachma_types::ids::{AccountId, GroupId, ShardId, Slot, TransferId};
-use drachma_types::message::client::{Call, RefusalReason, Response, TransactionDone};
-use drachma_types::message::command::{ClientCommand, CommandKind};
-use drachma_types::message::level::{Level, WriteCall, WriteResult};
-use drachma_types::message::token::SessionToken;
-use drachma_types::model::{
+use drachma_protocol::ids::{AccountId, GroupId, ShardId, Slot, TransferId};
+use drachma_protocol::message::client::{Call, RefusalReason, Response, TransactionDone};
+use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::message::level::{Level, WriteCall, WriteResult};
+use drachma_protocol::message::token::SessionToken;
+use drachma_protocol::model::{
     Account, OPERATIONS_LIMIT, Operation, Reply, Subject, Transaction, Transfer, TransferResult,
 };
-use drachma_types::wire::codec::to_vec;
-use drachma_types::wire::frame::LIMIT_CLIENT;
+use drachma_protocol::wire::codec::to_vec;
+use drachma_protocol::wire::frame::LIMIT_CLIENT;
 use tokio::time::Instant;
 
 use crate::batch::{join_all, results};

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use drachma_types::ids::{AccountId, Epoch, GroupId, TxnId};
-use drachma_types::message::client::{Call, CancelCall, RefusalReason, Response};
-use drachma_types::model::{Outcome, Reason};
-use drachma_types::time::Span;
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, TxnId};
+use drachma_protocol::message::client::{Call, CancelCall, RefusalReason, Response};
+use drachma_protocol::model::{Outcome, Reason};
+use drachma_protocol::time::Span;
 use tokio::time::{Instant, sleep};
 
 use crate::backoff::Backoff;

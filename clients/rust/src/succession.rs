@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use drachma_types::ids::{GroupId, NodeId};
-use drachma_types::message::client::{Call, LeaderCall, Request, Response};
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::client::{Call, LeaderCall, Request, Response};
 use tokio::time::timeout;
 
 use crate::link::Link;

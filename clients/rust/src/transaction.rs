@@ -14,17 +14,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use drachma_types::ids::{AccountId, GroupId, TransferId};
-use drachma_types::message::client::{
+use drachma_protocol::ids::{AccountId, GroupId, TransferId};
+use drachma_protocol::message::client::{
     Call, QueryCall, QueryDone, RefusalReason, Response, TransactionDone, TransactionItem, VersionedReply,
 };
-use drachma_types::message::command::{ClientCommand, CommandKind};
-use drachma_types::model::{
+use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::model::{
     List, ListPage, OPERATIONS_LIMIT, Operation, Outcome, Reason, Reply, SMALL_TRANSACTIONS_LIMIT, Subject,
     Transaction, TransferResult,
 };
-use drachma_types::wire::codec::{Encode, Nothing, to_vec_with_capacity};
-use drachma_types::wire::frame::LIMIT_CLIENT;
+use drachma_protocol::wire::codec::{Encode, Nothing, to_vec_with_capacity};
+use drachma_protocol::wire::frame::LIMIT_CLIENT;
 use tokio::time::Instant;
 
 use crate::backoff::random;
@@ -211,7 +211,7 @@ pub(crate) fn default_replies(transaction: &Transaction, status: Status) -> Opti
 async fn send_until_final(
     retries: &mut RetryLoop<'_>,
     group: GroupId,
-    call: &(impl Fn(drachma_types::time::Span) -> Call + Sync),
+    call: &(impl Fn(drachma_protocol::time::Span) -> Call + Sync),
 ) -> Option<TransactionAnswer> {
     let mut unavailable = false;
     loop {

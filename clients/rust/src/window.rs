@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use drachma_types::ids::GroupId;
-use drachma_types::message::command::CommandKind;
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::message::command::CommandKind;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 

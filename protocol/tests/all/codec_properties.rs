@@ -1,13 +1,13 @@
 //! Property tests of the codec: every value can be decoded from its encoding, and everything that decodes has exactly
 //! that encoding, apart from the fields that a tolerant message may lack or have in addition.
 
+use drachma_protocol::log::record::WalRecord;
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT};
 use drachma_protocol::message::hello::{Goodbye, Hello, Welcome};
 use drachma_protocol::message::paxos::{Accept, PaxosMessage};
 use drachma_protocol::message::txn::TxnMessage;
 use drachma_protocol::model::{Account, BATCH_LIMIT, Grant, NewAccount, Transfer};
-use drachma_protocol::wal::record::WalRecord;
 use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, from_slice, to_vec};
 use drachma_protocol::wire::frame::{self, FrameError, FrameKind, LIMIT_CLIENT, LIMIT_PEER};
 use proptest::collection::vec;

@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{Attempt, Ballot, Session, TxnId};
+use drachma_protocol::log::claim::{Claim, ClaimSource, Claims, Dismissal};
+use drachma_protocol::log::lineage::{Leadership, Lineage, LogMark};
 use drachma_protocol::message::access::{AccessCall, AccessPage, AccessRefusal, DenyCall, SetAccessCall};
 use drachma_protocol::message::activity::{ActivityCall, ActivityInterval, ActivityPage};
 use drachma_protocol::message::changes::{
@@ -94,8 +96,6 @@ use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout, SHAR
 use drachma_protocol::placement::map::{MovedAccountTally, Ownership, ShardMap};
 use drachma_protocol::placement::policy::{Policy, Setting};
 use drachma_protocol::time::DateBasis;
-use drachma_protocol::wal::claim::{Claim, ClaimSource, Claims, Dismissal};
-use drachma_protocol::wal::lineage::{Leadership, Lineage, LogMark};
 use drachma_protocol::wire::codec::Nothing;
 use drachma_protocol::wire::frame::{FrameKind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
 use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
@@ -428,6 +428,4 @@ fn the_limits_match_the_code() {
     assert!(section.contains("| a value | 256 KiB |") && VALUE_LIMIT == 256 << 10);
     assert!(section.contains("| the replies to a transaction | 2 MiB |") && REPLIES_LIMIT == 2 << 20);
     assert!(section.contains("| shards | 4,096 |") && SHARDS_LIMIT == 4096);
-    let limits = drachma_protocol::ledger::LedgerLimits::default();
-    assert!(section.contains("| sessions of a group | 100,000 |") && limits.sessions == 100_000);
 }

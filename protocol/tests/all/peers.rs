@@ -13,14 +13,15 @@ use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{GroupId, NodeId, ShardGeneration, ShardId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::{Command, Entry, EntryContent};
+use drachma_protocol::message::gossip::MapMessage;
 use drachma_protocol::message::moves::{MoveCommand, MoveMessage};
-use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
+use drachma_protocol::message::peer::{PeerFrame, PeerMessage};
+use drachma_protocol::message::{PaxosMessage, TxnMessage, peer};
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::access::{AccessList, AccessVersion};
 use drachma_protocol::placement::catalog::CatalogCommand;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::map::{MovedAccountTally, Ownership};
-use drachma_protocol::placement::map_sync::MapMessage;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 use drachma_protocol::wire::frame::{self, FrameKind};
 use drachma_protocol::wire::hex::from_hex;
@@ -44,14 +45,14 @@ fn draw<S: Strategy>(strategy: S) -> impl Iterator<Item = S::Value> {
     (0..DRAWS).map(move |_| strategy.new_tree(&mut runner).unwrap().current())
 }
 
-fn framed(name: String, message: &Message) -> Sample {
+fn framed(name: String, message: &PeerMessage) -> Sample {
     let (group, roles) = match message {
-        Message::Paxos(_) => (GroupId(1), [RoleKind::Leader, RoleKind::Replica]),
+        PeerMessage::Paxos(_) => (GroupId(1), [RoleKind::Leader, RoleKind::Replica]),
         _ => (GroupId(2), [RoleKind::Coordinator, RoleKind::Participant]),
     };
     let from = Address { node: NodeId(1), group: GroupId(1), role: roles[0] };
     let mut bytes = Vec::new();
-    peer::encode(&mut bytes, frame::NEWEST, from, Address { node: NodeId(2), group, role: roles[1] }, message);
+    message.encode_frame(&mut bytes, frame::NEWEST, from, Address { node: NodeId(2), group, role: roles[1] });
     (name, bytes)
 }
 
@@ -60,7 +61,7 @@ fn txn_sample(message: TxnMessage) -> Sample {
         TxnMessage::Move(inner) => format!("Txn/Move/{}", inner.kind()),
         other => format!("Txn/{}", other.kind()),
     };
-    framed(name, &Message::Txn(message))
+    framed(name, &PeerMessage::Txn(message))
 }
 
 /// An entry for each command of this one.
@@ -116,7 +117,8 @@ fn map_samples() -> [Sample; 8] {
 
 /// The file's text: a line for each sample, with its name and its bytes in hexadecimal.
 fn document() -> String {
-    let paxos_sample = |message: PaxosMessage| framed(format!("Paxos/{}", message.kind()), &Message::Paxos(message));
+    let paxos_sample =
+        |message: PaxosMessage| framed(format!("Paxos/{}", message.kind()), &PeerMessage::Paxos(message));
     let mut samples = Vec::from(map_samples());
     samples.extend(draw(values::paxos_message()).map(paxos_sample));
     samples.extend(draw(values::txn_message()).map(txn_sample));
@@ -143,8 +145,8 @@ fn reencode(name: &str, bytes: &[u8]) -> Option<Vec<u8>> {
     let read = frame::decode(bytes).ok()?;
     let mut out = Vec::new();
     if matches!(read.kind, FrameKind::Paxos | FrameKind::Txn) {
-        let (from, to, message) = peer::decode(read, NodeId(1), NodeId(2)).ok()?;
-        peer::encode(&mut out, read.version, from, to, &message);
+        let PeerFrame { from, to, message } = peer::decode(read, NodeId(1), NodeId(2)).ok()?;
+        message.encode_frame(&mut out, read.version, from, to);
     } else {
         frame::encode(&mut out, read.version, read.kind, 0, &MapMessage::decode(read.kind, read.body).ok()?);
     }

@@ -1,12 +1,12 @@
 //! The errors of all operations.
 
+use drachma_actors::placer::{GoalRefusal, members_refusal};
 use drachma_client::ClientError;
 use drachma_protocol::ids::{GroupId, NodeId, ShardId, Slot};
 use drachma_protocol::message::members::MembersResult;
 use drachma_protocol::message::operator::{LeaderTransferResult, OperatorAnswer, ReplaceDiskResult};
 use drachma_protocol::placement::cluster::GROUPS_PER_NODE_LIMIT;
 use drachma_protocol::placement::event::{EventState, STEPS_LIMIT, SkipCause, StepSkip, TEXT_LIMIT};
-use drachma_protocol::placer::{GoalRefusal, members_refusal};
 
 use crate::Role;
 use crate::text::{list, ranges};

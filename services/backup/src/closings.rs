@@ -1,11 +1,12 @@
 //! Recomputes the totals of closings from a journal in the scratch file, and keeps them until another period is closed.
 
-use drachma_types::message::changes::StreamOrigin;
-use drachma_types::model::{Change, Key, Value};
-use drachma_types::stream::closing::{KeptClosing, PostingJournal, Recount};
-use drachma_types::stream::{LatePostings, Replay};
-use drachma_types::time::Date;
-use drachma_types::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
+use drachma_ledger::backup::recount::{PostingJournal, Recount};
+use drachma_ledger::backup::{LatePostings, Replay};
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::model::{Change, Key, Value};
+use drachma_protocol::stream::closing::KeptClosing;
+use drachma_protocol::time::Date;
+use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
 use crate::Error;
 use crate::scratch::{Block, ScratchFile};

@@ -4,9 +4,9 @@
 //! every field of every ledger row must be equal. The stream's rows and their order do not depend on where the accounts
 //! are, so moves and restores make no difference. Keys are left out, because the cluster erases their old values.
 
-use drachma_types::model::Change;
-use drachma_types::stream::chain::FIRST_TIMESTAMP;
-use drachma_types::time::Timestamp;
+use drachma_ledger::backup::chain::FIRST_TIMESTAMP;
+use drachma_protocol::model::Change;
+use drachma_protocol::time::Timestamp;
 
 use crate::fork::is_permanent;
 use crate::{Backup, Error, Windows, moment};

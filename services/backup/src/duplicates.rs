@@ -5,8 +5,8 @@
 
 use std::collections::HashSet;
 
-use drachma_types::ids::TxnId;
-use drachma_types::stream::Verifier;
+use drachma_ledger::backup::Verifier;
+use drachma_protocol::ids::TxnId;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::scratch::{Block, ScratchFile};
@@ -102,7 +102,7 @@ impl DuplicateFinder {
 
 #[cfg(test)]
 mod tests {
-    use drachma_types::ids::{AccountId, TransferId};
+    use drachma_protocol::ids::{AccountId, TransferId};
 
     use super::*;
 

@@ -2,10 +2,10 @@
 
 use drachma_client::ChangesError;
 use drachma_formats::date;
-use drachma_types::ids::ClusterId;
-use drachma_types::model::KeyParts;
-use drachma_types::stream::chain::{BackupCorruption, FIRST_TIMESTAMP};
-use drachma_types::time::Timestamp;
+use drachma_ledger::backup::chain::{BackupCorruption, FIRST_TIMESTAMP};
+use drachma_protocol::ids::ClusterId;
+use drachma_protocol::model::KeyParts;
+use drachma_protocol::time::Timestamp;
 
 /// Why a backup cannot be written, read or restored.
 #[derive(Debug, thiserror::Error)]

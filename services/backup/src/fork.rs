@@ -5,10 +5,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
 use drachma_client::{ChangeCursor, ChangeFilter, Client};
-use drachma_types::ids::TxnId;
-use drachma_types::model::{Change, ChangeContent};
-use drachma_types::stream::chain::BackupPart;
-use drachma_types::time::Timestamp;
+use drachma_ledger::backup::chain::BackupPart;
+use drachma_protocol::ids::TxnId;
+use drachma_protocol::model::{Change, ChangeContent};
+use drachma_protocol::time::Timestamp;
 
 use crate::write::{TIMEOUT, WINDOW_BYTES};
 use crate::{Backup, Error};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use drachma_client::books::{Calendar, LedgerRef};
-use drachma_types::ids::AccountId;
-use drachma_types::model::{Chart, KeyParts, LedgerSetting, PeriodFence};
-use drachma_types::time::Date;
+use drachma_protocol::ids::AccountId;
+use drachma_protocol::model::{Chart, KeyParts, LedgerSetting, PeriodFence};
+use drachma_protocol::time::Date;
 
 use crate::VerifiedBooks;
 use crate::export::ExportError;

@@ -1,6 +1,6 @@
 //! Backups: the change stream of a cluster since its bootstrap, in a directory or an S3 bucket.
 //!
-//! [`Backup`] writes, reads and verifies one. The format is in [`drachma_types::stream::chain`].
+//! [`Backup`] writes, reads and verifies one. The format is in [`drachma_ledger::backup::chain`].
 //! [`export`] computes the books of any moment from a backup, or from the change stream of a cluster.
 //!
 //! A backup is a hash chain of numbered *objects* (files). Object 0 is the *bootstrap object*, which identifies the

@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use drachma_client::Client;
-use drachma_types::ids::GroupId;
-use drachma_types::message::members::ClaimsCall;
-use drachma_types::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus};
-use drachma_types::wal::claim::{Claim, ClaimSource};
-use drachma_types::wal::lineage::LogMark;
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::log::claim::{Claim, ClaimSource};
+use drachma_protocol::log::lineage::LogMark;
+use drachma_protocol::message::members::ClaimsCall;
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus};
 
 /// The time between two comparisons, and the timeout of their requests.
 const PERIOD: Duration = Duration::from_secs(1);

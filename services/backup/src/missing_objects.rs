@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use drachma_types::stream::chain::{BackupCorruption, Envelope, hash_of};
+use drachma_ledger::backup::chain::{BackupCorruption, Envelope, hash_of};
 
 use crate::store::{BackupStore, PAGE, random};
 use crate::{Backup, Error};

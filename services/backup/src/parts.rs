@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use drachma_types::stream::Verifier;
-use drachma_types::stream::chain::{BackupCorruption, BackupLink, BackupPart, BackupTip, unpacked_len};
-use drachma_types::time::Timestamp;
-use drachma_types::wire::codec::wire_struct;
+use drachma_ledger::backup::Verifier;
+use drachma_ledger::backup::chain::{BackupCorruption, BackupLink, BackupPart, BackupTip, unpacked_len};
+use drachma_protocol::time::Timestamp;
+use drachma_protocol::wire::codec::wire_struct;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
 

@@ -3,16 +3,16 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use drachma_types::ids::{ClusterId, GroupId};
-use drachma_types::message::changes::StreamOrigin;
-use drachma_types::model::KeyParts;
-use drachma_types::stream::ChangeWindow;
-use drachma_types::stream::chain::{
+use drachma_ledger::backup::chain::{
     BackupCorruption, BackupHeader, BackupLink, BackupPart, BackupTip, ChangeBatch, FIRST_TIMESTAMP, UsersLocation,
     hash_of,
 };
-use drachma_types::time::{Date, Timestamp};
-use drachma_types::wal::lineage::LogMark;
+use drachma_protocol::ids::{ClusterId, GroupId};
+use drachma_protocol::log::lineage::LogMark;
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::model::KeyParts;
+use drachma_protocol::stream::ChangeWindow;
+use drachma_protocol::time::{Date, Timestamp};
 use tokio::sync::watch;
 
 use crate::Error;

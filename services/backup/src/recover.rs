@@ -1,9 +1,9 @@
 //! Support for recovery, which reads a backup as one of its sources, and writes its result as a new backup.
 
 use bytes::Bytes;
-use drachma_types::ids::ClusterId;
-use drachma_types::message::changes::StreamOrigin;
-use drachma_types::stream::chain::{BackupPart, BackupTip};
+use drachma_ledger::backup::chain::{BackupPart, BackupTip};
+use drachma_protocol::ids::ClusterId;
+use drachma_protocol::message::changes::StreamOrigin;
 
 use crate::store::{BackupStore, random};
 use crate::{Backup, Error, KnownUsers};

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use drachma_types::wire::codec::wire_struct;
+use drachma_protocol::wire::codec::wire_struct;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Error;

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant, SystemTime};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
-use drachma_types::format::STREAM;
-use drachma_types::stream::chain::{
+use drachma_ledger::backup::chain::{
     self, BackupCorruption, BackupLink, BackupPart, Envelope, LARGEST_PART, OBJECT_LIMIT, PART_LIMIT,
 };
-use drachma_types::time::Timestamp;
-use drachma_types::wire::codec::{Decode, Encode, from_slice, to_vec};
-use drachma_types::wire::hex::from_hex;
+use drachma_protocol::format::STREAM;
+use drachma_protocol::time::Timestamp;
+use drachma_protocol::wire::codec::{Decode, Encode, from_slice, to_vec};
+use drachma_protocol::wire::hex::from_hex;
 use futures_util::TryStreamExt;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Name;

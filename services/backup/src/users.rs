@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use drachma_types::placement::access::AccessList;
-use drachma_types::stream::chain::{BackupCorruption, SavedUsers};
-use drachma_types::time::Date;
+use drachma_ledger::backup::chain::{BackupCorruption, SavedUsers};
+use drachma_protocol::placement::access::AccessList;
+use drachma_protocol::time::Date;
 
 use crate::{Backup, Error};
 

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use drachma_types::model::{Change, Key, KeyParts, PeriodFence};
-use drachma_types::stream::chain::{BackupPart, BackupTip, FIRST_TIMESTAMP};
-use drachma_types::stream::{Replay, SettingsSearch, Verifier};
-use drachma_types::time::Timestamp;
-use drachma_types::wire::codec::{from_stored, to_vec, wire_struct};
+use drachma_ledger::backup::chain::{BackupPart, BackupTip, FIRST_TIMESTAMP};
+use drachma_ledger::backup::{Replay, SettingsSearch, Verifier};
+use drachma_protocol::model::{Change, Key, KeyParts, PeriodFence};
+use drachma_protocol::time::Timestamp;
+use drachma_protocol::wire::codec::{from_stored, to_vec, wire_struct};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::closings::ClosingCheck;

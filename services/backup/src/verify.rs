@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use drachma_types::model::{ChangeContent, Label, LedgerDefinition, PeriodFence, Transition};
-use drachma_types::stream::{LatePostings, LedgerSums, Replay, Verifier};
-use drachma_types::time::Timestamp;
+use drachma_ledger::backup::{LatePostings, LedgerSums, Replay, Verifier};
+use drachma_protocol::model::{ChangeContent, Label, LedgerDefinition, PeriodFence, Transition};
+use drachma_protocol::time::Timestamp;
 
 use crate::coverage::Coverage;
 use crate::duplicates::DuplicateFinder;

@@ -10,15 +10,15 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use drachma_client::{ChangeCursor, ChangeFilter, Changes, ChangesError, Client, CursorError, Status};
-use drachma_types::ids::{ClusterId, ShardId};
-use drachma_types::message::changes::{KeysRequest, StreamOrigin};
-use drachma_types::message::cut::StateCheck;
-use drachma_types::model::{Change, Permission};
-use drachma_types::stream::ChangeWindow;
-use drachma_types::stream::chain::{
+use drachma_ledger::backup::chain::{
     BackupHeader, BackupLink, BackupPart, BackupTip, KeyState, PackedParts, SavedUsers, UsersLocation, hash_of,
 };
-use drachma_types::time::{Date, Timestamp};
+use drachma_protocol::ids::{ClusterId, ShardId};
+use drachma_protocol::message::changes::{KeysRequest, StreamOrigin};
+use drachma_protocol::message::cut::StateCheck;
+use drachma_protocol::model::{Change, Permission};
+use drachma_protocol::stream::ChangeWindow;
+use drachma_protocol::time::{Date, Timestamp};
 use tokio::sync::watch;
 
 use crate::log_marks::LogMarks;

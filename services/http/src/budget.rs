@@ -8,8 +8,8 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use drachma_types::model::{Grant, UserName};
-use drachma_types::share::Pool;
+use drachma_protocol::model::{Grant, UserName};
+use drachma_protocol::share::Pool;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The most bytes that all requests of a server may be charged together.
@@ -124,7 +124,7 @@ impl Drop for Charge {
 mod tests {
     use std::sync::atomic::Ordering::SeqCst;
 
-    use drachma_types::model::UserRole;
+    use drachma_protocol::model::UserRole;
     use futures_util::FutureExt;
 
     use super::*;

@@ -14,7 +14,7 @@ use drachma_client::books::EventBatch;
 use drachma_client::{
     AccountId, Change, ChangeCursor, ChangeFilter, ChangeWindow, Changes, ChangesError, Client, Timestamp, TxnId,
 };
-use drachma_types::model::{ChangeContent, Outcome, Transition};
+use drachma_protocol::model::{ChangeContent, Outcome, Transition};
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 

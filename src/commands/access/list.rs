@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use drachma_actors::storage::{self, StoredAccess};
 use drachma_admin::Admin;
 use drachma_admin::access::{AccessList, AccessPage, AccessVersion};
 use drachma_backup::Backup;
+use drachma_node::storage::{self, StoredAccess};
 use drachma_protocol::ids::NodeId;
 use drachma_tls::files::{self, Protection};
 use drachma_tls::{AccessText, Denial, Directory, FileError, LIST, ledger_entry, named_ledgers};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use drachma_admin::reshard;
 use drachma_protocol::ids::{AccountId, GroupId, ShardId};
-use drachma_protocol::placement::plan::reshard::PlannedMove;
+use drachma_protocol::placement::plan::PlannedMove;
 
 use crate::cli::Context;
 use crate::cli::account_moves::execute;

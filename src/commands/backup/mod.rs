@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
-use drachma_actors::signals::StopSignals;
 use drachma_admin::count;
 use drachma_backup::{Backup, BackupActivity, KnownUsers, VerificationReport, moment};
 use drachma_client::ChangeCursor;
 use drachma_client::books::Amount;
 use drachma_formats::bytes::to_hex;
-use drachma_protocol::stream::chain::FIRST_TIMESTAMP;
+use drachma_ledger::backup::chain::FIRST_TIMESTAMP;
+use drachma_node::signals::StopSignals;
 use drachma_protocol::time::Timestamp;
 use serde_json::json;
 use tokio::sync::watch;

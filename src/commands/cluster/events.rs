@@ -1,9 +1,9 @@
 //! `drachma cluster events`: lists and controls the changes that the placement group executes.
 
 use clap::{Args, Subcommand};
+use drachma_actors::placer::summary;
 use drachma_admin::event::{self, EventControl, EventSummary, EventWatcher, StepStage};
 use drachma_protocol::placement::event::{EventAuthor, EventStep};
-use drachma_protocol::placer::summary;
 
 use crate::cli::Context;
 use crate::cli::events::{describe_wait, duration_cell, progress};

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use drachma_actors::waiting::{CallError, call_all};
+use drachma_actors::bootstrap::{FounderState, InitRefusal, InitStep};
 use drachma_client::Identity;
 use drachma_config::{Settings, TlsMode};
-use drachma_protocol::bootstrap::{FounderState, InitRefusal, InitStep};
+use drachma_node::waiting::{CallError, call_all};
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_tls::{Credentials, Directory};
 use tokio::time::sleep;

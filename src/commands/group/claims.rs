@@ -3,7 +3,7 @@
 use clap::Args;
 use drachma_admin::group;
 use drachma_protocol::ids::GroupId;
-use drachma_protocol::wal::claim::{Claim, ClaimSource, REASON_LIMIT};
+use drachma_protocol::log::claim::{Claim, ClaimSource, REASON_LIMIT};
 
 use crate::cli::Context;
 use crate::cli::exit::{Exit, Failure, Outcome};

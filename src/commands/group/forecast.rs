@@ -1,10 +1,10 @@
 //! Prints the moves that `group add` and `group remove` plan, and the expected gain.
 
+use drachma_actors::placer::plan::capacity::ThroughputGain;
 use drachma_admin::group::{Forecast, MoveEstimate, Rebalance};
 use drachma_admin::shard;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::placement::layout::Layout;
-use drachma_protocol::placement::plan::capacity::ThroughputGain;
 use drachma_protocol::progress::format_estimate;
 
 use crate::cli::Context;

@@ -6,13 +6,13 @@ mod member;
 mod replace_disk;
 
 use clap::{Args, Subcommand};
+use drachma_actors::placer::plan::balance::too_few_shards;
 use drachma_admin::event::{ClusterEvent, Goal, StepStage};
 use drachma_admin::group::{self, AdditionPlan, RemovalPlan, ResumeEvent};
 use drachma_admin::shard::ShardSurvey;
 use drachma_admin::{Role, replicas};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::model::Members;
-use drachma_protocol::placement::plan::balance::too_few_shards;
 
 use crate::cli::Context;
 use crate::cli::events::EventOptions;

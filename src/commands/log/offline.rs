@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use drachma_actors::storage::LogReader;
 use drachma_formats::bytes::to_hex;
+use drachma_node::storage::LogReader;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::message::command::{Entry, EntryContent};
 use drachma_protocol::wire::codec::from_stored;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use drachma_actors::storage::{self, CheckReport, StorageError};
+use drachma_node::storage::{self, CheckReport, StorageError};
 
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Cell, Format};

@@ -8,10 +8,10 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use drachma_actors::node::NodeError;
-use drachma_actors::storage::{self, JoiningDirectory, private};
 use drachma_client::{Client, ClientError, Identity, Options};
 use drachma_config::{NodeConfig, OwnAddresses, Settings, TlsMode, address};
+use drachma_node::node::NodeError;
+use drachma_node::storage::{self, JoiningDirectory, private};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::members::ClusterCall;
 use drachma_protocol::message::operator::{BootstrapInfo, NoArguments, OperatorAnswer, OperatorCall};

@@ -5,14 +5,14 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use drachma_actors::logging;
-use drachma_actors::node::{self, HttpApiFactory, NodeError};
-use drachma_actors::signals::ShutdownSignal;
-use drachma_actors::storage::{self, StorageError};
 use drachma_client::{Identity, Options};
 use drachma_config::address::{address, bindable, listen, on_this_machine};
 use drachma_config::{NodeConfig, OwnAddresses, Settings, StorageConfig, Timers};
 use drachma_http::{Access, ServiceConfig};
+use drachma_node::logging;
+use drachma_node::node::{self, HttpApiFactory, NodeError};
+use drachma_node::signals::ShutdownSignal;
+use drachma_node::storage::{self, StorageError};
 use drachma_protocol::ids::NodeId;
 use drachma_tls::Certificate;
 use drachma_tls::files::{self, Protection};

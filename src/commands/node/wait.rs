@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::future::pending;
 use std::time::{Duration, Instant};
 
-use drachma_actors::storage::{self, JoiningDirectory};
-use drachma_actors::waiting::{self, InitCall};
-use drachma_protocol::bootstrap::JoinMode;
+use drachma_actors::bootstrap::JoinMode;
+use drachma_node::storage::{self, JoiningDirectory};
+use drachma_node::waiting::{self, InitCall};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 

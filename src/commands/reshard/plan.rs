@@ -4,15 +4,14 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use drachma_actors::placer::plan::reshard::{ReshardProposal, SAMPLE_LIMIT, TrafficSample, for_workload, from_history};
 use drachma_admin::reshard;
 use drachma_client::books::LedgerName;
 use drachma_formats::plan_file::{self, PlanFile};
 use drachma_formats::run_file::{Mapping, PaymentOptions, Scenario};
 use drachma_formats::{date, text_file};
 use drachma_protocol::ids::{AccountId, ShardId};
-use drachma_protocol::placement::plan::reshard::{
-    PLAN_LIMIT, ReshardProposal, SAMPLE_LIMIT, TrafficSample, for_workload, from_history,
-};
+use drachma_protocol::placement::plan::PLAN_LIMIT;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Date;
 use serde::Serialize;
@@ -290,7 +289,7 @@ fn report(
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::placement::plan::reshard::ReshardEffect;
+    use drachma_actors::placer::plan::reshard::ReshardEffect;
 
     use super::*;
 

@@ -4,13 +4,14 @@ use std::io::Read;
 use std::net::TcpListener;
 
 use bytes::Bytes;
+use drachma_actors::role::Message;
 use drachma_client::{Client, ClientError, Options};
 use drachma_protocol::ids::{Attempt, Ballot, GroupId, Incarnation, NodeId, ReplicaId, ShardGeneration, Slot, TxnId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::{Capacity, Entry, EntryContent, FORMAT, LeaderStart, Resolve, Verdict};
 use drachma_protocol::message::hello::{ConnectionRefusal, Hello, Welcome};
 use drachma_protocol::message::paxos::{Accept, ChosenEntries, Heartbeat, Prepare, Refused};
-use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
+use drachma_protocol::message::{PaxosMessage, TxnMessage, peer};
 use drachma_protocol::time::{Date, LogTime, Moment};
 use drachma_protocol::wire::codec::to_vec;
 use drachma_protocol::wire::frame::{self, FrameKind};
@@ -78,7 +79,7 @@ fn attack(hello: &Hello, from: NodeId, to: NodeId, message: &Message) -> Vec<u8>
             Message::Txn(_) => Address { node: from, group: GroupId(2), role: RoleKind::Coordinator },
             _ => Address { node: from, group, role: RoleKind::Leader },
         };
-        peer::encode(&mut out, frame::NEWEST, from, Address { node: to, group, role }, message);
+        message.encode_frame(&mut out, frame::NEWEST, from, Address { node: to, group, role });
     }
     out
 }

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
+use drachma_ledger::backup::chain::{BackupLink, Envelope};
+use drachma_ledger::snapshot::file::{CHUNK_HEAD_BYTES, HEADER_BYTES};
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::ledger::snapshot::file::{CHUNK_HEAD_BYTES, HEADER_BYTES};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
-use drachma_protocol::stream::chain::{BackupLink, Envelope};
 use drachma_protocol::wire::codec::from_slice;
 use serde_json::json;
 

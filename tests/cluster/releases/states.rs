@@ -3,11 +3,11 @@
 
 use std::fs;
 
-use drachma_actors::storage::{LogReader, SurvivingDirectory};
 use drachma_config::Settings;
+use drachma_ledger::recover::ReplicaLog;
+use drachma_node::storage::{LogReader, SurvivingDirectory};
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::recover::ReplicaLog;
 
 use super::{DATA, Release, SETTINGS, STATES};
 

@@ -5,8 +5,8 @@ use std::fs;
 use std::io::Write;
 use std::net::TcpStream;
 
-use drachma_actors::waiting::call_all;
-use drachma_protocol::bootstrap::{FounderState, Init, InitOrder, InitStep};
+use drachma_actors::bootstrap::{FounderState, Init, InitOrder, InitStep};
+use drachma_node::waiting::call_all;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Hello};
 use drachma_protocol::wire::frame::FrameKind;

@@ -1,6 +1,7 @@
 //! Tests which forged claims other nodes accept from the holder of a node certificate.
 
 use drachma::local::data;
+use drachma_actors::role::Message;
 use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ReplicaId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, RefusalReason, Response};
@@ -8,7 +9,7 @@ use drachma_protocol::message::command::{Entry, EntryContent, FORMAT};
 use drachma_protocol::message::members::{ClusterCall, ClusterDone, MembersCall};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::message::paxos::ChosenEntries;
-use drachma_protocol::message::{Message, PaxosMessage, peer};
+use drachma_protocol::message::{PaxosMessage, peer};
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupStage};
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::to_vec;
@@ -106,7 +107,7 @@ fn maps_and_entries_from_a_non_member_are_ignored() {
     let entries = ChosenEntries { start, entries: vec![to_vec(&entry).into()], chosen: start.next() };
     let at = |node| Address { node, group: GroupId(1), role: RoleKind::Replica };
     let mut out = Vec::new();
-    peer::encode(&mut out, frame::NEWEST, at(N9), at(N1), &Message::Paxos(PaxosMessage::ChosenEntries(entries)));
+    peer::encode_paxos(&mut out, frame::NEWEST, at(N9), at(N1), &PaxosMessage::ChosenEntries(entries));
     let mut connection = as_peer(&cluster, N9);
     connection.send_bytes(&out);
     wait_until("the entry is dropped", || cluster.counter(N1, "peer_messages_not_member") == 1);

@@ -80,7 +80,7 @@ fn main() -> ExitCode {
         Err(status) => return status,
     };
     if !command.catches_panics() {
-        drachma_actors::node::abort_on_panic();
+        drachma_node::node::abort_on_panic();
     }
     let outcome = match command {
         Command::Sim(line) => match &line.command {

@@ -1,7 +1,8 @@
 //! `drachma sim --planted`: checks that the simulator finds deliberately planted bugs. A *hunt* runs seeds until one
 //! fails.
 
-use drachma_protocol::planted::{self, Bug};
+use drachma_protocol::planted;
+use drachma_sim::bugs::Bug;
 use drachma_sim::plan::Overrides;
 use drachma_sim::planted::{Seeds, TABLE_HEADER, hunt, overrides};
 use drachma_sim::roles::REAL;
@@ -46,7 +47,7 @@ pub(crate) fn planted(names: &[String], args: &SimArgs) -> Outcome {
 pub(crate) fn plant(name: &str) -> Result<Overrides, Failure> {
     available()?;
     let bug = parse_bug(name)?;
-    planted::plant(Some(bug));
+    planted::plant(Some(bug.identifier()));
     Ok(overrides(bug))
 }
 

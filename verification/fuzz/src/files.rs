@@ -4,8 +4,8 @@ use drachma_config::Settings;
 use drachma_formats::plan_file::{self, Column, PlanFile};
 use drachma_formats::run_file::{PaymentFile, PaymentOptions, Scenario};
 use drachma_formats::text_file;
+use drachma_ledger::Ledger;
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::ledger::Ledger;
 
 use crate::{Checked, with_peak_memory};
 

@@ -1,9 +1,9 @@
 //! Fuzzes the replicated state machine with arbitrary log entries.
 
+use drachma_ledger::Ledger;
+use drachma_ledger::output::ApplyOutput;
 use drachma_protocol::ids::{Ballot, ReplicaId, Slot};
-use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::command::{Entry, EntryContent, FORMAT, LeaderStart};
-use drachma_protocol::message::output::ApplyOutput;
 use drachma_protocol::model::Grant;
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::to_vec;

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use drachma_ledger::wal::index::RecordPosition;
+use drachma_ledger::wal::promise::{FILE_BYTES, PromiseSlots, SECOND_SLOT_OFFSET, SLOT_BYTES};
+use drachma_ledger::wal::recover::{Recoverer, Recovery, WalDamage};
+use drachma_ledger::wal::segment::{self, LogOwner, SEGMENT_HEADER_BYTES};
+use drachma_ledger::wal::state::GroupLog;
+use drachma_ledger::wal::writer::{Appender, SegmentFull};
 use drachma_protocol::ids::{Ballot, ClusterId, DirectoryId, GroupId, Incarnation, NodeId, ReplicaId};
-use drachma_protocol::wal::index::RecordPosition;
-use drachma_protocol::wal::promise::{FILE_BYTES, PromiseSlots, SECOND_SLOT_OFFSET, SLOT_BYTES};
-use drachma_protocol::wal::record::{
+use drachma_protocol::log::record::{
     AcceptRecord, LearnRecord, RecoveredLog, SynchroniseRecord, TruncationRecord, WalRecord,
 };
-use drachma_protocol::wal::recover::{Recoverer, Recovery, WalDamage};
-use drachma_protocol::wal::segment::{self, LogOwner, SEGMENT_HEADER_BYTES};
-use drachma_protocol::wal::state::GroupLog;
-use drachma_protocol::wal::writer::{Appender, SegmentFull};
 
 use crate::Checked;
 use crate::input::FuzzInput;

@@ -2,18 +2,21 @@
 
 use std::sync::Arc;
 
+use drachma_actors::placer::Placer;
+use drachma_actors::role::local::{CatalogApplied, Serve};
+use drachma_actors::role::{Effect, Effects, Input, LocalMessage, Message, Role};
+use drachma_ledger::catalog::Catalog;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{Ballot, GroupId, NodeId};
+use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::load::{DiskUse, GroupLoad, GroupReport, NodeReport, ShardSize};
-use drachma_protocol::message::local::{CatalogApplied, Serve};
 use drachma_protocol::message::moves::OrderResult;
 use drachma_protocol::message::operator::{MoveDone, MovesPage, OperatorAnswer, OperatorCall};
 use drachma_protocol::message::placer::InternalAnswer;
-use drachma_protocol::message::{LocalMessage, Message, TxnMessage};
-use drachma_protocol::placement::catalog::{Catalog, CatalogCommand, CatalogOrder, EventAdvance};
+use drachma_protocol::placement::catalog::{CatalogCommand, CatalogOrder, EventAdvance};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::configuration::Configuration;
 use drachma_protocol::placement::event::{
@@ -21,8 +24,6 @@ use drachma_protocol::placement::event::{
     StepStage,
 };
 use drachma_protocol::placement::policy::Setting;
-use drachma_protocol::placer::Placer;
-use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Date, LogTime, Time};
 
 use crate::input::FuzzInput;

@@ -4,6 +4,7 @@
 //! Every node is complete, so messages between its own roles are true; only external input is invented. Until a peer
 //! has lied about the group's own log, the replicas must agree.
 
+use drachma_actors::role::{Input, Message};
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{Ballot, GroupId, NodeId, Origin, ReplicaId, Slot};
 use drachma_protocol::message::address::{Address, RoleKind};
@@ -15,8 +16,7 @@ use drachma_protocol::message::paxos::{
     Missing, PreVoteReply, PreVoteRequest, Prepare, Promise, ReadIndex, ReadIndexReply, Refused, SnapshotPiece,
     StartElection, StateDigest, Synchronise,
 };
-use drachma_protocol::message::{Message, PaxosMessage, TxnMessage};
-use drachma_protocol::role::Input;
+use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::time::{Date, Time};
 use drachma_protocol::wire::codec::{Encode, encode_array_len, from_slice};
 

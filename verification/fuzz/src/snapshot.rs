@@ -1,8 +1,8 @@
 //! Snapshots of the ledger, as a replica that has fallen behind receives them from another one.
 
+use drachma_ledger::Ledger;
+use drachma_ledger::snapshot::{SnapshotDecodeError, SnapshotDecoder};
 use drachma_protocol::ids::{Ballot, ReplicaId};
-use drachma_protocol::ledger::Ledger;
-use drachma_protocol::ledger::snapshot::{SnapshotDecodeError, SnapshotDecoder};
 use drachma_protocol::message::command::{Entry, EntryContent, FORMAT, LeaderStart};
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::{Decode, Encode, Reader, encode_array_len, encode_bin, to_vec};

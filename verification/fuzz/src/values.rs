@@ -3,11 +3,11 @@
 
 use OperatorCall::{InDoubt, Moves, Shards, Totals};
 use bytes::Bytes;
+use drachma_ledger::{Genesis, LedgerLimits};
 use drachma_protocol::ids::{
     AccountId, Age, Attempt, Ballot, BundleId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, Session, SessionId,
     ShardGeneration, ShardId, Slot, TransferId, TxnId,
 };
-use drachma_protocol::ledger::{Genesis, LedgerLimits};
 use drachma_protocol::message::bundle::{TxnBundle, TxnBundleReply, bundle_commands};
 use drachma_protocol::message::changes::{ChangesCall, KeysRequest, RecordsRequest, RowsRequest};
 use drachma_protocol::message::client::{Call, CancelCall, LeaderCall, MapCall, PingCall, QueryCall, ReadCall};

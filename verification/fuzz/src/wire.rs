@@ -1,12 +1,12 @@
 //! Frames and messages: decodes bytes.
 
 use drachma_framing::reader::{Assembler, FrameSink};
+use drachma_protocol::log::record::WalRecord;
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{Entry, Prepare};
 use drachma_protocol::message::hello::{Goodbye, Hello, Welcome};
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::{NewAccount, Transfer};
-use drachma_protocol::wal::record::WalRecord;
 use drachma_protocol::wire::codec::{Decode, Encode, from_slice, to_vec};
 use drachma_protocol::wire::frame::{Frame, FrameError, FrameKind, GUARDED, HEADER, LIMIT_HELLO};
 
@@ -42,7 +42,7 @@ impl FrameSink for Sink {
             FrameKind::Hello => decode_as::<Hello>(frame.body)?,
             FrameKind::Welcome => decode_as::<Welcome>(frame.body)?,
             FrameKind::Goodbye => decode_as::<Goodbye>(frame.body)?,
-            FrameKind::Bootstrap => decode_as::<drachma_protocol::bootstrap::InitOrder>(frame.body)?,
+            FrameKind::Bootstrap => decode_as::<drachma_actors::bootstrap::InitOrder>(frame.body)?,
             FrameKind::Request => decode_as::<Request>(frame.body)?,
             FrameKind::Response => decode_as::<Response>(frame.body)?,
             FrameKind::Tunnel => decode_as::<drachma_protocol::ids::NodeId>(frame.body)?,
@@ -55,7 +55,7 @@ impl FrameSink for Sink {
             | FrameKind::News
             | FrameKind::AccessWanted
             | FrameKind::AccessList => {
-                drachma_protocol::placement::map_sync::MapMessage::decode(frame.kind, frame.body)?;
+                drachma_protocol::message::gossip::MapMessage::decode(frame.kind, frame.body)?;
             }
         }
         self.frames.push((frame.kind, frame.version, frame.correlation, frame.body.to_vec()));

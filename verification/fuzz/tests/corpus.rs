@@ -9,7 +9,7 @@ use std::process::Command;
 use std::sync::Mutex;
 
 use drachma_fuzz::Checked;
-use drachma_protocol::planted::{AVAILABLE, Bug, plant};
+use drachma_protocol::planted::{AVAILABLE, plant};
 use drachma_protocol::rng::{Rng, test_rounds};
 
 /// A fuzz target with the name of its corpus.
@@ -87,9 +87,9 @@ fn random_histories_pass_and_planted_bugs_do_not() {
         drachma_fuzz::history(&random_history(seed));
     }
     for (bug, part) in [
-        (Bug::DerivedIdTaken, "two operations with one derived id"),
-        (Bug::DateUnbounded, "beyond the calendar"),
-        (Bug::TwinRowsUnpaired, "Unpaired"),
+        ("DerivedIdTaken", "two operations with one derived id"),
+        ("DateUnbounded", "beyond the calendar"),
+        ("TwinRowsUnpaired", "Unpaired"),
     ] {
         if AVAILABLE {
             plant(Some(bug));

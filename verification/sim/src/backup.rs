@@ -1,14 +1,14 @@
 //! A backup in memory, in the real format. `services/backup` does the same with a store.
 
 use bytes::Bytes;
-use drachma_protocol::format::STREAM;
-use drachma_protocol::message::changes::StreamOrigin;
-use drachma_protocol::model::Change;
-use drachma_protocol::stream::Replay;
-use drachma_protocol::stream::chain::{
+use drachma_ledger::backup::Replay;
+use drachma_ledger::backup::chain::{
     BackupCorruption, BackupHeader, BackupLink, BackupPart, BackupTip, Envelope, PART_LIMIT, PackedParts, hash_of,
     unpack,
 };
+use drachma_protocol::format::STREAM;
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::model::Change;
 use drachma_protocol::time::Timestamp;
 use drachma_protocol::wire::codec::{Decode, Encode, from_slice, to_vec};
 

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::bootstrap::{
+use drachma_actors::bootstrap::{
     ClusterSpec, DiskBinding, EmptyNode, FounderAction, FounderState, Init, InitOrder, InitStep, JoinMode, RestoredDisk,
 };
 use drachma_protocol::ids::{ClusterId, NodeId};

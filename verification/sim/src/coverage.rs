@@ -7,16 +7,16 @@
 
 use std::fmt;
 
-use drachma_protocol::ledger::commit::table::Row;
+use drachma_actors::coordinator::RECOVERY_ROWS;
+use drachma_actors::role::{Event, LocalMessage, Timer};
+use drachma_ledger::commit::table::Row;
 use drachma_protocol::message::client::{Call, RefusalReason, Response};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::members::{CloseResult, MembersResult};
 use drachma_protocol::message::moves::{CopyState, DeparturePhase, MoveCommand, OrderResult};
 use drachma_protocol::message::operator::{LeaderTransferResult, ReplaceDiskResult};
 use drachma_protocol::message::txn::VoteKind;
-use drachma_protocol::message::{LocalMessage, PaxosMessage, TxnMessage};
-use drachma_protocol::role::{Event, Timer};
-use drachma_protocol::txn::RECOVERY_ROWS;
+use drachma_protocol::message::{PaxosMessage, TxnMessage};
 
 use crate::faults::{DamageKind, DamageSite, FaultKind, TrapPoint};
 use crate::shop::{CALL_EVENTS, COMMITS};

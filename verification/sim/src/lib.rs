@@ -29,6 +29,7 @@
 
 pub mod backup;
 mod bootstrap;
+pub mod bugs;
 pub mod checkers;
 pub mod client;
 pub mod clock;

@@ -6,12 +6,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use drachma_actors::gossip::ClusterMapSync;
+use drachma_actors::role::{Effect, Effects, Input, Message, Role, RoleSummary};
+use drachma_ledger::lsm::RowFile;
+use drachma_ledger::{Genesis, Ledger};
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, NodeId, ReplicaId, Slot};
-use drachma_protocol::ledger::{Genesis, Ledger};
-use drachma_protocol::lsm::RowFile;
-use drachma_protocol::message::Message;
+use drachma_protocol::log::record::RecoveredLog;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Request;
 use drachma_protocol::message::damage::DamageStatus;
@@ -19,11 +21,8 @@ use drachma_protocol::message::load::{DiskUse, Measurement};
 use drachma_protocol::message::operator::LeaderStatus;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, ReconcileAction};
 use drachma_protocol::placement::map::Ownership;
-use drachma_protocol::placement::map_sync::ClusterMapSync;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::role::{Effect, Effects, Input, Role, RoleSummary};
 use drachma_protocol::time::{Date, Time};
-use drachma_protocol::wal::record::RecoveredLog;
 
 use crate::clock::{Clock, NOMINAL};
 use crate::disk::faults::{DiskFault, FaultTarget, PossibleLoss};

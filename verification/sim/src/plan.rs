@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-use drachma_protocol::planted::{Bug, is_planted};
 use drachma_protocol::rng::Rng;
 
+use crate::bugs::Bug;
 use crate::draw::pick;
 use crate::faults::{BitRotOptions, DamageKind, DamageSite, FaultKind, Swarm};
 
@@ -117,7 +117,7 @@ impl fmt::Display for Plan {
         if !self.with.is_empty() {
             write!(f, " --with {}", self.with)?;
         }
-        match Bug::ALL.iter().find(|bug| is_planted(**bug)) {
+        match Bug::ALL.iter().find(|bug| bug.is_planted()) {
             Some(bug) => write!(f, " --planted {}", bug.name()),
             None => Ok(()),
         }

@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use drachma_protocol::planted::{Bug, BugImpact, plant};
+use crate::bugs::{Bug, BugImpact};
+use drachma_protocol::planted::plant;
 
 use crate::checkers::{Violation, ViolationClass, plans};
 use crate::disk::trials;
@@ -56,7 +57,7 @@ impl PlantedBugGuard {
     pub fn new(bug: Option<Bug>) -> PlantedBugGuard {
         let lock = PLANTING_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         panic::set_hook(Box::new(|_| {}));
-        plant(bug);
+        plant(bug.map(Bug::identifier));
         PlantedBugGuard { _lock: lock }
     }
 }

@@ -5,20 +5,20 @@
 //! everything that must not matter.
 
 use bytes::Bytes;
-use drachma_protocol::format::FORMAT;
-use drachma_protocol::ids::GroupId;
-use drachma_protocol::ledger::restore::{
+use drachma_ledger::backup::Replay;
+use drachma_ledger::backup::chain::BackupPart;
+use drachma_ledger::restore::{
     GroupBuilder, GroupRows, RestoreManifest, RestoreTarget, RowSplitter, UNFOUNDED, check_outcomes,
 };
-use drachma_protocol::ledger::snapshot::file::{self, SnapshotName};
-use drachma_protocol::ledger::{Genesis, Ledger, RESTORED_SLOT};
+use drachma_ledger::snapshot::file::{self, SnapshotName};
+use drachma_ledger::wal::device::Device as _;
+use drachma_ledger::{Genesis, Ledger, RESTORED_SLOT};
+use drachma_protocol::format::FORMAT;
+use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::stream::Replay;
-use drachma_protocol::stream::chain::BackupPart;
 use drachma_protocol::time::Timestamp;
-use drachma_protocol::wal::device::Device as _;
 use drachma_protocol::wire::codec::{from_stored, to_vec};
 
 use crate::backup;

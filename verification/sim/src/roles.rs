@@ -1,21 +1,25 @@
 //! Creates the real roles as a node does. This is the only file that knows their constructors.
 
-use drachma_protocol::bootstrap::first_members;
+use drachma_actors::bootstrap::first_members;
+use drachma_actors::coordinator::Coordinator;
+use drachma_actors::leader::{Leader, LeaderConfig};
+use drachma_actors::mover::Mover;
+use drachma_actors::participant::Participant;
+use drachma_actors::placer::Placer;
+use drachma_actors::replica::{Replica, ReplicaConfig};
+use drachma_actors::role::{Effects, Input, Role, RoleSummary};
+use drachma_actors::two_phase_commit::TxnConfig;
+use drachma_ledger::{Genesis, Ledger};
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::load::{DiskUse, Measurement};
 use drachma_protocol::message::operator::{LeaderStatus, OperatorCall};
-use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::routes::Routes;
-use drachma_protocol::placer::Placer;
-use drachma_protocol::role::{Effects, Input, Role, RoleSummary};
 use drachma_protocol::time::{Date, Time};
-use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
 
 use crate::checkers::Checkers;
 use crate::faults::Swarm;

@@ -1,7 +1,7 @@
 //! The shape of a simulated cluster: its nodes, groups and shards.
 
+use drachma_ledger::{Genesis, LedgerLimits};
 use drachma_protocol::ids::{AccountId, ClusterId, GroupId, NodeId};
-use drachma_protocol::ledger::{Genesis, LedgerLimits};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout};
 use drachma_protocol::placement::map::ShardMap;

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use drachma_actors::role::RoleSummary;
 use drachma_protocol::message::address::Address;
-use drachma_protocol::role::RoleSummary;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 

@@ -2,13 +2,12 @@
 
 use std::fmt;
 
+use drachma_actors::role::{Message, Trace};
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::message::Message;
+use drachma_protocol::log::record::WalRecord;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Request, Response};
-use drachma_protocol::role::Trace;
-use drachma_protocol::wal::record::WalRecord;
 
 use crate::network::Endpoint;
 

@@ -1,7 +1,6 @@
 //! Events as rows of the trace viewer.
 
-use drachma_protocol::message::Message;
-use drachma_protocol::role::RoleSummary;
+use drachma_actors::role::{Message, RoleSummary};
 use drachma_trace::{Description, Page, Row, RowKind};
 
 use crate::checkers::Violation;

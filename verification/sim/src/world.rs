@@ -37,8 +37,8 @@ mod tests;
 pub use clients::failover::LeaderLoss;
 pub use faults::scripted::ScriptLog;
 
+use drachma_actors::role::Input;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::role::Input;
 
 use crate::checkers::{Checkers, ViolationClass};
 use crate::client::Alarm;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use drachma::cli::exit::Failure;
 use drachma::local::temporary_directory;
+use drachma_actors::placer::plan::reshard::{SAMPLE_LIMIT, TrafficSample, for_workload};
 use drachma_admin::audit::{self, AuditVerdict, SETTLE_TIMEOUT};
 use drachma_bench::http::HttpEndpoints;
 use drachma_client::Client;
@@ -14,9 +15,7 @@ use drachma_client::books::Books;
 use drachma_config::TlsMode;
 use drachma_formats::plan_file;
 use drachma_protocol::ids::AccountId;
-use drachma_protocol::placement::plan::reshard::{
-    CurrentPlacement, PLAN_LIMIT, SAMPLE_LIMIT, TrafficSample, for_workload,
-};
+use drachma_protocol::placement::plan::{CurrentPlacement, PLAN_LIMIT};
 use drachma_workload::communities::{Communities, Settings};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use drachma_types::ids::AccountId;
-use drachma_types::model::{
+use drachma_protocol::ids::AccountId;
+use drachma_protocol::model::{
     self, Balance, BalanceCondition, BalancesAt, Condition, Key, Operation, Reason, Reply, SCAN_LIMIT, Scan,
     Transaction,
 };
-use drachma_types::time::{Date, DateBasis};
-use drachma_types::wire::codec::Nothing;
+use drachma_protocol::time::{Date, DateBasis};
+use drachma_protocol::wire::codec::Nothing;
 
 use super::{
     Account, AccountRef, Books, CallDeadline, Code, Create, CreateOutcome, Error, Ledger, LedgerRef, Metadata,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use drachma_types::model::{LedgerSetting, Operation, Reason, Reply, Value};
+use drachma_protocol::model::{LedgerSetting, Operation, Reason, Reply, Value};
 
 use super::{
     Books, Calendar, CallDeadline, Code, Date, Error, GivenDate, Ledger, LedgerName, LedgerRef, PAGE_LIMIT, Paging,

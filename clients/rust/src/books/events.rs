@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use drachma_payments::{EventBatch, EventLookupResults, EventLookups, Ledgers};
-use drachma_types::ids::AccountId;
-use drachma_types::model::{ChangeFilter, Grant, Pattern};
-use drachma_types::stream::ChangeCursor;
-use drachma_types::time::Timestamp;
+use drachma_protocol::ids::AccountId;
+use drachma_protocol::model::{ChangeFilter, Grant, Pattern};
+use drachma_protocol::stream::ChangeCursor;
+use drachma_protocol::time::Timestamp;
 
 use super::accounts::in_ledger;
 use super::ledgers::GRANT_TIMEOUT;

@@ -6,8 +6,8 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use drachma_payments::{Ledgers, VerifiedRecord};
-use drachma_types::ids::AccountId;
-use drachma_types::model::{
+use drachma_protocol::ids::AccountId;
+use drachma_protocol::model::{
     Label, LedgerDefinition, LedgerName, LedgerSetting, Permission, Reason, SCALE_LIMIT, Transaction,
 };
 use tokio::time::Instant;

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use drachma_payments::{CursorKind, Lister, Listing, VerifiedRecord, check_reference, reference_hash};
-use drachma_types::ids::{AccountId, Epoch, GroupId, TransferId, TxnId};
-use drachma_types::model::{self, LIST_LIMIT, LedgerName, List, ListOf, ListedRows, RecordReply, Sides};
-use drachma_types::time::Date;
-use drachma_types::wire::codec::{Decode, Encode, Nothing};
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, TransferId, TxnId};
+use drachma_protocol::model::{self, LIST_LIMIT, LedgerName, List, ListOf, ListedRows, RecordReply, Sides};
+use drachma_protocol::time::Date;
+use drachma_protocol::wire::codec::{Decode, Encode, Nothing};
 
 use super::pay::RECORDS_AT_ONCE;
 use super::{

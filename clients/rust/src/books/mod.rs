@@ -69,13 +69,13 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-pub use drachma_types::model::{
+pub use drachma_protocol::model::{
     AccountName, Freeze, LedgerDefinition, LedgerName, LedgerSetting, NameError, TxnName, UpdateRecord,
 };
-pub use drachma_types::model::{
+pub use drachma_protocol::model::{
     AccountSelector, AccountType, CHART_LIMIT, Chart, ChartError, ChartLine, GroupBy, Pattern,
 };
-pub use drachma_types::time::{Date, DateBasis, GivenDate};
+pub use drachma_protocol::time::{Date, DateBasis, GivenDate};
 
 pub use drachma_payments::{
     Account, AccountRef, Action, Amount, Amounts, Bound, Calendar, Cancellation, Check, Code, Create, CreateOutcome,

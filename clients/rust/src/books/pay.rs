@@ -6,10 +6,10 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::{Duration, SystemTime};
 
 use drachma_payments::{DriverRequest, DriverResponse, Ledgers, Lookup, Payer, Titles, preview, title};
-use drachma_types::ids::{Epoch, TxnId};
-use drachma_types::message::client::{Call, CancelCall, Response};
-use drachma_types::message::level::Level;
-use drachma_types::model::{RecordReply, Transaction, TxnName};
+use drachma_protocol::ids::{Epoch, TxnId};
+use drachma_protocol::message::client::{Call, CancelCall, Response};
+use drachma_protocol::message::level::Level;
+use drachma_protocol::model::{RecordReply, Transaction, TxnName};
 use tokio::sync::SemaphorePermit;
 
 use super::{Books, CallDeadline, Cancellation, Code, Date, Details, Error, LedgerRef, Line, Payment, Receipt};

@@ -4,8 +4,8 @@ use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 
 use drachma_payments::{ClosingRequester, PeriodAnswer, PeriodMachine, PeriodQuestion, check_closing_date};
-use drachma_types::ids::AccountId;
-use drachma_types::model::{ClosingRequest, Operation, PeriodFence, Permission, Reply, UserName};
+use drachma_protocol::ids::AccountId;
+use drachma_protocol::model::{ClosingRequest, Operation, PeriodFence, Permission, Reply, UserName};
 
 use super::{
     Books, CallDeadline, Code, CreateOutcome, Date, DateBasis, Error, GroupBy, Ledger, LedgerRef, Report, ReportRequest,

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use drachma_payments::{ReportMachine, stored_chart, stored_closing};
-use drachma_types::model::{Key, Operation, Reason, Reply, Scan, Value};
-use drachma_types::stream::closing::KeptClosing;
-use drachma_types::time::Date;
+use drachma_protocol::model::{Key, Operation, Reason, Reply, Scan, Value};
+use drachma_protocol::stream::closing::KeptClosing;
+use drachma_protocol::time::Date;
 
 use super::{Books, Chart, Code, Error, LedgerRef, Report, ReportRequest};
 use crate::{ReportError, ReportFailure, Status, new_id};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use drachma_payments::{SortedStatement, StatementPosition};
-use drachma_types::ids::{AccountId, TxnId};
-use drachma_types::model::{Balance, LIST_LIMIT, List, ListCursor, ListOf, ListedRows, StatementEntry};
-use drachma_types::time::{Date, DateBasis};
+use drachma_protocol::ids::{AccountId, TxnId};
+use drachma_protocol::model::{Balance, LIST_LIMIT, List, ListCursor, ListOf, ListedRows, StatementEntry};
+use drachma_protocol::time::{Date, DateBasis};
 
 use super::lists::{decode_paging, first_page, history_filter, page, unexpected_response};
 use super::pay::RECORDS_AT_ONCE;

@@ -8,15 +8,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use drachma_payments::{ListStep, Lister, Listing};
-use drachma_types::ids::GroupId;
-use drachma_types::message::changes::{ChangesAnswer, ChangesCall, RowsRequest};
-use drachma_types::message::client::{Call, RefusalReason, Response};
-use drachma_types::message::cut::{CutAnswer, CutRequest, cut_after};
-use drachma_types::model::ChangeFilter;
-use drachma_types::stream::{
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, RowsRequest};
+use drachma_protocol::message::client::{Call, RefusalReason, Response};
+use drachma_protocol::message::cut::{CutAnswer, CutRequest, cut_after};
+use drachma_protocol::model::ChangeFilter;
+use drachma_protocol::stream::{
     ChangeCursor, ChangeWindow, CursorError, ReaderStep, StreamError, StreamReader, StreamRequest,
 };
-use drachma_types::time::{Moment, Timestamp};
+use drachma_protocol::time::{Moment, Timestamp};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ChangesError;

@@ -7,8 +7,8 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use drachma_types::stream::{ChangeWindow, StreamReader};
-use drachma_types::time::Timestamp;
+use drachma_protocol::stream::{ChangeWindow, StreamReader};
+use drachma_protocol::time::Timestamp;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::fetch::{Fetcher, ReaderState};

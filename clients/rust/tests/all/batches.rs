@@ -9,12 +9,12 @@ use crate::fake::{
     FakeCluster, Reply, RequestLog, SHORT_DEADLINE, committed, item, refused, transfer, transfers_response,
 };
 use drachma_client::{Answer, Status};
-use drachma_types::ids::{AccountId, Epoch, GroupId};
-use drachma_types::message::client::{CreatedDone, RefusalReason, Response, TransactionItem};
-use drachma_types::message::command::CommandKind;
-use drachma_types::model::{ItemResult, Outcome, Reason, Transfer, TransferResult};
-use drachma_types::placement::layout::{AccountRange, Layout};
-use drachma_types::placement::map::ShardMap;
+use drachma_protocol::ids::{AccountId, Epoch, GroupId};
+use drachma_protocol::message::client::{CreatedDone, RefusalReason, Response, TransactionItem};
+use drachma_protocol::message::command::CommandKind;
+use drachma_protocol::model::{ItemResult, Outcome, Reason, Transfer, TransferResult};
+use drachma_protocol::placement::layout::{AccountRange, Layout};
+use drachma_protocol::placement::map::ShardMap;
 use tokio::sync::Notify;
 
 #[tokio::test(start_paused = true)]

@@ -9,20 +9,20 @@ use crate::fake::{
     FakeCluster, Reply, RequestLog, SHORT_DEADLINE, committed, item, refused, transfer, transfers_response,
 };
 use drachma_client::{Client, ClientError, LookupError, Options, Status};
-use drachma_types::ids::{AccountId, GroupId, NodeId, Session, Slot, TransferId, TxnId};
-use drachma_types::ids::{Ballot, ClusterId, SessionId};
-use drachma_types::message::client::{
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, Session, Slot, TransferId, TxnId};
+use drachma_protocol::ids::{Ballot, ClusterId, SessionId};
+use drachma_protocol::message::client::{
     Call, CreatedDone, OutcomeDone, QueryDone, ReadDone, RefusalReason, Response, VersionedReply,
 };
-use drachma_types::message::command::CommandKind;
-use drachma_types::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
-use drachma_types::model::{
+use drachma_protocol::message::command::CommandKind;
+use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::model::{
     self, Account, CreateResult, IdRecord, ItemResult, List, ListOf, ListPage, ListedRows, NewAccount, Operation,
     Outcome, Reason, TransferResult,
 };
-use drachma_types::time::Date;
-use drachma_types::wire::codec::from_slice;
-use drachma_types::wire::frame::{self, FrameKind, LIMIT_PEER};
+use drachma_protocol::time::Date;
+use drachma_protocol::wire::codec::from_slice;
+use drachma_protocol::wire::frame::{self, FrameKind, LIMIT_PEER};
 
 #[tokio::test(start_paused = true)]
 async fn hello_passes_and_the_map_is_learnt_from_any_endpoint() {

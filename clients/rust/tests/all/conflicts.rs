@@ -7,10 +7,10 @@ use drachma_client::books::{Books, Code};
 use drachma_client::{
     AccountId, Key, Level, Linked, Operation, Outcome, Put, Reason, Status, Transaction, Transfer, TransferId, Value,
 };
-use drachma_types::message::client::{Call, OutcomeDone, RefusalReason, Response, TransactionDone, TransfersDone};
-use drachma_types::message::command::CommandKind;
-use drachma_types::message::level::{WriteDone, WriteResult};
-use drachma_types::model::{TransferResult, TxnName};
+use drachma_protocol::message::client::{Call, OutcomeDone, RefusalReason, Response, TransactionDone, TransfersDone};
+use drachma_protocol::message::command::CommandKind;
+use drachma_protocol::message::level::{WriteDone, WriteResult};
+use drachma_protocol::model::{TransferResult, TxnName};
 
 use crate::fake::{FakeCluster, ReceivedRequest, Reply, item, refused, transfer};
 

@@ -5,9 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use drachma_client::{Client, IdRecord, Level, List, ListOf, ListPage, ListedRows, MapDone, Options, Outcome};
-use drachma_types::ids::{AccountId, GroupId, NodeId, ReplicaId, ShardId, Slot, TransferId, TxnId};
-use drachma_types::message::client::{Call, GroupNodes, QueryDone, ReadDone, RefusalReason, Response, VersionedReply};
-use drachma_types::model;
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, ReplicaId, ShardId, Slot, TransferId, TxnId};
+use drachma_protocol::message::client::{
+    Call, GroupNodes, QueryDone, ReadDone, RefusalReason, Response, VersionedReply,
+};
+use drachma_protocol::model;
 
 use crate::fake::{FakeCluster, ReceivedRequest, Reply, group, refused, transfer};
 use crate::moves::{KINDS, serve, succeeds};

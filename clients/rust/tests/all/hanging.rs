@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use drachma_client::{Client, ClientError, Level, Options, Status};
-use drachma_types::ids::{AccountId, Ballot, GroupId, NodeId, Slot};
-use drachma_types::message::client::{Call, LeaderDone, ReadDone, RefusalReason, Response, VersionedReply};
-use drachma_types::message::level::ReplicaReadDone;
-use drachma_types::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
-use drachma_types::model::{Account, Reply as Value};
+use drachma_protocol::ids::{AccountId, Ballot, GroupId, NodeId, Slot};
+use drachma_protocol::message::client::{Call, LeaderDone, ReadDone, RefusalReason, Response, VersionedReply};
+use drachma_protocol::message::level::ReplicaReadDone;
+use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::model::{Account, Reply as Value};
 use tokio::time::Instant;
 
 use crate::fake::{

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use crate::fake::{CLUSTER, FakeCluster, ReceivedRequest, Reply, SHORT_DEADLINE, committed, refused, transfer};
 use drachma_client::{Level, LevelError, Linked, OtherCluster, ReadError, Recorder, SessionToken, Status};
-use drachma_types::ids::{AccountId, ClusterId, GroupId, NodeId, Slot};
-use drachma_types::message::client::{
+use drachma_protocol::ids::{AccountId, ClusterId, GroupId, NodeId, Slot};
+use drachma_protocol::message::client::{
     Call, QueryDone, RefusalReason, Refused, Response, TransactionDone, TransfersDone, VersionedReply,
 };
-use drachma_types::message::command::CommandKind;
-use drachma_types::message::level::{PositionDone, ReplicaReadCall, ReplicaReadDone, WriteDone, WriteResult};
-use drachma_types::model::{Operation, Outcome, Reply as Yielded, TransferResult, Value};
-use drachma_types::time::Span;
-use drachma_types::wire::codec::Nothing;
+use drachma_protocol::message::command::CommandKind;
+use drachma_protocol::message::level::{PositionDone, ReplicaReadCall, ReplicaReadDone, WriteDone, WriteResult};
+use drachma_protocol::model::{Operation, Outcome, Reply as Yielded, TransferResult, Value};
+use drachma_protocol::time::Span;
+use drachma_protocol::wire::codec::Nothing;
 
 fn read(account: u128) -> Vec<Operation> {
     vec![Operation::Read(AccountId(account))]

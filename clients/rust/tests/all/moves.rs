@@ -4,14 +4,14 @@ use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 
 use drachma_client::{Client, Level, List, ListOf, ListPage, ListedRows, NewAccount, Operation, Status};
-use drachma_types::ids::{AccountId, GroupId, Session, SessionId, ShardId, Slot};
-use drachma_types::message::client::{
+use drachma_protocol::ids::{AccountId, GroupId, Session, SessionId, ShardId, Slot};
+use drachma_protocol::message::client::{
     Call, CreatedDone, QueryDone, ReadDone, RefusalReason, Response, TransfersDone, VersionedReply,
 };
-use drachma_types::message::command::CommandKind;
-use drachma_types::message::level::{PositionDone, ReplicaReadDone};
-use drachma_types::model::{self, CreateResult, TransferResult};
-use drachma_types::wire::codec::{Nothing, from_slice};
+use drachma_protocol::message::command::CommandKind;
+use drachma_protocol::message::level::{PositionDone, ReplicaReadDone};
+use drachma_protocol::model::{self, CreateResult, TransferResult};
+use drachma_protocol::wire::codec::{Nothing, from_slice};
 
 use crate::fake::{FakeCluster, ReceivedRequest, Reply, SHORT_DEADLINE, committed, item, refused, transfer};
 

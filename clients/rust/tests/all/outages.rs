@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use drachma_client::{Client, Status};
-use drachma_types::ids::{AccountId, GroupId, NodeId, Slot};
-use drachma_types::message::client::{Call, LeaderDone, ReadDone, RefusalReason, Response};
-use drachma_types::model::TransferResult;
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, Slot};
+use drachma_protocol::message::client::{Call, LeaderDone, ReadDone, RefusalReason, Response};
+use drachma_protocol::model::TransferResult;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 

@@ -8,12 +8,12 @@ use drachma_client::books::GroupBy;
 use drachma_client::{
     DateBasis, Grouping, LineKey, ListCursor, ReportError, ReportFailure, Status, SumsRequest, Timestamp, Turnover,
 };
-use drachma_types::ids::{GroupId, NodeId, ReplicaId, ShardGeneration, ShardId};
-use drachma_types::message::client::{Call, GroupNodes, RefusalReason, Response};
-use drachma_types::message::cut::{CutAnswer, GroupPosition};
-use drachma_types::message::report::{LinesPage, PageLine, ReportAnswer, ReportCall, ReportPass};
-use drachma_types::placement::map::Ownership;
-use drachma_types::wire::codec::Nothing;
+use drachma_protocol::ids::{GroupId, NodeId, ReplicaId, ShardGeneration, ShardId};
+use drachma_protocol::message::client::{Call, GroupNodes, RefusalReason, Response};
+use drachma_protocol::message::cut::{CutAnswer, GroupPosition};
+use drachma_protocol::message::report::{LinesPage, PageLine, ReportAnswer, ReportCall, ReportPass};
+use drachma_protocol::placement::map::Ownership;
+use drachma_protocol::wire::codec::Nothing;
 
 #[tokio::test(start_paused = true)]
 async fn a_report_begins_on_a_read_only_member_and_continues_on_any_replica_with_memory() {

@@ -5,18 +5,18 @@ use std::sync::{Arc, Mutex};
 
 use crate::fake::{FakeCluster, ReceivedRequest, Reply, RequestLog, SHORT_DEADLINE, refused, transfer};
 use drachma_client::Status;
-use drachma_types::ids::{AccountId, GroupId, Slot, TransferId};
-use drachma_types::message::client::{
+use drachma_protocol::ids::{AccountId, GroupId, Slot, TransferId};
+use drachma_protocol::message::client::{
     Call, QueryCall, QueryDone, RefusalReason, Response, TransactionDone, TransactionItem, TransactionsDone,
     VersionedReply,
 };
-use drachma_types::message::command::CommandKind;
-use drachma_types::model::{
+use drachma_protocol::message::command::CommandKind;
+use drachma_protocol::model::{
     Add, Key, Operation, Outcome, Put, Reason, Reply as Yielded, Transaction, TransferResult, VALUE_LIMIT, Value,
 };
-use drachma_types::placement::layout::Layout;
-use drachma_types::placement::map::ShardMap;
-use drachma_types::wire::codec::{Nothing, from_slice};
+use drachma_protocol::placement::layout::Layout;
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::wire::codec::{Nothing, from_slice};
 
 /// The `number`th key that `group` owns in a cluster of two groups. A cluster of one group owns all keys.
 fn key(group: u16, number: usize) -> Key {

@@ -2,6 +2,9 @@
 
 use drachma_protocol::durable::Durable;
 use drachma_protocol::ids::{Attempt, BundleId, TxnId};
+use drachma_protocol::log::claim::{Claim, ClaimSource, Claims, Dismissal};
+use drachma_protocol::log::lineage::{Leadership, Lineage, LogMark};
+use drachma_protocol::log::record::RememberedAck;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::bundle::{TxnBundle, TxnBundleReply};
 use drachma_protocol::message::command::{
@@ -17,9 +20,6 @@ use drachma_protocol::message::txn::{
 use drachma_protocol::model::{Grant, Member, Outcome};
 use drachma_protocol::placement::Participant;
 use drachma_protocol::time::Time;
-use drachma_protocol::wal::claim::{Claim, ClaimSource, Claims, Dismissal};
-use drachma_protocol::wal::lineage::{Leadership, Lineage, LogMark};
-use drachma_protocol::wal::record::RememberedAck;
 use drachma_protocol::wire::codec::{Encode, from_slice, to_vec};
 use proptest::collection::vec;
 use proptest::option;
@@ -369,7 +369,7 @@ prop_compose! {
 }
 
 fn replication() -> impl Strategy<Value = PaxosMessage> {
-    use drachma_protocol::wal::lineage::LogStart;
+    use drachma_protocol::log::lineage::LogStart;
     use paxos::{Accept, Accepted, Acknowledged, Commit, Heartbeat, HeartbeatAck, StateDigest, Synchronise};
     prop_oneof![
         (ballot(), slot(), slot(), entries(), any::<bool>(), slot(), u64s()).prop_map(

@@ -4,13 +4,14 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use drachma_actors::placer::{DriverOutput, EventDriver, OutgoingCall};
+use drachma_ledger::catalog::Catalog;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
 use drachma_protocol::message::placer::EventPage;
-use drachma_protocol::placement::catalog::{Catalog, CatalogCommand, CatalogOrder};
+use drachma_protocol::placement::catalog::{CatalogCommand, CatalogOrder};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::event::{EventAuthor, EventRequest};
-use drachma_protocol::placer::{DriverOutput, EventDriver, OutgoingCall};
 use drachma_protocol::time::{Date, Time};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};

@@ -2,10 +2,10 @@
 //! group has no leader, so every voter is asked.
 
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::log::claim::{ClaimSource, Claims};
 use drachma_protocol::message::members::ClaimsCall;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::quorum::Quorum;
-use drachma_protocol::wal::claim::{ClaimSource, Claims};
 
 use crate::shard::ShardSurvey;
 use crate::{Admin, Error, checks};

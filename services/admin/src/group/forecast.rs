@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_actors::placer::plan::balance::choose_by_traffic;
+use drachma_actors::placer::plan::capacity::{GroupTraffic, KINDS, ThroughputGain, Traffic, WorkloadKind};
 use drachma_protocol::ids::{GroupId, ShardId};
 use drachma_protocol::message::moves::Destination;
 use drachma_protocol::message::operator::{PageCall, PostedPage, ShardStatus};
 use drachma_protocol::model::{PostedTransfer, Sides};
 use drachma_protocol::placement::account_locations::AccountLocator;
-use drachma_protocol::placement::plan::balance::choose_by_traffic;
-use drachma_protocol::placement::plan::capacity::{GroupTraffic, KINDS, ThroughputGain, Traffic, WorkloadKind};
-use drachma_protocol::placement::plan::reshard::CurrentPlacement;
+use drachma_protocol::placement::plan::CurrentPlacement;
 
 use super::Rebalance;
 use crate::shard::{self, MovePace, ShardMoveStep, ShardSurvey, Targets};

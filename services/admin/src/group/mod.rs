@@ -10,12 +10,12 @@ mod resume;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::balancer::check_zones;
+use drachma_actors::placer::balancer::check_zones;
+use drachma_actors::placer::{GoalRefusal, check_members};
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, GroupStage};
 use drachma_protocol::placement::event::MembersGoal;
-use drachma_protocol::placer::{GoalRefusal, check_members};
 
 pub use claims::{claims, dismiss};
 pub use forecast::{Forecast, MoveEstimate};

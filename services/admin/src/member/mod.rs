@@ -8,10 +8,10 @@ mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_actors::placer::check_members_zones;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::placement::cluster::{ClusterMap, GROUPS_PER_NODE_LIMIT};
 use drachma_protocol::placement::event::MembersGoal;
-use drachma_protocol::placer::check_members_zones;
 
 pub(crate) use plan::refusal;
 pub use plan::{CopyEstimate, MembershipPlan, MembershipStep, cancel};

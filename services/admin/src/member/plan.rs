@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use drachma_actors::placer::{GoalRefusal, check_members_zones, members_order};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::members::{MembersCall, MembersDone, MembersResult};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::event::MembersGoal;
-use drachma_protocol::placer::{GoalRefusal, check_members_zones, members_order};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::ELECTION_TIMEOUT;

@@ -1,8 +1,8 @@
 //! Shards and accounts that arrive from other groups: their balances and values do not follow from this group's
 //! transactions.
 
+use drachma_ledger::Ledger;
 use drachma_protocol::ids::{ShardId, TxnId};
-use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::command::{Command, Entry, EntryContent};
 use drachma_protocol::message::moves::MoveCommand;
 use drachma_protocol::message::operator::{AccountsCall, KeysCall};

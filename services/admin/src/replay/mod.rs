@@ -8,11 +8,11 @@ mod suffix;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_ledger::output::{ApplyOutput, ClientOutput, CommandResult, TxnOutput};
+use drachma_ledger::{Genesis, Ledger, LedgerQueryResult};
 use drachma_protocol::ids::{AccountId, Attempt, CommandRef, ShardId, Slot, TxnId};
-use drachma_protocol::ledger::{Genesis, Ledger, LedgerQueryResult};
 use drachma_protocol::message::client::{TransactionDone, TransactionItem, VersionedReply};
 use drachma_protocol::message::command::{Begin, Command, CommandKind, Entry, EntryContent, Resolve, Verdict};
-use drachma_protocol::message::output::{ApplyOutput, ClientOutput, CommandResult, TxnOutput};
 use drachma_protocol::model::{
     Account, Action, Balance, Grant, ItemResult, Key, Operation, Outcome, Reason, Reply, Swap, SwappedValues,
     Transaction, Transfer, TransferResult, UserName, Value,

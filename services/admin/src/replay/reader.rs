@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use drachma_ledger::Genesis;
 use drachma_protocol::ids::{GroupId, NodeId, Slot, TxnId};
-use drachma_protocol::ledger::Genesis;
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, OutcomesCall, PageCall};
 use drachma_protocol::model::{Outcome, UserName};

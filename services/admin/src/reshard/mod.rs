@@ -1,7 +1,7 @@
 //! Plans and executes moves of single accounts.
 //!
 //! To make a plan, pass [`current_placement`] and a [`sample()`] to the
-//! [planner](drachma_protocol::placement::plan::reshard). To apply one, [`check`] it, take a [`PlanReview`], and submit
+//! [planner](drachma_actors::placer::plan::reshard). To apply one, [`check`] it, take a [`PlanReview`], and submit
 //! its [event](PlanReview::event). The next review shows what has moved, and why the rest has not.
 
 mod review;
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use drachma_protocol::ids::{GroupId, ShardId};
 use drachma_protocol::message::client::MapDone;
-use drachma_protocol::placement::plan::reshard::{CurrentPlacement, PlannedMove};
+use drachma_protocol::placement::plan::{CurrentPlacement, PlannedMove};
 
 pub use review::{PlanReview, StayReason};
 pub use sample::sample;

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use drachma_actors::placer::plan::reshard::HostCapacity;
+use drachma_actors::placer::skip_reason;
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::moves::{ACCOUNTS_PER_MOVE_LIMIT, AccountSkipReason, MOVED_HOLDS_LIMIT};
 use drachma_protocol::message::operator::{AccountLocation, LocateAccountsCall, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::account_locations::{AccountMove, MOVED_PER_CLUSTER_LIMIT};
 use drachma_protocol::placement::event::{AccountsGoal, REQUEST_BYTES, STEPS_LIMIT, TEXT_LIMIT};
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::placement::plan::reshard::{HostCapacity, PlannedMove};
-use drachma_protocol::placer::skip_reason;
+use drachma_protocol::placement::plan::PlannedMove;
 use drachma_protocol::wire::checksum;
 use drachma_protocol::wire::codec::Encode;
 use tokio::time::{Instant, sleep};
@@ -246,9 +247,10 @@ async fn locate_accounts(
 
 #[cfg(test)]
 mod tests {
+    use drachma_ledger::catalog::Catalog;
     use drachma_protocol::ids::ShardId;
     use drachma_protocol::placement::account_locations::MOVED_PER_SHARD_LIMIT;
-    use drachma_protocol::placement::catalog::{Catalog, CatalogCommand, CatalogOrder, EventAdvance};
+    use drachma_protocol::placement::catalog::{CatalogCommand, CatalogOrder, EventAdvance};
     use drachma_protocol::placement::event::{self, StepStage};
     use drachma_protocol::placement::layout::{AccountRange, Layout};
     use drachma_protocol::time::Date;

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_actors::placer::plan::reshard::{SAMPLE_LIMIT, TrafficSample};
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TxnId};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, PageCall, PostedPage};
 use drachma_protocol::model::{PostedTransfer, Sides};
-use drachma_protocol::placement::plan::reshard::{SAMPLE_LIMIT, TrafficSample};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Date;
 

@@ -10,13 +10,13 @@ mod survey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
+pub use drachma_actors::placer::cancel_reason;
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::message::moves::{MoveAction, MoveOrder, OrderResult};
 use drachma_protocol::message::operator::{
     MovePhase, MoveStatus, NoArguments, OperatorAnswer, OperatorCall, RunningClosing,
 };
 pub use drachma_protocol::placement::event::MovePace;
-pub use drachma_protocol::placer::cancel_reason;
 use drachma_protocol::wire::codec::Nothing;
 
 pub use crate::text::ranges;

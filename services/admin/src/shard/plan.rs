@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use drachma_actors::placer::plan::balance;
 use drachma_protocol::ids::{GroupId, ShardId};
 use drachma_protocol::message::operator::ShardStatus;
 use drachma_protocol::placement::event::MoveGoal;
-use drachma_protocol::placement::plan::balance;
 
 use super::survey::ShardSurvey;
 use super::{ShardSelection, Targets, selected};

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use drachma_client::ChangesError;
 use drachma_client::books::{self, LedgerName};
 use drachma_formats::date;
-use drachma_types::ids::AccountId;
-use drachma_types::stream::ChangeCursor;
-use drachma_types::time::Date;
+use drachma_protocol::ids::AccountId;
+use drachma_protocol::stream::ChangeCursor;
+use drachma_protocol::time::Date;
 
 /// Why the books of a moment cannot be read or written.
 #[derive(Debug, thiserror::Error)]

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use drachma_client::books::Rule;
 use drachma_formats::json::{Cell, Object, Table};
-use drachma_types::model::{AppliedUpdate, ChangeFilter, Flags, LedgerSetting, PendingTransfer, Transfer};
-use drachma_types::time::{Date, DateBasis};
+use drachma_protocol::model::{AppliedUpdate, ChangeFilter, Flags, LedgerSetting, PendingTransfer, Transfer};
+use drachma_protocol::time::{Date, DateBasis};
 use tempfile::TempDir;
 
 use super::error::ExportError;

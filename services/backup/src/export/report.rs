@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 
 use drachma_client::books::{Figures, GroupBy, LedgerRef, Report, ReportRequest, Sum, Sums, TrialBalance};
 use drachma_formats::date;
-use drachma_types::ids::AccountId;
-use drachma_types::model::{AccountName, ChangeFilter, Chart, LineKey, LineSums, Total, Transfer, Turnover};
-use drachma_types::time::{Date, DateBasis};
+use drachma_protocol::ids::AccountId;
+use drachma_protocol::model::{AccountName, ChangeFilter, Chart, LineKey, LineSums, Total, Transfer, Turnover};
+use drachma_protocol::time::{Date, DateBasis};
 
 use super::error::ExportError;
 use super::source::{AsOf, ExportSource};

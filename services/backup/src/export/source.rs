@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 use drachma_client::books::{Books, Calendar, Ledger, LedgerRef};
 use drachma_client::{ChangesError, Status};
 use drachma_formats::date;
-use drachma_types::message::changes::StreamOrigin;
-use drachma_types::model::{Change, ChangeContent, ChangeFilter, Chart};
-use drachma_types::stream::{ChangeCursor, ChangeWindow, CursorError, LatePostings, OpeningWindows};
-use drachma_types::time::{Date, Timestamp};
+use drachma_ledger::backup::LatePostings;
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::model::{Change, ChangeContent, ChangeFilter, Chart};
+use drachma_protocol::stream::{ChangeCursor, ChangeWindow, CursorError, OpeningWindows};
+use drachma_protocol::time::{Date, Timestamp};
 use tokio::sync::watch;
 
 use super::error::ExportError;

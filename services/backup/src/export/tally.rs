@@ -7,15 +7,16 @@
 use std::collections::{BTreeMap, HashMap};
 
 use drachma_client::books::{self, Ledger, LedgerRef};
-use drachma_types::ids::{AccountId, TxnId};
-use drachma_types::message::changes::StreamOrigin;
-use drachma_types::model::{
+use drachma_ledger::backup::Replay;
+use drachma_protocol::ids::{AccountId, TxnId};
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::model::{
     Account, AccountName, AppliedUpdate, Change, ChangeContent, Flags, Label, LedgerDefinition, PendingState,
     PendingTransfer, PeriodFence, Posting, Transfer, Transition, TxnName, UserName,
 };
-use drachma_types::placement::layout::Layout;
-use drachma_types::stream::{ChangeCursor, Replay};
-use drachma_types::time::{Date, Timestamp};
+use drachma_protocol::placement::layout::Layout;
+use drachma_protocol::stream::ChangeCursor;
+use drachma_protocol::time::{Date, Timestamp};
 
 use super::error::ExportError;
 
@@ -292,9 +293,9 @@ impl ExportTally {
 
 #[cfg(test)]
 mod tests {
-    use drachma_types::ids::TransferId;
-    use drachma_types::model::{AccountControls, NewAccount, PostingKind, Sides, Update};
-    use drachma_types::time::Moment;
+    use drachma_protocol::ids::TransferId;
+    use drachma_protocol::model::{AccountControls, NewAccount, PostingKind, Sides, Update};
+    use drachma_protocol::time::Moment;
 
     use super::*;
 

@@ -7,23 +7,24 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use drachma_types::ids::{AccountId, ClusterId, TransferId, TxnId};
-use drachma_types::message::changes::{ShardKeys, StreamOrigin};
-use drachma_types::message::command::FORMAT;
-use drachma_types::message::cut::StateCheck;
-use drachma_types::model::{
+use drachma_ledger::backup::Verifier;
+use drachma_ledger::backup::chain::{BackupCorruption, BackupPart, BackupTip, ChangeBatch, Envelope, FIRST_TIMESTAMP};
+use drachma_protocol::ids::{AccountId, ClusterId, TransferId, TxnId};
+use drachma_protocol::message::changes::{ShardKeys, StreamOrigin};
+use drachma_protocol::message::command::FORMAT;
+use drachma_protocol::message::cut::StateCheck;
+use drachma_protocol::model::{
     AccountControls, AccountSelector, AccountType, Change, ChangeContent, ChartLine, Checksums, Decision, Key,
     KeyParts, LedgerSetting, NewAccount, Operation, Outcome, OutcomeChange, PeriodFence, Posting, PostingKind, Record,
     Sides, Transfer, Transition, TxnName, Update, Value,
 };
-use drachma_types::placement::access::{AccessList, AccessVersion};
-use drachma_types::placement::layout::Layout;
-use drachma_types::rng::Rng;
-use drachma_types::stream::chain::{BackupCorruption, BackupPart, BackupTip, ChangeBatch, Envelope, FIRST_TIMESTAMP};
-use drachma_types::stream::closing::KeptClosing;
-use drachma_types::stream::{ChangeWindow, Verifier};
-use drachma_types::time::{Date, Moment, Timestamp};
-use drachma_types::wire::codec::to_vec;
+use drachma_protocol::placement::access::{AccessList, AccessVersion};
+use drachma_protocol::placement::layout::Layout;
+use drachma_protocol::rng::Rng;
+use drachma_protocol::stream::ChangeWindow;
+use drachma_protocol::stream::closing::KeptClosing;
+use drachma_protocol::time::{Date, Moment, Timestamp};
+use drachma_protocol::wire::codec::to_vec;
 use tempfile::TempDir;
 
 use crate::missing_objects::MissingObjectScan;
@@ -415,7 +416,7 @@ async fn settings_survive_a_gap_unless_they_are_replaced_before_the_scan() {
     let chart = |version: u16| {
         let selector = AccountSelector { pattern: None, code: Some(version) };
         let line = ChartLine { label: "Cash".to_owned(), kind: AccountType::Asset, selector };
-        (Chart.key(1), drachma_types::model::Chart::new(vec![line]).unwrap().to_value())
+        (Chart.key(1), drachma_protocol::model::Chart::new(vec![line]).unwrap().to_value())
     };
     let zone = (TimeZone.key(1), Value::new("UTC").unwrap());
     let defined = transition(2, Transition::Created((NewAccount::new(definition, 1), None)));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use drachma_client::books::{
     AccountRef, Calendar, CursorKind, DateBasis, Error, LedgerRef, Period, Read, ReadValue, STATEMENT_LIMIT,
 };
-use drachma_types::model::StatementEntry;
+use drachma_protocol::model::StatementEntry;
 use serde::Deserialize;
 
 use super::reports::MAX_REPORT_WAIT_SECS;

@@ -9,7 +9,7 @@ use drachma_client::books::{AccountRef, Books, LedgerRef};
 use drachma_client::{
     AccountId, Change, ChangeCursor, ChangeFilter, ChangeWindow, Changes, ChangesError, Client, CursorError, Timestamp,
 };
-use drachma_types::message::changes::PAGE_BYTES;
+use drachma_protocol::message::changes::PAGE_BYTES;
 use tokio::time::Instant;
 
 use crate::call::Call;

@@ -9,8 +9,8 @@ use drachma_admin::health::Health;
 use drachma_admin::in_doubt::{InDoubt, InDoubtSurvey};
 use drachma_client::books::{AccountRef, Books, Effect, Ledger, LedgerRef, Line};
 use drachma_formats::date;
-use drachma_types::ids::GroupId;
-use drachma_types::model::{Action, Operation, Transfer};
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::model::{Action, Operation, Transfer};
 use futures_util::future::join_all;
 
 use super::report::{InDoubtList, InDoubtTransaction};

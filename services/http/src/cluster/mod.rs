@@ -16,12 +16,12 @@ use drachma_admin::{Admin, node};
 use drachma_client::Client;
 use drachma_client::books::Books;
 use drachma_formats::date;
-use drachma_types::ids::{GroupId, NodeId, ShardId};
-use drachma_types::message::activity::{ActivityInterval, PERIOD};
-use drachma_types::message::operator::{MoveStatus, NodeStatus};
-use drachma_types::placement::cluster::ClusterMap;
-use drachma_types::placement::event::EventAuthor;
-use drachma_types::time::Date;
+use drachma_protocol::ids::{GroupId, NodeId, ShardId};
+use drachma_protocol::message::activity::{ActivityInterval, PERIOD};
+use drachma_protocol::message::operator::{MoveStatus, NodeStatus};
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::placement::event::EventAuthor;
+use drachma_protocol::time::Date;
 
 pub(crate) use report::ClusterReport;
 use report::{

@@ -6,7 +6,7 @@ use base64::prelude::BASE64_STANDARD;
 use drachma_client::{
     AccountId, ChangeContent, ChangeCursor, ClusterId, Date, Flags, NewAccount, Outcome, PendingState, Transfer,
 };
-use drachma_types::model::{self, AppliedUpdate, Label, PeriodFence, Transition};
+use drachma_protocol::model::{self, AppliedUpdate, Label, PeriodFence, Transition};
 use serde::Serialize;
 
 use super::requests::Freeze;

@@ -7,11 +7,11 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use drachma_actors::storage::{self, StorageError, SurvivingDirectory};
 use drachma_client::{Client, Identity, Options};
 use drachma_config::LogSettings;
+use drachma_ledger::recover::{KnownLogMarks, LostRows, Salvage, SalvagedState};
+use drachma_node::storage::{self, StorageError, SurvivingDirectory};
 use drachma_protocol::ids::{ClusterId, NodeId};
-use drachma_protocol::recover::{KnownLogMarks, LostRows, Salvage, SalvagedState};
 use drachma_protocol::time::Date;
 
 use super::file::{self, SalvageFile};

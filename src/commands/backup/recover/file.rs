@@ -8,12 +8,12 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use drachma_ledger::backup::chain::{self, BackupCorruption, Envelope, OBJECT_LIMIT};
+use drachma_ledger::recover::{Salvage, SalvageBlock};
 use drachma_protocol::format::STREAM;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::recover::{Salvage, SalvageBlock};
-use drachma_protocol::stream::chain::{self, BackupCorruption, Envelope, OBJECT_LIMIT};
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::{Decode, Encode};
 

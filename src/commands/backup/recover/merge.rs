@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use drachma_backup::{Backup, BackupBuilder, KnownUsers, VerificationReport};
 use drachma_formats::date;
+use drachma_ledger::backup::ReplayError;
+use drachma_ledger::recover::{BackupCollector, GroupRollback, KnownLogMarks, Merge, MergeError, MergeOutput, Salvage};
 use drachma_protocol::placement::access::AccessVersion;
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::recover::{
-    BackupCollector, GroupRollback, KnownLogMarks, Merge, MergeError, MergeOutput, Salvage,
-};
-use drachma_protocol::stream::ReplayError;
 
 use super::file::{self, SalvageFile};
 use super::report::RecoveryReport;

@@ -1,7 +1,7 @@
 //! `drachma backup recover`: builds a new cluster from the surviving disks of one that has lost a majority, or cannot
 //! apply an entry.
 //!
-//! [`drachma_protocol::recover`] makes every decision. This module handles the files, the confirmations and the report.
+//! [`drachma_ledger::recover`] makes every decision. This module handles the files, the confirmations and the report.
 //! Each output is written under a temporary name and renamed when complete, so an interrupted command can be repeated.
 
 mod collect;
@@ -14,7 +14,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use drachma_actors::storage::{SurvivingDirectory, private};
+use drachma_node::storage::{SurvivingDirectory, private};
 use drachma_tls::Directory;
 
 use crate::cli::exit::{Exit, Failure, Outcome};

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use drachma_actors::storage::{self, RestoreDirectory, SurvivingDirectory};
 use drachma_admin::count;
 use drachma_backup::Backup;
 use drachma_config::{RestoredKeys, Settings, TlsMode};
+use drachma_node::storage::{self, RestoreDirectory, SurvivingDirectory};
 use drachma_protocol::ids::ClusterId;
 use drachma_tls::Directory;
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use drachma_backup::VerificationReport;
 use drachma_formats::date;
-use drachma_protocol::recover::{GroupPlan, LostRows, NamedAccount, OmittedTransaction, RecoveryFinding, RecoveryPlan};
+use drachma_ledger::recover::{GroupPlan, LostRows, NamedAccount, OmittedTransaction, RecoveryFinding, RecoveryPlan};
 use drachma_protocol::time::{Date, Timestamp};
 use serde_json::json;
 

@@ -8,16 +8,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use drachma_actors::storage::{self, RestoreDirectory};
+use drachma_actors::bootstrap::{RestoredDisk, restored_groups};
 use drachma_backup::{Backup, Error, KeyChoice, VerifiedReader};
 use drachma_config::{RestoreSource, RestoredKeys, Settings};
 use drachma_formats::date;
-use drachma_protocol::bootstrap::{RestoredDisk, restored_groups};
+use drachma_ledger::backup::Replay;
+use drachma_ledger::restore::{RestoreManifest, RestoreTarget, RestoredGroup, RowSplitter, check_outcomes};
+use drachma_node::storage::{self, RestoreDirectory};
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::ledger::restore::{RestoreManifest, RestoreTarget, RestoredGroup, RowSplitter, check_outcomes};
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::model::Change;
-use drachma_protocol::stream::Replay;
 use drachma_protocol::time::{Date, Span, Timestamp};
 
 use super::report::{self, RestoreSummary};

@@ -3,10 +3,10 @@
 use std::io::Write;
 use std::path::Path;
 
-use drachma_actors::storage::private;
 use drachma_backup::{Backup, KnownUsers, moment};
 use drachma_config::{RestoreSource, RestoredKeys, Settings};
 use drachma_formats::bytes::to_hex;
+use drachma_node::storage::private;
 use drachma_protocol::stream::ChangeCursor;
 use drachma_protocol::time::Timestamp;
 

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use drachma_actors::storage::{OfflineGroup, RestoreDirectory, StorageError};
 use drachma_config::Settings;
+use drachma_ledger::Genesis;
+use drachma_ledger::backup::Replay;
+use drachma_ledger::restore::{GroupCheckpoint, GroupRows, RestoreError, RestoreManifest, RestoredGroup};
+use drachma_node::storage::{OfflineGroup, RestoreDirectory, StorageError};
 use drachma_protocol::ids::{GroupId, Slot};
-use drachma_protocol::ledger::Genesis;
-use drachma_protocol::ledger::restore::{GroupCheckpoint, GroupRows, RestoreError, RestoreManifest, RestoredGroup};
 use drachma_protocol::message::command::Capacity;
-use drachma_protocol::stream::Replay;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cli::exit::Failure;

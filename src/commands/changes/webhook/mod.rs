@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use drachma_actors::signals::StopSignals;
 use drachma_client::books::{EventId, EventKind, Events};
 use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, Permission};
 use drachma_formats::units;
+use drachma_node::signals::StopSignals;
 use drachma_payments::DeliverySchedule;
 use reqwest::Url;
 use tokio::sync::{mpsc, watch};

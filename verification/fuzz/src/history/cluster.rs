@@ -1,16 +1,16 @@
 //! Real ledgers without the roles around them. Each request runs to its end before the next begins.
 
 use bytes::Bytes;
+use drachma_ledger::output::{ApplyOutput, CommandResult, TxnOutput};
+use drachma_ledger::{Genesis, Ledger, LedgerLimits};
 use drachma_protocol::format::NEXT;
 use drachma_protocol::ids::{
     Age, Attempt, Ballot, ClusterId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, ShardGeneration, TxnId,
 };
-use drachma_protocol::ledger::{Genesis, Ledger, LedgerLimits};
 use drachma_protocol::message::command::{
     Begin, Cancel, Capacity, ClientCommand, Command, CommandKind, Decide, Entry, EntryContent, Forget, LeaderStart,
     Prepare, Resolve, Verdict,
 };
-use drachma_protocol::message::output::{ApplyOutput, CommandResult, TxnOutput};
 use drachma_protocol::message::txn::VoteKind;
 use drachma_protocol::model::{Action, Expire, Grant, Member, Members, Outcome, TransferResult};
 use drachma_protocol::placement::Participants;

@@ -3,11 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_formats::date;
+use drachma_ledger::backup::chain::{BackupPart, BackupTip, FIRST_TIMESTAMP, PART_LIMIT, unpack};
+use drachma_ledger::backup::{Replay, Verifier};
+use drachma_ledger::lsm::MemoryDevice;
+use drachma_ledger::recover::{
+    Collector, KnownLogMarks, Merge, MergeError, MergeOutput, RecoveryFinding, ReplicaLog, Salvage, SalvageBlock,
+};
+use drachma_ledger::restore::{GroupBuilder, RestoreTarget, RowSplitter};
+use drachma_ledger::{Ledger, LedgerQueryResult};
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{ClusterId, GroupId, Slot, TxnId};
-use drachma_protocol::ledger::restore::{GroupBuilder, RestoreTarget, RowSplitter};
-use drachma_protocol::ledger::{Ledger, LedgerQueryResult};
-use drachma_protocol::lsm::MemoryDevice;
 use drachma_protocol::message::changes::{ChangesCall, StreamOrigin};
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::command::{Capacity, Command};
@@ -18,11 +23,7 @@ use drachma_protocol::model::{
     Transfer, Transition,
 };
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::recover::{
-    Collector, KnownLogMarks, Merge, MergeError, MergeOutput, RecoveryFinding, ReplicaLog, Salvage, SalvageBlock,
-};
-use drachma_protocol::stream::chain::{BackupPart, BackupTip, FIRST_TIMESTAMP, PART_LIMIT, unpack};
-use drachma_protocol::stream::{ReaderStep, Replay, StreamReader, StreamRequest, Verifier};
+use drachma_protocol::stream::{ReaderStep, StreamReader, StreamRequest};
 use drachma_protocol::time::{Date, DateBasis, Timestamp};
 use drachma_protocol::wire::codec::{Nothing, to_vec};
 use drachma_workload::hostile;

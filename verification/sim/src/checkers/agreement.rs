@@ -8,9 +8,10 @@
 
 use std::collections::BTreeMap;
 
+use drachma_actors::role::Message;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{Ballot, GroupId, NodeId, Slot};
-use drachma_protocol::message::{Message, PaxosMessage};
+use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::placement::cluster::GroupFact;
 
 use super::logs::Logs;

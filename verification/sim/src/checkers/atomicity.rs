@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::collections::table::Table;
+use drachma_ledger::collections::table::Table;
 use drachma_protocol::ids::{Attempt, BundleId, GroupId, Slot, TxnId};
 use drachma_protocol::message::command::{Command, Decide, Resolve, Verdict as Ending};
 use drachma_protocol::message::operator::Totals;

@@ -8,13 +8,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use drachma_actors::role::Message;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{Ballot, GroupId, Incarnation, NodeId, ReplicaId};
+use drachma_protocol::log::record::WalRecord;
+use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::RoleKind;
-use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::model::Member;
 use drachma_protocol::placement::cluster::GroupFact;
-use drachma_protocol::wal::record::WalRecord;
 
 use super::{Checker, ChosenEntry, LogWrite, ReplicaStart, SentMessage, Verdict};
 

@@ -8,19 +8,20 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use drachma_actors::role::{LocalMessage, Message};
 use drachma_protocol::ids::{MoveId, Slot};
+use drachma_protocol::log::record::WalRecord;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::moves::MoveMessage;
 use drachma_protocol::message::operator::OperatorCall;
-use drachma_protocol::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
+use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::REPLIES_LIMIT;
 use drachma_protocol::placement::catalog::{CatalogCommand, CatalogOrder};
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::placement::event::EventAuthor;
 use drachma_protocol::share::Pool;
-use drachma_protocol::wal::record::WalRecord;
 
 use super::{AppliedEntries, AppliedState, Checker, FinalState, LogWrite, ReplicaStart, SentMessage, Verdict};
 use crate::faults::Swarm;

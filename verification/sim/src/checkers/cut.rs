@@ -23,14 +23,14 @@ mod windows;
 
 use std::collections::BTreeMap;
 
+use drachma_ledger::Ledger;
+use drachma_ledger::output::{ApplyOutput, TxnOutput};
 use drachma_protocol::ids::{AccountId, Attempt, GroupId, MoveId, ShardId, Slot, TxnId};
-use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{EntryContent, Verdict as Ending};
 use drachma_protocol::message::cut::{CutAnswer, CutRequest};
 use drachma_protocol::message::moves::{Departure, DeparturePhase, HistoryCursor, MoveOutput};
 use drachma_protocol::message::operator::{AccountsCall, KeysCall};
-use drachma_protocol::message::output::{ApplyOutput, TxnOutput};
 use drachma_protocol::message::txn::VoteKind;
 use drachma_protocol::model::{Account, Change, ChangeContent, Key, Posting, Sides, UserName, Value};
 use drachma_protocol::time::{Date, Moment};

@@ -7,9 +7,10 @@
 
 use std::collections::BTreeMap;
 
+use drachma_actors::role::Message;
 use drachma_protocol::ids::{GroupId, TxnId};
+use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::command::Entry;
-use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::model::PendingTransfer;
 use drachma_protocol::time::{Date, Span};
 

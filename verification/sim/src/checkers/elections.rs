@@ -4,10 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_actors::role::Message;
 use drachma_protocol::ids::{Ballot, GroupId, Incarnation, NodeId};
+use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::paxos::Promise;
-use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::placement::cluster::GroupFact;
 
 use super::{Checker, ChosenEntry, SentMessage, Verdict};

@@ -8,9 +8,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{Ballot, Incarnation, NodeId, Slot};
+use drachma_protocol::log::record::{LearnRecord, RecoveredLog, SynchroniseRecord, WalRecord};
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::model::Member;
-use drachma_protocol::wal::record::{LearnRecord, RecoveredLog, SynchroniseRecord, WalRecord};
 
 use super::Verdict;
 

@@ -13,12 +13,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use drachma_actors::role::Message;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{GroupId, Incarnation, NodeId, ReplicaId, Slot};
+use drachma_protocol::log::record::WalRecord;
+use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::command::{Entry, EntryContent};
-use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::model::Member;
-use drachma_protocol::wal::record::WalRecord;
 
 use super::{Checker, ChosenEntry, LogWrite, ReplicaDeletion, ReplicaStart, SentMessage, Verdict};
 

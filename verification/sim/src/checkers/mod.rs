@@ -110,9 +110,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use drachma_actors::role::Message;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{AccountId, Ballot, GroupId, Incarnation, MoveId, NodeId, Origin, ShardId, Slot, TxnId};
-use drachma_protocol::message::Message;
+use drachma_protocol::log::record::{RecoveredLog, WalRecord};
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Request, Response};
 use drachma_protocol::message::command::{Command, Entry, EntryContent};
@@ -123,7 +124,6 @@ use drachma_protocol::placement::account_locations::AccountLocator;
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::{Date, LogTime, Time};
-use drachma_protocol::wal::record::{RecoveredLog, WalRecord};
 use drachma_protocol::wire::codec::from_slice;
 
 use crate::faults::Swarm;

@@ -1,12 +1,11 @@
 //! Checks that a reshard plan does not overfit its sample: on fresh traffic, it must achieve the predicted share of
 //! transfers across groups. This needs no cluster, so it is not part of a run.
 
+use drachma_actors::placer::plan::reshard::{ReshardEffect, TrafficSample, from_history};
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::placement::plan::reshard::{
-    CurrentPlacement, PLAN_LIMIT, ReshardEffect, TrafficSample, from_history,
-};
+use drachma_protocol::placement::plan::{CurrentPlacement, PLAN_LIMIT};
 use drachma_workload::communities::{Communities, Settings};
 
 use super::{Violation, ViolationClass};

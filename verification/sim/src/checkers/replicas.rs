@@ -9,10 +9,11 @@
 
 use std::collections::BTreeMap;
 
+use drachma_actors::role::Message;
 use drachma_protocol::ids::{AccountId, Ballot, GroupId, NodeId, Slot};
+use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::level::{Level, ReplicaReadDone};
-use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::model::{Operation, Reply};
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::time::Time;

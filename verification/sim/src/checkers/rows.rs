@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_ledger::{Ledger, LedgerQueryResult};
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
-use drachma_protocol::ledger::{Ledger, LedgerQueryResult};
 use drachma_protocol::model::{
     Account, AccountControls, AppliedUpdate, BalancesAt, Flags, Grant, Label, List, ListOf, ListedRows, Operation,
     Outcome, PendingState, PendingTransfer, PostedTransfer, Record, Reply, Sides, StatementEntry, Transition,

@@ -3,7 +3,8 @@
 //! The faults of a run stay within what a group tolerates, so every stop is a false one.
 //! `tests/simulations/rollbacks.rs` goes beyond that, and demands the stop.
 
-use drachma_protocol::message::{Message, PaxosMessage};
+use drachma_actors::role::Message;
+use drachma_protocol::message::PaxosMessage;
 
 use super::{Checker, SentMessage, Verdict};
 

@@ -12,7 +12,7 @@ use drachma_protocol::model::{CreateResult, NewAccount, Operation, Transaction, 
 use drachma_protocol::placement::Participants;
 use drachma_protocol::placement::account_locations::{AccountLocator, ClientLocationCache};
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::planted::{Bug, is_planted};
+use drachma_protocol::planted::planted;
 use drachma_protocol::time::Span;
 
 use super::exchange::{Exchange, JobPart, RequestBody};
@@ -80,7 +80,7 @@ impl PlacementCache {
 
     /// The shard by which a session token names an account: that of its birth, which never changes.
     pub(super) fn in_token(&self, account: AccountId) -> Option<ShardId> {
-        if is_planted(Bug::TokenNamesHost) { self.shard_of(account) } else { self.shards.shard_of(account) }
+        if planted!(Bug::TokenNamesHost) { self.shard_of(account) } else { self.shards.shard_of(account) }
     }
 }
 

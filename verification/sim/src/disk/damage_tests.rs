@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use drachma_ledger::wal::index::RecordPosition;
+use drachma_ledger::wal::segment::SEGMENT_HEADER_BYTES;
+use drachma_ledger::wal::store::{DamagedFile, LogProblems, ReadOnlyStore, WalStore};
+use drachma_ledger::wal::summary::SegmentSummary;
 use drachma_protocol::ids::{GroupId, Incarnation, Slot};
+use drachma_protocol::log::record::{AcceptRecord, LearnRecord, LogDamage, RecoveredLog, WalRecord};
 use drachma_protocol::rng::{Rng, test_rounds};
-use drachma_protocol::wal::index::RecordPosition;
-use drachma_protocol::wal::record::{AcceptRecord, LearnRecord, LogDamage, RecoveredLog, WalRecord};
-use drachma_protocol::wal::segment::SEGMENT_HEADER_BYTES;
-use drachma_protocol::wal::store::{DamagedFile, LogProblems, ReadOnlyStore, WalStore};
-use drachma_protocol::wal::summary::SegmentSummary;
 
 use super::device::{Device, File};
 use super::faults::FaultEffect;

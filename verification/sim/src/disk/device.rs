@@ -11,14 +11,14 @@ use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
 
+use drachma_ledger::lsm::RowFile;
+use drachma_ledger::lsm::copy::MemoryCopies;
+use drachma_ledger::snapshot::file::SnapshotDevice;
+use drachma_ledger::snapshot::mirror::SnapshotCopy;
+use drachma_ledger::wal::device;
+use drachma_ledger::wal::index::RecordPosition;
 use drachma_protocol::ids::{GroupId, Slot};
-use drachma_protocol::ledger::snapshot::file::SnapshotDevice;
-use drachma_protocol::ledger::snapshot::mirror::SnapshotCopy;
-use drachma_protocol::lsm::RowFile;
-use drachma_protocol::lsm::copy::MemoryCopies;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::wal::device;
-use drachma_protocol::wal::index::RecordPosition;
 
 use super::faults::{FileFaults, ReadResult};
 use super::{Crash, DeviceFault, rows};

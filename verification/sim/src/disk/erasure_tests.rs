@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{GroupId, Slot};
+use drachma_protocol::log::record::WalRecord;
 use drachma_protocol::message::command::{Entry, EntryContent};
 use drachma_protocol::time::{Date, LogTime, Span};
-use drachma_protocol::wal::record::WalRecord;
 use drachma_protocol::wire::codec::to_vec;
 
 use super::trials::{G1, G2, LogFixture, OWNER, accept};

@@ -6,9 +6,9 @@
 use std::fmt;
 use std::ops::Range;
 
+use drachma_ledger::snapshot::HistoryLog;
+use drachma_ledger::wal::device::fill_unreadable;
 use drachma_protocol::ids::{GroupId, Slot};
-use drachma_protocol::ledger::snapshot::HistoryLog;
-use drachma_protocol::wal::device::fill_unreadable;
 
 use super::device::File;
 

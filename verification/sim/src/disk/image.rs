@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use drachma_protocol::ids::{Ballot, Slot};
-use drachma_protocol::wal::record::{LearnRecord, RecoveredLog, SynchroniseRecord, WalRecord};
+use drachma_protocol::log::record::{LearnRecord, RecoveredLog, SynchroniseRecord, WalRecord};
 
 /// The state after some records, with the whole log.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -3,11 +3,11 @@
 
 use std::ops::Range;
 
+use drachma_ledger::lsm::RowFile;
+use drachma_ledger::snapshot::HistoryLog;
+use drachma_ledger::wal::index::RecordPosition;
+use drachma_ledger::wal::summary::SegmentSummary;
 use drachma_protocol::ids::{GroupId, Slot};
-use drachma_protocol::ledger::snapshot::HistoryLog;
-use drachma_protocol::lsm::RowFile;
-use drachma_protocol::wal::index::RecordPosition;
-use drachma_protocol::wal::summary::SegmentSummary;
 
 use super::device::File;
 use super::faults::{DiskFault, FaultEffect, FaultTarget, FileFaults, PossibleLoss, VoteRisk};

@@ -2,7 +2,7 @@
 //!
 //! The map has the format of real nodes. The identity has only the directory's id, in the same envelope.
 
-use drachma_protocol::mirror::{self, CopyError, MirrorFormat, needs_mirrors};
+use drachma_ledger::mirror::{self, CopyError, MirrorFormat, needs_mirrors};
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
 use super::device::File;

@@ -27,20 +27,20 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use drachma_ledger::lsm::copy::CopyName;
+use drachma_ledger::lsm::{MemoryDevice, StorageTask};
+use drachma_ledger::mirror::needs_mirrors;
+use drachma_ledger::snapshot::file::{self, LoadError, SnapshotDevice, SnapshotError, SnapshotName};
+use drachma_ledger::snapshot::mirror::{self, SnapshotChecker};
+use drachma_ledger::wal::recover::{Corruption, WalDamage};
+use drachma_ledger::wal::segment::LogOwner;
+use drachma_ledger::wal::store::{self, DamagedFile, StoreError, WalStore};
+use drachma_ledger::{Genesis, Ledger, RESTORED_SLOT, snapshot as ledger};
 use drachma_protocol::format::NEXT;
 use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, Incarnation, NodeId, Slot};
-use drachma_protocol::ledger::snapshot::file::{self, LoadError, SnapshotDevice, SnapshotError, SnapshotName};
-use drachma_protocol::ledger::snapshot::mirror::{self, SnapshotChecker};
-use drachma_protocol::ledger::{Genesis, Ledger, RESTORED_SLOT, snapshot as ledger};
-use drachma_protocol::lsm::copy::CopyName;
-use drachma_protocol::lsm::{MemoryDevice, StorageTask};
-use drachma_protocol::mirror::needs_mirrors;
+use drachma_protocol::log::record::{LogDamage, RecoveredLog, WalRecord};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::wal::record::{LogDamage, RecoveredLog, WalRecord};
-use drachma_protocol::wal::recover::{Corruption, WalDamage};
-use drachma_protocol::wal::segment::LogOwner;
-use drachma_protocol::wal::store::{self, DamagedFile, StoreError, WalStore};
 
 use device::{Device, DeviceError};
 use image::ReferenceLog;

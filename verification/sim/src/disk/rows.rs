@@ -6,10 +6,10 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
+use drachma_ledger::lsm::copy::{CopyName, CopyStore, MemoryCopies};
+use drachma_ledger::lsm::{RowDevice, RowFile};
+use drachma_ledger::snapshot::HistoryLog;
 use drachma_protocol::ids::{GroupId, Slot};
-use drachma_protocol::ledger::snapshot::HistoryLog;
-use drachma_protocol::lsm::copy::{CopyName, CopyStore, MemoryCopies};
-use drachma_protocol::lsm::{RowDevice, RowFile};
 use drachma_protocol::rng::Rng;
 
 use super::faults::FileFaults;

@@ -1,6 +1,6 @@
 //! The simulated disk as the scrubber reads it.
 
-use drachma_protocol::scrub::{DataFile, FileInventory, ReadError, ScrubDevice, TransientError};
+use drachma_ledger::scrub::{DataFile, FileInventory, ReadError, ScrubDevice, TransientError};
 
 use super::device::File;
 use super::{Disk, State};

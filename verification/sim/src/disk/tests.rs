@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use drachma_protocol::ids::{Ballot, ReplicaId};
-use drachma_protocol::wal::record::{AcceptRecord, LearnRecord, SynchroniseRecord};
+use drachma_protocol::log::record::{AcceptRecord, LearnRecord, SynchroniseRecord};
 
 use super::device::File;
 use super::*;

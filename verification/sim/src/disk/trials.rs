@@ -5,25 +5,25 @@
 
 use std::ops::Range;
 
+use crate::bugs::Bug;
 use bytes::Bytes;
+use drachma_actors::replica::{Replica, ReplicaConfig};
+use drachma_actors::role::{Effect, Effects, Input, Message, Role};
+use drachma_ledger::snapshot::file::SnapshotDevice;
+use drachma_ledger::wal::index::RecordPosition;
+use drachma_ledger::wal::segment::LogOwner;
+use drachma_ledger::wal::store::{self, LogProblems, WalStore};
+use drachma_ledger::{Genesis, LedgerLimits};
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, Ballot, ClusterId, DirectoryId, GroupId, Incarnation, NodeId, ReplicaId, Slot};
-use drachma_protocol::ledger::snapshot::file::SnapshotDevice;
-use drachma_protocol::ledger::{Genesis, LedgerLimits};
+use drachma_protocol::log::record::{AcceptRecord, RecoveredLog, SynchroniseRecord, WalRecord};
+use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::paxos::Heartbeat;
-use drachma_protocol::message::{Message, PaxosMessage};
-use drachma_protocol::paxos::{Replica, ReplicaConfig};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::planted::Bug;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::Time;
-use drachma_protocol::wal::index::RecordPosition;
-use drachma_protocol::wal::record::{AcceptRecord, RecoveredLog, SynchroniseRecord, WalRecord};
-use drachma_protocol::wal::segment::LogOwner;
-use drachma_protocol::wal::store::{self, LogProblems, WalStore};
 
 use super::device::{Device, File};
 use super::faults::{DiskFault, FaultEffect, PossibleLoss, VoteRisk};

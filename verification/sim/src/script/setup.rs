@@ -1,7 +1,7 @@
 //! Configures the simulator for a script: no random faults, and clients that run the script's workload.
 
+use drachma_ledger::Genesis;
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::ledger::Genesis;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Span;
 use drachma_workload::spec::WorkloadSpec;

@@ -2,11 +2,11 @@
 //! its node or client. A damaged frame must be rejected, and an intact one must not.
 
 use bytes::Bytes;
+use drachma_actors::role::Input;
 use drachma_protocol::ids::Origin;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Request, Response};
 use drachma_protocol::message::peer;
-use drachma_protocol::role::Input;
 use drachma_protocol::wire::codec::{DecodeError, from_slice};
 use drachma_protocol::wire::frame::{self, Frame, FrameError};
 
@@ -169,8 +169,8 @@ fn receive(
 fn decode(link: Link, frame: Frame<'_>) -> Result<Received, DecodeError> {
     match (link, frame.kind) {
         ((Endpoint::Node(from), Endpoint::Node(to)), _) => {
-            let (from, to, message) = peer::decode(frame, from, to)?;
-            Ok(Received::Peer(to, Input::Message { from, message }))
+            let peer::PeerFrame { from, to, message } = peer::decode(frame, from, to)?;
+            Ok(Received::Peer(to, Input::Message { from, message: message.into() }))
         }
         ((Endpoint::Client(_), _), frame::FrameKind::Request) => {
             Ok(Received::Request(frame.correlation, from_slice(frame.body)?))

@@ -5,13 +5,13 @@ use std::collections::{BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use drachma_actors::role::Input;
+use drachma_ledger::lsm::StorageTask;
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
-use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::message::address::Address;
+use drachma_protocol::message::gossip::MapMessage;
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::placement::map_sync::MapMessage;
-use drachma_protocol::role::Input;
 
 use crate::client::Alarm;
 use crate::faults::LoopCrash;

@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_actors::gossip::persistent_peers;
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::gossip::MapMessage;
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::placement::map_sync::{MapMessage, persistent_peers};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Span;
 

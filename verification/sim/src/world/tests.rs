@@ -3,18 +3,18 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use drachma_actors::role::{Effect, Effects, Input, Message, Role};
+use drachma_ledger::Genesis;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{Ballot, GroupId, NodeId, ReplicaId, Slot};
-use drachma_protocol::ledger::Genesis;
+use drachma_protocol::log::record::{RecoveredLog, WalRecord};
+use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Request;
 use drachma_protocol::message::paxos::FetchChosen;
-use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::model::{Member, Members};
 use drachma_protocol::rng::Rng;
-use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Span, Time};
-use drachma_protocol::wal::record::{RecoveredLog, WalRecord};
 
 use super::cluster::traps::Trap;
 use super::events::Event;
@@ -434,7 +434,7 @@ fn only_replicas_that_may_vote_make_a_healed_quorum() {
 fn what_roles_of_a_node_say_to_each_other_stays_on_it() {
     let fakes = Fakes::new(None, |fake, _, input, effects| {
         if let (Input::Turn, NodeId(1)) = (input, fake.me.node) {
-            let message = drachma_protocol::message::LocalMessage::Propose(Vec::new());
+            let message = drachma_actors::role::LocalMessage::Propose(Vec::new());
             effects.send(Address { node: NodeId(2), ..fake.me }, Message::Local(message));
         }
     });

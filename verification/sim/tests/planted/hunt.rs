@@ -1,6 +1,6 @@
 //! Planted bugs are found, in seeds that pass without them.
 
-use drachma_protocol::planted::Bug;
+use drachma_sim::bugs::Bug;
 use drachma_sim::checkers::ViolationClass;
 use drachma_sim::plan::Plan;
 use drachma_sim::planted::{HuntResult, PlantedBugGuard, Seeds, find_seed, hunt};

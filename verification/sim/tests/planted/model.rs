@@ -1,6 +1,6 @@
 //! Tests that the models find every planted bug within their scope.
 
-use drachma_protocol::planted::Bug;
+use drachma_sim::bugs::Bug;
 use drachma_sim::model::{self, ModelName, Options};
 use drachma_sim::planted::PlantedBugGuard;
 

@@ -5,7 +5,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use drachma_protocol::planted::Bug;
+use drachma_sim::bugs::Bug;
 use drachma_sim::plan::Plan;
 use drachma_sim::planted::PlantedBugGuard;
 use drachma_sim::roles::REAL;

@@ -3,16 +3,16 @@
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use drachma_actors::role::{Effect, Effects, Input, Message, Role};
+use drachma_ledger::{Genesis, Ledger};
 use drachma_protocol::ids::GroupId;
-use drachma_protocol::ledger::{Genesis, Ledger};
+use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Request, Response, TransfersDone};
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::txn::{Vote, VoteKind};
-use drachma_protocol::message::{Message, TxnMessage};
-use drachma_protocol::planted::{Bug, BugImpact};
-use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::Time;
+use drachma_sim::bugs::{Bug, BugImpact};
 use drachma_sim::faults::Swarm;
 use drachma_sim::node::{RoleInit, SimulatedRole, SimulatedRoleFactory};
 use drachma_sim::plan::{Overrides, Plan};

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use drachma_ledger::wal::segment::{RECORD_HEAD_BYTES, SEGMENT_HEADER_BYTES, claimed_length};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::rng::Rng;
-use drachma_protocol::wal::segment::{RECORD_HEAD_BYTES, SEGMENT_HEADER_BYTES, claimed_length};
 use drachma_sim::checkers::{
     AppliedEntries, Checker, Checkers, Verdict, conservation, digests, exactly_once, limits, prefix, reads,
     serializable,

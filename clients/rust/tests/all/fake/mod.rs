@@ -7,20 +7,20 @@ use std::time::Duration;
 
 use drachma_client::{Client, Options};
 use drachma_framing::{FrameCodec, ReceivedFrame};
-use drachma_types::ids::{AccountId, ClusterId, GroupId, NodeId, ShardGeneration, ShardId, TransferId};
-use drachma_types::message::client::{
+use drachma_protocol::ids::{AccountId, ClusterId, GroupId, NodeId, ShardGeneration, ShardId, TransferId};
+use drachma_protocol::message::client::{
     Call, GroupNodes, MapDone, NodeAddress, PingCall, PingDone, RefusalReason, Refused, Request, Response,
     TransactionDone, TransactionItem, TransactionsDone, TransfersDone,
 };
-use drachma_types::message::command::{ClientCommand, CommandKind};
-use drachma_types::message::hello::{ConnectionRefusal, Goodbye, Hello, Welcome};
-use drachma_types::model::{ItemResult, Transaction, Transfer, TransferResult};
-use drachma_types::placement::account_locations::Location;
-use drachma_types::placement::layout::{AccountRange, Layout};
-use drachma_types::placement::map::{MovedAccountTally, Ownership, ShardMap};
-use drachma_types::time::Span;
-use drachma_types::wire::codec::from_slice;
-use drachma_types::wire::frame::{self, FrameKind, LIMIT_CLIENT};
+use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::message::hello::{ConnectionRefusal, Goodbye, Hello, Welcome};
+use drachma_protocol::model::{ItemResult, Transaction, Transfer, TransferResult};
+use drachma_protocol::placement::account_locations::Location;
+use drachma_protocol::placement::layout::{AccountRange, Layout};
+use drachma_protocol::placement::map::{MovedAccountTally, Ownership, ShardMap};
+use drachma_protocol::time::Span;
+use drachma_protocol::wire::codec::from_slice;
+use drachma_protocol::wire::frame::{self, FrameKind, LIMIT_CLIENT};
 use futures_util::StreamExt;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};

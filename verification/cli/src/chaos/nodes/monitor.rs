@@ -5,7 +5,7 @@
 use std::os::unix::process::ExitStatusExt;
 use std::time::Instant;
 
-use drachma_actors::storage::EXIT_DISK;
+use drachma_node::storage::EXIT_DISK;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::faults::FaultsCall;
 use drachma_sim::script::FOREVER;

@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_ledger::backup::chain::{BackupPart, BackupTip, FIRST_TIMESTAMP};
+use drachma_ledger::backup::{Replay, Verifier};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::cut::StateCheck;
 use drachma_protocol::model::{Change, ChangeContent, ChangeFilter, Key, Outcome, Value};
-use drachma_protocol::stream::chain::{BackupPart, BackupTip, FIRST_TIMESTAMP};
-use drachma_protocol::stream::{ChangeWindow, Replay, Verifier};
+use drachma_protocol::stream::ChangeWindow;
 use drachma_protocol::time::Timestamp;
 
 use super::replay::ReplayState;

@@ -18,6 +18,8 @@ mod resend;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use drachma_ledger::backup::chain::BackupPart;
+use drachma_ledger::recover::{OmissionCause, OmittedTransaction, RecoveryFinding, RecoveryPlan};
 use drachma_protocol::ids::{GroupId, Slot, TxnId};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::command::{Begin, Command, CommandKind, Entry, EntryContent, Submission};
@@ -25,8 +27,6 @@ use drachma_protocol::model::{
     Change, ChangeContent, Condition, Flags, Key, Operation, Outcome, OutcomeChange, PendingState, PeriodFence,
     Posting, PostingKind, Sides, Transaction, Transfer, Transition, Value,
 };
-use drachma_protocol::recover::{OmissionCause, OmittedTransaction, RecoveryFinding, RecoveryPlan};
-use drachma_protocol::stream::chain::BackupPart;
 use drachma_protocol::time::{Date, Moment, Timestamp};
 use drachma_protocol::wire::codec::from_slice;
 

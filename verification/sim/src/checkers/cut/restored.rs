@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use drachma_ledger::{Genesis, Ledger};
 use drachma_protocol::ids::{AccountId, GroupId, TxnId};
-use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::moves::HistoryCursor;
 use drachma_protocol::model::{Change, ChangeContent, Flags, Key, Outcome, Reason, Sides, Value};
 use drachma_protocol::time::Timestamp;

@@ -3,13 +3,13 @@
 use drachma_protocol::durable::{DurabilityGate, Durable};
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{Ballot, Incarnation, ReplicaId};
+use drachma_protocol::log::record::{AcceptRecord, LearnRecord, SynchroniseRecord};
 use drachma_protocol::message::command::LeaderStart;
 use drachma_protocol::message::memory::Pressure;
 use drachma_protocol::message::paxos::{
     Accept, Accepted, Commit, HeartbeatAck, PaxosMessage, Prepare, Promise, Synchronise,
 };
 use drachma_protocol::model::{Member, Members};
-use drachma_protocol::wal::record::{AcceptRecord, LearnRecord, SynchroniseRecord};
 
 use super::*;
 

@@ -12,9 +12,9 @@ mod orders;
 mod payments;
 mod whole;
 
+use drachma_ledger::LedgerLimits;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, Epoch, Slot, TransferId};
-use drachma_protocol::ledger::LedgerLimits;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::command::{Command, EntryContent};
 use drachma_protocol::message::operator::LedgerTotals;

@@ -1,10 +1,10 @@
 //! Tests properties 15 and 16: the end of a run, and its cost.
 
 use drachma_protocol::ids::{Ballot, ReplicaId};
+use drachma_protocol::log::record::AcceptRecord;
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::client::{Call, ReadCall};
 use drachma_protocol::message::paxos::{Accept, Commit};
-use drachma_protocol::wal::record::AcceptRecord;
 
 use super::*;
 

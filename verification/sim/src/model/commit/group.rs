@@ -5,13 +5,13 @@
 
 use std::fmt;
 
+use drachma_actors::role::local::Serve;
+use drachma_ledger::Ledger;
+use drachma_ledger::output::{ApplyOutput, ClientOutput, CommandResult, TxnOutput};
 use drachma_protocol::ids::{Ballot, GroupId, Incarnation, ReplicaId};
-use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::client::RefusalReason;
 use drachma_protocol::message::command::{Entry, EntryContent, FORMAT, LeaderStart};
-use drachma_protocol::message::local::Serve;
 use drachma_protocol::message::operator::AccountsCall;
-use drachma_protocol::message::output::{ApplyOutput, ClientOutput, CommandResult, TxnOutput};
 use drachma_protocol::model::{Member, Operation, Outcome};
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::to_vec;

@@ -1,7 +1,7 @@
 //! Two-phase commit: two groups, leaders that fail, and a network that does not preserve order.
 //!
-//! A node is the real [`Coordinator`](drachma_protocol::txn::Coordinator) and
-//! [`Participant`](drachma_protocol::txn::Participant), a group the real [`Ledger`](drachma_protocol::ledger::Ledger).
+//! A node is the real [`Coordinator`](drachma_actors::coordinator::Coordinator) and
+//! [`Participant`](drachma_actors::participant::Participant), a group the real [`Ledger`](drachma_ledger::Ledger).
 //! The log between them is idealised, since the other model checks it: proposals of a leader are chosen in their order
 //! or lost when the leader fails, and its successor's first entry comes before any other proposal of the successor. A
 //! deposed leader may continue until it learns of its successor.
@@ -21,11 +21,11 @@ use std::sync::Arc;
 
 use stateright::{Model, Property};
 
+use drachma_ledger::output::TxnOutput;
 use drachma_protocol::ids::{Attempt, TxnId};
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::command::{Bundle, BundleEnd, Command, EntryContent};
 use drachma_protocol::message::moves::MoveOrder;
-use drachma_protocol::message::output::TxnOutput;
 use drachma_protocol::message::txn::{Vote, VoteKind};
 use drachma_protocol::model::{Outcome, Reason};
 use drachma_protocol::time::{LogTime, Moment, Time};

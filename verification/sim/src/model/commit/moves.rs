@@ -1,14 +1,14 @@
 //! The model `move`: the first shard moves between the two groups, while clients send transfers to both.
 //!
-//! Nodes also have the real [`Mover`](drachma_protocol::txn::Mover), and the replica of a leader the real
+//! Nodes also have the real [`Mover`](drachma_actors::mover::Mover), and the replica of a leader the real
 //! [`MoveExport`]. A deposed leader gets no further pieces, but those that it has sent may still arrive.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use stateright::Property;
 
+use drachma_ledger::{Ledger, MoveExport};
 use drachma_protocol::ids::{AccountId, ShardGeneration, ShardId, TxnId};
-use drachma_protocol::ledger::{Ledger, MoveExport};
 use drachma_protocol::message::command::{Command, CommandKind, Submission};
 use drachma_protocol::message::moves::{
     CancelReason, CopyProgress, CopyState, Departure, DeparturePhase, Destination, MoveAction, MoveOrder, PieceRequest,

@@ -3,30 +3,33 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use drachma_actors::coordinator::Coordinator;
+use drachma_actors::mover::Mover;
+use drachma_actors::participant::Participant;
+use drachma_actors::role::local::{Follow, LocalMessage, Serve};
+use drachma_actors::role::{Effect, Effects, Input, Message, Role};
+use drachma_actors::two_phase_commit::TxnConfig;
+use drachma_ledger::output::TxnOutput;
+use drachma_ledger::{Genesis, LedgerLimits};
 use drachma_protocol::ids::{
     AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, Session, SessionId, ShardGeneration, Slot,
     TransferId, TxnId,
 };
-use drachma_protocol::ledger::{Genesis, LedgerLimits};
+use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{
     Cancel, ClientCommand, Command, CommandKind, Prepare, Resolve, Submission, Verdict,
 };
-use drachma_protocol::message::local::{Follow, LocalMessage, Serve};
 use drachma_protocol::message::moves::{MoveOrder, PieceRequest, PieceResponse};
 use drachma_protocol::message::operator::{MoveCall, OperatorCall};
-use drachma_protocol::message::output::TxnOutput;
-use drachma_protocol::message::{Message, TxnMessage};
 use drachma_protocol::model::{
     Action, Grant, ItemResult, NewAccount, Operation, Outcome, Transaction, Transfer, TransferResult,
 };
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::{Ownership, ShardMap};
 use drachma_protocol::placement::routes::Routes;
-use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Moment, Span, Time};
-use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
 use drachma_protocol::wire::codec::to_vec;
 
 use super::Packet;

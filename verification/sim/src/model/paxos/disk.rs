@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
+use drachma_ledger::wal::index::RecordPosition;
+use drachma_ledger::wal::state::{self, GroupLog};
 use drachma_protocol::durable::PersistToken;
-use drachma_protocol::wal::index::RecordPosition;
-use drachma_protocol::wal::record::{RecoveredLog, TruncationRecord, WalRecord};
-use drachma_protocol::wal::state::{self, GroupLog};
+use drachma_protocol::log::record::{RecoveredLog, TruncationRecord, WalRecord};
 
 use crate::model::shared::{Hashed, digest};
 

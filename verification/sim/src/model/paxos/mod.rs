@@ -1,7 +1,7 @@
 //! Multi-Paxos: three replicas, leaders that do not know of each other, crashes, and a network that does not preserve
 //! order.
 //!
-//! A node is the real [`Leader`](drachma_protocol::paxos::Leader) and [`Replica`](drachma_protocol::paxos::Replica)
+//! A node is the real [`Leader`](drachma_actors::leader::Leader) and [`Replica`](drachma_actors::replica::Replica)
 //! with a disk that distinguishes written from synced. Messages of a node to itself are part of its step, as in the
 //! shell. The group exists already: n1 leads it, and its first entry is applied everywhere.
 

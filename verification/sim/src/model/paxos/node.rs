@@ -2,21 +2,22 @@
 
 use std::collections::VecDeque;
 
+use drachma_actors::leader::{Leader, LeaderConfig};
+use drachma_actors::replica::{Replica, ReplicaConfig};
+use drachma_actors::role::{Effect, Effects, Input, Message, Role};
+use drachma_ledger::{Genesis, LedgerLimits};
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, Ballot, Epoch, GroupId, Incarnation, NodeId, Origin, Slot, TransferId};
-use drachma_protocol::ledger::{Genesis, LedgerLimits};
+use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::members::MembersCall;
 use drachma_protocol::message::operator::{LeaderTransferCall, OperatorCall};
 use drachma_protocol::message::paxos::PreVoteReply;
-use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::model::{Grant, Transfer};
-use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wire::codec::to_vec;
 

@@ -9,18 +9,18 @@ use std::collections::BTreeMap;
 use std::error::Error;
 
 use bytes::Bytes;
-use drachma_protocol::ids::{ClusterId, GroupId, NodeId, Slot};
-use drachma_protocol::ledger::{Genesis, Ledger};
-use drachma_protocol::lsm::{MemoryDevice, catch_holes};
-use drachma_protocol::message::changes::StreamOrigin;
-use drachma_protocol::message::command::Entry;
-use drachma_protocol::recover::{
+use drachma_ledger::backup::chain::{BackupHeader, BackupPart};
+use drachma_ledger::lsm::{MemoryDevice, catch_holes};
+use drachma_ledger::recover::{
     ApplyStep, BackupCollector, Collector, KnownLogMarks, Merge, MergeOutput, RecoveryFinding, RecoveryPlan,
     ReplicaLog, Salvage, SalvageBlock, SalvagedState,
 };
+use drachma_ledger::{Genesis, Ledger};
+use drachma_protocol::ids::{ClusterId, GroupId, NodeId, Slot};
+use drachma_protocol::log::record::RecoveredLog;
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::message::command::Entry;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::stream::chain::{BackupHeader, BackupPart};
-use drachma_protocol::wal::record::RecoveredLog;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
 use crate::backup;

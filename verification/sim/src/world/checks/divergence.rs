@@ -1,8 +1,8 @@
 //! The last test of a run: after the recovery the state of one replica is corrupted, as by faulty memory, and its group
 //! must report the node. All other checks are off, because responses of that replica may now be wrong.
 
+use drachma_ledger::Ledger;
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::ledger::Ledger;
 
 use crate::checkers::{Checkers, ViolationClass};
 use crate::coverage::CoverageKind;

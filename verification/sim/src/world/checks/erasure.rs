@@ -6,11 +6,11 @@
 
 use std::collections::BTreeSet;
 
+use drachma_ledger::wal::erasure::grace;
+use drachma_ledger::{Ledger, retained_since};
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
-use drachma_protocol::ledger::{Ledger, retained_since};
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::time::{Date, Span};
-use drachma_protocol::wal::erasure::grace;
 
 use crate::checkers::{Checkers, ViolationClass};
 use crate::clock::EPOCH;

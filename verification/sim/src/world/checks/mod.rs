@@ -7,8 +7,8 @@ pub(crate) mod recovery;
 
 use std::collections::BTreeMap;
 
+use drachma_ledger::{Ledger, LedgerQueryResult};
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
-use drachma_protocol::ledger::{Ledger, LedgerQueryResult};
 use drachma_protocol::message::operator::{AccountsCall, PageCall};
 use drachma_protocol::model::{Account, Grant, Key, Operation, PostedTransfer, Reply, Scan, UserName, Value};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use drachma_ledger::Ledger;
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
-use drachma_protocol::ledger::Ledger;
 use drachma_protocol::model::Key;
 use drachma_protocol::time::{Date, Time};
 use drachma_workload::hostile;

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use drachma_ledger::backup::chain::{BackupCorruption, BackupHeader, BackupPart, BackupTip, KeyState, PackedParts};
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, KeysRequest, StreamOrigin};
@@ -16,7 +17,6 @@ use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
 use drachma_protocol::message::cut::{CheckRequest, CutAnswer, CutCall, CutRequest, StateCheck, cut_after};
 use drachma_protocol::model::{Change, ChangeContent, ChangeFilter};
 use drachma_protocol::rng::Rng;
-use drachma_protocol::stream::chain::{BackupCorruption, BackupHeader, BackupPart, BackupTip, KeyState, PackedParts};
 use drachma_protocol::stream::{ChangeWindow, ReaderStep, StreamError, StreamReader, StreamRequest};
 use drachma_protocol::time::{Span, Timestamp};
 use drachma_protocol::wire::codec::Nothing;

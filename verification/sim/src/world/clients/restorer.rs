@@ -5,17 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::bootstrap::restored_groups;
+use drachma_actors::bootstrap::restored_groups;
+use drachma_ledger::LedgerLimits;
+use drachma_ledger::backup::chain::{BackupHeader, BackupPart, FIRST_TIMESTAMP};
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{ClusterId, GroupId, TxnId};
-use drachma_protocol::ledger::LedgerLimits;
 use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, StreamOrigin};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind, Entry, EntryContent};
 use drachma_protocol::model::{ChangeContent, Operation, Outcome as Decided, Reason, TransferResult, Transition};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::stream::chain::{BackupHeader, BackupPart, FIRST_TIMESTAMP};
 use drachma_protocol::stream::{ChangeCursor, CursorError};
 use drachma_protocol::time::{Date, LogTime, Span, Timestamp};
 use drachma_protocol::wire::codec::{Nothing, to_vec};

@@ -10,8 +10,8 @@ pub(crate) mod traps;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use drachma_ledger::Ledger;
 use drachma_protocol::ids::{GroupId, NodeId, ReplicaId};
-use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::Entry;

@@ -2,13 +2,13 @@
 
 use std::ops::{Deref, DerefMut};
 
+use drachma_actors::role::Input;
+use drachma_ledger::commit::table::Row;
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
-use drachma_protocol::ledger::commit::table::Row;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::model::Member;
 use drachma_protocol::placement::cluster::GroupStage;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::role::Input;
 
 use crate::clock::Clock;
 use crate::coverage::CoverageKind;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_ledger::Ledger;
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, MoveId, ShardId, TxnId};
-use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::moves::{Departure, DeparturePhase};
 use drachma_protocol::message::operator::PageCall;

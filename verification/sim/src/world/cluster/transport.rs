@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use drachma_actors::role::{Input, Message};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::operator::OperatorAnswer;
-use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
-use drachma_protocol::role::Input;
+use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::wire::frame::{self, FrameError, LIMIT_CLIENT, LIMIT_PEER};
 
 use super::nodes::Nodes;
@@ -130,7 +130,7 @@ impl Transport {
         let others = topology.members(to.group).iter().filter(|node| ![to.node, from.node].contains(node));
         for node in others.copied().collect::<Vec<_>>() {
             let to = Address { node, ..to };
-            let frame = self.encode(|out| peer::encode(out, frame::NEWEST, from, to, message));
+            let frame = self.encode(|out| message.encode_frame(out, frame::NEWEST, from, to));
             self.transmit(
                 ctx,
                 (Endpoint::Node(from.node), Endpoint::Node(node)),
@@ -162,7 +162,7 @@ impl Transport {
             _ => (from, Address { role, ..to }),
         };
         ctx.count(CoverageKind::Wire, coverage::wire(Wire::Misdirected));
-        let frame = self.encode(|out| peer::encode(out, frame::NEWEST, from, to, message));
+        let frame = self.encode(|out| message.encode_frame(out, frame::NEWEST, from, to));
         self.transmit(
             ctx,
             (Endpoint::Node(from.node), Endpoint::Node(to.node)),
@@ -188,7 +188,7 @@ impl Transport {
         ctx.count(CoverageKind::Wire, coverage::wire(Wire::Mangled));
         let mut bytes = Vec::new();
         let mangled = Message::Paxos(mangled);
-        peer::encode(&mut bytes, frame::NEWEST, from, to, &mangled);
+        mangled.encode_frame(&mut bytes, frame::NEWEST, from, to);
         self.transmit(
             ctx,
             (Endpoint::Node(from.node), Endpoint::Node(to.node)),

@@ -33,9 +33,9 @@
 //! An added group's first leader needs every replica, so no node is damaged here before a majority of undamaged ones
 //! has the first entry. `creation` empties the cluster's founders before that.
 
+use drachma_ledger::wal::segment::{RECORD_HEAD_BYTES, SEGMENT_HEADER_BYTES, claimed_length};
 use drachma_protocol::ids::DirectoryId;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::wal::segment::{RECORD_HEAD_BYTES, SEGMENT_HEADER_BYTES, claimed_length};
 
 use super::bit_rot::{BitRot, budget};
 use crate::coverage::CoverageKind;

@@ -3,15 +3,15 @@
 //! No forgery may have any effect. The checkers of members and of agreement notice if one deletes a replica or enters a
 //! log.
 
+use drachma_actors::role::{Input, Message};
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{NodeId, ReplicaId, Slot};
+use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::{Entry, EntryContent};
+use drachma_protocol::message::gossip::MapMessage;
 use drachma_protocol::message::paxos::ChosenEntries;
-use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::placement::cluster::{GroupFact, GroupStage, ReconcileAction};
-use drachma_protocol::placement::map_sync::MapMessage;
-use drachma_protocol::role::Input;
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::to_vec;
 

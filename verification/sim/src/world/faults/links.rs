@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_ledger::Ledger;
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::ledger::Ledger;
 use drachma_protocol::rng::Rng;
 
 use super::bit_rot::{BitRot, budget};

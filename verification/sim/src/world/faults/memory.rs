@@ -1,8 +1,8 @@
 //! Makes nodes run short of memory now and then, until the faults end. The nodes do so independently, which tests that
 //! no replicated state depends on free memory.
 
+use drachma_actors::role::MemoryState;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::role::MemoryState;
 
 use crate::world::context::Context;
 

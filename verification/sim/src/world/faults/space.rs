@@ -2,11 +2,11 @@
 //!
 //! In runs with memory shortages, the other disks also fill up for a while, independently of each other.
 
+use drachma_actors::role::{FreeSpace, Message};
+use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::moves::{CopyState, MoveCommand, MoveMessage};
-use drachma_protocol::message::{Message, TxnMessage};
 use drachma_protocol::rng::Rng;
-use drachma_protocol::role::FreeSpace;
 
 use crate::checkers::ViolationClass;
 use crate::coverage::{self, CoverageKind};

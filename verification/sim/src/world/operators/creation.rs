@@ -9,9 +9,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use drachma_protocol::bootstrap::RestoredDisk;
+use drachma_actors::bootstrap::RestoredDisk;
+use drachma_ledger::RESTORED_SLOT;
 use drachma_protocol::ids::{DirectoryId, GroupId, Incarnation, NodeId};
-use drachma_protocol::ledger::RESTORED_SLOT;
 use drachma_protocol::placement::cluster::ReconcileAction;
 use drachma_protocol::rng::Rng;
 

@@ -16,11 +16,11 @@
 use std::collections::BTreeMap;
 
 use drachma_protocol::ids::{Ballot, DirectoryId, GroupId, NodeId, ReplicaId, Slot};
+use drachma_protocol::log::record::RecoveredLog;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::operator::{OperatorCall, ReplaceDiskCall};
 use drachma_protocol::model::{Member, Members};
-use drachma_protocol::wal::record::RecoveredLog;
 
 use super::MAINTENANCE_CLIENT;
 use crate::checkers::ViolationClass;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use drachma_ledger::Ledger;
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::members::{MembersCall, MembersResult};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use drachma_actors::role::{self, Message, Trace};
 use drachma_protocol::format::{FORMAT, NEXT};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::address::Address;
@@ -18,10 +19,9 @@ use drachma_protocol::message::members::FinalizeUpgradeCall;
 use drachma_protocol::message::moves::MoveMessage;
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::message::txn::{Vote, VoteKind};
-use drachma_protocol::message::{Message, PaxosMessage, TxnMessage};
+use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::{Members, Rejection};
 use drachma_protocol::rng::Rng;
-use drachma_protocol::role::{self, Trace};
 
 use crate::checkers::ViolationClass;
 use crate::coverage::CoverageKind;

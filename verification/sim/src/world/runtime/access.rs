@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::access::SetAccessCall;
+use drachma_protocol::message::gossip::MapMessage;
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::placement::access::{AccessList, AccessVersion};
-use drachma_protocol::placement::map_sync::MapMessage;
 use drachma_protocol::rng::Rng;
 
 use super::Runtime;

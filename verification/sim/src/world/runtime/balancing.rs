@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use drachma_ledger::catalog::Catalog;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::Command;
@@ -15,7 +16,7 @@ use drachma_protocol::message::load::{DiskUse, GroupReport, NodeReport};
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::message::placer::InternalCall;
 use drachma_protocol::model::MemberRole;
-use drachma_protocol::placement::catalog::{Catalog, CatalogCommand, CatalogOrder, EventAdvance, NodeMarker};
+use drachma_protocol::placement::catalog::{CatalogCommand, CatalogOrder, EventAdvance, NodeMarker};
 use drachma_protocol::placement::event::{ClusterEvent, ClusterEventKind, EventAuthor, EventRequest, Goal, StepStage};
 use drachma_protocol::placement::policy::Setting;
 use drachma_protocol::time::{Span, Time};

@@ -7,13 +7,13 @@
 //!
 //! On request, also delays the messages whose races with a move of accounts are too short to be met by chance.
 
+use drachma_actors::role::{Input, LocalMessage, Message};
 use drachma_protocol::ids::GroupId;
+use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::bundle::bundle_commands;
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::moves::MoveMessage;
-use drachma_protocol::message::{LocalMessage, Message, TxnMessage};
-use drachma_protocol::role::Input;
 
 use crate::coverage::{self, CoverageKind, Wire};
 use crate::draw::{exponential, permille};

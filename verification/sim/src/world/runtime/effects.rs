@@ -1,18 +1,18 @@
 //! Executes the effects of roles: messages, responses and disk operations. A trap may crash the node before or after
 //! any of them.
 
+use drachma_actors::role::{self, Effect, Input, LocalMessage, Message, Trace};
+use drachma_ledger::lsm::{StorageTask, TaskPriority};
+use drachma_ledger::output::TxnOutput;
+use drachma_ledger::snapshot::Snapshot;
 use drachma_protocol::ids::Slot;
-use drachma_protocol::ledger::snapshot::Snapshot;
-use drachma_protocol::lsm::{StorageTask, TaskPriority};
+use drachma_protocol::log::record::WalRecord;
+use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::bundle::bundle_commands;
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::faults::FailpointStep;
 use drachma_protocol::message::moves::{CopyState, DeparturePhase, MoveCommand, MoveMessage, MoveOutput};
-use drachma_protocol::message::output::TxnOutput;
-use drachma_protocol::message::{LocalMessage, Message, TxnMessage};
-use drachma_protocol::role::{self, Effect, Input, Trace};
-use drachma_protocol::wal::record::WalRecord;
 
 use super::{Runtime, access, balancing, gateway, maps, role_name};
 use crate::checkers::{LogWrite, SentReply, ViolationClass};
@@ -339,7 +339,7 @@ fn fault_point(effect: &Effect) -> Option<FaultPoint> {
         Effect::Send { message, .. } => match message {
             Message::Local(LocalMessage::Propose(commands)) if is_decide(commands) => Some(FaultPoint::Decide),
             Message::Local(LocalMessage::Events(events)) if is_decided(events) => Some(FaultPoint::Decided),
-            message => move_step(message).map(FaultPoint::Move).or(FailpointStep::of(message).map(FaultPoint::Send)),
+            message => move_step(message).map(FaultPoint::Move).or(message.failpoint_step().map(FaultPoint::Send)),
         },
         _ => None,
     }

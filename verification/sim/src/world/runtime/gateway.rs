@@ -1,16 +1,16 @@
 //! Stands in for a node's gateway: passes the requests of clients and placers to the roles, and sends their messages
 //! and responses.
 
+use drachma_actors::role::{Input, Message};
 use drachma_protocol::ids::{GroupId, NodeId, Origin};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
 use drachma_protocol::message::members::ClusterDone;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use drachma_protocol::message::placer::{InternalAnswer, InternalCall};
-use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
+use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::Grant;
 use drachma_protocol::placement::cluster::ClusterOrder;
-use drachma_protocol::role::Input;
 use drachma_protocol::wire::frame;
 
 use super::{Runtime, balancing, maps, role_name};
@@ -191,7 +191,7 @@ impl Runtime {
                 );
             }
         }
-        let frame = cluster.transport.encode(|out| peer::encode(out, frame::NEWEST, from, to, message));
+        let frame = cluster.transport.encode(|out| message.encode_frame(out, frame::NEWEST, from, to));
         self.observe_message(ctx, cluster, from, to, message, frame.len());
         let link = (Endpoint::Node(from.node), Endpoint::Node(to.node));
         cluster.transport.transmit(ctx, link, frame, traced_message(0, from, to, message));

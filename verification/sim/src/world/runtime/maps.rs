@@ -6,12 +6,13 @@
 //!
 //! A *fact* is a map's record of one group or node. A node's *draft* is its map in memory, which may not be saved yet.
 
+use drachma_actors::gossip::{ClusterMapSync, MapSyncOutput, ROUND};
 use drachma_protocol::ids::{Incarnation, NodeId};
 use drachma_protocol::message::client::{MapDone, Response};
+use drachma_protocol::message::gossip::MapMessage;
 use drachma_protocol::placement::cluster::{
     ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupStage, ReconcileAction,
 };
-use drachma_protocol::placement::map_sync::{ClusterMapSync, MapMessage, MapSyncOutput, ROUND};
 use drachma_protocol::placement::trust::HostedReplicas;
 use drachma_protocol::rng::Rng;
 

@@ -13,13 +13,13 @@ pub(crate) mod placement;
 pub(crate) mod stalls;
 mod work;
 
+use drachma_actors::role::{CLOCK_INTERVAL, Effect, Effects, Input};
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
+use drachma_protocol::log::record::RecoveredLog;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::message::operator::PageCall;
-use drachma_protocol::role::{CLOCK_INTERVAL, Effect, Effects, Input};
 use drachma_protocol::time::Date;
-use drachma_protocol::wal::record::RecoveredLog;
 
 use super::cluster::Cluster;
 use super::context::Context;

@@ -6,12 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_actors::role::Message;
+use drachma_ledger::catalog::Catalog;
 use drachma_protocol::ids::{GroupId, ShardId};
+use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::moves::MoveAction;
 use drachma_protocol::message::operator::OperatorCall;
-use drachma_protocol::message::{Message, TxnMessage};
-use drachma_protocol::placement::catalog::Catalog;
 use drachma_protocol::placement::cluster::{ClusterOrder, GroupStage};
 use drachma_protocol::placement::configuration::Configuration;
 use drachma_protocol::placement::event::{Goal, OrderKind, StepStage};

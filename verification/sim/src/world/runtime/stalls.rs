@@ -1,15 +1,15 @@
 //! Stalls one thread of a node while its others continue.
 //!
 //! Steps take no simulated time, so without stalls a node's roles would all be idle again before the next message
-//! arrives. Stalls add the other orders that [`drachma_protocol::role`] allows.
+//! arrives. Stalls add the other orders that [`drachma_actors::role`] allows.
 //!
 //! A group has two threads: the *transaction thread* with the roles that [may lag](RoleKind::may_lag), and the *group
 //! thread* with all others.
 
+use drachma_actors::role::Input;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::rng::Rng;
-use drachma_protocol::role::Input;
 
 use super::{Runtime, role_name};
 use crate::coverage::CoverageKind;

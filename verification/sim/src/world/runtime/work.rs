@@ -4,10 +4,10 @@
 //! Simulated steps take no time, so their work is counted and priced. The prices are those of a slow core, rounded up.
 //! They are meant to detect work that grows with the state or with a backlog, not to measure.
 
+use drachma_actors::role::{Effect, LocalMessage, Message};
+use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::command::Command;
-use drachma_protocol::message::{LocalMessage, Message, PaxosMessage};
 use drachma_protocol::model::REPLICAS_LIMIT;
-use drachma_protocol::role::Effect;
 use drachma_protocol::wire::frame::LIMIT_PEER;
 
 /// The most that a step may cost, in nanoseconds.
@@ -91,9 +91,9 @@ impl StepCost {
 
 #[cfg(test)]
 mod tests {
+    use drachma_actors::role::Effects;
     use drachma_protocol::ids::{GroupId, NodeId};
     use drachma_protocol::message::address::{Address, RoleKind};
-    use drachma_protocol::role::Effects;
 
     use super::*;
 

@@ -8,24 +8,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_ledger::backup::Replay;
+use drachma_ledger::backup::chain::{BackupPart, FIRST_TIMESTAMP};
+use drachma_ledger::lsm::MemoryDevice;
+use drachma_ledger::output::{ApplyOutput, CommandResult};
+use drachma_ledger::recover::RecoveryFinding;
+use drachma_ledger::{Genesis, Ledger, LedgerLimits};
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, Ballot, ClusterId, Epoch, GroupId, ReplicaId, TransferId};
-use drachma_protocol::ledger::{Genesis, Ledger, LedgerLimits};
-use drachma_protocol::lsm::MemoryDevice;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::command::{
     Capacity, ClientCommand, Command, CommandKind, Entry, EntryContent, LeaderStart,
 };
-use drachma_protocol::message::output::{ApplyOutput, CommandResult};
 use drachma_protocol::model::{
     ChangeContent, ClosingRequest, Grant, Key, Operation, Outcome, Posting, PostingKind, Reason, Sides, Subject,
     Transaction, Transfer, TransferResult, Transition, UserRole,
 };
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::recover::RecoveryFinding;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::stream::Replay;
-use drachma_protocol::stream::chain::{BackupPart, FIRST_TIMESTAMP};
 use drachma_protocol::time::{Date, LogTime, Span};
 use drachma_protocol::wire::codec::to_vec;
 

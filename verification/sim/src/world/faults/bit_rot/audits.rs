@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_actors::role::{Event, Trace};
+use drachma_ledger::Ledger;
+use drachma_ledger::lsm::catch_holes;
 use drachma_protocol::ids::{AccountId, TxnId};
-use drachma_protocol::ledger::Ledger;
-use drachma_protocol::lsm::catch_holes;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::model::{Account, PostedTransfer, Sides};
-use drachma_protocol::role::{Event, Trace};
 
 use super::BitRot;
 use super::repair_checks::NAME;

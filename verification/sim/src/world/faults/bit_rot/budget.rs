@@ -10,9 +10,9 @@
 
 use std::ops::Range;
 
+use drachma_ledger::snapshot::HistoryLog;
+use drachma_ledger::wal::segment::SEGMENT_HEADER_BYTES;
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
-use drachma_protocol::ledger::snapshot::HistoryLog;
-use drachma_protocol::wal::segment::SEGMENT_HEADER_BYTES;
 
 use crate::disk::device::File;
 use crate::disk::faults::{DiskFault, FaultEffect, FaultTarget, PossibleLoss, VoteRisk};

@@ -4,9 +4,9 @@
 //! leader: a newer one might have chosen another entry. So a follower is stopped with an accepted entry, and as soon as
 //! the others have it as chosen, they lose it and restart. The group must heal as from any other damage.
 
+use drachma_ledger::wal::store::WalStore;
 use drachma_protocol::ids::GroupId;
-use drachma_protocol::wal::record::RecoveredLog;
-use drachma_protocol::wal::store::WalStore;
+use drachma_protocol::log::record::RecoveredLog;
 
 use super::{BitRot, INSPECT_EVERY, between_commits, destroy, hosts};
 use crate::disk::Crash;

@@ -20,9 +20,9 @@ mod targets;
 
 use std::collections::BTreeMap;
 
+use drachma_ledger::wal::store::WalStore;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::wal::store::WalStore;
 
 use crate::coverage::CoverageKind;
 use crate::disk::faults::{DiskFault, FaultEffect, VoteRisk};

@@ -1,12 +1,12 @@
 //! Checks that a leader refuses to remove a running replica while another one has a *hole*: damaged data that it must
 //! repair from a peer. Also requests such removals, to provoke the mistake.
 
+use drachma_actors::role::{Input, Message};
 use drachma_protocol::ids::{NodeId, Origin};
+use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::members::{FollowerStatus, MembersCall};
 use drachma_protocol::message::operator::OperatorCall;
-use drachma_protocol::message::{Message, PaxosMessage};
-use drachma_protocol::role::Input;
 
 use super::BitRot;
 use crate::checkers::ViolationClass;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use drachma_actors::role::Input;
+use drachma_ledger::lsm::catch_holes;
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::lsm::catch_holes;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::damage::Hole;
 use drachma_protocol::placement::cluster::GroupFact;
-use drachma_protocol::role::Input;
 
 use super::{BitRot, destroy};
 use crate::checkers::{Violation, ViolationClass};

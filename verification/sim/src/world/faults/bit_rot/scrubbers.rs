@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use drachma_actors::role::Input;
+use drachma_ledger::scrub::{self, DataFile, ScrubCursor, ScrubFinding, Scrubber};
+use drachma_ledger::wal::store::DamagedFile;
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::role::Input;
-use drachma_protocol::scrub::{self, DataFile, ScrubCursor, ScrubFinding, Scrubber};
 use drachma_protocol::time::{Date, Span};
-use drachma_protocol::wal::store::DamagedFile;
 
 use super::repair_checks::NAME;
 use crate::checkers::ViolationClass;

@@ -2,14 +2,14 @@
 
 use std::ops::Range;
 
+use drachma_ledger::Ledger;
+use drachma_ledger::lsm::{FileContent, FileLayout};
+use drachma_ledger::snapshot::{HistoryLog, file};
+use drachma_ledger::wal::index::RecordPosition;
+use drachma_ledger::wal::promise;
+use drachma_ledger::wal::segment::SEGMENT_HEADER_BYTES;
 use drachma_protocol::ids::GroupId;
-use drachma_protocol::ledger::Ledger;
-use drachma_protocol::ledger::snapshot::{HistoryLog, file};
-use drachma_protocol::lsm::{FileContent, FileLayout};
 use drachma_protocol::rng::Rng;
-use drachma_protocol::wal::index::RecordPosition;
-use drachma_protocol::wal::promise;
-use drachma_protocol::wal::segment::SEGMENT_HEADER_BYTES;
 
 use super::BitRot;
 use crate::disk::device::File;

@@ -1,0 +1,280 @@
+//! Data directory errors, with their remedies.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use drachma_ledger::snapshot::SnapshotDecodeError;
+use drachma_ledger::wal::recover::Corruption;
+use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
+
+/// The reason why a data directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum StorageError {
+    /// An operation of the operating system failed.
+    #[error("{path}: {error}")]
+    Io {
+        /// The file or directory.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: std::io::Error,
+    },
+    /// There is no such directory.
+    #[error("{path}: directory not found. Mount the volume, and start the node again")]
+    Missing {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// The directory of a running node is no longer at its path.
+    #[error(
+        "{path}: the data directory was moved, unmounted or replaced by another one while the node ran. Put it back, \
+         and start the node again"
+    )]
+    Displaced {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// The directory is empty.
+    #[error("{path}: empty directory. Mount the volume, and start the node again")]
+    NotFormatted {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// The directory contains files, but is not a data directory.
+    #[error(
+        "{path}: not a data directory: it has files, but no `identity`. Check what it contains; \
+         then empty it, or choose another directory"
+    )]
+    ForeignFiles {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// The directory to be read or checked is missing, or is not a node's.
+    #[error("{path}: not a data directory. Name the directory of one node, such as `data/n1`")]
+    NoDataDirectory {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// The directory to be formatted is already a data directory.
+    #[error("{path}: already formatted for {node} of cluster {cluster}")]
+    AlreadyFormatted {
+        /// The data directory.
+        path: PathBuf,
+        /// Its cluster.
+        cluster: ClusterId,
+        /// Its node.
+        node: NodeId,
+    },
+    /// The directory to be formatted is not empty.
+    #[error("{path}: not empty; only an empty or missing directory can be formatted")]
+    NotEmpty {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// The file of an unfinished directory is unusable.
+    #[error("{path}: {what}. Delete this file, and start the node again")]
+    BadBinding {
+        /// The file.
+        path: PathBuf,
+        /// The reason.
+        what: &'static str,
+    },
+    /// A founder's restored files have changed since the restore.
+    #[error(
+        "{path}: the restored files of {group} are damaged, incomplete or from another restore. Empty this directory, \
+         and run `drachma backup restore` for its node again"
+    )]
+    RestoreDamaged {
+        /// The data directory.
+        path: PathBuf,
+        /// The group.
+        group: GroupId,
+    },
+    /// The identity file is unreadable.
+    #[error("{path}: {what}; the node cannot use its data directory without this file")]
+    BadIdentity {
+        /// The file.
+        path: PathBuf,
+        /// The reason.
+        what: &'static str,
+    },
+    /// The file with the cluster map is unusable.
+    #[error(
+        "{path}: {what}. The node does not start without its cluster map, which decides which replicas it keeps. Replace \
+         the disk with `drachma group member replace-disk NODE --discard`"
+    )]
+    BadMap {
+        /// The file.
+        path: PathBuf,
+        /// The reason.
+        what: &'static str,
+    },
+    /// The node has not finished joining its cluster.
+    #[error("{path}: {node} has not finished joining its cluster. Repeat `drachma node --id {node}`")]
+    NotJoined {
+        /// The data directory.
+        path: PathBuf,
+        /// The node.
+        node: NodeId,
+    },
+    /// Version 0.3.0 or an earlier one has written it.
+    #[error(
+        "{path}: written by Drachma 0.3.0 or earlier, whose data directories this version cannot use. The data is \
+         unchanged. To keep it, start the cluster with 0.3.0 and run its commands `upgrade finish` and \
+         `backup`; then run `drachma backup restore` with this version. See docs/operations/upgrade.md"
+    )]
+    EarlierVersion {
+        /// The identity file.
+        path: PathBuf,
+    },
+    /// Another version of Drachma has written it.
+    #[error(
+        "{path}: written by another version of Drachma, in format {found}, which this version cannot read. Start the node \
+         with the version that wrote it, or create a new cluster with `drachma up --fresh`, which deletes all data"
+    )]
+    OtherFormat {
+        /// The file.
+        path: PathBuf,
+        /// Its format.
+        found: u16,
+    },
+    /// It is intact, and has a format version that this build does not know.
+    #[error(
+        "{path}: written by a newer version of Drachma, at format version {version}, which this version does not know. The data \
+         is intact. Start the node with the newer version: there is no way back once `drachma cluster upgrade finish` has begun"
+    )]
+    NewerFormat {
+        /// The file.
+        path: PathBuf,
+        /// Its format version.
+        version: u8,
+    },
+    /// It belongs to another cluster.
+    #[error("{path}: belongs to cluster {found}, not to {expected}")]
+    OtherCluster {
+        /// The data directory.
+        path: PathBuf,
+        /// Its cluster.
+        found: ClusterId,
+        /// The cluster in the configuration.
+        expected: ClusterId,
+    },
+    /// It belongs to another node.
+    #[error("{path}: belongs to {found}, not to {expected}")]
+    OtherNode {
+        /// The data directory.
+        path: PathBuf,
+        /// Its node.
+        found: NodeId,
+        /// The node in the configuration.
+        expected: NodeId,
+    },
+    /// Its log has a group that the cluster does not have.
+    #[error("{path}: the log has a replica of {group}, which is not in the cluster map")]
+    UnknownGroup {
+        /// The data directory.
+        path: PathBuf,
+        /// The group.
+        group: GroupId,
+    },
+    /// Another process uses it.
+    #[error("{path}: in use by process {holder}")]
+    InUse {
+        /// The lock file.
+        path: PathBuf,
+        /// The description of the process that holds the lock.
+        holder: String,
+    },
+    /// A recovery has read it.
+    #[error(
+        "{path}: `drachma backup recover` has collected this node for a new cluster, so it must not start again; see \
+         docs/operations/recover.md. Only if you abandon the recovery, and the new cluster has never served, delete this file"
+    )]
+    Collected {
+        /// The marker file.
+        path: PathBuf,
+    },
+    /// Synced data is missing or invalid.
+    #[error(
+        "{path}: damaged at offset {offset}: {what}. The node does not skip damage, because acknowledged entries may \
+         follow. Restore the file, or replace the disk with `drachma group member replace-disk NODE --discard`"
+    )]
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// The offset in the file, in bytes.
+        offset: u64,
+        /// The kind of damage.
+        what: Corruption,
+    },
+    /// Both copies of a promise may be lost.
+    #[error(
+        "{path}: the promises of {group} and the end of the log are damaged, so this replica may have forgotten a \
+         promise. Replace the disk with `drachma group member replace-disk NODE --discard`"
+    )]
+    PromisesLost {
+        /// The promise file.
+        path: PathBuf,
+        /// Its group.
+        group: GroupId,
+    },
+    /// The snapshot at which a log begins is damaged.
+    #[error(
+        "{path}: damaged at offset {offset}. The log of {group} starts at this snapshot, and there is no other replica \
+         to copy it from: restore the file"
+    )]
+    SnapshotDamaged {
+        /// The file.
+        path: PathBuf,
+        /// Its group.
+        group: GroupId,
+        /// The offset in the file, in bytes.
+        offset: u64,
+    },
+    /// The snapshot at which a log begins is intact, but not a valid state of this group.
+    #[error(
+        "{path}: cannot be loaded: {error}. The file is not damaged: start the node with the version and the \
+         configuration that wrote it, or create a new cluster with `drachma up --fresh`, which deletes all data"
+    )]
+    SnapshotUnusable {
+        /// The file.
+        path: PathBuf,
+        /// Its group.
+        group: GroupId,
+        /// The reason.
+        error: SnapshotDecodeError,
+    },
+    /// The machine stopped while some writes were not synced.
+    #[error(
+        "{path}: the machine was restarted while the node ran with a relaxed fsync policy (`interval` or `never`), so \
+         acknowledged entries may be lost. Replace the disk with `drachma group member replace-disk NODE --discard`"
+    )]
+    LostWrites {
+        /// The data directory.
+        path: PathBuf,
+    },
+}
+
+impl StorageError {
+    /// Whether the only problem is a damaged snapshot.
+    pub fn is_lost_snapshot(&self) -> bool {
+        matches!(self, StorageError::SnapshotDamaged { .. })
+    }
+
+    /// Whether the disk or a quota is full.
+    pub fn is_disk_full(&self) -> bool {
+        matches!(self.io_kind(), Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
+    }
+
+    pub(super) fn is_not_found(&self) -> bool {
+        self.io_kind() == Some(ErrorKind::NotFound)
+    }
+
+    fn io_kind(&self) -> Option<ErrorKind> {
+        if let StorageError::Io { error, .. } = self { Some(error.kind()) } else { None }
+    }
+
+    pub(super) fn io(path: &Path) -> impl FnOnce(std::io::Error) -> StorageError {
+        let path = path.to_owned();
+        |error| StorageError::Io { path, error }
+    }
+}

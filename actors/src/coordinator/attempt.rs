@@ -1,0 +1,201 @@
+//! A transaction attempt: collects the votes, and derives the verdict.
+//!
+//! An attempt commits only if every participant has voted yes. It may be aborted at any time before its decision,
+//! because an abort gives the transaction's id no outcome.
+
+use drachma_ledger::commit::votes::add_group_replies;
+use drachma_protocol::ids::Attempt;
+use drachma_protocol::message::command::Verdict;
+use drachma_protocol::message::txn::VoteKind;
+use drachma_protocol::model::OperationReply;
+use drachma_protocol::time::{Moment, Time};
+use smallvec::{SmallVec, smallvec};
+
+/// An attempt from its proposal to its decision.
+///
+/// - `votes` has one element per participant, in the transaction's order: this group's own vote is the first.
+/// - A verdict is proposed at most once, and only when `begun`: a decision never overtakes its `Begin`.
+#[derive(Clone, Debug)]
+pub(super) struct AttemptState {
+    pub(super) attempt: Attempt,
+    /// Whether the `Begin` is applied and took effect.
+    pub(super) begun: bool,
+    pub(super) votes: SmallVec<[Option<VoteKind>; 3]>,
+    /// The latest date and the greatest timestamp in the votes.
+    pub(super) at: Moment,
+    /// The replies from participants that have voted yes.
+    pub(super) answers: Vec<OperationReply>,
+    /// When preparing ends.
+    pub(super) deadline: Time,
+    /// Whether preparing has ended, so that further votes are not awaited.
+    pub(super) given_up: bool,
+    /// The proposed verdict. The actual decision comes from applied state only.
+    pub(super) proposed: Option<Verdict>,
+}
+
+/// The reason for aborting an attempt, which determines what happens next.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum AbortCause {
+    /// A group voted `die`, or preparing ended: retry if a client still waits.
+    Retry,
+    /// A group does not own the data of the transaction.
+    Moved,
+    /// A queue was full, or the prepare expired in it.
+    Busy,
+    /// The user may not use the data of a group.
+    Denied,
+}
+
+impl AttemptState {
+    pub(super) fn new(attempt: Attempt, participants: usize, deadline: Time) -> AttemptState {
+        assert!(participants > 0, "the coordinator's group is a participant");
+        AttemptState {
+            attempt,
+            begun: false,
+            votes: smallvec![None; participants],
+            at: Moment::default(),
+            answers: Vec::new(),
+            deadline,
+            given_up: false,
+            proposed: None,
+        }
+    }
+
+    /// Records a vote; only the first one of a group counts. A later one can only differ if a copy of the `Prepare` was
+    /// evaluated again after a refusal, which has already ended this attempt.
+    pub(super) fn vote(&mut self, participant: usize, vote: VoteKind) {
+        self.votes[participant].get_or_insert(vote);
+    }
+
+    /// Adds the replies in a yes vote, once per participant.
+    pub(super) fn add_replies(&mut self, participant: usize, answers: Vec<OperationReply>, left: impl Fn(u32) -> bool) {
+        if self.votes[participant].is_none() {
+            add_group_replies(&mut self.answers, answers, left);
+        }
+    }
+
+    /// The verdict that follows from the votes, if any.
+    pub(super) fn verdict(&self) -> Option<Verdict> {
+        // A `Decide` that is applied before its `Begin` would have no effect.
+        if !self.begun {
+            return None;
+        }
+
+        // Report the first rejection in the transaction's order, not the first to arrive, so that the reason does not
+        // depend on timing.
+        let decisive = self.votes.iter().find(|vote| **vote != Some(VoteKind::Yes));
+        match decisive {
+            None => return Some(Verdict::Commit),
+            Some(Some(VoteKind::No(rejection))) => return Some(Verdict::Reject(*rejection)),
+            Some(_) => {}
+        }
+
+        let aborted = self.votes.iter().flatten().any(|vote| !matches!(vote, VoteKind::Yes | VoteKind::No(_)));
+        if aborted {
+            return Some(Verdict::Abort);
+        }
+        self.given_up.then(|| self.verdict_at_deadline())
+    }
+
+    /// The verdict when preparing ends with votes missing: a rejection if one is known, and otherwise an abort.
+    fn verdict_at_deadline(&self) -> Verdict {
+        let rejection = self.votes.iter().flatten().find_map(|vote| match vote {
+            VoteKind::No(rejection) => Some(*rejection),
+            _ => None,
+        });
+        rejection.map_or(Verdict::Abort, Verdict::Reject)
+    }
+
+    /// The reason for the abort.
+    pub(super) fn cause(&self) -> AbortCause {
+        let any = |kind| self.votes.contains(&Some(kind));
+        if any(VoteKind::Denied) {
+            AbortCause::Denied
+        } else if any(VoteKind::Moved) {
+            AbortCause::Moved
+        } else if any(VoteKind::Expired) || any(VoteKind::AlreadyCommitted) {
+            AbortCause::Busy
+        } else {
+            AbortCause::Retry
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::model::{Reason, Rejection};
+
+    use super::*;
+
+    const YES: Option<VoteKind> = Some(VoteKind::Yes);
+    const CLOSED: Option<VoteKind> = Some(VoteKind::No(Rejection::new(Reason::Closed)));
+    const INSUFFICIENT_FUNDS: Option<VoteKind> = Some(VoteKind::No(Rejection::new(Reason::ExceedsCredits)));
+    const DIE: Option<VoteKind> = Some(VoteKind::Die);
+
+    fn attempt_with(votes: &[Option<VoteKind>]) -> AttemptState {
+        AttemptState { begun: true, votes: votes.into(), ..AttemptState::new(Attempt::default(), votes.len(), Time(0)) }
+    }
+
+    fn verdict(votes: &[Option<VoteKind>]) -> Option<Verdict> {
+        attempt_with(votes).verdict()
+    }
+
+    #[test]
+    fn only_all_votes_commit() {
+        assert_eq!(verdict(&[YES, YES]), Some(Verdict::Commit));
+        assert_eq!(verdict(&[YES]), Some(Verdict::Commit));
+        assert_eq!(verdict(&[YES, None]), None);
+        assert_eq!(verdict(&[None, YES]), None);
+    }
+
+    #[test]
+    fn nothing_is_decided_before_begin_is_applied() {
+        for votes in [[YES, YES], [CLOSED, YES], [YES, DIE]] {
+            assert_eq!(AttemptState { begun: false, ..attempt_with(&votes) }.verdict(), None);
+            assert_eq!(AttemptState { begun: false, given_up: true, ..attempt_with(&votes) }.verdict(), None);
+        }
+    }
+
+    #[test]
+    fn the_rejection_is_the_first_in_the_transactions_order() {
+        assert_eq!(verdict(&[INSUFFICIENT_FUNDS, CLOSED]), Some(Verdict::Reject(Reason::ExceedsCredits.into())));
+        assert_eq!(verdict(&[INSUFFICIENT_FUNDS, None]), Some(Verdict::Reject(Reason::ExceedsCredits.into())));
+        assert_eq!(verdict(&[None, CLOSED]), None);
+        assert_eq!(verdict(&[YES, CLOSED]), Some(Verdict::Reject(Reason::Closed.into())));
+    }
+
+    #[test]
+    fn what_is_no_vote_on_the_content_aborts_at_once() {
+        for vote in [VoteKind::Die, VoteKind::Expired, VoteKind::Moved, VoteKind::AlreadyCommitted, VoteKind::Denied] {
+            assert_eq!(verdict(&[None, Some(vote)]), Some(Verdict::Abort));
+            assert_eq!(verdict(&[Some(vote), None]), Some(Verdict::Abort));
+            assert_eq!(verdict(&[Some(vote), YES]), Some(Verdict::Abort));
+        }
+        assert_eq!(verdict(&[DIE, CLOSED]), Some(Verdict::Abort));
+        assert_eq!(verdict(&[CLOSED, DIE]), Some(Verdict::Reject(Reason::Closed.into())));
+    }
+
+    #[test]
+    fn the_end_of_preparing_aborts_unless_a_rejection_is_known() {
+        let end = |votes: &[Option<VoteKind>]| AttemptState { given_up: true, ..attempt_with(votes) }.verdict();
+        assert_eq!(end(&[YES, None]), Some(Verdict::Abort));
+        assert_eq!(end(&[None, CLOSED]), Some(Verdict::Reject(Reason::Closed.into())));
+    }
+
+    #[test]
+    fn the_first_vote_of_a_group_counts() {
+        let mut attempt = attempt_with(&[YES, None]);
+        attempt.vote(1, VoteKind::Die);
+        attempt.vote(1, VoteKind::Yes);
+        assert_eq!(attempt.verdict(), Some(Verdict::Abort));
+        assert_eq!(attempt.cause(), AbortCause::Retry);
+    }
+
+    #[test]
+    fn the_cause_of_an_abort_says_what_follows() {
+        assert_eq!(attempt_with(&[YES, Some(VoteKind::Moved)]).cause(), AbortCause::Moved);
+        assert_eq!(attempt_with(&[YES, Some(VoteKind::Expired)]).cause(), AbortCause::Busy);
+        assert_eq!(attempt_with(&[YES, Some(VoteKind::AlreadyCommitted)]).cause(), AbortCause::Busy);
+        assert_eq!(attempt_with(&[YES, None]).cause(), AbortCause::Retry);
+    }
+}

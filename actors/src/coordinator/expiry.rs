@@ -1,0 +1,45 @@
+//! Expires holds whose accounts are in two groups.
+//!
+//! The ledger reports an expired hold repeatedly until it has ended, so a new leader needs no handover, and a report
+//! may be dropped. But it does so only every few seconds, and any number of holds may expire at once. So they are
+//! queued here, and an attempt that meets another operation in progress is soon repeated.
+
+use drachma_protocol::model::{Action, Expire};
+use drachma_protocol::time::Span;
+
+use super::serving::{ServingCoordinator, Waiters, home_generation};
+use crate::role::Event;
+use crate::two_phase_commit::role::Context;
+
+/// Maximum duration of one attempt.
+pub(super) const EXPIRY_TIMEOUT: Span = Span::from_millis(5_000);
+/// Maximum number of attempts, until the ledger reports the transfer again.
+pub(super) const MAX_EXPIRY_ATTEMPTS: u32 = 10;
+
+impl ServingCoordinator {
+    /// Handles an expired hold, which a separate transaction of the coordinator has to end.
+    pub(super) fn on_due(&mut self, expire: Expire, cx: &Context<'_>) {
+        let participants = cx.shared.participants(&Action::from(expire));
+        let (Some(own), Some(other)) = (participants.coordinator(), participants.others().next()) else { return };
+        let is_mine = own == cx.shared.me.group;
+        if is_mine
+            && self.queues.expiring.len() < cx.shared.limits.in_progress
+            && self.queues.expiring.insert(expire.named().txn)
+        {
+            self.queues.push_expiry(other, expire);
+        }
+    }
+
+    /// Begins the transaction that ends an expired transfer.
+    pub(super) fn expire(&mut self, expire: Expire, cx: &mut Context<'_>) {
+        let action = Action::from(expire);
+        let id = action.txn(&cx.shared.map);
+        if self.txns.contains_key(&id) || home_generation(id, cx).is_none() {
+            self.queues.expiring.remove(&expire.named().txn);
+            return;
+        }
+        cx.effects.trace(Event::Expiry, || format!("{} {}", expire.named().txn, id.id));
+        let participants = cx.shared.participants(&action);
+        self.open(id, action, participants, Waiters::new(), cx);
+    }
+}

@@ -1,0 +1,269 @@
+//! Client requests in progress. Each gets one response when its last transfer has a result, unless it is to be answered
+//! at once: then the response does not wait for transfers that need a transaction of their own, nor for slow
+//! transactions, and their results follow one by one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::ids::Origin;
+use drachma_protocol::message::client::{
+    Refused, Response, TransactionDone, TransactionItem, TransactionsDone, TransfersDone,
+};
+use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::model::{Grant, ItemResult, Outcome, TransferResult, UserName};
+use drachma_protocol::time::{Span, Time};
+
+use crate::role::{Effects, ReplyQueue};
+
+/// One transfer of a request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RequestItem {
+    pub(super) request: u64,
+    index: u32,
+    /// Whether a bundle has refused it because a copy was in progress.
+    pub(super) was_busy: bool,
+}
+
+/// The requests without a response.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Requests {
+    last: u64,
+    open: BTreeMap<u64, OpenRequest>,
+    waiting: usize,
+    // The number of transfers in the open requests of each user.
+    of_users: BTreeMap<UserName, usize>,
+    // When each open request with transactions is checked for slow ones.
+    reviews: BTreeSet<(Time, u64)>,
+}
+
+#[derive(Clone, Debug)]
+struct OpenRequest {
+    origin: Origin,
+    by: Grant,
+    deadline: Time,
+    count: usize,
+    remaining: usize,
+    response_mode: ResponseMode,
+    items: Vec<TransactionItem>,
+    // The transfers without a result for which the response does not wait.
+    deferred: BTreeSet<u32>,
+    // For transactions: whether each has its result, and the request's key in `reviews`.
+    has_result: Vec<bool>,
+    review: Time,
+}
+
+/// How a request is answered.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum ResponseMode {
+    /// A single transaction.
+    Single,
+    /// A batch, in one response.
+    Whole,
+    /// A batch whose response may leave out deferred transfers.
+    AtOnce,
+    /// The same with transactions.
+    Transactions,
+    /// Such a batch after its response.
+    Late,
+}
+
+impl OpenRequest {
+    /// Sends the response of a batch if it waits for nothing more.
+    fn respond_if_ready(&mut self, effects: &mut Effects) {
+        if self.remaining > self.deferred.len() {
+            return;
+        }
+        let waiting = |index| TransactionItem { index, done: TransferResult::Waiting.into() };
+        let mut items = std::mem::take(&mut self.items);
+        items.extend(std::mem::take(&mut self.deferred).into_iter().map(waiting));
+        items.sort_unstable_by_key(|item| item.index);
+        let plain =
+            |TransactionItem { index, done }| ItemResult { index, result: done.result, replayed: done.replayed };
+        let response = match self.response_mode {
+            ResponseMode::Transactions => Response::Transactions(TransactionsDone { items }),
+            _ => Response::Transfers(TransfersDone { items: items.into_iter().map(plain).collect() }),
+        };
+        effects.reply(self.origin, response);
+        self.response_mode = ResponseMode::Late;
+    }
+}
+
+impl Requests {
+    /// Adds a request, whose preparing ends at `deadline`. One with transactions is first [reviewed](Requests::review)
+    /// at `review`.
+    pub(super) fn open(
+        &mut self,
+        origin: Origin,
+        by: Grant,
+        deadline: Time,
+        review: Time,
+        command: &ClientCommand,
+    ) -> impl Iterator<Item = RequestItem> + use<> {
+        let (form, count) = match command.kind {
+            CommandKind::TransactionAcross => (ResponseMode::Single, 1),
+            CommandKind::TransactionsAcrossAtOnce => (ResponseMode::Transactions, command.count),
+            CommandKind::TransfersAcrossAtOnce => (ResponseMode::AtOnce, command.count),
+            _ => (ResponseMode::Whole, command.count),
+        };
+        let request = self.insert(origin, by, deadline, review, count as usize, form);
+        (0..count).map(move |index| RequestItem { request, index, was_busy: false })
+    }
+
+    fn insert(
+        &mut self,
+        origin: Origin,
+        by: Grant,
+        deadline: Time,
+        review: Time,
+        count: usize,
+        form: ResponseMode,
+    ) -> u64 {
+        assert!(count > 0, "a request has transfers");
+        self.last += 1;
+        self.waiting += count;
+        if let Some(user) = by.user() {
+            *self.of_users.entry(user.clone()).or_default() += count;
+        }
+        let items = Vec::new();
+        let deferred = BTreeSet::new();
+        let mut has_result = Vec::new();
+        if form == ResponseMode::Transactions {
+            has_result = vec![false; count];
+            self.reviews.insert((review, self.last));
+        }
+        let open = OpenRequest {
+            origin,
+            by,
+            deadline,
+            count,
+            remaining: count,
+            response_mode: form,
+            items,
+            deferred,
+            has_result,
+            review,
+        };
+        self.open.insert(self.last, open);
+        self.last
+    }
+
+    fn remove(&mut self, request: u64) -> Option<OpenRequest> {
+        let open = self.open.remove(&request)?;
+        self.reviews.remove(&(open.review, request));
+        if let Some(user) = open.by.user() {
+            *self.of_users.get_mut(user).expect("every request was counted") -= open.count;
+        }
+        Some(open)
+    }
+
+    /// The number of transfers in the open requests of a user.
+    pub(super) fn of_user(&self, by: &Grant) -> usize {
+        by.user().and_then(|user| self.of_users.get(user)).copied().unwrap_or(0)
+    }
+
+    /// The user of a transfer that has no result yet.
+    pub(super) fn grant(&self, waiter: RequestItem) -> &Grant {
+        &self.open.get(&waiter.request).expect("a request exists until all its transfers have results").by
+    }
+
+    /// Whether the request of a transfer still lacks a result.
+    pub(super) fn is_open(&self, waiter: RequestItem) -> bool {
+        self.open.contains_key(&waiter.request)
+    }
+
+    /// When preparing of the transfer ends.
+    pub(super) fn deadline(&self, waiter: RequestItem) -> Time {
+        self.open.get(&waiter.request).map_or(Time(0), |open| open.deadline)
+    }
+
+    /// Records the result of a transfer. The last one completes the request.
+    ///
+    /// # Panics
+    /// If the transfer already had a result.
+    pub(super) fn finish(&mut self, waiter: RequestItem, done: &TransactionDone, effects: &mut Effects) {
+        let TransactionDone { result, replayed, decision, .. } = *done;
+        // In a batch, no operation has a reply.
+        let item = || TransactionItem { index: waiter.index, done: TransactionDone { replies: None, ..*done } };
+        let open = self.open.get_mut(&waiter.request).expect("a request exists until all its transfers have results");
+        assert!(open.remaining > 0, "every transfer gets one result");
+        open.remaining -= 1;
+        self.waiting -= 1;
+        if let Some(has_result) = open.has_result.get_mut(waiter.index as usize) {
+            *has_result = true;
+        }
+        match open.response_mode {
+            ResponseMode::Single => effects.reply(open.origin, Response::Transaction(done.clone())),
+            ResponseMode::Late => effects.reply(open.origin, Response::Late(item())),
+            ResponseMode::Whole | ResponseMode::AtOnce | ResponseMode::Transactions => {
+                if replayed || decision.is_some() || result != TransferResult::Done(Outcome::Committed) {
+                    open.items.push(item());
+                }
+                open.deferred.remove(&waiter.index);
+                open.respond_if_ready(effects);
+            }
+        }
+        if open.remaining == 0 {
+            self.remove(waiter.request);
+        }
+    }
+
+    /// Records that a transfer without a result may take long, so that it delays no others of a request that is
+    /// answered at once.
+    pub(super) fn defer(&mut self, waiter: RequestItem, effects: &mut Effects) {
+        if let Some(open) = self
+            .open
+            .get_mut(&waiter.request)
+            .filter(|open| matches!(open.response_mode, ResponseMode::AtOnce | ResponseMode::Transactions))
+        {
+            open.deferred.insert(waiter.index);
+            open.respond_if_ready(effects);
+        }
+    }
+
+    /// Responds to the due requests with transactions that withhold a result, or to all of them if a group `is_silent`.
+    /// A client combines transactions by their groups, but cannot know every moved account, so some may need a group
+    /// that is lost.
+    ///
+    /// The others are reviewed again after `interval`. They are only slow, and separate results would add to the load.
+    pub(super) fn review(&mut self, now: Time, interval: Span, is_silent: bool, effects: &mut Effects) {
+        while self.next_review().is_some_and(|due| due <= now)
+            && let Some((_, request)) = self.reviews.pop_first()
+        {
+            let open = self.open.get_mut(&request).expect("only open requests are reviewed");
+            if open.response_mode == ResponseMode::Late {
+                continue;
+            }
+            if is_silent || open.remaining < open.count {
+                open.deferred = (0..).zip(&open.has_result).filter(|(_, has)| !**has).map(|(index, _)| index).collect();
+                open.respond_if_ready(effects);
+            } else {
+                open.review = now + interval.max(Span(1));
+                self.reviews.insert((open.review, request));
+            }
+        }
+    }
+
+    /// When the next request is due for a [review](Requests::review).
+    pub(super) fn next_review(&self) -> Option<Time> {
+        self.reviews.first().map(|(due, _)| *due)
+    }
+
+    /// The number of transfers without a result.
+    pub(super) fn waiting(&self) -> usize {
+        self.waiting
+    }
+
+    /// Asserts its invariants. Takes constant time.
+    pub(super) fn check(&self) {
+        assert!(self.open.len() <= self.waiting, "every open request waits for a result");
+        assert!(self.waiting == 0 || !self.open.is_empty(), "every result is for an open request");
+    }
+
+    /// Refuses all requests.
+    pub(super) fn refuse_all(&mut self, refused: &Refused, answers: &mut ReplyQueue, effects: &mut Effects) {
+        self.waiting = 0;
+        self.of_users.clear();
+        self.reviews.clear();
+        let open = std::mem::take(&mut self.open).into_values();
+        answers.send(open.map(|open| (open.origin, Response::Refused(refused.clone()))), effects);
+    }
+}

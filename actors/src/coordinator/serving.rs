@@ -1,0 +1,899 @@
+//! The coordinator of two-phase commit while its node leads: begins attempts, counts votes, and announces decisions.
+//!
+//! The `txn` module describes the protocol and its sources.
+//!
+//! # Invariants
+//!
+//! - A transaction has at most one undecided attempt. A retry begins only when the ledger has reported the end of the
+//!   last one.
+//! - A vote counts only for the attempt that it names.
+//! - The decision that clients and participants receive is the applied one, never the proposed one.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use drachma_ledger::collections::{DenseMap, dense_map};
+use drachma_ledger::commit::votes::owns_left_key;
+use drachma_ledger::output::{CoordinatedTxn, TxnOutput};
+use drachma_ledger::{merge_replies, swap_replies};
+use drachma_protocol::ids::{Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ShardGeneration, TransferId, TxnId};
+use drachma_protocol::message::address::{Address, RoleKind};
+use drachma_protocol::message::bundle::{STEPS_LIMIT, TxnBundleReply};
+use drachma_protocol::message::client::{Call, RefusalReason, Refused, Request, Response, TransactionDone};
+use drachma_protocol::message::command::{Begin, Command, Decide, Prepare, Resolve, Verdict};
+use drachma_protocol::message::txn::{BundleEnded, Inquire, Resolved, TxnMessage, Vote, VoteKind};
+use drachma_protocol::model::{
+    Action, EncodedAction, Grant, Operation, OperationReply, Outcome, REPLIES_LIMIT, REQUESTERS_LIMIT, Reason, Reply,
+    Transfer, TransferResult,
+};
+use drachma_protocol::placement::Participants;
+use drachma_protocol::placement::account_locations::AccountLocator;
+use drachma_protocol::planted::planted;
+use drachma_protocol::time::{LogTime, Moment, Span, Time};
+use smallvec::{SmallVec, smallvec};
+
+use super::attempt::{AbortCause, AttemptState};
+use super::bundles::CoordinatorBundles;
+use super::decisions::{AppliedDecision, AttemptKey, Decisions, Groups};
+use super::expiry::{EXPIRY_TIMEOUT, MAX_EXPIRY_ATTEMPTS};
+use super::intake;
+use super::large::reserve_reply_memory;
+use super::peers::Peers;
+use super::queues::Queues;
+use super::requests::{RequestItem, Requests};
+use crate::coordinator::recovery::{self, AttemptStatus, InquiryAnswer, RecoveryAction};
+use crate::role::local::{Follow, Serve};
+use crate::role::{Effect, Event, RoleSummary, Timer};
+use crate::two_phase_commit::role::{Context, RolePhase, ServingRole, ignore, refused};
+use crate::two_phase_commit::{label, summarise};
+
+/// Maximum number of transactions that are begun or ended in one step.
+pub(super) const MAX_PER_STEP: usize = 512;
+/// First pause before retrying a transaction that got a `die` vote. It doubles a few times, with jitter.
+const BACKOFF: Span = Span::from_millis(2);
+const BACKOFF_DOUBLINGS: u32 = 5;
+
+/// The state of a serving coordinator.
+///
+/// - `txns` has every undecided transaction that this group coordinates: those that this leader has proposed, and those
+///   with an undecided record from its predecessor. A transaction that is neither in `txns` nor in `decisions` is not
+///   in progress, and cannot resume.
+/// - A transaction is removed from `txns` only when an output of the ledger shows that its last attempt has ended.
+#[derive(Clone, Debug)]
+pub struct ServingCoordinator {
+    ballot: Ballot,
+
+    // The age counter: the last value assigned or received.
+    pub(super) counter: u64,
+    pub(super) requests: Requests,
+    // Transfers that have arrived and will begin in the next turns.
+    pub(super) backlog: VecDeque<(RequestItem, Action)>,
+    pub(super) txns: Txns,
+    pub(super) queues: Queues,
+    timers: BTreeSet<(Time, TxnId)>,
+    pub(super) decisions: Decisions,
+    pub(super) bundles: CoordinatorBundles,
+    pub(super) peers: Peers,
+    proposals: Vec<Command>,
+}
+
+/// The requests that wait for one transaction.
+pub(super) type Waiters = SmallVec<[RequestItem; 1]>;
+
+/// The undecided transactions.
+pub(super) type Txns = DenseMap<TxnId, Box<Txn>>;
+
+#[derive(Clone, Debug)]
+pub(super) struct Txn {
+    pub(super) action: Action,
+    // As it is logged and sent.
+    encoded: EncodedAction,
+    // The grant of all its requests.
+    pub(super) by: Grant,
+    // The same in all attempts, so that the transaction eventually becomes the oldest, and wins its conflicts.
+    pub(super) age: Age,
+    pub(super) participants: Participants,
+    pub(super) waiters: Waiters,
+    pub(super) tries: u32,
+    // Its key in `timers`.
+    pub(super) due: Option<Time>,
+    // `None` between two attempts.
+    pub(super) current: Option<AttemptState>,
+}
+
+/// What a new request finds under its id.
+enum AttachResult {
+    /// Nothing: it begins a transaction.
+    No,
+    /// The same transaction in progress: the request waits for its result.
+    Waiting,
+    /// A result, which is the response.
+    Decided(TransactionDone),
+}
+
+impl Txn {
+    fn others(&self) -> impl Iterator<Item = GroupId> + use<'_> {
+        self.participants.others()
+    }
+
+    fn current_attempt(&mut self, attempt: Attempt) -> Option<&mut AttemptState> {
+        self.current.as_mut().filter(|current| current.attempt == attempt)
+    }
+
+    /// The current attempt, if it needs the vote of this group.
+    pub(super) fn awaits(&self, group: GroupId) -> Option<Attempt> {
+        let current = self.current.as_ref().filter(|current| current.proposed.is_none() && !current.given_up)?;
+        let position = self.participants.groups().position(|other| other == group)?;
+        current.votes[position].is_none().then_some(current.attempt)
+    }
+}
+
+impl ServingCoordinator {
+    fn new(ballot: Ballot, counter: u64, seed: u64) -> ServingCoordinator {
+        ServingCoordinator {
+            ballot,
+            counter,
+            requests: Requests::default(),
+            backlog: VecDeque::new(),
+            txns: dense_map(seed),
+            queues: Queues::default(),
+            timers: BTreeSet::new(),
+            decisions: Decisions::new(seed),
+            bundles: CoordinatorBundles::default(),
+            peers: Peers::default(),
+            proposals: Vec::new(),
+        }
+    }
+
+    /// Takes over a record of the previous leader, by the table in `txn/recovery.rs`.
+    fn recover(&mut self, record: CoordinatedTxn, log_time: LogTime, cx: &mut Context<'_>) {
+        let CoordinatedTxn { txn, attempt, age, participants, action, deadline, vote, values, verdict, .. } = record;
+        let at = record.at;
+        let swapped = record.swapped;
+        let by = record.by;
+        let key = (txn, attempt);
+        assert_eq!(attempt.home, cx.shared.me.group, "a record belongs to the home of its attempt");
+        let others: Groups = participants.others().collect();
+        let remaining = Span(deadline.0.saturating_sub(log_time.0));
+        let (row, next) = recovery::recovery_action(verdict, remaining, others.len());
+        cx.effects.trace(Event::Recovery, || format!("{row} {}", label(txn, attempt)));
+        self.counter = self.counter.max(age.counter);
+        planted!(
+            Bug::DecisionsForgotten => if verdict.is_some() { return },
+            Bug::UndecidedForgotten => if verdict.is_none() { return },
+            else {}
+        );
+
+        let (mut current, is_overdue) = match next {
+            RecoveryAction::Announce(verdict) => {
+                let decided = AppliedDecision { verdict, at, action, by, swapped };
+                return self.decisions.recover(key, decided, others, &mut self.peers, cx.now);
+            }
+            RecoveryAction::Forget => {
+                let decided = AppliedDecision { verdict: Verdict::Abort, at, action, by, swapped: Vec::new() };
+                return self.decisions.recover(key, decided, Groups::new(), &mut self.peers, cx.now);
+            }
+            RecoveryAction::RequestVotes(rest) => {
+                (AttemptState::new(attempt, participants.groups().len(), cx.now + rest), false)
+            }
+            RecoveryAction::Abort => (AttemptState::new(attempt, participants.groups().len(), cx.now), true),
+        };
+        current.begun = true;
+        current.given_up = is_overdue;
+        current.answers = values;
+        if let Some(vote) = vote {
+            current.vote(0, cx.shared.compatible_vote(vote));
+        }
+
+        self.peers.add(others, cx.now);
+        if let Action::Expire(expire) = &action {
+            self.queues.expiring.insert(expire.named().txn);
+        }
+        let prepare_deadline = current.deadline;
+        let encoded = EncodedAction::from(action.clone());
+        let recovered = Txn {
+            action,
+            encoded,
+            by,
+            age,
+            participants,
+            waiters: Waiters::new(),
+            tries: 0,
+            due: None,
+            current: Some(current),
+        };
+        assert!(
+            self.txns.insert(txn, Box::new(recovered)).is_none(),
+            "a transaction has at most one undecided attempt"
+        );
+        self.propose_decision(txn);
+        self.set_timer(txn, Some(prepare_deadline));
+    }
+
+    /// Begins a client's transaction, unless its result is known, or it has to wait.
+    pub(super) fn start(&mut self, waiter: RequestItem, action: Action, cx: &mut Context<'_>) {
+        let id = action.txn(&cx.shared.map);
+        if id.id == TransferId(0) {
+            let refused = TransferResult::Done(Outcome::Rejected(Reason::ZeroId));
+            return self.requests.finish(waiter, &refused.into(), cx.effects);
+        }
+        // The ledger would deny it, but until then it would keep the name's own requests from beginning.
+        if id.first.is_name_home() && action.transaction().is_none_or(|transaction| transaction.naming.is_none()) {
+            return self.requests.finish(waiter, &TransferResult::Denied.into(), cx.effects);
+        }
+        if self.requests.deadline(waiter) <= cx.now {
+            return self.requests.finish(waiter, &TransferResult::Unknown.into(), cx.effects);
+        }
+
+        let own = cx.shared.me.group;
+        let within = |transfer: &Transfer| cx.shared.owner_of(transfer.credit) == Some(own);
+        // An account without an owner does not exist. Any participant rejects the transaction and records that.
+        let participants = cx.shared.participants(&action);
+        // Only `Moved` tells a client that account moves have brought all its accounts into one group.
+        let is_together = !participants.is_cross_group() && !participants.share(own).relocated.is_empty();
+        let is_local = match &action {
+            Action::Transfer(transfer) => within(transfer),
+            _ => is_together,
+        };
+        if home_generation(id, cx).is_none() || is_local {
+            return self.requests.finish(waiter, &TransferResult::Moved.into(), cx.effects);
+        }
+
+        match self.attach(id, waiter, &action) {
+            // A transfer only comes here if it has to wait.
+            AttachResult::No if action.transaction().is_none() => self.requests.defer(waiter, cx.effects),
+            AttachResult::No => {}
+            AttachResult::Waiting => return self.requests.defer(waiter, cx.effects),
+            AttachResult::Decided(done) => return self.requests.finish(waiter, &done, cx.effects),
+        }
+
+        if let Some(group) = self.peers.first_at_limit(participants.others(), cx.shared.limits.per_peer) {
+            return self.queue_request(group, waiter, action, cx);
+        }
+        self.open(id, action, participants, smallvec![waiter], cx);
+    }
+
+    /// Begins the first attempt at a new transaction.
+    pub(super) fn open(
+        &mut self,
+        id: TxnId,
+        action: Action,
+        participants: Participants,
+        waiters: Waiters,
+        cx: &mut Context<'_>,
+    ) {
+        let own = Some(cx.shared.me.group);
+        assert_eq!(participants.coordinator(), own, "the owner of the first account or key coordinates");
+        self.counter = self.counter.saturating_add(1);
+        let age = Age { counter: self.counter, id: id.id };
+        self.peers.add(participants.others(), cx.now + cx.shared.probe_after);
+        let encoded = EncodedAction::from(action.clone());
+        // Without a request, it is the coordinator's own work.
+        let by = waiters.first().map_or(Grant::UNRESTRICTED, |waiter| self.requests.grant(*waiter).clone());
+        let txn = Txn { action, encoded, by, age, participants, waiters, tries: 0, due: None, current: None };
+        assert!(
+            self.txns.insert(id, Box::new(txn)).is_none(),
+            "a transaction is begun once; further requests are attached"
+        );
+        self.begin(id, cx);
+    }
+
+    // Attaches a request to the transaction in progress under its id, or finds a recent decision. Both only count for
+    // the same grant: a user must get neither the replies nor the denial of another one.
+    fn attach(&mut self, id: TxnId, waiter: RequestItem, action: &Action) -> AttachResult {
+        let by = self.requests.grant(waiter);
+        if let Some(txn) = self.txns.get_mut(&id) {
+            // The same content in progress: this request gets the same result. Different content: the
+            // ledger compares it with the record, once there is one.
+            let is_crowded = action.transaction().is_some() && txn.waiters.len() >= REQUESTERS_LIMIT;
+            if txn.action == *action && txn.by == *by && !is_crowded {
+                txn.waiters.push(waiter);
+                return AttachResult::Waiting;
+            }
+            return AttachResult::Decided(TransferResult::Retry.into());
+        }
+
+        let Some((outcome, decided)) = self.decisions.outcome(id) else { return AttachResult::No };
+        // A cancel holds for any content.
+        let same = decided.action == *action || outcome == Outcome::Rejected(Reason::Cancelled);
+        if decided.by != *by || (same && outcome == Outcome::Committed && action.transaction().is_some()) {
+            return AttachResult::Decided(TransferResult::Retry.into()); // The ledger has the rights and the replies.
+        }
+        let outcome = if same { outcome } else { Outcome::Rejected(Reason::IdConflict) };
+        let decision = decided.decision().filter(|_| same);
+        AttachResult::Decided(TransactionDone {
+            result: TransferResult::Done(outcome),
+            replayed: same,
+            replies: None,
+            decision,
+        })
+    }
+
+    // Begins a new attempt. Applied state shows that all earlier ones have ended.
+    pub(super) fn begin(&mut self, id: TxnId, cx: &mut Context<'_>) {
+        let Some(generation) = home_generation(id, cx) else {
+            return self.finish(id, &TransferResult::Moved.into(), cx);
+        };
+        let Some(txn) = self.txns.get_mut(&id) else { return };
+        assert!(txn.current.is_none(), "a retry begins only when the previous attempt has ended");
+
+        // Shards and accounts may have moved since the last attempt.
+        if txn.tries > 0 && cx.shared.map.epoch > Epoch(1) {
+            self.peers.remove(txn.others());
+            txn.participants = cx.shared.participants(&txn.action);
+            self.peers.add(txn.others(), cx.now + cx.shared.probe_after);
+        }
+        let expiry_deadline = matches!(txn.action, Action::Expire(_)).then_some(cx.now + EXPIRY_TIMEOUT);
+        let latest = txn.waiters.iter().map(|waiter| self.requests.deadline(*waiter)).chain(expiry_deadline).max();
+        let prepare_deadline = latest.unwrap_or(cx.now);
+
+        cx.shared.last_number += 1;
+        let number = planted!(Bug::SameAttempt => 1, else cx.shared.last_number);
+        let attempt = Attempt { generation, home: cx.shared.me.group, ballot: self.ballot, number };
+        let current = AttemptState::new(attempt, txn.participants.groups().len(), prepare_deadline);
+        self.proposals.push(Command::Begin(Begin {
+            txn: id,
+            attempt,
+            age: txn.age,
+            participants: txn.participants.clone(),
+            action: txn.encoded.clone(),
+            by: txn.by.clone(),
+            deadline: prepare_deadline.since(cx.now),
+        }));
+        txn.current = Some(current);
+
+        // The prepares need not wait for the `Begin`. If it never takes effect, the attempt cannot commit, and the
+        // participants learn that by presumed abort.
+        for group in txn.others() {
+            send_prepare(id, txn, group, cx);
+        }
+        self.set_timer(id, Some(prepare_deadline));
+    }
+
+    fn current_attempt(&mut self, txn: TxnId, attempt: Attempt) -> Option<&mut AttemptState> {
+        self.txns.get_mut(&txn)?.current_attempt(attempt)
+    }
+
+    // Handles an attempt whose `Begin` had no effect. Tells participants to release it at once; if the message is lost,
+    // they will inquire.
+    fn abandon_attempt(&mut self, id: TxnId, attempt: Attempt, cx: &mut Context<'_>) -> Option<AttemptState> {
+        let txn = self.txns.get_mut(&id)?;
+        txn.current_attempt(attempt)?;
+        for group in txn.others() {
+            let resolve =
+                Resolve { txn: id, attempt, verdict: Verdict::Abort, at: Moment::default(), values: Vec::new() };
+            cx.send(group, None, TxnMessage::Resolve(resolve));
+        }
+        txn.current.take()
+    }
+
+    fn take_vote(
+        &mut self,
+        id: TxnId,
+        group: GroupId,
+        vote: VoteKind,
+        at: Moment,
+        values: Vec<OperationReply>,
+        cx: &mut Context<'_>,
+    ) {
+        // An attempt may be aborted at any time before its decision, whatever the votes are.
+        let vote = if reserve_reply_memory(self, id, group, &values) { vote } else { VoteKind::Expired };
+        let Some(txn) = self.txns.get_mut(&id) else { return };
+        let Some(current) = &mut txn.current else { return };
+        let Some(position) = txn.participants.groups().position(|other| other == group) else { return };
+        if vote == VoteKind::Yes && !values.is_empty() {
+            let action = &txn.action;
+            let shards = txn.participants.shards_of(group);
+            current.add_replies(position, values, |operation| owns_left_key(action, operation, shards, &cx.shared.map));
+        }
+        current.vote(position, vote);
+        current.at = current.at.latest(at);
+        self.propose_decision(id);
+    }
+
+    // Proposes the verdict if the votes determine one.
+    fn propose_decision(&mut self, id: TxnId) {
+        planted!(Bug::BundleEndsTogether => if super::planted::awaits_others(self, id) { return }, else {});
+        let Some(txn) = self.txns.get_mut(&id) else { return };
+        let Some(current) = &mut txn.current else { return };
+        if current.proposed.is_some() {
+            return;
+        }
+        let Some(mut verdict) = current.verdict() else { return };
+        assert!(current.begun, "a decision never overtakes its Begin");
+
+        let mut replies = Vec::new();
+        let with_replies =
+            txn.action.transaction().filter(|transaction| transaction.operations.iter().any(Operation::has_reply));
+        if let (Verdict::Commit, Some(transaction)) = (verdict, with_replies) {
+            replies = merge_replies(transaction, std::mem::take(&mut current.answers));
+            if !transaction.matches_replies(&replies) {
+                verdict = Verdict::Abort; // A participant's replies are incomplete.
+            } else if replies.iter().map(Reply::bytes).sum::<usize>() > REPLIES_LIMIT {
+                verdict = Verdict::Reject(Reason::TooLarge.into());
+            }
+            if verdict != Verdict::Commit {
+                replies.clear();
+            }
+        }
+
+        current.proposed = Some(verdict);
+        self.proposals.push(Command::Decide(Decide {
+            txn: id,
+            attempt: current.attempt,
+            verdict,
+            at: current.at,
+            replies,
+        }));
+    }
+
+    // Handles an applied decision. Only the first one counts, whatever this leader has proposed.
+    fn on_decided(
+        &mut self,
+        key: AttemptKey,
+        verdict: Verdict,
+        leader: Ballot,
+        at: Moment,
+        replies: Vec<Reply>,
+        cx: &mut Context<'_>,
+    ) {
+        let (id, attempt) = key;
+        let Some(txn) = self.txns.get_mut(&id) else { return };
+        if txn.current_attempt(attempt).is_none() {
+            return;
+        }
+        let Some(ended) = txn.current.take() else { return };
+        let is_expiry = matches!(txn.action, Action::Expire(_));
+        let had_committed = ended.votes.contains(&Some(VoteKind::AlreadyCommitted));
+        if had_committed {
+            cx.effects.notice(Event::CommittedWithoutRecord, label(id, attempt));
+        }
+
+        // The decision is in the replicated log, so no later leader can change it, and others may act on it.
+        let decided = AppliedDecision {
+            verdict,
+            at,
+            action: txn.action.clone(),
+            by: txn.by.clone(),
+            swapped: swap_replies(&replies),
+        };
+        let decision = decided.decision();
+        self.decisions.announce(key, decided, txn.others().collect(), &mut self.peers, cx);
+
+        let reported = planted!(
+            Bug::AbortIsFinal =>
+                if verdict == Verdict::Abort { Verdict::Reject(Reason::Cancelled.into()) } else { verdict },
+            else verdict
+        );
+        assert!(verdict != Verdict::Commit || ended.begun, "only a transaction that has begun commits");
+        let result = match (reported, ended.cause()) {
+            (Verdict::Commit, _) => TransferResult::Done(Outcome::Committed),
+            (Verdict::Reject(rejection), _) => TransferResult::Done(Outcome::Rejected(rejection.reason)),
+            (Verdict::Abort, AbortCause::Denied) => TransferResult::Denied,
+            (Verdict::Abort, AbortCause::Moved) => TransferResult::Moved,
+            (Verdict::Abort, AbortCause::Busy) if !is_expiry => TransferResult::Retry,
+            (Verdict::Abort, AbortCause::Busy | AbortCause::Retry) => return self.schedule_retry(id, &ended, cx),
+        };
+        let replies = Some(replies).filter(|_| verdict == Verdict::Commit);
+        // The leader that proposed the decision reports the outcome as new.
+        let replayed = result.is_outcome() && (had_committed || leader != self.ballot);
+        self.finish(id, &TransactionDone { result, replayed, replies, decision }, cx);
+    }
+
+    // Ends a transaction: all waiting requests get the same result, but only the first one gets it as new.
+    fn finish(&mut self, id: TxnId, done: &TransactionDone, cx: &mut Context<'_>) {
+        self.set_timer(id, None);
+        let Some(txn) = self.txns.swap_remove(&id) else { return };
+        assert!(txn.current.is_none(), "a transaction ends after its last attempt");
+        self.peers.remove(txn.others());
+        if let Action::Expire(expire) = &txn.action {
+            self.queues.expiring.remove(&expire.named().txn);
+        }
+        let mut waiters = txn.waiters.into_iter();
+        if let Some(first) = waiters.next() {
+            self.requests.finish(first, done, cx.effects);
+        }
+        if waiters.len() > 0 {
+            let again = TransactionDone { replayed: done.result.is_outcome(), ..done.clone() };
+            for waiter in waiters {
+                self.requests.finish(waiter, &again, cx.effects);
+            }
+        }
+    }
+
+    // Handles the end of an attempt without an outcome: retry for clients that still wait, with the same age.
+    fn schedule_retry(&mut self, id: TxnId, ended: &AttemptState, cx: &mut Context<'_>) {
+        self.answer_late(id, cx);
+        let Some(txn) = self.txns.get_mut(&id) else { return };
+        let is_due = matches!(txn.action, Action::Expire(_)) && !ended.given_up && txn.tries < MAX_EXPIRY_ATTEMPTS;
+        if txn.waiters.is_empty() && !is_due {
+            return self.finish(id, &TransferResult::Unknown.into(), cx);
+        }
+        for waiter in &txn.waiters {
+            self.requests.defer(*waiter, cx.effects);
+        }
+        let pause = BACKOFF.0 << txn.tries.min(BACKOFF_DOUBLINGS);
+        txn.tries += 1;
+        let pause = Span(pause / 2 + cx.shared.rng.below(pause));
+        self.set_timer(id, Some(cx.now + pause));
+    }
+
+    // Responds to the clients for whom preparing has ended.
+    fn answer_late(&mut self, id: TxnId, cx: &mut Context<'_>) {
+        let Some(txn) = self.txns.get_mut(&id) else { return };
+        let unavailable = txn.others().any(|group| cx.shared.leaders.unavailable(group));
+        let result = if unavailable { TransferResult::Unavailable } else { TransferResult::Unknown };
+        let late: Waiters;
+        (late, txn.waiters) = txn.waiters.drain(..).partition(|waiter| self.requests.deadline(*waiter) <= cx.now);
+        for waiter in late {
+            self.requests.finish(waiter, &result.into(), cx.effects);
+        }
+    }
+
+    /// Handles a vote of another group.
+    fn on_vote(&mut self, from: Address, vote: &Vote, cx: &mut Context<'_>) {
+        self.counter = self.counter.max(vote.counter);
+        let Some(txn) = self.txns.get(&vote.txn).filter(|txn| txn.current.is_some()) else {
+            return self.on_stray_vote(from, vote, cx);
+        };
+
+        // A yes vote for an earlier attempt proves nothing, because that attempt's abort releases what it has reserved.
+        let counts = |attempt| planted!(Bug::OlderVoteCounted => true, else attempt == vote.attempt);
+        let is_current = txn.current.as_ref().is_some_and(|current| counts(current.attempt));
+        if is_current && txn.others().any(|group| group == vote.group) {
+            self.take_vote(vote.txn, vote.group, vote.vote, vote.at, vote.values.clone(), cx);
+        } else {
+            self.on_stray_vote(from, vote, cx);
+        }
+    }
+
+    /// Handles the votes and acknowledgements that a group has bundled.
+    fn on_bundle_reply(&mut self, from: Address, reply: &TxnBundleReply, cx: &mut Context<'_>) {
+        if reply.count() > STEPS_LIMIT {
+            return ignore::<ServingCoordinator>("a bundle with too many steps", cx);
+        }
+        self.peers.on_leader_message(reply.group, from.node, cx);
+        for vote in reply.votes() {
+            self.on_vote(from, &vote, cx);
+        }
+        for key in &reply.resolved {
+            self.decisions.on_acknowledged(*key, reply.group, &mut self.peers, cx.now);
+        }
+        for (txn, _) in &reply.waiting {
+            defer(self, *txn, cx);
+        }
+    }
+
+    // Handles a vote on an attempt that is not in progress. A yes vote counts as an inquiry, unless the decision is on
+    // its way.
+    fn on_stray_vote(&mut self, from: Address, vote: &Vote, cx: &mut Context<'_>) {
+        if vote.vote == VoteKind::Yes && !self.decisions.was_announced((vote.txn, vote.attempt)) {
+            let inquire = Inquire { txn: vote.txn, attempt: vote.attempt, group: vote.group };
+            self.on_inquire(from, &inquire, cx);
+        }
+    }
+
+    /// Answers a participant's inquiry, by the table in `txn/recovery.rs`.
+    fn on_inquire(&mut self, from: Address, inquire: &Inquire, cx: &mut Context<'_>) {
+        let Inquire { txn, attempt, group } = *inquire;
+        let known = self.known(txn, attempt);
+        let (row, answer) = recovery::answer(self.ballot, attempt.ballot, known);
+        cx.effects.trace(Event::Inquiry, || format!("{row} {}", label(txn, attempt)));
+        if let InquiryAnswer::Resolve(verdict) = answer {
+            let presumed =
+                || TxnMessage::Resolve(Resolve { txn, attempt, verdict, at: Moment::default(), values: Vec::new() });
+            let resolve = self.decisions.message((txn, attempt)).unwrap_or_else(presumed);
+            cx.send(group, Some(from.node), resolve);
+        }
+    }
+
+    fn known(&self, txn: TxnId, attempt: Attempt) -> AttemptStatus {
+        let current = self.txns.get(&txn).and_then(|txn| txn.current.as_ref());
+        if current.is_some_and(|current| current.attempt == attempt) {
+            AttemptStatus::InProgress
+        } else if let Some(verdict) = self.decisions.verdict((txn, attempt)) {
+            AttemptStatus::Decided(verdict)
+        } else if self.txns.contains_key(&txn) || self.decisions.has(txn) {
+            AttemptStatus::Replaced
+        } else {
+            AttemptStatus::Unknown
+        }
+    }
+
+    fn on_timer_of(&mut self, id: TxnId, cx: &mut Context<'_>) {
+        self.set_timer(id, None);
+        let Some(txn) = self.txns.get(&id) else { return };
+        let Some(current) = &txn.current else {
+            cx.effects.timer(Timer::CoordinatorRetry);
+            return self.begin(id, cx);
+        };
+        if current.proposed.is_none() && !current.given_up {
+            cx.effects.timer(Timer::CoordinatorDeadline);
+            self.give_up(id, cx);
+        }
+    }
+
+    // Handles the end of preparing. If the `Begin` is not applied yet, it still may be, so the attempt is kept until
+    // that is known.
+    fn give_up(&mut self, id: TxnId, cx: &mut Context<'_>) {
+        let Some(txn) = self.txns.get_mut(&id) else { return };
+        let Some(current) = &mut txn.current else { return };
+        current.given_up = true;
+        let begun = current.begun;
+        let attempt = current.attempt;
+        cx.effects.trace(Event::GivenUp, || label(id, attempt));
+        if begun {
+            self.propose_decision(id);
+        } else {
+            self.answer_late(id, cx);
+        }
+    }
+
+    // Changes the time of a transaction's timer.
+    fn set_timer(&mut self, id: TxnId, due: Option<Time>) {
+        let Some(txn) = self.txns.get_mut(&id) else { return };
+        if let Some(old) = std::mem::replace(&mut txn.due, due) {
+            self.timers.remove(&(old, id));
+        }
+        if let Some(due) = due {
+            self.timers.insert((due, id));
+        }
+    }
+}
+
+impl ServingRole for ServingCoordinator {
+    const ROLE: RoleKind = RoleKind::Coordinator;
+    const IGNORED: Event = Event::CoordinatorIgnored;
+
+    fn begin(mut serve: Serve, cx: &mut Context<'_>) -> ServingCoordinator {
+        let coordinated = std::mem::take(&mut serve.coordinated);
+        let mut serving = ServingCoordinator::new(serve.ballot, serve.counter, cx.shared.limits.seed);
+        serving.bundles.recover(&mut serve, &mut serving.peers, cx);
+        for record in coordinated {
+            serving.recover(record, serve.time, cx);
+        }
+        serving.peers.probe_all(cx.now);
+        serving
+    }
+
+    // Refuses all waiting requests, because another leader will know their results.
+    fn end(&mut self, follow: &Follow, cx: &mut Context<'_>) {
+        let deposed = Refused { why: RefusalReason::Deposed, ..refused(follow) };
+        self.requests.refuse_all(&deposed, &mut cx.shared.answers, cx.effects);
+    }
+
+    fn on_event(&mut self, event: TxnOutput, cx: &mut Context<'_>) {
+        match event {
+            TxnOutput::Begun { txn, attempt } => {
+                if let Some(current) = self.current_attempt(txn, attempt) {
+                    current.begun = true;
+                    self.propose_decision(txn);
+                }
+            }
+            TxnOutput::Voted { txn, attempt, vote, counter, at, values } if attempt.home == cx.shared.me.group => {
+                self.counter = self.counter.max(counter);
+                if self.current_attempt(txn, attempt).is_some() {
+                    self.take_vote(txn, attempt.home, vote, at, values, cx);
+                }
+            }
+            TxnOutput::Decided { txn, attempt, verdict, leader, at, replies } => {
+                self.on_decided((txn, attempt), verdict, leader, at, replies, cx);
+            }
+            TxnOutput::Known { txn, attempt, outcome, replayed, replies, decision } => {
+                if self.abandon_attempt(txn, attempt, cx).is_some() {
+                    let result = TransferResult::Done(outcome);
+                    self.finish(txn, &TransactionDone { result, replayed, replies, decision }, cx);
+                }
+            }
+            TxnOutput::Denied { txn, attempt } => {
+                if self.abandon_attempt(txn, attempt, cx).is_some() {
+                    self.finish(txn, &TransferResult::Denied.into(), cx);
+                }
+            }
+            TxnOutput::Void { txn, attempt } => {
+                if let Some(over) = self.abandon_attempt(txn, attempt, cx) {
+                    self.schedule_retry(txn, &over, cx);
+                }
+            }
+            TxnOutput::Queued { txn, attempt } if attempt.home == cx.shared.me.group => defer(self, txn, cx),
+            TxnOutput::Due(expire) => self.on_due(expire, cx),
+            TxnOutput::BundleVoted(vote) if vote.id.home == cx.shared.me.group => {
+                let alone = self.bundles.on_own_vote(vote, &mut self.requests, cx);
+                self.backlog.extend(alone);
+            }
+            TxnOutput::BundleEnded(end) if end.id.home == cx.shared.me.group => {
+                let alone = self.bundles.on_ended_here(end, cx);
+                self.backlog.extend(alone);
+            }
+            // These are for other roles.
+            TxnOutput::Move(_)
+            | TxnOutput::Voted { .. }
+            | TxnOutput::Queued { .. }
+            | TxnOutput::Resolved { .. }
+            | TxnOutput::BundleVoted(_)
+            | TxnOutput::BundleEnded(_) => {}
+        }
+    }
+
+    fn on_message(&mut self, from: Address, message: TxnMessage, cx: &mut Context<'_>) {
+        match message {
+            TxnMessage::Vote(vote) => {
+                self.peers.on_leader_message(vote.group, from.node, cx);
+                self.on_vote(from, &vote, cx);
+            }
+            TxnMessage::TxnBundleReply(reply) => self.on_bundle_reply(from, &reply, cx),
+            TxnMessage::Resolved(Resolved { txn, attempt, group }) => {
+                self.peers.on_leader_message(group, from.node, cx);
+                self.decisions.on_acknowledged((txn, attempt), group, &mut self.peers, cx.now);
+            }
+            TxnMessage::Inquire(inquire) => self.on_inquire(from, &inquire, cx),
+            TxnMessage::Redirect(redirect) => {
+                // The node has ignored a message.
+                let hurry = cx.shared.leaders.redirected(from.node, &redirect, cx.now);
+                self.peers.probe_by(redirect.group, if hurry { cx.now } else { cx.now + cx.shared.probe_after });
+            }
+            TxnMessage::ProbeReply(reply) => self.on_probe_reply(from, reply, cx),
+            TxnMessage::BundleVote(vote) => {
+                self.peers.on_leader_message(vote.id.target, from.node, cx);
+                if self.bundles.has_gap_before(vote.id) {
+                    self.peers.probe_by(vote.id.target, cx.now + cx.shared.probe_after);
+                }
+                let alone = self.bundles.on_vote(vote, self.ballot, &mut self.requests, cx);
+                self.backlog.extend(alone);
+            }
+            TxnMessage::BundleEnded(BundleEnded { id }) => {
+                self.peers.on_leader_message(id.target, from.node, cx);
+                if self.bundles.on_ended_there(id, &mut self.peers) {
+                    self.decisions.forget_bundle(id, cx.now);
+                }
+            }
+            TxnMessage::Prepare(_)
+            | TxnMessage::Resolve(_)
+            | TxnMessage::Probe(_)
+            | TxnMessage::Bundle(_)
+            | TxnMessage::BundleEnd(_)
+            | TxnMessage::TxnBundle(_)
+            | TxnMessage::Move(_)
+            | TxnMessage::LogPosition(_)
+            | TxnMessage::Reminder(_)
+            | TxnMessage::Call(_)
+            | TxnMessage::Answer(_)
+            | TxnMessage::AskGuests(_)
+            | TxnMessage::Guests(_)
+            | TxnMessage::Ping(_)
+            | TxnMessage::Relay(_) => unreachable!("these messages are handled elsewhere"),
+        }
+    }
+
+    fn on_request(
+        phase: &mut RolePhase<ServingCoordinator>,
+        origin: Origin,
+        request: Request,
+        by: Grant,
+        cx: &mut Context<'_>,
+    ) {
+        let command = match request.call {
+            _ if request.group != cx.shared.me.group => {
+                return cx.effects.reply(origin, Response::refused(RefusalReason::WrongNode));
+            }
+            Call::Command(command) if command.kind.is_coordinated() => command,
+            _ => return cx.effects.reply(origin, Response::refused(RefusalReason::Malformed)),
+        };
+        match phase {
+            RolePhase::Following(follow) => cx.effects.reply(origin, Response::Refused(refused(follow))),
+            RolePhase::Serving(serving) => intake::on_command(serving, origin, &command, by, cx),
+        }
+    }
+
+    // Handles a slice of what is due.
+    fn on_timer(&mut self, cx: &mut Context<'_>) {
+        for _ in 0..MAX_PER_STEP {
+            match self.timers.first() {
+                Some((due, id)) if *due <= cx.now => self.on_timer_of(*id, cx),
+                _ => break,
+            }
+        }
+        self.bundles.on_timer(&mut self.requests, cx);
+        if self.requests.next_review().is_some_and(|due| due <= cx.now) {
+            let is_silent = self.peers.owing().any(|group| !cx.shared.leaders.responds(group, cx.now));
+            self.requests.review(cx.now, cx.shared.inquire_after, is_silent, cx.effects);
+        }
+        self.probe(cx);
+    }
+
+    fn on_link_lost(&mut self, node: NodeId, cx: &mut Context<'_>) {
+        self.peers.on_link_lost(node, cx);
+    }
+
+    // Begins a slice of the requests that have arrived, and proposes all commands together.
+    fn on_turn(&mut self, cx: &mut Context<'_>) {
+        planted!(
+            Bug::BundleEndsTogether => for id in self.txns.keys().copied().collect::<Vec<_>>() {
+                self.propose_decision(id);
+            },
+            else {}
+        );
+        self.begin_queued(cx);
+        let shared = (&mut self.requests, &mut self.peers);
+        let alone = self.bundles.begin(self.ballot, shared, &mut self.proposals, cx);
+        self.backlog.extend(alone);
+        for _ in 0..MAX_PER_STEP {
+            let Some((waiter, action)) = self.backlog.pop_front() else { break };
+            self.start(waiter, action, cx);
+        }
+        self.decisions.propose_forgets(cx.now, &mut self.proposals, cx.effects);
+        self.bundles.propose_ends(&mut self.proposals, cx.now);
+        planted!(
+            Bug::AnsweredOnProposal =>
+                super::planted::answer_early(&self.proposals, &mut self.txns, &mut self.requests, cx.effects),
+            Bug::BundledCommitsEarly => super::planted::commit_early(&self.proposals, &self.txns, cx),
+            else {}
+        );
+        cx.propose(&mut self.proposals);
+        if !self.backlog.is_empty() {
+            cx.effects.push(Effect::Continue);
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        let next = self.timers.first().map(|(due, _)| *due);
+        let others = [self.decisions.deadline(), self.peers.deadline(), self.bundles.deadline()];
+        others.into_iter().chain([next, self.requests.next_review()]).flatten().min()
+    }
+
+    fn summary(&self) -> RoleSummary {
+        let undecided = summarise(self.txns.len(), self.txns.iter().map(|(id, txn)| undecided(id, txn)));
+        vec![
+            ("undecided", undecided),
+            ("to be acknowledged", self.decisions.summary()),
+            ("bundles", self.bundles.summary()),
+        ]
+    }
+
+    fn check(&self) {
+        assert!(self.timers.len() <= self.txns.len(), "every timer belongs to a transaction");
+        self.requests.check();
+        self.decisions.check();
+        self.bundles.check();
+    }
+}
+
+/// Lets the responses to a waiting transaction's requests leave without it.
+fn defer(serving: &mut ServingCoordinator, id: TxnId, cx: &mut Context<'_>) {
+    for waiter in serving.txns.get(&id).into_iter().flat_map(|txn| &txn.waiters) {
+        serving.requests.defer(*waiter, cx.effects);
+    }
+}
+
+fn undecided(txn: &TxnId, open: &Txn) -> String {
+    let Some(current) = &open.current else { return format!("{txn}: between two tries") };
+    let vote = |(group, vote): (_, &Option<_>)| match vote {
+        Some(vote) => format!("{group} {vote:?}"),
+        None => format!("{group} no vote yet"),
+    };
+    let votes: Vec<String> = open.participants.groups().zip(&current.votes).map(vote).collect();
+    format!("{}: {}", label(*txn, current.attempt), votes.join(", "))
+}
+
+/// The generation of a transaction's home shard; `None` if the shard is not in this group.
+pub(super) fn home_generation(id: TxnId, cx: &Context<'_>) -> Option<ShardGeneration> {
+    let home = cx.shared.map.ownership(cx.shared.locations.directory.shard_of(&cx.shared.map, id.first)?)?;
+    (home.owner == cx.shared.me.group).then_some(home.generation)
+}
+
+/// Sends the `Prepare` of the current attempt to a participant.
+///
+/// # Panics
+/// If there is no current attempt.
+pub(super) fn send_prepare(id: TxnId, txn: &Txn, group: GroupId, cx: &mut Context<'_>) {
+    let current = txn.current.as_ref().expect("a `Prepare` belongs to an attempt");
+    let prepare = Prepare {
+        txn: id,
+        attempt: current.attempt,
+        age: txn.age,
+        participants: txn.participants.clone(),
+        action: txn.encoded.clone(),
+        by: txn.by.clone(),
+        deadline: current.deadline.since(cx.now),
+    };
+    cx.send(group, None, TxnMessage::Prepare(prepare));
+}

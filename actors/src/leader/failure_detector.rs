@@ -1,0 +1,92 @@
+//! Decides when to suspect a silent leader. A wrong suspicion costs an election, but never safety.
+
+use std::collections::BTreeSet;
+
+use drachma_protocol::ids::{NodeId, ReplicaId};
+use drachma_protocol::time::{Span, Time};
+
+/// How long each replica in the succession waits for the previous one.
+const SUCCESSION_STEP: Span = Span::from_millis(60);
+
+/// Suspects a leader, depending on the measured rhythm of its heartbeats.
+#[derive(Clone, Debug)]
+pub(super) struct FailureDetector {
+    min_timeout: Span,
+    last_heartbeat: Time,
+    // Moving averages of the interval between heartbeats and of its deviation, in microseconds (Jacobson, 1988).
+    gap: u64,
+    deviation: u64,
+    succession: Vec<ReplicaId>,
+    // Nodes whose connection is broken.
+    down: BTreeSet<NodeId>,
+}
+
+impl FailureDetector {
+    /// Creates a detector that has seen no heartbeat. `min_timeout` is the shortest suspicious silence.
+    pub(super) fn new(min_timeout: Span) -> FailureDetector {
+        let succession = Vec::new();
+        let down = BTreeSet::new();
+        FailureDetector { min_timeout, last_heartbeat: Time(0), gap: 0, deviation: 0, succession, down }
+    }
+
+    /// Records a heartbeat. `succession` is the order in which replicas should campaign if the leader fails.
+    pub(super) fn on_heartbeat(&mut self, now: Time, succession: Vec<ReplicaId>) {
+        assert!(now >= self.last_heartbeat, "time does not go back");
+        let gap = now.since(self.last_heartbeat).0.min(self.min_timeout.0 * 4);
+        self.last_heartbeat = now;
+        self.succession = succession;
+        if self.gap == 0 {
+            self.gap = gap.min(self.min_timeout.0);
+            self.deviation = self.gap / 2;
+            return;
+        }
+        let error = gap.abs_diff(self.gap);
+        self.gap = (self.gap * 7 + gap) / 8;
+        self.deviation = (self.deviation * 3 + error) / 4;
+    }
+
+    /// Records that a connection was made or lost.
+    pub(super) fn on_link(&mut self, node: NodeId, up: bool) {
+        if up {
+            self.down.remove(&node)
+        } else {
+            self.down.insert(node)
+        };
+    }
+
+    /// Whether the connection to a node is broken.
+    pub(super) fn is_down(&self, node: NodeId) -> bool {
+        self.down.contains(&node)
+    }
+
+    /// Whether the leader on `node` seems to have failed.
+    pub(super) fn suspects(&self, node: NodeId, now: Time) -> bool {
+        self.is_down(node) || now.since(self.last_heartbeat) >= self.timeout()
+    }
+
+    /// When the replica `me` suspects the leader if no heartbeat arrives: later for each position in the succession.
+    /// `spread` is a random number below [`FailureDetector::SPREAD`].
+    pub(super) fn election_deadline(&self, me: Option<ReplicaId>, now: Time, spread: u64) -> Time {
+        let stagger = Span(SUCCESSION_STEP.0 * self.rank(me));
+        self.last_heartbeat.max(now) + self.timeout() + stagger + Span(spread)
+    }
+
+    /// Maximum random delay of a suspicion, in microseconds.
+    pub(super) const SPREAD: u64 = SUCCESSION_STEP.0 / 2;
+
+    /// How long the replica `me` waits for its predecessors after the connection to the leader broke.
+    pub(super) fn delay_after_disconnect(&self, me: Option<ReplicaId>) -> Span {
+        Span(SUCCESSION_STEP.0 / 3 * self.rank(me))
+    }
+
+    /// The duration of a suspicious silence: at least the configured time, at most four times that.
+    fn timeout(&self) -> Span {
+        Span((self.gap + 4 * self.deviation).clamp(self.min_timeout.0, self.min_timeout.0 * 4))
+    }
+
+    /// The position of a replica in the succession, from 0.
+    fn rank(&self, replica: Option<ReplicaId>) -> u64 {
+        let position = self.succession.iter().position(|other| Some(*other) == replica);
+        position.unwrap_or(self.succession.len()) as u64
+    }
+}

@@ -1,0 +1,293 @@
+//! Transfers leadership at an operator's request, at shutdown, before this node is removed, or when its disk is full.
+//!
+//! The steps follow Raft's leadership transfer (Ongaro, *Consensus: Bridging Theory and Practice*, 2014, section 3.10),
+//! and each may fail:
+//!
+//! 1. Choose a follower that is reachable and nearly up to date.
+//! 2. Propose nothing more until that follower has accepted all entries and all of them are chosen. New requests wait.
+//! 3. Send it [`StartElection`]. It campaigns at once, and at its first heartbeat the waiting requests are redirected
+//!    to it.
+//!
+//! Safety does not depend on this: the successor runs phase 1 like every candidate, and this leader leads
+//! until another ballot is promised. So after a failed transfer the leader just continues.
+
+use drachma_protocol::ids::{Ballot, NodeId, Origin};
+use drachma_protocol::message::PaxosMessage;
+use drachma_protocol::message::address::RoleKind;
+use drachma_protocol::message::client::Response;
+use drachma_protocol::message::operator::{
+    LeaderTransferCall, LeaderTransferDone, LeaderTransferResult, OperatorAnswer,
+};
+use drachma_protocol::message::paxos::StartElection;
+use drachma_protocol::planted::planted;
+use drachma_protocol::time::{Span, Time};
+
+use super::replication::Replication;
+use crate::leader::common::{Common, Context};
+use crate::role::{Effects, Event, Timer};
+
+/// Maximum number of operators that wait for the same transfer.
+const REQUESTERS_LIMIT: usize = 64;
+/// The election timeouts between two attempts to leave a full disk, because reads wait during each one.
+const TIMEOUTS_BETWEEN_ATTEMPTS: u64 = 10;
+
+/// The leadership transfer of a leader, if one is in progress.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LeaderTransfers {
+    open: Option<LeaderTransfer>,
+    // The earliest time for a transfer because of a full disk.
+    next_attempt: Time,
+}
+
+/// A leadership transfer in progress.
+#[derive(Clone, Debug)]
+struct LeaderTransfer {
+    to: NodeId,
+    // Whether any other successor would do, too.
+    any: bool,
+    requesters: Vec<Origin>,
+    // When the current step fails.
+    until: Time,
+    // Whether the successor is up to date and was told to take over.
+    is_notified: bool,
+    // Whether a replica has promised a higher ballot, so that this leader cannot continue.
+    superseded: bool,
+}
+
+/// What the leader does after a step of a transfer.
+#[derive(Debug)]
+#[must_use]
+pub(super) enum TransferAction {
+    /// Nothing changes.
+    Continue,
+    /// Serve again, because the transfer has failed.
+    Resume,
+    /// Follow until this time, because another ballot was promised meanwhile.
+    Follow(Time),
+}
+
+impl LeaderTransfers {
+    /// Whether a transfer is in progress.
+    pub(super) fn is_open(&self) -> bool {
+        self.open.is_some()
+    }
+
+    /// Whether the successor was told to take over.
+    pub(super) fn is_successor_notified(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.is_notified)
+    }
+
+    /// When the current step fails.
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.open.as_ref().map(|open| open.until)
+    }
+
+    /// Handles a request for a transfer, by an operator or by this node because it shuts down. `is_busy`: the members
+    /// are being changed.
+    pub(super) fn on_call(
+        &mut self,
+        origin: Origin,
+        call: LeaderTransferCall,
+        is_busy: bool,
+        replication: &Replication,
+        cx: &mut Context<'_>,
+    ) {
+        if !replication.is_serving() {
+            return cx.effects.reply(origin, cx.common.refusal());
+        }
+        let own = (cx.common.config.node, replication.ballot());
+        if call.target == Some(cx.common.config.node) {
+            return answer(origin, LeaderTransferResult::Already, own, cx.effects);
+        }
+        if is_busy {
+            return answer(origin, LeaderTransferResult::Busy, own, cx.effects);
+        }
+        if let Some(open) = &mut self.open {
+            if call.target.is_none_or(|node| node == open.to) && open.requesters.len() < REQUESTERS_LIMIT {
+                return open.requesters.push(origin);
+            }
+            return answer(origin, LeaderTransferResult::Busy, own, cx.effects);
+        }
+        let chosen = match call.target {
+            Some(node) => check_successor(node, replication, cx.common).map(|()| node),
+            None => best_successor(&[], replication, cx.common).ok_or(LeaderTransferResult::Down),
+        };
+        match chosen {
+            Ok(to) => self.begin(to, call.target.is_none(), vec![origin], replication, cx),
+            Err(end) => answer(origin, end, own, cx.effects),
+        }
+    }
+
+    /// Begins a transfer if the group refuses writes only because of the leader's disk. Full memory is no such reason,
+    /// because the clients' requests take much of it, and they would follow the leader.
+    pub(super) fn leave_full_disk(&mut self, replication: &Replication, cx: &mut Context<'_>) {
+        let followers = &replication.followers;
+        let own = followers.own_disk();
+        let may_begin = !self.is_open() && cx.common.now >= self.next_attempt;
+        if !own.is_full() || !may_begin || !followers.has_quorum_below(own, cx.common) {
+            return;
+        }
+        let as_full: Vec<NodeId> =
+            followers.iter().filter(|(_, follower)| follower.pressure() >= own).map(|(node, _)| node).collect();
+        if let Some(successor) = best_successor(&as_full, replication, cx.common) {
+            self.next_attempt = cx.common.now + Span(TIMEOUTS_BETWEEN_ATTEMPTS * cx.common.config.leader_timeout.0);
+            self.begin(successor, false, Vec::new(), replication, cx);
+        }
+    }
+
+    /// Begins a transfer; with `any`, to another successor if this one fails.
+    pub(super) fn begin(
+        &mut self,
+        to: NodeId,
+        any: bool,
+        requesters: Vec<Origin>,
+        replication: &Replication,
+        cx: &mut Context<'_>,
+    ) {
+        assert!(self.open.is_none(), "only one leadership transfer at a time");
+        assert!(to != cx.common.config.node, "a leader transfers leadership to another node");
+        let until = cx.common.now + cx.common.config.leader_timeout;
+        self.open = Some(LeaderTransfer { to, any, requesters, until, is_notified: false, superseded: false });
+        let log = replication.log();
+        cx.effects.notice(Event::LeaderTransfer, format!("to {to}, {} of {}", log.chosen(), log.length()));
+        self.notify_successor(replication, cx);
+    }
+
+    /// Tells the successor to take over once it has all entries, and all of them are chosen.
+    pub(super) fn notify_successor(&mut self, replication: &Replication, cx: &mut Context<'_>) {
+        let Some(open) = self.open.as_mut().filter(|open| !open.is_notified && has_drained(open.to, replication))
+        else {
+            return;
+        };
+        open.is_notified = true;
+        open.until = cx.common.now + cx.common.config.leader_timeout;
+        // Without this, the successor would have to request the chosen length before it can lead.
+        replication.send_commit(open.to, cx);
+        let message = StartElection { ballot: replication.ballot() };
+        cx.effects.send_paxos(open.to, RoleKind::Leader, PaxosMessage::StartElection(message));
+    }
+
+    /// Handles the promise of a higher ballot. Returns true if it may be the successor's. This leader then waits for
+    /// the successor's first heartbeat, proposes nothing, and cannot continue.
+    pub(super) fn supersede(&mut self) -> bool {
+        let Some(open) = self.open.as_mut().filter(|open| open.is_notified) else { return false };
+        open.superseded = true;
+        true
+    }
+
+    /// Handles a broken connection to a node's process.
+    pub(super) fn on_link_lost(
+        &mut self,
+        node: NodeId,
+        replication: &Replication,
+        cx: &mut Context<'_>,
+    ) -> TransferAction {
+        match &self.open {
+            Some(open) if open.to == node => self.fail(LeaderTransferResult::Down, replication, cx),
+            _ => TransferAction::Continue,
+        }
+    }
+
+    /// Ends the transfer if the current step has timed out.
+    pub(super) fn on_timer(&mut self, replication: &Replication, cx: &mut Context<'_>) -> TransferAction {
+        let Some(open) = self.open.as_ref().filter(|open| cx.common.now >= open.until) else {
+            return TransferAction::Continue;
+        };
+        let end = if open.is_notified { LeaderTransferResult::NotTaken } else { LeaderTransferResult::Lagging };
+        cx.effects.timer(Timer::LeaderTransferEnd);
+        self.fail(end, replication, cx)
+    }
+
+    /// Ends a failed transfer, or tries another successor if any would do. A superseded leader cannot continue.
+    fn fail(&mut self, end: LeaderTransferResult, replication: &Replication, cx: &mut Context<'_>) -> TransferAction {
+        planted!(Bug::TransferWithoutEnd => return self.postpone(cx.common), else {});
+        if self.open.as_ref().is_some_and(|open| open.superseded) {
+            cx.common.leader = None; // The successor does not lead yet.
+            return TransferAction::Follow(cx.common.back_off());
+        }
+        let Some(LeaderTransfer { to, any, requesters, .. }) = self.open.take() else {
+            return TransferAction::Continue;
+        };
+        cx.effects.notice(Event::LeaderTransferEnded, format!("to {to}: {end:?}"));
+        let next =
+            if any && end == LeaderTransferResult::Down { best_successor(&[], replication, cx.common) } else { None };
+        if let Some(next) = next {
+            self.begin(next, any, requesters, replication, cx);
+            return TransferAction::Continue;
+        }
+        let own = (cx.common.config.node, replication.ballot());
+        for requester in requesters {
+            answer(requester, end, own, cx.effects);
+        }
+        TransferAction::Resume
+    }
+
+    /// Asserts the invariants that hold between two inputs.
+    pub(super) fn check(&self, replication: &Replication) {
+        let Some(open) = &self.open else { return };
+        assert!(open.is_notified || !open.superseded, "only the successor's ballot may leave this leader waiting");
+        assert!(!open.is_notified || replication.in_flight() == 0, "nothing is proposed after the successor was told");
+    }
+
+    /// Handles the end of this leadership: operators that wait for a transfer get the ballot that ended it. `own` is
+    /// this leader's.
+    pub(super) fn end(self, own: Ballot, cx: &mut Context<'_>) {
+        let Some(open) = self.open else { return };
+        let newer = cx.common.leader.filter(|(ballot, _)| *ballot > own);
+        if let Some((ballot, node)) = newer {
+            cx.effects.notice(Event::LeaderTransferred, format!("{node} leads with {ballot}"));
+        }
+        let refusal = cx.common.refusal();
+        for requester in open.requesters {
+            match newer {
+                Some((ballot, node)) => answer(requester, LeaderTransferResult::Moved, (node, ballot), cx.effects),
+                None => cx.effects.reply(requester, refusal.clone()),
+            }
+        }
+    }
+}
+
+#[cfg(any(feature = "planted", debug_assertions))]
+impl LeaderTransfers {
+    /// Repeats a failed step instead of ending the transfer.
+    fn postpone(&mut self, common: &Common) -> TransferAction {
+        if let Some(open) = &mut self.open {
+            open.until = open.until + common.config.leader_timeout;
+        }
+        TransferAction::Continue
+    }
+}
+
+/// Checks whether a follower can take over; otherwise returns the reason.
+fn check_successor(node: NodeId, replication: &Replication, common: &Common) -> Result<(), LeaderTransferResult> {
+    let follower = replication.followers.get(node).ok_or(LeaderTransferResult::NotMember)?;
+    let voter = common.membership.known().and_then(|members| members.voter(node));
+    if voter.is_none_or(|voter| voter.incarnation.is_witness()) {
+        return Err(LeaderTransferResult::NotMember);
+    }
+    let silent = common.now.since(follower.last_heard) >= common.config.leader_timeout;
+    if common.failure_detector.is_down(node) || silent || follower.voter.is_none() {
+        return Err(LeaderTransferResult::Down);
+    }
+    let is_ready = replication.is_nearly_caught_up(follower) && follower.knows_it_votes(common);
+    if is_ready { Ok(()) } else { Err(LeaderTransferResult::Lagging) }
+}
+
+/// The most up-to-date follower that can take over, `except` these.
+pub(super) fn best_successor(except: &[NodeId], replication: &Replication, common: &Common) -> Option<NodeId> {
+    let others = replication.followers.iter().filter(|(node, _)| *node != common.config.node && !except.contains(node));
+    let fit = others.filter(|(node, _)| check_successor(*node, replication, common).is_ok());
+    fit.max_by_key(|(node, follower)| (follower.accepted, std::cmp::Reverse(*node))).map(|(node, _)| node)
+}
+
+/// Whether the successor has all entries, and all of them are chosen.
+fn has_drained(successor: NodeId, replication: &Replication) -> bool {
+    let length = replication.log().length();
+    let accepted = replication.followers.get(successor).is_some_and(|follower| follower.accepted == length);
+    accepted && replication.in_flight() == 0
+}
+
+fn answer(origin: Origin, end: LeaderTransferResult, (leader, ballot): (NodeId, Ballot), effects: &mut Effects) {
+    let done = LeaderTransferDone { end, leader, ballot };
+    effects.reply(origin, Response::Operator(OperatorAnswer::LeaderTransfer(done)));
+}

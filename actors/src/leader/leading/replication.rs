@@ -1,0 +1,369 @@
+//! Replicates a leader's log: appends entries, sends them to the followers, and determines which are chosen.
+//!
+//! This is the accept phase of Sequence Paxos (Haridi, Kroll and Carbone, 2020).
+//!
+//! # Invariants
+//!
+//! - The log only grows, so all logs that are accepted under this ballot are prefixes of one sequence.
+//! - A synchronisation reaches to the end of the log, so it includes every adopted entry.
+//! - The chosen length advances only when a quorum has acknowledged it under this ballot.
+
+use bytes::Bytes;
+use drachma_protocol::ids::{Ballot, NodeId, Slot};
+use drachma_protocol::message::PaxosMessage;
+use drachma_protocol::message::command::{COMMAND_LIMIT, Entry, EntryContent};
+use drachma_protocol::message::paxos::{
+    Accept, Accepted, Acknowledged, ChosenEntries, Commit, Heartbeat, Missing, Prepare, Synchronise,
+};
+use drachma_protocol::planted::planted;
+use drachma_protocol::time::{Span, Time};
+use drachma_protocol::wire::codec::{Encode, to_vec_with_capacity};
+
+use super::followers::{Follower, Followers};
+use super::log_clock::LogClock;
+use crate::leader::common::{Common, Context};
+use crate::paxos::window::LogWindow;
+use crate::paxos::{PART_BYTES, split_into_parts};
+use crate::role::{Event, Timer};
+
+/// Enough for the fields of an entry besides its content.
+const ENTRY_HEAD_BYTES: usize = 64;
+/// Maximum size of an entry in bytes: its largest command, and its head.
+const ENTRY_LIMIT: usize = COMMAND_LIMIT + ENTRY_HEAD_BYTES;
+/// Maximum number of entries that are proposed but not chosen.
+const WINDOW_SLOTS: usize = 8;
+/// Maximum size in bytes of entries that are proposed but not chosen. A single entry is always allowed.
+const WINDOW_BYTES: usize = 4 * 1024 * 1024;
+/// Maximum number of chosen entries that the leader's own disk may lack. Beyond it the leader proposes nothing.
+const OWN_LAG_SLOTS: usize = 64;
+/// Size in bytes of the chosen entries kept in memory for followers that missed a message.
+const KEEP_BYTES: usize = 8 * 1024 * 1024;
+/// Time after which an idle leader sends the chosen length. A busy one includes it in the next entry.
+const COMMIT_AFTER: Span = Span::from_millis(2);
+/// Maximum number of entries resent to a follower at once, besides the size limit of a part. The follower requests more
+/// when it has these. This keeps the leader's steps short, however far a follower is behind.
+const RESEND_SLOTS: usize = 64;
+/// Maximum number and size in bytes of the entries that a successor or a new voter may lack.
+const NEAR_SLOTS: usize = 64;
+const NEAR_BYTES: usize = 8 * 1024 * 1024;
+
+/// The log of a leader, on its way to the followers.
+#[derive(Clone, Debug)]
+pub(super) struct Replication {
+    ballot: Ballot,
+    log: LogWindow,
+    pub(super) clock: LogClock,
+    pub(super) followers: Followers,
+    // The chosen length last sent to the followers, and when to send the next.
+    announced_chosen: Slot,
+    commit_at: Option<Time>,
+    // When the local disk last made progress, or had nothing to do.
+    written_at: Time,
+}
+
+impl Replication {
+    /// The log with which an election was won. No replica has accepted it under this ballot yet.
+    pub(super) fn new(ballot: Ballot, log: LogWindow, clock: LogClock, common: &Common) -> Replication {
+        let announced_chosen = log.chosen();
+        let followers = Followers::new(common);
+        Replication { ballot, log, clock, followers, announced_chosen, commit_at: None, written_at: common.now }
+    }
+
+    pub(super) fn ballot(&self) -> Ballot {
+        self.ballot
+    }
+
+    pub(super) fn log(&self) -> &LogWindow {
+        &self.log
+    }
+
+    /// Whether the first entry of this ballot is applied at the leader's own replica.
+    pub(super) fn is_serving(&self) -> bool {
+        self.clock.is_started()
+    }
+
+    /// The number of entries that are proposed but not chosen.
+    pub(super) fn in_flight(&self) -> usize {
+        self.log.length().distance_from(self.log.chosen())
+    }
+
+    /// Whether a follower is synchronised, and lacks so little that requests can wait for it.
+    pub(super) fn is_nearly_caught_up(&self, follower: &Follower) -> bool {
+        let lacks = self.log.length().distance_from(follower.accepted);
+        let is_in_memory = follower.synchronised && follower.accepted >= self.log.start();
+        is_in_memory && lacks <= NEAR_SLOTS && self.log.bytes_from(follower.accepted) <= NEAR_BYTES
+    }
+
+    /// Whether the pipeline has space for another entry.
+    pub(super) fn has_capacity(&self) -> bool {
+        // The local disk limits proposals like a quorum does: the same window bounds what it has not written.
+        let chosen = self.log.chosen();
+        let written = self.followers.written().max(self.log.start());
+        if chosen.distance_from(written) > OWN_LAG_SLOTS || self.log.bytes_from(written) > 2 * WINDOW_BYTES {
+            return false;
+        }
+        let open = self.in_flight();
+        open == 0 || (open < WINDOW_SLOTS && self.log.bytes_from(chosen) < WINDOW_BYTES)
+    }
+
+    /// Appends an entry to the log and sends it to the followers; returns its size in bytes.
+    pub(super) fn append(&mut self, content: EntryContent, cx: &mut Context<'_>) -> usize {
+        let is_first = matches!(content, EntryContent::LeaderStart(_));
+        assert!(self.is_serving() || is_first, "nothing is proposed before the first entry is applied");
+        let now = cx.common.now;
+        self.record_idle_disk(now);
+
+        // Entries use the group's format version, not this build's, so that every replica can read them.
+        let time = self.clock.log_time(now);
+        let date = self.clock.date(now);
+        let config = &cx.common.config;
+        let version = cx.common.membership.format_version().unwrap_or(config.initial_format);
+        let format = planted!(Bug::LeaderWritesOwnLevel => config.supported_format, else version);
+        let capacity = ENTRY_HEAD_BYTES + content.encoded_len();
+        let entry = Bytes::from(to_vec_with_capacity(&Entry { format, time, date, content }, capacity));
+        let slot = self.log.length();
+        let chosen = self.log.chosen();
+        let bytes = entry.len();
+        assert!(bytes <= ENTRY_LIMIT, "an entry fits a frame, or no follower could accept it");
+
+        self.log.append(entry.clone());
+        self.announced_chosen = chosen;
+        self.commit_at = None; // The entry carries the chosen length.
+        let accept = Accept { ballot: self.ballot, slot, chosen, entry };
+        for (node, _) in self.followers.iter().filter(|(_, follower)| follower.synchronised) {
+            cx.send(node, PaxosMessage::Accept(accept.clone()));
+        }
+        bytes
+    }
+
+    /// Synchronises a replica that has promised and has `chosen` entries. If it is far behind, it first fetches chosen
+    /// entries page by page, so that the synchronisation contains little more than the entries in flight.
+    pub(super) fn synchronise(&mut self, node: NodeId, chosen: Slot, cx: &mut Context<'_>) {
+        if chosen < self.log.start() || self.chosen_bytes_from(chosen) > PART_BYTES {
+            return self.hint_chosen(node, chosen, cx);
+        }
+
+        let process_nonce = self.followers.on_synchronised(node);
+        let from = chosen.min(self.log.length());
+        let entries = self.log.entries_from(from, self.log.length(), usize::MAX);
+        let parts = split_into_parts(&entries);
+        let count = parts.len();
+        let mut start = from;
+        for (index, entries) in parts.into_iter().enumerate() {
+            let next = start.plus(entries.len());
+            let last = index + 1 == count;
+            let ballot = self.ballot;
+            let chosen = self.log.chosen();
+            let message = Synchronise { ballot, from, start, entries, last, chosen, process_nonce };
+            cx.send(node, PaxosMessage::Synchronise(message));
+            start = next;
+        }
+        assert_eq!(start, self.log.length(), "a synchronised log is complete");
+    }
+
+    /// The size of the chosen entries from `slot` on, as far as they are in memory.
+    fn chosen_bytes_from(&self, slot: Slot) -> usize {
+        let chosen = self.log.chosen();
+        self.log.bytes_from(slot.min(chosen)) - self.log.bytes_from(chosen)
+    }
+
+    /// Tells a replica that this node's replica has chosen entries for it.
+    fn hint_chosen(&self, node: NodeId, from: Slot, cx: &mut Context<'_>) {
+        let hint = ChosenEntries { start: from, entries: Vec::new(), chosen: self.log.chosen() };
+        cx.send(node, PaxosMessage::ChosenEntries(hint));
+    }
+
+    /// Requests a promise from a replica that did not take part in phase 1. Nothing from it counts before it has
+    /// promised.
+    fn prepare_late(&mut self, node: NodeId, cx: &mut Context<'_>) {
+        let prepare = Prepare {
+            ballot: self.ballot,
+            accepted: self.ballot, // No log can be better than this one, so the promise needs no entries.
+            length: self.log.length(),
+            chosen: self.log.chosen(),
+            incarnation: cx.common.config.incarnation,
+            reached: Some(self.log.length()),
+            request_number: self.followers.next_request(),
+        };
+        cx.send(node, PaxosMessage::Prepare(prepare));
+        // It may know other members than these, and therefore not accept this leader.
+        self.hint_chosen(node, Slot(0), cx);
+    }
+
+    /// Handles a replica that says it has not promised this ballot.
+    pub(super) fn on_unpromised(&mut self, node: NodeId, cx: &mut Context<'_>) {
+        if self.followers.on_unpromised(node, cx.common.now) {
+            cx.effects.notice(Event::PromiseMissing, format!("{node} has not promised {}", self.ballot));
+            self.prepare_late(node, cx);
+        }
+    }
+
+    /// Handles a follower's request for missing entries.
+    pub(super) fn on_missing(&mut self, node: NodeId, missing: &Missing, cx: &mut Context<'_>) {
+        if self.ballot != missing.ballot {
+            return;
+        }
+        let now = cx.common.now;
+        if self.followers.heard_from(node, missing.process_nonce, now).is_none() {
+            return self.prepare_late(node, cx); // It has not promised, or has restarted since.
+        }
+        if self.followers.is_resent(node, missing.from, now) {
+            return;
+        }
+        let mut until = missing.from.next();
+        if !missing.synchronised {
+            self.synchronise(node, missing.from, cx);
+        } else if missing.from < self.log.start() {
+            self.hint_chosen(node, missing.from, cx);
+        } else {
+            until = until.max(self.resend(node, missing.from, cx));
+        }
+        self.followers.on_resent(node, missing.from..until, now);
+    }
+
+    /// Resends entries; returns the position after the last.
+    fn resend(&self, node: NodeId, from: Slot, cx: &mut Context<'_>) -> Slot {
+        let until = self.log.length().min(from.plus(RESEND_SLOTS));
+        let entries = self.log.entries_from(from, until, PART_BYTES);
+        let until = from.plus(entries.len());
+        for (index, entry) in entries.into_iter().enumerate() {
+            let ballot = self.ballot;
+            let chosen = self.log.chosen();
+            cx.send(node, PaxosMessage::Accept(Accept { ballot, slot: from.plus(index), chosen, entry }));
+        }
+        until
+    }
+
+    /// Handles a follower's acknowledgement. Returns whether it counts.
+    pub(super) fn on_accepted(&mut self, node: NodeId, accepted: &Accepted, cx: &mut Context<'_>) -> bool {
+        // An acknowledgement under another ballot is for another log, even if the length is the same.
+        if self.ballot != accepted.ballot {
+            return false;
+        }
+        let now = cx.common.now;
+        let length = self.log.length();
+        if accepted.length > length {
+            cx.effects.notice(Event::IgnoreAccepted, format!("{} of {length} from {node}", accepted.length));
+            return false;
+        }
+        let counts = self.followers.on_accepted(node, accepted, now);
+        if counts && node == cx.common.config.node {
+            self.written_at = now;
+        }
+        counts
+    }
+
+    /// Raises the chosen length to what a quorum has accepted. Returns whether it has changed.
+    ///
+    /// Every later candidate hears from at least one replica of this quorum, and so adopts these entries. That holds
+    /// for adopted entries too, because synchronisation has accepted them again under this ballot.
+    pub(super) fn choose(&mut self, cx: &mut Context<'_>) -> bool {
+        let chosen = self.followers.accepted_by_quorum(&cx.common.membership);
+        if chosen <= self.log.chosen() {
+            return false;
+        }
+        self.log.choose(chosen);
+        self.commit_at.get_or_insert(cx.common.now + COMMIT_AFTER);
+        self.send_commit(cx.common.config.node, cx);
+        self.trim();
+        true
+    }
+
+    /// Frees entries that no follower needs from memory.
+    fn trim(&mut self) {
+        let everywhere = self.followers.iter().map(|(_, follower)| follower.accepted).min().unwrap_or_default();
+        self.log.trim(everywhere, 0);
+        let chosen = self.log.chosen();
+        self.log.trim(chosen, KEEP_BYTES);
+    }
+
+    /// Sends the chosen length to a replica.
+    pub(super) fn send_commit(&self, node: NodeId, cx: &mut Context<'_>) {
+        let commit = Commit { ballot: self.ballot, chosen: self.log.chosen() };
+        cx.send(node, PaxosMessage::Commit(commit));
+    }
+
+    /// When to send the chosen length to the followers.
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.commit_at
+    }
+
+    /// Sends the chosen length to the followers, if it is due and no entry has carried it.
+    pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
+        if self.commit_at.is_none_or(|at| cx.common.now < at) {
+            return;
+        }
+        self.commit_at = None;
+        cx.effects.timer(Timer::LeaderCommit);
+        if self.announced_chosen < self.log.chosen() {
+            self.announced_chosen = self.log.chosen();
+            let own = cx.common.config.node;
+            for (node, _) in self.followers.iter().filter(|(node, _)| *node != own) {
+                self.send_commit(node, cx);
+            }
+        }
+    }
+
+    /// Sends a round of heartbeats to these nodes.
+    pub(super) fn send_heartbeats(
+        &self,
+        round: u64,
+        nodes: Vec<NodeId>,
+        acknowledged: Vec<Acknowledged>,
+        cx: &mut Context<'_>,
+    ) {
+        let length = self.log.length();
+        let chosen = self.log.chosen();
+        let succession = self.followers.succession();
+        let chosen_on_all_disks =
+            planted!(Bug::WitnessForgets => chosen, else self.followers.chosen_on_all_disks(&cx.common.membership));
+        let excuses_exhausted = self.followers.excuses_exhausted(cx.common);
+        let heartbeat = Heartbeat {
+            ballot: self.ballot,
+            round,
+            length,
+            chosen,
+            succession,
+            acknowledged,
+            chosen_on_all_disks,
+            excuses_exhausted,
+        };
+        for node in nodes {
+            cx.send(node, PaxosMessage::Heartbeat(heartbeat.clone()));
+        }
+    }
+
+    /// Sends a round of heartbeats to all, with what each member has acknowledged. Also requests missing promises.
+    pub(super) fn broadcast_heartbeat(&mut self, round: u64, cx: &mut Context<'_>) {
+        self.clock.clocks.begin_round(round, cx.common.now);
+        let nodes = self.followers.iter().map(|(node, _)| node).collect();
+        self.send_heartbeats(round, nodes, self.followers.acknowledged(&cx.common.membership), cx);
+        let late = self.followers.iter().filter(|(_, follower)| follower.promised.is_none());
+        let late: Vec<NodeId> = late.map(|(node, _)| node).collect();
+        for node in late {
+            self.prepare_late(node, cx);
+        }
+    }
+
+    /// How long the local disk has had entries to write and has made no progress.
+    pub(super) fn disk_stalled_for(&mut self, now: Time) -> Span {
+        self.record_idle_disk(now);
+        now.since(self.written_at)
+    }
+
+    /// A disk that has nothing to write does not stall.
+    fn record_idle_disk(&mut self, now: Time) {
+        if self.followers.written() == self.log.length() {
+            self.written_at = now;
+        }
+    }
+
+    /// Asserts the invariants that hold between two inputs.
+    pub(super) fn check(&self, common: &Common) {
+        assert!(self.ballot <= common.ballots.highest, "`highest` includes this node's ballot");
+        let is_unannounced = self.announced_chosen < self.log.chosen();
+        assert_eq!(self.commit_at.is_some(), is_unannounced, "a new chosen length is sent, and only once");
+        self.log.check();
+        self.followers.check(self.log.length());
+    }
+}

@@ -1,0 +1,389 @@
+//! Streams a shard's pieces to the target, with rate limiting, rounds and retransmission.
+//!
+//! A silent target gets the offer again, not the pieces. The offer goes through its log behind all pieces that it has,
+//! so the response shows which are missing.
+
+use std::collections::VecDeque;
+
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::message::TxnMessage;
+use drachma_protocol::message::address::RoleKind;
+use drachma_protocol::message::moves::{
+    CopyProgress, CopyState, Departure, HistoryCursor, MoveMessage, MoveOffer, MovePiece, PieceRequest, PieceResponse,
+    ShardSummary, StreamId,
+};
+use drachma_protocol::planted::planted;
+use drachma_protocol::time::{Span, Time};
+
+use crate::role::{Event, LocalMessage, Timer};
+use crate::two_phase_commit::role::Context;
+
+/// Maximum number of pieces that the target has not acknowledged.
+const WINDOW: u64 = 16;
+
+/// While the copy keeps up with the writes it is *gentle*: its window, in pieces, is the ordered rate in bytes per
+/// second divided by this. The target's own clients wait behind the pieces in its log, and a small window slows the
+/// copy down whenever the target is busy.
+const RATE_PER_PIECE: u64 = 16 << 20;
+
+/// The pause between two rounds.
+const BETWEEN_ROUNDS: Span = Span::from_millis(5);
+/// The pause between two rounds while a transaction in the shard waits for another group.
+const WHILE_WAITING: Span = Span::from_millis(200);
+
+/// After a round this short, the next one can be the last.
+const SHORT_ROUND: Span = Span::from_millis(20);
+
+/// After this many rounds that were not clearly shorter than the one before, the rate is no longer limited, and a round
+/// of [`SMALL_ROUND`] bytes counts as short. After twice as many, any round does: the attempts then slow the writes
+/// down until the target has caught up.
+const STALLS: u32 = 3;
+const SMALL_ROUND: u64 = 1 << 20;
+
+/// The first interval for repeating a message on which writes wait, and the longest for any message.
+pub(super) const URGENT_RETRY: Span = Span::from_millis(10);
+const MAX_RETRY_INTERVAL: Span = Span::from_millis(1_000);
+
+/// When a message without a response is repeated.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RetryTimer {
+    pub(super) at: Time,
+    times: u32,
+}
+
+impl RetryTimer {
+    pub(super) fn at(at: Time) -> RetryTimer {
+        RetryTimer { at, times: 0 }
+    }
+
+    /// Whether it is due. If so, the next interval begins, which doubles each time from `first` on.
+    pub(super) fn is_due(&mut self, first: Span, now: Time) -> bool {
+        if now < self.at {
+            return false;
+        }
+        self.at = now + Span(first.0 << self.times.min(8)).min(MAX_RETRY_INTERVAL);
+        self.times = self.times.saturating_add(1);
+        true
+    }
+}
+
+/// The window of a copy that keeps up.
+pub(super) fn gentle_window(bytes_per_second: u64) -> u64 {
+    (bytes_per_second / RATE_PER_PIECE).clamp(1, WINDOW)
+}
+
+/// The pace of all streams of a group together.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct GroupPace {
+    /// When the last piece was due.
+    last_due: Time,
+    /// The size of that piece.
+    last_bytes: u64,
+}
+
+impl GroupPace {
+    /// When the next piece is due.
+    pub(super) fn next(&self, bytes_per_second: u64) -> Time {
+        self.last_due + Span(self.last_bytes.saturating_mul(1_000_000) / bytes_per_second.max(1))
+    }
+
+    /// Counts a piece that is sent now.
+    pub(super) fn add(&mut self, bytes: u64, bytes_per_second: u64, now: Time) {
+        // A late timer is made up for, but idle time earns no burst.
+        self.last_due = self.next(bytes_per_second).max(Time(now.0.saturating_sub(BETWEEN_ROUNDS.0)));
+        self.last_bytes = bytes;
+    }
+}
+
+/// A piece that waits for the group's pace.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HeldPiece {
+    pub(super) since: Time,
+    pub(super) bytes: u64,
+    /// Whether it also waits for the target's window.
+    pub(super) is_gentle: bool,
+}
+
+/// The rounds of a stream. A round lasts from its first pull until the target has all of it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Rounds {
+    /// The beginning of the current one, and its bytes so far.
+    current: Option<(Time, u64)>,
+    /// The duration and bytes of the last one.
+    last: Option<(Span, u64)>,
+    /// The bytes of the largest one.
+    largest: u64,
+    /// Rounds that end before this time lead to no attempt.
+    no_attempt_before: Time,
+    ended: Time,
+    /// The number of rounds that were not clearly shorter than the one before; see `STALLS`.
+    stalls: u32,
+    pub(super) count: u64,
+    pub(super) rows_left: u64,
+    pub(super) waits_for: Option<GroupId>,
+}
+
+impl Rounds {
+    /// Counts the bytes of a piece. A round that outgrows all earlier ones shows that clients write faster than the
+    /// copy goes. Each further one would be longer by the same factor, so the rate is lifted at once.
+    fn add(&mut self, bytes: u64, now: Time) {
+        let Some((begun, total)) = &mut self.current else { return };
+        *total += bytes;
+        if self.count > 0 && *total > self.largest && now.since(*begun) > SHORT_ROUND {
+            self.stalls = self.stalls.max(STALLS);
+        }
+    }
+
+    fn end(&mut self, now: Time) {
+        let Some((begun, bytes)) = self.current.take() else { return };
+        let took = now.since(begun);
+        let is_stall = took > SHORT_ROUND && self.last.is_some_and(|(before, _)| took.0 > before.0 / 4 * 3);
+        self.stalls = self.stalls.saturating_add(u32::from(is_stall));
+        self.largest = self.largest.max(bytes);
+        self.last = Some((took, bytes));
+        self.ended = now;
+        self.count += 1;
+    }
+
+    /// The next attempt follows a round that ends at `until` or later.
+    pub(super) fn delay_attempt(&mut self, until: Time) {
+        self.no_attempt_before = until;
+    }
+
+    /// When the next round should begin, unless it is urgent. While the copy keeps up, none is needed before the next
+    /// attempt.
+    fn next(&self) -> Time {
+        let is_short = self.last.is_some_and(|(took, _)| took <= SHORT_ROUND);
+        if is_short { self.no_attempt_before } else { Time(0) }
+    }
+
+    /// Whether a round has just ended after which an attempt is worthwhile.
+    pub(super) fn is_ready(&self) -> bool {
+        if self.current.is_some() || self.waits_for.is_some() || self.ended < self.no_attempt_before {
+            return false;
+        }
+        let Some((took, bytes)) = self.last else { return false };
+        took <= SHORT_ROUND || (self.stalls >= STALLS && bytes <= SMALL_ROUND) || self.stalls >= 2 * STALLS
+    }
+
+    /// The rate of the current or last round, in bytes per second.
+    pub(super) fn rate(&self, now: Time) -> u64 {
+        let (took, bytes) =
+            self.current.map(|(begun, bytes)| (now.since(begun), bytes)).or(self.last).unwrap_or_default();
+        bytes.saturating_mul(1_000_000) / took.0.max(1)
+    }
+}
+
+/// How urgently pieces are needed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Urgency {
+    /// Not at all.
+    Paused,
+    /// At the ordered rate.
+    Paced,
+    /// As fast as possible, because the shard drains.
+    Fast,
+    /// As fast as possible, up to the seal of the attempt with this number.
+    Seal(u64),
+}
+
+/// A stream at the source.
+#[derive(Clone, Debug)]
+pub(super) struct CopyStream {
+    id: StreamId,
+    /// Where its history begins; `None` until the target has responded to the offer.
+    start: Option<HistoryCursor>,
+    unacknowledged: VecDeque<MovePiece>,
+    acknowledged_pieces: u64,
+    acknowledged_bytes: u64,
+    /// From the request for a piece until it is sent.
+    is_pulling: bool,
+    /// The piece that the replica has made, and when.
+    held: Option<(PieceResponse, Time)>,
+    /// The earliest time for the next pull, unless it is urgent.
+    next_pull: Time,
+    /// While a response is missing: when to ask.
+    probe: Option<RetryTimer>,
+    /// Whether the offer was sent since the target's last response.
+    is_probed: bool,
+    /// The attempt and summary of the last piece, if it has a seal, and whether the target has confirmed it.
+    seal: Option<(u64, ShardSummary, bool)>,
+    pub(super) rounds: Rounds,
+}
+
+impl CopyStream {
+    /// A stream that is offered at once.
+    pub(super) fn new(id: StreamId, now: Time) -> CopyStream {
+        CopyStream {
+            id,
+            start: None,
+            unacknowledged: VecDeque::new(),
+            acknowledged_pieces: 0,
+            acknowledged_bytes: 0,
+            is_pulling: false,
+            held: None,
+            next_pull: now,
+            probe: Some(RetryTimer::at(now)),
+            is_probed: false,
+            seal: None,
+            rounds: Rounds::default(),
+        }
+    }
+
+    pub(super) fn id(&self) -> StreamId {
+        self.id
+    }
+
+    /// The bytes that the target has acknowledged.
+    pub(super) fn bytes(&self) -> u64 {
+        self.acknowledged_bytes
+    }
+
+    /// Whether the target owes a response.
+    pub(super) fn awaits_target(&self) -> bool {
+        self.probe.is_some()
+    }
+
+    /// The summary of the shard, if the target's copy is complete in this attempt.
+    pub(super) fn complete(&self, attempt: u64) -> Option<&ShardSummary> {
+        let (sealed, summary, is_confirmed) = self.seal.as_ref()?;
+        (*is_confirmed && planted!(Bug::OlderSealCounted => true, else *sealed == attempt)).then_some(summary)
+    }
+
+    /// Asks the target at once, if it owes a response.
+    pub(super) fn probe_now(&mut self, now: Time) {
+        if let Some(probe) = &mut self.probe {
+            probe.at = now;
+        }
+    }
+
+    /// Forgets the pause that an earlier rate has caused.
+    pub(super) fn reset_pace(&mut self, now: Time) {
+        self.next_pull = self.next_pull.min(now);
+    }
+
+    fn probe_delay(urgency: Urgency, cx: &Context<'_>) -> Span {
+        if matches!(urgency, Urgency::Seal(_)) { URGENT_RETRY } else { cx.shared.probe_after }
+    }
+
+    /// Keeps a piece that the replica has made until it is [sent](CopyStream::send).
+    pub(super) fn on_pulled(&mut self, response: PieceResponse, now: Time) {
+        assert!(self.held.replace((response, now)).is_none(), "the replica makes each piece once, on request");
+    }
+
+    /// Its next piece, if that waits for the group's pace. The end of a later round does not, so that rounds can become
+    /// short.
+    pub(super) fn held(&self, urgency: Urgency) -> Option<HeldPiece> {
+        let (response, since) = self.held.as_ref()?;
+        let is_paced = urgency == Urgency::Paced && self.rounds.stalls < STALLS;
+        let held =
+            HeldPiece { since: *since, bytes: response.piece.rows.len() as u64, is_gentle: self.rounds.stalls == 0 };
+        (is_paced && (response.rows_left > 0 || self.rounds.count == 0)).then_some(held)
+    }
+
+    /// The pieces that the target is working on, as far as is known.
+    pub(super) fn in_flight(&self) -> u64 {
+        if self.is_probed { 0 } else { self.unacknowledged.len() as u64 }
+    }
+
+    /// Sends the piece that the replica has made, if there is one.
+    pub(super) fn send(&mut self, record: &Departure, urgency: Urgency, cx: &mut Context<'_>) {
+        let Some((PieceResponse { piece, rows_left, waits_for }, _)) = self.held.take() else { return };
+        let next = self.acknowledged_pieces + self.unacknowledged.len() as u64;
+        assert!(self.is_pulling && piece.number == next, "the replica makes each piece once, on request");
+        let bytes = piece.rows.len() as u64;
+        self.is_pulling = false;
+        self.next_pull = self.next_pull + Span(bytes.saturating_mul(1_000_000) / record.to.bytes_per_second.max(1));
+        self.rounds.rows_left = rows_left;
+        self.rounds.waits_for = waits_for;
+        self.rounds.add(bytes, cx.now);
+        let seal = piece.seal.as_ref().map(|seal| (seal.attempt, seal.summary.clone(), false));
+        self.seal = planted!(Bug::OlderSealCounted => seal.or(self.seal.take()), else seal);
+        self.probe.get_or_insert(RetryTimer::at(cx.now + CopyStream::probe_delay(urgency, cx)));
+        cx.send(record.to.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));
+        self.unacknowledged.push_back(piece);
+    }
+
+    /// Handles a report of the target on this stream.
+    pub(super) fn on_progress(&mut self, progress: &CopyProgress, urgency: Urgency, cx: &mut Context<'_>) {
+        let Some(new) = progress.pieces.checked_sub(self.acknowledged_pieces) else { return };
+        if new > self.unacknowledged.len() as u64 || (new == 0 && !self.is_probed) {
+            return;
+        }
+        self.start.get_or_insert(progress.history);
+        let bytes: usize = self.unacknowledged.drain(..new as usize).map(|piece| piece.rows.len()).sum();
+        self.acknowledged_pieces = progress.pieces;
+        self.acknowledged_bytes += bytes as u64;
+        self.is_probed = false;
+
+        // The response to a probe shows no progress, so the pieces in flight were lost.
+        if new == 0 {
+            for piece in &self.unacknowledged {
+                cx.effects.trace(Event::SentAgain, || format!("piece {} of {}", piece.number, self.id.id));
+                cx.send(progress.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));
+            }
+        }
+        if !self.unacknowledged.is_empty() {
+            self.probe = Some(RetryTimer::at(cx.now + CopyStream::probe_delay(urgency, cx)));
+            return;
+        }
+
+        // The target has everything that was sent, which may confirm the seal and end the round.
+        self.probe = None;
+        if let Some((.., is_confirmed)) = &mut self.seal {
+            *is_confirmed |= progress.state == CopyState::Complete;
+        }
+        if self.rounds.rows_left == 0 && !self.is_pulling && self.rounds.current.is_some() {
+            self.rounds.end(cx.now);
+            let pause = if self.rounds.waits_for.is_some() { WHILE_WAITING } else { BETWEEN_ROUNDS };
+            self.next_pull = self.next_pull.max(cx.now + pause);
+        }
+    }
+
+    /// Asks a silent target, and pulls the next piece if it may. Returns when it has to be called again.
+    pub(super) fn advance(&mut self, record: &Departure, urgency: Urgency, cx: &mut Context<'_>) -> Option<Time> {
+        if self.held(urgency).is_none() {
+            self.send(record, urgency, cx);
+        }
+        let probe_delay = CopyStream::probe_delay(urgency, cx);
+        if self.probe.as_mut().is_some_and(|probe| probe.is_due(probe_delay, cx.now)) {
+            cx.effects.timer(Timer::MoverResend);
+            self.is_probed = true;
+            let offer = MoveOffer { stream: self.id, size: record.size };
+            cx.send(record.to.target, None, TxnMessage::Move(MoveMessage::Offer(offer)));
+        }
+
+        let probe = self.probe.map(|probe| probe.at);
+        let is_gentle = urgency == Urgency::Paced && self.rounds.stalls == 0;
+        let window = if is_gentle { gentle_window(record.to.bytes_per_second) } else { WINDOW };
+        if self.is_pulling || self.unacknowledged.len() as u64 >= window {
+            return probe;
+        }
+        let Some(history) = self.start else { return probe };
+
+        // Decide when the next piece may be pulled.
+        let is_in_round = self.rounds.rows_left > 0;
+        let at = match urgency {
+            Urgency::Paused => return probe,
+            Urgency::Seal(attempt) if self.seal.as_ref().is_some_and(|(sealed, ..)| *sealed == attempt) => {
+                return probe;
+            }
+            Urgency::Seal(_) => cx.now,
+            _ if !is_in_round && !self.unacknowledged.is_empty() => return probe,
+            Urgency::Fast if is_in_round => cx.now,
+            Urgency::Paced if is_in_round && self.rounds.stalls >= STALLS => cx.now,
+            Urgency::Paced if !is_in_round => self.next_pull.max(self.rounds.next()),
+            Urgency::Fast | Urgency::Paced => self.next_pull,
+        };
+        if cx.now < at {
+            return probe.into_iter().chain([at]).min();
+        }
+
+        // Timers are late by a millisecond or so, which must not lower the rate.
+        self.next_pull = self.next_pull.clamp(Time(cx.now.0.saturating_sub(BETWEEN_ROUNDS.0)), cx.now);
+        self.is_pulling = true;
+        self.rounds.current.get_or_insert((cx.now, 0));
+        cx.effects.send_local(RoleKind::Replica, LocalMessage::Pull(PieceRequest { stream: self.id, history }));
+        probe
+    }
+}

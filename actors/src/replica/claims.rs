@@ -1,0 +1,145 @@
+//! Stores the [claims](drachma_protocol::log::claim) about this replica's group, so that no restart forgets a loss.
+//!
+//! An open claim is in every promise, and goes to every leader, until a leader says that its log has the entries, or an
+//! operator dismisses it. `leader/forks.rs` decides whether the group stops.
+
+use std::collections::VecDeque;
+
+use drachma_ledger::Ledger;
+use drachma_protocol::durable::PersistToken;
+use drachma_protocol::ids::{NodeId, Origin};
+use drachma_protocol::log::claim::{Claim, ClaimSource, Claims, Dismissal, REASON_LIMIT};
+use drachma_protocol::log::lineage::LogMark;
+use drachma_protocol::log::record::WalRecord;
+use drachma_protocol::message::PaxosMessage;
+use drachma_protocol::message::client::{RefusalReason, Response};
+use drachma_protocol::message::members::ClaimsCall;
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer};
+use drachma_protocol::message::paxos::ClaimsUpdate;
+use drachma_protocol::model::{Grant, Permission};
+use drachma_protocol::planted::planted;
+
+use super::acceptor::Acceptor;
+use super::common::Context;
+use crate::role::{Effects, Event};
+
+/// Maximum number of operators' calls that wait for the disk.
+const WAITING_LIMIT: usize = 64;
+
+/// The claims on a replica's disk.
+#[derive(Clone, Debug)]
+pub(super) struct StoredClaims {
+    claims: Claims,
+    waiting: VecDeque<(PersistToken, Origin)>,
+}
+
+impl StoredClaims {
+    pub(super) fn new(claims: Claims) -> StoredClaims {
+        StoredClaims { claims, waiting: VecDeque::new() }
+    }
+
+    pub(super) fn get(&self) -> &Claims {
+        &self.claims
+    }
+
+    /// Whether the group is known to have lost writes, so that this replica's state would give false answers.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.claims.open().any(|claim| claim.is_confirmed)
+    }
+
+    /// Handles a claim from a trusted source.
+    pub(super) fn add(&mut self, claim: Claim, ledger: &Ledger, acceptor: &mut Acceptor, cx: &mut Context<'_>) {
+        let mut next = self.claims.clone();
+        next.add(planted!(Bug::LagStopsGroup => Claim { is_confirmed: true, ..claim }, else claim));
+        if self.store(next, ledger, acceptor, cx) {
+            self.send(cx.common.config.node, cx);
+        }
+    }
+
+    /// Handles the findings of a candidate or leader.
+    pub(super) fn on_update(
+        &mut self,
+        update: &ClaimsUpdate,
+        ledger: &Ledger,
+        acceptor: &mut Acceptor,
+        cx: &mut Context<'_>,
+    ) {
+        let mut next = self.claims.clone();
+        next.merge(&update.claims);
+        next.remove_satisfied(|mark| update.satisfied.contains(&mark));
+        self.store(next, ledger, acceptor, cx);
+    }
+
+    /// Shows the open claims to a leader, which may have been elected without this replica.
+    pub(super) fn on_heartbeat(&self, leader: NodeId, cx: &mut Context<'_>) {
+        if self.claims.open().next().is_some() {
+            self.send(leader, cx);
+        }
+    }
+
+    /// Handles the claim of a backup, or an operator's dismissal. The response waits for the disk.
+    pub(super) fn on_call(
+        &mut self,
+        origin: Origin,
+        by: &Grant,
+        call: ClaimsCall,
+        ledger: &Ledger,
+        acceptor: &mut Acceptor,
+        cx: &mut Context<'_>,
+    ) {
+        if !by.has(Permission::Operate) {
+            return cx.effects.reply(origin, Response::refused(RefusalReason::Denied));
+        }
+        if call.reason.len() > REASON_LIMIT {
+            return cx.effects.reply(origin, Response::refused(RefusalReason::Malformed));
+        }
+        if self.waiting.len() >= WAITING_LIMIT {
+            return cx.effects.reply(origin, Response::refused(RefusalReason::Overloaded));
+        }
+        let dismissal =
+            Dismissal { user: by.user().map(ToString::to_string), date: cx.common.clock(), reason: call.reason };
+        let mut next = self.claims.clone();
+        if let Some(mark) = call.of_backup {
+            next.add(Claim::new(ClaimSource::BACKUP, mark));
+        }
+        for claim in call.dismiss.open() {
+            if next.add(Claim { dismissal: Some(dismissal.clone()), ..claim.clone() }) {
+                let detail = format!("of {} about {} entries: {:?}", claim.source, claim.mark.length, dismissal.reason);
+                cx.effects.notice(Event::ClaimDismissed, detail);
+            }
+        }
+        if self.store(next, ledger, acceptor, cx) {
+            self.send(cx.common.config.node, cx);
+        }
+        match acceptor.last_unwritten() {
+            Some(token) => self.waiting.push_back((token, origin)),
+            None => confirm(origin, cx.effects),
+        }
+    }
+
+    pub(super) fn on_persisted(&mut self, token: PersistToken, effects: &mut Effects) {
+        while let Some((_, origin)) = self.waiting.pop_front_if(|(awaited, _)| *awaited <= token) {
+            confirm(origin, effects);
+        }
+    }
+
+    fn send(&self, node: NodeId, cx: &mut Context<'_>) {
+        cx.send_leader(node, PaxosMessage::Claims(ClaimsUpdate { claims: self.claims.clone(), satisfied: Vec::new() }));
+    }
+
+    /// Keeps `next` without the claims whose entries this replica has itself. Returns whether that is a change.
+    fn store(&mut self, mut next: Claims, ledger: &Ledger, acceptor: &mut Acceptor, cx: &mut Context<'_>) -> bool {
+        let is_chosen = |mark: LogMark| cx.common.mark.is_some_and(|own| own.includes(mark));
+        next.remove_satisfied(|mark| is_chosen(mark) || ledger.lineage().has(ledger.applied(), mark));
+        if next == self.claims {
+            return false;
+        }
+        acceptor.persist(vec![WalRecord::Claims(next.clone())], cx.effects);
+        self.claims = next;
+        true
+    }
+}
+
+fn confirm(origin: Origin, effects: &mut Effects) {
+    effects.reply(origin, Response::Operator(OperatorAnswer::Claims(NoArguments {})));
+}

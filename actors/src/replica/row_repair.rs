@@ -1,0 +1,414 @@
+//! Repairs the history with the rows of other replicas, and lends them its own.
+//!
+//! One damaged file is repaired at a time, first the one that an entry waits for. An *attempt* reads what is left of
+//! it, asks each full replica in turn for every chunk with a hole, and writes a [new file](drachma_ledger::lsm::repair). That
+//! needs no leader, no progress in applying, and not the thread of long merges. Holes that stay are tried again
+//! forever, with growing pauses.
+//!
+//! A chunk with gaps is only used once the entries that allow them are applied here. If a hole keeps this replica from
+//! getting there, it installs another's snapshot over its own rows, and repairs then.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use bytes::Bytes;
+use drachma_ledger::Ledger;
+use drachma_ledger::lsm::repair::{CopyOutcome, FileRepair, PendingFileRepair};
+use drachma_ledger::lsm::{FileContent, ScanResult};
+use drachma_ledger::snapshot::{HistoryLog, HistoryPosition};
+use drachma_protocol::ids::{GroupId, NodeId, Slot};
+use drachma_protocol::message::PaxosMessage;
+use drachma_protocol::message::damage::{DamageStatus, Hole};
+use drachma_protocol::message::paxos::{FetchRows, HistoryRows, SnapshotPiece};
+use drachma_protocol::placement::cluster::GroupFact;
+use drachma_protocol::time::{Span, Time};
+
+use super::common::Context;
+use super::{Replica, ReplicaConfig, learner};
+use crate::role::{Effect, Effects, Event};
+
+/// How long an attempt waits for a response, and the pause after it. Both double with each failure, [`DOUBLINGS`]
+/// times.
+const TIMEOUT: Span = Span::from_millis(200);
+const PAUSE: Span = Span::from_millis(100);
+const DOUBLINGS: u32 = 5;
+/// After this time, a replica that has yet to get the rows counts as having no copy.
+const LAG_TIMEOUT: Span = Span::from_millis(10_000);
+/// How long further repairs may delay the snapshot that makes the earlier ones durable.
+const SNAPSHOT_DELAY: Span = Span::from_millis(10_000);
+/// Maximum number of chunks that are being read for other replicas.
+const LENT_LIMIT: usize = 8;
+
+/// The repairs of a replica's history, and its part in those of others.
+#[derive(Clone, Default)]
+pub(super) struct RowRepair {
+    /// The group in the node's cluster map. The applied members may be long gone.
+    pub(super) mapped: Option<GroupFact>,
+    /// The chunks that are being read for others.
+    lent: Vec<(NodeId, HistoryRows, ScanResult<Vec<Bytes>>)>,
+    /// The damaged files.
+    open: BTreeMap<(HistoryLog, FileContent), FileAttempts>,
+    attempt: Option<Attempt>,
+    /// The replicas that have not responded last time. They are asked last.
+    silent: BTreeSet<NodeId>,
+    /// The least slot of a snapshot that must replace the state.
+    skip: Option<Slot>,
+    /// When the first of the files that the last snapshot links was replaced.
+    replaced: Option<Time>,
+    counts: DamageStatus,
+    wake: Option<Time>,
+}
+
+/// The earlier attempts for a file.
+#[derive(Clone, Default)]
+struct FileAttempts {
+    since: Time,
+    failures: u32,
+    next: Time,
+    /// The chunks of which no replica had a copy in the last attempt, and those for which that has been confirmed by
+    /// another.
+    denied: BTreeSet<u64>,
+    lost: BTreeSet<u64>,
+}
+
+impl FileAttempts {
+    fn doubled(&self, span: Span) -> Span {
+        Span(span.0 << self.failures.min(DOUBLINGS))
+    }
+}
+
+#[derive(Clone)]
+struct Attempt {
+    file: (HistoryLog, FileContent),
+    stage: Stage,
+}
+
+#[derive(Clone)]
+enum Stage {
+    Reading(ScanResult<FileRepair>),
+    Fetching(Box<ChunkFetch>),
+    Writing(PendingFileRepair),
+}
+
+#[derive(Clone)]
+struct ChunkFetch {
+    patch: FileRepair,
+    /// The replicas that have not missed a response yet.
+    peers: Vec<NodeId>,
+    /// The responses, by chunk and replica.
+    responses: BTreeMap<(u64, NodeId), CopyOutcome>,
+    /// The request in progress, and its timeout.
+    request: Option<((u64, NodeId), Time)>,
+}
+
+impl RowRepair {
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.wake
+    }
+
+    /// Asks for a turn if the deadline has passed.
+    pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
+        if self.wake.take_if(|at| *at <= cx.common.now).is_some() {
+            cx.effects.push(Effect::Continue);
+        }
+    }
+
+    pub(super) fn on_groups(&mut self, groups: &[GroupFact], group: GroupId) {
+        self.mapped = groups.iter().find(|fact| fact.group == group).cloned();
+    }
+
+    /// Ends all pauses, because another attempt may succeed now.
+    pub(super) fn retry_now(&mut self) {
+        for progress in self.open.values_mut() {
+            progress.next = Time(0);
+        }
+    }
+
+    /// Another state has replaced this one.
+    pub(super) fn on_installed(&mut self) {
+        self.attempt = None;
+        self.skip = None;
+        self.retry_now();
+    }
+
+    /// Handles another replica's copy of a chunk.
+    pub(super) fn on_rows(&mut self, node: NodeId, rows: &HistoryRows, ledger: &Ledger, effects: &mut Effects) {
+        self.silent.remove(&node);
+        let Some(Attempt { file: (log, _), stage: Stage::Fetching(fetch) }) = &mut self.attempt else { return };
+        let is_asked = *log as u8 == rows.log && fetch.peers.contains(&node);
+        let offered =
+            is_asked.then(|| fetch.patch.offer(rows.first, &rows.pages, rows.collected_at <= ledger.applied()));
+        let Some(outcome) = offered.flatten() else { return };
+        fetch.responses.insert((rows.first, node), outcome);
+        if outcome == CopyOutcome::TooEarly && ledger.files().awaited_file().is_some() {
+            self.skip = Some(self.skip.map_or(rows.collected_at, |slot| slot.min(rows.collected_at)));
+        } else if outcome == CopyOutcome::Invalid {
+            effects.notice(Event::IgnoreMalformed, format!("{node}: other rows of {} at {}", log.name(), rows.first));
+        }
+    }
+
+    /// The damage of the history.
+    pub(super) fn status(&self, ledger: &Ledger) -> DamageStatus {
+        let mut status = self.counts.clone();
+        for (log, found) in ledger.files().holes() {
+            let hole = Hole::range(describe(log, found.part), found.rows).lost_if(found.is_lost);
+            status.add(Hole { is_covered: !found.is_unreadable, ..hole });
+        }
+        status
+    }
+
+    /// Whether a file was damaged at the last turn.
+    pub(super) fn has_damage(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// Sends the chunks that have been read for others.
+    fn send_lent(&mut self, cx: &mut Context<'_>) {
+        for (node, rows, read) in self.lent.extract_if(.., |(.., read)| read.get().is_some()) {
+            let pages = read.get().and_then(|pages| pages.clone().ok()).unwrap_or_default();
+            cx.send(node, PaxosMessage::HistoryRows(HistoryRows { pages, ..rows }));
+        }
+    }
+
+    /// Counts and reports the files that have been found damaged, or replaced.
+    fn update_damaged(&mut self, damaged: &[(HistoryLog, FileContent)], ledger: &Ledger, cx: &mut Context<'_>) {
+        let now = cx.common.now;
+        for ((log, part), _) in self.open.extract_if(.., |file, _| damaged.binary_search(file).is_err()) {
+            self.counts.repaired += 1;
+            self.replaced.get_or_insert(now);
+            cx.effects.notice(Event::HistoryRepaired, format!("repaired {}", describe(log, part)));
+        }
+        for (log, part) in damaged.iter().copied() {
+            if self.open.contains_key(&(log, part)) {
+                continue;
+            }
+            self.open.insert((log, part), FileAttempts { since: now, ..FileAttempts::default() });
+            let (number, is_repair) = ledger.files().origin_of(log, part).unwrap_or_default();
+            self.counts.found += 1;
+            self.counts.relapses += u64::from(is_repair);
+            cx.effects.notice(Event::HistoryDamaged, format!("{number:016x}, with {}", describe(log, part)));
+            cx.effects.push(Effect::Continue); // The next turn hands out the tasks for indexes.
+        }
+    }
+
+    /// Begins the next attempt that is due.
+    fn begin(&mut self, ledger: &Ledger, cx: &mut Context<'_>) {
+        let now = cx.common.now;
+        let files = ledger.files();
+        let is_awaited = |(log, part)| files.origin_of(log, part).map(|(number, _)| number) == files.awaited_file();
+        let rows = self.open.iter().filter(|((_, part), _)| matches!(part, FileContent::Rows(_)));
+        let next = rows.min_by_key(|(file, progress)| (progress.next.max(now), !is_awaited(**file), progress.next));
+        let Some((&(log, FileContent::Rows(batch)), progress)) = next else { return };
+        if now < progress.next {
+            self.wake = Some(progress.next);
+            return;
+        }
+        let (task, read) = files.begin_repair(log, batch);
+        cx.effects.push(Effect::RunTask(task));
+        self.attempt = Some(Attempt { file: (log, FileContent::Rows(batch)), stage: Stage::Reading(read) });
+    }
+
+    /// Continues an attempt; returns its next stage, or `None` at its end.
+    fn step(&mut self, Attempt { file, stage }: Attempt, ledger: &mut Ledger, cx: &mut Context<'_>) -> Option<Stage> {
+        let mut fetch = match stage {
+            Stage::Reading(read) => {
+                let Some(patch) = read.get() else { return Some(Stage::Reading(read)) };
+                let (mut peers, _) = self.peers(ledger, cx);
+                peers.sort_by_key(|node| self.silent.contains(node));
+                Box::new(ChunkFetch { patch: patch.clone().ok()?, peers, responses: BTreeMap::new(), request: None })
+            }
+            Stage::Fetching(fetch) => fetch,
+            Stage::Writing(patching) if patching.is_done() => {
+                ledger.repairs().end_repair(file.0, patching);
+                self.replaced.get_or_insert(cx.common.now);
+                cx.effects.push(Effect::Continue);
+                return None;
+            }
+            writing @ Stage::Writing(_) => return Some(writing),
+        };
+        if self.ask(file, &mut fetch, cx) {
+            return Some(Stage::Fetching(fetch));
+        }
+        let (_, members) = self.peers(ledger, cx);
+        let lost = self.find_lost_chunks(file, &fetch, &members, cx);
+        let (task, patching) = fetch.patch.finish(&lost)?;
+        cx.effects.push(Effect::RunTask(task));
+        Some(Stage::Writing(patching))
+    }
+
+    /// Requests the next chunk, unless a request is in progress. Returns false if nothing is left to ask.
+    fn ask(&mut self, file: (HistoryLog, FileContent), fetch: &mut ChunkFetch, cx: &mut Context<'_>) -> bool {
+        let now = cx.common.now;
+        let open = fetch.patch.chunks_with_holes();
+        let is_open = |request: &(u64, NodeId)| open.contains(&request.0) && !fetch.responses.contains_key(request);
+        match fetch.request.filter(|(request, _)| is_open(request)) {
+            Some((_, until)) if now < until => {
+                self.wake = Some(until);
+                return true;
+            }
+            Some(((_, node), _)) => {
+                self.silent.insert(node);
+                fetch.peers.retain(|peer| *peer != node);
+            }
+            None => {}
+        }
+        let mut requests = open.iter().flat_map(|first| fetch.peers.iter().map(|node| (*first, *node)));
+        let Some((first, node)) = requests.find(is_open) else { return false };
+        let mark = cx.common.mark;
+        let snapshot = self.skip;
+        cx.send(node, PaxosMessage::FetchRows(FetchRows { log: file.0 as u8, first, mark, snapshot }));
+        let until = now + self.open.get(&file).map_or(TIMEOUT, |progress| progress.doubled(TIMEOUT));
+        fetch.request = Some(((first, node), until));
+        self.wake = Some(until);
+        true
+    }
+
+    /// Ends the requests of an attempt, and returns the chunks that are lost. That takes two attempts in which none of
+    /// the `members` had a copy, because one may be repaired while another is damaged.
+    fn find_lost_chunks(
+        &mut self,
+        file: (HistoryLog, FileContent),
+        fetch: &ChunkFetch,
+        members: &[NodeId],
+        cx: &mut Context<'_>,
+    ) -> BTreeSet<u64> {
+        let now = cx.common.now;
+        let open = fetch.patch.chunks_with_holes();
+        if open.is_empty() {
+            return BTreeSet::new();
+        }
+        let Some(progress) = self.open.get_mut(&file) else { return BTreeSet::new() };
+
+        // A chunk is not lost if a peer has a copy that this replica merely cannot use yet.
+        let is_early =
+            |first: &u64| fetch.responses.iter().any(|((of, _), used)| of == first && *used == CopyOutcome::TooEarly);
+        let has_none = |first: u64, node: NodeId| match fetch.responses.get(&(first, node)) {
+            Some(CopyOutcome::Short) => now.since(progress.since) >= LAG_TIMEOUT,
+            heard => heard == Some(&CopyOutcome::Damaged),
+        };
+        let hopeless = || open.iter().copied().filter(|first| !is_early(first));
+        let denied: BTreeSet<u64> = hopeless().filter(|at| members.iter().all(|node| has_none(*at, *node))).collect();
+        let is_lost = |at: &u64| progress.lost.contains(at) || (denied.contains(at) && progress.denied.contains(at));
+        let lost: BTreeSet<u64> = hopeless().filter(is_lost).collect();
+
+        if let Some(first) = lost.difference(&progress.lost).next() {
+            cx.effects.notice(Event::RowsLost, format!("{}, in the chunk at {first}", file.0.name()));
+        }
+        // If a copy only came too early, retry soon: this replica can use it once it has caught up.
+        progress.failures = if open.iter().any(is_early) { 1 } else { progress.failures.saturating_add(1) };
+        progress.next = now + progress.doubled(PAUSE);
+        progress.denied = denied;
+        progress.lost = lost.clone();
+        lost
+    }
+
+    /// The members by the applied entries or by the map, whichever are newer.
+    pub(super) fn newest_members(&self, ledger: &Ledger, config: &ReplicaConfig) -> Option<GroupFact> {
+        let applied =
+            ledger.view().members().map(|members| GroupFact::of(config.group, config.founders.clone(), members));
+        applied.into_iter().chain(self.mapped.clone()).max_by_key(|fact| fact.version)
+    }
+
+    /// The other replicas that may have rows, and those among them that must have all.
+    fn peers(&self, ledger: &Ledger, cx: &Context<'_>) -> (Vec<NodeId>, Vec<NodeId>) {
+        let config = &cx.common.config;
+        let Some(group) = self.newest_members(ledger, config) else { return Default::default() };
+        let is_full = |node: &NodeId| *node != config.node && !group.witnesses.contains(node);
+        let members: Vec<NodeId> = group.voters.iter().chain(&group.read_only).copied().filter(is_full).collect();
+        let others = group.joining.iter().chain(&group.retired).copied().chain(cx.common.leader_node());
+        let others: BTreeSet<NodeId> = others.filter(|node| is_full(node) && !members.contains(node)).collect();
+        (members.iter().copied().chain(others).collect(), members)
+    }
+}
+
+/// Shows the damaged files.
+impl fmt::Debug for RowRepair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.open.keys()).finish()
+    }
+}
+
+fn describe(log: HistoryLog, part: FileContent) -> String {
+    match part {
+        FileContent::Rows(_) => format!("rows of {}", log.name()),
+        FileContent::Attributes(_) => format!("an index of attributes of {}", log.name()),
+        FileContent::Run(_) => format!("the index of ids of {}", log.name()),
+    }
+}
+
+/// Does what is due, at the end of a turn.
+pub(super) fn advance(replica: &mut Replica, effects: &mut Effects) {
+    let repair = &mut replica.learner.rows;
+    let ledger = &mut replica.executor.ledger;
+    let cx = &mut replica.common.with(effects);
+    repair.send_lent(cx);
+    let damaged = ledger.repairs().damaged_files();
+    if damaged.is_empty() && repair.open.is_empty() && repair.replaced.is_none() {
+        return;
+    }
+
+    repair.wake = None;
+    repair.skip.take_if(|slot| *slot <= ledger.applied() || damaged.is_empty());
+    repair.update_damaged(&damaged, ledger, cx);
+    if let Some(attempt) = repair.attempt.take().filter(|attempt| repair.open.contains_key(&attempt.file)) {
+        let file = attempt.file;
+        let was_writing = matches!(attempt.stage, Stage::Writing(_));
+        repair.attempt = repair.step(attempt, ledger, cx).map(|stage| Attempt { file, stage });
+        if was_writing {
+            return; // The next turn takes stock of the new file.
+        }
+    }
+    if repair.attempt.is_none() {
+        repair.begin(ledger, cx);
+    }
+
+    let is_idle = repair.attempt.is_none();
+    if repair.replaced.take_if(|since| is_idle || cx.common.now.since(*since) >= SNAPSHOT_DELAY).is_some() {
+        replica.snapshots.on_files_replaced(replica.transfer.is_idle(), cx.effects);
+    }
+}
+
+/// Handles the scrubber's finding in a file that a snapshot links.
+pub(super) fn on_damaged(replica: &mut Replica, file: u64, effects: &mut Effects) {
+    if !replica.executor.ledger.repairs().record_damage(file) && !replica.common.is_witness() {
+        replica.snapshots.on_files_replaced(replica.transfer.is_idle(), effects);
+    }
+}
+
+/// Handles another replica's request for a chunk.
+pub(super) fn on_fetch(replica: &mut Replica, node: NodeId, fetch: &FetchRows, effects: &mut Effects) {
+    let Some(log) = HistoryLog::ALL.get(usize::from(fetch.log)).copied() else {
+        return effects.notice(Event::IgnoreMalformed, format!("{node}: the history has no log {}", fetch.log));
+    };
+    if fetch.mark.is_some_and(|mark| !learner::continues(replica, mark)) {
+        return; // Its rows are not those of this log.
+    }
+    let has_snapshot = !super::restore::lacks_state(replica);
+    let lent = &mut replica.learner.rows.lent;
+    let ledger = &replica.executor.ledger;
+    let cx = &mut replica.common.with(effects);
+    match fetch.snapshot.filter(|slot| has_snapshot && *slot <= ledger.applied()) {
+        Some(slot) if slot <= replica.snapshots.start() => replica.snapshots.offer(node, ledger, false, cx),
+        Some(_) => replica.snapshots.on_due(cx.effects),
+        None => {}
+    }
+    if lent.len() < LENT_LIMIT && lent.iter().all(|(other, ..)| *other != node) {
+        let (task, read) = ledger.files().read_for_peer(HistoryPosition { log, position: fetch.first });
+        let collected_at = ledger.files().gc_horizon(ledger.applied());
+        lent.push((node, HistoryRows { log: fetch.log, first: fetch.first, pages: Vec::new(), collected_at }, read));
+        cx.effects.push(Effect::RunTask(task));
+    }
+}
+
+/// Whether a piece belongs to a snapshot that gets this replica past a hole. Begins to fetch it if the piece is an
+/// offer.
+pub(super) fn skips_with(replica: &mut Replica, node: NodeId, piece: &SnapshotPiece) -> bool {
+    let is_wanted = replica.learner.rows.skip.is_some_and(|slot| slot <= piece.slot);
+    // A leader's roles need the outputs of all entries. It steps down while an entry waits.
+    let leads = replica.executor.serving == Some(replica.acceptor.promise());
+    let skips = is_wanted && !leads && piece.slot > replica.executor.ledger.applied();
+    if skips && piece.piece.is_empty() && replica.transfer.is_idle() {
+        replica.learner.follow(node, replica.common.now);
+    }
+    skips
+}

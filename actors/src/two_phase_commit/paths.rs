@@ -1,0 +1,240 @@
+//! Routes messages between groups around broken links.
+//!
+//! Two leaders may be unable to reach each other, in one direction or both, while each group is healthy and so has no
+//! reason to elect another leader. Their messages then take a *relay*: a third node that votes in one of the two
+//! groups. Only these may relay, because they could speak for the sending group anyway, or corrupt the receiving one.
+//!
+//! A role doubts the path to a node if the connection is down, if the node has not responded for a while, or if the
+//! node's own messages arrive through a relay. It then pings the node: on the present path first, and if that stays
+//! unanswered, through every relay. The response returns the way its ping came, so it proves both directions, and the
+//! first one selects the path. While a relay is in use, pings also take the direct link, and a response to one of these
+//! ends the detour.
+//!
+//! Pings only accompany other messages, so there is no timer, and an idle role sends nothing. Safety does not depend on
+//! any of this: a change of the path loses or reorders messages, as the network may.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::TxnMessage;
+use drachma_protocol::message::address::Address;
+use drachma_protocol::message::txn::{Ping, Relay};
+use drachma_protocol::planted::planted;
+use drachma_protocol::time::{Span, Time};
+
+use super::role::Context;
+use crate::role::Event;
+
+/// A relay is given up after this many rounds of pings without a response.
+const MAX_MISSED_ROUNDS: u32 = 3;
+/// How often the interval between such rounds doubles.
+const DOUBLINGS: u32 = 4;
+
+/// The paths to the nodes of other groups.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Paths {
+    // See `TxnConfig::ping_after`.
+    ping_after: Option<Span>,
+    // The nodes to which there is no connection.
+    down: BTreeSet<NodeId>,
+    paths: BTreeMap<(GroupId, NodeId), Path>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Path {
+    // `None` for the direct link.
+    relay: Option<Address>,
+    // When the first message without any later response on this path was sent.
+    unanswered: Option<Time>,
+    // The number of rounds of pings since the last response to one.
+    misses: u32,
+    // The earliest time of the next round.
+    next_round: Time,
+}
+
+impl Paths {
+    pub(crate) fn new(ping_after: Option<Span>) -> Paths {
+        Paths { ping_after, ..Paths::default() }
+    }
+
+    /// Whether there is a connection to a node, or a relay.
+    pub(crate) fn reaches(&self, node: NodeId) -> bool {
+        !self.down.contains(&node) || self.paths.iter().any(|((_, to), path)| *to == node && path.relay.is_some())
+    }
+
+    /// Records that a connection was made or lost. Returns the nodes that have lost their relay with it.
+    pub(crate) fn link(&mut self, node: NodeId, up: bool) -> Vec<NodeId> {
+        if up {
+            self.down.remove(&node);
+            return Vec::new();
+        }
+        self.down.insert(node);
+        let mut affected = Vec::new();
+        for ((_, to), path) in &mut self.paths {
+            if path.relay.is_some_and(|relay| relay.node == node) {
+                // With a miss, the next round of pings tries every relay.
+                *path = Path { misses: 1, ..Path::default() };
+                affected.push(*to);
+            }
+        }
+        affected
+    }
+
+    /// Forgets the paths to a group, except for those to these nodes.
+    pub(crate) fn retain(&mut self, group: GroupId, nodes: &[NodeId]) {
+        self.paths.retain(|(of, node), _| *of != group || nodes.contains(node));
+    }
+
+    fn path_to(&mut self, to: Address) -> &mut Path {
+        self.paths.entry((to.group, to.node)).or_default()
+    }
+}
+
+impl Context<'_> {
+    /// Sends a message to a role of another group, on the path that is known to work.
+    pub(crate) fn send_to(&mut self, to: Address, message: TxnMessage) {
+        let paths = &mut self.shared.leaders.paths;
+        if paths.ping_after.is_none() || to.node == self.shared.me.node {
+            return self.transmit(None, to, message);
+        }
+        let path = paths.path_to(to);
+        path.unanswered.get_or_insert(self.now);
+        let relay = path.relay;
+        self.transmit(relay, to, message);
+        self.check_path(to);
+        if !self.shared.leaders.paths.down.is_empty() {
+            // Look for relays to the group's disconnected voters. Any of them may lead, or be needed to see that the
+            // group has a majority.
+            let leaders = &self.shared.leaders;
+            let down: Vec<NodeId> = leaders.voters(to.group).filter(|node| leaders.paths.down.contains(node)).collect();
+            for node in down {
+                self.ping(Address { node, ..to }, false);
+            }
+        }
+    }
+
+    /// Pings a node if the path to it is in doubt.
+    pub(crate) fn check_path(&mut self, to: Address) {
+        let paths = &self.shared.leaders.paths;
+        let Some((path, ping_after)) = paths.paths.get(&(to.group, to.node)).zip(paths.ping_after) else { return };
+        let is_silent = path.unanswered.is_some_and(|since| self.now.since(since) >= ping_after);
+        if is_silent || path.relay.is_some() || path.misses > 0 {
+            self.ping(to, false);
+        }
+    }
+
+    fn transmit(&mut self, relay: Option<Address>, to: Address, message: TxnMessage) {
+        match relay {
+            None => self.effects.send_txn(to, message),
+            Some(relay) => self.effects.send_txn(relay, TxnMessage::Relay(Relay::new(self.shared.me, to, &message))),
+        }
+    }
+
+    /// Begins a round of pings, unless the last one is too recent. `is_broken`: there is evidence against the direct
+    /// link.
+    fn ping(&mut self, to: Address, is_broken: bool) {
+        let paths = &mut self.shared.leaders.paths;
+        let Some(ping_after) = paths.ping_after else { return };
+        let is_broken = is_broken || paths.down.contains(&to.node);
+        let path = paths.path_to(to);
+        if self.now < path.next_round {
+            return;
+        }
+        let relay = path.relay;
+        let misses = path.misses;
+        path.next_round = self.now + Span(ping_after.0 << misses.min(DOUBLINGS));
+        path.misses = misses.saturating_add(1);
+        if relay.is_some() && misses >= MAX_MISSED_ROUNDS {
+            path.relay = None;
+            self.shared.leaders.update_reachability(to.node);
+        }
+        let relays = if misses > 0 || (is_broken && relay.is_none()) {
+            self.relays(to)
+        } else {
+            relay.into_iter().collect::<Vec<_>>()
+        };
+        let ping = TxnMessage::Ping(Ping { group: self.shared.me.group, is_response: false });
+        for relay in [None].into_iter().chain(relays.into_iter().map(Some)) {
+            self.transmit(relay, to, ping.clone());
+        }
+    }
+
+    /// The roles that may relay to a node, one on each reachable voter of the two groups.
+    fn relays(&self, to: Address) -> Vec<Address> {
+        planted!(Bug::NeverRelayed => return Vec::new(), else {});
+        let me = self.shared.me;
+        let leaders = &self.shared.leaders;
+        let voters =
+            [to.group, me.group].into_iter().flat_map(|group| leaders.voters(group).map(move |node| (node, group)));
+        let is_third = |node: &NodeId| ![me.node, to.node].contains(node) && !leaders.paths.down.contains(node);
+        let thirds: BTreeMap<NodeId, GroupId> = voters.filter(|(node, _)| is_third(node)).collect();
+        thirds.into_iter().map(|(node, group)| Address { node, group, ..me }).collect()
+    }
+
+    /// Passes a message on if it is for another node, or returns it if it is for this role.
+    ///
+    /// # Errors
+    /// Why it is ignored.
+    pub(crate) fn on_relay(&mut self, sender: Address, relay: Relay) -> Result<Option<TxnMessage>, &'static str> {
+        let me = self.shared.me;
+        let leaders = &self.shared.leaders;
+        let Relay { from, to, .. } = &relay;
+        let may_relay = |role: Address| {
+            [from.group, to.group].contains(&role.group) && leaders.voters(role.group).any(|node| node == role.node)
+        };
+        if from.group == to.group || from.node == me.node || !leaders.hosts(*from) {
+            return Err("a relayed message in the name of another group");
+        }
+        if to.node != me.node {
+            // Only from the origin, so that no message takes more than two links.
+            if sender != *from || !may_relay(me) || !leaders.hosts(*to) {
+                return Err("a message that this node may not relay");
+            }
+            self.effects.send_txn(*to, TxnMessage::Relay(relay));
+            return Ok(None);
+        }
+        if *to != me || !may_relay(sender) {
+            return Err("a message that its sender may not relay");
+        }
+        relay.open().map(Some).ok_or("a relayed message that is malformed")
+    }
+
+    /// Records that a message has arrived, through a relay or directly.
+    pub(crate) fn on_arrival(&mut self, from: Address, relay: Option<Address>) {
+        let paths = &mut self.shared.leaders.paths;
+        if paths.ping_after.is_none() {
+            return;
+        }
+        let path = paths.path_to(from);
+        if path.relay.map(|address| address.node) == relay.map(|address| address.node) {
+            path.unanswered = None;
+        } else if path.relay.is_none() {
+            self.ping(from, true);
+        }
+    }
+
+    /// Responds to a ping, or takes the path of a response. Returns whether there is a new relay, so that earlier
+    /// messages are probably lost.
+    pub(crate) fn on_ping(&mut self, from: Address, relay: Option<Address>, ping: Ping) -> bool {
+        if !ping.is_response {
+            self.transmit(relay, from, TxnMessage::Ping(Ping { group: self.shared.me.group, is_response: true }));
+            return false;
+        }
+        let path = self.shared.leaders.paths.path_to(from);
+        if relay.is_some() && path.misses == 0 {
+            return false; // Another path was faster.
+        }
+        let before = std::mem::replace(path, Path { relay, next_round: path.next_round, ..Path::default() }).relay;
+        if before == relay {
+            return false;
+        }
+        self.shared.leaders.update_reachability(from.node);
+        let Address { node, group, .. } = from;
+        let text = match relay {
+            Some(relay) => format!("cannot reach {node} directly; messages for {group} go through {}", relay.node),
+            None => format!("reaches {node} directly again"),
+        };
+        self.effects.notice(Event::Relay, text);
+        relay.is_some()
+    }
+}

@@ -1,0 +1,136 @@
+//! Tests the roles of a group that lacks memory, or has a limit that others do not know.
+
+use drachma_protocol::format::{FORMAT, NEXT};
+use drachma_protocol::message::client::{RefusalReason, Response};
+use drachma_protocol::message::memory::Pressure;
+use drachma_protocol::model::{Action, PlaceHold, ReleaseHold, Transfer, TransferResult};
+use drachma_protocol::placement::cluster::GroupFact;
+
+use super::*;
+
+/// A serving role, with the effects of its inputs.
+struct Serving(RoleFixture);
+
+impl Serving {
+    fn new(kind: &str) -> Serving {
+        let mut fixture = RoleFixture::new(kind);
+        fixture.run(true, "serve ballot=5");
+        Serving(fixture)
+    }
+
+    fn parse(&mut self, command: &str) -> Input {
+        parse::input(self.0.me, command, &mut self.0.serve)
+    }
+
+    fn step(&mut self, input: Input) -> Vec<Effect> {
+        let mut effects = Effects::new(self.0.me);
+        for input in [input, Input::Turn] {
+            self.0.role.step(Time(0), input, &mut effects);
+        }
+        std::iter::from_fn(|| effects.pop()).collect()
+    }
+
+    /// Notifies the role that its group is out of memory.
+    fn fill(&mut self) {
+        self.step(Input::Message { from: self.0.me, message: Message::Local(LocalMessage::Pressure(Pressure::Full)) });
+    }
+}
+
+fn proposes(effects: &[Effect]) -> bool {
+    effects
+        .iter()
+        .any(|effect| matches!(effect, Effect::Send { message: Message::Local(LocalMessage::Propose(_)), .. }))
+}
+
+fn vote(effects: &[Effect]) -> Option<VoteKind> {
+    effects.iter().find_map(|effect| match effect {
+        Effect::Send { message: Message::Txn(TxnMessage::Vote(vote)), .. } => Some(vote.vote),
+        _ => None,
+    })
+}
+
+/// A new hold from g1 to g2, and a release.
+fn hold_and_release() -> [Transaction; 2] {
+    let debit = AccountId(1);
+    let credit = AccountId(101);
+    let transfer = Transfer { id: TransferId(1), debit, credit, amount: 1, ..Transfer::default() };
+    let release = ReleaseHold { id: TransferId(2), pending: TransferId(9), debit, credit };
+    [Operation::Hold(PlaceHold { transfer, timeout: None }), Operation::Release(release)]
+        .map(|operation| Transaction::of_chain(vec![operation]))
+}
+
+#[test]
+fn a_participant_without_memory_logs_only_releases_and_decisions() {
+    let mut role = Serving::new("participant");
+    role.fill();
+    // Returns whether the participant proposes the prepare, and its immediate vote, if any.
+    let prepare = |role: &mut Serving, id: usize, transaction: Transaction| {
+        let mut input = role.parse(&format!("prepare n1 {id}:1->101:1 5#1"));
+        let Input::Message { message: Message::Txn(TxnMessage::Prepare(prepare)), .. } = &mut input else { panic!() };
+        prepare.action = Action::from(transaction).into();
+        let effects = role.step(input);
+        (proposes(&effects), vote(&effects))
+    };
+    let [hold, release] = hold_and_release();
+    assert_eq!(prepare(&mut role, 1, hold.clone()), (false, Some(VoteKind::Expired)));
+    assert_eq!(prepare(&mut role, 2, release), (true, None));
+    let resolve = role.parse("resolve n1 3@1 5#1 commit");
+    assert!(proposes(&role.step(resolve)));
+    for command in ["follow", "serve ballot=6"] {
+        drop(role.0.run(true, command));
+    }
+    assert_eq!(prepare(&mut role, 1, hold), (true, None), "a new leadership begins with memory");
+}
+
+#[test]
+fn a_coordinator_without_memory_begins_only_the_releases_of_a_batch() {
+    let mut role = Serving::new("coordinator");
+    role.fill();
+    let mut send = |batch: &[Transaction]| {
+        let kind = CommandKind::TransactionsAcrossAtOnce;
+        let count = batch.len() as u32;
+        let body = to_vec(&batch.to_vec()).into();
+        let command =
+            ClientCommand { kind, session: None, sequence: 0, deadline: Span(1_000_000), epoch: Epoch(1), count, body };
+        let origin = Origin::default();
+        let request = Request { group: GroupId(1), call: Call::Command(command) };
+        role.step(Input::Request { origin, request, by: Grant::UNRESTRICTED })
+    };
+    let batch = hold_and_release();
+    let refused = send(&batch[..1]);
+    assert!(
+        !proposes(&refused) && format!("{refused:?}").contains(&format!("{:?}", RefusalReason::Overloaded)),
+        "{refused:?}"
+    );
+    let begun: Vec<_> = send(&batch)
+        .into_iter()
+        .flat_map(|effect| match effect {
+            Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. } => commands,
+            Effect::Reply { response: Response::Transactions(done), .. } => {
+                assert_eq!((done.items[0].index, done.items[0].done.result), (0, TransferResult::Retry));
+                Vec::new()
+            }
+            _ => Vec::new(),
+        })
+        .collect();
+    assert_eq!(
+        begun.iter().map(|action| action.transaction().map(|txn| txn.id)).collect::<Vec<_>>(),
+        [Some(TransferId(2))]
+    );
+}
+
+#[test]
+fn a_vote_has_a_new_reason_only_once_all_groups_know_it() {
+    for (version, reason) in [(FORMAT, Reason::HoldsLimit), (NEXT, Reason::Other)] {
+        let mut role = Serving::new("participant");
+        // Only the version of g1 varies. While it is old, the vote falls back to a reason that g1 can decode.
+        let fact = |group: u16| GroupFact {
+            format_version: if group == 1 { version } else { NEXT },
+            ..GroupFact::bootstrap(GroupId(group), (3 * group - 2..=3 * group).map(NodeId).collect(), Vec::new())
+        };
+        role.step(Input::Groups((1..=3).map(fact).collect()));
+        role.0.run(true, "prepare n1 1:1->101:1 5#1");
+        let voted = role.parse("voted 1@1 5#1 other");
+        assert_eq!(vote(&role.step(voted)), Some(VoteKind::No(reason.into())));
+    }
+}

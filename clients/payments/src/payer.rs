@@ -1,0 +1,388 @@
+//! Takes a payment from its request to its receipt.
+//!
+//! The state machine does no I/O. It hands its driver one *question* (a request for the cluster) at a time, and
+//! advances with the answer.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::mem;
+
+use drachma_protocol::ids::AccountId;
+use drachma_protocol::model::{Decision, Outcome, Reason, Record, RecordReply, Status, Transaction, TxnName};
+use drachma_protocol::planted::planted;
+use drachma_protocol::time::Date;
+
+use crate::dates;
+use crate::error::{Code, Error};
+use crate::note::{NOT_HELD, Note};
+use crate::plan::{self, PaymentPlan, PlanInputs};
+use crate::question::{DriverRequest, DriverResponse, UNKNOWN, required_record};
+use crate::request::{AccountRef, Bound, LedgerRef, Payment};
+use crate::slots::{REVERSALS_LIMIT, SlotScan};
+use crate::stored::VerifiedRecord;
+use crate::view::{Ledger, Ledgers, Receipt};
+
+/// One call that makes a payment, a hold, a capture, a release or a reversal.
+///
+/// A driver alternates between [`Payer::question`] and [`Payer::on_answer`] until the latter returns the result. It may
+/// drop a payer at any time: a new one for the same request gets the same receipt. An ordinary payment asks for its
+/// ledgers, and then sends one transaction.
+pub struct Payer<'a> {
+    call: Call<'a>,
+    stage: Stage,
+}
+
+/// The request, and the ledgers that are known so far.
+struct Call<'a> {
+    name: TxnName,
+    payment: Cow<'a, Payment>,
+    now: Date,
+    ledgers: Ledgers,
+}
+
+/// What a payer waits for. The large parts are boxed, because it is moved at every step, and with its driver's future.
+enum Stage {
+    /// A ledger of the request; or, if the earlier payment's record is given, a ledger of that payment.
+    Ledger(LedgerRef, Option<Box<VerifiedRecord>>),
+    /// The record of the earlier payment.
+    Original(TxnName),
+    /// The time zones of these ledgers, for a plain date; with the earlier payment's record.
+    TimeZones(Vec<Ledger>, Option<Box<VerifiedRecord>>),
+    Planned(Box<Attempt>, Phase),
+    Ended,
+}
+
+/// A plan with the state that it has read.
+struct Attempt {
+    plan: PaymentPlan,
+    inputs: PlanInputs,
+    /// For a plain date, what an attempt may have sent before the ledger had its time zone.
+    plans_in_utc: Vec<PaymentPlan>,
+}
+
+/// What an attempt waits for.
+enum Phase {
+    /// The raw account of the condition with this index.
+    Bound(usize, AccountId),
+    /// Earlier reversals.
+    Slots(SlotScan),
+    /// The accounts of the sweeps.
+    Swept,
+    /// The result of this transaction.
+    Sent(Box<(Transaction, Note)>),
+    /// The record under the payment's own name. If there is none, the call ends with the given refusal, or retries if
+    /// no refusal is given.
+    ExistingRecord(Option<Error>),
+    /// A ledger of that record.
+    ExistingRecordLedger(LedgerRef, Box<VerifiedRecord>),
+    /// The end of the backoff after a lost race.
+    Pause,
+}
+
+/// What follows an answer, unless that is an error.
+#[expect(clippy::large_enum_variant, reason = "it is only returned, never stored")]
+enum Next<T> {
+    Wait(T),
+    Paid(Receipt),
+}
+
+/// The result of a payment with this record.
+fn finish<T>(receipt: Receipt) -> Result<Next<T>, Error> {
+    match receipt.outcome {
+        Outcome::Committed => Ok(Next::Paid(receipt)),
+        Outcome::Rejected(_) => Err(Error::Rejected(Box::new(receipt))),
+    }
+}
+
+/// The error after a conflict. An earlier copy of this very call may have committed, so nothing is refused.
+fn in_doubt(error: Error) -> Error {
+    if let Error::Refused(_) = error { UNKNOWN } else { error }
+}
+
+impl<'a> Payer<'a> {
+    /// Begins a payment. `now` is the caller's date, against which it checks an effective date.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the request is invalid, as far as that shows without a question.
+    pub fn new(name: &TxnName, payment: Cow<'a, Payment>, now: Date) -> Result<Payer<'a>, Error> {
+        plan::check(name, &payment)?;
+        let call = Call { name: name.clone(), payment, now, ledgers: Ledgers::default() };
+        Ok(Payer { stage: call.resolve()?, call })
+    }
+
+    /// The next request for the driver. It stays the same until it is answered.
+    pub fn question(&self) -> DriverRequest<'_> {
+        match &self.stage {
+            Stage::Ledger(wanted, _) | Stage::Planned(_, Phase::ExistingRecordLedger(wanted, _)) => {
+                DriverRequest::Ledger(wanted.clone())
+            }
+            Stage::TimeZones(ledgers, _) => DriverRequest::TimeZones(ledgers),
+            Stage::Original(of) => DriverRequest::Record(of),
+            Stage::Planned(_, Phase::Bound(_, account)) => DriverRequest::Accounts(vec![*account]),
+            Stage::Planned(attempt, Phase::Slots(scan)) => DriverRequest::Outcomes(scan.ids(&attempt.inputs.slots)),
+            Stage::Planned(attempt, Phase::Swept) => DriverRequest::Accounts(attempt.plan.sweeps().collect()),
+            Stage::Planned(_, Phase::Sent(sent)) => DriverRequest::Transact(&sent.0),
+            Stage::Planned(_, Phase::ExistingRecord(_)) => DriverRequest::ExistingRecord(&self.call.name),
+            Stage::Planned(_, Phase::Pause) | Stage::Ended => DriverRequest::Pause,
+        }
+    }
+
+    /// Takes the answer to its question, or the reason why the driver has none. Returns the result if the call has
+    /// ended. An answer that does not fit the question ends it as [`Error::Unknown`].
+    pub fn on_answer(&mut self, answer: Result<DriverResponse, Error>) -> Option<Result<Receipt, Error>> {
+        match self.call.advance(mem::replace(&mut self.stage, Stage::Ended), answer) {
+            Ok(Next::Wait(stage)) => self.stage = stage,
+            Ok(Next::Paid(receipt)) => return Some(Ok(receipt)),
+            Err(error) => return Some(Err(error)),
+        }
+        None
+    }
+}
+
+impl Call<'_> {
+    fn advance(&mut self, stage: Stage, answer: Result<DriverResponse, Error>) -> Result<Next<Stage>, Error> {
+        let stage = match (stage, answer) {
+            (Stage::Planned(mut attempt, phase), answer) => match attempt.advance(self, phase, answer)? {
+                Next::Wait(phase) => Stage::Planned(attempt, phase),
+                Next::Paid(receipt) => return Ok(Next::Paid(receipt)),
+            },
+            (Stage::Ledger(_, original), Ok(DriverResponse::Ledger(ledger))) => {
+                self.ledgers.0.push(ledger);
+                original.map_or_else(|| self.resolve(), |original| self.on_original(original))?
+            }
+            (Stage::Ledger(wanted, None), Err(error)) => {
+                return Err(match self.payment.ledgers().find(|(ledger, ..)| **ledger == wanted) {
+                    Some((_, list, index)) => error.at(format_args!("/{list}/{index}/ledger")),
+                    None => error,
+                });
+            }
+            (Stage::TimeZones(ledgers, original), Ok(DriverResponse::TimeZones(zones)))
+                if zones.len() == ledgers.len() =>
+            {
+                self.plan_in_zones(&zones, original.as_deref())?
+            }
+            (Stage::Original(of), Ok(DriverResponse::Record(reply))) => {
+                self.on_original(required_record(&of, reply)?)?
+            }
+            (_, answer) => return Err(answer.err().unwrap_or(UNKNOWN)),
+        };
+        Ok(Next::Wait(stage))
+    }
+
+    /// Gets the ledgers of the request, and then the record that a capture, release or reversal refers to.
+    fn resolve(&self) -> Result<Stage, Error> {
+        if let Some((wanted, ..)) = self.payment.ledgers().find(|(ledger, ..)| self.ledgers.find(ledger).is_none()) {
+            return Ok(Stage::Ledger(wanted.clone(), None));
+        }
+        self.payment.action.of().map_or_else(|| self.plan(None), |of| Ok(Stage::Original(of.clone())))
+    }
+
+    /// Continues with the record of the earlier payment.
+    fn on_original(&self, original: Box<VerifiedRecord>) -> Result<Stage, Error> {
+        if let Some(wanted) = self.ledgers.missing(&original.record.ledgers) {
+            return Ok(Stage::Ledger(wanted, Some(original)));
+        }
+        if self.payment.action.of() != Some(&self.name) {
+            return self.plan(Some(original));
+        }
+        // It refers to its own name, which the earlier payment has used up.
+        let is_cancelled = original.is_cancelled();
+        let receipt = Box::new(original.receipt(&self.ledgers, true));
+        Err(if is_cancelled { Error::Rejected(receipt) } else { Error::Conflict(Some(receipt)) })
+    }
+
+    fn plan(&self, original: Option<Box<VerifiedRecord>>) -> Result<Stage, Error> {
+        if self.payment.effective_at.is_none_or(|date| date.instant().is_some()) {
+            return self.begin_attempt(original.as_deref(), Vec::new(), None);
+        }
+        let is_dated = |ledger: &&Ledger| {
+            self.payment.transfers.iter().any(|leg| self.ledgers.number_and_scale(&leg.ledger).0 == ledger.number)
+                || original.iter().flat_map(|paid| paid.subjects()).any(|(number, ..)| number == ledger.number)
+        };
+        let ledgers = self.ledgers.0.iter().filter(is_dated).cloned().collect();
+        Ok(Stage::TimeZones(ledgers, original))
+    }
+
+    /// Replaces a plain date with its instant, and plans the payment.
+    fn plan_in_zones(&mut self, zones: &[String], original: Option<&VerifiedRecord>) -> Result<Stage, Error> {
+        let given = self.payment.effective_at.ok_or(UNKNOWN)?;
+        let resolved = dates::resolve(given, zones, &self.payment, original);
+        // The two differ only for a reversal on the day of its payment.
+        let in_utc = BTreeSet::from([given.in_utc(), dates::resolve(given, &[], &self.payment, original)?]);
+        let mut plans_in_utc = Vec::new();
+        for date in in_utc {
+            if resolved != Ok(date) {
+                self.payment.to_mut().effective_at = Some(date.into());
+                plans_in_utc.push(PaymentPlan::new(&self.name, &self.payment, &self.ledgers, original)?);
+            }
+        }
+        if let Ok(date) = resolved {
+            self.payment.to_mut().effective_at = Some(date.into());
+        }
+        self.begin_attempt(original, plans_in_utc, resolved.err())
+    }
+
+    fn begin_attempt(
+        &self,
+        original: Option<&VerifiedRecord>,
+        plans_in_utc: Vec<PaymentPlan>,
+        refusal: Option<Error>,
+    ) -> Result<Stage, Error> {
+        let plan = PaymentPlan::new(&self.name, &self.payment, &self.ledgers, original)?;
+        let attempt = Box::new(Attempt {
+            inputs: PlanInputs { bounds_pending_debits: true, guards_sweeps: true, ..plan.initial_inputs() },
+            plan,
+            plans_in_utc,
+        });
+        let refusal = refusal.or_else(|| dates::refusal(&self.payment, original, self.now));
+        let phase = match refusal.or_else(|| attempt.plan.metadata_refusal()) {
+            None => attempt.check_bounds(self, 0)?,
+            // A retry must get its outcome: the first attempt may have had another clock, or an older version.
+            refusal => Phase::ExistingRecord(refusal),
+        };
+        Ok(Stage::Planned(attempt, phase))
+    }
+
+    /// The conditions on raw accounts from an index on, each with its index and account.
+    fn raw_bounds(&self, from: usize) -> impl Iterator<Item = (usize, AccountId, &Bound)> {
+        self.payment.conditions.iter().enumerate().skip(from).filter_map(|(index, check)| match check.bound()? {
+            bound @ Bound { account: AccountRef::Raw(id), .. } => Some((index, *id, bound)),
+            _ => None,
+        })
+    }
+
+    /// The engine compares smallest units, so it cannot tell that a raw account in a condition is in another ledger.
+    fn check_ledger(&self, index: usize, ledger: Option<u32>) -> Result<(), Error> {
+        match self.raw_bounds(index).next().zip(ledger) {
+            Some(((.., bound), ledger)) if ledger != self.ledgers.number_and_scale(&bound.ledger).0 => {
+                let detail = format!("{} is not in ledger {}", bound.account, bound.ledger);
+                Err(Error::refused(Code::Invalid, detail).at(format_args!("/conditions/{index}/account")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Attempt {
+    fn advance(
+        &mut self,
+        call: &mut Call<'_>,
+        phase: Phase,
+        answer: Result<DriverResponse, Error>,
+    ) -> Result<Next<Phase>, Error> {
+        let phase = match (phase, answer) {
+            (Phase::Bound(index, _), Ok(DriverResponse::Accounts(found))) if found.len() == 1 => {
+                call.check_ledger(index, found[0].map(|account| account.ledger))?;
+                self.check_bounds(call, index + 1)?
+            }
+            (Phase::Slots(scan), Ok(DriverResponse::Outcomes(found))) => {
+                match scan.take(&mut self.inputs.slots, &found)? {
+                    Some(scan) => Phase::Slots(scan),
+                    None => self.read_swept()?,
+                }
+            }
+            (Phase::Swept, Ok(DriverResponse::Accounts(found))) if found.len() == self.plan.sweeps().count() => {
+                self.inputs.swept = found;
+                // An earlier attempt may have seen other balances, and committed. So only refuse if the name has no
+                // record.
+                self.send().unwrap_or_else(|refusal| Phase::ExistingRecord(Some(refusal)))
+            }
+            (Phase::Sent(sent), Ok(DriverResponse::Transacted { status, replayed, decision })) => {
+                let (transaction, note) = *sent;
+                return match decision.and_then(|decision| record_of_decision(&transaction, note, decision)) {
+                    Some(stored) => finish(stored.receipt(&call.ledgers, replayed)),
+                    None => phase_without_decision(status).map(Next::Wait),
+                };
+            }
+            (Phase::ExistingRecord(refusal), Ok(DriverResponse::Record(reply))) => match reply {
+                RecordReply::Found(record, _) => {
+                    let stored = Box::new(VerifiedRecord::from(*record));
+                    // The user lacks a permission by now. A conflict would claim that this request has not committed.
+                    if self.plan.needs_digest_of(&stored) {
+                        return Err(refusal.unwrap_or(UNKNOWN));
+                    }
+                    return self.finish_with_record(call, stored);
+                }
+                RecordReply::Hidden => return Err(refusal.unwrap_or(Error::Conflict(None))),
+                RecordReply::Absent => refusal.map_or_else(|| self.retry_after_race(), Err)?,
+            },
+            (Phase::ExistingRecord(Some(refusal)), Err(Error::Refused(_))) => return Err(refusal),
+            (Phase::ExistingRecord(_), Err(error)) => return Err(in_doubt(error)),
+            (Phase::ExistingRecordLedger(_, stored), Ok(DriverResponse::Ledger(ledger))) => {
+                call.ledgers.0.push(ledger);
+                return self.finish_with_record(call, stored);
+            }
+            (Phase::ExistingRecordLedger(_, stored), Err(error)) => {
+                return Err(if self.is_own_record(&stored) { in_doubt(error) } else { Error::Conflict(None) });
+            }
+            (Phase::Pause, Ok(DriverResponse::Paused(random))) => {
+                self.inputs.slot = random % NOT_HELD;
+                self.read_slots()?
+            }
+            (_, answer) => return Err(answer.err().unwrap_or(UNKNOWN)),
+        };
+        Ok(Next::Wait(phase))
+    }
+
+    // The next four are the steps of an attempt, in order. Each passes on to the next one if it has nothing to ask.
+
+    fn check_bounds(&self, call: &Call<'_>, from: usize) -> Result<Phase, Error> {
+        call.raw_bounds(from).next().map_or_else(|| self.read_slots(), |(index, id, _)| Ok(Phase::Bound(index, id)))
+    }
+
+    fn read_slots(&self) -> Result<Phase, Error> {
+        SlotScan::new(&self.inputs.slots).map_or_else(|| self.read_swept(), |scan| Ok(Phase::Slots(scan)))
+    }
+
+    fn read_swept(&self) -> Result<Phase, Error> {
+        if self.plan.sweeps().next().is_some() { Ok(Phase::Swept) } else { self.send() }
+    }
+
+    fn send(&self) -> Result<Phase, Error> {
+        self.plan.transaction(&self.inputs).map(|sent| Phase::Sent(Box::new(sent)))
+    }
+
+    /// The name is free after a conflict, so another transaction has taken a slot.
+    fn retry_after_race(&mut self) -> Result<Phase, Error> {
+        self.inputs.round += 1;
+        let next = if self.inputs.round > REVERSALS_LIMIT { Err(UNKNOWN) } else { Ok(Phase::Pause) };
+        planted!(Bug::TakenSlotConflicts => Err(Error::Conflict(None)), else next)
+    }
+
+    /// Whether the record under the payment's name answers this request. The record of a cancellation answers every
+    /// request.
+    fn is_own_record(&self, stored: &VerifiedRecord) -> bool {
+        let is_answer = |plan: &PaymentPlan| plan.is_answered_by(stored);
+        let is_same = is_answer(&self.plan) || self.plans_in_utc.iter().any(is_answer);
+        planted!(Bug::ReusedNameReplayed => true, else is_same || stored.is_cancelled())
+    }
+
+    /// Ends with the record of its name, as a replay or a conflict.
+    fn finish_with_record(&self, call: &Call<'_>, stored: Box<VerifiedRecord>) -> Result<Next<Phase>, Error> {
+        if let Some(wanted) = call.ledgers.missing(&stored.record.ledgers) {
+            return Ok(Next::Wait(Phase::ExistingRecordLedger(wanted, stored)));
+        }
+        let is_own = self.is_own_record(&stored);
+        let receipt = stored.receipt(&call.ledgers, true);
+        if is_own { finish(receipt) } else { Err(Error::Conflict(Some(Box::new(receipt)))) }
+    }
+}
+
+/// The record that a transaction has left.
+fn record_of_decision(transaction: &Transaction, note: Note, decision: Decision) -> Option<VerifiedRecord> {
+    let record = Record::of(transaction, decision)?;
+    // The engine has compared the content, so the record has this note, unless it is that of a cancel.
+    Some(VerifiedRecord { note: Some(note).filter(|_| !record.note.is_empty()), record })
+}
+
+/// What follows a transaction that has got no decision.
+fn phase_without_decision(status: Status) -> Result<Phase, Error> {
+    match status {
+        Status::IdConflict(_) => Ok(Phase::ExistingRecord(None)),
+        Status::Denied => Err(Error::refused(Code::Denied, "the user lacks the rights for this payment")),
+        Status::Rejected(Reason::TooLarge) => {
+            Err(Error::refused(Code::Invalid, "the conditions and writes exceed the size of a request"))
+        }
+        status => Err(status.into()),
+    }
+}

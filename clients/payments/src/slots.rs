@@ -1,0 +1,163 @@
+//! Keeps the reversals of a transfer from exceeding it, even if they are concurrent.
+//!
+//! Each transfer has a numbered sequence of derived ids, its *slots*. A reversal reads the used ones, and posts under
+//! the first free one. An id commits only once, so a reversal that commits has seen all earlier ones.
+
+use drachma_protocol::ids::{AccountId, TxnId};
+use drachma_protocol::model::{
+    IdRecord, Operation, Outcome, PROOF_SLOTS_LIMIT, RefundProof, RefundedLeg, Transfer, TxnName, reversal_id,
+};
+use drachma_protocol::planted::planted;
+use drachma_protocol::time::Date;
+
+use crate::error::Error;
+use crate::note::NoteStep;
+use crate::question::UNKNOWN;
+
+/// Maximum number of reversals of one transfer. Each further one reads them all. Slots that raw clients have used for
+/// anything else do not count, or they could get a refund rejected.
+pub const REVERSALS_LIMIT: u32 = 1000;
+/// The number of slots of each transfer in the first read.
+const FIRST_READ_SLOTS: u32 = 2;
+/// Each later read is four times as large, up to this many slots.
+const MAX_READ_SLOTS: u32 = 128;
+
+/// The reversals of one posted transfer, as far as they have been read.
+#[derive(Clone, Debug)]
+pub(crate) struct ReversalSlots {
+    payment: TxnName,
+    /// The index of the transfer in its payment.
+    pub(crate) leg: u32,
+    // The accounts of a reversal.
+    debit: AccountId,
+    credit: AccountId,
+    /// The posted amount.
+    pub(crate) cap: u128,
+    /// The sum in the slots before `next`.
+    pub(crate) reversed: u128,
+    /// The number of those slots that contain a reversal.
+    pub(crate) count: u32,
+    /// The first slot that is not known to be taken.
+    pub(crate) next: u32,
+    /// The transactions of the reversals, with their dates.
+    pub(crate) by: Vec<(Date, TxnId)>,
+    /// The transfers that have committed in the slots, as far as a proof can state them.
+    earlier: Vec<Transfer>,
+}
+
+impl ReversalSlots {
+    pub(crate) fn new(payment: &TxnName, leg: u32, step: &NoteStep) -> ReversalSlots {
+        let debit = step.to.id;
+        let credit = step.from.id;
+        let cap = step.amount;
+        ReversalSlots {
+            payment: payment.clone(),
+            leg,
+            debit,
+            credit,
+            cap,
+            reversed: 0,
+            count: 0,
+            next: 0,
+            by: Vec::new(),
+            earlier: Vec::new(),
+        }
+    }
+
+    /// Whether a further slot could matter.
+    pub(crate) fn is_open(&self) -> bool {
+        self.reversed < self.cap && self.count < REVERSALS_LIMIT
+    }
+
+    pub(crate) fn id(&self, slot: u32) -> TxnId {
+        TxnId { id: reversal_id(&self.payment, self.leg, slot), first: self.debit }
+    }
+
+    /// Counts the outcome of the slot `next`. A raw client may have cancelled its id, or used it for something else.
+    pub(crate) fn take(&mut self, used: &IdRecord) {
+        let id = self.id(self.next).id;
+        self.next += 1;
+        if used.outcome == Outcome::Committed && self.earlier.len() < PROOF_SLOTS_LIMIT {
+            self.earlier.extend(used.transfer);
+        }
+        let is_named = used.transaction.is_some_and(|txn| txn.first.is_name_home());
+        let amount = match used.transfer {
+            _ if planted!(Bug::CancelledSlotCounts) && used.outcome != Outcome::Committed => self.cap,
+            _ if used.outcome != Outcome::Committed || used.state.is_some() => return,
+            Some(transfer) if (transfer.id, transfer.debit, transfer.credit) == (id, self.debit, self.credit) => {
+                transfer.amount
+            }
+            // A named transaction has used the slot, but its transfer is unknown. Assume a full reversal: paying back
+            // too little can be repaired, paying twice cannot.
+            None if is_named => self.cap,
+            _ => return,
+        };
+        self.reversed = planted!(Bug::ReversalIgnoresSlot => amount, else self.reversed.saturating_add(amount));
+        self.count += 1;
+        self.by.extend(used.transaction.map(|txn| (used.at, txn)));
+    }
+}
+
+/// The proof that the operations in the first free slots are refunds; `None` if there are none, or too many slots are
+/// taken. Without it, they count as payments.
+pub(crate) fn refund_proof(all: &[ReversalSlots], operations: &[Operation]) -> Option<Box<RefundProof>> {
+    let mut proof = RefundProof { of: all.first()?.payment.clone(), legs: Vec::new() };
+    for slots in all {
+        let id = slots.id(slots.next);
+        if let Some(index) = operations.iter().position(|operation| operation.own_id() == Some(id)) {
+            proof.legs.push(RefundedLeg {
+                operation: index as u32,
+                leg: slots.leg,
+                paid: slots.cap,
+                slot: slots.next,
+                earlier: slots.earlier.clone(),
+            });
+        }
+    }
+    (!proof.legs.is_empty() && proof.slots() <= PROOF_SLOTS_LIMIT).then(|| Box::new(proof))
+}
+
+/// Reads the slots of several transfers, each up to its first free one. A taken slot never changes, so this needs no
+/// snapshot.
+pub(crate) struct SlotScan {
+    /// The indexes of the transfers whose first free slot is not known yet.
+    open: Vec<usize>,
+    /// The number of slots of each in the next read.
+    count: u32,
+}
+
+impl SlotScan {
+    /// `None` if no further slot could matter.
+    pub(crate) fn new(all: &[ReversalSlots]) -> Option<SlotScan> {
+        let open: Vec<_> = (0..all.len()).filter(|index| all[*index].is_open()).collect();
+        (!open.is_empty()).then_some(SlotScan { open, count: FIRST_READ_SLOTS })
+    }
+
+    /// The ids to read next.
+    pub(crate) fn ids(&self, all: &[ReversalSlots]) -> Vec<TxnId> {
+        let open = self.open.iter().map(|index| &all[*index]);
+        open.flat_map(|slots| (0..self.count).map(|more| slots.id(slots.next + more))).collect()
+    }
+
+    /// Takes the outcomes of the ids that were read. Returns `None` if the scan is complete.
+    pub(crate) fn take(
+        mut self,
+        all: &mut [ReversalSlots],
+        found: &[Option<IdRecord>],
+    ) -> Result<Option<SlotScan>, Error> {
+        if found.len() != self.open.len() * self.count as usize {
+            return Err(UNKNOWN);
+        }
+        let mut windows = found.chunks(self.count as usize);
+        self.open.retain(|index| {
+            let slots = &mut all[*index];
+            let end = slots.next + self.count;
+            for used in windows.next().unwrap_or_default().iter().map_while(Option::as_ref) {
+                slots.take(used);
+            }
+            slots.next == end && slots.is_open()
+        });
+        self.count = (self.count * 4).min(MAX_READ_SLOTS);
+        Ok((!self.open.is_empty()).then_some(self))
+    }
+}

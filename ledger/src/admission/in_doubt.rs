@@ -1,0 +1,707 @@
+//! Tracks each account's in-doubt and waiting operations, and the headroom they leave.
+//!
+//! This is the escrow method (O'Neil, "The Escrow Transactional Method", 1986), which lets many transactions be
+//! prepared on one account at once. Each may still commit or abort, so the balance is a range. Its `low` bound assumes
+//! that all in-doubt debits happen and no in-doubt credits do; its `high` bound assumes the reverse.
+//!
+//! - An operation that `low` allows is granted at once.
+//! - An operation that even `high` does not allow is rejected at once.
+//! - Any other operation waits.
+//!
+//! Totals that might overflow are treated in the same way. In both bounds, the amounts of holds count as spent and
+//! never as received. If a capture or release is itself in doubt, only `high` counts the amount that it may free.
+//!
+//! # Invariants
+//!
+//! - A grant or rejection is correct however the in-doubt transactions end. So a commit can always be applied without
+//!   another check.
+//! - A transaction that reads an account takes a shared lock. It reads only when no write is in doubt there, and no
+//!   write is granted until it ends. So the value is still current when it commits.
+//! - An account's `busy` flag is set exactly if the account has an entry here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hint::black_box;
+use std::ops::Bound;
+
+use drachma_protocol::model::{AccountControls, Flags, Reason};
+use drachma_protocol::planted::planted;
+
+use super::Admissibility;
+use super::lock_set::{AccountEffect, AccountEffects, NetChange};
+use super::order::{PriorityClass, QueuePosition, TxnAge, WaitersAhead};
+use crate::collections::small_map::SmallMap;
+use crate::collections::table::Table;
+use crate::section::InvalidRow;
+use crate::shards::accounts::AccountRow;
+use crate::shards::{AccountRef, Shards, controls};
+
+const WAS_HELD: &str = "a released effect was held";
+const NO_OVERFLOW: &str = "a granted effect cannot overflow the in-doubt sums";
+
+/// What a waiting operation needs from an account.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WaitingClaim {
+    /// Its age.
+    pub(crate) txn_age: TxnAge,
+    /// The headroom that it needs for debits.
+    pub(crate) debit: u128,
+    /// The headroom that it needs for credits.
+    pub(crate) credit: u128,
+}
+
+/// Sums of in-doubt amounts: gross, and net of each operation's own opposite amounts. Overflow checks use the gross
+/// amounts, and balance limits the net ones.
+#[derive(Clone, Copy, Default, PartialEq)]
+struct InDoubtSums {
+    debits: u128,
+    credits: u128,
+    debit_nets: NetChange,
+    credit_nets: NetChange,
+}
+
+impl InDoubtSums {
+    fn of(effect: &AccountEffect) -> InDoubtSums {
+        let debit_nets = effect.debit_net();
+        let credit_nets = effect.credit_net();
+        InDoubtSums { debits: effect.debit.grows, credits: effect.credit.grows, debit_nets, credit_nets }
+    }
+
+    /// The sum of both; `None` if it does not fit.
+    fn checked_add(self, other: InDoubtSums) -> Option<InDoubtSums> {
+        Some(InDoubtSums {
+            debits: self.debits.checked_add(other.debits)?,
+            credits: self.credits.checked_add(other.credits)?,
+            debit_nets: self.debit_nets.checked_add(other.debit_nets)?,
+            credit_nets: self.credit_nets.checked_add(other.credit_nets)?,
+        })
+    }
+
+    fn sub(&mut self, other: InDoubtSums) {
+        self.debits = self.debits.checked_sub(other.debits).expect(WAS_HELD);
+        self.credits = self.credits.checked_sub(other.credits).expect(WAS_HELD);
+        self.debit_nets.sub(other.debit_nets);
+        self.credit_nets.sub(other.credit_nets);
+    }
+}
+
+/// The sums of [plain](AccountEffect::is_plain) effects, without the padding that would push an entry beyond 64 bytes.
+#[derive(Clone, Copy, Default)]
+#[repr(C, packed(8))]
+struct PlainSums {
+    debits: u128,
+    credits: u128,
+}
+
+/// An account with in-doubt or waiting operations. Most have only bundled transfers or a single payment, so everything
+/// else is boxed, and an entry fits in one cache line with its key.
+#[derive(Clone, Default)]
+pub(crate) struct AccountInDoubt {
+    // The effects of the transfers in bundles and of `payment`: their amounts on each side, and their number.
+    plain_sums: PlainSums,
+    plain: usize,
+    /// The age of one prepared transaction with a plain effect. No result depends on which one it is, so that may
+    /// differ between replicas.
+    payment: Option<Box<TxnAge>>,
+    others: Option<Box<OtherOperations>>,
+}
+
+const _: () = assert!(size_of::<(AccountRef, AccountInDoubt)>() <= 64);
+
+/// The remaining operations at an account.
+#[derive(Clone, Default)]
+struct OtherOperations {
+    sums: InDoubtSums,
+    /// The transactions prepared here, oldest first.
+    prepared: SmallMap<TxnAge, ()>,
+    /// The number of prepared transactions that change the account.
+    writers: usize,
+    /// The number that read it.
+    readers: usize,
+    /// The number that close, open or update it.
+    reconfigurations: usize,
+    /// The number that update it.
+    updates: usize,
+    /// The operations waiting here, in queue order.
+    claims: BTreeMap<QueuePosition, WaitingClaim>,
+    /// The waiting operations that need an account with nothing in doubt: reads, closings, openings and updates.
+    waiting_for_quiescence: BTreeSet<TxnAge>,
+}
+
+impl AccountInDoubt {
+    /// Whether any prepared transaction changes the account.
+    pub(crate) fn in_doubt(&self) -> bool {
+        self.plain > 0 || self.has(|others| others.writers > 0)
+    }
+
+    /// Whether there are other operations, and they satisfy `predicate`.
+    fn has(&self, predicate: impl FnOnce(&OtherOperations) -> bool) -> bool {
+        self.others.as_deref().is_some_and(predicate)
+    }
+
+    /// All amounts in doubt.
+    fn sums(&self) -> InDoubtSums {
+        let PlainSums { debits, credits } = self.plain_sums;
+        let nets = |takes, grants| NetChange { takes, frees: 0, grants };
+        let plain =
+            InDoubtSums { debits, credits, debit_nets: nets(debits, credits), credit_nets: nets(credits, debits) };
+        self.others.as_ref().map_or(plain, |others| plain.checked_add(others.sums).expect(NO_OVERFLOW))
+    }
+
+    /// Adds a plain effect that was granted.
+    fn add_plain(&mut self, effect: &AccountEffect) {
+        let PlainSums { debits, credits } = self.plain_sums;
+        self.plain_sums.debits = debits.checked_add(effect.debit.grows).expect(NO_OVERFLOW);
+        self.plain_sums.credits = credits.checked_add(effect.credit.grows).expect(NO_OVERFLOW);
+        self.plain += 1;
+    }
+
+    fn remove_plain(&mut self, effect: &AccountEffect) {
+        let PlainSums { debits, credits } = self.plain_sums;
+        self.plain_sums.debits = debits.checked_sub(effect.debit.grows).expect(WAS_HELD);
+        self.plain_sums.credits = credits.checked_sub(effect.credit.grows).expect(WAS_HELD);
+        self.plain = self.plain.checked_sub(1).expect(WAS_HELD);
+    }
+
+    fn is_prepared(&self, txn_age: TxnAge) -> bool {
+        self.payment.as_deref() == Some(&txn_age) || self.has(|others| others.prepared.get(&txn_age).is_some())
+    }
+
+    fn all_prepared_younger(&self, txn_age: TxnAge) -> bool {
+        let oldest_other = self.others.as_ref().and_then(|others| others.prepared.iter().next());
+        self.payment.as_deref().is_none_or(|payment| txn_age < *payment)
+            && oldest_other.is_none_or(|(oldest, ())| txn_age < *oldest)
+    }
+
+    /// Adds the effect of a transaction that has voted yes.
+    fn hold(&mut self, effect: &AccountEffect, txn_age: TxnAge) {
+        assert!(!self.is_prepared(txn_age), "a transaction is prepared only once at an account");
+        if self.payment.is_none() && effect.is_plain() {
+            self.payment = Some(Box::new(txn_age));
+            return self.add_plain(effect);
+        }
+        self.change_others(|others| {
+            others.prepared.insert(txn_age, ());
+            others.sums = others.sums.checked_add(InDoubtSums::of(effect)).expect(NO_OVERFLOW);
+            others.writers += usize::from(effect.writes());
+            others.readers += usize::from(effect.read);
+            others.reconfigurations += usize::from(effect.reconfigured);
+            others.updates += usize::from(effect.updated);
+        });
+    }
+
+    /// Removes the effect of a transaction.
+    fn release(&mut self, effect: &AccountEffect, txn_age: TxnAge) {
+        if self.payment.as_deref() == Some(&txn_age) {
+            self.payment = None;
+            return self.remove_plain(effect);
+        }
+        self.change_others(|others| {
+            others.prepared.remove(&txn_age).expect(WAS_HELD);
+            others.sums.sub(InDoubtSums::of(effect));
+            others.writers = others.writers.checked_sub(usize::from(effect.writes())).expect(WAS_HELD);
+            others.readers = others.readers.checked_sub(usize::from(effect.read)).expect(WAS_HELD);
+            others.reconfigurations =
+                others.reconfigurations.checked_sub(usize::from(effect.reconfigured)).expect(WAS_HELD);
+            others.updates = others.updates.checked_sub(usize::from(effect.updated)).expect(WAS_HELD);
+        });
+    }
+
+    /// Changes the other operations, and frees their memory if none is left.
+    fn change_others(&mut self, change: impl FnOnce(&mut OtherOperations)) {
+        let others = self.others.get_or_insert_default();
+        change(others);
+        if others.prepared.is_empty() && others.claims.is_empty() {
+            let counts = [
+                others.writers,
+                others.readers,
+                others.reconfigurations,
+                others.updates,
+                others.waiting_for_quiescence.len(),
+            ];
+            assert!(
+                others.sums == InDoubtSums::default() && counts == [0; 5],
+                "no effect is in doubt without a transaction"
+            );
+            self.others = None;
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.plain == 0 && self.others.is_none()
+    }
+
+    /// The first waiting operation after `after`, or the first of all.
+    pub(crate) fn next_claim(&self, after: Option<QueuePosition>) -> Option<QueuePosition> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.others.as_ref()?.claims.range((from, Bound::Unbounded)).next().map(|(key, _)| *key)
+    }
+}
+
+impl OtherOperations {
+    /// Whether an older read, closing or opening waits here. Prepares may not overtake it, or it would starve on a busy
+    /// account.
+    fn has_older_read(&self, txn_age: TxnAge) -> bool {
+        self.waiting_for_quiescence.first().is_some_and(|oldest| *oldest < txn_age)
+    }
+
+    /// Whether all waiting operations here are younger than `txn_age`, so that a prepare may wait for them. Waiting
+    /// prepares are queued so that the last one is the oldest; operations of this group are ordered by age.
+    fn all_waiting_younger(&self, txn_age: TxnAge) -> bool {
+        let local = QueuePosition { class: PriorityClass::Local, arrival: 0 };
+        let oldest_prepare = self.claims.range(..local).next_back().map(|(_, claim)| claim.txn_age);
+        let oldest_local = self.claims.range(local..).next().map(|(_, claim)| claim.txn_age);
+        oldest_prepare.is_none_or(|other| txn_age < other) && oldest_local.is_none_or(|other| txn_age < other)
+    }
+
+    /// Whether the operations ahead need more than `spare`.
+    fn ahead_exceeds(&self, ahead: WaitersAhead, spare: u128, amount: impl Fn(&WaitingClaim) -> u128) -> bool {
+        let mut sum: u128 = 0;
+        for (key, claim) in &self.claims {
+            match ahead {
+                WaitersAhead::Before(own) if *key >= own => return false,
+                // Operations of this group wait in order of age, so all later ones are younger, too.
+                WaitersAhead::Older(txn_age) if key.class == PriorityClass::Local && claim.txn_age > txn_age => {
+                    return false;
+                }
+                _ => sum = sum.saturating_add(amount(claim)),
+            }
+            if sum > spare {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+/// Checks that an effect cannot overflow the totals. Returns `Later` if that depends on in-doubt amounts.
+fn check_overflow(account: &AccountRow, busy: Option<&AccountInDoubt>, effect: &AccountEffect) -> Admissibility {
+    let in_doubt = busy.map(AccountInDoubt::sums);
+    let (debits_in_doubt, credits_in_doubt) = in_doubt.map_or((0, 0), |sums| (sums.debits, sums.credits));
+    let sides = [
+        (account.balances.debits_posted, account.balances.debits_pending, effect.debit.grows, debits_in_doubt),
+        (account.balances.credits_posted, account.balances.credits_pending, effect.credit.grows, credits_in_doubt),
+    ];
+    let mut fit = Admissibility::Now;
+    for (posted, pending, amount, in_doubt) in sides {
+        let Some(total) = posted.checked_add(pending).and_then(|sum| sum.checked_add(amount)) else {
+            return Admissibility::Never(Reason::Overflow);
+        };
+        if amount > 0 && total.checked_add(in_doubt).is_none() {
+            fit = Admissibility::Later;
+        }
+    }
+    fit
+}
+
+/// The headroom that remains under a balance limit after taking `amount`, in the worst case.
+///
+/// `used` is the total of the limited side, `granted` is its limit, and `doubt` is the possible change by in-doubt
+/// transactions. Returns `Err` if the amount does not fit even in the best case, and `Ok(None)` if that depends on
+/// their outcomes.
+fn remaining_headroom(used: u128, granted: u128, doubt: NetChange, amount: u128) -> Result<Option<u128>, ()> {
+    let (granted, coming, taken) = planted!(
+        Bug::RejectedAtLow => (granted, 0, doubt.takes),
+        Bug::CreditInDoubtSpent => (granted.saturating_add(doubt.gives()), doubt.gives(), doubt.takes),
+        Bug::DebitInDoubtFree => (granted, doubt.gives(), 0),
+        else (granted, doubt.gives(), doubt.takes)
+    );
+
+    // Best case: only the in-doubt transactions that add headroom commit.
+    let high = granted.saturating_add(coming).saturating_sub(used);
+    if amount > high {
+        return Err(());
+    }
+
+    // Worst case: only those that take headroom commit.
+    let low = granted.checked_sub(used).and_then(|rest| rest.checked_sub(taken));
+    Ok(low.and_then(|low| low.checked_sub(amount)))
+}
+
+/// Rejects an effect because of the account's controls, unless an update of them is in doubt. That update may already
+/// be acknowledged to its client, and a rejection is permanent, so the effect waits instead.
+#[cold]
+fn reject_by_controls(busy: Option<&AccountInDoubt>, reason: Reason) -> Admissibility {
+    let may_change = busy.is_some_and(|busy| busy.has(|others| others.updates > 0));
+    if planted!(Bug::RejectedByOldTerms => false, else may_change) {
+        Admissibility::Later
+    } else {
+        Admissibility::Never(reason)
+    }
+}
+
+/// Checks an effect against the account's balance rules. It must leave enough headroom for the operations `ahead`, so
+/// that small debits cannot starve a large one.
+fn check_balance_rules(
+    account: &AccountRow,
+    controls: &AccountControls,
+    busy: Option<&AccountInDoubt>,
+    effect: &AccountEffect,
+    ahead: WaitersAhead,
+) -> Admissibility {
+    let mut fit = Admissibility::Now;
+
+    // Only an effect that takes headroom is checked, so that an overdrawn account can still be topped up.
+    let takes = || planted!(Bug::FloorBindsCredits => effect.writes(), else effect.debit_net().takes > 0);
+    if account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) && takes() && !effect.forced {
+        let used = account.balances.debits_posted.saturating_add(account.balances.debits_pending);
+        let doubt = busy.map_or_else(NetChange::default, |busy| busy.sums().debit_nets);
+        let granted = account.balances.credits_posted.saturating_add(controls.overdraft_limit);
+        match remaining_headroom(used, granted, doubt, effect.debit_net().takes) {
+            Err(()) => return reject_by_controls(busy, Reason::ExceedsCredits),
+            Ok(None) => fit = Admissibility::Later,
+            Ok(Some(spare)) => {
+                if busy.is_some_and(|busy| busy.has(|others| others.ahead_exceeds(ahead, spare, |claim| claim.debit))) {
+                    fit = Admissibility::Later;
+                }
+            }
+        }
+    }
+
+    if account.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS) && effect.credit_net().takes > 0 {
+        let used = account.balances.credits_posted.saturating_add(account.balances.credits_pending);
+        let doubt = busy.map_or_else(NetChange::default, |busy| busy.sums().credit_nets);
+        match remaining_headroom(used, account.balances.debits_posted, doubt, effect.credit_net().takes) {
+            Err(()) => return Admissibility::Never(Reason::ExceedsDebits),
+            Ok(None) => fit = Admissibility::Later,
+            Ok(Some(spare)) => {
+                if busy.is_some_and(|busy| busy.has(|others| others.ahead_exceeds(ahead, spare, |claim| claim.credit)))
+                {
+                    fit = Admissibility::Later;
+                }
+            }
+        }
+    }
+    fit
+}
+
+/// Whether the account's balance rules limit an effect. If so, it queues there.
+fn is_limited(account: &AccountRow, effect: &AccountEffect) -> bool {
+    (effect.debit_net().takes > 0 && account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS))
+        || (effect.credit_net().takes > 0 && account.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS))
+}
+
+/// Whether a lock blocks an effect: it needs an account with nothing in doubt; or it changes the account, which is
+/// being read, closed, opened or updated.
+fn is_locked(busy: Option<&AccountInDoubt>, effect: &AccountEffect) -> bool {
+    busy.is_some_and(|busy| {
+        (effect.needs_quiescence() && busy.in_doubt())
+            || busy.has(|others| (others.readers > 0 || others.reconfigurations > 0) && effect.writes())
+    })
+}
+
+/// Whether the account is closed or frozen to an effect. `Later` if something in doubt may change that.
+fn check_open(
+    account: &AccountRow,
+    controls: &AccountControls,
+    busy: Option<&AccountInDoubt>,
+    effect: &AccountEffect,
+) -> Admissibility {
+    if !effect.needs_open() || !account.flags.has(Flags::CLOSED) {
+        // If it is being closed or frozen, the lock blocks the effect.
+        if effect.is_stopped_by(controls.frozen) {
+            reject_by_controls(busy, Reason::Frozen)
+        } else {
+            Admissibility::Now
+        }
+    } else if busy.is_some_and(|busy| busy.has(|others| others.reconfigurations > 0)) {
+        Admissibility::Later
+    } else {
+        Admissibility::Never(Reason::Closed)
+    }
+}
+
+/// Runs all checks of an effect on an account, and returns their results in order of precedence.
+#[inline]
+fn run_checks(
+    shards: &Shards,
+    row: &AccountRow,
+    busy: Option<&AccountInDoubt>,
+    effect: &AccountEffect,
+    ahead: WaitersAhead,
+) -> [Admissibility; 3] {
+    let controls = controls::of(shards, effect.place, row);
+    [
+        check_open(row, &controls, busy, effect),
+        check_overflow(row, busy, effect),
+        check_balance_rules(row, &controls, busy, effect, ahead),
+    ]
+}
+
+/// The reason why a new account does not allow an effect.
+pub(crate) fn check_new_account(new: &AccountRow, effect: &AccountEffect) -> Option<Reason> {
+    let controls = &AccountControls::default();
+    let fits = [
+        check_open(new, controls, None, effect),
+        check_overflow(new, None, effect),
+        check_balance_rules(new, controls, None, effect, WaitersAhead::All),
+    ];
+    fits.into_iter().find_map(|fit| match fit {
+        Admissibility::Never(reason) => Some(reason),
+        Admissibility::Now | Admissibility::Later => None,
+    })
+}
+
+/// All accounts with in-doubt or waiting operations. A flag in each account's row says whether it is here, so that the
+/// others cost no lookup.
+#[derive(Clone)]
+pub(crate) struct InDoubtEffects {
+    busy: Table<AccountRef, AccountInDoubt>,
+}
+
+impl InDoubtEffects {
+    /// No operations yet.
+    pub(crate) fn new(seed: u64) -> InDoubtEffects {
+        InDoubtEffects { busy: Table::new(seed, 64) }
+    }
+
+    /// The in-doubt and waiting operations of an account.
+    pub(crate) fn at(&self, shards: &Shards, place: AccountRef) -> Option<&AccountInDoubt> {
+        self.of(shards.row(place), place)
+    }
+
+    fn of(&self, row: &AccountRow, place: AccountRef) -> Option<&AccountInDoubt> {
+        if row.busy { self.busy.get(&place) } else { None }
+    }
+
+    fn others(&self, shards: &Shards, place: AccountRef) -> Option<&OtherOperations> {
+        self.at(shards, place)?.others.as_deref()
+    }
+
+    fn at_mut(&mut self, shards: &mut Shards, place: AccountRef) -> &mut AccountInDoubt {
+        shards.row_mut(place).busy = true;
+        self.busy.or_default(place)
+    }
+
+    /// Changes the other operations at an account. Removes the account if it has no operations afterwards.
+    fn change(&mut self, shards: &mut Shards, place: AccountRef, change: impl FnOnce(&mut OtherOperations)) {
+        let busy = self.at_mut(shards, place);
+        busy.change_others(change);
+        if busy.is_empty() {
+            self.remove(shards, place);
+        }
+    }
+
+    fn remove(&mut self, shards: &mut Shards, place: AccountRef) {
+        let busy = self.busy.remove(&place).expect("a busy account has an entry");
+        let PlainSums { debits, credits } = busy.plain_sums;
+        assert!((debits, credits) == (0, 0), "no amount is in doubt without a transfer");
+        shards.row_mut(place).busy = false;
+    }
+
+    /// Decides whether an operation can proceed. Among several reasons to reject it, a closed or frozen account comes
+    /// first, then an overflow, then a balance rule. Ties go to the first account.
+    pub(crate) fn decide(&self, shards: &Shards, effects: &AccountEffects, ahead: WaitersAhead) -> Admissibility {
+        let mut all = Admissibility::Now;
+        // One reason per check. Checks take precedence in order, whichever account they fail on.
+        let mut refused: [Option<Reason>; 3] = [None; 3];
+        for effect in effects.as_slice() {
+            let row = shards.row(effect.place);
+            let busy = self.of(row, effect.place);
+            if is_locked(busy, effect) {
+                all = Admissibility::Later;
+            }
+            for (refused, fit) in refused.iter_mut().zip(run_checks(shards, row, busy, effect, ahead)) {
+                match fit {
+                    Admissibility::Now => {}
+                    Admissibility::Later => all = Admissibility::Later,
+                    Admissibility::Never(reason) => *refused = refused.or(Some(reason)),
+                }
+            }
+        }
+        refused.into_iter().flatten().next().map_or(all, Admissibility::Never)
+    }
+
+    /// The accounts at which a waiting operation must be reconsidered after a change: those where a rule limits it, or
+    /// where only in-doubt amounts could cause an overflow. Accounts that merely receive are excluded, so that their
+    /// traffic does not wake it.
+    pub(crate) fn blocking_effects(&self, shards: &Shards, effects: &AccountEffects) -> AccountEffects {
+        let mut found = AccountEffects::default();
+        for effect in effects.as_slice() {
+            let account = shards.row(effect.place);
+            let busy = self.at(shards, effect.place);
+            let may_overflow = check_overflow(account, busy, effect) != Admissibility::Now;
+            if may_overflow || effect.needs_quiescence() || is_locked(busy, effect) || is_limited(account, effect) {
+                found.push(*effect);
+            }
+        }
+        found
+    }
+
+    /// Whether an older read, closing or opening waits at one of the prepare's accounts.
+    pub(crate) fn read_is_ahead(&self, shards: &Shards, effects: &AccountEffects, txn_age: TxnAge) -> bool {
+        let mut writes = effects.as_slice().iter().filter(|effect| effect.writes());
+        writes.any(|effect| self.others(shards, effect.place).is_some_and(|busy| busy.has_older_read(txn_age)))
+    }
+
+    /// The wait-die rule: a prepare may wait only if it is older than everything that blocks it.
+    pub(crate) fn may_wait(&self, shards: &Shards, effects: &AccountEffects, txn_age: TxnAge) -> bool {
+        let mut others = effects.as_slice().iter().filter_map(|effect| self.others(shards, effect.place));
+        self.may_keep_waiting(shards, effects, txn_age) && others.all(|others| others.all_waiting_younger(txn_age))
+    }
+
+    /// Whether a waiting prepare is still older than everything prepared since it began to wait, so that it may keep
+    /// waiting.
+    pub(crate) fn may_keep_waiting(&self, shards: &Shards, effects: &AccountEffects, txn_age: TxnAge) -> bool {
+        let mut busy = effects.as_slice().iter().filter_map(|effect| self.at(shards, effect.place));
+        busy.all(|busy| busy.all_prepared_younger(txn_age))
+    }
+
+    /// Adds the effects of a transaction that has voted yes.
+    pub(crate) fn hold(&mut self, shards: &mut Shards, effects: &AccountEffects, txn_age: TxnAge) {
+        for effect in effects.as_slice() {
+            self.at_mut(shards, effect.place).hold(effect, txn_age);
+        }
+    }
+
+    /// Removes the effects of a transaction.
+    pub(crate) fn release(&mut self, shards: &mut Shards, effects: &AccountEffects, txn_age: TxnAge) {
+        for effect in effects.as_slice() {
+            let busy = self.busy.get_mut(&effect.place).expect(WAS_HELD);
+            busy.release(effect, txn_age);
+            if busy.is_empty() {
+                self.remove(shards, effect.place);
+            }
+        }
+    }
+
+    /// Checks one side of a bundled transfer, and reserves its amount if it can proceed now. It does not overtake
+    /// operations that wait for an account with nothing in doubt.
+    pub(crate) fn hold_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect) -> Admissibility {
+        let row = shards.row(effect.place);
+        let known = self.of(row, effect.place);
+        if is_locked(known, effect)
+            || known.is_some_and(|busy| busy.has(|others| !others.waiting_for_quiescence.is_empty()))
+        {
+            return Admissibility::Later;
+        }
+        let fits = run_checks(shards, row, known, effect, WaitersAhead::All);
+        let refused = fits.iter().find(|fit| matches!(fit, Admissibility::Never(_)));
+        if let Some(fit) = refused.or_else(|| fits.iter().find(|fit| **fit == Admissibility::Later)) {
+            return *fit;
+        }
+        self.at_mut(shards, effect.place).add_plain(effect);
+        Admissibility::Now
+    }
+
+    /// Prefetches several accounts and their in-doubt entries into the CPU cache, so that the misses overlap.
+    pub(crate) fn prefetch(&self, shards: &Shards, places: &[AccountRef]) {
+        // One field in each cache line of a row.
+        let ends = |row: &AccountRow| row.balances.debits_pending as usize | usize::from(row.busy);
+        black_box(places.iter().fold(0, |all, place| all | ends(shards.row(*place))));
+        let entries = places.iter().filter_map(|place| self.busy.get(place));
+        for busy in entries {
+            black_box(busy.plain);
+            if let Some(payment) = &busy.payment {
+                black_box(**payment);
+            }
+            if let Some(others) = &busy.others {
+                black_box((others.sums, others.prepared.is_empty(), others.writers));
+            }
+        }
+    }
+
+    /// Removes an effect added by [`InDoubtEffects::hold_bundled`]. Returns whether operations wait at the account.
+    pub(crate) fn release_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect) -> bool {
+        let busy = self.busy.get_mut(&effect.place).expect(WAS_HELD);
+        busy.remove_plain(effect);
+        let is_awaited = busy.has(|others| !others.claims.is_empty());
+        if busy.is_empty() {
+            self.remove(shards, effect.place);
+        }
+        is_awaited
+    }
+
+    /// Adds an operation that waits at the accounts of `effects`.
+    pub(crate) fn claim(
+        &mut self,
+        shards: &mut Shards,
+        position: QueuePosition,
+        txn_age: TxnAge,
+        effects: &AccountEffects,
+    ) {
+        for effect in effects.as_slice() {
+            self.change(shards, effect.place, |others| {
+                let debit = effect.debit_net().takes;
+                let credit = effect.credit_net().takes;
+                let before = others.claims.insert(position, WaitingClaim { txn_age, debit, credit });
+                assert!(before.is_none(), "an operation waits only once at an account");
+                if effect.needs_quiescence() {
+                    others.waiting_for_quiescence.insert(txn_age);
+                }
+            });
+        }
+    }
+
+    /// Removes an operation that waited at the accounts of `effects`.
+    pub(crate) fn unclaim(
+        &mut self,
+        shards: &mut Shards,
+        position: QueuePosition,
+        txn_age: TxnAge,
+        effects: &AccountEffects,
+    ) {
+        for effect in effects.as_slice() {
+            self.change(shards, effect.place, |others| {
+                assert!(others.claims.remove(&position).is_some(), "an operation waits where it was put");
+                if effect.needs_quiescence() {
+                    assert!(others.waiting_for_quiescence.remove(&txn_age), "an operation waits where it was put");
+                }
+            });
+        }
+    }
+}
+
+/// Loading of snapshots. Their contents are checked before [`InDoubtEffects::hold`] and [`InDoubtEffects::claim`] rely
+/// on them.
+impl InDoubtEffects {
+    /// As [`InDoubtEffects::hold`], for a row of a snapshot.
+    pub(crate) fn load_held(
+        &mut self,
+        shards: &mut Shards,
+        effects: &AccountEffects,
+        txn_age: TxnAge,
+    ) -> Result<(), InvalidRow> {
+        self.check(shards, effects)?;
+        let fits = |effect: &AccountEffect| {
+            let Some(busy) = self.at(shards, effect.place) else { return true };
+            busy.sums().checked_add(InDoubtSums::of(effect)).is_some() && !busy.is_prepared(txn_age)
+        };
+        if !effects.as_slice().iter().all(fits) {
+            return Err("more in doubt at an account than fits, or a transaction twice");
+        }
+        self.hold(shards, effects, txn_age);
+        Ok(())
+    }
+
+    /// As [`InDoubtEffects::hold_bundled`], for a row of a snapshot, whose effect was granted before.
+    pub(crate) fn load_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect) -> Result<(), InvalidRow> {
+        let busy = self.at_mut(shards, effect.place);
+        busy.sums().checked_add(InDoubtSums::of(effect)).ok_or("more in doubt at an account than fits")?;
+        busy.add_plain(effect);
+        Ok(())
+    }
+
+    /// As [`InDoubtEffects::claim`], for a row of a snapshot, with its own queue position.
+    pub(crate) fn load_claim(
+        &mut self,
+        shards: &mut Shards,
+        position: QueuePosition,
+        txn_age: TxnAge,
+        effects: &AccountEffects,
+    ) -> Result<(), InvalidRow> {
+        self.check(shards, effects)?;
+        self.claim(shards, position, txn_age, effects);
+        Ok(())
+    }
+
+    /// Whether all effects are on existing accounts, and no two on the same one.
+    pub(crate) fn check(&self, shards: &Shards, effects: &AccountEffects) -> Result<(), InvalidRow> {
+        let mut places: Vec<AccountRef> = effects.as_slice().iter().map(|effect| effect.place).collect();
+        places.sort_unstable();
+        let twice = places.windows(2).any(|pair| pair[0] == pair[1]);
+        if twice || !places.into_iter().all(|place| shards.has(place)) {
+            return Err("effects on no account, or twice on one");
+        }
+        Ok(())
+    }
+}

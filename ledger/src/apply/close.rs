@@ -1,0 +1,26 @@
+//! Applies `Close`, which permanently ends a group once no other group needs it. `txn/closed.rs` explains what other
+//! groups conclude from it.
+//!
+//! A closed group refuses offers and bundles. Everything else needs a shard: without one, a `Begin` is void, a
+//! `Prepare` gets no yes, and nothing waits.
+
+use drachma_protocol::message::members::CloseResult;
+use drachma_protocol::planted::planted;
+
+use crate::state::LedgerState;
+
+/// Closes the group, unless it has a shard, holds something, or has a record that another group may still need.
+pub(super) fn close(state: &mut LedgerState) -> CloseResult {
+    if state.moves.has_shards(&state.shards) {
+        return CloseResult::HasShards;
+    }
+    let LedgerState { commits, admission, moves, .. } = state;
+    let holds = commits.held_len() > 0 || commits.bundles.has_votes() || admission.queue().len() > 0;
+    let (_, bundle_ends) = commits.bundles.counts();
+    let has_records = commits.records_len() > 0 || bundle_ends > 0 || !moves.departures.is_empty();
+    if holds || planted!(Bug::ClosedWithRecord => false, else has_records) {
+        return CloseResult::Busy;
+    }
+    moves.is_closed = true;
+    CloseResult::Closed
+}

@@ -1,0 +1,191 @@
+//! Applies single-group transactions. They need no two-phase commit: each runs atomically in one step, as soon as no
+//! prepared transaction blocks it.
+
+use std::sync::Arc;
+
+use drachma_protocol::ids::{Age, TransferId, TxnId};
+use drachma_protocol::message::client::TransactionDone;
+use drachma_protocol::model::{ContentDigest, Outcome, Reason, Reply, TransferResult};
+use drachma_protocol::time::LogTime;
+
+use super::decoded::DecodedTransaction;
+use super::transfer::{OperationError, SubmitResult};
+use super::{capacity, names};
+use crate::access::{AccessCheck, must_not_wait};
+use crate::admission::Admissibility;
+use crate::admission::lock_set::LockSet;
+use crate::admission::order::{PriorityClass, QueuePosition, TxnAge, WaitersAhead};
+use crate::admission::queue::{QueuedKind, QueuedTransaction, Requester};
+use crate::apply::needs::LockSetBuilder;
+use crate::history::records::EncodedRecord;
+use crate::output::ApplyOutput;
+use crate::shards::accounts::AccountLookup;
+use crate::shards::evaluate::{Evaluation, evaluate_new, merge_replies};
+use crate::shards::moves::{MoveRestriction, subject_restriction};
+use crate::shards::reserve::check_pending_transfers;
+use crate::state::LedgerState;
+use crate::users::Author;
+
+/// The error for needs that an account refuses.
+fn rejection_error(state: &LedgerState, needs: &LockSet, reason: Reason) -> OperationError {
+    OperationError::Rejected(state.admission.rejection(&state.shards, &needs.effects, reason))
+}
+
+impl LedgerState {
+    /// Submits a transaction within this group; returns `None` if it waits.
+    pub(crate) fn submit_transaction(
+        &mut self,
+        &DecodedTransaction { ref transaction, digest, ref record }: &DecodedTransaction,
+        requester: Requester,
+        author: &Author,
+        deadline: LogTime,
+    ) -> Option<TransactionDone> {
+        // These refusals store no outcome. Rights are checked before the id, so that a denied user learns nothing about
+        // it.
+        let txn = transaction.txn(self.shards.map());
+        if txn.id == TransferId(0) {
+            return Some(TransferResult::Done(Outcome::Rejected(Reason::ZeroId)).into());
+        }
+        if self.shards.lookup(txn.first) == AccountLookup::Remote {
+            return Some(TransferResult::Moved.into());
+        }
+        if !self.admission.budget.try_admit(author.number, transaction) {
+            return Some(TransferResult::Retry.into());
+        }
+        if let Err(barred) = AccessCheck::single_group(self, &author.grant).transaction(txn, transaction) {
+            return Some(TransferResult::from(barred).into());
+        }
+
+        // A retry gets the stored outcome, or joins the original request if that is still in progress.
+        if let Some(known) = self.known_result(txn, digest) {
+            self.admission.budget.charge_bytes(author.number, known.replies.iter().flatten().map(Reply::bytes).sum());
+            return Some(known);
+        }
+        match self.attach_retry(txn, || digest, requester) {
+            Some(SubmitResult::Waiting) => return None,
+            Some(_) => return Some(TransferResult::Retry.into()),
+            None => {}
+        }
+
+        // A write to frozen data would be missing from the copy at the target of the move.
+        let restriction = subject_restriction(&self.shards, transaction.subjects());
+        if restriction == Some(MoveRestriction::Frozen) {
+            return Some(TransferResult::Retry.into());
+        }
+
+        let queued = QueuedTransaction { txn, transaction: Arc::clone(transaction), digest, by: author.number };
+        let scope = self.shards.scope(None).seen_by(Some(&author.grant));
+        let needs = match LockSetBuilder::of_transaction(self, &queued.transaction, scope) {
+            Ok(needs) if self.admission.try_charge_locks(queued.by, &needs) => needs,
+            Ok(_) => return Some(TransferResult::Retry.into()),
+            Err(error) => return Some(self.fail_transaction(&queued, &error)),
+        };
+        match self.admission.decide(&self.shards, &needs, WaitersAhead::All) {
+            Admissibility::Never(reason) => {
+                Some(self.fail_transaction(&queued, &rejection_error(self, &needs, reason)))
+            }
+            Admissibility::Now => Some(self.run_transaction(&queued, &needs, record.as_deref())),
+            Admissibility::Later if must_not_wait(transaction, &author.grant) => Some(TransferResult::Retry.into()),
+            Admissibility::Later => {
+                // A draining shard takes no new waiters, because they would delay its handover.
+                let has_capacity = self.admission.queue().has_capacity_for(&queued, &author.grant);
+                if !self.admission.may_queue(&needs) || !has_capacity || restriction.is_some() {
+                    return Some(TransferResult::Retry.into());
+                }
+                self.clock.ages = self.clock.ages.saturating_add(1);
+                let txn_age = TxnAge { age: Age { counter: self.clock.ages, id: txn.id }, txn };
+                let kind = QueuedKind::Transaction(Box::new(queued));
+                self.enqueue(PriorityClass::Local, kind, txn_age, vec![requester], deadline, &needs);
+                None
+            }
+        }
+    }
+
+    /// The result of a transaction that was submitted before.
+    pub(crate) fn known_result(&self, txn: TxnId, digest: ContentDigest) -> Option<TransactionDone> {
+        let (outcome, replayed) = self.view().prior_outcome(txn, digest).answer()?;
+        let replies = if outcome == Outcome::Committed { self.replies.get(txn) } else { None };
+        let decision = names::stored_decision(self, txn, outcome);
+        Some(TransactionDone { result: TransferResult::Done(outcome), replayed, replies, decision })
+    }
+
+    /// Reconsiders a waiting transaction after a change.
+    pub(crate) fn reconsider_transaction(
+        &mut self,
+        position: QueuePosition,
+        queued: QueuedTransaction,
+        outputs: &mut Vec<ApplyOutput>,
+    ) {
+        // The ids of its transfers may have been used meanwhile.
+        let result = match LockSetBuilder::of_transaction(self, &queued.transaction, self.shards.scope(None)) {
+            Err(error) => self.fail_transaction(&queued, &error),
+            Ok(needs) if !self.admission.try_charge_locks(queued.by, &needs) => TransferResult::Retry.into(),
+            Ok(needs) => match self.admission.decide(&self.shards, &needs, WaitersAhead::Before(position)) {
+                Admissibility::Later => return self.admission.keep_waiting(&mut self.shards, position, &needs),
+                Admissibility::Never(reason) => self.fail_transaction(&queued, &rejection_error(self, &needs, reason)),
+                Admissibility::Now if self.admission.budget.try_admit(queued.by, &queued.transaction) => {
+                    self.run_transaction(&queued, &needs, None)
+                }
+                Admissibility::Now => TransferResult::Retry.into(),
+            },
+        };
+        let waiter = self.admission.dequeue(&mut self.shards, position);
+        self.notify_requesters(&waiter.requesters, false, &result, outputs);
+    }
+
+    /// Returns the result of a transaction that cannot run, and stores it if it is a final rejection.
+    fn fail_transaction(&mut self, queued: &QueuedTransaction, error: &OperationError) -> TransactionDone {
+        let rejection = match error {
+            OperationError::Moved => return TransferResult::Moved.into(),
+            OperationError::Busy => return TransferResult::Retry.into(),
+            OperationError::Rejected(rejection) => *rejection,
+        };
+        let mut done = TransactionDone::from(TransferResult::Done(Outcome::Rejected(rejection.reason)));
+        // Do not record rejections of read-only transactions: a retry runs them again.
+        if queued.transaction.writes() && done.result.is_outcome() {
+            let stamp = self.clock.stamp(queued.by, queued.txn);
+            done.decision = names::record_decision(
+                self,
+                queued.digest,
+                Some(&queued.transaction),
+                Some(rejection),
+                None,
+                None,
+                stamp,
+            );
+        }
+        done
+    }
+
+    /// Evaluates and executes a transaction whose accounts have headroom and whose locks are free. `cached` is its
+    /// record, if that was encoded in advance.
+    fn run_transaction(
+        &mut self,
+        queued: &QueuedTransaction,
+        needs: &LockSet,
+        cached: Option<&EncodedRecord>,
+    ) -> TransactionDone {
+        let QueuedTransaction { txn, ref transaction, digest, by } = *queued;
+        let scope = self.shards.scope(None);
+        let mut evaluation = Evaluation::default();
+        let checked = check_pending_transfers(scope, &self.history, transaction, self.clock.date)
+            .and_then(|()| evaluate_new(scope, transaction, &mut evaluation))
+            .and_then(|()| capacity::check(self, scope, transaction, &evaluation, by));
+        self.admission.budget.charge_bytes(by, evaluation.bytes);
+        if let Err(rejection) = checked {
+            return self.fail_transaction(queued, &OperationError::Rejected(rejection));
+        }
+
+        // All checks have passed, and nothing below can fail.
+        let stamp = self.clock.stamp(by, txn);
+        let footprint = self.execute(transaction, None, &needs.effects, evaluation.writes, &evaluation.replies, stamp);
+        let replies = merge_replies(transaction, evaluation.replies);
+        let mut decision = None;
+        if transaction.writes() {
+            decision = names::record_decision(self, digest, Some(transaction), None, cached, Some(footprint), stamp);
+            self.replies.insert(txn, &replies, self.clock.date);
+        }
+        let result = TransferResult::Done(Outcome::Committed);
+        TransactionDone { result, replayed: false, replies: Some(replies), decision }
+    }
+}
