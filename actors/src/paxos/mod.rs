@@ -94,7 +94,7 @@
 //! A replica that has provably lost the end of its log also sets [`Promise::lost_tail`]. If such replicas are a
 //! majority of any set of voters, all acceptors of a chosen entry may have lost it, so the group waits. Known old
 //! copies of disks count towards that majority. Damage among a replica's chosen entries does not affect its vote: see
-//! `replica/holes.rs`.
+//! `replica/repair/holes.rs`.
 //!
 //! A wiped replica does not vote. Promises contain the replica's *incarnation*, a random number drawn when it is
 //! created, and the group's first entry records which incarnations belong to it. The first leader therefore needs a

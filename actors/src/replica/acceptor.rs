@@ -12,6 +12,7 @@
 //! - While the log is synchronised, it is a prefix of the leader's, its length is `reached`, and only this length is
 //!   acknowledged.
 //! - While the log may be truncated, every promise says so.
+//! - The log on disk begins at or before the chosen length.
 
 use std::collections::BTreeMap;
 
@@ -23,11 +24,12 @@ use crate::paxos::{are_leaders_in_order, can_apply, split_into_parts};
 use crate::role::{Effects, Event, LocalMessage};
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{Ballot, NodeId, Slot};
+use drachma_protocol::log::lineage::LogStart;
 use drachma_protocol::log::record::{AcceptRecord, LearnRecord, RecoveredLog, SynchroniseRecord, WalRecord};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::paxos::{
-    Accept, Accepted, Commit, Missing, Prepare, Promise, Refused, RollbackEvidence, Synchronise,
+    Accept, Accepted, Commit, Heartbeat, Missing, Prepare, Promise, Refused, RollbackEvidence, Synchronise,
 };
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Span, Time};
@@ -53,6 +55,10 @@ pub(super) struct Acceptor {
     horizon: BallotHorizon,
     accepted: Ballot,
     log: LogWindow,
+    // The start of the log on disk. The snapshot of that slot has the state before it.
+    disk_start: Slot,
+    // The log of a full replica to which this witness has last skipped.
+    skipped: LogStart,
     // The greatest length at which the log was accepted under its ballot. Learned entries do not count, because they
     // would hide that the disk is an old copy.
     reached: Slot,
@@ -67,6 +73,14 @@ pub(super) struct Acceptor {
     last_request: Option<MissingRequest>,
     // Entries that arrived too early, with their senders.
     early: BTreeMap<Slot, (NodeId, Accept)>,
+}
+
+/// What an acceptor does with a candidate's ballot.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Vote {
+    Refused,
+    Promised,
+    PromisedBefore,
 }
 
 /// What is known about the end of the log. A synchronisation clears all of it, because a leader has every chosen entry.
@@ -86,7 +100,6 @@ struct PartialSync {
     entries: Vec<Bytes>,
 }
 
-/// The last request to the leader.
 #[derive(Clone, Debug)]
 struct MissingRequest {
     missing: Missing,
@@ -94,7 +107,6 @@ struct MissingRequest {
 }
 
 impl Acceptor {
-    /// Continues from the recovered state.
     pub(super) fn new(recovered: RecoveredLog) -> Acceptor {
         assert!(recovered.accepted <= recovered.promise, "logs are only accepted under promised ballots");
         let log = LogWindow::new(recovered.chosen, recovered.leader, recovered.tail).led_by(recovered.leadership);
@@ -113,6 +125,8 @@ impl Acceptor {
             recovered: recovered.promise,
             disk: LogDisk::new(log.length(), log.chosen()),
             log,
+            disk_start: recovered.start,
+            skipped: recovered.skipped,
             sync: None,
             last_request: None,
             early: BTreeMap::new(),
@@ -132,6 +146,15 @@ impl Acceptor {
         &self.log
     }
 
+    /// The first slot of the log on disk. That of the [entries in memory](Self::log) may be earlier or later.
+    pub(super) fn disk_start(&self) -> Slot {
+        self.disk_start
+    }
+
+    pub(super) fn skipped(&self) -> LogStart {
+        self.skipped
+    }
+
     /// The length of the log on disk.
     pub(super) fn written(&self) -> Slot {
         self.disk.length()
@@ -147,7 +170,6 @@ impl Acceptor {
         self.disk.chosen()
     }
 
-    /// Whether the log may be truncated.
     pub(super) fn is_maybe_truncated(&self) -> bool {
         self.tail.maybe_truncated
     }
@@ -170,7 +192,7 @@ impl Acceptor {
     }
 
     /// The highest ballot that this replica has promised, or that has led.
-    pub(super) fn highest_known(&self, last_leader: Ballot) -> Ballot {
+    fn highest_known(&self, last_leader: Ballot) -> Ballot {
         self.promise.max(last_leader)
     }
 
@@ -184,18 +206,29 @@ impl Acceptor {
         !self.synchronised && self.accepted <= self.recovered
     }
 
-    /// Promises a ballot; returns false if it was promised before.
-    pub(super) fn promise_to(&mut self, ballot: Ballot, effects: &mut Effects) -> bool {
-        assert!(ballot >= self.promise, "promises are not taken back");
-        if ballot == self.promise {
-            return false;
+    /// Handles phase 1: promises a ballot, unless a higher one is known. [`Self::send_promise`] tells the candidate.
+    pub(super) fn on_prepare(
+        &mut self,
+        node: NodeId,
+        ballot: Ballot,
+        last_leader: Ballot,
+        cx: &mut Context<'_>,
+    ) -> Vote {
+        // A majority has promised the ballot of every leader whose first entry is applied. That binds new members, too.
+        if ballot < self.highest_known(last_leader) {
+            self.refuse(node, ballot, last_leader, cx);
+            return Vote::Refused;
         }
+        if ballot == self.promise {
+            return Vote::PromisedBefore;
+        }
+        assert!(ballot > self.promise, "promises are not taken back");
         self.promise = ballot;
         self.sync = None;
-        planted!(Bug::PromiseNotWritten => (), else self.persist(vec![WalRecord::Promise(ballot)], effects));
+        planted!(Bug::PromiseNotWritten => (), else self.persist(vec![WalRecord::Promise(ballot)], cx.effects));
         self.unwritten_promise = self.disk.last_unwritten();
-        effects.send_local(RoleKind::Leader, LocalMessage::Promised(ballot));
-        true
+        cx.effects.send_local(RoleKind::Leader, LocalMessage::Promised(ballot));
+        Vote::Promised
     }
 
     /// Responds to a candidate whose ballot is promised, once the promise is on disk.
@@ -309,7 +342,7 @@ impl Acceptor {
 
         let ballot = message.ballot;
         let leader_chosen = message.chosen;
-        let Some((from, entries)) = self.add_sync_part(message) else { return };
+        let Some(PartialSync { from, entries, .. }) = self.add_sync_part(message) else { return };
         let end = from.plus(entries.len());
         let chosen = self.log.chosen();
         if end < chosen {
@@ -341,7 +374,7 @@ impl Acceptor {
     }
 
     /// Adds a part. Returns the whole synchronisation once the last part has arrived.
-    fn add_sync_part(&mut self, part: Synchronise) -> Option<(Slot, Vec<Bytes>)> {
+    fn add_sync_part(&mut self, part: Synchronise) -> Option<PartialSync> {
         if part.start == part.from {
             self.sync = Some(PartialSync { ballot: part.ballot, from: part.from, entries: Vec::new() });
         }
@@ -353,9 +386,9 @@ impl Acceptor {
         }
         sync.entries.extend(part.entries);
         if !part.last {
-            return planted!(Bug::SynchronisedInParts => Some((sync.from, sync.entries.clone())), else None);
+            return planted!(Bug::SynchronisedInParts => Some(sync.clone()), else None);
         }
-        self.sync.take().map(|sync| (sync.from, sync.entries))
+        self.sync.take()
     }
 
     /// Handles an entry. One that arrives too early is kept for a while, because the previous ones may only be delayed,
@@ -418,6 +451,23 @@ impl Acceptor {
         }
     }
 
+    /// Makes up for lost messages, which the heartbeat of the promised leader reveals.
+    pub(super) fn reconcile(&mut self, node: NodeId, heartbeat: &Heartbeat, cx: &mut Context<'_>) {
+        let Heartbeat { ballot, length, chosen, ref acknowledged, .. } = *heartbeat;
+        let synchronised = self.is_synchronised(ballot);
+        let own = self.log.length();
+        // The list omits replicas without any acknowledgement. Heartbeats for reads have no list.
+        let is_known = acknowledged.iter().any(|known| Some(known.replica) == cx.common.me && known.length >= own);
+        let is_unknown = !is_known && !acknowledged.is_empty();
+        if synchronised && (chosen < own || is_unknown) {
+            // The acknowledgement may have been lost, and no entry may follow that would cause another one.
+            self.acknowledge(node, cx);
+        }
+        if (!synchronised || length > own) && !cx.common.is_out_of_space() {
+            self.request_missing(node, ballot, cx);
+        }
+    }
+
     /// Whether this log is the leader's under `ballot`. A replica that has just started accepts nothing but a complete
     /// synchronisation, which restores what a truncated log has lost, and which the leader only sends
     /// after checking that the disk is not an old copy. The same applies after learning entries, because a replica only
@@ -441,7 +491,7 @@ impl Acceptor {
     }
 
     /// Acknowledges the length of the log, once it is on disk.
-    pub(super) fn acknowledge(&mut self, node: NodeId, cx: &mut Context<'_>) {
+    fn acknowledge(&mut self, node: NodeId, cx: &mut Context<'_>) {
         assert!(self.synchronised, "only accepted entries are acknowledged");
         let process_nonce = cx.common.config.seed;
         let accepted = Accepted { ballot: self.accepted, length: self.log.length(), process_nonce };
@@ -485,6 +535,22 @@ impl Acceptor {
         self.log.skip_to(slot);
     }
 
+    /// Records that the log begins at a snapshot; for a witness, that the entries before are no longer needed.
+    pub(super) fn begin_log_at(&mut self, slot: Slot, effects: &mut Effects) {
+        assert!(slot >= self.disk_start, "snapshots are taken in ascending order");
+        self.disk_start = slot;
+        self.persist(vec![WalRecord::Snapshot(slot)], effects);
+    }
+
+    /// Records that a witness's log begins where that of a full replica does.
+    pub(super) fn begin_log_like(&mut self, other: LogStart, effects: &mut Effects) {
+        assert!(other.start > self.log.chosen(), "entries that are known to be chosen are not skipped");
+        self.disk_start = other.start;
+        self.skipped = other;
+        self.skip_to(other.start);
+        self.persist(vec![WalRecord::Skip(other), WalRecord::Snapshot(other.start)], effects);
+    }
+
     /// Removes entries from `slot` on, none of which are chosen. Their copies on disk no longer count.
     fn truncate(&mut self, slot: Slot) {
         self.log.truncate(slot);
@@ -501,7 +567,6 @@ impl Acceptor {
         self.log.trim(self.disk.length().min(slot), KEEP_BYTES);
     }
 
-    /// Appends records to the log.
     pub(super) fn persist(&mut self, records: Vec<WalRecord>, effects: &mut Effects) {
         self.disk.persist(records, self.log.length(), effects);
     }
@@ -523,6 +588,7 @@ impl Acceptor {
         );
         assert!(self.disk.length() <= self.log.length(), "entries on disk that were cut off do not count");
         self.log.check();
+        assert!(self.disk_start <= self.log.chosen(), "a snapshot contains only chosen entries");
         assert!(!self.synchronised || self.log.length() == self.reached, "a synchronised log is accepted completely");
     }
 }

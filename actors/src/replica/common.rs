@@ -1,65 +1,74 @@
-//! State shared by the parts of a replica.
+//! What all parts of a replica know. They only read it, and the dispatcher keeps it up to date.
 
-use drachma_protocol::ids::{Ballot, NodeId, ReplicaId, Slot};
+use drachma_ledger::Genesis;
+use drachma_ledger::lsm::{StorageTask, TaskPriority};
+use drachma_protocol::ids::{Ballot, GroupId, Incarnation, NodeId, ReplicaId, Slot};
 use drachma_protocol::log::lineage::LogMark;
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{RefusalReason, Refused, Response};
-use drachma_protocol::message::paxos::{FetchChosen, Prepare};
+use drachma_protocol::message::paxos::FetchChosen;
 use drachma_protocol::model::Members;
-use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Date, Span, Time};
 
-use super::ReplicaConfig;
-use super::throttle::ReadThrottle;
 use crate::paxos::membership::Membership;
 use crate::role::local::Follow;
-use crate::role::{Effects, FreeSpace, ReplyQueue};
+use crate::role::{Effect, Effects, Event, FreeSpace};
 
-/// State that every part of a replica may use besides its own fields.
+#[derive(Clone, Debug)]
+pub struct ReplicaConfig {
+    pub node: NodeId,
+    pub group: GroupId,
+    /// The nodes of the group's first members, in the order of their replica ids.
+    pub founders: Vec<NodeId>,
+    /// Whether the creation of the cluster has [fixed their replicas](crate::bootstrap::first_members).
+    pub has_fixed_founders: bool,
+    /// The id of the group's replica on this node.
+    pub incarnation: Incarnation,
+    /// The initial state of the group.
+    pub genesis: Genesis,
+    /// A snapshot is taken after about this many bytes of applied entries.
+    pub snapshot_every: u64,
+    /// The number of parts of the ledger's large tables, a power of two.
+    pub parts: usize,
+    /// The highest [format version](drachma_protocol::format) that the node knows.
+    pub supported_format: u8,
+    /// Seeds the ledger's hash tables, and identifies this process of the replica. Must differ at each start.
+    pub seed: u64,
+}
+
+/// The replica's identity and surroundings.
 #[derive(Clone, Debug)]
 pub(super) struct Common {
     pub(super) config: ReplicaConfig,
-    // The members according to the applied entries, and this replica's own id, if it is a member.
+    // The members according to the applied entries, and this replica's own id, if it is a voter.
     pub(super) membership: Membership,
     pub(super) me: Option<ReplicaId>,
     pub(super) now: Time,
     // The last reported wall-clock time, and when it was reported. 1970 until the first report.
-    clock: (Date, Time),
-    // The sender of the last heartbeat.
-    pub(super) leader: Option<(NodeId, Ballot)>,
-    // The chosen length in that heartbeat.
-    pub(super) announced: Option<Slot>,
+    date: Date,
+    date_at: Time,
+    pub(super) leader: Option<HeardLeader>,
     // This node's chosen entries, as of the beginning of this step.
     pub(super) mark: Option<LogMark>,
-    pub(super) space: Resources,
+    pub(super) disk: FreeSpace,
+    // Until when the group can do without this replica if its disk is exhausted.
+    pub(super) dispensable_until: Time,
     // What this node's leader role knows about other leaders.
     pub(super) hint: Follow,
-    // Responses to reads that it can no longer serve.
-    pub(super) answers: ReplyQueue,
-    pub(super) throttle: ReadThrottle,
 }
 
-/// The free space of the disk, what this replica needs of it, and whether memory is left.
+/// The sender of the last heartbeat, and the chosen length in it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Resources {
-    pub(super) disk: FreeSpace,
-    // The bytes that the last offered snapshot needs, if it was refused.
-    pub(super) wanted: u64,
-    // Until when the group can do without this replica if its disk is exhausted.
-    pub(super) excused_until: Time,
-    // The earliest time for the next snapshot that a full disk causes.
-    pub(super) next_forced_snapshot: Time,
-    pub(super) is_memory_full: bool,
-    // The rows of the history at the last report about memory.
-    pub(super) history_rows: u64,
-    // The reports since that number has changed.
-    pub(super) idle_reports: u32,
+pub(super) struct HeardLeader {
+    pub(super) node: NodeId,
+    pub(super) ballot: Ballot,
+    pub(super) chosen: Slot,
 }
 
 /// Everything that a handler may use besides the fields of its part.
 pub(super) struct Context<'a> {
-    pub(super) common: &'a mut Common,
+    pub(super) common: &'a Common,
     pub(super) effects: &'a mut Effects,
 }
 
@@ -70,53 +79,34 @@ impl Common {
             me: membership.applied_voter_id(config.node, config.incarnation),
             membership,
             now: Time(0),
-            clock: (Date(0), Time(0)),
+            date: Date(0),
+            date_at: Time(0),
             leader: None,
-            announced: None,
             mark: None,
-            space: Resources {
-                disk: FreeSpace::UNLIMITED,
-                wanted: 0,
-                excused_until: Time(0),
-                next_forced_snapshot: Time(0),
-                is_memory_full: false,
-                history_rows: 0,
-                idle_reports: 0,
-            },
+            disk: FreeSpace::UNLIMITED,
+            dispensable_until: Time(0),
             hint: Follow { leader: None, no_quorum: false },
-            answers: ReplyQueue::default(),
-            throttle: ReadThrottle::default(),
             config,
         }
     }
 
-    /// Creates the context for a handler.
-    pub(super) fn with<'a>(&'a mut self, effects: &'a mut Effects) -> Context<'a> {
+    pub(super) fn with<'a>(&'a self, effects: &'a mut Effects) -> Context<'a> {
         Context { common: self, effects }
     }
 
     /// The current wall-clock time of the node.
     pub(super) fn clock(&self) -> Date {
-        let (date, at) = self.clock;
-        date + self.now.since(at)
+        self.date + self.now.since(self.date_at)
     }
 
     pub(super) fn set_clock(&mut self, date: Date) {
-        self.clock = (date, self.now);
+        self.date = date;
+        self.date_at = self.now;
     }
 
     pub(super) fn set_members(&mut self, members: Members) {
         self.membership.apply(members);
         self.me = self.membership.applied_voter_id(self.config.node, self.config.incarnation);
-    }
-
-    /// Whether the applied entries prove that a candidate is not a voter. A candidate with a newer id is not excluded,
-    /// because this replica may have missed its admission.
-    pub(super) fn excludes(&self, node: NodeId, prepare: &Prepare) -> bool {
-        let replica = prepare.ballot.replica;
-        let is_old = |members: &Members| planted!(Bug::StrangersIgnored => true, else replica <= members.last);
-        self.membership.known().is_some_and(is_old)
-            && self.membership.applied_voter_id(node, prepare.incarnation) != Some(replica)
     }
 
     pub(super) fn is_witness(&self) -> bool {
@@ -125,7 +115,7 @@ impl Common {
 
     /// The leader's node, as long as its heartbeats arrive.
     pub(super) fn leader_node(&self) -> Option<NodeId> {
-        self.leader.map(|(node, _)| node)
+        self.leader.map(|leader| leader.node)
     }
 
     /// The other nodes that may have chosen entries. The leader's is among them, because the applied members may be
@@ -157,5 +147,26 @@ impl Context<'_> {
     /// Sends a message to the replica on a node of the group.
     pub(super) fn send(&mut self, node: NodeId, message: PaxosMessage) {
         self.effects.send_paxos(node, RoleKind::Replica, message);
+    }
+
+    /// Asks for a turn if the time `wake` has come, and clears it.
+    pub(super) fn wake_if_due(&mut self, wake: &mut Option<Time>) {
+        if wake.take_if(|at| *at <= self.common.now).is_some() {
+            self.effects.push(Effect::Continue);
+        }
+    }
+}
+
+/// Hands out all pending tasks on a history.
+pub(super) fn run_tasks(next: impl FnMut() -> Option<StorageTask>, effects: &mut Effects) {
+    for task in std::iter::from_fn(next) {
+        match task.priority() {
+            TaskPriority::Urgent => effects.trace(Event::Prefetch, String::new),
+            TaskPriority::Normal => effects.trace(Event::Flush, String::new),
+            TaskPriority::Background => effects.trace(Event::Compact, String::new),
+            TaskPriority::Scan => effects.trace(Event::Scan, String::new),
+            TaskPriority::Decode => {} // Two for most entries would drown the other events.
+        }
+        effects.push(Effect::RunTask(task));
     }
 }

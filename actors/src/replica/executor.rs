@@ -12,26 +12,21 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use drachma_ledger::lsm::{StorageTask, TaskPriority};
 use drachma_ledger::output::{ApplyOutput, ClientOutput, TxnOutput};
 use drachma_ledger::{Ledger, decode_ahead, next_erasure};
 use drachma_protocol::ids::{Ballot, Epoch, GroupId, ShardId, Slot};
 use drachma_protocol::log::lineage::Leadership;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::command::BundleEnd;
-use drachma_protocol::message::moves::MoveOutput;
 use drachma_protocol::message::txn::BundleVote;
 use drachma_protocol::placement::catalog::CatalogResult;
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Date, LogTime};
 
-use super::Replica;
 use super::acceptor::Acceptor;
-use super::common::Context;
-use super::reads::Reads;
-use super::replay_cost;
-use crate::role::local::{ApplyProgress, CatalogApplied, LARGE_ENTRY, MembersApplied, Serve};
-use crate::role::{Effect, Effects, Event, LocalMessage};
+use super::common::{Context, ReplicaConfig, run_tasks};
+use crate::role::local::{ApplyProgress, CatalogApplied, LARGE_ENTRY, Serve};
+use crate::role::{Effects, LocalMessage};
 
 /// Operations per slice: well under a millisecond.
 const SLICE: usize = 512;
@@ -49,15 +44,18 @@ const DECODED_FROM: usize = 16;
 /// The state machine, and the entries to apply.
 #[derive(Clone, Debug)]
 pub(super) struct Executor {
-    pub(super) ledger: Ledger,
+    ledger: Ledger,
     // Entries that were read back from the disk and are applied next.
-    pub(super) backlog: VecDeque<Bytes>,
+    backlog: VecDeque<Bytes>,
     // The length of the backlog at which the next entries are requested: half of the last part.
-    pub(super) refill_at: usize,
+    refill_at: usize,
+    // The last entry that the local log could not provide.
+    missing: Option<Slot>,
+    is_witness: bool,
     // The number of storage tasks finished so far.
     finished_tasks: u64,
     // This node's ballot, if its first entry was the last leader's entry applied. Outputs then go to this node's roles.
-    pub(super) serving: Option<Ballot>,
+    serving: Option<Ballot>,
     // The last progress report to the leader role.
     last_report: Option<ApplyProgress>,
     // The end of the last large entry. A leader waits for these before it proposes more of them.
@@ -72,17 +70,32 @@ pub(super) struct Executor {
     outputs: Vec<ApplyOutput>,
     // The slot from which nothing is applied, because its entry panics. It is never skipped: its first commands may be
     // acknowledged, and a skipped `Resolve` would lose one side of a transfer.
-    pub(super) quarantine: Option<Slot>,
+    quarantine: Option<Slot>,
     // The slot of the entry that is being applied. `None` between two steps, unless one has panicked.
-    pub(super) applying: Option<Slot>,
+    applying: Option<Slot>,
+}
+
+/// What is left of one turn's share of applying.
+pub(super) struct Slice {
+    budget: usize,
+    // Whether it has begun within an entry.
+    is_resumed: bool,
+}
+
+/// A change in whether this node's roles serve clients.
+pub(super) enum Serving {
+    Began,
+    Ended,
 }
 
 impl Executor {
-    pub(super) fn new(ledger: Ledger) -> Executor {
+    pub(super) fn new(ledger: Ledger, config: &ReplicaConfig) -> Executor {
         Executor {
             ledger,
             backlog: VecDeque::new(),
             refill_at: 0,
+            missing: None,
+            is_witness: config.incarnation.is_witness(),
             finished_tasks: 0,
             serving: None,
             last_report: None,
@@ -94,6 +107,51 @@ impl Executor {
             quarantine: None,
             applying: None,
         }
+    }
+
+    pub(super) fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    /// For work that leaves the replicated state as it is, such as scans and the upkeep of files.
+    pub(super) fn ledger_mut(&mut self) -> &mut Ledger {
+        &mut self.ledger
+    }
+
+    /// The ballot of the last leader whose first entry is applied.
+    pub(super) fn last_leader(&self) -> Ballot {
+        self.ledger.view().leader()
+    }
+
+    pub(super) fn serving(&self) -> Option<Ballot> {
+        self.serving
+    }
+
+    /// Whether this node serves under the ballot that it has promised last.
+    pub(super) fn is_leading(&self, acceptor: &Acceptor) -> bool {
+        self.serving == Some(acceptor.promise())
+    }
+
+    #[cfg(test)]
+    pub(super) fn pretend_to_serve(&mut self) {
+        self.serving = Some(Ballot::default());
+    }
+
+    pub(super) fn quarantine(&self) -> Option<Slot> {
+        self.quarantine
+    }
+
+    pub(super) fn set_quarantine(&mut self, slot: Option<Slot>) {
+        self.quarantine = slot;
+    }
+
+    pub(super) fn applying(&self) -> Option<Slot> {
+        self.applying
+    }
+
+    /// The outputs of this turn's slice, until they are routed.
+    pub(super) fn outputs(&self) -> &[ApplyOutput] {
+        &self.outputs
     }
 
     /// Counts a finished storage task.
@@ -109,6 +167,136 @@ impl Executor {
         self.ledger.applied().plus(usize::from(self.ledger.is_busy()) + self.backlog.len())
     }
 
+    pub(super) fn backlog(&self) -> &VecDeque<Bytes> {
+        &self.backlog
+    }
+
+    /// Queues chosen entries that continue at [`Self::end`].
+    pub(super) fn enqueue(&mut self, entries: Vec<Bytes>) {
+        self.backlog.extend(entries);
+    }
+
+    /// Like [`Self::enqueue`], for entries from the local disk. More are wanted when half of them are applied.
+    pub(super) fn refill(&mut self, entries: Vec<Bytes>) {
+        self.refill_at = entries.len() / 2;
+        self.enqueue(entries);
+    }
+
+    /// Whether to read the entries from [`Self::end`] on back from the disk, because they are not in memory.
+    pub(super) fn wants_refill(&self, acceptor: &Acceptor) -> bool {
+        let next = self.end();
+        let is_low = next < acceptor.log().start() && self.backlog.len() <= self.refill_at;
+        is_low && !self.is_restoring(acceptor) && !self.is_quarantined() && !self.is_missing(next)
+    }
+
+    /// Records that an entry must come from another replica.
+    pub(super) fn set_missing(&mut self, slot: Slot) {
+        self.missing = Some(slot);
+    }
+
+    pub(super) fn is_missing(&self, slot: Slot) -> bool {
+        self.missing == Some(slot)
+    }
+
+    /// Whether the state ends before the local log begins.
+    pub(super) fn lacks_state(&self, acceptor: &Acceptor) -> bool {
+        self.ledger.applied() < acceptor.disk_start() && !self.is_witness
+    }
+
+    /// Whether the next entry to apply is not in the local log: the state ends before that begins, or at a hole.
+    pub(super) fn is_restoring(&self, acceptor: &Acceptor) -> bool {
+        self.lacks_state(acceptor) || self.is_missing(self.ledger.applied())
+    }
+
+    /// The first entry to fetch from other replicas: for the state while it is being restored, otherwise for the log.
+    pub(super) fn first_wanted(&self, acceptor: &Acceptor) -> Slot {
+        if self.is_restoring(acceptor) { self.end() } else { acceptor.log().chosen() }
+    }
+
+    /// Skips to the state of a snapshot. Afterwards `other` has the previous state.
+    pub(super) fn swap_state(&mut self, other: &mut Ledger) {
+        assert!(other.applied() > self.ledger.applied(), "a fetched state replaces an older one");
+        std::mem::swap(&mut self.ledger, other);
+        self.backlog.clear();
+    }
+
+    pub(super) fn begin_slice(&self) -> Slice {
+        Slice { budget: if self.ledger.flush_lags() { 0 } else { SLICE }, is_resumed: self.ledger.is_busy() }
+    }
+
+    /// Prepares the next call of [`Self::apply`]. Returns the bytes of the entry that it has begun for that, 0 if it
+    /// continues one, and `None` at the end of the slice.
+    pub(super) fn next_entry(&mut self, slice: &Slice, acceptor: &Acceptor) -> Option<usize> {
+        if slice.budget == 0 || self.is_quarantined() {
+            self.applying = None;
+            return None;
+        }
+        self.applying = Some(self.ledger.applied());
+        let bytes = if self.ledger.is_busy() { Some(0) } else { self.begin_entry(acceptor) };
+        if bytes.is_none() {
+            self.applying = None;
+        }
+        bytes
+    }
+
+    /// Begins the next chosen entry if it is in memory, and returns its size in bytes.
+    fn begin_entry(&mut self, acceptor: &Acceptor) -> Option<usize> {
+        let slot = self.ledger.applied();
+        if slot >= acceptor.log().chosen() {
+            return None;
+        }
+        let entry = self.backlog.pop_front().or_else(|| acceptor.log().get(slot).cloned())?;
+        let bytes = entry.len();
+        self.ledger.begin(slot, entry);
+        if bytes >= LARGE_ENTRY {
+            self.large_end = slot.next();
+        }
+        Some(bytes)
+    }
+
+    /// Applies as much of the current entry as the slice allows. Returns whether the entry has ended.
+    pub(super) fn apply(&mut self, slice: &mut Slice) -> bool {
+        let is_done = self.ledger.apply(slice.budget, &mut self.outputs);
+        // Each entry costs at least one operation, so that many small ones end the slice, too.
+        let left = slice.budget.saturating_sub(self.ledger.last_work().max(1));
+        // Reads are served between two entries. So the slice ends with a long entry, or a backlog of those would starve
+        // them.
+        slice.budget = if is_done && !slice.is_resumed { left } else { 0 };
+        is_done
+    }
+
+    /// Tells the leader role if another leader's first entry was applied.
+    pub(super) fn send_lineage(&mut self, effects: &mut Effects) {
+        let lineage = self.ledger.lineage();
+        if std::mem::replace(&mut self.leadership, lineage.last()) != lineage.last() {
+            effects.send_local(RoleKind::Leader, LocalMessage::Lineage(lineage.clone()));
+        }
+    }
+
+    /// Checks whether the applied state makes this node the serving leader, or another one.
+    pub(super) fn update_serving(&mut self, acceptor: &Acceptor, cx: &mut Context<'_>) -> Option<Serving> {
+        let leader = self.last_leader();
+        if self.serving == Some(leader) {
+            return None;
+        }
+        // Serve only a ballot of this process that is still the promised one. Replaying the log after a restart also
+        // applies this node's earlier first entries, and those leaderships are over.
+        let is_own = Some(leader.replica) == cx.common.me && acceptor.is_from_this_process(leader);
+        if !is_own || leader != acceptor.promise() {
+            return self.serving.take().map(|_| Serving::Ended);
+        }
+        // Outputs from before this ballot's first entry: no client of this node waits for them.
+        self.outputs.clear();
+        self.serving = Some(leader);
+        self.closings =
+            planted!(Bug::ClosingNotResumed => self.ledger.timeline().closing_dates().clone(), else BTreeMap::new());
+        self.reset_report();
+        self.send_serve(leader, cx.common.config.group, cx.effects);
+        // The leader role adds the other disks when it has heard of them.
+        cx.effects.send_local(RoleKind::Mover, LocalMessage::Room(cx.common.disk.available()));
+        Some(Serving::Began)
+    }
+
     /// Repeats the next progress report, because a new candidate or leader has not received any.
     pub(super) fn reset_report(&mut self) {
         self.last_report = None;
@@ -119,7 +307,7 @@ impl Executor {
     }
 
     /// Whether more can be applied now. Not while the entry waits for the disk, or the next one is not in memory.
-    fn has_more(&self, acceptor: &Acceptor) -> bool {
+    pub(super) fn has_more(&self, acceptor: &Acceptor) -> bool {
         let ledger = &self.ledger;
         let log = acceptor.log();
         if ledger.view().awaits_disk() {
@@ -130,7 +318,7 @@ impl Executor {
     }
 
     /// Has another thread decode the entries that are applied next, even before they are chosen.
-    fn decode_ahead(&mut self, acceptor: &Acceptor, parts: usize, effects: &mut Effects) {
+    pub(super) fn decode_ahead(&mut self, acceptor: &Acceptor, parts: usize, effects: &mut Effects) {
         if self.quarantine.is_some() {
             return;
         }
@@ -143,20 +331,8 @@ impl Executor {
     /// Frees the entries that are no longer needed in memory. A serving leader keeps those that it has yet to apply,
     /// which are few. At a hole it might have to skip them for a peer's snapshot, and its roles would miss their
     /// outputs.
-    fn trim(&self, acceptor: &mut Acceptor) {
-        let is_leading = self.serving == Some(acceptor.promise());
-        acceptor.trim_before(if is_leading { self.ledger.applied() } else { acceptor.written() });
-    }
-
-    /// Whether the last slice has ended a move to this group without the shard.
-    fn has_dropped_copy(&self, group: GroupId) -> bool {
-        let is_elsewhere =
-            |shard| self.ledger.view().map().ownership(shard).is_some_and(|ownership| ownership.owner != group);
-        let is_dropped = |output: &ApplyOutput| match output {
-            ApplyOutput::Txn(TxnOutput::Move(MoveOutput::Ended(id))) => is_elsewhere(id.shard),
-            _ => false,
-        };
-        self.outputs.iter().any(is_dropped)
+    pub(super) fn trim(&self, acceptor: &mut Acceptor) {
+        acceptor.trim_before(if self.is_leading(acceptor) { self.ledger.applied() } else { acceptor.written() });
     }
 
     /// Tells the roles of this node to serve, because the first entry of its ballot is applied.
@@ -199,6 +375,12 @@ impl Executor {
         effects.send_local(RoleKind::Placer, LocalMessage::Catalog(applied));
     }
 
+    /// Tells the other roles what the slice has changed in the placement and the periods.
+    pub(super) fn send_changes(&mut self, effects: &mut Effects) {
+        self.send_owners(effects);
+        self.send_closings(effects);
+    }
+
     /// Tells the coordinator and the mover if the group has got or lost a shard or accounts, whether this node leads or
     /// not.
     fn send_owners(&mut self, effects: &mut Effects) {
@@ -226,7 +408,7 @@ impl Executor {
 
     /// Reports the progress: a candidate waits for chosen entries to be applied, and a leader must know about expiry
     /// times and lag.
-    fn report_progress(&mut self, acceptor: &Acceptor, cx: &mut Context<'_>) {
+    pub(super) fn report_progress(&mut self, acceptor: &Acceptor, cx: &mut Context<'_>) {
         let promise = acceptor.promise();
         let chosen = acceptor.log().chosen();
         if Some(promise.replica) != cx.common.me {
@@ -259,7 +441,7 @@ impl Executor {
     }
 
     /// Passes outputs to the roles that need them. Followers have no outputs.
-    fn route(&mut self, reads: &mut Reads, cx: &mut Context<'_>) {
+    pub(super) fn route(&mut self, cx: &mut Context<'_>) {
         if self.serving.is_none() {
             self.outputs.clear();
         }
@@ -270,7 +452,6 @@ impl Executor {
         let mut coordinator: Vec<TxnOutput> = Vec::new();
         let mut participant: Vec<TxnOutput> = Vec::new();
         let mut mover: Vec<TxnOutput> = Vec::new();
-        let applied = self.ledger.applied();
         let mut placer = Vec::new();
         for output in self.outputs.drain(..) {
             match output {
@@ -290,8 +471,7 @@ impl Executor {
                     TxnOutput::Move(_) => mover.push(event),
                     _ => coordinator.push(event),
                 },
-                ApplyOutput::Read(account, value) => reads.on_output(account, value, applied, cx),
-                ApplyOutput::ReadExpired(account) => reads.on_expired(account, cx),
+                ApplyOutput::Read(..) | ApplyOutput::ReadExpired(_) => {} // The reads have seen these.
                 ApplyOutput::Catalog(number, result) => placer.push((number, result)),
             }
         }
@@ -312,202 +492,9 @@ impl Executor {
     }
 }
 
-impl Replica {
-    /// Applies one slice and distributes its outputs. The order of the calls matters.
-    pub(super) fn on_turn(&mut self, effects: &mut Effects) {
-        // Clients refused in earlier turns have waited longest.
-        self.common.answers.on_turn(effects);
-        if self.common.is_witness() {
-            return self.acceptor.trim();
-        }
-
-        // Install a fetched state before anything else uses the old one.
-        self.install(effects);
-        // The members are in the snapshot from which this replica starts.
-        if self.executor.ledger.view().members() != self.common.membership.known() {
-            self.on_state(effects);
-        }
-        // Now the acknowledgements only include members of the group.
-        self.peers.notify_leader(effects);
-
-        self.apply(effects);
-        // After the slice: if it has reached a hole or the end of a fetched part, nothing else would cause the next
-        // turn.
-        super::restore::request_next(self, effects);
-        self.executor.decode_ahead(&self.acceptor, self.common.config.parts, effects);
-        self.report.advance(&self.executor.ledger, &mut self.acceptor, &mut self.common.with(effects));
-        if self.executor.serving.is_some() && self.common.leader_node() == Some(self.common.config.node) {
-            self.peers.neighbours.report(
-                &self.executor.ledger,
-                self.peers.claims.get(),
-                &mut self.common.with(effects),
-            );
-        }
-        if self.executor.has_dropped_copy(self.common.config.group) {
-            self.snapshots.on_move_ended(&self.common);
-            self.snapshots.gc.skip_cooldown();
-        }
-
-        // Before the outputs, so that a client that gets `Moved` usually finds the new owner in this node's map.
-        self.executor.send_owners(effects);
-        self.executor.send_closings(effects);
-        // Respond to reads that went through the log first, before others see a later value.
-        self.executor.route(&mut self.reads, &mut self.common.with(effects));
-        // Applying may have produced rows to flush, or require pages to be read.
-        run_tasks(|| self.executor.ledger.next_task(), effects);
-
-        // Reads and snapshots use the newest state between two entries.
-        self.reads.serve(&self.executor.ledger, &mut self.common.with(effects));
-        let announced = self.peers.neighbours.announced();
-        self.reads.cuts.serve(&mut self.executor.ledger, announced, &mut self.common.with(effects));
-        let is_restoring = self.is_restoring();
-        if !is_restoring {
-            self.snapshots.collect_garbage(&mut self.executor.ledger, &mut self.common.with(effects));
-        }
-        self.take_snapshot(effects);
-        self.local_reads.serve(&self.executor.ledger, is_restoring, &mut self.common.with(effects));
-        self.local_reads.streams.serve(&self.executor.ledger, &mut self.common.with(effects));
-        self.local_reads.reports.serve(&self.executor.ledger, &mut self.common.with(effects));
-        self.common.throttle.settle(self.common.now);
-
-        self.scans.advance(&mut self.executor.ledger, self.common.config.parts, effects);
-        // After the outputs, so that the mover knows of a freeze before it gets the seal.
-        self.exports.advance(&mut self.executor.ledger, &mut self.common.with(effects));
-        // After all readers, which may have met holes.
-        super::row_repair::advance(self, effects);
-        self.executor.trim(&mut self.acceptor);
-
-        // Report the progress last, so that it includes everything above.
-        self.executor.report_progress(&self.acceptor, &mut self.common.with(effects));
-        if self.executor.has_more(&self.acceptor) {
-            effects.push(Effect::Continue);
-        }
-    }
-
-    /// Applies a slice of the chosen entries.
-    fn apply(&mut self, effects: &mut Effects) {
-        let mut budget = if self.executor.ledger.flush_lags() { 0 } else { SLICE };
-        // Reads are served between two entries. So the slice ends with a long entry, or a backlog of those would starve
-        // them.
-        let is_resumed = self.executor.ledger.is_busy();
-        while budget > 0 && !self.executor.is_quarantined() {
-            self.executor.applying = Some(self.executor.ledger.applied());
-            if !self.executor.ledger.is_busy() && !self.begin_next() {
-                break;
-            }
-            let ledger = &mut self.executor.ledger;
-            let rows_before = replay_cost::of_rows(ledger);
-            let done = ledger.apply(budget, &mut self.executor.outputs);
-            self.snapshots.replay.on_slice(ledger, rows_before);
-            // Each entry costs at least one operation, so that many small ones end the slice, too.
-            budget = if done && !is_resumed { budget.saturating_sub(ledger.last_work().max(1)) } else { 0 };
-            if done {
-                planted!(
-                    Bug::ApplyFollowsBuild => if self.common.config.supported_format > ledger.format_version() {
-                        drachma_ledger::end_entry_differently(ledger);
-                    },
-                    else {}
-                );
-                if ledger.applied() == Slot(1) {
-                    self.transfer.on_bootstrapped(ledger.format_version());
-                }
-                self.on_state(effects);
-                self.scans.begin(&mut self.executor.ledger);
-                self.exports.begin_rounds(&mut self.executor.ledger);
-            }
-        }
-        self.executor.applying = None;
-
-        // Read ahead, so that the disk works while the backlog is applied. Without a request here, nothing would cause
-        // the next turn when a slice ends with the backlog.
-        let next = self.executor.end();
-        let in_memory = self.acceptor.log().start();
-        let is_low = self.executor.backlog.len() <= self.executor.refill_at;
-        if next < in_memory && is_low && !self.is_restoring() && !self.executor.is_quarantined() {
-            self.learner.fetch_to_apply(next, in_memory, effects);
-        }
-    }
-
-    /// Begins the next chosen entry if it is in memory.
-    fn begin_next(&mut self) -> bool {
-        let executor = &mut self.executor;
-        let log = self.acceptor.log();
-        let slot = executor.ledger.applied();
-        if slot >= log.chosen() {
-            return false;
-        }
-        let read_back = executor.backlog.pop_front();
-        if let Some(entry) = read_back.as_ref().or_else(|| log.get(slot)) {
-            executor.ledger.begin(slot, entry.clone());
-            self.snapshots.on_entry(entry.len());
-            if entry.len() >= LARGE_ENTRY {
-                executor.large_end = slot.next();
-            }
-            return true;
-        }
-        false
-    }
-
-    /// Checks whether the applied state makes this node the serving leader, or another one.
-    pub(super) fn on_state(&mut self, effects: &mut Effects) {
-        let ledger = &self.executor.ledger;
-        let lineage = ledger.lineage();
-        if std::mem::replace(&mut self.executor.leadership, lineage.last()) != lineage.last() {
-            effects.send_local(RoleKind::Leader, LocalMessage::Lineage(lineage.clone()));
-        }
-
-        if !self.is_restoring()
-            && ledger.view().members() != self.common.membership.known()
-            && let Some(members) = ledger.view().members().cloned()
-        {
-            self.peers.retain_members(&members);
-            self.common.set_members(members.clone());
-            self.report.on_members(&members, ledger.applied(), &mut self.acceptor, &mut self.common.with(effects));
-            let applied_members = MembersApplied { members, leader: ledger.view().leader(), applied: ledger.applied() };
-            effects.send_local(RoleKind::Leader, LocalMessage::Members(applied_members));
-        }
-
-        let leader = ledger.view().leader();
-        if self.executor.serving == Some(leader) {
-            return;
-        }
-        // Serve only a ballot of this process that is still the promised one. Replaying the log after a restart also
-        // applies this node's earlier first entries, and those leaderships are over.
-        let is_own = Some(leader.replica) == self.common.me && self.acceptor.is_from_this_process(leader);
-        if is_own && leader == self.acceptor.promise() {
-            // Outputs from before this ballot's first entry: no client of this node waits for them.
-            self.executor.outputs.clear();
-            self.executor.serving = Some(leader);
-            self.executor.closings =
-                planted!(Bug::ClosingNotResumed => ledger.timeline().closing_dates().clone(), else BTreeMap::new());
-            self.peers.neighbours.report_soon();
-            self.executor.reset_report(); // The new leader has not received any report.
-            self.executor.send_serve(leader, self.common.config.group, effects);
-            // The leader role adds the other disks when it has heard of them.
-            effects.send_local(RoleKind::Mover, LocalMessage::Room(self.common.space.disk.available()));
-        } else if self.executor.serving.take().is_some() {
-            self.reads.refuse(&mut self.common.with(effects));
-            self.exports.release_all(effects);
-        }
-    }
-}
-
-/// Hands out all pending tasks on a history.
-pub(super) fn run_tasks(next: impl FnMut() -> Option<StorageTask>, effects: &mut Effects) {
-    for task in std::iter::from_fn(next) {
-        match task.priority() {
-            TaskPriority::Urgent => effects.trace(Event::Prefetch, String::new),
-            TaskPriority::Normal => effects.trace(Event::Flush, String::new),
-            TaskPriority::Background => effects.trace(Event::Compact, String::new),
-            TaskPriority::Scan => effects.trace(Event::Scan, String::new),
-            TaskPriority::Decode => {} // Two for most entries would drown the other events.
-        }
-        effects.push(Effect::RunTask(task));
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use drachma_ledger::lsm::TaskPriority;
     use drachma_protocol::ids::NodeId;
     use drachma_protocol::log::record::RecoveredLog;
     use drachma_protocol::message::address::Address;
@@ -516,7 +503,7 @@ mod tests {
 
     use super::*;
     use crate::paxos::testing::{client_entry, lone_config, lone_replica};
-    use crate::role::{Input, Role};
+    use crate::role::{Effect, Input, Role};
 
     #[test]
     fn a_large_entry_is_decoded_before_it_is_chosen_unless_the_replica_is_quarantined() {

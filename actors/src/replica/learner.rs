@@ -14,10 +14,9 @@ use bytes::Bytes;
 
 use crate::paxos::PART_BYTES;
 use crate::paxos::window::LogWindow;
-use crate::role::{Effect, Effects, Event, Timer};
+use crate::role::{Effect, Effects, Event};
 use drachma_protocol::ids::{Ballot, NodeId, Origin, Slot};
-use drachma_protocol::log::lineage::{LogMark, LogStart};
-use drachma_protocol::log::record::LogDamage;
+use drachma_protocol::log::lineage::LogStart;
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::client::{RefusalReason, Response};
 use drachma_protocol::message::command::Entry;
@@ -26,12 +25,9 @@ use drachma_protocol::message::paxos::{ChosenEntries, FetchChosen};
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Span, Time};
 
-use super::Replica;
-use super::acceptor::{are_well_formed, check_leader_order};
+use super::acceptor::{Acceptor, are_well_formed, check_leader_order};
 use super::common::Context;
-use super::holes::{self, Holes};
-use super::restore::{first_missing, lacks_state};
-use super::row_repair::RowRepair;
+use super::executor::Executor;
 
 /// Time after which a request for entries is repeated.
 const RETRY_INTERVAL: Span = Span::from_millis(100);
@@ -43,11 +39,9 @@ const SHOW_LIMIT: usize = 16;
 pub(super) struct Learner {
     catch_up: Option<CatchUp>,
     fetches: VecDeque<Fetch>,
-    pub(super) rows: RowRepair,
-    pub(super) holes: Holes,
 }
 
-/// A catch-up in progress.
+/// A catch-up: the node that is asked, the length to reach, and when to ask again.
 #[derive(Clone, Debug)]
 struct CatchUp {
     from: NodeId,
@@ -60,17 +54,23 @@ struct CatchUp {
 enum Fetch {
     /// Apply them, from this slot on.
     Apply(Slot),
-    /// Send them to another replica, from this slot on. The flag says whether that replica is filling a hole.
-    Serve(NodeId, Slot, bool),
+    /// Send them to another replica.
+    Serve { node: NodeId, from: Slot, is_filling_hole: bool },
     /// Show them to an operator.
-    Show(Origin, Slot),
+    Show { origin: Origin, from: Slot },
+}
+
+/// What answers another replica's request for chosen entries.
+pub(super) enum Source {
+    /// The request is answered, or there is nothing to say.
+    Nothing,
+    /// The entries are being read from the disk.
+    Disk,
+    /// The log no longer has them, so the snapshot should be offered.
+    Snapshot,
 }
 
 impl Learner {
-    pub(super) fn new(damage: LogDamage) -> Learner {
-        Learner { holes: Holes::new(damage), ..Learner::default() }
-    }
-
     /// The replica from which this one catches up.
     pub(super) fn source(&self) -> Option<NodeId> {
         self.catch_up.as_ref().map(|catch_up| catch_up.from)
@@ -87,6 +87,63 @@ impl Learner {
         cx.effects.trace(Event::CatchUp, || format!("from {from} to {target}"));
         self.catch_up = Some(CatchUp { from, target, retry: cx.common.now });
         self.request(cx.common.fetch(lacks), cx);
+    }
+
+    /// Handles a hint that another replica knows of more chosen entries.
+    pub(super) fn on_hint(
+        &mut self,
+        node: NodeId,
+        chosen: Slot,
+        acceptor: &Acceptor,
+        executor: &Executor,
+        cx: &mut Context<'_>,
+    ) {
+        let known = acceptor.log().chosen();
+        if chosen <= known {
+            return;
+        }
+        if self.catch_up.is_none() {
+            self.start(node, chosen, executor.first_wanted(acceptor), cx);
+        } else if executor.is_restoring(acceptor) {
+            // Update the log without waiting for the state, because the leader may need this replica.
+            cx.send(node, cx.common.fetch(known));
+        }
+    }
+
+    /// Makes the catch-up in progress go at least as far as `chosen`.
+    pub(super) fn raise_target(&mut self, chosen: Slot) {
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.target = catch_up.target.max(chosen);
+        }
+    }
+
+    /// Whether the catch-up needs nothing more, if `lacks` is the first missing position.
+    pub(super) fn has_reached_target(&self, lacks: Slot) -> bool {
+        self.catch_up.as_ref().is_some_and(|catch_up| lacks >= catch_up.target)
+    }
+
+    /// Requests the next page, until all chosen entries have arrived. Then asks the leader for the rest of its log.
+    pub(super) fn continue_catch_up(&mut self, acceptor: &mut Acceptor, executor: &Executor, cx: &mut Context<'_>) {
+        let lacks = executor.first_wanted(acceptor);
+        if !self.has_reached_target(lacks) {
+            return self.request(cx.common.fetch(lacks), cx);
+        }
+        self.catch_up = None;
+        cx.effects.trace(Event::CaughtUp, || format!("to {}", acceptor.log().chosen()));
+        if let Some(leader) = cx.common.leader
+            && leader.ballot >= acceptor.promise()
+        {
+            acceptor.request_missing(leader.node, leader.ballot, cx);
+        }
+    }
+
+    /// Repeats the request to the next of the `others`, so that each gets its turn.
+    pub(super) fn ask_next(&mut self, others: &[NodeId], lacks: Slot, cx: &mut Context<'_>) {
+        let Some(from) = self.source() else { return };
+        let index = others.iter().position(|node| *node == from).map_or(0, |index| index + 1);
+        // The entries applied so far may be from a time when this node was the only member.
+        let next = others.get(index % others.len().max(1)).copied().unwrap_or(from);
+        self.turn_to(next, lacks, cx);
     }
 
     /// Takes a replica as the source of a snapshot, although no entries are missing, unless there is a source.
@@ -129,40 +186,92 @@ impl Learner {
         self.catch_up = None;
     }
 
-    /// Reads entries back to apply them from `from` on, unless this is in progress or has failed.
-    pub(super) fn fetch_to_apply(&mut self, from: Slot, until: Slot, effects: &mut Effects) {
-        if !self.fetches.contains(&Fetch::Apply(from)) && !self.holes.needs(from) {
-            self.fetch(Fetch::Apply(from), from, until, effects);
+    /// Reads the next entries to apply back from the disk, so that it works while the backlog is applied.
+    pub(super) fn read_ahead(&mut self, acceptor: &Acceptor, executor: &Executor, effects: &mut Effects) {
+        let from = executor.end();
+        if executor.wants_refill(acceptor) && !self.fetches.contains(&Fetch::Apply(from)) {
+            self.fetch(Fetch::Apply(from), from, acceptor.log().start(), effects);
         }
     }
 
-    /// Sends chosen entries to another replica. Returns false if they are before `start`, where the log on disk begins.
-    pub(super) fn serve(
+    /// Handles another replica's request for chosen entries.
+    pub(super) fn on_fetch(
         &mut self,
         node: NodeId,
         fetch: &FetchChosen,
-        start: Slot,
-        log: &LogWindow,
+        acceptor: &Acceptor,
+        executor: &Executor,
         cx: &mut Context<'_>,
-    ) -> bool {
+    ) -> Source {
+        let log = acceptor.log();
+        let start = acceptor.disk_start();
         let from = fetch.from;
         if from >= log.chosen() {
-            return true;
+            return Source::Nothing;
         }
         if from >= log.start() {
             send_chosen(node, from, log.entries_from(from, log.chosen(), PART_BYTES), log, cx);
-        } else if from < start {
-            return false;
-        } else if !self.fetches.iter().any(|other| matches!(other, Fetch::Serve(to, ..) if *to == node)) {
-            self.fetch(Fetch::Serve(node, from, is_filling_hole(fetch)), from, log.start(), cx.effects);
+            return Source::Nothing;
         }
-        true
+        if from >= start {
+            if !self.fetches.iter().any(|other| matches!(other, Fetch::Serve { node: to, .. } if *to == node)) {
+                let purpose = Fetch::Serve { node, from, is_filling_hole: is_filling_hole(fetch) };
+                self.fetch(purpose, from, log.start(), cx.effects);
+            }
+            return Source::Disk;
+        }
+        if executor.lacks_state(acceptor) || cx.common.is_witness() {
+            return Source::Nothing;
+        }
+        // A witness needs no state, only the position from which to continue.
+        if cx.common.membership.known().is_some_and(|members| members.is_witness(node)) {
+            let applied = executor.ledger().applied();
+            cx.send(node, PaxosMessage::LogStart(LogStart { start, applied, leader: executor.last_leader() }));
+            return Source::Nothing;
+        }
+        Source::Snapshot
     }
 
-    /// Shows chosen entries to an operator. `start` is the beginning of the log on disk; earlier entries only exist in
-    /// a snapshot.
-    pub(super) fn show(&mut self, origin: Origin, call: PageCall, start: Slot, log: &LogWindow, effects: &mut Effects) {
-        let from = Slot(call.from).max(start.min(log.start()));
+    /// Handles entries read back from the disk. Returns the slot of the next entry to apply if that is unreadable.
+    pub(super) fn on_read_back(
+        &mut self,
+        start: Slot,
+        entries: Vec<Bytes>,
+        acceptor: &Acceptor,
+        executor: &mut Executor,
+        cx: &mut Context<'_>,
+    ) -> Option<Slot> {
+        match self.fetches.pop_front().expect("the shell only returns requested entries") {
+            // A snapshot has replaced the backlog meanwhile, or is about to.
+            Fetch::Apply(from) if from != executor.end() || executor.is_restoring(acceptor) => {
+                cx.effects.push(Effect::Continue);
+            }
+            Fetch::Apply(from) if entries.is_empty() => return Some(from),
+            Fetch::Apply(from) => {
+                assert_eq!(start, from, "results arrive in the order of the requests");
+                executor.refill(entries);
+                cx.effects.push(Effect::Continue);
+            }
+            Fetch::Serve { node, from, is_filling_hole } => {
+                assert_eq!(start, from, "results arrive in the order of the requests");
+                let is_hole = entries.is_empty() && from >= acceptor.disk_start();
+                // If the entry is applied here, a snapshot will soon replace it, and be offered instead.
+                if !is_hole || (is_filling_hole && executor.ledger().applied() <= from) {
+                    send_chosen(node, start, entries, acceptor.log(), cx);
+                }
+            }
+            Fetch::Show { origin, from } => {
+                assert_eq!(start, from, "results arrive in the order of the requests");
+                show_page(origin, from, entries, acceptor.log(), cx.effects);
+            }
+        }
+        None
+    }
+
+    /// Shows chosen entries to an operator, except for those that only exist in a snapshot.
+    pub(super) fn show(&mut self, origin: Origin, call: PageCall, acceptor: &Acceptor, effects: &mut Effects) {
+        let log = acceptor.log();
+        let from = Slot(call.from).max(acceptor.disk_start().min(log.start()));
         let chosen = log.chosen();
         // Both numbers come from the caller, so their sum may overflow.
         let until = chosen.min(Slot(from.0.saturating_add(u64::from(call.limit))));
@@ -173,7 +282,7 @@ impl Learner {
         } else if self.fetches.len() >= SHOW_LIMIT {
             effects.reply(origin, Response::refused(RefusalReason::Overloaded));
         } else {
-            self.fetch(Fetch::Show(origin, from), from, until.min(log.start()), effects);
+            self.fetch(Fetch::Show { origin, from }, from, until.min(log.start()), effects);
         }
     }
 
@@ -182,6 +291,47 @@ impl Learner {
         self.fetches.push_back(purpose);
         effects.push(Effect::Fetch { from, until, bytes: PART_BYTES });
     }
+}
+
+/// Adds another replica's chosen entries to the log. Returns false if they do not fit it.
+pub(super) fn learn(
+    node: NodeId,
+    message: ChosenEntries,
+    last_leader: Ballot,
+    acceptor: &mut Acceptor,
+    cx: &mut Context<'_>,
+) -> bool {
+    let from = acceptor.log().chosen();
+    let before = acceptor.log().leader_before(from);
+    let Some(entries) = valid_entries(node, message, from, before, last_leader, acceptor, cx) else { return false };
+    if !entries.is_empty() {
+        acceptor.learn(entries, cx.effects);
+    }
+    true
+}
+
+/// The entries of a message from the slot `from` on, if they can be applied there. `before` is the last leader among
+/// the unapplied entries before that slot, and `last_leader` among the applied ones.
+pub(super) fn valid_entries(
+    node: NodeId,
+    message: ChosenEntries,
+    from: Slot,
+    before: Ballot,
+    last_leader: Ballot,
+    acceptor: &mut Acceptor,
+    cx: &mut Context<'_>,
+) -> Option<Vec<Bytes>> {
+    // A message that would leave a gap is the response to an earlier request.
+    if message.start > from || !are_well_formed(node, &message.entries, cx) {
+        return None;
+    }
+    let entries: Vec<Bytes> = message.entries.into_iter().skip(from.distance_from(message.start)).collect();
+    let highest = entries.iter().filter_map(|entry| Entry::leader(entry)).max().unwrap_or_default();
+    if !acceptor.is_plausible(highest, last_leader) {
+        cx.effects.notice(Event::IgnoreMalformed, format!("{node}: no election can have used {highest}"));
+        return None;
+    }
+    check_leader_order(node, &entries, before.max(last_leader), highest, cx).then_some(entries)
 }
 
 /// Asks all known nodes for entries beyond the `chosen` length, if this replica is not a voter. Without a leader, a new
@@ -197,272 +347,16 @@ pub(super) fn fetch_from_all(chosen: Slot, cx: &mut Context<'_>) {
 
 /// Whether a replica requests entries that it has had itself. If they cannot be sent, it gets a response without
 /// entries, so that it can tell when no replica has them.
-fn is_filling_hole(fetch: &FetchChosen) -> bool {
+pub(super) fn is_filling_hole(fetch: &FetchChosen) -> bool {
     fetch.mark.is_some_and(|mark| fetch.from < mark.length)
 }
 
-fn send_chosen(node: NodeId, start: Slot, entries: Vec<Bytes>, log: &LogWindow, cx: &mut Context<'_>) {
+/// Without entries, this is a hint that the chosen length is beyond `start`, or says that they are unavailable.
+pub(super) fn send_chosen(node: NodeId, start: Slot, entries: Vec<Bytes>, log: &LogWindow, cx: &mut Context<'_>) {
     cx.send(node, PaxosMessage::ChosenEntries(ChosenEntries { start, entries, chosen: log.chosen() }));
 }
 
 fn show_page(origin: Origin, from: Slot, entries: Vec<Bytes>, log: &LogWindow, effects: &mut Effects) {
     let page = LogPage { from, entries, chosen: log.chosen() };
     effects.reply(origin, Response::Operator(OperatorAnswer::Log(page)));
-}
-
-/// Identifies the chosen entries, if their last leader is known.
-pub(super) fn own_mark(replica: &Replica) -> Option<LogMark> {
-    let log = replica.acceptor.log();
-    // A leader that the log has skipped is in the snapshot.
-    let has_state = !replica.common.is_witness() && !lacks_state(replica);
-    log.mark().or_else(|| if has_state { replica.executor.ledger.lineage().mark(log.chosen()) } else { None })
-}
-
-/// Whether this node's chosen entries continue those of `mark`, as far as this replica can tell. While it reads its log
-/// back after a start, it may not know yet.
-pub(super) fn continues(replica: &Replica, mark: LogMark) -> bool {
-    let own = replica.common.mark;
-    let ledger = &replica.executor.ledger;
-    let will_apply = !replica.common.is_witness() && !replica.is_restoring() && replica.executor.quarantine.is_none();
-    let is_older = own.is_some_and(|own| mark.length < own.leadership.slot);
-    let is_early = will_apply && is_older && ledger.applied() < mark.length;
-    let forks = own.is_some_and(|own| own.contradicts(mark)) || ledger.lineage().contradicts(ledger.applied(), mark);
-    planted!(Bug::OldCopyVotes => true, else !is_early && !forks)
-}
-
-/// Another replica has `length` chosen entries, of which the last is by the leader with the ballot `theirs`. Marks this
-/// node's entries as chosen as far as they must be the same. Returns the last leader of this node's entries up to
-/// there.
-pub(super) fn choose_common_prefix(replica: &mut Replica, length: Slot, theirs: Ballot) -> Ballot {
-    let acceptor = &mut replica.acceptor;
-    let skipped = replica.snapshots.skipped();
-    let chosen = acceptor.log().chosen();
-    let accepted = acceptor.accepted();
-    let common = length.min(acceptor.log().length());
-    // The leader's first entry may be before the start of this log.
-    let earlier = if chosen >= skipped.applied { skipped.leader } else { Ballot::default() };
-    let earlier = earlier.max(replica.executor.ledger.view().leader());
-    let leader = acceptor.log().leader_before(common.max(chosen)).max(earlier);
-
-    // One ballot has only one sequence, so two logs whose entries up to here come from the same leader are equal.
-    // Entries that were accepted under a lower ballot stay behind a fetched snapshot, but are not that leader's. A
-    // snapshot hides no later leader of them, because a leader proposes nothing more until its first entry is chosen.
-    if accepted == theirs || (accepted > theirs && leader == theirs) {
-        acceptor.choose(common);
-    }
-    leader
-}
-
-impl Replica {
-    /// Handles another replica's request for chosen entries.
-    pub(super) fn on_fetch_chosen(&mut self, node: NodeId, fetch: &FetchChosen, effects: &mut Effects) {
-        if fetch.mark.is_some_and(|mark| !continues(self, mark)) {
-            // The logs may have forked, and these entries would replace some that only the requester has. The leader
-            // learns of a fork from the requester's promises.
-            return;
-        }
-        let is_beyond = planted!(Bug::AcceptedCopyRefused => false, else fetch.from >= self.acceptor.log().chosen());
-        if is_beyond
-            && is_filling_hole(fetch)
-            && let Some(mark) = fetch.mark
-        {
-            // The last copy may be an entry that only the damaged replicas know to be chosen.
-            choose_common_prefix(self, mark.length, mark.leadership.ballot);
-        }
-
-        // Answer a request that this replica cannot serve, so that the requester turns to another.
-        let start = self.snapshots.start();
-        let has_no_state = lacks_state(self) || self.common.is_witness();
-        let ledger = &self.executor.ledger;
-        let cx = &mut self.common.with(effects);
-        if fetch.from < start.min(self.snapshots.skipped().start) {
-            return cx.send(node, PaxosMessage::LogStart(self.snapshots.skipped()));
-        }
-        if is_filling_hole(fetch)
-            && (fetch.from >= self.acceptor.log().chosen() || (fetch.from < start && has_no_state))
-        {
-            return send_chosen(node, fetch.from, Vec::new(), self.acceptor.log(), cx);
-        }
-        if fetch.mark.is_none() && fetch.from < start && has_no_state {
-            // A replica that has lost its snapshot may have no mark. This tells it of no further entries, so it does
-            // not ask again at once.
-            let none = ChosenEntries { start: fetch.from, entries: Vec::new(), chosen: fetch.from };
-            return cx.send(node, PaxosMessage::ChosenEntries(none));
-        }
-
-        if (start..self.acceptor.log().start()).contains(&fetch.from) {
-            self.snapshots.on_log_read(node, fetch.from, cx.common.now);
-        }
-        // Send the entries if the log still has them, and otherwise what replaces them.
-        if self.learner.serve(node, fetch, start, self.acceptor.log(), cx) || has_no_state {
-            return;
-        }
-        if cx.common.membership.known().is_some_and(|members| members.is_witness(node)) {
-            let applied = ledger.applied();
-            let leader = ledger.view().leader();
-            return cx.send(node, PaxosMessage::LogStart(LogStart { start, applied, leader }));
-        }
-        self.snapshots.offer(node, ledger, self.transfer.has_files(), cx);
-    }
-
-    /// Handles entries read back from the disk.
-    pub(super) fn on_fetched(&mut self, start: Slot, entries: Vec<Bytes>, effects: &mut Effects) {
-        match self.learner.fetches.pop_front() {
-            // A snapshot has replaced the backlog meanwhile, or is about to.
-            Some(Fetch::Apply(slot)) if slot != self.executor.end() || self.is_restoring() => {
-                effects.push(Effect::Continue);
-            }
-            Some(Fetch::Apply(slot)) if entries.is_empty() => {
-                self.learner.holes.on_unreadable(slot, self.snapshots.start());
-                effects.notice(
-                    Event::Restore,
-                    format!("the log has a hole at {slot}: requesting its entries from other replicas"),
-                );
-                effects.push(Effect::Continue);
-            }
-            Some(Fetch::Apply(slot)) => {
-                assert_eq!(start, slot, "results arrive in the order of the requests");
-                self.executor.refill_at = entries.len() / 2;
-                self.executor.backlog.extend(entries);
-                effects.push(Effect::Continue);
-            }
-            Some(Fetch::Serve(node, from, is_filling)) => {
-                assert_eq!(start, from, "results arrive in the order of the requests");
-                let is_hole = entries.is_empty() && from >= self.snapshots.start();
-                // If the entry is applied here, a snapshot will soon replace it, and be offered instead.
-                if !is_hole || (is_filling && self.executor.ledger.applied() <= from) {
-                    send_chosen(node, start, entries, self.acceptor.log(), &mut self.common.with(effects));
-                }
-            }
-            Some(Fetch::Show(origin, from)) => {
-                assert_eq!(start, from, "results arrive in the order of the requests");
-                show_page(origin, from, entries, self.acceptor.log(), effects);
-            }
-            None => panic!("the shell returned entries without a request"),
-        }
-    }
-
-    /// Handles chosen entries, or a hint that there are some.
-    pub(super) fn on_chosen_entries(&mut self, node: NodeId, message: ChosenEntries, effects: &mut Effects) {
-        if message.entries.is_empty() {
-            if !(self.is_restoring() && self.learner.holes.on_refused(node, message.start)) {
-                self.on_chosen_hint(node, message.chosen, effects);
-            }
-            return;
-        }
-
-        // The end of a hole may be unknown, so all entries are welcome that would be read from the disk.
-        let until = if lacks_state(self) { self.snapshots.start() } else { self.acceptor.log().start() };
-        let is_earlier = self.is_restoring() && message.start < until;
-        let chosen = if is_earlier { first_missing(self) } else { self.acceptor.log().chosen() };
-        if message.start > chosen {
-            return; // A response to an earlier request.
-        }
-
-        let cx = &mut self.common.with(effects);
-        if !are_well_formed(node, &message.entries, cx) {
-            return;
-        }
-        let skip = chosen.distance_from(message.start);
-        let entries: Vec<Bytes> = message.entries.into_iter().skip(skip).collect();
-        let highest = entries.iter().filter_map(|entry| Entry::leader(entry)).max().unwrap_or_default();
-        let last_leader = self.executor.ledger.view().leader();
-        if !self.acceptor.is_plausible(highest, last_leader) {
-            return cx.effects.notice(Event::IgnoreMalformed, format!("{node}: no election can have used {highest}"));
-        }
-        // While the state is being restored, entries are appended to the backlog instead of the log.
-        let before = if is_earlier {
-            self.executor.backlog.iter().filter_map(|entry| Entry::leader(entry)).max().unwrap_or_default()
-        } else {
-            self.acceptor.log().leader_before(chosen)
-        };
-        if !check_leader_order(node, &entries, before.max(last_leader), highest, cx) {
-            return;
-        }
-
-        if is_earlier {
-            // Entries that the local log lacks are applied, but not written.
-            let wanted = until.distance_from(first_missing(self));
-            effects.trace(Event::Restored, || format!("{} entries from {node}", entries.len().min(wanted)));
-            self.executor.backlog.extend(entries.into_iter().take(wanted));
-            // The next part is requested once these are applied. A snapshot offered by another replica is no longer
-            // needed.
-            self.learner.end_catch_up();
-            return self.transfer.give_up_fetching();
-        }
-
-        if !entries.is_empty() {
-            self.acceptor.learn(entries, effects);
-        }
-        if self.is_restoring() {
-            return; // Only the state is catching up; the leader updates the log.
-        }
-        self.transfer.give_up_fetching();
-        let Some(catch_up) = &mut self.learner.catch_up else { return };
-        catch_up.target = catch_up.target.max(message.chosen);
-        self.continue_catch_up(effects);
-    }
-
-    /// Handles a hint that another replica knows of more chosen entries.
-    pub(super) fn on_chosen_hint(&mut self, node: NodeId, chosen: Slot, effects: &mut Effects) {
-        let known = self.acceptor.log().chosen();
-        if chosen <= known {
-            return;
-        }
-        let is_restoring = self.is_restoring();
-        let lacks = first_missing(self);
-        let cx = &mut self.common.with(effects);
-        if self.learner.catch_up.is_none() {
-            self.learner.start(node, chosen, lacks, cx);
-        } else if is_restoring {
-            // Update the log without waiting for the state, because the leader may need this replica.
-            cx.send(node, cx.common.fetch(known));
-        }
-    }
-
-    /// Requests the next page, until all chosen entries have arrived.
-    pub(super) fn continue_catch_up(&mut self, effects: &mut Effects) {
-        let Some(CatchUp { target, .. }) = self.learner.catch_up else { return };
-        let lacks = first_missing(self);
-        let cx = &mut self.common.with(effects);
-        if lacks < target {
-            return self.learner.request(cx.common.fetch(lacks), cx);
-        }
-        self.learner.catch_up = None;
-        cx.effects.trace(Event::CaughtUp, || format!("to {}", self.acceptor.log().chosen()));
-        if let Some((leader, ballot)) = cx.common.leader
-            && ballot >= self.acceptor.promise()
-        {
-            self.acceptor.request_missing(leader, ballot, cx);
-        }
-    }
-
-    /// Repeats the request, to each replica that may have the entries in turn.
-    pub(super) fn retry_catch_up(&mut self, effects: &mut Effects) {
-        let lacks = first_missing(self);
-        let now = self.common.now;
-        let Some(CatchUp { from, target, .. }) = self.learner.catch_up.clone().filter(|catch_up| now >= catch_up.retry)
-        else {
-            return;
-        };
-        if lacks >= target && self.transfer.is_idle() && !self.is_restoring() {
-            return self.continue_catch_up(effects); // They were chosen again, under a new leader.
-        }
-        let others = holes::sources(self);
-        let cx = &mut self.common.with(effects);
-        planted!(Bug::CatchUpOnce => return self.learner.postpone_retry(now), else {});
-        cx.effects.timer(Timer::ReplicaCatchUp);
-        if cx.common.is_out_of_space() {
-            self.transfer.drop_fetched();
-            return self.learner.postpone_retry(now);
-        }
-        if self.transfer.retry(&mut self.learner, cx) {
-            return;
-        }
-
-        let index = others.iter().position(|node| *node == from).map_or(0, |index| index + 1);
-        // The entries applied so far may be from a time when this node was the only member.
-        let next = others.get(index % others.len().max(1)).copied().unwrap_or(from);
-        self.learner.turn_to(next, lacks, cx);
-    }
 }

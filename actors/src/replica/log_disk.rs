@@ -15,9 +15,16 @@ use crate::role::{Effect, Effects};
 #[derive(Clone, Debug)]
 pub(super) struct LogDisk {
     pub(super) gate: DurabilityGate<PaxosMessage>,
-    // The log's length when each token was issued, and the chosen length in its records. They are on disk once the
-    // token is confirmed.
-    lengths: VecDeque<(PersistToken, Slot, Slot)>,
+    writes: VecDeque<PendingWrite>,
+    length: Slot,
+    chosen: Slot,
+}
+
+/// The log's length when a token was issued, and the chosen length in its records. Both are on disk once the token is
+/// confirmed.
+#[derive(Clone, Debug)]
+struct PendingWrite {
+    token: PersistToken,
     length: Slot,
     chosen: Slot,
 }
@@ -25,7 +32,7 @@ pub(super) struct LogDisk {
 impl LogDisk {
     /// For a recovered log with these lengths.
     pub(super) fn new(length: Slot, chosen: Slot) -> LogDisk {
-        LogDisk { gate: DurabilityGate::default(), lengths: VecDeque::new(), length, chosen }
+        LogDisk { gate: DurabilityGate::default(), writes: VecDeque::new(), length, chosen }
     }
 
     /// The chosen length that a restart would find.
@@ -40,22 +47,23 @@ impl LogDisk {
 
     /// The token of the last records, unless they are on disk.
     pub(super) fn last_unwritten(&self) -> Option<PersistToken> {
-        self.lengths.back().map(|(token, ..)| *token)
+        self.writes.back().map(|write| write.token)
     }
 
     /// Writes records; `length` is the log's length including them.
     pub(super) fn persist(&mut self, records: Vec<WalRecord>, length: Slot, effects: &mut Effects) {
         assert!(!records.is_empty(), "a token is only issued for records");
         let token = self.gate.next_token();
-        self.lengths.push_back((token, length, records.iter().map(WalRecord::chosen).max().unwrap_or_default()));
+        let chosen = records.iter().map(WalRecord::chosen).max().unwrap_or_default();
+        self.writes.push_back(PendingWrite { token, length, chosen });
         effects.push(Effect::Persist { token, records });
     }
 
     /// Everything up to this token is on disk.
     pub(super) fn on_persisted(&mut self, token: PersistToken) {
-        while let Some((_, length, chosen)) = self.lengths.pop_front_if(|(given, ..)| *given <= token) {
-            self.length = length;
-            self.chosen = self.chosen.max(chosen);
+        while let Some(write) = self.writes.pop_front_if(|write| write.token <= token) {
+            self.length = write.length;
+            self.chosen = self.chosen.max(write.chosen);
         }
         self.gate.on_persisted(token);
     }
@@ -63,8 +71,8 @@ impl LogDisk {
     /// The log was truncated at `slot`. Later entries that are on disk, or on their way there, no longer belong to it.
     pub(super) fn truncate(&mut self, slot: Slot) {
         self.length = self.length.min(slot);
-        for (_, length, _) in &mut self.lengths {
-            *length = (*length).min(slot);
+        for write in &mut self.writes {
+            write.length = write.length.min(slot);
         }
     }
 

@@ -1,107 +1,71 @@
 //! The replica: accepts and learns the entries of a group's log, and applies them to its state machine.
 //!
-//! - **The log.** [`acceptor`] responds to candidates and leaders, once [`log_disk`] has persisted the log. [`learner`]
-//!   exchanges chosen entries with other replicas. A [`witness`] has only these parts.
-//! - **The state.** [`executor`] runs the ledger in slices. [`snapshots`] bounds the log by its size and its
-//!   [`replay_cost`], [`snapshot_transfer`] writes and fetches snapshots, and [`report`] announces the members. An empty replica's [`file_copier`] gets the history
-//!   from a peer's [`file_lender`].
-//! - **Reads.** [`reads`] serves those that the leader has confirmed, [`cuts`] those that wait for its watermark, and
-//!   [`local_reads`] those at other consistency levels. [`streams`] serves the change stream, [`report_pages`] reports,
-//!   and [`operator`] the command line. [`scans`] computes totals.
-//! - **Moves.** [`exports`] reads shards that move away, [`gc`] frees their space, and [`space`] keeps copies from
-//!   filling the disk.
-//! - **Repair.** [`restore`] rebuilds a lost state, [`row_repair`] fills holes in the history, and [`holes`] those in
-//!   the log.
-//! - **Lost writes.** [`neighbours`] watches the other groups, and [`reminders`] and [`claims`] reveal a rollback.
+//! The [`acceptor`], the [`learner`] and the [`executor`] are Paxos. The other parts build on these three, which know
+//! nothing of them. Each part owns its state, and borrows what it needs from the parts above it in the table. Only
+//! this file knows them all: it routes each input, and orders the work of a turn.
+//!
+//! | part | owns | does |
+//! |---|---|---|
+//! | [`acceptor`] | the promise and the log | responds to candidates and leaders, once [`log_disk`] allows it |
+//! | [`executor`] | the ledger | applies chosen entries in slices, and passes their outputs to the other roles |
+//! | [`learner`] | the catch-up | exchanges chosen entries with other replicas, and reads them back from the disk |
+//! | [`members`] | the last report | tells the leader role and the node who the members are |
+//! | [`reads`] | the waiting reads | serves clients at all consistency levels, and shares the time among them |
+//! | [`scans`] | the scans in progress | computes totals, and exports the shards that move away |
+//! | [`snapshots`] | the last snapshot | bounds the log, and sends snapshots to other replicas or downloads theirs |
+//! | [`repair`] | the known damage | restores a lost snapshot, and fills holes in the log and in the history |
+//! | [`rollback`] | how far others have come | reveals that a group was set back to old copies of its disks |
+//!
+//! All of them read [`common`]. [`space`] keeps the disk from filling, [`prefix`] compares logs, and [`operator`]
+//! answers the command line. A [`witness`] is a replica that applies nothing.
 
 mod acceptor;
-mod claims;
 mod common;
-mod cuts;
 mod executor;
-mod exports;
-mod file_copier;
-mod file_lender;
-mod gc;
 #[cfg(test)]
 mod hole_tests;
-mod holes;
 mod learner;
-mod local_reads;
 mod log_disk;
-mod neighbours;
+mod members;
 mod operator;
-mod peer_memory;
-#[cfg(any(feature = "planted", debug_assertions))]
-mod planted;
+mod prefix;
 mod reads;
-mod reminders;
-mod replay_cost;
-mod report;
-mod report_pages;
-mod restore;
-mod row_repair;
+mod repair;
+mod rollback;
 mod scans;
-#[cfg(test)]
-mod share_tests;
-mod snapshot_transfer;
 mod snapshots;
 mod space;
-mod streams;
-mod throttle;
 mod witness;
 
-use drachma_ledger::{Genesis, Ledger};
-use drachma_protocol::ids::{Ballot, GroupId, Incarnation, NodeId, Origin, Slot};
+use drachma_ledger::{Ledger, compress_history};
+use drachma_protocol::ids::{Ballot, NodeId, Origin, Slot};
+use drachma_protocol::log::lineage::LogStart;
 use drachma_protocol::log::record::RecoveredLog;
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::client::{Call, CancelCall, OutcomeDone, RefusalReason, Request, Response};
-use drachma_protocol::message::operator::OperatorCall;
-use drachma_protocol::message::paxos::{ChosenEntries, Heartbeat, HeartbeatAck, Prepare, RollbackEvidence};
+use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
+use drachma_protocol::message::damage::DamageStatus;
+use drachma_protocol::message::load::Measurement;
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, ReplicaStatus};
+use drachma_protocol::message::paxos::{ChosenEntries, FetchChosen, Heartbeat, HeartbeatAck, Prepare, SnapshotPiece};
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::Grant;
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::Time;
 
-use crate::role::local::{HeartbeatSeen, PendingRead};
-use crate::role::{Effects, Event, Input, LastState, LocalMessage, Message, Role};
-use acceptor::Acceptor;
-use common::Common;
-use executor::Executor;
-use exports::Exports;
-use learner::Learner;
-use local_reads::LocalReads;
-use peer_memory::PeerState;
+use crate::role::local::HeartbeatSeen;
+use crate::role::{Effect, Effects, Event, Input, LastState, LocalMessage, Message, Role, RoleSummary, Timer};
+use acceptor::{Acceptor, Vote};
+pub use common::ReplicaConfig;
+use common::{Common, HeardLeader, run_tasks};
+use executor::{Executor, Serving};
+use learner::{Learner, Source};
+use members::MembersReport;
 use reads::Reads;
-use report::MembersReport;
-use scans::TotalsScans;
-use snapshot_transfer::SnapshotTransfers;
-use snapshots::OwnSnapshots;
-
-/// Configuration of a replica.
-#[derive(Clone, Debug)]
-pub struct ReplicaConfig {
-    /// The node on which it runs.
-    pub node: NodeId,
-    /// Its group.
-    pub group: GroupId,
-    /// The nodes of the group's first members, in the order of their replica ids.
-    pub founders: Vec<NodeId>,
-    /// Whether the creation of the cluster has [fixed their replicas](crate::bootstrap::first_members).
-    pub has_fixed_founders: bool,
-    /// The id of the group's replica on this node.
-    pub incarnation: Incarnation,
-    /// The initial state of the group.
-    pub genesis: Genesis,
-    /// A snapshot is taken after about this many bytes of applied entries.
-    pub snapshot_every: u64,
-    /// The number of parts of the ledger's large tables, a power of two.
-    pub parts: usize,
-    /// The highest [format version](drachma_protocol::format) that the node knows.
-    pub supported_format: u8,
-    /// Seeds the ledger's hash tables, and identifies this process of the replica. Must differ at each start.
-    pub seed: u64,
-}
+use repair::Repair;
+use rollback::RollbackDetector;
+use scans::Scans;
+use snapshots::Snapshots;
+use space::MemoryWatch;
 
 /// A replica of a group.
 ///
@@ -110,16 +74,15 @@ pub struct ReplicaConfig {
 pub struct Replica {
     common: Common,
     acceptor: Acceptor,
-    peers: PeerState,
-    learner: Learner,
     executor: Executor,
-    scans: TotalsScans,
-    snapshots: OwnSnapshots,
-    transfer: SnapshotTransfers,
+    learner: Learner,
+    members: MembersReport,
     reads: Reads,
-    local_reads: LocalReads,
-    exports: Exports,
-    report: MembersReport,
+    scans: Scans,
+    snapshots: Snapshots,
+    repair: Repair,
+    rollback: RollbackDetector,
+    memory: MemoryWatch,
 }
 
 impl Replica {
@@ -136,38 +99,35 @@ impl Replica {
     /// If the state is newer than the log.
     pub fn with_ledger(config: ReplicaConfig, mut recovered: RecoveredLog, ledger: Ledger) -> Replica {
         assert!(ledger.applied() <= recovered.start, "the log continues where the state ends");
-        let mut snapshots = OwnSnapshots::starting_at(recovered.start, recovered.skipped);
-        snapshots.replay = replay_cost::ReplayCost::after_snapshot(&ledger);
         Replica {
-            common: Common::new(config),
-            peers: PeerState::new(&mut recovered),
-            learner: Learner::new(std::mem::take(&mut recovered.damage)),
-            transfer: SnapshotTransfers::new(&ledger),
-            executor: Executor::new(ledger),
-            scans: TotalsScans::default(),
-            snapshots,
-            reads: Reads::default(),
-            local_reads: LocalReads::default(),
-            exports: Exports::default(),
-            report: MembersReport::default(),
+            rollback: RollbackDetector::new(&mut recovered),
+            repair: Repair::new(std::mem::take(&mut recovered.damage)),
             acceptor: Acceptor::new(recovered),
+            snapshots: Snapshots::new(&ledger),
+            executor: Executor::new(ledger, &config),
+            common: Common::new(config),
+            learner: Learner::default(),
+            members: MembersReport::default(),
+            reads: Reads::default(),
+            scans: Scans::default(),
+            memory: MemoryWatch::default(),
         }
     }
 
     /// The state machine, for checkers.
     pub fn ledger(&self) -> &Ledger {
-        &self.executor.ledger
+        self.executor.ledger()
     }
 
     /// See [`Ledger::corrupt_balance`].
     pub fn corrupt(&mut self) {
-        self.executor.ledger.corrupt_balance();
+        self.executor.ledger_mut().corrupt_balance();
     }
 
     /// Whether its promise counts towards a majority: as far as it knows, its log is not truncated, and it is a voter.
     /// For checkers.
     pub fn may_vote(&self) -> bool {
-        !self.acceptor.is_maybe_truncated() && (self.common.me.is_some() || self.common.is_witness())
+        operator::abstention(&self.acceptor, &self.common).is_none()
     }
 
     /// The chosen length, for checkers.
@@ -190,12 +150,67 @@ impl Replica {
         self.acceptor.log().get(slot)
     }
 
+    /// Returns the load since the previous call; `None` unless this node serves as the leader.
+    pub fn measure(&mut self, now: Time) -> Option<Measurement> {
+        self.executor.serving().map(|_| self.executor.ledger_mut().take_load(now))
+    }
+
+    /// The damage of the history, the snapshot and the log.
+    pub fn damage(&self) -> DamageStatus {
+        self.repair.status(&self.acceptor, &self.executor, &self.snapshots, &self.common)
+    }
+
+    /// Its state as labelled values, for people.
+    pub fn summary(&self) -> RoleSummary {
+        operator::summary(&self.acceptor, &self.learner, &self.executor, &self.common)
+    }
+
+    pub(crate) fn status(&self) -> ReplicaStatus {
+        let acceptor = &self.acceptor;
+        let ledger = self.ledger();
+        let witness = self.common.is_witness();
+        ReplicaStatus {
+            promise: acceptor.promise(),
+            accepted: acceptor.accepted(),
+            length: acceptor.log().length(),
+            chosen: acceptor.log().chosen(),
+            applied: ledger.applied(),
+            maybe_truncated: acceptor.is_maybe_truncated(),
+            // This data directory is not admitted to the group.
+            foreign: self.common.me.is_none() && !witness,
+            witness,
+            start: acceptor.disk_start(),
+            read_only: ledger
+                .view()
+                .members()
+                .is_some_and(|members| members.read_only.contains(&self.common.config.node)),
+            capacity: ledger.view().capacity().into(),
+            used: ledger.view().used().into(),
+            holds: drachma_ledger::holds_status(ledger.view()).into(),
+            announced: self.common.leader.map(|leader| leader.chosen),
+            claims: self.rollback.claims().clone().into(),
+            lineage: ledger.lineage().clone().into(),
+            lacks_space: self.snapshots.lacks_space(&self.common),
+            quarantined: self.executor.quarantine(),
+            supported_format: self.common.config.supported_format,
+            snapshot_format: self.snapshots.format_version(&self.common),
+            history: self.snapshots.history_status(acceptor, ledger, self.scans.rows_read()).into(),
+            damage: self.damage().into(),
+            is_restoring: self.is_restoring(),
+            retention: operator::retention(ledger, self.snapshots.retained_since()).into(),
+        }
+    }
+
+    fn is_restoring(&self) -> bool {
+        self.executor.is_restoring(&self.acceptor)
+    }
+
     fn on_paxos(&mut self, from: Address, message: PaxosMessage, effects: &mut Effects) {
         if from.group != self.common.config.group {
             effects.trace(Event::IgnoreNonMember, || format!("{} from {from:?}", message.kind()));
             return;
         }
-        if self.report.format_version() > self.common.config.supported_format {
+        if self.members.format_version() > self.common.config.supported_format {
             // It could accept nothing, so it neither promises nor counts as alive. Its node reports that.
             return effects.trace(Event::IgnoreNewer, || format!("{} from {}", message.kind(), from.node));
         }
@@ -203,35 +218,38 @@ impl Replica {
             return;
         }
         let node = from.node;
-        let last_leader = self.executor.ledger.view().leader();
-        let is_witness = self.common.is_witness();
-        let mut cx = self.common.with(effects);
+        let Replica { common, acceptor, executor, learner, reads, snapshots, repair, rollback, .. } = self;
+        let last_leader = executor.last_leader();
+        let is_witness = common.is_witness();
+        let cx = &mut common.with(effects);
         match message {
-            PaxosMessage::Synchronise(sync) => self.acceptor.on_synchronise(node, sync, last_leader, &mut cx),
-            PaxosMessage::Accept(accept) => self.acceptor.on_accept(node, accept, last_leader, &mut cx),
-            PaxosMessage::Commit(commit) => self.acceptor.on_commit(node, &commit, last_leader, &mut cx),
-            PaxosMessage::FetchSnapshot(fetch) if !is_witness => self.snapshots.on_fetch(node, &fetch, &mut cx),
-            PaxosMessage::ReadIndexReply(reply) => self.local_reads.on_read_index_reply(&reply, &self.common),
-            PaxosMessage::Prepare(prepare) => self.on_prepare(node, prepare, effects),
+            PaxosMessage::Prepare(prepare) => self.on_prepare(node, &prepare, effects),
+            PaxosMessage::Synchronise(sync) => acceptor.on_synchronise(node, sync, last_leader, cx),
+            PaxosMessage::Accept(accept) => acceptor.on_accept(node, accept, last_leader, cx),
+            PaxosMessage::Commit(commit) => acceptor.on_commit(node, &commit, last_leader, cx),
             PaxosMessage::Heartbeat(heartbeat) => self.on_heartbeat(node, heartbeat, effects),
             PaxosMessage::FetchChosen(fetch) => self.on_fetch_chosen(node, &fetch, effects),
-            // A leader's hint looks like the response of a replica that lacks the entry.
-            PaxosMessage::ChosenEntries(hint) if from.role == RoleKind::Leader && hint.entries.is_empty() => {
-                self.on_chosen_hint(node, hint.chosen, effects);
+            PaxosMessage::ChosenEntries(hint) if hint.entries.is_empty() => {
+                // A leader's hint looks like the response of a replica that lacks the entry.
+                let may_refuse = from.role != RoleKind::Leader && executor.is_restoring(acceptor);
+                if !(may_refuse && repair.on_refused(node, hint.start, executor)) {
+                    learner.on_hint(node, hint.chosen, acceptor, executor, cx);
+                }
             }
             PaxosMessage::ChosenEntries(chosen) => self.on_chosen_entries(node, chosen, effects),
+            PaxosMessage::LogStart(other) => self.on_log_start(node, other, effects),
+            PaxosMessage::ReadIndexReply(reply) => reads.on_read_index_reply(&reply, common),
+            PaxosMessage::FetchSnapshot(fetch) if !is_witness => snapshots.on_fetch(node, &fetch, acceptor, cx),
             PaxosMessage::SnapshotPiece(piece) if !is_witness => self.on_snapshot_piece(node, &piece, effects),
-            PaxosMessage::FetchFile(fetch) => self.transfer.on_fetch_file(node, fetch, &mut cx),
-            PaxosMessage::FilePiece(piece) => {
-                self.transfer.copier.on_piece(node, piece, cx.common);
-                snapshot_transfer::advance_copy(self, effects);
+            PaxosMessage::FetchFile(fetch) => snapshots.on_fetch_file(node, fetch, cx),
+            PaxosMessage::FilePiece(piece) => snapshots.on_file_piece(node, piece, acceptor, learner, executor, cx),
+            PaxosMessage::FetchRows(fetch) if !is_witness => {
+                repair.on_fetch_rows(node, &fetch, acceptor, executor, snapshots, cx);
             }
-            PaxosMessage::FetchRows(fetch) if !is_witness => row_repair::on_fetch(self, node, &fetch, effects),
-            PaxosMessage::HistoryRows(rows) => self.learner.rows.on_rows(node, &rows, &self.executor.ledger, effects),
-            PaxosMessage::Claims(update) if self.peers.reminders.is_own_voter(node, cx.common) => {
-                self.peers.claims.on_update(&update, &self.executor.ledger, &mut self.acceptor, &mut cx);
+            PaxosMessage::HistoryRows(rows) => repair.on_rows(node, &rows, executor.ledger(), effects),
+            PaxosMessage::Claims(update) if rollback.is_own_voter(node, common) => {
+                rollback.on_claims(&update, acceptor, executor.ledger(), cx);
             }
-            PaxosMessage::LogStart(other) => witness::on_log_start(self, node, other, effects),
             other => effects.trace(Event::IgnoreMisdirected, || other.kind().to_owned()),
         }
     }
@@ -244,7 +262,7 @@ impl Replica {
             effects.trace(Event::IgnoreNonMember, || format!("{} from {node} in the name of {other}", message.kind()));
             return false;
         }
-        let last_leader = self.executor.ledger.view().leader();
+        let last_leader = self.executor.last_leader();
         let Some(ballot) = message.highest_ballot().filter(|ballot| !self.acceptor.is_plausible(*ballot, last_leader))
         else {
             return true;
@@ -254,312 +272,457 @@ impl Replica {
     }
 
     /// Handles phase 1.
-    fn on_prepare(&mut self, node: NodeId, prepare: Prepare, effects: &mut Effects) {
-        let chosen = self.acceptor.log().chosen();
-        let hint = PaxosMessage::ChosenEntries(ChosenEntries { start: prepare.chosen, entries: Vec::new(), chosen });
-        if self.common.excludes(node, &prepare) {
-            // The candidate's replica learns from the chosen entries that it is out.
-            effects.notice(Event::IgnoreNotMember, format!("a candidate on {node} that is not a voter"));
-            return self.common.with(effects).send(node, hint);
+    fn on_prepare(&mut self, node: NodeId, prepare: &Prepare, effects: &mut Effects) {
+        let Replica { common, acceptor, executor, members, rollback, .. } = self;
+        let cx = &mut common.with(effects);
+        if !members.admits_candidate(node, prepare, acceptor, cx) {
+            return;
         }
-
-        // A founder that starts late must be able to campaign, because only a witness may be left with the entries.
-        let config = &self.common.config;
-        let may_be_late = node == config.node && config.has_fixed_founders && config.founders.len() > 1;
-        let first = config.genesis.first_slot();
-        if node == config.node && chosen < first {
-            return; // It would begin a restored group without the snapshot.
-        }
-        if self.report.is_bootstrapped() && !may_be_late && prepare.length.max(self.acceptor.log().length()) <= first {
-            // Empty logs would bootstrap the group again. An added group needs every founder for that, so one that
-            // knows better prevents it.
-            return effects.trace(Event::IgnoreNotMember, || format!("an empty candidate on {node}"));
-        }
-        if node == self.common.config.node && (self.is_restoring() || self.ledger().files().awaited_file().is_some()) {
+        let is_own = node == common.config.node;
+        if is_own && (executor.is_restoring(acceptor) || executor.ledger().files().awaited_file().is_some()) {
             return; // The candidate could not lead, and the others would wait for it.
         }
-
-        let last_leader = self.executor.ledger.view().leader();
-        // A majority has promised the ballot of every leader whose first entry is applied. That binds new members, too.
-        if prepare.ballot < self.acceptor.highest_known(last_leader) {
-            return self.acceptor.refuse(node, prepare.ballot, last_leader, &mut self.common.with(effects));
+        match acceptor.on_prepare(node, prepare.ballot, executor.last_leader(), cx) {
+            Vote::Refused => return,
+            Vote::Promised => executor.reset_report(),
+            Vote::PromisedBefore => {}
         }
-        if self.acceptor.promise_to(prepare.ballot, effects) {
-            self.executor.reset_report(); // The new candidate has not received any report.
-        }
-        reminders::on_prepare(self, node, &prepare, effects);
-
-        let evidence = RollbackEvidence {
-            is_unchecked: self.acceptor.is_unchecked(),
-            remembered: self.peers.rows(),
-            mark: self.common.mark,
-            lineage: self.executor.ledger.lineage().clone(),
-            claims: self.peers.claims.get().clone(),
-        };
-        let mut cx = self.common.with(effects);
-        self.acceptor.send_promise(node, &prepare, &evidence, &mut cx);
-        if chosen > prepare.chosen {
-            cx.send(node, hint); // The candidate lacks chosen entries. Its replica fetches them from here.
+        let evidence = rollback.on_prepare(node, prepare, acceptor, executor.ledger(), cx);
+        acceptor.send_promise(node, prepare, &evidence, cx);
+        if acceptor.log().chosen() > prepare.chosen {
+            // The candidate lacks chosen entries. After this hint, its replica fetches them from here.
+            learner::send_chosen(node, prepare.chosen, Vec::new(), acceptor.log(), cx);
         }
     }
 
-    /// Handles a leader's heartbeat.
-    fn on_heartbeat(&mut self, node: NodeId, heartbeat: Heartbeat, effects: &mut Effects) {
-        let intact_chosen = holes::intact_chosen_length(self);
-        let Heartbeat {
-            ballot,
-            round,
-            length,
-            chosen,
-            succession,
-            acknowledged,
-            chosen_on_all_disks,
-            excuses_exhausted,
-        } = heartbeat;
-        let has_hole = operator::needs_peer(self);
-        let ledger = &mut self.executor.ledger;
-        let acceptor = &mut self.acceptor;
-        let last_leader = ledger.view().leader();
-        let cx = &mut self.common.with(effects);
+    fn on_heartbeat(&mut self, node: NodeId, mut heartbeat: Heartbeat, effects: &mut Effects) {
+        let Replica { common, acceptor, executor, members, scans, snapshots, repair, rollback, memory, .. } = self;
+        let Heartbeat { ballot, chosen, .. } = heartbeat;
+        let last_leader = executor.last_leader();
 
         // An acknowledgement confirms the leader's reads, so a leader below the promise must not get one.
-        let is_deposed = planted!(Bug::HeartbeatBelowPromise => false, else ballot < acceptor.promise());
-        if is_deposed {
-            return acceptor.refuse(node, ballot, last_leader, cx);
+        if planted!(Bug::HeartbeatBelowPromise => false, else ballot < acceptor.promise()) {
+            return acceptor.refuse(node, ballot, last_leader, &mut common.with(effects));
         }
-        cx.common.leader = Some((node, ballot));
-        cx.common.announced = Some(chosen);
-        cx.common.set_excused(excuses_exhausted && node != cx.common.config.node);
-        let heard = HeartbeatSeen { ballot, node, succession };
-        cx.effects.send_local(RoleKind::Leader, LocalMessage::HeartbeatSeen(heard));
-        self.peers.claims.on_heartbeat(node, cx);
+        common.leader = Some(HeardLeader { node, ballot, chosen });
+        common.update_dispensable(node, &heartbeat);
+        let cx = &mut common.with(effects);
+        let seen = HeartbeatSeen { ballot, node, succession: std::mem::take(&mut heartbeat.succession) };
+        cx.effects.send_local(RoleKind::Leader, LocalMessage::HeartbeatSeen(seen));
+        rollback.on_heartbeat(node, cx);
         if !planted!(Bug::HeartbeatBelowPromise => true, else acceptor.has_promised(node, ballot, last_leader, cx)) {
             return;
         }
 
-        let process_nonce = cx.common.config.seed;
-        let clock = cx.common.clock();
-        let digest = self.scans.digest();
         let ack = HeartbeatAck {
             ballot,
-            round,
-            chosen: intact_chosen,
-            members: self.report.version(cx.common.is_witness()),
-            process_nonce,
-            clock,
-            digest,
-            free_space: cx.common.space.disk.available(),
-            supported_format: cx.common.config.supported_format,
-            snapshot_format: self.transfer.snapshot_format(cx.common),
-            is_memory_full: cx.common.space.is_memory_full,
-            has_hole,
-            disk: cx.common.space.disk.pressure(),
-            copy: self.transfer.copier.progress(),
+            round: heartbeat.round,
+            chosen: repair.intact_chosen_length(acceptor),
+            members: members.version(common),
+            process_nonce: common.config.seed,
+            clock: common.clock(),
+            digest: scans.digest(),
+            free_space: common.disk.available(),
+            supported_format: common.config.supported_format,
+            snapshot_format: snapshots.format_version(common),
+            is_memory_full: memory.is_full(),
+            has_hole: repair.needs_peer(acceptor, executor, common),
+            disk: common.disk.pressure(),
+            copy: snapshots.copy_progress(),
         };
         cx.send_leader(node, PaxosMessage::HeartbeatAck(ack));
 
         // The leader's chosen length only applies to a log that it has synchronised.
-        let synchronised = acceptor.is_synchronised(ballot);
-        if synchronised {
+        if acceptor.is_synchronised(ballot) {
             acceptor.choose(chosen);
-            self.peers.on_acknowledged(ballot, &acknowledged, acceptor, cx);
-            if cx.common.is_witness() {
-                witness::on_kept(chosen_on_all_disks, acceptor, &self.learner.holes, &mut self.snapshots, cx.effects);
+            rollback.on_acknowledged(ballot, &heartbeat.acknowledged, acceptor, cx);
+            if common.is_witness() {
+                witness::on_kept(heartbeat.chosen_on_all_disks, acceptor, repair, snapshots, cx.effects);
             } else {
-                self.scans.record_quiet(length, ledger, cx.common.now, cx.effects);
+                scans.on_leader_length(heartbeat.length, executor.ledger_mut(), cx);
             }
-            let own = acceptor.log().length();
-            // The list omits replicas without any acknowledgement. Heartbeats for reads have no list.
-            let is_known = acknowledged.iter().any(|known| Some(known.replica) == cx.common.me && known.length >= own);
-            let is_unknown = !is_known && !acknowledged.is_empty();
-            if chosen < own || is_unknown {
-                // The acknowledgement may have been lost, and no entry may follow that would cause another one.
-                acceptor.acknowledge(node, cx);
+            if chosen <= acceptor.log().length() {
+                snapshots.on_caught_up();
             }
         }
+        acceptor.reconcile(node, &heartbeat, cx);
+    }
 
-        if synchronised && chosen <= acceptor.log().length() {
-            cx.common.space.wanted = 0;
+    fn on_fetch_chosen(&mut self, node: NodeId, fetch: &FetchChosen, effects: &mut Effects) {
+        let Replica { common, acceptor, executor, learner, snapshots, .. } = self;
+        if fetch.mark.is_some_and(|mark| !prefix::continues(mark, acceptor, executor, common)) {
+            // The logs may have forked, and these entries would replace some that only the requester has. The leader
+            // learns of a fork from the requester's promises.
+            return;
         }
-        if (!synchronised || length > acceptor.log().length()) && !cx.common.is_out_of_space() {
-            acceptor.request_missing(node, ballot, cx);
+        let cx = &mut common.with(effects);
+        if repair::refuse_if_lacking(node, fetch, acceptor, executor, cx) {
+            return;
+        }
+        match learner.on_fetch(node, fetch, acceptor, executor, cx) {
+            Source::Nothing => {}
+            Source::Disk => snapshots.on_log_read(node, fetch.from, common.now),
+            Source::Snapshot => snapshots.offer(node, acceptor, executor.ledger(), cx),
+        }
+    }
+
+    /// Passes chosen entries to the state or to the log. Either way, they make the download of a snapshot needless.
+    fn on_chosen_entries(&mut self, node: NodeId, message: ChosenEntries, effects: &mut Effects) {
+        let Replica { common, acceptor, executor, learner, snapshots, .. } = self;
+        let cx = &mut common.with(effects);
+        if let Some(until) = repair::gap_end(acceptor, executor).filter(|until| message.start < *until) {
+            if repair::fill_gap(node, message, until, acceptor, executor, cx) {
+                learner.end_catch_up(); // The next part is requested once these are applied.
+                snapshots.interrupt_download();
+            }
+            return;
+        }
+        let chosen = message.chosen;
+        // While the state is being restored, the catch-up serves only that, and the leader updates the log.
+        if learner::learn(node, message, executor.last_leader(), acceptor, cx) && !executor.is_restoring(acceptor) {
+            snapshots.interrupt_download();
+            learner.raise_target(chosen);
+            learner.continue_catch_up(acceptor, executor, cx);
+        }
+    }
+
+    /// Handles the response that another replica's log begins after the requested entries.
+    fn on_log_start(&mut self, node: NodeId, other: LogStart, effects: &mut Effects) {
+        let Replica { common, acceptor, executor, learner, snapshots, repair, .. } = self;
+        let cx = &mut common.with(effects);
+        let applied = executor.ledger().applied();
+        if applied < other.start {
+            repair.on_refused(node, applied, executor);
+        }
+        if witness::on_log_start(node, other, acceptor, learner, executor, cx) {
+            snapshots.interrupt_download();
+            learner.continue_catch_up(acceptor, executor, cx);
+        }
+    }
+
+    /// Handles a piece of a snapshot, or an offer of one, which has no content.
+    fn on_snapshot_piece(&mut self, node: NodeId, message: &SnapshotPiece, effects: &mut Effects) {
+        let Replica { common, acceptor, executor, learner, snapshots, repair, .. } = self;
+        let cx = &mut common.with(effects);
+        let is_offer = message.piece.is_empty();
+        let skips_hole = repair.skips_hole_with(message.slot, acceptor, executor);
+        if is_offer && skips_hole && snapshots.is_idle() {
+            learner.follow(node, common.now);
+        }
+        if is_offer && learner.source().is_none() && common.me.is_none() {
+            // It has asked around, and lacks more than entries.
+            return learner.on_hint(node, message.slot, acceptor, executor, cx);
+        }
+        let is_newer = message.slot > executor.ledger().applied() && message.slot > executor.first_wanted(acceptor);
+        if learner.source() == Some(node) && (is_newer || skips_hole) && !snapshots.is_copying() {
+            repair.on_offer();
+            snapshots.on_piece(node, message, acceptor, learner, executor, cx);
+        }
+    }
+
+    /// Repeats the request of the catch-up if that is due: for a piece of a snapshot, or else for entries.
+    fn retry_catch_up(&mut self, effects: &mut Effects) {
+        let Replica { common, acceptor, executor, learner, snapshots, repair, .. } = self;
+        if learner.deadline().is_none_or(|retry| common.now < retry) {
+            return;
+        }
+        let cx = &mut common.with(effects);
+        let lacks = executor.first_wanted(acceptor);
+        if learner.has_reached_target(lacks) && snapshots.is_idle() && !executor.is_restoring(acceptor) {
+            return learner.continue_catch_up(acceptor, executor, cx); // They were chosen again, under a new leader.
+        }
+        planted!(Bug::CatchUpOnce => return learner.postpone_retry(common.now), else {});
+        cx.effects.timer(Timer::ReplicaCatchUp);
+        if common.is_out_of_space() {
+            snapshots.discard_download();
+            learner.postpone_retry(common.now);
+        } else if !snapshots.retry_download(learner, cx) {
+            learner.ask_next(&repair.sources(acceptor, executor, common), lacks, cx);
         }
     }
 
     fn on_local(&mut self, message: LocalMessage, effects: &mut Effects) {
-        let mut cx = self.common.with(effects);
+        let Replica { common, acceptor, executor, reads, scans, .. } = self;
         match message {
-            LocalMessage::Read(reads) => {
-                let subjects = reads.reads.iter().filter_map(PendingRead::subject);
-                for subject in subjects {
-                    self.executor.ledger.count_read(subject);
-                }
-                self.reads.on_confirmed(reads, self.executor.serving.is_some(), &mut cx);
-            }
+            LocalMessage::Read(confirmed) => reads.on_confirmed(confirmed, executor, &mut common.with(effects)),
             LocalMessage::Follow(follow) => {
-                cx.common.hint = follow;
-                self.reads.refuse(&mut cx);
+                common.hint = follow;
+                let cx = &mut common.with(effects);
+                reads.refuse_confirmed(cx);
                 if follow.leader.is_none() {
-                    learner::fetch_from_all(self.acceptor.log().chosen(), &mut cx);
+                    learner::fetch_from_all(acceptor.log().chosen(), cx);
                 }
-                self.exports.release_all(effects);
+                scans.release_exports(effects);
             }
-            LocalMessage::Pull(pull) if self.executor.serving == Some(pull.stream.ballot) => {
-                self.exports.on_pull(pull, cx.common.config.parts, effects);
+            LocalMessage::Pull(pull) if executor.serving() == Some(pull.stream.ballot) => {
+                scans.on_pull(pull, &mut common.with(effects));
             }
             LocalMessage::Pull(_) => {} // Another leader has started, so the mover will be told to follow.
-            LocalMessage::TailsLost(_) => self.acceptor.on_tails_lost(effects),
-            LocalMessage::Release(id) => self.exports.release(id, effects),
+            LocalMessage::TailsLost(_) => acceptor.on_tails_lost(effects),
+            LocalMessage::Release(id) => scans.release_export(id, effects),
             _ => effects.trace(Event::IgnoreMisdirected, || "local message".to_owned()),
         }
     }
 
     fn on_request(&mut self, origin: Origin, request: Request, by: Grant, effects: &mut Effects) {
-        let ledger = &self.executor.ledger;
-        let serves = self.executor.serving.is_some();
+        let Replica { common, acceptor, executor, reads, rollback, .. } = self;
+        let cx = &mut common.with(effects);
         match request.call {
             Call::Operator(OperatorCall::Claims(call)) => {
-                let cx = &mut self.common.with(effects);
-                self.peers.claims.on_call(origin, &by, call, ledger, &mut self.acceptor, cx);
+                rollback.on_call(origin, &by, call, acceptor, executor.ledger(), cx);
             }
             Call::Operator(call) => self.on_operator(origin, call, effects),
-            _ if self.peers.claims.is_stopped() => effects.reply(origin, Response::refused(RefusalReason::NoQuorum)),
-            Call::Lookup(_) if !self.common.throttle.allows_at_once(by.user(), self.common.now) => {
-                effects.reply(origin, reads::overloaded());
-            }
-            // The outcome of an id, if it is already known.
-            Call::Lookup(CancelCall { txn, name, .. }) if serves => {
-                let read = || reads::or_lagging(|| ledger.outcome_for(txn, name.as_ref(), &by));
-                let found =
-                    self.common.throttle.run(&by, read).map(|outcome| Response::Outcome(OutcomeDone { outcome }));
-                effects.reply(origin, found.unwrap_or_else(Response::refused));
-            }
-            Call::Query(query) if !query.is_valid() => {
-                effects.reply(origin, Response::refused(RefusalReason::Malformed))
-            }
-            Call::Query(query) if serves => self.reads.on_query(origin, query, by, effects),
-            Call::Lookup(_) | Call::Query(_) => effects.reply(origin, self.common.not_leader()),
-            Call::ReplicaRead(_) | Call::Changes(_) | Call::Report(_) if self.common.is_witness() => {
-                effects.reply(origin, Response::refused(RefusalReason::Lagging))
-            }
-            Call::Changes(call) => self.local_reads.streams.on_call(origin, call, by, &mut self.common.with(effects)),
-            Call::Report(call) => {
-                self.local_reads.reports.calls.on_call(origin, call, by, &mut self.common.with(effects))
-            }
-            Call::ReplicaRead(read) => {
-                self.local_reads.on_read(origin, read, by, ledger.applied(), &mut self.common.with(effects));
-            }
-            _ => effects.reply(origin, Response::refused(RefusalReason::Malformed)),
+            _ if rollback.is_stopped() => effects.reply(origin, Response::refused(RefusalReason::NoQuorum)),
+            call => reads.on_call(origin, call, by, executor, cx),
         }
+    }
+
+    fn on_operator(&mut self, origin: Origin, call: OperatorCall, effects: &mut Effects) {
+        let response = match call {
+            OperatorCall::ReplicaStatus(_) => Response::Operator(OperatorAnswer::ReplicaStatus(self.status())),
+            OperatorCall::Log(call) => return self.learner.show(origin, call, &self.acceptor, effects),
+            _ if self.is_restoring() || self.common.is_witness() => Response::refused(RefusalReason::Lagging),
+            OperatorCall::Measure(_) => match self.measure(self.common.now) {
+                Some(measurement) => Response::Operator(OperatorAnswer::Measure(measurement)),
+                None => self.common.not_leader(),
+            },
+            OperatorCall::Totals(_) => {
+                return self.scans.on_totals(origin, self.executor.ledger_mut(), &mut self.common.with(effects));
+            }
+            call => operator::read(call, self.ledger()),
+        };
+        effects.reply(origin, response);
+    }
+
+    /// Applies one slice and distributes its outputs. The order of the calls matters.
+    fn on_turn(&mut self, effects: &mut Effects) {
+        // Clients refused in earlier turns have waited longest.
+        self.reads.send_queued(effects);
+        if self.common.is_witness() {
+            return self.acceptor.trim();
+        }
+
+        // Install a downloaded state before anything else uses the old one.
+        if self.snapshots.install(&mut self.executor, effects) {
+            self.repair.on_installed();
+            self.on_state(effects);
+            self.scans.on_installed(self.executor.ledger_mut());
+            self.learner.continue_catch_up(&mut self.acceptor, &self.executor, &mut self.common.with(effects));
+        }
+        // The members are in the snapshot from which this replica starts.
+        if self.ledger().view().members() != self.common.membership.known() {
+            self.on_state(effects);
+        }
+        // Now the acknowledgements only include members of the group.
+        self.rollback.notify_leader(effects);
+        self.apply(effects);
+
+        let Replica { common, acceptor, executor, learner, members, reads, scans, snapshots, repair, rollback, .. } =
+            self;
+        let cx = &mut common.with(effects);
+        // After the slice: if it has used up the backlog or reached a hole, nothing else would cause the next turn.
+        learner.read_ahead(acceptor, executor, cx.effects);
+        repair.request_missing(acceptor, learner, executor, snapshots, cx);
+        executor.decode_ahead(acceptor, common.config.parts, cx.effects);
+        members.advance(executor.ledger(), acceptor, cx);
+        if executor.serving().is_some() && common.leader_node() == Some(common.config.node) {
+            rollback.report_position(executor.ledger(), cx);
+        }
+        snapshots.on_outputs(executor, common);
+
+        // Before the outputs, so that a client that gets `Moved` usually finds the new owner in this node's map.
+        executor.send_changes(cx.effects);
+        // Respond to reads that went through the log first, before others see a later value.
+        reads.on_outputs(executor, cx);
+        executor.route(cx);
+        // Applying may have produced rows to flush, or require pages to be read.
+        run_tasks(|| executor.ledger_mut().next_task(), cx.effects);
+
+        // Reads and snapshots use the newest state between two entries.
+        reads.serve_confirmed(executor.ledger_mut(), rollback.announced(), cx);
+        if !executor.is_restoring(acceptor) {
+            snapshots.collect_garbage(acceptor, executor.ledger_mut(), cx);
+            let applied = executor.ledger().applied();
+            if repair.is_log_repaired_at(applied, acceptor) || snapshots.is_due(acceptor, executor.ledger(), common) {
+                snapshots.try_take(acceptor, executor.ledger_mut(), cx.effects);
+            }
+        }
+        reads.serve_local(acceptor, executor, cx);
+
+        // After the outputs, so that the mover knows of a freeze before it gets the seal.
+        scans.advance(executor.ledger_mut(), cx);
+        // After all readers, which may have met holes.
+        repair.advance(acceptor, executor.ledger_mut(), snapshots, cx);
+        executor.trim(acceptor);
+
+        // Report the progress last, so that it includes everything above.
+        executor.report_progress(acceptor, cx);
+        if executor.has_more(acceptor) {
+            effects.push(Effect::Continue);
+        }
+    }
+
+    /// Applies a slice of the chosen entries, and lets the other parts see the state after each.
+    fn apply(&mut self, effects: &mut Effects) {
+        let mut slice = self.executor.begin_slice();
+        while let Some(bytes) = self.executor.next_entry(&slice, &self.acceptor) {
+            let cost_before = self.snapshots.before_applying(bytes, self.executor.ledger());
+            let is_done = self.executor.apply(&mut slice);
+            self.snapshots.after_applying(cost_before, self.executor.ledger());
+            if is_done {
+                planted!(
+                    Bug::ApplyFollowsBuild => if self.common.config.supported_format > self.ledger().format_version() {
+                        drachma_ledger::end_entry_differently(self.executor.ledger_mut());
+                    },
+                    else {}
+                );
+                self.snapshots.on_entry_applied(self.executor.ledger());
+                self.on_state(effects);
+                self.scans.on_entry_applied(self.executor.ledger_mut());
+            }
+        }
+    }
+
+    /// Reacts to the leader and the members of a new state between two entries.
+    fn on_state(&mut self, effects: &mut Effects) {
+        let Replica { common, acceptor, executor, members, reads, scans, rollback, .. } = self;
+        executor.send_lineage(effects);
+        // The members of a state that is being restored are outdated.
+        let applied = executor.ledger().view().members();
+        if !executor.is_restoring(acceptor)
+            && applied != common.membership.known()
+            && let Some(applied) = applied
+        {
+            rollback.retain_members(applied);
+            common.set_members(applied.clone());
+            members.on_members(applied.clone(), executor.ledger(), acceptor, &mut common.with(effects));
+        }
+
+        let cx = &mut common.with(effects);
+        match executor.update_serving(acceptor, cx) {
+            Some(Serving::Began) => rollback.report_soon(),
+            Some(Serving::Ended) => {
+                reads.refuse_confirmed(cx);
+                scans.release_exports(effects);
+            }
+            None => {}
+        }
+    }
+
+    fn on_timer(&mut self, effects: &mut Effects) {
+        self.retry_catch_up(effects);
+        let cx = &mut self.common.with(effects);
+        self.snapshots.advance_copy(&self.acceptor, &mut self.learner, &self.executor, cx);
+        self.reads.on_timer(cx);
+        self.scans.on_timer(cx);
+        self.repair.on_timer(cx);
+        self.snapshots.on_timer(cx);
     }
 
     /// Asserts the invariants that hold between two inputs. Cheap, so release builds do it, too.
     fn check(&self) {
         self.acceptor.check();
-        let chosen = self.acceptor.log().chosen();
-        assert!(self.executor.end() <= chosen, "only chosen entries are applied");
-        assert!(self.executor.serving <= Some(self.acceptor.promise()), "a leader serves with a promised ballot");
-        self.snapshots.check(chosen);
+        assert!(self.executor.end() <= self.chosen(), "only chosen entries are applied");
+        assert!(self.executor.serving() <= Some(self.promise()), "a leader serves with a promised ballot");
+        self.snapshots.check();
         self.reads.check();
-        self.local_reads.check();
     }
 }
 
 impl Role for Replica {
     fn step(&mut self, now: Time, input: Input, effects: &mut Effects) {
-        assert!(now >= self.common.now, "time does not go back");
-        snapshots::on_time(self, now, effects);
-        self.common.mark = learner::own_mark(self);
-        self.common.now = now;
+        let Replica {
+            common, acceptor, executor, learner, members, reads, snapshots, repair, rollback, memory, ..
+        } = self;
+        assert!(now >= common.now, "time does not go back");
+        snapshots.on_time(common.now, now, executor.ledger(), effects);
+        common.mark = prefix::own_mark(acceptor, executor, common);
+        common.now = now;
+        let cx = &mut common.with(effects);
         match input {
             Input::Message { from, message: Message::Paxos(message) } => self.on_paxos(from, message, effects),
             Input::Message { message: Message::Local(message), .. } => self.on_local(message, effects),
             Input::Message { from, message: Message::Txn(TxnMessage::LogPosition(position)) } => {
-                self.peers.neighbours.on_position(from, &position, &mut self.acceptor, &mut self.common.with(effects));
-                reminders::on_report(self, from, effects);
+                rollback.on_position(from, &position, acceptor, executor.ledger(), cx);
             }
             Input::Message { from, message: Message::Txn(TxnMessage::Reminder(reminder)) } => {
-                reminders::on_reminder(self, from, reminder, effects);
+                rollback.on_reminder(from, reminder, acceptor, executor.ledger(), cx);
             }
             Input::Message { message: Message::Txn(_), .. } => {
                 effects.trace(Event::IgnoreMisdirected, || "transaction message".to_owned());
             }
             Input::Request { origin, request, by } => self.on_request(origin, request, by, effects),
             Input::Persisted(token) => {
-                self.acceptor.on_persisted(token, &mut self.common.with(effects));
-                self.peers.claims.on_persisted(token, effects);
+                acceptor.on_persisted(token, cx);
+                rollback.on_persisted(token, effects);
             }
-            Input::Fetched { start, entries } => self.on_fetched(start, entries, effects),
-            Input::Snapshotted { slot, bytes } => self.on_snapshotted(slot, bytes, effects),
+            Input::Fetched { start, entries } => {
+                if let Some(slot) = learner.on_read_back(start, entries, acceptor, executor, cx) {
+                    repair.on_unreadable(slot, acceptor, executor, effects);
+                }
+            }
             Input::TaskDone => {
-                self.executor.on_task_done();
-                self.snapshots.replay.on_task_done(self.executor.ledger.files().unlinked_batches());
-                snapshot_transfer::on_task_done(self, effects);
+                executor.on_task_done();
+                for file in snapshots.on_task_done(learner, executor.ledger(), cx) {
+                    repair::on_file_damaged(file, acceptor, executor.ledger_mut(), snapshots, cx);
+                }
+                snapshots.advance_copy(acceptor, learner, executor, cx);
             }
-            Input::SnapshotDamaged(slot) => self.snapshots.on_damaged(slot, &mut self.common.with(effects)),
-            Input::SnapshotAbandoned => snapshots::on_abandoned(self, effects),
-            Input::HistoryDamaged { file } => row_repair::on_damaged(self, file, effects),
-            Input::LogDamaged(damage) => self.learner.holes.add(damage, self.snapshots.start()),
-            Input::SnapshotDue => self.snapshots.on_due(effects),
+            Input::Snapshotted { slot, bytes } => snapshots.on_written(slot, bytes, acceptor, learner, executor, cx),
+            Input::SnapshotDamaged(slot) => snapshots.on_damaged(slot, acceptor, cx),
+            Input::SnapshotAbandoned => snapshots.on_abandoned(effects),
+            Input::SnapshotDue => snapshots.make_due(effects),
             Input::SnapshotRead { slot, offset, piece } => {
-                self.snapshots.on_read(slot, offset, piece, &self.executor.ledger, &mut self.common.with(effects));
+                snapshots.on_read(slot, offset, piece, acceptor, executor.ledger(), cx);
             }
-            Input::Link { node, up } => {
-                if up {
-                    self.learner.rows.retry_now();
-                    self.peers.neighbours.report_soon();
-                    reminders::on_link(self, node, effects);
-                } else if self.learner.on_link_lost(node, now) {
+            Input::HistoryDamaged { file } => {
+                repair::on_file_damaged(file, acceptor, executor.ledger_mut(), snapshots, cx)
+            }
+            Input::LogDamaged(damage) => repair.on_log_damaged(damage, acceptor),
+            Input::Link { node, up: true } => {
+                repair.retry_now();
+                rollback.on_link(node, executor.ledger(), cx);
+            }
+            Input::Link { node, up: false } => {
+                if learner.on_link_lost(node, now) {
                     self.retry_catch_up(effects);
                 }
             }
             Input::Groups(groups) => {
-                self.learner.rows.on_groups(&groups, self.common.config.group);
-                self.report.on_groups(&groups, self.common.config.group);
-                self.peers.neighbours.on_groups(&groups, self.common.config.group);
-                self.peers.reminders.on_groups(&groups, self.common.config.group);
+                repair.on_groups(&groups, common.config.group);
+                members.on_groups(&groups, common.config.group);
+                rollback.on_groups(&groups, common.config.group);
             }
             Input::Owners(_) | Input::Map(_) => {}
-            Input::Quarantine(slot) => self.executor.quarantine = slot,
-            Input::Clock(date) => self.common.set_clock(date),
-            Input::Space(disk) => space::on_disk(self, disk, effects),
-            Input::Memory(memory) => space::on_memory(self, memory),
-            Input::Timer => {
-                self.retry_catch_up(effects);
-                snapshot_transfer::advance_copy(self, effects);
-                let cx = &mut self.common.with(effects);
-                self.reads.on_timer(cx);
-                self.local_reads.on_timer(now);
-                cx.common.throttle.on_timer(now);
-                self.exports.on_timer(cx);
-                self.learner.rows.on_timer(cx);
-                self.snapshots.gc.on_timer(cx);
+            Input::Quarantine(slot) => executor.set_quarantine(slot),
+            Input::Clock(date) => common.set_clock(date),
+            Input::Space(disk) => {
+                common.disk = disk;
+                snapshots.on_disk_report(&mut common.with(effects));
             }
+            Input::Memory(state) => {
+                reads.on_memory(state, common);
+                memory.on_report(state, common.disk, executor.ledger_mut());
+            }
+            Input::Timer => self.on_timer(effects),
             Input::Turn => self.on_turn(effects),
         }
         self.check();
     }
 
     fn deadline(&self) -> Option<Time> {
-        let ledger = &self.executor.ledger;
-        // These are served between two entries, unless the current entry waits for the disk.
-        let halfway = ledger.is_busy() && !ledger.view().awaits_disk();
-        let local_reads = if halfway { None } else { self.local_reads.deadline() };
-        let storage = [self.exports.deadline(), self.snapshots.gc.deadline(), self.learner.rows.deadline()];
-        [self.learner.deadline(), self.reads.deadline(), self.common.throttle.deadline(), local_reads]
-            .into_iter()
-            .chain(storage)
-            .flatten()
-            .min()
+        let storage = [self.scans.deadline(), self.snapshots.deadline(), self.repair.deadline()];
+        [self.learner.deadline(), self.reads.deadline(self.ledger())].into_iter().chain(storage).flatten().min()
     }
 
     fn finish_start(&mut self) -> u64 {
-        space::finish_start(self)
+        // Compress during the replay, too, because the allocator cannot return all memory after a peak.
+        while compress_history(self.executor.ledger_mut()) {}
+        self.chosen().0.saturating_sub(self.ledger().applied().0)
     }
 
     fn last_state(&self) -> LastState {
-        let owns_shards = !self.common.is_witness() && self.executor.ledger.has_shards();
-        let is_forked = self.peers.reminders.is_forked() || self.peers.claims.is_stopped();
-        LastState { owns_shards, is_forked, applying: self.executor.applying }
+        let owns_shards = !self.common.is_witness() && self.ledger().has_shards();
+        LastState { owns_shards, is_forked: self.rollback.is_forked(), applying: self.executor.applying() }
     }
 }

@@ -15,11 +15,13 @@
 use drachma_protocol::ids::{NodeId, Slot};
 use drachma_protocol::log::lineage::LogStart;
 
-use super::Replica;
 use super::acceptor::Acceptor;
-use super::holes::Holes;
-use super::learner::choose_common_prefix;
-use super::snapshots::OwnSnapshots;
+use super::common::Context;
+use super::executor::Executor;
+use super::learner::Learner;
+use super::prefix;
+use super::repair::Repair;
+use super::snapshots::Snapshots;
 use crate::role::{Effects, Event};
 
 /// Minimum number of entries deleted at once, so that a quiet group does not write a record for each.
@@ -31,50 +33,51 @@ const LONGEST_LOG: Slot = Slot(u64::MAX / 2);
 pub(super) fn on_kept(
     kept: Slot,
     acceptor: &mut Acceptor,
-    holes: &Holes,
-    log: &mut OwnSnapshots,
+    repair: &Repair,
+    snapshots: &mut Snapshots,
     effects: &mut Effects,
 ) {
+    let start = acceptor.disk_start();
     let slot = kept.min(acceptor.log().chosen());
-    let is_repair = holes.are_repaired_at(slot, log.start());
-    if is_repair || slot >= log.start().plus(MIN_ENTRIES_TO_DELETE) || (slot > log.start() && log.take_due()) {
-        log.begin_log_at(slot, acceptor, effects);
+    let is_repair = repair.is_log_repaired_at(slot, acceptor);
+    if is_repair || slot >= start.plus(MIN_ENTRIES_TO_DELETE) || (slot > start && snapshots.take_due()) {
+        acceptor.begin_log_at(slot, effects);
     }
 }
 
 /// Handles the response that `node`'s log begins after the requested entries. Either this replica or the one on `node`
-/// is a witness.
+/// is a witness. Returns whether the catch-up can continue from there.
 ///
 /// This replica may have accepted them, perhaps as the only one that is left. A ballot has only one sequence, so it
 /// recognises them by their leader. A witness skips them only if the others have chosen a later entry without it, and
 /// therefore have all earlier ones.
-pub(super) fn on_log_start(replica: &mut Replica, node: NodeId, other: LogStart, effects: &mut Effects) {
+pub(super) fn on_log_start(
+    node: NodeId,
+    other: LogStart,
+    acceptor: &mut Acceptor,
+    learner: &Learner,
+    executor: &Executor,
+    cx: &mut Context<'_>,
+) -> bool {
     // A new voter asks all its peers about its admission, so it has no single source.
-    let is_asked = replica.learner.source().map_or(!replica.common.is_witness(), |source| source == node);
-    let applied = replica.executor.ledger.applied();
-    if applied < other.start {
-        replica.learner.holes.on_refused(node, applied);
-    }
-    if !is_asked || replica.is_restoring() {
-        return;
+    let is_asked = learner.source().map_or(!cx.common.is_witness(), |source| source == node);
+    if !is_asked || executor.is_restoring(acceptor) {
+        return false;
     }
     if other.start > other.applied || other.applied > LONGEST_LOG {
-        return effects.notice(Event::IgnoreMalformed, format!("no log begins at {}", other.start));
+        cx.effects.notice(Event::IgnoreMalformed, format!("no log begins at {}", other.start));
+        return false;
     }
 
-    let leader = choose_common_prefix(replica, other.applied, other.leader);
-    let acceptor = &mut replica.acceptor;
+    let leader = prefix::choose_common(other.applied, other.leader, acceptor, executor);
     let is_left_out =
         acceptor.log().length() < other.applied || acceptor.accepted() < other.leader || leader > other.leader;
-    if replica.common.is_witness() && is_left_out && acceptor.log().chosen() < other.start {
-        effects.notice(
+    if cx.common.is_witness() && is_left_out && acceptor.log().chosen() < other.start {
+        cx.effects.notice(
             Event::Snapshot,
             format!("the other replicas have continued without this witness: skipping to {}", other.start),
         );
-        replica.snapshots.skip_to(other, acceptor, effects);
+        acceptor.begin_log_like(other, cx.effects);
     }
-    if acceptor.log().chosen() >= other.start {
-        replica.transfer.give_up_fetching();
-        replica.continue_catch_up(effects);
-    }
+    acceptor.log().chosen() >= other.start
 }

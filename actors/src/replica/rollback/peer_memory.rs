@@ -1,49 +1,37 @@
-//! Stores the other replicas' acknowledged lengths (see [`crate::paxos::peer_progress`]), the positions of other
-//! groups, and the claims about this one.
+//! Stores the lengths that the other replicas of the group have acknowledged (see [`crate::paxos::peer_progress`]).
 
 use drachma_protocol::ids::Ballot;
-use drachma_protocol::log::record::{RecoveredLog, RememberedAck, WalRecord};
+use drachma_protocol::log::record::{RememberedAck, WalRecord};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::paxos::Acknowledged;
 use drachma_protocol::model::Members;
 use drachma_protocol::time::{Span, Time};
 
-use super::acceptor::Acceptor;
-use super::claims::StoredClaims;
-use super::common::Context;
-use super::neighbours::Neighbours;
-use super::reminders::Reminders;
 use crate::paxos::peer_progress::PeerProgress;
+use crate::replica::acceptor::Acceptor;
+use crate::replica::common::Context;
 use crate::role::{Effects, LocalMessage};
 
 /// Minimum interval between writes to the log.
 const WRITE_INTERVAL: Span = Span::from_millis(1_000);
 
-/// A replica's knowledge of its peers and of other groups, with which it detects lost writes.
 #[derive(Clone, Debug)]
-pub(super) struct PeerState {
+pub(super) struct PeerMemory {
     progress: PeerProgress,
     // Whether the leader role has received the current `progress`.
     is_reported: bool,
-    // The lengths last written to the log, and when.
-    written: Option<(PeerProgress, Time)>,
-    pub(super) neighbours: Neighbours,
-    pub(super) reminders: Reminders,
-    pub(super) claims: StoredClaims,
+    written: Option<LastWrite>,
 }
 
-impl PeerState {
-    /// From the recovered records.
-    pub(super) fn new(recovered: &mut RecoveredLog) -> PeerState {
-        let neighbours = Neighbours::new(std::mem::take(&mut recovered.neighbours));
-        PeerState {
-            progress: std::mem::take(&mut recovered.remembered).into(),
-            is_reported: false,
-            written: None,
-            neighbours,
-            reminders: Reminders::default(),
-            claims: StoredClaims::new(std::mem::take(&mut recovered.claims)),
-        }
+#[derive(Clone, Debug)]
+struct LastWrite {
+    progress: PeerProgress,
+    at: Time,
+}
+
+impl PeerMemory {
+    pub(super) fn new(rows: Vec<RememberedAck>) -> PeerMemory {
+        PeerMemory { progress: rows.into(), is_reported: false, written: None }
     }
 
     /// The lengths, for a promise.
@@ -64,7 +52,7 @@ impl PeerState {
         if rows.is_empty() {
             return; // Heartbeats for reads do not contain them.
         }
-        let common = &*cx.common;
+        let common = cx.common;
         let before = self.progress.clone();
         for row in rows.iter().filter(|row| Some(row.replica) != common.me) {
             if common.membership.node(row.replica).is_some() || common.is_witness() {
@@ -75,9 +63,9 @@ impl PeerState {
         self.is_reported &= self.progress == before;
         let chosen = acceptor.log().chosen();
         let has_changed = |written: &PeerProgress| *written != self.progress || acceptor.written_chosen() < chosen;
-        let is_due = |(written, at): &(PeerProgress, Time)| has_changed(written) && common.now >= *at + WRITE_INTERVAL;
+        let is_due = |last: &LastWrite| has_changed(&last.progress) && common.now >= last.at + WRITE_INTERVAL;
         if self.progress != PeerProgress::default() && self.written.as_ref().is_none_or(is_due) {
-            self.written = Some((self.progress.clone(), common.now));
+            self.written = Some(LastWrite { progress: self.progress.clone(), at: common.now });
             acceptor.persist(vec![WalRecord::Chosen(chosen), WalRecord::Remember(self.progress.rows())], cx.effects);
         }
     }
@@ -90,7 +78,6 @@ impl PeerState {
         self.is_reported = true;
     }
 
-    /// Removes replicas that left the group.
     pub(super) fn retain_members(&mut self, members: &Members) {
         self.progress.retain_members(members);
     }

@@ -9,8 +9,7 @@ use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::moves::PieceRequest;
 use drachma_protocol::time::Time;
 
-use super::common::Context;
-use super::executor::run_tasks;
+use crate::replica::common::{Context, run_tasks};
 use crate::role::{Effect, Effects, LocalMessage};
 
 /// Rows of tables that all exports together examine per turn, in addition to twice those that the history has got since
@@ -20,8 +19,7 @@ const SLICE: u64 = 1024;
 /// The exports of this node, while it leads.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Exports {
-    /// The export of each move, and whether the mover has requested its next piece.
-    all: BTreeMap<MoveId, (MoveExport, bool)>,
+    all: BTreeMap<MoveId, OpenExport>,
     /// The rows of the history at the last turn.
     history_rows: u64,
     pass: SharedScan,
@@ -29,20 +27,27 @@ pub(super) struct Exports {
     wake: Option<Time>,
 }
 
+#[derive(Clone, Debug)]
+struct OpenExport {
+    export: MoveExport,
+    /// Whether the mover has requested the next piece.
+    is_requested: bool,
+}
+
 impl Exports {
     /// Handles the request for a piece. `parts` is the number of parts in each of the ledger's tables.
     pub(super) fn on_pull(&mut self, pull: PieceRequest, parts: usize, effects: &mut Effects) {
         let id = pull.stream.id;
-        if self.all.get(&id).is_some_and(|(export, _)| export.stream() != pull.stream) {
+        if self.all.get(&id).is_some_and(|open| open.export.stream() != pull.stream) {
             self.release(id, effects);
         }
-        let (_, is_requested) = self.all.entry(id).or_insert_with(|| (MoveExport::new(pull, parts), false));
-        *is_requested = true;
+        let new = || OpenExport { export: MoveExport::new(pull, parts), is_requested: false };
+        self.all.entry(id).or_insert_with(new).is_requested = true;
     }
 
     /// Ends an export. Its images may hold the last references to a whole shard, so another thread frees them.
     pub(super) fn release(&mut self, id: MoveId, effects: &mut Effects) {
-        if let Some((export, _)) = self.all.remove(&id) {
+        if let Some(OpenExport { export, .. }) = self.all.remove(&id) {
             effects.push(Effect::RunTask(StorageTask::free(export)));
         }
     }
@@ -56,7 +61,7 @@ impl Exports {
 
     /// Begins the rounds that requests wait for, if the ledger is between two entries.
     pub(super) fn begin_rounds(&mut self, ledger: &mut Ledger) {
-        for (export, is_requested) in self.all.values_mut() {
+        for OpenExport { export, is_requested } in self.all.values_mut() {
             if *is_requested && !ledger.is_busy() && !export.is_in_round() && export.is_wanted(ledger) {
                 ledger.begin_round(export);
             }
@@ -72,12 +77,12 @@ impl Exports {
         }
         self.begin_rounds(ledger);
         let grown = self.history_rows.saturating_sub(before);
-        self.pass.distribute(ledger, self.all.values_mut().map(|(export, _)| export.backlog()), grown);
-        let is_waiting = |(export, is_requested): &(MoveExport, bool)| *is_requested && export.is_in_round();
-        let waiting = self.all.values().filter(|entry| is_waiting(entry)).count() as u64;
+        self.pass.distribute(ledger, self.all.values_mut().map(|open| open.export.backlog()), grown);
+        let is_waiting = |open: &OpenExport| open.is_requested && open.export.is_in_round();
+        let waiting = self.all.values().filter(|open| is_waiting(open)).count() as u64;
         let steps = (SLICE + 2 * grown).div_ceil(waiting.max(1)) as usize;
         let mut has_more = false;
-        for (export, is_requested) in self.all.values_mut().filter(|entry| is_waiting(entry)) {
+        for OpenExport { export, is_requested } in self.all.values_mut().filter(|open| is_waiting(open)) {
             match export.next_piece(ledger, steps) {
                 Ok(pulled) => {
                     *is_requested = false;
@@ -89,23 +94,19 @@ impl Exports {
         if has_more {
             cx.effects.push(Effect::Continue);
         }
-        let backlogs = self.all.values_mut().map(|(export, _)| export.backlog());
+        let backlogs = self.all.values_mut().map(|open| open.export.backlog());
         match self.pass.next_task(ledger, backlogs, cx.common.config.parts, cx.common.now) {
             Ok(mut task) => run_tasks(|| task.take(), cx.effects),
             Err(at) => self.wake = Some(at),
         }
     }
 
-    /// When the pass over the history resumes, if it is paused.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.wake
     }
 
-    /// Asks for a turn if the deadline has passed.
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
-        if self.wake.take_if(|at| *at <= cx.common.now).is_some() {
-            cx.effects.push(Effect::Continue);
-        }
+        cx.wake_if_due(&mut self.wake);
     }
 
     /// The rows of the history that this replica has read for moves.

@@ -12,10 +12,9 @@ use drachma_protocol::model::Permission;
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wire::codec::Nothing;
 
-use super::ReplicaConfig;
-use super::common::Context;
-use super::reads::or_lagging;
-use super::streams::{CallQueue, MIN_ROWS};
+use super::context::{ReadContext, or_lagging};
+use super::streams::{CallQueue, MIN_ROWS, QueuedCall};
+use crate::replica::common::ReplicaConfig;
 use crate::role::MemoryState;
 
 /// Minimum interval between two pages of all reports together. A page takes about half of it, so payments keep the
@@ -23,7 +22,7 @@ use crate::role::MemoryState;
 const PAGE_INTERVAL: Span = Span::from_millis(1);
 /// How long a ledger's names are kept after their last use.
 const NAMES_LIFETIME: Span = Span::from_millis(3_600_000);
-/// Maximum number of ledgers with names in memory. The one that was used least recently makes room.
+/// Maximum number of ledgers with names in memory. The one that was used least recently is evicted.
 const LEDGERS_LIMIT: usize = 256;
 /// The bytes that names may take while memory is low, for each part of the ledger's tables: 8 MiB with the default
 /// number.
@@ -36,20 +35,26 @@ const LOW_MEMORY_LASTS: Span = Span::from_millis(60_000);
 pub(super) struct Reports {
     pub(super) calls: CallQueue<ReportCall>,
     next_page: Time,
-    // By ledger, with the time of their last use.
-    names: BTreeMap<u32, (AccountNameCache, Time)>,
+    // By ledger.
+    names: BTreeMap<u32, CachedNames>,
     low_until: Time,
     // The ledgers whose names were dropped since memory became low. A reader gives up only when all replicas refuse, so
     // they must not take turns in loading again.
     dropped: BTreeSet<u32>,
 }
 
+#[derive(Clone, Debug)]
+struct CachedNames {
+    cache: AccountNameCache,
+    last_used: Time,
+}
+
 impl Reports {
     /// Answers one call, if it is time for that.
-    pub(super) fn serve(&mut self, ledger: &Ledger, cx: &mut Context<'_>) {
+    pub(super) fn serve(&mut self, ledger: &Ledger, cx: &mut ReadContext<'_>) {
         let config = &cx.common.config;
         let now = cx.common.now;
-        let Some((origin, call, by)) = self.calls.next(ledger, self.next_page, cx.common) else { return };
+        let Some(QueuedCall { origin, call, by }) = self.calls.next(ledger, self.next_page, cx) else { return };
         self.trim(config, now);
         let (answer, spent) = effort::measure(|| {
             if !by.has_in_ledger(Permission::Read, call.ledger()) {
@@ -72,13 +77,13 @@ impl Reports {
 
     fn names_of(&mut self, ledger: u32, config: &ReplicaConfig, now: Time) -> &mut AccountNameCache {
         if self.names.len() >= LEDGERS_LIMIT && !self.names.contains_key(&ledger) {
-            let oldest = self.names.iter().min_by_key(|(_, (_, used))| *used).map(|(ledger, _)| *ledger);
+            let oldest = self.names.iter().min_by_key(|(_, names)| names.last_used).map(|(ledger, _)| *ledger);
             self.names.retain(|ledger, _| Some(*ledger) != oldest);
         }
-        let (names, used) =
-            self.names.entry(ledger).or_insert_with(|| (AccountNameCache::new(ledger, config.seed), now));
-        *used = now;
-        names
+        let new = || CachedNames { cache: AccountNameCache::new(ledger, config.seed), last_used: now };
+        let names = self.names.entry(ledger).or_insert_with(new);
+        names.last_used = now;
+        &mut names.cache
     }
 
     /// Handles a report about the node's memory.
@@ -86,7 +91,7 @@ impl Reports {
         if memory.is_low || memory.is_full {
             self.low_until = now + LOW_MEMORY_LASTS;
         }
-        self.names.retain(|_, (_, used)| now < *used + NAMES_LIFETIME);
+        self.names.retain(|_, names| now < names.last_used + NAMES_LIFETIME);
         self.trim(config, now);
     }
 
@@ -96,9 +101,9 @@ impl Reports {
             self.dropped.clear();
         }
         while now < self.low_until
-            && self.names.values().map(|(names, _)| names.bytes()).sum::<usize>() > config.parts * SPARE_BYTES_PER_PART
+            && self.names.values().map(|names| names.cache.bytes()).sum::<usize>() > config.parts * SPARE_BYTES_PER_PART
         {
-            let largest = self.names.iter().max_by_key(|(_, (names, _))| names.bytes()).map(|(ledger, _)| *ledger);
+            let largest = self.names.iter().max_by_key(|(_, names)| names.cache.bytes()).map(|(ledger, _)| *ledger);
             self.names.retain(|ledger, _| Some(*ledger) != largest);
             self.dropped.extend(largest);
         }
@@ -117,6 +122,7 @@ mod tests {
     use super::*;
     use crate::paxos::testing::{client_entry, genesis, ledger_after, lone_config};
     use crate::replica::common::Common;
+    use crate::replica::reads::throttle::ReadThrottle;
     use crate::role::{Effect, Effects};
 
     /// A replica with one named account in ledger 1, and no space for names while memory is low.
@@ -124,6 +130,7 @@ mod tests {
         reports: Reports,
         state: Ledger,
         common: Common,
+        throttle: ReadThrottle,
     }
 
     impl ReportsFixture {
@@ -136,27 +143,23 @@ mod tests {
             let ledger = ledger_after(client_entry(CommandKind::Transaction, 1, body));
             let mut common = Common::new(lone_config());
             common.config.parts = 0;
-            ReportsFixture { reports: Reports::default(), state: ledger, common }
+            ReportsFixture { reports: Reports::default(), state: ledger, common, throttle: ReadThrottle::default() }
         }
 
         /// Asks for the names of some ledgers, as a reader of all but ledger 0, and returns the responses of two turns.
         fn ask(&mut self, ledgers: &[u32], now: Time) -> Vec<Response> {
-            let ReportsFixture { reports, state, common } = self;
+            let ReportsFixture { reports, state, common, throttle } = self;
             let me = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica };
             let mut effects = Effects::new(me);
             common.now = now;
+            let cx = &mut ReadContext { common, effects: &mut effects, throttle };
             for ledger in ledgers {
                 let by =
                     Grant::new("u".parse().unwrap(), &[UserRole::Reader], Some(vec![1.max(*ledger)]), None).unwrap();
-                reports.calls.on_call(
-                    Origin::default(),
-                    ReportCall::Names(*ledger),
-                    by,
-                    &mut common.with(&mut effects),
-                );
+                reports.calls.on_call(Origin::default(), ReportCall::Names(*ledger), by, cx);
             }
             for _ in 0..2 {
-                reports.serve(state, &mut common.with(&mut effects));
+                reports.serve(state, cx);
             }
             let response = |effect| if let Effect::Reply { response, .. } = effect { Some(response) } else { None };
             std::iter::from_fn(|| effects.pop()).filter_map(response).collect()

@@ -16,6 +16,7 @@ use drachma_ledger::lsm::catch_holes;
 use drachma_ledger::{Ledger, LedgerQueryResult};
 use drachma_protocol::ids::{Origin, Slot};
 use drachma_protocol::message::PaxosMessage;
+use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{RefusalReason, Refused, Response, only_reads};
 use drachma_protocol::message::level::{ReplicaReadCall, ReplicaReadDone};
 use drachma_protocol::message::paxos::{ReadIndex, ReadIndexReply};
@@ -24,10 +25,8 @@ use drachma_protocol::planted::planted;
 use drachma_protocol::share::Pool;
 use drachma_protocol::time::{Span, Time};
 
-use super::common::{Common, Context};
-use super::reads::{SLICE, cost, respond};
-use super::report_pages::Reports;
-use super::streams::Streams;
+use super::context::{ReadContext, SLICE, cost, respond};
+use crate::replica::common::Common;
 use crate::role::{Effect, Timer};
 
 /// Maximum number of waiting reads.
@@ -52,11 +51,8 @@ pub(super) struct LocalReads {
     waiting: Vec<WaitingRead>,
     // The earliest deadline of the waiting reads, or an earlier time.
     first_end: Option<Time>,
-    // The applied length, and the time for which the age was known, when the waiting reads were last examined.
-    last_examined: (Slot, Option<Time>),
+    last_examined: Position,
     age: Staleness,
-    pub(super) streams: Streams,
-    pub(super) reports: Reports,
 }
 
 #[derive(Clone, Debug)]
@@ -71,31 +67,39 @@ struct WaitingRead {
     until: Time,
 }
 
-/// The state from which reads are served.
-struct State<'a> {
-    ledger: &'a Ledger,
-    is_restoring: bool,
-    // The last time at which it was known to be complete.
+/// What decides whether a waiting read can be served.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Position {
+    applied: Slot,
+    // The last time at which the state was known to be complete.
     fresh: Option<Time>,
+}
+
+/// The state from which reads are served.
+pub(super) struct State<'a> {
+    pub(super) ledger: &'a Ledger,
+    /// Whether it does not match this replica's log yet.
+    pub(super) is_restoring: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Staleness {
     // Everything acknowledged before this time is applied.
     fresh: Option<Time>,
-    // The same for later times, once the given length is applied.
-    answers: Vec<(Time, Slot)>,
+    answers: Vec<IndexAnswer>,
     asked: Option<Time>,
+}
+
+/// Everything acknowledged before the time `asked` is applied once the length `chosen` is.
+#[derive(Clone, Debug)]
+struct IndexAnswer {
+    asked: Time,
+    chosen: Slot,
 }
 
 impl LocalReads {
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.first_end.into_iter().chain(self.reports.calls.deadline()).min()
-    }
-
-    /// A turn follows, which serves the calls that have waited.
-    pub(super) fn on_timer(&mut self, now: Time) {
-        self.reports.calls.on_timer(now);
+        self.first_end
     }
 
     /// Handles a client's read, whether this node leads or not.
@@ -105,7 +109,7 @@ impl LocalReads {
         call: ReplicaReadCall,
         by: Grant,
         applied: Slot,
-        cx: &mut Context<'_>,
+        cx: &mut ReadContext<'_>,
     ) {
         if !only_reads(&call.operations) {
             return cx.effects.reply(origin, Response::refused(RefusalReason::Malformed));
@@ -145,21 +149,20 @@ impl LocalReads {
         if answers.len() == ANSWERS_LIMIT {
             answers.pop(); // Keep the first one, because this replica reaches it first.
         }
-        let since = planted!(Bug::AgeFromAnswer => common.now, else request.sent_at);
-        answers.push((since, chosen));
+        let asked = planted!(Bug::AgeFromAnswer => common.now, else request.sent_at);
+        answers.push(IndexAnswer { asked, chosen });
     }
 
-    /// Serves all reads that are possible now, and refuses those that have waited too long. With `is_restoring`, the
-    /// state does not match this replica's log yet.
-    pub(super) fn serve(&mut self, ledger: &Ledger, is_restoring: bool, cx: &mut Context<'_>) {
+    /// Serves all reads that are possible now, and refuses those that have waited too long.
+    pub(super) fn serve(&mut self, state: &State<'_>, cx: &mut ReadContext<'_>) {
+        let ledger = state.ledger;
         if ledger.is_busy() && ledger.view().awaits_disk() {
             return self.refuse_expired(cx);
         }
         if ledger.is_busy() || (self.arrived.len() == 0 && self.waiting.is_empty()) {
             return;
         }
-        let state = State { ledger, is_restoring, fresh: self.age.fresh(ledger.applied()) };
-        let position = (ledger.applied(), state.fresh);
+        let position = Position { applied: ledger.applied(), fresh: self.age.fresh(ledger.applied()) };
         if self.last_examined != position || self.first_end.is_some_and(|end| end <= cx.common.now) {
             // Looking at a read again costs as much as the first time, so it takes its turn again.
             self.last_examined = position;
@@ -170,10 +173,10 @@ impl LocalReads {
         }
         let mut budget = SLICE;
         while budget > 0
-            && self.arrived.skip_to(|user| cx.common.throttle.allows(user.as_ref(), cx.common.now))
+            && self.arrived.skip_to(|user| cx.allows(user.as_ref()))
             && let Some(waiting) = self.arrived.pop(VecDeque::pop_front)
         {
-            budget = budget.saturating_sub(cost(&waiting.operations) + self.serve_or_keep(waiting, &state, cx));
+            budget = budget.saturating_sub(cost(&waiting.operations) + self.serve_or_keep(waiting, state, cx));
         }
         if budget == 0 && self.arrived.len() > 0 {
             cx.effects.push(Effect::Continue);
@@ -181,7 +184,7 @@ impl LocalReads {
     }
 
     /// Refuses expired reads while an entry waits for a disk, perhaps for long. Nothing can be read meanwhile.
-    fn refuse_expired(&mut self, cx: &mut Context<'_>) {
+    fn refuse_expired(&mut self, cx: &mut ReadContext<'_>) {
         let now = cx.common.now;
         if self.arrived.len() == 0 && self.first_end.is_none_or(|end| now < end) {
             return;
@@ -208,11 +211,11 @@ impl LocalReads {
     }
 
     /// Answers a read, or keeps it waiting. Returns the cost of the response.
-    fn serve_or_keep(&mut self, waiting: WaitingRead, state: &State<'_>, cx: &mut Context<'_>) -> usize {
+    fn serve_or_keep(&mut self, waiting: WaitingRead, state: &State<'_>, cx: &mut ReadContext<'_>) -> usize {
         let ledger = state.ledger;
         let now = cx.common.now;
         let is_expired = now >= waiting.until;
-        let age = state.fresh.map(|fresh| now.since(fresh));
+        let age = self.age.fresh.map(|fresh| now.since(fresh));
         let is_behind = planted!(Bug::SessionBelowToken => false, else ledger.applied() < waiting.after);
         let read = || match (is_behind || state.is_restoring, waiting.settled) {
             (true, _) => None,
@@ -224,7 +227,7 @@ impl LocalReads {
             (false, false) if !is_expired && age.is_none_or(|age| age >= FRESH_AGE) => None,
             (false, false) => Some(ledger.peek(&waiting.operations, &waiting.by)),
         };
-        let Ok(result) = cx.common.throttle.run(&waiting.by, || catch_holes(read)) else {
+        let Ok(result) = cx.throttle.run(&waiting.by, || catch_holes(read)) else {
             return respond(waiting.origin, Response::refused(RefusalReason::Lagging), cx.effects);
         };
         let done = |found| Response::ReplicaRead(ReplicaReadDone { slot: ledger.applied(), age, found });
@@ -253,14 +256,14 @@ impl LocalReads {
 impl Staleness {
     /// The last time at which the state was known to be complete, given the applied length.
     fn fresh(&mut self, applied: Slot) -> Option<Time> {
-        for (asked, _) in self.answers.extract_if(.., |(_, chosen)| *chosen <= applied) {
+        for IndexAnswer { asked, .. } in self.answers.extract_if(.., |answer| answer.chosen <= applied) {
             self.fresh = self.fresh.max(Some(asked));
         }
         self.fresh
     }
 
     /// Requests the chosen length from the leader, but not too often.
-    fn ask(&mut self, cx: &mut Context<'_>) {
+    fn ask(&mut self, cx: &mut ReadContext<'_>) {
         let now = cx.common.now;
         let nonce = cx.common.config.seed;
         let Some(leader) = cx.common.leader_node() else { return };
@@ -268,11 +271,11 @@ impl Staleness {
             return;
         }
         self.asked = Some(now);
-        cx.send_leader(leader, PaxosMessage::ReadIndex(ReadIndex { nonce, sent_at: now }));
+        cx.effects.send_paxos(leader, RoleKind::Leader, PaxosMessage::ReadIndex(ReadIndex { nonce, sent_at: now }));
     }
 }
 
-fn refuse(origin: Origin, cx: &mut Context<'_>) {
+fn refuse(origin: Origin, cx: &mut ReadContext<'_>) {
     cx.effects.timer(Timer::ReplicaLevelDeadline);
     let refused = Refused { why: RefusalReason::Lagging, leader: cx.common.leader_node(), after: Span(0) };
     cx.effects.reply(origin, Response::Refused(refused));
@@ -284,7 +287,7 @@ mod tests {
     use drachma_ledger::testing::flushed_and_next;
     use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId};
     use drachma_protocol::log::record::RecoveredLog;
-    use drachma_protocol::message::address::{Address, RoleKind};
+    use drachma_protocol::message::address::Address;
     use drachma_protocol::message::client::{Call, Request};
 
     use super::*;
@@ -327,7 +330,7 @@ mod tests {
 
         // The entry waits for a read of the history, so a client's read is refused at its timeout.
         assert_eq!(step(&mut replica, Span(0), Input::Turn), []);
-        assert!(replica.executor.ledger.is_reading());
+        assert!(replica.ledger().is_reading());
         assert_eq!(step(&mut replica, Span(0), ask()), []);
         assert_eq!(replica.deadline(), Some(Time(0) + CATCH_UP_TIMEOUT));
         let late = step(&mut replica, CATCH_UP_TIMEOUT, Input::Timer);

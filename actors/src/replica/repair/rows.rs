@@ -16,15 +16,14 @@ use drachma_ledger::Ledger;
 use drachma_ledger::lsm::repair::{CopyOutcome, FileRepair, PendingFileRepair};
 use drachma_ledger::lsm::{FileContent, ScanResult};
 use drachma_ledger::snapshot::{HistoryLog, HistoryPosition};
-use drachma_protocol::ids::{GroupId, NodeId, Slot};
+use drachma_protocol::ids::{NodeId, Slot};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::damage::{DamageStatus, Hole};
-use drachma_protocol::message::paxos::{FetchRows, HistoryRows, SnapshotPiece};
+use drachma_protocol::message::paxos::{FetchRows, HistoryRows};
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::time::{Span, Time};
 
-use super::common::Context;
-use super::{Replica, ReplicaConfig, learner};
+use crate::replica::common::{Context, ReplicaConfig};
 use crate::role::{Effect, Effects, Event};
 
 /// How long an attempt waits for a response, and the pause after it. Both double with each failure, [`DOUBLINGS`]
@@ -42,11 +41,8 @@ const LENT_LIMIT: usize = 8;
 /// The repairs of a replica's history, and its part in those of others.
 #[derive(Clone, Default)]
 pub(super) struct RowRepair {
-    /// The group in the node's cluster map. The applied members may be long gone.
-    pub(super) mapped: Option<GroupFact>,
-    /// The chunks that are being read for others.
-    lent: Vec<(NodeId, HistoryRows, ScanResult<Vec<Bytes>>)>,
-    /// The damaged files.
+    lent: Vec<LentChunk>,
+    /// The damaged files, each named by its log and its content.
     open: BTreeMap<(HistoryLog, FileContent), FileAttempts>,
     attempt: Option<Attempt>,
     /// The replicas that have not responded last time. They are asked last.
@@ -57,6 +53,23 @@ pub(super) struct RowRepair {
     replaced: Option<Time>,
     counts: DamageStatus,
     wake: Option<Time>,
+}
+
+/// A chunk that is being read for another replica.
+#[derive(Clone)]
+struct LentChunk {
+    node: NodeId,
+    /// The response, still without its pages.
+    rows: HistoryRows,
+    pages: ScanResult<Vec<Bytes>>,
+}
+
+/// The other replicas that may have rows.
+#[derive(Default)]
+struct Peers {
+    /// Those that must have all.
+    members: Vec<NodeId>,
+    others: BTreeSet<NodeId>,
 }
 
 /// The earlier attempts for a file.
@@ -95,10 +108,16 @@ struct ChunkFetch {
     patch: FileRepair,
     /// The replicas that have not missed a response yet.
     peers: Vec<NodeId>,
-    /// The responses, by chunk and replica.
-    responses: BTreeMap<(u64, NodeId), CopyOutcome>,
+    responses: BTreeMap<ChunkRequest, CopyOutcome>,
     /// The request in progress, and its timeout.
-    request: Option<((u64, NodeId), Time)>,
+    request: Option<(ChunkRequest, Time)>,
+}
+
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct ChunkRequest {
+    /// The first row of the chunk.
+    first: u64,
+    node: NodeId,
 }
 
 impl RowRepair {
@@ -106,15 +125,8 @@ impl RowRepair {
         self.wake
     }
 
-    /// Asks for a turn if the deadline has passed.
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
-        if self.wake.take_if(|at| *at <= cx.common.now).is_some() {
-            cx.effects.push(Effect::Continue);
-        }
-    }
-
-    pub(super) fn on_groups(&mut self, groups: &[GroupFact], group: GroupId) {
-        self.mapped = groups.iter().find(|fact| fact.group == group).cloned();
+        cx.wake_if_due(&mut self.wake);
     }
 
     /// Ends all pauses, because another attempt may succeed now.
@@ -139,7 +151,7 @@ impl RowRepair {
         let offered =
             is_asked.then(|| fetch.patch.offer(rows.first, &rows.pages, rows.collected_at <= ledger.applied()));
         let Some(outcome) = offered.flatten() else { return };
-        fetch.responses.insert((rows.first, node), outcome);
+        fetch.responses.insert(ChunkRequest { first: rows.first, node }, outcome);
         if outcome == CopyOutcome::TooEarly && ledger.files().awaited_file().is_some() {
             self.skip = Some(self.skip.map_or(rows.collected_at, |slot| slot.min(rows.collected_at)));
         } else if outcome == CopyOutcome::Invalid {
@@ -147,7 +159,6 @@ impl RowRepair {
         }
     }
 
-    /// The damage of the history.
     pub(super) fn status(&self, ledger: &Ledger) -> DamageStatus {
         let mut status = self.counts.clone();
         for (log, found) in ledger.files().holes() {
@@ -164,8 +175,8 @@ impl RowRepair {
 
     /// Sends the chunks that have been read for others.
     fn send_lent(&mut self, cx: &mut Context<'_>) {
-        for (node, rows, read) in self.lent.extract_if(.., |(.., read)| read.get().is_some()) {
-            let pages = read.get().and_then(|pages| pages.clone().ok()).unwrap_or_default();
+        for LentChunk { node, rows, pages } in self.lent.extract_if(.., |lent| lent.pages.get().is_some()) {
+            let pages = pages.get().and_then(|pages| pages.clone().ok()).unwrap_or_default();
             cx.send(node, PaxosMessage::HistoryRows(HistoryRows { pages, ..rows }));
         }
     }
@@ -209,17 +220,25 @@ impl RowRepair {
     }
 
     /// Continues an attempt; returns its next stage, or `None` at its end.
-    fn step(&mut self, Attempt { file, stage }: Attempt, ledger: &mut Ledger, cx: &mut Context<'_>) -> Option<Stage> {
+    fn step(
+        &mut self,
+        Attempt { file, stage }: Attempt,
+        mapped: Option<&GroupFact>,
+        ledger: &mut Ledger,
+        cx: &mut Context<'_>,
+    ) -> Option<Stage> {
+        let (log, _) = file;
         let mut fetch = match stage {
             Stage::Reading(read) => {
                 let Some(patch) = read.get() else { return Some(Stage::Reading(read)) };
-                let (mut peers, _) = self.peers(ledger, cx);
+                let Peers { members: mut peers, others } = Peers::of(mapped, ledger, cx);
+                peers.extend(others);
                 peers.sort_by_key(|node| self.silent.contains(node));
                 Box::new(ChunkFetch { patch: patch.clone().ok()?, peers, responses: BTreeMap::new(), request: None })
             }
             Stage::Fetching(fetch) => fetch,
             Stage::Writing(patching) if patching.is_done() => {
-                ledger.repairs().end_repair(file.0, patching);
+                ledger.repairs().end_repair(log, patching);
                 self.replaced.get_or_insert(cx.common.now);
                 cx.effects.push(Effect::Continue);
                 return None;
@@ -229,7 +248,7 @@ impl RowRepair {
         if self.ask(file, &mut fetch, cx) {
             return Some(Stage::Fetching(fetch));
         }
-        let (_, members) = self.peers(ledger, cx);
+        let members = Peers::of(mapped, ledger, cx).members;
         let lost = self.find_lost_chunks(file, &fetch, &members, cx);
         let (task, patching) = fetch.patch.finish(&lost)?;
         cx.effects.push(Effect::RunTask(task));
@@ -240,25 +259,27 @@ impl RowRepair {
     fn ask(&mut self, file: (HistoryLog, FileContent), fetch: &mut ChunkFetch, cx: &mut Context<'_>) -> bool {
         let now = cx.common.now;
         let open = fetch.patch.chunks_with_holes();
-        let is_open = |request: &(u64, NodeId)| open.contains(&request.0) && !fetch.responses.contains_key(request);
+        let is_open = |request: &ChunkRequest| open.contains(&request.first) && !fetch.responses.contains_key(request);
         match fetch.request.filter(|(request, _)| is_open(request)) {
             Some((_, until)) if now < until => {
                 self.wake = Some(until);
                 return true;
             }
-            Some(((_, node), _)) => {
+            Some((ChunkRequest { node, .. }, _)) => {
                 self.silent.insert(node);
                 fetch.peers.retain(|peer| *peer != node);
             }
             None => {}
         }
-        let mut requests = open.iter().flat_map(|first| fetch.peers.iter().map(|node| (*first, *node)));
-        let Some((first, node)) = requests.find(is_open) else { return false };
+        let mut requests =
+            open.iter().flat_map(|first| fetch.peers.iter().map(|node| ChunkRequest { first: *first, node: *node }));
+        let Some(request @ ChunkRequest { first, node }) = requests.find(is_open) else { return false };
+        let (log, _) = file;
         let mark = cx.common.mark;
         let snapshot = self.skip;
-        cx.send(node, PaxosMessage::FetchRows(FetchRows { log: file.0 as u8, first, mark, snapshot }));
+        cx.send(node, PaxosMessage::FetchRows(FetchRows { log: log as u8, first, mark, snapshot }));
         let until = now + self.open.get(&file).map_or(TIMEOUT, |progress| progress.doubled(TIMEOUT));
-        fetch.request = Some(((first, node), until));
+        fetch.request = Some((request, until));
         self.wake = Some(until);
         true
     }
@@ -280,9 +301,13 @@ impl RowRepair {
         let Some(progress) = self.open.get_mut(&file) else { return BTreeSet::new() };
 
         // A chunk is not lost if a peer has a copy that this replica merely cannot use yet.
-        let is_early =
-            |first: &u64| fetch.responses.iter().any(|((of, _), used)| of == first && *used == CopyOutcome::TooEarly);
-        let has_none = |first: u64, node: NodeId| match fetch.responses.get(&(first, node)) {
+        let is_early = |first: &u64| {
+            fetch
+                .responses
+                .iter()
+                .any(|(request, outcome)| request.first == *first && *outcome == CopyOutcome::TooEarly)
+        };
+        let has_none = |first: u64, node: NodeId| match fetch.responses.get(&ChunkRequest { first, node }) {
             Some(CopyOutcome::Short) => now.since(progress.since) >= LAG_TIMEOUT,
             heard => heard == Some(&CopyOutcome::Damaged),
         };
@@ -292,7 +317,8 @@ impl RowRepair {
         let lost: BTreeSet<u64> = hopeless().filter(is_lost).collect();
 
         if let Some(first) = lost.difference(&progress.lost).next() {
-            cx.effects.notice(Event::RowsLost, format!("{}, in the chunk at {first}", file.0.name()));
+            let (log, _) = file;
+            cx.effects.notice(Event::RowsLost, format!("{}, in the chunk at {first}", log.name()));
         }
         // If a copy only came too early, retry soon: this replica can use it once it has caught up.
         progress.failures = if open.iter().any(is_early) { 1 } else { progress.failures.saturating_add(1) };
@@ -302,23 +328,66 @@ impl RowRepair {
         lost
     }
 
-    /// The members by the applied entries or by the map, whichever are newer.
-    pub(super) fn newest_members(&self, ledger: &Ledger, config: &ReplicaConfig) -> Option<GroupFact> {
-        let applied =
-            ledger.view().members().map(|members| GroupFact::of(config.group, config.founders.clone(), members));
-        applied.into_iter().chain(self.mapped.clone()).max_by_key(|fact| fact.version)
+    /// Does what is due, at the end of a turn. Returns whether a snapshot should now make the repairs durable.
+    pub(super) fn advance(&mut self, mapped: Option<&GroupFact>, ledger: &mut Ledger, cx: &mut Context<'_>) -> bool {
+        self.send_lent(cx);
+        let damaged = ledger.repairs().damaged_files();
+        if damaged.is_empty() && self.open.is_empty() && self.replaced.is_none() {
+            return false;
+        }
+
+        self.wake = None;
+        self.skip.take_if(|slot| *slot <= ledger.applied() || damaged.is_empty());
+        self.update_damaged(&damaged, ledger, cx);
+        if let Some(attempt) = self.attempt.take().filter(|attempt| self.open.contains_key(&attempt.file)) {
+            let file = attempt.file;
+            let was_writing = matches!(attempt.stage, Stage::Writing(_));
+            self.attempt = self.step(attempt, mapped, ledger, cx).map(|stage| Attempt { file, stage });
+            if was_writing {
+                return false; // The next turn takes stock of the new file.
+            }
+        }
+        if self.attempt.is_none() {
+            self.begin(ledger, cx);
+        }
+
+        let is_idle = self.attempt.is_none();
+        self.replaced.take_if(|since| is_idle || cx.common.now.since(*since) >= SNAPSHOT_DELAY).is_some()
     }
 
-    /// The other replicas that may have rows, and those among them that must have all.
-    fn peers(&self, ledger: &Ledger, cx: &Context<'_>) -> (Vec<NodeId>, Vec<NodeId>) {
+    /// Reads a chunk for another replica, which gets one at a time.
+    pub(super) fn lend(&mut self, node: NodeId, log: HistoryLog, first: u64, ledger: &Ledger, effects: &mut Effects) {
+        if self.lent.len() < LENT_LIMIT && self.lent.iter().all(|lent| lent.node != node) {
+            let (task, pages) = ledger.files().read_for_peer(HistoryPosition { log, position: first });
+            let collected_at = ledger.files().gc_horizon(ledger.applied());
+            let rows = HistoryRows { log: log as u8, first, pages: Vec::new(), collected_at };
+            self.lent.push(LentChunk { node, rows, pages });
+            effects.push(Effect::RunTask(task));
+        }
+    }
+
+    /// Whether the snapshot of `slot` would get this replica past a hole.
+    pub(super) fn wants_snapshot(&self, slot: Slot) -> bool {
+        self.skip.is_some_and(|least| least <= slot)
+    }
+}
+
+impl Peers {
+    fn of(mapped: Option<&GroupFact>, ledger: &Ledger, cx: &Context<'_>) -> Peers {
         let config = &cx.common.config;
-        let Some(group) = self.newest_members(ledger, config) else { return Default::default() };
+        let Some(group) = newest_members(mapped, ledger, config) else { return Peers::default() };
         let is_full = |node: &NodeId| *node != config.node && !group.witnesses.contains(node);
         let members: Vec<NodeId> = group.voters.iter().chain(&group.read_only).copied().filter(is_full).collect();
         let others = group.joining.iter().chain(&group.retired).copied().chain(cx.common.leader_node());
-        let others: BTreeSet<NodeId> = others.filter(|node| is_full(node) && !members.contains(node)).collect();
-        (members.iter().copied().chain(others).collect(), members)
+        let others = others.filter(|node| is_full(node) && !members.contains(node)).collect();
+        Peers { members, others }
     }
+}
+
+/// The members by the applied entries or by the node's cluster map, whichever are newer.
+pub(super) fn newest_members(mapped: Option<&GroupFact>, ledger: &Ledger, config: &ReplicaConfig) -> Option<GroupFact> {
+    let applied = ledger.view().members().map(|members| GroupFact::of(config.group, config.founders.clone(), members));
+    applied.into_iter().chain(mapped.cloned()).max_by_key(|fact| fact.version)
 }
 
 /// Shows the damaged files.
@@ -334,81 +403,4 @@ fn describe(log: HistoryLog, part: FileContent) -> String {
         FileContent::Attributes(_) => format!("an index of attributes of {}", log.name()),
         FileContent::Run(_) => format!("the index of ids of {}", log.name()),
     }
-}
-
-/// Does what is due, at the end of a turn.
-pub(super) fn advance(replica: &mut Replica, effects: &mut Effects) {
-    let repair = &mut replica.learner.rows;
-    let ledger = &mut replica.executor.ledger;
-    let cx = &mut replica.common.with(effects);
-    repair.send_lent(cx);
-    let damaged = ledger.repairs().damaged_files();
-    if damaged.is_empty() && repair.open.is_empty() && repair.replaced.is_none() {
-        return;
-    }
-
-    repair.wake = None;
-    repair.skip.take_if(|slot| *slot <= ledger.applied() || damaged.is_empty());
-    repair.update_damaged(&damaged, ledger, cx);
-    if let Some(attempt) = repair.attempt.take().filter(|attempt| repair.open.contains_key(&attempt.file)) {
-        let file = attempt.file;
-        let was_writing = matches!(attempt.stage, Stage::Writing(_));
-        repair.attempt = repair.step(attempt, ledger, cx).map(|stage| Attempt { file, stage });
-        if was_writing {
-            return; // The next turn takes stock of the new file.
-        }
-    }
-    if repair.attempt.is_none() {
-        repair.begin(ledger, cx);
-    }
-
-    let is_idle = repair.attempt.is_none();
-    if repair.replaced.take_if(|since| is_idle || cx.common.now.since(*since) >= SNAPSHOT_DELAY).is_some() {
-        replica.snapshots.on_files_replaced(replica.transfer.is_idle(), cx.effects);
-    }
-}
-
-/// Handles the scrubber's finding in a file that a snapshot links.
-pub(super) fn on_damaged(replica: &mut Replica, file: u64, effects: &mut Effects) {
-    if !replica.executor.ledger.repairs().record_damage(file) && !replica.common.is_witness() {
-        replica.snapshots.on_files_replaced(replica.transfer.is_idle(), effects);
-    }
-}
-
-/// Handles another replica's request for a chunk.
-pub(super) fn on_fetch(replica: &mut Replica, node: NodeId, fetch: &FetchRows, effects: &mut Effects) {
-    let Some(log) = HistoryLog::ALL.get(usize::from(fetch.log)).copied() else {
-        return effects.notice(Event::IgnoreMalformed, format!("{node}: the history has no log {}", fetch.log));
-    };
-    if fetch.mark.is_some_and(|mark| !learner::continues(replica, mark)) {
-        return; // Its rows are not those of this log.
-    }
-    let has_snapshot = !super::restore::lacks_state(replica);
-    let lent = &mut replica.learner.rows.lent;
-    let ledger = &replica.executor.ledger;
-    let cx = &mut replica.common.with(effects);
-    match fetch.snapshot.filter(|slot| has_snapshot && *slot <= ledger.applied()) {
-        Some(slot) if slot <= replica.snapshots.start() => replica.snapshots.offer(node, ledger, false, cx),
-        Some(_) => replica.snapshots.on_due(cx.effects),
-        None => {}
-    }
-    if lent.len() < LENT_LIMIT && lent.iter().all(|(other, ..)| *other != node) {
-        let (task, read) = ledger.files().read_for_peer(HistoryPosition { log, position: fetch.first });
-        let collected_at = ledger.files().gc_horizon(ledger.applied());
-        lent.push((node, HistoryRows { log: fetch.log, first: fetch.first, pages: Vec::new(), collected_at }, read));
-        cx.effects.push(Effect::RunTask(task));
-    }
-}
-
-/// Whether a piece belongs to a snapshot that gets this replica past a hole. Begins to fetch it if the piece is an
-/// offer.
-pub(super) fn skips_with(replica: &mut Replica, node: NodeId, piece: &SnapshotPiece) -> bool {
-    let is_wanted = replica.learner.rows.skip.is_some_and(|slot| slot <= piece.slot);
-    // A leader's roles need the outputs of all entries. It steps down while an entry waits.
-    let leads = replica.executor.serving == Some(replica.acceptor.promise());
-    let skips = is_wanted && !leads && piece.slot > replica.executor.ledger.applied();
-    if skips && piece.piece.is_empty() && replica.transfer.is_idle() {
-        replica.learner.follow(node, replica.common.now);
-    }
-    skips
 }

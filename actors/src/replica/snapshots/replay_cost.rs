@@ -39,6 +39,13 @@ pub(super) struct ReplayCost {
     unlinked_batches: usize,
 }
 
+/// A replica's place in the order in which the voters take their snapshots. The leader comes last.
+#[derive(Clone, Copy)]
+pub(super) struct Turn {
+    pub(super) position: usize,
+    pub(super) replicas: usize,
+}
+
 impl ReplayCost {
     /// Counts the bytes of an entry.
     pub(super) fn on_entry(&mut self, bytes: usize) {
@@ -67,12 +74,12 @@ impl ReplayCost {
         ReplayCost { snapshot: bytes * STATE_BYTE + ledger.files().count() * LINK, ..ReplayCost::default() }
     }
 
-    /// Whether a snapshot is due on the replica at position `turn` of `replicas`. The last one goes up to the limit,
-    /// and the others stop a little earlier. `every` is the setting for the bytes of log.
-    pub(super) fn is_due(self, every: u64, turn: usize, replicas: usize) -> bool {
+    /// Whether a snapshot is due. The last replica in turn goes up to the limit, and the others stop a little earlier.
+    /// `every` is the setting for the bytes of log.
+    pub(super) fn is_due(self, every: u64, Turn { position, replicas }: Turn) -> bool {
         let configured = every.saturating_mul(REPLAY_LIMIT / DEFAULT_INTERVAL).max(REPLAY_LIMIT);
         let limit = configured.max(self.snapshot.saturating_mul(MIN_GAIN));
-        let later_turns = (replicas - 1 - turn) as u64;
+        let later_turns = (replicas - 1 - position) as u64;
         let head_start = limit / (8 * replicas as u64) * later_turns;
         self.entries >= limit - head_start || self.at_last_run >= limit / 3 * 2 - head_start
     }
@@ -93,6 +100,8 @@ pub(super) fn of_rows(ledger: &Ledger) -> u64 {
 mod tests {
     use super::*;
 
+    const ALONE: Turn = Turn { position: 0, replicas: 1 };
+
     fn after(entries: u64) -> ReplayCost {
         ReplayCost { entries, ..ReplayCost::default() }
     }
@@ -103,7 +112,7 @@ mod tests {
             let mut cost = after(entries);
             let due = [8, 7, 8, 1].map(|unlinked_batches| {
                 cost.on_task_done(unlinked_batches);
-                cost.is_due(DEFAULT_INTERVAL, 0, 1)
+                cost.is_due(DEFAULT_INTERVAL, ALONE)
             });
             assert_eq!(due, [false, false, false, expected]);
         }
@@ -111,7 +120,8 @@ mod tests {
 
     #[test]
     fn no_replica_waits_beyond_the_limit_and_the_leader_comes_last() {
-        let due = |entries| [0, 1, 2].map(|turn| after(entries).is_due(DEFAULT_INTERVAL, turn, 3));
+        let due =
+            |entries| [0, 1, 2].map(|position| after(entries).is_due(DEFAULT_INTERVAL, Turn { position, replicas: 3 }));
         assert_eq!(due(REPLAY_LIMIT / 4 * 3), [false; 3]);
         assert_eq!(due(REPLAY_LIMIT - 1), [true, true, false]);
         assert_eq!(due(REPLAY_LIMIT), [true; 3]);
@@ -120,10 +130,10 @@ mod tests {
     #[test]
     fn costly_snapshots_and_a_higher_setting_raise_the_limit() {
         let cost = after(REPLAY_LIMIT);
-        assert_eq!([1, 2 * DEFAULT_INTERVAL, u64::MAX].map(|every| cost.is_due(every, 0, 1)), [true, false, false]);
+        assert_eq!([1, 2 * DEFAULT_INTERVAL, u64::MAX].map(|every| cost.is_due(every, ALONE)), [true, false, false]);
 
         let snapshot = 100_000 * LINK;
-        assert!(!ReplayCost { snapshot, ..cost }.is_due(DEFAULT_INTERVAL, 0, 1));
-        assert!(ReplayCost { snapshot, ..after(snapshot * MIN_GAIN) }.is_due(DEFAULT_INTERVAL, 0, 1));
+        assert!(!ReplayCost { snapshot, ..cost }.is_due(DEFAULT_INTERVAL, ALONE));
+        assert!(ReplayCost { snapshot, ..after(snapshot * MIN_GAIN) }.is_due(DEFAULT_INTERVAL, ALONE));
     }
 }

@@ -1,5 +1,5 @@
-//! Exchanges *reminders*, which tell a group how far its log is known to have come, and decides which of them become
-//! [claims](super::claims).
+//! Decides whom to ask for *reminders*, which tell a group how far its log is known to have come, and which of them
+//! become [claims](super::claims).
 //!
 //! A replica asks the other groups before its first election, and compares with the replicas of its own group whenever
 //! one becomes reachable. Every node gets an answer, because an old copy may still count itself among the members.
@@ -9,17 +9,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::{Ballot, GroupId, NodeId};
-use drachma_protocol::log::claim::{Claim, ClaimSource};
-use drachma_protocol::message::TxnMessage;
-use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::paxos::Prepare;
-use drachma_protocol::message::txn::Reminder;
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::log::claim::Claim;
+use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::placement::cluster::{GroupFact, GroupStage};
 use drachma_protocol::time::{Span, Time};
 
-use super::Replica;
-use super::common::Common;
+use crate::replica::common::{Common, Context};
 use crate::role::{Effects, LocalMessage};
 
 /// Minimum interval between two questions to a silent group.
@@ -43,7 +39,6 @@ pub(super) struct Reminders {
     is_cold_start: bool,
     // The last claim of a node in no known group, kept until it is clear whether this is a cold start.
     deferred_claim: Option<Claim>,
-    is_forked: bool,
 }
 
 impl Reminders {
@@ -70,11 +65,6 @@ impl Reminders {
             || self.own.as_ref().is_some_and(|own| own.voters.contains(&node))
     }
 
-    /// Whether another replica of this group has found that their logs contradict each other.
-    pub(super) fn is_forked(&self) -> bool {
-        self.is_forked
-    }
-
     /// The replicas that have not answered, in the groups of which less than half have.
     fn silent(&self) -> Vec<(GroupId, NodeId)> {
         let mut all = Vec::new();
@@ -96,113 +86,76 @@ impl Reminders {
     fn may_be_new_voter(&self, node: NodeId, now: Time) -> bool {
         self.own.is_some() && !self.members.contains_key(&node) && now < TRUST_UNKNOWN_UNTIL
     }
-}
 
-/// Sends what this replica remembers of a group to that group's replica on a node.
-fn send(replica: &Replica, (group, node): (GroupId, NodeId), wants_reply: bool, effects: &mut Effects) {
-    let own = replica.common.config.group;
-    let mark = if group == own {
-        // Only applied entries show which of the last ones are mere elections.
-        let ledger = replica.ledger();
-        ledger.lineage().mark(ledger.applied()).map(|mark| ledger.lineage().last_write(mark))
-    } else {
-        replica.peers.neighbours.mark(group)
-    };
-    let to = Address { node, group, role: RoleKind::Replica };
-    effects.send_txn(to, TxnMessage::Reminder(Reminder { group: own, mark, wants_reply }));
-}
-
-fn accept_claim(replica: &mut Replica, claim: Option<Claim>, effects: &mut Effects) {
-    let Some(claim) = claim else { return };
-    let cx = &mut replica.common.with(effects);
-    replica.peers.claims.add(claim, &replica.executor.ledger, &mut replica.acceptor, cx);
-}
-
-/// Asks the other groups if this node campaigns, and has just started.
-pub(super) fn on_prepare(replica: &mut Replica, node: NodeId, prepare: &Prepare, effects: &mut Effects) {
-    // A replica is *unchecked* from its start until a leader has compared its disk with its earlier acknowledgements.
-    let is_election = prepare.accepted != prepare.ballot;
-    let is_cold = is_election && replica.acceptor.is_unchecked() && replica.acceptor.accepted() != Ballot::default();
-    if is_cold {
-        replica.peers.reminders.is_cold_start = true;
-        let deferred = replica.peers.reminders.deferred_claim.take();
-        accept_claim(replica, deferred, effects);
+    /// Whether a node is believed although it is in no known group.
+    pub(super) fn trusts_unknown(&self, node: NodeId, now: Time) -> bool {
+        self.is_cold_start && self.may_be_new_voter(node, now)
     }
-    if node != replica.common.config.node {
-        return;
+
+    /// Whether a node has or once had a replica of this group.
+    pub(super) fn is_peer(&self, node: NodeId) -> bool {
+        self.own.as_ref().is_some_and(|own| own.voters.contains(&node) || own.founders.contains(&node))
     }
-    let reminders = &mut replica.peers.reminders;
-    let silent = if is_cold { reminders.silent() } else { Vec::new() };
-    reminders.set_awaited(!silent.is_empty(), effects);
-    if !silent.is_empty() && replica.common.now >= reminders.ask_at {
-        reminders.ask_at = replica.common.now + RETRY_INTERVAL;
-        for other in silent {
-            send(replica, other, true, effects);
+
+    /// This process has met an election before any leader. Returns the claim that has waited for that.
+    pub(super) fn on_cold_start(&mut self) -> Option<Claim> {
+        self.is_cold_start = true;
+        self.deferred_claim.take()
+    }
+
+    /// Makes this node's candidate wait for the silent groups. Returns the replicas to ask now.
+    pub(super) fn await_answers(&mut self, cx: &mut Context<'_>) -> Vec<(GroupId, NodeId)> {
+        let silent = self.silent();
+        self.set_awaited(!silent.is_empty(), cx.effects);
+        if silent.is_empty() || cx.common.now < self.ask_at {
+            return Vec::new();
         }
+        self.ask_at = cx.common.now + RETRY_INTERVAL;
+        silent
     }
-}
 
-/// Compares with a node that has become reachable, if it has or once had a replica of this group. Paxos messages would
-/// not do, because those of former members are dropped.
-pub(super) fn on_link(replica: &Replica, node: NodeId, effects: &mut Effects) {
-    let Some(own) = &replica.peers.reminders.own else { return };
-    if replica.ledger().lineage().last().is_some() && (own.voters.contains(&node) || own.founders.contains(&node)) {
-        send(replica, (own.group, node), true, effects);
+    pub(super) fn stop_waiting(&mut self, effects: &mut Effects) {
+        self.set_awaited(false, effects);
     }
-}
 
-/// Asks a group that reports its position from a node in no known group. It gets no reports from here, so it cannot
-/// notice a loss.
-pub(super) fn on_report(replica: &Replica, from: Address, effects: &mut Effects) {
-    let reminders = &replica.peers.reminders;
-    if reminders.is_cold_start && reminders.may_be_new_voter(from.node, replica.common.now) {
-        send(replica, (from.group, from.node), true, effects);
+    /// Whether the reminders of a node are believed. If that may turn out later, its `claim` is kept until then.
+    pub(super) fn believes(&mut self, node: NodeId, claim: Option<&Claim>, now: Time) -> bool {
+        let is_believed = self.members.get(&node) == Some(&true) || self.trusts_unknown(node, now);
+        if !is_believed && claim.is_some() && self.may_be_new_voter(node, now) {
+            self.deferred_claim = claim.cloned();
+        }
+        is_believed
     }
-}
 
-/// Handles a reminder of any replica.
-pub(super) fn on_reminder(replica: &mut Replica, from: Address, reminder: Reminder, effects: &mut Effects) {
-    let ledger = &replica.executor.ledger;
-    let is_own_group = from.group == replica.common.config.group;
-    let contradicts = reminder.mark.is_some_and(|mark| ledger.lineage().contradicts(ledger.applied(), mark));
-    // Within a group, only a contradiction is answered.
-    if reminder.wants_reply && (contradicts || !is_own_group) {
-        send(replica, (from.group, from.node), false, effects);
-    }
-    let claim = reminder.mark.map(|mark| Claim::new(ClaimSource::Node(from.node), mark));
-    let reminders = &mut replica.peers.reminders;
-    let may_be_voter = reminders.may_be_new_voter(from.node, replica.common.now);
-    if reminders.members.get(&from.node) == Some(&true) || (may_be_voter && reminders.is_cold_start) {
-        reminders.is_forked |= is_own_group && (contradicts || !reminder.wants_reply);
-        accept_claim(replica, claim, effects);
-    } else if may_be_voter && claim.is_some() {
-        reminders.deferred_claim = claim;
-    }
-    // Count the answer only now, because the candidate must have the claim before it stops waiting.
-    let reminders = &mut replica.peers.reminders;
-    if reminders.asked.get(&from.group).is_some_and(|voters| voters.contains(&from.node)) {
-        reminders.answered.insert((from.group, from.node));
-    }
-    if reminders.is_awaited && reminders.silent().is_empty() {
-        reminders.set_awaited(false, effects);
+    /// Counts a replica's answer, and lets the candidate continue if it was the last one needed.
+    pub(super) fn on_answer(&mut self, group: GroupId, node: NodeId, effects: &mut Effects) {
+        if self.asked.get(&group).is_some_and(|voters| voters.contains(&node)) {
+            self.answered.insert((group, node));
+        }
+        if self.is_awaited && self.silent().is_empty() {
+            self.stop_waiting(effects);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::ids::{Origin, ReplicaId, Slot};
+    use drachma_protocol::ids::{Ballot, Origin, ReplicaId, Slot};
     use drachma_protocol::log::lineage::{Leadership, Lineage, LogMark};
     use drachma_protocol::log::record::{RecoveredLog, WalRecord};
-    use drachma_protocol::message::PaxosMessage;
+    use drachma_protocol::message::address::Address;
     use drachma_protocol::message::client::{Call, Request};
     use drachma_protocol::message::members::ClaimsCall;
     use drachma_protocol::message::operator::OperatorCall;
-    use drachma_protocol::message::txn::LogPosition;
+    use drachma_protocol::message::paxos::Prepare;
+    use drachma_protocol::message::txn::{LogPosition, Reminder};
+    use drachma_protocol::message::{PaxosMessage, TxnMessage};
     use drachma_protocol::model::{Grant, UserRole};
     use drachma_protocol::time::{Date, Timestamp};
 
     use super::*;
     use crate::paxos::testing::{lone_config, lone_replica};
+    use crate::replica::Replica;
     use crate::role::{Effect, Input, Message, Role};
 
     const G1: GroupId = GroupId(1);
@@ -301,9 +254,9 @@ mod tests {
         }
         // A dismissal counts only if a voter reports it.
         step(&mut replica, report(READ_ONLY, mark(5, 20, 99), vec![known]));
-        assert_eq!(replica.peers.neighbours.mark(G2), Some(known));
+        assert_eq!(replica.rollback.neighbours.mark(G2), Some(known));
         assert_eq!(reminded_of(step(&mut replica, report(VOTER, mark(9, 10, 99), vec![known]))), None);
-        assert_eq!(replica.peers.neighbours.mark(G2), Some(mark(9, 10, 99)));
+        assert_eq!(replica.rollback.neighbours.mark(G2), Some(mark(9, 10, 99)));
     }
 
     #[test]
@@ -336,7 +289,7 @@ mod tests {
         let mut replica = start(Vec::new());
         let awaited = [election(), reminder(READ_ONLY), reminder(VOTER), election()].map(|input| {
             step(&mut replica, input);
-            replica.peers.reminders.is_awaited
+            replica.rollback.reminders.is_awaited
         });
         assert_eq!(awaited, [true, true, false, false]);
     }

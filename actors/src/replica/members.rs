@@ -1,18 +1,23 @@
 //! Reports the applied members to the leader and to the node's cluster map, once they are on disk; and the access list.
+//! Ignores candidates that are known not to be members.
 //!
 //! Replicas are deleted because of these reports. So a report must stay true after a loss of power.
 
 use drachma_ledger::Ledger;
-use drachma_protocol::ids::{GroupId, ReplicaId, Slot};
+use drachma_protocol::ids::{GroupId, NodeId, ReplicaId, Slot};
 use drachma_protocol::log::record::WalRecord;
+use drachma_protocol::message::address::RoleKind;
+use drachma_protocol::message::paxos::Prepare;
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::access::AccessVersion;
 use drachma_protocol::placement::cluster::{GroupFact, GroupStage};
 use drachma_protocol::planted::planted;
 
 use super::acceptor::Acceptor;
-use super::common::Context;
-use crate::role::{Effect, Event};
+use super::common::{Common, Context};
+use super::learner::send_chosen;
+use crate::role::local::MembersApplied;
+use crate::role::{Effect, Event, LocalMessage};
 
 /// A replica's past and pending reports.
 #[derive(Clone, Debug, Default)]
@@ -22,19 +27,25 @@ pub(super) struct MembersReport {
     mapped: Option<ReplicaId>,
     // The group's format version in that map.
     format_version: u8,
-    // The next report, which is due when the disk has this chosen length.
-    next: Option<(Slot, GroupFact)>,
+    next: Option<PendingReport>,
     is_closed: bool,
     // The number of the last access list that the node was given.
     access: u64,
+}
+
+/// A report that is due once the disk has the chosen length `applied`.
+#[derive(Clone, Debug)]
+struct PendingReport {
+    applied: Slot,
+    fact: GroupFact,
 }
 
 impl MembersReport {
     /// The version of the last members that a restart would find, in the log and in the node's cluster map. An older
     /// map may still make the node delete this replica, so it must not become a voter yet. A witness applies no
     /// members, and only has the map.
-    pub(super) fn version(&self, is_witness: bool) -> ReplicaId {
-        let applied = if is_witness { ReplicaId(u32::MAX) } else { self.version };
+    pub(super) fn version(&self, common: &Common) -> ReplicaId {
+        let applied = if common.is_witness() { ReplicaId(u32::MAX) } else { self.version };
         self.mapped.map_or(applied, |mapped| mapped.min(applied))
     }
 
@@ -45,8 +56,40 @@ impl MembersReport {
     }
 
     /// Whether the node's cluster map says that the group has chosen its first entry.
-    pub(super) fn is_bootstrapped(&self) -> bool {
+    fn is_bootstrapped(&self) -> bool {
         planted!(Bug::FoundedAnew => false, Bug::FounderWithoutOrder => false, else self.mapped > Some(ReplicaId(0)))
+    }
+
+    /// Whether the acceptor may consider a candidate at all.
+    pub(super) fn admits_candidate(
+        &self,
+        node: NodeId,
+        prepare: &Prepare,
+        acceptor: &Acceptor,
+        cx: &mut Context<'_>,
+    ) -> bool {
+        let log = acceptor.log();
+        if is_excluded(node, prepare, cx.common) {
+            // The candidate's replica learns from the chosen entries that it is out.
+            cx.effects.notice(Event::IgnoreNotMember, format!("a candidate on {node} that is not a voter"));
+            send_chosen(node, prepare.chosen, Vec::new(), log, cx);
+            return false;
+        }
+
+        // A founder that starts late must be able to campaign, because only a witness may be left with the entries.
+        let config = &cx.common.config;
+        let may_be_late = node == config.node && config.has_fixed_founders && config.founders.len() > 1;
+        let first = config.genesis.first_slot();
+        if node == config.node && log.chosen() < first {
+            return false; // It would begin a restored group without the snapshot.
+        }
+        if self.is_bootstrapped() && !may_be_late && prepare.length.max(log.length()) <= first {
+            // Empty logs would bootstrap the group again. An added group needs every founder for that, so one that
+            // knows better prevents it.
+            cx.effects.trace(Event::IgnoreNotMember, || format!("an empty candidate on {node}"));
+            return false;
+        }
+        true
     }
 
     /// Handles the groups in the node's cluster map. The node has done all that its earlier maps asked for.
@@ -56,11 +99,11 @@ impl MembersReport {
         self.format_version = fact.map_or(0, |fact| fact.format_version);
     }
 
-    /// Handles new members, which the first `applied` entries lead to.
+    /// Handles the new members of the applied state, and tells the leader role.
     pub(super) fn on_members(
         &mut self,
-        members: &Members,
-        applied: Slot,
+        members: Members,
+        ledger: &Ledger,
         acceptor: &mut Acceptor,
         cx: &mut Context<'_>,
     ) {
@@ -73,14 +116,16 @@ impl MembersReport {
             };
             cx.effects.notice(Event::NotMember, why.to_owned());
         }
-        self.prepare(members, applied, acceptor, cx);
+        self.prepare(&members, ledger.applied(), acceptor, cx);
+        let applied = MembersApplied { members, leader: ledger.view().leader(), applied: ledger.applied() };
+        cx.effects.send_local(RoleKind::Leader, LocalMessage::Members(applied));
     }
 
     fn prepare(&mut self, members: &Members, applied: Slot, acceptor: &mut Acceptor, cx: &mut Context<'_>) {
         let config = &cx.common.config;
         let stage = if self.is_closed { GroupStage::Closed } else { GroupStage::Open };
-        self.next =
-            Some((applied, GroupFact { stage, ..GroupFact::of(config.group, config.founders.clone(), members) }));
+        let fact = GroupFact { stage, ..GroupFact::of(config.group, config.founders.clone(), members) };
+        self.next = Some(PendingReport { applied, fact });
         acceptor.persist(vec![WalRecord::Chosen(acceptor.log().chosen())], cx.effects);
     }
 
@@ -94,7 +139,7 @@ impl MembersReport {
             self.prepare(members, ledger.applied(), acceptor, cx);
         }
         let written = planted!(Bug::ReportedBeforeDisk => ledger.applied(), else acceptor.written_chosen());
-        if let Some((_, fact)) = self.next.take_if(|(applied, _)| *applied <= written) {
+        if let Some(PendingReport { fact, .. }) = self.next.take_if(|next| next.applied <= written) {
             self.version = fact.version;
             cx.effects.push(Effect::Group(fact));
         }
@@ -108,14 +153,22 @@ impl MembersReport {
     }
 }
 
+/// Whether the applied entries prove that a candidate is not a voter. A candidate with a newer id is not excluded,
+/// because this replica may have missed its admission.
+fn is_excluded(node: NodeId, prepare: &Prepare, common: &Common) -> bool {
+    let replica = prepare.ballot.replica;
+    let is_old = |members: &Members| planted!(Bug::StrangersIgnored => true, else replica <= members.last);
+    common.membership.known().is_some_and(is_old)
+        && common.membership.applied_voter_id(node, prepare.incarnation) != Some(replica)
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use bytes::Bytes;
-    use drachma_protocol::ids::NodeId;
     use drachma_protocol::log::record::RecoveredLog;
-    use drachma_protocol::message::address::{Address, RoleKind};
+    use drachma_protocol::message::address::Address;
     use drachma_protocol::message::command::{Command, Entry, EntryContent, FORMAT};
     use drachma_protocol::placement::access::AccessList;
     use drachma_protocol::placement::catalog::CatalogCommand;

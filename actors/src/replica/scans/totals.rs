@@ -12,25 +12,40 @@ use crate::role::{Effect, Effects};
 /// Maximum number of requests for totals that wait for a running computation, or for the end of an entry.
 const TOTALS_LIMIT: usize = 64;
 /// Accounts scanned per turn, for each part of the ledger's tables: half a millisecond with the default number.
-pub(super) const SCANNED_PER_PART: usize = 4;
+const SCANNED_PER_PART: usize = 4;
 
 /// The running computation of totals, and the requests for more.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TotalsScans {
     // Clients that wait for the next computation.
     waiting: Vec<Origin>,
-    // The running computation, and the clients that wait for it.
-    running: Option<(Box<TotalsScan>, Vec<Origin>)>,
+    running: Option<RunningScan>,
     // The digest of the last totals.
     digest: Option<StateDigest>,
-    // The applied length when the group became idle, and the time.
-    quiet: Option<(Slot, Time)>,
+    quiet: Option<QuietPeriod>,
+}
+
+#[derive(Clone, Debug)]
+struct RunningScan {
+    scan: Box<TotalsScan>,
+    // The clients that wait for it.
+    origins: Vec<Origin>,
+}
+
+/// The time since which the group's log has had this length.
+#[derive(Clone, Copy, Debug)]
+struct QuietPeriod {
+    length: Slot,
+    since: Time,
 }
 
 impl TotalsScans {
-    /// The digest of the last totals.
     pub(super) fn digest(&self) -> Option<StateDigest> {
         self.digest
+    }
+
+    fn start(&mut self, ledger: &mut Ledger) {
+        self.running = Some(RunningScan { scan: ledger.scan_totals(), origins: std::mem::take(&mut self.waiting) });
     }
 
     fn has(&self, slot: Slot) -> bool {
@@ -56,37 +71,38 @@ impl TotalsScans {
         }
         let is_due = ledger.view().is_compared() && !self.has(ledger.applied());
         if is_due || !self.waiting.is_empty() {
-            self.running = Some((ledger.scan_totals(), std::mem::take(&mut self.waiting)));
+            self.start(ledger);
         }
     }
 
     /// Handles the length of the leader's log. After a period without entries all replicas have applied the same ones,
     /// so they also compare their states then.
-    pub(super) fn record_quiet(&mut self, length: Slot, ledger: &mut Ledger, now: Time, effects: &mut Effects) {
+    pub(super) fn on_leader_length(&mut self, length: Slot, ledger: &mut Ledger, now: Time, effects: &mut Effects) {
         let applied = ledger.applied();
         if length != applied || ledger.is_busy() || self.has(applied) {
             self.quiet = None;
             return;
         }
-        let (slot, since) = *self.quiet.get_or_insert((applied, now));
-        if slot != applied {
-            self.quiet = Some((applied, now));
-        } else if now >= since + ledger.view().compare_after() && self.running.is_none() {
-            self.running = Some((ledger.scan_totals(), std::mem::take(&mut self.waiting)));
+        let new = QuietPeriod { length, since: now };
+        let quiet = *self.quiet.get_or_insert(new);
+        if quiet.length != length {
+            self.quiet = Some(new);
+        } else if now >= quiet.since + ledger.view().compare_after() && self.running.is_none() {
+            self.start(ledger);
             effects.push(Effect::Continue);
         }
     }
 
     /// Another state replaces this one. Waiting clients get the totals of the new one.
     pub(super) fn give_up(&mut self) {
-        if let Some((_, origins)) = self.running.take() {
+        if let Some(RunningScan { origins, .. }) = self.running.take() {
             self.waiting.extend(origins);
         }
     }
 
     /// Continues the running computation. `parts` is the number of parts of the ledger's tables.
     pub(super) fn advance(&mut self, ledger: &mut Ledger, parts: usize, effects: &mut Effects) {
-        let Some((scan, origins)) = self.running.take() else { return };
+        let Some(RunningScan { scan, origins }) = self.running.take() else { return };
         // Without waiting clients there is no hurry.
         let per_part = if origins.is_empty() { 1 } else { SCANNED_PER_PART };
         match scan.step(parts * per_part) {
@@ -99,7 +115,7 @@ impl TotalsScans {
                 }
                 self.begin(ledger);
             }
-            Err(scan) => self.running = Some((scan, origins)),
+            Err(scan) => self.running = Some(RunningScan { scan, origins }),
         }
         if self.running.is_some() {
             effects.push(Effect::Continue);
@@ -189,7 +205,7 @@ mod tests {
         step(&mut replica, Input::Turn);
         step(&mut replica, Input::Fetched { start: Slot(0), entries: vec![entry()] });
         step(&mut replica, Input::Turn);
-        assert!(replica.executor.ledger.is_busy(), "half of the entry is applied");
+        assert!(replica.ledger().is_busy(), "half of the entry is applied");
         assert_eq!(step(&mut replica, ask()).0, None);
         let reported =
             (0..20).find_map(|_| step(&mut replica, Input::Turn).0).expect("the totals follow after the entry");

@@ -11,28 +11,21 @@ use std::collections::{BTreeMap, VecDeque};
 use drachma_ledger::collections::round_robin::RoundRobin;
 use drachma_ledger::lsm::catch_holes;
 use drachma_ledger::{AccountReadResult, Ledger, LedgerQueryResult};
-use drachma_protocol::ids::{AccountId, Origin, Slot};
+use drachma_protocol::ids::{AccountId, Ballot, Origin, Slot};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{QueryCall, QueryDone, ReadDone, RefusalReason, Refused, Response};
 use drachma_protocol::message::command::{Command, ReadCommand};
-use drachma_protocol::model::{Account, Grant, Operation, Permission, UserName};
+use drachma_protocol::model::{Account, Grant, Permission, UserName};
 use drachma_protocol::planted::planted;
 use drachma_protocol::share::Pool;
-use drachma_protocol::time::{Date, Span, Time};
-use drachma_protocol::wire::codec::Encode;
+use drachma_protocol::time::{Date, Span, Time, Timestamp};
 
-use super::common::{Common, Context};
+use super::context::{ReadContext, SLICE, cost, respond};
 use super::cuts::Cuts;
 #[cfg(any(feature = "planted", debug_assertions))]
 use super::planted::CapturedReads;
 use crate::role::local::{ConfirmedReads, PendingRead, QueryTicket, ReadTicket};
-use crate::role::{Effect, Effects, LocalMessage, Timer};
-
-/// Maximum cost of the reads served per turn, because many may wait for the same slot.
-pub(super) const SLICE: usize = 256;
-
-/// Bytes of a response that cost as much as the read of an account.
-const BYTES_PER_COST: usize = 2048;
+use crate::role::{Effect, Effects, LocalMessage, ReplyQueue, Timer};
 
 /// Maximum number of confirmed reads that wait for their slot. The leader has the same limit for reads that wait for
 /// their round.
@@ -47,25 +40,43 @@ const LISTS_LIMIT: usize = 64;
 /// Minimum interval between such commands for an account.
 const DRAIN_INTERVAL: Span = Span::from_millis(20);
 
-/// Waiting reads.
+/// The reads that the leader's replica has yet to answer.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Reads {
-    // Each with the slot up to which entries must be applied. Users take turns.
-    queued: RoundRobin<Option<UserName>, VecDeque<(Slot, PendingRead)>>,
-    // Lists affected by transactions in doubt, with the date of their request, and their deadline.
-    lists: Vec<(QueryTicket, Date, Time)>,
+pub(super) struct LeaderReads {
+    // Users take turns.
+    queued: RoundRobin<Option<UserName>, VecDeque<QueuedRead>>,
+    // Lists affected by transactions in doubt.
+    lists: Vec<PendingQuery>,
     // The applied length when these lists were last examined.
     last_examined: Slot,
     parked: BTreeMap<AccountId, ParkedRead>,
     // The time of the last command for each account; removed after `DRAIN_INTERVAL`.
     drained: BTreeMap<AccountId, Time>,
-    pub(super) cuts: Cuts,
+    cuts: Cuts,
+    // Responses that are too many for one turn.
+    answers: ReplyQueue,
     #[cfg(any(feature = "planted", debug_assertions))]
     captured: CapturedReads,
 }
 
 #[derive(Clone, Debug)]
+struct QueuedRead {
+    // The length that must be applied first.
+    at: Slot,
+    read: PendingRead,
+}
+
+#[derive(Clone, Debug)]
+struct PendingQuery {
+    ticket: QueryTicket,
+    // The group's date at the request.
+    asked: Date,
+    end: Time,
+}
+
+#[derive(Clone, Debug)]
 struct ParkedRead {
+    // Each with its deadline.
     tickets: Vec<(ReadTicket, Time)>,
     // When to send a command through the log; `None` once that is done.
     ask_at: Option<Time>,
@@ -73,21 +84,20 @@ struct ParkedRead {
     first_end: Time,
 }
 
-impl Reads {
+impl LeaderReads {
     pub(super) fn deadline(&self) -> Option<Time> {
         let asks = self.parked.values().filter_map(|parked| parked.ask_at);
         let ends = self.parked.values().map(|parked| parked.first_end);
-        asks.chain(ends).chain(self.lists.iter().map(|(.., end)| *end)).chain(self.cuts.deadline()).min()
+        asks.chain(ends).chain(self.lists.iter().map(|list| list.end)).chain(self.cuts.deadline()).min()
     }
 
     /// The next read that can be served with this applied length.
-    fn next(&mut self, applied: Slot, common: &Common) -> Option<PendingRead> {
-        if !self.queued.skip_to(|user| common.throttle.allows(user.as_ref(), common.now)) {
+    fn next(&mut self, applied: Slot, cx: &ReadContext<'_>) -> Option<PendingRead> {
+        if !self.queued.skip_to(|user| cx.allows(user.as_ref())) {
             return None;
         }
         // A state before the confirmed slot could lack a write that was acknowledged before the read began.
-        let (_, read) = self.queued.pop(|queue| queue.pop_front_if(|(at, _)| *at <= applied))?;
-        Some(read)
+        Some(self.queued.pop(|queue| queue.pop_front_if(|queued| queued.at <= applied))?.read)
     }
 
     /// Queues a read until `at` is applied; returns false if there is no space for its user.
@@ -96,14 +106,15 @@ impl Reads {
         let own = self.queued.get(&user).map_or(0, VecDeque::len);
         let has_capacity = read.by().may_take(1, Pool { limit: LIMIT, used: self.queued.len(), own: Some(own) });
         if has_capacity {
-            self.queued.push(user, |queue| queue.push_back((at, read)));
+            self.queued.push(user, |queue| queue.push_back(QueuedRead { at, read }));
         }
         has_capacity
     }
 
-    /// Handles reads that a quorum has confirmed. `serves`: this node leads, and its first entry is applied.
-    pub(super) fn on_confirmed(&mut self, reads: ConfirmedReads, serves: bool, cx: &mut Context<'_>) {
-        let serves = planted!(Bug::ServesUnapplied => true, else serves);
+    /// Handles reads that a quorum has confirmed. This node serves them if it has applied its first entry, under the
+    /// ballot `serving`.
+    pub(super) fn on_confirmed(&mut self, reads: ConfirmedReads, serving: Option<Ballot>, cx: &mut ReadContext<'_>) {
+        let serves = planted!(Bug::ServesUnapplied => true, else serving.is_some());
         let mut refused = Vec::new();
         for read in reads.reads {
             let origin = read.origin();
@@ -112,18 +123,29 @@ impl Reads {
             }
         }
         if !refused.is_empty() {
-            cx.common.answers.send(refused, cx.effects);
+            self.answers.send(refused, cx.effects);
         }
     }
 
+    /// Sends the next of the responses that earlier turns have left.
+    pub(super) fn send_queued(&mut self, effects: &mut Effects) {
+        self.answers.on_turn(effects);
+    }
+
+    /// Does a turn's share of the work. `announced` is the greatest timestamp that another group has reported.
+    pub(super) fn serve(&mut self, ledger: &mut Ledger, announced: Timestamp, cx: &mut ReadContext<'_>) {
+        self.serve_slice(ledger, cx);
+        self.cuts.serve(ledger, announced, cx);
+    }
+
     /// Serves one slice of the reads that are possible at this position.
-    pub(super) fn serve(&mut self, ledger: &Ledger, cx: &mut Context<'_>) {
+    fn serve_slice(&mut self, ledger: &Ledger, cx: &mut ReadContext<'_>) {
         if ledger.is_busy() {
             return;
         }
         let mut budget = SLICE;
         while budget > 0
-            && let Some(read) = self.next(ledger.applied(), cx.common)
+            && let Some(read) = self.next(ledger.applied(), cx)
         {
             match read {
                 PendingRead::Account(ticket) => {
@@ -136,9 +158,8 @@ impl Reads {
                 }
                 PendingRead::Query(ticket) => {
                     budget = budget.saturating_sub(cost(&ticket.operations));
-                    let date = ledger.date();
-                    let end = cx.common.now + ticket.deadline;
-                    budget = budget.saturating_sub(self.serve_query(ticket, date, end, ledger, cx));
+                    let query = PendingQuery { asked: ledger.date(), end: cx.common.now + ticket.deadline, ticket };
+                    budget = budget.saturating_sub(self.serve_query(query, ledger, cx));
                 }
             }
         }
@@ -158,17 +179,17 @@ impl Reads {
 
     /// Examines waiting lists again after more entries were applied. They do not wait for transactions that came into
     /// doubt after the request, so they complete under any load.
-    fn serve_lists(&mut self, ledger: &Ledger, cx: &mut Context<'_>) {
+    fn serve_lists(&mut self, ledger: &Ledger, cx: &mut ReadContext<'_>) {
         if self.last_examined != ledger.applied() {
             self.last_examined = ledger.applied();
-            for (ticket, asked, end) in std::mem::take(&mut self.lists) {
-                self.serve_query(ticket, asked, end, ledger, cx);
+            for query in std::mem::take(&mut self.lists) {
+                self.serve_query(query, ledger, cx);
             }
         }
     }
 
     /// Serves parked reads whose accounts have nothing in doubt any more.
-    fn serve_parked(&mut self, ledger: &Ledger, cx: &mut Context<'_>) {
+    fn serve_parked(&mut self, ledger: &Ledger, cx: &mut ReadContext<'_>) {
         let mut answers = Vec::new();
         self.parked.retain(|account, parked| {
             let response = match ledger.view().read(*account) {
@@ -182,11 +203,11 @@ impl Reads {
             false
         });
         if !answers.is_empty() {
-            cx.common.answers.send(answers, cx.effects);
+            self.answers.send(answers, cx.effects);
         }
     }
 
-    fn serve_read(&mut self, ticket: ReadTicket, ledger: &Ledger, cx: &mut Context<'_>) {
+    fn serve_read(&mut self, ticket: ReadTicket, ledger: &Ledger, cx: &mut ReadContext<'_>) {
         match ledger.view().read(ticket.account) {
             AccountReadResult::Ready(account) => {
                 cx.effects.reply(ticket.origin, authorize(&ticket.by, read_done(account, ledger.applied())))
@@ -212,22 +233,20 @@ impl Reads {
     /// response.
     fn serve_query(
         &mut self,
-        ticket: QueryTicket,
-        asked: Date,
-        end: Time,
+        PendingQuery { ticket, asked, end }: PendingQuery,
         ledger: &Ledger,
-        cx: &mut Context<'_>,
+        cx: &mut ReadContext<'_>,
     ) -> usize {
-        let own = self.lists.iter().filter(|(other, ..)| other.by.user() == ticket.by.user()).count();
+        let own = self.lists.iter().filter(|other| other.ticket.by.user() == ticket.by.user()).count();
         let has_capacity = ticket.by.may_take(1, Pool { limit: LISTS_LIMIT, used: self.lists.len(), own: Some(own) });
         let must_wait = || catch_holes(|| ledger.view().must_wait(&ticket.operations, &ticket.by, asked)) == Ok(true);
         if cx.common.now < end && has_capacity && must_wait() {
-            self.lists.push((ticket, asked, end));
+            self.lists.push(PendingQuery { ticket, asked, end });
             return 0;
         }
         let done = |found| Response::Queried(QueryDone { slot: ledger.applied(), found });
         let read = || catch_holes(|| ledger.query_as_of(&ticket.operations, &ticket.by, asked));
-        let response = match cx.common.throttle.run(&ticket.by, read) {
+        let response = match cx.throttle.run(&ticket.by, read) {
             Ok(LedgerQueryResult::Ready(found)) => done(Some(found)),
             Ok(LedgerQueryResult::InDoubt) => done(None),
             Ok(LedgerQueryResult::Denied) => Response::refused(RefusalReason::Denied),
@@ -247,30 +266,28 @@ impl Reads {
     }
 
     /// Handles the result of a command that read an account right before `slot`.
-    pub(super) fn on_output(&mut self, account: AccountId, value: Option<Account>, slot: Slot, cx: &mut Context<'_>) {
-        self.answer_parked(account, &read_done(value, slot), cx);
+    pub(super) fn on_output(&mut self, account: AccountId, value: Option<Account>, slot: Slot, effects: &mut Effects) {
+        self.answer_parked(account, &read_done(value, slot), effects);
     }
 
     /// Handles such a command that has expired.
-    pub(super) fn on_expired(&mut self, account: AccountId, cx: &mut Context<'_>) {
-        self.answer_parked(account, &overloaded(), cx);
+    pub(super) fn on_expired(&mut self, account: AccountId, effects: &mut Effects) {
+        self.answer_parked(account, &overloaded(), effects);
     }
 
     /// Sends the same response to all reads that wait for this account.
-    fn answer_parked(&mut self, account: AccountId, response: &Response, cx: &mut Context<'_>) {
+    fn answer_parked(&mut self, account: AccountId, response: &Response, effects: &mut Effects) {
         let parked = self.parked.remove(&account);
         let tickets = parked.into_iter().flat_map(|parked| parked.tickets);
-        cx.common
-            .answers
-            .send(tickets.map(|(ticket, _)| (ticket.origin, authorize(&ticket.by, response.clone()))), cx.effects);
+        self.answers.send(tickets.map(|(ticket, _)| (ticket.origin, authorize(&ticket.by, response.clone()))), effects);
     }
 
-    pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn on_timer(&mut self, cx: &mut ReadContext<'_>) {
         self.cuts.on_timer(cx);
         let now = cx.common.now;
         let effects = &mut *cx.effects;
-        for (ticket, ..) in self.lists.extract_if(.., |(.., end)| now >= *end) {
-            expire(ticket.origin, effects);
+        for list in self.lists.extract_if(.., |list| now >= list.end) {
+            expire(list.ticket.origin, effects);
         }
         self.drained.retain(|_, at| now < *at + DRAIN_INTERVAL);
 
@@ -298,20 +315,16 @@ impl Reads {
     }
 
     /// Refuses all waiting reads, because this node no longer leads.
-    pub(super) fn refuse(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn refuse(&mut self, cx: &mut ReadContext<'_>) {
         let reads = std::mem::take(self);
-        let queued = reads.queued.into_queues().flatten().map(|(_, read)| read.origin());
+        self.answers = reads.answers;
+        let queued = reads.queued.into_queues().flatten().map(|queued| queued.read.origin());
         let parked = reads.parked.into_values().flat_map(|parked| parked.tickets).map(|(ticket, _)| ticket.origin);
         let refusal = cx.common.not_leader();
-        let lists = reads.lists.into_iter().map(|(ticket, ..)| ticket.origin);
+        let lists = reads.lists.into_iter().map(|list| list.ticket.origin);
         let origins = queued.chain(parked).chain(lists).chain(reads.cuts.origins());
-        cx.common.answers.send(origins.map(|origin| (origin, refusal.clone())), cx.effects);
+        self.answers.send(origins.map(|origin| (origin, refusal.clone())), cx.effects);
     }
-}
-
-/// Reads the history for a client. At a hole, the client has to try again, here or at another replica.
-pub(super) fn or_lagging<T>(read: impl FnOnce() -> Result<T, RefusalReason>) -> Result<T, RefusalReason> {
-    catch_holes(read).unwrap_or(Err(RefusalReason::Lagging))
 }
 
 fn expire(origin: Origin, effects: &mut Effects) {
@@ -343,37 +356,21 @@ pub(super) fn overloaded() -> Response {
     Response::Refused(Refused { why: RefusalReason::Overloaded, leader: None, after: DRAIN_INTERVAL })
 }
 
-/// Sends the response to a query; returns the cost of encoding it, which depends on the stored values.
-pub(super) fn respond(origin: Origin, response: Response, effects: &mut Effects) -> usize {
-    let cost = response.encoded_len() / BYTES_PER_COST;
-    effects.reply(origin, response);
-    cost
-}
-
-/// The cost of a query; that of one account is 1. A page of rows uses up a whole slice.
-pub(super) fn cost(operations: &[Operation]) -> usize {
-    let cost = |operation: &Operation| match operation {
-        Operation::List(_) => SLICE,
-        Operation::Scan(_) => SLICE / 8,
-        _ if operation.is_query_only() => SLICE / 64, // It may read pages.
-        _ => 1,
-    };
-    operations.iter().map(cost).sum::<usize>().max(1)
-}
-
 #[cfg(test)]
 mod tests {
     use drachma_ledger::testing::with_credit_in_doubt;
-    use drachma_protocol::ids::{Ballot, Epoch, GroupId, NodeId};
+    use drachma_protocol::ids::{Epoch, GroupId, NodeId};
     use drachma_protocol::log::record::RecoveredLog;
     use drachma_protocol::message::address::Address;
     use drachma_protocol::message::client::{Call, Request};
     use drachma_protocol::message::level::ReplicaReadCall;
     use drachma_protocol::model::UserRole;
-    use drachma_protocol::model::{Key, List, ListOf, Scan};
+    use drachma_protocol::model::{Key, List, ListOf, Operation, Scan};
 
     use super::*;
     use crate::paxos::testing::{lone_config, lone_replica};
+    use crate::replica::common::Common;
+    use crate::replica::reads::throttle::ReadThrottle;
     use crate::role::{Input, Message, Role};
 
     #[test]
@@ -388,7 +385,7 @@ mod tests {
         for call in [of_leader, of_replica] {
             let mut replica = lone_replica(RecoveredLog::default());
             let group = GroupId(1);
-            replica.executor.serving = Some(Ballot::default());
+            replica.executor.pretend_to_serve();
             let mut effects = Effects::new(Address { node: NodeId(1), group, role: RoleKind::Replica });
             for (connection, user) in (0..).zip(["greedy"; 8].into_iter().chain(["modest"])) {
                 let by = Grant::new(user.parse().unwrap(), &[UserRole::Reader], None, None).unwrap();
@@ -411,8 +408,9 @@ mod tests {
     #[test]
     fn a_user_gets_only_its_share_of_the_waiting_lists() {
         let ledger = with_credit_in_doubt();
-        let mut reads = Reads::default();
-        let mut common = Common::new(lone_config());
+        let mut reads = LeaderReads::default();
+        let mut throttle = ReadThrottle::default();
+        let common = Common::new(lone_config());
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         let of = ListOf::Account(AccountId(1));
         let list = Operation::List(List { of, newest: false, since: None, until: None, from: None, limit: 1 });
@@ -420,7 +418,8 @@ mod tests {
             let by = Grant::new(user.parse().unwrap(), &[UserRole::Reader], None, None).unwrap();
             let operations = vec![list.clone()].into();
             let ticket = QueryTicket { origin: Origin::default(), operations, deadline: Span(1), by };
-            reads.serve_query(ticket, ledger.date(), Time(1), &ledger, &mut common.with(&mut effects));
+            let query = PendingQuery { ticket, asked: ledger.date(), end: Time(1) };
+            reads.serve_query(query, &ledger, &mut ReadContext::new(&mut throttle, &mut common.with(&mut effects)));
         }
         assert_eq!(reads.lists.len(), LISTS_LIMIT / 2 + 1);
     }
@@ -430,7 +429,7 @@ mod tests {
         let node = NodeId(1);
         let group = GroupId(1);
         let mut replica = lone_replica(RecoveredLog::default());
-        replica.executor.serving = Some(Ballot::default());
+        replica.executor.pretend_to_serve();
         let me = Address { node, group, role: RoleKind::Replica };
         let mut effects = Vec::new();
         let mut step = |input: Input| {

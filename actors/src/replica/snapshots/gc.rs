@@ -10,7 +10,7 @@ use drachma_ledger::lsm::gc::GcStep;
 use drachma_protocol::ids::{Epoch, GroupId};
 use drachma_protocol::time::{Span, Time};
 
-use super::common::Context;
+use crate::replica::common::Context;
 use crate::role::{Effect, Event};
 
 /// Maximum bytes per second that a collection reads and writes, on average.
@@ -37,16 +37,22 @@ pub(super) struct GarbageCollector {
     owners: Vec<GroupId>,
     /// The earliest time for the next collection.
     cooldown_until: Time,
-    /// Since when work has been due, and when the group last had a move; `None` if nothing waits to begin.
-    waiting: Option<(Time, Time)>,
+    /// `None` if nothing waits to begin.
+    waiting: Option<DueWork>,
     is_collecting: bool,
-    /// When the last task began.
     task_started_at: Time,
     /// The earliest time for the next task.
     next_task_at: Time,
     /// The bytes that were replaced since the last snapshot was taken.
     replaced: u64,
     wake: Option<Time>,
+}
+
+/// Since when work has been due, and when the group last had a move.
+#[derive(Clone, Copy, Debug)]
+struct DueWork {
+    since: Time,
+    last_move: Time,
 }
 
 /// A snapshot that garbage collection asks for.
@@ -71,11 +77,8 @@ impl GarbageCollector {
         self.wake
     }
 
-    /// Asks for a turn if the deadline has passed.
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
-        if self.wake.take_if(|at| *at <= cx.common.now).is_some() {
-            cx.effects.push(Effect::Continue);
-        }
+        cx.wake_if_due(&mut self.wake);
     }
 
     /// Skips the cooldown, because a whole shard or its copy has come or gone.
@@ -104,13 +107,15 @@ impl GarbageCollector {
         }
         let has_moved = before.is_some_and(|before| before != map.epoch);
         if has_moved || (!self.is_busy() && ledger.needs_gc()) {
-            let (_, last_move) = self.waiting.get_or_insert((now, now));
-            *last_move = now;
+            self.on_move(now);
         }
 
         self.wake = None;
         if !self.is_collecting {
-            if !self.has_waited(ledger.files().rows(), ledger.has_moves(), now) {
+            if self.waiting.is_some() && ledger.has_moves() {
+                self.on_move(now);
+            }
+            if !self.has_waited(ledger.files().rows(), now) {
                 return None;
             }
             if !ledger.needs_gc() {
@@ -122,14 +127,15 @@ impl GarbageCollector {
         self.collect(ledger, snapshot, cx)
     }
 
+    fn on_move(&mut self, now: Time) {
+        self.waiting.get_or_insert(DueWork { since: now, last_move: now }).last_move = now;
+    }
+
     /// Whether work was due, and may begin now. `rows` are those of the history.
-    fn has_waited(&mut self, rows: u64, has_moves: bool, now: Time) -> bool {
-        let Some((since, last_move)) = &mut self.waiting else { return false };
-        if has_moves {
-            *last_move = now;
-        }
+    fn has_waited(&mut self, rows: u64, now: Time) -> bool {
+        let Some(DueWork { since, last_move }) = self.waiting else { return false };
         let duration = rows.saturating_mul(64 * 1_000_000) / RATE; // A row has about 64 bytes.
-        let at = (*last_move + QUIET_PERIOD).min(*since + Span(duration.saturating_mul(WAIT_FACTOR)).min(LONGEST_WAIT));
+        let at = (last_move + QUIET_PERIOD).min(since + Span(duration.saturating_mul(WAIT_FACTOR)).min(LONGEST_WAIT));
         self.wake = Some(at.max(self.cooldown_until)).filter(|at| now < *at);
         if self.wake.is_none() {
             self.waiting = None;
@@ -140,7 +146,7 @@ impl GarbageCollector {
 
     fn collect(&mut self, ledger: &mut Ledger, snapshot: u64, cx: &mut Context<'_>) -> Option<SnapshotRequest> {
         let now = cx.common.now;
-        let disk = cx.common.space.disk;
+        let disk = cx.common.disk;
         // Half of the reserve, because garbage collection is what relieves a full disk.
         let space = disk.free.saturating_sub(disk.reserve / 2);
         let limit = cx.common.config.snapshot_every.min(REPLACED_LIMIT).max(snapshot);
@@ -194,12 +200,12 @@ mod tests {
         for second in 0..3_600_u64 {
             let now = Time(second * 1_000_000);
             if second.is_multiple_of(10) {
-                collector.waiting.get_or_insert((now, now)).1 = now;
+                collector.on_move(now);
                 if is_of_shards {
                     collector.skip_cooldown();
                 }
             }
-            if collector.has_waited(ROWS, false, now) {
+            if collector.has_waited(ROWS, now) {
                 begun.push(second);
             }
         }

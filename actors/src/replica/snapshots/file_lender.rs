@@ -15,7 +15,7 @@ use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::paxos::{FetchFile, FilePiece};
 use drachma_protocol::time::{Span, Time};
 
-use super::common::Context;
+use crate::replica::common::Context;
 use crate::role::{Effect, Effects};
 
 /// Maximum size of a piece in bytes.
@@ -28,9 +28,21 @@ const LOAN_PERIOD: Span = Span::from_millis(30_000);
 /// The loans of a replica, and the reads for them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FileLender {
-    /// The files of each peer, and the time of its last request.
-    loans: BTreeMap<NodeId, (Arc<LendableFiles>, Time)>,
-    reads: Vec<(NodeId, FetchFile, ScanResult<ReadOutcome>)>,
+    loans: BTreeMap<NodeId, Loan>,
+    reads: Vec<PendingRead>,
+}
+
+#[derive(Clone, Debug)]
+struct Loan {
+    files: Arc<LendableFiles>,
+    last_request: Time,
+}
+
+#[derive(Clone, Debug)]
+struct PendingRead {
+    node: NodeId,
+    fetch: FetchFile,
+    outcome: ScanResult<ReadOutcome>,
 }
 
 #[derive(Debug)]
@@ -58,26 +70,27 @@ impl FileLender {
         current: &Arc<LendableFiles>,
         cx: &mut Context<'_>,
     ) {
-        let is_repeated = self.reads.iter().any(|(reader, other, _)| (*reader, *other) == (node, fetch));
+        let is_repeated = self.reads.iter().any(|read| read.node == node && read.fetch == fetch);
         if is_repeated || self.reads.len() >= READ_LIMIT {
             return;
         }
         // After a restart, the current snapshot still has most files of a forgotten loan.
-        let (files, used) = self.loans.entry(node).or_insert_with(|| (current.clone(), Time(0)));
-        *used = cx.common.now;
+        let Loan { files, last_request } =
+            self.loans.entry(node).or_insert_with(|| Loan { files: current.clone(), last_request: Time(0) });
+        *last_request = cx.common.now;
         if fetch.file.is_none() && fetch.offset == 0 && !Arc::ptr_eq(files, current) {
             release(Some(std::mem::replace(files, current.clone())), cx.effects);
         }
         let files = files.clone();
         let (task, outcome) = StorageTask::scan(TaskPriority::Scan, move || read(&files, fetch));
-        self.reads.push((node, fetch, outcome));
+        self.reads.push(PendingRead { node, fetch, outcome });
         cx.effects.push(Effect::RunTask(task));
     }
 
     /// Sends the pieces that have been read. Returns the numbers of the files that were found damaged.
     pub(super) fn on_task_done(&mut self, cx: &mut Context<'_>) -> Vec<u64> {
         let mut damaged = Vec::new();
-        for (node, _, outcome) in self.reads.extract_if(.., |(.., outcome)| outcome.get().is_some()) {
+        for PendingRead { node, outcome, .. } in self.reads.extract_if(.., |read| read.outcome.get().is_some()) {
             match outcome.get() {
                 Some(Ok(ReadOutcome::Piece(piece))) => cx.send(node, PaxosMessage::FilePiece(piece.clone())),
                 Some(Ok(ReadOutcome::Damaged(number))) => damaged.push(*number),
@@ -89,8 +102,8 @@ impl FileLender {
 
     /// Ends the loans of silent peers.
     pub(super) fn expire(&mut self, now: Time, effects: &mut Effects) {
-        for (_, (files, _)) in self.loans.extract_if(.., |_, (_, used)| now.since(*used) >= LOAN_PERIOD) {
-            release(Some(files), effects);
+        for (_, loan) in self.loans.extract_if(.., |_, loan| now.since(loan.last_request) >= LOAN_PERIOD) {
+            release(Some(loan.files), effects);
         }
     }
 }

@@ -10,48 +10,79 @@
 //! applied the chosen entries. It takes the current members from messages, because the ones in the entries on its way
 //! are outdated.
 
-use drachma_protocol::ids::Slot;
+use drachma_protocol::ids::{NodeId, Slot};
+use drachma_protocol::message::PaxosMessage;
+use drachma_protocol::message::command::Entry;
+use drachma_protocol::message::paxos::{ChosenEntries, FetchChosen};
+use drachma_protocol::planted::planted;
 
-use super::{Replica, holes};
-use crate::role::{Effects, Event};
+use crate::replica::acceptor::Acceptor;
+use crate::replica::common::Context;
+use crate::replica::executor::Executor;
+use crate::replica::learner::{is_filling_hole, send_chosen, valid_entries};
+use crate::replica::prefix;
+use crate::role::Event;
 
-/// Whether the state ends before the local log begins.
-pub(super) fn lacks_state(replica: &Replica) -> bool {
-    replica.executor.ledger.applied() < replica.snapshots.start() && !replica.common.is_witness()
+/// While the replica is restoring, the slot from which its own log continues. The end of a hole may be unknown, so all
+/// entries are welcome that would be read from the disk.
+pub(in crate::replica) fn gap_end(acceptor: &Acceptor, executor: &Executor) -> Option<Slot> {
+    let end = if executor.lacks_state(acceptor) { acceptor.disk_start() } else { acceptor.log().start() };
+    executor.is_restoring(acceptor).then_some(end)
 }
 
-/// The start of the missing entries: of the state while it is being restored, otherwise of the log.
-pub(super) fn first_missing(replica: &Replica) -> Slot {
-    if replica.is_restoring() { replica.executor.end() } else { replica.acceptor.log().chosen() }
+/// Has another replica's entries before `until` applied, without writing them. Returns false if they do not fit.
+pub(in crate::replica) fn fill_gap(
+    node: NodeId,
+    message: ChosenEntries,
+    until: Slot,
+    acceptor: &mut Acceptor,
+    executor: &mut Executor,
+    cx: &mut Context<'_>,
+) -> bool {
+    let from = executor.end();
+    let before = executor.backlog().iter().filter_map(|entry| Entry::leader(entry)).max().unwrap_or_default();
+    let Some(mut entries) = valid_entries(node, message, from, before, executor.last_leader(), acceptor, cx) else {
+        return false;
+    };
+    entries.truncate(until.distance_from(from));
+    cx.effects.trace(Event::Restored, || format!("{} entries from {node}", entries.len()));
+    executor.enqueue(entries);
+    true
 }
 
-impl Replica {
-    /// Whether the next entry to apply is not in the local log: the state ends before that begins, or at a
-    /// [hole](super::holes).
-    pub(super) fn is_restoring(&self) -> bool {
-        lacks_state(self) || self.learner.holes.needs(self.executor.ledger.applied())
+/// Answers a request for entries that this replica lacks, too, so that the requester turns to another. Returns whether
+/// it was such a request.
+pub(in crate::replica) fn refuse_if_lacking(
+    node: NodeId,
+    fetch: &FetchChosen,
+    acceptor: &mut Acceptor,
+    executor: &Executor,
+    cx: &mut Context<'_>,
+) -> bool {
+    let from = fetch.from;
+    let is_beyond = planted!(Bug::AcceptedCopyRefused => false, else from >= acceptor.log().chosen());
+    if is_beyond
+        && is_filling_hole(fetch)
+        && let Some(mark) = fetch.mark
+    {
+        // The last copy may be an entry that only the damaged replicas know to be chosen.
+        prefix::choose_common(mark.length, mark.leadership.ballot, acceptor, executor);
     }
-}
 
-/// Requests the next missing part, once the previous one is applied.
-pub(super) fn request_next(replica: &mut Replica, effects: &mut Effects) {
-    let has_work = replica.executor.ledger.is_busy() || !replica.executor.backlog.is_empty();
-    if !replica.is_restoring() || replica.learner.source().is_some() || has_work {
-        return;
+    let is_deleted = from < acceptor.disk_start();
+    let is_gone = is_deleted && (executor.lacks_state(acceptor) || cx.common.is_witness());
+    if is_deleted && from < acceptor.skipped().start {
+        cx.send(node, PaxosMessage::LogStart(acceptor.skipped()));
+    } else if is_filling_hole(fetch) && (from >= acceptor.log().chosen() || is_gone) {
+        send_chosen(node, from, Vec::new(), acceptor.log(), cx);
+    } else if fetch.mark.is_none() && is_gone {
+        // A replica that has lost its snapshot may have no mark. This tells it of no further entries, so it does not
+        // ask again at once.
+        cx.send(node, PaxosMessage::ChosenEntries(ChosenEntries { start: from, entries: Vec::new(), chosen: from }));
+    } else {
+        return false;
     }
-    let own = replica.common.config.node;
-    let start = replica.snapshots.start();
-    let missing_from = first_missing(replica);
-    // Record this before looking for a source: if there is no other replica, the state counts as lost at once.
-    if lacks_state(replica) {
-        replica.learner.holes.on_before_start(missing_from);
-    }
-    let leader = replica.common.leader_node().filter(|node| *node != own);
-    let Some(other) = leader.or_else(|| holes::sources(replica).first().copied()) else { return };
-    if lacks_state(replica) && replica.snapshots.record_lost() {
-        effects.notice(Event::Restore, format!("the snapshot at {start} is lost: other replicas have what it held"));
-    }
-    replica.learner.start(other, start.max(missing_from.next()), missing_from, &mut replica.common.with(effects));
+    true
 }
 
 #[cfg(test)]
@@ -60,14 +91,11 @@ mod tests {
 
     use bytes::Bytes;
     use drachma_ledger::{Genesis, Ledger, LedgerLimits};
-    use drachma_protocol::ids::{AccountId, Ballot, Epoch, GroupId, Incarnation, NodeId, ReplicaId, TransferId};
+    use drachma_protocol::ids::{AccountId, Ballot, Epoch, GroupId, Incarnation, ReplicaId, TransferId};
     use drachma_protocol::log::record::RecoveredLog;
-    use drachma_protocol::message::PaxosMessage;
     use drachma_protocol::message::address::{Address, RoleKind};
-    use drachma_protocol::message::command::{
-        ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT, LeaderStart,
-    };
-    use drachma_protocol::message::paxos::{ChosenEntries, Prepare};
+    use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, EntryContent, FORMAT, LeaderStart};
+    use drachma_protocol::message::paxos::Prepare;
     use drachma_protocol::model::{Grant, Member, Transfer};
     use drachma_protocol::placement::cluster::GroupFact;
     use drachma_protocol::placement::layout::{AccountRange, Layout};
@@ -76,8 +104,8 @@ mod tests {
     use drachma_protocol::wire::codec::to_vec;
 
     use super::*;
-    use crate::replica::ReplicaConfig;
-    use crate::role::{Effect, Input, Message, Role};
+    use crate::replica::{Replica, ReplicaConfig};
+    use crate::role::{Effect, Effects, Input, Message, Role};
 
     const GROUP: GroupId = GroupId(1);
 
@@ -92,6 +120,10 @@ mod tests {
             limits: LedgerLimits::default(),
             ancestors: Vec::new(),
         }
+    }
+
+    fn has_lost_state(replica: &Replica) -> bool {
+        replica.repair.is_lost(&replica.acceptor, &replica.executor, &replica.snapshots, &replica.common)
     }
 
     fn config() -> ReplicaConfig {
@@ -201,7 +233,7 @@ mod tests {
                 Input::Turn,
                 &mut Effects::new(Address { node, group: GROUP, role: RoleKind::Replica }),
             );
-            assert_eq!(holes::is_lost(&replica), is_lost);
+            assert_eq!(has_lost_state(&replica), is_lost);
         }
     }
 
@@ -218,7 +250,7 @@ mod tests {
         };
         let is_lost = [Input::Groups(vec![fact]), Input::Turn, none(), none()].map(|input| {
             replica.step(Time(1), input, &mut Effects::new(at(node)));
-            holes::is_lost(&replica)
+            has_lost_state(&replica)
         });
         assert_eq!(is_lost, [false, false, false, true]);
     }
@@ -266,7 +298,7 @@ mod tests {
             for input in [Input::Turn].into_iter().chain([1, 2, 1, 2].map(none)) {
                 replica.step(Time(1), input, &mut Effects::new(at(3, RoleKind::Replica)));
             }
-            assert_eq!(holes::is_lost(&replica), is_lost, "{role:?}");
+            assert_eq!(has_lost_state(&replica), is_lost, "{role:?}");
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A copy proceeds in *rounds*. Each fetches the list of the files that the source's snapshot links, deletes the local
 //! ones that it does not name, and copies the missing ones, which the source [keeps](super::file_lender) meanwhile.
-//! Once a round is short, the files are opened as at a restart. The replica then [fetches](super::snapshot_transfer) a
+//! Once a round is short, the files are opened as at a restart. The replica then [downloads](super::download) a
 //! snapshot like any other that already has most rows.
 //!
 //! # Invariants
@@ -32,8 +32,9 @@ use drachma_protocol::planted::planted;
 use drachma_protocol::progress::{ProgressEstimator, fraction};
 use drachma_protocol::time::{Span, Time};
 
-use super::common::{Common, Context};
 use super::file_lender::PIECE_LIMIT;
+use crate::replica::common::{Common, Context};
+use crate::replica::space::WantedSpace;
 use crate::role::{Effect, Event};
 
 /// The least and the greatest number of requests in flight. The greatest fills half of a link's buffer.
@@ -100,7 +101,6 @@ struct FinishedCopy {
     waits_since: Option<Time>,
 }
 
-/// The result of a copy.
 pub(super) struct CopiedRows {
     pub(super) source: NodeId,
     /// The slot of the snapshot that links them.
@@ -149,11 +149,20 @@ enum Stage {
     Starting,
     /// The result of the task decides the next stage.
     Waiting,
-    /// Fetches the list. The next request is due at this time.
-    Listing(Vec<u8>, Time),
+    /// Fetches the list, and has its first bytes. The next request is `due` at that time.
+    Listing {
+        list: Vec<u8>,
+        due: Time,
+    },
     /// Has the whole list.
     Listed(Bytes),
     Copying(Box<Round>),
+}
+
+impl Stage {
+    fn listing_from(due: Time) -> Stage {
+        Stage::Listing { list: Vec::new(), due }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -162,12 +171,18 @@ struct Round {
     /// The size of the files that were missing at its start.
     bytes: u64,
     /// The files with pieces to request, and the next offset in the first one.
-    queue: VecDeque<(CopyName, u64)>,
+    queue: VecDeque<MissingFile>,
     offset: u64,
     window: usize,
     /// The requests in flight, by file and offset.
     requests: BTreeMap<(u64, u64), Request>,
     arriving: BTreeMap<u64, ArrivingFile>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct MissingFile {
+    name: CopyName,
+    size: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -189,19 +204,25 @@ struct ArrivingFile {
 enum TaskOutput {
     Cleared,
     /// The complete files of an earlier copy, and their source.
-    Found(Option<NodeId>, FileTotals),
+    Found {
+        source: Option<NodeId>,
+        found: FileTotals,
+    },
     InvalidList,
     Planned {
         list: Arc<LentList>,
         kept: FileTotals,
-        missing: VecDeque<(CopyName, u64)>,
+        missing: VecDeque<MissingFile>,
     },
     /// The sizes of the files that are now complete, and the numbers of those that were damaged.
     Written {
         completed: Vec<u64>,
         rejected: Vec<u64>,
     },
-    Opened(Slot, Box<KnownRows>),
+    Opened {
+        slot: Slot,
+        rows: Box<KnownRows>,
+    },
 }
 
 type CopyTask = (StorageTask, CopyResult<TaskOutput>);
@@ -254,11 +275,11 @@ impl FileCopier {
         }
     }
 
-    /// Whether to ignore an offer that `is_older` than the copied rows, which would all be lost. Other replicas take
-    /// their snapshots at other times, so a newer one usually follows.
-    pub(super) fn waits_for_newer(&mut self, is_older: bool, now: Time) -> bool {
+    /// Whether to ignore an `offered` snapshot because it is older than the `copied` rows, which would all be lost.
+    /// Other replicas take their snapshots at other times, so a newer one usually follows.
+    pub(super) fn waits_for_newer(&mut self, copied: Option<Slot>, offered: Slot, now: Time) -> bool {
         let Some(finished) = &mut self.finished else { return false };
-        if !is_older {
+        if copied <= Some(offered) {
             finished.waits_since = None;
             return false;
         }
@@ -269,11 +290,10 @@ impl FileCopier {
         waits
     }
 
-    /// Handles a response of the source.
     pub(super) fn on_piece(&mut self, node: NodeId, piece: FilePiece, common: &Common) {
         let Some(copy) = self.copy.as_mut().filter(|copy| copy.source == node) else { return };
         match (&mut copy.stage, piece.file) {
-            (Stage::Listing(list, due), None) if piece.offset == list.len() as u64 => {
+            (Stage::Listing { list, due }, None) if piece.offset == list.len() as u64 => {
                 list.extend_from_slice(&piece.bytes);
                 *due = common.now;
                 if piece.bytes.len() as u64 != piece_bytes(common) || list.len() > LIST_LIMIT {
@@ -289,12 +309,18 @@ impl FileCopier {
 
     /// Does what is due. `lacks` is the first entry that the replica lacks, and `own` its state. Returns the rows once
     /// the copy is finished.
-    pub(super) fn advance(&mut self, lacks: Slot, own: &Ledger, cx: &mut Context<'_>) -> Option<CopiedRows> {
+    pub(super) fn advance(
+        &mut self,
+        lacks: Slot,
+        own: &Ledger,
+        space: &mut WantedSpace,
+        cx: &mut Context<'_>,
+    ) -> Option<CopiedRows> {
         if self.copy.as_ref().is_some_and(|copy| lacks >= copy.offer.slot) {
             self.discard(); // The entries have arrived in another way.
         }
         if let Some(task) = self.task.take_if(|task| task.get().is_some())
-            && let Some(rows) = self.on_output(task.get()?, cx)
+            && let Some(rows) = self.on_output(task.get()?, space, cx)
         {
             return Some(rows);
         }
@@ -311,7 +337,12 @@ impl FileCopier {
         None
     }
 
-    fn on_output(&mut self, output: &io::Result<TaskOutput>, cx: &mut Context<'_>) -> Option<CopiedRows> {
+    fn on_output(
+        &mut self,
+        output: &io::Result<TaskOutput>,
+        space: &mut WantedSpace,
+        cx: &mut Context<'_>,
+    ) -> Option<CopiedRows> {
         let copy = self.copy.as_mut()?;
         if matches!(copy.stage, Stage::Starting) {
             return None; // The task is from before this copy.
@@ -324,7 +355,7 @@ impl FileCopier {
                 self.interrupt();
             }
             Ok(TaskOutput::Cleared) => {}
-            Ok(TaskOutput::Found(source, found)) => {
+            Ok(TaskOutput::Found { source, found }) => {
                 if let Some(source) = *source
                     && self.avoided != Some(source)
                 {
@@ -332,19 +363,19 @@ impl FileCopier {
                     copy.copied = *found;
                 }
                 copy.advanced_at = now;
-                copy.stage = Stage::Listing(Vec::new(), now);
+                copy.stage = Stage::listing_from(now);
             }
-            Ok(TaskOutput::InvalidList) => copy.stage = Stage::Listing(Vec::new(), now + timeout(cx.common)),
+            Ok(TaskOutput::InvalidList) => copy.stage = Stage::listing_from(now + timeout(cx.common)),
             Ok(TaskOutput::Planned { list, kept, missing }) => {
                 self.avoided = None;
                 copy.begin_round(list.clone(), *kept, missing.clone(), now);
                 let wanted = copy.total_bytes.max(copy.offer.size) - kept.bytes;
-                if !cx.common.claim_space(wanted) {
+                if !space.request(wanted, cx.common) {
                     self.discard();
                 }
             }
             Ok(TaskOutput::Written { completed, rejected }) => copy.on_written(completed, rejected, cx),
-            Ok(TaskOutput::Opened(slot, rows)) => {
+            Ok(TaskOutput::Opened { slot, rows }) => {
                 let source = copy.source;
                 cx.effects.notice(Event::FilesCopied, format!("{} files from {source}", copy.copied.files));
                 self.finished = Some(FinishedCopy { source, patience: copy.patience(cx.common), waits_since: None });
@@ -358,7 +389,7 @@ impl FileCopier {
     /// Gives up a source that has been of no use for too long.
     fn check_patience(&mut self, cx: &mut Context<'_>) {
         let Some(copy) = &self.copy else { return };
-        let awaits_source = matches!(copy.stage, Stage::Listing(..) | Stage::Copying(_));
+        let awaits_source = matches!(copy.stage, Stage::Listing { .. } | Stage::Copying(_));
         if !awaits_source || cx.common.now.since(copy.advanced_at) < copy.patience(cx.common) {
             return;
         }
@@ -391,18 +422,18 @@ impl FileCopy {
         Span(12 * timeout(common).0 + copying).min(PATIENCE_LIMIT)
     }
 
-    fn begin_round(&mut self, list: Arc<LentList>, kept: FileTotals, mut queue: VecDeque<(CopyName, u64)>, now: Time) {
-        let bytes: u64 = queue.iter().map(|(_, size)| size).sum();
+    fn begin_round(&mut self, list: Arc<LentList>, kept: FileTotals, mut queue: VecDeque<MissingFile>, now: Time) {
+        let bytes: u64 = queue.iter().map(|file| file.size).sum();
         if self.total_bytes == 0 || bytes == 0 {
             self.advanced_at = now;
         }
         self.copied = kept;
         self.total_bytes = kept.bytes + bytes;
         let earlier = std::mem::take(&mut self.rejections);
-        for (name, _) in &queue {
-            self.rejections.extend(earlier.get_key_value(&name.number));
+        for file in &queue {
+            self.rejections.extend(earlier.get_key_value(&file.name.number));
         }
-        queue.retain(|(name, _)| earlier.get(&name.number) < Some(&FILE_ATTEMPTS));
+        queue.retain(|file| earlier.get(&file.name.number) < Some(&FILE_ATTEMPTS));
         let requests = BTreeMap::new();
         let arriving = BTreeMap::new();
         let round = Round { list, bytes, queue, offset: 0, window: MAX_WINDOW / 2, requests, arriving };
@@ -425,7 +456,7 @@ impl FileCopy {
     fn next_task(&mut self, own: &Ledger, cx: &mut Context<'_>) -> Option<CopyTask> {
         let source = self.source;
         let task = match &mut self.stage {
-            Stage::Waiting | Stage::Listing(..) => return None,
+            Stage::Waiting | Stage::Listing { .. } => return None,
             Stage::Starting => StorageTask::copy(find_earlier),
             Stage::Listed(list) => {
                 let list = list.clone();
@@ -438,7 +469,7 @@ impl FileCopy {
                 let list = round.list.clone();
                 let bytes = round.bytes;
                 if let Some(start) = self.end_round(bytes, cx) {
-                    self.stage = Stage::Listing(Vec::new(), start);
+                    self.stage = Stage::listing_from(start);
                     return None;
                 }
                 open_files(source, list, own, cx.common)
@@ -464,7 +495,7 @@ impl FileCopy {
 
     fn request(&mut self, cx: &mut Context<'_>) {
         match &mut self.stage {
-            Stage::Listing(list, due) if *due <= cx.common.now => {
+            Stage::Listing { list, due } if *due <= cx.common.now => {
                 *due = cx.common.now + timeout(cx.common);
                 let length = piece_bytes(cx.common);
                 let fetch = FetchFile { file: None, offset: list.len() as u64, length, is_suspect: false };
@@ -507,7 +538,7 @@ impl Round {
         }
         let limit = self.window.min(BUFFERED_PIECES.saturating_sub(self.buffered()));
         while self.requests.len() < limit
-            && let Some((name, size)) = self.queue.front().copied()
+            && let Some(MissingFile { name, size }) = self.queue.front().copied()
         {
             let length = piece_bytes(cx.common).min(size - self.offset);
             let fetch = FetchFile { file: Some(name.number), offset: self.offset, length, is_suspect: false };
@@ -534,7 +565,7 @@ impl Round {
             // The source no longer has the file. The next list names its replacement.
             self.arriving.remove(&number);
             self.requests.retain(|(file, _), _| *file != number);
-            if self.queue.front().is_some_and(|(name, _)| name.number == number) {
+            if self.queue.front().is_some_and(|file| file.name.number == number) {
                 self.next_file();
             }
         } else if let Some(file) = self.arriving.get_mut(&number) {
@@ -561,7 +592,7 @@ fn find_earlier(store: &mut dyn CopyStore) -> io::Result<TaskOutput> {
         source = Some(name.source);
         found.add(size);
     }
-    Ok(TaskOutput::Found(source, found))
+    Ok(TaskOutput::Found { source, found })
 }
 
 /// Keeps the complete files that a list names, and deletes all others.
@@ -573,7 +604,7 @@ fn plan_round(store: &mut dyn CopyStore, source: NodeId, list: &[u8]) -> io::Res
     for (name, size) in list.copies(source) {
         match unused.remove(&name.completed()) {
             Some(_) => kept.add(size),
-            None => missing.push_back((name, size)),
+            None => missing.push_back(MissingFile { name, size }),
         }
     }
     for name in unused.into_keys() {
@@ -608,10 +639,11 @@ fn open_files(source: NodeId, list: Arc<LentList>, own: &Ledger, common: &Common
         for (name, _) in list.copies(source) {
             files.insert(name.number, (name.completed(), store.open(name.completed())?));
         }
-        let damaged = match open(&list, &mut |number| Some(files.get(&number)?.1.clone())) {
-            Ok(rows) => return Ok(TaskOutput::Opened(list.slot, Box::new(rows))),
-            Err(damaged) => damaged,
-        };
+        let damaged =
+            match open(&list, &mut |number| files.get(&number).map(|(_, file)| file.clone())) {
+                Ok(rows) => return Ok(TaskOutput::Opened { slot: list.slot, rows: Box::new(rows) }),
+                Err(damaged) => damaged,
+            };
         for (name, _) in damaged.iter().filter_map(|number| files.get(number)) {
             store.remove(*name)?;
         }

@@ -16,14 +16,20 @@ use crate::role::local::ReadTicket;
 struct CapturedRead {
     ticket: ReadTicket,
     account: Account,
-    in_doubt: BTreeMap<TxnId, (u128, u128)>,
+    in_doubt: BTreeMap<TxnId, Amounts>,
+}
+
+#[derive(Clone, Debug)]
+struct Amounts {
+    debit: u128,
+    credit: u128,
 }
 
 impl CapturedRead {
     /// The captured account, with the transactions that were in doubt and are committed by now.
     fn with_outcomes(&self, ledger: &Ledger) -> Account {
         let mut account = self.account;
-        for (txn, (debit, credit)) in &self.in_doubt {
+        for (txn, Amounts { debit, credit }) in &self.in_doubt {
             if ledger.view().outcome(*txn) == Some(Outcome::Committed) {
                 account.debits_posted += debit;
                 account.credits_posted += credit;
@@ -43,7 +49,7 @@ impl CapturedReads {
         planted!(Bug::ReadAddsOutcomes => {}, Bug::ReadOmitsPrepares => {}, else return false);
         let Some(account) = ledger.view().posted_account(ticket.account) else { return false };
         let doubts = ledger.view().in_doubt_at(ticket.account);
-        let in_doubt = doubts.into_iter().map(|(txn, debit, credit)| (txn, (debit, credit))).collect();
+        let in_doubt = doubts.into_iter().map(|(txn, debit, credit)| (txn, Amounts { debit, credit })).collect();
         self.0.push(CapturedRead { ticket: ticket.clone(), account, in_doubt });
         true
     }

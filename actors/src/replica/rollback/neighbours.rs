@@ -24,8 +24,8 @@ use drachma_protocol::message::txn::{LogPosition, Reminder};
 use drachma_protocol::placement::cluster::{GroupFact, GroupStage};
 use drachma_protocol::time::{Span, Time, Timestamp};
 
-use super::acceptor::Acceptor;
-use super::common::Context;
+use crate::replica::acceptor::Acceptor;
+use crate::replica::common::Context;
 
 /// Interval between two reports of a leader.
 const REPORT_INTERVAL: Span = Span::from_millis(1_000);
@@ -39,7 +39,6 @@ const IDLE_TURN: usize = 60;
 /// Minimum interval between two writes: short enough that no report waits for the next one of its group.
 const WRITE_INTERVAL: Span = Span::from_millis(900);
 
-/// What a replica knows about the other groups.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Neighbours {
     // The replicas of other groups that may lead, and so report.
@@ -59,7 +58,6 @@ pub(super) struct Neighbours {
 }
 
 impl Neighbours {
-    /// From the recovered records.
     pub(super) fn new(rows: Vec<NeighbourProgress>) -> Neighbours {
         Neighbours { known: rows.into_iter().map(|row| (row.group, row)).collect(), ..Neighbours::default() }
     }

@@ -13,8 +13,7 @@ use drachma_protocol::model::{Grant, UserName};
 use drachma_protocol::share::Pool;
 use drachma_protocol::time::Time;
 
-use super::common::{Common, Context};
-use super::reads::or_lagging;
+use super::context::{ReadContext, or_lagging};
 use super::throttle;
 use crate::role::Effect;
 
@@ -28,9 +27,16 @@ pub(super) const MIN_ROWS: usize = 64;
 /// Calls that are not answered yet. Users take turns, as far as their read throttle allows.
 #[derive(Clone, Debug)]
 pub(super) struct CallQueue<C> {
-    calls: RoundRobin<Option<UserName>, VecDeque<(Origin, C, Grant)>>,
+    calls: RoundRobin<Option<UserName>, VecDeque<QueuedCall<C>>>,
     // When to look again, if all calls have to wait.
     recheck_at: Option<Time>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct QueuedCall<C> {
+    pub(super) origin: Origin,
+    pub(super) call: C,
+    pub(super) by: Grant,
 }
 
 /// The calls of the change stream.
@@ -52,26 +58,26 @@ impl<C> CallQueue<C> {
         self.recheck_at = self.recheck_at.filter(|at| now < *at);
     }
 
-    pub(super) fn on_call(&mut self, origin: Origin, call: C, by: Grant, cx: &mut Context<'_>) {
+    pub(super) fn on_call(&mut self, origin: Origin, call: C, by: Grant, cx: &mut ReadContext<'_>) {
         let user = by.user().cloned();
         let own = self.calls.get(&user).map_or(0, VecDeque::len);
         if !by.may_take(1, Pool { limit: LIMIT, used: self.calls.len(), own: Some(own) }) {
             return cx.effects.reply(origin, Response::refused(RefusalReason::Overloaded));
         }
-        self.calls.push(user, |queue| queue.push_back((origin, call, by)));
+        self.calls.push(user, |queue| queue.push_back(QueuedCall { origin, call, by }));
     }
 
     /// The call whose turn it is; none before `earliest`. While an entry is being applied, calls stay queued, unless
     /// that entry waits for the disk.
-    pub(super) fn next(&mut self, ledger: &Ledger, earliest: Time, common: &Common) -> Option<(Origin, C, Grant)> {
+    pub(super) fn next(&mut self, ledger: &Ledger, earliest: Time, cx: &ReadContext<'_>) -> Option<QueuedCall<C>> {
         if ledger.is_busy() && !ledger.view().awaits_disk() {
             return None;
         }
-        if common.now < earliest {
+        if cx.common.now < earliest {
             self.recheck_at = (self.calls.len() > 0).then_some(earliest);
             return None;
         }
-        if !self.calls.skip_to(|user| common.throttle.allows(user.as_ref(), common.now)) {
+        if !self.calls.skip_to(|user| cx.allows(user.as_ref())) {
             return None;
         }
         self.calls.pop(VecDeque::pop_front)
@@ -84,9 +90,9 @@ impl<C> CallQueue<C> {
         by: &Grant,
         response: Response,
         nanoseconds: usize,
-        cx: &mut Context<'_>,
+        cx: &mut ReadContext<'_>,
     ) {
-        cx.common.throttle.charge(by, throttle::CALL_COST + nanoseconds);
+        cx.throttle.charge(by, throttle::CALL_COST + nanoseconds);
         cx.effects.reply(origin, response);
         if self.calls.len() > 0 {
             cx.effects.push(Effect::Continue);
@@ -96,10 +102,10 @@ impl<C> CallQueue<C> {
 
 impl Streams {
     /// Answers one call, so that readers never take more than a slice from each turn.
-    pub(super) fn serve(&mut self, ledger: &Ledger, cx: &mut Context<'_>) {
+    pub(super) fn serve(&mut self, ledger: &Ledger, cx: &mut ReadContext<'_>) {
         let config = &cx.common.config;
         let now = cx.common.now;
-        let Some((origin, call, by)) = self.next(ledger, now, cx.common) else { return };
+        let Some(QueuedCall { origin, call, by }) = self.next(ledger, now, cx) else { return };
         let rows = (config.parts * ROWS_PER_PART).max(MIN_ROWS);
         let (answer, spent) = effort::measure(|| {
             if ledger.is_busy() {

@@ -19,8 +19,8 @@ use drachma_protocol::message::paxos::ClaimsUpdate;
 use drachma_protocol::model::{Grant, Permission};
 use drachma_protocol::planted::planted;
 
-use super::acceptor::Acceptor;
-use super::common::Context;
+use crate::replica::acceptor::Acceptor;
+use crate::replica::common::Context;
 use crate::role::{Effects, Event};
 
 /// Maximum number of operators' calls that wait for the disk.
@@ -30,6 +30,7 @@ const WAITING_LIMIT: usize = 64;
 #[derive(Clone, Debug)]
 pub(super) struct StoredClaims {
     claims: Claims,
+    // The callers that get their response once a token is on disk.
     waiting: VecDeque<(PersistToken, Origin)>,
 }
 
@@ -40,11 +41,6 @@ impl StoredClaims {
 
     pub(super) fn get(&self) -> &Claims {
         &self.claims
-    }
-
-    /// Whether the group is known to have lost writes, so that this replica's state would give false answers.
-    pub(super) fn is_stopped(&self) -> bool {
-        self.claims.open().any(|claim| claim.is_confirmed)
     }
 
     /// Handles a claim from a trusted source.

@@ -23,8 +23,7 @@ use drachma_protocol::planted::planted;
 use drachma_protocol::share::{Pool, eviction_victim};
 use drachma_protocol::time::{Date, Moment, Span, Time, Timestamp};
 
-use super::common::{Common, Context};
-use super::reads::or_lagging;
+use super::context::{ReadContext, or_lagging};
 use super::throttle;
 use crate::role::local::CutTicket;
 use crate::role::{Effect, LocalMessage, Timer};
@@ -50,9 +49,8 @@ const ADVANCE_LIMIT: Span = Span::from_millis(1_000);
 pub(super) struct Cuts {
     waiting: Vec<WaitingQuestion>,
     // The computations take turns, one slice each.
-    running: VecDeque<(WaitingQuestion, Computation)>,
-    // The moment that the last `Advance` is to reach, and when it was proposed.
-    advanced: Option<(Moment, Time)>,
+    running: VecDeque<RunningQuestion>,
+    advanced: Option<ProposedAdvance>,
     // When to examine the waiting questions again, even without an entry.
     recheck_at: Option<Time>,
 }
@@ -65,6 +63,19 @@ struct WaitingQuestion {
     is_proposed: bool,
 }
 
+#[derive(Clone, Debug)]
+struct RunningQuestion {
+    question: WaitingQuestion,
+    computation: Computation,
+}
+
+/// The moment that the last `Advance` is to reach, and when it was proposed.
+#[derive(Clone, Copy, Debug)]
+struct ProposedAdvance {
+    target: Moment,
+    at: Time,
+}
+
 /// An answer that is computed in slices.
 #[derive(Clone, Debug)]
 enum Computation {
@@ -72,7 +83,6 @@ enum Computation {
     Check(Box<ChecksumScan>),
 }
 
-/// The result of examining a question.
 enum QuestionState {
     Answer(Result<CutAnswer, RefusalReason>),
     Run(Computation),
@@ -82,11 +92,12 @@ enum QuestionState {
     Fence(PeriodFence),
 }
 
-/// How far the groups are. It is computed once for all questions, because the watermark depends on all transactions in
-/// doubt.
+/// What decides whether a question can be answered, besides the state.
 #[derive(Clone, Copy)]
-struct Progress {
+struct Conditions {
     watermark: Moment,
+    /// Whether a computation may begin for the question's user.
+    has_capacity: bool,
     /// The greatest timestamp that another group has reported.
     announced: Timestamp,
 }
@@ -101,7 +112,7 @@ impl WaitingQuestion {
         self.ticket.today + now.since(self.since)
     }
 
-    fn examine(&self, ledger: &mut Ledger, progress: Progress, has_capacity: bool, now: Time) -> QuestionState {
+    fn examine(&self, ledger: &mut Ledger, conditions: Conditions, now: Time) -> QuestionState {
         let timeline = ledger.timeline();
         let by = &self.ticket.by;
         match &self.ticket.call.question {
@@ -116,16 +127,16 @@ impl WaitingQuestion {
                     found => QuestionState::Answer(found.map(CutAnswer::Complete)),
                 }
             }
-            CutRequest::Reach(wanted) if progress.watermark.latest(*wanted) == progress.watermark => {
+            CutRequest::Reach(wanted) if conditions.watermark.latest(*wanted) == conditions.watermark => {
                 QuestionState::Answer(Ok(CutAnswer::Now(timeline.now())))
             }
             CutRequest::Reach(wanted) => {
                 // A date in the future cannot be reached by an entry, only by waiting.
                 let date = if wanted.date <= self.today(now) { wanted.date } else { Date::default() };
-                QuestionState::Wait(Moment { date, ..self.advance_target(wanted.timestamp, progress.announced, now) })
+                QuestionState::Wait(Moment { date, ..self.advance_target(wanted.timestamp, conditions.announced, now) })
             }
             CutRequest::Sums(request) if by.has_in_ledger(Permission::Read, request.ledger) => {
-                match self.at_cut(ledger, request.cut, &request.bookmark, progress, has_capacity, now) {
+                match self.at_cut(ledger, request.cut, &request.bookmark, conditions, now) {
                     Ok(from) => {
                         QuestionState::Run(Computation::Sums(Box::new(TrialBalanceScan::begin(ledger, request, from))))
                     }
@@ -133,7 +144,7 @@ impl WaitingQuestion {
                 }
             }
             CutRequest::Check(request) if by.sees_digests() => {
-                match self.at_cut(ledger, request.cut, &request.bookmark, progress, has_capacity, now) {
+                match self.at_cut(ledger, request.cut, &request.bookmark, conditions, now) {
                     Ok(from) => {
                         QuestionState::Run(Computation::Check(Box::new(ChecksumScan::begin(ledger, request.cut, from))))
                     }
@@ -149,7 +160,7 @@ impl WaitingQuestion {
         }
     }
 
-    /// Waits for the fence's date, then for its entry, and last for a handover in progress.
+    /// Waits for the fence's date, then for its entry, and last for the move of a frozen shard.
     fn at_fence(&self, ledger: &Ledger, fence: PeriodFence, now: Time) -> QuestionState {
         let timeline = ledger.timeline();
         if timeline.is_fenced(fence) {
@@ -175,8 +186,7 @@ impl WaitingQuestion {
         ledger: &Ledger,
         cut: Timestamp,
         bookmark: &ListCursor,
-        Progress { watermark, announced }: Progress,
-        has_capacity: bool,
+        Conditions { watermark, announced, has_capacity }: Conditions,
         now: Time,
     ) -> Result<HistoryCursor, Box<QuestionState>> {
         let watermark = watermark.timestamp;
@@ -197,12 +207,12 @@ impl Cuts {
     }
 
     fn all(&self) -> impl Iterator<Item = &WaitingQuestion> {
-        self.waiting.iter().chain(self.running.iter().map(|(waiting, _)| waiting))
+        self.waiting.iter().chain(self.running.iter().map(|running| &running.question))
     }
 
     /// Takes a question whose position is applied. It is examined with the next call of [`Cuts::serve`].
-    pub(super) fn push(&mut self, ticket: Box<CutTicket>, cx: &mut Context<'_>) {
-        cx.common.throttle.charge(&ticket.by, throttle::CALL_COST);
+    pub(super) fn push(&mut self, ticket: Box<CutTicket>, cx: &mut ReadContext<'_>) {
+        cx.throttle.charge(&ticket.by, throttle::CALL_COST);
         let own = self.all().filter(|other| other.ticket.by.user() == ticket.by.user()).count();
         if !ticket.by.may_take(1, Pool { limit: WAITING_LIMIT, used: self.waiting.len(), own: Some(own) }) {
             let refused =
@@ -226,19 +236,21 @@ impl Cuts {
     }
 
     /// Answers the questions that the applied state allows, and runs one slice of the next computation.
-    pub(super) fn serve(&mut self, ledger: &mut Ledger, announced: Timestamp, cx: &mut Context<'_>) {
+    pub(super) fn serve(&mut self, ledger: &mut Ledger, announced: Timestamp, cx: &mut ReadContext<'_>) {
         if !self.waiting.is_empty() && !ledger.is_busy() {
             self.examine(ledger, announced, cx);
         }
         // At the limit, a throttled user's computation continues, so that it does not block others from starting. The
         // user is delayed before its next read instead.
         let is_crowded = self.running.len() >= SUMS_LIMIT;
-        let may_continue = |by: &Grant| is_crowded || cx.common.throttle.allows(by.user(), cx.common.now);
-        let Some(next) = self.running.iter().position(|(waiting, _)| may_continue(&waiting.ticket.by)) else { return };
+        let may_continue = |by: &Grant| is_crowded || cx.allows(by.user());
+        let Some(next) = self.running.iter().position(|running| may_continue(&running.question.ticket.by)) else {
+            return;
+        };
         self.running.rotate_left(next);
-        let (waiting, running) = &mut self.running[0];
-        cx.common.throttle.charge(&waiting.ticket.by, cx.common.config.parts * effort::ROW);
-        let result = or_lagging(|| match running {
+        let RunningQuestion { question: waiting, computation } = &mut self.running[0];
+        cx.throttle.charge(&waiting.ticket.by, cx.common.config.parts * effort::ROW);
+        let result = or_lagging(|| match computation {
             Computation::Sums(computation) => {
                 computation.step(ledger, cx.common.config.parts).map(|sums| sums.map(CutAnswer::Sums))
             }
@@ -258,22 +270,25 @@ impl Cuts {
     }
 
     /// Whether sums may begin for this grant's user.
-    fn has_capacity_for(&self, by: &Grant, common: &Common) -> bool {
-        let is_own =
-            |(other, _): &(WaitingQuestion, Computation)| by.user().is_some() && other.ticket.by.user() == by.user();
+    fn has_capacity_for(&self, by: &Grant, cx: &ReadContext<'_>) -> bool {
+        let is_own = |other: &RunningQuestion| by.user().is_some() && other.question.ticket.by.user() == by.user();
         let pool = Pool { limit: SUMS_LIMIT, used: self.running.len(), own: None }.with_reserve(by.is_essential());
-        pool.admits(1) && !self.running.iter().any(is_own) && common.throttle.allows(by.user(), common.now)
+        pool.admits(1) && !self.running.iter().any(is_own) && cx.allows(by.user())
     }
 
-    fn examine(&mut self, ledger: &mut Ledger, announced: Timestamp, cx: &mut Context<'_>) {
+    fn examine(&mut self, ledger: &mut Ledger, announced: Timestamp, cx: &mut ReadContext<'_>) {
         let now = cx.common.now;
         let next = ledger.timeline().next();
-        let progress = Progress { watermark: ledger.timeline().watermark(), announced };
+        // Once for all questions, because it depends on all transactions in doubt.
+        let watermark = ledger.timeline().watermark();
         let mut wanted = next;
         for waiting in std::mem::take(&mut self.waiting) {
-            match waiting.examine(ledger, progress, self.has_capacity_for(&waiting.ticket.by, cx.common), now) {
+            let has_capacity = self.has_capacity_for(&waiting.ticket.by, cx);
+            match waiting.examine(ledger, Conditions { watermark, has_capacity, announced }, now) {
                 QuestionState::Answer(result) => reply(waiting.ticket.origin, result, cx),
-                QuestionState::Run(running) => self.running.push_back((waiting, running)),
+                QuestionState::Run(computation) => {
+                    self.running.push_back(RunningQuestion { question: waiting, computation })
+                }
                 QuestionState::Wait(least) => {
                     wanted = wanted.latest(least);
                     self.waiting.push(waiting);
@@ -289,8 +304,8 @@ impl Cuts {
 
         // One `Advance` serves all waiting questions. The pause before it is longer if the last one is not applied yet.
         let pause = |target: Moment| if next.latest(target) == next { ADVANCE_INTERVAL } else { ADVANCE_TIMEOUT };
-        if wanted != next && self.advanced.is_none_or(|(target, at)| now >= at + pause(target)) {
-            self.advanced = Some((wanted, now));
+        if wanted != next && self.advanced.is_none_or(|last| now >= last.at + pause(last.target)) {
+            self.advanced = Some(ProposedAdvance { target: wanted, at: now });
             // The entry itself brings the date.
             let advance = Command::Advance(Timestamp(wanted.timestamp.0.saturating_sub(1)));
             cx.effects.send_local(RoleKind::Leader, LocalMessage::Propose(vec![advance]));
@@ -299,7 +314,7 @@ impl Cuts {
     }
 
     /// Refuses the questions whose time is over. A turn follows, which examines the others.
-    pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn on_timer(&mut self, cx: &mut ReadContext<'_>) {
         let now = cx.common.now;
         self.recheck_at = self.recheck_at.filter(|at| now < *at);
         for origin in self.all().filter(|waiting| now >= waiting.deadline()).map(|waiting| waiting.ticket.origin) {
@@ -307,7 +322,7 @@ impl Cuts {
             reply(origin, Err(RefusalReason::Expired), cx);
         }
         self.waiting.retain(|waiting| now < waiting.deadline());
-        self.running.retain(|(waiting, _)| now < waiting.deadline());
+        self.running.retain(|running| now < running.question.deadline());
     }
 
     /// The clients that wait.
@@ -316,7 +331,7 @@ impl Cuts {
     }
 }
 
-fn reply(origin: Origin, result: Result<CutAnswer, RefusalReason>, cx: &mut Context<'_>) {
+fn reply(origin: Origin, result: Result<CutAnswer, RefusalReason>, cx: &mut ReadContext<'_>) {
     cx.effects.reply(origin, result.map_or_else(Response::refused, Response::Cut));
 }
 
@@ -333,26 +348,44 @@ mod tests {
 
     use super::*;
     use crate::paxos::testing::{genesis, lone_config};
+    use crate::replica::common::Common;
+    use crate::replica::reads::throttle::ReadThrottle;
     use crate::role::{Effects, Message};
+
+    struct Surroundings {
+        common: Common,
+        effects: Effects,
+        throttle: ReadThrottle,
+    }
+
+    impl Surroundings {
+        fn new() -> Surroundings {
+            let effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
+            Surroundings { common: Common::new(lone_config()), effects, throttle: ReadThrottle::default() }
+        }
+
+        fn cx(&mut self) -> ReadContext<'_> {
+            ReadContext { common: &self.common, effects: &mut self.effects, throttle: &mut self.throttle }
+        }
+    }
 
     /// Asks for sums at a cut, once for each user, and takes a turn in which none ends. Returns whether it has proposed
     /// anything.
     fn ask(users: &[&str], cut: u64) -> (Cuts, bool) {
         let mut cuts = Cuts::default();
         let mut ledger = Ledger::new(1, &genesis());
-        let mut common = Common::new(lone_config());
-        common.config.parts = 0;
-        let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
+        let mut around = Surroundings::new();
+        around.common.config.parts = 0;
         for (connection, user) in (0..).zip(users) {
             let sums =
                 TrialBalanceRequest { ledger: 1, cut: Timestamp(cut), bookmark: ledger.timeline().now().bookmark };
             let call = CutCall { question: CutRequest::Sums(sums), deadline: Span(1_000) };
             let by = Grant::new(user.parse().unwrap(), &[UserRole::Reader], None, None).unwrap();
             let ticket = CutTicket { origin: Origin { connection, correlation: 1 }, call, today: Date(0), by };
-            cuts.push(Box::new(ticket), &mut common.with(&mut effects));
+            cuts.push(Box::new(ticket), &mut around.cx());
         }
-        cuts.serve(&mut ledger, Timestamp(0), &mut common.with(&mut effects));
-        (cuts, std::iter::from_fn(|| effects.pop()).any(|effect| matches!(effect, Effect::Send { .. })))
+        cuts.serve(&mut ledger, Timestamp(0), &mut around.cx());
+        (cuts, std::iter::from_fn(|| around.effects.pop()).any(|effect| matches!(effect, Effect::Send { .. })))
     }
 
     #[test]
@@ -360,7 +393,7 @@ mod tests {
         let (cuts, _) = ask(&["a", "a", "b", "c", "d", "e"], 1);
         // Four run, without the second of user a. The first has had its slice, and has moved to the back.
         assert_eq!(
-            cuts.running.iter().map(|(waiting, _)| waiting.ticket.origin.connection).collect::<Vec<_>>(),
+            cuts.running.iter().map(|running| running.question.ticket.origin.connection).collect::<Vec<_>>(),
             [2, 3, 4, 0]
         );
         assert_eq!(ask(&["a"; WAITING_LIMIT], 1).0.origins().count(), WAITING_LIMIT / 2);
@@ -369,16 +402,15 @@ mod tests {
     #[test]
     fn a_user_pays_for_its_sums_before_it_gets_the_next() {
         let mut cuts = ask(&["a"], 1).0;
-        let mut common = Common::new(lone_config());
+        let mut around = Surroundings::new();
         let by = Grant::new("a".parse().unwrap(), &[UserRole::Reader], Some(vec![1]), None).unwrap();
-        cuts.running[0].0.ticket.by = by.clone();
-        common.config.parts = 20_000;
-        let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
-        cuts.serve(&mut Ledger::new(1, &genesis()), Timestamp(0), &mut common.with(&mut effects));
-        common.throttle.settle(Time(0));
+        cuts.running[0].question.ticket.by = by.clone();
+        around.common.config.parts = 20_000;
+        cuts.serve(&mut Ledger::new(1, &genesis()), Timestamp(0), &mut around.cx());
+        around.throttle.settle(Time(0));
         for (now, has_capacity) in [(Time(29_999), false), (Time(30_000), true)] {
-            common.now = now;
-            assert_eq!(cuts.has_capacity_for(&by, &common), has_capacity);
+            around.common.now = now;
+            assert_eq!(cuts.has_capacity_for(&by, &around.cx()), has_capacity);
         }
     }
 
@@ -387,7 +419,7 @@ mod tests {
         let (cuts, _) = ask(&["a", "b", "c", "d"], 1);
         for (role, has_capacity) in [(UserRole::Manager, false), (UserRole::Backup, true)] {
             let by = Grant::new("e".parse().unwrap(), &[role], None, None).unwrap();
-            assert_eq!(cuts.has_capacity_for(&by, &Common::new(lone_config())), has_capacity);
+            assert_eq!(cuts.has_capacity_for(&by, &Surroundings::new().cx()), has_capacity);
         }
     }
 
@@ -405,8 +437,7 @@ mod tests {
             let ticket = Box::new(CutTicket { origin: Origin::default(), call, today: Date(0), by: by.clone() });
             let step = WaitingQuestion { ticket, since: Time(0), is_proposed: false }.examine(
                 &mut ledger,
-                Progress { watermark, announced: Timestamp(0) },
-                true,
+                Conditions { watermark, has_capacity: true, announced: Timestamp(0) },
                 Time(0),
             );
             matches!(step, QuestionState::Answer(Err(RefusalReason::Denied)))
@@ -424,22 +455,21 @@ mod tests {
         };
         let mut cuts = Cuts::default();
         let mut ledger = Ledger::new(1, &genesis());
-        let mut common = Common::new(lone_config());
+        let mut around = Surroundings::new();
         let ballot = Ballot { round: 1, replica: ReplicaId(1) };
         let members = Some(Vec::new());
         apply(&mut ledger, EntryContent::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
-        let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         let call =
             CutCall { question: CutRequest::Fence(PeriodFence { ledger: 1, before: Date(50) }), deadline: Span(1_000) };
         let ticket = CutTicket { origin: Origin::default(), call, today: Date(100), by: Grant::of_closer(None) };
         let of_client = CutTicket { by: Grant::UNRESTRICTED, ..ticket.clone() };
-        cuts.push(Box::new(of_client), &mut common.with(&mut effects));
-        cuts.serve(&mut ledger, Timestamp(0), &mut common.with(&mut effects));
-        assert!(matches!(effects.pop(), Some(Effect::Reply { response, .. }) if response.has_denial()));
-        cuts.push(Box::new(ticket), &mut common.with(&mut effects));
+        cuts.push(Box::new(of_client), &mut around.cx());
+        cuts.serve(&mut ledger, Timestamp(0), &mut around.cx());
+        assert!(matches!(around.effects.pop(), Some(Effect::Reply { response, .. }) if response.has_denial()));
+        cuts.push(Box::new(ticket), &mut around.cx());
         let mut turn = |ledger: &mut Ledger| {
-            cuts.serve(ledger, Timestamp(0), &mut common.with(&mut effects));
-            effects.pop()
+            cuts.serve(ledger, Timestamp(0), &mut around.cx());
+            around.effects.pop()
         };
         let Some(Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. }) = turn(&mut ledger)
         else {
@@ -469,8 +499,7 @@ mod tests {
             let ticket = Box::new(CutTicket { origin: Origin::default(), call, today, by: Grant::UNRESTRICTED });
             let step = WaitingQuestion { ticket, since: Time(0), is_proposed: false }.examine(
                 &mut ledger,
-                Progress { watermark, announced: Timestamp(0) },
-                true,
+                Conditions { watermark, has_capacity: true, announced: Timestamp(0) },
                 Time(0),
             );
             assert!(

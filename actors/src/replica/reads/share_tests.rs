@@ -1,6 +1,6 @@
 //! Tests how a replica shares its queues and its time between greedy readers and an honest one.
 
-use drachma_protocol::ids::{AccountId, Ballot, Epoch, GroupId, NodeId, Origin, Slot, TransferId};
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, Origin, Slot, TransferId};
 use drachma_protocol::log::record::RecoveredLog;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::changes::{ChangesCall, RowsRequest};
@@ -15,8 +15,8 @@ use drachma_protocol::model::{
 use drachma_protocol::time::{Date, DateBasis, Moment, Span, Time, Timestamp};
 use drachma_protocol::wire::codec::{Nothing, to_vec};
 
-use super::Replica;
 use crate::paxos::testing::{client_entry, ledger_after, lone_config};
+use crate::replica::Replica;
 use crate::role::local::{ConfirmedReads, CutTicket, PendingRead};
 use crate::role::{Effect, Effects, Input, LocalMessage, Message, Role};
 
@@ -39,7 +39,7 @@ fn replica() -> Replica {
     let recovered = RecoveredLog { start: ledger.applied(), chosen: ledger.applied(), ..RecoveredLog::default() };
     let mut replica = Replica::with_ledger(lone_config(), recovered, ledger);
     replica.common.config.parts = 1024;
-    replica.executor.serving = Some(Ballot::default());
+    replica.executor.pretend_to_serve();
     replica
 }
 
