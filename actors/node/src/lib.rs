@@ -3,52 +3,44 @@
 //! `drachma-protocol` makes every decision; this crate only transports bytes, time and files. [`node::run`] starts a
 //! node from its [`NodeConfig`](drachma_config::NodeConfig).
 //!
-//! The path of an input: a connection task (`transport`) reads a socket, decodes all complete frames of one read, and
-//! passes them on as one message per role: those of a peer directly to the role's `mailbox`, those of a client via the
-//! `gateway`. The role's actor (`role_actor`) steps its pure role with each of them (`role_driver`) and carries out the
-//! effects: messages to roles of this node go to their mailboxes, messages to other nodes into the buffers of the
-//! `transport`'s links, records to the log thread (`storage`), responses to the gateway. Nothing here blocks: a full
-//! queue drops and counts (`counters`), or stops reading.
+//! The path of an input: a connection's task decodes all complete frames of one read, and passes them on as one message
+//! per role: those of a peer directly to the role's mailbox, those of a client via the gateway. The role's actor steps
+//! its pure role with each of them and executes the effects: messages to roles of this node go to their mailboxes,
+//! messages to other nodes to the links, records to the log thread, and responses to the gateway. Nothing on this path
+//! blocks: a full queue drops and counts, or stops reading.
 //!
-//! The node follows its cluster map. `map_sync` writes the map and exchanges it with peers, and all threads read it
-//! through a `view`. The `host` starts and stops groups accordingly, and the `transport` its links.
+//! Each module imports only those below it:
 //!
-//! Everything that needs an operator is collected in `problems`.
+//! | module | task |
+//! |---|---|
+//! | [`waiting`] | serves `cluster init` while the node has no data |
+//! | [`node`] | starts and stops the node, and the groups that its cluster map gives it |
+//! | `gateway` | routes clients' requests to the roles, and their responses back |
+//! | `monitor` | derives problems, metrics, readiness and load reports from the roles' status |
+//! | `map_sync` | saves the cluster map and the access list, and exchanges them with peers |
+//! | `roles` | runs each role in an actor: its mailbox, its driver, and its group's threads |
+//! | `transport` | accepts connections, keeps the links to peers, and serves HTTP |
+//! | `map_view` | shares the saved cluster map with all threads |
+//! | `security` | holds the certificates and the access rules, and writes the audit log |
+//! | [`storage`] | owns the data directory: the log, snapshots and history |
+//! | `process` | has the clock, counters, memory, signals, tasks and standard error |
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod clock;
-mod counters;
-mod disk;
-mod erasure;
-pub mod factory;
 mod gateway;
-mod group;
-mod group_sync;
-mod group_view;
-mod host;
-mod listeners;
-pub mod logging;
-mod mailbox;
 mod map_sync;
-mod memory;
-mod metrics;
+mod map_view;
+mod monitor;
 pub mod node;
-mod outcomes;
-mod panics;
-mod performance;
-mod problems;
-mod progress;
-mod reports;
-mod role_actor;
-mod role_driver;
+mod process;
+mod roles;
 mod security;
-pub mod signals;
 pub mod storage;
-mod tasks;
 #[cfg(test)]
 mod testing;
 mod transport;
-mod view;
 pub mod waiting;
-pub mod web;
+
+pub use process::{logging, signals};
+pub use roles::factory;
+pub use transport::web;

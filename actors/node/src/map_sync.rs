@@ -26,12 +26,11 @@ use drachma_protocol::placement::trust::HostedReplicas;
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 
-use crate::clock::duration;
-use crate::counters::Counters;
-use crate::mailbox::{MailboxRegistry, MapDiscovery};
-use crate::role_driver::{NodeStorage, blocking};
+use crate::process::clock::duration;
+use crate::process::counters::Counters;
+use crate::roles::mailbox::{MailboxRegistry, MapDiscovery};
 use crate::security::Security;
-use crate::storage::StoredAccess;
+use crate::storage::{NodeStorage, StoredAccess, blocking};
 use crate::transport::Links;
 
 /// Maximum number of different conflicts that are logged.

@@ -35,10 +35,9 @@ use drachma_protocol::wire::codec::Encode;
 use drachma_protocol::wire::frame::{self, FrameKind, LIMIT_PEER};
 use tokio::sync::oneshot;
 
-use crate::factory::{RoleFactory, RoleInit, Roles};
 use crate::node::{LogEventSink, RecoveredDisk, serve};
-use crate::role_driver::NodeStorage;
-use crate::storage::{LogClosed, LogFull};
+use crate::roles::factory::{RoleFactory, RoleInit, Roles};
+use crate::storage::{LogClosed, LogFull, NodeStorage};
 
 /// Ends a test that hangs. It is no bound on speed: on a busy machine, threads of low priority hardly run.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);

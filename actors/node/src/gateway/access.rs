@@ -17,7 +17,7 @@ use drachma_protocol::wire::codec::Nothing;
 use drachma_tls::{AccessRules, CallerCredentials, Denial};
 
 use super::{GatewayActor, InternalRequest};
-use crate::role_driver::blocking;
+use crate::storage::blocking;
 
 impl GatewayActor {
     /// Handles a call about the access list, and refuses users while that list is outdated. Returns the request if it

@@ -8,7 +8,7 @@ use drachma_protocol::message::client::{Request, Response};
 use drachma_protocol::message::placer::InternalAnswer;
 
 use super::GatewayActor;
-use crate::mailbox::InternalCalls;
+use crate::roles::mailbox::InternalCalls;
 use crate::security::AuditLog;
 
 impl Handler<InternalCalls> for GatewayActor {

@@ -2,6 +2,7 @@
 //! itself records who moves money.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 
@@ -14,8 +15,6 @@ use drachma_protocol::model::{Grant, UserName};
 use drachma_protocol::placement::catalog::CatalogOrder;
 use drachma_protocol::placement::event::TEXT_LIMIT;
 use drachma_tls::{DAY, VerifiedIdentity};
-
-use crate::performance::RequestKind;
 
 /// Maximum number of lines of one kind between two ticks for one certificate, and for all callers without one together.
 /// So a flood neither fills the disk nor hides another user.
@@ -53,8 +52,8 @@ impl AuditLog {
         }
     }
 
-    /// Logs a request that was denied, wholly or in part.
-    pub(crate) fn denied(&self, from: IpAddr, proof: Option<&VerifiedIdentity>, kind: RequestKind) {
+    /// Logs a request of this `kind` that was denied, wholly or in part.
+    pub(crate) fn denied(&self, from: IpAddr, proof: Option<&VerifiedIdentity>, kind: impl Debug) {
         if self.should_log("denied", proof) {
             let (name, serial) = fields(proof);
             tracing::warn!(target: "audit", %from, name, serial, ?kind, "denied a request");

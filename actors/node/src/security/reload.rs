@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::{AuditLog, Security, TrustState};
-use crate::counters::Counters;
+use crate::process::counters::Counters;
 
 /// Interval between two reads of the files.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! Terminates the process on a fatal storage error.
 
 use super::StorageError;
-use crate::logging;
+use crate::process::logging;
 
 /// The exit status of a node whose disk has failed (EX_IOERR).
 pub const EXIT_DISK: i32 = 74;

@@ -23,7 +23,7 @@ use super::files::{self, DataLayout};
 use super::history_file::{HistoryFile, OpenCount};
 use super::volume::{PostponedWrite, SpaceBudget, Volume};
 use super::{LogEvent, StorageError, private};
-use crate::{memory, panics};
+use crate::process::{memory, panics};
 
 /// There is one count for the process, because the limit of open files applies to the process.
 static OPEN_FILES: LazyLock<OpenCount> = LazyLock::new(Arc::default);

@@ -18,7 +18,7 @@ use super::fatal::fail;
 use super::files::{self, DataLayout, IncrementalSync};
 use super::stamp::{FileStamp, warn_of_change};
 use super::{StorageError, private};
-use crate::factory;
+use crate::process::random_u64;
 
 /// Maximum number of files per inspection, so that a long history does not keep an idle node busy.
 const INSPECTED_AT_ONCE: usize = 2048;
@@ -90,7 +90,7 @@ impl HistoryFile {
 
     /// Creates an empty file.
     pub(super) fn create(layout: &DataLayout, group: GroupId, open: OpenCount) -> Result<HistoryFile, StorageError> {
-        let number = factory::seed();
+        let number = random_u64();
         let path = new_name(layout, number)?;
         let file = private::options().read(true).append(true).create_new(true).open(&path);
         let unsynced = Some((file.map_err(StorageError::io(&path))?, IncrementalSync::default(), open));
@@ -114,7 +114,7 @@ impl HistoryFile {
         linked: PathBuf,
         number: u64,
     ) -> Result<Option<HistoryFile>, StorageError> {
-        let path = new_name(layout, factory::seed())?;
+        let path = new_name(layout, random_u64())?;
         match fs::hard_link(&linked, &path) {
             Err(error) if files::is_damage(&error) => return Ok(None),
             made => made.map_err(StorageError::io(&linked))?,

@@ -21,7 +21,7 @@ use super::format::sync_entry;
 use super::history::HistoryFiles;
 use super::snapshot_files::SnapshotFiles;
 use super::{StorageError, identity, private};
-use crate::factory;
+use crate::process::random_u64;
 
 const MANIFEST: &str = "manifest";
 const VERIFIER: &str = "verifier";
@@ -154,7 +154,7 @@ impl OfflineGroup {
         let mut history = HistoryFiles::new(directory.layout.clone());
         history.group = group;
         history.syncs_in_steps = false;
-        let builder = GroupBuilder::open(&mut snapshots, &mut history, manifest, group, factory::seed())?;
+        let builder = GroupBuilder::open(&mut snapshots, &mut history, manifest, group, random_u64())?;
         Ok(OfflineGroup { builder, snapshots, history })
     }
 

@@ -20,8 +20,8 @@ use drachma_protocol::time::{Date, Span};
 use super::fatal::AbortOnPanic;
 use super::files::{self, DataLayout};
 use super::{LogEvent, LogHandle, StorageError, damaged_metadata_files, direct, private};
-use crate::clock::{Clock, duration};
-use crate::progress::ProgressLog;
+use crate::process::clock::{Clock, duration};
+use crate::process::progress::ProgressLog;
 
 /// Minimum time between two log lines about the same file, or about failures other than damage.
 const WARN_EVERY: Span = Span::from_millis(600_000);

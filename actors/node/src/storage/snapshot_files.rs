@@ -24,7 +24,7 @@ use super::history_file::HistoryFile;
 use super::stamp::{FileStamp, FileStamps, warn_of_change};
 use super::volume::Volume;
 use super::{StorageError, private};
-use crate::progress::{ProgressLog, WHILE_STARTING};
+use crate::process::progress::{ProgressLog, WHILE_STARTING};
 
 /// Opening a history file takes about as long as loading this many bytes of a snapshot.
 const BYTES_PER_OPEN: u64 = 4096;

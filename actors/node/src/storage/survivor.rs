@@ -17,7 +17,7 @@ use super::fatal::fail;
 use super::files::{self, DataLayout};
 use super::history::HistoryFiles;
 use super::{DirectoryIdentity, LogReader, StorageError, open};
-use crate::{factory, panics};
+use crate::process::{panics, random_u64};
 
 const COLLECTED_NOTICE: &str = "`drachma backup recover` has collected this directory, so no node starts from it. See docs/operations/recover.md\n";
 
@@ -167,9 +167,9 @@ impl SurvivingDirectory {
     fn load(&self, group: GroupId, slot: Slot) -> Result<Ledger, StorageError> {
         let genesis = self.bootstrap_settings.genesis(group);
         let name = SnapshotName { cluster: self.identity.cluster, group, slot };
-        let load = |parts| super::load(&self.path, name, (factory::seed(), &genesis, parts), self.supported_format);
+        let load = |parts| super::load(&self.path, name, (random_u64(), &genesis, parts), self.supported_format);
         if slot == Slot(0) {
-            return Ok(Ledger::with_parts(factory::seed(), &genesis, PARTS));
+            return Ok(Ledger::with_parts(random_u64(), &genesis, PARTS));
         }
         match load(PARTS) {
             // The directory does not record `[chaos] small_tables`.

@@ -13,8 +13,8 @@ use super::ServerState;
 use super::duplicate_node::ProcessVerdict;
 use super::hello::{AdmittedCaller, goodbye, removed};
 use super::slots::ConnectionSlot;
+use crate::map_view::MapView;
 use crate::security::Security;
-use crate::view::MapView;
 
 /// Checks a Hello, and sets the connection's grant.
 ///

@@ -27,10 +27,10 @@ use super::MemoryBudget;
 use super::faults::{Faults, trigger_failpoint};
 use super::hello::goodbye;
 use super::owner::OwnerUsage;
+use super::request_kind::RequestKind;
 use super::slots::{ABANDON_AFTER, ConnectionSlot};
 use super::writer::Outbox;
-use crate::counters::Counters;
-use crate::performance::RequestKind;
+use crate::process::counters::Counters;
 
 /// Bytes of memory that an idle client's outbox keeps.
 const IDLE_BUFFER_BYTES: usize = 1024;

@@ -66,7 +66,7 @@ impl Faults {
 /// Ends this process, or suspends it until it is resumed.
 pub(crate) fn trigger_failpoint(failpoint: Failpoint) {
     tracing::warn!(trap = ?failpoint, "reached a failpoint");
-    crate::logging::flush();
+    crate::process::logging::flush();
     if let Err(error) = kill_process(getpid(), if failpoint.pause { Signal::STOP } else { Signal::KILL }) {
         tracing::error!(%error, "the failpoint did not work");
     }

@@ -21,8 +21,8 @@ use tokio::time::timeout;
 use super::handshake_queue::{HandshakePermit, HandshakeQueue};
 use super::hello::goodbye;
 use super::listener::{self, AcceptedConnection};
-use crate::clock::duration;
-use crate::counters::Counters;
+use crate::process::clock::duration;
+use crate::process::counters::Counters;
 use crate::security::Security;
 
 pub(crate) const TLS_REQUIRED: &str = "this cluster requires TLS: name your identity file, such as data/tls/owner.pem where \

@@ -4,7 +4,7 @@ use drachma_protocol::ids::{ClusterId, DirectoryId, NodeId, ProcessId};
 use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Goodbye, Hello, Welcome};
 use drachma_protocol::wire::frame::VERSIONS;
 
-use crate::view::MapView;
+use crate::map_view::MapView;
 
 /// The identity of this node.
 #[derive(Clone, Debug)]

@@ -38,9 +38,9 @@ use super::faults::{FaultInjector, Faults, trigger_failpoint};
 use super::hello::LocalIdentity;
 use super::resolver::Resolver;
 use super::writer::Outbox;
-use crate::counters::Counters;
+use crate::process::counters::Counters;
+use crate::process::tasks::Tasks;
 use crate::security::Security;
-use crate::tasks::Tasks;
 
 /// Bytes of memory that an idle link keeps.
 const IDLE_BUFFER_BYTES: usize = 64 * 1024;

@@ -20,7 +20,7 @@ use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::frame::{self, FrameKind};
 
-use crate::factory::RoleFactory;
+use crate::roles::factory::RoleFactory;
 use crate::testing::{
     CLUSTER, ClosureFactory, ConnectionEvent, TestNode, closure_role, config, config_with_threads, count, map,
     response_of_size, roles_with,

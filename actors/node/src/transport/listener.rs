@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use super::slots::ConnectionSlot;
 use super::{ConnectedClient, ServerState, connection};
-use crate::counters::Counters;
+use crate::process::counters::Counters;
 
 /// Maximum number of connections that wait to be accepted.
 pub(crate) const BACKLOG: u32 = 4_096;

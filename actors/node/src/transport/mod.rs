@@ -11,7 +11,7 @@
 //! certificate. Connection slots and budgets are divided by [`owner`]. [`duplicate_node`] keeps out two processes that
 //! run as one node.
 //!
-//! A client's connection may become a [`tunnel`] to another node.
+//! A client's connection may become a [`tunnel`] to another node. HTTP has a server of its own, [`web`].
 //!
 //! For tests of whole clusters, [`faults`] can be injected if the configuration allows it.
 
@@ -26,10 +26,12 @@ pub(crate) mod hello;
 pub(crate) mod link;
 pub(crate) mod listener;
 pub(crate) mod owner;
+mod request_kind;
 mod resolver;
 pub(crate) mod seeds;
 pub(crate) mod slots;
 pub(crate) mod tunnel;
+pub mod web;
 pub(crate) mod writer;
 
 #[cfg(test)]
@@ -54,15 +56,16 @@ use drachma_protocol::message::gossip::MapMessage;
 use drachma_protocol::model::Grant;
 use drachma_protocol::share::Pool;
 
-use crate::clock::Clock;
-use crate::counters::Counters;
+use crate::process::clock::Clock;
+use crate::process::counters::Counters;
+use crate::process::tasks::Tasks;
 use crate::security::Security;
-use crate::tasks::Tasks;
 pub(crate) use client::ConnectedClient;
 use duplicate_node::PeerProcesses;
 pub(crate) use faults::Faults;
 pub(crate) use hello::LocalIdentity;
 pub(crate) use link::{LinkObserver, Links, Reachability, ReconnectSignal};
+pub(crate) use request_kind::RequestKind;
 use slots::ConnectionSlots;
 
 /// Configures the socket of a connection: no delayed sending, and the operating system detects when the other side has

@@ -27,8 +27,8 @@ use tokio::task::AbortHandle;
 use super::hello::{AdmittedCaller, goodbye};
 use super::owner::{ConnectionOwner, OwnerUsage, network};
 use super::writer::Outbox;
-use crate::counters::Counters;
-use crate::view::{self, MapView};
+use crate::map_view::{self, MapView};
+use crate::process::counters::Counters;
 
 /// Time after which a request without a response is abandoned, so that it does not occupy its memory, and its
 /// connection the slot, forever. Longer than any client waits.
@@ -222,7 +222,7 @@ impl ConnectionSlots {
         match caller {
             AdmittedCaller::Peer(node) => {
                 let list = taken.peers.entry(node).or_default();
-                if list.0.len() >= view::slots_of(&self.view.map(), node)
+                if list.0.len() >= map_view::slots_of(&self.view.map(), node)
                     && let Some(old) = list.least_recently_used(now, now)
                 {
                     taken.remove(&old);

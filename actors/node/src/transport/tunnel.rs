@@ -19,7 +19,7 @@ use super::ServerState;
 use super::hello::goodbye;
 use super::owner::OwnerUsage;
 use super::slots::ConnectionSlot;
-use crate::clock::duration;
+use crate::process::clock::duration;
 
 /// Maximum number of bytes per read, in each direction.
 const CHUNK: usize = 16 * 1024;

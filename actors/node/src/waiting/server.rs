@@ -24,17 +24,17 @@ use tokio::time::timeout;
 use tokio_util::codec::FramedRead;
 
 use super::send;
-use crate::counters::Counters;
-use crate::metrics::http;
+use crate::monitor::metrics::http;
 use crate::node::{NodeError, bind};
+use crate::process::counters::Counters;
+use crate::process::tasks::Tasks;
 use crate::security::Security;
 use crate::security::reload::TlsReloader;
-use crate::tasks::Tasks;
 use crate::transport::handshake::TLS_REQUIRED;
 use crate::transport::handshake_queue::{HandshakePermit, HandshakeQueue};
 use crate::transport::hello::goodbye;
 use crate::transport::listener;
-use crate::web::{self, service_of};
+use crate::transport::web::{self, service_of};
 
 /// Maximum number of open connections.
 const MAX_CONNECTIONS: usize = 256;

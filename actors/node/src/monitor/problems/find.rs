@@ -1,0 +1,369 @@
+//! Derives a node's problems from its state. Has no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_actors::gossip::access::AccessLag;
+use drachma_actors::role::FreeSpace;
+use drachma_config::{MemorySettings, sharing_groups};
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::command::Capacity;
+use drachma_protocol::message::damage::DamageStatus;
+use drachma_protocol::message::erasure::ErasureStatus;
+use drachma_protocol::message::load::DeadNode;
+use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus, is_near_limit};
+use drachma_protocol::message::operator::{ClocksStatus, LeaderPhase, LeaderStatus, MovePhase, ReplicaStatus};
+use drachma_protocol::model::UserName;
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
+use drachma_protocol::quorum::Quorum;
+use drachma_protocol::time::{Span, Timestamp};
+
+use super::kinds::{self, ProblemKind};
+use crate::monitor::disk;
+use crate::monitor::group_view::{GroupView, MAX_READY_LAG, has_leader, oldest_in_doubt};
+use crate::storage::DiskSpace;
+
+/// A disk that has completed nothing for this long is stalled.
+const STALLED_AFTER: Span = Span::from_millis(2_000);
+/// A transaction is normally in doubt for milliseconds, and during an election for less than a second.
+const LONG_IN_DOUBT: Span = Span::from_millis(10_000);
+/// Clocks that deviate further from their group's date are reported, in microseconds.
+const CLOCK_ERROR: u64 = 1_000_000;
+
+/// The state of a node, apart from its groups.
+#[derive(Debug, Default)]
+pub(crate) struct NodeHealth {
+    pub(crate) space: Option<DiskSpace>,
+    pub(crate) memory: Option<MemoryStatus>,
+    /// The settings from which its groups' limits are derived.
+    pub(crate) settings: MemorySettings,
+    /// How long the disk has completed nothing.
+    pub(crate) stalled: Span,
+    /// The damage of the files that belong to no single replica.
+    pub(crate) damage: DamageStatus,
+    /// For each peer, whether the open links of all threads are up. In a large cluster, most peers have none.
+    pub(crate) links: Vec<(NodeId, bool)>,
+    /// Seconds until the node's certificate expires; `None` without TLS.
+    pub(crate) certificate_expires: Option<u64>,
+    /// Seconds left of a certificate in use that is due for renewal.
+    pub(crate) certificate_due: Option<u64>,
+    /// Whether the node's own certificate is revoked.
+    pub(crate) is_revoked: bool,
+    /// Whether log lines were dropped recently.
+    pub(crate) has_lost_lines: bool,
+    /// Whether the identity file or `access.toml` cannot be reloaded.
+    pub(crate) reload_fails: bool,
+    /// Whether a node or group has appeared twice under one id recently.
+    pub(crate) has_duplicates: bool,
+    /// Whether a message was too large to be sent recently.
+    pub(crate) has_oversized: bool,
+    /// The groups about which a peer keeps claiming what the node cannot verify, each with that peer.
+    pub(crate) unverified: Vec<(GroupId, NodeId)>,
+    /// Why the node's access list is not the cluster's.
+    pub(crate) access_lag: Option<AccessLag>,
+    /// The users whom its `access.toml` admits beside the access list.
+    pub(crate) rescuers: Vec<UserName>,
+    /// Whether a replica was stopped recently, and its files kept.
+    pub(crate) has_kept_replica: bool,
+    /// The timestamp of a row that a reader of the change stream could not get past.
+    pub(crate) unreadable: Option<Timestamp>,
+    /// How far it has erased old values, if it does.
+    pub(crate) erasure: Option<ErasureStatus>,
+}
+
+/// A problem that exists at this moment.
+#[derive(Debug)]
+pub(super) struct DetectedProblem {
+    pub(super) kind: &'static ProblemKind,
+    pub(super) group: Option<GroupId>,
+    pub(super) peer: Option<NodeId>,
+    pub(super) text: String,
+}
+
+/// Collects the findings for the node, or for one of its groups.
+struct Findings {
+    group: Option<GroupId>,
+    all: Vec<DetectedProblem>,
+}
+
+impl Findings {
+    fn add(&mut self, kind: &'static ProblemKind, text: impl Into<String>) {
+        self.all.push(DetectedProblem { kind, group: self.group, peer: None, text: text.into() });
+    }
+
+    fn add_if(&mut self, exists: bool, kind: &'static ProblemKind, text: &str) {
+        if exists {
+            self.add(kind, text);
+        }
+    }
+
+    fn add_for(&mut self, peer: NodeId, kind: &'static ProblemKind, text: String) {
+        self.all.push(DetectedProblem { kind, group: self.group, peer: Some(peer), text });
+    }
+}
+
+/// All problems of `node`; at most one for each kind, group and peer.
+pub(super) fn all(
+    node: NodeId,
+    map: &ClusterMap,
+    health: &NodeHealth,
+    views: &BTreeMap<GroupId, GroupView>,
+) -> Vec<DetectedProblem> {
+    let mut found = Findings { group: None, all: Vec::new() };
+    check_node(health, &mut found);
+    check_placement(node, map, health, views, &mut found);
+    let silent = GroupView::default();
+    let capacity = health.settings.capacity(sharing_groups(map, Some(node)));
+    for fact in map.open_groups().filter(|fact| fact.nodes().any(|member| member == node)) {
+        found.group = Some(fact.group);
+        let view = views.get(&fact.group).unwrap_or(&silent);
+        check_group(node, fact, view, &mut found);
+        if let (Some(_), Some(replica)) = (&view.leader, &view.replica) {
+            let may_lead = fact.is_data() && fact.voters.contains(&node) && !fact.witnesses.contains(&node);
+            let own = if may_lead { capacity } else { Capacity::ZERO };
+            if let Some(text) = near_limits(replica, own) {
+                found.add(&kinds::NEAR_LIMIT, text);
+            }
+        }
+        check_placer(view, &mut found);
+        if view.leader.as_ref().is_some_and(|leader| leader.phase == LeaderPhase::Serving) {
+            check_zones(map, fact, &mut found);
+        }
+    }
+    found.all
+}
+
+fn check_node(health: &NodeHealth, found: &mut Findings) {
+    if health.stalled >= STALLED_AFTER {
+        found.add(&kinds::DISK_STALLED, format!("the disk has not responded for {} s", health.stalled.0 / 1_000_000));
+    }
+    if let Some(space) = health.space.filter(|space| disk::is_low(*space)) {
+        let DiskSpace { free, total, reserve, .. } = space;
+        let describe = |needed: u64| match free {
+            // The storage also reports a lack of inodes, and a refused write, as zero bytes.
+            0 => "out of space, inodes or quota".to_owned(),
+            _ => format!("{} of {} MiB free, should have {} MiB", free >> 20, total >> 20, needed.div_ceil(1 << 20)),
+        };
+        if (FreeSpace { free, reserve }).pressure().is_full() {
+            found.add(&kinds::DISK_FULL, format!("its groups may refuse writes: disk full: {}", describe(reserve)));
+        }
+        found.add(&kinds::DISK_LOW, format!("disk nearly full: {}", describe(disk::low_threshold(space))));
+    }
+    if let Some(memory) = &health.memory {
+        check_memory(memory, found);
+    }
+
+    for (peer, _) in health.links.iter().filter(|(_, is_up)| !is_up) {
+        found.add_for(*peer, &kinds::LINK_DOWN, format!("cannot reach {peer}"));
+    }
+
+    found.add_if(health.is_revoked, &kinds::CERTIFICATE_REVOKED, "its certificate is revoked, so its peers refuse it");
+    let has_expired = health.certificate_expires == Some(0);
+    found.add_if(has_expired, &kinds::CERTIFICATE_EXPIRED, "new connections fail: the certificate has expired");
+    if let Some(left) = health.certificate_due.filter(|_| !has_expired) {
+        found.add(&kinds::CERTIFICATE_DUE, format!("a certificate {}", drachma_tls::expiry_warning(left)));
+    }
+    found.add_if(health.has_lost_lines, &kinds::LOG_LINES_LOST, "log lines are lost");
+    found.add_if(health.reload_fails, &kinds::RELOAD_FAILED, "cannot reload access.toml or the certificate");
+    if let Some(lag) = health.access_lag {
+        let text = match lag {
+            AccessLag::Missing => "has no access list, and admits no users".to_owned(),
+            AccessLag::Behind(peer, version) => {
+                format!("lacks access list {version}, which {peer} has: revoked users may get in")
+            }
+            AccessLag::Outdated(peer, version) => {
+                format!("lacks access list {version}, which {peer} has, and serves no users until it gets it")
+            }
+            AccessLag::Orphaned(group) => {
+                format!("the placement group {group} has no access list, so users cannot be changed")
+            }
+        };
+        found.add(&kinds::ACCESS_STALE, text);
+    }
+    if !health.rescuers.is_empty() {
+        found.add(
+            &kinds::ACCESS_RESCUE,
+            format!("access.toml admits {} beside the access list", list(&health.rescuers)),
+        );
+    }
+
+    found.add_if(health.has_duplicates, &kinds::DUPLICATE_ID, "two nodes or groups use the same id");
+    found.add_if(health.has_oversized, &kinds::OVERSIZED_MESSAGE, "dropped a message that fits no frame");
+    found.add_if(health.has_kept_replica, &kinds::REPLICA_KEPT, "stopped a replica, and kept its files");
+    if let Some(erasure) = health.erasure.as_ref().filter(|erasure| erasure.is_late) {
+        found.add(&kinds::ERASURE_STALLED, format!("old values of keys are not erased in time: {}", erasure.cause));
+    }
+    if let Some(Timestamp(at)) = health.unreadable {
+        let text = format!("readers of the change stream and backups stop at the transaction with timestamp {at}");
+        found.add(&kinds::UNREADABLE_CHANGE, text);
+    }
+    if let Some((group, peer)) = health.unverified.first() {
+        let text = format!("{peer} says that {group} has changed, but no member known to this node confirms it");
+        found.add_for(*peer, &kinds::MAP_UNVERIFIED, text);
+    }
+}
+
+/// Reports if the placement service is down. Its voters know that; other nodes decide by their links, in case all
+/// voters are down.
+fn check_placement(
+    node: NodeId,
+    map: &ClusterMap,
+    health: &NodeHealth,
+    views: &BTreeMap<GroupId, GroupView>,
+    found: &mut Findings,
+) {
+    let Some(fact) = map.placement_group() else {
+        let was_closed = map.groups.iter().any(|fact| !fact.is_data());
+        return found.add_if(was_closed, &kinds::PLACEMENT_DOWN, "the cluster has no placement group");
+    };
+    let is_down = match views.get(&fact.group).and_then(|view| view.leader.as_ref()) {
+        Some(leader) if fact.voters.contains(&node) => leader.no_quorum || !has_leader(leader),
+        _ => {
+            let reached = fact.voters.iter().filter(|voter| !health.links.contains(&(**voter, false)));
+            !Quorum::new(fact.voters.len()).is_quorum(reached.count())
+        }
+    };
+    found.group = Some(fact.group);
+    found.add_if(is_down, &kinds::PLACEMENT_DOWN, "the placement group has no leader; requests are not affected");
+}
+
+fn check_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findings) {
+    let (Some(leader), Some(replica)) = (&view.leader, &view.replica) else {
+        return found.add(&kinds::GROUP_HANGS, "the group's thread does not respond");
+    };
+    // Learners and retired voters are not expected to vote, or to hear a leader.
+    let is_voter = fact.voters.contains(&node);
+    let sources = replica.claims.stopped_by();
+    if !sources.is_empty() {
+        let text = format!("stopped: the group went back in time, and lacks writes known to {}", list(&sources));
+        found.add(&kinds::WRITES_LOST, text);
+    } else if fact.format_version > replica.supported_format {
+        let version = fact.format_version;
+        let known = replica.supported_format;
+        found.add(
+            &kinds::LEVEL_UNKNOWN,
+            format!("the group has format version {version}, but this build only supports {known}; not voting"),
+        );
+    } else if let Some(slot) = replica.quarantined {
+        found.add(&kinds::QUARANTINED, format!("quarantined: the entry at slot {slot} panics, so it is not applied"));
+    } else if is_voter && replica.foreign {
+        found.add(&kinds::NOT_ADMITTED, "data directory not admitted (new, or an old copy), not voting");
+    } else if is_voter && replica.maybe_truncated {
+        found.add(&kinds::LOG_TAIL_LOST, "log tail may be lost, not voting");
+    } else if is_voter && leader.no_quorum && fact.is_data() {
+        found.add(&kinds::NO_QUORUM, "no quorum");
+    } else if is_voter || fact.read_only.contains(&node) {
+        found.add_if(fact.is_data() && !has_leader(leader), &kinds::NO_LEADER, "no leader");
+    }
+
+    if !leader.forked.is_empty() {
+        found.add(&kinds::LOG_FORKED, format!("the log contradicts that of {}", list(&leader.forked)));
+    }
+    if !leader.differ.is_empty() {
+        found.add(&kinds::WRITING_STOPPED, format!("writing stopped: the state of {} differs", list(&leader.differ)));
+    }
+    if replica.lacks_space > 0 {
+        let lacks = replica.lacks_space.div_ceil(1 << 20);
+        found.add(
+            &kinds::NO_ROOM_FOR_COPY,
+            format!("not copying the group: needs at least {lacks} MiB more disk space"),
+        );
+    }
+    if let Some(text) = leader.clocks.as_deref().and_then(wrong_clocks) {
+        found.add(&kinds::WRONG_CLOCK, text);
+    }
+    if leader.phase == LeaderPhase::Serving {
+        check_leader(fact, leader, view, found);
+    }
+}
+
+fn check_leader(fact: &GroupFact, leader: &LeaderStatus, view: &GroupView, found: &mut Findings) {
+    for follower in leader.followers.iter().filter(|follower| !fact.retired.contains(&follower.node)) {
+        let peer = follower.node;
+        if !follower.is_heard {
+            found.add_for(peer, &kinds::MEMBER_DOWN, format!("{peer} does not respond"));
+        } else if follower.votes && follower.lag > MAX_READY_LAG {
+            found.add_for(peer, &kinds::MEMBER_LAGS, format!("{peer} is {} entries behind", follower.lag));
+        }
+    }
+    let oldest = oldest_in_doubt(view);
+    if oldest >= LONG_IN_DOUBT {
+        found.add(&kinds::IN_DOUBT, format!("a transaction has been in doubt for {} s", oldest.0 / 1_000_000));
+    }
+    let is_stuck = |phase| matches!(phase, MovePhase::Waiting | MovePhase::DatesDiffer | MovePhase::Committed);
+    let shards = view.moves.iter().filter(|status| is_stuck(status.phase)).map(|status| status.shard.to_string());
+    let orders = view.account_moves.iter().filter(|order| is_stuck(order.progress.phase));
+    let stuck: Vec<_> =
+        shards.chain(orders.map(|order| format!("{} accounts to {}", order.accounts, order.progress.target))).collect();
+    found.add_if(!stuck.is_empty(), &kinds::MOVE_STUCK, &format!("the move of {} cannot continue", list(&stuck)));
+    if let Some(closing) = view.stuck_closings.first() {
+        let text = format!("the closing of ledger {} cannot finish: {}", closing.ledger, closing.reason);
+        found.add(&kinds::CLOSING_STUCK, text);
+    }
+}
+
+fn check_memory(memory: &MemoryStatus, found: &mut Findings) {
+    let used = memory.resident >> 20;
+    let budget = memory.budget >> 20;
+    if memory.is_full {
+        found.add(&kinds::MEMORY_FULL, format!("its groups may refuse writes: {used} of {budget} MiB of memory used"));
+    }
+    if is_near_limit(memory.resident, memory.budget) {
+        found.add(&kinds::MEMORY_LOW, format!("memory nearly full: {used} of {budget} MiB used"));
+    } else if memory.budget < MemorySettings::RECOMMENDED {
+        let least = MemorySettings::RECOMMENDED >> 20;
+        found.add(&kinds::MEMORY_LOW, format!("only {budget} MiB of memory; a busy node needs {least}"));
+    }
+}
+
+fn check_placer(view: &GroupView, found: &mut Findings) {
+    let dead = view.placement.iter().flat_map(|page| &page.status.dead).filter_map(DeadNode::dead_node_message);
+    let dead = dead.collect::<Vec<_>>().join("; ");
+    found.add_if(!dead.is_empty(), &kinds::NODE_DEAD, &dead);
+    if let Some(event) = view.events.iter().flat_map(|page| &page.events).find(|event| event.is_stuck()) {
+        found.add(&kinds::EVENT_STUCK, format!("event {} ({}) is stuck: {}", event.number, event.kind, event.detail));
+    }
+}
+
+/// Reports a majority in one zone, unless there are fewer than three zones, where that is unavoidable.
+fn check_zones(map: &ClusterMap, fact: &GroupFact, found: &mut Findings) {
+    let zones = || map.present_nodes().filter_map(|node| node.zone.as_deref()).collect::<BTreeSet<_>>().len();
+    if let Some(zone) = map.majority_zone(&fact.voters).filter(|_| zones() >= 3) {
+        found.add(&kinds::ZONE_MAJORITY, format!("a majority of the voters is in zone {zone}"));
+    }
+}
+
+fn wrong_clocks(clocks: &ClocksStatus) -> Option<String> {
+    let wrong = clocks.clocks.iter().filter(|clock| clock.ahead.unsigned_abs() > CLOCK_ERROR);
+    let wrong: Vec<String> = wrong.map(|clock| format!("{} {:+.1} s", clock.node, clock.ahead as f64 / 1e6)).collect();
+    match (clocks.agree, wrong.is_empty()) {
+        (true, true) => None,
+        (true, false) => Some(format!("wrong clock: {}", list(&wrong))),
+        (false, _) => Some(format!("clocks disagree: {}", list(&wrong))),
+    }
+}
+
+/// Resources used to at least four fifths of `[limits]`: of those in force, or else of the lower ones that this node
+/// would set as the leader, at the latest after a restart. Rejections are final, so the warning must come before the
+/// limit drops.
+fn near_limits(replica: &ReplicaStatus, own: Capacity) -> Option<String> {
+    let used = &replica.used;
+    let maximum = &replica.capacity;
+    let HoldsStatus { open, limit, ledger } = *replica.holds;
+    let holds = ledger.map_or("holds".to_owned(), |ledger| format!("holds (most are in ledger {ledger})"));
+    let parts = [
+        ("accounts", used.accounts, maximum.accounts, own.accounts),
+        ("key_bytes", used.key_bytes, maximum.key_bytes, own.key_bytes),
+        (&*holds, open, limit, own.holds),
+    ];
+    let text = |(name, used, maximum, own): (&str, u64, u64, u64)| {
+        let limits = [(maximum, ""), (own.min(maximum), " once this node restarts or leads")];
+        let (limit, when) = limits.into_iter().find(|(limit, _)| *limit > 0 && is_near_limit(used, *limit))?;
+        Some(format!("{}% of [limits] {name}{when}", u128::from(used) * 100 / u128::from(limit)))
+    };
+    let texts: Vec<String> = parts.into_iter().filter_map(text).collect();
+    (!texts.is_empty()).then(|| list(&texts))
+}
+
+fn list(items: &[impl ToString]) -> String {
+    items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}

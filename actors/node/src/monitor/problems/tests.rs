@@ -1,0 +1,328 @@
+//! Tests how problems are derived and reported, and that each has an alert.
+
+use drachma_protocol::message::damage::Hole;
+use drachma_protocol::message::erasure::ErasureStatus;
+use drachma_protocol::message::load::{DeadNode, GroupLoadStatus, PlacementStatus};
+use drachma_protocol::message::members::FollowerStatus;
+use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, ReplicaStatus};
+use drachma_protocol::message::placer::{EventSummary, EventsPage, PlacementPage};
+use drachma_protocol::placement::event::{ClusterEventKind, EventAuthor, EventState};
+use drachma_protocol::time::Date;
+
+use super::*;
+use crate::storage::DiskSpace;
+use crate::testing::{follower, map};
+
+const SECOND: u64 = 1_000_000;
+
+/// The problems of n1, a voter of g1, after it has been in one state for some seconds.
+fn after(seconds: u64, change: impl Fn(&mut NodeHealth, &mut LeaderStatus, &mut ReplicaStatus)) -> ProblemTracker {
+    let mut health = NodeHealth::default();
+    let (mut leader, mut replica) = follower();
+    change(&mut health, &mut leader, &mut replica);
+    let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
+    let mut problems = ProblemTracker::default();
+    let views = [(GroupId(1), view)].into();
+    let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]);
+    for second in 0..=seconds {
+        problems.update(Time(second * SECOND), NodeId(1), &map, &health, &views);
+    }
+    problems
+}
+
+fn names(problems: Vec<Problem>) -> String {
+    problems.into_iter().map(|problem| problem.kind).collect::<Vec<_>>().join(" ")
+}
+
+/// A memory status from sizes in MiB.
+fn memory(resident: u64, budget: u64, is_full: bool) -> drachma_protocol::message::memory::MemoryStatus {
+    let resident = resident << 20;
+    let budget = budget << 20;
+    drachma_protocol::message::memory::MemoryStatus { budget, resident, is_full }
+}
+
+fn add_claim(replica: &mut ReplicaStatus, is_confirmed: bool) {
+    use drachma_protocol::log::claim::{Claim, ClaimSource};
+    replica.claims.add(Claim { is_confirmed, ..Claim::new(ClaimSource::BACKUP, Default::default()) });
+}
+
+#[test]
+fn each_fault_is_one_problem() {
+    let found = |change: fn(&mut NodeHealth, &mut LeaderStatus, &mut ReplicaStatus)| names(after(60, change).lasting());
+    assert_eq!(found(|_, _, _| {}), "");
+    assert_eq!(found(|health, _, _| health.stalled = Span(SECOND)), "");
+    assert_eq!(found(|health, _, _| health.stalled = Span(2 * SECOND)), "disk_stalled");
+    const LOW: DiskSpace = DiskSpace { log: 1, free: 6, total: 24, reserve: 8 };
+    assert_eq!(found(|health, _, _| health.space = Some(LOW)), "disk_low");
+    assert_eq!(found(|health, _, _| health.space = Some(DiskSpace { free: 5, ..LOW })), "disk_full disk_low");
+    assert_eq!(found(|health, _, _| health.links = vec![(NodeId(2), false), (NodeId(3), true)]), "link_down");
+    assert_eq!(found(|health, _, _| health.certificate_expires = Some(0)), "certificate_expired");
+    assert_eq!(found(|health, _, _| health.certificate_due = Some(5)), "certificate_due");
+    assert_eq!(found(|health, _, _| health.is_revoked = true), "certificate_revoked");
+    assert_eq!(found(|health, _, _| health.has_lost_lines = true), "log_lines_lost");
+    assert_eq!(found(|_, leader, _| leader.leader = None), "no_leader");
+    assert_eq!(found(|_, leader, _| (leader.leader, leader.no_quorum) = (None, true)), "no_quorum");
+    assert_eq!(found(|_, leader, _| leader.differ.push(NodeId(2))), "writing_stopped");
+    assert_eq!(found(|_, leader, _| leader.forked.push(NodeId(2))), "log_forked");
+    assert_eq!(found(|_, _, replica| add_claim(replica, false)), "");
+    assert_eq!(found(|_, _, replica| add_claim(replica, true)), "writes_lost");
+    assert_eq!(found(|_, _, replica| replica.lacks_space = 1), "no_room_for_copy");
+    assert_eq!(found(|health, _, _| health.unverified = vec![(GroupId(2), NodeId(9))]), "map_unverified");
+    assert_eq!(found(|health, _, _| health.has_kept_replica = true), "replica_kept");
+    assert_eq!(found(|health, _, _| health.erasure = Some(ErasureStatus::default())), "");
+    assert_eq!(
+        found(|health, _, _| health.erasure = Some(ErasureStatus { is_late: true, ..ErasureStatus::default() })),
+        "erasure_stalled"
+    );
+    assert_eq!(
+        found(|_, leader, replica| (leader.leader, replica.quarantined) = (None, Some(replica.applied))),
+        "quarantined"
+    );
+    assert_eq!(found(|_, leader, replica| (leader.leader, replica.supported_format) = (None, 0)), "level_unknown");
+    assert_eq!(found(|_, _, replica| replica.foreign = true), "not_admitted");
+    assert_eq!(found(|_, _, replica| replica.maybe_truncated = true), "log_tail_lost");
+    assert_eq!(found(|_, _, replica| (replica.used.accounts, replica.capacity.accounts) = (8, 10)), "near_limit");
+    assert_eq!(found(|_, _, replica| replica.holds.open = 8), "", "0 means no limit");
+    assert_eq!(found(|_, _, replica| (replica.holds.open, replica.holds.limit) = (8, 10)), "near_limit");
+    assert_eq!(found(|health, _, _| health.memory = Some(memory(799, 1_000, false))), "");
+    assert_eq!(found(|health, _, _| health.memory = Some(memory(800, 1_000, false))), "memory_low");
+    assert_eq!(found(|health, _, _| health.memory = Some(memory(1, 511, false))), "memory_low");
+    assert_eq!(found(|health, _, _| health.memory = Some(memory(950, 1_000, true))), "memory_full memory_low");
+}
+
+#[test]
+fn a_low_disk_names_its_threshold_or_the_possible_causes() {
+    let text = |free: u64| {
+        let space = DiskSpace { log: 1, free, total: 1088 << 20, reserve: 8 };
+        let problems = after(0, |health, _, _| health.space = Some(space)).current();
+        problems.into_iter().find(|problem| problem.kind == "disk_low").unwrap().text
+    };
+    assert_eq!(text(1014 << 20), "disk nearly full: 1014 of 1088 MiB free, should have 1024 MiB");
+    assert_eq!(text(0), "disk nearly full: out of space, inodes or quota");
+}
+
+#[test]
+fn a_node_warns_before_it_would_lower_a_limit_to_what_its_group_has() {
+    let found = |mebibytes: u64, groups: &[u16]| {
+        let mut health = NodeHealth::default();
+        let (leader, mut replica) = follower();
+        health.settings.budget = Some(mebibytes << 20);
+        replica.used.accounts = 300_000;
+        replica.capacity.accounts = 403_229;
+        let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
+        let mut problems = ProblemTracker::default();
+        let views = [(GroupId(1), view)].into();
+        let mut map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), groups);
+        map.groups[0].format_version = 2;
+        problems.update(Time(0), NodeId(1), &map, &health, &views);
+        problems
+            .current()
+            .iter()
+            .find(|problem| problem.kind == "near_limit")
+            .map(|problem| problem.text.clone())
+            .unwrap_or_default()
+    };
+    let warning = "148% of [limits] accounts once this node restarts or leads";
+    assert_eq!(found(512, &[1]), "");
+    assert_eq!(found(512, &[1, 2]), warning, "it has got another group");
+    assert_eq!(found(256, &[1]), warning, "it is smaller than the leader");
+}
+
+#[test]
+fn damage_takes_a_replica_or_its_group_out_of_service_only_if_that_cannot_continue() {
+    let found = |change: &dyn Fn(&mut ReplicaStatus)| {
+        let problems = after(2, |_, _, replica| change(replica)).current();
+        problems
+            .iter()
+            .map(|problem| format!("{} {:?}: {}", problem.kind, problem.impact, problem.text))
+            .collect::<Vec<_>>()
+            .join(" | ")
+    };
+    let with = |hole: &Hole, waits: bool| {
+        found(&|replica| {
+            replica.damage.add(hole.clone());
+            replica.chosen.0 += u64::from(waits);
+        })
+    };
+    let rows = Hole::range("rows", 64..128);
+    assert_eq!(with(&rows, false), "disk_damaged Warning: damaged, being repaired: rows 64 to 127");
+    assert_eq!(with(&rows, true), "disk_damaged Replica: damaged, being repaired: rows 64 to 127; applying waits");
+    assert_eq!(
+        with(&Hole::covered("the snapshot"), true),
+        "disk_damaged Warning: damaged, being repaired: the snapshot"
+    );
+    let lost = rows.lost_if(true);
+    assert_eq!(with(&lost, false), "data_lost Warning: no replica has a good copy of rows 64 to 127");
+    assert!(with(&lost, true).starts_with("data_lost Group: "));
+    assert!(with(&lost, true).ends_with("; applying waits; the node's log grows until this ends"));
+    assert!(found(&|replica| replica.is_restoring = true).starts_with("disk_damaged Replica: no state"));
+    assert!(found(&|replica| replica.damage.found = 10).contains("disk_failing Warning"));
+}
+
+#[test]
+fn repaired_damage_is_a_warning_for_a_day() {
+    let mut problems = after(0, |health, _, _| {
+        health.damage.found = 1;
+        health.damage.add(Hole::covered("map"));
+    });
+    assert!(problems.take_new_damage() && !problems.take_new_damage());
+    let mut health = NodeHealth::default();
+    health.damage.found = 1;
+    let are_past = |problems: &ProblemTracker| {
+        problems
+            .lasting()
+            .iter()
+            .filter(|problem| problem.kind == "disk_damaged")
+            .map(|problem| problem.is_past)
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(are_past(&problems), [false]);
+    for (second, expected) in [(1, &[true][..]), (86_399, &[true]), (86_400, &[])] {
+        problems.update(Time(second * SECOND), NodeId(1), &ClusterMap::default(), &health, &BTreeMap::new());
+        assert_eq!(are_past(&problems), expected, "after {second} s");
+    }
+}
+
+#[test]
+fn a_placement_group_without_a_leader_is_a_problem_of_its_own_kind() {
+    let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]).with_placement_group();
+    let placement = map.placement_group().unwrap();
+    let voter = placement.voters[0];
+    let other = NodeId(1);
+    let found = |node, has_leader: bool, links| {
+        let view = |has_leader: bool| {
+            let (mut leader, replica) = follower();
+            leader.leader = leader.leader.filter(|_| has_leader);
+            leader.no_quorum = !has_leader;
+            GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() }
+        };
+        let views = [(GroupId(1), view(true)), (placement.group, view(has_leader))].into();
+        let mut problems = ProblemTracker::default();
+        let health = NodeHealth { links, ..NodeHealth::default() };
+        for second in [0, 60] {
+            problems.update(Time(second * SECOND), node, &map, &health, &views);
+        }
+        names(problems.lasting())
+    };
+    assert_eq!([true, false].map(|has_leader| found(voter, has_leader, Vec::new())), ["", "placement_down"]);
+    assert_eq!([true, false].map(|is_up| found(other, false, vec![(voter, is_up)])), ["", "link_down placement_down"]);
+}
+
+#[test]
+fn a_leader_reports_a_lagging_or_silent_member_with_advice() {
+    let leads = |is_heard, lag| {
+        let problems = after(60, |_, leader, _| {
+            leader.phase = LeaderPhase::Serving;
+            leader.followers =
+                vec![FollowerStatus { node: NodeId(2), is_heard, votes: true, lag, has_hole: false, copy: None }];
+        });
+        problems.current().pop().map(|problem| format!("{}; {}", problem.text, problem.advice))
+    };
+    assert_eq!(leads(true, 1_000), None);
+    assert!(leads(true, 1_001).unwrap().starts_with("n2 is 1001 entries behind; check the disk and network of n2"));
+    assert!(leads(false, 0).unwrap().ends_with("run `drachma group member replace n2 NEW`"));
+}
+
+#[test]
+fn the_placer_reports_dead_nodes_and_stuck_events_as_problems_and_metrics() {
+    let dead = |node, obstacle: Option<&str>| DeadNode { node: NodeId(node), obstacle: obstacle.map(str::to_owned) };
+    let groups = vec![GroupLoadStatus { group: GroupId(1), leader: NodeId(1), busy: 78, load: 9, of_mean: 160 }];
+    let overloaded = Some(GroupId(1));
+    let dead = vec![dead(2, Some("there is no spare")), dead(3, None)];
+    let placement_status = PlacementStatus { groups, overloaded, dead, ..PlacementStatus::default() };
+    let (policy, marks) = Default::default();
+    let placement = Some(
+        PlacementPage { policy, marks, oldest: 1, newest: 43, configuration: None, status: placement_status }.into(),
+    );
+    let event = |number, silence| EventSummary {
+        number,
+        kind: ClusterEventKind::Drain,
+        state: EventState::Running,
+        by: EventAuthor::User(None),
+        subject: String::new(),
+        reason: String::new(),
+        steps: 4,
+        done: 1,
+        skipped: 0,
+        detail: "no response from n5".to_owned(),
+        submitted: Date(0),
+        changed: Date(SECOND),
+        silence: Span(silence * SECOND),
+    };
+    let events = Some(EventsPage { events: vec![event(8, 29), event(7, 30)], date: Date(61 * SECOND) });
+    let (leader, replica) = follower();
+    let view = GroupView { leader: Some(leader), replica: Some(replica), placement, events, ..GroupView::default() };
+    let mut problems = ProblemTracker::default();
+    let groups = [(GroupId(1), view)].into();
+    let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]);
+    problems.update(Time(0), NodeId(1), &map, &NodeHealth::default(), &groups);
+    assert_eq!(
+        problems.lasting().into_iter().map(|problem| problem.text).collect::<Vec<_>>(),
+        ["event 7 (drain) is stuck: no response from n5", "n2 is dead and is not replaced: there is no spare"]
+    );
+    let text = crate::monitor::metrics::MetricsSnapshot { groups, ..Default::default() }.into_text();
+    for sample in [
+        "drachma_configuration 43",
+        r#"drachma_placement_mode{balance="advise",repair="on"} 1"#,
+        r#"drachma_group_load_to_mean_ratio{group="g1"} 1.6"#,
+        r#"drachma_group_overloaded{group="g1"} 1"#,
+        r#"drachma_dead_node{peer="n2",replaceable="false"} 1"#,
+        r#"drachma_events{state="running"} 2"#,
+        "drachma_events_stuck 1",
+        r#"drachma_event_progress_ratio{event="7",kind="drain"} 0.25"#,
+        r#"drachma_event_idle_seconds{event="7",kind="drain"} 60"#,
+    ] {
+        assert!(text.contains(sample), "no {sample} in {text}");
+    }
+}
+
+#[test]
+fn an_election_is_no_problem_and_a_short_fault_raises_no_alert() {
+    let electing = after(2, |_, leader, _| leader.leader = None);
+    assert_eq!((names(electing.current()), names(electing.lasting())), (String::new(), String::new()));
+    let mut cut_off = after(2, |_, leader, _| leader.no_quorum = true);
+    assert_eq!((names(cut_off.current()), names(cut_off.lasting())), ("no_quorum".to_owned(), String::new()));
+    cut_off.update(Time(3 * SECOND), NodeId(1), &ClusterMap::default(), &NodeHealth::default(), &BTreeMap::new());
+    assert_eq!(cut_off.current(), []);
+}
+
+#[test]
+fn elections_are_a_problem_if_they_keep_failing_or_keep_being_needed() {
+    let mut elections = ElectionTracker::default();
+    let mut check = |second: u64, count, has_leader: bool| {
+        let (status, _) = follower();
+        let status = LeaderStatus { elections: count, leader: status.leader.filter(|_| has_leader), ..status };
+        elections.check(Time(second * SECOND), &status).unwrap_or_default()
+    };
+    assert_eq!([check(0, 3, false), check(1, 4, false)], ["", "3 elections in a row have failed"]);
+    assert_eq!(check(2, 40, true), "", "the problem ends with the outage");
+    // That outage and three more failovers stay below the threshold. A fifth reaches it, until the first is two minutes
+    // old.
+    assert_eq!([41, 42, 43, 43].map(|count| check(50, count, true)), [""; 4]);
+    assert!(check(121, 44, true).contains("5 times in two minutes"));
+    assert_eq!(check(122, 44, true), "");
+}
+
+#[test]
+fn an_event_counts_for_two_minutes() {
+    let mut recent = RecentGrowth::default();
+    let seen =
+        [(0, 0), (1, 1), (1, 120), (1, 121), (2, 122)].map(|(count, at)| recent.has_grown(count, Time(at * SECOND)));
+    assert_eq!(seen, [false, true, true, false, true]);
+}
+
+#[test]
+fn every_kind_has_an_alert_and_every_alert_a_section_of_the_runbook() {
+    let alerts = include_str!("../../../../deploy/prometheus/alerts.yml");
+    let runbook = include_str!("../../../../docs/operations/runbook.md");
+    for kind in kinds::ALL {
+        let rule = format!("expr: drachma_problem{{kind=\"{}\"}}", kind.name);
+        let alert = alerts.split("- alert: ").find(|alert| alert.contains(&rule));
+        let link = format!("runbook.md#{}", kind.name);
+        assert!(alert.is_some_and(|alert| alert.contains(&link)), "no alert with `{rule}` and `{link}`");
+    }
+    for alert in alerts.split("- alert: ").skip(1) {
+        let section = alert.split_once("runbook.md#").and_then(|(_, rest)| rest.split(['"', '\n']).next());
+        assert!(section.is_some_and(|title| runbook.contains(&format!("\n## {title}\n"))), "no section for {alert}");
+    }
+}
