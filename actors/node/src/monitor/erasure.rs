@@ -1,4 +1,4 @@
-//! Works out how far a node has erased old values, from the ages of its log, its states and its snapshots. Has no I/O.
+//! Drives the erasure of old values, and works out its progress from the ages of the log, the states and the snapshots.
 
 use std::collections::BTreeMap;
 
@@ -8,24 +8,37 @@ use drachma_protocol::message::erasure::ErasureStatus;
 use drachma_protocol::time::{Date, Span};
 
 use crate::monitor::group_view::{GroupView, has_leader};
+use crate::roles::group::NodeEnvironment;
 use crate::storage::LogAge;
 
 /// The log takes one step a second, so it cannot keep a shorter deadline.
 const MIN_GRACE: Span = Span::from_millis(10_000);
 
+/// Lets the log take its next step of erasure, and returns how far the node is; `None` if it erases nothing. `last` is
+/// the previous result.
+pub(super) fn step(
+    node: &NodeEnvironment,
+    views: &BTreeMap<GroupId, GroupView>,
+    last: Option<&ErasureStatus>,
+) -> Option<ErasureStatus> {
+    let now = node.clock.date();
+    let period = period(node.memory.settings().retention(), views)?;
+    let age = node.log.erase(now, period, last.is_some_and(|last| is_urgent(last, now, period)))?;
+    Some(progress(now, period, age, views, last))
+}
+
 /// The `key_change_seconds` of a node: its `own` setting, or else that of its groups' leaders.
-pub(crate) fn period(own: Option<Span>, views: &BTreeMap<GroupId, GroupView>) -> Option<Span> {
+fn period(own: Option<Span>, views: &BTreeMap<GroupId, GroupView>) -> Option<Span> {
     own.or_else(|| views.values().filter_map(|view| view.replica.as_ref()?.retention.period).max())
 }
 
 /// Whether the groups should take snapshots now, even if the log has no old entry: the period may be new or shorter.
-pub(crate) fn is_urgent(status: &ErasureStatus, now: Date, period: Span) -> bool {
+fn is_urgent(status: &ErasureStatus, now: Date, period: Span) -> bool {
     is_due(status.before + period, now, period)
 }
 
-/// The erasure status at `now`. Each place that may hold old values gives a bound, and the oldest one counts. `last` is
-/// the previous result.
-pub(crate) fn progress(
+/// The erasure status at `now`. Each place that may hold old values gives a bound, and the oldest one counts.
+fn progress(
     now: Date,
     period: Span,
     log: LogAge,

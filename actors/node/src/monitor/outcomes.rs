@@ -16,10 +16,16 @@ pub(crate) struct OutcomeCounters {
     refused: BTreeMap<RefusalReason, u64>,
 }
 
+/// The transfers or transactions that one response has decided.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Tally {
+    pub(crate) committed: u64,
+    pub(crate) rejected: u64,
+}
+
 impl OutcomeCounters {
-    /// Counts a response to a request with `count` transfers or transactions. Returns how many committed, and how many
-    /// were rejected.
-    pub(crate) fn record(&mut self, count: u32, response: &Response) -> (u64, u64) {
+    /// Counts a response to a request with `count` transfers or transactions.
+    pub(crate) fn record(&mut self, count: u32, response: &Response) -> Tally {
         let committed = self.committed;
         let rejections = self.rejections;
         match response {
@@ -37,7 +43,7 @@ impl OutcomeCounters {
             Response::Refused(refused) => *self.refused.entry(refused.why).or_default() += 1,
             _ => {}
         }
-        (self.committed - committed, self.rejections - rejections)
+        Tally { committed: self.committed - committed, rejected: self.rejections - rejections }
     }
 
     // A response omits those that have simply committed.
@@ -108,7 +114,10 @@ mod tests {
         ];
         let items = (0..).zip(results).map(|(index, (result, replayed))| ItemResult { index, result, replayed });
         let mut outcomes = OutcomeCounters::default();
-        assert_eq!(outcomes.record(10, &Response::Transfers(TransfersDone { items: items.collect() })), (7, 1));
+        assert_eq!(
+            outcomes.record(10, &Response::Transfers(TransfersDone { items: items.collect() })),
+            Tally { committed: 7, rejected: 1 }
+        );
         outcomes
             .record(10, &Response::Late(TransactionItem { index: 2, done: TransferResult::Done(committed).into() }));
         outcomes.record(10, &Response::refused(RefusalReason::NotLeader));

@@ -2,19 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{AccountId, GroupId, Origin, ShardId};
-use drachma_protocol::message::load::{DiskUse, GroupReport, NodeReport};
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::message::load::{DiskUse, GroupReport};
+use drachma_protocol::placement::account_locations::{AccountDirectory, AccountLocator};
 use drachma_protocol::time::Span;
 
 use crate::monitor::group_view::GroupView;
 use crate::roles::mailbox::MailboxRegistry;
 use crate::storage::DiskSpace;
 
-/// The requests for a report, and the readings of the previous one.
+/// The readings of the previous report.
 #[derive(Debug, Default)]
 pub(crate) struct LoadReporter {
-    /// The requests that wait for the next poll.
-    pub(crate) waiting: Vec<Origin>,
     /// The busy times of each group's threads at the previous report.
     busy_times: BTreeMap<GroupId, Vec<Span>>,
     /// The disk space of each replica when it last responded.
@@ -22,27 +21,30 @@ pub(crate) struct LoadReporter {
 }
 
 impl LoadReporter {
-    /// The report from a poll that has asked for the groups' load. `host` locates accounts that have moved.
-    pub(crate) fn report(
+    /// The reports of the groups that this node leads, from a poll that has asked for their load.
+    pub(super) fn groups(
         &mut self,
-        (uptime, space, supported_format, is_disk_failing): (Span, Option<DiskSpace>, u8, bool),
         views: &mut BTreeMap<GroupId, GroupView>,
         registry: &MailboxRegistry,
-        host: impl Fn(AccountId) -> Option<ShardId>,
-    ) -> NodeReport {
+        accounts: &AccountDirectory,
+    ) -> Vec<GroupReport> {
+        let host = |account| accounts.host(account);
         let before = std::mem::replace(&mut self.busy_times, registry.busy_times());
         let of_group = |(group, view): (&GroupId, &mut GroupView)| {
             let busy = busiest(before.get(group).map_or(&[], Vec::as_slice), self.busy_times.get(group)?);
-            GroupReport::of(*group, view.leader.as_ref()?, view.load.take()?, busy, &host)
+            GroupReport::of(*group, view.leader.as_ref()?, view.load.take()?, busy, host)
         };
-        let groups = views.iter_mut().filter_map(of_group).collect();
+        views.iter_mut().filter_map(of_group).collect()
+    }
+
+    /// The free space, and the space that the node's replicas could have in all. Call it after [`Self::groups`].
+    pub(super) fn disk(&mut self, views: &BTreeMap<GroupId, GroupView>, space: Option<DiskSpace>) -> Option<DiskUse> {
         self.bytes.retain(|group, _| self.busy_times.contains_key(group));
         self.bytes
             .extend(views.iter().filter_map(|(group, view)| Some((*group, view.replica.as_ref()?.history.disk_bytes))));
         // The replicas count their entries, but not the rest of the log's segments.
         let own = |log: u64| self.bytes.values().copied().fold(0, u64::saturating_add).max(log);
-        let disk = space.map(|DiskSpace { free, log, .. }| DiskUse { free, total: free.saturating_add(own(log)) });
-        NodeReport { uptime, disk, groups, supported_format, is_disk_failing }
+        space.map(|DiskSpace { free, log, .. }| DiskUse { free, total: free.saturating_add(own(log)) })
     }
 }
 

@@ -30,17 +30,16 @@ use drachma_ledger::{Genesis, Ledger};
 use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ProcessId, Slot};
 use drachma_protocol::log::record::RecoveredLog;
 use drachma_protocol::message::address::RoleKind;
-use drachma_protocol::message::operator::BootstrapInfo;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::gateway::{Clients, GatewayActor, Ingress, NodeContext, TransferAllLeaders};
+use crate::gateway::{self, GatewayActor, PrepareShutdown};
 use crate::map_sync::MapSyncDriver;
 use crate::map_view::{self, MapView};
-use crate::monitor::disk;
+use crate::monitor::Monitor;
 use crate::monitor::metrics::http;
 use crate::process::clock::{Clock, duration};
 use crate::process::logging;
@@ -50,20 +49,20 @@ use crate::process::random_u64;
 use crate::process::signals::ShutdownSignal;
 use crate::process::tasks::Tasks;
 use crate::roles::factory::{NodeRoleFactory, RoleFactory};
-use crate::roles::group::GroupEnvironment;
+use crate::roles::group::NodeEnvironment;
 use crate::roles::mailbox::{GatewayMailbox, Halt, MailboxGauge, MailboxRegistry};
 use crate::security::Security;
 use crate::security::reload::TlsReloader;
 use crate::storage::{self, LogEvent, NodeStorage, RecoveredDirectory, StorageError};
 use crate::transport::seeds::{self, PeerDiscovery};
-use crate::transport::{Faults, Links, LocalIdentity, Reachability, ReconnectSignal, ServerState, admission, listener};
+use crate::transport::{Faults, LocalIdentity, Reachability, ReconnectSignal, ServerState, admission, listener};
 
 use host::GroupHost;
 use listeners::Listeners;
 pub use listeners::{HttpApiFactory, TokenAuthenticator};
 
-/// Maximum time for transferring this node's leaderships when it stops.
-const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum time for handing over this node's leaderships when it stops.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum time for notifying clients that the node stops.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(700);
@@ -266,7 +265,7 @@ pub(crate) fn serve(
         // In a separate task, because the main future is polled whenever anything happens.
         let ended = actix_rt::spawn(until_end(config.node, node.server.identity.view.clone(), stop)).await;
         tracing::info!(node = %config.node, "stops");
-        node.transfer_leaderships(leader_transfer_timeout(config)).await;
+        node.hand_over_leaderships(handover_timeout(config)).await;
         arbiters.extend(node.stop().await);
         ended.unwrap_or(Ok(()))
     });
@@ -318,11 +317,11 @@ async fn assemble(
     let context = Context::<GatewayActor>::new();
     let gauge = Arc::new(MailboxGauge::new(limits.mailbox_bytes));
     let gateway = context.address();
-    let registry = MailboxRegistry::new(GatewayMailbox::new(gateway.clone(), gauge.clone()));
+    let registry = MailboxRegistry::new(GatewayMailbox::new(gateway.clone(), gauge));
     let seeds = seeds::for_node(config, &disk.map);
     let memory = Arc::new(MemoryWatch::new(config.memory, sharing_groups(&disk.map, Some(config.node))));
     let (view, saved) = MapView::new(disk.map, &config.nodes);
-    let environment = GroupEnvironment {
+    let environment = NodeEnvironment {
         factory,
         identity: LocalIdentity {
             cluster: config.cluster,
@@ -345,8 +344,7 @@ async fn assemble(
         security,
         tasks: Tasks::default(),
     };
-    let GroupEnvironment { identity, reconnect, registry, log, counters, faults, security, tasks, .. } =
-        environment.clone();
+    let NodeEnvironment { identity, registry, log, counters, faults, security, tasks, .. } = environment.clone();
 
     // The cluster map and the access list.
     let links = environment.links(GroupId::NONE);
@@ -364,19 +362,10 @@ async fn assemble(
     map_sync.load_access(log.access(), security.as_deref());
     tasks.spawn(map_sync.clone().store_access(log.clone(), security.clone()));
 
-    // The gateway.
-    let gateway_context = node_context(config, &environment, map_sync.clone(), links.clone());
-    let clients = Clients::default();
-    let is_cut_off = gateway_context.is_cut_off.clone();
-    tasks.spawn(disk::watch(log.clone(), clock, gateway_context.disk.clone()));
-    context.run(GatewayActor::new(
-        gateway_context,
-        registry.clone(),
-        clients.clone(),
-        gauge.clone(),
-        gateway.clone(),
-        log.clone(),
-    ));
+    // The gateway, with the monitor.
+    let monitor = Monitor::start(&environment, map_sync.clone(), config.storage.supported_format);
+    let is_cut_off = monitor.is_cut_off.clone();
+    let ingress = gateway::start(context, config, &environment, map_sync.clone(), links.clone(), monitor);
 
     // The groups.
     let mut host = GroupHost::new(
@@ -401,60 +390,19 @@ async fn assemble(
         tasks.spawn(discovery.clone().run(seed));
     }
     let groups = registry.groups().into_iter().filter(|group| !view.map().is_placement(*group)).count();
-    let ingress = Ingress {
-        registry,
-        clients,
-        gateway: gateway.clone(),
-        gauge,
-        reconnect,
-        map_sync: map_sync.clone(),
-        counters: counters.clone(),
-    };
-    let server = ServerState::new(identity, limits, counters, clock, Box::new(ingress), tasks.clone());
+    let server = ServerState::new(identity, limits, counters, clock, ingress, tasks.clone());
     let server = Rc::new(ServerState { faults, security, ..server });
     tasks.spawn(admission::disconnect_removed(server.clone()));
     Node { server, map_sync, groups, gateway, is_cut_off, host: actix_rt::spawn(host.run()), log }
 }
 
-fn node_context(
-    config: &NodeConfig,
-    environment: &GroupEnvironment,
-    map_sync: Rc<MapSyncDriver>,
-    links: Rc<Links>,
-) -> NodeContext {
-    let GroupEnvironment { identity, clock, counters, faults, security, .. } = environment.clone();
-    let configuration = config.bootstrap.clone();
-    let settings = config.settings.clone();
-    let mut shards = config.genesis.map.clone();
-    shards.learn(map_sync.draft().owners.iter().copied());
-    NodeContext {
-        node: config.node,
-        supported_format: config.storage.supported_format,
-        name: config.name.clone(),
-        shards,
-        account_locations: Default::default(),
-        view: identity.view,
-        map_sync,
-        disk: Rc::default(),
-        memory: environment.memory.clone(),
-        is_cut_off: Arc::default(),
-        links,
-        reachability: environment.reachability.clone(),
-        bootstrap: BootstrapInfo { configuration, settings, access: String::new() },
-        clock,
-        counters,
-        faults,
-        security,
-    }
-}
-
 impl Node {
-    // Transfers this node's leaderships, so that clients need not wait for elections.
-    async fn transfer_leaderships(&self, timeout: Duration) {
-        let (done, transferred) = oneshot::channel();
-        self.gateway.do_send(TransferAllLeaders(done));
-        if tokio::time::timeout(timeout, transferred).await.is_err() {
-            tracing::warn!("not all leaderships were transferred before the shutdown");
+    // Hands this node's leaderships over, so that clients need not wait for elections.
+    async fn hand_over_leaderships(&self, timeout: Duration) {
+        let (done, handed_over) = oneshot::channel();
+        self.gateway.do_send(PrepareShutdown(done));
+        if tokio::time::timeout(timeout, handed_over).await.is_err() {
+            tracing::warn!("not all leaderships were handed over before the shutdown");
         }
     }
 
@@ -521,9 +469,9 @@ pub(crate) fn bind(
     Ok(move || socket.listen(backlog).map_err(failed))
 }
 
-// Each of the two steps of a leadership transfer takes at most an election timeout.
-fn leader_transfer_timeout(config: &NodeConfig) -> Duration {
-    (duration(config.timers.leader_timeout) * 2 + Duration::from_millis(100)).min(LEADER_TRANSFER_TIMEOUT)
+// Each of the two steps of a handover takes at most an election timeout.
+fn handover_timeout(config: &NodeConfig) -> Duration {
+    (duration(config.timers.leader_timeout) * 2 + Duration::from_millis(100)).min(HANDOVER_TIMEOUT)
 }
 
 /// Ends the process after a panic on any thread. Otherwise, after a role panicked, the process would still answer

@@ -36,9 +36,9 @@ use crate::security::Security;
 use crate::storage::NodeStorage;
 use crate::transport::{Faults, LinkObserver, Links, LocalIdentity, Reachability, ReconnectSignal};
 
-/// Everything that the groups of a node share. Can be sent to another thread.
+/// What the groups, the gateway and the monitor of a node share. Can be sent to another thread.
 #[derive(Clone)]
-pub(crate) struct GroupEnvironment {
+pub(crate) struct NodeEnvironment {
     /// Creates the roles.
     pub(crate) factory: Arc<dyn RoleFactory>,
     /// The node's identity.
@@ -62,7 +62,7 @@ pub(crate) struct GroupEnvironment {
     pub(crate) tasks: Tasks,
 }
 
-impl GroupEnvironment {
+impl NodeEnvironment {
     /// A seed for the links' reconnection jitter. It differs for each node and group, because a directory's id is
     /// random.
     pub(crate) fn seed(&self, group: GroupId) -> u64 {
@@ -125,7 +125,7 @@ impl LinkObserver for GroupObserver {
 
 /// Creates a group with its threads. Called on the main thread.
 pub(crate) async fn start(
-    environment: &GroupEnvironment,
+    environment: &NodeEnvironment,
     init: RoleInit,
     layout: ThreadLayout,
     main_links: Rc<Links>,
@@ -155,7 +155,7 @@ pub(crate) async fn start(
 
 /// Visits each thread of a new group, because actors and links must be created where they run.
 struct GroupBuilder {
-    environment: GroupEnvironment,
+    environment: NodeEnvironment,
     group: GroupId,
     sync: Arc<GroupSync>,
     /// The roles that wait for the transaction thread.
@@ -196,7 +196,7 @@ impl GroupBuilder {
     /// Creates actors on the current thread. Without `main_links` they get their own, which end with the thread.
     fn add_actors(&mut self, roles: Roles, main_links: Option<Rc<Links>>) {
         let environment = &self.environment;
-        let GroupEnvironment { identity, clock, registry, log, counters, tasks, memory, .. } = environment.clone();
+        let NodeEnvironment { identity, clock, registry, log, counters, tasks, memory, .. } = environment.clone();
         let node = identity.node;
         let group = self.group;
         let kinds: Vec<RoleKind> = roles.iter().map(|(kind, _)| *kind).collect();

@@ -39,6 +39,13 @@ impl Message for Inbound {
     type Result = ();
 }
 
+/// The inputs that a sender collects for one role of this node, to deliver them as one message.
+pub(crate) struct RoleBatch {
+    pub(crate) group: GroupId,
+    pub(crate) role: RoleKind,
+    pub(crate) inputs: Vec<Input>,
+}
+
 /// Sent by an actor to itself. When it arrives, all earlier messages are handled, and the turn ends.
 pub(crate) struct EndOfTurn;
 
@@ -173,7 +180,7 @@ pub(crate) struct GatewayMailbox {
     recipient: Recipient<Replies>,
     learned: Recipient<MapDiscovery>,
     calls: Recipient<InternalCalls>,
-    gauge: Arc<MailboxGauge>,
+    pub(crate) gauge: Arc<MailboxGauge>,
 }
 
 impl GatewayMailbox {

@@ -40,7 +40,17 @@ pub(crate) enum MonitoringPage {
 pub(crate) type PageText = Result<String, String>;
 
 /// Requests a page.
-pub(crate) struct Scrape(pub(crate) MonitoringPage, pub(crate) oneshot::Sender<PageText>);
+pub(crate) struct Scrape {
+    pub(crate) page: MonitoringPage,
+    reply: oneshot::Sender<PageText>,
+}
+
+impl Scrape {
+    pub(crate) fn respond(self, text: PageText) {
+        // The caller may be gone.
+        let _ = self.reply.send(text);
+    }
+}
 
 impl actix::Message for Scrape {
     type Result = ();
@@ -64,8 +74,8 @@ async fn answer(gateway: Recipient<Scrape>, page: MonitoringPage, shows_metrics:
         let why = "metrics need HTTPS with the certificate of a user\n";
         return (StatusCode::FORBIDDEN, why).into_response();
     }
-    let (sender, text) = oneshot::channel();
-    gateway.do_send(Scrape(page, sender));
+    let (reply, text) = oneshot::channel();
+    gateway.do_send(Scrape { page, reply });
     let text = timeout(TIMEOUT, text).await.ok().and_then(Result::ok);
     match text.unwrap_or_else(|| Err("the node is shutting down, or too busy to respond\n".to_owned())) {
         Ok(text) if page == MonitoringPage::Metrics => {

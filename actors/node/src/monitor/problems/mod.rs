@@ -14,7 +14,6 @@ mod kinds;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::health::{Impact, Problem};
@@ -28,8 +27,6 @@ use elections::ElectionTracker;
 use find::DetectedProblem;
 pub(crate) use find::NodeHealth;
 
-/// Interval between two checks.
-pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A problem that lasts is logged again after this long.
 const LOG_AGAIN_AFTER: Span = Span::from_millis(600_000);
 /// How long a single event counts as a problem: long enough for several scrapes.

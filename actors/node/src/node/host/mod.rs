@@ -24,7 +24,7 @@ use crate::gateway::{GatewayActor, GroupStopped};
 use crate::map_sync::MapSyncDriver;
 use crate::map_view::data_groups_of;
 use crate::roles::factory::RoleInit;
-use crate::roles::group::{self, GroupEnvironment, StartedGroup, ThreadLayout};
+use crate::roles::group::{self, NodeEnvironment, StartedGroup, ThreadLayout};
 use crate::roles::mailbox::{Halt, MailboxRegistry};
 use crate::storage::{LogClosed, blocking};
 use crate::transport::{LinkObserver, Links};
@@ -35,7 +35,7 @@ const DELETION_DELAY: Duration = Duration::from_secs(5);
 
 /// The groups of a node.
 pub(crate) struct GroupHost {
-    environment: GroupEnvironment,
+    environment: NodeEnvironment,
     gateway: Addr<GatewayActor>,
     links: Rc<Links>,
     observer: Rc<MainObserver>,
@@ -99,7 +99,7 @@ pub(crate) fn groups_to_leave(
 impl GroupHost {
     /// A host without groups. `links` are those of the main thread.
     pub(crate) fn new(
-        environment: GroupEnvironment,
+        environment: NodeEnvironment,
         gateway: Addr<GatewayActor>,
         links: Rc<Links>,
         map_sync: Rc<MapSyncDriver>,
@@ -130,7 +130,7 @@ impl GroupHost {
         mut replicas: BTreeMap<GroupId, RecoveredLog>,
         mut ledgers: BTreeMap<GroupId, Box<Ledger>>,
     ) {
-        let GroupEnvironment { identity, tasks, .. } = self.environment.clone();
+        let NodeEnvironment { identity, tasks, .. } = self.environment.clone();
         let map = identity.view.map();
         *self.map_sync.hosted.borrow_mut() =
             replicas.iter().map(|(group, recovered)| (*group, recovered.incarnation)).collect();
@@ -205,7 +205,7 @@ impl GroupHost {
     }
 
     async fn remove_replica(&mut self, group: GroupId, is_closed: bool) -> Result<(), LogClosed> {
-        let GroupEnvironment { identity, log, counters, tasks, .. } = self.environment.clone();
+        let NodeEnvironment { identity, log, counters, tasks, .. } = self.environment.clone();
         let node = identity.node;
         let LastState { owns_shards, is_forked, .. } = self.stop(group).await;
         // A forked replica, or one that still owns shards of a closed group, may hold the only copy of some writes.

@@ -14,7 +14,7 @@ use crate::process::clock::Clock;
 use crate::process::counters::Counters;
 use crate::process::tasks::Tasks;
 use crate::roles::factory::RoleInit;
-use crate::roles::group::{self, GroupEnvironment, ThreadLayout};
+use crate::roles::group::{self, NodeEnvironment, ThreadLayout};
 use crate::roles::mailbox::{GatewayMailbox, Mailbox, MailboxRegistry, MapDiscovery, Replies};
 use crate::testing::{CLUSTER, ClosureFactory, TIMEOUT, TestLog, closure_role, roles_with};
 use crate::transport::{LocalIdentity, Reachability, ReconnectSignal};
@@ -53,7 +53,7 @@ where
     let registry = MailboxRegistry::new(GatewayMailbox::new(NullGateway.start(), Arc::new(MailboxGauge::default())));
     let node = NodeId(1);
     let directory = DirectoryId(1);
-    let environment = GroupEnvironment {
+    let environment = NodeEnvironment {
         security: None,
         factory: Arc::new(ClosureFactory(move |_| roles_with(RoleKind::Replica, closure_role(act.clone())))),
         identity: LocalIdentity {

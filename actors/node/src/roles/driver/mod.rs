@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use drachma_actors::role::{CLOCK_INTERVAL, Effect, Effects, Event, Input, Message, Role, Trace};
 use drachma_protocol::durable::PersistToken;
-use drachma_protocol::ids::{GroupId, Origin, Slot};
+use drachma_protocol::ids::{Origin, Slot};
 use drachma_protocol::log::record::WalRecord;
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
@@ -33,7 +33,7 @@ use crate::process::memory::{self, MemoryWatch};
 use crate::process::progress::{ProgressLog, WHILE_STARTING};
 use crate::process::{logging, panics};
 use crate::roles::group_sync::GroupSync;
-use crate::roles::mailbox::{MailboxRegistry, MapDiscovery, name};
+use crate::roles::mailbox::{MailboxRegistry, MapDiscovery, RoleBatch, name};
 use crate::storage::NodeStorage;
 use crate::transport::Links;
 
@@ -71,7 +71,7 @@ pub(crate) struct RoleDriver {
     wiring: RoleWiring,
     effects: Effects,
     // Messages for roles of this node, in the order of their first message.
-    local: Vec<(GroupId, RoleKind, Vec<Input>)>,
+    local: Vec<RoleBatch>,
     replies: Vec<(Origin, Response)>,
     // Requests that the log has refused, and later ones that must not overtake them.
     backlog: VecDeque<QueuedLogRequest>,
@@ -182,7 +182,7 @@ impl RoleDriver {
             return;
         }
         let _delivery = self.wiring.sync.lock_delivery();
-        for (group, role, mut inputs) in self.local.drain(..) {
+        for RoleBatch { group, role, mut inputs } in self.local.drain(..) {
             if role == RoleKind::Placer && matches!(self.me.role, RoleKind::Placer | RoleKind::Mover) {
                 // These roles only send calls to that address, and repeat those that are dropped.
                 self.wiring.registry.gateway().divert_calls(group, &mut inputs, 0);
@@ -311,9 +311,9 @@ impl RoleDriver {
     // Collects messages for a role of this node, so that they are sent as one.
     fn queue_local(&mut self, to: Address, message: Message) {
         let input = Input::Message { from: self.me, message };
-        match self.local.iter_mut().find(|(group, role, _)| (*group, *role) == (to.group, to.role)) {
-            Some((.., inputs)) => inputs.push(input),
-            None => self.local.push((to.group, to.role, vec![input])),
+        match self.local.iter_mut().find(|batch| batch.group == to.group && batch.role == to.role) {
+            Some(batch) => batch.inputs.push(input),
+            None => self.local.push(RoleBatch { group: to.group, role: to.role, inputs: vec![input] }),
         }
     }
 

@@ -7,7 +7,7 @@ use actix::{Actor, Context, Handler};
 use bytes::Bytes;
 use drachma_actors::role::{Effect, LocalMessage};
 use drachma_ledger::{Genesis, Ledger, LedgerLimits};
-use drachma_protocol::ids::{Ballot, NodeId};
+use drachma_protocol::ids::{Ballot, GroupId, NodeId};
 use drachma_protocol::log::record::TruncationRecord;
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::paxos::{Accept, Commit};
