@@ -28,7 +28,6 @@ const MEBI: u128 = 1 << 20;
 
 /// The text and its origin, to turn offsets into lines and columns.
 pub struct ConfigSource<'a> {
-    /// The text.
     pub text: &'a str,
     /// The name of the file, or of its source, for errors.
     pub origin: &'a str,
@@ -41,7 +40,6 @@ impl ConfigSource<'_> {
         SettingsError { origin: self.origin.to_owned(), at, message: message.into() }
     }
 
-    /// An error of the whole text.
     pub fn file_error(&self, message: impl Into<String>) -> SettingsError {
         SettingsError { origin: self.origin.to_owned(), at: None, message: message.into() }
     }

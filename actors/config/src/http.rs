@@ -12,7 +12,6 @@ const MAX_DEFAULT_THREADS: u64 = 8;
 /// The allocator keeps free memory for each thread, so a small node gets only one for this many bytes of its budget.
 const MEMORY_PER_THREAD: u64 = 256 << 20;
 
-/// The HTTP settings of a node.
 #[derive(Clone, Debug)]
 pub struct HttpConfig {
     /// The address on which it listens, as `host:port`.

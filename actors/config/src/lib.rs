@@ -56,7 +56,6 @@ pub use tls::TlsMode;
 use tracing_subscriber::filter::{ParseError, Targets};
 pub use zones::zone;
 
-/// An invalid configuration.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub struct SettingsError {
     /// The file, or `the built-in sample`.
@@ -89,25 +88,20 @@ impl From<TextError> for SettingsError {
     }
 }
 
-/// One node of the configuration.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NodeSettings {
-    /// Its id.
     pub id: NodeId,
     /// The address that others connect to, `host:port`.
     pub address: String,
 }
 
-/// One group of the configuration.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GroupSettings {
-    /// Its id.
     pub id: GroupId,
     /// The nodes of its voters, including witnesses, in order.
     pub nodes: Vec<NodeId>,
 }
 
-/// The logging of a node.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct LogSettings {
     /// A level or a filter of `tracing`.
@@ -207,7 +201,6 @@ impl Settings {
         tls::check_exposure(&source, check::settings(&source)?)
     }
 
-    /// The built-in sample.
     pub fn sample() -> Settings {
         Settings::parse(SAMPLE, SAMPLE_ORIGIN).expect("the sample is tested")
     }
@@ -228,7 +221,6 @@ impl Settings {
         &self.origin
     }
 
-    /// The cluster's name.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -248,7 +240,6 @@ impl Settings {
         &self.groups
     }
 
-    /// One group.
     pub fn group(&self, id: GroupId) -> Option<&GroupSettings> {
         self.groups.iter().find(|group| group.id == id)
     }
@@ -258,7 +249,6 @@ impl Settings {
         self.groups.iter().filter(|group| group.nodes.contains(&node)).map(|group| group.id).collect()
     }
 
-    /// The address of a node.
     pub fn node_address(&self, id: NodeId) -> Option<&str> {
         self.nodes.iter().find(|node| node.id == id).map(|node| node.address.as_str())
     }
@@ -284,7 +274,6 @@ impl Settings {
         self.map.clone()
     }
 
-    /// Intervals and timeouts.
     pub fn timers(&self) -> Timers {
         self.timers
     }
@@ -304,7 +293,6 @@ impl Settings {
         self.initial_balance
     }
 
-    /// The logging of nodes.
     pub fn log(&self) -> &LogSettings {
         &self.log
     }
@@ -358,7 +346,6 @@ impl Settings {
         }
     }
 
-    /// The settings that concern memory.
     pub fn memory(&self) -> MemorySettings {
         self.memory
     }

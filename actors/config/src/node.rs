@@ -10,14 +10,10 @@ use drachma_protocol::wire::frame::LIMIT_PEER;
 
 use super::MemorySettings;
 
-/// The configuration of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// The node's id.
     pub node: NodeId,
-    /// The cluster to which it belongs.
     pub cluster: ClusterId,
-    /// The cluster's name.
     pub name: String,
     /// The settings that were fixed at bootstrap, for nodes whose disk is replaced.
     pub bootstrap: String,
@@ -38,9 +34,7 @@ pub struct NodeConfig {
     pub zone: Option<String>,
     /// The initial state of every group, except for the group's id.
     pub genesis: Genesis,
-    /// The timers.
     pub timers: Timers,
-    /// The log.
     pub storage: StorageConfig,
     /// The memory budget, and the limits of a group while this node leads it.
     pub memory: MemorySettings,
@@ -69,12 +63,10 @@ impl NodeConfig {
     }
 }
 
-/// The TLS settings of a node.
 #[derive(Clone, Debug)]
 pub struct TlsConfig {
     /// Whether connections without TLS are allowed, too, while a cluster switches to TLS.
     pub allows_plain: bool,
-    /// The node's identity file.
     pub identity: PathBuf,
     /// Its `access.toml`.
     pub access: PathBuf,
@@ -82,7 +74,6 @@ pub struct TlsConfig {
     pub domain: String,
 }
 
-/// Intervals and timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Timers {
     /// Interval between heartbeats of a leader.
@@ -103,7 +94,6 @@ impl Timers {
 /// Settings of the log and of snapshots.
 #[derive(Clone, Copy, Debug)]
 pub struct StorageConfig {
-    /// When the log is synced.
     pub fsync: Fsync,
     /// The size of a segment in bytes.
     pub segment_bytes: u64,

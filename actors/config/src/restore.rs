@@ -56,7 +56,6 @@ pub struct RestoreSource {
     pub cut: Timestamp,
     /// Identifies the backup, in up to 128 letters, digits and hyphens. Empty in the configurations of version 0.3.0.
     pub backup: String,
-    /// The keys to restore.
     pub keys: RestoredKeys,
 }
 

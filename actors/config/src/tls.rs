@@ -16,7 +16,6 @@ pub enum TlsMode {
     Off,
     /// Plain ones and TLS, while a cluster switches to TLS.
     Both,
-    /// Only TLS.
     Required,
 }
 

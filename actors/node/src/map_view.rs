@@ -24,7 +24,6 @@ impl MapView {
         (MapView { map, configured: Arc::new(configured.iter().cloned().collect()) }, publish)
     }
 
-    /// The current map.
     pub(crate) fn map(&self) -> Arc<ClusterMap> {
         self.map.borrow().clone()
     }

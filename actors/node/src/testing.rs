@@ -132,19 +132,16 @@ impl<F: FnMut(Time, Input, &mut Effects, &mut Option<Time>)> Role for ClosureRol
     }
 }
 
-/// Creates a role from a closure.
 pub(crate) fn closure_role(
     act: impl FnMut(Time, Input, &mut Effects, &mut Option<Time>) + Send + 'static,
 ) -> Box<dyn Role + Send> {
     Box::new(ClosureRole { act, deadline: None })
 }
 
-/// A role that does nothing.
 pub(crate) fn idle() -> Box<dyn Role + Send> {
     closure_role(|_, _, _, _| {})
 }
 
-/// Creates roles with a closure.
 pub(crate) struct ClosureFactory<F>(pub(crate) F);
 
 impl<F: Fn(GroupId) -> Roles + Send + Sync> RoleFactory for ClosureFactory<F> {
@@ -178,7 +175,6 @@ pub(crate) fn response_of_size(size: usize) -> Response {
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(77);
 
-/// A node's data directory.
 pub(crate) fn directory(node: u16) -> DirectoryId {
     DirectoryId(1000 + u128::from(node))
 }
@@ -337,7 +333,6 @@ impl TestNode {
         self.client().status()
     }
 
-    /// The value of a counter.
     pub(crate) fn count(&self, name: &str) -> u64 {
         count(&self.status(), name)
     }
@@ -363,7 +358,6 @@ pub(crate) fn count(status: &NodeStatus, name: &str) -> u64 {
     status.counters.iter().find(|counter| counter.name == name).unwrap_or_else(|| panic!("no count {name}")).value
 }
 
-/// The Hello of a client.
 pub(crate) fn client_hello() -> Hello {
     Hello {
         lowest: 1,
@@ -377,7 +371,6 @@ pub(crate) fn client_hello() -> Hello {
     }
 }
 
-/// The Hello of a peer.
 pub(crate) fn peer_hello(node: u16) -> Hello {
     Hello {
         cluster: Some(CLUSTER),
@@ -394,7 +387,6 @@ pub(crate) struct RawConnection {
     received: BytesMut,
 }
 
-/// The next event on a connection.
 #[derive(Debug)]
 pub(crate) enum ConnectionEvent {
     Welcome,

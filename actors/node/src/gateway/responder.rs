@@ -9,7 +9,6 @@ use drachma_protocol::message::operator::OperatorCall;
 pub(super) enum Responder {
     /// A role of the request's group.
     Role(RoleKind),
-    /// The gateway.
     Gateway,
 }
 

@@ -10,7 +10,6 @@ use drachma_protocol::time::{Span, Time};
 use crate::process::clock::Clock;
 use crate::storage::{DiskSpace, NodeStorage, blocking};
 
-/// Interval between two measurements.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// An idle disk is synced at every n-th measurement, so that a hang is noticed before the disk is needed.
 const PROBE_EVERY: u64 = 3;

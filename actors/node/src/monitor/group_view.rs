@@ -16,7 +16,6 @@ pub(crate) const MAX_READY_LAG: u64 = 1_000;
 pub(crate) struct GroupView {
     pub(crate) leader: Option<LeaderStatus>,
     pub(crate) replica: Option<ReplicaStatus>,
-    /// The transactions in doubt.
     pub(crate) in_doubt: Option<InDoubtPage>,
     pub(crate) shards: Vec<ShardStatus>,
     /// Its shard moves, if this node leads.

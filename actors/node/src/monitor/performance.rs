@@ -61,15 +61,13 @@ pub(crate) struct KindTotals {
     pub(crate) kind: &'static str,
     /// The histogram: for each bound, the number of latencies up to it and above the previous bound.
     pub(crate) buckets: Vec<(Span, u64)>,
-    /// The number of answered requests.
+    /// Without the refused ones.
     pub(crate) count: u64,
     /// The sum of their latencies in microseconds.
     pub(crate) sum: u64,
-    /// The number of refused requests.
     pub(crate) refused: u64,
 }
 
-/// Records latencies.
 pub(crate) struct LatencyRecorder {
     kinds: [Option<Box<Record>>; KINDS.len()],
     // The time of the last query, and a copy of the records from then.

@@ -87,19 +87,12 @@ pub enum NodeError {
     Serve {
         /// `metrics` or `http`, as in the configuration.
         what: &'static str,
-        /// The address.
         address: String,
-        /// The error of the operating system.
         error: std::io::Error,
     },
     /// The node cannot listen on its address.
     #[error("cannot listen on {address}: {error}")]
-    Listen {
-        /// The address.
-        address: String,
-        /// The error of the operating system.
-        error: std::io::Error,
-    },
+    Listen { address: String, error: std::io::Error },
 }
 
 /// Runs a node until it is asked to `stop`. Calls `ready` with its address when it has recovered and listens. `api` is
@@ -194,7 +187,6 @@ fn load_snapshots(
 pub(crate) struct RecoveredDisk {
     pub(crate) directory: DirectoryId,
     pub(crate) map: ClusterMap,
-    /// The recovered state of each group.
     pub(crate) groups: BTreeMap<GroupId, RecoveredLog>,
     /// The state at which a group's log begins, unless that is the initial one.
     pub(crate) ledgers: BTreeMap<GroupId, Box<Ledger>>,

@@ -14,7 +14,6 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// A clock that starts now.
     pub(crate) fn start() -> Clock {
         let clock = Clock { start: Instant::now(), started: Date(0), ahead: 0 };
         Clock { started: clock.date(), ..clock }

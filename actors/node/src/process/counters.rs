@@ -10,12 +10,10 @@ use drachma_protocol::message::operator::Counter;
 /// The description of the one counter that belongs to the process.
 const LOG_LINES_DROPPED: &str = " Log lines lost because standard error was not read, or could not be written.";
 
-/// A counter.
 #[derive(Debug, Default)]
 pub(crate) struct AtomicCounter(AtomicU64);
 
 impl AtomicCounter {
-    /// Adds one.
     pub(crate) fn increment(&self) {
         self.add(1);
     }
@@ -37,7 +35,6 @@ impl AtomicCounter {
 
 macro_rules! counters {
     ($(#[doc = $help:literal] $name:ident),+ $(,)?) => {
-        /// The counters of a node.
         #[derive(Debug, Default)]
         pub(crate) struct Counters {
             $(#[doc = $help] pub(crate) $name: AtomicCounter),+

@@ -51,7 +51,6 @@ impl MemoryWatch {
         MemoryState { is_low, is_full, backlog: self.settings().backlog(self.groups) }
     }
 
-    /// The memory status for operators.
     pub(crate) fn status(&self) -> MemoryStatus {
         let resident = anonymous();
         MemoryStatus { budget: self.settings().bytes(), resident, is_full: self.update_is_full(resident) }

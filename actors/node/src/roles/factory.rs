@@ -25,17 +25,14 @@ use crate::process::random_u64;
 /// The data from which a group's roles are created.
 #[derive(Debug)]
 pub struct RoleInit {
-    /// The group.
     pub group: GroupId,
     /// The node's cluster map, which has the group.
     pub map: Arc<ClusterMap>,
-    /// The recovered state of the group.
     pub recovered: RecoveredLog,
     /// The state at which the log begins; `None` if that is the initial one.
     pub ledger: Option<Box<Ledger>>,
 }
 
-/// The roles of a group.
 pub type Roles = Vec<(RoleKind, Box<dyn Role + Send>)>;
 
 /// Creates the roles of a group. Called whenever a group starts, on the thread that will run its replica.

@@ -39,9 +39,7 @@ use crate::transport::{Faults, LinkObserver, Links, LocalIdentity, Reachability,
 /// What the groups, the gateway and the monitor of a node share. Can be sent to another thread.
 #[derive(Clone)]
 pub(crate) struct NodeEnvironment {
-    /// Creates the roles.
     pub(crate) factory: Arc<dyn RoleFactory>,
-    /// The node's identity.
     pub(crate) identity: LocalIdentity,
     /// Maximum number of bytes that wait for one peer, per group.
     pub(crate) link_bytes: usize,
@@ -94,7 +92,6 @@ pub(crate) enum ThreadLayout {
 /// A group that is created but not running yet.
 #[derive(Default)]
 pub(crate) struct StartedGroup {
-    /// The mailboxes of its roles.
     pub(crate) mailboxes: GroupMailboxes,
     /// The addresses at which its roles are stopped.
     pub(crate) halts: Vec<Recipient<Halt>>,

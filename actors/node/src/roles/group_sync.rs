@@ -62,7 +62,6 @@ impl GroupSync {
         true
     }
 
-    /// Ends a handler run.
     pub(crate) fn end_run(&self, role: RoleKind) {
         self.run_starts[role as usize].store(IDLE, Relaxed);
     }

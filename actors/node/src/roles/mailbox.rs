@@ -69,7 +69,6 @@ impl Message for Replies {
 
 /// Calls of placers, for the gateway.
 pub(crate) struct InternalCalls {
-    /// The group that they concern.
     pub(crate) group: GroupId,
     /// Each with the node that has sent it.
     pub(crate) calls: Vec<(NodeId, InternalCall)>,
@@ -133,7 +132,6 @@ impl MailboxGauge {
         self.handled.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A readable status.
     pub(crate) fn status(&self, group: GroupId, role: &str) -> ActorStatus {
         ActorStatus {
             group,
@@ -219,7 +217,6 @@ impl GatewayMailbox {
         self.learned.do_send(learned);
     }
 
-    /// Delivers responses.
     pub(crate) fn deliver(&self, replies: Vec<(Origin, Response)>) {
         self.gauge.sent(0);
         self.recipient.do_send(Replies(replies));
@@ -236,12 +233,10 @@ struct Entries {
 pub(crate) struct MailboxRegistry(Arc<Entries>);
 
 impl MailboxRegistry {
-    /// A registry without groups.
     pub(crate) fn new(gateway: GatewayMailbox) -> MailboxRegistry {
         MailboxRegistry(Arc::new(Entries { groups: RwLock::default(), gateway }))
     }
 
-    /// Adds a group.
     pub(crate) fn insert(&self, group: GroupId, mailboxes: GroupMailboxes) {
         self.0.groups.write().unwrap_or_else(PoisonError::into_inner).insert(group, mailboxes);
     }
@@ -287,7 +282,6 @@ impl MailboxRegistry {
         self.deliver_to_each(group, &[RoleKind::Replica, RoleKind::Leader], &[Input::Quarantine(slot)]);
     }
 
-    /// Whether this node has a group.
     pub(crate) fn has(&self, group: GroupId) -> bool {
         self.read().contains_key(&group)
     }
@@ -311,7 +305,6 @@ impl MailboxRegistry {
         false
     }
 
-    /// The groups of this node.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
         self.read().keys().copied().collect()
     }
@@ -340,7 +333,6 @@ impl MailboxRegistry {
     }
 }
 
-/// A role's readable name.
 pub(crate) fn name(role: RoleKind) -> &'static str {
     match role {
         RoleKind::Replica => "replica",

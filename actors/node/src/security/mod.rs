@@ -37,7 +37,6 @@ pub(crate) struct Security {
 }
 
 impl Security {
-    /// The node's current credentials.
     pub(crate) fn credentials(&self) -> Arc<Credentials> {
         self.trust.borrow().credentials.clone()
     }

@@ -17,7 +17,6 @@ use super::mirror::MirroredFile;
 
 const FORMAT: MirrorFormat = MirrorFormat { title: b"Drachma access list\n", version: 1, single_version: None };
 
-/// The contents of the access file.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct StoredAccess {
     /// The last list that the node has taken.

@@ -146,7 +146,6 @@ impl FileDevice {
         Ok(())
     }
 
-    /// Whether a summary is being written.
     pub(super) fn is_summarising(&self) -> bool {
         self.summary_thread.as_ref().is_some_and(|thread| !thread.is_finished())
     }

@@ -12,110 +12,55 @@ use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 pub enum StorageError {
     /// An operation of the operating system failed.
     #[error("{path}: {error}")]
-    Io {
-        /// The file or directory.
-        path: PathBuf,
-        /// The error of the operating system.
-        error: std::io::Error,
-    },
+    Io { path: PathBuf, error: std::io::Error },
     /// There is no such directory.
     #[error("{path}: directory not found. Mount the volume, and start the node again")]
-    Missing {
-        /// The data directory.
-        path: PathBuf,
-    },
+    Missing { path: PathBuf },
     /// The directory of a running node is no longer at its path.
     #[error(
         "{path}: the data directory was moved, unmounted or replaced by another one while the node ran. Put it back, \
          and start the node again"
     )]
-    Displaced {
-        /// The data directory.
-        path: PathBuf,
-    },
+    Displaced { path: PathBuf },
     /// The directory is empty.
     #[error("{path}: empty directory. Mount the volume, and start the node again")]
-    NotFormatted {
-        /// The data directory.
-        path: PathBuf,
-    },
+    NotFormatted { path: PathBuf },
     /// The directory contains files, but is not a data directory.
     #[error(
         "{path}: not a data directory: it has files, but no `identity`. Check what it contains; \
          then empty it, or choose another directory"
     )]
-    ForeignFiles {
-        /// The directory.
-        path: PathBuf,
-    },
+    ForeignFiles { path: PathBuf },
     /// The directory to be read or checked is missing, or is not a node's.
     #[error("{path}: not a data directory. Name the directory of one node, such as `data/n1`")]
-    NoDataDirectory {
-        /// The directory.
-        path: PathBuf,
-    },
+    NoDataDirectory { path: PathBuf },
     /// The directory to be formatted is already a data directory.
     #[error("{path}: already formatted for {node} of cluster {cluster}")]
-    AlreadyFormatted {
-        /// The data directory.
-        path: PathBuf,
-        /// Its cluster.
-        cluster: ClusterId,
-        /// Its node.
-        node: NodeId,
-    },
+    AlreadyFormatted { path: PathBuf, cluster: ClusterId, node: NodeId },
     /// The directory to be formatted is not empty.
     #[error("{path}: not empty; only an empty or missing directory can be formatted")]
-    NotEmpty {
-        /// The directory.
-        path: PathBuf,
-    },
+    NotEmpty { path: PathBuf },
     /// The file of an unfinished directory is unusable.
     #[error("{path}: {what}. Delete this file, and start the node again")]
-    BadBinding {
-        /// The file.
-        path: PathBuf,
-        /// The reason.
-        what: &'static str,
-    },
+    BadBinding { path: PathBuf, what: &'static str },
     /// A founder's restored files have changed since the restore.
     #[error(
         "{path}: the restored files of {group} are damaged, incomplete or from another restore. Empty this directory, \
          and run `drachma backup restore` for its node again"
     )]
-    RestoreDamaged {
-        /// The data directory.
-        path: PathBuf,
-        /// The group.
-        group: GroupId,
-    },
+    RestoreDamaged { path: PathBuf, group: GroupId },
     /// The identity file is unreadable.
     #[error("{path}: {what}; the node cannot use its data directory without this file")]
-    BadIdentity {
-        /// The file.
-        path: PathBuf,
-        /// The reason.
-        what: &'static str,
-    },
+    BadIdentity { path: PathBuf, what: &'static str },
     /// The file with the cluster map is unusable.
     #[error(
         "{path}: {what}. The node does not start without its cluster map, which decides which replicas it keeps. Replace \
          the disk with `drachma group member replace-disk NODE --discard`"
     )]
-    BadMap {
-        /// The file.
-        path: PathBuf,
-        /// The reason.
-        what: &'static str,
-    },
+    BadMap { path: PathBuf, what: &'static str },
     /// The node has not finished joining its cluster.
     #[error("{path}: {node} has not finished joining its cluster. Repeat `drachma node --id {node}`")]
-    NotJoined {
-        /// The data directory.
-        path: PathBuf,
-        /// The node.
-        node: NodeId,
-    },
+    NotJoined { path: PathBuf, node: NodeId },
     /// Version 0.3.0 or an earlier one has written it.
     #[error(
         "{path}: written by Drachma 0.3.0 or earlier, whose data directories this version cannot use. The data is \
@@ -131,51 +76,22 @@ pub enum StorageError {
         "{path}: written by another version of Drachma, in format {found}, which this version cannot read. Start the node \
          with the version that wrote it, or create a new cluster with `drachma up --fresh`, which deletes all data"
     )]
-    OtherFormat {
-        /// The file.
-        path: PathBuf,
-        /// Its format.
-        found: u16,
-    },
+    OtherFormat { path: PathBuf, found: u16 },
     /// It is intact, and has a format version that this build does not know.
     #[error(
         "{path}: written by a newer version of Drachma, at format version {version}, which this version does not know. The data \
          is intact. Start the node with the newer version: there is no way back once `drachma cluster upgrade finish` has begun"
     )]
-    NewerFormat {
-        /// The file.
-        path: PathBuf,
-        /// Its format version.
-        version: u8,
-    },
+    NewerFormat { path: PathBuf, version: u8 },
     /// It belongs to another cluster.
     #[error("{path}: belongs to cluster {found}, not to {expected}")]
-    OtherCluster {
-        /// The data directory.
-        path: PathBuf,
-        /// Its cluster.
-        found: ClusterId,
-        /// The cluster in the configuration.
-        expected: ClusterId,
-    },
+    OtherCluster { path: PathBuf, found: ClusterId, expected: ClusterId },
     /// It belongs to another node.
     #[error("{path}: belongs to {found}, not to {expected}")]
-    OtherNode {
-        /// The data directory.
-        path: PathBuf,
-        /// Its node.
-        found: NodeId,
-        /// The node in the configuration.
-        expected: NodeId,
-    },
+    OtherNode { path: PathBuf, found: NodeId, expected: NodeId },
     /// Its log has a group that the cluster does not have.
     #[error("{path}: the log has a replica of {group}, which is not in the cluster map")]
-    UnknownGroup {
-        /// The data directory.
-        path: PathBuf,
-        /// The group.
-        group: GroupId,
-    },
+    UnknownGroup { path: PathBuf, group: GroupId },
     /// Another process uses it.
     #[error("{path}: in use by process {holder}")]
     InUse {
@@ -199,11 +115,9 @@ pub enum StorageError {
          follow. Restore the file, or replace the disk with `drachma group member replace-disk NODE --discard`"
     )]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// The offset in the file, in bytes.
+        /// In bytes.
         offset: u64,
-        /// The kind of damage.
         what: Corruption,
     },
     /// Both copies of a promise may be lost.
@@ -214,7 +128,6 @@ pub enum StorageError {
     PromisesLost {
         /// The promise file.
         path: PathBuf,
-        /// Its group.
         group: GroupId,
     },
     /// The snapshot at which a log begins is damaged.
@@ -223,11 +136,9 @@ pub enum StorageError {
          to copy it from: restore the file"
     )]
     SnapshotDamaged {
-        /// The file.
         path: PathBuf,
-        /// Its group.
         group: GroupId,
-        /// The offset in the file, in bytes.
+        /// In bytes.
         offset: u64,
     },
     /// The snapshot at which a log begins is intact, but not a valid state of this group.
@@ -235,23 +146,13 @@ pub enum StorageError {
         "{path}: cannot be loaded: {error}. The file is not damaged: start the node with the version and the \
          configuration that wrote it, or create a new cluster with `drachma up --fresh`, which deletes all data"
     )]
-    SnapshotUnusable {
-        /// The file.
-        path: PathBuf,
-        /// Its group.
-        group: GroupId,
-        /// The reason.
-        error: SnapshotDecodeError,
-    },
+    SnapshotUnusable { path: PathBuf, group: GroupId, error: SnapshotDecodeError },
     /// The machine stopped while some writes were not synced.
     #[error(
         "{path}: the machine was restarted while the node ran with a relaxed fsync policy (`interval` or `never`), so \
          acknowledged entries may be lost. Replace the disk with `drachma group member replace-disk NODE --discard`"
     )]
-    LostWrites {
-        /// The data directory.
-        path: PathBuf,
-    },
+    LostWrites { path: PathBuf },
 }
 
 impl StorageError {

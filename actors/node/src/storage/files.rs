@@ -16,7 +16,6 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 
 use super::{StorageError, private};
 
-/// The paths in a data directory.
 #[derive(Clone, Debug)]
 pub(super) struct DataLayout {
     pub(super) data: PathBuf,
@@ -124,7 +123,6 @@ impl DataLayout {
         sync_directory(&self.data)
     }
 
-    /// An incomplete snapshot.
     pub(super) fn unfinished_snapshot(&self, group: GroupId, side: SnapshotCopy) -> PathBuf {
         self.snapshots_side(side).join(format!("{group}.unfinished"))
     }
@@ -287,7 +285,6 @@ impl IncrementalSync {
         self.unsynced
     }
 
-    /// Appends to the file.
     pub(super) fn write(&mut self, mut file: &File, bytes: &[u8]) -> std::io::Result<()> {
         file.write_all(bytes)?;
         self.unsynced += bytes.len();

@@ -66,7 +66,6 @@ pub struct DiskSpace {
     pub reserve: u64,
 }
 
-/// The progress of the log thread.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogProgress {
     /// The number of batches of records that it has completed.
@@ -75,7 +74,6 @@ pub struct LogProgress {
     pub is_busy: bool,
 }
 
-/// The directory of an open log.
 pub(super) struct OpenDirectory {
     pub(super) layout: DataLayout,
     pub(super) metadata: Arc<MetadataFiles>,
@@ -295,7 +293,6 @@ impl LogHandle {
         let _ = lock.set_modified(SystemTime::now()).and_then(|()| lock.sync_all());
     }
 
-    /// The progress of the log thread.
     pub fn progress(&self) -> LogProgress {
         LogProgress { batches: self.shared.batches.load(Ordering::Relaxed), is_busy: self.credit() < CREDIT }
     }
@@ -363,7 +360,6 @@ impl LogHandle {
         self.history.release_memory();
     }
 
-    /// The status of each group's snapshots.
     pub fn snapshots(&self) -> Vec<(GroupId, SnapshotState)> {
         self.snapshots.states()
     }

@@ -45,7 +45,6 @@ pub(super) fn random_id() -> Result<u128, StorageError> {
     Ok(u128::from_be_bytes(bytes))
 }
 
-/// The contents of the identity file.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct StoredIdentity {
     pub(super) owner: LogOwner,

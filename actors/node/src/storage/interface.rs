@@ -38,7 +38,6 @@ pub(crate) trait NodeStorage: Send + Sync {
     fn run_task(&self, group: GroupId, task: StorageTask);
     /// See [`LogHandle::release_memory`].
     fn release_memory(&self) {}
-    /// The status of each group's snapshots.
     fn snapshots(&self) -> Vec<(GroupId, SnapshotState)> {
         Vec::new()
     }
@@ -112,7 +111,6 @@ pub(crate) trait NodeStorage: Send + Sync {
     fn erase(&self, _now: Date, _period: Span, _is_urgent: bool) -> Option<LogAge> {
         None
     }
-    /// The progress of its thread.
     fn progress(&self) -> LogProgress {
         LogProgress::default()
     }

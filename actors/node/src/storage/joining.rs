@@ -50,7 +50,6 @@ impl JoiningDirectory {
         }
     }
 
-    /// The directory's id.
     pub fn directory(&self) -> DirectoryId {
         self.owner.directory
     }

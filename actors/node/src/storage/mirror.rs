@@ -43,7 +43,6 @@ pub struct MirroredFile {
 /// The newest intact contents of a [`MirroredFile`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct MirroredContents {
-    /// The contents.
     pub bytes: Vec<u8>,
     /// Their counter; 0 for a file that has never had a mirror.
     pub counter: u64,

@@ -121,9 +121,7 @@ pub use vacant::{VacantDirectory, binding, has_intact_restore, is_vacant, restor
 /// The owner of a directory.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct DirectoryIdentity {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The node.
     pub node: NodeId,
     /// The settings that were fixed at bootstrap, as the command line writes them.
     pub bootstrap: String,
@@ -133,7 +131,6 @@ pub struct DirectoryIdentity {
 pub struct RecoveredDirectory {
     /// The random id from when it was formatted.
     pub directory: DirectoryId,
-    /// The node's cluster map.
     pub map: ClusterMap,
     /// Each group's recovered state. It has been synced again, because the previous process may have left it only in
     /// the page cache, and the replica is about to act on it.
@@ -142,7 +139,6 @@ pub struct RecoveredDirectory {
     pub log: LogFiles,
 }
 
-/// The status of a group's snapshots.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct SnapshotState {
     /// The last complete one: the number of entries applied in it; 0 if there is none.
@@ -153,11 +149,9 @@ pub struct SnapshotState {
     pub took: Duration,
     /// The number of snapshots written since the node started.
     pub written: u64,
-    /// Whether one is being written.
     pub writing: bool,
 }
 
-/// The age of a node's log.
 #[derive(Clone, Copy, Debug)]
 pub struct LogAge {
     /// It has no entry from before this date.
@@ -176,11 +170,9 @@ pub enum LogEvent {
     Fetched(GroupId, Slot, Vec<Bytes>),
     /// A snapshot is durable.
     Snapshotted {
-        /// The group.
         group: GroupId,
-        /// The snapshot's slot.
         slot: Slot,
-        /// Its size in bytes.
+        /// In bytes, with its mirror.
         bytes: u64,
     },
     /// The log is long or old, and this group still needs its oldest segment: it should take a snapshot.
@@ -198,11 +190,9 @@ pub enum LogEvent {
     TaskDone(GroupId),
     /// A piece of a snapshot.
     SnapshotRead {
-        /// The group.
         group: GroupId,
-        /// The snapshot's slot.
         slot: Slot,
-        /// The offset of the piece.
+        /// In bytes, from the start of the snapshot.
         offset: u64,
         /// `None` if there is no such snapshot, no piece begins there, or it is damaged.
         piece: Option<Bytes>,

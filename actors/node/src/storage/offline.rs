@@ -69,7 +69,6 @@ impl RestoreDirectory {
         Ok(RestoreDirectory { layout, _lock: lock })
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.layout.data
     }

@@ -30,7 +30,6 @@ pub(super) struct SegmentPreparer {
 }
 
 impl SegmentPreparer {
-    /// Starts the thread.
     pub(super) fn start(layout: DataLayout, volume: Arc<Volume>) -> std::io::Result<SegmentPreparer> {
         let (requests, request_receiver) = bounded::<(u32, u32, u32)>(1);
         let (result_sender, results) = bounded::<PreparedSegment>(1);

@@ -34,7 +34,6 @@ impl LogReader {
         Ok(LogReader { log: log.map_err(|error| open::storage_error(&layout, error))?, layout })
     }
 
-    /// The state of each group's log.
     pub fn groups(&self) -> &BTreeMap<GroupId, GroupLog> {
         self.log.groups()
     }

@@ -18,7 +18,6 @@ use super::snapshot_files::SnapshotFiles;
 /// and their pages have checksums.
 pub(super) type Fingerprint = (u64, u64);
 
-/// The restored files of one group.
 pub(super) struct RestoredFiles {
     layout: DataLayout,
     group: GroupId,

@@ -70,7 +70,6 @@ impl<F: FnMut() -> Option<FileInventory>> ScrubFiles<F> {
     }
 }
 
-/// The path of a file.
 pub(super) fn path(layout: &DataLayout, file: DataFile) -> PathBuf {
     match file {
         DataFile::Metadata(name) => layout.data.join(name),

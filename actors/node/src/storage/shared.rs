@@ -19,7 +19,6 @@ use super::{LogAge, LogClosed};
 /// persisted.
 pub(super) const CREDIT: usize = 16 << 20;
 
-/// A request to the log thread.
 pub(super) enum LogRequest {
     Append(AppendRequest),
     Fetch(FetchRequest),
@@ -34,7 +33,6 @@ pub(super) enum LogRequest {
     Inventory(Sender<FileInventory>),
     /// Repair the files that another program has deleted or changed.
     Inspect,
-    /// Repair a file.
     ReportDamage(DamagedFile),
     /// Check whether the node writes mirrors and a summary now.
     MapSaved,
@@ -82,7 +80,6 @@ pub(super) struct AppendRequest {
     pub(super) cost: usize,
 }
 
-/// A request for entries.
 pub(super) struct FetchRequest {
     pub(super) group: GroupId,
     pub(super) range: (Slot, Slot),
@@ -107,7 +104,6 @@ pub(super) struct SharedLogState {
 /// The upper bounds of the buckets of [`DurationHistogram`], in microseconds.
 const BOUNDS: [u64; 12] = [50, 100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 51_200, 204_800, 1_638_400];
 
-/// A histogram of durations.
 #[derive(Default)]
 pub(super) struct DurationHistogram([AtomicU64; BOUNDS.len()]);
 
@@ -127,7 +123,6 @@ impl DurationHistogram {
     }
 }
 
-/// The counters of the thread.
 #[derive(Default)]
 pub(super) struct LogCounters {
     pub(super) syncs: AtomicU64,
@@ -189,7 +184,6 @@ impl SharedLogState {
         CREDIT.saturating_sub(self.outstanding.load(Ordering::Relaxed))
     }
 
-    /// Returns credit.
     pub(super) fn return_credit(&self, cost: usize) {
         let outstanding = self.outstanding.fetch_sub(cost, Ordering::Relaxed);
         assert!(outstanding >= cost, "more credit is returned than was taken");

@@ -29,7 +29,6 @@ use crate::process::progress::{ProgressLog, WHILE_STARTING};
 /// Opening a history file takes about as long as loading this many bytes of a snapshot.
 const BYTES_PER_OPEN: u64 = 4096;
 
-/// The snapshots of a data directory.
 pub(super) struct SnapshotFiles {
     pub(super) layout: DataLayout,
     /// Whether no other thread writes snapshots here. Their links would look like orphans.

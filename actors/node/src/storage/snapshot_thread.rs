@@ -51,7 +51,6 @@ enum SnapshotJob {
     Close,
 }
 
-/// A piece to read.
 struct Read {
     group: GroupId,
     slot: Slot,
@@ -108,13 +107,11 @@ impl SnapshotHandle {
         removed.recv().map_err(|_| LogClosed)
     }
 
-    /// The status of each group's snapshots.
     pub(super) fn states(&self) -> Vec<(GroupId, SnapshotState)> {
         let states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
         states.iter().map(|(group, state)| (*group, *state)).collect()
     }
 
-    /// The sizes of the groups' snapshots.
     pub(super) fn sizes(&self) -> SnapshotSizes {
         SnapshotSizes(self.states.clone())
     }
@@ -191,7 +188,6 @@ pub(super) fn start(
     Ok(SnapshotHandle { queue, states, thread: Arc::new(Mutex::new(Some(thread))) })
 }
 
-/// The snapshot that is being written.
 struct SnapshotInProgress {
     group: GroupId,
     slot: Slot,

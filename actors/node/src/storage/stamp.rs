@@ -55,7 +55,6 @@ impl FileStamp {
     }
 }
 
-/// The stamps of several files.
 #[derive(Debug, Default)]
 pub(super) struct FileStamps(BTreeMap<PathBuf, FileStamp>);
 

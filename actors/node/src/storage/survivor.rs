@@ -33,11 +33,8 @@ pub fn refuse_collected(data: &Path) -> Result<(), StorageError> {
 
 /// A locked data directory.
 pub struct SurvivingDirectory {
-    /// The directory.
     pub path: PathBuf,
-    /// Its owner.
     pub identity: DirectoryIdentity,
-    /// Its cluster map.
     pub map: ClusterMap,
     /// The settings with which its cluster was bootstrapped.
     pub bootstrap_settings: Settings,

@@ -111,7 +111,6 @@ impl LogFiles {
 enum Shutdown {
     /// After writing everything queued and closing the log gracefully.
     Graceful,
-    /// Immediately.
     Abrupt,
 }
 

@@ -39,7 +39,6 @@ const IN_DOUBT_ROWS: usize = 1_000;
 /// Minimum interval between searches for abandoned requests.
 const EXPIRY_INTERVAL: Span = Span::from_millis(1_000);
 
-/// An unanswered request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PendingRequest {
     pub(crate) kind: RequestKind,
@@ -56,9 +55,7 @@ pub(crate) struct PendingRequest {
 /// State shared by the connections of clients.
 #[derive(Clone)]
 pub(crate) struct ClientResources {
-    /// The node's limits.
     pub(crate) limits: NodeLimits,
-    /// The node's counters.
     pub(crate) counters: Arc<Counters>,
     /// See [`ServerState::requests`](super::ServerState).
     pub(crate) requests: Rc<MemoryBudget>,
@@ -114,7 +111,6 @@ fn max_result_size(operation: &Operation) -> usize {
     }
 }
 
-/// A connected client.
 pub(crate) struct ConnectedClient {
     pub(crate) slot: Rc<ConnectionSlot>,
     shared: ClientResources,
@@ -141,7 +137,6 @@ pub(crate) enum RequestAdmission {
 }
 
 impl ConnectedClient {
-    /// A client without requests.
     pub(crate) fn new(slot: Rc<ConnectionSlot>, shared: ClientResources) -> ConnectedClient {
         ConnectedClient {
             slot,
@@ -173,7 +168,6 @@ impl ConnectedClient {
         self.slot.touch(now, self.has_pending());
     }
 
-    /// An outbox for a client.
     pub(crate) fn outbox() -> Outbox {
         Outbox::new(IDLE_BUFFER_BYTES)
     }

@@ -39,12 +39,10 @@ const LINGER: Duration = Duration::from_millis(500);
 /// Maximum number of bytes discarded meanwhile. They must be read, because a reset would lose the final message.
 const LINGER_BYTES: usize = 1024 * 1024;
 
-/// The reason why a connection ends.
 #[derive(Debug)]
 enum CloseReason {
     /// The other side closed it, or it failed.
     Disconnected,
-    /// An invalid frame.
     Frame(FrameError),
     /// With a final message.
     Goodbye(Goodbye),

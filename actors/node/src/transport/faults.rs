@@ -23,17 +23,14 @@ use super::writer::Outbox;
 pub(crate) struct Faults(watch::Sender<FaultsCall>);
 
 impl Faults {
-    /// Replaces all current faults.
     pub(crate) fn set(&self, call: FaultsCall) {
         self.0.send_replace(call);
     }
 
-    /// Whether to drop clients' requests.
     pub(crate) fn drops_requests(&self) -> bool {
         self.0.borrow().requests_lost
     }
 
-    /// Whether to drop responses to clients.
     pub(crate) fn drops_responses(&self) -> bool {
         self.0.borrow().answers_lost
     }

@@ -6,25 +6,18 @@ use drachma_protocol::wire::frame::VERSIONS;
 
 use crate::map_view::MapView;
 
-/// The identity of this node.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalIdentity {
-    /// The cluster.
     pub(crate) cluster: ClusterId,
-    /// The node.
     pub(crate) node: NodeId,
-    /// Its data directory.
     pub(crate) directory: DirectoryId,
-    /// Its process.
     pub(crate) process: ProcessId,
     /// Its cluster map, which has the nodes that may call.
     pub(crate) view: MapView,
 }
 
-/// An accepted caller.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum AdmittedCaller {
-    /// Another node.
     Peer(NodeId),
     /// A client, or the command line.
     Client,

@@ -172,7 +172,6 @@ impl Links {
         }
     }
 
-    /// The same links with fault injection.
     pub(crate) fn with_faults(self, faults: Option<Arc<Faults>>, seed: u64) -> Links {
         let budget = self.group_budget;
         Links { injector: faults.map(|faults| FaultInjector::new(faults, seed, budget)), ..self }
@@ -183,7 +182,6 @@ impl Links {
         Links { reachability, ..self }
     }
 
-    /// The same links with TLS.
     pub(crate) fn with_security(self, security: Option<Arc<Security>>) -> Links {
         Links { security, ..self }
     }

@@ -83,7 +83,6 @@ pub(crate) async fn accept_each(listener: TcpListener, counters: &Counters, star
     }
 }
 
-/// Waits for a connection.
 pub(crate) async fn next_connection(listener: &TcpListener, counters: &Counters) -> (TcpStream, SocketAddr) {
     let mut pause = PAUSE;
     loop {

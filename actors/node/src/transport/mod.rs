@@ -95,7 +95,6 @@ pub(crate) trait InboundHandler {
     fn on_client(&self, client: Rc<ConnectedClient>);
     /// Accepted requests from one read of a client's connection.
     fn on_requests(&self, requests: Vec<(Origin, Request)>);
-    /// A client has disconnected.
     fn on_client_gone(&self, connection: u64);
 }
 
@@ -107,7 +106,6 @@ pub(crate) struct MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// An unused budget.
     pub(crate) fn new(limit: usize) -> MemoryBudget {
         MemoryBudget { used: Cell::new(0), limit }
     }
@@ -117,7 +115,6 @@ impl MemoryBudget {
         self.used.set(self.used.get() + bytes);
     }
 
-    /// Returns memory.
     pub(crate) fn release(&self, bytes: usize) {
         let left = self.used.get().checked_sub(bytes);
         self.used.set(left.expect("only taken memory is returned"));
@@ -132,7 +129,6 @@ impl MemoryBudget {
         if by.user().is_some() { by.may_take(more, pool) } else { pool.admits(more) }
     }
 
-    /// The amount in use.
     #[cfg(test)]
     pub(crate) fn used(&self) -> usize {
         self.used.get()
@@ -146,7 +142,6 @@ pub(crate) struct ServerState {
     pub(crate) limits: NodeLimits,
     pub(crate) counters: Arc<Counters>,
     pub(crate) clock: Clock,
-    /// Receives decoded frames.
     pub(crate) handler: Box<dyn InboundHandler>,
     /// The injected faults; `None` if fault injection is not allowed.
     pub(crate) faults: Option<Arc<Faults>>,
@@ -166,7 +161,6 @@ pub(crate) struct ServerState {
     pub(crate) answers: Rc<MemoryBudget>,
     /// The number of tunnels.
     pub(crate) tunnels: MemoryBudget,
-    /// The node's tasks, including the connections.
     pub(crate) tasks: Tasks,
     /// Decides which connections stay.
     pub(crate) slots: ConnectionSlots,
@@ -177,7 +171,6 @@ pub(crate) struct ServerState {
 }
 
 impl ServerState {
-    /// The state without connections.
     pub(crate) fn new(
         identity: LocalIdentity,
         limits: NodeLimits,

@@ -11,7 +11,6 @@ use tokio::sync::Notify;
 /// All connections of an owner together may have this many times the unanswered requests that one connection may.
 const CONNECTIONS: usize = 8;
 
-/// The owner of a client's connection.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum ConnectionOwner {
     /// With TLS: the user, from any address.
@@ -40,7 +39,6 @@ pub(crate) struct OwnerUsage {
     pub(crate) partial_bytes: Cell<usize>,
     /// The size of unread responses in bytes.
     pub(crate) answer_bytes: Cell<usize>,
-    /// The number of tunnels.
     pub(crate) tunnels: Cell<usize>,
     /// Signals that the owner is no longer full.
     pub(crate) has_capacity: Notify,
@@ -53,7 +51,6 @@ impl OwnerUsage {
             || self.request_bytes.get() / CONNECTIONS >= limits.request_bytes_per_client
     }
 
-    /// Adds a request.
     pub(crate) fn admit(&self, bytes: usize) {
         self.requests.update(|count| count + 1);
         self.request_bytes.update(|sum| sum + bytes);

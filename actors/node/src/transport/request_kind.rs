@@ -36,7 +36,6 @@ pub(crate) enum RequestKind {
 }
 
 impl RequestKind {
-    /// The kind of a call.
     pub(crate) fn of(call: &Call) -> RequestKind {
         match call {
             Call::Command(command) => match command.kind {

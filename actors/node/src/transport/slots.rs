@@ -34,9 +34,8 @@ use crate::process::counters::Counters;
 /// connection the slot, forever. Longer than any client waits.
 pub(crate) const ABANDON_AFTER: Span = Span::from_millis(600_000);
 
-/// The slot of one connection.
 pub(crate) struct ConnectionSlot {
-    /// The number of the connection.
+    /// Counted from 1, and never reused.
     pub(crate) connection: u64,
     /// Its outgoing data.
     pub(crate) outbox: Rc<Outbox>,
@@ -176,7 +175,6 @@ impl LruSlots {
     }
 }
 
-/// All slots of a node.
 pub(crate) struct ConnectionSlots {
     limits: NodeLimits,
     // Determines the maximum for each other node.
@@ -195,7 +193,6 @@ struct Occupancy {
 }
 
 impl ConnectionSlots {
-    /// All slots are free.
     pub(crate) fn new(limits: NodeLimits, view: MapView, counters: Arc<Counters>) -> ConnectionSlots {
         ConnectionSlots { limits, view, counters, taken: RefCell::default() }
     }

@@ -66,17 +66,14 @@ pub(crate) struct HasCertificate(pub(crate) bool);
 /// Answers requests.
 pub type HttpService = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response> + Send + Sync>;
 
-/// The service with these routes.
 pub(crate) fn service_of(router: Router) -> HttpService {
     let router = TowerToHyperService::new(router);
     Arc::new(move |request: Request<Body>| router.call(request).map(IntoResponse::into_response).boxed())
 }
 
-/// An HTTP server.
 pub(crate) struct HttpListener {
     pub(crate) kind: ServerKind,
     pub(crate) service: HttpService,
-    /// Maximum number of open connections.
     pub(crate) limit: usize,
     pub(crate) security: Option<Arc<Security>>,
     pub(crate) counters: Arc<Counters>,
@@ -266,7 +263,6 @@ impl ConnectionStage {
     }
 }
 
-/// The state of an open connection.
 struct HttpConnection {
     stage: ConnectionStage,
     /// When it is closed unless a request arrives; `None` while one is being answered.

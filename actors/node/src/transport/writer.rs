@@ -144,7 +144,6 @@ impl Outbox {
         self.state.borrow().stuck
     }
 
-    /// Whether the socket has failed.
     pub(crate) fn has_failed(&self) -> bool {
         self.state.borrow().failed
     }

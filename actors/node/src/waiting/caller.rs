@@ -16,7 +16,7 @@ use tokio_util::codec::FramedRead;
 
 use super::send;
 
-/// Timeout for one call.
+/// Timeout for one call, from connecting to the last response.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of calls at a time.
 const MAX_CONCURRENT_CALLS: usize = 64;

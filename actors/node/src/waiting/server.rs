@@ -36,7 +36,6 @@ use crate::transport::hello::goodbye;
 use crate::transport::listener;
 use crate::transport::web::{self, service_of};
 
-/// Maximum number of open connections.
 const MAX_CONNECTIONS: usize = 256;
 /// Maximum number of those that may send a large frame.
 const MAX_INITS: usize = 8;

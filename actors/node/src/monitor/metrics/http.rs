@@ -18,14 +18,12 @@ use crate::transport::web::HasCertificate;
 
 /// Maximum number of connections that wait to be accepted.
 pub(crate) const BACKLOG: u32 = 64;
-/// Maximum number of open connections.
 pub(crate) const MAX_CONNECTIONS: usize = 16;
 /// Timeout for collecting a page.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// A page served over HTTP.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum MonitoringPage {
     /// All metrics, as OpenMetrics text.
@@ -39,7 +37,6 @@ pub(crate) enum MonitoringPage {
 /// The text of a page; `Err` for a negative status.
 pub(crate) type PageText = Result<String, String>;
 
-/// Requests a page.
 pub(crate) struct Scrape {
     pub(crate) page: MonitoringPage,
     reply: oneshot::Sender<PageText>,

@@ -61,9 +61,8 @@ pub(crate) struct MetricsSnapshot {
     pub(crate) uptime: u64,
     /// The node's counters, with their descriptions.
     pub(crate) counters: Vec<(&'static str, &'static str, u64)>,
-    /// The log's counters.
     pub(crate) log: BTreeMap<&'static str, u64>,
-    /// The durations of its syncs.
+    /// See [`LogHandle::sync_times`](crate::storage::LogHandle::sync_times).
     pub(crate) syncs: Vec<(u64, u64)>,
     /// The number of bytes that can still be queued for the log.
     pub(crate) log_credit: usize,
@@ -97,7 +96,6 @@ impl fmt::Debug for MetricsSnapshot {
     }
 }
 
-/// Writes metrics.
 struct MetricsWriter<'a>(DescriptorEncoder<'a>);
 
 type Labels<'a> = Vec<(&'static str, &'a str)>;

@@ -33,7 +33,6 @@ use crate::transport::{LinkObserver, Links};
 /// needed.
 const DELETION_DELAY: Duration = Duration::from_secs(5);
 
-/// The groups of a node.
 pub(crate) struct GroupHost {
     environment: NodeEnvironment,
     gateway: Addr<GatewayActor>,

@@ -49,9 +49,7 @@ use crate::roles::mailbox::{EndOfTurn, Halt, Inbound, MailboxGauge};
 /// Minimum duration of the timer: the resolution of the runtime's timers.
 const RESOLUTION: Span = Span::from_millis(1);
 
-/// A role that has an actor.
 pub(crate) trait ActorRole: 'static {
-    /// The kind of the role.
     const KIND: RoleKind;
 }
 

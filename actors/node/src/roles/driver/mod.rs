@@ -64,7 +64,6 @@ enum QueuedLogRequest {
     Fetch(Slot, Slot, usize),
 }
 
-/// A role with its environment.
 pub(crate) struct RoleDriver {
     me: Address,
     role: Box<dyn Role>,
@@ -88,7 +87,6 @@ pub(crate) struct RoleDriver {
 }
 
 impl RoleDriver {
-    /// A driver for a role.
     pub(crate) fn new(me: Address, role: Box<dyn Role>, wiring: RoleWiring) -> RoleDriver {
         RoleDriver {
             me,
