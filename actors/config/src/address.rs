@@ -107,7 +107,10 @@ impl Settings {
     pub(super) fn listen_address(&self, node: &NodeSettings) -> String {
         let configured = self.listen.as_ref().and_then(|host| Some((host.parse().ok()?, None)));
         match self.own.listen.or(configured) {
-            Some((ip, port)) => SocketAddr::new(ip, port.unwrap_or(split(&node.address).1)).to_string(),
+            Some((ip, port)) => {
+                let (_, own_port) = split(&node.address);
+                SocketAddr::new(ip, port.unwrap_or(own_port)).to_string()
+            }
             None => node.address.clone(),
         }
     }

@@ -32,8 +32,15 @@ pub struct MemorySettings {
     pub(crate) key_change_bytes: Option<u64>,
     pub(crate) key_change_seconds: Option<u64>,
     pub(crate) holds: Option<u64>,
-    /// The configured budget and the number of nodes, if `budget` was derived from them and this machine.
-    pub(crate) derived_from: Option<(Option<u64>, u64)>,
+    pub(crate) derived_from: Option<BudgetSource>,
+}
+
+/// What a budget was derived from, beside this machine's memory.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct BudgetSource {
+    configured: Option<u64>,
+    /// The number of nodes that share the machine.
+    nodes: u64,
 }
 
 impl MemorySettings {
@@ -43,7 +50,7 @@ impl MemorySettings {
     /// The settings for one of `nodes` nodes that share this machine. A budget never exceeds what the machine has.
     #[must_use]
     pub fn on_this_machine(self, nodes: u64) -> MemorySettings {
-        MemorySettings { derived_from: Some((self.budget, nodes)), ..self }.refreshed()
+        MemorySettings { derived_from: Some(BudgetSource { configured: self.budget, nodes }), ..self }.refreshed()
     }
 
     /// The same settings with the memory that is available now, since a container's limit can change while it runs.
@@ -53,7 +60,7 @@ impl MemorySettings {
     }
 
     fn within(self, all: u64) -> MemorySettings {
-        let Some((configured, nodes)) = self.derived_from else { return self };
+        let Some(BudgetSource { configured, nodes }) = self.derived_from else { return self };
         MemorySettings { budget: Some(configured.unwrap_or(all / nodes.max(1)).min(all)), ..self }
     }
 

@@ -198,13 +198,13 @@ fn shards_file(text: &str, origin: &str, groups: &[GroupSettings]) -> Result<Vec
         if line.is_empty() || (index == 0 && line.to_ascii_lowercase().starts_with("shard")) {
             continue;
         }
-        let row = shards_row(line).ok_or_else(|| {
+        let (bounds, group) = shards_row(line).ok_or_else(|| {
             source.error(
                 at.clone(),
                 "expected `Shard,Cluster,Range`, such as `D1,C1,1-3000` (group g1 may be `C1` or `1`)",
             )
         })?;
-        push(&mut owned, row.0, row.1, groups).map_err(|message| source.error(at, message))?;
+        push(&mut owned, bounds, group, groups).map_err(|message| source.error(at, message))?;
     }
     match owned.len() {
         1..=SHARDS_LIMIT => Ok(owned),
@@ -212,7 +212,7 @@ fn shards_file(text: &str, origin: &str, groups: &[GroupSettings]) -> Result<Vec
     }
 }
 
-/// Reads the range and the group in a line of a shard file.
+/// Reads the first and last id of the range, and the group, in a line of a shard file.
 pub fn shards_row(line: &str) -> Option<((u128, u128), GroupId)> {
     let mut cells = line.splitn(3, ',').map(str::trim);
     let _shard = cells.next()?;

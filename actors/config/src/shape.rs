@@ -62,7 +62,8 @@ pub fn difference(before: &str, after: &str) -> String {
 pub(super) fn to_toml(settings: &Settings, read_only: &[(GroupId, NodeId)]) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
-    let _ = write_immutable(&mut text, settings, true, read_only).and_then(|()| write_local(&mut text, settings));
+    let _ =
+        write_immutable(&mut text, settings, Extent::Whole, read_only).and_then(|()| write_local(&mut text, settings));
     text
 }
 
@@ -71,7 +72,7 @@ pub(super) fn to_toml(settings: &Settings, read_only: &[(GroupId, NodeId)]) -> S
 pub(super) fn bootstrap_toml(settings: &Settings) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
-    let _ = write_immutable(&mut text, settings, false, &[]);
+    let _ = write_immutable(&mut text, settings, Extent::Immutable, &[]);
     text
 }
 
@@ -79,13 +80,21 @@ fn quote(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }
 
-/// Writes what never changes. If `whole`, also the other keys of the same tables.
+#[derive(Clone, Copy, PartialEq)]
+enum Extent {
+    Immutable,
+    /// Also the other keys of the same tables.
+    Whole,
+}
+
+/// Writes the tables that have keys which never change.
 fn write_immutable(
     out: &mut String,
     settings: &Settings,
-    whole: bool,
+    extent: Extent,
     read_only: &[(GroupId, NodeId)],
 ) -> std::fmt::Result {
+    let whole = extent == Extent::Whole;
     writeln!(out, "[cluster]\nname = {}", quote(&settings.name))?;
     if whole {
         if let Some(id) = settings.id {

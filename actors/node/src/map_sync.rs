@@ -28,6 +28,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::process::clock::duration;
 use crate::process::counters::Counters;
+use crate::process::random_u64;
 use crate::roles::mailbox::{MailboxRegistry, MapDiscovery};
 use crate::security::Security;
 use crate::storage::{NodeStorage, StoredAccess, blocking};
@@ -47,11 +48,11 @@ pub(crate) struct MapSyncDriver {
     pub(crate) hosted: RefCell<HostedReplicas>,
     // The map to write next, and the signal that there is one.
     unsaved_map: Cell<Option<Arc<ClusterMap>>>,
-    wake: Notify,
-    // The access list that waits to be saved, and the signal that wakes its writer.
-    unsaved_access: (Cell<Option<Arc<AccessList>>>, Notify),
-    // The orders that wait for the disk, each with the number of writes that it still needs.
-    orders: RefCell<Vec<(u64, Origin, ClusterResult)>>,
+    map_changed: Notify,
+    // The same for the access list.
+    unsaved_access: Cell<Option<Arc<AccessList>>>,
+    access_changed: Notify,
+    orders: RefCell<Vec<UnsavedOrder>>,
     saved: watch::Sender<Arc<ClusterMap>>,
     links: Rc<Links>,
     registry: MailboxRegistry,
@@ -60,23 +61,31 @@ pub(crate) struct MapSyncDriver {
     conflicts: RefCell<BTreeSet<String>>,
 }
 
+/// An order that is answered once the map has been saved `writes_left` more times.
+struct UnsavedOrder {
+    origin: Origin,
+    result: ClusterResult,
+    writes_left: u64,
+}
+
 impl MapSyncDriver {
     /// Synchronises the map in `saved` with the peers, over `links`.
     pub(crate) fn new(
-        (node, seed): (NodeId, u64),
+        node: NodeId,
         saved: watch::Sender<Arc<ClusterMap>>,
         links: Rc<Links>,
         registry: MailboxRegistry,
         counters: Arc<Counters>,
     ) -> MapSyncDriver {
-        let sync = RefCell::new(ClusterMapSync::new(node, saved.borrow().clone(), seed));
+        let sync = RefCell::new(ClusterMapSync::new(node, saved.borrow().clone(), random_u64()));
         MapSyncDriver {
             node,
             sync,
             hosted: RefCell::default(),
             unsaved_map: Cell::default(),
-            wake: Notify::new(),
-            unsaved_access: (Cell::default(), Notify::new()),
+            map_changed: Notify::new(),
+            unsaved_access: Cell::default(),
+            access_changed: Notify::new(),
             orders: RefCell::default(),
             saved,
             links,
@@ -148,8 +157,8 @@ impl MapSyncDriver {
 
     /// Executes an operator's order. It is answered when the map is on disk, also if it only repeats an earlier one.
     pub(crate) fn order(&self, origin: Origin, order: ClusterOrder) {
-        let (result, writes) = self.with(|sync, _| (sync.order(order), sync.writes_left()));
-        self.orders.borrow_mut().push((writes, origin, result));
+        let (result, writes_left) = self.with(|sync, _| (sync.order(order), sync.writes_left()));
+        self.orders.borrow_mut().push(UnsavedOrder { origin, result, writes_left });
         self.answer_orders();
     }
 
@@ -174,11 +183,11 @@ impl MapSyncDriver {
             }
             MapSyncOutput::Save(map) => {
                 self.unsaved_map.set(Some(map));
-                self.wake.notify_one();
+                self.map_changed.notify_one();
             }
             MapSyncOutput::Access(list) => {
-                self.unsaved_access.0.set(Some(list));
-                self.unsaved_access.1.notify_one();
+                self.unsaved_access.set(Some(list));
+                self.access_changed.notify_one();
             }
             MapSyncOutput::Conflict(conflict) => {
                 self.counters.map_conflicts.increment();
@@ -191,10 +200,11 @@ impl MapSyncDriver {
     }
 
     fn answer_orders(&self) {
-        let answer =
-            |(_, origin, result)| (origin, Response::Operator(OperatorAnswer::ChangeCluster(ClusterDone { result })));
+        let answer = |UnsavedOrder { origin, result, .. }| {
+            (origin, Response::Operator(OperatorAnswer::ChangeCluster(ClusterDone { result })))
+        };
         let replies: Vec<_> =
-            self.orders.borrow_mut().extract_if(.., |(writes, ..)| *writes == 0).map(answer).collect();
+            self.orders.borrow_mut().extract_if(.., |order| order.writes_left == 0).map(answer).collect();
         if !replies.is_empty() {
             self.registry.gateway().deliver(replies);
         }
@@ -207,7 +217,7 @@ impl MapSyncDriver {
         let is_up = |node| !self.links.is_down(node);
         loop {
             tokio::select! {
-                () = self.wake.notified() => {}
+                () = self.map_changed.notified() => {}
                 _ = rounds.tick() => self.with(|sync, _| sync.next_round(is_up)),
             }
 
@@ -220,8 +230,8 @@ impl MapSyncDriver {
             self.counters.maps_written.increment();
             self.log_changes(&self.saved.send_replace(map.clone()), &map);
             self.with(|sync, _| sync.on_saved(is_up));
-            for (writes, ..) in self.orders.borrow_mut().iter_mut() {
-                *writes -= 1;
+            for order in self.orders.borrow_mut().iter_mut() {
+                order.writes_left -= 1;
             }
             self.answer_orders();
         }
@@ -255,8 +265,8 @@ impl MapSyncDriver {
     /// Puts new access lists in force and writes them, until it is dropped or the log is closed.
     pub(crate) async fn store_access(self: Rc<Self>, log: Arc<dyn NodeStorage>, security: Option<Arc<Security>>) {
         loop {
-            self.unsaved_access.1.notified().await;
-            let Some(list) = self.unsaved_access.0.take() else { continue };
+            self.access_changed.notified().await;
+            let Some(list) = self.unsaved_access.take() else { continue };
             let written = list.clone();
             let security = security.clone();
             // Activate it before saving it, so that a slow disk delays no revocation.

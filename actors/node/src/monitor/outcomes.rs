@@ -23,6 +23,13 @@ pub(crate) struct Tally {
     pub(crate) rejected: u64,
 }
 
+pub(crate) struct OutcomeCount {
+    pub(crate) outcome: &'static str,
+    /// Only for rejections.
+    pub(crate) reason: Option<Reason>,
+    pub(crate) count: u64,
+}
+
 impl OutcomeCounters {
     /// Counts a response to a request with `count` transfers or transactions.
     pub(crate) fn record(&mut self, count: u32, response: &Response) -> Tally {
@@ -72,11 +79,11 @@ impl OutcomeCounters {
         *self.others.entry(name).or_default() += 1;
     }
 
-    /// The number of results by outcome and, for rejections, by reason.
-    pub(crate) fn results(&self) -> Vec<(&'static str, Option<String>, u64)> {
-        let rejected = self.rejected.iter().map(|(reason, count)| ("rejected", Some(reason.to_string()), *count));
-        let others = self.others.iter().map(|(name, count)| (*name, None, *count));
-        [("committed", None, self.committed)].into_iter().chain(rejected).chain(others).collect()
+    pub(crate) fn results(&self) -> Vec<OutcomeCount> {
+        let row = |outcome, reason, count| OutcomeCount { outcome, reason, count };
+        let rejected = self.rejected.iter().map(|(reason, count)| row("rejected", Some(*reason), *count));
+        let others = self.others.iter().map(|(name, count)| row(name, None, *count));
+        [row("committed", None, self.committed)].into_iter().chain(rejected).chain(others).collect()
     }
 
     /// The number of refused requests by reason, such as `not_leader`.
@@ -122,7 +129,9 @@ mod tests {
             .record(10, &Response::Late(TransactionItem { index: 2, done: TransferResult::Done(committed).into() }));
         outcomes.record(10, &Response::refused(RefusalReason::NotLeader));
         let rejected = ("rejected", Some("exceeds_credits".to_owned()), 1);
-        assert_eq!(outcomes.results(), [("committed", None, 8), rejected, ("replayed", None, 1)]);
+        let row = |row: &OutcomeCount| (row.outcome, row.reason.map(|reason| reason.to_string()), row.count);
+        let results: Vec<_> = outcomes.results().iter().map(row).collect();
+        assert_eq!(results, [("committed", None, 8), rejected, ("replayed", None, 1)]);
         assert_eq!(outcomes.refusals(), [("not_leader".to_owned(), 1)]);
     }
 }

@@ -118,7 +118,8 @@ pub fn run(
         peers,
         config.http.is_some(),
     );
-    let roles = NodeRoleFactory(config.clone(), config.memory.capacity(sharing_groups(&map, Some(config.node))));
+    let capacity = config.memory.capacity(sharing_groups(&map, Some(config.node)));
+    let roles = NodeRoleFactory { config: config.clone(), capacity };
 
     let disk = || {
         let RecoveredDirectory { directory, map, groups, log } =
@@ -340,13 +341,7 @@ async fn assemble(
 
     // The cluster map and the access list.
     let links = environment.links(GroupId::NONE);
-    let map_sync = Rc::new(MapSyncDriver::new(
-        (config.node, random_u64()),
-        saved,
-        links.clone(),
-        registry.clone(),
-        counters.clone(),
-    ));
+    let map_sync = Rc::new(MapSyncDriver::new(config.node, saved, links.clone(), registry.clone(), counters.clone()));
     let address = config.nodes.iter().find(|(node, _)| *node == config.node).map(|(_, address)| address);
     if let Some(address) = address {
         map_sync.with(|map_sync, _| map_sync.on_start(address, config.zone.as_deref(), clock.date()));

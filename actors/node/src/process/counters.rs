@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use drachma_protocol::message::operator::Counter;
 
+use super::logging;
+
 /// The description of the one counter that belongs to the process.
 const LOG_LINES_DROPPED: &str = " Log lines lost because standard error was not read, or could not be written.";
 
@@ -18,7 +20,6 @@ impl AtomicCounter {
         self.add(1);
     }
 
-    /// Adds `count`.
     pub(crate) fn add(&self, count: u64) {
         self.0.fetch_add(count, Ordering::Relaxed);
     }
@@ -33,6 +34,12 @@ impl AtomicCounter {
     }
 }
 
+pub(crate) struct CounterReading {
+    pub(crate) name: &'static str,
+    pub(crate) help: &'static str,
+    pub(crate) value: u64,
+}
+
 macro_rules! counters {
     ($(#[doc = $help:literal] $name:ident),+ $(,)?) => {
         #[derive(Debug, Default)]
@@ -43,13 +50,15 @@ macro_rules! counters {
         impl Counters {
             /// Every counter, in a fixed order.
             pub(crate) fn all(&self) -> Vec<Counter> {
-                self.described().into_iter().map(|(name, _, value)| Counter { name: name.to_owned(), value }).collect()
+                let counter = |CounterReading { name, value, .. }| Counter { name: name.to_owned(), value };
+                self.described().into_iter().map(counter).collect()
             }
 
-            /// The name, description and value of every counter, in the same order.
-            pub(crate) fn described(&self) -> Vec<(&'static str, &'static str, u64)> {
-                let dropped = ("log_lines_dropped", LOG_LINES_DROPPED, crate::process::logging::dropped());
-                vec![$((stringify!($name), $help, self.$name.get())),+, dropped]
+            /// The same with their descriptions.
+            pub(crate) fn described(&self) -> Vec<CounterReading> {
+                let dropped =
+                    CounterReading { name: "log_lines_dropped", help: LOG_LINES_DROPPED, value: logging::dropped() };
+                vec![$(CounterReading { name: stringify!($name), help: $help, value: self.$name.get() }),+, dropped]
             }
         }
     };

@@ -17,8 +17,14 @@ pub(crate) struct MemoryWatch {
     settings: Mutex<MemorySettings>,
     groups: u64,
     is_full: AtomicBool,
-    /// The number of the last interval in which a role asked, and the resident bytes at that time.
-    measured: Mutex<Option<(u64, u64)>>,
+    measured: Mutex<Option<Measurement>>,
+}
+
+/// The resident bytes in the last interval in which a role asked.
+#[derive(Clone, Copy, Debug)]
+struct Measurement {
+    interval: u64,
+    resident: u64,
 }
 
 impl MemoryWatch {
@@ -42,10 +48,10 @@ impl MemoryWatch {
     pub(crate) fn state(&self, interval: u64) -> MemoryState {
         let mut measured = self.measured.lock().unwrap_or_else(PoisonError::into_inner);
         let resident = match *measured {
-            Some((last, resident)) if last == interval => resident,
+            Some(last) if last.interval == interval => last.resident,
             _ => anonymous(),
         };
-        *measured = Some((interval, resident));
+        *measured = Some(Measurement { interval, resident });
         let is_low = is_near_limit(resident, self.settings().bytes());
         let is_full = self.update_is_full(resident);
         MemoryState { is_low, is_full, backlog: self.settings().backlog(self.groups) }
@@ -68,12 +74,17 @@ impl MemoryWatch {
     }
 }
 
-/// The resident bytes of the process: the total, and the file-backed part.
-pub(crate) fn resident() -> Option<(u64, u64)> {
+pub(crate) struct ResidentBytes {
+    pub(crate) total: u64,
+    file_backed: u64,
+}
+
+pub(crate) fn resident() -> Option<ResidentBytes> {
     // `statm` counts in pages, and `rustix::param::page_size` crashes under valgrind.
     let text = std::fs::read_to_string("/proc/self/status").ok()?;
     let bytes = |name: &str| Some(text.split_once(name)?.1.split_whitespace().next()?.parse::<u64>().ok()? << 10);
-    Some((bytes("VmRSS:")?, bytes("RssFile:").unwrap_or(0) + bytes("RssShmem:").unwrap_or(0)))
+    let file_backed = bytes("RssFile:").unwrap_or(0) + bytes("RssShmem:").unwrap_or(0);
+    Some(ResidentBytes { total: bytes("VmRSS:")?, file_backed })
 }
 
 /// Returns freed memory to the operating system. The allocator, mimalloc, only does so while it is in use, so an idle
@@ -89,7 +100,7 @@ pub(crate) fn release_free() {
 
 /// The resident bytes that the kernel cannot drop; 0 if they are unknown.
 fn anonymous() -> u64 {
-    resident().map_or(0, |(all, files)| all.saturating_sub(files))
+    resident().map_or(0, |bytes| bytes.total.saturating_sub(bytes.file_backed))
 }
 
 #[cfg(test)]
@@ -100,7 +111,10 @@ mod tests {
     fn a_measurement_is_only_reused_within_its_interval() {
         let mut settings = MemorySettings::default();
         settings.budget = Some(1 << 40);
-        let watch = MemoryWatch { measured: Mutex::new(Some((7, 1 << 40))), ..MemoryWatch::new(settings, 1) };
+        let watch = MemoryWatch {
+            measured: Mutex::new(Some(Measurement { interval: 7, resident: 1 << 40 })),
+            ..MemoryWatch::new(settings, 1)
+        };
         assert_eq!([7, 7, 8].map(|interval| watch.state(interval).is_full), [true, true, false]);
     }
 

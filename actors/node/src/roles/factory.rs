@@ -41,14 +41,18 @@ pub trait RoleFactory: Send + Sync {
     fn build(&self, init: RoleInit) -> Roles;
 }
 
-/// Creates the real roles of a node, whose groups get these limits while it leads them.
-pub(crate) struct NodeRoleFactory(pub(crate) NodeConfig, pub(crate) Capacity);
+/// Creates the real roles of a node.
+pub(crate) struct NodeRoleFactory {
+    pub(crate) config: NodeConfig,
+    /// The limits that a group gets while this node leads it.
+    pub(crate) capacity: Capacity,
+}
 
 impl RoleFactory for NodeRoleFactory {
     fn build(&self, init: RoleInit) -> Roles {
         let RoleInit { group, map, recovered, ledger } = init;
-        let config = &self.0;
-        let node = self.0.node;
+        let config = &self.config;
+        let node = config.node;
         let genesis = Genesis { group, ..config.genesis.clone() };
         let fact = map.group(group).expect("a group starts only if the map has it");
         let nodes = fact.founders.clone();
@@ -70,7 +74,7 @@ impl RoleFactory for NodeRoleFactory {
             leader_timeout: config.timers.leader_timeout,
             restart_wait: start_wait.max(LeaderConfig::restart_wait(config.timers.leader_timeout)),
             promise: recovered.promise,
-            capacity: self.1,
+            capacity: self.capacity,
             supported_format,
             initial_format: fact.format_version,
             seed: random_u64(),

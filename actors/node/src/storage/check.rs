@@ -98,10 +98,9 @@ const UNKNOWN_REPLICA: Incarnation = Incarnation(0);
 /// offset 0.
 fn inventory_from_listing(layout: &DataLayout, owner: LogOwner) -> Result<FileInventory, StorageError> {
     let segments = layout.segments()?;
-    let mut snapshots = layout.complete_snapshots()?;
-    snapshots.sort_unstable();
+    let snapshots = layout.complete_snapshots()?;
     let [first_segment, segment] = [segments.first(), segments.last()].map(|number| number.copied().unwrap_or(1));
-    let replicas = snapshots.into_iter().map(|(group, slot, _)| (group, (UNKNOWN_REPLICA, slot))).collect();
+    let replicas = snapshots.into_iter().map(|found| (found.group, (UNKNOWN_REPLICA, found.slot))).collect();
     let end = RecordPosition { segment, offset: 0 };
     let outline = LogOutline::default();
     Ok(FileInventory { owner, metadata_files: Vec::new(), first_segment, end, outline, replicas })

@@ -58,9 +58,17 @@ pub(super) struct FileDevice {
     stamps: FileStamps,
     /// The path and stamp of the current segment, which are compared after every commit.
     current_stamp: Option<(PathBuf, FileStamp)>,
-    /// The first bytes of the last write, and of the last one before the previous inspection. They reveal that an older
-    /// copy was written over the current segment, which its ever-changing modification time cannot.
-    samples: [Option<(RecordPosition, [u8; 8])>; 2],
+    last_write: Option<WriteSample>,
+    /// The last write before the previous inspection.
+    inspected_write: Option<WriteSample>,
+}
+
+/// The first bytes of a write. They reveal that an older copy was written over the current segment, which its
+/// ever-changing modification time cannot.
+#[derive(Clone, Copy)]
+struct WriteSample {
+    at: RecordPosition,
+    bytes: [u8; 8],
 }
 
 impl FileDevice {
@@ -78,7 +86,8 @@ impl FileDevice {
             volume: None,
             stamps: FileStamps::default(),
             current_stamp: None,
-            samples: [None; 2],
+            last_write: None,
+            inspected_write: None,
         }
     }
 
@@ -120,7 +129,7 @@ impl FileDevice {
         } else {
             Some(current)
         };
-        self.samples[1] = self.samples[0];
+        self.inspected_write = self.last_write;
         let mut changed: Vec<DamagedFile> =
             segment.into_iter().map(|segment| DamagedFile::Segment(RecordPosition { segment, offset: 0 })).collect();
         let groups = self.promises.keys().filter(|group| self.stamps.has_changed(&self.layout.promise(**group)));
@@ -134,9 +143,10 @@ impl FileDevice {
 
     fn is_overwritten(&self) -> bool {
         let Some((current, file)) = &self.current else { return false };
-        self.samples.iter().flatten().filter(|(at, _)| at.segment == *current).any(|(at, written)| {
+        let samples = [self.last_write, self.inspected_write].into_iter().flatten();
+        samples.filter(|sample| sample.at.segment == *current).any(|WriteSample { at, bytes }| {
             let mut found = [0; 8];
-            file.read_exact_at(&mut found, at.offset.into()).is_ok() && found != *written
+            file.read_exact_at(&mut found, at.offset.into()).is_ok() && found != bytes
         })
     }
 
@@ -189,16 +199,18 @@ impl FileDevice {
             let made = self.next.take_if(|(next, _)| *next == number);
             let opened = made.map_or_else(|| open_file(&self.layout.segment(number)), |(_, file)| Ok(file))?;
             let stamp = FileStamp::of(&opened).map(|stamp| (self.layout.segment(number), stamp.without_time()));
-            let previous =
-                self.current.replace((number, opened)).zip(std::mem::replace(&mut self.current_stamp, stamp));
-            if let Some(((_, file), (path, begun))) = previous {
+            let previous_stamp = std::mem::replace(&mut self.current_stamp, stamp);
+            if let Some((_, file)) = self.current.replace((number, opened))
+                && let Some((path, begun)) = previous_stamp
+            {
                 // The previous segment is sealed, so its modification time counts from now on. If it was truncated, it
                 // keeps its original stamp, so that the next inspection notices.
                 let ended = FileStamp::of(&file).filter(|ended| ended.size == begun.size);
                 self.stamps.set(path, ended.or(Some(begun)));
             }
         }
-        Ok(&self.current.as_ref().expect("the segment was just opened").1)
+        let (_, file) = self.current.as_ref().expect("the segment was just opened");
+        Ok(file)
     }
 
     fn promise(&mut self, group: GroupId) -> Result<&File, StorageError> {
@@ -251,7 +263,7 @@ impl Device for FileDevice {
     }
 
     fn write(&mut self, at: RecordPosition, bytes: &[u8]) -> Result<(), StorageError> {
-        self.samples[0] = bytes.first_chunk().map(|first| (at, *first));
+        self.last_write = bytes.first_chunk().map(|first| WriteSample { at, bytes: *first });
         let written = self.segment(at.segment)?.write_all_at(bytes, u64::from(at.offset));
         written.map_err(|error| StorageError::Io { path: self.layout.segment(at.segment), error })
     }
@@ -297,7 +309,7 @@ impl Device for FileDevice {
 
     fn snapshots(&mut self) -> Result<Vec<(GroupId, Slot)>, StorageError> {
         let found = self.layout.complete_snapshots()?;
-        Ok(found.into_iter().map(|(group, slot, _)| (group, slot)).collect())
+        Ok(found.into_iter().map(|found| (found.group, found.slot)).collect())
     }
 
     fn remove_snapshot(&mut self, group: GroupId, slot: Slot) -> Result<(), StorageError> {
@@ -362,7 +374,8 @@ impl Device for FileDevice {
     }
 
     fn set_aside(&mut self, group: GroupId, log: &GroupLog, end: RecordPosition) -> Result<(), StorageError> {
-        let path = aside::link(&self.layout, group, log, end, false)?;
+        let is_confirmed = false;
+        let path = aside::link(&self.layout, group, log, end, is_confirmed)?;
         tracing::error!(
             %group,
             path = %path.display(),

@@ -21,6 +21,13 @@ pub(super) struct DataLayout {
     pub(super) data: PathBuf,
 }
 
+pub(super) struct CompleteSnapshot {
+    pub(super) group: GroupId,
+    pub(super) slot: Slot,
+    /// The size of both its files.
+    pub(super) bytes: u64,
+}
+
 impl DataLayout {
     pub(super) fn new(data: &Path) -> DataLayout {
         DataLayout { data: data.to_owned() }
@@ -168,7 +175,7 @@ impl DataLayout {
     pub(super) fn remove_orphans(&self, writing: Option<(GroupId, Slot)>) -> Result<(), StorageError> {
         let snapshots = self.snapshots();
         let whole = self.complete_snapshots()?;
-        let kept = whole.iter().map(|(group, slot, _)| (*group, *slot)).chain(writing);
+        let kept = whole.iter().map(|found| (found.group, found.slot)).chain(writing);
         let linked: Vec<PathBuf> = kept.map(|(group, slot)| self.linked_history(group, slot)).collect();
         for path in entries(&snapshots)? {
             if path.extension().is_some_and(|extension| extension == "history") && !linked.contains(&path) {
@@ -178,8 +185,8 @@ impl DataLayout {
         Ok(())
     }
 
-    /// The complete snapshots of which either file exists, with the sizes of both in bytes. Ignores other files.
-    pub(super) fn complete_snapshots(&self) -> Result<Vec<(GroupId, Slot, u64)>, StorageError> {
+    /// The complete snapshots of which either file exists, by group and slot. Ignores other files.
+    pub(super) fn complete_snapshots(&self) -> Result<Vec<CompleteSnapshot>, StorageError> {
         let mut found = BTreeMap::new();
         for side in SnapshotCopy::BOTH {
             for path in entries(&self.snapshots_side(side))? {
@@ -196,7 +203,7 @@ impl DataLayout {
                 }
             }
         }
-        Ok(found.into_iter().map(|((group, slot), bytes)| (group, slot, bytes)).collect())
+        Ok(found.into_iter().map(|((group, slot), bytes)| CompleteSnapshot { group, slot, bytes }).collect())
     }
 
     /// The numbers of the existing segments, in order. Ignores other files.

@@ -205,7 +205,7 @@ impl LogHandle {
     /// If the log is closed.
     pub fn move_aside(&self, group: GroupId, is_confirmed: bool) -> Result<Option<PathBuf>, LogClosed> {
         let (done, moved) = bounded(1);
-        self.queue.send(LogRequest::MoveAside(group, is_confirmed, done))?;
+        self.queue.send(LogRequest::MoveAside { group, is_confirmed, done })?;
         moved.recv().map_err(|_| LogClosed)
     }
 
@@ -329,7 +329,7 @@ impl LogHandle {
     /// everything appended before.
     pub fn fetch(&self, group: GroupId, from: Slot, until: Slot, bytes: usize) {
         // Once the log is closed, no caller waits for the result.
-        let _ = self.queue.send(LogRequest::Fetch(FetchRequest { group, range: (from, until), bytes, after: None }));
+        let _ = self.queue.send(LogRequest::Fetch(FetchRequest { group, from, until, bytes, after: None }));
     }
 
     /// Begins to write a snapshot in the background; completed by `LogEvent::Snapshotted`. At most one per group at a

@@ -211,7 +211,10 @@ pub(super) fn start(
             let mut waiting: Vec<(PostponedWrite, HistoryRequest)> = Vec::new();
             loop {
                 let due = waiting.iter().position(|(postponed, _)| postponed.is_due());
-                let next = due.map_or_else(|| work.recv_timeout(IDLE), |index| Ok(waiting.remove(index).1));
+                let next = match due.map(|index| waiting.remove(index)) {
+                    Some((_, request)) => Ok(request),
+                    None => work.recv_timeout(IDLE),
+                };
                 let (group, task) = match next {
                     Ok(HistoryRequest::Task(group, task)) => (group, task),
                     Ok(HistoryRequest::ReleaseMemory) => {
@@ -253,6 +256,7 @@ pub(super) fn start(
         })?);
         Ok::<_, Error>(queue)
     };
+    // In the order of `TaskPriority`, which indexes them.
     let mut queues = vec![start("history-read")?, start("history")?, start("history-merge")?, start("history-scan")?];
     // Decoding a transaction takes about half as long as applying it, so one thread cannot keep up with many groups.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);

@@ -40,11 +40,17 @@ struct Inner {
 #[derive(Default)]
 struct State {
     /// Kept open until it is durable, because an I/O error might not be reported to a file that is opened again.
-    unsynced: Option<(File, IncrementalSync, OpenCount)>,
+    unsynced: Option<OpenFile>,
     /// Its name in the last snapshot.
     linked: Option<PathBuf>,
     /// `None` until it is finished.
     stamp: Option<FileStamp>,
+}
+
+struct OpenFile {
+    file: File,
+    steps: IncrementalSync,
+    _count: OpenCount,
 }
 
 /// The finished files of this process, in the order of their next inspection.
@@ -93,7 +99,8 @@ impl HistoryFile {
         let number = random_u64();
         let path = new_name(layout, number)?;
         let file = private::options().read(true).append(true).create_new(true).open(&path);
-        let unsynced = Some((file.map_err(StorageError::io(&path))?, IncrementalSync::default(), open));
+        let file = file.map_err(StorageError::io(&path))?;
+        let unsynced = Some(OpenFile { file, steps: IncrementalSync::default(), _count: open });
         Ok(HistoryFile::new(layout, path, group, number, State { unsynced, ..State::default() }))
     }
 
@@ -127,7 +134,7 @@ impl HistoryFile {
 
     pub(super) fn append(&self, bytes: &[u8], syncs_in_steps: bool) -> Result<(), StorageError> {
         let mut state = self.0.state();
-        let (file, steps, _) = state.unsynced.as_mut().expect("a file is open until it is finished");
+        let OpenFile { file, steps, .. } = state.unsynced.as_mut().expect("a file is open until it is finished");
         let written = if syncs_in_steps { steps.write(file, bytes) } else { file.write_all(bytes) };
         written.map_err(StorageError::io(&self.0.path))
     }
@@ -135,8 +142,8 @@ impl HistoryFile {
     /// Ends the writing. Unless the file may stay open, it is synced and closed.
     pub(super) fn finish(&self, may_stay_open: bool) -> Result<(), StorageError> {
         let mut state = self.0.state();
-        state.stamp = state.unsynced.as_ref().and_then(|(file, ..)| FileStamp::of(file)).map(FileStamp::without_time);
-        if let Some((file, ..)) = state.unsynced.take_if(|_| !may_stay_open) {
+        state.stamp = state.unsynced.as_ref().and_then(|open| FileStamp::of(&open.file)).map(FileStamp::without_time);
+        if let Some(OpenFile { file, .. }) = state.unsynced.take_if(|_| !may_stay_open) {
             file.sync_all().map_err(StorageError::io(&self.0.path))?;
         }
         watched().push_back(Arc::downgrade(&self.0));
@@ -179,7 +186,9 @@ impl Inner {
         self.layout.make_directory(&self.layout.history())?;
 
         // Copy from the open descriptor if there is one; otherwise use the snapshot's hard link.
-        if let Some((open, ..)) = state.unsynced.as_mut().filter(|(open, ..)| has_size(FileStamp::of(open))) {
+        if let Some(OpenFile { file: open, .. }) = &mut state.unsynced
+            && has_size(FileStamp::of(open))
+        {
             files::remove_file(&self.path)?;
             let copy = |to: &mut File| open.rewind().and_then(|()| std::io::copy(open, to)).map(drop);
             *open = files::make_file(&self.path, copy)?;
@@ -230,7 +239,7 @@ impl RowFile for HistoryFile {
         };
         let mut state = self.0.state();
         let mut written = 0;
-        if let Some((file, steps, _)) = &state.unsynced {
+        if let Some(OpenFile { file, steps, .. }) = &state.unsynced {
             files::sync_once(file)?;
             written = steps.unsynced() as u64;
         }

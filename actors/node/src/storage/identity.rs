@@ -71,7 +71,7 @@ impl StoredIdentity {
         match (first, mirror) {
             (Ok(Some(first)), Ok(Some(mirror))) if first != mirror => {
                 // One copy belongs to another directory. The owner in the cluster map decides which.
-                let (cluster, node, _) = map_file::read(layout, None)?.contents;
+                let map_file::MapContents { cluster, node, .. } = map_file::read(layout, None)?.contents;
                 match [&first, &mirror].map(|copy| (copy.owner.cluster, copy.owner.node) == (cluster, node)) {
                     [true, false] => Ok(Some(first)),
                     [false, true] => Ok(Some(mirror)),

@@ -78,8 +78,8 @@ impl JoiningDirectory {
 /// Whether no node has ever run on the directory. The map is the first file that formatting writes.
 fn is_unused(layout: &DataLayout, node: NodeId) -> Result<bool, StorageError> {
     if layout.map().exists() {
-        let (_, owner, map) = map_file::read(layout, None)?.contents;
-        return Ok(owner == node && map.node(node).is_none());
+        let stored = map_file::read(layout, None)?.contents;
+        return Ok(stored.node == node && stored.map.node(node).is_none());
     }
     let first = [layout.lock(), layout.map().with_extension("next")];
     Ok(entries(layout)?.iter().all(|path| first.contains(path)))

@@ -13,10 +13,14 @@ use drachma_protocol::wire::codec::{from_slice, to_vec};
 
 use super::StorageError;
 use super::files::{self, DataLayout};
-use super::mirror::MirroredFile;
+use super::mirror::{MirroredContents, MirroredFile};
 
-/// The cluster and node to which the file belongs, and the map.
-pub(super) type MapContents = (ClusterId, NodeId, ClusterMap);
+/// The map, with the cluster and node to which the file belongs.
+pub(super) struct MapContents {
+    pub(super) cluster: ClusterId,
+    pub(super) node: NodeId,
+    pub(super) map: ClusterMap,
+}
 
 /// The cluster map as it was read from a directory.
 pub(super) struct StoredMap {
@@ -24,7 +28,7 @@ pub(super) struct StoredMap {
     /// Whether the map has had a mirror.
     pub(super) has_mirror: bool,
     /// The copies as they were read.
-    pub(super) copies: super::mirror::MirroredContents,
+    pub(super) copies: MirroredContents,
 }
 
 /// The cluster map of `node` in its data directory. The node may be running.
@@ -32,7 +36,7 @@ pub(super) struct StoredMap {
 /// # Errors
 /// If the file and its mirror are missing, damaged, or belong to another node.
 pub fn cluster_map(data: &Path, cluster: ClusterId, node: NodeId) -> Result<ClusterMap, StorageError> {
-    Ok(read(&DataLayout::new(data), Some((cluster, node)))?.contents.2)
+    Ok(read(&DataLayout::new(data), Some((cluster, node)))?.contents.map)
 }
 
 /// Reads the newest copy that belongs to `owner`, or to any node.
@@ -73,21 +77,19 @@ pub(super) fn file(layout: &DataLayout) -> MirroredFile {
     MirroredFile::new(&layout.data, "map", MAP)
 }
 
-fn stored_map(
-    layout: &DataLayout,
-    read: Result<super::mirror::MirroredContents, &'static str>,
-) -> Result<StoredMap, StorageError> {
+fn stored_map(layout: &DataLayout, read: Result<MirroredContents, &'static str>) -> Result<StoredMap, StorageError> {
     let bad = |what| StorageError::BadMap { path: layout.map(), what };
     let read = read.map_err(bad)?;
     Ok(StoredMap { contents: decode(&read.bytes).map_err(bad)?, has_mirror: read.counter > 0, copies: read })
 }
 
 fn decode(bytes: &[u8]) -> Result<MapContents, &'static str> {
-    let contents: MapContents = from_slice(bytes).map_err(|_| "malformed")?;
-    contents.2.check().map(|()| contents)
+    let (cluster, node, map) = from_slice(bytes).map_err(|_| "malformed")?;
+    let contents = MapContents { cluster, node, map };
+    contents.map.check().map(|()| contents)
 }
 
 fn check(bytes: &[u8], owner: Option<(ClusterId, NodeId)>) -> Result<(), &'static str> {
-    let (cluster, node, _) = decode(bytes)?;
+    let MapContents { cluster, node, .. } = decode(bytes)?;
     if owner.is_none_or(|owner| owner == (cluster, node)) { Ok(()) } else { Err("belongs to another node") }
 }

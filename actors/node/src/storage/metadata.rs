@@ -28,23 +28,21 @@ pub fn damaged_metadata_files(
     let _write_guard = mirror::lock();
     let identity =
         StoredIdentity::read(&layout)?.ok_or_else(|| StorageError::ForeignFiles { path: data.to_owned() })?;
-    let maps = map_file::file(&layout).paths();
-    let (has_mirror, has_list, mut damaged) =
-        match map_file::choose(&layout, maps.each_ref().map(|path| read(path)), identity.owner) {
-            Ok(found) => (
-                found.has_mirror,
-                found.contents.2.access.is_some(),
-                found.copies.damaged(is_running).into_iter().collect::<Vec<_>>(),
-            ),
-            Err(StorageError::BadMap { .. }) => {
-                let has_mirror = maps[1].exists();
-                (has_mirror, false, maps.into_iter().take(1 + usize::from(has_mirror)).collect())
-            }
-            Err(error) => return Err(error),
-        };
-    let copies = StoredIdentity::paths(&layout).into_iter();
+    let [map, map_mirror] = map_file::file(&layout).paths();
+    let stored = match map_file::choose(&layout, [read(&map), read(&map_mirror)], identity.owner) {
+        Err(StorageError::BadMap { .. }) => None,
+        stored => Some(stored?),
+    };
+    // The map says which files must exist. Without an intact one, only the presence of its mirror tells anything.
+    let has_mirror = stored.as_ref().map_or_else(|| map_mirror.exists(), |stored| stored.has_mirror);
+    let has_list = stored.as_ref().is_some_and(|stored| stored.contents.map.access.is_some());
+    let copies = 1 + usize::from(has_mirror);
+    let mut damaged: Vec<PathBuf> = match stored {
+        Some(stored) => stored.copies.damaged(is_running).into_iter().collect(),
+        None => [map, map_mirror].into_iter().take(copies).collect(),
+    };
     let bytes = Some(identity.encode().into_bytes());
-    damaged.extend(copies.take(1 + usize::from(has_mirror)).filter(|path| read(path) != bytes));
+    damaged.extend(StoredIdentity::paths(&layout).into_iter().take(copies).filter(|path| read(path) != bytes));
     damaged.extend(AccessFile::new(&layout, identity.owner.cluster).damaged(has_list, is_running, read)?);
     Ok(damaged)
 }
@@ -70,7 +68,8 @@ impl MetadataFiles {
     ) -> Result<(MetadataFiles, Vec<PathBuf>), StorageError> {
         let owner = identity.owner;
         let node = identity.owner.node;
-        let map_file::StoredMap { contents: (.., map), has_mirror, copies } = map_file::repair(layout, owner)?;
+        let map_file::StoredMap { contents, has_mirror, copies } = map_file::repair(layout, owner)?;
+        let map = contents.map;
         if map.node(node).is_none() {
             return Err(StorageError::NotJoined { path: layout.data.clone(), node });
         }

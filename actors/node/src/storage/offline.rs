@@ -16,7 +16,7 @@ use drachma_ledger::snapshot::mirror::SnapshotCopy;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::message::command::Capacity;
 
-use super::files::{self, DataLayout};
+use super::files::{self, CompleteSnapshot, DataLayout};
 use super::format::sync_entry;
 use super::history::HistoryFiles;
 use super::snapshot_files::SnapshotFiles;
@@ -104,7 +104,7 @@ impl RestoreDirectory {
     /// # Errors
     /// If an operation fails.
     pub fn remove_unlisted(&self, manifest: &RestoreManifest) -> Result<(), StorageError> {
-        for (group, slot, _) in self.layout.complete_snapshots()? {
+        for CompleteSnapshot { group, slot, .. } in self.layout.complete_snapshots()? {
             if manifest.slot() != Some(slot) {
                 for side in SnapshotCopy::BOTH {
                     files::remove_file(&self.layout.snapshot_side(group, slot, side))?;

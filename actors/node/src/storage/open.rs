@@ -12,7 +12,7 @@ use drachma_ledger::wal::store::{LogProblems, StoreError, WalStore};
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 
 use super::device::FileDevice;
-use super::files::{self, DataLayout};
+use super::files::{self, CompleteSnapshot, DataLayout};
 use super::history::HistoryFiles;
 use super::identity::{self, StoredIdentity};
 use super::metadata::MetadataFiles;
@@ -138,7 +138,7 @@ fn snapshots_of(
     store: &WalStore<FileDevice>,
 ) -> Result<BTreeMap<GroupId, SnapshotState>, StorageError> {
     let mut states: BTreeMap<_, _> = store.groups().keys().map(|group| (*group, SnapshotState::default())).collect();
-    for (group, slot, bytes) in layout.complete_snapshots()? {
+    for CompleteSnapshot { group, slot, bytes } in layout.complete_snapshots()? {
         states.insert(group, SnapshotState { slot, bytes, ..SnapshotState::default() });
     }
     Ok(states)

@@ -17,10 +17,17 @@ const URGENT_SEGMENT_SIZE: u32 = 4 << 20;
 
 type PreparedSegment = Result<(File, u32), StorageError>;
 
+/// The sizes are in bytes. A segment is smaller than usual if the disk is nearly full.
+struct SegmentRequest {
+    number: u32,
+    usual_size: u32,
+    min_size: u32,
+}
+
 /// Creates segments filled with zeros while the log is being written.
 pub(super) struct SegmentPreparer {
-    /// Sends the next segment's number, usual size and minimum size. Dropped to end the thread.
-    requests: Option<Sender<(u32, u32, u32)>>,
+    /// Dropped to end the thread.
+    requests: Option<Sender<SegmentRequest>>,
     results: Receiver<PreparedSegment>,
     /// Whether a segment is being created.
     busy: bool,
@@ -31,11 +38,11 @@ pub(super) struct SegmentPreparer {
 
 impl SegmentPreparer {
     pub(super) fn start(layout: DataLayout, volume: Arc<Volume>) -> std::io::Result<SegmentPreparer> {
-        let (requests, request_receiver) = bounded::<(u32, u32, u32)>(1);
+        let (requests, request_receiver) = bounded::<SegmentRequest>(1);
         let (result_sender, results) = bounded::<PreparedSegment>(1);
         let thread = std::thread::Builder::new().name("log-prepare".into()).spawn(move || {
-            for (number, usual, min_size) in request_receiver {
-                let size = volume.segment_size(usual).max(min_size);
+            for SegmentRequest { number, usual_size, min_size } in request_receiver {
+                let size = volume.segment_size(usual_size).max(min_size);
                 let result = files::make_segment(&layout, number, size).map(|file| (file, size));
                 if result_sender.send(result.inspect_err(|error| volume.record_error(error))).is_err() {
                     return;
@@ -48,7 +55,7 @@ impl SegmentPreparer {
     /// Starts creating segment `number`, unless it exists or is being created.
     pub(super) fn prepare(&mut self, number: u32, size: u32) {
         if self.spare.is_none() && !self.busy {
-            self.send(number, size, 0);
+            self.send(SegmentRequest { number, usual_size: size, min_size: 0 });
         }
     }
 
@@ -66,7 +73,7 @@ impl SegmentPreparer {
             self.spare = None;
             let was_prepared = self.busy;
             if !was_prepared {
-                self.send(number, size.min(URGENT_SEGMENT_SIZE), min_size);
+                self.send(SegmentRequest { number, usual_size: size.min(URGENT_SEGMENT_SIZE), min_size });
             }
             self.busy = false;
             match self.results.recv().expect("the thread returns the requested segment") {
@@ -77,9 +84,9 @@ impl SegmentPreparer {
         }
     }
 
-    fn send(&mut self, number: u32, size: u32, min_size: u32) {
+    fn send(&mut self, request: SegmentRequest) {
         let requests = self.requests.as_ref().expect("the channel is open until the preparer is dropped");
-        requests.send((number, size, min_size)).expect("the thread lives until the channel is closed");
+        requests.send(request).expect("the thread lives until the channel is closed");
         self.busy = true;
     }
 }

@@ -9,14 +9,20 @@ use drachma_ledger::snapshot::file::{SnapshotDevice, SnapshotName};
 use drachma_ledger::snapshot::mirror::{self, SnapshotCopy};
 use drachma_protocol::ids::{ClusterId, GroupId};
 use drachma_protocol::wire::checksum;
+use drachma_protocol::wire::codec::wire_struct;
 
 use super::StorageError;
 use super::files::{self, DataLayout};
 use super::snapshot_files::SnapshotFiles;
 
-/// Hashes of a snapshot's contents, and of the names and sizes of its history files. Reading those would take hours,
-/// and their pages have checksums.
-pub(super) type Fingerprint = (u64, u64);
+/// Hashes of a group's restored files.
+#[derive(Debug, PartialEq)]
+pub(super) struct Fingerprint {
+    snapshot: u64,
+    /// Only of the names and sizes of the history files. Reading them would take hours, and their pages have checksums.
+    listing: u64,
+}
+wire_struct!(Fingerprint { snapshot, listing });
 
 pub(super) struct RestoredFiles {
     layout: DataLayout,
@@ -69,7 +75,7 @@ impl RestoredFiles {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             listing += u64::from(checksum(format!("{name} {size}").as_bytes()));
         }
-        Ok((self.read_as(ClusterId(0), |_| Ok(()))?, listing))
+        Ok(Fingerprint { snapshot: self.read_as(ClusterId(0), |_| Ok(()))?, listing })
     }
 
     /// Replaces the snapshot and its mirror by those of `cluster`. It can be interrupted and repeated.

@@ -24,9 +24,13 @@ pub(super) enum LogRequest {
     Fetch(FetchRequest),
     /// Create an empty replica; the channel gets its state when that is durable.
     CreateReplica(GroupId, Incarnation, Sender<RecoveredLog>),
-    /// Move a replica aside by hard-linking its files. The flag says whether its removal is confirmed. The channel gets
-    /// the directory of the links, if that is to be kept.
-    MoveAside(GroupId, bool, Sender<Option<PathBuf>>),
+    /// Move a replica aside by hard-linking its files. The channel gets the directory of the links, if that is to be
+    /// kept.
+    MoveAside {
+        group: GroupId,
+        is_confirmed: bool,
+        done: Sender<Option<PathBuf>>,
+    },
     /// Delete a replica; the channel gets a value when that is durable.
     DeleteReplica(GroupId, Sender<()>),
     /// List the files that the log needs.
@@ -82,7 +86,8 @@ pub(super) struct AppendRequest {
 
 pub(super) struct FetchRequest {
     pub(super) group: GroupId,
-    pub(super) range: (Slot, Slot),
+    pub(super) from: Slot,
+    pub(super) until: Slot,
     pub(super) bytes: usize,
     /// The group's last append queued before, which must be written first.
     pub(super) after: Option<PersistToken>,

@@ -64,10 +64,16 @@ struct WatchedSnapshot {
 }
 
 struct UnfinishedSnapshot {
-    files: Vec<(SnapshotCopy, File, IncrementalSync)>,
+    files: Vec<UnfinishedFile>,
     /// The files that it links.
     linked: BTreeSet<PathBuf>,
     links: FileStamps,
+}
+
+struct UnfinishedFile {
+    side: SnapshotCopy,
+    file: File,
+    steps: IncrementalSync,
 }
 
 impl SnapshotFiles {
@@ -134,7 +140,7 @@ impl SnapshotFiles {
     pub(super) fn remove_orphans(&self, writing: Option<(GroupId, Slot)>) -> Result<bool, StorageError> {
         let complete = self.layout.complete_snapshots()?;
         self.layout.remove_orphans(writing)?;
-        Ok(complete.iter().map(|(group, ..)| group).collect::<BTreeSet<_>>().len() < complete.len())
+        Ok(complete.iter().map(|found| found.group).collect::<BTreeSet<_>>().len() < complete.len())
     }
 
     /// Deletes the unfinished snapshot of a group.
@@ -156,8 +162,8 @@ impl SnapshotFiles {
         self.lists.retain(|(of, _), _| *of != group);
         self.reading.retain(|(of, _), _| *of != group);
         self.layout.remove_unfinished_snapshot(group)?;
-        for (_, slot, _) in self.layout.complete_snapshots()?.into_iter().filter(|(of, ..)| *of == group) {
-            self.layout.remove_snapshot(group, slot)?;
+        for found in self.layout.complete_snapshots()?.into_iter().filter(|found| found.group == group) {
+            self.layout.remove_snapshot(group, found.slot)?;
         }
         self.layout.remove_orphans(writing)?;
         self.layout.sync_snapshots()
@@ -176,7 +182,8 @@ impl SnapshotDevice for SnapshotFiles {
             self.layout.make_directory(&self.layout.snapshots_side(side))?;
             let path = self.layout.unfinished_snapshot(group, side);
             let open = private::options().write(true).create(true).truncate(true).open(&path);
-            files.push((side, open.map_err(StorageError::io(&path))?, IncrementalSync::default()));
+            let file = open.map_err(StorageError::io(&path))?;
+            files.push(UnfinishedFile { side, file, steps: IncrementalSync::default() });
         }
         self.unfinished
             .insert(group, UnfinishedSnapshot { files, linked: BTreeSet::new(), links: FileStamps::default() });
@@ -210,7 +217,7 @@ impl SnapshotDevice for SnapshotFiles {
 
     fn append_snapshot(&mut self, group: GroupId, bytes: &[u8]) -> Result<(), StorageError> {
         let unfinished = self.unfinished.get_mut(&group).expect("a snapshot is begun before it is written");
-        unfinished.files.iter_mut().try_for_each(|(side, file, steps)| {
+        unfinished.files.iter_mut().try_for_each(|UnfinishedFile { side, file, steps }| {
             steps.write(file, bytes).map_err(StorageError::io(&self.layout.unfinished_snapshot(group, *side)))
         })
     }
@@ -224,7 +231,7 @@ impl SnapshotDevice for SnapshotFiles {
         if !linked.is_empty() {
             files::sync_directory(&directory)?;
         }
-        for (side, file, _) in &written {
+        for UnfinishedFile { side, file, .. } in &written {
             file.sync_all().map_err(StorageError::io(&self.layout.unfinished_snapshot(group, *side)))?;
         }
         if let Some(path) = links.first_changed() {
@@ -233,7 +240,7 @@ impl SnapshotDevice for SnapshotFiles {
 
         self.lists.retain(|(of, _), _| *of != group);
         let mut sides = FileStamps::default();
-        for (side, file, _) in written {
+        for UnfinishedFile { side, file, .. } in written {
             let to = self.layout.snapshot_side(group, slot, side);
             sides.set(to.clone(), FileStamp::of(&file));
             fs::rename(self.layout.unfinished_snapshot(group, side), &to).map_err(StorageError::io(&to))?;
@@ -266,7 +273,8 @@ impl SnapshotDevice for SnapshotFiles {
             if self.reading.get(&(group, side)).is_none_or(|(open, _)| *open != slot) {
                 self.reading.insert((group, side), (slot, File::open(&path)?));
             }
-            files::read_at(&self.reading[&(group, side)].1, offset, into)
+            let (_, file) = &self.reading[&(group, side)];
+            files::read_at(file, offset, into)
         };
         match read() {
             Err(error) if files::is_damage(&error) => Ok(0),

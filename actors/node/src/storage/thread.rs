@@ -304,7 +304,7 @@ impl LogThread {
                 // The caller is gone if the node stops.
                 let _ = done.send(self.files.store.groups()[&group].recovered());
             }
-            LogRequest::MoveAside(group, is_confirmed, done) => {
+            LogRequest::MoveAside { group, is_confirmed, done } => {
                 let _ = done.send(self.move_aside(group, is_confirmed)?);
             }
             LogRequest::DeleteReplica(group, done) => {
@@ -420,7 +420,7 @@ impl LogThread {
     /// another's backlog.
     fn next_append(&mut self, batch: usize) -> Option<AppendRequest> {
         let after = self.queued.range((std::ops::Bound::Excluded(self.last_group), std::ops::Bound::Unbounded)).next();
-        let group = *after.or_else(|| self.queued.first_key_value())?.0;
+        let (&group, _) = after.or_else(|| self.queued.first_key_value())?;
         let queue = self.queued.get_mut(&group)?;
         if batch > 0 && batch + queue.front()?.cost > BATCH_BYTES {
             return None;
@@ -468,11 +468,11 @@ impl LogThread {
     }
 
     fn fetch(&mut self, fetch: &FetchRequest) -> Result<(), StorageError> {
-        let entries = self.files.store.entries(fetch.group, fetch.range, fetch.bytes)?;
+        let entries = self.files.store.entries(fetch.group, (fetch.from, fetch.until), fetch.bytes)?;
         self.publish_damage();
         count(&self.shared.counters.fetches, 1);
         count(&self.shared.counters.fetched_entries, entries.len() as u64);
-        (self.sink)(LogEvent::Fetched(fetch.group, fetch.range.0, entries));
+        (self.sink)(LogEvent::Fetched(fetch.group, fetch.from, entries));
         Ok(())
     }
 

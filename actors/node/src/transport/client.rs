@@ -165,7 +165,8 @@ impl ConnectedClient {
 
     /// Records activity, which protects the connection from eviction.
     pub(crate) fn touch(&self, now: Time) {
-        self.slot.touch(now, self.has_pending());
+        self.slot.touch(now);
+        self.slot.has_pending.set(self.has_pending());
     }
 
     pub(crate) fn outbox() -> Outbox {

@@ -70,9 +70,23 @@ struct InboundSession {
     slot: Rc<ConnectionSlot>,
     remote: Remote,
     // The messages of one read, which are passed on together.
-    messages: Vec<(Address, Vec<Input>, usize)>,
+    messages: Vec<PeerMessages>,
     requests: Vec<(Origin, Request)>,
     frames: u64,
+}
+
+struct PeerMessages {
+    to: Address,
+    inputs: Vec<Input>,
+    bytes: usize,
+}
+
+/// A time in which the socket has accepted nothing.
+#[derive(Clone, Copy)]
+struct Stall {
+    since: Time,
+    // The outbox's progress at that time.
+    progress: u64,
 }
 
 struct Connection {
@@ -83,8 +97,7 @@ struct Connection {
     since: Time,
     // Since when the rest of a frame has been missing.
     partial_since: Option<Time>,
-    // Since when the socket has accepted nothing, and the outbox's progress at that time.
-    stuck: Option<(Time, u64)>,
+    stall: Option<Stall>,
     // A node that stops waits until every connection has sent its final message, but not until it was read.
     _open: TaskTrackerToken,
 }
@@ -133,7 +146,7 @@ impl Connection {
             charged: 0,
             since,
             partial_since: None,
-            stuck: None,
+            stall: None,
             _open,
         }
     }
@@ -164,7 +177,10 @@ impl Connection {
             let paused = self.session.usage().filter(|_| !should_read).cloned();
             let deadline = self.deadline(should_read).map(|at| server.clock.instant(at).into());
             let read = std::future::poll_fn(|cx| {
-                server.scratch.poll_read(cx, socket, |bytes| (bytes.len(), self.receive(bytes)))
+                server.scratch.poll_read(cx, socket, |bytes| match bytes {
+                    [] => Err(CloseReason::Disconnected),
+                    _ => self.receive(bytes).map(|()| bytes.len()),
+                })
             });
             let wakeup = tokio::select! {
                 biased;
@@ -177,10 +193,10 @@ impl Connection {
             match wakeup {
                 Wakeup::Changed => {}
                 Wakeup::Writable => self.session.flush(),
-                Wakeup::Read(Err(_) | Ok((0, _))) => return CloseReason::Disconnected,
-                Wakeup::Read(Ok((_, Err(end)))) => return end,
+                Wakeup::Read(Err(_)) => return CloseReason::Disconnected,
+                Wakeup::Read(Ok(Err(end))) => return end,
                 // There is more to read; first give other tasks a turn.
-                Wakeup::Read(Ok((READ_BYTES, _))) => tokio::task::yield_now().await,
+                Wakeup::Read(Ok(Ok(READ_BYTES))) => tokio::task::yield_now().await,
                 Wakeup::Read(_) => {}
                 Wakeup::Deadline => {
                     if let Some(end) = self.on_deadline() {
@@ -241,7 +257,7 @@ impl Connection {
         self.session.dispatch();
         let has_new_frames = self.session.frames > frames;
         if has_new_frames && matches!(self.session.remote, Remote::Peer(_)) {
-            self.session.slot.touch(self.session.server.clock.now(), false);
+            self.session.slot.touch(self.session.server.clock.now());
         }
         let held = self.assembler.buffered_bytes() + sealed;
         if held == 0 {
@@ -278,9 +294,9 @@ impl Connection {
         let limits = self.session.server.limits;
         let now = self.session.server.clock.now();
         let outbox = &self.session.slot.outbox;
-        self.stuck = outbox.is_stuck().then(|| match self.stuck {
-            Some((since, progress)) if progress == outbox.progress() => (since, progress),
-            _ => (now, outbox.progress()),
+        self.stall = outbox.is_stuck().then(|| match self.stall {
+            Some(stall) if stall.progress == outbox.progress() => stall,
+            _ => Stall { since: now, progress: outbox.progress() },
         });
         if !should_read {
             // A frame cannot be completed while reading is paused, so its timeout starts over.
@@ -288,7 +304,7 @@ impl Connection {
         }
         let hello = matches!(self.session.remote, Remote::Unknown).then(|| self.since + limits.hello);
         let frame = self.partial_since.map(|since| since + self.frame_timeout());
-        let unread = self.stuck.map(|(since, _)| since + limits.unread);
+        let unread = self.stall.map(|stall| stall.since + limits.unread);
         let expiry = (!should_read).then(|| now + EXPIRY_INTERVAL);
         [hello, frame, unread, expiry].into_iter().flatten().min()
     }
@@ -315,7 +331,7 @@ impl Connection {
                 "timed out waiting for the rest of a frame",
             )));
         }
-        if passed(self.stuck.map(|(since, _)| since), limits.unread) {
+        if passed(self.stall.map(|stall| stall.since), limits.unread) {
             match &self.session.remote {
                 Remote::Client(client) => client.disconnect_stalled(),
                 _ => return Some(CloseReason::Silent),
@@ -467,12 +483,12 @@ impl InboundSession {
             peer::decode(frame, from, self.server.identity.node).map_err(FrameError::Body)?;
         let input = Input::Message { from, message: message.into() };
         let size = frame.body.len();
-        match self.messages.iter_mut().find(|(address, ..)| *address == to) {
-            Some((_, inputs, bytes)) => {
-                inputs.push(input);
-                *bytes += size;
+        match self.messages.iter_mut().find(|batch| batch.to == to) {
+            Some(batch) => {
+                batch.inputs.push(input);
+                batch.bytes += size;
             }
-            None => self.messages.push((to, vec![input], size)),
+            None => self.messages.push(PeerMessages { to, inputs: vec![input], bytes: size }),
         }
         Ok(())
     }
@@ -496,7 +512,7 @@ impl InboundSession {
 
     // Passes on everything from one read, as one message per recipient.
     fn dispatch(&mut self) {
-        for (to, inputs, bytes) in self.messages.drain(..) {
+        for PeerMessages { to, inputs, bytes } in self.messages.drain(..) {
             self.server.handler.on_messages(to, inputs, bytes);
         }
         if !self.requests.is_empty() {
@@ -550,7 +566,8 @@ fn decode_map_message(frame: Frame<'_>) -> Result<MapMessage, CloseReason> {
 enum Wakeup {
     Changed,
     Writable,
-    Read(io::Result<(usize, Result<(), CloseReason>)>),
+    /// The number of bytes read, unless they end the connection.
+    Read(io::Result<Result<usize, CloseReason>>),
     Deadline,
 }
 

@@ -26,6 +26,12 @@ enum Stage {
     Handshaking(Purpose),
 }
 
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct LaneId {
+    network: IpAddr,
+    stage: Stage,
+}
+
 #[derive(Default)]
 struct Lane {
     // By the order of arrival.
@@ -35,7 +41,7 @@ struct Lane {
 
 #[derive(Default)]
 struct Lanes {
-    lanes: BTreeMap<(IpAddr, Stage), Lane>,
+    lanes: BTreeMap<LaneId, Lane>,
     // The number of callers in each stage.
     callers: BTreeMap<Stage, usize>,
     // The first callers of all lanes with the same purpose queue here.
@@ -44,26 +50,26 @@ struct Lanes {
 }
 
 impl Lanes {
-    fn insert(&mut self, key: (IpAddr, Stage), number: u64, displaced: CancellationToken) -> &Lane {
-        *self.callers.entry(key.1).or_default() += 1;
+    fn insert(&mut self, key: LaneId, number: u64, displaced: CancellationToken) -> &Lane {
+        *self.callers.entry(key.stage).or_default() += 1;
         let lane = self.lanes.entry(key).or_default();
         lane.callers.insert(number, displaced);
         lane
     }
 
-    fn remove(&mut self, key: (IpAddr, Stage), number: u64) -> Option<CancellationToken> {
+    fn remove(&mut self, key: LaneId, number: u64) -> Option<CancellationToken> {
         let lane = self.lanes.get_mut(&key)?;
         let displaced = lane.callers.remove(&number)?;
         if lane.callers.is_empty() {
             self.lanes.remove(&key);
         }
-        *self.callers.get_mut(&key.1)? -= 1;
+        *self.callers.get_mut(&key.stage)? -= 1;
         Some(displaced)
     }
 
     fn remove_from_longest(&mut self) -> Option<CancellationToken> {
         let (fullest, _) = self.callers.iter().max_by_key(|(_, count)| **count)?;
-        let lanes = self.lanes.iter().filter(|((_, stage), _)| stage == fullest);
+        let lanes = self.lanes.iter().filter(|(key, _)| key.stage == *fullest);
         let oldest =
             lanes.filter_map(|(key, lane)| Some((lane.callers.len(), Reverse(*lane.callers.keys().next()?), *key)));
         let (_, Reverse(number), key) = oldest.max()?;
@@ -92,7 +98,7 @@ impl HandshakeQueue {
             displaced.cancel();
         }
         lanes.last += 1;
-        let key = (network(address), Stage::Silent);
+        let key = LaneId { network: network(address), stage: Stage::Silent };
         let number = lanes.last;
         let displaced = CancellationToken::new();
         lanes.insert(key, number, displaced.clone());
@@ -103,7 +109,7 @@ impl HandshakeQueue {
 /// A caller's position in the queue, until this is dropped.
 pub(crate) struct HandshakePermit {
     lanes: Rc<RefCell<Lanes>>,
-    key: (IpAddr, Stage),
+    key: LaneId,
     number: u64,
     /// Cancelled when the caller is displaced by another.
     pub(crate) displaced: CancellationToken,
@@ -127,7 +133,7 @@ impl HandshakePermit {
     fn advance(&mut self, stage: Stage) -> Option<Rc<Mutex<()>>> {
         let mut lanes = self.lanes.borrow_mut();
         let displaced = lanes.remove(self.key, self.number)?;
-        self.key.1 = stage;
+        self.key.stage = stage;
         Some(lanes.insert(self.key, self.number, displaced).turn.clone())
     }
 }

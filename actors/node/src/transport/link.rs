@@ -376,7 +376,13 @@ impl Links {
                     // The observer considers a closed link down, so it must be notified when the new one is up.
                     let is_watched = persistent.contains(&node) || closed.contains(&node);
                     if is_watched || wanted.contains(&node) {
-                        links.open((node, address, is_watched), (&identity, &observer), rng.fork(), &spawner);
+                        links.open(
+                            LinkTarget { node, address, is_watched },
+                            &identity,
+                            &observer,
+                            rng.fork(),
+                            &spawner,
+                        );
                     }
                 }
 
@@ -414,8 +420,9 @@ impl Links {
 
     fn open(
         self: &Rc<Self>,
-        (node, address, is_watched): (NodeId, String, bool),
-        (identity, observer): (&Rc<LocalIdentity>, &Rc<dyn LinkObserver>),
+        LinkTarget { node, address, is_watched }: LinkTarget,
+        identity: &Rc<LocalIdentity>,
+        observer: &Rc<dyn LinkObserver>,
         rng: Rng,
         tasks: &Tasks,
     ) {
@@ -453,9 +460,15 @@ impl Links {
     }
 }
 
+struct LinkTarget {
+    node: NodeId,
+    address: String,
+    // Whether the observer is notified when the link first connects.
+    is_watched: bool,
+}
+
 struct Link {
     links: Rc<Links>,
-    // Whether the observer is notified when it first connects.
     is_watched: bool,
     identity: Rc<LocalIdentity>,
     node: NodeId,
@@ -521,7 +534,7 @@ impl Link {
             if self.up.get() == Some(true) {
                 self.counters.links_lost.increment();
             }
-            self.report(false, Some(&error));
+            self.report(Some(&error));
             self.on_goodbye(&error).await;
             if begun.elapsed() >= STABLE_AFTER {
                 pause = SHORTEST_PAUSE;
@@ -589,7 +602,7 @@ impl Link {
             Err(late) => return late.into(),
         };
         self.counters.links_made.increment();
-        self.report(true, None);
+        self.report(None);
         tokio::select! {
             biased;
             Err(error) = self.wait_for_goodbye(&mut socket) => error.into(),
@@ -694,7 +707,9 @@ impl Link {
         Err(ReadError::Closed)
     }
 
-    fn report(&mut self, up: bool, error: Option<&LinkError>) {
+    // Reports the link as down because of `error`, or else as up.
+    fn report(&mut self, error: Option<&LinkError>) {
+        let up = error.is_none();
         // A link that is already down would otherwise hide why it stays down.
         let refusal = error.and_then(LinkError::refusal);
         if refusal.is_some() && refusal != self.refusal {

@@ -49,12 +49,13 @@ pub(crate) struct ConnectionSlot {
     pub(crate) grant: RefCell<Grant>,
     /// Whether the connection is a tunnel. This node must then not insert frames of its own.
     pub(crate) is_tunnel: Cell<bool>,
+    /// Whether a request was unanswered at the last activity.
+    pub(super) has_pending: Cell<bool>,
     task: OnceCell<AbortHandle>,
     // The type of the connection; `None` before its Hello.
     caller: Cell<Option<AdmittedCaller>>,
-    // The time of the last activity, and whether a request is unanswered.
+    // The time of the last activity.
     active: Cell<Time>,
-    has_pending: Cell<bool>,
     // Its key in the list that is sorted by last use.
     indexed_at: Cell<Time>,
 }
@@ -108,10 +109,9 @@ impl ConnectionSlot {
         let _ = self.task.set(task);
     }
 
-    /// Records activity. `waits` is whether a request is still unanswered.
-    pub(crate) fn touch(&self, now: Time, waits: bool) {
+    /// Records activity, which protects the connection from eviction.
+    pub(crate) fn touch(&self, now: Time) {
         self.active.set(now);
-        self.has_pending.set(waits);
     }
 
     /// When the connection was last in use. This is now if it has an unanswered request or unsent data.
@@ -164,9 +164,9 @@ impl LruSlots {
     /// corrected on the way.
     fn least_recently_used(&mut self, latest: Time, now: Time) -> Option<Rc<ConnectionSlot>> {
         loop {
-            let first = self.0.first_entry().filter(|first| first.key().0 <= latest)?;
+            let first = self.0.first_entry().filter(|first| first.get().indexed_at.get() <= latest)?;
             let used = first.get().in_use_until(now);
-            if used == first.key().0 {
+            if used == first.get().indexed_at.get() {
                 return Some(first.get().clone());
             }
             let slot = first.remove();
@@ -188,8 +188,13 @@ struct Occupancy {
     before_hello: LruSlots,
     peers: BTreeMap<NodeId, LruSlots>,
     clients: LruSlots,
-    // The number of clients of each owner, and what they have in use.
-    owners: BTreeMap<ConnectionOwner, (usize, Rc<OwnerUsage>)>,
+    owners: BTreeMap<ConnectionOwner, OwnerShare>,
+}
+
+#[derive(Default)]
+struct OwnerShare {
+    slots: usize,
+    usage: Rc<OwnerUsage>,
 }
 
 impl ConnectionSlots {
@@ -241,7 +246,7 @@ impl ConnectionSlots {
         }
         taken.remove(slot);
         slot.caller.set(Some(caller));
-        slot.touch(now, false);
+        slot.touch(now);
         taken.insert(slot.clone(), caller, now);
         Ok(())
     }
@@ -257,7 +262,7 @@ impl ConnectionSlots {
 
     /// What the owner of an admitted client has in use.
     pub(crate) fn usage(&self, slot: &ConnectionSlot) -> Rc<OwnerUsage> {
-        self.taken.borrow().owners.get(&slot.owner()).map(|(_, usage)| usage.clone()).unwrap_or_default()
+        self.taken.borrow().owners.get(&slot.owner()).map(|share| share.usage.clone()).unwrap_or_default()
     }
 
     /// All connections whose Hello was accepted.
@@ -278,7 +283,7 @@ impl Occupancy {
         match caller {
             AdmittedCaller::Peer(node) => self.peers.entry(node).or_default().insert(slot, now),
             AdmittedCaller::Client => {
-                self.owners.entry(slot.owner()).or_default().0 += 1;
+                self.owners.entry(slot.owner()).or_default().slots += 1;
                 self.clients.insert(slot, now);
             }
         }
@@ -297,11 +302,11 @@ impl Occupancy {
             }
             Some(AdmittedCaller::Client) => {
                 if self.clients.remove(slot)
-                    && let Some((count, _)) = self.owners.get_mut(&slot.owner())
+                    && let Some(share) = self.owners.get_mut(&slot.owner())
                 {
-                    *count -= 1;
+                    share.slots -= 1;
                     // A user's requests may outlive its connections. Unlike addresses, users are few.
-                    if *count == 0 && matches!(slot.owner(), ConnectionOwner::Address(_)) {
+                    if share.slots == 0 && matches!(slot.owner(), ConnectionOwner::Address(_)) {
                         self.owners.remove(&slot.owner());
                     }
                 }
@@ -311,8 +316,8 @@ impl Occupancy {
 
     /// The least recently used connection of the owner that must give up a slot to `newcomer`, if any must.
     fn victim_for(&self, newcomer: &ConnectionOwner) -> Option<Rc<ConnectionSlot>> {
-        let own = self.owners.get(newcomer).map_or(0, |(count, _)| *count);
-        let largest = eviction_victim(self.owners.iter().map(|(owner, (count, _))| (owner, *count)), own)?;
+        let own = self.owners.get(newcomer).map_or(0, |share| share.slots);
+        let largest = eviction_victim(self.owners.iter().map(|(owner, share)| (owner, share.slots)), own)?;
         self.clients.0.values().find(|slot| slot.owner() == *largest).cloned()
     }
 }
@@ -363,9 +368,10 @@ mod tests {
         let slots = new_slots(3);
         let [first, second, third] = [1, 2, 3].map(|now| enter(&slots, AdmittedCaller::Client, HERE, now).unwrap());
         assert!(enter(&slots, AdmittedCaller::Client, HERE, 4).is_none(), "none is idle yet");
-        first.touch(Time(SECOND), true);
-        second.touch(Time(SECOND + 1), false);
-        third.touch(Time(SECOND + 2), false);
+        first.touch(Time(SECOND));
+        first.has_pending.set(true);
+        second.touch(Time(SECOND + 1));
+        third.touch(Time(SECOND + 2));
         assert!(enter(&slots, AdmittedCaller::Client, HERE, 2 * SECOND).is_none(), "slightly too early");
         assert!(enter(&slots, AdmittedCaller::Client, HERE, 2 * SECOND + 1).is_some());
         assert_eq!(clients(&slots), [1, 3, 2 * SECOND + 1], "the first one has an unanswered request");
@@ -373,7 +379,7 @@ mod tests {
         assert_eq!(clients(&slots).len(), 3, "a replaced connection is removed only once");
         // The response to the first one's request was lost.
         let late = SECOND + ABANDON_AFTER.0;
-        third.touch(Time(late), false);
+        third.touch(Time(late));
         assert!(enter(&slots, AdmittedCaller::Client, HERE, late).is_some());
         assert!(enter(&slots, AdmittedCaller::Client, HERE, late + 1).is_some());
         assert_eq!(clients(&slots), [3, late, late + 1]);
@@ -417,7 +423,7 @@ mod tests {
         let used = enter(&slots, peer, HERE, 1).unwrap();
         enter(&slots, AdmittedCaller::Peer(NodeId(3)), HERE, 2).unwrap();
         for now in 3..10 {
-            used.touch(Time(now), false);
+            used.touch(Time(now));
             enter(&slots, peer, HERE, now).unwrap();
         }
         let connections_of = |node| {

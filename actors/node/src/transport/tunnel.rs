@@ -135,7 +135,7 @@ impl<'a> Tunnel<'a> {
 
     async fn on_relayed(&self, bytes: usize) {
         self.server.counters.tunnel_bytes.add(bytes as u64);
-        self.slot.touch(self.server.clock.now(), false);
+        self.slot.touch(self.server.clock.now());
         // There is more to read; first give other tasks a turn, because this may be a leader's thread.
         if bytes == CHUNK {
             tokio::task::yield_now().await;

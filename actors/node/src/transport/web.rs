@@ -109,8 +109,7 @@ impl HttpListener {
         let uncounted = Counters::default();
         while let (Ok(file), Ok(turn)) = (files.clone().acquire_owned().await, unread.clone().acquire_owned().await) {
             let (stream, from) = next_connection(&listener, &uncounted).await;
-            let (displaced, caller) = Caller::enter(&callers, server.limit, from.ip());
-            server.counters.http_connections_closed.add(displaced.into());
+            let caller = Caller::enter(&callers, server.limit, from.ip(), &server.counters);
             tokio::spawn(server.tasks.running.track_future(server.clone().serve(stream, caller, file, turn)));
         }
     }
@@ -156,7 +155,7 @@ impl HttpListener {
             (true, Some(https), _) => {
                 let incoming = Incoming::read(stream).await?;
                 caller.advance_to(ConnectionStage::Handshake);
-                self.serve_requests(incoming.accept_https(&https).await?, caller, false).await
+                self.serve_requests(incoming.accept_https(&https).await?, caller, HasCertificate(false)).await
             }
             (false, Some(_), _) => {
                 stream.write_all(NOT_TLS).await?;
@@ -173,9 +172,9 @@ impl HttpListener {
                 if is_known {
                     caller.advance_to(ConnectionStage::Identified(None));
                 }
-                self.serve_requests(stream, caller, is_known).await
+                self.serve_requests(stream, caller, HasCertificate(is_known)).await
             }
-            _ => self.serve_requests(stream, caller, false).await,
+            _ => self.serve_requests(stream, caller, HasCertificate(false)).await,
         }
     }
 
@@ -183,7 +182,7 @@ impl HttpListener {
         &self,
         mut stream: impl AsyncRead + AsyncWrite + Unpin,
         caller: &Caller,
-        is_certified: bool,
+        has_certificate: HasCertificate,
     ) -> io::Result<()> {
         let is_api = self.kind == ServerKind::Api;
         let service = service_fn(|mut request: Request<hyper::body::Incoming>| {
@@ -197,7 +196,7 @@ impl HttpListener {
                 caller.advance_to(ConnectionStage::Identified(Some(user)));
             }
             if !is_api {
-                request.extensions_mut().insert(HasCertificate(is_certified));
+                request.extensions_mut().insert(has_certificate);
             }
             let response = (self.service)(request.map(Body::new));
             async move {
@@ -314,12 +313,14 @@ fn lock(callers: &Mutex<Callers>) -> MutexGuard<'_, Callers> {
 }
 
 impl Caller {
-    /// Adds a connection. Also returns whether another one was closed for it.
-    fn enter(callers: &Arc<Mutex<Callers>>, limit: usize, from: IpAddr) -> (bool, Caller) {
+    /// Adds a connection. At the `limit`, it closes another one.
+    fn enter(callers: &Arc<Mutex<Callers>>, limit: usize, from: IpAddr, counters: &Counters) -> Caller {
         let mut all = lock(callers);
-        let is_full = all.connections.len() >= limit;
-        if is_full && let Some(state) = all.victim().and_then(|number| all.connections.remove(&number)) {
+        if all.connections.len() >= limit
+            && let Some(state) = all.victim().and_then(|number| all.connections.remove(&number))
+        {
             state.displaced.cancel();
+            counters.http_connections_closed.increment();
         }
         all.last += 1;
         let number = all.last;
@@ -327,7 +328,7 @@ impl Caller {
         let deadline = Some(Instant::now() + FIRST_REQUEST_TIMEOUT);
         all.connections
             .insert(number, HttpConnection { stage: ConnectionStage::Silent, deadline, displaced: displaced.clone() });
-        (is_full, Caller { callers: callers.clone(), number, from, displaced })
+        Caller { callers: callers.clone(), number, from, displaced }
     }
 
     fn with<T>(&self, action: impl FnOnce(&mut HttpConnection) -> T) -> Option<T> {
@@ -391,7 +392,7 @@ mod tests {
         is_idle: bool,
     ) -> Vec<Caller> {
         let open = |_| {
-            let (_, caller) = Caller::enter(callers, LIMIT, [127, 0, 0, 1].into());
+            let caller = Caller::enter(callers, LIMIT, [127, 0, 0, 1].into(), &Counters::default());
             caller.advance_to(progress());
             caller.expect_within(is_idle.then_some(NEXT_REQUEST_TIMEOUT));
             caller

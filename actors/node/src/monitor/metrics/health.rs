@@ -7,6 +7,7 @@ use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::memory::MemoryStatus;
 
 use super::{Labels, MetricsSnapshot, MetricsWriter, flag, seconds};
+use crate::monitor::outcomes::OutcomeCount;
 use crate::storage::DiskSpace;
 
 /// A row whose labels own their values. Labels without a value are left out.
@@ -28,30 +29,32 @@ impl MetricsSnapshot {
             (vec![label("kind", Some(&problem.kind)), label("group", problem.group), label("peer", problem.peer)], 1.0)
         });
         let problems: Vec<Row> = problems.collect();
-        writer.gauges(("problem", "1 while the node has a problem of this kind"), borrowed(&problems))?;
+        writer.gauges("problem", "1 while the node has a problem of this kind", borrowed(&problems))?;
         let links = self.health.links.iter().map(|(peer, is_up)| (vec![label("peer", Some(peer))], flag(*is_up)));
         let links: Vec<Row> = links.collect();
-        writer.gauges(("link_up", "1 if all connections to a peer are up"), borrowed(&links))?;
+        writer.gauges("link_up", "1 if all connections to a peer are up", borrowed(&links))?;
         let space = |bytes: fn(DiskSpace) -> u64| self.health.space.map(|space| (Labels::new(), bytes(space) as f64));
-        writer.gauges(("disk_free_bytes", "Free space on the disk of the data directory"), space(|disk| disk.free))?;
-        writer.gauges(("disk_size_bytes", "Size of the disk of the data directory"), space(|disk| disk.total))?;
-        writer.gauges(("log_size_bytes", "Size of the log on disk"), space(|disk| disk.log))?;
+        writer.gauges("disk_free_bytes", "Free space on the disk of the data directory", space(|disk| disk.free))?;
+        writer.gauges("disk_size_bytes", "Size of the disk of the data directory", space(|disk| disk.total))?;
+        writer.gauges("log_size_bytes", "Size of the log on disk", space(|disk| disk.log))?;
         let memory = |bytes: fn(&MemoryStatus) -> u64| {
             self.health.memory.as_ref().map(|status| (Labels::new(), bytes(status) as f64))
         };
         writer.gauges(
-            ("memory_budget_bytes", "The node's memory budget: [limits] memory"),
+            "memory_budget_bytes",
+            "The node's memory budget: [limits] memory",
             memory(|status| status.budget),
         )?;
         writer.gauges(
-            ("memory_used_bytes", "Resident memory that counts against the budget"),
+            "memory_used_bytes",
+            "Resident memory that counts against the budget",
             memory(|status| status.resident),
         )?;
         let erased = self.health.erasure.as_ref().map(|erasure| (Labels::new(), seconds(erasure.before.0)));
         let help = "The node's files have no value of a key that was replaced before this Unix time";
-        writer.gauges(("erased_before_seconds", help), erased)?;
+        writer.gauges("erased_before_seconds", help, erased)?;
         let stalled = [(Labels::new(), seconds(self.health.stalled.0))];
-        writer.gauges(("disk_stalled_seconds", "How long the disk has not responded"), stalled)
+        writer.gauges("disk_stalled_seconds", "How long the disk has not responded", stalled)
     }
 
     pub(super) fn damage(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
@@ -61,29 +64,28 @@ impl MetricsSnapshot {
             let parts = [(None, &self.health.damage)].into_iter().chain(replicas);
             parts.map(|(group, damage)| (vec![label("group", group)], value(damage) as f64)).collect()
         };
-        writer.counters(("damage_found", "Files found damaged or missing"), borrowed(&rows(|damage| damage.found)))?;
-        writer.counters(("damage_repaired", "Damaged files repaired"), borrowed(&rows(|damage| damage.repaired)))?;
-        writer.gauges(("damage_open", "Holes that are not repaired yet"), borrowed(&rows(|damage| damage.open)))?;
+        writer.counters("damage_found", "Files found damaged or missing", borrowed(&rows(|damage| damage.found)))?;
+        writer.counters("damage_repaired", "Damaged files repaired", borrowed(&rows(|damage| damage.repaired)))?;
+        writer.gauges("damage_open", "Holes that are not repaired yet", borrowed(&rows(|damage| damage.open)))?;
         let passes = |value: fn(&PassStatus) -> f64| {
             let passes = self.scrub.iter().flat_map(|scrub| [("log", &scrub.log), ("history", &scrub.history)]);
             passes.map(move |(files, pass)| (vec![("files", files)], value(pass)))
         };
         let help = "Time since the scrubber began its last complete pass";
-        writer.gauges(("scrub_age_seconds", help), passes(|pass| seconds(pass.age.0)))?;
+        writer.gauges("scrub_age_seconds", help, passes(|pass| seconds(pass.age.0)))?;
         let help = "Time within which the scrubber should find damage";
-        writer.gauges(("scrub_period_seconds", help), passes(|pass| seconds(pass.period.0)))?;
-        writer.counters(("scrub_read_bytes", "Bytes that the scrubber has read"), passes(|pass| pass.bytes as f64))
+        writer.gauges("scrub_period_seconds", help, passes(|pass| seconds(pass.period.0)))?;
+        writer.counters("scrub_read_bytes", "Bytes that the scrubber has read", passes(|pass| pass.bytes as f64))
     }
 
     pub(super) fn outcomes(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        let results =
-            self.outcomes.results().into_iter().map(|(outcome, reason, count)| {
-                (vec![label("outcome", Some(outcome)), ("reason", reason)], count as f64)
-            });
-        let results: Vec<Row> = results.collect();
-        writer.counters(("outcomes", "Results of transfers and transactions sent to clients"), borrowed(&results))?;
+        let row = |OutcomeCount { outcome, reason, count }| {
+            (vec![label("outcome", Some(outcome)), label("reason", reason)], count as f64)
+        };
+        let results: Vec<Row> = self.outcomes.results().into_iter().map(row).collect();
+        writer.counters("outcomes", "Results of transfers and transactions sent to clients", borrowed(&results))?;
         let refusals = self.outcomes.refusals().into_iter();
         let refusals: Vec<Row> = refusals.map(|(why, count)| (vec![("reason", Some(why))], count as f64)).collect();
-        writer.counters(("refusals", "Requests refused, by reason"), borrowed(&refusals))
+        writer.counters("refusals", "Requests refused, by reason", borrowed(&refusals))
     }
 }

@@ -22,8 +22,8 @@ impl MetricsSnapshot {
     /// The size of the cluster, according to this node's map.
     pub(super) fn cluster(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let one = |value: usize| [(Labels::new(), value as f64)];
-        writer.gauges(("cluster_nodes", "Nodes in this node's cluster map"), one(self.map.present_nodes().count()))?;
-        writer.gauges(("cluster_groups", "Data groups in this node's cluster map"), one(self.map.data_groups().count()))
+        writer.gauges("cluster_nodes", "Nodes in this node's cluster map", one(self.map.present_nodes().count()))?;
+        writer.gauges("cluster_groups", "Data groups in this node's cluster map", one(self.map.data_groups().count()))
     }
 
     /// The members of the groups that this node leads.
@@ -39,10 +39,10 @@ impl MetricsSnapshot {
                 (vec![("group", group.as_str()), ("kind", name)], count as f64)
             })
         });
-        writer.gauges(("members", "On the leader: replicas of the group, by kind"), counts)?;
+        writer.gauges("members", "On the leader: replicas of the group, by kind", counts)?;
         let changing =
             led.iter().map(|(group, members, _)| (vec![("group", group.as_str())], flag(!members.is_settled())));
-        writer.gauges(("members_changing", "On the leader: 1 while a change of members is in progress"), changing)?;
+        writer.gauges("members_changing", "On the leader: 1 while a change of members is in progress", changing)?;
         let followers = led.iter().flat_map(|(group, members, followers)| {
             followers
                 .iter()
@@ -53,9 +53,9 @@ impl MetricsSnapshot {
             (vec![("group", group.as_str()), ("member", node.as_str()), ("kind", *kind)], follower)
         });
         let lags = rows.clone().map(|(labels, follower)| (labels, follower.lag as f64));
-        writer.gauges(("member_lag_entries", "On the leader: chosen entries that a replica lacks"), lags)?;
+        writer.gauges("member_lag_entries", "On the leader: chosen entries that a replica lacks", lags)?;
         let heard = rows.map(|(labels, follower)| (labels, flag(follower.is_heard)));
-        writer.gauges(("member_up", "On the leader: 1 if a replica has responded recently"), heard)
+        writer.gauges("member_up", "On the leader: 1 if a replica has responded recently", heard)
     }
 
     /// The length of each witness's log on this node.
@@ -66,7 +66,7 @@ impl MetricsSnapshot {
         });
         let kept: Vec<_> = kept.collect();
         let kept = kept.iter().map(|(group, count)| (vec![("group", group.as_str())], *count));
-        writer.gauges(("witness_log_entries", "Entries that a witness keeps"), kept)
+        writer.gauges("witness_log_entries", "Entries that a witness keeps", kept)
     }
 }
 

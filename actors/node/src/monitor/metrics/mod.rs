@@ -31,6 +31,8 @@ use crate::monitor::group_view::{GroupView, oldest_in_doubt};
 use crate::monitor::outcomes::OutcomeCounters;
 use crate::monitor::performance::KindTotals;
 use crate::monitor::problems::NodeHealth;
+use crate::process::counters::CounterReading;
+use crate::process::memory;
 use crate::storage::SnapshotState;
 
 pub(crate) use ready::{check as readiness, is_cut_off};
@@ -59,8 +61,7 @@ pub(crate) const LATENCY_BOUNDS: [Span; 15] = [
 pub(crate) struct MetricsSnapshot {
     /// Microseconds since the node started.
     pub(crate) uptime: u64,
-    /// The node's counters, with their descriptions.
-    pub(crate) counters: Vec<(&'static str, &'static str, u64)>,
+    pub(crate) counters: Vec<CounterReading>,
     pub(crate) log: BTreeMap<&'static str, u64>,
     /// See [`LogHandle::sync_times`](crate::storage::LogHandle::sync_times).
     pub(crate) syncs: Vec<(u64, u64)>,
@@ -100,10 +101,34 @@ struct MetricsWriter<'a>(DescriptorEncoder<'a>);
 
 type Labels<'a> = Vec<(&'static str, &'a str)>;
 
+/// A line in a table of metrics: the name, the help text, and how to read the value. A name that ends in `_total` is a
+/// counter's, and any other a gauge's.
+type Metric<T> = (&'static str, &'static str, fn(&T) -> f64);
+
 impl MetricsWriter<'_> {
+    /// Writes the metrics, with one sample for each row. Each row has the values of the labels `names`.
+    fn table<T, const N: usize>(
+        &mut self,
+        metrics: &[Metric<T>],
+        names: [&'static str; N],
+        rows: &[([String; N], &T)],
+    ) -> fmt::Result {
+        for (name, help, value) in metrics {
+            let samples = rows
+                .iter()
+                .map(|(labels, row)| (names.into_iter().zip(labels.iter().map(String::as_str)).collect(), value(row)));
+            match name.strip_suffix("_total") {
+                Some(name) => self.counters(name, help, samples)?,
+                None => self.gauges(name, help, samples)?,
+            }
+        }
+        Ok(())
+    }
+
     fn rows<T>(
         &mut self,
-        (name, help): (&str, &str),
+        name: &str,
+        help: &str,
         kind: MetricType,
         rows: impl IntoIterator<Item = T>,
         mut row: impl FnMut(&mut MetricEncoder<'_>, T) -> fmt::Result,
@@ -117,10 +142,11 @@ impl MetricsWriter<'_> {
     /// Writes a counter; its name gets the suffix `_total`.
     fn counters<'a>(
         &mut self,
-        descriptor: (&str, &str),
+        name: &str,
+        help: &str,
         rows: impl IntoIterator<Item = (Labels<'a>, f64)>,
     ) -> fmt::Result {
-        self.rows(descriptor, MetricType::Counter, rows, |metric, (labels, value)| {
+        self.rows(name, help, MetricType::Counter, rows, |metric, (labels, value)| {
             if labels.is_empty() {
                 metric.encode_counter::<NoLabelSet, f64, f64>(&value, None)
             } else {
@@ -129,12 +155,8 @@ impl MetricsWriter<'_> {
         })
     }
 
-    fn gauges<'a>(
-        &mut self,
-        descriptor: (&str, &str),
-        rows: impl IntoIterator<Item = (Labels<'a>, f64)>,
-    ) -> fmt::Result {
-        self.rows(descriptor, MetricType::Gauge, rows, |metric, (labels, value)| {
+    fn gauges<'a>(&mut self, name: &str, help: &str, rows: impl IntoIterator<Item = (Labels<'a>, f64)>) -> fmt::Result {
+        self.rows(name, help, MetricType::Gauge, rows, |metric, (labels, value)| {
             if labels.is_empty() {
                 metric.encode_gauge(&value)
             } else {
@@ -145,10 +167,11 @@ impl MetricsWriter<'_> {
 
     fn histograms<'a>(
         &mut self,
-        descriptor: (&str, &str),
+        name: &str,
+        help: &str,
         rows: impl IntoIterator<Item = (Labels<'a>, LatencyHistogram)>,
     ) -> fmt::Result {
-        self.rows(descriptor, MetricType::Histogram, rows, |metric, (labels, times)| {
+        self.rows(name, help, MetricType::Histogram, rows, |metric, (labels, times)| {
             let LatencyHistogram { sum, count, buckets } = times;
             if labels.is_empty() {
                 metric.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
@@ -205,18 +228,18 @@ impl Collector for MetricsSnapshot {
 impl MetricsSnapshot {
     fn node(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let version = vec![("version", env!("CARGO_PKG_VERSION"))];
-        writer.gauges(("build_info", "Always 1; the version is a label"), [(version, 1.0)])?;
-        writer.gauges(("uptime_seconds", "Time since the process started"), [(Labels::new(), seconds(self.uptime))])?;
-        let resident = crate::process::memory::resident().map(|(bytes, _)| (Labels::new(), bytes as f64));
-        writer.gauges(("resident_memory_bytes", "Resident memory of the process"), resident)?;
+        writer.gauges("build_info", "Always 1; the version is a label", [(version, 1.0)])?;
+        writer.gauges("uptime_seconds", "Time since the process started", [(Labels::new(), seconds(self.uptime))])?;
+        let resident = memory::resident().map(|bytes| (Labels::new(), bytes.total as f64));
+        writer.gauges("resident_memory_bytes", "Resident memory of the process", resident)?;
         let expires = self.health.certificate_expires.map(|left| (Labels::new(), left as f64));
-        writer.gauges(("certificate_expires_seconds", "Time until a certificate in use expires"), expires)?;
-        for (name, help, value) in &self.counters {
+        writer.gauges("certificate_expires_seconds", "Time until a certificate in use expires", expires)?;
+        for CounterReading { name, help, value } in &self.counters {
             let value = [(Labels::new(), *value as f64)];
             if name.ends_with("_open") {
-                writer.gauges((name, help), value)?
+                writer.gauges(name, help, value)?
             } else {
-                writer.counters((name, help), value)?
+                writer.counters(name, help, value)?
             }
         }
         let groups: Vec<String> = self.actors.iter().map(|actor| actor.group.to_string()).collect();
@@ -224,16 +247,16 @@ impl MetricsSnapshot {
             let pairs = self.actors.iter().zip(&groups);
             pairs.map(|(actor, group)| (labels_of(actor, group), value(actor) as f64)).collect::<Vec<_>>()
         };
-        writer.gauges(("mailbox_messages", "Messages waiting for a role"), rows(|actor| actor.depth))?;
-        writer.counters(("mailbox_handled", "Messages handled by a role"), rows(|actor| actor.handled))
+        writer.gauges("mailbox_messages", "Messages waiting for a role", rows(|actor| actor.depth))?;
+        writer.counters("mailbox_handled", "Messages handled by a role", rows(|actor| actor.handled))
     }
 
     fn log(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let value = |name: &str| self.log.get(name).copied().unwrap_or_default();
         let times = LatencyHistogram::new(value("log_sync_us"), value("log_syncs"), self.syncs.iter().copied());
-        writer.histograms(("log_sync_seconds", "Duration of a log sync"), [(Labels::new(), times)])?;
+        writer.histograms("log_sync_seconds", "Duration of a log sync", [(Labels::new(), times)])?;
         let spent = seconds(value("log_segment_us"));
-        writer.counters(("log_segment_seconds", "Time spent on creating log segments"), [(Labels::new(), spent)])?;
+        writer.counters("log_segment_seconds", "Time spent on creating log segments", [(Labels::new(), spent)])?;
         for (name, key, help) in [
             ("log_records", "log_records", "Records written to the log"),
             ("log_written_bytes", "log_bytes", "Bytes written to the log"),
@@ -242,17 +265,16 @@ impl MetricsSnapshot {
             ("log_fetched_entries", "log_fetched_entries", "Entries read from the log"),
             ("log_refused", "log_refused", "Writes refused because the log's queue was full"),
         ] {
-            writer.counters((name, help), [(Labels::new(), value(key) as f64)])?;
+            writer.counters(name, help, [(Labels::new(), value(key) as f64)])?;
         }
         let used = [(Labels::new(), value("log_segments_used") as f64)];
-        writer.gauges(("log_segments_used", "Log segments on disk that are still needed"), used)?;
+        writer.gauges("log_segments_used", "Log segments on disk that are still needed", used)?;
         let free = [(Labels::new(), self.log_credit as f64)];
-        writer.gauges(("log_queue_free_bytes", "Free bytes in the log's queue"), free)
+        writer.gauges("log_queue_free_bytes", "Free bytes in the log's queue", free)
     }
 
     fn snapshots(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        type Row = (&'static str, &'static str, fn(&SnapshotState) -> f64);
-        const ROWS: [Row; 5] = [
+        const ROWS: [Metric<SnapshotState>; 5] = [
             ("snapshot_entries", "Entries covered by the last snapshot; 0 if there is none", |state| {
                 state.slot.0 as f64
             }),
@@ -265,15 +287,8 @@ impl MetricsSnapshot {
             ("snapshot_writing", "1 while a snapshot is being written", |state| flag(state.writing)),
             ("snapshots_total", "Snapshots written", |state| state.written as f64),
         ];
-        let groups: Vec<String> = self.snapshots.iter().map(|(group, _)| group.to_string()).collect();
-        ROWS.into_iter().try_for_each(|(name, help, value)| {
-            let rows = self.snapshots.iter().zip(&groups);
-            let rows = rows.map(|((_, state), group)| (vec![("group", group.as_str())], value(state)));
-            match name.strip_suffix("_total") {
-                Some(name) => writer.counters((name, help), rows),
-                None => writer.gauges((name, help), rows),
-            }
-        })
+        let rows = self.snapshots.iter().map(|(group, state)| ([group.to_string()], state));
+        writer.table(&ROWS, ["group"], &rows.collect::<Vec<_>>())
     }
 
     fn requests(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
@@ -282,31 +297,24 @@ impl MetricsSnapshot {
             (vec![("kind", kind.kind)], LatencyHistogram::new(kind.sum, kind.count, buckets))
         });
         let help = "Time from reading a request to its response, without refusals";
-        writer.histograms(("request_seconds", help), times.collect::<Vec<_>>())?;
+        writer.histograms("request_seconds", help, times.collect::<Vec<_>>())?;
         let refused = self.requests.iter().map(|kind| (vec![("kind", kind.kind)], kind.refused as f64));
-        writer.counters(("requests_refused", "Requests refused"), refused.collect::<Vec<_>>())
+        writer.counters("requests_refused", "Requests refused", refused.collect::<Vec<_>>())
     }
 
-    /// One value for each group that has responded.
+    /// Writes the metrics, with one sample for each group that has responded.
     fn by_group<T>(
         &self,
         writer: &mut MetricsWriter<'_>,
-        descriptor: (&str, &str),
+        metrics: &[Metric<T>],
         select: fn(&GroupView) -> Option<&T>,
-        value: fn(&T) -> f64,
     ) -> fmt::Result {
-        let rows = self.groups.iter().filter_map(|(group, view)| Some((group.to_string(), value(select(view)?))));
-        let rows: Vec<(String, f64)> = rows.collect();
-        let rows = rows.iter().map(|(group, value)| (vec![("group", group.as_str())], *value));
-        match descriptor.0.strip_suffix("_total") {
-            Some(name) => writer.counters((name, descriptor.1), rows),
-            None => writer.gauges(descriptor, rows),
-        }
+        let rows = self.groups.iter().filter_map(|(group, view)| Some(([group.to_string()], select(view)?)));
+        writer.table(metrics, ["group"], &rows.collect::<Vec<_>>())
     }
 
     fn leaders(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        type Row = (&'static str, &'static str, fn(&LeaderStatus) -> f64);
-        const ROWS: [Row; 7] = [
+        const ROWS: [Metric<LeaderStatus>; 7] = [
             ("leader", "1 if this node leads the group and serves requests", |leader| {
                 flag(leader.phase == LeaderPhase::Serving)
             }),
@@ -323,16 +331,13 @@ impl MetricsSnapshot {
             ("waiting_commands", "Commands waiting to be proposed", |leader| leader.waiting as f64),
             ("in_flight_entries", "Entries proposed and not yet chosen", |leader| leader.in_flight as f64),
         ];
-        ROWS.into_iter().try_for_each(|(name, help, value)| {
-            self.by_group(writer, (name, help), |view| view.leader.as_ref(), value)
-        })?;
+        self.by_group(writer, &ROWS, |view| view.leader.as_ref())?;
         self.clocks(writer)
     }
 
     /// Metrics of the clocks, at the leader of each group.
     fn clocks(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        type Row = (&'static str, &'static str, fn(&ClocksStatus) -> f64);
-        const ROWS: [Row; 3] = [
+        const ROWS: [Metric<ClocksStatus>; 3] = [
             ("date_seconds", "The group's time, in seconds since 1970", |status| seconds(status.date.0)),
             (
                 "clocks_agree",
@@ -343,14 +348,11 @@ impl MetricsSnapshot {
                 seconds(status.clocks.iter().map(|clock| clock.ahead.unsigned_abs()).max().unwrap_or(0))
             }),
         ];
-        ROWS.into_iter().try_for_each(|(name, help, value)| {
-            self.by_group(writer, (name, help), |view| view.leader.as_ref()?.clocks.as_deref(), value)
-        })
+        self.by_group(writer, &ROWS, |view| view.leader.as_ref()?.clocks.as_deref())
     }
 
     fn replicas(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        type Row = (&'static str, &'static str, fn(&ReplicaStatus) -> f64);
-        const ROWS: [Row; 17] = [
+        const ROWS: [Metric<ReplicaStatus>; 17] = [
             ("format_level_known", "Highest format version that this node knows", |replica| {
                 f64::from(replica.supported_format)
             }),
@@ -397,27 +399,18 @@ impl MetricsSnapshot {
                 |replica| flag(replica.maybe_truncated || (replica.foreign && !replica.read_only)),
             ),
         ];
-        ROWS.into_iter().try_for_each(|(name, help, value)| {
-            self.by_group(writer, (name, help), |view| view.replica.as_ref(), value)
-        })
+        self.by_group(writer, &ROWS, |view| view.replica.as_ref())
     }
 
     fn in_doubt(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        type Row = (&'static str, &'static str, fn(&InDoubtPage) -> f64);
-        const ROWS: [Row; 2] = [
+        const ROWS: [Metric<InDoubtPage>; 2] = [
             ("in_doubt_transactions", "Transactions in doubt", |page| page.total as f64),
             ("waiting_operations", "Operations waiting in the queues of accounts", |page| page.waiting as f64),
         ];
-        ROWS.into_iter().try_for_each(|(name, help, value)| {
-            self.by_group(writer, (name, help), |view| view.in_doubt.as_ref(), value)
-        })?;
-        let descriptor = ("in_doubt_oldest_seconds", "Age of the oldest transaction among the first 1,000 in doubt");
-        self.by_group(
-            writer,
-            descriptor,
-            |view| view.in_doubt.as_ref().map(|_| view),
-            |view| seconds(oldest_in_doubt(view).0),
-        )
+        self.by_group(writer, &ROWS, |view| view.in_doubt.as_ref())?;
+        let help = "Age of the oldest transaction among the first 1,000 in doubt";
+        let oldest: Metric<GroupView> = ("in_doubt_oldest_seconds", help, |view| seconds(oldest_in_doubt(view).0));
+        self.by_group(writer, &[oldest], |view| view.in_doubt.as_ref().map(|_| view))
     }
 }
 

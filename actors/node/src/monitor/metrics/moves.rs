@@ -6,26 +6,8 @@ use std::fmt;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::{MovePhase, MoveStatus, ShardStatus};
 
-use super::{MetricsWriter, seconds};
+use super::{Metric, MetricsWriter, seconds};
 use crate::monitor::group_view::GroupView;
-
-/// The name and description of a gauge, and how to get its value.
-type Gauge<T> = (&'static str, &'static str, fn(&T) -> f64);
-
-/// Writes gauges with one sample for each row, whose labels have these names.
-fn write<T, const N: usize>(
-    writer: &mut MetricsWriter<'_>,
-    gauges: &[Gauge<T>],
-    names: [&'static str; N],
-    rows: &[([String; N], &T)],
-) -> fmt::Result {
-    gauges.iter().try_for_each(|(name, help, value)| {
-        let samples = rows
-            .iter()
-            .map(|(labels, row)| (names.into_iter().zip(labels.iter().map(String::as_str)).collect(), value(row)));
-        writer.gauges((name, help), samples)
-    })
-}
 
 fn name(phase: MovePhase) -> &'static str {
     match phase {
@@ -43,7 +25,7 @@ fn name(phase: MovePhase) -> &'static str {
 
 /// The shards that this node's replicas have.
 pub(super) fn shards(groups: &BTreeMap<GroupId, GroupView>, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-    const GAUGES: [Gauge<ShardStatus>; 4] = [
+    const GAUGES: [Metric<ShardStatus>; 4] = [
         ("shard_term", "Generation of a shard in this group: one more than the number of its moves", |shard| {
             shard.generation.0 as f64
         }),
@@ -54,12 +36,12 @@ pub(super) fn shards(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Metrics
     let rows = groups.iter().flat_map(|(group, view)| {
         view.shards.iter().map(move |status| ([group.to_string(), status.shard.to_string()], status))
     });
-    write(writer, &GAUGES, ["group", "shard"], &rows.collect::<Vec<_>>())
+    writer.table(&GAUGES, ["group", "shard"], &rows.collect::<Vec<_>>())
 }
 
 /// The moves in progress from the groups that this node leads.
 pub(super) fn moves(groups: &BTreeMap<GroupId, GroupView>, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-    const GAUGES: [Gauge<MoveStatus>; 5] = [
+    const GAUGES: [Metric<MoveStatus>; 5] = [
         ("move_copied_bytes", "Bytes that the target of a move has acknowledged", |status| status.bytes as f64),
         ("move_bytes_per_second", "Rate of copying in the current or last round", |status| {
             status.bytes_per_second as f64
@@ -79,12 +61,12 @@ pub(super) fn moves(groups: &BTreeMap<GroupId, GroupView>, writer: &mut MetricsW
             .filter(|(_, status)| !matches!(status.phase, MovePhase::Done | MovePhase::Cancelled));
         rows.extend(open.map(|(subject, status)| ([group.to_string(), subject, status.target.to_string()], status)));
     }
-    write(writer, &GAUGES, ["group", "shard", "target"], &rows)?;
+    writer.table(&GAUGES, ["group", "shard", "target"], &rows)?;
     let phases = rows.iter().map(|([group, shard, target], status)| {
         ([group, shard, target, &name(status.phase).to_owned()].map(String::clone), *status)
     });
-    let gauge: Gauge<MoveStatus> = ("move_phase", "Always 1; the phase of a move is a label", |_| 1.0);
-    write(writer, &[gauge], ["group", "shard", "target", "phase"], &phases.collect::<Vec<_>>())
+    let gauge: Metric<MoveStatus> = ("move_phase", "Always 1; the phase of a move is a label", |_| 1.0);
+    writer.table(&[gauge], ["group", "shard", "target", "phase"], &phases.collect::<Vec<_>>())
 }
 
 #[cfg(test)]

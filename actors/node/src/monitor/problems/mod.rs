@@ -35,13 +35,17 @@ const RECENT: Span = Span::from_millis(120_000);
 /// The problems of a node over time.
 #[derive(Debug, Default)]
 pub(crate) struct ProblemTracker {
-    open: BTreeMap<Key, OpenProblem>,
+    open: BTreeMap<ProblemId, OpenProblem>,
     elections: BTreeMap<GroupId, ElectionTracker>,
     damage: DamageTracker,
 }
 
-/// Identifies a problem by its group, the name of its kind, and its peer.
-type Key = (Option<GroupId>, &'static str, Option<NodeId>);
+#[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct ProblemId {
+    group: Option<GroupId>,
+    kind: &'static str,
+    peer: Option<NodeId>,
+}
 
 #[derive(Debug)]
 struct OpenProblem {
@@ -68,18 +72,18 @@ impl ProblemTracker {
         findings.extend(self.damage.check(now, &health.damage, views));
         for finding in findings {
             let kind = finding.kind;
-            let key = (finding.group, finding.kind.name, finding.peer);
+            let id = ProblemId { group: finding.group, kind: kind.name, peer: finding.peer };
             // A problem is logged again when its impact changes.
             let is_same =
                 |open: &OpenProblem| (open.problem.impact, open.problem.is_past) == (kind.impact, kind.is_past);
-            let before = ended.remove(&key).filter(is_same);
+            let before = ended.remove(&id).filter(is_same);
             let (since, mut logged) = before.map_or((now, None), |open| (open.since, open.logged));
             let problem = describe(node, finding);
             if logged.map_or(now.since(since) >= kind.delay, |at| now.since(at) >= LOG_AGAIN_AFTER) {
                 logged = Some(now);
                 log(node, &problem);
             }
-            self.open.insert(key, OpenProblem { problem, is_routine: kind.is_routine, since, logged });
+            self.open.insert(id, OpenProblem { problem, is_routine: kind.is_routine, since, logged });
         }
         for OpenProblem { problem, since, .. } in ended.into_values().filter(|open| open.logged.is_some()) {
             let group = problem.group.map(display);

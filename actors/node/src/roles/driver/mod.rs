@@ -61,7 +61,13 @@ pub(crate) struct RoleWiring {
 /// A replica's request to the log. Reads of entries must wait for earlier writes.
 enum QueuedLogRequest {
     Append(PersistToken, Vec<WalRecord>),
-    Fetch(Slot, Slot, usize),
+    Fetch { from: Slot, until: Slot, bytes: usize },
+}
+
+struct Replay {
+    progress: ProgressLog,
+    // The most entries that the replica has had left.
+    entries: u64,
 }
 
 pub(crate) struct RoleDriver {
@@ -79,8 +85,8 @@ pub(crate) struct RoleDriver {
     // Whether this handler run has queued records in the log.
     has_appended: bool,
     wants_another_turn: bool,
-    // Until a replica has replayed its log: the progress, and the most entries that it has had left.
-    replay: Option<(ProgressLog, u64)>,
+    // Until a replica has replayed its log.
+    replay: Option<Replay>,
     // When the role gets the wall-clock time again.
     clock_at: Time,
     quota: LogQuota,
@@ -99,7 +105,8 @@ impl RoleDriver {
             admitted: 0,
             has_appended: false,
             wants_another_turn: false,
-            replay: (me.role == RoleKind::Replica).then(|| (ProgressLog::new(WHILE_STARTING), 0)),
+            replay: (me.role == RoleKind::Replica)
+                .then(|| Replay { progress: ProgressLog::new(WHILE_STARTING), entries: 0 }),
             clock_at: Time(0),
             quota: LogQuota::default(),
         }
@@ -209,7 +216,7 @@ impl RoleDriver {
     }
 
     fn follow_replay(&mut self) {
-        let Some((progress, entries)) = &mut self.replay else { return };
+        let Some(Replay { progress, entries }) = &mut self.replay else { return };
         let left = self.role.finish_start();
         *entries = left.max(*entries);
         if left == 0 {
@@ -287,7 +294,7 @@ impl RoleDriver {
             Effect::Send { to, message } => self.wiring.links.send(self.me, to, &message),
             Effect::Persist { token, records } => self.persist(token, records),
             Effect::Fetch { from, until, bytes } => {
-                self.backlog.push_back(QueuedLogRequest::Fetch(from, until, bytes));
+                self.backlog.push_back(QueuedLogRequest::Fetch { from, until, bytes });
                 self.offer_backlog();
             }
             // These do not depend on the log's queue.
@@ -338,7 +345,7 @@ impl RoleDriver {
                     }
                     self.has_appended = true;
                 }
-                QueuedLogRequest::Fetch(from, until, bytes) => {
+                QueuedLogRequest::Fetch { from, until, bytes } => {
                     self.wiring.log.fetch(self.me.group, *from, *until, *bytes)
                 }
             }

@@ -10,9 +10,14 @@ use drachma_protocol::time::{Span, Time};
 const MAX_LINES: u64 = 5;
 const PERIOD: Span = Span::from_millis(60_000);
 
-/// For each limited event of a role: the end of its period, and how often it has occurred in that.
+/// The current period of each limited event of a role.
 #[derive(Default)]
-pub(super) struct LogQuota(BTreeMap<&'static str, (Time, u64)>);
+pub(super) struct LogQuota(BTreeMap<&'static str, Period>);
+
+struct Period {
+    end: Time,
+    count: u64,
+}
 
 impl LogQuota {
     /// Counts an event. If it gets a line, returns the number of lines omitted since its previous one.
@@ -20,7 +25,7 @@ impl LogQuota {
         if !event.name().starts_with("ignore_") && event != Event::OldDisk {
             return Some(0);
         }
-        let (end, count) = self.0.entry(event.name()).or_insert((now, 0));
+        let Period { end, count } = self.0.entry(event.name()).or_insert(Period { end: now, count: 0 });
         if now >= *end {
             *end = now + PERIOD;
             return Some(std::mem::replace(count, 1).saturating_sub(MAX_LINES));
