@@ -71,7 +71,7 @@ impl AccessControl {
         let (Some(security), Some(client)) = (&self.security, self.clients.get(origin.connection)) else {
             return false;
         };
-        client.slot.proof.as_ref().is_some_and(|proof| security.node_of(proof).is_some())
+        client.slot.certificate.as_ref().is_some_and(|certificate| security.node_of(certificate).is_some())
     }
 
     /// The text of the access list if the caller is a node, and otherwise nothing.
@@ -195,7 +195,8 @@ impl AccessControl {
         check: impl FnOnce(&AccessRules, CallerCredentials<'_>) -> Result<(), String>,
     ) -> Result<(), String> {
         let client = self.clients.get(origin.connection);
-        let caller = client.as_ref().and_then(|client| Some((client.slot.proof.as_ref()?, client.slot.token.get())));
+        let caller =
+            client.as_ref().and_then(|client| Some((client.slot.certificate.as_ref()?, client.slot.token.get())));
         let (security, caller) = self.security.as_ref().zip(caller).ok_or("this needs a connection with TLS")?;
         check(&security.rules(), caller)
     }

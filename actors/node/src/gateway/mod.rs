@@ -177,8 +177,8 @@ impl GatewayActor {
 
         let is_of_operator = matches!(request.call, Call::Operator(_));
         let input = Input::Request { origin, request, by: by.clone() };
-        // The placement group serves only operators. Their requests are delivered one by one, because a client's request
-        // could join a batch unchecked.
+        // The placement group serves only operators. Their requests are delivered one by one, because a client's
+        // request could join a batch unchecked.
         if let Some(batch) = self.turn.batch_for(group, role) {
             batch.inputs.push(input);
         } else if registry.has_role(group, role) && !self.map_sync.draft().is_placement(group) {

@@ -40,7 +40,7 @@ impl HealthWatch {
         let NodeEnvironment { reachability, security, counters, clock, memory, log, .. } = node;
         memory.refresh();
         let now = clock.now();
-        let duplicates = counters.twins_refused.get() + counters.map_conflicts.get();
+        let duplicates = counters.duplicate_nodes_refused.get() + counters.map_conflicts.get();
         let oversized = counters.link_oversized_dropped.get() + counters.responses_oversized.get();
         NodeHealth {
             space: self.disk.space(),

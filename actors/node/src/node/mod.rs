@@ -1,7 +1,8 @@
 //! A node: its listener, groups and log.
 //!
 //! The main thread runs the gateway and the inbound connections. The groups run there too, or with enough cores on
-//! further threads; see `roles/group.rs`. The log always has its own thread, and so have TLS handshakes and the HTTP API.
+//! further threads; see `roles/group.rs`. The log always has its own thread, and so have TLS handshakes and the HTTP
+//! API.
 //!
 //! To start, a node recovers its log, loads the snapshots at which the groups' logs begin, starts the log thread,
 //! starts the groups that its cluster map gives it, and listens. It stops in reverse order. A panic on any thread ends

@@ -152,7 +152,7 @@ counters! {
     /// Facts refused because they concern another node or group of the same name.
     map_conflicts,
     /// Hellos refused because two processes run as the calling node.
-    twins_refused,
+    duplicate_nodes_refused,
     /// Replicas created because the cluster map names this node.
     replicas_created,
     /// Replicas deleted because their group's log has confirmed that they are no longer needed.

@@ -63,7 +63,7 @@ pub(crate) struct NodeEnvironment {
 impl NodeEnvironment {
     /// A seed for the links' reconnection jitter. It differs for each node and group, because a directory's id is
     /// random.
-    pub(crate) fn seed(&self, group: GroupId) -> u64 {
+    pub(crate) fn jitter_seed(&self, group: GroupId) -> u64 {
         let directory = self.identity.directory.0;
         (directory as u64) ^ (directory >> 64) as u64 ^ u64::from(group.0)
     }
@@ -72,7 +72,7 @@ impl NodeEnvironment {
     pub(crate) fn links(&self, group: GroupId) -> Rc<Links> {
         let links = Links::new(self.link_bytes, self.reconnect.clone(), self.counters.clone())
             .with_reachability(self.reachability.clone())
-            .with_faults(self.faults.clone(), self.seed(group))
+            .with_faults(self.faults.clone(), self.jitter_seed(group))
             .with_security(self.security.clone());
         Rc::new(links)
     }
@@ -222,7 +222,7 @@ impl GroupBuilder {
 
         let (begin, begun) = oneshot::channel();
         self.started.start_signals.push(begin);
-        let seed = environment.seed(group);
+        let seed = environment.jitter_seed(group);
         let idle = environment.link_idle;
         actix_rt::spawn(async move {
             if begun.await.is_err() {

@@ -67,7 +67,7 @@ impl Message for Replies {
     type Result = ();
 }
 
-/// Calls of placers, for the gateway.
+/// Calls of placers and closers, for the gateway.
 pub(crate) struct InternalCalls {
     pub(crate) group: GroupId,
     /// Each with the node that has sent it.

@@ -28,16 +28,16 @@ type Topic = (&'static str, Option<String>);
 
 impl AuditLog {
     /// Logs an accepted Hello.
-    pub(crate) fn accepted(&self, from: IpAddr, proof: Option<&VerifiedIdentity>) {
-        if !self.should_log("accepted", proof) {
+    pub(crate) fn accepted(&self, from: IpAddr, certificate: Option<&VerifiedIdentity>) {
+        if !self.should_log("accepted", certificate) {
             return;
         }
-        let (name, serial) = fields(proof);
+        let (name, serial) = fields(certificate);
         let now = drachma_tls::now();
-        match proof {
+        match certificate {
             None => tracing::warn!(target: "audit", %from, "accepted a connection without TLS"),
-            Some(proof) if proof.due <= now => {
-                let days = (proof.expires - now) / DAY;
+            Some(certificate) if certificate.due <= now => {
+                let days = (certificate.expires - now) / DAY;
                 tracing::warn!(target: "audit", %from, name, serial, days, "accepted a certificate that expires soon");
             }
             Some(_) => tracing::debug!(target: "audit", %from, name, serial, "accepted a connection"),
@@ -45,17 +45,17 @@ impl AuditLog {
     }
 
     /// Logs a refused handshake or Hello, or an open connection that has lost its access.
-    pub(crate) fn refused(&self, from: IpAddr, proof: Option<&VerifiedIdentity>, why: &str) {
-        if self.should_log("refused", proof) {
-            let (name, serial) = fields(proof);
+    pub(crate) fn refused(&self, from: IpAddr, certificate: Option<&VerifiedIdentity>, why: &str) {
+        if self.should_log("refused", certificate) {
+            let (name, serial) = fields(certificate);
             tracing::warn!(target: "audit", %from, name, serial, why, "refused a connection");
         }
     }
 
     /// Logs a request of this `kind` that was denied, wholly or in part.
-    pub(crate) fn denied(&self, from: IpAddr, proof: Option<&VerifiedIdentity>, kind: impl Debug) {
-        if self.should_log("denied", proof) {
-            let (name, serial) = fields(proof);
+    pub(crate) fn denied(&self, from: IpAddr, certificate: Option<&VerifiedIdentity>, kind: impl Debug) {
+        if self.should_log("denied", certificate) {
+            let (name, serial) = fields(certificate);
             tracing::warn!(target: "audit", %from, name, serial, ?kind, "denied a request");
         }
     }
@@ -124,14 +124,17 @@ impl AuditLog {
         }
     }
 
-    fn should_log(&self, kind: &'static str, proof: Option<&VerifiedIdentity>) -> bool {
+    fn should_log(&self, kind: &'static str, certificate: Option<&VerifiedIdentity>) -> bool {
         let mut events = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = events.entry((kind, proof.map(|proof| proof.serial.clone()))).or_default();
+        let count = events.entry((kind, certificate.map(|certificate| certificate.serial.clone()))).or_default();
         *count += 1;
         *count <= MAX_LINES_PER_TICK
     }
 }
 
-fn fields(proof: Option<&VerifiedIdentity>) -> (Option<&str>, Option<&str>) {
-    (proof.and_then(|proof| proof.names.first()).map(String::as_str), proof.map(|proof| proof.serial.as_str()))
+fn fields(certificate: Option<&VerifiedIdentity>) -> (Option<&str>, Option<&str>) {
+    (
+        certificate.and_then(|certificate| certificate.names.first()).map(String::as_str),
+        certificate.map(|certificate| certificate.serial.as_str()),
+    )
 }

@@ -96,17 +96,17 @@ impl Security {
     ///
     /// # Errors
     /// The reason, if the certificate gives no access.
-    pub(crate) fn identify(&self, proof: &VerifiedIdentity) -> Result<Principal, String> {
+    pub(crate) fn identify(&self, certificate: &VerifiedIdentity) -> Result<Principal, String> {
         let trust = self.trust.borrow();
-        if !trust.credentials.still_trusts(proof) {
+        if !trust.credentials.still_trusts(certificate) {
             return Err("the certificate's CA is no longer trusted".to_owned());
         }
-        trust.rules.identify(proof)
+        trust.rules.identify(certificate)
     }
 
     /// The node to which a certificate belongs; `None` for that of a user, or one without access.
-    pub(crate) fn node_of(&self, proof: &VerifiedIdentity) -> Option<NodeId> {
-        if let Ok(Principal::Node(node)) = self.identify(proof) { Some(node) } else { None }
+    pub(crate) fn node_of(&self, certificate: &VerifiedIdentity) -> Option<NodeId> {
+        if let Ok(Principal::Node(node)) = self.identify(certificate) { Some(node) } else { None }
     }
 
     /// Signals each later change of the files.

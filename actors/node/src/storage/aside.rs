@@ -39,7 +39,7 @@ pub(super) fn link(
         [aside.log(), aside.promises(), aside.linked_history(group, log.start()), aside.snapshots(), aside.mirrors()];
     folders.iter().try_for_each(|path| private::make_directory(path).map_err(StorageError::io(path)))?;
     let mut paths = vec![layout.identity(), layout.promise(group)];
-    paths.extend(SnapshotCopy::BOTH.map(|side| layout.snapshot_side(group, log.start(), side)));
+    paths.extend(SnapshotCopy::BOTH.map(|copy| layout.snapshot_copy(group, log.start(), copy)));
     paths.extend(
         layout.segments()?.into_iter().filter(|number| *number <= end.segment).map(|number| layout.segment(number)),
     );

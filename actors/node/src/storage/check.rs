@@ -76,7 +76,7 @@ pub fn check(data: &Path, supported_format: u8, progress: impl FnMut(f64)) -> Re
         let copies = match (file, &corruption) {
             (DataFile::Snapshot(group, slot, _), FileCorruption::Copies(verdict)) => {
                 let bad = SnapshotCopy::BOTH.into_iter().zip(verdict.is_bad).filter(|(_, is_bad)| *is_bad);
-                bad.map(|(side, _)| DataFile::Snapshot(group, slot, side)).collect()
+                bad.map(|(copy, _)| DataFile::Snapshot(group, slot, copy)).collect()
             }
             _ => vec![file],
         };

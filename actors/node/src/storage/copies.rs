@@ -18,7 +18,7 @@ use super::{StorageError, files, private};
 fn path_of(history: &HistoryFiles, name: CopyName) -> PathBuf {
     let CopyName { source, seed, number, is_complete } = name;
     let extension = if is_complete { "rows" } else { "unfinished" };
-    history.layout.copies(history.group).join(format!("{source}-{seed:016x}-{number:016x}.{extension}"))
+    history.layout.copied_history(history.group).join(format!("{source}-{seed:016x}-{number:016x}.{extension}"))
 }
 
 fn name_of(path: &Path) -> Option<CopyName> {
@@ -38,7 +38,7 @@ fn to_io(error: StorageError) -> Error {
 
 impl CopyStore for HistoryFiles {
     fn list(&mut self) -> Result<Vec<(CopyName, u64)>> {
-        let directory = self.layout.copies(self.group);
+        let directory = self.layout.copied_history(self.group);
         self.layout.make_directory(&directory).map_err(to_io)?;
         let mut found = Vec::new();
         for path in files::entries(&directory).map_err(to_io)? {
@@ -82,7 +82,7 @@ impl CopyStore for HistoryFiles {
     }
 
     fn clear(&mut self) -> Result<()> {
-        let removed = files::remove_directory(&self.layout.copies(self.group));
+        let removed = files::remove_directory(&self.layout.copied_history(self.group));
         removed.inspect_err(|error| tracing::warn!(%error, "cannot delete copied files")).map_err(to_io)
     }
 }

@@ -41,7 +41,7 @@ impl DataLayout {
         self.data.join("map")
     }
 
-    /// The directory with the second copies of files.
+    /// The directory with the *mirrors*: the second copies of files.
     pub(super) fn mirrors(&self) -> PathBuf {
         self.data.join("twins")
     }
@@ -101,21 +101,21 @@ impl DataLayout {
     }
 
     pub(super) fn snapshot(&self, group: GroupId, slot: Slot) -> PathBuf {
-        self.snapshot_side(group, slot, SnapshotCopy::Primary)
+        self.snapshot_copy(group, slot, SnapshotCopy::Primary)
     }
 
     /// The directory with one file of each snapshot.
-    pub(super) fn snapshots_side(&self, side: SnapshotCopy) -> PathBuf {
-        if side == SnapshotCopy::Primary { self.snapshots() } else { self.mirrors() }
+    pub(super) fn snapshot_folder(&self, copy: SnapshotCopy) -> PathBuf {
+        if copy == SnapshotCopy::Primary { self.snapshots() } else { self.mirrors() }
     }
 
-    pub(super) fn snapshot_side(&self, group: GroupId, slot: Slot, side: SnapshotCopy) -> PathBuf {
-        self.snapshots_side(side).join(format!("{group}-{}.snapshot", slot.0))
+    pub(super) fn snapshot_copy(&self, group: GroupId, slot: Slot, copy: SnapshotCopy) -> PathBuf {
+        self.snapshot_folder(copy).join(format!("{group}-{}.snapshot", slot.0))
     }
 
     /// Makes changes to the names of snapshots durable. A directory that is missing has none.
     pub(super) fn sync_snapshots(&self) -> Result<(), StorageError> {
-        let directories = SnapshotCopy::BOTH.map(|side| self.snapshots_side(side));
+        let directories = SnapshotCopy::BOTH.map(|copy| self.snapshot_folder(copy));
         directories.iter().filter(|path| path.exists()).try_for_each(|path| sync_directory(path))
     }
 
@@ -130,17 +130,17 @@ impl DataLayout {
         sync_directory(&self.data)
     }
 
-    pub(super) fn unfinished_snapshot(&self, group: GroupId, side: SnapshotCopy) -> PathBuf {
-        self.snapshots_side(side).join(format!("{group}.unfinished"))
+    pub(super) fn unfinished_snapshot(&self, group: GroupId, copy: SnapshotCopy) -> PathBuf {
+        self.snapshot_folder(copy).join(format!("{group}.unfinished"))
     }
 
     pub(super) fn remove_unfinished_snapshot(&self, group: GroupId) -> Result<(), StorageError> {
-        SnapshotCopy::BOTH.into_iter().try_for_each(|side| remove_file(&self.unfinished_snapshot(group, side)))
+        SnapshotCopy::BOTH.into_iter().try_for_each(|copy| remove_file(&self.unfinished_snapshot(group, copy)))
     }
 
     /// Removes both files of a snapshot, but not those that it links.
     pub(super) fn remove_snapshot(&self, group: GroupId, slot: Slot) -> Result<(), StorageError> {
-        SnapshotCopy::BOTH.into_iter().try_for_each(|side| remove_large_file(&self.snapshot_side(group, slot, side)))
+        SnapshotCopy::BOTH.into_iter().try_for_each(|copy| remove_large_file(&self.snapshot_copy(group, slot, copy)))
     }
 
     /// The directory with the files of the history that a snapshot links.
@@ -153,7 +153,7 @@ impl DataLayout {
     }
 
     /// The directory with the history files that a group's replica is copying from a peer.
-    pub(super) fn copies(&self, group: GroupId) -> PathBuf {
+    pub(super) fn copied_history(&self, group: GroupId) -> PathBuf {
         self.history().join(format!("{group}.copy"))
     }
 
@@ -188,11 +188,11 @@ impl DataLayout {
     /// The complete snapshots of which either file exists, by group and slot. Ignores other files.
     pub(super) fn complete_snapshots(&self) -> Result<Vec<CompleteSnapshot>, StorageError> {
         let mut found = BTreeMap::new();
-        for side in SnapshotCopy::BOTH {
-            for path in entries(&self.snapshots_side(side))? {
+        for copy in SnapshotCopy::BOTH {
+            for path in entries(&self.snapshot_folder(copy))? {
                 let parts = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".snapshot")?.split_once('-'));
                 let name = parts.and_then(|(group, slot)| Some((group.parse().ok()?, Slot(slot.parse().ok()?))));
-                let Some(name) = name.filter(|(group, slot)| self.snapshot_side(*group, *slot, side) == path) else {
+                let Some(name) = name.filter(|(group, slot)| self.snapshot_copy(*group, *slot, copy) == path) else {
                     continue;
                 };
                 match fs::symlink_metadata(&path) {

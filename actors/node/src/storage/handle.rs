@@ -257,7 +257,7 @@ impl LogHandle {
         let (done, deleted) = bounded(1);
         self.queue.send(LogRequest::DeleteReplica(group, done))?;
         deleted.recv().map_err(|_| LogClosed)?;
-        if self.directory.layout.copies(group).exists() {
+        if self.directory.layout.copied_history(group).exists() {
             // As a task, so that it follows the replica's last write.
             self.history.run_task(group, StorageTask::clear_copies());
         }

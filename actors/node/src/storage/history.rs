@@ -44,7 +44,7 @@ pub(super) struct HistoryFiles {
     /// Whether files are synced while they grow, for the sake of a log on the same disk.
     pub(super) syncs_in_steps: bool,
     /// The disk space that the current task may use.
-    allowance: Option<SpaceBudget>,
+    budget: Option<SpaceBudget>,
 }
 
 impl HistoryFiles {
@@ -60,7 +60,7 @@ impl HistoryFiles {
             group: GroupId::NONE,
             is_full: false,
             syncs_in_steps: true,
-            allowance: None,
+            budget: None,
         }
     }
 
@@ -90,8 +90,8 @@ impl RowDevice for HistoryFiles {
         if self.closed.load(Ordering::Relaxed) {
             return Err(StorageError::io(&self.layout.history())(ErrorKind::Interrupted.into()));
         }
-        if let Some(allowance) = &mut self.allowance {
-            allowance.take(bytes.len() as u64)?;
+        if let Some(budget) = &mut self.budget {
+            budget.take(bytes.len() as u64)?;
         }
         file.append(bytes, self.syncs_in_steps)
     }
@@ -122,9 +122,9 @@ fn try_task(
         // Applying waits for flushes and repairs, and reads wait for applying.
         _ => |_| 0,
     };
-    files.allowance = Some(SpaceBudget::new(volume, kept_free));
+    files.budget = Some(SpaceBudget::new(volume, kept_free));
     let Err(error) = task.execute(&mut files) else { return Ok(None) };
-    let postponed = files.allowance.expect("it was just set").postpone(error)?;
+    let postponed = files.budget.expect("it was just set").postpone(error)?;
     Ok((!task.skip()).then_some(postponed))
 }
 

@@ -106,8 +106,8 @@ impl RestoreDirectory {
     pub fn remove_unlisted(&self, manifest: &RestoreManifest) -> Result<(), StorageError> {
         for CompleteSnapshot { group, slot, .. } in self.layout.complete_snapshots()? {
             if manifest.slot() != Some(slot) {
-                for side in SnapshotCopy::BOTH {
-                    files::remove_file(&self.layout.snapshot_side(group, slot, side))?;
+                for copy in SnapshotCopy::BOTH {
+                    files::remove_file(&self.layout.snapshot_copy(group, slot, copy))?;
                 }
             }
         }

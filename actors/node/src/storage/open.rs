@@ -111,7 +111,7 @@ fn try_open(
         layout.remove_unfinished_snapshot(group)?;
         if !store.groups().contains_key(&group) {
             files::remove_file(&layout.promise(group))?;
-            files::remove_directory(&layout.copies(group))?;
+            files::remove_directory(&layout.copied_history(group))?;
         }
     }
     layout.remove_orphans(None)?;

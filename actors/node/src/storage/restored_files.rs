@@ -34,8 +34,8 @@ impl RestoredFiles {
         RestoredFiles { layout: DataLayout::new(data), group }
     }
 
-    fn snapshot(&self, side: SnapshotCopy) -> PathBuf {
-        self.layout.snapshot_side(self.group, RESTORED_SLOT, side)
+    fn snapshot(&self, copy: SnapshotCopy) -> PathBuf {
+        self.layout.snapshot_copy(self.group, RESTORED_SLOT, copy)
     }
 
     fn history(&self) -> PathBuf {
@@ -54,9 +54,9 @@ impl RestoredFiles {
     /// Takes the files from the directory in which they were built, durably.
     pub(super) fn link_from(&self, from: &Path) -> Result<(), StorageError> {
         let built = RestoredFiles::new(from, self.group);
-        for side in SnapshotCopy::BOTH {
-            self.layout.make_directory(&self.layout.snapshots_side(side))?;
-            link_or_copy(&built.snapshot(side), &self.snapshot(side))?;
+        for copy in SnapshotCopy::BOTH {
+            self.layout.make_directory(&self.layout.snapshot_folder(copy))?;
+            link_or_copy(&built.snapshot(copy), &self.snapshot(copy))?;
         }
         let history = self.history();
         self.layout.make_directory(&history)?;
@@ -80,12 +80,12 @@ impl RestoredFiles {
 
     /// Replaces the snapshot and its mirror by those of `cluster`. It can be interrupted and repeated.
     pub(super) fn assign_to(&self, cluster: ClusterId) -> Result<(), StorageError> {
-        for side in SnapshotCopy::BOTH {
-            self.layout.make_directory(&self.layout.snapshots_side(side))?;
-            let next = self.layout.unfinished_snapshot(self.group, side);
+        for copy in SnapshotCopy::BOTH {
+            self.layout.make_directory(&self.layout.snapshot_folder(copy))?;
+            let next = self.layout.unfinished_snapshot(self.group, copy);
             let mut file = files::make_file(&next, |_| Ok(()))?;
             self.read_as(cluster, |piece| file.write_all(piece).map_err(StorageError::io(&next)))?;
-            file.sync_all().and_then(|()| fs::rename(&next, self.snapshot(side))).map_err(StorageError::io(&next))?;
+            file.sync_all().and_then(|()| fs::rename(&next, self.snapshot(copy))).map_err(StorageError::io(&next))?;
         }
         self.layout.sync_snapshots()
     }
@@ -97,7 +97,7 @@ impl RestoredFiles {
     ) -> Result<u64, StorageError> {
         let name = SnapshotName { cluster, group: self.group, slot: RESTORED_SLOT };
         let mut device = SnapshotFiles::new(self.layout.clone());
-        let mut read = |side, at, into: &mut [u8]| device.read_snapshot((name.group, name.slot, side), at, into);
+        let mut read = |copy, at, into: &mut [u8]| device.read_snapshot((name.group, name.slot, copy), at, into);
         mirror::restamp(&mut read, name, write)?.ok_or_else(|| self.damaged())
     }
 }

@@ -76,7 +76,7 @@ pub(super) fn path(layout: &DataLayout, file: DataFile) -> PathBuf {
         DataFile::Promise(group) => layout.promise(group),
         DataFile::Summary => layout.summary(),
         DataFile::Segment(number) => layout.segment(number),
-        DataFile::Snapshot(group, slot, side) => layout.snapshot_side(group, slot, side),
+        DataFile::Snapshot(group, slot, copy) => layout.snapshot_copy(group, slot, copy),
         DataFile::History(group, slot, number) => layout.linked_history(group, slot).join(files::rows_file(number)),
     }
 }

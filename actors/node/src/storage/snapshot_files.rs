@@ -55,7 +55,7 @@ struct LoadProgress {
 struct WatchedSnapshot {
     slot: Slot,
     /// The stamps of the snapshot file and its mirror.
-    sides: FileStamps,
+    copies: FileStamps,
     /// The stamps of its links to history files.
     links: FileStamps,
     /// The stamp of the links' folder when they were last compared. Deleting a link changes it, which saves checking
@@ -71,7 +71,7 @@ struct UnfinishedSnapshot {
 }
 
 struct UnfinishedFile {
-    side: SnapshotCopy,
+    copy: SnapshotCopy,
     file: File,
     steps: IncrementalSync,
 }
@@ -109,13 +109,13 @@ impl SnapshotFiles {
 
     /// Begins to watch a snapshot that was found at startup.
     pub(super) fn watch(&mut self, group: GroupId, slot: Slot) {
-        let mut sides = FileStamps::default();
-        sides.record(SnapshotCopy::BOTH.map(|side| self.layout.snapshot_side(group, slot, side)));
+        let mut copies = FileStamps::default();
+        copies.record(SnapshotCopy::BOTH.map(|copy| self.layout.snapshot_copy(group, slot, copy)));
         let mut links = FileStamps::default();
         for path in files::entries(&self.layout.linked_history(group, slot)).unwrap_or_default() {
             links.set(path.clone(), FileStamp::at(&path).map(FileStamp::without_time));
         }
-        self.watched.insert(group, WatchedSnapshot { slot, sides, links, folder: None });
+        self.watched.insert(group, WatchedSnapshot { slot, copies, links, folder: None });
     }
 
     /// Adds the snapshots that another program has deleted or changed to the damaged ones, each once.
@@ -128,7 +128,7 @@ impl SnapshotFiles {
             let folder = FileStamp::at(&self.layout.linked_history(*group, watched.slot));
             let has_same_links = std::mem::replace(&mut watched.folder, folder) == folder && folder.is_some();
             let link = if has_same_links { None } else { watched.links.first_changed() };
-            let Some(path) = watched.sides.first_changed().or(link) else { return true };
+            let Some(path) = watched.copies.first_changed().or(link) else { return true };
             warn_of_change(path);
             self.damaged.insert((*group, watched.slot));
             false
@@ -148,7 +148,7 @@ impl SnapshotFiles {
         self.unfinished.remove(&group);
         SnapshotCopy::BOTH
             .into_iter()
-            .try_for_each(|side| files::remove_file(&self.layout.unfinished_snapshot(group, side)))
+            .try_for_each(|copy| files::remove_file(&self.layout.unfinished_snapshot(group, copy)))
     }
 
     /// Deletes all snapshots of a group, and the files that they link. `writing` is an unfinished one of another group.
@@ -178,12 +178,12 @@ impl SnapshotDevice for SnapshotFiles {
             self.remove_orphans(None)?;
         }
         let mut files = Vec::new();
-        for side in SnapshotCopy::BOTH {
-            self.layout.make_directory(&self.layout.snapshots_side(side))?;
-            let path = self.layout.unfinished_snapshot(group, side);
+        for copy in SnapshotCopy::BOTH {
+            self.layout.make_directory(&self.layout.snapshot_folder(copy))?;
+            let path = self.layout.unfinished_snapshot(group, copy);
             let open = private::options().write(true).create(true).truncate(true).open(&path);
             let file = open.map_err(StorageError::io(&path))?;
-            files.push(UnfinishedFile { side, file, steps: IncrementalSync::default() });
+            files.push(UnfinishedFile { copy, file, steps: IncrementalSync::default() });
         }
         self.unfinished
             .insert(group, UnfinishedSnapshot { files, linked: BTreeSet::new(), links: FileStamps::default() });
@@ -217,8 +217,8 @@ impl SnapshotDevice for SnapshotFiles {
 
     fn append_snapshot(&mut self, group: GroupId, bytes: &[u8]) -> Result<(), StorageError> {
         let unfinished = self.unfinished.get_mut(&group).expect("a snapshot is begun before it is written");
-        unfinished.files.iter_mut().try_for_each(|UnfinishedFile { side, file, steps }| {
-            steps.write(file, bytes).map_err(StorageError::io(&self.layout.unfinished_snapshot(group, *side)))
+        unfinished.files.iter_mut().try_for_each(|UnfinishedFile { copy, file, steps }| {
+            steps.write(file, bytes).map_err(StorageError::io(&self.layout.unfinished_snapshot(group, *copy)))
         })
     }
 
@@ -231,24 +231,24 @@ impl SnapshotDevice for SnapshotFiles {
         if !linked.is_empty() {
             files::sync_directory(&directory)?;
         }
-        for UnfinishedFile { side, file, .. } in &written {
-            file.sync_all().map_err(StorageError::io(&self.layout.unfinished_snapshot(group, *side)))?;
+        for UnfinishedFile { copy, file, .. } in &written {
+            file.sync_all().map_err(StorageError::io(&self.layout.unfinished_snapshot(group, *copy)))?;
         }
         if let Some(path) = links.first_changed() {
             return Err(StorageError::io(path)(std::io::ErrorKind::NotFound.into()));
         }
 
         self.lists.retain(|(of, _), _| *of != group);
-        let mut sides = FileStamps::default();
-        for UnfinishedFile { side, file, .. } in written {
-            let to = self.layout.snapshot_side(group, slot, side);
-            sides.set(to.clone(), FileStamp::of(&file));
-            fs::rename(self.layout.unfinished_snapshot(group, side), &to).map_err(StorageError::io(&to))?;
+        let mut copies = FileStamps::default();
+        for UnfinishedFile { copy, file, .. } in written {
+            let to = self.layout.snapshot_copy(group, slot, copy);
+            copies.set(to.clone(), FileStamp::of(&file));
+            fs::rename(self.layout.unfinished_snapshot(group, copy), &to).map_err(StorageError::io(&to))?;
         }
         // The previous snapshot will be deleted, and an open file would keep its disk space.
         self.reading.retain(|(of, _), _| *of != group);
         self.layout.sync_snapshots()?;
-        self.watched.insert(group, WatchedSnapshot { slot, sides, links, folder: None });
+        self.watched.insert(group, WatchedSnapshot { slot, copies, links, folder: None });
 
         // It may have replaced a snapshot of the same slot, from before a garbage collection or a repair.
         // Delete the links that only that one needed.
@@ -261,19 +261,19 @@ impl SnapshotDevice for SnapshotFiles {
 
     fn read_snapshot(
         &mut self,
-        (group, slot, side): (GroupId, Slot, SnapshotCopy),
+        (group, slot, copy): (GroupId, Slot, SnapshotCopy),
         offset: u64,
         into: &mut [u8],
     ) -> Result<usize, StorageError> {
-        if side == SnapshotCopy::Primary {
+        if copy == SnapshotCopy::Primary {
             self.count_loaded(group, into.len() as u64);
         }
-        let path = self.layout.snapshot_side(group, slot, side);
+        let path = self.layout.snapshot_copy(group, slot, copy);
         let mut read = || {
-            if self.reading.get(&(group, side)).is_none_or(|(open, _)| *open != slot) {
-                self.reading.insert((group, side), (slot, File::open(&path)?));
+            if self.reading.get(&(group, copy)).is_none_or(|(open, _)| *open != slot) {
+                self.reading.insert((group, copy), (slot, File::open(&path)?));
             }
-            let (_, file) = &self.reading[&(group, side)];
+            let (_, file) = &self.reading[&(group, copy)];
             files::read_at(file, offset, into)
         };
         match read() {

@@ -251,7 +251,7 @@ fn a_damaged_or_missing_snapshot_is_refused_with_file_and_offset() {
     log.snapshot(G1, &mut ledger(20_000, 20));
     log.handle.close();
     // Without its mirror, any damage makes the snapshot unusable.
-    fs::remove_file(DataLayout::new(&directory.0).snapshot_side(G1, Slot(20), SnapshotCopy::Mirror)).unwrap();
+    fs::remove_file(DataLayout::new(&directory.0).snapshot_copy(G1, Slot(20), SnapshotCopy::Mirror)).unwrap();
     let path = directory.snapshot(20);
     let good = fs::read(&path).unwrap();
     for at in [0, 9, 20, 50, HEADER_BYTES + 3, HEADER_BYTES + 40, good.len() as u64 / 2, good.len() as u64 - 1] {
@@ -297,7 +297,7 @@ impl Directory {
     fn write_mirrors(&self, time: u64) -> ([PathBuf; 2], Vec<u8>) {
         let layout = DataLayout::new(&self.0);
         let size = file::write(&mut SnapshotFiles::new(layout.clone()), CLUSTER, G1, begun(time).snapshot()).unwrap();
-        let paths = SnapshotCopy::BOTH.map(|side| layout.snapshot_side(G1, Slot(1), side));
+        let paths = SnapshotCopy::BOTH.map(|copy| layout.snapshot_copy(G1, Slot(1), copy));
         let [first, mirror] = paths.each_ref().map(|path| fs::read(path).unwrap());
         assert!(first == mirror && size == Some(2 * first.len() as u64));
         (paths, first)
@@ -313,7 +313,7 @@ impl Directory {
             }
         };
         let mut files = SnapshotFiles::new(DataLayout::new(&self.0));
-        let mut read = |side, at, into: &mut [u8]| files.read_snapshot((G1, Slot(1), side), at, into);
+        let mut read = |copy, at, into: &mut [u8]| files.read_snapshot((G1, Slot(1), copy), at, into);
         (time, SnapshotChecker::new(name(1)).finish(&mut read).unwrap())
     }
 }
@@ -330,7 +330,7 @@ fn each_chunk_of_a_snapshot_comes_from_either_file() {
     assert_eq!(directory.read_mirrors(), (Some(7), SnapshotHealth::default()));
     let last = good.len() as u64 - 1;
     // Any fault in one of the two files is survived.
-    for (side, path) in paths.iter().enumerate() {
+    for (copy, path) in paths.iter().enumerate() {
         let faults: [&dyn Fn(); 8] = [
             &|| flip(path, 13),
             &|| flip(path, HEADER_BYTES + 5),
@@ -343,15 +343,15 @@ fn each_chunk_of_a_snapshot_comes_from_either_file() {
         ];
         for (number, fault) in faults.iter().enumerate() {
             fault();
-            let verdict = SnapshotHealth { is_bad: [side == 0, side == 1], is_lost: false };
+            let verdict = SnapshotHealth { is_bad: [copy == 0, copy == 1], is_lost: false };
             assert_eq!(directory.read_mirrors(), (Some(7), verdict), "fault {number} of {}", path.display());
             put(path, &good);
         }
     }
 
     // So is damage in both files, until it hits the same chunk.
-    for (side, at) in [(0, 20), (1, HEADER_BYTES + 30), (0, last)] {
-        flip(&paths[side], at);
+    for (copy, at) in [(0, 20), (1, HEADER_BYTES + 30), (0, last)] {
+        flip(&paths[copy], at);
     }
     assert_eq!(directory.read_mirrors(), (Some(7), SnapshotHealth { is_bad: [true, true], is_lost: false }));
     flip(&paths[1], last - 1);

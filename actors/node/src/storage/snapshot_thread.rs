@@ -319,7 +319,7 @@ impl SnapshotThread {
     fn compare(&mut self) -> Result<(), StorageError> {
         let Some(checker) = self.comparing.front_mut() else { return Ok(()) };
         let SnapshotName { group, slot, .. } = checker.name();
-        let verdict = checker.step(&mut |side, at, into| self.files.read_snapshot((group, slot, side), at, into))?;
+        let verdict = checker.step(&mut |copy, at, into| self.files.read_snapshot((group, slot, copy), at, into))?;
         if let Some(verdict) = verdict {
             self.comparing.pop_front();
             if verdict.is_damaged() {

@@ -42,16 +42,16 @@ pub(crate) fn authenticate(
         Ok((admitted, welcome))
     });
     match &result {
-        Ok(_) => security.audit.accepted(slot.address, slot.proof.as_ref()),
-        Err(reason) => security.audit.refused(slot.address, slot.proof.as_ref(), &reason.text),
+        Ok(_) => security.audit.accepted(slot.address, slot.certificate.as_ref()),
+        Err(reason) => security.audit.refused(slot.address, slot.certificate.as_ref(), &reason.text),
     }
     result
 }
 
 /// Whether the caller is a user whom the node cannot authorize yet. Its client then tries again, or tries another node.
 fn must_wait(security: &Security, slot: &ConnectionSlot, hello: &Hello) -> bool {
-    let Some(proof) = slot.proof.as_ref().filter(|_| !security.admits_users()) else { return false };
-    match security.identify(proof) {
+    let Some(certificate) = slot.certificate.as_ref().filter(|_| !security.admits_users()) else { return false };
+    match security.identify(certificate) {
         Ok(Principal::Node(_)) => hello.token.is_some(),
         Ok(Principal::User(_)) => !security.has_started(),
         Err(_) => hello.caller != Caller::Peer,
@@ -79,7 +79,7 @@ pub(crate) fn check_process(server: &ServerState, node: NodeId, process: Process
         tracing::error!(node = %server.identity.node, peer = %node, "{}", reason.text);
     }
     if verdict == ProcessVerdict::Duplicate {
-        server.counters.twins_refused.increment();
+        server.counters.duplicate_nodes_refused.increment();
         return Err(reason);
     }
     Ok(())
@@ -129,17 +129,17 @@ pub(crate) async fn disconnect_removed(server: Rc<ServerState>) {
 /// one was down makes itself known. It gains nothing by that, because it is entitled to join anyway.
 pub(crate) fn may_introduce(server: &ServerState, slot: &ConnectionSlot) -> bool {
     let is_valid = |node| !has_missed_joining(&server.identity.view, slot, node);
-    slot.proof.is_none() || certified_node(server, slot).is_some_and(is_valid)
+    slot.certificate.is_none() || certified_node(server, slot).is_some_and(is_valid)
 }
 
 /// Whether the certificate of `node` is a join file that was not used in time.
 pub(crate) fn has_missed_joining(view: &MapView, slot: &ConnectionSlot, node: NodeId) -> bool {
-    view.map().node(node).is_none() && slot.proof.as_ref().is_some_and(|proof| !proof.may_join())
+    view.map().node(node).is_none() && slot.certificate.as_ref().is_some_and(|certificate| !certificate.may_join())
 }
 
 /// The node whose certificate the caller has.
 pub(crate) fn certified_node(server: &ServerState, slot: &ConnectionSlot) -> Option<NodeId> {
-    server.security.as_ref()?.node_of(slot.proof.as_ref()?)
+    server.security.as_ref()?.node_of(slot.certificate.as_ref()?)
 }
 
 fn reauthorize(
@@ -158,8 +158,8 @@ fn reauthorize(
 
 /// The owner of the connection's certificate; `None` for an allowed connection without TLS.
 fn identify(security: &Security, slot: &ConnectionSlot) -> Result<Option<Principal>, Goodbye> {
-    match &slot.proof {
-        Some(proof) => security.identify(proof).map(Some).map_err(unauthorized),
+    match &slot.certificate {
+        Some(certificate) => security.identify(certificate).map(Some).map_err(unauthorized),
         None if security.allows_plain => Ok(None),
         None => Err(unauthorized("this cluster requires TLS".to_owned())),
     }

@@ -23,7 +23,7 @@ use drachma_protocol::placement::access::ACCESS_LIMIT;
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wire::frame::{self, FrameKind, LIMIT_CLIENT, LIMIT_PEER};
 
-use super::MemoryBudget;
+use super::Budget;
 use super::faults::{Faults, trigger_failpoint};
 use super::hello::goodbye;
 use super::owner::OwnerUsage;
@@ -58,9 +58,9 @@ pub(crate) struct ClientResources {
     pub(crate) limits: NodeLimits,
     pub(crate) counters: Arc<Counters>,
     /// See [`ServerState::requests`](super::ServerState).
-    pub(crate) requests: Rc<MemoryBudget>,
+    pub(crate) requests: Rc<Budget>,
     /// See [`ServerState::answers`](super::ServerState).
-    pub(crate) answers: Rc<MemoryBudget>,
+    pub(crate) answers: Rc<Budget>,
     /// The resource usage of the client's owner.
     pub(crate) usage: Rc<OwnerUsage>,
     /// See [`ServerState::faults`](super::ServerState).
@@ -122,7 +122,7 @@ pub(crate) struct ConnectedClient {
     last_expiry: Cell<Time>,
     // Whether the connection must end because the client does not read its responses. It gets no Goodbye, which it
     // would not read either.
-    is_cut_off: Cell<bool>,
+    is_disconnected: Cell<bool>,
 }
 
 /// The result of reading a request.
@@ -145,7 +145,7 @@ impl ConnectedClient {
             bytes: Cell::new(0),
             charged: Cell::new(0),
             last_expiry: Cell::new(Time(0)),
-            is_cut_off: Cell::new(false),
+            is_disconnected: Cell::new(false),
         }
     }
 
@@ -304,8 +304,8 @@ impl ConnectedClient {
     }
 
     /// Whether the connection must end because the client does not read its responses.
-    pub(crate) fn is_cut_off(&self) -> bool {
-        self.is_cut_off.get()
+    pub(crate) fn is_disconnected(&self) -> bool {
+        self.is_disconnected.get()
     }
 
     /// Abandons requests that never got a response.
@@ -336,14 +336,14 @@ impl ConnectedClient {
 
     // Appends a response. Disconnects the client if it has too many unread ones.
     fn respond(&self, correlation: u64, response: &Response) {
-        if self.is_cut_off() {
+        if self.is_disconnected() {
             return;
         }
         self.release_written();
         let limits = &self.shared.limits;
         let before = self.slot.outbox.waiting();
         if before > limits.answer_bytes_per_client {
-            return self.cut_off();
+            return self.disconnect();
         }
 
         let version = self.slot.outbox.version();
@@ -367,17 +367,17 @@ impl ConnectedClient {
         if before + added > limits.answer_bytes_reserved
             && !self.shared.answers.admits(&self.slot.grant.borrow(), Some(owned.get()), added)
         {
-            return self.cut_off();
+            return self.disconnect();
         }
         self.shared.answers.take(added);
         owned.update(|sum| sum + added);
         self.charged.set(self.charged.get() + added);
     }
 
-    fn cut_off(&self) {
+    fn disconnect(&self) {
         self.shared.counters.slow_clients_disconnected.increment();
         tracing::info!(connection = self.connection(), "disconnected a client that does not read its responses");
-        self.is_cut_off.set(true);
+        self.is_disconnected.set(true);
         self.slot.outbox.detach();
         self.release_written();
         self.slot.outbox.wake();
@@ -385,8 +385,8 @@ impl ConnectedClient {
 
     /// Disconnects the client, because its socket has accepted nothing for too long.
     pub(crate) fn disconnect_stalled(&self) {
-        if !self.is_cut_off() {
-            self.cut_off();
+        if !self.is_disconnected() {
+            self.disconnect();
         }
     }
 
@@ -407,7 +407,7 @@ impl ConnectedClient {
         orphan.waiting.swap(&self.waiting);
         orphan.waiting.borrow_mut().shrink_to_fit();
         orphan.bytes.swap(&self.bytes);
-        orphan.is_cut_off.set(true);
+        orphan.is_disconnected.set(true);
         Some(orphan)
     }
 
@@ -443,8 +443,8 @@ mod tests {
         ClientResources {
             limits,
             counters: Arc::default(),
-            requests: Rc::new(MemoryBudget::new(limits.request_bytes)),
-            answers: Rc::new(MemoryBudget::new(limits.answer_bytes)),
+            requests: Rc::new(Budget::new(limits.request_bytes)),
+            answers: Rc::new(Budget::new(limits.answer_bytes)),
             usage: Rc::default(),
             faults: None,
         }
@@ -593,7 +593,7 @@ mod tests {
             most = most.max(shared.answers.used());
         }
         assert!((10_000..10_000 + 3_100).contains(&most), "{most}");
-        assert!(client.is_cut_off());
+        assert!(client.is_disconnected());
         assert_eq!(shared.answers.used(), 0, "its memory is freed at once");
         assert_eq!(shared.counters.slow_clients_disconnected.get(), 1);
     }
@@ -609,8 +609,8 @@ mod tests {
             ask(client, 1, 1, 0);
             client.answer(1, &response_of_size(size));
         }
-        assert!(!greedy.is_cut_off() && !modest.is_cut_off());
-        assert!(late.is_cut_off());
+        assert!(!greedy.is_disconnected() && !modest.is_disconnected());
+        assert!(late.is_disconnected());
         assert!(shared.answers.used() < 10_000 + 1_000);
     }
 
@@ -638,7 +638,7 @@ mod tests {
         for client in crowd.iter().chain([&other]) {
             client.answer(1, &response_of_size(2_500));
         }
-        assert!(crowd[2].is_cut_off() && !other.is_cut_off());
+        assert!(crowd[2].is_disconnected() && !other.is_disconnected());
         drop(crowd);
         let OwnerUsage { requests, request_bytes, answer_bytes, .. } = &*greedy.usage;
         assert_eq!([requests, request_bytes, answer_bytes].map(Cell::get), [0; 3]);

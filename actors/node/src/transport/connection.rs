@@ -65,7 +65,7 @@ enum Remote {
 }
 
 /// Handles the frames of a connection.
-struct InboundSession {
+struct FrameReceiver {
     server: Rc<ServerState>,
     slot: Rc<ConnectionSlot>,
     remote: Remote,
@@ -90,7 +90,7 @@ struct Stall {
 }
 
 struct Connection {
-    session: InboundSession,
+    receiver: FrameReceiver,
     assembler: Assembler,
     // Bytes of the assembler that are counted in a budget.
     charged: usize,
@@ -132,7 +132,7 @@ impl Connection {
     fn new(server: Rc<ServerState>, slot: Rc<ConnectionSlot>) -> Connection {
         let since = server.clock.now();
         let _open = server.tasks.running.token();
-        let session = InboundSession {
+        let receiver = FrameReceiver {
             server,
             slot,
             remote: Remote::Unknown,
@@ -141,7 +141,7 @@ impl Connection {
             frames: 0,
         };
         Connection {
-            session,
+            receiver,
             assembler: Assembler::default(),
             charged: 0,
             since,
@@ -155,7 +155,7 @@ impl Connection {
         match self.run(socket).await {
             CloseReason::Tunnel(node) => {
                 // Boxed, so that other connections do not pay for its state.
-                let tunnel = Box::pin(tunnel::serve(&self.session.server, &self.session.slot, socket, node));
+                let tunnel = Box::pin(tunnel::serve(&self.receiver.server, &self.receiver.slot, socket, node));
                 tunnel.await.map_or_else(CloseReason::Goodbye, |()| CloseReason::Disconnected)
             }
             end => end,
@@ -163,8 +163,8 @@ impl Connection {
     }
 
     async fn run(&mut self, socket: &mut OwnedReadHalf) -> CloseReason {
-        let server = self.session.server.clone();
-        let outbox = self.session.slot.outbox.clone();
+        let server = self.receiver.server.clone();
+        let outbox = self.receiver.slot.outbox.clone();
         // The Hello may have arrived with the end of the TLS handshake.
         if let Err(end) = self.receive(&[]) {
             return end;
@@ -174,7 +174,7 @@ impl Connection {
                 return end;
             }
             let should_read = self.should_read();
-            let paused = self.session.usage().filter(|_| !should_read).cloned();
+            let paused = self.receiver.usage().filter(|_| !should_read).cloned();
             let deadline = self.deadline(should_read).map(|at| server.clock.instant(at).into());
             let read = std::future::poll_fn(|cx| {
                 server.scratch.poll_read(cx, socket, |bytes| match bytes {
@@ -192,7 +192,7 @@ impl Connection {
             };
             match wakeup {
                 Wakeup::Changed => {}
-                Wakeup::Writable => self.session.flush(),
+                Wakeup::Writable => self.receiver.flush(),
                 Wakeup::Read(Err(_)) => return CloseReason::Disconnected,
                 Wakeup::Read(Ok(Err(end))) => return end,
                 // There is more to read; first give other tasks a turn.
@@ -208,16 +208,16 @@ impl Connection {
     }
 
     fn close_reason(&self) -> Option<CloseReason> {
-        if matches!(&self.session.remote, Remote::Client(client) if client.is_cut_off()) {
+        if matches!(&self.receiver.remote, Remote::Client(client) if client.is_disconnected()) {
             return Some(CloseReason::Silent);
         }
-        self.session.slot.outbox.has_failed().then_some(CloseReason::Disconnected)
+        self.receiver.slot.outbox.has_failed().then_some(CloseReason::Disconnected)
     }
 
     // Tells clients that the node stops, so that they use another one. Peers only see that the connection ends.
     fn shutdown_reason(&self) -> CloseReason {
-        match self.session.remote {
-            Remote::Client(_) if self.session.slot.is_tunnel.get() => CloseReason::Silent,
+        match self.receiver.remote {
+            Remote::Client(_) if self.receiver.slot.is_tunnel.get() => CloseReason::Silent,
             Remote::Client(_) => {
                 CloseReason::Goodbye(goodbye(ConnectionRefusal::Stopping, "this node is shutting down"))
             }
@@ -227,20 +227,20 @@ impl Connection {
 
     // A client with too many unanswered requests is not read, which creates back-pressure.
     fn should_read(&self) -> bool {
-        !matches!(&self.session.remote, Remote::Client(client) if client.is_full())
+        !matches!(&self.receiver.remote, Remote::Client(client) if client.is_full())
     }
 
     fn receive(&mut self, bytes: &[u8]) -> Result<(), CloseReason> {
-        if self.session.slot.proof.is_none() {
+        if self.receiver.slot.certificate.is_none() {
             return self.receive_plain(bytes, 0);
         }
-        let server = self.session.server.clone();
+        let server = self.receiver.server.clone();
         let mut plain = server.decrypted.borrow_mut();
         plain.clear();
-        let mut records = self.session.slot.outbox.records().ok_or(CloseReason::Disconnected)?;
+        let mut records = self.receiver.slot.outbox.records().ok_or(CloseReason::Disconnected)?;
         if let Err(error) = records.open(bytes, &mut plain) {
             server.counters.frames_malformed.increment();
-            tracing::debug!(connection = self.session.slot.connection, %error, "invalid TLS record");
+            tracing::debug!(connection = self.receiver.slot.connection, %error, "invalid TLS record");
             return Err(CloseReason::Silent);
         }
         let sealed = records.held();
@@ -252,34 +252,34 @@ impl Connection {
 
     // `sealed` is the size of an incomplete TLS record, which counts as part of an incomplete frame.
     fn receive_plain(&mut self, bytes: &[u8], sealed: usize) -> Result<(), CloseReason> {
-        let frames = self.session.frames;
-        let result = self.assembler.feed(bytes, &mut self.session);
-        self.session.dispatch();
-        let has_new_frames = self.session.frames > frames;
-        if has_new_frames && matches!(self.session.remote, Remote::Peer(_)) {
-            self.session.slot.touch(self.session.server.clock.now());
+        let frames = self.receiver.frames;
+        let result = self.assembler.feed(bytes, &mut self.receiver);
+        self.receiver.dispatch();
+        let has_new_frames = self.receiver.frames > frames;
+        if has_new_frames && matches!(self.receiver.remote, Remote::Peer(_)) {
+            self.receiver.slot.touch(self.receiver.server.clock.now());
         }
         let held = self.assembler.buffered_bytes() + sealed;
         if held == 0 {
             self.partial_since = None;
         } else if self.partial_since.is_none() || has_new_frames {
-            self.partial_since = Some(self.session.server.clock.now());
+            self.partial_since = Some(self.receiver.server.clock.now());
         }
         result.and_then(|()| self.charge(held))
     }
 
     // Counts the bytes of incomplete frames in the budget.
     fn charge(&mut self, held: usize) -> Result<(), CloseReason> {
-        let Some(budget) = self.session.budget() else { return Ok(()) };
+        let Some(budget) = self.receiver.budget() else { return Ok(()) };
         let before = std::mem::replace(&mut self.charged, held);
         budget.release(before);
-        let own = self.session.usage().map(|usage| {
+        let own = self.receiver.usage().map(|usage| {
             let other_frames = usage.partial_bytes.get() - before;
             usage.partial_bytes.set(other_frames + held);
             // Up to twice this frame is counted, so that the owner's large frames leave space for its small ones.
             other_frames + held.min(other_frames)
         });
-        let has_space = budget.admits(&self.session.slot.grant.borrow(), own, held);
+        let has_space = budget.admits(&self.receiver.slot.grant.borrow(), own, held);
         budget.take(held);
         if !has_space {
             return Err(CloseReason::Goodbye(goodbye(
@@ -291,9 +291,9 @@ impl Connection {
     }
 
     fn deadline(&mut self, should_read: bool) -> Option<Time> {
-        let limits = self.session.server.limits;
-        let now = self.session.server.clock.now();
-        let outbox = &self.session.slot.outbox;
+        let limits = self.receiver.server.limits;
+        let now = self.receiver.server.clock.now();
+        let outbox = &self.receiver.slot.outbox;
         self.stall = outbox.is_stuck().then(|| match self.stall {
             Some(stall) if stall.progress == outbox.progress() => stall,
             _ => Stall { since: now, progress: outbox.progress() },
@@ -302,7 +302,7 @@ impl Connection {
             // A frame cannot be completed while reading is paused, so its timeout starts over.
             self.partial_since = self.partial_since.map(|_| now);
         }
-        let hello = matches!(self.session.remote, Remote::Unknown).then(|| self.since + limits.hello);
+        let hello = matches!(self.receiver.remote, Remote::Unknown).then(|| self.since + limits.hello);
         let frame = self.partial_since.map(|since| since + self.frame_timeout());
         let unread = self.stall.map(|stall| stall.since + limits.unread);
         let expiry = (!should_read).then(|| now + EXPIRY_INTERVAL);
@@ -310,17 +310,17 @@ impl Connection {
     }
 
     fn frame_timeout(&self) -> Span {
-        let limits = self.session.server.limits;
-        if matches!(self.session.remote, Remote::Peer(_)) { limits.peer_frame } else { limits.frame }
+        let limits = self.receiver.server.limits;
+        if matches!(self.receiver.remote, Remote::Peer(_)) { limits.peer_frame } else { limits.frame }
     }
 
     // Determines which deadline has passed.
     fn on_deadline(&mut self) -> Option<CloseReason> {
-        let limits = self.session.server.limits;
-        let now = self.session.server.clock.now();
-        let counters = &self.session.server.counters;
+        let limits = self.receiver.server.limits;
+        let now = self.receiver.server.clock.now();
+        let counters = &self.receiver.server.counters;
         let passed = |since: Option<Time>, span: Span| since.is_some_and(|since| since + span <= now);
-        if matches!(self.session.remote, Remote::Unknown) && passed(Some(self.since), limits.hello) {
+        if matches!(self.receiver.remote, Remote::Unknown) && passed(Some(self.since), limits.hello) {
             counters.handshakes_timed_out.increment();
             return Some(CloseReason::Goodbye(goodbye(ConnectionRefusal::Malformed, "timed out waiting for Hello")));
         }
@@ -332,12 +332,12 @@ impl Connection {
             )));
         }
         if passed(self.stall.map(|stall| stall.since), limits.unread) {
-            match &self.session.remote {
+            match &self.receiver.remote {
                 Remote::Client(client) => client.disconnect_stalled(),
                 _ => return Some(CloseReason::Silent),
             }
         }
-        if let Remote::Client(client) = &self.session.remote {
+        if let Remote::Client(client) = &self.receiver.remote {
             client.expire_requests(now);
         }
         None
@@ -348,11 +348,11 @@ impl Connection {
         let reason = match end {
             CloseReason::Disconnected | CloseReason::Silent | CloseReason::Tunnel(_) => return,
             CloseReason::Goodbye(reason) => reason,
-            CloseReason::Frame(error) => self.session.refuse(error),
+            CloseReason::Frame(error) => self.receiver.refuse(error),
         };
         // Free its budget at once, because the final message only needs the socket.
         self.assembler = Assembler::default();
-        let outbox = self.session.slot.outbox.clone();
+        let outbox = self.receiver.slot.outbox.clone();
         drop(self);
         outbox.append(LIMIT_HELLO, |out| frame::encode(out, frame::NEWEST, FrameKind::Goodbye, 0, &reason));
         let linger = async {
@@ -379,15 +379,15 @@ impl Drop for Connection {
     fn drop(&mut self) {
         // Holding nothing exceeds no budget.
         let _ = self.charge(0);
-        if let Remote::Client(client) = &self.session.remote {
-            let server = &self.session.server;
+        if let Remote::Client(client) = &self.receiver.remote {
+            let server = &self.receiver.server;
             server.counters.clients_open.decrement();
             server.handler.on_client_gone(client.connection());
         }
     }
 }
 
-impl FrameSink for InboundSession {
+impl FrameSink for FrameReceiver {
     type Stop = CloseReason;
 
     fn limit(&self) -> usize {
@@ -434,7 +434,7 @@ impl FrameSink for InboundSession {
     }
 }
 
-impl InboundSession {
+impl FrameReceiver {
     fn on_hello(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
         let server = self.server.clone();
         let hello: Hello = from_slice(frame.body).map_err(FrameError::Body)?;
@@ -539,7 +539,7 @@ impl InboundSession {
         }
     }
 
-    fn budget(&self) -> Option<Rc<super::MemoryBudget>> {
+    fn budget(&self) -> Option<Rc<super::Budget>> {
         match self.remote {
             Remote::Unknown => None,
             Remote::Peer(_) => Some(self.server.peers.clone()),

@@ -93,9 +93,9 @@ impl TlsAcceptor {
         stream.set_nodelay(true)?;
         let incoming = Incoming::read(stream).await?;
         permit.wait_for_turn(incoming.purpose()).await;
-        let (stream, proof) = incoming.accept(&self.security.credentials()).await?;
+        let (stream, certificate) = incoming.accept(&self.security.credentials()).await?;
         self.counters.handshakes.increment();
-        Ok((Box::new(RecordLayer::new(stream.into_inner().1)), proof))
+        Ok((Box::new(RecordLayer::new(stream.into_inner().1)), certificate))
     }
 }
 

@@ -572,8 +572,8 @@ impl Link {
             let stream = self.dial().await?;
             let credentials = security.credentials();
             match drachma_tls::connect(stream, &credentials, Some(self.node), Purpose::Peer).await {
-                Ok((stream, proof)) => {
-                    self.check_certificate(security, &proof)?;
+                Ok((stream, certificate)) => {
+                    self.check_certificate(security, &certificate)?;
                     return self.send_map(stream, map).await;
                 }
                 Err(error) if security.allows_plain && drachma_tls::is_plain(&error) => {}
@@ -596,7 +596,7 @@ impl Link {
     // Connects, and returns when the connection has ended.
     async fn connect_and_run(&mut self) -> LinkError {
         // Boxed, because a handshake is large and rare.
-        let (mut socket, proof) = match tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(self.connect())).await {
+        let (mut socket, certificate) = match tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(self.connect())).await {
             Ok(Ok(connected)) => connected,
             Ok(Err(error)) => return error,
             Err(late) => return late.into(),
@@ -607,7 +607,7 @@ impl Link {
             biased;
             Err(error) = self.wait_for_goodbye(&mut socket) => error.into(),
             () = self.write() => ReadError::Closed.into(),
-            Err(error) = self.watch_certificate(proof) => error,
+            Err(error) = self.watch_certificate(certificate) => error,
         }
     }
 
@@ -630,11 +630,12 @@ impl Link {
     async fn connect_tls(&self, security: &Security) -> Result<LinkReader, LinkError> {
         let stream = self.dial().await?;
         let credentials = security.credentials();
-        let (mut stream, proof) = drachma_tls::connect(stream, &credentials, Some(self.node), Purpose::Peer).await?;
-        self.check_certificate(security, &proof)?;
+        let (mut stream, certificate) =
+            drachma_tls::connect(stream, &credentials, Some(self.node), Purpose::Peer).await?;
+        self.check_certificate(security, &certificate)?;
         self.greet(&mut stream).await?;
         let (stream, connection) = stream.into_inner();
-        Ok((self.attach(stream, Some(Box::new(RecordLayer::new(connection)))), Some(proof)))
+        Ok((self.attach(stream, Some(Box::new(RecordLayer::new(connection)))), Some(certificate)))
     }
 
     async fn dial(&self) -> std::io::Result<TcpStream> {
@@ -657,20 +658,20 @@ impl Link {
         reader
     }
 
-    fn check_certificate(&self, security: &Security, proof: &VerifiedIdentity) -> Result<(), LinkError> {
-        match security.identify(proof).map_err(LinkError::Certificate)? {
+    fn check_certificate(&self, security: &Security, certificate: &VerifiedIdentity) -> Result<(), LinkError> {
+        match security.identify(certificate).map_err(LinkError::Certificate)? {
             Principal::Node(node) if node == self.node => Ok(()),
             _ => Err(LinkError::Certificate(format!("the certificate is not that of {}", self.node))),
         }
     }
 
     // Fails when the peer's certificate loses its access, so that a revoked node gets no more data.
-    async fn watch_certificate(&self, proof: Option<VerifiedIdentity>) -> Result<(), LinkError> {
-        let Some((security, proof)) = self.security.as_ref().zip(proof) else { return Ok(()) };
+    async fn watch_certificate(&self, certificate: Option<VerifiedIdentity>) -> Result<(), LinkError> {
+        let Some((security, certificate)) = self.security.as_ref().zip(certificate) else { return Ok(()) };
         let mut changes = security.changes();
         changes.mark_changed();
         while changes.changed().await.is_ok() {
-            self.check_certificate(security, &proof)?;
+            self.check_certificate(security, &certificate)?;
         }
         Ok(())
     }

@@ -107,10 +107,11 @@ fn admit(
     tls: Option<(Box<RecordLayer>, VerifiedIdentity)>,
     server: &Rc<ServerState>,
 ) {
-    let (records, proof) = tls.unzip();
+    let (records, certificate) = tls.unzip();
     let now = server.clock.now();
     let slot = Rc::new(
-        ConnectionSlot::new(server.next_connection(), from.ip(), ConnectedClient::outbox(), now).with_proof(proof),
+        ConnectionSlot::new(server.next_connection(), from.ip(), ConnectedClient::outbox(), now)
+            .with_certificate(certificate),
     );
     server.slots.add(slot.clone(), now);
     let guard = SlotGuard::new(server.clone(), slot.clone());

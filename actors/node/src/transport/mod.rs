@@ -98,26 +98,26 @@ pub(crate) trait InboundHandler {
     fn on_client_gone(&self, connection: u64);
 }
 
-/// A limited amount of memory, shared by many users.
+/// A limited number of bytes or tunnels, shared by many users.
 #[derive(Debug)]
-pub(crate) struct MemoryBudget {
+pub(crate) struct Budget {
     used: Cell<usize>,
     limit: usize,
 }
 
-impl MemoryBudget {
-    pub(crate) fn new(limit: usize) -> MemoryBudget {
-        MemoryBudget { used: Cell::new(0), limit }
+impl Budget {
+    pub(crate) fn new(limit: usize) -> Budget {
+        Budget { used: Cell::new(0), limit }
     }
 
-    /// Takes memory, even beyond the limit.
-    pub(crate) fn take(&self, bytes: usize) {
-        self.used.set(self.used.get() + bytes);
+    /// Takes some, even beyond the limit.
+    pub(crate) fn take(&self, amount: usize) {
+        self.used.set(self.used.get() + amount);
     }
 
-    pub(crate) fn release(&self, bytes: usize) {
-        let left = self.used.get().checked_sub(bytes);
-        self.used.set(left.expect("only taken memory is returned"));
+    pub(crate) fn release(&self, amount: usize) {
+        let left = self.used.get().checked_sub(amount);
+        self.used.set(left.expect("only what was taken is returned"));
     }
 
     /// Whether an owner that holds `own` may take `more`. Peers have no owner.
@@ -152,15 +152,15 @@ pub(crate) struct ServerState {
     /// The read buffer of the thread.
     pub(crate) scratch: ReadBuffer,
     /// Size of clients' complete requests in bytes.
-    pub(crate) requests: Rc<MemoryBudget>,
+    pub(crate) requests: Rc<Budget>,
     /// Size of clients' incomplete frames in bytes.
-    pub(crate) partial: Rc<MemoryBudget>,
+    pub(crate) partial: Rc<Budget>,
     /// Size of peers' incomplete frames in bytes.
-    pub(crate) peers: Rc<MemoryBudget>,
+    pub(crate) peers: Rc<Budget>,
     /// Size of clients' unread responses in bytes.
-    pub(crate) answers: Rc<MemoryBudget>,
+    pub(crate) answers: Rc<Budget>,
     /// The number of tunnels.
-    pub(crate) tunnels: MemoryBudget,
+    pub(crate) tunnels: Budget,
     pub(crate) tasks: Tasks,
     /// Decides which connections stay.
     pub(crate) slots: ConnectionSlots,
@@ -190,11 +190,11 @@ impl ServerState {
             decrypted: RefCell::default(),
             tasks,
             scratch: ReadBuffer::default(),
-            requests: Rc::new(MemoryBudget::new(limits.request_bytes)),
-            partial: Rc::new(MemoryBudget::new(limits.partial_bytes)),
-            peers: Rc::new(MemoryBudget::new(limits.peer_bytes)),
-            answers: Rc::new(MemoryBudget::new(limits.answer_bytes)),
-            tunnels: MemoryBudget::new(limits.tunnels),
+            requests: Rc::new(Budget::new(limits.request_bytes)),
+            partial: Rc::new(Budget::new(limits.partial_bytes)),
+            peers: Rc::new(Budget::new(limits.peer_bytes)),
+            answers: Rc::new(Budget::new(limits.answer_bytes)),
+            tunnels: Budget::new(limits.tunnels),
             processes: RefCell::default(),
             last_connection: Cell::new(0),
             counters,

@@ -102,8 +102,8 @@ impl PeerDiscovery {
             let stream = TcpStream::connect(address).await?;
             let credentials = security.credentials();
             match drachma_tls::connect(stream, &credentials, None, Purpose::Peer).await {
-                Ok((stream, proof)) => {
-                    let node = security.node_of(&proof).filter(|node| *node != self.identity.node);
+                Ok((stream, certificate)) => {
+                    let node = security.node_of(&certificate).filter(|node| *node != self.identity.node);
                     node.ok_or("not the valid certificate of another node")?;
                     return self.send_map(stream, caller).await;
                 }

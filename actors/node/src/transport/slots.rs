@@ -42,7 +42,7 @@ pub(crate) struct ConnectionSlot {
     /// Where it comes from.
     pub(crate) address: IpAddr,
     /// The caller's certificate; `None` without TLS.
-    pub(crate) proof: Option<VerifiedIdentity>,
+    pub(crate) certificate: Option<VerifiedIdentity>,
     /// The token in its Hello, if a node's HTTP API calls for a user.
     pub(crate) token: Cell<Option<TokenHash>>,
     /// The caller's current rights, from its Hello on. Their user never changes after that.
@@ -67,7 +67,7 @@ impl ConnectionSlot {
             connection,
             outbox: Rc::new(outbox),
             address,
-            proof: None,
+            certificate: None,
             token: Cell::new(None),
             grant: RefCell::new(Grant::UNRESTRICTED),
             is_tunnel: Cell::new(false),
@@ -80,19 +80,19 @@ impl ConnectionSlot {
     }
 
     /// The same slot for a caller with this certificate.
-    pub(crate) fn with_proof(self, proof: Option<VerifiedIdentity>) -> ConnectionSlot {
-        ConnectionSlot { proof, ..self }
+    pub(crate) fn with_certificate(self, certificate: Option<VerifiedIdentity>) -> ConnectionSlot {
+        ConnectionSlot { certificate, ..self }
     }
 
     /// The caller for the audit log: its certificate, with the user and id of its token as name and serial number, if
     /// it has one.
     pub(crate) fn audit_identity(&self) -> Option<VerifiedIdentity> {
-        let mut proof = self.proof.clone()?;
+        let mut certificate = self.certificate.clone()?;
         if let Some((token, user)) = self.token.get().zip(self.grant.borrow().user()) {
-            proof.names = vec![user.to_string()];
-            proof.serial = format!("token {}", token.id());
+            certificate.names = vec![user.to_string()];
+            certificate.serial = format!("token {}", token.id());
         }
-        Some(proof)
+        Some(certificate)
     }
 
     fn owner(&self) -> ConnectionOwner {

@@ -75,11 +75,16 @@ async fn connect(server: &ServerState, node: NodeId) -> Result<TcpStream, Goodby
 
 impl<'a> Tunnel<'a> {
     fn admit(server: &'a ServerState, slot: &'a ConnectionSlot) -> Result<Tunnel<'a>, Goodbye> {
-        if server.security.is_some() && slot.proof.is_none() {
+        if server.security.is_some() && slot.certificate.is_none() {
             return Err(goodbye(ConnectionRefusal::Stranger, "a tunnel needs a certificate: name your identity file"));
         }
         // A joining node chooses its own address, and could so reach any port that this machine reaches.
-        if server.security.as_ref().zip(slot.proof.as_ref()).is_some_and(|(tls, proof)| tls.node_of(proof).is_some()) {
+        if server
+            .security
+            .as_ref()
+            .zip(slot.certificate.as_ref())
+            .is_some_and(|(tls, certificate)| tls.node_of(certificate).is_some())
+        {
             return Err(goodbye(ConnectionRefusal::Unreachable, "tunnels are only for users, not for nodes"));
         }
         let usage = server.slots.usage(slot);

@@ -165,10 +165,11 @@ impl HttpListener {
             (true, None, Some(security)) => {
                 let incoming = Incoming::read(stream).await?;
                 caller.advance_to(ConnectionStage::Handshake);
-                let refused = |proof, why: &str| security.audit.refused(caller.from, proof, why);
+                let refused = |certificate, why: &str| security.audit.refused(caller.from, certificate, why);
                 let accepted = incoming.accept(&security.credentials()).await;
-                let (stream, proof) = accepted.inspect_err(|error| refused(None, &error.to_string()))?;
-                let is_known = security.identify(&proof).inspect_err(|why| refused(Some(&proof), why)).is_ok();
+                let (stream, certificate) = accepted.inspect_err(|error| refused(None, &error.to_string()))?;
+                let is_known =
+                    security.identify(&certificate).inspect_err(|why| refused(Some(&certificate), why)).is_ok();
                 if is_known {
                     caller.advance_to(ConnectionStage::Identified(None));
                 }

@@ -67,10 +67,10 @@ async fn call(
     let socket = TcpStream::connect(address).await.map_err(ReadError::Io)?;
     socket.set_nodelay(true).map_err(ReadError::Io)?;
     let Some(credentials) = credentials else { return Ok(exchange(socket, orders).await?) };
-    let (socket, proof) =
+    let (socket, certificate) =
         drachma_tls::connect(socket, credentials, None, Purpose::Client).await.map_err(ReadError::Io)?;
     let (node, answer) = exchange(socket, orders).await?;
-    if !proof.names.contains(&credentials.domain().node(node)) {
+    if !certificate.names.contains(&credentials.domain().node(node)) {
         return Err(CallError::Refused(format!("claims to be {node}, but has another certificate")));
     }
     Ok((node, answer))

@@ -120,8 +120,8 @@ impl Server {
             Some(security) if first == [FIRST_BYTE] => {
                 let incoming = Incoming::read(stream).await?;
                 permit.wait_for_turn(incoming.purpose()).await;
-                let (stream, proof) = incoming.accept(&security.credentials()).await?;
-                self.exchange(stream, from, Some(&proof)).await
+                let (stream, certificate) = incoming.accept(&security.credentials()).await?;
+                self.exchange(stream, from, Some(&certificate)).await
             }
             Some(security) if !security.allows_plain => {
                 Ok(send(stream, FrameKind::Goodbye, &goodbye(ConnectionRefusal::Stranger, TLS_REQUIRED)).await?)
@@ -134,12 +134,12 @@ impl Server {
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
         from: IpAddr,
-        proof: Option<&VerifiedIdentity>,
+        certificate: Option<&VerifiedIdentity>,
     ) -> Result<(), ReadError> {
         let mut frames = FramedRead::new(stream, FrameCodec::new(LIMIT_HELLO));
         let first = frames.next().await.ok_or(ReadError::Closed)?;
         let authorized = match first.and_then(|frame| frame.expect(FrameKind::Hello)?.value()) {
-            Ok(hello) => self.authorize(&hello, from, proof),
+            Ok(hello) => self.authorize(&hello, from, certificate),
             Err(_) => Err(goodbye(ConnectionRefusal::Malformed, "expected Hello")),
         };
         if let Err(reason) = authorized {
@@ -152,7 +152,7 @@ impl Server {
         send(frames.get_mut(), FrameKind::Bootstrap, &state.await.map_err(|_| ReadError::Closed)?).await?;
         frames.decoder_mut().set_negotiated(LIMIT_CLIENT, NEWEST);
         let order = frames.next().await.ok_or(ReadError::Closed)??.expect(FrameKind::Bootstrap)?.value()?;
-        let name = proof.and_then(|proof| proof.names.first());
+        let name = certificate.and_then(|certificate| certificate.names.first());
         tracing::info!(target: "audit", %from, name, "received an order of `cluster init`");
         let (reply, done) = oneshot::channel();
         self.calls.send(InitCall::Order(order, reply)).await.map_err(|_| ReadError::Closed)?;
@@ -161,7 +161,7 @@ impl Server {
         Ok(())
     }
 
-    fn authorize(&self, hello: &Hello, from: IpAddr, proof: Option<&VerifiedIdentity>) -> Result<(), Goodbye> {
+    fn authorize(&self, hello: &Hello, from: IpAddr, certificate: Option<&VerifiedIdentity>) -> Result<(), Goodbye> {
         if hello.caller != Caller::Init {
             return Err(goodbye(ConnectionRefusal::Waiting, self.reason.clone()));
         }
@@ -171,8 +171,8 @@ impl Server {
         let Some(security) = &self.security else { return Ok(()) };
         // Require a certificate even where plain connections are allowed, because an `init` without TLS supplies no
         // users for the new cluster.
-        let proof = proof.ok_or_else(|| goodbye(ConnectionRefusal::Stranger, TLS_REQUIRED))?;
-        let why = match security.rules().file.access().identify(proof) {
+        let certificate = certificate.ok_or_else(|| goodbye(ConnectionRefusal::Stranger, TLS_REQUIRED))?;
+        let why = match security.rules().file.access().identify(certificate) {
             Ok(Principal::User(grant)) if grant.has(Permission::Admin) && grant.has(Permission::Operate) => {
                 return Ok(());
             }
@@ -181,7 +181,7 @@ impl Server {
             }
             Err(why) => why,
         };
-        security.audit.refused(from, Some(proof), &why);
+        security.audit.refused(from, Some(certificate), &why);
         Err(goodbye(ConnectionRefusal::Stranger, why))
     }
 }

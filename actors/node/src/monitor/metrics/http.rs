@@ -53,7 +53,8 @@ impl actix::Message for Scrape {
     type Result = ();
 }
 
-/// The pages, with contents from the gateway. `is_public` is whether callers without a certificate get the metrics.
+/// The pages, with contents from the monitor in the gateway's actor.
+/// `is_public` is whether callers without a certificate get the metrics.
 pub(crate) fn router(gateway: &Recipient<Scrape>, is_public: bool) -> Router {
     let route = |page| {
         let gateway = gateway.clone();

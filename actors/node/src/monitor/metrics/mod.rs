@@ -1,7 +1,7 @@
 //! Prometheus metrics, collected on request.
 //!
-//! Nothing is stored here. The counters are those of `status` and `performance`, and the roles are asked for their
-//! status as the command line does. So metrics cost nothing between two scrapes.
+//! Nothing is stored here. The counters are those of `status` and `performance`, and the roles' status comes from a
+//! poll. So metrics cost nothing between two scrapes.
 
 mod health;
 pub(crate) mod http;
@@ -93,7 +93,7 @@ impl MetricsSnapshot {
 
 impl fmt::Debug for MetricsSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Snapshot").finish_non_exhaustive()
+        f.debug_struct("MetricsSnapshot").finish_non_exhaustive()
     }
 }
 

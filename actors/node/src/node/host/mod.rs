@@ -143,7 +143,7 @@ impl GroupHost {
         for (group, slot) in loaded {
             self.environment.log.compare_snapshot(group, slot);
         }
-        let seed = self.environment.seed(GroupId::NONE);
+        let seed = self.environment.jitter_seed(GroupId::NONE);
         let idle = self.environment.link_idle;
         self.links.start(&identity, seed, idle, self.observer.clone(), &tasks);
         // The log is only closed after the host has stopped.

@@ -1,7 +1,7 @@
 //! Steps one pure role, and executes its effects in order.
 //!
-//! The driver makes no decisions, and only waits for [the group's other thread](crate::roles::group_sync). It collects a
-//! handler run's messages to the node's other roles and to the gateway, and sends them at the end, one batch per
+//! The driver makes no decisions, and only waits for [the group's other thread](crate::roles::group_sync). It collects
+//! a handler run's messages to the node's other roles and to the gateway, and sends them at the end, one batch per
 //! recipient. It also flushes the links then, so all messages of a turn to other nodes are sent before the next turn
 //! applies anything. Links that several groups share [wait](Links::flush_soon) for all of them.
 //!
