@@ -4,7 +4,7 @@ use std::sync::{Arc, mpsc};
 
 use drachma::local::data;
 use drachma_client::Status;
-use drachma_node::storage;
+use drachma_node::storage::{self, NodeStorage};
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{Ballot, GroupId, NodeId, Slot};
 use drachma_protocol::log::record::{LearnRecord, WalRecord};

@@ -8,7 +8,7 @@ use drachma_protocol::message::damage::{DamageStatus, Hole};
 
 /// Counts a node's damaged files, and knows which of them are not repaired yet. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub struct NodeDamage(Arc<Mutex<DamagedFiles>>);
+pub(super) struct NodeDamage(Arc<Mutex<DamagedFiles>>);
 
 #[derive(Debug, Default)]
 struct DamagedFiles {
@@ -18,14 +18,14 @@ struct DamagedFiles {
 
 impl NodeDamage {
     /// Records that a file is damaged or missing, and logs it. Does nothing if that is known.
-    pub fn record_found(&self, path: &Path) {
+    pub(super) fn record_found(&self, path: &Path) {
         if self.files().unrepaired.insert(path.to_owned()) {
             tracing::warn!(path = %path.display(), "found a damaged file");
         }
     }
 
     /// Records that a file was written again, or is no longer needed. Does nothing unless it was damaged.
-    pub fn record_repaired(&self, path: &Path) {
+    pub(super) fn record_repaired(&self, path: &Path) {
         let mut files = self.files();
         if files.unrepaired.remove(path) {
             files.repaired += 1;
@@ -34,7 +34,7 @@ impl NodeDamage {
     }
 
     /// The counters, and a hole for each file that is still damaged.
-    pub fn status(&self) -> DamageStatus {
+    pub(super) fn status(&self) -> DamageStatus {
         let DamagedFiles { unrepaired, repaired } = &*self.files();
         let mut status =
             DamageStatus { found: repaired + unrepaired.len() as u64, repaired: *repaired, ..DamageStatus::default() };

@@ -1,4 +1,4 @@
-//! The interface through which the protocol roles use the log thread and the other storage threads.
+//! Passes the node's requests to the log thread and the other storage threads.
 //!
 //! Appends are limited by *credit*, a budget of bytes: each append takes credit for its size, and the log thread
 //! returns it once the records are written.
@@ -19,6 +19,8 @@ use drachma_ledger::wal::store::DamagedFile;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{GroupId, Incarnation, Slot};
 use drachma_protocol::log::record::{RecoveredLog, WalRecord};
+use drachma_protocol::message::damage::DamageStatus;
+use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::time::{Date, Span};
 
@@ -31,9 +33,9 @@ use super::scrub::ScrubHandle;
 use super::shared::{AppendRequest, CREDIT, FetchRequest, LogQueue, LogRequest, SharedLogState, count};
 use super::snapshot_thread::SnapshotHandle;
 use super::volume::Volume;
-use super::{LogAge, LogEvent, NodeDamage, SnapshotState, StorageError, aside, identity, quarantine};
+use super::{LogAge, LogEvent, NodeDamage, NodeStorage, SnapshotState, StorageError, aside, identity, quarantine};
 
-/// Sends requests to the threads of a data directory. Cheap to clone. Only the methods that say so block.
+/// The [`NodeStorage`] of a data directory. Cheap to clone.
 #[derive(Clone)]
 pub struct LogHandle {
     pub(super) queue: LogQueue,
@@ -98,54 +100,10 @@ impl LogHandle {
         inventory.recv().map_err(|_| LogClosed)
     }
 
-    /// The progress of the scrubber, if it runs.
-    pub fn scrub_status(&self) -> Option<ScrubStatus> {
-        self.scrubber.as_ref().map(ScrubHandle::status)
-    }
-
-    /// Makes the scrubber read everything once more, at full speed.
-    pub fn scrub_now(&self) {
-        if let Some(scrubber) = &self.scrubber {
-            scrubber.scrub_now();
-        }
-    }
-
-    /// The damage of the files that belong to no single replica.
-    pub fn damage(&self) -> &NodeDamage {
-        &self.directory.damage
-    }
-
-    /// Replaces the cluster map, and blocks until that is durable. One call at a time. A disk error ends the process.
-    ///
-    /// # Errors
-    /// If the log is closed.
-    pub fn save_map(&self, map: &ClusterMap) -> Result<(), LogClosed> {
-        let OpenDirectory { metadata, lock, volume, .. } = &*self.directory;
-        let _lock = lock.upgrade().ok_or(LogClosed)?;
-        *self.shared.placement() = map.placement_group().map(|fact| fact.group);
-        volume.retry_until_written(|| metadata.save_map(map)).unwrap_or_else(|error| fail(&error));
-        // The new map may allow the log to upgrade its format. If the log is closed, its next start checks that.
-        let _ = self.queue.send(LogRequest::MapSaved);
-        Ok(())
-    }
-
     /// Requests the repair of a damaged log file, unless the damage is known or the file is no longer needed.
     pub fn report_damage(&self, file: DamagedFile) {
         // If the log is closed, its next start finds the damage.
         let _ = self.queue.send(LogRequest::ReportDamage(file));
-    }
-
-    /// Queues a [step of erasure](drachma_ledger::wal::store::WalStore::erase), which may cause
-    /// `LogEvent::SnapshotDue`. Returns the age of the log after the last completed step.
-    pub fn erase(&self, now: Date, period: Span, is_urgent: bool) -> Option<LogAge> {
-        // If the log is closed, its next start continues.
-        let _ = self.queue.send(LogRequest::Erase { now, period, is_urgent });
-        *self.shared.age()
-    }
-
-    /// The access list and the denials on the disk.
-    pub fn access(&self) -> StoredAccess {
-        self.directory.metadata.access()
     }
 
     /// Changes the access list or the denials, and blocks until that is durable. A disk error ends the process.
@@ -163,7 +121,7 @@ impl LogHandle {
             .map_err(|error| fail(&error))
     }
 
-    /// Whether the node writes mirrors and a summary. [`save_map`](Self::save_map) may make it true, which it then
+    /// Whether the node writes mirrors and a summary. [`save_map`](NodeStorage::save_map) may make it true, which it then
     /// stays.
     pub fn has_mirrors(&self) -> bool {
         self.directory.metadata.has_mirrors()
@@ -185,119 +143,7 @@ impl LogHandle {
         Ok(())
     }
 
-    /// Creates an empty replica, and blocks until that is durable. The log must not have the group. The replica gets a
-    /// new incarnation, so that it cannot vote in the name of an earlier one whose promises it lacks.
-    ///
-    /// # Errors
-    /// If the log is closed.
-    pub fn create_replica(&self, group: GroupId, is_witness: bool) -> Result<RecoveredLog, LogClosed> {
-        let incarnation = Incarnation::new(identity::random_id().unwrap_or_else(|error| fail(&error)), is_witness);
-        let (done, created) = bounded(1);
-        self.queue.send(LogRequest::CreateReplica(group, incarnation, done))?;
-        self.snapshots.add_group(group);
-        created.recv().map_err(|_| LogClosed)
-    }
-
-    /// Links the files of a stopped replica into `aside`, and blocks until that is durable. Returns their directory if
-    /// it is to be kept: the replica has entries, and its removal is not confirmed.
-    ///
-    /// # Errors
-    /// If the log is closed.
-    pub fn move_aside(&self, group: GroupId, is_confirmed: bool) -> Result<Option<PathBuf>, LogClosed> {
-        let (done, moved) = bounded(1);
-        self.queue.send(LogRequest::MoveAside { group, is_confirmed, done })?;
-        moved.recv().map_err(|_| LogClosed)
-    }
-
-    /// Deletes the files in `aside` that are not to be kept. Blocks.
-    ///
-    /// # Errors
-    /// If the log is closed.
-    pub fn delete_confirmed(&self) -> Result<(), LogClosed> {
-        let _lock = self.directory.lock.upgrade().ok_or(LogClosed)?;
-        if let Err(error) = aside::delete_confirmed(&self.directory.layout) {
-            tracing::warn!(%error, "cannot delete the files of a replica that has left; the next start tries again");
-        }
-        Ok(())
-    }
-
-    /// Records that applying an entry has panicked, and blocks until that is durable. Returns whether the replica is
-    /// quarantined from its next start on.
-    ///
-    /// # Errors
-    /// If the disk fails.
-    pub fn record_panic(&self, group: GroupId, slot: Slot) -> Result<bool, StorageError> {
-        quarantine::record_panic(&self.directory.layout, group, slot)
-    }
-
-    /// The slot from which a replica must apply nothing, if it is quarantined. Blocks.
-    pub fn quarantined(&self, group: GroupId) -> Option<Slot> {
-        quarantine::slot(&self.directory.layout, group)
-    }
-
-    /// Gives a quarantined replica one more attempt, and blocks until that is durable. A disk error ends the process.
-    ///
-    /// # Errors
-    /// If the log is closed.
-    pub fn end_quarantine(&self, group: GroupId) -> Result<(), LogClosed> {
-        let _lock = self.directory.lock.upgrade().ok_or(LogClosed)?;
-        self.directory
-            .volume
-            .retry_until_written(|| quarantine::end(&self.directory.layout, group))
-            .map_err(|error| fail(&error))
-    }
-
-    /// Deletes a stopped replica with its snapshots, and blocks until that is durable. Afterwards the only events of
-    /// the group are [`TaskDone`](super::LogEvent::TaskDone), which are harmless to a later replica.
-    ///
-    /// # Errors
-    /// If the log is closed.
-    pub fn delete_replica(&self, group: GroupId) -> Result<(), LogClosed> {
-        // The log first, because it must not begin at a deleted snapshot. After a crash, opening it deletes the rest.
-        let (done, deleted) = bounded(1);
-        self.queue.send(LogRequest::DeleteReplica(group, done))?;
-        deleted.recv().map_err(|_| LogClosed)?;
-        if self.directory.layout.copied_history(group).exists() {
-            // As a task, so that it follows the replica's last write.
-            self.history.run_task(group, StorageTask::clear_copies());
-        }
-        self.snapshots.remove_group(group)
-    }
-
-    /// Measures the disk space, which may block; `None` if that fails.
-    pub fn space(&self) -> Option<DiskSpace> {
-        let total = self.directory.volume.measure()?;
-        let FreeSpace { free, reserve } = self.free_space();
-        let segments = fs::read_dir(self.directory.layout.log()).ok()?;
-        let log = segments.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len())).sum();
-        Some(DiskSpace { log, free, total, reserve })
-    }
-
-    /// The free space as of the last [`space`](Self::space), or of the last writes.
-    pub fn free_space(&self) -> FreeSpace {
-        self.directory.volume.space()
-    }
-
-    /// Asks the storage threads to find and repair files that another program has deleted or changed. Call it every
-    /// second.
-    pub fn inspect(&self) {
-        // If the log is closed, its next start finds them.
-        let _ = self.queue.send(LogRequest::Inspect);
-        self.snapshots.inspect();
-    }
-
-    /// Blocks until the disk has completed a small write. Changes no data.
-    pub fn probe(&self) {
-        let Some(lock) = self.directory.lock.upgrade() else { return };
-        // Only the time matters: the log's own writes detect errors.
-        let _ = lock.set_modified(SystemTime::now()).and_then(|()| lock.sync_all());
-    }
-
-    pub fn progress(&self) -> LogProgress {
-        LogProgress { batches: self.shared.batches.load(Ordering::Relaxed), is_busy: self.credit() < CREDIT }
-    }
-
-    /// Queues records of a group; completed by `LogEvent::Persisted`. Tokens of a group must be ascending.
+    /// [Queues](NodeStorage::enqueue) records, and wakes the log thread.
     ///
     /// # Errors
     /// If there is not enough credit. Nothing was queued.
@@ -305,93 +151,6 @@ impl LogHandle {
         self.enqueue(group, token, records)?;
         self.wake();
         Ok(())
-    }
-
-    /// Makes the log thread write the queued records.
-    pub(crate) fn wake(&self) {
-        self.queue.wake();
-    }
-
-    /// The same as `append`, but the records may wait until `wake` is called, and share a sync with later ones.
-    pub(crate) fn enqueue(&self, group: GroupId, token: PersistToken, records: Vec<WalRecord>) -> Result<(), LogFull> {
-        let cost = cost(&records);
-        if !self.shared.take_credit(cost) {
-            count(&self.shared.counters.refused, 1);
-            return Err(LogFull);
-        }
-        self.queue.requests.send(LogRequest::Append(AppendRequest { group, token, records, cost })).map_err(|_| {
-            self.shared.return_credit(cost);
-            LogFull
-        })
-    }
-
-    /// Requests the entries in `[from, until)`, about `bytes` of them; completed by `LogEvent::Fetched`. Sees
-    /// everything appended before.
-    pub fn fetch(&self, group: GroupId, from: Slot, until: Slot, bytes: usize) {
-        // Once the log is closed, no caller waits for the result.
-        let _ = self.queue.send(LogRequest::Fetch(FetchRequest { group, from, until, bytes, after: None }));
-    }
-
-    /// Begins to write a snapshot in the background; completed by `LogEvent::Snapshotted`. At most one per group at a
-    /// time.
-    pub fn snapshot(&self, group: GroupId, snapshot: Snapshot) {
-        self.snapshots.write(group, snapshot);
-    }
-
-    /// Requests the piece of a snapshot at an offset; completed by `LogEvent::SnapshotRead`, in the order of the
-    /// requests. At most 16 per group at a time.
-    pub fn read_snapshot(&self, group: GroupId, slot: Slot, offset: u64) {
-        self.snapshots.read(group, slot, offset);
-    }
-
-    /// Compares the files of a snapshot in the background. `LogEvent::SnapshotDamaged` follows unless they are intact
-    /// and equal.
-    pub fn compare_snapshot(&self, group: GroupId, slot: Slot) {
-        self.snapshots.compare(group, slot);
-    }
-
-    /// Begins a task on a group's history in the background; completed by `LogEvent::TaskDone`.
-    pub fn run_task(&self, group: GroupId, task: StorageTask) {
-        self.history.run_task(group, task);
-    }
-
-    /// Asks the history threads to return their free memory to the operating system, after their current tasks.
-    pub(crate) fn release_memory(&self) {
-        self.history.release_memory();
-    }
-
-    pub fn snapshots(&self) -> Vec<(GroupId, SnapshotState)> {
-        self.snapshots.states()
-    }
-
-    /// The number of bytes that can still be queued. A larger request is refused, unless nothing else is in progress.
-    pub fn credit(&self) -> usize {
-        self.shared.credit()
-    }
-
-    /// The log's counters since the start, by name; times in microseconds. Only `log_segments_used` may decrease.
-    pub fn counters(&self) -> Vec<(&'static str, u64)> {
-        self.shared.counters.by_name()
-    }
-
-    /// The histogram of sync durations since the start: upper bounds in microseconds, each with the number of syncs up
-    /// to it and above the previous one. `log_syncs` also includes those above all bounds.
-    pub fn sync_times(&self) -> Vec<(u64, u64)> {
-        self.shared.syncs.counts()
-    }
-
-    /// Abandons an unfinished snapshot, writes everything queued, marks the log as closed gracefully, and ends the
-    /// threads. Afterwards all handles refuse requests. Must not be called from the sink, which runs on that thread.
-    pub fn close(self) {
-        self.directory.volume.stop_waiting();
-        if let Some(scrubber) = &self.scrubber {
-            scrubber.close();
-        }
-        self.snapshots.close();
-        self.history.close();
-        // If the thread has already ended, there is nothing left to write.
-        let _ = self.queue.send(LogRequest::Close);
-        self.join();
     }
 
     /// Ends the thread without closing the log gracefully.
@@ -409,6 +168,200 @@ impl LogHandle {
             // A panic on that thread would have ended the process.
             let _ = thread.join();
         }
+    }
+}
+
+impl NodeStorage for LogHandle {
+    fn enqueue(&self, group: GroupId, token: PersistToken, records: Vec<WalRecord>) -> Result<(), LogFull> {
+        let cost = cost(&records);
+        if !self.shared.take_credit(cost) {
+            count(&self.shared.counters.refused, 1);
+            return Err(LogFull);
+        }
+        self.queue.requests.send(LogRequest::Append(AppendRequest { group, token, records, cost })).map_err(|_| {
+            self.shared.return_credit(cost);
+            LogFull
+        })
+    }
+
+    fn wake(&self) {
+        self.queue.wake();
+    }
+
+    fn fetch(&self, group: GroupId, from: Slot, until: Slot, bytes: usize) {
+        // Once the log is closed, no caller waits for the result.
+        let _ = self.queue.send(LogRequest::Fetch(FetchRequest { group, from, until, bytes, after: None }));
+    }
+
+    fn snapshot(&self, group: GroupId, snapshot: Snapshot) {
+        self.snapshots.write(group, snapshot);
+    }
+
+    fn read_snapshot(&self, group: GroupId, slot: Slot, offset: u64) {
+        self.snapshots.read(group, slot, offset);
+    }
+
+    fn compare_snapshot(&self, group: GroupId, slot: Slot) {
+        self.snapshots.compare(group, slot);
+    }
+
+    fn run_task(&self, group: GroupId, task: StorageTask) {
+        self.history.run_task(group, task);
+    }
+
+    fn release_memory(&self) {
+        self.history.release_memory();
+    }
+
+    fn snapshots(&self) -> Vec<(GroupId, SnapshotState)> {
+        self.snapshots.states()
+    }
+
+    fn credit(&self) -> usize {
+        self.shared.credit()
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        self.shared.counters.by_name()
+    }
+
+    fn sync_times(&self) -> Vec<(u64, u64)> {
+        self.shared.syncs.counts()
+    }
+
+    fn save_map(&self, map: &ClusterMap) -> Result<(), LogClosed> {
+        let OpenDirectory { metadata, lock, volume, .. } = &*self.directory;
+        let _lock = lock.upgrade().ok_or(LogClosed)?;
+        *self.shared.placement() = map.placement_group().map(|fact| fact.group);
+        volume.retry_until_written(|| metadata.save_map(map)).unwrap_or_else(|error| fail(&error));
+        // The new map may allow the log to upgrade its format. If the log is closed, its next start checks that.
+        let _ = self.queue.send(LogRequest::MapSaved);
+        Ok(())
+    }
+
+    fn access(&self) -> StoredAccess {
+        self.directory.metadata.access()
+    }
+
+    fn save_access(&self, list: Arc<AccessList>) -> Result<(), LogClosed> {
+        self.change_access(|stored| stored.list = Some(list))
+    }
+
+    fn save_denial(&self, denial: String) -> Result<(), LogClosed> {
+        self.change_access(|stored| {
+            stored.denials.retain(|known| *known != denial);
+            stored.denials.push(denial);
+        })
+    }
+
+    fn create_replica(&self, group: GroupId, is_witness: bool) -> Result<RecoveredLog, LogClosed> {
+        let incarnation = Incarnation::new(identity::random_id().unwrap_or_else(|error| fail(&error)), is_witness);
+        let (done, created) = bounded(1);
+        self.queue.send(LogRequest::CreateReplica(group, incarnation, done))?;
+        self.snapshots.add_group(group);
+        created.recv().map_err(|_| LogClosed)
+    }
+
+    fn delete_replica(&self, group: GroupId) -> Result<(), LogClosed> {
+        // The log first, because it must not begin at a deleted snapshot. After a crash, opening it deletes the rest.
+        let (done, deleted) = bounded(1);
+        self.queue.send(LogRequest::DeleteReplica(group, done))?;
+        deleted.recv().map_err(|_| LogClosed)?;
+        if self.directory.layout.copied_history(group).exists() {
+            // As a task, so that it follows the replica's last write.
+            self.history.run_task(group, StorageTask::clear_copies());
+        }
+        self.snapshots.remove_group(group)
+    }
+
+    fn move_aside(&self, group: GroupId, is_confirmed: bool) -> Result<Option<PathBuf>, LogClosed> {
+        let (done, moved) = bounded(1);
+        self.queue.send(LogRequest::MoveAside { group, is_confirmed, done })?;
+        moved.recv().map_err(|_| LogClosed)
+    }
+
+    fn delete_confirmed(&self) -> Result<(), LogClosed> {
+        let _lock = self.directory.lock.upgrade().ok_or(LogClosed)?;
+        if let Err(error) = aside::delete_confirmed(&self.directory.layout) {
+            tracing::warn!(%error, "cannot delete the files of a replica that has left; the next start tries again");
+        }
+        Ok(())
+    }
+
+    fn record_panic(&self, group: GroupId, slot: Slot) -> Result<bool, StorageError> {
+        quarantine::record_panic(&self.directory.layout, group, slot)
+    }
+
+    fn quarantined(&self, group: GroupId) -> Option<Slot> {
+        quarantine::slot(&self.directory.layout, group)
+    }
+
+    fn end_quarantine(&self, group: GroupId) -> Result<(), LogClosed> {
+        let _lock = self.directory.lock.upgrade().ok_or(LogClosed)?;
+        self.directory
+            .volume
+            .retry_until_written(|| quarantine::end(&self.directory.layout, group))
+            .map_err(|error| fail(&error))
+    }
+
+    fn space(&self) -> Option<DiskSpace> {
+        let total = self.directory.volume.measure()?;
+        let FreeSpace { free, reserve } = self.free_space();
+        let segments = fs::read_dir(self.directory.layout.log()).ok()?;
+        let log = segments.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len())).sum();
+        Some(DiskSpace { log, free, total, reserve })
+    }
+
+    fn probe(&self) {
+        let Some(lock) = self.directory.lock.upgrade() else { return };
+        // Only the time matters: the log's own writes detect errors.
+        let _ = lock.set_modified(SystemTime::now()).and_then(|()| lock.sync_all());
+    }
+
+    fn inspect(&self) {
+        // If the log is closed, its next start finds them.
+        let _ = self.queue.send(LogRequest::Inspect);
+        self.snapshots.inspect();
+    }
+
+    fn damage(&self) -> DamageStatus {
+        self.directory.damage.status()
+    }
+
+    fn scrub_status(&self) -> Option<ScrubStatus> {
+        self.scrubber.as_ref().map(ScrubHandle::status)
+    }
+
+    fn scrub_now(&self) {
+        if let Some(scrubber) = &self.scrubber {
+            scrubber.scrub_now();
+        }
+    }
+
+    fn erase(&self, now: Date, period: Span, is_urgent: bool) -> Option<LogAge> {
+        // If the log is closed, its next start continues.
+        let _ = self.queue.send(LogRequest::Erase { now, period, is_urgent });
+        *self.shared.age()
+    }
+
+    fn progress(&self) -> LogProgress {
+        LogProgress { batches: self.shared.batches.load(Ordering::Relaxed), is_busy: self.credit() < CREDIT }
+    }
+
+    fn free_space(&self) -> FreeSpace {
+        self.directory.volume.space()
+    }
+
+    fn close(&self) {
+        self.directory.volume.stop_waiting();
+        if let Some(scrubber) = &self.scrubber {
+            scrubber.close();
+        }
+        self.snapshots.close();
+        self.history.close();
+        // If the thread has already ended, there is nothing left to write.
+        let _ = self.queue.send(LogRequest::Close);
+        self.join();
     }
 }
 

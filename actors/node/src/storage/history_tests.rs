@@ -18,7 +18,7 @@ use super::map_tests::make_unreadable;
 use super::snapshot_files::SnapshotFiles;
 use super::snapshot_tests::genesis;
 use super::tests::{CLUSTER, Directory, G1, Log, flip};
-use super::{LogEvent, StorageError};
+use super::{LogEvent, NodeStorage, StorageError};
 use crate::testing::TIMEOUT;
 
 const ACCOUNTS: u64 = 10;
@@ -115,7 +115,7 @@ fn closing_the_log_abandons_history_tasks_without_losing_rows() {
     let mut ledger = ledger();
     let task = ledger.next_task().unwrap();
     log.handle.run_task(G1, task.clone());
-    log.handle.clone().close();
+    log.handle.close();
     log.handle.run_task(G1, task);
     ledger.collect_finished();
     check(&ledger);

@@ -15,87 +15,102 @@ use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::time::{Date, Span};
 
-use super::{DiskSpace, LogAge, LogClosed, LogFull, LogHandle, LogProgress, SnapshotState, StorageError, StoredAccess};
+use super::{DiskSpace, LogAge, LogClosed, LogFull, LogProgress, SnapshotState, StorageError, StoredAccess};
 
-/// Implemented by [`LogHandle`], and by a log in memory for tests.
-pub(crate) trait NodeStorage: Send + Sync {
-    /// Queues records; completed by `Persisted`, but perhaps only after [`wake`](NodeStorage::wake).
+/// Sends requests to the threads of a data directory. Only the methods that say so block, and a disk error in one that
+/// returns [`LogClosed`] ends the process. The defaults are for tests, which keep their log in memory.
+pub trait NodeStorage: Send + Sync {
+    /// Queues records of a group; completed by `LogEvent::Persisted`. They may wait until [`wake`](Self::wake) is
+    /// called, and so share a sync with later ones. The tokens of a group must be ascending.
     ///
     /// # Errors
-    /// If the queue is full. Nothing was queued.
-    fn append(&self, group: GroupId, token: PersistToken, records: Vec<WalRecord>) -> Result<(), LogFull>;
-    /// Begins to write the queued records.
+    /// If there is not enough credit. Nothing was queued.
+    fn enqueue(&self, group: GroupId, token: PersistToken, records: Vec<WalRecord>) -> Result<(), LogFull>;
+    /// Makes the log thread write the queued records.
     fn wake(&self);
-    /// Requests entries; completed by `Fetched`.
+    /// Requests the entries in `[from, until)`, about `bytes` of them; completed by `LogEvent::Fetched`. Sees
+    /// everything appended before.
     fn fetch(&self, group: GroupId, from: Slot, until: Slot, bytes: usize);
-    /// Begins to write a snapshot; completed by `Snapshotted`.
+    /// Begins to write a snapshot in the background; completed by `LogEvent::Snapshotted`. At most one per group at a
+    /// time.
     fn snapshot(&self, group: GroupId, snapshot: Snapshot);
-    /// Requests a piece of a snapshot; completed by `SnapshotRead`.
+    /// Requests the piece of a snapshot at an offset; completed by `LogEvent::SnapshotRead`, in the order of the
+    /// requests. At most 16 per group at a time.
     fn read_snapshot(&self, group: GroupId, slot: Slot, offset: u64);
-    /// See [`LogHandle::compare_snapshot`].
+    /// Compares the files of a snapshot in the background. `LogEvent::SnapshotDamaged` follows unless they are intact
+    /// and equal.
     fn compare_snapshot(&self, _group: GroupId, _slot: Slot) {}
-    /// Begins a task on a group's history; completed by `TaskDone`.
+    /// Begins a task on a group's history in the background; completed by `LogEvent::TaskDone`.
     fn run_task(&self, group: GroupId, task: StorageTask);
-    /// See [`LogHandle::release_memory`].
+    /// Asks the history threads to return their free memory to the operating system, after their current tasks.
     fn release_memory(&self) {}
     fn snapshots(&self) -> Vec<(GroupId, SnapshotState)> {
         Vec::new()
     }
-    /// The number of bytes that can still be queued.
+    /// The number of bytes that can still be queued. A larger request is refused, unless nothing else is in progress.
     fn credit(&self) -> usize;
-    /// Its counters since the start, by name; times in microseconds.
+    /// The log's counters since the start, by name; times in microseconds. Only `log_segments_used` may decrease.
     fn counters(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
-    /// The durations of its syncs; see [`LogHandle::sync_times`].
+    /// The histogram of sync durations since the start: upper bounds in microseconds, each with the number of syncs up
+    /// to it and above the previous one. `log_syncs` also includes those above all bounds.
     fn sync_times(&self) -> Vec<(u64, u64)> {
         Vec::new()
     }
-    /// Replaces the cluster map. Blocks; see [`LogHandle::save_map`].
+    /// Replaces the cluster map, and blocks until that is durable. One call at a time.
     fn save_map(&self, map: &ClusterMap) -> Result<(), LogClosed>;
-    /// See [`LogHandle::access`].
+    /// The access list and the denials on the disk.
     fn access(&self) -> StoredAccess {
         StoredAccess::default()
     }
-    /// Replaces the stored access list. Blocks; see [`LogHandle::change_access`].
+    /// Replaces the stored access list, and blocks until that is durable.
     fn save_access(&self, _list: Arc<AccessList>) -> Result<(), LogClosed> {
         Ok(())
     }
-    /// Adds a denial. Blocks in the same way.
+    /// Adds a denial, and blocks until that is durable.
     fn save_denial(&self, _denial: String) -> Result<(), LogClosed> {
         Ok(())
     }
-    /// Creates an empty replica. Blocks; see [`LogHandle::create_replica`].
+    /// Creates an empty replica, and blocks until that is durable. The log must not have the group. The replica gets a
+    /// new incarnation, so that it cannot vote in the name of an earlier one whose promises it lacks.
     fn create_replica(&self, group: GroupId, is_witness: bool) -> Result<RecoveredLog, LogClosed>;
-    /// Deletes a replica. Blocks; see [`LogHandle::delete_replica`].
+    /// Deletes a stopped replica with its snapshots, and blocks until that is durable. Afterwards the only events of
+    /// the group are [`TaskDone`](super::LogEvent::TaskDone), which are harmless to a later replica.
     fn delete_replica(&self, group: GroupId) -> Result<(), LogClosed>;
-    /// Moves a replica aside. Blocks; see [`LogHandle::move_aside`].
+    /// Links the files of a stopped replica into `aside`, and blocks until that is durable. Returns their directory if
+    /// it is to be kept: the replica has entries, and its removal is not confirmed.
     fn move_aside(&self, _group: GroupId, is_confirmed: bool) -> Result<Option<PathBuf>, LogClosed> {
         Ok((!is_confirmed).then(PathBuf::new))
     }
-    /// Blocks; see [`LogHandle::delete_confirmed`].
+    /// Deletes the files in `aside` that are not to be kept. Blocks, and only logs a disk error.
     fn delete_confirmed(&self) -> Result<(), LogClosed> {
         Ok(())
     }
-    /// Blocks; see [`LogHandle::record_panic`].
+    /// Records that applying an entry has panicked, and blocks until that is durable. Returns whether the replica is
+    /// quarantined from its next start on.
+    ///
+    /// # Errors
+    /// If the disk fails.
     fn record_panic(&self, _group: GroupId, _slot: Slot) -> Result<bool, StorageError> {
         Ok(false)
     }
-    /// Blocks; see [`LogHandle::quarantined`].
+    /// The slot from which a replica must apply nothing, if it is quarantined. Blocks.
     fn quarantined(&self, _group: GroupId) -> Option<Slot> {
         None
     }
-    /// Blocks; see [`LogHandle::end_quarantine`].
+    /// Gives a quarantined replica one more attempt, and blocks until that is durable.
     fn end_quarantine(&self, _group: GroupId) -> Result<(), LogClosed> {
         Ok(())
     }
-    /// Measures the disk space. Blocks.
+    /// Measures the disk space, which may block; `None` if that fails.
     fn space(&self) -> Option<DiskSpace> {
         None
     }
-    /// Blocks until the disk has completed a small write.
+    /// Blocks until the disk has completed a small write. Changes no data.
     fn probe(&self) {}
-    /// See [`LogHandle::inspect`].
+    /// Asks the storage threads to find and repair files that another program has deleted or changed. Call it every
+    /// second.
     fn inspect(&self) {}
     /// The damage of the files that belong to no single replica.
     fn damage(&self) -> DamageStatus {
@@ -105,20 +120,22 @@ pub(crate) trait NodeStorage: Send + Sync {
     fn scrub_status(&self) -> Option<ScrubStatus> {
         None
     }
-    /// See [`LogHandle::scrub_now`].
+    /// Makes the scrubber read everything once more, at full speed.
     fn scrub_now(&self) {}
-    /// See [`LogHandle::erase`].
+    /// Queues a [step of erasure](drachma_ledger::wal::store::WalStore::erase), which may cause
+    /// `LogEvent::SnapshotDue`. Returns the age of the log after the last completed step.
     fn erase(&self, _now: Date, _period: Span, _is_urgent: bool) -> Option<LogAge> {
         None
     }
     fn progress(&self) -> LogProgress {
         LogProgress::default()
     }
-    /// The free space as last measured; see [`LogHandle::free_space`].
+    /// The free space as of the last [`space`](Self::space), or of the last writes.
     fn free_space(&self) -> FreeSpace {
         FreeSpace::UNLIMITED
     }
-    /// Writes everything queued, then stops.
+    /// Abandons an unfinished snapshot, writes everything queued, marks the log as closed gracefully, and ends the
+    /// threads. Afterwards all handles refuse requests. Must not be called from the sink, which runs on that thread.
     fn close(&self);
 }
 
@@ -129,141 +146,4 @@ pub(crate) async fn blocking<T: Send + 'static>(
 ) -> Result<T, LogClosed> {
     let log = log.clone();
     tokio::task::spawn_blocking(move || call(&*log)).await.unwrap_or(Err(LogClosed))
-}
-
-impl NodeStorage for LogHandle {
-    fn save_map(&self, map: &ClusterMap) -> Result<(), LogClosed> {
-        LogHandle::save_map(self, map)
-    }
-
-    fn access(&self) -> StoredAccess {
-        LogHandle::access(self)
-    }
-
-    fn save_access(&self, list: Arc<AccessList>) -> Result<(), LogClosed> {
-        self.change_access(|stored| stored.list = Some(list))
-    }
-
-    fn save_denial(&self, denial: String) -> Result<(), LogClosed> {
-        self.change_access(|stored| {
-            stored.denials.retain(|known| *known != denial);
-            stored.denials.push(denial);
-        })
-    }
-
-    fn create_replica(&self, group: GroupId, is_witness: bool) -> Result<RecoveredLog, LogClosed> {
-        LogHandle::create_replica(self, group, is_witness)
-    }
-
-    fn delete_replica(&self, group: GroupId) -> Result<(), LogClosed> {
-        LogHandle::delete_replica(self, group)
-    }
-
-    fn move_aside(&self, group: GroupId, is_confirmed: bool) -> Result<Option<PathBuf>, LogClosed> {
-        LogHandle::move_aside(self, group, is_confirmed)
-    }
-
-    fn delete_confirmed(&self) -> Result<(), LogClosed> {
-        LogHandle::delete_confirmed(self)
-    }
-
-    fn record_panic(&self, group: GroupId, slot: Slot) -> Result<bool, StorageError> {
-        LogHandle::record_panic(self, group, slot)
-    }
-
-    fn quarantined(&self, group: GroupId) -> Option<Slot> {
-        LogHandle::quarantined(self, group)
-    }
-
-    fn end_quarantine(&self, group: GroupId) -> Result<(), LogClosed> {
-        LogHandle::end_quarantine(self, group)
-    }
-
-    fn space(&self) -> Option<DiskSpace> {
-        LogHandle::space(self)
-    }
-
-    fn inspect(&self) {
-        LogHandle::inspect(self);
-    }
-
-    fn probe(&self) {
-        LogHandle::probe(self);
-    }
-
-    fn damage(&self) -> DamageStatus {
-        LogHandle::damage(self).status()
-    }
-
-    fn scrub_status(&self) -> Option<ScrubStatus> {
-        LogHandle::scrub_status(self)
-    }
-
-    fn scrub_now(&self) {
-        LogHandle::scrub_now(self);
-    }
-
-    fn erase(&self, now: Date, period: Span, is_urgent: bool) -> Option<LogAge> {
-        LogHandle::erase(self, now, period, is_urgent)
-    }
-
-    fn progress(&self) -> LogProgress {
-        LogHandle::progress(self)
-    }
-
-    fn free_space(&self) -> FreeSpace {
-        LogHandle::free_space(self)
-    }
-
-    fn append(&self, group: GroupId, token: PersistToken, records: Vec<WalRecord>) -> Result<(), LogFull> {
-        LogHandle::enqueue(self, group, token, records)
-    }
-
-    fn wake(&self) {
-        LogHandle::wake(self);
-    }
-
-    fn fetch(&self, group: GroupId, from: Slot, until: Slot, bytes: usize) {
-        LogHandle::fetch(self, group, from, until, bytes);
-    }
-
-    fn snapshot(&self, group: GroupId, snapshot: Snapshot) {
-        LogHandle::snapshot(self, group, snapshot);
-    }
-
-    fn read_snapshot(&self, group: GroupId, slot: Slot, offset: u64) {
-        LogHandle::read_snapshot(self, group, slot, offset);
-    }
-
-    fn compare_snapshot(&self, group: GroupId, slot: Slot) {
-        LogHandle::compare_snapshot(self, group, slot);
-    }
-
-    fn run_task(&self, group: GroupId, task: StorageTask) {
-        LogHandle::run_task(self, group, task);
-    }
-
-    fn release_memory(&self) {
-        LogHandle::release_memory(self);
-    }
-
-    fn snapshots(&self) -> Vec<(GroupId, SnapshotState)> {
-        LogHandle::snapshots(self)
-    }
-
-    fn credit(&self) -> usize {
-        LogHandle::credit(self)
-    }
-
-    fn counters(&self) -> Vec<(&'static str, u64)> {
-        LogHandle::counters(self)
-    }
-
-    fn sync_times(&self) -> Vec<(u64, u64)> {
-        LogHandle::sync_times(self)
-    }
-
-    fn close(&self) {
-        self.clone().close();
-    }
 }

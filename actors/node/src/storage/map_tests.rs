@@ -12,7 +12,8 @@ use super::files::DataLayout;
 use super::snapshot_tests::ledger;
 use super::tests::{CLUSTER, Directory, G1, G2, Log, NODE, accept, ballot, flip, identity, map};
 use super::{
-    DirectoryIdentity, JoiningDirectory, StorageError, cluster_map, damaged_metadata_files, format, settings_file,
+    DirectoryIdentity, JoiningDirectory, NodeStorage, StorageError, cluster_map, damaged_metadata_files, format,
+    settings_file,
 };
 
 #[test]

@@ -19,7 +19,7 @@ use super::{StorageError, map_file, mirror};
 ///
 /// # Errors
 /// If the directory has no intact identity, or a file of an unknown version.
-pub fn damaged_metadata_files(
+pub(super) fn damaged_metadata_files(
     data: &Path,
     is_running: bool,
     mut read: impl FnMut(&Path) -> Option<Vec<u8>>,

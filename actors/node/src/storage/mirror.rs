@@ -34,7 +34,7 @@ pub(super) fn write_copy(layout: &DataLayout, path: &Path, bytes: &[u8]) -> Resu
 
 /// A small file in a data directory, and its mirror.
 #[derive(Clone, Debug)]
-pub struct MirroredFile {
+pub(super) struct MirroredFile {
     layout: DataLayout,
     name: &'static str,
     format: MirrorFormat,
@@ -42,32 +42,32 @@ pub struct MirroredFile {
 
 /// The newest intact contents of a [`MirroredFile`].
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct MirroredContents {
-    pub bytes: Vec<u8>,
+pub(super) struct MirroredContents {
+    pub(super) bytes: Vec<u8>,
     /// Their counter; 0 for a file that has never had a mirror.
-    pub counter: u64,
+    pub(super) counter: u64,
     /// The copy that is damaged, missing or older, if there is one.
-    pub bad: Option<PathBuf>,
+    pub(super) bad: Option<PathBuf>,
     /// Whether a crash or a running replacement explains that copy.
-    pub is_interrupted: bool,
+    pub(super) is_interrupted: bool,
 }
 
 impl MirroredContents {
     /// The bad copy, if it is a sign of damage. In a running node a crash cannot explain it, because startup repairs
     /// such copies.
-    pub fn damaged(&self, is_running: bool) -> Option<PathBuf> {
+    pub(super) fn damaged(&self, is_running: bool) -> Option<PathBuf> {
         self.bad.clone().filter(|_| is_running || !self.is_interrupted)
     }
 }
 
 impl MirroredFile {
     /// The file `name` in the directory `data`.
-    pub fn new(data: &Path, name: &'static str, format: MirrorFormat) -> MirroredFile {
+    pub(super) fn new(data: &Path, name: &'static str, format: MirrorFormat) -> MirroredFile {
         MirroredFile { layout: DataLayout::new(data), name, format }
     }
 
     /// The paths of the file and its mirror.
-    pub fn paths(&self) -> [PathBuf; 2] {
+    pub(super) fn paths(&self) -> [PathBuf; 2] {
         [self.layout.data.join(self.name), self.layout.mirrors().join(self.name)]
     }
 
@@ -76,7 +76,7 @@ impl MirroredFile {
     ///
     /// # Errors
     /// If a copy has an unknown version, or reading fails for another reason than damage.
-    pub fn read(
+    pub(super) fn read(
         &self,
         check: impl Fn(&[u8]) -> Result<(), &'static str>,
     ) -> Result<Result<MirroredContents, &'static str>, StorageError> {
@@ -88,7 +88,7 @@ impl MirroredFile {
     ///
     /// # Errors
     /// If a copy has an unknown version.
-    pub fn choose(
+    pub(super) fn choose(
         &self,
         copies: [Option<Vec<u8>>; 2],
         check: impl Fn(&[u8]) -> Result<(), &'static str>,
@@ -108,7 +108,7 @@ impl MirroredFile {
     ///
     /// # Errors
     /// If an operation fails.
-    pub fn write(&self, contents: &[u8]) -> Result<(), StorageError> {
+    pub(super) fn write(&self, contents: &[u8]) -> Result<(), StorageError> {
         let _write_guard = lock();
         let last = self.read(|_| Ok(()))?.map_or(0, |last| last.counter);
         let bytes = self.format.encode(last.saturating_add(1), contents);
@@ -119,7 +119,7 @@ impl MirroredFile {
     ///
     /// # Errors
     /// As `read`, or if writing fails.
-    pub fn repair(
+    pub(super) fn repair(
         &self,
         check: impl Fn(&[u8]) -> Result<(), &'static str>,
     ) -> Result<Result<MirroredContents, &'static str>, StorageError> {

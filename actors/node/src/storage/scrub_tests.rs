@@ -16,7 +16,7 @@ use super::files::{DataLayout, entries};
 use super::history_tests::{LINKED, with_snapshot};
 use super::scrub::{ScrubFiles, path};
 use super::tests::{Directory, G1, Log, accept, ballot, flip};
-use super::{StorageError, check};
+use super::{NodeStorage, StorageError, check};
 
 const HOUR: u64 = 3_600_000_000;
 const WEEK: Span = Span(7 * 24 * HOUR);

@@ -26,7 +26,7 @@ use super::files::DataLayout;
 use super::map_tests::make_unreadable;
 use super::snapshot_files::SnapshotFiles;
 use super::tests::{CLUSTER, CONFIG, Directory, G1, G2, Log, accept, ballot, flip};
-use super::{LogEvent, StorageError, load};
+use super::{LogEvent, NodeStorage, StorageError, load};
 
 pub(super) fn genesis(accounts: u64) -> Genesis {
     let map = ShardMap::new(layout::Layout::hash(1), vec![G1]);

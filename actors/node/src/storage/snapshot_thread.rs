@@ -90,7 +90,7 @@ impl SnapshotHandle {
         self.send(SnapshotJob::ReportDamage(group, slot, since));
     }
 
-    /// See [`LogHandle::inspect`](super::LogHandle::inspect).
+    /// See [`NodeStorage::inspect`](super::NodeStorage::inspect).
     pub(super) fn inspect(&self) {
         self.send(SnapshotJob::Inspect);
     }

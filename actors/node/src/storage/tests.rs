@@ -22,7 +22,9 @@ use drachma_protocol::log::record::{AcceptRecord, LearnRecord, RecoveredLog, Syn
 use drachma_protocol::time::Span;
 use tempfile::TempDir;
 
-use super::{DirectoryIdentity, LogEvent, LogFull, LogHandle, RecoveredDirectory, StorageError, format, open};
+use super::{
+    DirectoryIdentity, LogEvent, LogFull, LogHandle, NodeStorage, RecoveredDirectory, StorageError, format, open,
+};
 use crate::testing::TIMEOUT;
 
 pub(super) const CLUSTER: ClusterId = ClusterId(42);
@@ -462,7 +464,7 @@ fn credit_is_used_up_and_given_back() {
         }
     }
     log.append(G1, PersistToken(5), large(4)).unwrap();
-    log.clone().close();
+    log.close();
     assert_eq!(log.credit(), all);
     assert!(matches!(log.append(G1, PersistToken(6), large(5)), Err(LogFull)), "a closed log refuses");
     assert_eq!(directory.open().unwrap().groups[&G1].tail.len(), 5);
@@ -486,7 +488,7 @@ fn queued_appends_share_one_sync_and_each_group_gets_only_its_last_token() {
         log.append(G2, PersistToken(slot), vec![accept(slot - 1, 0, b"more")]).unwrap();
     }
     drop(release);
-    log.clone().close();
+    log.close();
     let rest: Vec<String> = events.try_iter().map(|event| format!("{event:?}")).collect();
     assert_eq!(rest, ["Persisted(g1, PersistToken(100))", "Persisted(g2, PersistToken(99))"].map(debug_names));
     let syncs = log.counters().into_iter().find(|(name, _)| *name == "log_syncs").unwrap().1;
@@ -598,10 +600,10 @@ fn a_damaged_entry_is_a_hole_and_the_log_goes_on() {
     log.handle.fetch(G1, Slot(6), Slot(9), usize::MAX);
     assert!(matches!(log.event(), LogEvent::LogDamaged(G1, damage) if damage.until == Slot(8)));
     assert!(matches!(log.event(), LogEvent::Fetched(G1, Slot(6), entries) if entries.is_empty()));
-    assert_eq!((log.fetch(G1, 7, 9, usize::MAX).len(), log.handle.damage().status().open), (2, 1));
+    assert_eq!((log.fetch(G1, 7, 9, usize::MAX).len(), log.handle.damage().open), (2, 1));
     log.append(G1, vec![WalRecord::Snapshot(Slot(8))]);
-    log.handle.clone().close();
-    assert_eq!((log.handle.damage().status().repaired, directory.segment(2).exists()), (1, false));
+    log.handle.close();
+    assert_eq!((log.handle.damage().repaired, directory.segment(2).exists()), (1, false));
     assert!(
         super::check(&directory.0, FORMAT, |_| {})
             .unwrap()

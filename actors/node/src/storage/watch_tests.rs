@@ -13,7 +13,7 @@ use super::history_tests::{self, with_snapshot};
 use super::identity::StoredIdentity;
 use super::tests::{Directory, G1, Log, accept, second_format};
 use super::volume::Volume;
-use super::{LogEvent, StorageError, check};
+use super::{LogEvent, NodeStorage, StorageError, check};
 
 impl Log {
     /// Returns once the log thread has inspected its files.
@@ -81,7 +81,7 @@ fn an_older_copy_that_is_written_over_the_current_segment_is_noticed_despite_lat
     let older = fs::read(directory.segment(2)).unwrap();
     log.append(G1, vec![accept(9, 9, b"overwritten")]);
     log.inspect();
-    assert_eq!(log.handle.damage().status().found, 0);
+    assert_eq!(log.handle.damage().found, 0);
     fs::write(directory.segment(2), older).unwrap();
     log.append(G1, vec![accept(10, 10, b"later")]);
     log.inspect();
@@ -104,7 +104,7 @@ fn an_idle_node_restores_its_small_files() {
     fs::write(directory.0.join("promises/g2"), "another file").unwrap();
     log.inspect();
     log.inspect();
-    assert_eq!(log.handle.damage().status().found, 8, "its own repairs are no damage");
+    assert_eq!(log.handle.damage().found, 8, "its own repairs are no damage");
     log.handle.close();
     assert!(check(&directory.0, FORMAT, |_| {}).unwrap().damaged.is_empty());
 }

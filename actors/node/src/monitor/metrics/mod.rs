@@ -63,7 +63,7 @@ pub(crate) struct MetricsSnapshot {
     pub(crate) uptime: u64,
     pub(crate) counters: Vec<CounterReading>,
     pub(crate) log: BTreeMap<&'static str, u64>,
-    /// See [`LogHandle::sync_times`](crate::storage::LogHandle::sync_times).
+    /// See [`NodeStorage::sync_times`](crate::storage::NodeStorage::sync_times).
     pub(crate) syncs: Vec<(u64, u64)>,
     /// The number of bytes that can still be queued for the log.
     pub(crate) log_credit: usize,

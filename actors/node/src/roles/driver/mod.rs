@@ -340,7 +340,7 @@ impl RoleDriver {
             match work {
                 // Cheap, because entries are reference-counted.
                 QueuedLogRequest::Append(token, records) => {
-                    if self.wiring.log.append(self.me.group, *token, records.clone()).is_err() {
+                    if self.wiring.log.enqueue(self.me.group, *token, records.clone()).is_err() {
                         return;
                     }
                     self.has_appended = true;
