@@ -77,13 +77,11 @@ pub enum NodeError {
     /// The identity file or `access.toml` is unusable.
     #[error(transparent)]
     Tls(#[from] drachma_tls::FileError),
-    /// The node no longer belongs to its cluster.
     #[error(
         "{0} was removed from its cluster, and its id is never used again. Delete its data directory; the machine can join \
          under a new id"
     )]
     Removed(NodeId),
-    /// Metrics or the HTTP API cannot be served.
     #[error("cannot serve {what} on {address}: {error}")]
     Serve {
         /// `metrics` or `http`, as in the configuration.
@@ -91,7 +89,6 @@ pub enum NodeError {
         address: String,
         error: std::io::Error,
     },
-    /// The node cannot listen on its address.
     #[error("cannot listen on {address}: {error}")]
     Listen { address: String, error: std::io::Error },
 }

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
+use super::locked;
+
 /// Maximum size of the waiting lines in bytes.
 const LIMIT: usize = 4 << 20;
 /// Maximum time for which [`flush`] waits.
@@ -108,7 +110,7 @@ struct State {
 
 impl Queue {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 
     fn push(&self, line: Vec<u8>) {

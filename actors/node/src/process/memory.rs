@@ -1,12 +1,14 @@
 //! Watches the node's resident memory.
 
+use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, PoisonError};
 
 use drachma_actors::role::MemoryState;
 use drachma_config::MemorySettings;
 use drachma_protocol::message::memory::{MemoryStatus, is_near_limit};
+
+use super::locked;
 
 /// The memory that a small node reserves for the work in progress when its groups begin to refuse writes.
 const HEADROOM: u64 = 64 << 20;
@@ -35,18 +37,18 @@ impl MemoryWatch {
     }
 
     pub(crate) fn settings(&self) -> MemorySettings {
-        *self.settings.lock().unwrap_or_else(PoisonError::into_inner)
+        *locked(&self.settings)
     }
 
     /// Adopts the present limit of the node's cgroup.
     pub(crate) fn refresh(&self) {
         let settings = self.settings().refreshed();
-        *self.settings.lock().unwrap_or_else(PoisonError::into_inner) = settings;
+        *locked(&self.settings) = settings;
     }
 
     /// The memory state for the roles. Measuring is slow, so all calls with the same `interval` share one measurement.
     pub(crate) fn state(&self, interval: u64) -> MemoryState {
-        let mut measured = self.measured.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut measured = locked(&self.measured);
         let resident = match *measured {
             Some(last) if last.interval == interval => last.resident,
             _ => anonymous(),

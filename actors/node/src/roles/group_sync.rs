@@ -10,13 +10,14 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::time::{Span, Time};
 
 use crate::process::clock::Clock;
+use crate::process::locked;
 
 /// The duration of a handler run from which its role counts as stuck. A run should take milliseconds.
 const STUCK_AFTER: Span = Span::from_millis(1_000);
@@ -68,7 +69,7 @@ impl GroupSync {
 
     /// Keeps the group's other roles from delivering messages.
     pub(crate) fn lock_delivery(&self) -> MutexGuard<'_, ()> {
-        self.delivery.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.delivery)
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::access::DenyCall;
@@ -15,6 +15,8 @@ use drachma_protocol::model::{Grant, UserName};
 use drachma_protocol::placement::catalog::CatalogOrder;
 use drachma_protocol::placement::event::TEXT_LIMIT;
 use drachma_tls::{DAY, VerifiedIdentity};
+
+use crate::process::locked;
 
 /// Maximum number of lines of one kind between two ticks for one certificate, and for all callers without one together.
 /// So a flood neither fills the disk nor hides another user.
@@ -112,7 +114,7 @@ impl AuditLog {
 
     /// Logs how many lines were omitted, and allows new ones.
     pub(crate) fn tick(&self) {
-        let events = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let events = std::mem::take(&mut *locked(&self.0));
         for ((kind, serial), count) in events.into_iter().filter(|(_, count)| *count > MAX_LINES_PER_TICK) {
             tracing::warn!(
                 target: "audit",
@@ -125,7 +127,7 @@ impl AuditLog {
     }
 
     fn should_log(&self, kind: &'static str, certificate: Option<&VerifiedIdentity>) -> bool {
-        let mut events = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut events = locked(&self.0);
         let count = events.entry((kind, certificate.map(|certificate| certificate.serial.clone()))).or_default();
         *count += 1;
         *count <= MAX_LINES_PER_TICK

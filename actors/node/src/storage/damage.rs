@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use drachma_protocol::message::damage::{DamageStatus, Hole};
+
+use crate::process::locked;
 
 /// Counts a node's damaged files, and knows which of them are not repaired yet. Clones share their state.
 #[derive(Clone, Debug, Default)]
@@ -45,6 +47,6 @@ impl NodeDamage {
     }
 
     fn files(&self) -> MutexGuard<'_, DamagedFiles> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 }

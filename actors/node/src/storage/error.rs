@@ -10,22 +10,17 @@ use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 /// The reason why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// An operation of the operating system failed.
     #[error("{path}: {error}")]
     Io { path: PathBuf, error: std::io::Error },
-    /// There is no such directory.
     #[error("{path}: directory not found. Mount the volume, and start the node again")]
     Missing { path: PathBuf },
-    /// The directory of a running node is no longer at its path.
     #[error(
         "{path}: the data directory was moved, unmounted or replaced by another one while the node ran. Put it back, \
          and start the node again"
     )]
     Displaced { path: PathBuf },
-    /// The directory is empty.
     #[error("{path}: empty directory. Mount the volume, and start the node again")]
     NotFormatted { path: PathBuf },
-    /// The directory contains files, but is not a data directory.
     #[error(
         "{path}: not a data directory: it has files, but no `identity`. Check what it contains; \
          then empty it, or choose another directory"
@@ -34,31 +29,25 @@ pub enum StorageError {
     /// The directory to be read or checked is missing, or is not a node's.
     #[error("{path}: not a data directory. Name the directory of one node, such as `data/n1`")]
     NoDataDirectory { path: PathBuf },
-    /// The directory to be formatted is already a data directory.
     #[error("{path}: already formatted for {node} of cluster {cluster}")]
     AlreadyFormatted { path: PathBuf, cluster: ClusterId, node: NodeId },
-    /// The directory to be formatted is not empty.
     #[error("{path}: not empty; only an empty or missing directory can be formatted")]
     NotEmpty { path: PathBuf },
     /// The file of an unfinished directory is unusable.
     #[error("{path}: {what}. Delete this file, and start the node again")]
     BadBinding { path: PathBuf, what: &'static str },
-    /// A founder's restored files have changed since the restore.
     #[error(
         "{path}: the restored files of {group} are damaged, incomplete or from another restore. Empty this directory, \
          and run `drachma backup restore` for its node again"
     )]
     RestoreDamaged { path: PathBuf, group: GroupId },
-    /// The identity file is unreadable.
     #[error("{path}: {what}; the node cannot use its data directory without this file")]
     BadIdentity { path: PathBuf, what: &'static str },
-    /// The file with the cluster map is unusable.
     #[error(
         "{path}: {what}. The node does not start without its cluster map, which decides which replicas it keeps. Replace \
          the disk with `drachma group member replace-disk NODE --discard`"
     )]
     BadMap { path: PathBuf, what: &'static str },
-    /// The node has not finished joining its cluster.
     #[error("{path}: {node} has not finished joining its cluster. Repeat `drachma node --id {node}`")]
     NotJoined { path: PathBuf, node: NodeId },
     /// Version 0.3.0 or an earlier one has written it.
@@ -77,22 +66,17 @@ pub enum StorageError {
          with the version that wrote it, or create a new cluster with `drachma up --fresh`, which deletes all data"
     )]
     OtherFormat { path: PathBuf, found: u16 },
-    /// It is intact, and has a format version that this build does not know.
     #[error(
         "{path}: written by a newer version of Drachma, at format version {version}, which this version does not know. The data \
          is intact. Start the node with the newer version: there is no way back once `drachma cluster upgrade finish` has begun"
     )]
     NewerFormat { path: PathBuf, version: u8 },
-    /// It belongs to another cluster.
     #[error("{path}: belongs to cluster {found}, not to {expected}")]
     OtherCluster { path: PathBuf, found: ClusterId, expected: ClusterId },
-    /// It belongs to another node.
     #[error("{path}: belongs to {found}, not to {expected}")]
     OtherNode { path: PathBuf, found: NodeId, expected: NodeId },
-    /// Its log has a group that the cluster does not have.
     #[error("{path}: the log has a replica of {group}, which is not in the cluster map")]
     UnknownGroup { path: PathBuf, group: GroupId },
-    /// Another process uses it.
     #[error("{path}: in use by process {holder}")]
     InUse {
         /// The lock file.
@@ -100,7 +84,6 @@ pub enum StorageError {
         /// The description of the process that holds the lock.
         holder: String,
     },
-    /// A recovery has read it.
     #[error(
         "{path}: `drachma backup recover` has collected this node for a new cluster, so it must not start again; see \
          docs/operations/recover.md. Only if you abandon the recovery, and the new cluster has never served, delete this file"
@@ -130,7 +113,6 @@ pub enum StorageError {
         path: PathBuf,
         group: GroupId,
     },
-    /// The snapshot at which a log begins is damaged.
     #[error(
         "{path}: damaged at offset {offset}. The log of {group} starts at this snapshot, and there is no other replica \
          to copy it from: restore the file"
@@ -147,7 +129,6 @@ pub enum StorageError {
          configuration that wrote it, or create a new cluster with `drachma up --fresh`, which deletes all data"
     )]
     SnapshotUnusable { path: PathBuf, group: GroupId, error: SnapshotDecodeError },
-    /// The machine stopped while some writes were not synced.
     #[error(
         "{path}: the machine was restarted while the node ran with a relaxed fsync policy (`interval` or `never`), so \
          acknowledged entries may be lost. Replace the disk with `drachma group member replace-disk NODE --discard`"

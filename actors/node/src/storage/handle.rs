@@ -6,7 +6,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
 use std::time::SystemTime;
 
@@ -34,6 +34,7 @@ use super::shared::{AppendRequest, CREDIT, FetchRequest, LogQueue, LogRequest, S
 use super::snapshot_thread::SnapshotHandle;
 use super::volume::Volume;
 use super::{LogAge, LogEvent, NodeDamage, NodeStorage, SnapshotState, StorageError, aside, identity, quarantine};
+use crate::process::locked;
 
 /// The [`NodeStorage`] of a data directory. Cheap to clone.
 #[derive(Clone)]
@@ -163,7 +164,7 @@ impl LogHandle {
     }
 
     fn join(&self) {
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = locked(&self.thread).take();
         if let Some(thread) = thread {
             // A panic on that thread would have ended the process.
             let _ = thread.join();

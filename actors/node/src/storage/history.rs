@@ -7,7 +7,7 @@
 use std::fs::{self, File};
 use std::io::{Error, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use super::files::{self, DataLayout};
 use super::history_file::{HistoryFile, OpenCount};
 use super::volume::{PostponedWrite, SpaceBudget, Volume};
 use super::{LogEvent, StorageError, private};
-use crate::process::{memory, panics};
+use crate::process::{locked, memory, panics};
 
 /// There is one count for the process, because the limit of open files applies to the process.
 static OPEN_FILES: LazyLock<OpenCount> = LazyLock::new(Arc::default);
@@ -174,7 +174,7 @@ impl HistoryHandle {
         for queue in &self.queues {
             let _ = queue.send(HistoryRequest::Stop);
         }
-        let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
+        let threads = std::mem::take(&mut *locked(&self.threads));
         for thread in threads {
             // A panic on that thread would have ended the process.
             let _ = thread.join();

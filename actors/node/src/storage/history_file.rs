@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{ErrorKind, IoSliceMut, Result as IoResult, Seek, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use drachma_ledger::lsm::RowFile;
 use drachma_protocol::ids::GroupId;
@@ -18,7 +18,7 @@ use super::fatal::fail;
 use super::files::{self, DataLayout, IncrementalSync};
 use super::stamp::{FileStamp, warn_of_change};
 use super::{StorageError, private};
-use crate::process::random_u64;
+use crate::process::{locked, random_u64};
 
 /// Maximum number of files per inspection, so that a long history does not keep an idle node busy.
 const INSPECTED_AT_ONCE: usize = 2048;
@@ -56,7 +56,7 @@ struct OpenFile {
 /// The finished files of this process, in the order of their next inspection.
 fn watched() -> MutexGuard<'static, VecDeque<Weak<Inner>>> {
     static WATCHED: Mutex<VecDeque<Weak<Inner>>> = Mutex::new(VecDeque::new());
-    WATCHED.lock().unwrap_or_else(PoisonError::into_inner)
+    locked(&WATCHED)
 }
 
 /// Restores history files that were deleted or replaced. Returns the group and number of each that only a peer can
@@ -171,7 +171,7 @@ impl HistoryFile {
 
 impl Inner {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 
     fn has_changed(&self) -> bool {

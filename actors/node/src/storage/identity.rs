@@ -24,9 +24,6 @@ pub fn identity(data: &Path) -> Result<Option<DirectoryIdentity>, StorageError> 
 }
 
 /// Whether a directory is empty, except for `lost+found`.
-///
-/// # Errors
-/// If it cannot be read.
 pub(super) fn is_empty(path: &Path) -> std::io::Result<bool> {
     Ok(entries(path)?.is_empty())
 }

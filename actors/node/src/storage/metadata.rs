@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use drachma_ledger::mirror::needs_mirrors;
 use drachma_protocol::placement::cluster::ClusterMap;
@@ -13,6 +13,7 @@ use super::files::{self, DataLayout};
 use super::identity::StoredIdentity;
 use super::stamp::FileStamps;
 use super::{StorageError, map_file, mirror};
+use crate::process::locked;
 
 /// The copies of `identity`, `map` and `access` in a directory that are damaged or missing. `read` returns a file's
 /// bytes, if it can. Changes nothing. `is_running`: the caller is the directory's node.
@@ -100,7 +101,7 @@ impl MetadataFiles {
     }
 
     fn stamps(&self) -> MutexGuard<'_, FileStamps> {
-        self.stamps.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.stamps)
     }
 
     fn copies(&self, name: &str) -> [PathBuf; 2] {
@@ -122,7 +123,7 @@ impl MetadataFiles {
 
     /// The map that was written last.
     pub(super) fn map(&self) -> ClusterMap {
-        self.map.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.map).clone()
     }
 
     /// Whether the node writes mirrors and a summary. Once true, it stays so, also after a restart.
@@ -132,7 +133,7 @@ impl MetadataFiles {
 
     /// Replaces the map durably. The new map may switch on the mirrors and the summary.
     pub(super) fn save_map(&self, map: &ClusterMap) -> Result<(), StorageError> {
-        let mut last = self.map.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = locked(&self.map);
         let owner = self.identity.owner;
         let starts_mirroring = !self.has_mirrors() && needs_mirrors(map);
         if starts_mirroring {
@@ -147,12 +148,12 @@ impl MetadataFiles {
 
     /// The access list and the denials that were written last.
     pub(super) fn access(&self) -> StoredAccess {
-        self.access.lock().unwrap_or_else(PoisonError::into_inner).clone().unwrap_or_default()
+        locked(&self.access).clone().unwrap_or_default()
     }
 
     /// Changes the access list or the denials durably.
     pub(super) fn change_access(&self, change: impl FnOnce(&mut StoredAccess)) -> Result<(), StorageError> {
-        let mut access = self.access.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut access = locked(&self.access);
         let stored = access.get_or_insert_default();
         change(stored);
         self.write("access", || AccessFile::new(&self.layout, self.identity.owner.cluster).write(stored))
@@ -160,10 +161,10 @@ impl MetadataFiles {
 
     /// Writes all copies again from memory.
     pub(super) fn rewrite(&self) -> Result<(), StorageError> {
-        if self.access.lock().unwrap_or_else(PoisonError::into_inner).is_some() {
+        if locked(&self.access).is_some() {
             self.change_access(|_| {})?;
         }
-        let map = self.map.lock().unwrap_or_else(PoisonError::into_inner);
+        let map = locked(&self.map);
         self.write("identity", || self.identity.write(&self.layout, self.has_mirrors()))?;
         self.write("map", || map_file::write(&self.layout, self.identity.owner, &map, self.has_mirrors()))
     }

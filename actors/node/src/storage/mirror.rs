@@ -3,17 +3,18 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use drachma_ledger::mirror::{CopyError, MirrorFormat, NewestCopy};
 
 use super::StorageError;
 use super::files::{self, DataLayout};
+use crate::process::locked;
 
 /// Locks out repairs and checks while a file is replaced. A repair would bring the old contents back.
 pub(super) fn lock() -> MutexGuard<'static, ()> {
     static WRITING: Mutex<()> = Mutex::new(());
-    WRITING.lock().unwrap_or_else(PoisonError::into_inner)
+    locked(&WRITING)
 }
 
 /// Reads a copy; `None` if it is missing, or the disk cannot read it.
@@ -105,9 +106,6 @@ impl MirroredFile {
     }
 
     /// Replaces both copies, one after the other. They are durable afterwards.
-    ///
-    /// # Errors
-    /// If an operation fails.
     pub(super) fn write(&self, contents: &[u8]) -> Result<(), StorageError> {
         let _write_guard = lock();
         let last = self.read(|_| Ok(()))?.map_or(0, |last| last.counter);
@@ -116,9 +114,6 @@ impl MirroredFile {
     }
 
     /// As [`read`](Self::read), and replaces a bad copy by the good one.
-    ///
-    /// # Errors
-    /// As `read`, or if writing fails.
     pub(super) fn repair(
         &self,
         check: impl Fn(&[u8]) -> Result<(), &'static str>,

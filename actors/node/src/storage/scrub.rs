@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,7 @@ use super::fatal::AbortOnPanic;
 use super::files::{self, DataLayout};
 use super::{LogEvent, LogHandle, StorageError, damaged_metadata_files, direct, private};
 use crate::process::clock::{Clock, duration};
+use crate::process::locked;
 use crate::process::progress::ProgressLog;
 
 /// Minimum time between two log lines about the same file, or about failures other than damage.
@@ -147,10 +148,6 @@ pub(super) struct ScrubHandle {
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl ScrubHandle {
     /// Starts the thread, which runs until it is closed.
     pub(super) fn start(
@@ -173,7 +170,7 @@ impl ScrubHandle {
             let _lock = directory_lock;
             own.run(scrubber, &received, &log, &*sink);
         })?;
-        *lock(&handle.thread) = Some(thread);
+        *locked(&handle.thread) = Some(thread);
         Ok(handle)
     }
 
@@ -188,7 +185,7 @@ impl ScrubHandle {
 
     /// The scrubber's status. The ages of its passes keep growing even while the thread hangs in a read.
     pub(super) fn status(&self) -> ScrubStatus {
-        let (mut status, at) = *lock(&self.status);
+        let (mut status, at) = *locked(&self.status);
         for pass in [&mut status.log, &mut status.history] {
             pass.age.0 += self.now().since(at).0;
         }
@@ -199,7 +196,7 @@ impl ScrubHandle {
     pub(super) fn close(&self) {
         let _ = self.requests.send(ScrubRequest::Stop);
         // A panic on that thread would have ended the process.
-        let _ = lock(&self.thread).take().map(JoinHandle::join);
+        let _ = locked(&self.thread).take().map(JoinHandle::join);
     }
 
     fn run(&self, mut scrubber: Scrubber, requests: &Receiver<ScrubRequest>, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
@@ -234,7 +231,7 @@ impl ScrubHandle {
             } else {
                 progress = ProgressLog::new(PROGRESS_EVERY);
             }
-            *lock(&self.status) = (scrubber.status(now), now);
+            *locked(&self.status) = (scrubber.status(now), now);
         }
     }
 }

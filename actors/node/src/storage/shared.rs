@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::SyncSender;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use crossbeam_channel::Sender;
 use drachma_ledger::scrub::FileInventory;
@@ -14,6 +14,7 @@ use drachma_protocol::log::record::{RecoveredLog, WalRecord};
 use drachma_protocol::time::{Date, Span};
 
 use super::{LogAge, LogClosed};
+use crate::process::locked;
 
 /// Maximum number of bytes that are queued or being written. Each append takes credit for its size until it is
 /// persisted.
@@ -170,12 +171,12 @@ pub(super) fn count(counter: &AtomicU64, by: u64) {
 impl SharedLogState {
     /// The placement group in the node's cluster map.
     pub(super) fn placement(&self) -> MutexGuard<'_, Option<GroupId>> {
-        self.placement.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.placement)
     }
 
     /// The age of the log after the last step of erasure.
     pub(super) fn age(&self) -> MutexGuard<'_, Option<LogAge>> {
-        self.age.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.age)
     }
 
     /// Takes credit. A request of any size is accepted if no other is in progress.

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,7 @@ use super::fatal::{AbortOnPanic, fail};
 use super::snapshot_files::SnapshotFiles;
 use super::volume::{PostponedWrite, SpaceBudget, Volume};
 use super::{LogClosed, LogEvent, SnapshotState, StorageError, history_file};
+use crate::process::locked;
 
 /// Maximum write rate of snapshots in bytes per second. An ordinary disk writes 200 MiB per second, and so has two
 /// thirds of its time left for the log, on whose syncs all clients wait. 10 million accounts take about 10 s. The
@@ -97,7 +98,7 @@ impl SnapshotHandle {
 
     /// Adds a group without a snapshot.
     pub(super) fn add_group(&self, group: GroupId) {
-        self.states.lock().unwrap_or_else(PoisonError::into_inner).insert(group, SnapshotState::default());
+        locked(&self.states).insert(group, SnapshotState::default());
     }
 
     /// Abandons the requests of a group and deletes its snapshots; returns when that is done.
@@ -108,7 +109,7 @@ impl SnapshotHandle {
     }
 
     pub(super) fn states(&self) -> Vec<(GroupId, SnapshotState)> {
-        let states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
+        let states = locked(&self.states);
         states.iter().map(|(group, state)| (*group, *state)).collect()
     }
 
@@ -120,7 +121,7 @@ impl SnapshotHandle {
     pub(super) fn close(&self) {
         // If the thread has already ended, there is nothing to stop.
         let _ = self.queue.send(SnapshotJob::Close);
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = locked(&self.thread).take();
         if let Some(thread) = thread {
             // A panic on that thread would have ended the process.
             let _ = thread.join();
@@ -139,7 +140,7 @@ pub(super) struct SnapshotSizes(States);
 impl SnapshotSizes {
     /// The size in bytes; 0 if the group has no snapshot.
     pub(super) fn bytes(&self, group: GroupId) -> u64 {
-        let states = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let states = locked(&self.0);
         states.get(&group).map_or(0, |state| state.bytes)
     }
 }
@@ -298,7 +299,7 @@ impl SnapshotThread {
         self.reads.retain(|read| read.group != group);
         self.comparing.retain(|checker| checker.name().group != group);
         self.current.take_if(|current| current.group == group);
-        self.states.lock().unwrap_or_else(PoisonError::into_inner).remove(&group);
+        locked(&self.states).remove(&group);
         self.update_reserve();
         self.files.remove_group(group, self.current.as_ref().map(|current| (current.group, current.slot)))
     }
@@ -338,7 +339,7 @@ impl SnapshotThread {
         self.postponed.insert(group, self.budget.clone().postpone(error)?);
         self.current = None;
         self.files.abandon(group)?;
-        if self.states.lock().unwrap_or_else(PoisonError::into_inner).get(&group).is_some_and(|last| last.slot < slot) {
+        if locked(&self.states).get(&group).is_some_and(|last| last.slot < slot) {
             // One of its files may already have been renamed into place, and the log would never delete it.
             self.files.layout.remove_snapshot(group, slot)?;
             self.volume.retry_until_written(|| self.files.layout.sync_snapshots())?;
@@ -417,11 +418,11 @@ impl SnapshotThread {
 
     /// Reports the total size of the snapshots to the volume, whose reserve depends on it.
     fn update_reserve(&self) {
-        let states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
+        let states = locked(&self.states);
         self.volume.set_snapshot_bytes(states.values().map(|state| state.bytes).sum());
     }
 
     fn update_state(&self, group: GroupId, change: impl FnOnce(&mut SnapshotState)) {
-        change(self.states.lock().unwrap_or_else(PoisonError::into_inner).entry(group).or_default());
+        change(locked(&self.states).entry(group).or_default());
     }
 }

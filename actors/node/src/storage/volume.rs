@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use drachma_actors::role::FreeSpace;
@@ -22,6 +22,7 @@ use super::files::{self, DataLayout};
 use super::identity::StoredIdentity;
 use super::stamp::{FileStamp, warn_of_change};
 use super::{StorageError, private};
+use crate::process::locked;
 
 /// The size of the ballast: a file without contents that reserves disk space for emergencies.
 const BALLAST: u64 = 4 << 20;
@@ -59,10 +60,6 @@ struct HeldDirectory {
     owner: LogOwner,
     directory: File,
     lock: Arc<File>,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Volume {

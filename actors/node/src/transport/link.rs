@@ -13,7 +13,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -39,6 +39,7 @@ use super::hello::LocalIdentity;
 use super::resolver::Resolver;
 use super::writer::Outbox;
 use crate::process::counters::Counters;
+use crate::process::locked;
 use crate::process::tasks::Tasks;
 use crate::security::Security;
 
@@ -113,13 +114,13 @@ pub(crate) struct ReconnectSignal(Arc<Mutex<BTreeMap<NodeId, watch::Sender<()>>>
 impl ReconnectSignal {
     /// Wakes up the links to a node.
     pub(crate) fn notify(&self, node: NodeId) {
-        if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&node) {
+        if let Some(sender) = locked(&self.0).get(&node) {
             sender.send_replace(());
         }
     }
 
     fn subscribe(&self, node: NodeId) -> watch::Receiver<()> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(node).or_default().subscribe()
+        locked(&self.0).entry(node).or_default().subscribe()
     }
 }
 
@@ -136,7 +137,7 @@ pub(crate) struct Reachability(Arc<Mutex<Vec<Weak<LinkState>>>>);
 impl Reachability {
     fn publish(&self, peer: NodeId, is_up: bool) -> Arc<LinkState> {
         let state = Arc::new(LinkState { peer, is_up });
-        let mut states = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut states = locked(&self.0);
         states.retain(|other| other.strong_count() > 0);
         states.push(Arc::downgrade(&state));
         state
@@ -145,7 +146,7 @@ impl Reachability {
     /// For each peer with a link, whether all links to it are up. A link counts once its first attempt has ended.
     pub(crate) fn peers(&self) -> Vec<(NodeId, bool)> {
         let mut peers: BTreeMap<NodeId, bool> = BTreeMap::new();
-        for state in self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade) {
+        for state in locked(&self.0).iter().filter_map(Weak::upgrade) {
             *peers.entry(state.peer).or_insert(true) &= state.is_up;
         }
         peers.into_iter().collect()

@@ -11,7 +11,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::Router;
@@ -35,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::listener::{ACCEPT_BATCH, next_connection};
 use crate::process::counters::Counters;
+use crate::process::locked;
 use crate::process::tasks::Tasks;
 use crate::security::Security;
 
@@ -309,14 +310,10 @@ struct Caller {
     displaced: CancellationToken,
 }
 
-fn lock(callers: &Mutex<Callers>) -> MutexGuard<'_, Callers> {
-    callers.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Caller {
     /// Adds a connection. At the `limit`, it closes another one.
     fn enter(callers: &Arc<Mutex<Callers>>, limit: usize, from: IpAddr, counters: &Counters) -> Caller {
-        let mut all = lock(callers);
+        let mut all = locked(callers);
         if all.connections.len() >= limit
             && let Some(state) = all.victim().and_then(|number| all.connections.remove(&number))
         {
@@ -333,7 +330,7 @@ impl Caller {
     }
 
     fn with<T>(&self, action: impl FnOnce(&mut HttpConnection) -> T) -> Option<T> {
-        lock(&self.callers).connections.get_mut(&self.number).map(action)
+        locked(&self.callers).connections.get_mut(&self.number).map(action)
     }
 
     fn advance_to(&self, stage: ConnectionStage) {
@@ -375,7 +372,7 @@ impl Caller {
 
 impl Drop for Caller {
     fn drop(&mut self) {
-        lock(&self.callers).connections.remove(&self.number);
+        locked(&self.callers).connections.remove(&self.number);
     }
 }
 
