@@ -180,7 +180,7 @@ make_npm() {
 # Without --no-verify, cargo would compile each crate. test.sh compiles them together, as an application does.
 make_crates() {
   (cd "$root" && cargo package --quiet --locked --allow-dirty --no-verify --target-dir "$work/cargo" \
-    --package=drachma-{types,payments,framing,tls,client})
+    --package=drachma-{protocol,payments,framing,tls,client})
   cp "$work"/cargo/package/*.crate "$work/new"
 }
 

@@ -16,7 +16,7 @@ step_properties() {
   PROPTEST_RNG_SEED=$seed cargo test --workspace --quiet --test all -- codec_properties:: versions::
 }
 
-# The tests of `actors` and the client that need real sockets with real timeouts. They are marked as ignored.
+# The tests of the node and the client that need real sockets with real timeouts. They are marked as ignored.
 step_sockets() { cargo test --workspace --quiet --no-fail-fast --lib --test all -- --ignored host:: transport:: client::; }
 
 # These tests wait for more than half of their time, so each core runs two. More would overload the disk, and depose leaders.

@@ -1,6 +1,6 @@
 //! Measures the cost of each part of the throughput path, without disks, sockets or threads.
 //!
-//! `cargo bench -p drachma-protocol` prints the time per transfer in each part. With a part and a number of rounds it
+//! `cargo bench -p drachma-actors` prints the time per transfer in each part. With a part and a number of rounds it
 //! runs only that, so that a profiler can count instructions: subtract those of N rounds from those of 2N.
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "only the roles have no clock")]

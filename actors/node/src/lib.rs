@@ -1,6 +1,6 @@
 //! The node: one actix actor per role, plus networking and storage.
 //!
-//! `drachma-protocol` makes every decision; this crate only transports bytes, time and files. [`node::run`] starts a
+//! `drachma-actors` makes every decision; this crate only transports bytes, time and files. [`node::run`] starts a
 //! node from its [`NodeConfig`](drachma_config::NodeConfig).
 //!
 //! The path of an input: a connection's task decodes all complete frames of one read, and passes them on as one message

@@ -1,6 +1,6 @@
 //! Scripted tests of a group: each file in `scripts/` is a scenario. The first line is its claim, followed by commands;
 //! below each command is the complete trace of messages, timers and responses. `UPDATE_GOLDEN=1 cargo test -p
-//! drachma-protocol` rewrites the traces.
+//! drachma-actors` rewrites the traces.
 //!
 //! - `group N [witness]`: a new group on n1 to nN, the last one perhaps a witness; first line
 //! - `bound`: the group is created with its cluster, so its first members are fixed; second line
