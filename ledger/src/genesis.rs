@@ -2,7 +2,7 @@
 
 use drachma_protocol::ids::{ClusterId, GroupId, Slot};
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::time::{Span, Timestamp};
+use drachma_protocol::time::Timestamp;
 use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader};
 
 /// The slot of a restored snapshot, at which the first leader begins the log. It is not 0, so that an empty replica
@@ -50,45 +50,27 @@ impl Genesis {
 pub struct LedgerLimits {
     /// Maximum number of waiting operations in a group.
     pub waiting: usize,
-    /// Maximum number of sessions in a group.
-    pub sessions: usize,
-    /// Log time after which an idle session expires.
-    pub session_lifetime: Span,
     /// Maximum number of transactions in doubt per coordinating group.
     pub in_doubt_per_group: usize,
 }
 
 impl Default for LedgerLimits {
     fn default() -> LedgerLimits {
-        LedgerLimits {
-            waiting: 65_536,
-            sessions: 100_000,
-            session_lifetime: Span::from_millis(3_600_000),
-            in_doubt_per_group: 65_536,
-        }
+        LedgerLimits { waiting: 65_536, in_doubt_per_group: 65_536 }
     }
 }
 
 impl Encode for LedgerLimits {
     fn encode(&self, out: &mut Vec<u8>) {
-        let LedgerLimits { waiting, sessions, session_lifetime, in_doubt_per_group } = self;
-        let counts = vec![*waiting as u64, *sessions as u64, *in_doubt_per_group as u64];
-        (counts, *session_lifetime).encode(out);
+        let LedgerLimits { waiting, in_doubt_per_group } = *self;
+        (waiting as u64, in_doubt_per_group as u64).encode(out);
     }
 }
 
 impl Decode for LedgerLimits {
     fn decode(reader: &mut Reader<'_>) -> Result<LedgerLimits, DecodeError> {
-        let (counts, session_lifetime): (Vec<u64>, Span) = Decode::decode(reader)?;
+        let (waiting, in_doubt_per_group): (u64, u64) = Decode::decode(reader)?;
         let size = |number: u64| usize::try_from(number).map_err(|_| DecodeError::Number);
-        match counts[..] {
-            [waiting, sessions, in_doubt] => Ok(LedgerLimits {
-                waiting: size(waiting)?,
-                sessions: size(sessions)?,
-                session_lifetime,
-                in_doubt_per_group: size(in_doubt)?,
-            }),
-            _ => Err(DecodeError::Length { expected: 3, found: counts.len() as u32 }),
-        }
+        Ok(LedgerLimits { waiting: size(waiting)?, in_doubt_per_group: size(in_doubt_per_group)? })
     }
 }

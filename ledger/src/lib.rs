@@ -1,4 +1,4 @@
-//! The replicated state machine: accounts, keys, their history, sessions, wait queues, and two-phase commit records.
+//! The replicated state machine: accounts, keys, their history, wait queues, and two-phase commit records.
 //!
 //! This is state machine replication (Schneider, "Implementing Fault-Tolerant Services Using the State Machine
 //! Approach", 1990). All replicas of a group apply the same log entries in the same order, so they have the same state
@@ -30,9 +30,9 @@
 //! work of a whole entry is limited, too ([`admission::budget`]).
 //!
 //! **Parts of the state**, each using only those before it: [`users`], [`history`], [`shards`], [`admission`],
-//! [`commit`], [`sessions`], [`replies`] and [`moves`]; in the placement group also the [`Catalog`]. [`apply`] connects
-//! and changes them, [`query`] reads them, and [`snapshot`] saves and loads them. [`access`] decides what a user may
-//! change or read.
+//! [`commit`], [`replies`] and [`moves`]; in the placement group also the [`Catalog`]. [`apply`] connects and changes
+//! them, [`query`] reads them, and [`snapshot`] saves and loads them. [`access`] decides what a user may change or
+//! read.
 //!
 //! **Invalid input.** A leader encodes the envelope of an entry, so an undecodable entry is a broken invariant and
 //! panics. A client's command stays opaque until it is applied here; whatever it contains, it produces an output.
@@ -59,7 +59,6 @@ pub mod restore;
 pub(crate) mod salvage;
 pub mod scrub;
 mod section;
-mod sessions;
 mod shards;
 pub mod snapshot;
 mod state;

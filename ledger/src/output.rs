@@ -1,6 +1,6 @@
 //! Outputs of applied entries. Only the leader's node uses them.
 
-use drachma_protocol::ids::{AccountId, Age, Attempt, Ballot, CommandRef, Session, TxnId};
+use drachma_protocol::ids::{AccountId, Age, Attempt, Ballot, CommandRef, TxnId};
 use drachma_protocol::message::client::{RefusalReason, TransactionDone, TransactionItem};
 use drachma_protocol::message::command::{Bundle, BundleEnd, Verdict};
 use drachma_protocol::message::moves::MoveOutput;
@@ -40,8 +40,6 @@ pub struct ClientOutput {
 /// The result of a client's command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CommandResult {
-    /// The session is registered.
-    Registered(Session),
     /// The results of a batch of transfers.
     Transfers {
         /// The results that exist already, except for transfers that simply committed now. If the command is to be

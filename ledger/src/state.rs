@@ -18,7 +18,6 @@ use crate::genesis::{Genesis, LedgerLimits};
 use crate::history::History;
 use crate::moves::Moves;
 use crate::replies::ReplyCache;
-use crate::sessions::Sessions;
 use crate::shards::Shards;
 use crate::users::{Stamp, UserNumber, Users};
 
@@ -108,7 +107,7 @@ impl LedgerClock {
     }
 }
 
-/// The state of a group's accounts, keys, ids, sessions, queues and transactions.
+/// The state of a group's accounts, keys, ids, queues and transactions.
 ///
 /// Only `apply` and the decoder of snapshots change it.
 #[derive(Clone)]
@@ -121,7 +120,6 @@ pub struct LedgerState {
     pub(crate) history: History,
     pub(crate) admission: Admission,
     pub(crate) commits: CommitRecords,
-    pub(crate) sessions: Sessions,
     pub(crate) replies: ReplyCache,
     pub(crate) moves: Moves,
     pub(crate) catalog: Arc<Catalog>,
@@ -145,7 +143,6 @@ impl LedgerState {
             shards,
             admission: Admission::new(seed, planted!(Bug::QueueUnbounded => 1 << 20, else limits.waiting)),
             commits: CommitRecords::new(seed),
-            sessions: Sessions::new(seed, &limits),
             replies: ReplyCache::new(seed),
             moves: Moves::default(),
             catalog: Arc::default(),
@@ -168,7 +165,6 @@ impl LedgerState {
         self.history.check();
         self.admission.check();
         self.commits.check();
-        self.sessions.check();
         self.replies.check();
         self.moves.check(&self.shards);
         let waiting = self.commits.held_len() - self.commits.prepared_len();

@@ -136,8 +136,6 @@ macro_rules! hex_id {
 hex_id! {
     /// The id of a transfer, chosen by the client; permanently unique per debit account. Written in hexadecimal.
     TransferId,
-    /// The id of a client session, chosen by the client; see [`Session`].
-    SessionId,
     /// The id of a cluster, decided when it is bootstrapped. Nodes, directories and clients of other clusters are
     /// refused.
     ClusterId,
@@ -303,17 +301,6 @@ pub struct Age {
     pub id: TransferId,
 }
 wire_struct!(Age { counter, id });
-
-/// A client's session in one group: its id, and the slot of its registration there, so that a second registration with
-/// the same id is a different session.
-#[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Session {
-    /// Chosen by the client.
-    pub id: SessionId,
-    /// The slot of its registration in the group's log.
-    pub registered: Slot,
-}
-wire_struct!(Session { id, registered });
 
 /// The destination of a response: a connection of the gateway, and the request on it. Only valid on its own node.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]

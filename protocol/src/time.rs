@@ -14,7 +14,7 @@ pub struct Time(pub u64);
 pub struct Span(pub u64);
 
 /// A point in a group's replicated log time, in microseconds. It advances only when entries are applied, and only while
-/// a leader serves. It ends waits and idle sessions; users see a [`Date`].
+/// a leader serves. It ends waits; users see a [`Date`].
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct LogTime(pub u64);
 

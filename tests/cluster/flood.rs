@@ -210,7 +210,7 @@ fn unread_responses_take_bounded_memory_and_the_cluster_serves() {
         .map(|n| NewAccount { id: AccountId(100_000 + n), ledger: 1, code: 1, ..NewAccount::default() })
         .collect();
     let created = cluster.block_on(cluster.client.create_accounts(&new, Some(TIMEOUT)));
-    assert!(created.iter().all(|result| *result == Ok(CreateResult::Created)));
+    assert!(created.iter().all(|result| matches!(result, Ok(CreateResult::Created | CreateResult::Exists))));
     let moved: Vec<_> = (0..2_000).map(|n| transfer(1 << 90 | n, 20 + n % 2, 21 - n % 2, 1)).collect();
     let answers = cluster.block_on(cluster.client.transfers(&moved, Some(TIMEOUT)));
     assert!(answers.iter().all(|answer| answer.status == Status::Committed));

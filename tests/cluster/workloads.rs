@@ -207,7 +207,10 @@ async fn load_initial_data(
         assert_committed(client.transact(&transaction, None).await.status, &transaction.id);
     }
     let created = client.create_accounts(&bank.new_accounts(), None).await;
-    assert!(created.iter().all(|result| *result == Ok(CreateResult::Created)), "{created:?}");
+    assert!(
+        created.iter().all(|result| matches!(result, Ok(CreateResult::Created | CreateResult::Exists))),
+        "{created:?}"
+    );
     let funding: Vec<Transfer> = (0..bank.customers).flat_map(|customer| bank.funding(customer)).collect();
     for answer in &client.transfers(&funding, None).await {
         assert_committed(answer.status, answer);

@@ -188,7 +188,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 3] = [
             "shards",
             "admission",
             "commit",
-            "sessions replies",
+            "replies",
             "moves",
             "state",
             "access",

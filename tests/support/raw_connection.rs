@@ -20,7 +20,7 @@ use super::{TIMEOUT, counter, tls};
 /// A command with an arbitrary body.
 pub(crate) fn raw_command(kind: CommandKind, count: u32, body: Vec<u8>) -> ClientCommand {
     let deadline = Span::from_millis(TIMEOUT.as_millis() as u64);
-    ClientCommand { kind, session: None, sequence: 1, deadline, epoch: Epoch(1), count, body: body.into() }
+    ClientCommand { kind, deadline, epoch: Epoch(1), count, body: body.into() }
 }
 
 /// A batch of transfers as a command.

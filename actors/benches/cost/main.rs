@@ -78,7 +78,7 @@ impl TransferSource {
 
 fn command(kind: CommandKind, count: u32, body: Bytes) -> ClientCommand {
     let deadline = Span::from_millis(1_000);
-    ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count, body }
+    ClientCommand { kind, deadline, epoch: Epoch(1), count, body }
 }
 
 fn genesis() -> Genesis {

@@ -86,10 +86,21 @@ impl ConfigSource<'_> {
     }
 }
 
+/// Settings that the sample of an earlier version has, and that therefore remain in many files.
+const REMOVED_SETTINGS: [&str; 2] = ["sessions", "session_lifetime"];
+
+/// The parser's message, unless it would make a removed setting look like a misspelled one.
+fn explain_syntax_error(message: &str) -> String {
+    match REMOVED_SETTINGS.iter().find(|name| message.starts_with(&format!("unknown field `{name}`"))) {
+        Some(name) => format!("the setting `{name}` no longer exists; remove this line"),
+        None => message.to_owned(),
+    }
+}
+
 /// Checks a whole configuration.
 pub(super) fn settings(source: &ConfigSource<'_>) -> Result<Settings, SettingsError> {
     let raw: Raw = toml::from_str(source.text).map_err(|error| match error.span() {
-        Some(span) => source.error(span, error.message()),
+        Some(span) => source.error(span, explain_syntax_error(error.message())),
         None => source.file_error(error.message()),
     })?;
     let mut warnings = Vec::new();
@@ -412,16 +423,12 @@ fn fsync(source: &ConfigSource<'_>, value: &Value<String>) -> Result<Fsync, Sett
 
 fn limits(source: &ConfigSource<'_>, raw: &raw::Limits) -> Result<LedgerLimits, SettingsError> {
     let default = LedgerLimits::default();
-    let count = |name, value, default: usize, most| {
-        source.number(name, value, default as u128, 1..=most).map(|number| number as usize)
+    let count = |name, value, default: usize| {
+        source.number(name, value, default as u128, 1..=MEBI).map(|number| number as usize)
     };
-    let lifetime = Duration::from_micros(default.session_lifetime.0);
-    let allowed = Duration::from_secs(1)..=Duration::from_secs(30 * 86_400);
     Ok(LedgerLimits {
-        waiting: count("waiting", &raw.waiting, default.waiting, MEBI)?,
-        sessions: count("sessions", &raw.sessions, default.sessions, 100_000)?,
-        session_lifetime: source.span("session_lifetime", &raw.session_lifetime, lifetime, allowed)?,
-        in_doubt_per_group: count("in_doubt_per_group", &raw.in_doubt_per_group, default.in_doubt_per_group, MEBI)?,
+        waiting: count("waiting", &raw.waiting, default.waiting)?,
+        in_doubt_per_group: count("in_doubt_per_group", &raw.in_doubt_per_group, default.in_doubt_per_group)?,
     })
 }
 

@@ -134,8 +134,6 @@ pub(super) struct Storage {
 #[serde(deny_unknown_fields)]
 pub(super) struct Limits {
     pub(super) waiting: Value<Number>,
-    pub(super) sessions: Value<Number>,
-    pub(super) session_lifetime: Value<String>,
     pub(super) in_doubt_per_group: Value<Number>,
     pub(super) accounts: Value<Number>,
     pub(super) key_bytes: Value<Number>,

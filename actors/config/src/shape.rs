@@ -39,8 +39,6 @@ pub(super) fn shape(settings: &Settings) -> String {
     lines.push(format!("data set of {} accounts with {} each", settings.accounts, settings.initial_balance));
     let limits = &settings.limits;
     lines.push(format!("limit waiting {}", limits.waiting));
-    lines.push(format!("limit sessions {}", limits.sessions));
-    lines.push(format!("limit session_lifetime {}", units::show_span(limits.session_lifetime)));
     lines.push(format!("limit in_doubt_per_group {}", limits.in_doubt_per_group));
     lines.extend(settings.restore.lines());
     lines.push(String::new());
@@ -125,8 +123,7 @@ fn write_immutable(
     writeln!(out, "\n[data_set]\naccounts = {accounts}\ninitial_balance = \"{balance}\"")?;
     out.push_str(&settings.restore.table());
     let limits = &settings.limits;
-    writeln!(out, "\n[limits]\nwaiting = {}\nsessions = {}", limits.waiting, limits.sessions)?;
-    writeln!(out, "session_lifetime = \"{}\"", units::show_span(limits.session_lifetime))?;
+    writeln!(out, "\n[limits]\nwaiting = {}", limits.waiting)?;
     writeln!(out, "in_doubt_per_group = {}", limits.in_doubt_per_group)?;
     if whole {
         settings.memory.write(out)?;

@@ -108,9 +108,9 @@ fn every_bad_input_is_refused_with_file_line_and_column() {
         ("[storage]\nsegment_bytes = -1\n", at(2), 17, "expected a whole number from 0"),
         ("[storage]\nscrub_every = \"0s\"\n", at(2), 15, "must be 1s to 364d"),
         ("[storage]\nsnapshot_every_bytes = 1000\n", at(2), 24, "must be 1048576 to 1125899906842624"),
-        ("[limits]\nsessions = 100001\n", at(2), 12, "must be 1 to 100000"),
+        ("[limits]\nsessions = 100000\n", at(2), 1, "`sessions` no longer exists; remove this line"),
         ("[limits]\nwaiting = 0\n", at(2), 11, "must be 1 to 1048576"),
-        ("[limits]\nsession_lifetime = \"721h\"\n", at(2), 20, "must be 1s to 30d"),
+        ("[limits]\nsession_lifetime = \"1h\"\n", at(2), 1, "`session_lifetime` no longer exists"),
         ("[log]\nformat = \"xml\"\n", at(2), 10, "must be `text` or `json`"),
         ("[log]\nlevel = \"a=b=c\"\n", at(2), 9, "error, warn, info"),
         ("[[node]]\nid = \"n4\"\naddress = \"0.0.0.0:1\"\n", at(3), 11, "is a wildcard"),
@@ -300,7 +300,7 @@ fn the_shape_covers_exactly_the_immutable_settings() {
         "[placement]\nlocality_bits = 1\n",
         "[placement]\nmode = \"range\"\n",
         "[limits]\nwaiting = 5\n",
-        "[limits]\nsession_lifetime = \"2h\"\n",
+        "[limits]\nin_doubt_per_group = 5\n",
     ] {
         assert_ne!(small(changed).unwrap().shape(), base.shape(), "{changed}");
     }
@@ -338,7 +338,7 @@ fn the_bootstrap_record_of_a_cluster_means_the_same_in_every_version() {
         [[group]]\nid = \"g1\"\nnodes = [\"n1\"]\n\n[[group]]\nid = \"g2\"\nnodes = [\"n1\"]\n\n\
         [placement]\nnodes = [\"n1\"]\nmode = \"hash\"\nshards = 5\nlocality_bits = 3\n\n\
         [data_set]\naccounts = 7\ninitial_balance = \"10\"\n\n\
-        [limits]\nwaiting = 1\nsessions = 2\nsession_lifetime = \"3s\"\nin_doubt_per_group = 4\n";
+        [limits]\nwaiting = 1\nin_doubt_per_group = 4\n";
     let settings = Settings::parse(bootstrap, "data/n1").unwrap();
     assert_eq!(settings.bootstrap_toml(), bootstrap);
     assert_eq!(settings.shard_map().owners, [1, 1, 1, 2, 2].map(GroupId));
@@ -346,8 +346,7 @@ fn the_bootstrap_record_of_a_cluster_means_the_same_in_every_version() {
         settings.shape(),
         "cluster old\nnode n1\nplacement group g0 of n1\ngroup g1 of n1\ngroup g2 of n1\n\
          placement by hash, 5 shards, 3 locality bits\n\
-         data set of 7 accounts with 10 each\nlimit waiting 1\nlimit sessions 2\nlimit session_lifetime 3s\n\
-         limit in_doubt_per_group 4\n"
+         data set of 7 accounts with 10 each\nlimit waiting 1\nlimit in_doubt_per_group 4\n"
     );
 }
 

@@ -212,8 +212,6 @@ impl Closing {
         let Some(home) = participants.coordinator() else { return moved() };
         let command = ClientCommand {
             kind: if participants.is_cross_group() { CommandKind::TransactionAcross } else { CommandKind::Transaction },
-            session: None,
-            sequence: 0,
             deadline: DEADLINE,
             epoch: known.map.epoch,
             count: 1,

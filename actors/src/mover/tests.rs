@@ -364,8 +364,7 @@ impl World {
         let body =
             to_vec(&ids.map(|id| transfer(id, first + 2 + id % 2, first + 3 - id % 2)).collect::<Vec<_>>()).into();
         let kind = CommandKind::Transfers;
-        let command =
-            ClientCommand { kind, session: None, sequence: 0, deadline: Span(1), epoch: Epoch(1), count, body };
+        let command = ClientCommand { kind, deadline: Span(1), epoch: Epoch(1), count, body };
         self.apply(0, EntryContent::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]));
     }
 

@@ -78,10 +78,7 @@ fn commands_that_wait_for_a_place_in_the_log_are_bounded() {
     let body = Bytes::from(vec![0xc1; 1024 * 1024 - 64]);
     let kind = CommandKind::Transfers;
     let deadline = Span::from_millis(1_000);
-    assert_queue_limit(
-        16,
-        &Call::Command(ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body }),
-    );
+    assert_queue_limit(16, &Call::Command(ClientCommand { kind, deadline, epoch: Epoch(1), count: 1, body }));
 }
 
 #[test]
@@ -109,7 +106,7 @@ fn queued_large_commands_are_proposed_one_per_step() {
     let kind = CommandKind::Transfers;
     let deadline = Span::from_millis(1_000);
     let body = Bytes::from(vec![0xc1; 300 * 1024]);
-    let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
+    let command = ClientCommand { kind, deadline, epoch: Epoch(1), count: 1, body };
     for _ in 0..6 {
         group.submit(N1, RoleKind::Leader, Call::Command(command.clone()));
     }

@@ -355,8 +355,6 @@ fn decision_on(reads: [usize; 2]) -> Verdict {
     let transaction = Transaction::new(TransferId(7), Vec::new(), operations);
     let command = ClientCommand {
         kind: CommandKind::TransactionAcross,
-        session: None,
-        sequence: 1,
         deadline: Span::from_millis(2000),
         epoch: Epoch(1),
         count: 1,

@@ -74,7 +74,7 @@ fn command(kind: CommandKind, count: usize, body: Vec<u8>) -> Call {
     let deadline = Span(u64::MAX);
     let epoch = Epoch(1);
     let count = count as u32;
-    Call::Command(ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count, body: body.into() })
+    Call::Command(ClientCommand { kind, deadline, epoch, count, body: body.into() })
 }
 
 impl CostlyRequest {

@@ -235,7 +235,7 @@ async fn retry(
     }
     let mut report = ChunkResult { answers: Vec::with_capacity(items.len()), moved: Vec::new(), node: None };
     let mut counted = 0;
-    let mut sent = command(inner, kind, epoch, items.iter().map(|item| &transfers[item.index]));
+    let mut sent = command(kind, epoch, items.iter().map(|item| &transfers[item.index]));
     loop {
         let attempt =
             retries.next_response(&|deadline| Call::Command(ClientCommand { deadline, ..sent.clone() })).await;
@@ -262,7 +262,7 @@ async fn retry(
                         retries.retry(items.len() < before);
                     }
                     if items.len() < before {
-                        sent = command(inner, kind, epoch, items.iter().map(|item| &transfers[item.index]));
+                        sent = command(kind, epoch, items.iter().map(|item| &transfers[item.index]));
                     }
                 }
                 None => on_unexpected_response(&mut retries, group),

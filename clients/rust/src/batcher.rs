@@ -270,7 +270,7 @@ impl<T: Batchable> SendPermit<T> {
             routed_at,
             accounts: waiting.iter().flat_map(|waiting| waiting.item.accounts()).collect(),
         };
-        let command = command(inner, kind, routed_at.epoch, waiting.iter().map(|waiting| &waiting.item));
+        let command = command(kind, routed_at.epoch, waiting.iter().map(|waiting| &waiting.item));
         // The latest deadline of all callers.
         let latest_deadline =
             waiting.iter().map(|waiting| waiting.deadline).max_by_key(|deadline| (deadline.is_none(), *deadline));

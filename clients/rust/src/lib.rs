@@ -104,11 +104,11 @@ mod chain;
 mod changes;
 mod conflict;
 mod connection;
+mod create_accounts;
 mod cut;
 mod dial;
 mod entry_points;
 mod find;
-mod group_sessions;
 mod hedge;
 mod history;
 mod id;
@@ -136,7 +136,6 @@ mod window;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use drachma_protocol::message::client::{Call, CancelCall, MapCall, ReadCall, Response};
@@ -152,7 +151,6 @@ use crate::backoff::Backoff;
 use crate::batcher::Batcher;
 use crate::connection::ConnectionError;
 use crate::dial::Dialer;
-use crate::group_sessions::Sessions;
 use crate::hedge::Hedging;
 use crate::history::{Invocation, RecordEnd};
 use crate::link::Link;
@@ -310,13 +308,9 @@ struct Inner {
     router: Arc<Router>,
     // Keeps the router's map fresh.
     _refreshing: AbortOnDropHandle<()>,
-    // For recognizing repeated commands; unrelated to the public `Session`.
-    sessions: Sessions,
     transfers: Batcher<Transfer>,
     transactions: Batcher<SmallTransaction>,
     windows: SendWindows,
-    // The number of the next command without a session.
-    sequence: AtomicU64,
     deadline: Option<Duration>,
     // The nodes that a session prefers.
     preferred_nodes: BTreeSet<NodeId>,
@@ -392,13 +386,11 @@ impl Client {
         let inner = Inner {
             _refreshing: AbortOnDropHandle::new(tokio::spawn(Arc::clone(&router).refresh_loop())),
             router,
-            sessions: Sessions::new(),
             transfers: Batcher::default(),
             transactions: Batcher::default(),
             windows: SendWindows::default(),
             cached_cut: changes::CachedCut::default(),
             report_progress: tokio::sync::watch::Sender::new(None),
-            sequence: AtomicU64::new(1),
             deadline: options.deadline,
             preferred_nodes,
         };
@@ -603,15 +595,15 @@ impl Client {
 
     /// Creates accounts. Returns one result for each, or the status if there is none.
     ///
-    /// A retry repeats the command's sequence number, so that the group returns the original results. If the group has
-    /// forgotten this client meanwhile, or the account has moved, an account that an earlier attempt created returns
-    /// `Exists` instead. Only an id that is outside all ranges or reserved returns `Moved`.
+    /// Treat `Created` and `Exists` alike: if a response is lost, the retry finds the account that the first attempt
+    /// created. `Limit` is not final, because a delayed attempt may find room later. Only an id that is outside all
+    /// ranges or reserved returns `Moved`.
     pub async fn create_accounts(
         &self,
         accounts: &[NewAccount],
         deadline: Option<Duration>,
     ) -> Vec<Result<CreateResult, Status>> {
-        group_sessions::create(&self.inner, accounts, self.until(deadline)).await
+        create_accounts::create(&self.inner, accounts, self.until(deadline)).await
     }
 
     /// Gets the final outcome of the id of a transfer or transaction that you have. If it has none, cancels it: from

@@ -25,7 +25,6 @@ use std::collections::BTreeSet;
 use std::future::{Future, pending, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -37,6 +36,7 @@ use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::{Encode, encode_array_len};
 use tokio::time::{Instant, sleep_until};
 
+use crate::Status;
 use crate::backoff::Backoff;
 use crate::connection::{LateResults, PendingResponse, SendError, cost};
 use crate::link::Link;
@@ -45,7 +45,6 @@ use crate::outage::Waiter;
 use crate::route::RoutingContext;
 use crate::router::Router;
 use crate::succession::next_leader;
-use crate::{Inner, Status};
 
 /// Interval at which a node that responds to other requests is asked about this one. Longer if responses usually take
 /// longer.
@@ -72,9 +71,8 @@ pub(crate) fn deadline_in(duration: Option<Duration>) -> Option<Instant> {
     Instant::now().checked_add(duration?)
 }
 
-/// Builds a command for these items. Different content needs a different sequence number.
+/// Builds a command for these items.
 pub(crate) fn command<'a, T: Encode + 'a>(
-    inner: &Inner,
     kind: CommandKind,
     epoch: Epoch,
     items: impl ExactSizeIterator<Item = &'a T>,
@@ -87,8 +85,6 @@ pub(crate) fn command<'a, T: Encode + 'a>(
     }
     ClientCommand {
         kind,
-        session: None,
-        sequence: inner.sequence.fetch_add(1, Ordering::Relaxed),
         deadline: Default::default(),
         epoch,
         count: u32::try_from(count).expect("a command has at most BATCH_LIMIT items"),
@@ -100,7 +96,7 @@ pub(crate) fn command<'a, T: Encode + 'a>(
 pub(crate) enum AttemptResult {
     /// A response, which may not be final, or not of the right kind.
     Answer(Response),
-    /// `Moved`, `UnknownSession`, `SessionWindow` or `Malformed`; all others are handled here.
+    /// `Moved` or `Malformed`; all others are handled here.
     Refused(RefusalReason),
     /// The deadline has passed, the request was denied, or all nodes refuse the client's identity.
     GaveUp,
@@ -612,12 +608,9 @@ impl<'a> RetryLoop<'a> {
                 self.on_failure(ended.number, retry_after);
                 None
             }
-            RefusalReason::Moved
-            | RefusalReason::UnknownSession
-            | RefusalReason::SessionWindow
-            | RefusalReason::Malformed
-            | RefusalReason::Level
-            | RefusalReason::Denied => Some(refused.why),
+            RefusalReason::Moved | RefusalReason::Malformed | RefusalReason::Level | RefusalReason::Denied => {
+                Some(refused.why)
+            }
         }
     }
 

@@ -15,7 +15,6 @@
 //! original shard, wherever the account is, so the same holds for accounts that move.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -289,12 +288,11 @@ impl Session {
         level: Level,
     ) -> Option<(TransactionAnswer, bool)> {
         let inner = self.inner();
-        let sequence = inner.sequence.fetch_add(1, Ordering::Relaxed);
         let epoch = inner.router.map().0.map.epoch;
         let call = |deadline| {
             let kind = write.kind;
             let body = write.body.clone();
-            let command = ClientCommand { kind, session: None, sequence, deadline, epoch, count: 1, body };
+            let command = ClientCommand { kind, deadline, epoch, count: 1, body };
             Call::Write(WriteCall { level, command })
         };
         let mut unavailable = false;

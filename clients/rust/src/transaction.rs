@@ -11,7 +11,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use drachma_protocol::ids::{AccountId, GroupId, TransferId};
@@ -156,7 +155,6 @@ async fn execute_unbatched(
     if body.len() > LIMIT_CLIENT - ENVELOPE_BYTES {
         return TransactionAnswer::unsent(Reason::TooLarge);
     }
-    let sequence = inner.sequence.fetch_add(1, Ordering::Relaxed);
     let mut rerouter = Rerouter::new();
     let mut attempts = sent.attempts;
     let mut had_no_effect = !sent.is_in_doubt;
@@ -167,12 +165,9 @@ async fn execute_unbatched(
         let needed: BTreeSet<GroupId> =
             transaction.subjects().filter_map(|subject| route.owner(subject)).chain([group]).collect();
         let kind = if needed.len() > 1 { CommandKind::TransactionAcross } else { CommandKind::Transaction };
-        let session = None;
         let epoch = route.routed.routed_at.epoch;
         let count = 1;
-        let call = |deadline| {
-            Call::Command(ClientCommand { kind, session, sequence, deadline, epoch, count, body: body.clone() })
-        };
+        let call = |deadline| Call::Command(ClientCommand { kind, deadline, epoch, count, body: body.clone() });
         let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(&route.routed);
         let ended = send_until_final(&mut retries, group, &call).await;
         attempts += retries.attempts();

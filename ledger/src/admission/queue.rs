@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use drachma_protocol::ids::{AccountId, CommandRef, Session, TxnId};
+use drachma_protocol::ids::{AccountId, CommandRef, TxnId};
 use drachma_protocol::model::{ContentDigest, Grant, REQUESTERS_LIMIT, Transaction, Transfer};
 use drachma_protocol::share::Pool;
 use drachma_protocol::time::LogTime;
@@ -37,10 +37,8 @@ pub(crate) struct Requester {
     pub(crate) index: u32,
     /// Whether the command is a single transaction instead of a batch.
     pub(crate) is_unbatched: bool,
-    /// The client's session, which does not expire while the operation waits.
-    pub(crate) session: Option<Session>,
 }
-wire_struct!(Requester { command, index, is_unbatched, session });
+wire_struct!(Requester { command, index, is_unbatched });
 
 /// A waiting transfer within this group.
 #[derive(Clone, Debug)]
@@ -142,10 +140,7 @@ impl QueuedOperation {
         sum.row(b'w', &[head, rest].concat());
         for (number, requester) in requesters.iter().enumerate() {
             let number = number as u64;
-            sum.row(
-                b'q',
-                &[&arrival, &number, &requester.command, &requester.index, &requester.is_unbatched, &requester.session],
-            );
+            sum.row(b'q', &[&arrival, &number, &requester.command, &requester.index, &requester.is_unbatched]);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Batches of transfers, transactions or accounts, decoded and applied in steps.
 
 use bytes::Bytes;
-use drachma_protocol::ids::{CommandRef, Session, TransferId, TxnId};
+use drachma_protocol::ids::{CommandRef, TransferId, TxnId};
 use drachma_protocol::message::client::{RefusalReason, TransactionDone, TransactionItem};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{
@@ -39,8 +39,6 @@ pub(crate) struct BatchBuffers {
 pub(crate) struct TransferBatch {
     command: CommandRef,
     by: Author,
-    session: Option<Session>,
-    sequence: u64,
     deadline: LogTime,
     /// Whether results are streamed to the client, which then has to know which transfers are waiting.
     at_once: bool,
@@ -69,8 +67,6 @@ impl TransferBatch {
         Some(Box::new(TransferBatch {
             command: command_ref,
             by,
-            session: command.session,
-            sequence: command.sequence,
             deadline,
             at_once: command.kind == CommandKind::TransfersAtOnce,
             body: BatchBody::open(command, items)?,
@@ -92,8 +88,6 @@ const REPLY_BYTES_LIMIT: usize = 512 * 1024;
 pub(crate) struct TransactionBatch {
     command: CommandRef,
     by: Author,
-    session: Option<Session>,
-    sequence: u64,
     deadline: LogTime,
     body: BatchBody<DecodedTransaction>,
     end: CommandEnd,
@@ -119,8 +113,6 @@ impl TransactionBatch {
         Some(Box::new(TransactionBatch {
             command: command_ref,
             by,
-            session: command.session,
-            sequence: command.sequence,
             deadline,
             body: BatchBody::open(command, Vec::new())?,
             end,
@@ -150,8 +142,6 @@ impl TransactionBatch {
 pub(crate) struct AccountBatch {
     command: CommandRef,
     by: Author,
-    session: Session,
-    sequence: u64,
     body: BatchBody<NewAccount>,
     next: usize,
     results: Vec<CreateResult>,
@@ -159,17 +149,10 @@ pub(crate) struct AccountBatch {
 
 impl AccountBatch {
     /// Reads the head of the body; returns `None` if it is malformed.
-    pub(crate) fn open(
-        command_ref: CommandRef,
-        command: &ClientCommand,
-        by: Author,
-        session: Session,
-    ) -> Option<Box<AccountBatch>> {
+    pub(crate) fn open(command_ref: CommandRef, command: &ClientCommand, by: Author) -> Option<Box<AccountBatch>> {
         Some(Box::new(AccountBatch {
             command: command_ref,
             by,
-            session,
-            sequence: command.sequence,
             body: BatchBody::open(command, Vec::new())?,
             next: 0,
             results: Vec::new(),
@@ -274,7 +257,7 @@ impl LedgerState {
         if let Some((transfer, checksum)) = batch.body.items.get(batch.next) {
             let index = batch.next as u32;
             let places = batch.places[batch.next % LOOKAHEAD];
-            let requester = Requester { command: batch.command, index, is_unbatched: false, session: batch.session };
+            let requester = Requester { command: batch.command, index, is_unbatched: false };
             match self.submit_transfer(transfer, *checksum, places, requester, &batch.by, batch.deadline) {
                 SubmitResult::Committed => {}
                 SubmitResult::Waiting => {
@@ -291,9 +274,6 @@ impl LedgerState {
             return Some(batch);
         }
 
-        if let Some(session) = batch.session {
-            self.sessions.touch(session, batch.sequence, self.clock.time);
-        }
         *buffers = BatchBuffers { items: batch.body.items, places: batch.places };
         let result = CommandResult::Transfers { items: batch.items, waiting: batch.waiting };
         outputs.push(client_output(batch.command, result));
@@ -348,12 +328,7 @@ impl LedgerState {
 
         // Apply one transaction. Those that were not decoded must be retried.
         if let Some(decoded) = batch.body.items.get(batch.next) {
-            let requester = Requester {
-                command: batch.command,
-                index: batch.next as u32,
-                is_unbatched: false,
-                session: batch.session,
-            };
+            let requester = Requester { command: batch.command, index: batch.next as u32, is_unbatched: false };
             let result = match batch.bytes {
                 0..=REPLY_BYTES_LIMIT => self.submit_transaction(decoded, requester, &batch.by, batch.deadline),
                 _ => Some(TransferResult::Retry.into()),
@@ -366,9 +341,6 @@ impl LedgerState {
             return Some(batch);
         }
 
-        if let Some(session) = batch.session {
-            self.sessions.touch(session, batch.sequence, self.clock.time);
-        }
         outputs.push(client_output(batch.command, CommandResult::Transactions(batch.items)));
         None
     }
@@ -407,13 +379,12 @@ impl LedgerState {
             return Some(batch);
         }
 
-        // Keep the results, so that a retry gets `Created` again instead of `Exists`.
-        self.sessions.touch(batch.session, batch.sequence, self.clock.time);
-        self.sessions.store_response(batch.session, batch.sequence, batch.results.clone());
         outputs.push(client_output(batch.command, CommandResult::Created(batch.results)));
         None
     }
 
+    /// Creates an account unless it exists. The limit only applies to a missing account, so that a retry in a full
+    /// group still finds the account that its first copy created.
     fn create(&mut self, new: NewAccount, by: &Author) -> CreateResult {
         let creation = Operation::Create(new);
         if !by.grant.permissions().has_all(creation.permissions())

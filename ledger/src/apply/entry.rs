@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use drachma_protocol::format::OLDEST;
-use drachma_protocol::ids::{Attempt, CommandRef, Session, SessionId, Slot, TxnId};
+use drachma_protocol::ids::{Attempt, CommandRef, Slot, TxnId};
 use drachma_protocol::log::entry;
 use drachma_protocol::log::lineage::Leadership;
 use drachma_protocol::message::bundle::BundleSteps;
@@ -18,7 +18,7 @@ use drachma_protocol::message::moves::{MoveCommand, MoveOutput};
 use drachma_protocol::model::{Action, Members, PeriodFence};
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Date, LogTime};
-use drachma_protocol::wire::codec::{Decode, DecodeError, Reader, from_slice};
+use drachma_protocol::wire::codec::{Decode, DecodeError, Reader};
 
 use super::arrival::{self, PieceImport};
 use super::batch::{AccountBatch, BatchBuffers, TransactionBatch, TransferBatch};
@@ -32,10 +32,9 @@ use crate::admission::order::QueuePosition;
 use crate::admission::queue::{QueuedKind, Requester};
 use crate::history;
 use crate::output::{ApplyOutput, ClientOutput, CommandResult};
-use crate::sessions::SequenceStatus;
 use crate::shards::key_changes;
 use crate::state::LedgerState;
-use crate::users::{Author, UserNumber};
+use crate::users::Author;
 
 const ENTRY_IS_VALID: &str = "a chosen entry is made by a leader and protected by checksums";
 
@@ -105,7 +104,6 @@ const RECORDS_AHEAD: usize = 16;
 pub(super) struct UnbatchedTransaction {
     by: Author,
     requester: Requester,
-    sequence: u64,
     deadline: LogTime,
     decoded: DecodedTransaction,
 }
@@ -315,11 +313,8 @@ impl LedgerState {
                 let buffers = &mut cursor.buffers;
                 let by = self.users.author(by);
                 match self.open_client_command(command_ref, end, &command, by, buffers) {
-                    Ok(OpenedCommand::Job(job @ ApplyJob::Transaction(_))) if self.history.lacks_pages() => {
-                        return Some(job);
-                    }
-                    Ok(OpenedCommand::Job(job)) => return self.step_job(job, buffers, outputs),
-                    Ok(OpenedCommand::Done(result)) => outputs.push(client_output(command_ref, result)),
+                    Ok(job @ ApplyJob::Transaction(_)) if self.history.lacks_pages() => return Some(job),
+                    Ok(job) => return self.step_job(job, buffers, outputs),
                     Err(reason) => outputs.push(client_output(command_ref, CommandResult::Refused(reason))),
                 }
             }
@@ -357,11 +352,8 @@ impl LedgerState {
     }
 
     fn apply_unbatched(&mut self, unbatched: UnbatchedTransaction, outputs: &mut Vec<ApplyOutput>) -> Option<ApplyJob> {
-        let UnbatchedTransaction { by, requester, sequence, deadline, decoded } = unbatched;
+        let UnbatchedTransaction { by, requester, deadline, decoded } = unbatched;
         let result = self.submit_transaction(&decoded, requester, &by, deadline);
-        if let Some(session) = requester.session {
-            self.sessions.touch(session, sequence, self.clock.time);
-        }
         if let Some(result) = result {
             outputs.push(client_output(requester.command, CommandResult::Transaction(result)));
         }
@@ -376,24 +368,13 @@ impl LedgerState {
         command: &ClientCommand,
         by: Author,
         buffers: &mut BatchBuffers,
-    ) -> Result<OpenedCommand, RefusalReason> {
+    ) -> Result<ApplyJob, RefusalReason> {
         let deadline = self.clock.time + command.deadline;
         match command.kind {
-            CommandKind::Register => {
-                let id: SessionId = from_slice(&command.body).map_err(|_| RefusalReason::Malformed)?;
-                let session = Session { id, registered: command_ref.slot };
-                let is_registered = self.sessions.register(session, by.number, self.clock.time);
-                if is_registered {
-                    Ok(OpenedCommand::Done(CommandResult::Registered(session)))
-                } else {
-                    Err(RefusalReason::Overloaded)
-                }
-            }
             CommandKind::Transfers | CommandKind::TransfersAtOnce => {
-                self.check_session(command.session, by.number)?;
                 let batch = TransferBatch::open(command_ref, command, by, deadline, std::mem::take(buffers))
                     .ok_or(RefusalReason::Malformed)?;
-                Ok(OpenedCommand::Job(ApplyJob::Transfers(batch)))
+                Ok(ApplyJob::Transfers(batch))
             }
             // The coordinator splits these up, so they are never logged as such.
             CommandKind::TransfersAcross
@@ -401,48 +382,24 @@ impl LedgerState {
             | CommandKind::TransactionAcross
             | CommandKind::TransactionsAcrossAtOnce => Err(RefusalReason::Malformed),
             CommandKind::Transaction => {
-                self.check_session(command.session, by.number)?;
                 let mut reader = Reader::new(&command.body);
                 let decoded = end.transaction(&mut reader, &command.body);
                 let decoded = reader.finish().and(decoded).map_err(|_| RefusalReason::Malformed)?;
-                let requester =
-                    Requester { command: command_ref, index: 0, is_unbatched: true, session: command.session };
+                let requester = Requester { command: command_ref, index: 0, is_unbatched: true };
                 prefetch::transaction(&mut self.history, &self.shards, &decoded.transaction);
-                let unbatched = UnbatchedTransaction { by, requester, sequence: command.sequence, deadline, decoded };
-                Ok(OpenedCommand::Job(ApplyJob::Transaction(Box::new(unbatched))))
+                let unbatched = UnbatchedTransaction { by, requester, deadline, decoded };
+                Ok(ApplyJob::Transaction(Box::new(unbatched)))
             }
             CommandKind::TransactionsAtOnce => {
-                self.check_session(command.session, by.number)?;
                 let batch =
                     TransactionBatch::open(command_ref, end, command, by, deadline).ok_or(RefusalReason::Malformed)?;
-                Ok(OpenedCommand::Job(ApplyJob::Transactions(batch)))
+                Ok(ApplyJob::Transactions(batch))
             }
             CommandKind::CreateAccounts => {
-                let session = command.session.ok_or(RefusalReason::UnknownSession)?;
-                self.check_session(Some(session), by.number)?;
-                match self.sessions.sequence(session, command.sequence) {
-                    SequenceStatus::TooOld => return Err(RefusalReason::SessionWindow),
-                    SequenceStatus::Answered(results) => {
-                        return Ok(OpenedCommand::Done(CommandResult::Created(results)));
-                    }
-                    SequenceStatus::New => {}
-                }
-                let batch = AccountBatch::open(command_ref, command, by, session).ok_or(RefusalReason::Malformed)?;
-                Ok(OpenedCommand::Job(ApplyJob::Accounts(batch)))
+                let batch = AccountBatch::open(command_ref, command, by).ok_or(RefusalReason::Malformed)?;
+                Ok(ApplyJob::Accounts(batch))
             }
         }
-    }
-
-    /// Refuses a session that has expired or belongs to another user. An expired session has lost its stored results,
-    /// so reviving it would execute a retry again. Commands without a session pass.
-    fn check_session(&mut self, session: Option<Session>, user: UserNumber) -> Result<(), RefusalReason> {
-        let is_known = |session| {
-            planted!(
-                Bug::SessionRevived => self.sessions.register(session, user, self.clock.time),
-                else self.sessions.belongs_to(session, user)
-            )
-        };
-        if session.is_none_or(is_known) { Ok(()) } else { Err(RefusalReason::UnknownSession) }
     }
 
     /// Takes one step of a job, and returns the job unless it is finished.
@@ -565,10 +522,4 @@ fn limit_waiting(state: &mut LedgerState, position: QueuePosition, outputs: &mut
     if !state.admission.budget.charge_recheck(steps) {
         stop_waiting(state, position, outputs);
     }
-}
-
-/// The result of opening a client's command.
-enum OpenedCommand {
-    Done(CommandResult),
-    Job(ApplyJob),
 }

@@ -172,13 +172,7 @@ impl LedgerState {
         } else {
             return None;
         };
-        if !attached {
-            return Some(SubmitResult::now(TransferResult::Retry));
-        }
-        if let Some(session) = requester.session {
-            self.sessions.begin_waiting(session);
-        }
-        Some(SubmitResult::Waiting)
+        Some(if attached { SubmitResult::Waiting } else { SubmitResult::now(TransferResult::Retry) })
     }
 
     /// Rejects a transfer. The rejection is stored, so that a delayed duplicate cannot commit after the client has seen
@@ -241,9 +235,6 @@ impl LedgerState {
         deadline: LogTime,
         needs: &LockSet,
     ) -> QueuePosition {
-        for session in requesters.iter().filter_map(|requester| requester.session) {
-            self.sessions.begin_waiting(session);
-        }
         self.admission.enqueue(&mut self.shards, class, (kind, txn_age, requesters), deadline, needs)
     }
 
@@ -305,9 +296,6 @@ impl LedgerState {
         outputs: &mut Vec<ApplyOutput>,
     ) {
         for (number, requester) in requesters.iter().enumerate() {
-            if let Some(session) = requester.session {
-                self.sessions.end_waiting(session, self.clock.time);
-            }
             let replayed = done.result.is_outcome() && (already_reported || number > 0);
             let done = TransactionDone { replayed, ..done.clone() };
             let result = if requester.is_unbatched {
@@ -319,14 +307,14 @@ impl LedgerState {
         }
     }
 
-    /// Ends one expired waiter, hold or session. Returns false if there is none.
+    /// Ends one expired waiter or hold. Returns false if there is none.
     ///
     /// Prepared transactions never expire, because their coordinator may have committed them. An expired waiter gets no
     /// outcome, so its id can be retried.
     pub(crate) fn expire_one(&mut self, outputs: &mut Vec<ApplyOutput>) -> bool {
         planted!(Bug::PreparedExpires => super::planted::release_old_prepares(self, self.clock.date), else {});
         let Some(position) = self.admission.queue().expired(self.clock.time) else {
-            return self.expire_pending(outputs) || self.sessions.expire_one(self.clock.time);
+            return self.expire_pending(outputs);
         };
         stop_waiting(self, position, outputs);
         true

@@ -202,7 +202,6 @@ impl LedgerView<'_> {
         sum.add(self.state.moves.sum());
         sum.add(self.state.catalog.digest());
         self.state.users.digest(sum);
-        self.state.sessions.digest(sum);
         self.state.commits.digest(sum);
         for (position, waiter) in self.state.admission.queue().iter() {
             waiter.digest(*position, sum);

@@ -482,7 +482,6 @@ impl SnapshotDecoder {
             Section::Pendings => reserve::load(&mut ledger.shards, decode(reader)?),
             Section::Flows => flows::load(&mut ledger.shards, decode(reader)?),
             Section::Fences => ledger.admission.fences.load(decode(reader)?),
-            Section::Sessions => ledger.sessions.load(decode(reader)?),
             Section::Records => ledger.commits.load_record(decode(reader)?, ledger.shards.group()),
             Section::Held => load_held(ledger, decode(reader)?),
             Section::Bundles => load_bundle(ledger, decode(reader)?),

@@ -111,11 +111,7 @@ impl SnapshotEncoder {
 
 /// Whether a planted bug omits a section from snapshots.
 pub(super) fn is_forgotten(section: Section) -> bool {
-    match section {
-        Section::Sessions => planted!(Bug::SnapshotForgetsSessions => true, else false),
-        Section::Held => planted!(Bug::SnapshotForgetsDoubt => true, else false),
-        _ => false,
-    }
+    section == Section::Held && planted!(Bug::SnapshotForgetsDoubt => true, else false)
 }
 
 /// A chunk of a snapshot.

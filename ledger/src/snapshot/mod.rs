@@ -53,7 +53,6 @@ use crate::lsm::RowFile;
 use crate::moves::MoveRecord;
 use crate::replies::RepliesSnapshot;
 use crate::section::SectionRows;
-use crate::sessions::SessionsSnapshot;
 use crate::shards::ShardsSnapshot;
 use crate::shards::copy::CopiesSnapshot;
 use crate::state::{LedgerClock, LedgerState};
@@ -92,7 +91,6 @@ enum Section {
     NameRecords,
     Flows,
     Fences,
-    Sessions,
     Records,
     Held,
     Bundles,
@@ -108,7 +106,7 @@ enum Section {
 wire_tags!(Section {
     1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 21 => Periods, 3 => Keys, 40 => KeyChanges, 44 => OutcomeSums,
     4 => Ids, 5 => Posted, 13 => Pendings, 14 => Balances, 41 => Transitions, 42 => NameRecords,
-    6 => Flows, 50 => Fences, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds,
+    6 => Flows, 50 => Fences, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds,
     43 => LastBundles, 10 => Queue, 11 => Replies, 16 => Moves, 20 => Copies, 30 => Catalog, 12 => End,
 });
 
@@ -267,7 +265,6 @@ struct SnapshotParts {
     users: Vec<(UserNumber, UserName)>,
     shards: ShardsSnapshot,
     history: HistorySnapshot,
-    sessions: SessionsSnapshot,
     /// The records of the coordinator, and the attempts that are held.
     commits: (Vec<Arc<CoordinatorRecord>>, Vec<Arc<Participation>>),
     /// The open bundles, the ends, and the last bundle of each other group.
@@ -302,7 +299,6 @@ impl SnapshotParts {
             Section::NameRecords => self.history.rows(HistoryLog::Records),
             Section::Flows => &self.shards.flows,
             Section::Fences => &self.admission.1,
-            Section::Sessions => &self.sessions,
             Section::Records => &self.commits.0,
             Section::Held => &self.commits.1,
             Section::Bundles => &self.bundles.0,
@@ -395,19 +391,17 @@ impl LedgerState {
             history,
             admission,
             commits,
-            sessions,
             replies,
             moves,
             catalog,
         } = self;
-        let sums = [history.sum(), shards.sum(), sessions.sum(), replies.sum(), moves.sum(), catalog.digest()];
+        let sums = [history.sum(), shards.sum(), replies.sum(), moves.sum(), catalog.digest()];
 
         Snapshot(Arc::new(SnapshotParts {
             head,
             users: users.snapshot(),
             shards: shards.snapshot(),
             history: history.snapshot(),
-            sessions: sessions.snapshot(),
             commits: commits.snapshot(),
             bundles: commits.bundles.snapshot(),
             admission: (admission.snapshot(), admission.fences.all()),

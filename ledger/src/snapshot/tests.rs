@@ -88,7 +88,7 @@ fn apply(ledger: &mut Ledger, entry: &[u8], budget: usize) -> Vec<ApplyOutput> {
 /// A snapshot must leave nothing out.
 #[test]
 fn a_loaded_ledger_behaves_like_the_original() {
-    let limits = LedgerLimits { waiting: 20, sessions: 5, in_doubt_per_group: 12, ..LedgerLimits::default() };
+    let limits = LedgerLimits { waiting: 20, in_doubt_per_group: 12 };
     let mut seen = story::Coverage::default();
     for seed in 0..test_rounds(150) {
         let mut story = RandomHistory::new(seed, limits);
@@ -420,7 +420,7 @@ fn snapshots_of_another_group_or_configuration_are_refused() {
     let refused = |genesis: &crate::Genesis| SnapshotDecoder::new(1, genesis).push(&chunks[0]);
     assert_eq!(refused(&genesis(G1, limits)), Ok(()));
     assert_eq!(refused(&genesis(G2, limits)), Err(SnapshotDecodeError::Group { expected: G2, found: G1 }));
-    let other = LedgerLimits { sessions: 7, ..limits };
+    let other = LedgerLimits { waiting: 7, ..limits };
     assert_eq!(refused(&genesis(G1, other)), Err(SnapshotDecodeError::ConfigMismatch("limits")));
     let mut other = genesis(G1, limits);
     other.map.owners[2] = GroupId(9);

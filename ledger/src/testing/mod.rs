@@ -10,8 +10,7 @@ pub mod moving;
 
 use bytes::Bytes;
 use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, Epoch, GroupId, ReplicaId, Session, SessionId, ShardGeneration, Slot, TransferId,
-    TxnId,
+    AccountId, Age, Attempt, Ballot, Epoch, GroupId, ReplicaId, ShardGeneration, Slot, TransferId, TxnId,
 };
 use drachma_protocol::message::command::{
     Begin, Cancel, Capacity, ClientCommand, Command, CommandKind, Decide, Entry, EntryContent, FORMAT, LeaderStart,
@@ -176,23 +175,10 @@ impl LedgerFixture {
 
     /// Creates accounts, and checks that this succeeds.
     pub fn create(&mut self, accounts: &[NewAccount]) {
-        let session = self.register(99);
-        let outputs = self.run_one(create(session, 1, accounts));
+        let outputs = self.run_one(create(accounts));
         let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
         let CommandResult::Created(results) = &output.result else { panic!("{outputs:?}") };
         assert!(results.iter().all(|result| *result == drachma_protocol::model::CreateResult::Created), "{results:?}");
-    }
-
-    /// Registers a session.
-    pub fn register(&mut self, id: u128) -> Session {
-        let outputs = self.run_one(register(id));
-        match &outputs[..] {
-            [ApplyOutput::Client(output)] => match output.result {
-                CommandResult::Registered(session) => session,
-                _ => panic!("{outputs:?}"),
-            },
-            _ => panic!("{outputs:?}"),
-        }
     }
 
     /// Applies the same log to a second ledger in steps of `budget`, and checks that both end in the same state.
@@ -228,7 +214,7 @@ pub fn move_money(id: u128, debit: u128, credit: u128, amount: u128) -> Transfer
     }
 }
 
-pub fn client<T: Encode>(kind: CommandKind, session: Option<Session>, sequence: u64, items: &[T]) -> Command {
+pub fn client<T: Encode>(kind: CommandKind, items: &[T]) -> Command {
     let mut body = Vec::new();
     drachma_protocol::wire::codec::encode_array_len(&mut body, items.len());
     for item in items {
@@ -236,10 +222,7 @@ pub fn client<T: Encode>(kind: CommandKind, session: Option<Session>, sequence: 
     }
     let count = items.len() as u32;
     let body = Bytes::from(body);
-    Command::client(
-        ClientCommand { kind, session, sequence, deadline: LONG, epoch: Epoch(1), count, body },
-        Grant::UNRESTRICTED,
-    )
+    Command::client(ClientCommand { kind, deadline: LONG, epoch: Epoch(1), count, body }, Grant::UNRESTRICTED)
 }
 
 /// The same command from this user.
@@ -256,26 +239,11 @@ pub fn sent_by(user: &Grant, mut command: Command) -> Command {
 }
 
 pub fn transfers(items: &[Transfer]) -> Command {
-    client(CommandKind::Transfers, None, 0, items)
+    client(CommandKind::Transfers, items)
 }
 
-pub fn create(session: Session, sequence: u64, items: &[NewAccount]) -> Command {
-    client(CommandKind::CreateAccounts, Some(session), sequence, items)
-}
-
-pub fn register(id: u128) -> Command {
-    Command::client(
-        ClientCommand {
-            kind: CommandKind::Register,
-            session: None,
-            sequence: 0,
-            deadline: LONG,
-            epoch: Epoch(1),
-            count: 0,
-            body: to_vec(&SessionId(id)).into(),
-        },
-        Grant::UNRESTRICTED,
-    )
+pub fn create(items: &[NewAccount]) -> Command {
+    client(CommandKind::CreateAccounts, items)
 }
 
 /// The attempt `number` of the leader of round 1 in g1.
@@ -456,8 +424,6 @@ pub fn transaction_command(transaction: &Transaction) -> Command {
     Command::client(
         ClientCommand {
             kind: CommandKind::Transaction,
-            session: None,
-            sequence: 0,
             deadline: LONG,
             epoch: Epoch(1),
             count: 1,

@@ -153,7 +153,6 @@ fn a_restart_does_not_repeat_garbage_collection_after_an_account_has_left() {
 #[test]
 fn an_account_that_has_left_is_never_taken_for_missing() {
     let (mut g1, mut g2) = pair();
-    let session = g1.register(5);
     move_accounts(&[1], S1, &mut g1, &mut g2);
     let mut g3 = LedgerFixture::new(G3);
     move_shard(S0, &mut g1.clone(), &mut g3);
@@ -166,7 +165,7 @@ fn an_account_that_has_left_is_never_taken_for_missing() {
             Err(RefusalReason::Moved)
         );
     }
-    let outputs = g1.run_one(create(session, 1, &[account(1, Flags::default())]));
+    let outputs = g1.run_one(create(&[account(1, Flags::default())]));
     let moved = CommandResult::Created(vec![drachma_protocol::model::CreateResult::Moved]);
     assert!(matches!(&outputs[..], [ApplyOutput::Client(it)] if it.result == moved), "{outputs:?}");
     let votes = bundles::refusals(&g1.run_one(bundles::bundle(bundles::id(1, 1), &[move_money(1, 1, 11, 0)])));

@@ -15,12 +15,8 @@ fn with_source() -> LedgerFixture {
 }
 
 fn raw(kind: CommandKind, count: u32, body: Vec<u8>) -> Command {
-    let session = None;
     let body = body.into();
-    Command::client(
-        ClientCommand { kind, session, sequence: 0, deadline: LONG, epoch: Epoch(1), count, body },
-        Grant::UNRESTRICTED,
-    )
+    Command::client(ClientCommand { kind, deadline: LONG, epoch: Epoch(1), count, body }, Grant::UNRESTRICTED)
 }
 
 #[test]
@@ -49,9 +45,7 @@ fn a_malformed_body_is_refused_as_a_whole() {
 #[test]
 fn garbage_of_every_kind_is_refused() {
     let mut fixture = LedgerFixture::new(G1);
-    for kind in
-        [CommandKind::Register, CommandKind::Transfers, CommandKind::TransfersAcross, CommandKind::CreateAccounts]
-    {
+    for kind in [CommandKind::Transfers, CommandKind::TransfersAcross, CommandKind::CreateAccounts] {
         // In MessagePack: nothing, an invalid byte, negative integers, and truncated nested arrays.
         for body in [vec![], vec![0xc1], vec![0xff; 40], vec![0x91, 0x91, 0x91]] {
             let outputs = fixture.run_one(raw(kind, 1, body));

@@ -36,8 +36,7 @@ fn accounts_are_created_up_to_the_limit_and_more_when_it_is_raised() {
     let capacity = |accounts| Capacity { accounts, ..Capacity::default() };
     fixture.lead_with(2, capacity(12));
     assert_eq!(fixture.ledger.view().used().accounts, 10, "reserved ones do not count");
-    let session = fixture.register(5);
-    let outputs = fixture.run_one(create(session, 1, &[new(101), new(102), new(103), new(101)]));
+    let outputs = fixture.run_one(create(&[new(101), new(102), new(103), new(101)]));
     let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
     let expected = [CreateResult::Created, CreateResult::Created, CreateResult::Limit, CreateResult::Exists];
     assert_eq!(output.result, CommandResult::Created(expected.to_vec()));

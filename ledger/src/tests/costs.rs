@@ -202,8 +202,7 @@ fn a_group_has_no_more_ledgers_than_its_totals_have_room_for() {
     );
     let beyond = transaction_of(2, &[Operation::Create(new(102, 20_001))]);
     assert_eq!(fixture.transact(&beyond).unwrap().result, rejected(Reason::AccountsLimit));
-    let session = fixture.register(5);
-    let outputs = fixture.run_one(create(session, 1, &[new(103, 20_001), new(104, 7)]));
+    let outputs = fixture.run_one(create(&[new(103, 20_001), new(104, 7)]));
     let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
     assert_eq!(output.result, CommandResult::Created(vec![CreateResult::Limit, CreateResult::Created]));
     let mut totals = fixture.ledger.view().totals();

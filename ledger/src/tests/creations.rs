@@ -112,8 +112,7 @@ fn over_groups_a_prepared_creation_locks_the_id() {
     assert!(matches!(g1.run_one(read(101))[..], [ApplyOutput::ReadExpired(AccountId(101))]));
     assert_eq!(g1.transfer(move_money(2, 1, 101, 1)), Some(TransferResult::Retry));
     assert_eq!(result(&mut g1, &transaction_of(3, &[pay(1, 101, 1)])), TransferResult::Retry);
-    let session = g1.register(5);
-    let refused = g1.run_one(create(session, 1, &[new(102, Flags::NONE), new(101, Flags::HISTORY)]));
+    let refused = g1.run_one(create(&[new(102, Flags::NONE), new(101, Flags::HISTORY)]));
     let [ApplyOutput::Client(output)] = &refused[..] else { panic!("{refused:?}") };
     assert_eq!(output.result, CommandResult::Refused(RefusalReason::Overloaded));
     // Another transaction that creates the account waits.
@@ -124,10 +123,10 @@ fn over_groups_a_prepared_creation_locks_the_id() {
     assert!(is_resolved(&outputs));
     assert_eq!(done(&outputs).map(|done| done.result), Some(rejected(Reason::ExistsDifferent)));
     assert_eq!((g1.balance(101), g1.balance(1), g2.balance(11)), (3, 11, 6));
-    let again = g1.run_one(create(session, 1, &[new(102, Flags::NONE), new(101, Flags::HISTORY)]));
+    let again = g1.run_one(create(&[new(102, Flags::NONE), new(101, Flags::HISTORY)]));
     let [ApplyOutput::Client(output)] = &again[..] else { panic!("{again:?}") };
     let results = vec![CreateResult::Created, CreateResult::ExistsDifferent];
-    assert_eq!(output.result, CommandResult::Created(results), "the same command under the same number");
+    assert_eq!(output.result, CommandResult::Created(results), "the refused command had created nothing");
 }
 
 #[test]

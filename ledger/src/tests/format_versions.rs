@@ -27,8 +27,7 @@ fn a_snapshot_has_the_version_of_its_group_and_the_rows_of_all_versions() {
     assert_eq!(load(&mut fixture, FORMAT).map(|ledger| ledger.format_version()), Ok(FORMAT));
     let format_version = NEXT;
     fixture.entry(EntryContent::Members(Members { format_version, ..Members::default() }));
-    let session = fixture.register(u128::from(format_version) + 7);
-    fixture.run_one(super::create(session, 1, &[account(100 + u128::from(format_version))]));
+    fixture.run_one(super::create(&[account(100 + u128::from(format_version))]));
     assert_eq!(
         load(&mut fixture, format_version - 1).map(|ledger| ledger.format_version()),
         Err(SnapshotDecodeError::NewerFormat(format_version))

@@ -264,7 +264,6 @@ fn nothing_that_is_applied_behind_the_freeze_changes_the_shard() {
     let (mut g1, mut g2) = pair();
     let done = move_money(9, 1, 2, 1);
     g1.transfer(done);
-    let session = g1.register(5);
     let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
     moving.freeze(&mut g1, 1);
     let before = g1.ledger.view().totals();
@@ -275,7 +274,7 @@ fn nothing_that_is_applied_behind_the_freeze_changes_the_shard() {
     }
     assert_eq!(g1.transact(&transaction_of(5, &[put(&key, "v")])).map(|done| done.result), RETRY);
     let new = NewAccount { id: AccountId(1), ledger: 1, code: 1, ..NewAccount::default() };
-    for command in [cancel(move_money(6, 1, 2, 1)), create(session, 1, &[new])] {
+    for command in [cancel(move_money(6, 1, 2, 1)), create(&[new])] {
         let outputs = g1.run_one(command);
         assert!(matches!(
             &outputs[..],

@@ -8,7 +8,6 @@ use drachma_protocol::model::Flags;
 
 use super::keys::{pay, transaction_of};
 use super::*;
-use crate::users::UserNumber;
 
 #[test]
 fn a_read_is_evaluated_where_nothing_is_in_doubt() {
@@ -213,36 +212,6 @@ fn a_retry_attaches_to_the_waiting_transfer() {
 }
 
 #[test]
-fn a_second_registration_is_another_session_and_none_is_evicted() {
-    let limits = LedgerLimits { sessions: 3, ..LedgerLimits::default() };
-    let mut fixture = LedgerFixture::with(G1, limits);
-    let first = fixture.register(5);
-    let second = fixture.register(5);
-    assert_ne!(first, second);
-    assert!(
-        fixture.ledger.sessions.belongs_to(first, UserNumber::NONE)
-            && fixture.ledger.sessions.belongs_to(second, UserNumber::NONE)
-    );
-    let third = fixture.register(6);
-    let debit = move_money(1, 1, 11, 10);
-    fixture.begin(debit, 1, 1);
-    let mut waits = client(CommandKind::Transfers, Some(first), 1, &[move_money(2, 1, 2, 6)]);
-    if let Command::Client(command) = &mut waits {
-        command.command.deadline = Span(u64::MAX);
-    }
-    fixture.run_one(waits);
-    fixture.time = limits.session_lifetime.0 * 2;
-    fixture.run([]);
-    let known = |fixture: &LedgerFixture, session| fixture.ledger.sessions.belongs_to(session, UserNumber::NONE);
-    assert!(known(&fixture, first), "an operation of it waits");
-    assert!(!known(&fixture, second) && !known(&fixture, third));
-    fixture.decide(debit, 1, Verdict::Abort);
-    fixture.time += limits.session_lifetime.0 * 2;
-    fixture.run([]);
-    assert!(!known(&fixture, first));
-}
-
-#[test]
 fn log_time_never_goes_back() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.time = 100;
@@ -349,8 +318,7 @@ fn a_prepare_raises_the_groups_age_counter() {
 
 #[test]
 fn a_decision_is_applied_even_at_the_limits() {
-    let mut fixture =
-        LedgerFixture::with(G1, LedgerLimits { waiting: 0, in_doubt_per_group: 1, ..LedgerLimits::default() });
+    let mut fixture = LedgerFixture::with(G1, LedgerLimits { waiting: 0, in_doubt_per_group: 1 });
     let transfer = move_money(1, 1, 11, 5);
     fixture.begin(transfer, 1, 1);
     assert_eq!(decided(&fixture.decide(transfer, 1, Verdict::Commit)), Some(Verdict::Commit));

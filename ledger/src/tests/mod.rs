@@ -48,8 +48,7 @@ mod waiting;
 
 use bytes::Bytes;
 use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, Epoch, GroupId, ReplicaId, Session, SessionId, ShardGeneration, Slot, TransferId,
-    TxnId,
+    AccountId, Age, Attempt, Ballot, Epoch, GroupId, ReplicaId, ShardGeneration, Slot, TransferId, TxnId,
 };
 use drachma_protocol::message::command::{
     Begin, Cancel, Capacity, ClientCommand, Command, CommandKind, Decide, Entry, EntryContent, FORMAT, LeaderStart,

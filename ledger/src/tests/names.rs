@@ -350,9 +350,8 @@ fn a_number_that_is_derived_from_a_name_is_only_created_with_that_name_in_its_le
         assert_eq!(result(&mut fixture, &mallory, command(&wrong)), CommandResult::Refused(RefusalReason::Malformed));
     }
     assert_eq!(send(&mut fixture, &mallory, &creation(1, bob, &[&label])).result, TransferResult::Denied);
-    let session = fixture.register(1);
     let home = NewAccount::new(AccountId::name_home(ShardId(0)), 1);
-    let created = result(&mut fixture, &Grant::UNRESTRICTED, create(session, 1, &[taken, bob, home]));
+    let created = result(&mut fixture, &Grant::UNRESTRICTED, create(&[taken, bob, home]));
     assert_eq!(created, CommandResult::Created(vec![CreateResult::Moved; 3]));
     assert_eq!(send(&mut fixture, &user(&[Manager], Some(1), None), &creation(1, bob, &[&label])).result, COMMITTED);
     assert_eq!(fixture.transfer(Transfer { credit: bob.id, ..move_money(1, 1, 0, 4) }), Some(COMMITTED));

@@ -101,8 +101,6 @@ fn every_part_of_the_state_is_in_the_digest() {
     with("begun", begin(move_money(1, 2, 11, 1), 1, 1), &mut fresh);
     with("decided", decide(move_money(900, 1, 11, 5), 1, Verdict::Commit), &mut fresh);
     with("aborted", decide(move_money(900, 1, 11, 5), 1, Verdict::Abort), &mut fresh);
-    with("session", register(1), &mut fresh);
-    with("other session", register(2), &mut fresh);
     fixture.lead(3);
     fresh(&fixture, "leader");
 }

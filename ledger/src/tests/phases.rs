@@ -550,9 +550,8 @@ fn a_closed_account_refuses_all_but_the_release_of_what_is_pending() {
 fn an_account_that_was_closed_is_still_the_one_that_was_created() {
     use drachma_protocol::model::CreateResult;
     let mut fixture = LedgerFixture::new(G1);
-    let create = |fixture: &mut LedgerFixture, sequence, account| {
-        let session = fixture.register(7);
-        let outputs = fixture.run_one(create(session, sequence, &[account]));
+    let create = |fixture: &mut LedgerFixture, account| {
+        let outputs = fixture.run_one(create(&[account]));
         match &outputs[..] {
             [ApplyOutput::Client(output)] => match &output.result {
                 CommandResult::Created(results) => results[0],
@@ -562,10 +561,10 @@ fn an_account_that_was_closed_is_still_the_one_that_was_created() {
         }
     };
     let account = new(101, Flags::HISTORY);
-    assert_eq!(create(&mut fixture, 1, account), CreateResult::Created);
+    assert_eq!(create(&mut fixture, account), CreateResult::Created);
     assert_eq!(fixture.result(&close(1, 101)), COMMITTED);
-    assert_eq!(create(&mut fixture, 2, account), CreateResult::Exists, "a copy of the request comes late");
-    assert_eq!(create(&mut fixture, 3, new(101, Flags::NONE)), CreateResult::ExistsDifferent);
+    assert_eq!(create(&mut fixture, account), CreateResult::Exists, "a copy of the request comes late");
+    assert_eq!(create(&mut fixture, new(101, Flags::NONE)), CreateResult::ExistsDifferent);
 }
 
 #[test]

@@ -60,9 +60,8 @@ fn one_group_agrees_with_a_naive_model() {
         let mut model = Model::default();
         model.balances.extend((1..=10).map(|account| (account, 10)));
         model.balances.insert(SOURCE, 0);
-        let mut all = fixture.run_one(register(1));
         let source = NewAccount { id: AccountId(SOURCE), ledger: 1, code: 1, ..NewAccount::default() };
-        all.extend(fixture.run_one(create(Session { id: SessionId(1), registered: Slot(1) }, 1, &[source])));
+        let mut all = fixture.run_one(create(&[source]));
         for _ in 0..40 {
             let batch: Vec<Transfer> = (0..rng.below(20))
                 .map(|_| {
@@ -326,7 +325,7 @@ impl Pair {
 
 #[test]
 fn random_transactions_conserve_money_take_effect_everywhere_or_nowhere_and_replay_alike() {
-    let limits = LedgerLimits { waiting: 12, in_doubt_per_group: 20, ..LedgerLimits::default() };
+    let limits = LedgerLimits { waiting: 12, in_doubt_per_group: 20 };
     let mut sent = 0;
     let mut waited = 0;
     for seed in 0..test_rounds(300) {

@@ -116,9 +116,8 @@ fn a_reserved_account_can_be_neither_read_nor_created() {
     let query = fixture.ledger.query(&[Operation::Read(AccountId(OWN))], &Grant::UNRESTRICTED);
     let LedgerQueryResult::Ready(found) = query else { panic!("{query:?}") };
     assert!(matches!(found[..], [VersionedReply { reply: Reply::Done(Nothing {}), .. }]), "{found:?}");
-    let session = fixture.register(1);
     let new = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, ..NewAccount::default() };
-    let outputs = fixture.run_one(create(session, 1, &[new(OWN), new(OWN - 2), new(101)]));
+    let outputs = fixture.run_one(create(&[new(OWN), new(OWN - 2), new(101)]));
     let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
     let expected = vec![CreateResult::Moved, CreateResult::Moved, CreateResult::Created];
     assert_eq!(output.result, CommandResult::Created(expected));

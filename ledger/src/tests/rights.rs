@@ -300,30 +300,13 @@ fn a_shard_brings_the_names_of_its_users_along() {
 }
 
 #[test]
-fn a_session_belongs_to_the_user_who_registered_it() {
+fn each_new_account_needs_the_right_to_its_ledger() {
     let mut fixture = new_fixture();
-    let CommandResult::Registered(session) = result(&mut fixture, &alice(), register(1)) else { panic!("no session") };
-    for sequence in [1, u64::MAX] {
-        let stolen = result(&mut fixture, &mallory(), create(session, sequence, &[account(104, 2)]));
-        assert_eq!(stolen, CommandResult::Refused(RefusalReason::UnknownSession));
-    }
-    let created =
-        result(&mut fixture, &alice(), create(session, 1, &[account(103, 1), account(104, 2), account(101, 1)]));
+    let created = result(&mut fixture, &alice(), create(&[account(103, 1), account(104, 2), account(101, 1)]));
     assert_eq!(
         created,
         CommandResult::Created(vec![CreateResult::Created, CreateResult::Denied, CreateResult::Denied])
     );
-}
-
-#[test]
-fn a_user_gets_only_its_share_of_the_sessions() {
-    let mut fixture = LedgerFixture::with(G1, LedgerLimits { sessions: 16, ..LedgerLimits::default() });
-    let fill = |fixture: &mut LedgerFixture, by: Grant| {
-        (0..).take_while(|id| matches!(result(fixture, &by, register(*id)), CommandResult::Registered(_))).count()
-    };
-    assert_eq!((fill(&mut fixture, mallory()), fill(&mut fixture, alice())), (8, 3));
-    fixture.time += 2 * LedgerLimits::default().session_lifetime.0;
-    assert_eq!(fill(&mut fixture, mallory()), 8, "expired sessions no longer count");
 }
 
 #[test]

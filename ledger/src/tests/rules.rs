@@ -1,8 +1,7 @@
-//! Tests the rules for transfers, accounts and sessions, in one group with nothing in doubt.
+//! Tests the rules for transfers and accounts, in one group with nothing in doubt.
 
-use drachma_protocol::message::client::RefusalReason;
 use drachma_protocol::message::operator::AccountsCall;
-use drachma_protocol::model::{Account, CreateResult, Flags, Operation, Transaction};
+use drachma_protocol::model::{Account, CreateResult, Flags, Freeze, Operation, Transaction, Update};
 
 use super::*;
 use crate::AccountReadResult;
@@ -124,7 +123,6 @@ fn the_digest_of_a_transfer_is_that_of_its_bytes_in_a_batch() {
 #[test]
 fn accounts_are_created_once_and_only_where_they_belong() {
     let mut fixture = LedgerFixture::new(G1);
-    let session = fixture.register(5);
     let batch = [
         account(101, 3, Flags::NONE),
         account(101, 3, Flags::NONE),
@@ -134,7 +132,7 @@ fn accounts_are_created_once_and_only_where_they_belong() {
         account(u128::MAX, 1, Flags::NONE),
         account(1, 1, Flags::DEBITS_MUST_NOT_EXCEED_CREDITS),
     ];
-    let wanted = vec![
+    let mut wanted = vec![
         CreateResult::Created,
         CreateResult::Exists,
         CreateResult::ExistsDifferent,
@@ -144,17 +142,16 @@ fn accounts_are_created_once_and_only_where_they_belong() {
         CreateResult::Exists,
     ];
     for _ in 0..2 {
-        // The second time, the stored response is returned: created, not exists.
-        let outputs = fixture.run_one(create(session, 3, &batch));
+        let outputs = fixture.run_one(create(&batch));
         let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
         assert_eq!(output.result, CommandResult::Created(wanted.clone()));
+        wanted[0] = CreateResult::Exists;
     }
 }
 
 #[test]
 fn an_account_keeps_its_user_data_and_is_another_one_without_it() {
     let mut fixture = LedgerFixture::new(G1);
-    let session = fixture.register(5);
     let user_data_128 = u128::MAX;
     let user_data_64 = 300;
     let user_data_32 = 4;
@@ -164,7 +161,7 @@ fn an_account_keeps_its_user_data_and_is_another_one_without_it() {
         NewAccount { user_data_64: 0, ..new },
         NewAccount { user_data_32: 0, ..new },
     ];
-    let outputs = fixture.run_one(create(session, 1, &[&[new, new], &others[..]].concat()));
+    let outputs = fixture.run_one(create(&[&[new, new], &others[..]].concat()));
     let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
     let same = [CreateResult::Created, CreateResult::Exists];
     assert_eq!(output.result, CommandResult::Created([&same[..], &[CreateResult::ExistsDifferent; 3]].concat()));
@@ -173,64 +170,21 @@ fn an_account_keeps_its_user_data_and_is_another_one_without_it() {
     assert_eq!(found, Account { debits_posted: 3, ..new.into() });
 }
 
-fn refusal(outputs: &[ApplyOutput]) -> Option<RefusalReason> {
-    match outputs {
-        [ApplyOutput::Client(output)] => match output.result {
-            CommandResult::Refused(why) => Some(why),
-            _ => None,
-        },
-        _ => None,
-    }
-}
-
 #[test]
-fn an_answer_is_kept_within_the_window_and_refused_beyond_it() {
+fn a_late_copy_of_a_creation_undoes_no_payment_and_no_freeze() {
     let mut fixture = LedgerFixture::new(G1);
-    let session = fixture.register(5);
-    let batch = [account(101, 3, Flags::NONE)];
-    fixture.run_one(create(session, 1, &batch));
-    // The window covers the session's last 1,024 sequence numbers.
-    fixture.run_one(client::<Transfer>(CommandKind::Transfers, Some(session), 1024, &[]));
-    assert_eq!(refusal(&fixture.run_one(create(session, 1, &batch))), None);
-    let batch = [move_money(1, 1, 2, 1)];
-    fixture.run_one(client(CommandKind::Transfers, Some(session), 1026, &batch));
-    assert_eq!(
-        refusal(&fixture.run_one(create(session, 2, &[account(102, 3, Flags::NONE)]))),
-        Some(RefusalReason::SessionWindow)
-    );
-    assert_eq!(refusal(&fixture.run_one(create(session, 3, &[account(102, 3, Flags::NONE)]))), None);
-}
+    let new = account(101, 1, Flags::NONE);
+    fixture.create(&[new]);
+    assert_eq!(fixture.transfer(move_money(1, 1, 101, 3)), Some(COMMITTED));
+    let freeze = Operation::Update(Update { frozen: Some(Freeze::All), ..Update::of(new.id, 1) });
+    fixture.run_one(keys::command(&keys::transaction_of(2, &[freeze])));
+    let before = fixture.account(101);
+    assert_eq!((before.credits_posted, before.controls.frozen), (3, Freeze::All));
 
-/// No session is evicted, because its retries would be executed again.
-#[test]
-fn sessions_are_refused_when_unknown_or_too_many() {
-    let limits = LedgerLimits { sessions: 2, ..LedgerLimits::default() };
-    let mut fixture = LedgerFixture::with(G1, limits);
-    let unknown = Session { id: SessionId(5), registered: Slot(0) };
-    let batch = [move_money(1, 1, 2, 1)];
-    let outputs = fixture.run_one(client(CommandKind::Transfers, Some(unknown), 1, &batch));
-    assert_eq!(refusal(&outputs), Some(RefusalReason::UnknownSession));
-    assert_eq!(refusal(&fixture.run_one(create(unknown, 1, &[]))), Some(RefusalReason::UnknownSession));
-    fixture.register(1);
-    fixture.register(2);
-    assert_eq!(refusal(&fixture.run_one(register(3))), Some(RefusalReason::Overloaded));
-    fixture.time = limits.session_lifetime.0 * 2;
-    fixture.register(3);
-    assert_eq!(fixture.ledger.sessions.len(), 1);
-}
-
-#[test]
-fn a_session_in_use_does_not_expire() {
-    let limits = LedgerLimits::default();
-    let mut fixture = LedgerFixture::with(G1, limits);
-    let session = fixture.register(1);
-    for sequence in 1..20 {
-        fixture.time += limits.session_lifetime.0 / 2;
-        let outputs = fixture.run_one(client::<Transfer>(CommandKind::Transfers, Some(session), sequence, &[]));
-        assert_eq!(refusal(&outputs), None, "a body without transfers is a batch, too");
-    }
-    // An empty batch counts as use of the session.
-    assert_eq!(fixture.ledger.sessions.len(), 1);
+    let outputs = fixture.run_one(create(&[new]));
+    let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
+    assert_eq!(output.result, CommandResult::Created(vec![CreateResult::Exists]));
+    assert_eq!(fixture.account(101), before);
 }
 
 /// Two transfers with one id whose checksums collide: XXH3 only adds and multiplies the last two words, after masking

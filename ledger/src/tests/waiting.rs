@@ -102,7 +102,7 @@ fn a_batch_at_once_names_the_transfers_that_wait_and_their_results_follow() {
     assert_eq!(fixture.transfer(move_money(2, 1, 2, 12)), None);
     // The second one may have to wait for transactions in doubt; the third repeats one that waits.
     let batch = [move_money(3, 3, 2, 1), move_money(4, 1, 2, 12), move_money(2, 1, 2, 12)];
-    let outputs = fixture.run_one(client(CommandKind::TransfersAtOnce, None, 0, &batch));
+    let outputs = fixture.run_one(client(CommandKind::TransfersAtOnce, &batch));
     let waits = |index| ItemResult { index, result: TransferResult::Waiting, replayed: false };
     assert_eq!(outputs.iter().find_map(transfers_done), Some((&vec![waits(1), waits(2)], 2)));
     assert_eq!((fixture.ledger.view().totals().waiting, fixture.ledger.view().totals().ids), (2, 1));

@@ -10,7 +10,7 @@ use super::level::{
 };
 use super::operator::{OperatorAnswer, OperatorCall};
 use super::report::{ReportAnswer, ReportCall};
-use crate::ids::{AccountId, Epoch, GroupId, NodeId, ReplicaId, Session, Slot, TxnId};
+use crate::ids::{AccountId, Epoch, GroupId, NodeId, ReplicaId, Slot, TxnId};
 use crate::model::{
     Account, CreateResult, Decision, Grant, ItemResult, OPERATIONS_LIMIT, Operation, Outcome, Permission, Reply, Scan,
     TransferResult, TxnName,
@@ -107,7 +107,6 @@ impl Call {
                 | CommandKind::TransactionsAtOnce
                 | CommandKind::TransactionAcross
                 | CommandKind::TransactionsAcrossAtOnce => Permission::Read,
-                CommandKind::Register => Permission::Write,
                 CommandKind::Transfers
                 | CommandKind::TransfersAtOnce
                 | CommandKind::TransfersAcross
@@ -227,8 +226,6 @@ pub struct MapCall {
 /// The response to a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
-    /// The session is registered.
-    Registered(Session),
     /// The results of a batch of transfers.
     Transfers(TransfersDone),
     /// The results of a batch of new accounts, one each.
@@ -271,9 +268,9 @@ pub enum Response {
     Report(ReportAnswer),
 }
 wire_enum!(Response {
-    1 => Registered, 2 => Transfers, 3 => Created, 4 => Read, 5 => Outcome, 6 => Map, 7 => Refused, 8 => Operator,
-    9 => Transaction, 10 => Queried, 11 => Transactions, 12 => Ping, 13 => Late, 14 => Grant, 16 => Written,
-    17 => Position, 18 => ReplicaRead, 19 => Cut, 20 => Changes, 21 => Leader, 22 => Report,
+    2 => Transfers, 3 => Created, 4 => Read, 5 => Outcome, 6 => Map, 7 => Refused, 8 => Operator, 9 => Transaction,
+    10 => Queried, 11 => Transactions, 12 => Ping, 13 => Late, 14 => Grant, 16 => Written, 17 => Position,
+    18 => ReplicaRead, 19 => Cut, 20 => Changes, 21 => Leader, 22 => Report,
 });
 
 /// The results of a batch.
@@ -484,10 +481,6 @@ pub enum RefusalReason {
     Overloaded,
     /// The group does not own the data: get the current shard map.
     Moved,
-    /// The session is not registered in this group.
-    UnknownSession,
-    /// The sequence number is outside the session's window, or too many requests are in flight.
-    SessionWindow,
     /// The deadline passed while the request was waiting.
     Expired,
     /// The body does not match the envelope. A retry does not help.
@@ -507,8 +500,8 @@ pub enum RefusalReason {
     Deposed,
 }
 wire_tags!(RefusalReason {
-    1 => NotLeader, 2 => NoQuorum, 3 => Overloaded, 4 => Moved, 5 => UnknownSession, 6 => SessionWindow,
-    7 => Expired, 8 => Malformed, 9 => WrongNode, 10 => Denied, 11 => Deposed, 16 => Lagging, 17 => Level,
+    1 => NotLeader, 2 => NoQuorum, 3 => Overloaded, 4 => Moved, 7 => Expired, 8 => Malformed, 9 => WrongNode,
+    10 => Denied, 11 => Deposed, 16 => Lagging, 17 => Level,
 });
 
 impl Response {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::format::OLDEST;
-use crate::ids::{AccountId, Age, Attempt, Ballot, BundleId, Epoch, Session, TxnId};
+use crate::ids::{AccountId, Age, Attempt, Ballot, BundleId, Epoch, TxnId};
 use crate::log::entry;
 use crate::message::bundle::TxnBundle;
 use crate::message::moves::MoveCommand;
@@ -272,14 +272,13 @@ impl Command {
 /// The type of a client's command, and of its body.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum CommandKind {
-    /// Registers a session; the body is the session id.
-    Register,
     /// A batch of transfers within the group; the body is an array of them.
     Transfers,
     /// A batch of transfers with debit accounts in the coordinator's group and credit accounts in others. The
     /// coordinator splits it up, so it is never logged as such.
     TransfersAcross,
-    /// Creates accounts; the body is an array of them.
+    /// Creates accounts; the body is an array of them. It needs no id, because an account is never deleted and keeps
+    /// what it was created with: a repeated command changes nothing, and reports that the account exists.
     CreateAccounts,
     /// One transaction whose accounts and keys are all in one group.
     Transaction,
@@ -300,7 +299,7 @@ pub enum CommandKind {
     TransactionsAcrossAtOnce,
 }
 wire_tags!(CommandKind {
-    1 => Register, 2 => Transfers, 3 => TransfersAcross, 4 => CreateAccounts, 5 => Transaction, 6 => TransactionAcross,
+    2 => Transfers, 3 => TransfersAcross, 4 => CreateAccounts, 5 => Transaction, 6 => TransactionAcross,
     7 => TransfersAtOnce, 8 => TransactionsAtOnce, 9 => TransfersAcrossAtOnce, 10 => TransactionsAcrossAtOnce,
 });
 
@@ -324,10 +323,6 @@ impl CommandKind {
 pub struct ClientCommand {
     /// The type of the body.
     pub kind: CommandKind,
-    /// The client's session; `None` for `Register`.
-    pub session: Option<Session>,
-    /// Number of the command in the session, over all groups. The same in a retry.
-    pub sequence: u64,
     /// The client's remaining time.
     pub deadline: Span,
     /// The version of the shard map used for routing.
@@ -337,7 +332,7 @@ pub struct ClientCommand {
     /// The encoded body, opaque until it is applied.
     pub body: Bytes,
 }
-wire_struct!(ClientCommand { kind, session, sequence, deadline, epoch, count, body });
+wire_struct!(ClientCommand { kind, deadline, epoch, count, body });
 
 /// A client's command in the log. The grant comes from the node that admitted it, never from the client.
 #[derive(Clone, Debug, Eq, PartialEq)]

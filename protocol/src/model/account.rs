@@ -287,7 +287,7 @@ wire_struct!(BalancesAt { account, transfer, at, debits_pending, debits_posted, 
 pub enum CreateResult {
     /// It was created.
     Created,
-    /// It already exists with the same content.
+    /// It already exists with the same content, perhaps because an earlier copy of the request created it.
     Exists,
     /// It already exists with different content; nothing was changed.
     ExistsDifferent,

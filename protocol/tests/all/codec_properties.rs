@@ -308,8 +308,6 @@ fn the_longest_batch_fits_a_clients_frame_and_a_clients_frame_fits_an_accept() {
 fn request(body: Vec<u8>) -> Request {
     let command = ClientCommand {
         kind: CommandKind::Transfers,
-        session: None,
-        sequence: u64::MAX,
         deadline: drachma_protocol::time::Span(u64::MAX),
         epoch: drachma_protocol::ids::Epoch(u64::MAX),
         count: u32::MAX,

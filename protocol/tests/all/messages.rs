@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::{Attempt, Ballot, Session, TxnId};
+use drachma_protocol::ids::{Attempt, Ballot, TxnId};
 use drachma_protocol::log::claim::{Claim, ClaimSource, Claims, Dismissal};
 use drachma_protocol::log::lineage::{Leadership, Lineage, LogMark};
 use drachma_protocol::message::access::{AccessCall, AccessPage, AccessRefusal, DenyCall, SetAccessCall};
@@ -229,7 +229,7 @@ fn every_definition_matches_the_code() {
     let definitions = definitions(&page);
     let mut checked = BTreeSet::new();
     records!(definitions, checked:
-        Request, ClientCommand, Session, Transfer, TransfersDone, ItemResult, NewAccount,
+        Request, ClientCommand, Transfer, TransfersDone, ItemResult, NewAccount,
         CreatedDone, ReadCall, ReadDone, Account, CancelCall, TxnId, OutcomeDone, ShardMap,
         AccountRange, HashLayout, Refused, Nothing, Ballot, PostedTransfer, Attempt, Transaction, KeyCondition,
         BalanceCondition, Balance, Put, Add, Swap, Scan, TransactionDone, TransactionsDone,

@@ -6,9 +6,7 @@ mod names;
 mod rows;
 
 use bytes::Bytes;
-use drachma_protocol::ids::{
-    AccountId, Ballot, ClusterId, Epoch, GroupId, NodeId, ReplicaId, Session, SessionId, Slot, TransferId, TxnId,
-};
+use drachma_protocol::ids::{AccountId, Ballot, ClusterId, Epoch, GroupId, NodeId, ReplicaId, Slot, TransferId, TxnId};
 use drachma_protocol::message::client::{
     Call, CancelCall, CreatedDone, GroupNodes, MapCall, MapDone, NodeAddress, OutcomeDone, PingCall, PingDone,
     QueryCall, QueryDone, ReadCall, ReadDone, RefusalReason, Refused, Request, Response, TransactionDone,
@@ -258,7 +256,6 @@ fn values() -> Vec<Value> {
     let account =
         NewAccount { id: AccountId(9_001), ledger: 1, code: 7, flags, user_data_64: 300, ..NewAccount::default() };
     vectors.push(value("[NewAccount]", "the body of CreateAccounts", &vec![account]));
-    vectors.push(value("SessionId", "the body of Register", &session().id));
     for number in [-1, -32, -33, i64::MIN] {
         vectors.push(value("i64", &format!("{number}"), &number));
     }
@@ -273,10 +270,6 @@ fn values() -> Vec<Value> {
     vectors
 }
 
-fn session() -> Session {
-    Session { id: SessionId(0xfeed_0000_0000_0000_0000_0000_0000_beef), registered: Slot(77) }
-}
-
 fn whole<T: Encode>(name: &str, kind: FrameKind, correlation: u64, body: &T) -> Value {
     let mut bytes = Vec::new();
     frame::encode(&mut bytes, frame::NEWEST, kind, correlation, body);
@@ -287,10 +280,10 @@ fn whole<T: Encode>(name: &str, kind: FrameKind, correlation: u64, body: &T) -> 
     json!({ "correlation": uint(correlation), "hex": hex, "kind": kind, "name": name, "value": value })
 }
 
-fn command(kind: CommandKind, session: Option<Session>, count: u32, body: Vec<u8>) -> Call {
+fn command(kind: CommandKind, count: u32, body: Vec<u8>) -> Call {
     let deadline = Span::from_millis(2000);
     let epoch = Epoch(1);
-    Call::Command(ClientCommand { kind, session, sequence: 5, deadline, epoch, count, body: body.into() })
+    Call::Command(ClientCommand { kind, deadline, epoch, count, body: body.into() })
 }
 
 fn query() -> Call {
@@ -377,7 +370,7 @@ fn replies() -> Vec<Reply> {
 }
 
 fn write(level: Level) -> Call {
-    match command(CommandKind::Transfers, None, 1, to_vec(&vec![transfer()])) {
+    match command(CommandKind::Transfers, 1, to_vec(&vec![transfer()])) {
         Call::Command(command) => Call::Write(WriteCall { level, command }),
         other => other,
     }
@@ -401,28 +394,18 @@ fn requests() -> Vec<Value> {
     let txn = TxnId { id: TransferId(1), first: AccountId(17) };
     let deadline = Span::from_millis(2000);
     let account = NewAccount { id: AccountId(9_001), ledger: 1, code: 7, flags: Flags::NONE, ..NewAccount::default() };
-    let register = Call::Command(ClientCommand {
-        kind: CommandKind::Register,
-        session: None,
-        sequence: 0,
-        deadline,
-        epoch: Epoch(1),
-        count: 1,
-        body: to_vec(&session().id).into(),
-    });
     let calls = [
-        ("register a session", 1, register),
-        ("a transfer within a group", 1, command(CommandKind::Transfers, None, 1, to_vec(&vec![transfer()]))),
-        ("a transfer across groups", 1, command(CommandKind::TransfersAcross, None, 1, to_vec(&vec![transfer()]))),
-        ("a transaction over groups", 1, command(CommandKind::TransactionAcross, None, 1, to_vec(&transaction()))),
+        ("a transfer within a group", 1, command(CommandKind::Transfers, 1, to_vec(&vec![transfer()]))),
+        ("a transfer across groups", 1, command(CommandKind::TransfersAcross, 1, to_vec(&vec![transfer()]))),
+        ("a transaction over groups", 1, command(CommandKind::TransactionAcross, 1, to_vec(&transaction()))),
         (
             "a transaction that may go beside others",
             1,
-            command(CommandKind::TransactionsAtOnce, None, 1, to_vec(&vec![transaction()])),
+            command(CommandKind::TransactionsAtOnce, 1, to_vec(&vec![transaction()])),
         ),
         ("a read of keys", 1, query()),
         ("a page of an account's postings", 1, list()),
-        ("a new account", 1, command(CommandKind::CreateAccounts, Some(session()), 1, to_vec(&vec![account]))),
+        ("a new account", 1, command(CommandKind::CreateAccounts, 1, to_vec(&vec![account]))),
         ("read an account", 2, Call::Read(ReadCall { account: AccountId(4_211), deadline, epoch: Epoch(1) })),
         ("cancel an id", 1, Call::Cancel(CancelCall { txn, deadline, name: None })),
         ("look an id up", 1, Call::Lookup(CancelCall { txn, deadline, name: None })),
@@ -501,7 +484,6 @@ fn responses() -> Vec<Value> {
     let replica = Some(ReplicaId(4));
     let admitted = ReplaceDiskDone { end: ReplaceDiskResult::Admitted, replica, leader: NodeId(2), ballot };
     let responses = [
-        ("the session is registered", Response::Registered(session())),
         ("all transfers committed", Response::Transfers(TransfersDone { items: Vec::new() })),
         ("all but three committed now", Response::Transfers(TransfersDone { items })),
         ("the account is new", Response::Created(CreatedDone { results: vec![CreateResult::Created] })),

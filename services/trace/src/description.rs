@@ -266,7 +266,6 @@ impl Description {
                     self.add(transaction.id, self::transaction(transaction));
                 }
             }
-            CommandKind::Register => self.add_part("new session".to_owned()),
             CommandKind::CreateAccounts => self.add_part(format!("{} new accounts", command.count)),
         }
     }

@@ -3,7 +3,7 @@
 //! An unreadable request ends the connection with `Malformed`. A readable command with an unreadable body is still
 //! chosen, and rejected by every replica in the same way.
 
-use drachma_protocol::ids::{AccountId, Epoch, GroupId, Session, SessionId, TransferId, TxnId};
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, TransferId, TxnId};
 use drachma_protocol::message::activity::ActivityCall;
 use drachma_protocol::message::client::{Call, CancelCall, MapCall, ReadCall, RefusalReason, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
@@ -191,21 +191,12 @@ fn bad_bodies(item: &[u8]) -> Vec<(&'static str, u32, Vec<u8>)> {
     bodies
 }
 
-fn session(connection: &mut RawConnection) -> Session {
-    let body = to_vec(&SessionId(0xabcd));
-    match connection.call(1, Call::Command(raw_command(CommandKind::Register, 1, body))) {
-        Response::Registered(session) => session,
-        other => panic!("{other:?}"),
-    }
-}
-
 #[test]
 fn a_command_whose_body_is_not_what_the_envelope_says_is_refused_by_all_replicas_alike() {
     let mut cluster = TestCluster::small("commands");
     let before = cluster.quiescent_state();
     let leader = cluster.leader(1);
     let mut connection = cluster.raw_client(leader);
-    let session = session(&mut connection);
     let local = to_vec(&transfer(1, 1, 2, 1));
     let across = to_vec(&transfer(1, 1, 1001, 1));
     let new =
@@ -221,22 +212,10 @@ fn a_command_whose_body_is_not_what_the_envelope_says_is_refused_by_all_replicas
         if kind == CommandKind::CreateAccounts {
             bodies.push(("unknown flags", 1, [&[0x91], &unknown_flags[..]].concat()));
         }
-        for (n, (what, count, body)) in bodies.into_iter().enumerate() {
-            let command = raw_command(kind, count, body);
-            let session = (kind == CommandKind::CreateAccounts).then_some(session);
-            let call = Call::Command(ClientCommand { session, sequence: n as u64 + 1, ..command });
+        for (what, count, body) in bodies {
+            let call = Call::Command(raw_command(kind, count, body));
             assert_eq!(connection.expect_refused(1, call), RefusalReason::Malformed, "{kind:?}: {what}");
         }
-    }
-    for (what, body) in [
-        ("no body", Vec::new()),
-        ("a list", vec![0x91, 7]),
-        ("a rest", vec![7, 7]),
-        ("a longer form", vec![0xcc, 7]),
-        ("cut off", vec![0xcf, 1, 2]),
-    ] {
-        let why = connection.expect_refused(1, Call::Command(raw_command(CommandKind::Register, 1, body)));
-        assert_eq!(why, RefusalReason::Malformed, "Register: {what}");
     }
     assert_eq!(cluster.quiescent_state(), before);
     cluster.assert_unharmed();
@@ -251,17 +230,15 @@ fn whatever_bytes_a_command_has_it_is_answered_and_the_replicas_agree() {
     let mut rng = Rng::new(seed);
     let leader = cluster.leader(1);
     let mut connection = cluster.raw_client(leader);
-    let session = session(&mut connection);
     let new = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, flags: Flags::NONE, ..NewAccount::default() };
     let good = [
         (CommandKind::Transfers, to_vec(&vec![transfer(1 << 70, 3, 4, 1), transfer(2, 5, 6, 1)])),
         (CommandKind::TransfersAcross, to_vec(&vec![transfer(3 << 70, 3, 1004, 1), transfer(4, 5, 1006, 1)])),
         (CommandKind::CreateAccounts, to_vec(&vec![new(160_000), new(1 << 80)])),
-        (CommandKind::Register, to_vec(&SessionId(1 << 90))),
     ];
     // Many at once, so that valid and malformed ones share a log entry.
     for correlation in 0..ROUNDS {
-        let (kind, body) = &good[rng.below(4) as usize];
+        let (kind, body) = &good[rng.below(good.len() as u64) as usize];
         let mut body = body.clone();
         let mut count = 2;
         for _ in 0..rng.below(3) {
@@ -273,15 +250,10 @@ fn whatever_bytes_a_command_has_it_is_answered_and_the_replicas_agree() {
                 _ => count = rng.below(4) as u32,
             }
         }
-        let session = (*kind == CommandKind::CreateAccounts).then_some(session);
         let command = raw_command(*kind, count, body);
         // Short, so that a transfer waiting for one in doubt gives up soon.
         let deadline = Span::from_millis(5_000);
-        connection.send_request(
-            correlation,
-            1,
-            Call::Command(ClientCommand { session, sequence: correlation + 1, deadline, ..command }),
-        );
+        connection.send_request(correlation, 1, Call::Command(ClientCommand { deadline, ..command }));
     }
     let mut open: std::collections::BTreeSet<u64> = (0..ROUNDS).collect();
     let mut done = 0;

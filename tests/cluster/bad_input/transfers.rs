@@ -1,7 +1,7 @@
 //! Invalid transfers: each has its typed outcome, and moves no money.
 
 use drachma_client::Status;
-use drachma_protocol::ids::{AccountId, Epoch, GroupId, Session, SessionId, TransferId, TxnId};
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, TransferId, TxnId};
 use drachma_protocol::message::client::{Call, RefusalReason, Response};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::level::Level;
@@ -31,7 +31,10 @@ impl TestCluster {
 
     fn create(&self, new: &[NewAccount]) {
         let results = self.block_on(self.client.create_accounts(new, Some(TIMEOUT)));
-        assert!(results.iter().all(|result| *result == Ok(CreateResult::Created)), "{results:?}");
+        assert!(
+            results.iter().all(|result| matches!(result, Ok(CreateResult::Created | CreateResult::Exists))),
+            "{results:?}"
+        );
     }
 }
 
@@ -224,13 +227,6 @@ fn a_payment_with_the_id_0_is_refused_by_clients_and_nodes() {
     cluster.assert_unharmed();
 }
 
-fn register(connection: &mut RawConnection, group: u16) -> Session {
-    match connection.call(group, Call::Command(raw_command(CommandKind::Register, 1, to_vec(&SessionId(0x5e55))))) {
-        Response::Registered(session) => session,
-        other => panic!("{other:?}"),
-    }
-}
-
 #[test]
 fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
     assert_eq!(BATCH_LIMIT, 8190);
@@ -266,15 +262,12 @@ fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
             reasons.take(5).collect::<Vec<_>>()
         );
     }
-    let session = register(&mut connection, 1);
     let new: Vec<NewAccount> = (0..=BATCH_LIMIT as u128).map(|n| new_account(110_000 + n, 1, Flags::NONE)).collect();
-    let create = |new: &[NewAccount], sequence| {
-        let command = raw_command(CommandKind::CreateAccounts, new.len() as u32, to_vec(&new.to_vec()));
-        let session = Some(session);
-        Call::Command(drachma_protocol::message::command::ClientCommand { session, sequence, ..command })
+    let create = |new: &[NewAccount]| {
+        Call::Command(raw_command(CommandKind::CreateAccounts, new.len() as u32, to_vec(&new.to_vec())))
     };
-    assert_eq!(connection.expect_refused(1, create(&new, 1)), RefusalReason::Malformed);
-    let Response::Created(done) = connection.call(1, create(&new[..BATCH_LIMIT], 2)) else { panic!("created") };
+    assert_eq!(connection.expect_refused(1, create(&new)), RefusalReason::Malformed);
+    let Response::Created(done) = connection.call(1, create(&new[..BATCH_LIMIT])) else { panic!("created") };
     assert_eq!(done.results, vec![CreateResult::Created; BATCH_LIMIT]);
     let outcomes = |count: usize| {
         let txn = |n| TxnId { id: TransferId(n as u128), first: AccountId(1) };
@@ -289,26 +282,10 @@ fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
 }
 
 #[test]
-fn unknown_sessions_and_sequence_numbers_below_the_window_are_refused() {
-    let mut cluster = TestCluster::small("sessions");
-    let before = cluster.quiescent_state();
+fn a_read_in_the_wrong_group_is_refused_whatever_its_epoch() {
+    let mut cluster = TestCluster::small("epoch");
     let leader = cluster.leader(1);
     let mut connection = cluster.raw_client(leader);
-    let session = register(&mut connection, 1);
-    let create = |session, sequence| {
-        let command = raw_command(CommandKind::CreateAccounts, 1, to_vec(&vec![new_account(1, 1, Flags::NONE)]));
-        Call::Command(drachma_protocol::message::command::ClientCommand { session, sequence, ..command })
-    };
-    let stranger = Session { id: SessionId(1), ..session };
-    let earlier = Session { registered: drachma_protocol::ids::Slot(0), ..session };
-    for unknown in [None, Some(stranger), Some(earlier)] {
-        assert_eq!(connection.expect_refused(1, create(unknown, 1)), RefusalReason::UnknownSession, "{unknown:?}");
-    }
-    // The window: a sequence number 1,024 below the highest is refused, the next one is not.
-    assert!(matches!(connection.call(1, create(Some(session), 5_000)), Response::Created(_)));
-    assert_eq!(connection.expect_refused(1, create(Some(session), 5_000 - 1024)), RefusalReason::SessionWindow);
-    assert!(matches!(connection.call(1, create(Some(session), 5_000 - 1023)), Response::Created(_)));
-    assert_eq!(cluster.quiescent_state()[&G2], before[&G2]);
     let moved = Epoch(u64::MAX);
     let read = |account| {
         Call::Read(drachma_protocol::message::client::ReadCall {

@@ -3,7 +3,7 @@
 use std::process::Output;
 
 use drachma_client::{LookupError, Status};
-use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, SessionId, Slot, TransferId, TxnId};
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, Slot, TransferId, TxnId};
 use drachma_protocol::message::changes::ChangesCall;
 use drachma_protocol::message::client::{Call, CancelCall, LeaderCall, MapCall, PingCall, QueryCall, ReadCall};
 use drachma_protocol::message::command::CommandKind;
@@ -65,7 +65,6 @@ fn calls() -> Vec<(&'static str, Call)> {
         ),
         ("rpmo", command(CommandKind::Transaction, to_vec(&transaction(1, reads())))),
         ("pm", Call::Cancel(id)),
-        ("pm", command(CommandKind::Register, to_vec(&SessionId(1)))),
         ("pm", command(CommandKind::Transfers, to_vec(&vec![transfer(2, 1, 2, 1)]))),
         ("pm", command(CommandKind::TransfersAtOnce, to_vec(&vec![transfer(3, 1, 2, 1)]))),
         ("pm", command(CommandKind::TransfersAcross, to_vec(&vec![transfer(4, 1, 1001, 1)]))),

@@ -5,8 +5,8 @@ use OperatorCall::{InDoubt, Moves, Shards, Totals};
 use bytes::Bytes;
 use drachma_ledger::{Genesis, LedgerLimits};
 use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, BundleId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, Session, SessionId,
-    ShardGeneration, ShardId, Slot, TransferId, TxnId,
+    AccountId, Age, Attempt, Ballot, BundleId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, ShardGeneration,
+    ShardId, Slot, TransferId, TxnId,
 };
 use drachma_protocol::message::bundle::{TxnBundle, TxnBundleReply, bundle_commands};
 use drachma_protocol::message::changes::{ChangesCall, KeysRequest, RecordsRequest, RowsRequest};
@@ -55,8 +55,7 @@ pub(crate) fn shard_map() -> ShardMap {
 
 /// The initial state of the group, with limits so low that they are reached.
 pub(crate) fn genesis() -> Genesis {
-    let limits =
-        LedgerLimits { waiting: 6, sessions: 3, session_lifetime: Span::from_millis(500), in_doubt_per_group: 4 };
+    let limits = LedgerLimits { waiting: 6, in_doubt_per_group: 4 };
     // The last id of the last range remains to be created.
     Genesis {
         group: OWN_GROUP,
@@ -153,13 +152,6 @@ impl FuzzInput<'_> {
         self.pick(Reason::ALL).0
     }
 
-    fn session(&mut self) -> Option<Session> {
-        match self.below(4) {
-            0 => None,
-            n => Some(Session { id: SessionId(u128::from(n)), registered: Slot(self.number()) }),
-        }
-    }
-
     /// An encoded array, with the count that its envelope claims, which is sometimes wrong.
     fn array<T: Encode>(&mut self, item: fn(&mut Self) -> T) -> (u32, Bytes) {
         let count = if self.once_in(8) { self.below(64) } else { self.below(4) };
@@ -178,7 +170,6 @@ impl FuzzInput<'_> {
             CommandKind::Transfers,
             CommandKind::TransfersAtOnce,
             CommandKind::TransfersAcross,
-            CommandKind::Register,
             CommandKind::CreateAccounts,
             CommandKind::Transaction,
             CommandKind::Transaction,
@@ -197,15 +188,12 @@ impl FuzzInput<'_> {
                 self.array(FuzzInput::raw_transaction)
             }
             CommandKind::Transaction | CommandKind::TransactionAcross => (1, to_vec(&self.raw_transaction()).into()),
-            CommandKind::Register => (0, to_vec(&SessionId(u128::from(self.below(6)))).into()),
         };
         if self.once_in(16) {
             body = self.bytes();
         }
-        let session = if kind == CommandKind::Register { None } else { self.session() };
-        let sequence = self.number();
         let deadline = self.span();
-        ClientCommand { kind, session, sequence, deadline, epoch: Epoch(self.number()), count, body }
+        ClientCommand { kind, deadline, epoch: Epoch(self.number()), count, body }
     }
 
     pub(crate) fn new_account(&mut self) -> NewAccount {

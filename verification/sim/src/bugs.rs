@@ -253,7 +253,6 @@ bugs! {
     RepliesForgotten = "replies-forgotten", Safety: "What a transaction has yielded is not kept.";
     LocksNotHeld = "locks-not-held", Safety: "Keys are let go when their group has voted.";
     WrittenAtPrepare = "written-at-prepare", Safety: "Keys are written when they are prepared.";
-    SnapshotForgetsSessions = "snapshot-forgets-sessions", Safety: "A snapshot has no sessions.";
     SnapshotForgetsDoubt = "snapshot-forgets-doubt", Safety: "A snapshot has nothing that is in doubt.";
     // Limits.
     ScanEndUncounted = "scan-end-uncounted", Safety:
@@ -282,7 +281,6 @@ bugs! {
         "The coordinator is not notified that a hold has expired.";
     ExpiredOnOneSide = "expired-on-one-side", Safety:
         "The debit account's group ends a pending transfer whose time is over by itself.";
-    SessionRevived = "session-revived", Safety: "An unknown session is registered again, silently.";
     // Rights.
     ClaimedLedgerTrusted = "claimed-ledger-trusted", Safety:
         "Only the ledger that a transfer names is checked, not that of its accounts.";

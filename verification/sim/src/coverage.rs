@@ -35,8 +35,7 @@ macro_rules! names {
 }
 names! {
     WHYS, why of RefusalReason: {
-        NotLeader, NoQuorum, Overloaded, Moved, UnknownSession, SessionWindow, Expired, Malformed, WrongNode,
-        Lagging, Level, Denied, Deposed,
+        NotLeader, NoQuorum, Overloaded, Moved, Expired, Malformed, WrongNode, Lagging, Level, Denied, Deposed,
     }
     VOTES, vote of VoteKind: { Yes, No(_), Die, Expired, AlreadyCommitted, Moved, Denied }
     LEADER_TRANSFERS, leader_transfer of LeaderTransferResult: {
@@ -52,7 +51,7 @@ names! {
     CLOSES, close of CloseResult: { Closed, HasShards, Busy }
     COPIES, copy of CopyState: { Partial, Complete, DatesDiffer, Differs, NoRoom, DiskFull, LevelsDiffer }
     COMMANDS, command of CommandKind: {
-        Register, Transfers, TransfersAcross, CreateAccounts, Transaction, TransactionAcross, TransfersAtOnce,
+        Transfers, TransfersAcross, CreateAccounts, Transaction, TransactionAcross, TransfersAtOnce,
         TransactionsAtOnce, TransfersAcrossAtOnce, TransactionsAcrossAtOnce,
     }
     WIRES, wire of Wire: {

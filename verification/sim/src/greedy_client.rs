@@ -54,7 +54,7 @@ fn scans() -> Vec<Operation> {
 fn command(kind: CommandKind, count: usize, body: &impl Encode) -> Call {
     let count = count as u32;
     let body = to_vec(body).into();
-    Call::Command(ClientCommand { kind, session: None, sequence: 0, deadline: NEVER, epoch: Epoch(1), count, body })
+    Call::Command(ClientCommand { kind, deadline: NEVER, epoch: Epoch(1), count, body })
 }
 
 impl GreedyClient {

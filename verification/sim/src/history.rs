@@ -6,7 +6,7 @@ use std::ops::Range;
 use drachma_payments::{
     Cancellation, Details, Error, Event, Payment, Receipt, Report, ReportRequest, TransactionFilter,
 };
-use drachma_protocol::ids::{AccountId, GroupId, Session, TxnId};
+use drachma_protocol::ids::{AccountId, GroupId, TxnId};
 use drachma_protocol::message::client::{RefusalReason, Response, TransactionDone, TransfersDone};
 use drachma_protocol::message::cut::{StateCheck, TrialBalance};
 use drachma_protocol::message::level::Level;
@@ -179,30 +179,6 @@ pub struct IdConflictRecord {
     pub rivals: Vec<RivalRecord>,
     /// Responses to cancels and lookups of the id.
     pub settled: Vec<(u64, Outcome)>,
-}
-
-/// A session that a group must not know, and what clients still tried under it.
-#[derive(Clone, Debug)]
-pub struct LostSession {
-    /// The group.
-    pub group: GroupId,
-    /// The session.
-    pub session: Session,
-    /// When a client learned that it is unknown; zero if it was made up.
-    pub since: u64,
-    /// Commands first sent under it after that.
-    pub later: Vec<LaterCommand>,
-}
-
-/// A command under a session that is known not to exist.
-#[derive(Clone, Debug)]
-pub struct LaterCommand {
-    /// Its transfers, which are sent nowhere else.
-    pub transfers: Vec<Transfer>,
-    /// Its accounts, which are requested nowhere else.
-    pub accounts: Vec<NewAccount>,
-    /// Every response with its time.
-    pub answers: Vec<(u64, Response)>,
 }
 
 /// One final response to a transaction.
@@ -502,8 +478,6 @@ pub struct History {
     pub backup: Backup,
     /// Ids used with several contents.
     pub id_conflicts: BTreeMap<TxnId, IdConflictRecord>,
-    /// Sessions that no group may know.
-    pub lost_sessions: Vec<LostSession>,
     /// Requests that must never be executed.
     pub invalid_requests: Vec<InvalidRequestRecord>,
     /// Responses that do not match their requests.

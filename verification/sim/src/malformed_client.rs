@@ -1,11 +1,10 @@
-//! A client that sends what no correct client sends: paging and status requests, sessions that do not exist or are used
-//! out of order, accounts of other groups, bodies that do not match their envelopes. Its responses prove nothing; the
-//! test is that no node crashes.
+//! A client that sends what no correct client sends: paging and status requests, accounts of other groups, bodies that
+//! do not match their envelopes. Its responses prove nothing; the test is that no node crashes.
 
 use bytes::Bytes;
 
-use drachma_protocol::ids::{AccountId, NodeId, Session, SessionId, Slot, TransferId, TxnId};
-use drachma_protocol::message::client::{Call, CancelCall, ReadCall, Request, Response};
+use drachma_protocol::ids::{AccountId, NodeId, TransferId, TxnId};
+use drachma_protocol::message::client::{Call, CancelCall, ReadCall, Request};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::operator::{AccountsCall, NoArguments, OperatorCall, PageCall};
 use drachma_protocol::model::{Flags, NewAccount};
@@ -23,7 +22,6 @@ const MEAN_PAUSE: u64 = 200_000;
 /// A client whose requests make no sense.
 pub struct MalformedClient {
     rng: Rng,
-    session: Option<Session>,
     last_correlation: u64,
     // The accounts that its last request creates.
     accounts: Vec<NewAccount>,
@@ -32,7 +30,7 @@ pub struct MalformedClient {
 impl MalformedClient {
     /// A client that sends malformed requests.
     pub fn new(rng: Rng) -> MalformedClient {
-        MalformedClient { rng, session: None, last_correlation: 0, accounts: Vec::new() }
+        MalformedClient { rng, last_correlation: 0, accounts: Vec::new() }
     }
 
     /// The time until its next request, in microseconds.
@@ -53,13 +51,6 @@ impl MalformedClient {
         (node, self.last_correlation, Request { group: *group, call })
     }
 
-    /// It remembers only its session.
-    pub fn on_response(&mut self, response: &Response) {
-        if let Response::Registered(session) = response {
-            self.session = Some(*session);
-        }
-    }
-
     fn call(&mut self, shape: &ClusterShape) -> Call {
         let account = AccountId(u128::from(self.rng.below(shape.accounts * 2)));
         let txn = TxnId { id: TransferId(self.rng.next_u128()), first: account };
@@ -69,38 +60,17 @@ impl MalformedClient {
             1 => Call::Lookup(CancelCall { txn, deadline, name: None }),
             2 => Call::Cancel(CancelCall { txn, deadline, name: None }),
             3 | 4 => Call::Operator(self.operator()),
-            5 => {
-                let session = SessionId(self.rng.next_u128());
-                self.command(shape, CommandKind::Register, 1, to_vec(&session))
-            }
-            6 | 7 => {
+            5..=7 => {
                 // Beyond the accounts that other clients create.
                 let id = AccountId(account.0 + 990_000);
                 let new = NewAccount { id, ledger: 1, code: 1, flags: Flags::NONE, ..NewAccount::default() };
                 self.accounts = vec![new];
-                self.command(shape, CommandKind::CreateAccounts, 1, to_vec(&self.accounts))
+                command(shape, CommandKind::CreateAccounts, 1, to_vec(&self.accounts))
             }
             // 0xc1 is the one byte that MessagePack never uses.
-            8 => self.command(shape, CommandKind::TransfersAcross, 7, vec![0xc1]),
-            _ => self.command(shape, CommandKind::Transfers, 7, vec![0xc1]),
+            8 => command(shape, CommandKind::TransfersAcross, 7, vec![0xc1]),
+            _ => command(shape, CommandKind::Transfers, 7, vec![0xc1]),
         }
-    }
-
-    fn command(&mut self, shape: &ClusterShape, kind: CommandKind, count: u32, body: Vec<u8>) -> Call {
-        let unknown = Session { id: SessionId(1), registered: Slot(0) };
-        let session = if self.rng.chance(80) { self.session } else { Some(unknown) };
-        let sequence = pick(&mut self.rng, &[1, self.last_correlation, self.last_correlation + 5_000]);
-        let deadline = Span(1_000_000);
-        let session = session.filter(|_| kind != CommandKind::Register);
-        Call::Command(ClientCommand {
-            kind,
-            session,
-            sequence,
-            deadline,
-            epoch: shape.map.epoch,
-            count,
-            body: Bytes::from(body),
-        })
     }
 
     fn operator(&mut self) -> OperatorCall {
@@ -116,4 +86,9 @@ impl MalformedClient {
             _ => OperatorCall::Accounts(AccountsCall { from: page.from, limit: 10, changed: false, reserved: true }),
         }
     }
+}
+
+fn command(shape: &ClusterShape, kind: CommandKind, count: u32, body: Vec<u8>) -> Call {
+    let deadline = Span(1_000_000);
+    Call::Command(ClientCommand { kind, deadline, epoch: shape.map.epoch, count, body: Bytes::from(body) })
 }

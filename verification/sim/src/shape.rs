@@ -178,18 +178,12 @@ impl ClusterShape {
 
 /// Usually the default limits; sometimes so small that clients reach them.
 fn limits(rng: &mut Rng) -> LedgerLimits {
-    let usual = LedgerLimits::default();
-    let mut limits = usual;
+    let mut limits = LedgerLimits::default();
     if rng.chance(30) {
         limits.waiting = pick(rng, &[2, 8, 64]);
     }
     if rng.chance(30) {
         limits.in_doubt_per_group = pick(rng, &[1, 4, 32]);
-    }
-    // With few sessions, registration only succeeds soon enough if they expire.
-    if rng.chance(40) {
-        limits.sessions = pick(rng, &[2, 5, usual.sessions]);
-        limits.session_lifetime = Span::from_millis(pick(rng, &[500, 2_000, 10_000]));
     }
     limits
 }

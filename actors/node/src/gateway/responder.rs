@@ -91,7 +91,7 @@ mod tests {
         let deadline = Span(1);
         let epoch = Epoch(1);
         let body = bytes::Bytes::new();
-        ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count: 0, body }
+        ClientCommand { kind, deadline, epoch, count: 0, body }
     }
 
     fn command(kind: CommandKind) -> Call {
@@ -115,7 +115,6 @@ mod tests {
         let settled = true;
         let replica_read = ReplicaReadCall { operations, after, settled, deadline: Span(1), epoch: Epoch(1) };
         let cases = [
-            (command(CommandKind::Register), Role(Leader)),
             (command(CommandKind::Transfers), Role(Leader)),
             (command(CommandKind::CreateAccounts), Role(Leader)),
             (command(CommandKind::Transaction), Role(Leader)),

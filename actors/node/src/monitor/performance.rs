@@ -14,12 +14,11 @@ use crate::transport::RequestKind;
 /// The longest distinguishable latency: an hour.
 const MAX_LATENCY: u64 = 3_600_000_000;
 
-const KINDS: [(RequestKind, &str); 14] = [
+const KINDS: [(RequestKind, &str); 13] = [
     (RequestKind::Transfer, "transfer"),
     (RequestKind::TransfersAcross, "transact"),
     (RequestKind::Balance, "balance"),
     (RequestKind::CreateAccounts, "create_accounts"),
-    (RequestKind::Register, "register"),
     (RequestKind::Cancel, "cancel"),
     (RequestKind::Transaction, "transaction"),
     (RequestKind::TransactionAcross, "transact_over"),

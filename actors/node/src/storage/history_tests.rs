@@ -44,8 +44,6 @@ pub(super) fn ledger() -> Ledger {
 pub(super) fn apply(ledger: &mut Ledger, transfers: &[Transfer]) {
     let command = ClientCommand {
         kind: CommandKind::Transfers,
-        session: None,
-        sequence: 0,
         deadline: Span::from_millis(1_000),
         epoch: genesis(ACCOUNTS).map.epoch,
         count: transfers.len() as u32,

@@ -13,8 +13,6 @@ pub(crate) enum RequestKind {
     Balance,
     /// New accounts.
     CreateAccounts,
-    /// A new session.
-    Register,
     /// The final outcome of an id, or its cancellation.
     Cancel,
     /// A transaction within a group.
@@ -39,7 +37,6 @@ impl RequestKind {
     pub(crate) fn of(call: &Call) -> RequestKind {
         match call {
             Call::Command(command) => match command.kind {
-                CommandKind::Register => RequestKind::Register,
                 CommandKind::Transfers | CommandKind::TransfersAtOnce => RequestKind::Transfer,
                 CommandKind::TransfersAcross | CommandKind::TransfersAcrossAtOnce => RequestKind::TransfersAcross,
                 CommandKind::CreateAccounts => RequestKind::CreateAccounts,

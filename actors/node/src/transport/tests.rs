@@ -35,15 +35,7 @@ fn refused(response: &Response) -> Option<RefusalReason> {
 fn command(body: usize) -> Call {
     let body = Bytes::from(vec![0; body]);
     let kind = CommandKind::Transfers;
-    Call::Command(ClientCommand {
-        kind,
-        session: None,
-        sequence: 0,
-        deadline: Span(1),
-        epoch: Epoch(1),
-        count: 1,
-        body,
-    })
+    Call::Command(ClientCommand { kind, deadline: Span(1), epoch: Epoch(1), count: 1, body })
 }
 
 // The frame of a command, with exactly `total` bytes.

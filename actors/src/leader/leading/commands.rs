@@ -102,7 +102,6 @@ impl WaitingClient {
             CommandResult::Transactions(items) => {
                 return Some(Response::Transactions(TransactionsDone { items }));
             }
-            CommandResult::Registered(session) => return Some(Response::Registered(session)),
             CommandResult::Created(results) => return Some(Response::Created(CreatedDone { results })),
             CommandResult::Outcome(outcome) => {
                 return Some(Response::Outcome(OutcomeDone { outcome: Some(outcome) }));
@@ -413,7 +412,7 @@ mod tests {
             let kind = CommandKind::Transaction;
             let deadline = Span(u64::MAX);
             let body = vec![0; kibibytes * 1024].into();
-            let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
+            let command = ClientCommand { kind, deadline, epoch: Epoch(1), count: 1, body };
             let command = ClientWork::Command(command);
             let by = Grant::new(user.parse().unwrap(), &[], None, None).unwrap();
             let origin = Origin::default();
@@ -510,7 +509,7 @@ mod tests {
         let body = to_vec(&vec![Transfer { debit: AccountId(1), credit: AccountId(2), ..Transfer::default() }]).into();
         let kind = CommandKind::Transfers;
         let deadline = Span(1);
-        let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
+        let command = ClientCommand { kind, deadline, epoch: Epoch(1), count: 1, body };
         let ack_level = AckLevel::At(Level::Any, Time(1));
         let command = ClientWork::Command(command);
         let write = PendingCommand {

@@ -29,8 +29,6 @@ pub(super) struct PartialBatch {
 /// releases of one caller in a batch with the new holds of another.
 pub(super) fn admit(command: &mut ClientCommand, pressure: Pressure) -> AdmittedPart {
     match command.kind {
-        // A client that wants to release a hold may need a session first. Their number is limited.
-        CommandKind::Register => AdmittedPart::All,
         CommandKind::Transaction
             if from_slice(&command.body).is_ok_and(|transaction| !pressure.refuses(&transaction)) =>
         {
@@ -119,8 +117,7 @@ mod tests {
             .map(|operations| Transaction::new(TransferId(1), Vec::new(), operations.into_iter().cloned().collect()));
         let kind = CommandKind::TransactionsAtOnce;
         let body = to_vec(&batch.to_vec()).into();
-        let mut command =
-            ClientCommand { kind, session: None, sequence: 0, deadline: Span(1), epoch: Epoch(1), count: 5, body };
+        let mut command = ClientCommand { kind, deadline: Span(1), epoch: Epoch(1), count: 5, body };
 
         // A batch with a wrong count is refused. Of a valid one, only transactions 1 and 3 pass.
         assert!(matches!(

@@ -14,7 +14,7 @@ use super::genesis;
 pub(crate) fn client_entry(kind: CommandKind, count: u32, body: Vec<u8>) -> Vec<u8> {
     let deadline = Span(1);
     let body = body.into();
-    let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count, body };
+    let command = ClientCommand { kind, deadline, epoch: Epoch(1), count, body };
     let content = EntryContent::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
     to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content })
 }

@@ -336,8 +336,6 @@ pub(crate) fn commands(ids: RangeInclusive<u64>) -> ClientCommand {
     let transfers: Vec<Transfer> = ids.map(transfer).collect();
     ClientCommand {
         kind: CommandKind::Transfers,
-        session: None,
-        sequence: 0,
         deadline: DEADLINE,
         epoch: Epoch(1),
         count: transfers.len() as u32,

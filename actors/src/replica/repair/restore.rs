@@ -156,8 +156,6 @@ mod tests {
         EntryContent::Commands(vec![Command::client(
             ClientCommand {
                 kind: CommandKind::Transfers,
-                session: None,
-                sequence: 0,
                 deadline: Span::from_millis(2000),
                 epoch: Epoch(1),
                 count,

@@ -152,8 +152,6 @@ mod tests {
         let transfers: Vec<Transfer> = (1..=1000).map(transfer).collect();
         let command = ClientCommand {
             kind: CommandKind::Transfers,
-            session: None,
-            sequence: 0,
             deadline: Span::from_millis(1_000),
             epoch: Epoch(1),
             count: 1000,

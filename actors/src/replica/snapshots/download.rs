@@ -380,8 +380,6 @@ mod tests {
         let command = Command::client(
             ClientCommand {
                 kind: CommandKind::Transfers,
-                session: None,
-                sequence: 0,
                 deadline: Span::from_millis(1_000),
                 epoch: genesis().map.epoch,
                 count: transfers.len() as u32,

@@ -90,8 +90,7 @@ fn a_coordinator_without_memory_begins_only_the_releases_of_a_batch() {
         let kind = CommandKind::TransactionsAcrossAtOnce;
         let count = batch.len() as u32;
         let body = to_vec(&batch.to_vec()).into();
-        let command =
-            ClientCommand { kind, session: None, sequence: 0, deadline: Span(1_000_000), epoch: Epoch(1), count, body };
+        let command = ClientCommand { kind, deadline: Span(1_000_000), epoch: Epoch(1), count, body };
         let origin = Origin::default();
         let request = Request { group: GroupId(1), call: Call::Command(command) };
         role.step(Input::Request { origin, request, by: Grant::UNRESTRICTED })

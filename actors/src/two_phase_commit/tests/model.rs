@@ -342,8 +342,6 @@ impl World {
         let node = if self.rng.chance(80) { self.groups[&group].leader } else { NodeId(3 * group.0 - 2) };
         let command = ClientCommand {
             kind: CommandKind::TransfersAcross,
-            session: None,
-            sequence: 1,
             deadline: Span::from_millis(self.rng.below(1000)),
             epoch: Epoch(1),
             count: 1,

@@ -261,8 +261,6 @@ fn request(me: Address, words: &mut Words<'_>) -> Input {
             (_, true) => CommandKind::TransfersAcrossAtOnce,
             _ => CommandKind::TransfersAcross,
         },
-        session: None,
-        sequence: 1,
         deadline: Span::from_millis(words.key("deadline").unwrap_or(2000)),
         epoch: Epoch(1),
         count: words.key("count").unwrap_or(transfers.len() as u32),

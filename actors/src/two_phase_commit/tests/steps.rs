@@ -84,7 +84,7 @@ impl Cluster {
         let count = all.len() as u32;
         let body = to_vec(&all).into();
         let deadline = Span::from_millis(2000);
-        let command = ClientCommand { kind, session: None, sequence: 1, deadline, epoch: Epoch(1), count, body };
+        let command = ClientCommand { kind, deadline, epoch: Epoch(1), count, body };
         let request = Request { group: GroupId(group), call: Call::Command(command) };
         let input = Input::Request { origin: Origin::default(), request, by: Grant::UNRESTRICTED };
         self.inputs.entry(leader(group, RoleKind::Coordinator)).or_default().push(input);

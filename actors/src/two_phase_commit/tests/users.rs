@@ -24,7 +24,7 @@ fn begins((role, effects): &mut (Coordinator, Effects), id: u64, by: &Grant) -> 
     let body = to_vec(&Transaction::new(TransferId(id.into()), Vec::new(), operations)).into();
     let kind = CommandKind::TransactionAcross;
     let deadline = Span(100);
-    let command = ClientCommand { session: None, sequence: 0, deadline, epoch: Epoch(1), kind, count: 1, body };
+    let command = ClientCommand { deadline, epoch: Epoch(1), kind, count: 1, body };
     let request = Request { group: GroupId(1), call: Call::Command(command) };
     let origin = Origin { connection: id, correlation: 1 };
     for input in [Input::Timer, Input::Request { origin, request, by: by.clone() }, Input::Turn] {
@@ -63,7 +63,7 @@ fn endless_read((role, effects): &mut (Coordinator, Effects), id: u64, by: &Gran
     let body = to_vec(&Transaction::new(TransferId(id.into()), Vec::new(), operations)).into();
     let kind = CommandKind::TransactionAcross;
     let deadline = Span(u64::MAX);
-    let command = ClientCommand { session: None, sequence: 0, deadline, epoch: Epoch(1), kind, count: 1, body };
+    let command = ClientCommand { deadline, epoch: Epoch(1), kind, count: 1, body };
     let request = Request { group: GroupId(1), call: Call::Command(command) };
     role.step(
         Time(0),

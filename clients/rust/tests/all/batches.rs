@@ -107,7 +107,6 @@ async fn items_without_an_answer_are_sent_again_alone() {
     assert_eq!(statuses, [(Status::Committed, 1), again, again, (Status::Rejected(Reason::Overflow), 1), again]);
     let seen = seen.lock().unwrap();
     assert_eq!(seen[1].transfers(), [batch[1], batch[2], batch[4]]);
-    assert_ne!(seen[0].command().sequence, seen[1].command().sequence, "another content, another number");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! Tests the client against fake nodes.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,12 +9,11 @@ use crate::fake::{
     FakeCluster, Reply, RequestLog, SHORT_DEADLINE, committed, item, refused, transfer, transfers_response,
 };
 use drachma_client::{Client, ClientError, LookupError, Options, Status};
-use drachma_protocol::ids::{AccountId, GroupId, NodeId, Session, Slot, TransferId, TxnId};
-use drachma_protocol::ids::{Ballot, ClusterId, SessionId};
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, Slot, TransferId, TxnId};
+use drachma_protocol::ids::{Ballot, ClusterId};
 use drachma_protocol::message::client::{
     Call, CreatedDone, OutcomeDone, QueryDone, ReadDone, RefusalReason, Response, VersionedReply,
 };
-use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{
     self, Account, CreateResult, IdRecord, ItemResult, List, ListOf, ListPage, ListedRows, NewAccount, Operation,
@@ -212,7 +211,7 @@ async fn a_lost_connection_is_followed_by_the_same_id_and_body() {
     let second = seen[1].command();
     assert_ne!(seen[0].connection, seen[1].connection);
     assert_eq!(first.body, second.body);
-    assert_eq!((first.kind, first.sequence, first.count), (second.kind, second.sequence, second.count));
+    assert_eq!((first.kind, first.count), (second.kind, second.count));
     assert!(second.deadline < first.deadline, "the request contains the remaining time");
 }
 
@@ -290,24 +289,9 @@ async fn the_answer_to_an_earlier_try_is_taken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_is_registered_once_and_anew_when_it_is_lost() {
-    let registrations = Arc::new(AtomicU64::new(0));
-    let seen: RequestLog = Arc::default();
-    let asked = Arc::clone(&seen);
-    let registered = Arc::clone(&registrations);
-    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
-        let command = received.command();
-        if command.kind == CommandKind::Register {
-            let id: SessionId = from_slice(&command.body).unwrap();
-            let slot = registered.fetch_add(1, Ordering::SeqCst) + 1;
-            return Reply::Answer(Response::Registered(Session { id, registered: Slot(slot) }));
-        }
-        let accounts: Vec<NewAccount> = from_slice(&command.body).unwrap();
-        let mut asked = asked.lock().unwrap();
-        asked.push(received);
-        if asked.len() == 1 {
-            return refused(RefusalReason::UnknownSession, None);
-        }
+async fn new_accounts_get_their_results_in_order() {
+    let fake = FakeCluster::start(&[&[1]], &[], |received| {
+        let accounts: Vec<NewAccount> = from_slice(&received.command().body).unwrap();
         let results = accounts.iter().map(|account| match account.id.0 {
             50 => CreateResult::Exists,
             _ => CreateResult::Created,
@@ -315,20 +299,29 @@ async fn a_session_is_registered_once_and_anew_when_it_is_lost() {
         Reply::Answer(Response::Created(CreatedDone { results: results.collect() }))
     })
     .await;
-    let client = fake.client().await;
-    let account = |id| NewAccount { id: AccountId(id), ledger: 1, ..NewAccount::default() };
-    let results = client.create_accounts(&[account(50), account(999), account(51)], None).await;
+    let accounts = [50, 999, 51].map(|id| NewAccount { id: AccountId(id), ledger: 1, ..NewAccount::default() });
+    let results = fake.client().await.create_accounts(&accounts, None).await;
     assert_eq!(results, [Ok(CreateResult::Exists), Ok(CreateResult::Moved), Ok(CreateResult::Created)]);
-    assert_eq!(client.create_accounts(&[account(52)], None).await, [Ok(CreateResult::Created)]);
-    assert_eq!(registrations.load(Ordering::SeqCst), 2);
-    let seen = seen.lock().unwrap();
-    let envelope = |n: usize| (seen[n].command().session.unwrap().registered, seen[n].command().sequence);
-    let (first, sequence) = envelope(0);
-    let (second, again) = envelope(1);
-    let (third, next) = envelope(2);
-    assert_eq!((first, second, third), (Slot(1), Slot(2), Slot(2)));
-    assert_eq!(sequence, again, "a retry keeps its number");
-    assert!(next > again);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_account_is_only_denied_if_no_other_attempt_can_have_created_it() {
+    let created = |result| Reply::Answer(Response::Created(CreatedDone { results: vec![result] }));
+    let deposed = || refused(RefusalReason::Deposed, None);
+    let moved = || refused(RefusalReason::Moved, None);
+    for (replies, expected) in [
+        (vec![created(CreateResult::Denied)], Status::Denied),
+        (vec![moved(), created(CreateResult::Moved), created(CreateResult::Denied)], Status::Denied),
+        (vec![deposed(), created(CreateResult::Denied)], Status::Unknown),
+        (vec![deposed(), refused(RefusalReason::Denied, None)], Status::Unknown),
+        (vec![deposed(), moved(), created(CreateResult::Denied)], Status::Unknown),
+        (vec![deposed(), created(CreateResult::Moved), created(CreateResult::Denied)], Status::Unknown),
+    ] {
+        let replies = Mutex::new(replies.into_iter());
+        let fake = FakeCluster::start(&[&[1]], &[], move |_| replies.lock().unwrap().next().unwrap()).await;
+        let account = NewAccount { id: AccountId(50), ledger: 1, ..NewAccount::default() };
+        assert_eq!(fake.client().await.create_accounts(&[account], None).await, [Err(expected)]);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -537,16 +530,11 @@ async fn a_request_without_a_deadline_outlives_a_node_that_was_away() {
 #[tokio::test(start_paused = true)]
 async fn account_creation_is_retried_after_moved_unless_the_id_is_reserved() {
     let tries = AtomicU32::new(0);
-    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
-        if received.command().kind == CommandKind::Register {
-            let id: SessionId = from_slice(&received.command().body).unwrap();
-            return Reply::Answer(Response::Registered(Session { id, registered: Slot(1) }));
-        }
+    let fake = FakeCluster::start(&[&[1]], &[], move |_| {
         match tries.fetch_add(1, Ordering::SeqCst) {
             0 => refused(RefusalReason::Moved, None),
-            1 => refused(RefusalReason::SessionWindow, None),
             // The map does not change, as while no group has the shard.
-            2..5 => Reply::Answer(Response::Created(CreatedDone { results: vec![CreateResult::Moved] })),
+            1..4 => Reply::Answer(Response::Created(CreatedDone { results: vec![CreateResult::Moved] })),
             _ => Reply::Answer(Response::Created(CreatedDone { results: vec![CreateResult::Created] })),
         }
     })

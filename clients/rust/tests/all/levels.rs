@@ -200,7 +200,7 @@ impl Write for SharedBuffer {
 #[tokio::test(start_paused = true)]
 async fn a_recorded_client_writes_the_beginning_and_the_end_of_each_operation() {
     let fake = FakeCluster::start(&[&[1]], &[], |received| match &received.request.call {
-        Call::Command(command) if command.sequence == 1 => committed(),
+        Call::Command(_) if received.transfers() == [transfer(7, 1, 2)] => committed(),
         Call::Command(_) => Reply::Silence,
         _ => {
             let refused = Refused { why: RefusalReason::Malformed, leader: Some(NodeId(1)), after: Span(0) };

@@ -4,14 +4,14 @@ use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 
 use drachma_client::{Client, Level, List, ListOf, ListPage, ListedRows, NewAccount, Operation, Status};
-use drachma_protocol::ids::{AccountId, GroupId, Session, SessionId, ShardId, Slot};
+use drachma_protocol::ids::{AccountId, GroupId, ShardId, Slot};
 use drachma_protocol::message::client::{
     Call, CreatedDone, QueryDone, ReadDone, RefusalReason, Response, TransfersDone, VersionedReply,
 };
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::level::{PositionDone, ReplicaReadDone};
 use drachma_protocol::model::{self, CreateResult, TransferResult};
-use drachma_protocol::wire::codec::{Nothing, from_slice};
+use drachma_protocol::wire::codec::Nothing;
 
 use crate::fake::{FakeCluster, ReceivedRequest, Reply, SHORT_DEADLINE, committed, item, refused, transfer};
 
@@ -24,10 +24,6 @@ pub(crate) fn serve(received: &ReceivedRequest) -> Reply {
     let slot = Slot(70);
     let found = |reply| Some(vec![VersionedReply { reply, version: Slot(1) }]);
     Reply::Answer(match &received.request.call {
-        Call::Command(command) if command.kind == CommandKind::Register => {
-            let id: SessionId = from_slice(&command.body).unwrap();
-            Response::Registered(Session { id, registered: Slot(1) })
-        }
         Call::Command(command) if command.kind == CommandKind::CreateAccounts => {
             Response::Created(CreatedDone { results: vec![CreateResult::Created] })
         }

@@ -1,10 +1,8 @@
-//! Random histories of a group with everything that a snapshot must contain: sessions and their responses, waiting
-//! operations, transactions in doubt of both kinds, cancels, swaps, scans, pending transfers and their ends, chains,
-//! closed and reopened accounts, and balance histories.
+//! Random histories of a group with everything that a snapshot must contain: waiting operations, transactions in doubt
+//! of both kinds, cancels, swaps, scans, pending transfers and their ends, chains, closed and reopened accounts, and
+//! balance histories.
 
-use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, BundleId, Epoch, GroupId, ReplicaId, Session, SessionId, TransferId, TxnId,
-};
+use drachma_protocol::ids::{AccountId, Age, Attempt, Ballot, BundleId, Epoch, GroupId, ReplicaId, TransferId, TxnId};
 use drachma_protocol::message::command::{
     Begin, Bundle, BundleEnd, Cancel, ClientCommand, Command, CommandKind, Decide, EntryContent, Forget, LeaderStart,
     Prepare, ReadCommand, Resolve, Verdict,
@@ -21,10 +19,8 @@ use drachma_protocol::rng::{Rng, test_rounds};
 use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wire::codec::{Nothing, to_vec};
 
-use crate::output::{ApplyOutput, CommandResult, PreparedBundle, TxnOutput};
-use crate::tests::{
-    G1, G2, LONG, LedgerFixture, attempt, attempt_at, client, create, genesis, move_money, register, sent_by,
-};
+use crate::output::{ApplyOutput, PreparedBundle, TxnOutput};
+use crate::tests::{G1, G2, LONG, LedgerFixture, attempt, attempt_at, client, create, genesis, move_money, sent_by};
 use crate::{Ledger, LedgerLimits, swap_replies};
 
 /// A group, and the operations tried so far.
@@ -32,8 +28,7 @@ pub(super) struct RandomHistory {
     pub(super) fixture: LedgerFixture,
     rng: Rng,
     map: ShardMap,
-    sessions: Vec<Session>,
-    sequence: u64,
+    last_bundle: u64,
     // Attempts that were begun or prepared, which may be ended repeatedly.
     tried: Vec<(Action, u64)>,
     // Pending transfers that were requested, and those that this group is to end.
@@ -52,7 +47,6 @@ pub(super) struct Coverage {
     waiting: u64,
     keys: u64,
     posted: u64,
-    sessions: u64,
     committed: u64,
     due: u64,
     balances: u64,
@@ -73,7 +67,6 @@ impl Coverage {
             waiting,
             keys,
             posted,
-            sessions,
             committed,
             due,
             balances,
@@ -87,7 +80,6 @@ impl Coverage {
         self.waiting += waiting;
         self.keys += keys;
         self.posted += posted;
-        self.sessions += sessions;
         self.committed += committed;
         self.due += due;
         self.balances += balances;
@@ -110,7 +102,6 @@ impl Coverage {
             waiting,
             keys,
             posted,
-            sessions,
             committed,
             due,
             balances,
@@ -119,7 +110,7 @@ impl Coverage {
             expired_cross_group,
             bundles,
         } = *self;
-        let all = [in_doubt, coordinated, waiting, keys, posted, sessions, committed, balances, closed];
+        let all = [in_doubt, coordinated, waiting, keys, posted, committed, balances, closed];
         assert!(all.into_iter().all(|number| number > test_rounds(2_000)), "{self:?}");
         assert!(
             pending.into_iter().chain(bundles).all(|number| number > test_rounds(500))
@@ -140,7 +131,6 @@ impl Coverage {
         self.waiting += totals.waiting;
         self.keys += totals.keys;
         self.posted += totals.posted;
-        self.sessions += ledger.sessions.len() as u64;
         self.committed += outputs.len() as u64;
         self.due +=
             outputs.iter().filter(|output| matches!(output, ApplyOutput::Txn(TxnOutput::Due(_)))).count() as u64;
@@ -168,8 +158,7 @@ impl RandomHistory {
             fixture: LedgerFixture::with(G1, limits),
             rng: Rng::new(seed),
             map: genesis(G1, limits).map,
-            sessions: Vec::new(),
-            sequence: 0,
+            last_bundle: 0,
             tried: Vec::new(),
             requested_holds: Vec::new(),
             due: Vec::new(),
@@ -200,14 +189,8 @@ impl RandomHistory {
             self.fixture.run(commands)
         };
         for output in &outputs {
-            match output {
-                ApplyOutput::Client(output) => {
-                    if let CommandResult::Registered(session) = output.result {
-                        self.sessions.push(session);
-                    }
-                }
-                ApplyOutput::Txn(TxnOutput::Due(expire)) => self.due.push(*expire),
-                _ => {}
+            if let ApplyOutput::Txn(TxnOutput::Due(expire)) = output {
+                self.due.push(*expire);
             }
         }
         self.seen.count(&self.fixture.ledger, &outputs);
@@ -216,12 +199,6 @@ impl RandomHistory {
 
     fn command(&mut self) -> Command {
         let command = self.command_without_user();
-        // Any command may use any session, so sessions have no user.
-        if matches!(&command, Command::Client(sent)
-            if sent.command.session.is_some() || sent.command.kind == CommandKind::Register)
-        {
-            return command;
-        }
         let number = to_vec(&command).len() % 5;
         sent_by(&Grant::new(format!("u{number}").parse().unwrap(), &UserRole::DATA_ROLES, None, None).unwrap(), command)
     }
@@ -233,11 +210,10 @@ impl RandomHistory {
                 let transaction = self.transaction(false);
                 self.client(CommandKind::Transaction, to_vec(&transaction), 1)
             }
-            38..62 => self.attempt(),
-            62..79 => self.end(),
-            79 => self.bundle(),
-            80..82 => self.end_of_bundle(),
-            82..86 => register(u128::from(self.rng.below(9))),
+            38..64 => self.attempt(),
+            64..83 => self.end(),
+            83 => self.bundle(),
+            84..86 => self.end_of_bundle(),
             86..91 => self.accounts(),
             91..95 => Command::Read(ReadCommand { account: self.account(true), deadline: LONG }),
             95..97 => Command::Cancel(Cancel { txn: self.some_txn(), by: Grant::UNRESTRICTED, name: None }),
@@ -260,8 +236,8 @@ impl RandomHistory {
         let transfers: Vec<Transfer> = (0..1 + self.rng.below(6)).map(|_| transfer(self)).collect();
         let (home, target) = if own { (G1, G2) } else { (G2, G1) };
         let ballot = Ballot { round: self.round, replica: ReplicaId(1) };
-        self.sequence += 1;
-        let id = BundleId { home, target, ballot, number: self.sequence };
+        self.last_bundle += 1;
+        let id = BundleId { home, target, ballot, number: self.last_bundle };
         Command::Bundle(Bundle {
             id,
             count: transfers.len() as u32,
@@ -288,24 +264,9 @@ impl RandomHistory {
     }
 
     fn client(&mut self, kind: CommandKind, body: Vec<u8>, count: u32) -> Command {
-        let session = self.session();
-        self.sequence += self.rng.below(3);
-        let sequence = self.sequence;
         let deadline = Span(self.rng.below(2_000_000));
         let body = body.into();
-        Command::client(
-            ClientCommand { kind, session, sequence, deadline, epoch: Epoch(1), count, body },
-            Grant::UNRESTRICTED,
-        )
-    }
-
-    fn session(&mut self) -> Option<Session> {
-        let unknown = Session { id: SessionId(77), registered: drachma_protocol::ids::Slot(0) };
-        match self.rng.below(10) {
-            0..5 => None,
-            5 => Some(unknown),
-            _ => Some(self.sessions.get(self.rng.below(12) as usize).copied().unwrap_or(unknown)),
-        }
+        Command::client(ClientCommand { kind, deadline, epoch: Epoch(1), count, body }, Grant::UNRESTRICTED)
     }
 
     fn id(&mut self) -> u128 {
@@ -339,9 +300,7 @@ impl RandomHistory {
 
     fn batch(&mut self) -> Command {
         let items: Vec<Transfer> = (0..1 + self.rng.below(4)).map(|_| self.transfer(false)).collect();
-        let session = self.session();
-        self.sequence += 1;
-        client(CommandKind::Transfers, session, self.sequence, &items)
+        client(CommandKind::Transfers, &items)
     }
 
     fn accounts(&mut self) -> Command {
@@ -356,9 +315,7 @@ impl RandomHistory {
         let also = [Flags::NONE, Flags::CLOSED, Flags::HISTORY, Flags::HISTORY][self.rng.below(4) as usize];
         let limited = Flags::CREDITS_MUST_NOT_EXCEED_DEBITS.with(Flags::HISTORY);
         let items = [new(number, Flags::NONE.with(also)), new(104, limited)];
-        let session = self.session().unwrap_or_default();
-        self.sequence += self.rng.below(2);
-        create(session, self.sequence, &items)
+        create(&items)
     }
 
     /// A key of this group, or of the other one.
@@ -402,7 +359,7 @@ impl RandomHistory {
     fn hold(&mut self, transfer: Transfer) -> Operation {
         let id = TransferId(transfer.id.0.max(1));
         let transfer = Transfer { id, user_data_32: self.rng.below(2) as u32, ..transfer };
-        let timeout = self.rng.chance(60).then(|| Span(self.rng.below(2_000_000)));
+        let timeout = self.rng.chance(80).then(|| Span(self.rng.below(2_000_000)));
         self.requested_holds.push(transfer);
         Operation::Hold(PlaceHold { transfer, timeout })
     }
@@ -474,9 +431,9 @@ impl RandomHistory {
         } else {
             let turn = if self.due.is_empty() { self.rng.below(10) } else { 3 };
             let action = match turn {
-                0..3 => self.transfer(true).into(),
-                3 | 4 => self.expiry(),
-                5 | 6 => {
+                0 | 1 => self.transfer(true).into(),
+                2 | 3 => self.expiry(),
+                4..7 => {
                     let transfer = self.transfer(true);
                     let operations = vec![self.hold(transfer)];
                     Transaction::new(TransferId(transfer.id.0.max(1)), Vec::new(), operations).into()
@@ -625,12 +582,7 @@ pub(super) fn put_elsewhere(map: &ShardMap) -> Operation {
 pub(super) fn run_transaction(fixture: &mut LedgerFixture, transaction: &Transaction) {
     let body = to_vec(transaction).into();
     let kind = CommandKind::Transaction;
-    let session = None;
-    let sequence = 0;
     let deadline = LONG;
     let epoch = Epoch(1);
-    fixture.run_one(Command::client(
-        ClientCommand { kind, session, sequence, deadline, epoch, count: 1, body },
-        Grant::UNRESTRICTED,
-    ));
+    fixture.run_one(Command::client(ClientCommand { kind, deadline, epoch, count: 1, body }, Grant::UNRESTRICTED));
 }

@@ -131,7 +131,6 @@ fn link_faults() -> impl Strategy<Value = LinkFaults> {
 
 pub(crate) fn response() -> impl Strategy<Value = Response> {
     prop_oneof![
-        session().prop_map(Response::Registered),
         vec(item_result(), 0..20).prop_map(|items| Response::Transfers(TransfersDone { items })),
         vec(one_of(CreateResult::ALL), 0..20).prop_map(|results| Response::Created(CreatedDone { results })),
         (option::of(account()), slot()).prop_map(|(account, slot)| Response::Read(ReadDone { account, slot })),

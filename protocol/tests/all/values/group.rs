@@ -31,10 +31,10 @@ use super::*;
 
 prop_compose! {
     pub(crate) fn client_command()(
-        kind in one_of(CommandKind::ALL), session in option::of(session()), sequence in u64s(), deadline in span(),
+        kind in one_of(CommandKind::ALL), deadline in span(),
         epoch in epoch(), count in u32s(), body in bytes(),
     ) -> ClientCommand {
-        ClientCommand { kind, session, sequence, deadline, epoch, count, body }
+        ClientCommand { kind, deadline, epoch, count, body }
     }
 }
 

@@ -13,7 +13,7 @@ mod report;
 use bytes::Bytes;
 use drachma_protocol::ids::{
     AccountId, Age, Attempt, Ballot, ClusterId, DirectoryId, Epoch, GroupId, Incarnation, NodeId, ProcessId, ReplicaId,
-    Session, SessionId, ShardGeneration, ShardId, Slot, TransferId, TxnId,
+    ShardGeneration, ShardId, Slot, TransferId, TxnId,
 };
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Goodbye, Hello, Welcome};
@@ -84,7 +84,6 @@ ids! {
     slot: u64s => Slot,
     account_id: u128s => AccountId,
     transfer_id: u128s => TransferId,
-    session_id: u128s => SessionId,
     cluster: u128s => ClusterId,
     incarnation: u128s => Incarnation,
     directory: u128s => DirectoryId,
@@ -128,12 +127,6 @@ prop_compose! {
 prop_compose! {
     pub(crate) fn age()(counter in u64s(), id in transfer_id()) -> Age {
         Age { counter, id }
-    }
-}
-
-prop_compose! {
-    pub(crate) fn session()(id in session_id(), registered in slot()) -> Session {
-        Session { id, registered }
     }
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 use bytes::Bytes;
 use drachma_config::Settings;
-use drachma_protocol::ids::{Age, Ballot, GroupId, NodeId, ReplicaId, Session, SessionId, ShardGeneration, TransferId};
+use drachma_protocol::ids::{Age, Ballot, GroupId, NodeId, ReplicaId, ShardGeneration, TransferId};
 use drachma_protocol::message::bundle::bundle_commands;
 use drachma_protocol::message::command::{Cancel, ClientCommand, Decide, FORMAT, LeaderStart, Prepare};
 use drachma_protocol::model::{Add, Grant, Member, OperationReply, Put, UserRole};
@@ -27,8 +27,8 @@ fn participants(transfer: Transfer) -> Participants {
     Action::from(transfer).participants(&Settings::by_range().genesis(GroupId(1)).map)
 }
 
-/// The log of a group of the sample cluster, after its first leader's entry and one session. Every account starts
-/// with 10. Accounts up to 3000 are in g1, and the next 3000 in g2.
+/// The log of a group of the sample cluster, after its first leader's entry. Every account starts with 10.
+/// Accounts up to 3000 are in g1, and the next 3000 in g2.
 fn log(group: u16) -> LogReplay {
     let mut replay = LogReplay::new(Settings::by_range().genesis(GroupId(group)));
     let member = |n| Member { replica: ReplicaId(n), node: NodeId(n as u16), incarnation: Default::default() };
@@ -38,22 +38,12 @@ fn log(group: u16) -> LogReplay {
         capacity: drachma_protocol::message::command::Capacity::default(),
     };
     assert_eq!(replay.apply(&entry(EntryContent::LeaderStart(start))).unwrap(), []);
-    let client = ClientCommand {
-        kind: CommandKind::Register,
-        session: None,
-        sequence: 0,
-        body: to_vec(&SessionId(7)).into(),
-        ..command_defaults()
-    };
-    assert_eq!(record_lines(&mut replay, vec![Command::client(client, Grant::UNRESTRICTED)]), Vec::<String>::new());
     replay
 }
 
 fn command_defaults() -> ClientCommand {
     ClientCommand {
         kind: CommandKind::Transfers,
-        session: Some(Session { id: SessionId(7), registered: Slot(1) }),
-        sequence: 0,
         deadline: Span::from_millis(2000),
         epoch: drachma_protocol::ids::Epoch(1),
         count: 1,
@@ -61,12 +51,9 @@ fn command_defaults() -> ClientCommand {
     }
 }
 
-fn batch(sequence: u64, transfers: &[Transfer]) -> Command {
+fn batch(transfers: &[Transfer]) -> Command {
     let body = to_vec(&transfers.to_vec()).into();
-    Command::client(
-        ClientCommand { sequence, count: transfers.len() as u32, body, ..command_defaults() },
-        Grant::UNRESTRICTED,
-    )
+    Command::client(ClientCommand { count: transfers.len() as u32, body, ..command_defaults() }, Grant::UNRESTRICTED)
 }
 
 fn entry(content: EntryContent) -> Vec<u8> {
@@ -95,7 +82,7 @@ fn line(LogRecord { txn, event, by, .. }: &LogRecord) -> String {
 #[test]
 fn each_transfer_of_a_batch_is_reported_with_new_balances() {
     let mut replay = log(1);
-    let commands = vec![batch(1, &[transfer(1, 5, 6, 4), transfer(2, 5, 6, 7), transfer(3, 5, 6, 6)])];
+    let commands = vec![batch(&[transfer(1, 5, 6, 4), transfer(2, 5, 6, 7), transfer(3, 5, 6, 6)])];
     let expected = [
         "<1, Start>",
         "<1, Update, 5, 6>",
@@ -115,10 +102,10 @@ fn each_transfer_of_a_batch_is_reported_with_new_balances() {
 fn a_retried_transfer_is_reported_once() {
     let mut replay = log(1);
     let once = [transfer(1, 5, 6, 4)];
-    assert_eq!(record_lines(&mut replay, vec![batch(1, &once), batch(2, &once)]).len(), 4);
-    assert_eq!(record_lines(&mut replay, vec![batch(3, &once)]), Vec::<String>::new());
+    assert_eq!(record_lines(&mut replay, vec![batch(&once), batch(&once)]).len(), 4);
+    assert_eq!(record_lines(&mut replay, vec![batch(&once)]), Vec::<String>::new());
     let other = [transfer(1, 5, 6, 3)];
-    assert_eq!(record_lines(&mut replay, vec![batch(4, &other)]), Vec::<String>::new(), "a conflict is no record");
+    assert_eq!(record_lines(&mut replay, vec![batch(&other)]), Vec::<String>::new(), "a conflict is no record");
 }
 
 #[test]
@@ -186,7 +173,7 @@ fn a_waiting_debit_commits_when_its_blocker_aborts() {
     let begin =
         Begin { txn, attempt: ATTEMPT, age, participants, action: out.into(), deadline, by: Grant::UNRESTRICTED };
     assert_eq!(record_lines(&mut replay, vec![Command::Begin(begin)]), ["<1, Start>"]);
-    assert_eq!(record_lines(&mut replay, vec![batch(1, &[transfer(2, 5, 6, 7)])]), ["<2, Start>"]);
+    assert_eq!(record_lines(&mut replay, vec![batch(&[transfer(2, 5, 6, 7)])]), ["<2, Start>"]);
     let decide = Decide { txn, attempt: ATTEMPT, verdict: Verdict::Abort, at: Date(1).into(), replies: vec![] };
     let expected = ["<1, Abort>", "<2, Update, 5, 3>", "<2, Update, 6, 17>", "<2, Commit>"];
     assert_eq!(record_lines(&mut replay, vec![Command::Decide(decide)]), expected);
@@ -208,7 +195,7 @@ fn cancelling_an_unused_id_reports_one_abort() {
 
 #[test]
 fn an_undecodable_entry_is_refused() {
-    assert!(log(1).apply(b"nonsense").unwrap_err().to_string().contains("slot 2 is not a valid entry"));
+    assert!(log(1).apply(b"nonsense").unwrap_err().to_string().contains("slot 1 is not a valid entry"));
 }
 
 /// The first key with this prefix that belongs to a group.
@@ -233,14 +220,14 @@ fn transaction(id: u128, operations: Vec<Operation>) -> Transaction {
 fn transaction_command(transaction: &Transaction) -> Command {
     let kind = CommandKind::Transaction;
     let body = to_vec(transaction).into();
-    Command::client(ClientCommand { kind, session: None, body, ..command_defaults() }, Grant::UNRESTRICTED)
+    Command::client(ClientCommand { kind, body, ..command_defaults() }, Grant::UNRESTRICTED)
 }
 
 fn batch_command(batch: &[Transaction]) -> Command {
     let kind = CommandKind::TransactionsAtOnce;
     let count = batch.len() as u32;
     let body = to_vec(&batch.to_vec()).into();
-    Command::client(ClientCommand { kind, session: None, count, body, ..command_defaults() }, Grant::UNRESTRICTED)
+    Command::client(ClientCommand { kind, count, body, ..command_defaults() }, Grant::UNRESTRICTED)
 }
 
 /// The records of a group, with the key's name shortened.
@@ -390,7 +377,7 @@ fn a_waiting_transaction_is_reported_after_its_blocker() {
 fn a_log_suffix_reports_the_outcomes_of_its_transactions() {
     let mut suffix = SuffixReplay::new(Settings::by_range().shard_map(), Slot(40));
     let transfers = [transfer(1, 1, 2, 5), transfer(2, 1, 2, 5), transfer(3, 1, 2, 5)];
-    let commands = vec![batch(1, &transfers), batch(2, &transfers[..1])];
+    let commands = vec![batch(&transfers), batch(&transfers[..1])];
     let page = suffix.read(&entry(EntryContent::Commands(commands))).unwrap();
     let [one, two, three] = page.local_txns[..] else { panic!("{:?}", page.local_txns) };
     let outcomes = BTreeMap::from(

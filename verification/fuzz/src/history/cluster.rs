@@ -159,7 +159,7 @@ impl Cluster {
         let deadline = DEADLINE;
         let epoch = Epoch(1);
         let body = body.into();
-        let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count: 1, body };
+        let command = ClientCommand { kind, deadline, epoch, count: 1, body };
         let outputs = self.run(self.home(txn), Command::client(command, Grant::UNRESTRICTED));
         let result = outputs.iter().find_map(|output| match output {
             ApplyOutput::Client(output) => match &output.result {

@@ -53,7 +53,7 @@ impl Checker for Accounts {
             for (at, results) in &creation.answers {
                 for (new, result) in creation.accounts.iter().zip(results) {
                     check_result(owners, &found, creation, *at, new, *result)?;
-                    // A retry may get the response once more that this command created the account.
+                    // The network may duplicate the response that this command created the account.
                     if *result == CreateResult::Created && own.insert(new.id) && !created.insert(new.id) {
                         return Err(format!("{} was created twice, as was answered at {at}: {creation:?}", new.id));
                     }

@@ -165,7 +165,6 @@ pub(super) fn items_of(command: &ClientCommand) -> Vec<Transaction> {
         CommandKind::TransactionsAtOnce | CommandKind::TransactionsAcrossAtOnce => {
             from_slice(&command.body).unwrap_or_default()
         }
-        CommandKind::Register => Vec::new(),
     }
 }
 
@@ -308,6 +307,10 @@ impl Arrival {
                 WriteResult::Transaction(done) => self.explains_done(0, done),
                 WriteResult::Accepted(_) => true,
             },
+            // Even the result that an account exists needs the right to create it.
+            Response::Created(done) => done.results.iter().enumerate().all(|(index, result)| {
+                matches!(result, CreateResult::Denied | CreateResult::Moved) || self.allows(index, Allowed::AtHome)
+            }),
             Response::Outcome(_) => self.allows(0, Allowed::All),
             Response::Read(done) => done.account.is_none_or(|account| self.may_see(&Reply::Account(account))),
             Response::Queried(done) => self.explains_found(done.found.as_ref()),
@@ -396,10 +399,7 @@ impl Checker for Grants {
                 items[*index] = Allowed::AtHome;
             }
         }
-        // A session repeats its stored response, whatever the rights are by then. New accounts are checked at the end.
-        if matches!(reply.response, Response::Created(_))
-            || arrivals.iter().any(|arrival| arrival.explains(reply.response))
-        {
+        if arrivals.iter().any(|arrival| arrival.explains(reply.response)) {
             return Ok(());
         }
         let Arrival { rights, items, .. } = &arrivals[0];
@@ -449,6 +449,7 @@ impl Checker for Grants {
 
 #[cfg(test)]
 mod tests {
+    use drachma_protocol::message::client::CreatedDone;
     use drachma_protocol::model::AccountControls;
 
     use super::*;
@@ -463,5 +464,17 @@ mod tests {
             grants.names_its_author(&UpdateRecord { updated, at: Date(1), transaction, by })
         };
         assert!(passes(Some(1)) && !passes(Some(2)) && !passes(None));
+    }
+
+    #[test]
+    fn a_result_for_an_account_that_the_user_may_not_create_is_found() {
+        let passes = |allowed, result| {
+            let arrival = Arrival { rights: Rights::all(1), items: vec![allowed], may_separate: Vec::new() };
+            arrival.explains(&Response::Created(CreatedDone { results: vec![result] }))
+        };
+        for result in [CreateResult::Created, CreateResult::Exists, CreateResult::ExistsDifferent] {
+            assert!(passes(Allowed::All, result) && !passes(Allowed::Nothing, result), "{result:?}");
+        }
+        assert!(passes(Allowed::Nothing, CreateResult::Denied) && !passes(Allowed::All, CreateResult::Denied));
     }
 }

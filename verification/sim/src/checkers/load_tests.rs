@@ -1,14 +1,14 @@
 //! Tests the checkers of operations other than transfers and reads, each with a history that violates its property.
 
-use drachma_protocol::ids::{AccountId, Session, SessionId, Slot, TransferId};
-use drachma_protocol::message::client::{RefusalReason, Refused, Response, TransfersDone};
+use drachma_protocol::ids::{AccountId, Slot, TransferId};
+use drachma_protocol::message::client::{RefusalReason, Response, TransfersDone};
 use drachma_protocol::model::{CreateResult, Flags, NewAccount, Outcome, Reason, Sides, Transfer};
 use drachma_protocol::rng::Rng;
-use drachma_protocol::time::{Date, Span};
+use drachma_protocol::time::Date;
 
 use super::*;
 use crate::client::client_accounts::ClientAccounts;
-use crate::history::{CreationRecord, InvalidRequestRecord, LaterCommand, LookupRecord, LostSession, SnapshotRecord};
+use crate::history::{CreationRecord, InvalidRequestRecord, LookupRecord, SnapshotRecord};
 
 const COMMITTED: Outcome = Outcome::Committed;
 const CONFLICT: Outcome = Outcome::Rejected(Reason::IdConflict);
@@ -93,10 +93,6 @@ fn transfer(id: u128, amount: u128) -> Transfer {
     Transfer { id: TransferId(id), debit, credit, amount, ledger: 1, code: 1, ..Transfer::default() }
 }
 
-fn unknown_session() -> Response {
-    Response::Refused(Refused { why: RefusalReason::UnknownSession, leader: None, after: Span(0) })
-}
-
 #[test]
 fn a_create_result_must_match_the_final_account() {
     let mut builder = RunBuilder::new();
@@ -178,22 +174,6 @@ fn other_content_under_a_finished_id_is_a_conflict() {
     assert_eq!(builder.run_checker(id_conflicts::IdConflicts), Ok(()));
     builder.history.answer_rival(4, &transfer(1, 6), COMMITTED);
     assert!(builder.run_checker(id_conflicts::IdConflicts).is_err());
-}
-
-#[test]
-fn nothing_is_executed_under_a_session_that_is_unknown() {
-    let mut builder = RunBuilder::new();
-    let session = Session { id: SessionId(7), registered: Slot(3) };
-    let answers = vec![(9, unknown_session())];
-    let later = vec![LaterCommand { transfers: vec![transfer(1, 5)], accounts: Vec::new(), answers }];
-    builder.history.lost_sessions.push(LostSession { group: GroupId(1), session, since: 1, later });
-    assert_eq!(builder.run_checker(sessions::Sessions), Ok(()));
-    builder.post(transfer(1, 5));
-    assert!(builder.run_checker(sessions::Sessions).is_err(), "refused, and executed all the same");
-    builder.replica().posted.clear();
-    let done = Response::Transfers(TransfersDone { items: Vec::new() });
-    builder.history.lost_sessions[0].later[0].answers.push((10, done));
-    assert!(builder.run_checker(sessions::Sessions).is_err(), "answered as if it had been registered anew");
 }
 
 #[test]

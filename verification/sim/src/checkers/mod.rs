@@ -20,7 +20,6 @@
 //! - Property 8: of several contents under one id, at most one has its own outcome ([`id_conflicts`])
 //! - Property 8: a name has one decision and one record, and pays once; its conditions and blame are true ([`names`])
 //! - Property 8: lookups return the same outcome as all other answers ([`lookups`])
-//! - Property 8: nothing is executed under a session that its group does not know ([`sessions`])
 //! - Property 9: transactions commit in every group or in none, and leave nothing behind ([`atomicity`])
 //! - Property 9: pending transfers end once, and in the same way in both groups; chains are atomic; closed accounts
 //!   stay closed ([`pending`])
@@ -98,7 +97,6 @@ pub mod rejections;
 pub mod replicas;
 pub mod rows;
 pub mod serializable;
-pub mod sessions;
 pub mod stops;
 #[cfg(test)]
 mod tests;
@@ -602,7 +600,6 @@ impl Checkers {
             Box::new(hostile::Hostile::default()),
             Box::new(lookups::Lookups),
             Box::new(id_conflicts::IdConflicts),
-            Box::new(sessions::Sessions),
             Box::new(refusals::Refusals),
             Box::new(workloads::Workloads::default()),
             Box::new(cut::Cut::default()),

@@ -49,7 +49,7 @@ fn is_refusal(bad: &InvalidRequestRecord, response: &Response) -> bool {
 }
 
 /// Checks that no group has executed any of these.
-pub(super) fn check_not_executed(end: &FinalState<'_>, transfers: &[Transfer], accounts: &[NewAccount]) -> Verdict {
+fn check_not_executed(end: &FinalState<'_>, transfers: &[Transfer], accounts: &[NewAccount]) -> Verdict {
     for (group, replicas) in end.groups {
         let Some(replica) = replicas.first() else { continue };
         for transfer in transfers {

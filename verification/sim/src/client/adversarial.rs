@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use drachma_protocol::ids::{AccountId, GroupId, Session, SessionId, ShardId, Slot, TransferId, TxnId};
+use drachma_protocol::ids::{AccountId, GroupId, ShardId, TransferId, TxnId};
 use drachma_protocol::message::client::{Call, CancelCall, ReadCall};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{BATCH_LIMIT, Flags, NewAccount, Transfer};
@@ -15,9 +15,8 @@ use super::Client;
 use super::client_accounts::SpecialAccounts;
 use super::exchange::RequestBody;
 use super::names::name_of;
-use super::sessions::PendingCreation;
 use crate::draw::{between, pick, shuffle};
-use crate::history::{History, InvalidRequestRecord, LaterCommand, LostSession};
+use crate::history::{History, InvalidRequestRecord};
 
 /// Ids of accounts that clients create at random; few, so that they collide.
 const COLLIDING_ACCOUNTS: (u64, u64) = (100, 160);
@@ -29,16 +28,15 @@ const RECENT: u64 = 60;
 impl Client {
     /// Begins a random unusual operation. If it is not possible now, sends a transfer that is likely to be rejected.
     pub(super) fn adversarial(&mut self, now: u64, history: &mut History) {
-        let done = match self.rng.below(12) {
+        let done = match self.rng.below(11) {
             0 => self.look_up(now),
             1 => self.cancel_something(now),
             2 => self.retry_orphan(now, history),
             3 => self.send_late_rival(now, history),
             4 => self.send_concurrent_rivals(now, history),
             5 => self.create_something(now, history),
-            6 => self.use_lost_session(now, history),
-            7 | 8 => self.send_invalid(now, history),
-            9 if self.rng.chance(50) => self.contend_for_account(now, history),
+            6 | 7 => self.send_invalid(now, history),
+            8 if self.rng.chance(50) => self.contend_for_account(now, history),
             _ => false,
         };
         if !done {
@@ -121,7 +119,7 @@ impl Client {
     fn send_rival(&mut self, now: u64, rival: Transfer, history: &mut History) {
         history.invoke_rival(now, rival);
         let (group, across) = self.route_of(&rival);
-        let body = self.transfers_request(group, across, vec![rival]);
+        let body = RequestBody::transfers(vec![rival], across);
         self.send_standalone(now, group, body);
     }
 
@@ -238,38 +236,10 @@ impl Client {
         if self.rng.chance(50) {
             // A single command, regardless of the owners.
             self.open += 1;
-            let identity = self.sessions.pick(&mut self.rng);
-            let group = special.group;
-            self.create(now, PendingCreation { identity, group, accounts, part: None }, history);
+            self.create(now, special.group, accounts, None, history);
         } else {
             self.start_job(now, None, Operation::CreateAccounts(accounts), history);
         }
-        true
-    }
-
-    /// Sends a command under a session that its group has lost, or never had.
-    fn use_lost_session(&mut self, now: u64, history: &mut History) -> bool {
-        if history.lost_sessions.is_empty() || self.rng.chance(20) {
-            let group = pick(&mut self.rng, &self.groups);
-            let session = Session { id: SessionId(self.rng.next_u128()), registered: Slot(self.rng.below(50)) };
-            history.lost_sessions.push(LostSession { group, session, since: 0, later: Vec::new() });
-        }
-        let lost = self.rng.below(history.lost_sessions.len() as u64) as usize;
-        let LostSession { group, session, .. } = history.lost_sessions[lost];
-        let (transfers, accounts) = if self.rng.chance(50) {
-            (Vec::new(), vec![self.unused_account(group)])
-        } else {
-            (vec![self.unused_transfer(group, false)], Vec::new())
-        };
-        let (kind, body) = if accounts.is_empty() {
-            (CommandKind::Transfers, to_vec(&transfers))
-        } else {
-            (CommandKind::CreateAccounts, to_vec(&accounts))
-        };
-        let call = self.command(kind, Some(session), 1, body);
-        let index = history.lost_sessions[lost].later.len();
-        history.lost_sessions[lost].later.push(LaterCommand { transfers, accounts, answers: Vec::new() });
-        self.send_standalone(now, group, RequestBody::UnderLostSession { call, lost, index });
         true
     }
 
@@ -290,10 +260,10 @@ impl Client {
         Transfer { id: TransferId(self.rng.next_u128()), ..drawn }
     }
 
-    pub(super) fn command(&mut self, kind: CommandKind, session: Option<Session>, count: u32, body: Vec<u8>) -> Call {
+    pub(super) fn command(&mut self, kind: CommandKind, count: u32, body: Vec<u8>) -> Call {
         let deadline = Span(self.options.deadline);
         let epoch = self.shape.map.epoch;
-        Call::Command(ClientCommand { kind, session, sequence: 1, deadline, epoch, count, body: Bytes::from(body) })
+        Call::Command(ClientCommand { kind, deadline, epoch, count, body: Bytes::from(body) })
     }
 
     fn send_invalid(&mut self, now: u64, history: &mut History) -> bool {
@@ -314,7 +284,7 @@ impl Client {
             (0..between(&mut self.rng, 1, 4)).map(|_| self.unused_transfer(group, across)).collect();
         let mut count = transfers.len() as u32;
         let mut body = to_vec(&transfers);
-        let defect = match self.rng.below(9) {
+        let defect = match self.rng.below(8) {
             0 => {
                 body.truncate(self.rng.below(body.len() as u64) as usize);
                 "truncated"
@@ -348,17 +318,15 @@ impl Client {
                 count = size;
                 "a batch too large"
             }
-            7 => {
-                let call = self.command(CommandKind::Register, None, 1, vec![0xc1, 0xff]);
-                return Some(("a session id that is none", call, transfers, Vec::new()));
-            }
             _ => {
                 let account = self.unused_account(group);
-                let call = self.command(CommandKind::CreateAccounts, None, 1, to_vec(&vec![account]));
-                return Some(("accounts without a session", call, Vec::new(), vec![account]));
+                let mut body = to_vec(&vec![account]);
+                body.push(0);
+                let call = self.command(CommandKind::CreateAccounts, 1, body);
+                return Some(("a byte after the accounts", call, Vec::new(), vec![account]));
             }
         };
-        Some((defect, self.command(kind, None, count, body), transfers, Vec::new()))
+        Some((defect, self.command(kind, count, body), transfers, Vec::new()))
     }
 
     /// A valid request, sent to a group that does not own its data.
@@ -394,11 +362,11 @@ impl Client {
             _ if found && (owner == other || !across) => {
                 let kind =
                     if owner == other && !across { CommandKind::Transfers } else { CommandKind::TransfersAcross };
-                let call = self.command(kind, None, 1, to_vec(&vec![transfer]));
+                let call = self.command(kind, 1, to_vec(&vec![transfer]));
                 Some(("transfers elsewhere", call, vec![transfer], Vec::new()))
             }
             _ if found => {
-                let call = self.command(CommandKind::Transfers, None, 1, to_vec(&vec![transfer]));
+                let call = self.command(CommandKind::Transfers, 1, to_vec(&vec![transfer]));
                 Some(("a transfer across, not told so", call, vec![transfer], Vec::new()))
             }
             _ => None,

@@ -75,7 +75,7 @@ fn malformed(client: &mut Client, now: u64, history: &mut History) {
         3 => ("too many small transactions", vec![valid; SMALL_TRANSACTIONS_LIMIT + 1], 0),
         _ => ("fewer small transactions than announced", vec![valid], 1),
     };
-    let call = client.command(CommandKind::TransactionsAcrossAtOnce, None, all.len() as u32 + missing, to_vec(&all));
+    let call = client.command(CommandKind::TransactionsAcrossAtOnce, all.len() as u32 + missing, to_vec(&all));
     let group = client.group_of(account);
     let record = history.invalid_requests.len();
     history.invalid_requests.push(InvalidRequestRecord {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, Session, SessionId, Slot, TxnId};
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, Slot, TxnId};
 use drachma_protocol::message::client::{Call, CancelCall, QueryCall, ReadCall, Request, TransfersDone};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
@@ -20,22 +20,14 @@ pub(super) enum RequestBody {
     Transfers {
         kind: CommandKind,
         transfers: Vec<Transfer>,
-        session: Option<Session>,
-        sequence: u64,
         // For transfers within one group: the consistency level. For others: the level of the session that will see
         // them.
         level: Option<Level>,
     },
     Create {
         accounts: Vec<NewAccount>,
-        session: Session,
-        sequence: u64,
         // Its index in the history.
         record: usize,
-    },
-    Register {
-        identity: usize,
-        id: SessionId,
     },
     Read {
         account: AccountId,
@@ -44,16 +36,12 @@ pub(super) enum RequestBody {
         kind: CommandKind,
         txn: TxnId,
         transaction: Transaction,
-        session: Option<Session>,
-        sequence: u64,
     },
     /// Several transactions, answered at once.
     Transactions {
         // Whether they go to the coordinator.
         across: bool,
         transactions: Vec<(TxnId, Transaction)>,
-        session: Option<Session>,
-        sequence: u64,
     },
     Query {
         operations: Vec<Operation>,
@@ -86,12 +74,6 @@ pub(super) enum RequestBody {
         txn: TxnId,
         name: Option<TxnName>,
     },
-    /// A command under a lost session, with the session and the command in the history.
-    UnderLostSession {
-        call: Call,
-        lost: usize,
-        index: usize,
-    },
     /// An invalid request, with its index in the history.
     Invalid {
         call: Call,
@@ -100,11 +82,24 @@ pub(super) enum RequestBody {
 }
 
 impl RequestBody {
+    /// Transfers without a consistency level.
+    pub(super) fn transfers(transfers: Vec<Transfer>, across: bool) -> RequestBody {
+        // Choose about a third of them, deterministically.
+        let at_once = transfers.iter().all(|transfer| transfer.id.0.is_multiple_of(3));
+        let kind = match (across, at_once) {
+            (true, true) => CommandKind::TransfersAcrossAtOnce,
+            (true, false) => CommandKind::TransfersAcross,
+            (false, true) => CommandKind::TransfersAtOnce,
+            (false, false) => CommandKind::Transfers,
+        };
+        RequestBody::Transfers { kind, transfers, level: None }
+    }
+
     /// Transfers of a session. Those across groups have no other level.
     pub(super) fn at_level(transfers: Vec<Transfer>, across: bool, level: Level) -> RequestBody {
         let (kind, level) =
             if across { (CommandKind::TransfersAcross, Level::Session) } else { (CommandKind::Transfers, level) };
-        RequestBody::Transfers { kind, transfers, session: None, sequence: 0, level: Some(level) }
+        RequestBody::Transfers { kind, transfers, level: Some(level) }
     }
 
     /// Whether followers respond to it, too.
@@ -146,17 +141,6 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    /// The session in the request.
-    pub(super) fn session(&self) -> Option<Session> {
-        match &self.body {
-            RequestBody::Transfers { session, .. }
-            | RequestBody::Transaction { session, .. }
-            | RequestBody::Transactions { session, .. } => *session,
-            RequestBody::Create { session, .. } => Some(*session),
-            _ => None,
-        }
-    }
-
     /// The ids in the request.
     pub(super) fn txns(&self) -> Vec<TxnId> {
         match &self.body {
@@ -197,23 +181,20 @@ impl Exchange {
                 operations.iter().filter_map(|operation| operation.subjects()[0]?.account()).collect()
             }
             RequestBody::Cancel { txn, .. } | RequestBody::Lookup { txn, .. } => vec![txn.first],
-            RequestBody::Register { .. }
-            | RequestBody::Position { .. }
-            | RequestBody::UnderLostSession { .. }
-            | RequestBody::Invalid { .. } => Vec::new(),
+            RequestBody::Position { .. } | RequestBody::Invalid { .. } => Vec::new(),
         }
     }
 
     pub(super) fn request(&self) -> Request {
         let deadline = self.deadline;
         let epoch = self.epoch;
-        let command = |kind, session, sequence, count, body| {
+        let command = |kind, count, body| {
             let body = Bytes::from(body);
-            Call::Command(ClientCommand { kind, session, sequence, deadline, epoch, count, body })
+            Call::Command(ClientCommand { kind, deadline, epoch, count, body })
         };
         let call = match &self.body {
-            RequestBody::Transfers { kind, transfers, session, sequence, level } => {
-                let call = command(*kind, *session, *sequence, transfers.len() as u32, to_vec(transfers));
+            RequestBody::Transfers { kind, transfers, level } => {
+                let call = command(*kind, transfers.len() as u32, to_vec(transfers));
                 match (call, level) {
                     (Call::Command(command), Some(level)) if *kind == CommandKind::Transfers => {
                         Call::Write(WriteCall { level: *level, command })
@@ -221,20 +202,17 @@ impl Exchange {
                     (call, _) => call,
                 }
             }
-            RequestBody::Create { accounts, session, sequence, .. } => {
+            RequestBody::Create { accounts, .. } => {
                 let count = accounts.len() as u32;
-                command(CommandKind::CreateAccounts, Some(*session), *sequence, count, to_vec(accounts))
+                command(CommandKind::CreateAccounts, count, to_vec(accounts))
             }
-            RequestBody::Register { id, .. } => command(CommandKind::Register, None, 0, 1, to_vec(id)),
             RequestBody::Read { account } => Call::Read(ReadCall { account: *account, deadline, epoch }),
-            RequestBody::Transaction { kind, transaction, session, sequence, .. } => {
-                command(*kind, *session, *sequence, 1, to_vec(transaction))
-            }
-            RequestBody::Transactions { across, transactions, session, sequence } => {
+            RequestBody::Transaction { kind, transaction, .. } => command(*kind, 1, to_vec(transaction)),
+            RequestBody::Transactions { across, transactions } => {
                 let kind =
                     if *across { CommandKind::TransactionsAcrossAtOnce } else { CommandKind::TransactionsAtOnce };
                 let batch: Vec<Transaction> = transactions.iter().map(|(_, transaction)| transaction.clone()).collect();
-                command(kind, *session, *sequence, batch.len() as u32, to_vec(&batch))
+                command(kind, batch.len() as u32, to_vec(&batch))
             }
             RequestBody::Query { operations, confirmed } => {
                 let operations = operations.clone();
@@ -258,7 +236,7 @@ impl Exchange {
             }
             RequestBody::Cancel { txn, name } => Call::Cancel(CancelCall { txn: *txn, deadline, name: name.clone() }),
             RequestBody::Lookup { txn, name } => Call::Lookup(CancelCall { txn: *txn, deadline, name: name.clone() }),
-            RequestBody::UnderLostSession { call, .. } | RequestBody::Invalid { call, .. } => call.clone(),
+            RequestBody::Invalid { call, .. } => call.clone(),
         };
         Request { group: self.group, call }
     }

@@ -6,10 +6,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::client::{Call, GroupNodes, MapCall, MapDone, Request};
 use drachma_protocol::placement::routes::Routes;
 
-use super::exchange::RequestBody;
-use super::jobs::PartResult;
 use super::owners::MAP_CORRELATION;
-use super::sessions::PendingCreation;
 use super::{Client, ClientAction};
 use crate::draw::pick;
 use crate::history::History;
@@ -91,16 +88,7 @@ impl Client {
         if !self.known_groups.closed.contains(&group) || self.map.owners.contains(&group) {
             return false;
         }
-        let RequestBody::Register { identity, .. } = self.exchanges[number].body else {
-            self.give_up(now, number, history);
-            return true;
-        };
-        self.close(now, number, PartResult::Unknown, history);
-        self.sessions.registering.remove(&(identity, group));
-        let waits = |pending: &mut PendingCreation| (pending.identity, pending.group) == (identity, group);
-        for pending in self.sessions.pending.extract_if(.., waits).collect::<Vec<_>>() {
-            self.end(now, pending.part.as_ref(), PartResult::Unknown, history);
-        }
+        self.give_up(now, number, history);
         true
     }
 }

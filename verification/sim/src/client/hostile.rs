@@ -7,6 +7,7 @@ use drachma_protocol::model::{Operation, Outcome};
 use drachma_protocol::time::Date;
 use drachma_workload::hostile::{Hostile, Request};
 
+use super::exchange::RequestBody;
 use super::{Client, batching};
 use crate::history::{History, HostileRecord};
 
@@ -45,7 +46,7 @@ fn send(client: &mut Client, now: u64, history: &mut History, draw: impl FnOnce(
             Request::Transfer(transfer) => {
                 record(TxnId::from(&transfer), vec![Operation::Transfer(transfer)]);
                 let (group, across) = client.route_of(&transfer);
-                let body = client.transfers_request(group, across, vec![transfer]);
+                let body = RequestBody::transfers(vec![transfer], across);
                 client.send_standalone(now, group, body);
             }
             Request::Cancel(txn) => client.cancel(now, txn),

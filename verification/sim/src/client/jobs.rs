@@ -2,14 +2,12 @@
 
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::client::VersionedReply;
-use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{Account, CreateResult, NewAccount, Outcome, Transfer};
 use drachma_workload::{Answer, Observation, Operation};
 
 use super::Client;
 use super::exchange::{JobPart, RequestBody};
 use super::owners::by_key;
-use super::sessions::PendingCreation;
 use crate::history::{CreationRecord, History, SnapshotRecord};
 
 /// Maximum number of attempts to read a snapshot.
@@ -96,35 +94,27 @@ impl Client {
     }
 
     fn create_all(&mut self, now: u64, job: u64, accounts: &[NewAccount], history: &mut History) {
-        let identity = self.sessions.pick(&mut self.rng);
         let parts = by_key(accounts, |account| self.group_of(account.id));
         self.expect_parts(job, parts.len());
         for (group, indexes) in parts {
             let accounts = indexes.iter().map(|index| accounts[*index]).collect();
-            let pending = PendingCreation { identity, group, accounts, part: Some(JobPart { job, indexes }) };
-            self.create(now, pending, history);
+            self.create(now, group, accounts, Some(JobPart { job, indexes }), history);
         }
     }
 
-    /// Creates accounts in a registered session. Registers the session first if necessary.
-    pub(super) fn create(&mut self, now: u64, pending: PendingCreation, history: &mut History) {
-        let PendingCreation { identity, group, accounts, part } = pending;
-        let Some(session) = self.sessions.in_group(identity, group) else {
-            self.sessions.pending.push(PendingCreation { identity, group, accounts, part });
-            return self.register(now, identity, group);
-        };
-        let sequence = self.sessions.sequence(&mut self.rng, identity);
+    /// Asks one group to create accounts.
+    pub(super) fn create(
+        &mut self,
+        now: u64,
+        group: GroupId,
+        accounts: Vec<NewAccount>,
+        part: Option<JobPart>,
+        history: &mut History,
+    ) {
         let record = history.creations.len();
         let creation = CreationRecord { group, accounts: accounts.clone(), invoked: now, answers: Vec::new() };
         history.creations.push(creation);
-        self.start_exchange(now, group, RequestBody::Create { accounts, session, sequence, record }, part);
-    }
-
-    pub(super) fn register(&mut self, now: u64, identity: usize, group: GroupId) {
-        if self.sessions.registering.insert((identity, group)) {
-            let id = self.sessions.id(identity);
-            self.start_exchange(now, group, RequestBody::Register { identity, id }, None);
-        }
+        self.start_exchange(now, group, RequestBody::Create { accounts, record }, part);
     }
 
     fn transfer_all(&mut self, now: u64, job: u64, transfers: &[Transfer], history: &mut History) {
@@ -135,25 +125,9 @@ impl Client {
         self.expect_parts(job, parts.len());
         for ((group, across), indexes) in parts {
             let transfers = indexes.iter().map(|index| transfers[*index]).collect();
-            let body = self.transfers_request(group, across, transfers);
+            let body = RequestBody::transfers(transfers, across);
             self.start_exchange(now, group, body, Some(JobPart { job, indexes }));
         }
-    }
-
-    /// A batch of one kind, sometimes under a session, which it does not need.
-    pub(super) fn transfers_request(&mut self, group: GroupId, across: bool, transfers: Vec<Transfer>) -> RequestBody {
-        // Choose about a third of them, deterministically.
-        let at_once = transfers.iter().all(|transfer| transfer.id.0.is_multiple_of(3));
-        let kind = match (across, at_once) {
-            (true, true) => CommandKind::TransfersAcrossAtOnce,
-            (true, false) => CommandKind::TransfersAcross,
-            (false, true) => CommandKind::TransfersAtOnce,
-            (false, false) => CommandKind::Transfers,
-        };
-        let identity = self.sessions.pick(&mut self.rng);
-        let session = self.sessions.in_group(identity, group).filter(|_| self.rng.chance(50));
-        let sequence = if session.is_some() { self.sessions.sequence(&mut self.rng, identity) } else { 0 };
-        RequestBody::Transfers { kind, transfers, session, sequence, level: None }
     }
 
     fn read_all(&mut self, now: u64, job: u64, accounts: &[AccountId]) {

@@ -3,7 +3,7 @@
 //! Clients do not plan ahead: a client remembers the last value that it has seen of each key, and uses it as the
 //! condition of its next operation.
 
-use drachma_protocol::ids::{AccountId, GroupId, Session, ShardId, Slot, TransferId, TxnId};
+use drachma_protocol::ids::{AccountId, GroupId, ShardId, Slot, TransferId, TxnId};
 use drachma_protocol::message::client::{Call, QueryCall, TransactionDone, TransactionsDone, VersionedReply};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{
@@ -342,12 +342,7 @@ impl Client {
     pub(super) fn send_batches(&mut self, now: u64) {
         for ((group, across), all) in std::mem::take(&mut self.batches) {
             for batch in all.chunks(if across { batching::ACROSS_LIMIT } else { usize::MAX }) {
-                let (session, sequence) = self.maybe_in_session(group);
-                self.send_standalone(
-                    now,
-                    group,
-                    RequestBody::Transactions { across, transactions: batch.to_vec(), session, sequence },
-                );
+                self.send_standalone(now, group, RequestBody::Transactions { across, transactions: batch.to_vec() });
             }
         }
     }
@@ -389,19 +384,10 @@ impl Client {
         settled
     }
 
-    /// Sometimes returns a session and its next number, which the command does not need.
-    fn maybe_in_session(&mut self, group: GroupId) -> (Option<Session>, u64) {
-        let identity = self.sessions.pick(&mut self.rng);
-        let session = self.sessions.in_group(identity, group).filter(|_| self.rng.chance(20));
-        let sequence = if session.is_some() { self.sessions.sequence(&mut self.rng, identity) } else { 0 };
-        (session, sequence)
-    }
-
     pub(super) fn send_transaction(&mut self, now: u64, kind: CommandKind, transaction: Transaction) {
         let txn = transaction.txn(&self.shape.map);
         let group = self.group_of(txn.first);
-        let (session, sequence) = self.maybe_in_session(group);
-        self.send_standalone(now, group, RequestBody::Transaction { kind, txn, transaction, session, sequence });
+        self.send_standalone(now, group, RequestBody::Transaction { kind, txn, transaction });
     }
 
     /// Handles the response to a transaction; returns the outcome if it is final.
@@ -493,7 +479,7 @@ impl Client {
         let across = self.map.participants(&transaction).is_cross_group();
         let kind = if across { CommandKind::TransactionAcross } else { kind };
         let group = self.group_of(txn.first);
-        let call = self.command(kind, None, 1, to_vec(&transaction));
+        let call = self.command(kind, 1, to_vec(&transaction));
         self.send_invalid_call(now, group, "other content under a settled id", call, history);
     }
 
@@ -533,7 +519,7 @@ impl Client {
             4 if self.rng.chance(50) => {
                 let kind = CommandKind::TransactionsAtOnce;
                 let batch = vec![transaction_of(vec![here]), transaction_of(Vec::new())];
-                let call = self.command(kind, None, 2, to_vec(&batch));
+                let call = self.command(kind, 2, to_vec(&batch));
                 return self.send_invalid_call(now, group, "a transaction beside an empty one", call, history);
             }
             4 if is_fixed => ("a transaction elsewhere", kind, to_vec(&transaction_of(vec![there]))),
@@ -557,7 +543,7 @@ impl Client {
                 return self.send_invalid_call(now, group, "a query that writes", call, history);
             }
         };
-        let call = self.command(kind, None, 1, body);
+        let call = self.command(kind, 1, body);
         self.send_invalid_call(now, group, defect, call, history);
     }
 

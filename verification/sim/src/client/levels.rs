@@ -141,7 +141,7 @@ impl Client {
         let group = pick(&mut self.rng, &self.groups);
         let drawn = self.transfers.draw_in(group, self.groups.len() > 1);
         let transfers = vec![Transfer { id: TransferId(self.rng.next_u128()), ..drawn }];
-        let Call::Command(command) = self.command(CommandKind::TransfersAcross, None, 1, to_vec(&transfers)) else {
+        let Call::Command(command) = self.command(CommandKind::TransfersAcross, 1, to_vec(&transfers)) else {
             return;
         };
         let call = Call::Write(WriteCall { level: Level::Any, command });

@@ -1,8 +1,8 @@
 //! A simulated client. It follows the rules of the client library, and sometimes does the worst that they allow.
 //!
 //! Its operations come from the workloads (transfers, bank, ledger) and from its own adversarial ones: conflicts,
-//! rejections, lookups, cancels, lost sessions, malformed requests, and in some runs `hostile` ones. An operation is
-//! split into requests to single groups, whose results are combined (`jobs`).
+//! rejections, lookups, cancels, malformed requests, and in some runs `hostile` ones. An operation is split into
+//! requests to single groups, whose results are combined (`jobs`).
 //!
 //! A request goes to the probable leader; a refusal redirects it, and
 //! without a response it goes to the next node. Every retry has the same id and body. Sometimes a second copy is sent
@@ -25,7 +25,6 @@ pub mod names;
 mod options;
 pub(crate) mod owners;
 pub mod pending_accounts;
-mod sessions;
 mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +45,7 @@ use drachma_workload::transfer::{Settings, Transfers};
 use drachma_workload::{Operation, Workload};
 
 use crate::draw::{between, exponential, permille, pick};
-use crate::history::{History, LookupRecord, LostSession, ReadRecord};
+use crate::history::{History, LookupRecord, ReadRecord};
 use crate::shape::ClusterShape;
 use client_accounts::ClientAccounts;
 use exchange::{Exchange, JobPart, RequestBody, outcomes};
@@ -57,7 +56,6 @@ use levels::ReadSession;
 pub use options::ClientOptions;
 use owners::PlacementCache;
 use pending_accounts::{OwnHold, PendingAccounts};
-use sessions::Sessions;
 use workload::WorkloadRun;
 
 /// Maximum number of copies of a request. A correlation id is the request's number times this, plus the number of the
@@ -65,8 +63,6 @@ use workload::WorkloadRun;
 const MAX_COPIES: u64 = 1 << 16;
 /// Maximum number of copies of a request with a short deadline.
 const HURRIED_COPIES: usize = 3;
-/// Mean pause before a full group is asked again for a session, in microseconds.
-const SESSION_PAUSE: u64 = 300_000;
 /// Mean pause before a refused request is retried, in microseconds.
 const REFUSAL_PAUSE: u64 = 10_000;
 /// Mean pause before a request is retried that was denied or got no final outcome, in microseconds.
@@ -137,7 +133,6 @@ pub struct Client {
     groups: Vec<GroupId>,
     routes: Routes,
     known_groups: groups::KnownGroups,
-    sessions: Sessions,
     exchanges: Vec<Exchange>,
     // The number of requests before the last restart, whose responses are ignored.
     forgotten: usize,
@@ -196,7 +191,6 @@ impl Client {
             known_groups: groups::KnownGroups::new(shape),
             shape: shape.clone(),
             map: PlacementCache::new(&shape.map),
-            sessions: Sessions::new(&mut rng, options.sessions),
             rng,
             exchanges: Vec::new(),
             forgotten: 0,
@@ -353,14 +347,6 @@ impl Client {
     pub fn stop(&mut self, now: u64, history: &mut History) {
         self.stopped = true;
         self.send_batches(now);
-        for pending in std::mem::take(&mut self.sessions.pending) {
-            self.end(now, pending.part.as_ref(), PartResult::Unknown, history);
-        }
-        for number in 0..self.exchanges.len() {
-            if matches!(self.exchanges[number].body, RequestBody::Register { .. }) {
-                self.close(now, number, PartResult::Unknown, history);
-            }
-        }
         for group in self.groups.clone() {
             let account = self.transfers.draw_in(group, false).debit;
             self.start_job(now, None, Operation::Read(account), history);
@@ -533,7 +519,7 @@ impl Client {
         let group = exchange.group;
         exchange.is_closed = true;
         self.add_part(part.job);
-        let body = self.transfers_request(group, across, rest);
+        let body = RequestBody::transfers(rest, across);
         self.start_exchange(now, group, body, Some(open));
         self.end_part(now, &settled, PartResult::Transfers(outcomes), history);
         true
@@ -550,13 +536,6 @@ impl Client {
 
     /// Abandons a request, whose result is then unknown.
     fn give_up(&mut self, now: u64, number: usize, history: &mut History) {
-        if let RequestBody::Register { identity, .. } = self.exchanges[number].body {
-            // A job depends on it, so try again.
-            let group = self.exchanges[number].group;
-            self.close(now, number, PartResult::Unknown, history);
-            self.sessions.registering.remove(&(identity, group));
-            return self.register(now, identity, group);
-        }
         let txns = self.exchanges[number].txns();
         self.orphans.extend(txns.iter().copied());
         self.close(now, number, PartResult::Unknown, history);
@@ -576,10 +555,7 @@ impl Client {
         }
         exchange.is_closed = true;
         let part = exchange.part.clone();
-        let registers = matches!(exchange.body, RequestBody::Register { .. });
-        if !registers {
-            self.end(now, part.as_ref(), end, history);
-        }
+        self.end(now, part.as_ref(), end, history);
     }
 
     /// Ends a part of a job, or a request without a job.
@@ -618,7 +594,6 @@ impl Client {
         self.known_values.clear();
         self.map = PlacementCache::new(&self.shape.map);
         self.open = 0;
-        self.sessions = Sessions::new(&mut self.rng, self.options.sessions);
         self.generators = generators(&self.client_accounts, &mut self.rng);
         self.known_groups = groups::KnownGroups::new(&self.shape);
         self.routes = self.known_groups.routes();
@@ -681,10 +656,6 @@ impl Client {
                 let end =
                     if response.has_denial() { PartResult::Unknown } else { PartResult::Created(done.results.clone()) };
                 self.close(now, number, end, history);
-                Vec::new()
-            }
-            (RequestBody::Register { identity, .. }, Response::Registered(session)) => {
-                self.on_registered(now, number, *identity, *session, history);
                 Vec::new()
             }
             (RequestBody::Read { account }, Response::Read(done)) => {
@@ -757,11 +728,6 @@ impl Client {
                     }
                 }
             }
-            (RequestBody::UnderLostSession { lost, index, .. }, response) => {
-                history.lost_sessions[*lost].later[*index].answers.push((now, response.clone()));
-                self.close(now, number, PartResult::Unknown, history);
-                Vec::new()
-            }
             (RequestBody::Invalid { record, .. }, response) => {
                 history.invalid_requests[*record].answers.push((now, response.clone()));
                 self.close(now, number, PartResult::Unknown, history);
@@ -832,42 +798,18 @@ impl Client {
         vec![(txn, outcome)]
     }
 
-    fn on_registered(
-        &mut self,
-        now: u64,
-        number: usize,
-        identity: usize,
-        session: drachma_protocol::ids::Session,
-        history: &mut History,
-    ) {
-        let group = self.exchanges[number].group;
-        if self.exchanges[number].is_closed {
-            return;
-        }
-        self.close(now, number, PartResult::Unknown, history);
-        for pending in self.sessions.registered(identity, group, session) {
-            self.create(now, pending, history);
-        }
-        // The session may have been replaced meanwhile.
-        if self.sessions.pending.iter().any(|pending| (pending.identity, pending.group) == (identity, group)) {
-            self.register(now, identity, group);
-        }
-    }
-
     fn on_refused(&mut self, now: u64, from: NodeId, correlation: u64, refused: &Refused, history: &mut History) {
         *history.refusals.entry(refused.why).or_default() += 1;
         let number = request_number(correlation);
         let exchange = &self.exchanges[number];
         let group = exchange.group;
-        let session = exchange.session();
-        let pause = if matches!(exchange.body, RequestBody::Register { .. }) { SESSION_PAUSE } else { REFUSAL_PAUSE };
         match refused.why {
             RefusalReason::NotLeader | RefusalReason::Deposed | RefusalReason::NoQuorum | RefusalReason::WrongNode => {
                 self.routes.redirect(group, from, refused.leader, refused.why == RefusalReason::NoQuorum);
                 return self.retry_soon(now, correlation, refused.after, REFUSAL_PAUSE);
             }
             RefusalReason::Overloaded | RefusalReason::Expired => {
-                return self.retry_soon(now, correlation, refused.after, pause);
+                return self.retry_soon(now, correlation, refused.after, REFUSAL_PAUSE);
             }
             // A denied request is retried, because its rights will come back. But no user may ever cancel a name by its
             // id alone.
@@ -875,55 +817,19 @@ impl Client {
             RefusalReason::Denied => return self.retry_soon(now, correlation, Span(0), UNSETTLED_PAUSE),
             RefusalReason::Lagging => return self.on_lagging(now, correlation, history),
             RefusalReason::Moved
-                if self.options.shards_move
-                    && !matches!(exchange.body, RequestBody::UnderLostSession { .. } | RequestBody::Invalid { .. }) =>
+                if self.options.shards_move && !matches!(exchange.body, RequestBody::Invalid { .. }) =>
             {
                 return self.on_moved(now, correlation);
             }
-            RefusalReason::UnknownSession
-            | RefusalReason::SessionWindow
-            | RefusalReason::Malformed
-            | RefusalReason::Moved
-            | RefusalReason::Level => {}
+            RefusalReason::Malformed | RefusalReason::Moved | RefusalReason::Level => {}
         }
         match (&exchange.body, refused.why) {
-            (RequestBody::UnderLostSession { lost, index, .. }, _) => {
-                let answers = &mut history.lost_sessions[*lost].later[*index].answers;
-                answers.push((now, Response::Refused(refused.clone())));
-            }
             (RequestBody::Invalid { record, .. }, _) => {
                 history.invalid_requests[*record].answers.push((now, Response::Refused(refused.clone())));
             }
-            (_, RefusalReason::UnknownSession) if session.is_some() => {
-                if let Some(session) = session {
-                    self.on_session_lost(now, group, session, history);
-                }
-            }
-            (RequestBody::Create { .. }, RefusalReason::SessionWindow) => {}
             (body, why) => history.mismatched_responses.push(format!("{body:?} was refused: {why:?}")),
         }
         self.close(now, number, PartResult::Unknown, history);
-    }
-
-    /// A group does not know a session: the results of requests in progress under it are unknown.
-    fn on_session_lost(
-        &mut self,
-        now: u64,
-        group: GroupId,
-        session: drachma_protocol::ids::Session,
-        history: &mut History,
-    ) {
-        let is_this_session = |lost: &LostSession| (lost.group, lost.session) == (group, session);
-        if !history.lost_sessions.iter().any(is_this_session) {
-            history.lost_sessions.push(LostSession { group, session, since: now, later: Vec::new() });
-        }
-        self.sessions.lose(&mut self.rng, session);
-        for number in self.forgotten..self.exchanges.len() {
-            let exchange = &self.exchanges[number];
-            if !exchange.is_closed && exchange.group == group && exchange.session() == Some(session) {
-                self.give_up(now, number, history);
-            }
-        }
     }
 
     /// Retries after a short pause, if the refused copy was the last.

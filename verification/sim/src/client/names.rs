@@ -266,12 +266,12 @@ fn try_name_squatting(client: &mut Client, now: u64, name: &TxnName, history: &m
         1 => {
             let kind = pick(&mut client.rng, &[CommandKind::Transfers, CommandKind::TransfersAcross]);
             transfers.push(Transfer { debit: txn.first, ..transfer(txn.id.0, BANK, SHOP, 1) });
-            ("a transfer under a name", txn.first, client.command(kind, None, 1, to_vec(&transfers)))
+            ("a transfer under a name", txn.first, client.command(kind, 1, to_vec(&transfers)))
         }
         2 => {
             let raw = Transaction::new(txn.id, Vec::new(), vec![Operation::Close(txn.first)]);
             let kind = pick(&mut client.rng, &[CommandKind::Transaction, CommandKind::TransactionAcross]);
-            ("a transaction under a name", txn.first, client.command(kind, None, 1, to_vec(&raw)))
+            ("a transaction under a name", txn.first, client.command(kind, 1, to_vec(&raw)))
         }
         _ => {
             let (new, label) = account(client.rng.below(ACCOUNTS.len() as u64) as usize);
@@ -280,11 +280,7 @@ fn try_name_squatting(client: &mut Client, now: u64, name: &TxnName, history: &m
             if client.rng.chance(50) {
                 taking.labels.push(label);
             }
-            (
-                "a named account in another ledger",
-                new.id,
-                client.command(CommandKind::Transaction, None, 1, to_vec(&taking)),
-            )
+            ("a named account in another ledger", new.id, client.command(CommandKind::Transaction, 1, to_vec(&taking)))
         }
     };
     let record = history.invalid_requests.len();

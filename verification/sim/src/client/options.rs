@@ -53,8 +53,6 @@ pub struct ClientOptions {
     pub snapshots: u64,
     /// Percentage of unusual operations: lookups, cancels, conflicts, rejections, malformed requests.
     pub adversarial: u64,
-    /// Number of sessions of a client.
-    pub sessions: u64,
     /// Requests per 1,000 of which another copy arrives long after.
     pub late_copies: u64,
     /// Mean delay of such a copy, in microseconds.
@@ -135,7 +133,6 @@ impl ClientOptions {
             ledger: pick(rng, &[0, 0, 20, 50]),
             snapshots: pick(rng, &[0, 10, 30]),
             adversarial: pick(rng, &[0, 5, 15, 40]),
-            sessions: between(rng, 1, 3),
             late_copies: pick(rng, &[0, 0, 10, 100]),
             late_delay: pick(rng, &[100_000, 1_000_000, 8_000_000]),
             hurried: pick(rng, &[0, 0, 20, 200]),

@@ -17,7 +17,6 @@ use drachma_protocol::time::Span;
 
 use super::exchange::{Exchange, JobPart, RequestBody};
 use super::jobs::PartResult;
-use super::sessions::PendingCreation;
 use super::{Client, ClientAction, MAX_COPIES, hostile, names};
 use crate::draw::pick;
 use crate::history::History;
@@ -277,7 +276,7 @@ impl Client {
             let transfers = indexes.iter().map(|index| transfers[*index]).collect();
             let body = match level {
                 Some(level) => RequestBody::at_level(transfers, across, level),
-                None => self.transfers_request(group, across, transfers),
+                None => RequestBody::transfers(transfers, across),
             };
             let share = self.split_part(part.as_ref(), &indexes);
             self.start_exchange(now, group, body, share);
@@ -285,17 +284,16 @@ impl Client {
         self.end_replaced(now, number, history);
     }
 
-    /// Retries the creation of accounts in new requests, because the session would replay its response to the old one.
+    /// Retries the creation of accounts in new requests, one for each of their present owners.
     fn create_again(&mut self, now: u64, number: usize, accounts: &[NewAccount], history: &mut History) {
         if self.stopped {
             return self.close(now, number, PartResult::Unknown, history);
         }
         let part = self.exchanges[number].part.clone();
-        let identity = self.sessions.pick(&mut self.rng);
         for (group, indexes) in by_key(accounts, |account| self.group_of(account.id)) {
             let accounts = indexes.iter().map(|index| accounts[*index]).collect();
             let part = self.split_part(part.as_ref(), &indexes);
-            self.create(now, PendingCreation { identity, group, accounts, part }, history);
+            self.create(now, group, accounts, part, history);
         }
         self.end_replaced(now, number, history);
     }

@@ -578,7 +578,6 @@ impl Swarm {
         clients.ledger = 0;
         clients.snapshots = 0;
         clients.adversarial = 0;
-        clients.sessions = 0;
         clients.late_copies = 0;
         clients.hurried = 0;
         clients.bursts = 0;

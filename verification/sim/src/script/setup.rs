@@ -31,7 +31,6 @@ pub fn swarm(script: &Script, shape: ClusterShape, rng: &mut Rng) -> Swarm {
     clients.pace = u64::MAX;
     clients.timeout = TIMEOUT;
     clients.deadline = 2_000_000;
-    clients.sessions = 1;
     clients.play = Some(WorkloadSpec::new(script.workload, accounts));
     clients.shards_move = script.verbs().any(|verb| matches!(verb, Verb::MoveShard | Verb::RemoveGroup));
     clients.members_change = script.verbs().any(Verb::changes_topology);

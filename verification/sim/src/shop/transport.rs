@@ -136,17 +136,8 @@ impl Transport {
         let node = routes.target(group).unwrap_or_else(|| pick(&mut self.rng, &self.nodes));
         let deadline = Span(self.options.deadline);
         let epoch = map.epoch;
-        let command = |kind, body: Vec<u8>| {
-            Call::Command(ClientCommand {
-                kind,
-                session: None,
-                sequence: 0,
-                deadline,
-                epoch,
-                count: 1,
-                body: body.into(),
-            })
-        };
+        let command =
+            |kind, body: Vec<u8>| Call::Command(ClientCommand { kind, deadline, epoch, count: 1, body: body.into() });
         let call = match &*wanted {
             RequestBody::Transact(_, transaction) => {
                 let across = map.participants(transaction).is_cross_group();

@@ -96,7 +96,6 @@ pub(super) fn swarm(groups: u16, operations: u64) -> Swarm {
     swarm.clients.bank = 0;
     swarm.clients.ledger = 0;
     swarm.clients.adversarial = 0;
-    swarm.clients.sessions = 0;
     swarm.clients.bursts = 0;
     swarm.clients.restarts = 0;
     swarm.clients.doubles = 0;

@@ -321,8 +321,11 @@ impl CommitModel {
         if books.ledger.view().map().epoch != epoch {
             self.step_node(state, leader, &NodeInput::Owners(books.ledger.view().map().moved()));
         }
-        if let [Command::Client(submission)] = commands.as_slice() {
-            state.clients[submission.command.sequence as usize].on_response(results.answer);
+        if let [Command::Client(sent)] = commands.as_slice()
+            && let Some(number) =
+                (0..self.setup.commands).find(|number| node::submit(sent.command.kind, *number) == sent.command)
+        {
+            state.clients[usize::from(number)].on_response(results.answer);
         }
         if let [Command::Cancel(_)] = commands.as_slice() {
             state.usage.cancel_deferred |= results.is_deferred;
@@ -616,8 +619,7 @@ impl Model for CommitModel {
             }
             Action::CreateAccount => {
                 state.usage.created = true;
-                let commands = create_account(state.groups[1].applied.ledger.applied());
-                self.apply_ahead(&mut state, commands);
+                self.apply_ahead(&mut state, vec![create_account()]);
             }
             Action::Unlock => {
                 state.usage.unlocked = true;

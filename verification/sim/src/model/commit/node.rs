@@ -12,15 +12,12 @@ use drachma_actors::two_phase_commit::TxnConfig;
 use drachma_ledger::output::TxnOutput;
 use drachma_ledger::{Genesis, LedgerLimits};
 use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, Session, SessionId, ShardGeneration, Slot,
-    TransferId, TxnId,
+    AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ShardGeneration, TransferId, TxnId,
 };
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::command::{
-    Cancel, ClientCommand, Command, CommandKind, Prepare, Resolve, Submission, Verdict,
-};
+use drachma_protocol::message::command::{Cancel, ClientCommand, Command, CommandKind, Prepare, Resolve, Verdict};
 use drachma_protocol::message::moves::{MoveOrder, PieceRequest, PieceResponse};
 use drachma_protocol::message::operator::{MoveCall, OperatorCall};
 use drachma_protocol::model::{
@@ -67,14 +64,10 @@ pub(super) fn transfer(number: u8) -> Transfer {
     }
 }
 
-/// The commands of an entry at `slot` that creates the first transfer's credit account, without money.
-pub(super) fn create_account(slot: Slot) -> Vec<Command> {
-    let session = Session { id: SessionId(1), registered: slot };
+/// The command that creates the first transfer's credit account, without money.
+pub(super) fn create_account() -> Command {
     let account = NewAccount { id: transfer(0).credit, ledger: 1, code: 1, ..NewAccount::default() };
-    let register = command(CommandKind::Register, to_vec(&session.id));
-    let create = command(CommandKind::CreateAccounts, to_vec(&vec![account]));
-    let create = ClientCommand { session: Some(session), sequence: 1, ..create };
-    [register, create].map(|command| Command::Client(Submission { command, by: Grant::UNRESTRICTED })).into()
+    Command::client(command(CommandKind::CreateAccounts, to_vec(&vec![account])), Grant::UNRESTRICTED)
 }
 
 /// The prepare of an attempt that would close the first transfer's credit account, and its abort. It belongs to no
@@ -106,12 +99,12 @@ pub(super) fn cancel(setup: Setup) -> Command {
 
 /// A client's command with one item.
 fn command(kind: CommandKind, body: Vec<u8>) -> ClientCommand {
-    ClientCommand { kind, session: None, sequence: 0, deadline: DEADLINE, epoch: Epoch(1), count: 1, body: body.into() }
+    ClientCommand { kind, deadline: DEADLINE, epoch: Epoch(1), count: 1, body: body.into() }
 }
 
-/// The command with a transfer. Its sequence number is the number of the transfer.
+/// The command with the transfer of this number.
 pub(super) fn submit(kind: CommandKind, number: u8) -> ClientCommand {
-    ClientCommand { sequence: number.into(), ..command(kind, to_vec(&vec![transfer(number)])) }
+    command(kind, to_vec(&vec![transfer(number)]))
 }
 
 /// What the groups and their nodes are configured with.

@@ -101,8 +101,6 @@ fn request(command: u64) -> Request {
     };
     let command = ClientCommand {
         kind: CommandKind::Transfers,
-        session: None,
-        sequence: 0,
         deadline: Span::from_millis(60_000),
         epoch: Epoch(1),
         count: 1,

@@ -155,9 +155,8 @@ impl Clients {
             self.shop.on_response(ctx.now, (from, correlation), response, &mut ctx.history);
             return self.execute_shop_actions(ctx, &mut cluster.transport);
         }
-        let Some(requester) = self.ordinary.get_mut(client as usize) else {
-            return self.hostile.malformed.on_response(response);
-        };
+        // The malformed client ignores its responses.
+        let Some(requester) = self.ordinary.get_mut(client as usize) else { return };
         let reads = ctx.history.reads.len();
         let settled = requester.on_response(ctx.now, from, correlation, response, &mut ctx.history);
         for (txn, outcome) in settled {

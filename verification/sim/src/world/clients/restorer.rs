@@ -284,7 +284,7 @@ fn retries(map: &ShardMap, old: &History, expected: &RestorePoint, rng: &mut Rng
         let deadline = Span(RETRY_AFTER);
         let epoch = map.epoch;
         let body = body.into();
-        let command = ClientCommand { kind, session: None, sequence: 1, deadline, epoch, count: 1, body };
+        let command = ClientCommand { kind, deadline, epoch, count: 1, body };
         Some((Purpose::Retry(id), Request { group: map.owner_of(id.first)?, call: Call::Command(command) }))
     });
     let mut requests: Vec<_> = requests.flat_map(|request| [request.clone(), request]).collect();

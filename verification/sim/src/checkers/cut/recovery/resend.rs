@@ -89,8 +89,7 @@ impl Cluster {
             Some(transfer) => (CommandKind::Transfers, to_vec(&vec![transfer]).into()),
             None => (CommandKind::Transaction, to_vec(&request.transaction).into()),
         };
-        let command =
-            ClientCommand { kind, session: None, sequence: 0, deadline: STEP, epoch: Epoch(1), count: 1, body };
+        let command = ClientCommand { kind, deadline: STEP, epoch: Epoch(1), count: 1, body };
         let outputs = self.apply(EntryContent::Commands(vec![Command::client(command, request.grant())]));
         for output in &outputs {
             let ApplyOutput::Client(output) = output else { continue };

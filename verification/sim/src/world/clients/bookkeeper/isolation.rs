@@ -62,7 +62,7 @@ pub(crate) fn send(ctx: &mut Context<'_>, cluster: &mut Cluster, bookkeeper: &mu
             group = home;
             let kind = if is_across { CommandKind::TransactionAcross } else { CommandKind::Transaction };
             let body = to_vec(&transaction).into();
-            let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count: 1, body };
+            let command = ClientCommand { kind, deadline, epoch, count: 1, body };
             (Call::Command(command), is_allowed)
         }
     };

@@ -221,7 +221,7 @@ impl Period {
                 let is_across = transaction.participants(map).is_cross_group();
                 let kind = if is_across { CommandKind::TransactionAcross } else { CommandKind::Transaction };
                 let body = to_vec(transaction).into();
-                let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count: 1, body };
+                let command = ClientCommand { kind, deadline, epoch, count: 1, body };
                 vec![(owner(transaction.txn(map).first), Call::Command(command))]
             }
         })
