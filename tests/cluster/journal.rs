@@ -6,7 +6,8 @@ use std::fmt::Write;
 use std::process::Command;
 
 use drachma_client::books::{
-    AccountType, Books, Calendar, Create, Date, GroupBy, LedgerDefinition, Leg, Payment, Receipt, ReportRequest, Rule,
+    AccountType, Books, Calendar, Create, Date, Error, GroupBy, LedgerDefinition, Leg, Payment, Receipt, ReportRequest,
+    Rule,
 };
 use drachma_client::new_id;
 use drachma_formats::date;
@@ -213,7 +214,7 @@ fn check_commands(cluster: &TestCluster, journal: &[Entry]) {
     }
 }
 
-/// A ledger as version 0.3.0 defined it gets its zone once. Clients that knew it before follow, and retries replay.
+/// A ledger as version 0.3.0 defined it gets its zone once. Clients that knew it before follow, and no retry pays again.
 fn check_late_time_zone(cluster: &TestCluster) {
     let books = Books::new(cluster.client.clone());
     let old = LedgerDefinition { name: "AUD".parse().unwrap(), number: 36, scale: 2 };
@@ -221,16 +222,20 @@ fn check_late_time_zone(cluster: &TestCluster) {
     cluster.run_cli(0, "account create a b --ledger AUD --rule none");
     let effective_at = date::parse_given("2020-02-01").ok();
     let payment = Payment { effective_at, ..Payment::of([Leg::parse("AUD", "a", "b", "1.00").unwrap()]) };
-    let pay = |name: &str| cluster.block_on(books.pay(&name.parse().unwrap(), &payment, Some(TIMEOUT))).unwrap();
+    let pay = |name: &str| cluster.block_on(books.pay(&name.parse().unwrap(), &payment, Some(TIMEOUT)));
     cluster.assert_cli(2, "ledger define AUD --scale 2 --time-zone Australia/Sydney", "from UTC to Australia/Sydney");
-    let first = pay("before");
+    let first = pay("before").unwrap();
     cluster.scratch.file("old.csv", "from,to,amount,effective_at\na,b,20.00,2020-02-01\n");
+    let import = "txn run old.csv --ledger AUD --run-id old/rows";
+    cluster.run_cli(0, import);
     for _ in 0..2 {
-        cluster.run_cli(0, "txn run old.csv --ledger AUD --run-id old/rows");
         cluster.run_cli(0, "ledger define AUD --scale 2 --time-zone Australia/Sydney --yes");
     }
-    assert_eq!(pay("before"), Receipt { replayed: true, ..first });
-    assert_eq!(pay("after").effective_at, Some(moment("2020-02-01T00:00+11:00")));
+    // The row keeps its name, but its date now means another instant.
+    cluster.assert_cli(6, import, "conflict");
+    let Err(Error::Conflict(Some(stored))) = pay("before") else { panic!("another instant is replayed") };
+    assert_eq!(*stored, Receipt { replayed: true, ..first });
+    assert_eq!(pay("after").unwrap().effective_at, Some(moment("2020-02-01T00:00+11:00")));
     cluster.assert_cli(0, "balance b --ledger AUD", "22.00");
 
     cluster.assert_cli(1, "ledger define AUD --scale 2 --time-zone Asia/Kolkata", "Australia/Sydney");
@@ -239,6 +244,18 @@ fn check_late_time_zone(cluster: &TestCluster) {
     for line in ["txn list --since", "changes --from", "ledger export mixed --at"] {
         cluster.assert_cli(2, &format!("{line} 2020-02-01"), "ambiguous");
     }
+}
+
+/// Midnight in UTC is in another month than the plain date, so the corrected row is not the one that was paid.
+fn check_corrected_date(cluster: &TestCluster) {
+    cluster.run_cli(0, "ledger define CAD --scale 0 --time-zone America/Toronto");
+    cluster.run_cli(0, "account create a b --ledger CAD --rule none");
+    for (date, status, result) in [("2021-03-01T00:00:00Z", 0, "1 committed"), ("2021-03-01", 6, "conflict")] {
+        cluster.scratch.file("march.csv", &format!("from,to,amount,effective_at\na,b,50,{date}\n"));
+        cluster.assert_cli(status, "txn run march.csv --ledger CAD --run-id march", result);
+        cluster.run_cli(status, &format!("pay a b 1 --ledger CAD --name rent --effective-at {date}"));
+    }
+    cluster.assert_cli(0, "balance b --ledger CAD", "51");
 }
 
 /// A raw client can store any name as a zone. Only plain dates then fail.
@@ -278,5 +295,6 @@ fn every_month_of_an_imported_journal_has_the_statements_of_hledger() {
     let restored = TestCluster::restored("journal_restored", &prepared, &saved);
     assert_eq!(drachma_statements(&restored), expected, "after a restore");
     check_late_time_zone(&restored);
+    check_corrected_date(&restored);
     check_unknown_time_zone(&restored);
 }

@@ -4,7 +4,6 @@
 //! advances with the answer.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::mem;
 
 use drachma_protocol::ids::AccountId;
@@ -56,8 +55,6 @@ enum Stage {
 struct Attempt {
     plan: PaymentPlan,
     inputs: PlanInputs,
-    /// For a plain date, what an attempt may have sent before the ledger had its time zone.
-    plans_in_utc: Vec<PaymentPlan>,
 }
 
 /// What an attempt waits for.
@@ -192,8 +189,8 @@ impl Call<'_> {
     }
 
     fn plan(&self, original: Option<Box<VerifiedRecord>>) -> Result<Stage, Error> {
-        if self.payment.effective_at.is_none_or(|date| date.instant().is_some()) {
-            return self.begin_attempt(original.as_deref(), Vec::new(), None);
+        if !self.has_plain_date() {
+            return self.begin_attempt(original.as_deref(), None);
         }
         let is_dated = |ledger: &&Ledger| {
             self.payment.transfers.iter().any(|leg| self.ledgers.number_and_scale(&leg.ledger).0 == ledger.number)
@@ -203,36 +200,26 @@ impl Call<'_> {
         Ok(Stage::TimeZones(ledgers, original))
     }
 
+    /// Whether the effective date still needs a time zone. It stays plain if it has no single instant in that zone.
+    fn has_plain_date(&self) -> bool {
+        self.payment.effective_at.is_some_and(|date| date.instant().is_none())
+    }
+
     /// Replaces a plain date with its instant, and plans the payment.
     fn plan_in_zones(&mut self, zones: &[String], original: Option<&VerifiedRecord>) -> Result<Stage, Error> {
         let given = self.payment.effective_at.ok_or(UNKNOWN)?;
         let resolved = dates::resolve(given, zones, &self.payment, original);
-        // The two differ only for a reversal on the day of its payment.
-        let in_utc = BTreeSet::from([given.in_utc(), dates::resolve(given, &[], &self.payment, original)?]);
-        let mut plans_in_utc = Vec::new();
-        for date in in_utc {
-            if resolved != Ok(date) {
-                self.payment.to_mut().effective_at = Some(date.into());
-                plans_in_utc.push(PaymentPlan::new(&self.name, &self.payment, &self.ledgers, original)?);
-            }
-        }
         if let Ok(date) = resolved {
             self.payment.to_mut().effective_at = Some(date.into());
         }
-        self.begin_attempt(original, plans_in_utc, resolved.err())
+        self.begin_attempt(original, resolved.err())
     }
 
-    fn begin_attempt(
-        &self,
-        original: Option<&VerifiedRecord>,
-        plans_in_utc: Vec<PaymentPlan>,
-        refusal: Option<Error>,
-    ) -> Result<Stage, Error> {
+    fn begin_attempt(&self, original: Option<&VerifiedRecord>, refusal: Option<Error>) -> Result<Stage, Error> {
         let plan = PaymentPlan::new(&self.name, &self.payment, &self.ledgers, original)?;
         let attempt = Box::new(Attempt {
             inputs: PlanInputs { bounds_pending_debits: true, guards_sweeps: true, ..plan.initial_inputs() },
             plan,
-            plans_in_utc,
         });
         let refusal = refusal.or_else(|| dates::refusal(&self.payment, original, self.now));
         let phase = match refusal.or_else(|| attempt.plan.metadata_refusal()) {
@@ -313,7 +300,7 @@ impl Attempt {
                 return self.finish_with_record(call, stored);
             }
             (Phase::ExistingRecordLedger(_, stored), Err(error)) => {
-                return Err(if self.is_own_record(&stored) { in_doubt(error) } else { Error::Conflict(None) });
+                return Err(if self.is_own_record(call, &stored) { in_doubt(error) } else { Error::Conflict(None) });
             }
             (Phase::Pause, Ok(DriverResponse::Paused(random))) => {
                 self.inputs.slot = random % NOT_HELD;
@@ -351,9 +338,9 @@ impl Attempt {
 
     /// Whether the record under the payment's name answers this request. The record of a cancellation answers every
     /// request.
-    fn is_own_record(&self, stored: &VerifiedRecord) -> bool {
-        let is_answer = |plan: &PaymentPlan| plan.is_answered_by(stored);
-        let is_same = is_answer(&self.plan) || self.plans_in_utc.iter().any(is_answer);
+    fn is_own_record(&self, call: &Call<'_>, stored: &VerifiedRecord) -> bool {
+        // The plan reads a date that has stayed plain as UTC, but the caller did not mean that instant.
+        let is_same = !call.has_plain_date() && self.plan.is_answered_by(stored);
         planted!(Bug::ReusedNameReplayed => true, else is_same || stored.is_cancelled())
     }
 
@@ -362,7 +349,7 @@ impl Attempt {
         if let Some(wanted) = call.ledgers.missing(&stored.record.ledgers) {
             return Ok(Next::Wait(Phase::ExistingRecordLedger(wanted, stored)));
         }
-        let is_own = self.is_own_record(&stored);
+        let is_own = self.is_own_record(call, &stored);
         let receipt = stored.receipt(&call.ledgers, true);
         if is_own { finish(receipt) } else { Err(Error::Conflict(Some(Box::new(receipt)))) }
     }

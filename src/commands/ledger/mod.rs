@@ -109,6 +109,7 @@ async fn confirm_late_time_zone(context: &Context, name: &LedgerName, calendar: 
     let ledger = LedgerRef::Name(name.clone());
     let timeout = Some(context.timeout);
     output::remark("Transfers keep their instants, so some may fall in another day or month, also in closed periods");
+    output::remark("Finish your retries and imports first: those with a plain date will be conflicts");
     if let Some(closed) = context.books.closed_before(&ledger, timeout).await? {
         output::remark(format!("{name} stays closed before {}", calendar.show(closed)));
     }

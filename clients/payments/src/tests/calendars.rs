@@ -29,19 +29,20 @@ fn a_plain_date_is_the_same_request_as_its_local_midnight() {
 }
 
 #[test]
-fn a_payment_from_before_the_ledger_had_its_zone_is_replayed() {
+fn a_plain_date_is_replayed_only_for_its_instant_in_the_zone_of_the_ledger() {
     let retry = |earlier: Payment| {
         let conflict = DriverResponse::Transacted { status: Status::IdConflict(None), replayed: false, decision: None };
         end(payer("p", plain(pay("a b 1.00"), 0), [euros(), chicago(), conflict]), found(&made("p", &earlier, None)))
     };
-    assert_eq!(retry(in_utc(pay("a b 1.00"), 0)).unwrap().effective_at, Some(Date(MIDNIGHT)));
-    for other in [in_utc(pay("a b 1.00"), 1), in_utc(pay("a b 2.00"), 0)] {
-        assert!(matches!(retry(other), Err(Error::Conflict(_))));
+    assert_eq!(retry(in_utc(pay("a b 1.00"), 5)).unwrap().effective_at, Some(Date(MIDNIGHT + 5 * HOUR)));
+    // Midnight in UTC is on the day before in Chicago.
+    for other in [in_utc(pay("a b 1.00"), 0), in_utc(pay("a b 1.00"), 1), in_utc(pay("a b 2.00"), 5)] {
+        assert!(matches!(retry(other), Err(Error::Conflict(Some(_)))));
     }
 }
 
 #[test]
-fn an_ambiguous_date_is_refused_unless_the_name_has_an_outcome() {
+fn an_ambiguous_date_is_refused_and_conflicts_with_any_payment_under_its_name() {
     let mut exchange = pay("a b 1.00");
     exchange.transfers.push(Leg::parse("JPY", "b", "a", "170").unwrap());
     let yen = DriverResponse::Ledger(ledgers(&["JPY"]).0.remove(0));
@@ -51,7 +52,8 @@ fn an_ambiguous_date_is_refused_unless_the_name_has_an_outcome() {
     {
         let start = || payer("p", plain(payment.clone(), hour), answers.clone());
         assert_eq!(refusal(end(start(), DriverResponse::Record(RecordReply::Absent))), "invalid /effective_at");
-        assert!(end(start(), found(&made("p", &in_utc(payment.clone(), hour), None))).unwrap().replayed);
+        let earlier = made("p", &in_utc(payment.clone(), hour), None);
+        assert!(matches!(end(start(), found(&earlier)), Err(Error::Conflict(Some(_)))));
     }
 }
 
