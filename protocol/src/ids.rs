@@ -148,6 +148,23 @@ hex_id! {
     Incarnation,
 }
 
+impl ClusterId {
+    /// The fixed bits of every id that `cluster init` chooses, like the version of a UUID.
+    const TAG: u128 = 0xd4ac_0004 << 64;
+    const TAG_MASK: u128 = 0xffff_ffff << 64;
+
+    /// The id of a new cluster, from a random number, of which it keeps 96 bits.
+    pub const fn tagged(random: u128) -> ClusterId {
+        ClusterId((random & !ClusterId::TAG_MASK) | ClusterId::TAG)
+    }
+
+    /// Whether it has the fixed bits. The clusters of version 0.3.0 and earlier lack them, and so does the id under
+    /// which a recovery writes its backup.
+    pub fn is_tagged(self) -> bool {
+        self.0 & ClusterId::TAG_MASK == ClusterId::TAG
+    }
+}
+
 impl Incarnation {
     // The highest bit marks a witness. A replica never changes its kind, so the kind can be part of its id.
     const WITNESS: u128 = 1 << 127;

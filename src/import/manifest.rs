@@ -15,7 +15,6 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use drachma_actors::bootstrap::is_from_init;
 use drachma_admin::count;
 use drachma_client::books::{Books, Code, TxnName};
 use drachma_client::{ChangesError, Status};
@@ -345,7 +344,7 @@ impl<'a> Manifest<'a> {
             return Ok(Some(Gap::MissingPages));
         }
         // Version 0.3.0 refused a run id with a slash.
-        let may_be_old = self.revisions == 0 && !is_from_init(first_cluster) && !self.run.id.contains('/');
+        let may_be_old = self.revisions == 0 && !first_cluster.is_tagged() && !self.run.id.contains('/');
         Ok(may_be_old.then_some(Gap::OldVersion))
     }
 

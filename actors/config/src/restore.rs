@@ -54,7 +54,7 @@ pub struct RestoreSource {
     pub cluster: ClusterId,
     /// The changes below this timestamp are restored.
     pub cut: Timestamp,
-    /// Identifies the backup, in up to 128 letters, digits and hyphens. Empty in the configurations of version 0.3.0.
+    /// Identifies the backup, in up to 128 letters, digits and hyphens.
     pub backup: String,
     pub keys: RestoredKeys,
 }

@@ -152,7 +152,7 @@ impl Init {
     fn bind_or_create(&self, founders: Vec<&EmptyNode>) -> Result<InitStep, InitRefusal> {
         // As random as the disks' numbers. Runs that see the same disks and shape work on the same cluster.
         let disks = founders.iter().map(|founder| founder.binding.disk);
-        let cluster = tagged_id(disks.fold(checksum(self.shape.as_bytes()).into(), u128::wrapping_add));
+        let cluster = ClusterId::tagged(disks.fold(checksum(self.shape.as_bytes()).into(), u128::wrapping_add));
         let recorded = planted!(Bug::InitIgnoresRecord => None, else self.recorded);
         if let Some(recorded) = recorded.filter(|recorded| *recorded != cluster) {
             return Err(InitRefusal::Recorded(recorded));
@@ -174,17 +174,4 @@ impl Init {
 
 fn orders(founders: &[&EmptyNode], bind: Option<&ClusterSpec>) -> Vec<InitOrder> {
     founders.iter().map(|founder| InitOrder { seen: (*founder).clone(), bind: bind.cloned() }).collect()
-}
-
-/// The fixed bits of every id that `init` chooses, like the version of a UUID. The other 96 bits are random.
-const ID_TAG: u128 = 0xd4ac_0004 << 64;
-const ID_TAG_MASK: u128 = 0xffff_ffff << 64;
-
-fn tagged_id(random: u128) -> ClusterId {
-    ClusterId((random & !ID_TAG_MASK) | ID_TAG)
-}
-
-/// Whether `init` has chosen this id. If not, the cluster is one of version 0.3.0 or earlier.
-pub fn is_from_init(cluster: ClusterId) -> bool {
-    cluster.0 & ID_TAG_MASK == ID_TAG
 }

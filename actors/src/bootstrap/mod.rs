@@ -13,7 +13,7 @@ mod restore;
 #[cfg(test)]
 mod tests;
 
-pub use init::{FounderState, Init, InitRefusal, InitStep, is_from_init};
+pub use init::{FounderState, Init, InitRefusal, InitStep};
 pub use members::first_members;
 pub use node::{ClusterSpec, DiskBinding, EmptyNode, FounderAction, InitOrder, JoinMode};
 pub use restore::{RestoredDisk, restored_groups};

@@ -79,7 +79,7 @@ fn seal(content: &impl Encode) -> Vec<u8> {
 /// The objects by their keys. As in the backup of a quiet cluster, each transfer has its own part.
 fn backup(options: &ObjectsOptions) -> Result<BTreeMap<String, Vec<u8>>, Failure> {
     let origin = StreamOrigin { layout: Layout::hash(1), accounts: 2, initial_balance: 1 << 60, ancestors: Vec::new() };
-    let header = seal(&BackupHeader { id: 1, cluster: ClusterId(1), origin });
+    let header = seal(&BackupHeader { id: 1, cluster: ClusterId::tagged(1), origin });
     let mut previous = hash_of(&header);
     let mut objects = BTreeMap::from([("ledger/founding".to_owned(), header)]);
     let mut tip = BackupTip::EMPTY;

@@ -284,7 +284,6 @@ mod tests {
             forged.put(),
             Put { key: fence(50).key(), value: Value::from(7) },
             KeptClosing::new(fence(70), None).put(),
-            Put { key: Key::of_ledger(LEDGER, "totals/20/0"), value: Value::from(7) },
         ]);
         assert_eq!(books.replace_closings(&closings), [20, 50, 70].map(fence));
         assert!(books.keys.keys().map(PeriodFence::of_key).eq([Some(fence(20)), Some(fence(50))]));

@@ -43,7 +43,7 @@ pub enum ReplayError {
 }
 
 /// Postings dated in a closed period. In version 0.3.0, a client could record a closing before all groups had its fence.
-/// They are not a [`ReplayError`], so that such a backup can be restored.
+/// They are not a [`ReplayError`], because they stay in the history of every cluster that was restored from it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LatePostings {
     /// The number of their transactions.
@@ -274,8 +274,8 @@ impl Replay {
         self.outcomes
     }
 
-    /// Removes the reserved keys that are malformed, or that no update accounts for, and returns them. Up to version
-    /// 0.3.0, users could write such keys. Closings stay, because their totals are checked by recomputing them.
+    /// Removes the reserved keys that are malformed, or that no update accounts for, and returns them. No request
+    /// can write such a key, but a forged backup may have one. Closings stay, because their totals are recomputed.
     pub fn remove_forged_keys(&mut self) -> Vec<Key> {
         let forged = self.keys.iter().filter(|(key, value)| key.is_reserved() && !self.is_genuine(key, value));
         let forged: Vec<Key> = forged.map(|(key, _)| key.clone()).collect();
@@ -299,7 +299,7 @@ impl Replay {
         if let Some(setting) = self.settings.get(key) {
             return setting.accepts(value);
         }
-        PeriodFence::of_key(key).is_some() || KeptClosing::is_legacy_key(key) || self.is_old_chart(key, value)
+        PeriodFence::of_key(key).is_some() || self.is_old_chart(key, value)
     }
 
     /// Whether a key has a chart that version 0.3.0 has set. That took no update, so the proof is the digest of its
@@ -330,8 +330,8 @@ impl Replay {
         self.account(AccountId::of_ledger(ledger)).map_or(Date(0), |account| account.controls.closed_before)
     }
 
-    /// The closings of all ledgers, oldest first, with what their keys hold. One without a key, as in version 0.3.0,
-    /// gets its ledger's latest chart, by which that version reported on it.
+    /// The closings of all ledgers, oldest first, with what their keys hold. One whose key is missing, as in a gap of
+    /// the keys, gets its ledger's latest chart.
     pub fn closings(&self) -> Vec<KeptClosing> {
         let closing = |fence: &PeriodFence| {
             let key = fence.key();
@@ -354,7 +354,7 @@ impl Replay {
                 _ => wrong.push(fence),
             }
         }
-        self.keys.retain(|key, _| PeriodFence::of_key(key).is_none() && !KeptClosing::is_legacy_key(key));
+        self.keys.retain(|key, _| PeriodFence::of_key(key).is_none());
         self.keys.extend(recomputed.into_iter().map(|(key, kept)| (key, kept.to_value())));
         wrong
     }

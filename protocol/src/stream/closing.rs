@@ -101,11 +101,6 @@ impl KeptClosing {
         self.totals.iter().zip(&recomputed.totals).all(|(own, other)| own.is_none() || own == other)
     }
 
-    /// Whether a client of version 0.3.0 kept totals under this key. They are never read.
-    pub fn is_legacy_key(key: &Key) -> bool {
-        key.ledger().is_some_and(|ledger| key.as_bytes().starts_with(Key::of_ledger(ledger, "totals/").as_bytes()))
-    }
-
     /// The scan for a ledger's first closing with this date or a later one.
     pub fn first_since(ledger: u32, date: Date) -> Scan {
         let from = PeriodFence { ledger, before: date }.key();

@@ -21,6 +21,12 @@ pub enum Error {
         /// The store's error.
         cause: String,
     },
+    /// Version 0.3.0 or an earlier one has written the backup at this location.
+    #[error(
+        "the backup in {0} was written by Drachma 0.3.0 or earlier, which this version cannot read. Restore it with \
+         0.4.0, and back up that cluster; this version restores the new backup. See docs/operations/upgrade.md"
+    )]
+    TooOld(String),
     /// An object of the chain is not there.
     #[error("{0} is missing; put it back from a copy, or start a new backup in another location")]
     Missing(String),

@@ -49,7 +49,8 @@ impl Backup {
     /// Opens the backup in a directory, or at a `file://` or `s3://` URL. An encrypted one needs its key file.
     ///
     /// # Errors
-    /// If there is none, the key is wrong, or its first or last object is damaged or has a newer format version.
+    /// If there is none, the key is wrong, it is from version 0.3.0 or earlier, or its first or last object is
+    /// damaged or has a newer format version.
     pub async fn open(url: &str, key: Option<&Path>) -> Result<Backup, Error> {
         let (backup, newer) = Backup::open_readable(url, key).await?;
         newer.map_or(Ok(backup), Err)
@@ -93,6 +94,12 @@ impl Backup {
         let header: BackupHeader = store.unseal(0, bytes)?;
         if !header.origin.is_valid() {
             return Err(store.corrupt(0, BackupCorruption::Invalid("its shards or opening accounts are impossible")));
+        }
+        // The objects of 0.3.0 and 0.4.0 have the same format version, so only the cluster's id tells them apart. The
+        // backup that a recovery writes has a random id, but descends from the cluster that was recovered.
+        let parent = header.origin.ancestors.last().map(|(cluster, _)| *cluster);
+        if !header.cluster.is_tagged() && !parent.is_some_and(ClusterId::is_tagged) {
+            return Err(Error::TooOld(store.url));
         }
         let first =
             ChainPosition { number: 0, hash: hash_of(bytes), tip: BackupTip::EMPTY, users_at: None, marks: Vec::new() };

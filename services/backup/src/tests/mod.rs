@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use drachma_ledger::backup::Verifier;
-use drachma_ledger::backup::chain::{BackupCorruption, BackupPart, BackupTip, ChangeBatch, Envelope, FIRST_TIMESTAMP};
+use drachma_ledger::backup::chain::{
+    BackupCorruption, BackupHeader, BackupPart, BackupTip, ChangeBatch, Envelope, FIRST_TIMESTAMP,
+};
 use drachma_protocol::ids::{AccountId, ClusterId, TransferId, TxnId};
 use drachma_protocol::message::changes::{ShardKeys, StreamOrigin};
 use drachma_protocol::message::command::FORMAT;
@@ -45,7 +47,7 @@ fn origin() -> StreamOrigin {
 }
 
 async fn writer(directory: &TempDir) -> Result<Backup, Error> {
-    Backup::create_in(BackupStore::open(url(directory.path()), None, true)?, ClusterId(1), origin()).await
+    Backup::create_in(BackupStore::open(url(directory.path()), None, true)?, ClusterId::tagged(1), origin()).await
 }
 
 async fn append(backup: &mut Backup, part: &BackupPart) -> bool {
@@ -147,6 +149,29 @@ fn three_parts() -> [BackupPart; 3] {
 }
 
 #[tokio::test]
+async fn only_a_backup_without_a_cluster_of_a_later_version_counts_as_one_of_0_3_0() {
+    let old = ClusterId(1);
+    let new = ClusterId::tagged(2);
+    // The last is what a recovery writes.
+    for (ancestors, cluster, is_refused) in [
+        (vec![], old, true),
+        (vec![old], ClusterId(3), true),
+        (vec![old], new, false),
+        (vec![old, new], ClusterId(3), false),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let store = BackupStore::open(url(directory.path()), None, true).unwrap();
+        let ancestors = ancestors.into_iter().map(|ancestor| (ancestor, Timestamp(5))).collect();
+        let header = BackupHeader { id: 1, cluster, origin: StreamOrigin { ancestors, ..origin() } };
+        store.create(0, &store.seal(&header).unwrap()).await.unwrap();
+        match Backup::open(url(directory.path()), None).await {
+            Ok(_) => assert!(!is_refused, "{header:?}"),
+            Err(error) => assert!(is_refused && matches!(error, Error::TooOld(_)), "{header:?}: {error}"),
+        }
+    }
+}
+
+#[tokio::test]
 async fn windows_begin_at_any_timestamp() {
     let (_directory, backup) = write_backup(&three_parts()).await;
     for since in 0..40 {
@@ -242,7 +267,7 @@ async fn a_forged_bootstrap_object_does_not_exhaust_the_memory() {
     let create = async |accounts, initial_balance| {
         let directory = tempfile::tempdir().unwrap();
         let origin = StreamOrigin { layout: Layout::hash(2), accounts, initial_balance, ancestors: Vec::new() };
-        Backup::create_in(BackupStore::open(url(directory.path()), None, true)?, ClusterId(1), origin).await
+        Backup::create_in(BackupStore::open(url(directory.path()), None, true)?, ClusterId::tagged(1), origin).await
     };
     for (accounts, balance) in [(u64::MAX, 0), (2, u128::MAX)] {
         assert!(matches!(
