@@ -7,14 +7,15 @@
 //!
 //! Each node supports the versions up to a number in its configuration, and refuses anything newer.
 
-/// The oldest format version that a group may have.
-pub const OLDEST: u8 = 2;
+/// The oldest format version that a group may have. Only a minor release may raise it, because clusters then have to
+/// move through a backup.
+pub const OLDEST: u8 = 3;
 
 /// The newest format version that this release supports. New clusters start with it.
-pub const FORMAT: u8 = 2;
+pub const FORMAT: u8 = 3;
 
 /// The last format version that changed the change stream, and with it the contents of backups. Clients read both, so a
-/// version that changes neither must not lock them out.
+/// version that changes neither must not lock them out. It may therefore be lower than [`OLDEST`].
 pub const STREAM: u8 = 2;
 
 /// A format version for tests. It stands in for that of the next release, so that tests can upgrade from this one. No

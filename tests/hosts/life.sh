@@ -69,11 +69,11 @@ for host in n1 n2 n3; do
   ssh root@$host 'cd /usr/local/bin && chmod 755 drachma.new && cp -p drachma drachma.old && mv drachma.new drachma'
 done
 json cluster rolling-restart --command "$restart" | check "all nodes were restarted" 'length == 3 and all(.state == "restarted")'
-json cluster upgrade status | check "the nodes know format version 3, but the groups keep version 2" 'all(.level == if .node then 3 else 2 end)'
+json cluster upgrade status | check "the nodes know format version 4, but the groups keep version 3" 'all(.level == if .node then 4 else 3 end)'
 mv drachma $repository/target/release/drachma
 drachma backup /mnt/backups/ledger --key backup.key
 drachma cluster upgrade finish
-json cluster upgrade status | check "all groups have format version 3" 'any(.group == "g1") and all(.level == 3)'
+json cluster upgrade status | check "all groups have format version 4" 'any(.group == "g1") and all(.level == 4)'
 
 # docs/operations/deploy.md#add-or-retire-machines. The id n4 is left for the machine that replaces n3.
 phase "Grow" 3

@@ -51,5 +51,5 @@ const MAX_UNFLUSHED_BATCHES: usize = 8;
 // so it would not reveal a change of the default.
 const _: () = assert!(
     PARTS * ROWS_PER_PART * CHUNKS_PER_BATCH == 65_536 && PARTS / PARTS_PER_RUN_BATCH == 8,
-    "the history files of earlier releases must stay readable"
+    "other sizes of history files need a new format version"
 );

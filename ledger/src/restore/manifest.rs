@@ -12,8 +12,9 @@ use super::{RestoreFault, RestoreTarget};
 use crate::RESTORED_SLOT;
 use crate::backup::chain::FIRST_TIMESTAMP;
 
-/// The first byte of a manifest. Raise it when the same changes lead to other rows, or the verifier's state changes.
-const VERSION: u8 = 1;
+/// The first byte of a manifest. Raise it when the same changes lead to other rows or snapshots, or the verifier's
+/// state changes.
+const VERSION: u8 = 2;
 /// The number of runs that together read all files once.
 const RUNS_PER_SCRUB: u64 = 30;
 

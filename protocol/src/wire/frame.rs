@@ -15,9 +15,9 @@
 
 use super::codec::{DecodeError, Encode};
 
-/// The versions of the protocol that this build speaks. Programs of earlier ones cannot decode all names of
-/// transactions, so they are refused in the handshake.
-pub const VERSIONS: std::ops::RangeInclusive<u8> = 3..=3;
+/// The versions of the protocol that this build speaks. A program that speaks none of them is refused in the
+/// handshake. Only a minor release may raise the oldest.
+pub const VERSIONS: std::ops::RangeInclusive<u8> = 4..=4;
 /// The newest of them.
 pub const NEWEST: u8 = *VERSIONS.end();
 /// The version of the frames with which a connection begins and ends. They never change, so that programs of any two

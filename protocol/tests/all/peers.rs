@@ -1,8 +1,8 @@
-//! Checks that today's code still reads and writes the log entries and the frames between nodes of every release. A
-//! node that is being upgraded must, until the upgrade is finalized.
+//! Checks that today's code still reads and writes the log entries and the frames between nodes of every release that
+//! upgrades in place. A node that is being upgraded must, until the upgrade is finalized.
 //!
-//! `protocol/tests/peer-vectors.txt` has samples of each kind at the newest format version, and each release has a copy
-//! of it. `UPDATE_GOLDEN=1` rewrites the file, and never the copies.
+//! `protocol/tests/peer-vectors.txt` has samples of each kind at the newest format version, and each such release has a
+//! copy of it. `UPDATE_GOLDEN=1` rewrites the file, and never the copies.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -182,8 +182,6 @@ fn the_peer_vectors_have_every_kind_of_message_and_command() {
         let is_one = |line: &str| line.strip_prefix(name.as_str()).is_some_and(|rest| rest.starts_with([' ', '/']));
         assert!(text.lines().any(is_one), "no {name} is drawn; add it in protocol/tests/all/values/");
     }
-    assert_eq!(changed(&text), Vec::<&str>::new());
-    assert_eq!(changed("Entry/Commands 9401"), ["Entry/Commands"], "the check can fail");
 
     if std::env::var_os("UPDATE_GOLDEN").is_some_and(|value| value == "1") {
         fs::write(&path, &text).unwrap();
@@ -196,13 +194,11 @@ fn the_peer_vectors_have_every_kind_of_message_and_command() {
 }
 
 #[test]
-fn the_peer_vectors_of_every_release_keep_their_bytes() {
-    let entries = fs::read_dir(Path::new(ROOT).join("../tests/releases")).unwrap();
-    for release in entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()) {
-        let text = fs::read_to_string(release.join(FILE)).unwrap();
-        let mut names = changed(&text);
-        // Only a group that left format version 1 has logged this command.
-        names.retain(|name| *name != "Entry/Commands/Capacity");
-        assert_eq!(names, Vec::<&str>::new(), "nodes of {} would not understand these", release.display());
+fn the_peer_vectors_of_this_version_and_of_the_releases_that_have_a_copy_keep_their_bytes() {
+    let releases = fs::read_dir(Path::new(ROOT).join("../tests/releases")).unwrap();
+    let copies = releases.map(|entry| entry.unwrap().path().join(FILE)).filter(|path| path.exists());
+    for text in copies.map(|path| fs::read_to_string(path).unwrap()).chain([document()]) {
+        assert_eq!(changed(&text), Vec::<&str>::new(), "nodes that wrote these would not understand this version");
     }
+    assert_eq!(changed("Entry/Commands 9401"), ["Entry/Commands"], "the check can fail");
 }

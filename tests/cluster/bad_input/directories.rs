@@ -152,9 +152,9 @@ fn a_damaged_identity_is_refused() {
 fn a_directory_of_another_version_is_refused_and_fresh_replaces_it() {
     let scratch = formatted_nodes("version");
     let path = scratch.0.join("data/n1/identity");
-    let other = std::fs::read_to_string(&path).unwrap().replacen("format 7.", "format 8.", 1);
+    let other = std::fs::read_to_string(&path).unwrap().replacen("format 8.", "format 9.", 1);
     std::fs::write(&path, &other).unwrap();
-    let advice = ["written by another version of Drachma, in format 8", "`drachma up --fresh`"];
+    let advice = ["written by another version of Drachma, in format 9", "`drachma up --fresh`"];
     assert_refused(&scratch, N1, &advice);
     scratch.refused(&["up", "--detach"], 2, &advice);
     let fresh = command(&scratch.0, &["up", "--detach", "--fresh", "--yes"]).output().unwrap();

@@ -50,14 +50,27 @@ pub enum StorageError {
     BadMap { path: PathBuf, what: &'static str },
     #[error("{path}: {node} has not finished joining its cluster. Repeat `drachma node --id {node}`")]
     NotJoined { path: PathBuf, node: NodeId },
-    /// Version 0.3.0 or an earlier one has written it.
+    /// An earlier version has written it, whose data only a backup can bring over.
     #[error(
-        "{path}: written by Drachma 0.3.0 or earlier, whose data directories this version cannot use. The data is \
-         unchanged. To keep it, start the cluster with 0.3.0 and run its commands `upgrade finish` and \
-         `backup`; then run `drachma backup restore` with this version. See docs/operations/upgrade.md"
+        "{path}: written by Drachma {version}, whose data directories this version cannot use. The data is unchanged. To \
+         keep it, start the cluster with the version that wrote it, and run its `drachma backup`; then run \
+         `drachma backup restore` with {successor}. See docs/operations/upgrade.md"
     )]
     EarlierVersion {
         /// The identity file.
+        path: PathBuf,
+        /// The versions that write its format.
+        version: &'static str,
+        /// The version that restores its backups.
+        successor: &'static str,
+    },
+    /// Another version has restored into the directory, or has begun to create a cluster in it.
+    #[error(
+        "{path}: prepared by another version of Drachma, and never started. Use that version, or empty this directory \
+         and repeat the restore or the start with this one"
+    )]
+    PreparedByOtherVersion {
+        /// The data directory.
         path: PathBuf,
     },
     /// Another version of Drachma has written it.

@@ -50,9 +50,9 @@ pub(super) struct StoredIdentity {
 
 /// How the identity begins in every format.
 const TITLE_PREFIX: &str = "Drachma data directory, format ";
-const TITLE: &str = "Drachma data directory, format 7. Do not edit: the checksum covers every line.";
-/// The last format of versions up to 0.3.0, whose data only a backup can bring over.
-const LAST_EARLIER_FORMAT: u16 = 6;
+/// Raise its number together with the [oldest format version](drachma_protocol::format::OLDEST). Every command reads the
+/// identity first, and so refuses an earlier directory before it could take the other files for damaged.
+const TITLE: &str = "Drachma data directory, format 8. Do not edit: the checksum covers every line.";
 
 /// The format of an identity that another version has written.
 fn other_format(content: &[u8]) -> Option<u16> {
@@ -90,7 +90,12 @@ impl StoredIdentity {
         match fs::read(&path) {
             Ok(content) => match (StoredIdentity::decode(&content), other_format(&content)) {
                 (Ok(stored), _) => Ok(Some(stored)),
-                (Err(_), Some(..=LAST_EARLIER_FORMAT)) => Err(StorageError::EarlierVersion { path }),
+                (Err(_), Some(..=6)) => {
+                    Err(StorageError::EarlierVersion { path, version: "0.3.0 or earlier", successor: "0.4.0" })
+                }
+                (Err(_), Some(7)) => {
+                    Err(StorageError::EarlierVersion { path, version: "0.4.0", successor: "this version" })
+                }
                 (Err(_), Some(found)) => Err(StorageError::OtherFormat { path, found }),
                 (Err(what), None) => Err(StorageError::BadIdentity { path, what }),
             },
@@ -155,6 +160,21 @@ mod tests {
     fn stored() -> StoredIdentity {
         let owner = LogOwner { cluster: ClusterId(5), node: NodeId(3), directory: DirectoryId(u128::MAX) };
         StoredIdentity { owner, bootstrap: "[cluster]\n\nname = \"ä\"\n".into() }
+    }
+
+    #[test]
+    fn the_identity_of_another_version_names_the_way_out() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("identity");
+        for (format, advice) in [
+            ("format 6", "`drachma backup restore` with 0.4.0"),
+            ("format 7", "`drachma backup restore` with this version"),
+            ("format 9", "the version that wrote it"),
+        ] {
+            fs::write(&path, stored().encode().replace("format 8", format)).unwrap();
+            let error = identity(directory.path()).unwrap_err().to_string();
+            assert!(error.contains(advice), "{error}");
+        }
     }
 
     #[test]

@@ -258,9 +258,9 @@ fn a_directory_of_another_version_is_refused_with_what_to_do() {
     let directory = Directory::formatted();
     let path = directory.0.join("identity");
     let text = fs::read_to_string(&path).unwrap();
-    fs::write(&path, text.replacen("format 7.", "format 8.", 1)).unwrap();
+    fs::write(&path, text.replacen("format 8.", "format 9.", 1)).unwrap();
     let error = directory.refusal();
-    assert!(matches!(error, StorageError::OtherFormat { found: 8, .. }), "{error}");
+    assert!(matches!(error, StorageError::OtherFormat { found: 9, .. }), "{error}");
     assert!(error.to_string().contains("drachma up --fresh"), "{error}");
 
     // A damaged file must not get the advice to delete the data.

@@ -10,6 +10,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use drachma_actors::bootstrap::{DiskBinding, RestoredDisk};
+use drachma_protocol::format::OLDEST;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::wire::checksum;
@@ -25,7 +26,7 @@ use super::{DirectoryIdentity, StorageError, identity, private};
 const LEFTOVERS: [&str; 10] =
     [BOOTSTRAP, "lock", "map", "access", "twins", "segments", "promises", "snapshots", "identity", "cluster.toml"];
 
-/// The contents of the file `bootstrap`.
+/// The contents of the file `bootstrap`, which follow a checksum and the format version of the restored snapshots.
 #[derive(Debug, Default)]
 struct Marker {
     binding: Option<DiskBinding>,
@@ -45,7 +46,12 @@ impl Marker {
             bytes => bytes.map_err(StorageError::io(&path))?,
         };
         let intact = bytes.split_first_chunk().filter(|(sum, body)| u32::from_be_bytes(**sum) == checksum(body));
-        intact.and_then(|(_, body)| from_slice(body).ok()).ok_or(StorageError::BadBinding { path, what: "damaged" })
+        let damaged = StorageError::BadBinding { path, what: "damaged" };
+        match intact.map(|(_, body)| body) {
+            Some([OLDEST, encoded @ ..]) => from_slice(encoded).map_err(|_| damaged),
+            Some([_, ..]) => Err(StorageError::PreparedByOtherVersion { path: data.to_owned() }),
+            _ => Err(damaged),
+        }
     }
 
     fn of_node(data: &Path, expected: NodeId) -> Result<Marker, StorageError> {
@@ -60,7 +66,7 @@ impl Marker {
     }
 
     fn write(&self, data: &Path) -> Result<(), StorageError> {
-        let body = to_vec(self);
+        let body = [vec![OLDEST], to_vec(self)].concat();
         files::replace_file(&data.join(BOOTSTRAP), &[&checksum(&body).to_be_bytes()[..], &body].concat())
     }
 
@@ -240,6 +246,16 @@ mod tests {
     use drachma_protocol::ids::ClusterId;
 
     use super::*;
+
+    #[test]
+    fn a_directory_that_another_version_has_prepared_is_refused() {
+        let scratch = tempfile::tempdir().unwrap();
+        // Version 0.4.0 wrote no format version.
+        let body = to_vec(&Marker { has_snapshots: true, ..Marker::default() });
+        fs::write(scratch.path().join(BOOTSTRAP), [&checksum(&body).to_be_bytes()[..], &body].concat()).unwrap();
+        let bound = VacantDirectory::lock(scratch.path()).unwrap().bind(DiskBinding::unbound(NodeId(1), 7));
+        assert!(matches!(bound, Err(StorageError::PreparedByOtherVersion { .. })), "{bound:?}");
+    }
 
     #[test]
     fn an_interrupted_formatting_keeps_its_binding_and_is_repeated_but_data_is_never_deleted() {

@@ -140,7 +140,7 @@ mod tests {
     fn peers_and_clients_are_welcome() {
         let (admitted, welcome) = identity().check_hello(&peer()).unwrap();
         assert_eq!(admitted, AdmittedCaller::Peer(NodeId(2)));
-        assert_eq!(welcome, Welcome { version: 3, cluster: ClusterId(7), node: NodeId(1) });
+        assert_eq!(welcome, Welcome { version: 4, cluster: ClusterId(7), node: NodeId(1) });
         for caller in [Caller::Client, Caller::Operator] {
             let hello = Hello { caller, cluster: None, node: None, directory: None, process: None, ..peer() };
             assert_eq!(identity().check_hello(&hello).unwrap().0, AdmittedCaller::Client);
@@ -150,10 +150,10 @@ mod tests {
     #[test]
     fn a_wrong_caller_is_refused_with_the_reason() {
         let cases = [
-            // A node and a client of 0.3.0.
-            (Hello { lowest: 1, highest: 2, ..peer() }, ConnectionRefusal::Version),
-            (Hello { lowest: 1, highest: 2, caller: Caller::Client, ..peer() }, ConnectionRefusal::Version),
-            (Hello { lowest: 4, highest: 9, ..peer() }, ConnectionRefusal::Version),
+            // A node and a client of 0.4.0.
+            (Hello { lowest: 3, highest: 3, ..peer() }, ConnectionRefusal::Version),
+            (Hello { lowest: 3, highest: 3, caller: Caller::Client, ..peer() }, ConnectionRefusal::Version),
+            (Hello { lowest: 5, highest: 9, ..peer() }, ConnectionRefusal::Version),
             (Hello { lowest: 0, highest: 0, ..peer() }, ConnectionRefusal::Version),
             (Hello { lowest: 9, highest: 1, ..peer() }, ConnectionRefusal::Version),
             (Hello { cluster: Some(ClusterId(8)), ..peer() }, ConnectionRefusal::Cluster),

@@ -271,7 +271,7 @@ fn other_clusters_other_versions_and_non_members_are_refused() {
     let cases = [
         (Hello { cluster: Some(ClusterId(1)), ..client_hello() }, ConnectionRefusal::Cluster),
         (Hello { cluster: Some(ClusterId(1)), ..peer_hello(2) }, ConnectionRefusal::Cluster),
-        (Hello { lowest: 4, highest: 5, ..client_hello() }, ConnectionRefusal::Version),
+        (Hello { lowest: 5, highest: 6, ..client_hello() }, ConnectionRefusal::Version),
         (peer_hello(3), ConnectionRefusal::Stranger),
         (peer_hello(1), ConnectionRefusal::Stranger),
         (Hello { directory: Some(directory(1)), ..peer_hello(2) }, ConnectionRefusal::Stranger),

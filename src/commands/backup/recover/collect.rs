@@ -73,6 +73,9 @@ fn directories(place: &Path) -> Result<Vec<PathBuf>, Failure> {
 fn unusable(error: StorageError) -> Failure {
     Failure::usage(&error).hint(match error {
         StorageError::InUse { .. } => "stop all nodes of the cluster first, also the healthy ones",
+        StorageError::EarlierVersion { .. } => {
+            "if that cluster has lost its majority, run `drachma backup recover` with its own version first"
+        }
         _ => "that advice needs a majority, so do not discard anything. For a recovery, repair this directory, or name only the other \
               ones with --data; it then counts as lost",
     })

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use drachma_ledger::backup::chain::{self, BackupCorruption, Envelope, OBJECT_LIMIT};
 use drachma_ledger::recover::{Salvage, SalvageBlock};
-use drachma_protocol::format::STREAM;
+use drachma_protocol::format::{FORMAT, OLDEST};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::ClusterMap;
@@ -76,7 +76,7 @@ impl SalvageFile {
     fn append(&mut self, value: &impl Encode) -> Result<Extent, Failure> {
         let content = chain::pack(value, limit(self.length))
             .map_err(|corruption| Failure::failed(format!("{} {corruption}", self.path.display())))?;
-        let bytes = Envelope { format_version: STREAM, is_encrypted: false, content }.seal();
+        let bytes = Envelope { format_version: FORMAT, is_encrypted: false, content }.seal();
         let offset = self.length;
         let length = bytes.len() as u64;
         self.file.write_all_at(&bytes, offset).map_err(path_error(&self.path))?;
@@ -140,9 +140,12 @@ impl SalvageFile {
     }
 
     fn unseal<T: Decode>(&self, offset: u64, bytes: &Bytes) -> Result<T, Failure> {
-        Envelope::open(bytes)
-            .and_then(|envelope| chain::unpack(&envelope.content, limit(offset)))
-            .map_err(|corruption| self.corrupt(corruption))
+        let envelope = Envelope::open(bytes).map_err(|corruption| self.corrupt(corruption))?;
+        if envelope.format_version < OLDEST {
+            return Err(Failure::usage(format!("{} was collected by an earlier version", self.path.display()))
+                .hint("finish the recovery with that version; this one can restore the backup that it writes"));
+        }
+        chain::unpack(&envelope.content, limit(offset)).map_err(|corruption| self.corrupt(corruption))
     }
 
     fn corrupt(&self, corruption: BackupCorruption) -> Failure {
@@ -182,9 +185,17 @@ mod tests {
     }
 
     #[test]
+    fn a_file_of_an_earlier_version_is_left_to_that_version() {
+        let footer = Envelope { format_version: OLDEST - 1, is_encrypted: false, content: Bytes::new() }.seal();
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        std::fs::write(&path, [&footer[..], &(footer.len() as u64).to_be_bytes()[..]].concat()).unwrap();
+        assert!(SalvageFile::open(&path).is_err_and(|failure| failure.message.contains("an earlier version")));
+    }
+
+    #[test]
     fn a_small_file_cannot_claim_a_large_head() {
         let content = chain::pack(&Bytes::from(vec![0u8; OBJECT_LIMIT]), u32::MAX).unwrap();
-        let footer = Envelope { format_version: STREAM, is_encrypted: false, content }.seal();
+        let footer = Envelope { format_version: FORMAT, is_encrypted: false, content }.seal();
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         for (length, expected) in [(footer.len() as u64, "cannot be decompressed"), (u64::MAX, "truncated")] {
             std::fs::write(&path, [&footer[..], &length.to_be_bytes()[..]].concat()).unwrap();

@@ -112,8 +112,7 @@ fn a_node_warns_before_it_would_lower_a_limit_to_what_its_group_has() {
         let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
         let mut problems = ProblemTracker::default();
         let views = [(GroupId(1), view)].into();
-        let mut map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), groups);
-        map.groups[0].format_version = 2;
+        let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), groups);
         problems.update(Time(0), NodeId(1), &map, &health, &views);
         problems
             .current()
