@@ -8,6 +8,7 @@
 mod hostile;
 mod misleading;
 mod old_commands;
+mod old_history;
 mod openapi;
 mod record;
 mod refusals;
@@ -43,8 +44,8 @@ const BACKUPS: &str = "backups.tar.gz";
 const ANSWERS: &str = "answers.jsonl";
 /// Requests that continue what the release has begun, such as the capture of its holds.
 const FOLLOW_UPS: &str = "sequel.jsonl";
-/// Requests about what no backup has: transactions in doubt, the access list, stored replies and recent changes of
-/// keys.
+/// Requests that need its data directories or its tokens: about transactions in doubt, the access list, stored replies
+/// and recent changes of keys.
 const DATA_ONLY: &str = "data-only.jsonl";
 /// The position and the digest of each replica in the data directories.
 const STATES: &str = "states.txt";
@@ -70,9 +71,10 @@ impl Release {
         Release(Path::new(ROOT).join("tests/releases").join(version))
     }
 
-    /// Whether the whole promise holds for it. Of 0.3.0, only the backups and most HTTP requests carry over.
-    fn is_covered(&self) -> bool {
-        !self.0.ends_with("0.3.0")
+    /// Whether today's nodes take over its data directories, and speak with its programs. A minor release that gives
+    /// that up deletes the files that only such an upgrade needs.
+    fn upgrades_in_place(&self) -> bool {
+        self.0.join(STATES).exists()
     }
 
     /// A folder of `tests/old-backups`, which has only some of a release's files.
@@ -115,18 +117,14 @@ impl Release {
         scratch
     }
 
-    /// As [`each`](Self::each), without the release whose data directories are refused.
-    fn each_with_data(check: impl Fn(&Release) + Sync) {
-        Release::each(|release| {
-            if release.is_covered() {
-                check(release);
-            }
-        });
+    fn steps(&self, file: &str) -> Vec<RecordedStep> {
+        let text = fs::read_to_string(self.0.join(file)).unwrap();
+        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     fn replay(&self, file: &str, cluster: &TestCluster, api: &Api) {
-        for line in fs::read_to_string(self.0.join(file)).unwrap().lines() {
-            serde_json::from_str::<RecordedStep>(line).unwrap().run(cluster, api);
+        for step in self.steps(file) {
+            step.run(cluster, api);
         }
     }
 
@@ -195,9 +193,25 @@ impl Release {
         cluster.run_cli(0, "backup rotated");
         cluster.assert_cli(0, &format!("backup verify rotated --covers {url} --old-key {key}"), "only the ledger");
     }
+
+    /// After a restore, each of its tokens has the same rights, and the revoked ones have none.
+    fn check_users(&self) {
+        let backups = self.unpack(BACKUPS);
+        let data = self.unpack(DATA);
+        let cluster = restore_with(&backups.path("plain"), &configuration(1, &[&[1], &[1]]), None);
+        let api = Api::new(&cluster);
+        let mut checked = 0;
+        for step in self.steps(DATA_ONLY) {
+            let Some(file) = step.token_file() else { continue };
+            fs::copy(data.path(file), cluster.scratch.path(file)).unwrap();
+            step.run(&cluster, &api);
+            checked += 1;
+        }
+        assert!(checked > 0, "no stored request depends on its user");
+    }
 }
 
-/// The users of a restored cluster, since backups of 0.3.0 have none.
+/// The users of a restored cluster, since the backup of a cluster without TLS has none.
 const USERS: &str = r#"
 [[user]]
 name = "owner"
@@ -207,10 +221,18 @@ keys = "all"
 
 /// Restores a backup into a new cluster of this shape, with HTTP. `backup` is its path, and any options for it.
 fn restore(backup: &str, shape: &str) -> TestCluster {
+    restore_with(backup, shape, Some(USERS))
+}
+
+/// As [`restore`], with these users instead of the backup's.
+fn restore_with(backup: &str, shape: &str, users: Option<&str>) -> TestCluster {
     let scratch = ScratchDir::new("shape");
     scratch.file("shape.toml", shape);
-    scratch.file("users.toml", USERS);
-    let line = format!("--config shape.toml backup restore {backup} --access users.toml --prepare new.toml");
+    let mut line = format!("--config shape.toml backup restore {backup} --prepare new.toml");
+    if let Some(users) = users {
+        scratch.file("users.toml", users);
+        line += " --access users.toml";
+    }
     let prepared = scratch.run(&line.split(' ').collect::<Vec<_>>());
     assert!(prepared.status.success(), "{prepared:?}");
     TestCluster::restored_with_http("restored", &fs::read_to_string(scratch.path("new.toml")).unwrap(), backup)
@@ -251,19 +273,29 @@ fn copied_bytes(cluster: &mut TestCluster) -> Option<u64> {
 fn every_release_is_recorded() {
     let changelog = fs::read_to_string(Path::new(ROOT).join("CHANGELOG.md")).unwrap();
     let headings = changelog.lines().filter_map(|line| line.strip_prefix("## ")?.split(' ').next());
-    // A version such as 0.5.0-dev is not a release. The changelog begins after 0.3.0, whose backups must still restore.
+    // A version such as 0.5.0-dev is not a release.
     let is_release = |version: &&str| version.chars().all(|c| c.is_ascii_digit() || c == '.');
-    for version in headings.chain(["0.3.0", VERSION]).filter(is_release) {
+    let this_minor = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"), ".");
+    for version in headings.chain([VERSION]).filter(is_release) {
+        let release = Release::of(version);
+        assert!(release.0.is_dir(), "tests/releases/{version} is missing; in that version, run `{RECORD}`");
         assert!(
-            Release::of(version).0.is_dir(),
-            "tests/releases/{version} is missing; in that version, run `{RECORD}`"
+            release.upgrades_in_place() || !version.starts_with(this_minor),
+            "only a minor release may refuse the data directories of {version}"
         );
     }
 }
 
 #[test]
-fn the_data_directories_of_every_release_give_the_same_answers() {
-    Release::each_with_data(Release::check_data);
+fn the_data_directories_of_every_release_give_the_same_answers_or_are_refused_untouched() {
+    Release::each(|release| {
+        if release.upgrades_in_place() {
+            states::check(release);
+            release.check_data();
+        } else {
+            refusals::check_data(release);
+        }
+    });
 }
 
 #[test]
@@ -272,35 +304,6 @@ fn the_backups_of_every_release_are_restored() {
 }
 
 #[test]
-fn the_backups_of_a_cluster_that_began_at_format_version_1_are_restored() {
-    Release::old_backup("upgraded").check_backups();
-}
-
-#[test]
-fn a_run_of_a_version_without_manifests_is_not_paid_again_in_another_form() {
-    let backups = Release::of("0.3.0").unpack(BACKUPS);
-    let cluster = restore(&backups.path("plain"), &configuration(1, &[&[1], &[1]]));
-    cluster.scratch.file("raw.csv", "1,21,5\n1,21,5\n");
-    cluster.assert_cli(2, "run raw.csv --deadline 60s --run-id raw-1 --code 2", "without a manifest");
-    cluster.scratch.file("named.csv", "id,from,to,amount\nx,alice-1,bob-1,0.25\n");
-    let line = |options: &str| format!("txn run named.csv --ledger EUR --run-id {options}");
-    // A run whose rows all had ids has left no trace of its own id.
-    for options in ["named-1", "named-1 --column ignore=id --code 2", "traceless --column ignore=id"] {
-        cluster.assert_cli(2, &line(options), "without a manifest");
-    }
-    cluster.assert_cli(0, &line("named-1 --column ignore=id --adopt"), "1 of them replayed");
-    cluster.assert_cli(2, &line("named-1"), "changed or went missing");
-    cluster.scratch.file("new.json", r#"{"writes": [{"key": "new", "add": 1}]}"#);
-    cluster.assert_cli(0, "txn run new.json --run-id new/1", "1 committed");
-}
-
-#[test]
-fn a_restore_leaves_out_a_planted_chart() {
-    let backups = Release::old_backup("reserved-key").unpack(BACKUPS);
-    let cluster = restore(&backups.path("backup"), &configuration(1, &[&[1], &[1]]));
-    Api::new(&cluster).get("/v1/ledgers/EUR/chart").assert_problem(404, "no_such_chart");
-    cluster.scratch.file("users.toml", USERS);
-    let line = format!("backup restore {}", backups.path("backup"));
-    cluster.run_cli(0, &format!("{line} --access users.toml --prepare again.toml --into again"));
-    cluster.scratch.assert_line(0, &format!("--config again.toml {line}"), "1 of the reserved keys");
+fn the_users_of_every_release_are_restored() {
+    Release::each(Release::check_users);
 }

@@ -181,37 +181,10 @@ fn breaks(old: &Value, new: &Value) -> Vec<String> {
     comparison.breaks
 }
 
-/// The document of 0.3.0, with the changes that 0.4.0 has made on purpose.
-fn with_intended_changes(old: &Value) -> Value {
-    const UUID: &str = "[{][0-9A-Fa-f-]{36}[}]|[(][0-9A-Fa-f-]{36}[)]";
-    let text = old
-        .to_string()
-        // More names are valid. A response only has one of them if a request had it.
-        .replace("[A-Za-z0-9][", "[A-Za-z0-9_-][")
-        .replace(
-            "[A-Za-z0-9_-][A-Za-z0-9_.:=-]*(@",
-            &format!("([A-Za-z0-9_+/~-]|{UUID})([A-Za-z0-9_.:=+/~-]|{UUID})*(@"),
-        )
-        // Only lenient tokens could send the amount `all`, and `strict` told them from the others.
-        .replace(r"^(all|[0-9]+(\\.[0-9]+)?)$", r"^[0-9]+(\\.[0-9]+)?$");
-    let mut document: Value = serde_json::from_str(&text).unwrap();
-    let whoami = &mut document["components"]["schemas"]["Whoami"];
-    whoami["properties"].as_object_mut().unwrap().remove("strict");
-    whoami["required"].as_array_mut().unwrap().retain(|name| name != "strict");
-    // A CSV statement has no pages. An old client takes it for the last one.
-    let entries = &mut document["paths"]["/v1/ledgers/{ledger}/accounts/{name}/entries"]["get"];
-    entries["responses"]["200"]["headers"].as_object_mut().unwrap().remove("Drachma-Next");
-    // `metadata[KEY]=VALUE` is still served, but the document has the form that generated clients can send.
-    let search = document["paths"]["/v1/transactions"]["get"]["parameters"].as_array_mut().unwrap();
-    search.retain(|parameter| parameter["name"] != "metadata");
-    document
-}
-
 #[test]
 fn the_api_of_every_release_is_still_served() {
     Release::each(|release| {
         let [old, new] = release.then_and_now(OPENAPI);
-        let old = if release.is_covered() { old } else { with_intended_changes(&old) };
         let breaks = breaks(&old, &new);
         assert!(breaks.is_empty(), "incompatible changes in {OPENAPI}:\n{}", breaks.join("\n"));
     });

@@ -236,7 +236,6 @@ fn record_cluster(release: &Release) {
 #[test]
 #[ignore = "run once for each release; see tests/releases/README.md"]
 fn record() {
-    assert!(!VERSION.contains('-'), "{VERSION} is not a release; see CONTRIBUTING.md#make-a-release");
     let target = Release::of(VERSION);
     assert!(!target.0.exists(), "{} exists, and a release is never recorded again", target.0.display());
     assert!(
@@ -259,9 +258,13 @@ fn record() {
     fs::write(draft.0.join(SETTINGS), settings).unwrap();
     draft.check_data();
     draft.check_backups();
+    draft.check_users();
     let files = content(&draft.0);
     let bytes: usize = files.values().map(Vec::len).sum();
     assert!(bytes <= MOST_BYTES, "{bytes} bytes are too many for the repository");
+    if VERSION.contains('-') {
+        return println!("{VERSION} is not a release, so nothing is stored; see CONTRIBUTING.md#make-a-release");
+    }
     fs::create_dir_all(&target.0).unwrap();
     for (path, bytes) in files {
         fs::write(target.0.join(path.file_name().unwrap()), bytes).unwrap();

@@ -35,19 +35,10 @@ pub(super) fn replayed(release: &Release) -> String {
     lines.concat()
 }
 
-#[test]
-fn the_logs_of_every_release_give_the_same_digests() {
-    Release::each_with_data(|release| {
-        assert_eq!(replayed(release), fs::read_to_string(release.0.join(STATES)).unwrap())
-    });
-}
-
-/// A node that joins stores this text, and must still start after going back. Releases refuse keys that they do not
-/// know.
-#[test]
-fn the_settings_of_every_release_are_written_without_new_keys() {
-    Release::each(|release| {
-        let text = fs::read_to_string(release.0.join(SETTINGS)).unwrap();
-        assert_eq!(Settings::parse(&text, SETTINGS).unwrap().to_toml(), text);
-    });
+/// The release's logs give the same digests, and its settings are written without new keys. A node that joins stores
+/// that text, and must still start after going back, but releases refuse keys that they do not know.
+pub(super) fn check(release: &Release) {
+    assert_eq!(replayed(release), fs::read_to_string(release.0.join(STATES)).unwrap());
+    let text = fs::read_to_string(release.0.join(SETTINGS)).unwrap();
+    assert_eq!(Settings::parse(&text, SETTINGS).unwrap().to_toml(), text);
 }

@@ -104,6 +104,11 @@ impl RecordedStep {
         KillOnDrop(process.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
     }
 
+    /// The file with the caller's token, if that is not the usual one.
+    pub(super) fn token_file(&self) -> Option<&str> {
+        self.token.as_deref()
+    }
+
     /// The content of the file that a command reads.
     pub(super) fn file(&self) -> Option<&str> {
         self.body.as_ref().and_then(Value::as_str)

@@ -1,4 +1,4 @@
-//! Every test vector of a release is still among today's.
+//! Every test vector of a release is still among today's, unless it is a message that a minor release was free to change.
 //!
 //! Other tests generate today's files from typed values, and compare them with the code. So a vector that is still
 //! there still means the same. The list `refused` is exempt, because a later version may give those bytes a meaning.
@@ -68,17 +68,23 @@ fn lost(old: &Value, new: &Value) -> Vec<String> {
     lost
 }
 
+fn frame_named(release: &Release, name: &str) -> Vec<u8> {
+    let [old, _] = release.then_and_now(VECTORS);
+    bytes(old["frames"].as_array().unwrap().iter().find(|frame| frame["name"] == name).unwrap())
+}
+
+/// The frame with which a new client of the release begins.
+pub(super) fn first_hello(release: &Release) -> Vec<u8> {
+    frame_named(release, "a client that does not know the cluster")
+}
+
 /// A node accepts the release's handshake, and answers its first request.
 pub(super) fn a_client_connects(release: &Release, mut connection: RawConnection) {
-    let [old, _] = release.then_and_now(VECTORS);
-    let mut send = |name: &str| {
-        connection
-            .send_bytes(&bytes(old["frames"].as_array().unwrap().iter().find(|frame| frame["name"] == name).unwrap()));
-        connection.receive()
-    };
-    let received = send("a client that does not know the cluster");
+    connection.send_bytes(&first_hello(release));
+    let received = connection.receive();
     assert!(matches!(received, Received::Welcome), "{received:?}");
-    let received = send("ask for the map");
+    connection.send_bytes(&frame_named(release, "ask for the map"));
+    let received = connection.receive();
     assert!(matches!(received, Received::Answer(_, Response::Map(_))), "{received:?}");
 }
 
@@ -87,10 +93,15 @@ fn the_vectors_of_every_release_mean_the_same() {
     Release::each(|release| {
         for file in [VECTORS, NAMED_VECTORS] {
             let [mut old, new] = release.then_and_now(file);
-            // The handshake names the version of the protocol.
-            if old["version"] != new["version"]
+            if file == VECTORS && !release.upgrades_in_place() {
+                // Its backups and retries only depend on the other vectors.
+                old["frames"] = json!([]);
+                let is_request = |value: &Value| value["name"].as_str().unwrap().starts_with("the body of");
+                old["values"].as_array_mut().unwrap().retain(|value| !is_request(value));
+            } else if old["version"] != new["version"]
                 && let Some(frames) = old["frames"].as_array_mut()
             {
+                // The handshake names the version of the protocol.
                 frames.retain(|frame| frame["kind"] != "Hello" && frame["kind"] != "Welcome");
             }
             let lost = lost(&old, &new);
