@@ -45,15 +45,13 @@ first_json() { sed -n '/^```json$/,/^```$/{/^```$/q;/^```/!p}' "$PAGE"; }
 # Writes the configuration into which a page restores.
 write_shape() { sed 's/^data_dir = .*/data_dir = "restored"/' cluster.toml >shape.toml; }
 
-# Enters a directory with what version 0.3.0 has left: its configuration, its data, a backup, its users and a token.
-unpack_0_3_0() {
-  local release=${PAGE%/*}/../../tests/releases/0.3.0 archive
-  mkdir 0.3.0 && cd 0.3.0 || return
+# Enters a directory with what version 0.4.0 has left: its configuration, its data, a backup and a token.
+unpack_0_4_0() {
+  local release=${PAGE%/*}/../../tests/releases/0.4.0 archive
+  mkdir 0.4.0 && cd 0.4.0 || return
   for archive in "$release"/*.tar.gz; do tar -xzf "$archive" --no-same-owner; done
   mv encrypted ledger
   mv key backup.key
-  # A node's copy has the text of the list between binary fields.
-  sed -n '/^\[\[user\]\]$/p; /^[a-z_]* = /p' data/n1/access >users.toml
   # The free ports, and the test's long deadline.
   sed -i -e "/^\[cluster\]/a $(grep ^base_port ../cluster.toml)" -e '/^\[timers\]/a deadline = "60s"' cluster.toml
   sed -n '/^\[http\]/,/^address/p' ../cluster.toml >>cluster.toml
