@@ -22,7 +22,6 @@ const IDLE_DELAY: Duration = Duration::from_millis(1);
 /// The first account of customers, beyond those of any data set.
 const FIRST_CUSTOMER: u128 = 1 << 40;
 
-/// The workload selected by these options.
 pub(crate) fn select_workload(options: &Options) -> WorkloadSpec {
     let hot = options.hot.unwrap_or(0);
     let hot_percent = options.hot_share.unwrap_or(90);
@@ -79,7 +78,6 @@ pub(crate) fn select_workload(options: &Options) -> WorkloadSpec {
     }
 }
 
-/// Creates the stream of each client.
 struct Streams {
     driver: Arc<WorkloadDriver>,
     /// The part that all streams of transfers share.
@@ -130,7 +128,6 @@ impl Workload for TimedTransfers {
     }
 }
 
-/// Running clients.
 pub(crate) struct Clients {
     shared: Arc<LoadState>,
     clients: JoinSet<()>,
@@ -174,7 +171,6 @@ impl Clients {
         Clients { shared, clients }
     }
 
-    /// The results so far.
     pub(crate) fn stats(&self) -> MutexGuard<'_, Stats> {
         self.shared.stats()
     }

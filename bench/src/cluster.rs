@@ -26,7 +26,6 @@ use crate::result::StoredCounts;
 
 /// How long nodes may take to start and to elect leaders.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// The default timeout of a request.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// How long a node may take to report its state.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -36,7 +35,6 @@ const BALANCE: u64 = 1_000_000_000_000_000;
 /// The environment variable that names another build for the nodes, with the same formats.
 const OTHER_NODE: &str = "DRACHMA_BENCH_NODE";
 
-/// The measured cluster.
 pub(crate) struct Cluster {
     // Declared before the directory, so that the nodes end before their files are deleted.
     local: Option<LocalCluster>,

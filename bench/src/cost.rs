@@ -46,7 +46,6 @@ pub(crate) struct Cost {
     /// `None` if they could not be counted.
     pub(crate) system_calls: Option<f64>,
     pub(crate) syncs: f64,
-    /// Log entries per sync.
     pub(crate) slots_per_sync: f64,
     /// By process: `client`, or a node's name.
     pub(crate) processes: BTreeMap<String, ProcessCost>,
@@ -59,7 +58,6 @@ impl Cost {
     }
 }
 
-/// The part of a process in [`Cost`].
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct ProcessCost {
     user_us: f64,
@@ -112,7 +110,6 @@ impl UsageSnapshot {
         self.node_processes().chain([std::process::id()]).collect()
     }
 
-    /// The processes of the nodes on this machine.
     pub(crate) fn node_processes(&self) -> impl Iterator<Item = u32> {
         self.nodes.values().filter_map(|node| node.process)
     }
@@ -205,7 +202,6 @@ pub(crate) fn process_usage(process: &str) -> Option<ProcessUsage> {
     Some(used)
 }
 
-/// A thread of a process on this machine.
 pub(crate) struct Thread {
     pub(crate) id: u32,
     pub(crate) name: String,
@@ -213,7 +209,6 @@ pub(crate) struct Thread {
     pub(crate) cpu: Duration,
 }
 
-/// The present threads of a process.
 pub(crate) fn threads(process: u32) -> impl Iterator<Item = Thread> {
     let thread = |entry: std::fs::DirEntry| {
         let read = |file| std::fs::read_to_string(entry.path().join(file)).ok();

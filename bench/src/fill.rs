@@ -19,7 +19,6 @@ use crate::experiments::payer::pair;
 
 /// Batches in flight.
 const CONCURRENCY: usize = 4;
-/// The timeout of a batch.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The difference between successive ids. It is odd, so they never repeat, and they cost as much as random ones.
 const ID_STRIDE: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;

@@ -23,12 +23,9 @@ pub struct HttpEndpoints {
     token: Token,
 }
 
-/// A response.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Response {
-    /// The status code, such as 201.
     pub status: u16,
-    /// The response body.
     pub body: String,
 }
 
@@ -41,7 +38,6 @@ pub struct Connection {
     repeats: u64,
 }
 
-/// The name of the account with this index.
 pub fn account(index: u64) -> String {
     format!("customer:{index}")
 }
@@ -153,7 +149,6 @@ impl Connection {
         }
     }
 
-    /// How often it has repeated a request.
     pub fn repeats(&self) -> u64 {
         self.repeats
     }

@@ -248,12 +248,9 @@ pub(crate) enum Mix {
     F,
 }
 
-/// An option and its values.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Sweep {
-    /// The option.
     pub(crate) option: String,
-    /// Its values.
     pub(crate) values: Vec<u64>,
 }
 
@@ -274,12 +271,10 @@ impl Options {
         if self.workload == WorkloadName::Transfer { self.batch.unwrap_or(8189) } else { 1 }
     }
 
-    /// The mean amount of a transfer.
     pub(crate) fn amount(&self) -> u64 {
         self.amount.unwrap_or(if self.embedded { 10_000 } else { 1 })
     }
 
-    /// Connections to each node.
     pub(crate) fn connections(&self) -> u64 {
         self.connections.unwrap_or(self.clients.min(16))
     }

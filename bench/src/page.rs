@@ -41,7 +41,6 @@ pub(crate) fn main(options: &PageOptions) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// A curve in a diagram.
 struct Curve {
     name: String,
     points: Vec<(f64, f64)>,
@@ -152,7 +151,6 @@ fn table(text: &mut String, runs: &[RunResult]) {
     text.push_str("</table>");
 }
 
-/// The scale of an axis.
 #[derive(Clone, Copy)]
 enum Scale {
     Linear,

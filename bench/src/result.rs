@@ -96,7 +96,6 @@ pub(crate) struct StoredCounts {
     pub(crate) keys: u64,
 }
 
-/// Operations by outcome.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Outcomes {
     pub(crate) committed: u64,
@@ -123,7 +122,6 @@ pub(crate) struct Latencies {
     pub(crate) by_groups: BTreeMap<String, Latencies>,
 }
 
-/// The results of a second.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct ResultPoint {
     /// The end of the interval, relative to the start of the measurement.
@@ -136,7 +134,6 @@ pub(crate) struct ResultPoint {
     pub(crate) max: u64,
 }
 
-/// One measurement.
 pub(crate) struct RunMeasurement {
     /// Its name, to distinguish it from others of a sweep.
     pub(crate) name: String,
@@ -155,7 +152,6 @@ pub(crate) struct RunMeasurement {
 }
 
 impl RunMeasurement {
-    /// The exit status of the command.
     pub(crate) fn exit(&self) -> Exit {
         if self.audit.verdict == AuditVerdict::Violated || self.workload.is_err() {
             Exit::Failed
@@ -168,7 +164,6 @@ impl RunMeasurement {
         }
     }
 
-    /// The result for other programs.
     pub(crate) fn result(&self) -> RunResult {
         let counts = &self.stats.counts;
         let wall = self.stats.wall().as_secs_f64();
@@ -234,7 +229,6 @@ impl RunMeasurement {
         kinds
     }
 
-    /// The report as text.
     pub(crate) fn text(&self) -> String {
         let result = self.result();
         let options = &self.options;

@@ -26,7 +26,6 @@ use crate::syscalls::SyscallCounter;
 /// Interval at which a measurement is checked, and at which it gets a point for its curves.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Concurrent batches of a preload.
 const PRELOAD_CONCURRENCY: usize = 4;
 
 /// `drachma-bench run`.
@@ -138,7 +137,6 @@ pub(crate) async fn preload(client: &Client, options: &Options, seed: u64) -> Re
     Ok(())
 }
 
-/// A measurement of a cluster.
 struct MeasurementRunner<'a> {
     cluster: &'a Cluster,
     client: &'a Client,

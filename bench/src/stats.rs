@@ -17,7 +17,6 @@ const SAMPLE_SIZE: usize = 100_000;
 pub(crate) struct Point {
     /// The end of the interval, relative to the start of the measurement.
     pub(crate) at: Duration,
-    /// The length of the interval.
     pub(crate) length: Duration,
     pub(crate) counts: OutcomeCounts,
     /// In microseconds.
@@ -91,7 +90,6 @@ impl Stats {
         }
     }
 
-    /// Starts recording.
     pub(crate) fn begin(&mut self) {
         let now = Instant::now();
         self.began = Some(now);
@@ -99,7 +97,6 @@ impl Stats {
         self.recent = (now, OutcomeCounts::default(), histogram());
     }
 
-    /// Stops recording.
     pub(crate) fn end(&mut self) {
         self.point();
         let now = Instant::now();
@@ -107,7 +104,6 @@ impl Stats {
         self.ended = Some(now);
     }
 
-    /// The duration of the recording.
     pub(crate) fn wall(&self) -> Duration {
         self.began.map_or(Duration::ZERO, |began| self.ended.unwrap_or_else(Instant::now) - began)
     }

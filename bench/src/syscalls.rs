@@ -4,7 +4,6 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// A running count.
 pub(crate) struct SyscallCounter(Child);
 
 impl SyscallCounter {

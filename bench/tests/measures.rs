@@ -37,7 +37,6 @@ impl Run {
         std::thread::spawn(move || for _line in lines {});
     }
 
-    /// The process of its only node.
     fn node(&self) -> Pid {
         let own = self.child.id();
         let path = format!("/proc/{own}/task/{own}/children");

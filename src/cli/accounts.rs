@@ -19,7 +19,6 @@ pub(crate) struct LedgerArg {
     pub(crate) ledger: Option<LedgerRef>,
 }
 
-/// An account in a command.
 #[derive(Clone, Debug)]
 pub(crate) enum AccountTarget {
     /// A number, which is unique in the cluster.

@@ -81,7 +81,6 @@ pub(crate) fn warn_of_wrong_closings(closings: &[PeriodFence]) {
     }
 }
 
-/// Warns of postings in closed periods.
 pub(crate) fn warn_of_late_postings(late: Option<LatePostings>) {
     if let Some(LatePostings { transactions, first, .. }) = late {
         output::remark(format!(

@@ -25,7 +25,6 @@ const IDENTITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A connection to a running cluster, and the output format.
 pub struct Context {
-    /// The connection.
     pub client: Client,
     /// The named API on the same connection.
     pub books: Books,
@@ -33,9 +32,7 @@ pub struct Context {
     pub settings: Settings,
     /// The cluster's id matches the configuration.
     pub verified: bool,
-    /// The output format.
     pub format: Format,
-    /// The timeout of a response.
     pub timeout: Duration,
     /// The consistency level of commands that do not set one.
     pub default_consistency: LevelArgs,
@@ -118,7 +115,6 @@ impl Context {
         }
     }
 
-    /// The connection, for administration.
     pub fn admin(&self) -> Admin {
         Admin::new(self.client.clone(), self.timeout)
     }
@@ -257,7 +253,6 @@ pub fn identity(globals: &Globals, settings: &Settings) -> Identity {
     tls::identity(settings, globals.identity.as_deref(), tls::directory(settings, &data_dir(globals, settings)).owner())
 }
 
-/// The timeout of a response.
 pub fn timeout(globals: &Globals, settings: &Settings) -> Duration {
     globals.timeout.unwrap_or(Duration::from_micros(settings.timers().deadline.0))
 }

@@ -20,7 +20,6 @@ pub(crate) struct DatesArg {
 }
 
 impl DatesArg {
-    /// The chosen kind of date, if there is one.
     pub(crate) fn given(self) -> Option<DateBasis> {
         self.dates.map(|dates| match dates {
             DatesValue::Effective => DateBasis::Effective,
@@ -28,7 +27,6 @@ impl DatesArg {
         })
     }
 
-    /// Whether effective dates were chosen.
     pub(crate) fn is_effective(self) -> bool {
         self.given() == Some(DateBasis::Effective)
     }

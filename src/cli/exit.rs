@@ -33,7 +33,6 @@ pub enum Exit {
 }
 
 impl Exit {
-    /// The number returned to the shell.
     pub const fn status(self) -> u8 {
         match self {
             Exit::Done => 0,
@@ -57,13 +56,11 @@ impl From<Exit> for ExitCode {
 /// The failure of a command: its exit status, and the message for standard error.
 #[derive(Debug)]
 pub struct Failure {
-    /// The exit status.
     pub exit: Exit,
     /// The error message. It is empty if the error was reported already.
     pub message: String,
     /// The location in the input: a file, perhaps with line and column.
     pub location: Option<String>,
-    /// What to do.
     pub hint: Option<String>,
 }
 
@@ -106,7 +103,6 @@ impl Failure {
         Failure::new(exit, "")
     }
 
-    /// Adds what to do about it.
     pub fn hint(self, hint: impl fmt::Display) -> Failure {
         Failure { hint: Some(hint.to_string()), ..self }
     }
@@ -212,7 +208,6 @@ impl From<ClientError> for Failure {
     }
 }
 
-/// The result of a command.
 pub type Outcome = Result<Exit, Failure>;
 
 #[cfg(test)]

@@ -35,7 +35,6 @@ pub struct Globals {
 }
 
 impl Globals {
-    /// The options as command-line arguments.
     pub(crate) fn arguments(&self) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = Vec::new();
         let mut add = |option: &str, value: OsString| arguments.extend([option.into(), value]);

@@ -116,7 +116,6 @@ pub(crate) fn unbounded_posters_warning(all: &AccessText) -> Option<String> {
     })
 }
 
-/// Prints the warning of shared names.
 pub(crate) fn warn_of_shared_names(users: &AccessText) {
     if let Some(warning) = shared_names_warning(users) {
         output::remark(format!("warning: {warning}"));

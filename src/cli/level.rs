@@ -64,7 +64,6 @@ pub(crate) struct RequestSender<'a> {
     file: Option<&'a Path>,
 }
 
-/// Why a read has no result.
 pub(crate) enum ReadFailure {
     /// The caller chooses the message.
     Status(drachma_client::Status),
@@ -88,7 +87,6 @@ impl<'a> RequestSender<'a> {
         Ok(RequestSender { context, level, session, file })
     }
 
-    /// Sends a transfer.
     pub(crate) async fn transfer(&self, transfer: Transfer) -> Result<WithLevel<Answer>, Failure> {
         let client = &self.context.client;
         let timeout = Some(self.context.timeout);
@@ -101,7 +99,6 @@ impl<'a> RequestSender<'a> {
         Ok(done)
     }
 
-    /// Sends a transaction.
     pub(crate) async fn transact(&self, transaction: &Transaction) -> Result<WithLevel<TransactionAnswer>, Failure> {
         let client = &self.context.client;
         let timeout = Some(self.context.timeout);
@@ -114,7 +111,6 @@ impl<'a> RequestSender<'a> {
         Ok(done)
     }
 
-    /// Sends a read.
     pub(crate) async fn query(&self, operations: &[Operation]) -> Result<ReadAtLevel, ReadFailure> {
         let client = &self.context.client;
         let timeout = Some(self.context.timeout);

@@ -64,7 +64,6 @@ fn parse_pause(text: &str) -> Result<Duration, String> {
 
 const MOVE_COLUMNS: [&str; 8] = ["shard", "from", "to", "result", "ms", "bytes", "attempts", "pause_us"];
 
-/// Runs an event with moves; see [`events::run`].
 pub(crate) async fn run(
     context: &Context,
     request: EventRequest,

@@ -29,7 +29,6 @@ pub enum Format {
     Json,
 }
 
-/// A cell's text in a table.
 fn cell_text(cell: &Cell) -> String {
     match cell {
         Cell::Text(text) => printable(text).into_owned(),

@@ -7,14 +7,12 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::output;
 
-/// Update interval on a terminal.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 /// Update interval if standard error is a file or a pipe.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of steps of a bar that shows a fraction instead of time.
 const BAR_STEPS: u64 = 1000;
 
-/// The status line.
 pub struct Progress {
     bar: ProgressBar,
     next_draw: Instant,
@@ -22,7 +20,6 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// For an operation of this length.
     pub fn new(length: Duration) -> Progress {
         Progress::from_template("{bar:30} {msg}", Some(length.as_millis() as u64))
     }
@@ -50,7 +47,6 @@ impl Progress {
         self.position = Some((fraction * BAR_STEPS as f64) as u64);
     }
 
-    /// Prints an event.
     pub fn print_event(&self, at: Duration, text: &str) {
         self.bar.suspend(|| output::remark(format!("{:>7.2} s  {text}", at.as_secs_f64())));
     }
@@ -72,7 +68,6 @@ impl Progress {
         }
     }
 
-    /// Removes the status line.
     pub fn finish(&self) {
         self.bar.finish_and_clear();
     }

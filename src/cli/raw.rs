@@ -38,7 +38,6 @@ pub(crate) async fn report_transfer(
     Ok(requests.exit(exit, done.level_met || done.answer.status == Status::Denied))
 }
 
-/// The row for the outcome of a write.
 pub(crate) fn row(id: TransferId, answer: &Answer, level_met: Optional<bool>) -> json::Outcome {
     let mut row = json::Outcome::new(id, verdict(answer.status), answer.replayed, answer.attempts);
     if let Status::IdConflict(other) = answer.status {
@@ -60,7 +59,6 @@ pub(crate) fn explain_conflict(id: TransferId, status: Status) {
     output::remark("if it is a new payment, give it a new id; if it is the same one, send it with the same content");
 }
 
-/// The given id, or a new one.
 pub(crate) fn id_or_new(given: Option<TransferId>) -> TransferId {
     given.unwrap_or_else(drachma_client::new_id)
 }
@@ -132,7 +130,6 @@ pub(crate) fn subject_option(context: &Context, transaction: &Transaction) -> St
     }
 }
 
-/// The failure for keys that could not be read.
 pub(crate) fn read_failure(status: Status) -> Failure {
     match status {
         Status::Rejected(reason) => Failure::failed(format!("rejected: {reason}")),

@@ -29,7 +29,6 @@ pub(crate) async fn require_operator_of(client: &Client, timeout: Duration) -> R
     }
 }
 
-/// The failure of a read that was denied.
 pub(crate) fn denied(action: impl std::fmt::Display) -> Failure {
     Failure::failed(format!("denied: you may not {action}")).hint(HINT)
 }

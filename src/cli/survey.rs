@@ -26,7 +26,6 @@ pub(crate) struct ClusterSurvey {
 }
 
 impl ClusterSurvey {
-    /// Asks all nodes.
     pub(crate) async fn take(client: &Client, timeout: Duration) -> Result<ClusterSurvey, Failure> {
         let mut nodes: Vec<NodeId> = client.map().nodes.iter().map(|known| known.node).collect();
         nodes.sort_unstable();

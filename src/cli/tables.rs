@@ -47,7 +47,6 @@ impl Column {
 pub(crate) const CAUSE: Column =
     Column { header: "cause", pointer: "/pointer", cell: |pointer| Cell::maybe(describe_pointer(pointer)) };
 
-/// The answer to a payment.
 pub(crate) const PAYMENT: &[Column] = &[
     Column::text("name", "/id"),
     Column::text("outcome", "/outcome"),
@@ -80,7 +79,6 @@ pub(crate) fn describe_pointer(pointer: &str) -> Option<String> {
     Some(format!("{} {}", list.trim_end_matches('s'), index.saturating_add(1)))
 }
 
-/// Prints objects to standard output.
 pub(crate) fn print(
     format: Format,
     columns: &[Column],

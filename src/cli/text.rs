@@ -20,7 +20,6 @@ pub fn brief(bytes: &[u8]) -> String {
     }
 }
 
-/// Quotes a word for a shell.
 pub fn quoted(word: &str) -> String {
     shlex::Quoter::new().allow_nul(true).quote(word).expect("only a zero byte could be refused").into_owned()
 }

@@ -65,7 +65,6 @@ pub(crate) fn last_seen(directory: &Directory) -> Option<AccessText> {
     }
 }
 
-/// A list as `access export` prints it.
 pub(crate) fn exported(list: &AccessList) -> String {
     format!("{HEADER}{}\n{}", list.version, list.text)
 }
@@ -175,7 +174,6 @@ impl<'a> UserStore<'a> {
         UserStore { directory, cluster: Some(admin), format }
     }
 
-    /// The present users.
     pub(crate) async fn read(&self) -> Result<AccessText, Failure> {
         let Some(admin) = &self.cluster else { return Ok(self.directory.read_access()?) };
         let list = current(admin).await?;

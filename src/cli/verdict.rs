@@ -7,12 +7,10 @@ use drachma_protocol::ids::TxnId;
 use super::Context;
 use super::exit::Exit;
 
-/// The name and reason of an outcome.
 pub(crate) fn verdict(status: Status) -> Verdict {
     Verdict { outcome: status.name(), code: if let Status::Rejected(reason) = status { Some(reason) } else { None } }
 }
 
-/// The exit status for an outcome.
 pub(crate) fn exit(status: Status) -> Exit {
     match status {
         Status::Committed | Status::Accepted => Exit::Done,

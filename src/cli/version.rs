@@ -8,7 +8,6 @@ use drachma_protocol::wire::frame::VERSIONS;
 /// `release`, or `debug` for the builds of `cargo run` and `cargo test`, which are several times slower.
 pub const BUILD: &str = env!("DRACHMA_BUILD");
 
-/// Whether this is a [debug build](BUILD).
 pub fn is_debug_build() -> bool {
     BUILD != "release"
 }

@@ -33,7 +33,6 @@ impl StatusLine {
         }
     }
 
-    /// Updates the status line.
     pub(crate) fn status(&mut self, line: impl Display) {
         if self.started_at.elapsed() >= self.quiet_period {
             self.progress.draw(self.started_at.elapsed(), |_| line.to_string());
@@ -50,7 +49,6 @@ impl StatusLine {
         }
     }
 
-    /// Prints an event above the status line.
     pub(crate) fn event(&self, text: &str) {
         if self.started_at.elapsed() >= self.quiet_period {
             self.progress.print_event(self.started_at.elapsed(), text);

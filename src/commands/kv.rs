@@ -314,7 +314,6 @@ async fn get(context: &Context, key: &Key, request: &ReadArgs) -> Outcome {
 /// Keys with their values, and how to show them.
 struct Page<'a> {
     entries: Vec<(&'a Key, Option<&'a Value>)>,
-    /// Where the next page begins.
     next: Option<&'a Key>,
     hex_keys: bool,
     hex_values: bool,

@@ -245,7 +245,6 @@ fn replica_row(
     ]
 }
 
-/// A phase in one word.
 pub(super) fn phase(phase: LeaderPhase) -> &'static str {
     match phase {
         LeaderPhase::Following => "follower",

@@ -20,18 +20,15 @@ pub(crate) struct RowPosition<'a> {
 }
 
 impl RowPosition<'_> {
-    /// Attributes a failure to this row.
     pub(crate) fn locate(self, failure: impl Into<Failure>) -> Failure {
         Failure { location: Some(format!("{}:{}", self.file, self.line)), ..failure.into() }
     }
 
-    /// The failure for an invalid row.
     pub(crate) fn invalid(self, message: impl Display) -> Failure {
         self.locate(Failure::usage(message))
     }
 }
 
-/// A transaction of a file.
 #[derive(Debug)]
 pub(crate) struct FileRow<'a> {
     pub(crate) position: RowPosition<'a>,
@@ -84,7 +81,6 @@ impl TransactionFiles {
         Ok(())
     }
 
-    /// Parses the rows of all files, one by one.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Result<FileRow<'_>, Failure>> {
         self.0.iter().flat_map(|(file, content)| -> Box<dyn Iterator<Item = _>> {
             match content {

@@ -38,7 +38,6 @@ const NEEDED_RIGHTS: &str = "the user needs the permission pay and a prefix of n
 /// The delay after a concurrent run has taken the name of a page.
 const CONFLICT_BACKOFF: Duration = Duration::from_millis(20);
 
-/// A row as the manifest has it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct ManifestEntry {
     /// Its [`row_id`](super::row_id), or its [`explicit_fingerprint`](super::explicit_fingerprint).
@@ -187,7 +186,6 @@ struct Manifest<'a> {
     prefix: String,
     /// The first page that has not been checked.
     next_page: u64,
-    /// The last page that has committed.
     last_page: Option<TxnName>,
     /// The number of revisions whose last page has been read or written.
     revisions: u64,
@@ -250,7 +248,6 @@ impl<'a> Manifest<'a> {
         ))
     }
 
-    /// The next page, if there is one.
     async fn read_page(&mut self) -> Result<Option<Page>, Failure> {
         let name = self.next_name()?;
         let replies = self.books.client().records(&[self.books.txn(&name)], Some(self.timeout)).await;

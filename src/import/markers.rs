@@ -13,7 +13,6 @@ use drachma_client::books::{self, Books, TxnName};
 use drachma_protocol::ids::{GroupId, TxnId};
 use drachma_protocol::model::RecordReply;
 
-/// The markers of one run.
 pub(super) struct Markers<'a> {
     pub(super) books: &'a Books,
     /// The beginning of all names that the run uses for itself.

@@ -23,7 +23,6 @@ const LOOKUP_ROWS: usize = 1000;
 /// Maximum number of rows in flight.
 pub(crate) const CLIENTS_LIMIT: usize = 10_000;
 
-/// Reads the argument of `--run-id`.
 pub(crate) fn run_id(text: &str) -> Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b':' | b'/');
     if !(1..=RUN_ID_LIMIT).contains(&text.len()) || !text.bytes().all(is_allowed) {

@@ -11,7 +11,6 @@ use drachma_protocol::placement::cluster::ClusterMap;
 
 use super::LocalError;
 
-/// The suffix of a [`joined_marker`].
 pub(super) const JOINED_SUFFIX: &str = ".joined";
 
 /// The state of the data directories of a configuration.
@@ -19,11 +18,9 @@ pub(super) const JOINED_SUFFIX: &str = ".joined";
 pub struct Inventory {
     /// Nodes whose directory is missing or empty.
     pub empty: Vec<NodeId>,
-    /// Nodes whose directory is not empty.
     pub non_empty: Vec<NodeId>,
 }
 
-/// The directory of a node.
 pub fn directory(data: &Path, node: NodeId) -> PathBuf {
     data.join(node.to_string())
 }

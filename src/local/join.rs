@@ -8,7 +8,6 @@ use drachma_protocol::ids::NodeId;
 
 use super::{LocalCluster, LocalError, data, state};
 
-/// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl LocalCluster {

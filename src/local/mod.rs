@@ -45,7 +45,6 @@ pub const NODES_VARIABLE: &str = "DRACHMA_LOCAL_NODES";
 /// How long a node may take to shut down before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How to run the processes of a local cluster.
 #[derive(Clone, Debug)]
 pub struct LocalOptions {
     /// The executable of the nodes. The default is that of this process.
@@ -73,16 +72,10 @@ impl LocalOptions {
 pub enum LocalError {
     /// A file or process operation failed.
     #[error("{what}: {error}")]
-    Io {
-        /// The operation.
-        what: String,
-        /// The error of the system.
-        error: std::io::Error,
-    },
+    Io { what: String, error: std::io::Error },
     /// A node ended before it was ready, or did not become ready in time.
     #[error("{node} did not start: {message}")]
     NotStarted {
-        /// The node.
         node: NodeId,
         /// The reason, as printed by the node.
         message: String,
@@ -286,7 +279,6 @@ impl LocalCluster {
         self
     }
 
-    /// The program with which nodes are started.
     pub fn executable(&self) -> &Path {
         &self.executable
     }
@@ -468,7 +460,6 @@ impl LocalCluster {
         self.processes.get_mut(&node).map_or(Ok(()), |process| process.signal(Signal::CONT))
     }
 
-    /// Whether a node is paused.
     pub fn is_paused(&self, node: NodeId) -> bool {
         self.processes.get(&node).is_some_and(Process::is_stopped)
     }
@@ -543,7 +534,6 @@ impl LocalCluster {
         self.processes.iter_mut().filter_map(|(node, process)| process.is_running().then_some(*node)).collect()
     }
 
-    /// Whether a node is running.
     pub fn is_running(&mut self, node: NodeId) -> bool {
         self.refresh();
         self.processes.get_mut(&node).is_some_and(Process::is_running)

@@ -15,7 +15,6 @@ const BLOCK_SIZE: u16 = 16;
 #[derive(Debug)]
 pub struct Ports {
     _guards: Vec<TcpListener>,
-    /// The port numbers.
     pub ports: Vec<u16>,
 }
 

@@ -14,7 +14,6 @@ use tokio::sync::watch;
 
 use super::LocalError;
 
-/// The progress of a started process.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum StartupState {
     Starting,
@@ -23,7 +22,6 @@ pub(super) enum StartupState {
     Ended,
 }
 
-/// A node's process.
 #[derive(Debug)]
 pub(super) struct Process {
     node: NodeId,
@@ -34,7 +32,6 @@ pub(super) struct Process {
     pub(super) startup: watch::Receiver<StartupState>,
 }
 
-/// How to start a node.
 #[derive(Debug)]
 pub(super) struct SpawnOptions<'a> {
     pub(super) executable: &'a Path,
@@ -44,7 +41,6 @@ pub(super) struct SpawnOptions<'a> {
     pub(super) owned: bool,
     /// The number of nodes that share this machine.
     pub(super) nodes: usize,
-    /// Further arguments.
     pub(super) extra_args: &'a [String],
 }
 
@@ -54,7 +50,6 @@ pub(super) fn log_file(data: &Path, node: NodeId) -> PathBuf {
 }
 
 impl Process {
-    /// Starts a node.
     pub(super) fn start(options: &SpawnOptions<'_>) -> Result<Process, LocalError> {
         let path = log_file(options.data, options.node);
         let log = private::options().create(true).append(true).open(&path);
@@ -114,7 +109,6 @@ impl Process {
         has_lost_its_memory && self.state().is_some_and(|state| !matches!(state, 'Z' | 'X') || threads() > 1)
     }
 
-    /// Whether it is running.
     pub(super) fn is_running(&mut self) -> bool {
         match &mut self.child {
             Some(child) => matches!(child.try_wait(), Ok(None)),
@@ -141,7 +135,6 @@ impl Process {
         self.child.as_mut()?.try_wait().ok().flatten()
     }
 
-    /// Whether it is paused (SIGSTOP).
     pub(super) fn is_stopped(&self) -> bool {
         self.state() == Some('T')
     }

@@ -13,7 +13,6 @@ use super::LocalError;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The content of `up.json`.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct UpState {
     /// The version of the program that has written it.
@@ -24,7 +23,6 @@ pub(super) struct UpState {
     /// The configured addresses, by the number of the node.
     #[serde(default)]
     pub(super) addresses: BTreeMap<u16, String>,
-    /// The nodes that belong to it.
     pub(super) nodes: Vec<String>,
     /// The HTTP addresses that `up` has chosen, by the number of the node.
     #[serde(default)]

@@ -44,7 +44,6 @@ pub fn initial_users(settings: &Settings, directory: &Directory) -> Result<Optio
 }
 
 impl LocalCluster {
-    /// The cluster's TLS files.
     pub fn tls(&self) -> Directory {
         directory(&self.settings, &self.data)
     }
@@ -68,7 +67,6 @@ impl LocalCluster {
         identity(&self.settings, self.identity.as_deref(), self.tls().owner())
     }
 
-    /// The options for a client of this cluster.
     pub fn client_options(&self, deadline: Option<Duration>) -> Options {
         let cluster = Some(self.settings.cluster_id());
         Options { endpoints: self.endpoints(), cluster, deadline, identity: self.identity(), token: None }

@@ -11,7 +11,6 @@ use drachma_protocol::quorum::Quorum;
 
 use super::{LocalCluster, LocalError};
 
-/// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Timeout of a response, so that a paused node (SIGSTOP) does not hold up the others for longer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -13,9 +13,7 @@ use crate::cli::globals::Globals;
 /// The meaning of a shell line.
 #[derive(Debug)]
 pub(crate) enum ParsedLine {
-    /// A built-in command of the shell.
     Builtin(String),
-    /// A command, with the global options for this line.
     Command(Box<(Globals, Command)>),
 }
 

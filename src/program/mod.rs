@@ -221,7 +221,6 @@ impl Command {
     }
 }
 
-/// All commands with their arguments.
 pub fn command_tree() -> clap::Command {
     Cli::command()
 }

@@ -9,7 +9,6 @@ use drachma_formats::units;
 
 use crate::cli::level::LevelArgs;
 
-/// The meaning of the exit status.
 pub(crate) const RUN_EXIT_HELP: &str = "Exit status: 0 all payments committed; 1 one was rejected; 3 the outcome of one is unknown; 6 the id of \
                         one belongs to another payment. With --embedded or --expect, rejections are part of the scenario: 1 \
                         only if the audit or the comparison failed.";
@@ -57,7 +56,6 @@ pub(crate) struct RunArgs {
     pub(crate) history: Option<PathBuf>,
 }
 
-/// A duration, or none.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Deadline(pub(crate) Option<Duration>);
 

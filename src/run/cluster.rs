@@ -84,7 +84,6 @@ impl RunCluster {
         Ok(RunCluster { local, settings, endpoints, identity, keeps_data: true, _directory: None })
     }
 
-    /// The effective settings.
     pub(super) fn settings(&self) -> &Settings {
         &self.settings
     }

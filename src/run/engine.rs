@@ -87,7 +87,6 @@ impl RunConnection {
     }
 }
 
-/// A run in progress.
 pub(super) struct Engine<'a> {
     pub(super) plan: &'a RunPlan,
     pub(super) cluster: RunCluster,

@@ -8,7 +8,6 @@ use drachma_formats::literals::{Literal, SerdeLiteral};
 use drachma_formats::text_file;
 use serde::Deserialize;
 
-/// The expected rows of a run.
 #[derive(Debug)]
 pub(super) struct Expectation {
     rows: Vec<ExpectedRow>,
@@ -38,7 +37,6 @@ impl Literal for Balance {
     }
 }
 
-/// The actual values of a row.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ActualRow {
     pub(super) index: usize,

@@ -24,7 +24,6 @@ use crate::cli::globals::Globals;
 use crate::program::scripts::RunArgs;
 use plan::RunPlan;
 
-/// Carries out `drachma run`.
 pub(crate) fn run(args: &RunArgs, globals: &Globals) -> exit::Outcome {
     let plan = RunPlan::new(args, globals)?;
     // One thread, because the system ends owned nodes with the thread that started them.

@@ -33,7 +33,6 @@ const EMBEDDED_DEADLINE: Duration = Duration::from_secs(60);
 /// The deadline if too few embedded nodes are running, so that the response may never come.
 const OUTAGE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// A run that is ready to start.
 pub(super) struct RunPlan {
     pub(super) scenario: Scenario,
     /// The options with which `reshard plan` reads the same scenario.
@@ -132,7 +131,6 @@ impl RunPlan {
         })
     }
 
-    /// The transfer of a row, if it has one.
     pub(super) fn transfer(&self, index: usize) -> Option<Transfer> {
         self.row_ids.transfer(&self.scenario.row(index))
     }

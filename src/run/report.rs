@@ -65,11 +65,9 @@ pub(super) struct RowLine<'a> {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 pub(super) struct Amount(#[serde(serialize_with = "output::wide")] pub(super) books::Amount);
 
-/// The balance of an account on a replica.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(untagged)]
 pub(super) enum ReplicaBalance {
-    /// The balance that the replica has reported.
     Amount(Amount),
     /// Its node is stopped.
     #[serde(serialize_with = "down")]
@@ -111,7 +109,6 @@ struct FinalLine {
     reason: Option<String>,
 }
 
-/// Prints the progress and results of a run.
 pub(super) struct RunReport {
     format: Format,
     out: BufWriter<Stdout>,
@@ -127,7 +124,6 @@ pub(super) struct RunReport {
 }
 
 impl RunReport {
-    /// Prints the heading.
     pub(super) fn new(plan: &RunPlan) -> RunReport {
         let format = plan.format;
         let rows = plan.scenario.len();
@@ -173,7 +169,6 @@ impl RunReport {
         self.flush();
     }
 
-    /// Prints a row that has been executed.
     pub(super) fn print_row(&mut self, row: &Row<'_>, line: &RowLine<'_>) {
         self.bar.inc(1);
         let format = self.format;

@@ -12,7 +12,6 @@ use super::row_ids::RowOperation;
 /// Interval between retries of a row without a deadline.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The response to a row.
 pub(super) struct CompletedRow {
     pub(super) index: usize,
     pub(super) reply: RowReply,
@@ -36,7 +35,6 @@ impl RowReply {
     }
 }
 
-/// A row in flight.
 pub(super) struct RowRequest {
     pub(super) index: usize,
     pub(super) level: Level,

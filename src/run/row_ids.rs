@@ -9,16 +9,12 @@ use drachma_protocol::model::Transfer;
 use crate::import::manifest::ManifestEntry;
 use crate::import::{EqualRows, content, explicit_fingerprint, row_id};
 
-/// The request of a row.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum RowOperation {
-    /// Reads a balance.
     Read(AccountId),
-    /// A transfer.
     Transfer(Transfer),
 }
 
-/// The ids of all rows of a run.
 #[derive(Debug)]
 pub(super) struct RowIds {
     pub(super) run_id: String,
@@ -59,7 +55,6 @@ impl RowIds {
         }
     }
 
-    /// The transfer of a row, with its id.
     pub(super) fn transfer(&self, row: &Row<'_>) -> Option<Transfer> {
         let Action::Transfer(transfer) = row.action else { return None };
         let derived =

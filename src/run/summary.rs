@@ -89,7 +89,6 @@ impl Stats {
         self.rows += 1;
     }
 
-    /// A row has a response.
     pub(super) fn record_response(
         &mut self,
         at: Duration,
@@ -121,7 +120,6 @@ impl Stats {
         *self.outcomes.entry(outcome).or_default() += 1;
     }
 
-    /// The totals.
     pub(super) fn summary<'a>(
         &self,
         run_id: &'a str,

@@ -10,10 +10,8 @@ use rustyline::{Context, Helper};
 
 use crate::cli::text::quoted;
 
-/// The names of the levels.
 const LEVELS: [&str; 7] = ["linearizable", "quorum", "all", "session", "ryw", "any", "eventual"];
 
-/// The nodes and groups of a cluster.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClusterNames {
     nodes: Vec<String>,
@@ -28,7 +26,6 @@ impl From<&Settings> for ClusterNames {
     }
 }
 
-/// The possible completions of a word.
 #[derive(Debug, Default, Eq, PartialEq)]
 struct Candidates {
     words: Vec<String>,
@@ -90,7 +87,6 @@ impl Completion {
         Candidates { words, files: found.files }
     }
 
-    /// The possible values of an argument.
     fn values(&self, arg: &Arg) -> Candidates {
         let ClusterNames { nodes, groups } = &self.names;
         let possible = arg.get_possible_values();

@@ -18,10 +18,8 @@ use crate::commands::reshard;
 use crate::local::LocalCluster;
 use crate::program::{Command, ParsedLine, Task, parse_line, renamed};
 
-/// How to execute lines.
 pub(super) struct Dispatcher {
     grammar: clap::Command,
-    /// The global options of the session.
     pub(super) globals: Globals,
     consistency: LevelArgs,
     /// Commands that send requests to a cluster share a connection, opened by the first of them.
@@ -137,7 +135,6 @@ impl Dispatcher {
         outcome
     }
 
-    /// Runs a command as a separate process.
     async fn run_process(&self, command: &mut process::Command) -> Outcome {
         // If the input is a file or program, its lines belong to this shell and not to the command.
         let input = if self.interactive { Stdio::inherit() } else { Stdio::null() };

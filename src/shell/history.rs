@@ -12,7 +12,6 @@ const BYTES_LIMIT: u64 = 1 << 20;
 /// Longer lines are not kept.
 pub(super) const LINE_LIMIT: usize = 4 << 10;
 
-/// The file of the history.
 pub(super) struct History {
     file: File,
 }

@@ -20,10 +20,8 @@ pub(super) const LINE_LIMIT: usize = 1 << 20;
 
 const CONTINUATION_PROMPT: &str = "> ";
 
-/// The result of reading a line.
 #[derive(Debug, Eq, PartialEq)]
 pub(super) enum Line {
-    /// A line.
     Text(String),
     /// More than [`LINE_LIMIT`] bytes; the whole line was skipped.
     TooLong,
@@ -35,13 +33,11 @@ pub(super) enum Line {
     End,
 }
 
-/// Reads lines on request.
 pub(super) struct LineReader {
     // Both channels have a capacity of one: there is never more than one request.
     prompts: mpsc::Sender<String>,
     lines: mpsc::Receiver<io::Result<Line>>,
     interactive: bool,
-    /// The number of lines read so far.
     count: u64,
     /// The terminal's settings at the start, which are restored on drop.
     original_termios: Option<Termios>,
@@ -66,12 +62,10 @@ impl LineReader {
         LineReader { prompts, lines, interactive, count: 0, original_termios }
     }
 
-    /// Whether they are typed at a terminal.
     pub(super) fn interactive(&self) -> bool {
         self.interactive
     }
 
-    /// The number of lines read so far.
     pub(super) fn count(&self) -> u64 {
         self.count
     }

@@ -49,7 +49,6 @@ fn exit_word() -> clap::Command {
     clap::Command::new("exit").visible_alias("quit")
 }
 
-/// A running shell.
 pub(crate) struct Shell {
     lines: LineReader,
     dispatcher: Dispatcher,
@@ -69,7 +68,6 @@ pub(crate) struct PausedRun<'a> {
     pub(crate) embedded: Option<&'a mut LocalCluster>,
 }
 
-/// The result of a line.
 pub(crate) enum LineOutcome {
     /// It was executed, or its error was reported.
     Done(Exit),
@@ -97,7 +95,6 @@ impl Shell {
         Shell { lines, dispatcher, line_number: 0, format }
     }
 
-    /// Whether the lines are typed at a terminal.
     pub(crate) fn is_interactive(&self) -> bool {
         self.lines.interactive()
     }

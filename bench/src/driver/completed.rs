@@ -6,25 +6,20 @@ use drachma_workload::Observation;
 
 use super::WorkloadError;
 
-/// The kind of an operation.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum OperationKind {
-    /// Creates accounts.
     Create,
     /// A transfer, or a batch of them.
     Transfer,
-    /// Reads an account.
     Balance,
     /// Reads several accounts at once.
     Snapshot,
     /// Reads keys and accounts at once.
     Query,
-    /// A transaction.
     Transaction,
 }
 
 impl OperationKind {
-    /// The name of this kind in reports.
     pub const fn as_str(self) -> &'static str {
         match self {
             OperationKind::Create => "create",
@@ -40,9 +35,7 @@ impl OperationKind {
 /// Single operations by their result; a batch counts once per transfer.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct OutcomeCounts {
-    /// Committed.
     pub committed: u64,
-    /// Rejected.
     pub rejected: u64,
     /// Rejected because their ids belong to others.
     pub conflicts: u64,
@@ -50,17 +43,14 @@ pub struct OutcomeCounts {
     pub read: u64,
     /// Without a final response.
     pub unknown: u64,
-    /// The number of retries.
     pub retries: u64,
 }
 
 impl OutcomeCounts {
-    /// The number of operations.
     pub fn all(&self) -> u64 {
         self.committed + self.rejected + self.conflicts + self.read + self.unknown
     }
 
-    /// Adds the counts of `other`.
     pub fn add(&mut self, other: &OutcomeCounts) {
         self.committed += other.committed;
         self.rejected += other.rejected;
@@ -71,16 +61,11 @@ impl OutcomeCounts {
     }
 }
 
-/// An operation of a client with its result.
 #[derive(Debug)]
 pub struct CompletedOperation {
-    /// The kind of operation.
     pub kind: OperationKind,
-    /// The number of groups involved.
     pub groups: usize,
-    /// The latency of the operation.
     pub latency: Duration,
-    /// The number of results with each outcome.
     pub counts: OutcomeCounts,
     /// The operation and its result, if it only concerned accounts.
     pub observed: Option<Observation>,

@@ -21,7 +21,6 @@ use drachma_workload::{Answer, Observation, Operation, Workload};
 
 pub use completed::{CompletedOperation, OperationKind, OutcomeCounts};
 
-/// The timeout of holds.
 const HOLD_TIMEOUT: Span = Span::from_millis(10_000);
 
 /// A violated invariant, or the reason why it could not be checked.
@@ -37,7 +36,6 @@ pub struct WorkloadDriver {
 }
 
 impl WorkloadDriver {
-    /// A workload on the cluster of this client.
     pub fn new(workload: WorkloadSpec, client: &Client) -> WorkloadDriver {
         let map = client.map();
         WorkloadDriver {
@@ -48,12 +46,10 @@ impl WorkloadDriver {
         }
     }
 
-    /// The workload.
     pub fn workload(&self) -> &WorkloadSpec {
         &self.workload
     }
 
-    /// The shard map.
     pub fn map(&self) -> &ShardMap {
         &self.map
     }

@@ -36,7 +36,6 @@ const PLACEMENT: &str =
     r#"ranges = [{ first = 1, last = 20000, group = "g1" }, { first = 20001, last = 30000, group = "g2" }]"#;
 /// The labels of the two sets of timed transfers.
 const SETS: [&str; 2] = ["within g1", "g1 and g2"];
-/// The timeout of a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause after a refusal, and between two attempts to connect.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -61,12 +60,10 @@ pub(crate) struct CostlyOptions {
     data: Option<PathBuf>,
 }
 
-/// A kind of request.
 #[derive(Clone)]
 enum CostlyRequest {
     /// Transactions with these encoded operations: one, or as many as fit a request.
     Transactions(CommandKind, Vec<u8>),
-    /// A request that is the same each time.
     Same(Call),
 }
 
@@ -217,7 +214,6 @@ fn flood(
     })
 }
 
-/// `drachma-bench costly`.
 pub(crate) async fn measure(options: &CostlyOptions) -> Outcome {
     let text = configuration(2, options.replicas, 30_000, PLACEMENT);
     let mut cluster = Cluster::of(&text, options.data.clone(), TlsMode::Required).await?;

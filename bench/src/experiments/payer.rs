@@ -18,7 +18,6 @@ const HOLD_TIMEOUT: Span = Span::from_millis(600_000);
 /// One of this many committed transfers is kept for the audit.
 const AUDIT_ONE_IN: u128 = 64;
 
-/// What a client sends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum PaymentKind {
     /// One transfer with an id, in the binary protocol.
@@ -48,7 +47,6 @@ impl PaymentKind {
         !matches!(self, PaymentKind::Raw | PaymentKind::RawBatch | PaymentKind::RawHold)
     }
 
-    /// The number of its account with this index.
     pub(crate) fn account(self, index: u64) -> AccountId {
         if self.is_named() { account_name(index).account(LEDGER_NUMBER) } else { AccountId(u128::from(index) + 1) }
     }

@@ -34,7 +34,6 @@ use crate::stats::histogram;
 /// The interval at which a process, and the end of a backup, are looked at.
 const PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The timeout of a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The steps by which two builds are compared, as the prefixes of their output lines.
@@ -168,7 +167,6 @@ async fn time_command(words: &str, child: Child) -> Result<String, Failure> {
     Ok(format!("{words}: {seconds:.2} s, {} MiB, {cpu:.1} s of CPU", last.memory >> 20))
 }
 
-/// `drachma-bench stream`.
 pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
     if let Some(other) = &options.against {
         return compare(options, other).await;

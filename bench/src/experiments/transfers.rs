@@ -28,7 +28,6 @@ pub(crate) const HEADER: &str = "     per s    p50 ms    p99 ms    max ms";
 struct Transfers {
     accounts: RangeInclusive<u64>,
     rng: Rng,
-    /// The number of transfers so far.
     last: u128,
 }
 
@@ -42,7 +41,6 @@ impl Transfers {
     }
 }
 
-/// The state shared by the clients.
 pub(crate) struct Load {
     transfers: Vec<Transfers>,
     /// The latencies in microseconds, by period and set. A request counts in the period in which it began.
@@ -50,7 +48,6 @@ pub(crate) struct Load {
     failed: u64,
     /// A sample of the acknowledged transfers, for the audit.
     acknowledged: Vec<Transfer>,
-    /// Whether the clients shall stop.
     should_stop: bool,
 }
 

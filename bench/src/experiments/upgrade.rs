@@ -56,7 +56,6 @@ pub(crate) struct UpgradeOptions {
     data: Option<PathBuf>,
 }
 
-/// What the operator does.
 #[derive(Clone, Copy, Debug)]
 enum UpgradeStep {
     Nothing,
@@ -86,7 +85,6 @@ fn steps(same_format: bool) -> [(&'static str, UpgradeStep); 7] {
     ]
 }
 
-/// `drachma-bench upgrade`.
 pub(crate) async fn measure(options: &UpgradeOptions) -> Outcome {
     // The nodes are detached, so only dropping their cluster ends them.
     tokio::select! {

@@ -12,7 +12,6 @@ use crate::{Answer, Observation, Operation, Workload};
 pub const ACCOUNTS: usize = 8;
 /// Their total balance.
 pub const TOTAL: u128 = 100;
-/// The largest amount of a transfer.
 const MAX_AMOUNT: u64 = 5;
 
 /// The settings of a bank, the same for all of its clients.
@@ -26,7 +25,6 @@ pub struct Settings {
     pub total: u128,
     /// The currency.
     pub ledger: u32,
-    /// The code of the accounts and transfers.
     pub code: u16,
     /// The first id of the transfers that fund the accounts.
     pub first_id: u128,
@@ -81,7 +79,6 @@ enum Phase {
     Open,
 }
 
-/// The operations of one client.
 #[derive(Clone, Debug)]
 pub struct Bank {
     settings: Settings,

@@ -19,7 +19,6 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The key of a node of the ring.
     pub fn key(&self, node: u64) -> Key {
         key(format!("{}{node}", self.prefix))
     }
@@ -37,7 +36,6 @@ fn number(node: u64) -> Value {
     Value::from(node as i64)
 }
 
-/// The operations of one client.
 #[derive(Clone, Debug)]
 pub struct Cycle {
     settings: Settings,

@@ -57,7 +57,6 @@ impl Zipfian {
         Zipfian { shares: sums.into_iter().map(|sum| (sum * scale) as u64).collect() }
     }
 
-    /// The next item.
     pub fn draw(&self, rng: &mut Rng) -> u64 {
         let uniform = rng.next_u64();
         let rank = self.shares.partition_point(|share| *share <= uniform);

@@ -46,7 +46,6 @@ const RULES: [Flags; 9] = [
 /// Only the accounts from this index on get huge amounts, so that the totals of the others never overflow.
 const FIRST_HUGE_ACCOUNT: usize = 5;
 
-/// A request of the hostile client.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Request {
     /// A payment with a new id, whose transfers have none. It must never get a conflict, even if a client takes their
@@ -54,13 +53,10 @@ pub enum Request {
     Honest(Transaction),
     /// Any other transaction.
     Transaction(Transaction),
-    /// A single transfer.
     Transfer(Transfer),
-    /// The cancellation of an id.
     Cancel(TxnId),
 }
 
-/// The definition of its ledger.
 pub fn definition() -> LedgerDefinition {
     LedgerDefinition {
         name: "L".repeat(MAX_NAME_LENGTH).parse().expect("a valid name"),
@@ -69,7 +65,6 @@ pub fn definition() -> LedgerDefinition {
     }
 }
 
-/// Its accounts, with their names.
 pub fn accounts() -> [(NewAccount, AccountName); RULES.len()] {
     std::array::from_fn(|index| {
         let width = if index == 0 { MAX_NAME_LENGTH } else { 1 };

@@ -4,19 +4,15 @@ use drachma_protocol::ids::TransferId;
 use drachma_protocol::model::{Condition, Key, Operation, Put, Reason, Reply, Transaction, Value};
 use drachma_protocol::rng::Rng;
 
-/// An operation on keys and accounts.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Job {
     /// Read all of this at once. Contains only reads.
     Query(Vec<Operation>),
-    /// Execute this transaction.
     Transact(Transaction),
 }
 
-/// The result of a [`Job`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum JobResult {
-    /// The reply of each operation.
     Replies(Vec<Reply>),
     /// Rejected. This is final.
     Rejected(Reason),
@@ -34,17 +30,14 @@ pub trait JobGenerator {
     fn on_result(&mut self, result: &JobResult);
 }
 
-/// A transaction with a random id.
 pub(crate) fn transaction(rng: &mut Rng, conditions: Vec<Condition>, operations: Vec<Operation>) -> Job {
     Job::Transact(Transaction::new(TransferId(rng.next_u128() | 1), conditions, operations))
 }
 
-/// The key with this name.
 pub(crate) fn key(name: String) -> Key {
     Key::new(name).expect("the names of these workloads are short")
 }
 
-/// Sets a key.
 pub(crate) fn put(key: Key, value: impl Into<Value>) -> Operation {
     Operation::Put(Put { key, value: value.into() })
 }

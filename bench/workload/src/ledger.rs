@@ -12,9 +12,7 @@ use drachma_protocol::rng::Rng;
 
 use crate::{Answer, Observation, Operation, Workload};
 
-/// The amount of a deposit.
 pub const DEPOSIT: u128 = 10;
-/// The amount of a withdrawal.
 pub const WITHDRAWAL: u128 = 9;
 /// The maximum number of withdrawals after one deposit.
 const MAX_WITHDRAWALS: u64 = 16;
@@ -30,12 +28,10 @@ pub struct Settings {
     pub outside: AccountId,
     /// The currency.
     pub ledger: u32,
-    /// The code of the accounts and transfers.
     pub code: u16,
 }
 
 impl Settings {
-    /// A ledger over these accounts.
     pub fn new(accounts: Vec<AccountId>, outside: AccountId) -> Settings {
         Settings { accounts, outside, ledger: 1, code: 1 }
     }
@@ -64,7 +60,6 @@ enum Phase {
     Withdrawing,
 }
 
-/// The operations of one client.
 #[derive(Clone, Debug)]
 pub struct Ledger {
     settings: Settings,

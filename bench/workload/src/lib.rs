@@ -38,14 +38,12 @@ pub mod ycsb;
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::{Account, CreateResult, NewAccount, Outcome, Transfer};
 
-/// An operation of a client.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Operation {
     /// Create these accounts. Creating them again has no effect.
     CreateAccounts(Vec<NewAccount>),
     /// Execute these transfers, independently of each other. They may belong to different groups.
     Transfers(Vec<Transfer>),
-    /// Read one account.
     Read(AccountId),
     /// Read all of these accounts in one transaction: one consistent snapshot.
     Snapshot(Vec<AccountId>),
@@ -66,12 +64,9 @@ pub enum Answer {
     Unknown,
 }
 
-/// An operation with its result.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Observation {
-    /// The operation.
     pub operation: Operation,
-    /// The result.
     pub answer: Answer,
 }
 
@@ -99,7 +94,6 @@ impl Observation {
         transfers.iter().enumerate().map(move |(index, transfer)| (transfer, outcome(index)))
     }
 
-    /// Every account that was read, with its id.
     pub fn accounts(&self) -> Vec<(AccountId, Option<Account>)> {
         match (&self.operation, &self.answer) {
             (Operation::Read(id), Answer::Read(account)) => vec![(*id, *account)],

@@ -31,7 +31,6 @@ pub const MAX_BALANCE: u64 = 5_000_000;
 /// Percentages of Amalgamate, Balance, DepositChecking, SendPayment, TransactSavings, WriteCheck.
 pub const MIX: [u64; 6] = [15, 15, 15, 25, 15, 15];
 
-/// The type of a transaction.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum TransactionKind {
     /// Moves the total balance of a customer to another one's checking account.
@@ -70,7 +69,6 @@ pub struct Settings {
     pub first: AccountId,
     /// The currency.
     pub ledger: u32,
-    /// The code of the accounts and transfers.
     pub code: u16,
 }
 
@@ -94,17 +92,14 @@ impl Settings {
         self.at(0)
     }
 
-    /// The account for penalties.
     pub fn fees(&self) -> AccountId {
         self.at(1)
     }
 
-    /// A customer's savings.
     pub fn savings(&self, customer: u64) -> AccountId {
         self.at(2 + 2 * customer)
     }
 
-    /// A customer's checking account.
     pub fn checking(&self, customer: u64) -> AccountId {
         self.at(3 + 2 * customer)
     }
@@ -115,7 +110,6 @@ impl Settings {
         own.into_iter().chain((0..self.customers).flat_map(|customer| self.accounts(customer))).collect()
     }
 
-    /// A customer's accounts.
     pub fn accounts(&self, customer: u64) -> [NewAccount; 2] {
         let savings = self.account(self.savings(customer), Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
         [savings, self.account(self.checking(customer), Flags::NONE)]
@@ -150,7 +144,6 @@ struct Plan {
     seen: Option<[Balance; 2]>,
 }
 
-/// The transactions of one client.
 #[derive(Clone, Debug)]
 pub struct Smallbank {
     settings: Settings,

@@ -21,7 +21,6 @@ const ITEM_COUNT: u64 = 30;
 /// The first id of the transfers that fund the bank.
 const FIRST_FUNDING_ID: u128 = 0xba << 120;
 
-/// The name of a workload.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum WorkloadName {
     /// Transfers between the accounts of the data set.
@@ -34,14 +33,11 @@ pub enum WorkloadName {
     Cycle,
     /// YCSB A.
     Ycsb,
-    /// TPC-B.
     Tpcb,
-    /// SmallBank.
     Smallbank,
 }
 
 impl WorkloadName {
-    /// Every workload.
     pub const ALL: [WorkloadName; 7] = [
         WorkloadName::Transfer,
         WorkloadName::Bank,
@@ -66,37 +62,25 @@ impl WorkloadName {
     }
 }
 
-/// A workload with its settings.
 #[derive(Clone, Debug)]
 pub enum WorkloadSpec {
-    /// See [`transfer`].
     Transfer(transfer::Settings),
-    /// See [`bank`].
     Bank(bank::Settings),
-    /// See [`ledger`].
     Ledger(ledger::Settings),
-    /// See [`cycle`].
     Cycle(cycle::Settings),
-    /// See [`ycsb`].
     Ycsb(ycsb::Settings),
-    /// See [`tpcb`].
     Tpcb(tpcb::Settings),
-    /// See [`smallbank`].
     Smallbank(smallbank::Settings),
 }
 
-/// The operations of a client.
 pub enum ClientWorkload {
-    /// Transfers, and reads of accounts.
     Accounts(Box<dyn Workload + Send>),
     /// Transactions, and reads of several things at once.
     Keys(Box<dyn JobGenerator + Send>),
 }
 
-/// A step of the setup.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum SetupStep {
-    /// Create these accounts.
     Accounts(Vec<NewAccount>),
     /// Execute these transfers, which all commit.
     Transfers(Vec<Transfer>),
@@ -115,12 +99,9 @@ pub struct FinalData {
     pub transfers: Vec<(Transfer, Option<Outcome>)>,
 }
 
-/// What has to be read for the final check.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum FinalReads {
-    /// These accounts.
     Accounts(Vec<AccountId>),
-    /// These keys.
     Keys(Vec<Key>),
     /// All keys from each of these on that have the same part (the text before the first `/`).
     Parts(Vec<Key>),
@@ -170,7 +151,6 @@ impl WorkloadSpec {
             && map.owner_of(AccountId(FIRST_OWN_ACCOUNT)).is_none()
     }
 
-    /// The generator of one client's operations.
     pub fn for_client(&self, map: &ShardMap, seed: u64) -> ClientWorkload {
         match self.clone() {
             WorkloadSpec::Transfer(settings) => {

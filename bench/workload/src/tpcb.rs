@@ -9,9 +9,7 @@ use drachma_protocol::rng::Rng;
 
 use crate::jobs::{Job, JobGenerator, JobResult, key, put, transaction};
 
-/// Tellers per branch.
 pub const TELLERS: u64 = 10;
-/// Accounts per branch.
 pub const ACCOUNTS: u64 = 100_000;
 /// Amounts are uniform between minus this and this.
 pub const MAX_DELTA: i64 = 5_000;
@@ -27,7 +25,6 @@ pub struct Settings {
     pub accounts: u64,
     /// Percentage of accounts from another branch than the teller: 0, or 15 as in TPC-B. Has no effect with one branch.
     pub remote_percent: u64,
-    /// The prefix of the keys' names.
     pub prefix: String,
 }
 
@@ -47,7 +44,6 @@ impl Settings {
     }
 }
 
-/// The transactions of one client.
 #[derive(Clone, Debug)]
 pub struct Tpcb {
     settings: Settings,
@@ -96,13 +92,9 @@ impl JobGenerator for Tpcb {
 /// The sums over accounts, tellers, branches and history.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Sums {
-    /// The sum over all accounts.
     pub accounts: i128,
-    /// The sum over all tellers.
     pub tellers: i128,
-    /// The sum over all branches.
     pub branches: i128,
-    /// The sum over the history.
     pub history: i128,
 }
 

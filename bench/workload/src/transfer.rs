@@ -31,7 +31,6 @@ pub enum Distribution {
     ScrambledZipfian,
 }
 
-/// How amounts are drawn.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Amounts {
     /// Uniform from 1 to [`Settings::largest_amount`].
@@ -40,10 +39,8 @@ pub enum Amounts {
     Exponential(u64),
 }
 
-/// How the ids of transfers are generated.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Ids {
-    /// At random.
     #[default]
     Random,
     /// Sequential from [`Settings::first_id`] on. The ranges of the clients of a cluster must not overlap.
@@ -53,18 +50,14 @@ pub enum Ids {
     ByTime,
 }
 
-/// The settings of a stream of transfers.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Accounts 1 to this number exist. At least two.
     pub accounts: u64,
     /// The distribution of the accounts that are not hot.
     pub distribution: Distribution,
-    /// How amounts are drawn.
     pub amounts: Amounts,
-    /// How ids are generated.
     pub ids: Ids,
-    /// The first of sequential ids.
     pub first_id: u128,
     /// The number of transfers per operation of [`Transfers::batch`].
     pub batch: u64,
@@ -154,12 +147,10 @@ impl Transfers {
         self.time = milliseconds;
     }
 
-    /// Draws this many transfers, one by one.
     pub fn batch(&mut self, size: u64) -> Vec<Transfer> {
         (0..size).map(|_| self.draw()).collect()
     }
 
-    /// The next transfer.
     pub fn draw(&mut self) -> Transfer {
         let debit = self.account();
         let credit = self.credit_for(debit);

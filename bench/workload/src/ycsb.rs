@@ -13,14 +13,10 @@ use drachma_protocol::rng::Rng;
 use crate::distributions::{Zipfian, scrambled_zipfian};
 use crate::jobs::{Job, JobGenerator, JobResult, key, put, transaction, weighted};
 
-/// Fields per record.
 pub const FIELDS: u64 = 10;
-/// Size of a field in bytes.
 pub const FIELD_BYTES: usize = 100;
-/// The maximum number of records in a scan.
 pub const MAX_SCAN: u64 = 100;
 
-/// Which workload.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Mix {
     /// Half reads, half updates.
@@ -37,7 +33,6 @@ pub enum Mix {
     F,
 }
 
-/// The next operation of a client.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Kind {
     Read,
@@ -64,7 +59,6 @@ impl Mix {
 /// The settings of a table, the same for all of its clients except for `client`.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Which workload.
     pub mix: Mix,
     /// The initial number of records, at least one.
     pub records: u64,
@@ -74,19 +68,16 @@ pub struct Settings {
     pub clients: u64,
     /// The number of this client, from 0. Each client inserts its own records.
     pub client: u64,
-    /// The prefix of the keys' names.
     pub prefix: String,
 }
 
 impl Settings {
-    /// The key of a field.
     pub fn key(&self, record: u64, field: u64) -> Key {
         let part = record % self.parts;
         let index = record / self.parts;
         key(format!("{}{part}/{index:016x}.{field}", self.prefix))
     }
 
-    /// The operations that insert a record.
     pub fn insert(&self, record: u64, rng: &mut Rng) -> Vec<Operation> {
         (0..FIELDS).map(|field| put(self.key(record, field), self.value(record, field, rng))).collect()
     }
@@ -106,7 +97,6 @@ impl Settings {
     }
 }
 
-/// The operations of one client.
 #[derive(Clone, Debug)]
 pub struct Ycsb {
     settings: Settings,

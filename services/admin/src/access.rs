@@ -22,7 +22,6 @@ use crate::{Admin, Error};
 /// How long a change waits for nodes that do not respond at all.
 const SILENT_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The access lists that the nodes report.
 #[derive(Clone, Debug)]
 pub struct AccessSurvey {
     /// Every node, with its response if there was one.
@@ -169,7 +168,6 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
 /// Where a change is in force.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Coverage {
-    /// The number of all nodes.
     pub nodes: usize,
     /// The nodes that have not confirmed the change, each with the reason.
     pub lacking: BTreeMap<NodeId, String>,

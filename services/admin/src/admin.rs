@@ -32,7 +32,6 @@ impl Admin {
         &self.client
     }
 
-    /// The timeout for each response.
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
@@ -104,7 +103,6 @@ impl Admin {
 /// The replicas that have a group's state: voters and read-only members, but no witnesses or learners.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct FullReplicas {
-    /// The group.
     pub id: GroupId,
     /// Their nodes, the voters first.
     pub nodes: Vec<NodeId>,

@@ -34,7 +34,6 @@ pub(crate) fn nodes(map: &ClusterMap, nodes: &[NodeId]) -> Result<(), Error> {
     })
 }
 
-/// The nodes that are not removed.
 pub(crate) fn present_nodes(map: &ClusterMap) -> BTreeSet<NodeId> {
     map.present_nodes().map(|fact| fact.node).collect()
 }

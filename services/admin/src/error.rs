@@ -26,13 +26,11 @@ pub enum ErrorKind {
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the comment and the message of each variant explain its fields")]
 pub enum Error {
-    /// A request failed.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// A response of this kind does not match the request.
     #[error("unexpected response from a node: {0}. Does it run another version?")]
     UnexpectedResponse(&'static str),
-    /// The group has no leader.
     #[error("{0} has no leader")]
     NoLeader(GroupId),
     /// A node that is needed does not respond.
@@ -47,17 +45,13 @@ pub enum Error {
     /// The group no longer exists; `groups` do.
     #[error("{group} was removed; the groups are {}", list(.groups))]
     GroupRemoved { group: GroupId, groups: Vec<GroupId> },
-    /// The node does not exist.
     #[error("there is no node {0} in the cluster")]
     NoSuchNode(NodeId),
-    /// The node no longer exists.
     #[error("{0} was removed from the cluster")]
     NodeRemoved(NodeId),
-    /// The request names a node twice.
     #[error("{0} is named twice")]
     NodeNamedTwice(NodeId),
 
-    /// The shard does not exist.
     #[error("there is no shard {shard}; the shards are s0 to {last}")]
     NoSuchShard { shard: ShardId, last: ShardId },
     /// Every group was excluded from balancing.
@@ -73,7 +67,6 @@ pub enum Error {
     #[error("{group} has not confirmed the order for {shard}: {error}")]
     MoveUnconfirmed { group: GroupId, shard: ShardId, error: ClientError },
 
-    /// The node is not in the group.
     #[error("{node} is not a member of {group}; its members are {}", list(.members))]
     NotMember { node: NodeId, group: GroupId, members: Vec<NodeId> },
     /// The node that should replace `old` is in the same group.
@@ -100,11 +93,9 @@ pub enum Error {
     /// The node's disk must not be replaced, because its group may need it.
     #[error("{group} has no working majority, so {node} may have its only intact copy: nothing was changed")]
     DiskNeeded { node: NodeId, group: GroupId },
-    /// The group has not admitted the node's new disk.
     #[error("{}", disk_refusal(*.node, *.group, *.end))]
     DiskNotAdmitted { node: NodeId, group: GroupId, end: ReplaceDiskResult },
 
-    /// The node cannot be removed.
     #[error("{node} has a replica of {group}")]
     NodeInUse { node: NodeId, group: GroupId },
     /// No node has responded to the removal of this node.
@@ -117,16 +108,13 @@ pub enum Error {
     /// No group can have this id. Here and below, `free` is an unused one.
     #[error("{group} is reserved")]
     GroupIdReserved { group: GroupId, free: Option<GroupId> },
-    /// A group with this id has other voters.
     #[error("{group} already exists, on {}", list(.voters))]
     GroupExists { group: GroupId, voters: Vec<NodeId>, free: Option<GroupId> },
-    /// A removed group had this id.
     #[error("{group} was removed, and its id is never used again")]
     GroupIdUsed { group: GroupId, free: Option<GroupId> },
     /// Creating a group needs a majority of all nodes.
     #[error("only {up} of {nodes} nodes respond, which are too few to create {group}")]
     NoMajority { group: GroupId, up: usize, nodes: usize },
-    /// The last group cannot be removed.
     #[error("{0} is the only group, so its shards have nowhere to go")]
     OnlyGroup(GroupId),
     /// The group can be neither abandoned nor closed before its first election has ended.
@@ -141,7 +129,6 @@ pub enum Error {
     /// Without these voters, no majority of a group has responded.
     #[error("no response from {}", list(.0))]
     VotersSilent(Vec<NodeId>),
-    /// There is no claim to dismiss.
     #[error("{claimant} has made no claim about {group}")]
     NoClaim { group: GroupId, claimant: String },
     /// The group has forgotten that these shards came or left.
@@ -226,7 +213,6 @@ pub enum Error {
     #[error("{node} is not back: {why}")]
     NotBack { node: NodeId, why: String },
 
-    /// A log entry cannot be decoded.
     #[error("slot {slot} is not a valid entry: {reason}")]
     InvalidEntry { slot: Slot, reason: String },
     /// A replica's log cannot be replayed beyond the entry that panics.
@@ -238,7 +224,6 @@ pub enum Error {
     /// These nodes are too old to finish an upgrade, or to get a replica after one.
     #[error("format version {version} is unknown to {}", list(.nodes))]
     NotUpgraded { nodes: Vec<NodeId>, version: u8 },
-    /// An upgrade cannot be finished without this node.
     #[error("{0} does not respond, so it may still run the old version")]
     UpgradeNeedsNode(NodeId),
     /// A group's upgrade cannot be finalized now.
@@ -255,7 +240,6 @@ impl Error {
         Error::UnexpectedResponse(answer.kind())
     }
 
-    /// The error's class.
     pub fn kind(&self) -> ErrorKind {
         match self {
             Error::StepSkipped(StepSkip { cause: SkipCause::Silent, .. }) => ErrorKind::Unavailable,

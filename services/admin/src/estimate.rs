@@ -14,7 +14,6 @@ const ACCOUNT_BYTES: u64 = 25;
 /// The bytes of a posted transfer in a copy, with the outcome of its id.
 const POSTING_BYTES: u64 = 57;
 
-/// The bytes of a shard's copy.
 pub(crate) fn shard_bytes(shard: &ShardStatus) -> u64 {
     let accounts = shard.accounts.saturating_mul(ACCOUNT_BYTES);
     accounts.saturating_add(shard.key_bytes).saturating_add(shard.rows.saturating_mul(POSTING_BYTES))

@@ -23,7 +23,6 @@ pub struct Health {
     pub groups: Vec<SurveyedGroup>,
     /// The placement group, if the cluster has one.
     pub placement: Option<SurveyedGroup>,
-    /// The problems that the nodes report.
     pub reports: ProblemReports,
 }
 
@@ -116,7 +115,6 @@ impl Health {
     }
 }
 
-/// The problems of each node that responds.
 #[derive(Clone, Debug)]
 pub struct ProblemReports(pub(crate) BTreeMap<NodeId, Vec<Problem>>);
 
@@ -233,7 +231,6 @@ pub struct HealthFinding {
     pub node: Option<NodeId>,
     /// The group that it concerns, if only one.
     pub group: Option<GroupId>,
-    /// What is wrong.
     pub detail: String,
     /// What to do, often with a command.
     pub advice: String,

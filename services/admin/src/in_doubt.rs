@@ -11,7 +11,6 @@ use crate::Admin;
 use crate::health::Health;
 use crate::replicas::SurveyedGroup;
 
-/// The transactions in doubt in all groups.
 #[derive(Clone, Debug, Default)]
 pub struct InDoubtSurvey {
     /// The oldest first; at most 1,000 from each group.
@@ -22,10 +21,8 @@ pub struct InDoubtSurvey {
     pub silent: Vec<GroupId>,
 }
 
-/// A transaction in doubt.
 #[derive(Clone, Debug)]
 pub struct InDoubt {
-    /// Its identity.
     pub txn: TxnId,
     /// Since when a group has held it.
     pub since: Date,

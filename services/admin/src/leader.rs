@@ -14,7 +14,6 @@ use crate::{Admin, Error, FullReplicas, Role};
 /// Interval between requests to a group without a leader.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// A completed leader transfer.
 #[derive(Clone, Copy, Debug)]
 pub struct CompletedTransfer {
     /// The previous leader; the node itself if it was the leader already.

@@ -22,26 +22,19 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// A present or former node of the cluster.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NodeSummary {
-    /// Its id.
     pub id: NodeId,
     /// Its address, `host:port`.
     pub address: String,
-    /// Its zone.
     pub zone: Option<String>,
-    /// Whether it responds.
     pub state: NodeAvailability,
     /// The groups that have a replica on it, or are about to get one; the placement group last.
     pub groups: Vec<GroupId>,
 }
 
-/// The state of a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum NodeAvailability {
-    /// It responds.
     Up,
-    /// It does not respond.
     Absent(Absence),
-    /// It was removed from the cluster.
     Removed,
 }
 

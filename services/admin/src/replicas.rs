@@ -32,12 +32,9 @@ impl fmt::Display for Absence {
     }
 }
 
-/// A group with all its replicas.
 #[derive(Clone, Debug)]
 pub struct SurveyedGroup {
-    /// Its id.
     pub id: GroupId,
-    /// Whether it is the placement group.
     pub is_placement: bool,
     /// The newest members that a replica has reported.
     pub members: Option<Members>,
@@ -48,9 +45,7 @@ pub struct SurveyedGroup {
 /// A replica, with the reports of its roles if they respond.
 #[derive(Clone, Debug)]
 pub struct SurveyedReplica {
-    /// Its node.
     pub node: NodeId,
-    /// Its role in the group.
     pub state: MemberState,
     /// Its log positions; `None` if it does not respond.
     pub status: Option<ReplicaStatus>,

@@ -8,7 +8,6 @@ use crate::{
     restart, shard,
 };
 
-/// Calls every operation.
 async fn call_every_operation(
     admin: Admin,
     spec: group::GroupSpec,

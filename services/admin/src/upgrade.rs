@@ -20,11 +20,9 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct FormatSurvey {
     /// The status of each node; `None` if it does not respond.
     pub nodes: BTreeMap<NodeId, Option<NodeStatus>>,
-    /// The groups, including the placement group.
     pub groups: BTreeMap<GroupId, GroupFormat>,
 }
 
-/// The format version of a group.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GroupFormat {
     /// The highest format version that a replica has applied.

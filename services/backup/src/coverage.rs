@@ -66,7 +66,6 @@ impl<'a> Coverage<'a> {
         Coverage { old, windows: old.windows(since), rows: Vec::new().into_iter(), end: old.end() }
     }
 
-    /// Takes the next rows of the new backup.
     pub(crate) async fn compare(&mut self, rows: &[Change]) -> Result<(), Error> {
         let end = self.end;
         let position = |row: &Change| (row.at.timestamp, row.txn);

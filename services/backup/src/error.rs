@@ -18,7 +18,6 @@ pub enum Error {
     Store {
         /// The backup or the object.
         place: String,
-        /// The store's error.
         cause: String,
     },
     /// Version 0.3.0 or an earlier one has written the backup at this location.
@@ -30,26 +29,18 @@ pub enum Error {
     /// An object of the chain is not there.
     #[error("{0} is missing; put it back from a copy, or start a new backup in another location")]
     Missing(String),
-    /// An object cannot be used.
     #[error("{object} {corruption}; {}", advice(corruption))]
-    Object {
-        /// The object.
-        object: String,
-        /// What is wrong with it.
-        corruption: BackupCorruption,
-    },
+    Object { object: String, corruption: BackupCorruption },
     /// The objects are intact, but their changes break a rule or differ from a check.
     #[error("the books are wrong in {place}: {cause}; do not restore beyond it, and run `drachma cluster audit`")]
     Books {
         /// The backup or the object.
         place: String,
-        /// What is wrong.
         cause: String,
     },
     /// The location has the backup of another cluster.
     #[error("{url} has a backup of cluster {found}, but this is cluster {expected}; choose another location")]
     OtherCluster {
-        /// The location.
         url: String,
         /// The cluster of the backup.
         found: ClusterId,
@@ -62,14 +53,8 @@ pub enum Error {
          `writes_lost` in docs/operations/runbook.md"
     )]
     Diverged(String),
-    /// The cut is beyond the end.
     #[error("the backup ends at {}, before {}; `drachma backup verify` lists the restorable periods", moment(*end), moment(*cut))]
-    BeyondEnd {
-        /// The cut.
-        cut: Timestamp,
-        /// The end of the backup.
-        end: Timestamp,
-    },
+    BeyondEnd { cut: Timestamp, end: Timestamp },
     /// The cut is in a period for which the backup lacks changes of keys.
     #[error(
         "the backup has no valid keys at {}; pass --without-lost-keys or --without-keys, or choose a period that \
@@ -83,12 +68,7 @@ pub enum Error {
          backup verify` lists",
         moment(*cut)
     )]
-    LostKeys {
-        /// The cut.
-        cut: Timestamp,
-        /// The parts of the keys.
-        parts: KeyParts,
-    },
+    LostKeys { cut: Timestamp, parts: KeyParts },
     /// Every scan of the keys was overtaken by their changes.
     #[error(
         "some keys change faster than the backup reads them; it has everything else, and restores with \
@@ -107,9 +87,7 @@ pub enum Error {
     /// The scratch file of a restore failed.
     #[error("cannot use {}: {cause}; check its disk and the free space, and run the command again", path.display())]
     Scratch {
-        /// The file.
         path: std::path::PathBuf,
-        /// The file system's error.
         cause: std::io::Error,
     },
     /// A new backup cannot replace an old one.
@@ -120,7 +98,6 @@ pub enum Error {
         /// What the new one lacks.
         cause: String,
     },
-    /// A temporary file failed.
     #[error("cannot use a temporary file: {0}; set TMPDIR to a directory with more space")]
     Temporary(#[source] std::io::Error),
 }

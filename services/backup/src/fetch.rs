@@ -77,7 +77,6 @@ impl ObjectFetcher {
         }
     }
 
-    /// Whether the next object has arrived.
     pub(crate) fn is_ready(&self) -> bool {
         self.requests.front().is_some_and(|request| request.0.is_finished())
     }

@@ -28,6 +28,13 @@ impl Backup {
     }
 }
 
+pub(crate) enum PeriodChart {
+/// A closing has kept it, so it no longer changes.
+Kept(Chart),
+/// No closing has kept a chart for the period, so the ledger's latest applies, if there is one.
+Latest(Option<Chart>),
+}
+
 /// The settings that a verification keeps for exports, so that they need no replay of their own.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LedgerSettings {

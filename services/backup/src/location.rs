@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-/// Where a backup is.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum Location<'a> {
     Directory(&'a Path),

@@ -12,14 +12,12 @@ use crate::{Backup, Error};
 
 /// The pause between two rounds.
 const PERIOD: Duration = Duration::from_secs(5);
-/// The number of pages of objects in a sample.
 const SAMPLE_PAGES: u64 = 16;
 const CHECK_FAILED: &str = "cannot check that the objects exist";
 
 /// Looks for the objects of a backup in rounds, whose cost does not depend on its size.
 pub(crate) struct MissingObjectScan {
     store: BackupStore,
-    /// The hash of the bootstrap object.
     header_hash: Bytes,
     /// Where the next page begins.
     next: u64,

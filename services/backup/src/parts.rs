@@ -22,7 +22,6 @@ const DECODED_BYTES: usize = 32 << 20;
 const BATCH_BYTES: usize = 256 << 10;
 const BATCH_PARTS: usize = 256;
 
-/// A position between two parts.
 pub(crate) struct PartPosition {
     object: u64,
     /// The hash of that object, which covers all before it.
@@ -33,7 +32,6 @@ pub(crate) struct PartPosition {
 }
 wire_struct!(PartPosition { object, hash, parts, tip });
 
-/// The reader's next step.
 enum Step {
     /// The beginning of an object, whose parts follow.
     Object {
@@ -48,7 +46,6 @@ enum Step {
     Failure(Error),
 }
 
-/// The parts of a backup in their order.
 pub(crate) struct PartReader<'a> {
     pub(crate) backup: &'a Backup,
     /// The state after the last part.

@@ -41,7 +41,6 @@ pub struct Backup {
     pub(crate) header: BackupHeader,
     pub(crate) first: ChainPosition,
     pub(crate) last: ChainPosition,
-    /// The marks for the next object.
     pub(crate) next_marks: LogMarks,
 }
 
@@ -130,12 +129,10 @@ impl Backup {
         self.header.id
     }
 
-    /// The number of its last object.
     pub fn last_object(&self) -> u64 {
         self.last.number
     }
 
-    /// The cluster that was backed up.
     pub fn cluster(&self) -> ClusterId {
         self.header.cluster
     }
@@ -291,7 +288,6 @@ pub(crate) fn fits(accounts: u64, memory: Option<u64>) -> Result<(), Error> {
     if memory.is_some_and(|memory| accounts > memory / ACCOUNT_BYTES) { Err(Error::TooLarge(accounts)) } else { Ok(()) }
 }
 
-/// The changes of a backup; see [`Backup::windows`].
 pub struct Windows<'a> {
     pub(crate) parts: PartReader<'a>,
     since: Timestamp,

@@ -184,7 +184,6 @@ impl BackupStore {
         }
     }
 
-    /// The URL of an object.
     pub(crate) fn object_url(&self, number: u64) -> String {
         format!("{}/{}", self.url, object_name(number))
     }
@@ -212,7 +211,6 @@ impl BackupStore {
         part.map_err(|corruption| self.corrupt(number, corruption))
     }
 
-    /// Reports what the command is waiting for.
     pub(crate) fn set_waiting(&self, waiting: Option<String>) {
         self.activity
             .send_if_modified(|activity| std::mem::replace(&mut activity.waiting, waiting) != activity.waiting);
@@ -300,7 +298,6 @@ impl BackupStore {
         .await
     }
 
-    /// Whether an object exists.
     pub(crate) async fn exists(&self, number: u64) -> Result<bool, Error> {
         Ok(self.size(number).await?.is_some())
     }
@@ -347,7 +344,6 @@ impl BackupStore {
         }
     }
 
-    /// The bytes of an object, if it exists.
     pub(crate) async fn get(&self, number: u64) -> Result<Option<Bytes>, Error> {
         let found = self.retry(self.object_url(number), || async {
             match self.objects.get(&object_name(number)).await {

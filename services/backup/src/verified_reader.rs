@@ -17,7 +17,6 @@ use crate::{Backup, Error, fits_memory};
 /// The version of a saved state and its scratch file. It seeds the checksum, so that another version is refused.
 const STATE_VERSION: u64 = 1;
 
-/// The keys that a restore takes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum KeyChoice {
     /// All. A cut within a gap is an error.
@@ -30,7 +29,6 @@ pub enum KeyChoice {
 
 /// The books at a cut as a restore takes them, and what was left out or corrected.
 pub struct VerifiedBooks {
-    /// The books.
     pub books: Replay,
     /// The number of transactions below the cut.
     pub transactions: u64,

@@ -12,12 +12,10 @@ use crate::ledger_settings::LedgerSettings;
 use crate::scratch::ScratchFile;
 use crate::{Backup, Error, KeyChoice, VerifiedReader};
 
-/// What a correct backup contains.
 #[derive(Clone, Debug)]
 pub struct VerificationReport {
     /// The number of its objects, including the bootstrap object.
     pub objects: u64,
-    /// The number of its transactions.
     pub transactions: u64,
     /// The number of its checks, which have all matched.
     pub checks: u64,

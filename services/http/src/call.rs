@@ -51,7 +51,6 @@ const PREFER: HeaderName = HeaderName::from_static("prefer");
 
 pub(crate) const JSON: &str = "application/json";
 
-/// What a handler returns.
 pub(crate) type HandlerResult = Result<Response, Problem>;
 
 /// Extracts a [`Call`], and the parameters of its path and query as a `P`.
@@ -131,7 +130,6 @@ impl Call {
         }
     }
 
-    /// Reserves memory for the records of `count` transactions.
     pub(crate) fn reserve_records(&mut self, count: u32) -> Result<(), Problem> {
         self.reserve(memory_of_records(count))
     }
@@ -141,7 +139,6 @@ impl Call {
         Arc::clone(&self.session)
     }
 
-    /// The client of the caller's token.
     pub(crate) async fn books(&self) -> Result<&Books, Problem> {
         self.session.books(self.deadline).await
     }

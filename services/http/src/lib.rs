@@ -50,7 +50,6 @@ pub use crate::problem::Problem;
 pub use crate::strict::body as parse_body;
 use crate::users::Users;
 
-/// The configuration of the HTTP server.
 pub struct ServiceConfig {
     /// How the server reaches the cluster. `cluster` must be set. The first endpoint should be the server's own node.
     pub options: Options,
@@ -82,7 +81,6 @@ pub enum Access {
     },
 }
 
-/// The state that all requests share.
 struct ServiceState {
     users: Users,
     cluster: String,

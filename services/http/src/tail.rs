@@ -28,7 +28,6 @@ pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often the polls learn that nothing has happened, and how long a tail pauses after an error.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A poll's position in the stream.
 #[derive(Clone, Copy)]
 pub(crate) struct PollPosition {
     pub(crate) cursor: ChangeCursor,
@@ -36,13 +35,11 @@ pub(crate) struct PollPosition {
     pub(crate) current_at: Option<Instant>,
 }
 
-/// Why a poll stops waiting.
 pub(crate) enum WakeReason {
     /// It should read from its position: there may be a transaction, or an error.
     Read,
     /// The stream has stalled.
     Stalled(ChangesError),
-    /// Its time is over.
     TimedOut,
 }
 

@@ -24,7 +24,6 @@ use crate::{Access, TokenLookup};
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// A session ends after this many checks without a request: ten minutes.
 const IDLE_CHECKS: u32 = 300;
-/// How long the console's code is valid.
 const CODE_LIFETIME: Duration = Duration::from_secs(300);
 
 /// The client of one token.
@@ -63,7 +62,6 @@ fn lock(sessions: &Sessions) -> MutexGuard<'_, SessionsByToken> {
     sessions.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The callers of the HTTP server.
 pub(crate) enum Users {
     Tokens { rights: TokenLookup, options: Options, sessions: Arc<Sessions>, budget: Arc<Budget> },
     Console { code: [u8; 32], expires: Instant, token: OnceLock<Token>, session: Arc<Session> },

@@ -17,10 +17,8 @@ use crate::moves;
 /// Maximum number of parts described, such as the transfers of a batch.
 const PARTS_LIMIT: usize = 64;
 
-/// A description.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Description {
-    /// One line.
     pub text: String,
     /// The parts, one line each: the commands of an entry, the transfers of a batch.
     pub parts: Vec<String>,
@@ -29,12 +27,10 @@ pub struct Description {
 }
 
 impl Description {
-    /// A description without parts.
     pub fn new(text: impl ToString) -> Description {
         Description { text: text.to_string(), ..Description::default() }
     }
 
-    /// Describes a message between roles.
     pub fn of_message(message: &Message) -> Description {
         match message {
             Message::Paxos(message) => Description::of_paxos(message),
@@ -43,7 +39,6 @@ impl Description {
         }
     }
 
-    /// Describes a client's request.
     pub fn of_request(request: &Request) -> Description {
         let mut description = Description::default();
         match &request.call {
@@ -59,7 +54,6 @@ impl Description {
         description.titled(format!("for {}", request.group))
     }
 
-    /// Describes a response to a client.
     pub fn of_response(response: &Response) -> Description {
         match response {
             Response::Refused(refused) => Description::new(format!("{:?}", refused.why)),
@@ -112,7 +106,6 @@ impl Description {
         description.titled(String::new())
     }
 
-    /// Describes encoded log entries.
     pub fn of_entries(entries: &[Bytes]) -> Description {
         let mut description = Description::default();
         for entry in entries {
@@ -134,7 +127,6 @@ impl Description {
         description.titled(String::new())
     }
 
-    /// Describes a message within a group.
     pub fn of_paxos(message: &PaxosMessage) -> Description {
         let log =
             |ballot: Ballot, length: Slot, chosen: Slot| format!("log of {ballot} with {length}, {chosen} chosen");
@@ -184,7 +176,6 @@ impl Description {
         Description::new(text)
     }
 
-    /// Describes a log entry.
     pub fn of_entry(entry: &Entry) -> Description {
         match &entry.content {
             EntryContent::LeaderStart(start) => Description::new(format!("{} starts to lead", start.ballot)),
@@ -203,7 +194,6 @@ impl Description {
         }
     }
 
-    /// Describes a command.
     pub fn of_command(command: &Command) -> Description {
         let mut description = Description::default();
         description.add_command(command);

@@ -18,10 +18,17 @@ const SCRIPTS: [&str; 5] = [
 /// Compression level of the rows: higher levels take much longer and save little.
 const COMPRESSION_LEVEL: u8 = 6;
 
-/// The content of a page.
+/// The result of the run that a page shows.
+#[derive(Clone, Debug, Default)]
+pub struct PageVerdict {
+/// The result in a word or two.
+pub name: String,
+pub text: String,
+pub is_bad: bool,
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct Page {
-    /// Its title.
     pub title: String,
     /// Further information: names and values.
     pub facts: Vec<(&'static str, String)>,

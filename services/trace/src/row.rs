@@ -8,7 +8,6 @@ use crate::description::Description;
 /// The kind of an event. The page draws each in its own way.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum RowKind {
-    /// A message is sent.
     Sent,
     /// The message with this `number` arrives.
     Arrived,
@@ -20,14 +19,11 @@ pub enum RowKind {
     Event,
     /// A fault is injected or repaired.
     Fault,
-    /// A node goes down.
     Down,
-    /// A node starts.
     Up,
     /// The state of a role has changed. `detail` has the new state: fields separated by an empty line, each a name, a
     /// tab and a value.
     State,
-    /// A check fails.
     Violated,
 }
 
@@ -49,18 +45,15 @@ impl RowKind {
     }
 }
 
-/// One event.
 #[derive(Clone, Debug)]
 pub struct Row {
     /// The time in microseconds.
     pub at: u64,
-    /// Its kind.
     pub kind: RowKind,
     /// The place: `g1/n2/Replica`, a node (`n2`), any other name (`client 3`), or nothing for everywhere.
     pub place: String,
     /// Its name: the kind of a message, an event.
     pub name: String,
-    /// The destination of a message.
     pub to: String,
     /// The number of the message if one is sent, arrives or is lost; otherwise 0.
     pub number: u64,

@@ -140,7 +140,6 @@ fn effective_list(users: &KnownUsers, settings: &Settings) -> Result<Option<(Str
     Ok(Some((text.text().to_owned(), revoked)))
 }
 
-/// The users that `--access` names.
 pub(super) fn from_file(file: &Path, settings: &Settings) -> Result<RestoredUsers, Failure> {
     let text = AccessText::parse(files::read(file, Protection::Trusted)?, file, &Domain::new(settings.tls_domain()))?;
     text.check_as_list()?;

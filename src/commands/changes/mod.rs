@@ -75,7 +75,6 @@ pub(super) struct Selection {
     code: Option<u16>,
 }
 
-/// The value of `--from`.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum StartPosition {
     Cursor(ChangeCursor),
@@ -128,7 +127,6 @@ impl Selection {
         self.ledger.check(&self.account)
     }
 
-    /// The filter in a running cluster.
     pub(super) async fn resolve(&self, context: &Context) -> Result<ChangeFilter, Failure> {
         match &self.ledger.ledger {
             Some(LedgerRef::Number(number)) => self.filter(Some(*number)),
@@ -198,7 +196,6 @@ pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// What the command prints.
 enum Stream {
     Rows(Box<Changes>),
     Events(Box<Events>),
@@ -372,7 +369,6 @@ pub(crate) async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> 
     Ok(Exit::Done)
 }
 
-/// Finds the number of a ledger in a backup.
 async fn find_ledger_number(backup: &Backup, name: &LedgerName) -> Result<u32, Failure> {
     let mut windows = backup.windows(Timestamp(0));
     let mut others = Vec::new();

@@ -59,10 +59,8 @@ const PROGRESS_DELAY: Duration = Duration::from_secs(3);
 /// Interval between checks of a local process.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How nodes are restarted.
 enum Restarter {
     Local(Box<LocalCluster>),
-    /// With a shell command for each.
     Commands(BTreeMap<NodeId, String>),
 }
 
@@ -322,7 +320,6 @@ async fn execute(line: &str, wait: Duration) -> Result<(), String> {
     }
 }
 
-/// The progress on standard error.
 struct RestartProgress {
     progress: Progress,
     started_at: Instant,

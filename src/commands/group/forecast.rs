@@ -58,7 +58,6 @@ pub(super) async fn show(context: &Context, rebalance: &Rebalance, options: &Mov
     Ok(())
 }
 
-/// Describes the expected capacity.
 fn capacity(forecast: &Forecast, layout: &Layout) -> String {
     let source = match forecast.sample {
         Some(count) => format!("from the last {count} transfers"),

@@ -44,13 +44,11 @@ pub(crate) async fn export(context: Option<&Context>, args: &ExportArgs, format:
     Ok(Exit::Done)
 }
 
-/// Parses the value of `--as`.
 pub(super) fn file_format() -> impl TypedValueParser<Value = FileFormat> {
     PossibleValuesParser::new(["csv", "jsonl"])
         .map(|word| if word == "csv" { FileFormat::Csv } else { FileFormat::Jsonl })
 }
 
-/// Prints a table in the format of an export.
 pub(super) fn print_as(format: FileFormat, table: Table) -> io::Result<()> {
     // Only a terminal gets the escapes for invisible characters, which are not JSON.
     format.render(table)?.strip_suffix(b"\n").map_or(Ok(()), output::value)

@@ -67,7 +67,6 @@ impl LogArgs {
 
 const HEADERS: [&str; 13] =
     ["node", "group", "slot", "date", "id", "first", "record", "account", "balance", "key", "value", "reason", "by"];
-/// Polling interval of `--follow`.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Prints the records of a target's logs. With `--follow` it continues until it is interrupted or the reader of its

@@ -46,7 +46,6 @@ pub(super) struct JoiningNode<'a> {
     pub(super) globals: &'a Globals,
 }
 
-/// A running cluster.
 pub(super) struct DiscoveredCluster {
     pub(super) client: Client,
     pub(super) survey: ClusterSurvey,
@@ -55,7 +54,6 @@ pub(super) struct DiscoveredCluster {
 }
 
 impl JoiningNode<'_> {
-    /// Looks for the cluster once.
     pub(super) async fn find(&self) -> Result<DiscoveredCluster, Failure> {
         let client = self.connect(self.globals.timeout.unwrap_or(SEARCH_TIMEOUT)).await?.map_err(no_seed)?;
         let survey = ClusterSurvey::take(&client, self.globals.timeout.unwrap_or(RESPONSE_TIMEOUT)).await?;
@@ -191,7 +189,6 @@ impl JoiningNode<'_> {
         self.identity_file().and_then(|file| files::read(&file, Protection::None).ok()).unwrap_or_default()
     }
 
-    /// The zone in the node's identity file.
     pub(super) fn zone_in_file(&self) -> Result<Option<String>, Failure> {
         let text = self.identity_text();
         let zone =
@@ -324,7 +321,6 @@ pub(super) fn wait_for_name(listen: &str, timeout: Option<Duration>) -> Result<(
     Ok(())
 }
 
-/// The failure of a node that cannot bind `address`.
 fn cannot_listen(address: &str, error: &io::Error) -> Failure {
     Failure::usage(format!("cannot listen on {address}: {error}")).hint(match error.kind() {
         ErrorKind::AddrInUse => "is the node already running? `drachma down` stops it; --address chooses another port",
@@ -339,7 +335,6 @@ fn no_seed(error: ClientError) -> Failure {
     }
 }
 
-/// The failure of a node that cannot start.
 pub(super) fn start_failure(error: &NodeError) -> Failure {
     match error {
         NodeError::Listen { address, error } => cannot_listen(address, error),

@@ -53,7 +53,6 @@ pub(crate) struct PlanArgs {
     pub moves: Option<u64>,
 }
 
-/// The result in JSON.
 #[derive(Serialize)]
 struct Summary<'a> {
     plan: &'a str,
@@ -65,7 +64,6 @@ struct Summary<'a> {
     busiest: f64,
 }
 
-/// The transactions to plan for.
 enum Traffic {
     Since(Date),
     Exactly(TrafficSample),

@@ -13,7 +13,6 @@ use drachma_protocol::placement::layout::{AccountRange, Layout};
 
 use crate::cli::output;
 
-/// What is wrong with a file.
 #[derive(Debug, Eq, PartialEq)]
 pub(super) struct ShardFileError {
     /// From 1; `None` if it concerns the whole file.

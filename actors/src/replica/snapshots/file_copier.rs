@@ -639,11 +639,10 @@ fn open_files(source: NodeId, list: Arc<LentList>, own: &Ledger, common: &Common
         for (name, _) in list.copies(source) {
             files.insert(name.number, (name.completed(), store.open(name.completed())?));
         }
-        let damaged =
-            match open(&list, &mut |number| files.get(&number).map(|(_, file)| file.clone())) {
-                Ok(rows) => return Ok(TaskOutput::Opened { slot: list.slot, rows: Box::new(rows) }),
-                Err(damaged) => damaged,
-            };
+        let damaged = match open(&list, &mut |number| files.get(&number).map(|(_, file)| file.clone())) {
+            Ok(rows) => return Ok(TaskOutput::Opened { slot: list.slot, rows: Box::new(rows) }),
+            Err(damaged) => damaged,
+        };
         for (name, _) in damaged.iter().filter_map(|number| files.get(number)) {
             store.remove(*name)?;
         }

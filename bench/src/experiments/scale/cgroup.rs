@@ -70,7 +70,6 @@ impl ParentCgroup {
         )
     }
 
-    /// The cgroup with this directory.
     pub(super) fn at(path: PathBuf) -> Result<ParentCgroup, Failure> {
         let control = path.join("cgroup.subtree_control");
         let failure = || Failure::usage(format!("cannot cap nodes: {} has no `cpu` controller", path.display()));

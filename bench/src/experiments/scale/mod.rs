@@ -199,7 +199,6 @@ impl ScaleOptions {
     }
 }
 
-/// `drachma-bench scale`.
 pub(crate) async fn measure(options: &ScaleOptions) -> Outcome {
     if options.duration.is_zero() {
         return Err(Failure::usage("--duration must be more than 0"));

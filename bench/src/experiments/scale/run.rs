@@ -47,7 +47,6 @@ const SATURATED: f64 = 80.0;
 pub(super) struct ScaleMeasurement {
     /// Payments per second.
     pub(super) rate: f64,
-    /// The rate in the slower half of the measurement.
     pub(super) slower_half_rate: f64,
     /// The CPU time of all nodes per payment.
     pub(super) nodes_cpu_us: f64,
@@ -93,7 +92,6 @@ impl ScaleMeasurement {
     }
 }
 
-/// The state shared by the clients.
 #[derive(Default)]
 struct Progress {
     committed: Cell<u64>,
@@ -187,7 +185,6 @@ async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Res
     }
 }
 
-/// Connects all clients.
 async fn payers(
     setup: Setup,
     cluster: &Cluster,
@@ -224,7 +221,6 @@ async fn pay(mut payer: Payer, delay: Duration, progress: Rc<Progress>) -> Payer
     payer
 }
 
-/// Measures the running load.
 async fn watch(
     caps: &Caps<'_>,
     quota: Quota,

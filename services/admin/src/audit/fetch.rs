@@ -33,11 +33,8 @@ pub struct ReplicaReader {
 /// A replica that did not respond, or not with what was requested.
 #[derive(Debug)]
 pub struct ReplicaError {
-    /// Its node.
     pub node: NodeId,
-    /// Its group.
     pub group: GroupId,
-    /// The reason.
     pub reason: String,
 }
 
@@ -114,7 +111,6 @@ impl ReplicaReader {
         }
     }
 
-    /// The shards of a replica.
     pub(super) async fn shards(&self, node: NodeId, group: GroupId) -> Result<ShardsPage, ReplicaError> {
         match self.ask(node, group, OperatorCall::Shards(NoArguments {})).await? {
             OperatorAnswer::Shards(page) => Ok(page),

@@ -65,7 +65,6 @@ impl AuditFindings {
         }
     }
 
-    /// Records that a transfer is missing somewhere.
     pub(super) fn report_missing(&mut self, transfer: &Transfer, finding: String) {
         self.missing.insert(TxnId::from(transfer));
         self.report.violated(finding);
@@ -77,7 +76,6 @@ impl AuditFindings {
         self.report.violated(finding);
     }
 
-    /// Completes the counts of the report.
     pub(super) fn finish(mut self) -> AuditReport {
         self.report.missing = self.missing.len() as u64;
         self.report.doubled = self.doubled.len() as u64;

@@ -66,7 +66,6 @@ pub const MATCH_LIMIT: u64 = 200_000;
 const MISMATCH_SEARCH_LIMIT: u64 = 10_000_000;
 /// Number of acknowledged transfers per request: a replica does nothing else while it reads their rows.
 pub(crate) const OUTCOMES_PER_REQUEST: usize = 512;
-/// Timeout of a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the replicas may take without getting closer to the same position.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -412,7 +411,6 @@ impl Audit<'_> {
         Ok(())
     }
 
-    /// Recomputes the accounts of one replica from its postings.
     async fn recompute(&self, node: NodeId, group: GroupId, findings: &mut AuditFindings) -> Result<(), ReplicaError> {
         let Some(opening) = self.opening else { return Ok(()) };
         let mut recomputed = RecomputedTotals::default();

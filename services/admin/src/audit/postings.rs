@@ -41,21 +41,14 @@ pub(super) enum Difference {
     /// The replica has it once more than the reference.
     Extra(PostedTransfer),
     /// Both have it, with different content.
-    Changed {
-        /// The reference's.
-        reference: PostedTransfer,
-        /// The replica's.
-        other: PostedTransfer,
-    },
+    Changed { reference: PostedTransfer, other: PostedTransfer },
 }
 
 impl Comparison {
-    /// Adds a posting of the reference.
     pub(super) fn add_reference(&mut self, row: PostedTransfer) {
         self.match_or_keep(row, |pair| (&mut pair.other, &mut pair.reference));
     }
 
-    /// Adds a posting of the other replica.
     pub(super) fn add_other(&mut self, row: PostedTransfer) {
         self.match_or_keep(row, |pair| (&mut pair.reference, &mut pair.other));
     }
@@ -118,7 +111,6 @@ pub(super) struct RecomputedTotals {
 }
 
 impl RecomputedTotals {
-    /// Adds a posting of the replica.
     pub(super) fn add(&mut self, row: &PostedTransfer) {
         let Transfer { debit, credit, amount, .. } = row.transfer;
         if row.sides != Sides::Credit {
@@ -204,7 +196,6 @@ impl PostingMatcher {
             || alone + within.map(|(txn, count)| count.saturating_sub(txn.derivations(key.0))).sum::<usize>() > 1
     }
 
-    /// Adds a posting of a group.
     pub(super) fn add(&mut self, group: GroupId, row: PostedTransfer) {
         let has = [row.sides != Sides::Credit, row.sides != Sides::Debit];
         let counts = self.counts(&row);

@@ -23,7 +23,6 @@ pub struct AuditReport {
     pub verdict: AuditVerdict,
     /// No money was created or lost, in each group and over all of them. `None` if that could not be checked.
     pub conserved: Option<bool>,
-    /// Acknowledged transfers that were checked.
     pub acknowledged: u64,
     /// Transfers, acknowledged or posted elsewhere, that are missing on some replica.
     pub missing: u64,
@@ -37,7 +36,6 @@ pub struct AuditReport {
     pub findings: Vec<String>,
 }
 
-/// The maximum number of findings in a report.
 pub const FINDINGS_LIMIT: usize = 100;
 
 impl Default for AuditReport {
@@ -56,7 +54,6 @@ impl Default for AuditReport {
 }
 
 impl AuditReport {
-    /// Adds an error.
     pub fn violated(&mut self, finding: String) {
         self.verdict = AuditVerdict::Violated;
         self.add_finding(finding);
@@ -98,7 +95,6 @@ impl AuditReport {
         }
     }
 
-    /// Adds a finding without changing the verdict.
     pub(super) fn add_finding(&mut self, finding: String) {
         match self.findings.len() {
             length if length < FINDINGS_LIMIT => self.findings.push(finding),

@@ -29,7 +29,6 @@ const LONGEST_POLL: Duration = Duration::from_millis(250);
 /// How long a target may take to accept or refuse a move, before the move counts as started and waiting.
 const FIRST_RESPONSE: Duration = Duration::from_secs(2);
 
-/// A request with a new id.
 pub fn request(kind: ClusterEventKind, subject: String, goals: Vec<Goal>) -> EventRequest {
     EventRequest::new(u128::from(random()) << 64 | u128::from(random()), kind, subject, goals)
 }
@@ -38,7 +37,6 @@ fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-/// How long to follow an event.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum FollowUntil {
     /// Until it has ended. There is no deadline, and the loss of the placement group's leader is no error.
@@ -111,7 +109,6 @@ impl EventWatcher {
         Ok(EventWatcher { source: Source::Placer(placement), event, waits, is_repeated: false, is_stale: false })
     }
 
-    /// The event.
     pub fn event(&self) -> &ClusterEvent {
         &self.event
     }
@@ -223,12 +220,10 @@ pub async fn list(admin: &Admin, ended: u32) -> Result<Vec<EventSummary>, Error>
     }
 }
 
-/// What to do with an open event.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum EventControl {
     /// Pause its moves, and begin no further step. A change of members that has begun completes.
     Pause,
-    /// Continue it.
     Resume,
     /// Cancel its running steps, and skip the others. Completed steps are not undone.
     Cancel,

@@ -55,7 +55,6 @@ pub struct MoveEstimate {
     pub bytes: u64,
     /// The estimated space that they take on the disk of each replica.
     pub disk_bytes: u64,
-    /// The estimated duration.
     pub seconds: f64,
 }
 

@@ -28,9 +28,7 @@ use crate::{Admin, Error, Role, checks, member, replicas};
 /// A group with its wanted voters.
 #[derive(Clone, Debug)]
 pub struct GroupSpec {
-    /// The group.
     pub group: GroupId,
-    /// The nodes with a full replica.
     pub nodes: Vec<NodeId>,
     /// The nodes that vote, but have no state.
     pub witnesses: Vec<NodeId>,
@@ -97,7 +95,6 @@ impl Rebalance {
     }
 }
 
-/// The plan for a new group.
 #[derive(Debug)]
 pub struct AdditionPlan {
     map: ClusterMap,
@@ -179,13 +176,11 @@ impl AdditionPlan {
 /// The plan for removing a group. Its id is never used again.
 #[derive(Debug)]
 pub enum RemovalPlan {
-    /// There is nothing to do.
     AlreadyRemoved,
     /// The group has never had a leader, and can be abandoned.
     NeverLed,
     /// The group's shards must move before it can close.
     Working {
-        /// The moves.
         rebalance: Box<Rebalance>,
         /// The nodes that are in no group afterwards.
         freed: Vec<NodeId>,

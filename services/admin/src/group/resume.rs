@@ -13,7 +13,6 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// How long a node may be silent before its replica counts as having panicked again.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The progress of [`resume`].
 #[derive(Debug)]
 pub enum ResumeEvent {
     /// This node has not applied the entry in this slot yet.

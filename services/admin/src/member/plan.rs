@@ -20,7 +20,6 @@ use crate::{Admin, Error, Role, checks};
 /// Interval between orders that a leader has not accepted.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Changes to the members of one or more groups.
 #[derive(Debug)]
 pub struct MembershipPlan {
     kind: ClusterEventKind,
@@ -30,7 +29,6 @@ pub struct MembershipPlan {
     pub(super) omitted: Option<GroupId>,
 }
 
-/// The change of one group.
 #[derive(Debug)]
 pub struct MembershipStep {
     /// The nodes that have not reached their roles yet.

@@ -24,31 +24,23 @@ pub use reader::{LogItem, ReplicaLogReader};
 
 use crate::Error;
 
-/// One record of the log.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct LogRecord {
-    /// The slot of its entry.
     pub slot: Slot,
-    /// The date of the entry.
     pub date: Date,
-    /// The transaction.
     pub txn: TxnId,
-    /// The event.
     pub event: RecordEvent,
     /// For a start or a cancel: the user, if there is one.
     pub by: Option<UserName>,
 }
 
-/// An event of a transaction.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum RecordEvent {
-    /// It has started.
     Start,
     /// It has changed an account's balance to this.
     Update(AccountId, Balance),
     /// It has set a key to this value, or deleted it if there is none.
     Set(Key, Option<Value>),
-    /// It has committed.
     Commit,
     /// It was rejected for this reason, or this attempt was aborted if there is none.
     Abort(Option<Reason>),
@@ -74,7 +66,6 @@ pub struct LogReplay {
     waiting: BTreeMap<CommandRef, Vec<Action>>,
 }
 
-/// The records of an entry while they are collected.
 struct EntryRecords<'a> {
     slot: Slot,
     date: Date,
@@ -139,7 +130,6 @@ impl LogReplay {
         }
     }
 
-    /// The next slot.
     pub fn next_slot(&self) -> Slot {
         self.ledger.applied()
     }
@@ -594,7 +584,6 @@ fn decode(slot: Slot, entry: &[u8]) -> Result<Entry, Error> {
     from_stored(entry).map_err(|error| Error::InvalidEntry { slot, reason: error.to_string() })
 }
 
-/// Applies the entry of the next slot.
 fn apply_entry(ledger: &mut Ledger, entry: Vec<u8>) -> Vec<ApplyOutput> {
     const BUDGET: usize = 512;
     let mut outputs = Vec::new();

@@ -32,7 +32,6 @@ pub struct ReplicaLogReader {
     applied: Slot,
 }
 
-/// The next part of a log.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum LogItem {
     /// The records of an entry.
@@ -56,12 +55,10 @@ impl ReplicaLogReader {
         }
     }
 
-    /// The replica's node.
     pub fn node(&self) -> NodeId {
         self.node
     }
 
-    /// The replica's group.
     pub fn group(&self) -> GroupId {
         self.replay.genesis.group
     }

@@ -21,12 +21,10 @@ pub(super) struct SuffixReplay {
     ended: BTreeSet<TxnId>,
 }
 
-/// One entry.
 pub(super) struct SuffixEntry {
     commands: Vec<Command>,
     /// Its transactions within this group, each once.
     pub(super) local_txns: Vec<TxnId>,
-    /// The date of the entry.
     date: Date,
 }
 
@@ -36,7 +34,6 @@ impl SuffixReplay {
         SuffixReplay { map, next, date: Date(0), started: BTreeMap::new(), ended: BTreeSet::new() }
     }
 
-    /// The next slot.
     pub(super) fn next_slot(&self) -> Slot {
         self.next
     }

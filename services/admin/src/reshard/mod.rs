@@ -47,10 +47,8 @@ pub(crate) async fn locate(admin: &Admin, survey: &ShardSurvey) -> Result<Curren
     Ok(CurrentPlacement { hosts: account_locations::hosts(&map, lists), map })
 }
 
-/// A field of a planned move.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum MoveField {
-    /// The account.
     Account,
     /// Its present group.
     From,
@@ -64,11 +62,8 @@ pub enum MoveField {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{message}")]
 pub struct InvalidMove {
-    /// Its index in the plan.
     pub index: usize,
-    /// Where it is wrong.
     pub field: MoveField,
-    /// What is wrong.
     pub message: String,
 }
 

@@ -66,7 +66,6 @@ impl fmt::Display for StayReason {
     }
 }
 
-/// The state of a plan's accounts.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct PlanReview {
     /// The number of accounts that are in their target groups.
@@ -132,7 +131,6 @@ impl PlanReview {
         review
     }
 
-    /// The number of accounts that can move.
     pub fn movable(&self) -> usize {
         self.moves.iter().map(|goal| goal.accounts.len()).sum()
     }

@@ -14,7 +14,6 @@ use drachma_protocol::time::Date;
 
 use crate::{Admin, Error, estimate};
 
-/// Rows in a page.
 const PAGE: u32 = 2048;
 /// The newest rows of a group that are always candidates.
 const NEWEST: u64 = 1 << 16;

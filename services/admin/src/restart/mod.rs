@@ -33,15 +33,12 @@ const TRANSFER_ROUNDS: u32 = 3;
 /// The restart of one node, as planned.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RestartStep {
-    /// The node.
     pub node: NodeId,
     /// Its address, `host:port`.
     pub address: String,
-    /// Whether it responds.
     pub is_up: bool,
     /// The groups that have a replica on it, in any role; the placement group last.
     pub groups: Vec<GroupId>,
-    /// The groups that the node leads.
     pub leads: Vec<GroupId>,
     /// The groups that cannot serve without the node, even if all other nodes are up, such as a group with one replica.
     pub downtime: Vec<GroupId>,
@@ -171,7 +168,6 @@ impl Process {
     }
 }
 
-/// A series of surveys.
 struct HealthPoller {
     view: RestartView,
     pause: Duration,

@@ -117,7 +117,6 @@ fn replay(health: &mut Health, node: usize) {
     health.groups[0].replicas[node - 1].status.as_mut().unwrap().applied = Slot(99);
 }
 
-/// The nodes that may stop.
 fn stoppable_nodes(view: &RestartView) -> Vec<u16> {
     (1..=5).filter(|node| view.obstacle(NodeId(*node), &[]).is_none()).collect()
 }

@@ -23,7 +23,6 @@ impl RestartView {
         RestartView { health, catch_up_targets: BTreeMap::new() }
     }
 
-    /// Takes in the next survey.
     pub(super) fn advance(&mut self, health: Health) {
         let target =
             |group: &SurveyedGroup| Some((group.id, replica(group, group.leader()?.0)?.status.as_ref()?.chosen));

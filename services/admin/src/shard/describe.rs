@@ -6,7 +6,6 @@ use drachma_protocol::message::operator::{MovePhase, MoveStatus};
 use super::{cancel_reason, is_in_progress};
 use crate::text::bytes;
 
-/// A phase in one word.
 pub fn phase(phase: MovePhase) -> &'static str {
     match phase {
         MovePhase::Copying => "copying",

@@ -32,7 +32,6 @@ pub type Targets = BTreeMap<ShardId, GroupId>;
 /// Some shards. Parses from `s5`, `s5-s9` or `all`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ShardSelection {
-    /// Every shard.
     All,
     /// From the first to the last, inclusive.
     Range(ShardId, ShardId),
@@ -93,7 +92,6 @@ pub async fn running_closing(admin: &Admin, ledger: u32) -> Option<RunningClosin
     })
 }
 
-/// How to stop a move.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum StopAction {
     /// Stop copying, and keep the copy. A new plan with the same target resumes the move.
@@ -102,23 +100,17 @@ pub enum StopAction {
     Cancel,
 }
 
-/// A move that was ordered to stop.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct StoppedMove {
-    /// The shard.
     pub shard: ShardId,
-    /// The source.
     pub from: GroupId,
-    /// The target.
     pub to: GroupId,
     /// How it has stopped; `None` if it was too late, and the shard has moved.
     pub result: Option<StopAction>,
 }
 
-/// The result of [`stop`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct StopReport {
-    /// The moves that were found.
     pub moves: Vec<StoppedMove>,
     /// A group without a leader, which may have further moves.
     pub leaderless: Option<GroupId>,

@@ -21,14 +21,10 @@ pub struct ShardMovePlan {
     steps: Vec<ShardMoveStep>,
 }
 
-/// One move of a plan.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardMoveStep {
-    /// The shard.
     pub shard: ShardId,
-    /// The source.
     pub from: GroupId,
-    /// The target.
     pub to: GroupId,
     /// The shard's size at planning time, if the source reported it.
     pub size: Option<ShardStatus>,

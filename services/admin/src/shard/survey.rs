@@ -25,10 +25,8 @@ pub struct ShardSurvey {
     groups: BTreeMap<GroupId, Report>,
 }
 
-/// A shard in a survey.
 #[derive(Clone, Copy, Debug)]
 pub struct SurveyedShard<'a> {
-    /// Its id.
     pub id: ShardId,
     /// The group that has it, or is about to get it.
     pub ownership: Ownership,

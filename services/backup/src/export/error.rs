@@ -13,13 +13,10 @@ use drachma_protocol::time::Date;
 /// Why the books of a moment cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
-    /// The date has not come yet.
     #[error("{} is in the future", date::show(.0.0))]
     FutureDate(Date),
-    /// The backup ends before the date.
     #[error("{} is outside the backup, which is complete up to {}", date::show(at.0), date::show(complete.0))]
     DateAfterBackup {
-        /// The requested date.
         at: Date,
         /// The backup has all changes before this date.
         complete: Date,
@@ -33,14 +30,8 @@ pub enum ExportError {
     /// The cluster has sent all its changes, and they end too early.
     #[error("the change stream has not reached that date or cursor")]
     NotReached,
-    /// The backup does not define the ledger.
     #[error("the backup has no ledger named {name}")]
-    UnknownLedger {
-        /// The requested name.
-        name: LedgerName,
-        /// The names that it defines.
-        defined: Vec<LedgerName>,
-    },
+    UnknownLedger { name: LedgerName, defined: Vec<LedgerName> },
     /// The backup has lost the key of the ledger's chart.
     #[error("the backup ends in a gap of its keys, so it lacks the chart")]
     LostChart,
@@ -56,7 +47,6 @@ pub enum ExportError {
     /// An export never replaces anything.
     #[error("{0} exists")]
     Exists(PathBuf),
-    /// Writing to this directory has failed.
     #[error("cannot write {0}: {1}")]
     Write(PathBuf, #[source] io::Error),
     /// The change stream cannot be read, or the cursor does not belong to it.

@@ -144,7 +144,6 @@ impl ExportSource<'_> {
     }
 }
 
-/// The files of an export.
 struct Files {
     ledgers: TableWriter<File>,
     accounts: TableWriter<File>,

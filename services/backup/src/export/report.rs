@@ -13,7 +13,6 @@ use super::source::{AsOf, ExportSource};
 use super::tally::{AccountEntry, Cutoff, ExportRow, ExportTally};
 
 impl AsOf {
-    /// The changes that a report needs.
     pub fn of_report(request: &ReportRequest) -> AsOf {
         match request.until.filter(|until| until.0 <= date::now()) {
             Some(until) if request.dates == DateBasis::Effective => AsOf::Effective(until, None),

@@ -26,7 +26,6 @@ const LOOK_AHEAD: usize = 100_000;
 pub enum AsOf {
     /// Those that were posted before the date.
     Date(Date),
-    /// Those before the cursor.
     Cursor(Option<ChangeCursor>),
     /// Those before the cursor whose effective date is before the date.
     Effective(Date, Option<ChangeCursor>),
@@ -68,7 +67,6 @@ impl ImportDetector {
     }
 }
 
-/// Where the changes are read from.
 enum Backend<'a> {
     Cluster { books: &'a Books, timeout: Duration },
     Backup(Box<Backup>),
@@ -183,7 +181,6 @@ impl<'a> ExportSource<'a> {
         Ok(ExportSource { backend, origin, end, limit, activity, late_postings, settings, is_imported_later: false })
     }
 
-    /// The progress of reading.
     pub fn activity(&self) -> watch::Receiver<BackupActivity> {
         self.activity.subscribe()
     }

@@ -11,7 +11,6 @@ use serde::Serializer;
 /// mislead it.
 const QUOTED: &str = "transaction";
 
-/// The format of exported rows.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum FileFormat {
     /// Comma-separated values with a header.
@@ -50,7 +49,6 @@ pub(super) struct TableWriter<W: Write> {
 }
 
 impl<W: Write> TableWriter<W> {
-    /// Begins a table with these columns.
     pub(super) fn new(out: W, format: FileFormat, headers: Vec<&'static str>) -> io::Result<TableWriter<W>> {
         let mut out = BufWriter::with_capacity(1 << 16, out);
         if format == FileFormat::Csv {

@@ -59,7 +59,6 @@ pub(super) struct TxnDescription {
 /// A row that no later change alters.
 pub(super) enum ExportRow<'a> {
     Posted(&'a Transfer, Date, &'a TxnDescription),
-    /// A hold, with the transaction that began it.
     Hold(&'a PendingTransfer, &'a TxnDescription),
     /// An update of an account, a forced debit, or the closing of a period.
     Updated(&'a AppliedUpdate, Date, &'a TxnDescription),

@@ -59,7 +59,6 @@ pub(crate) fn routes() -> Router<Arc<ServiceState>> {
         .route("/problems/{code}", get(service::explain))
 }
 
-/// The status of a `PUT`.
 fn put_status(is_new: bool) -> StatusCode {
     if is_new { StatusCode::CREATED } else { StatusCode::OK }
 }

@@ -17,7 +17,6 @@ use crate::json::text::{CodeFilter, LedgerId};
 use crate::problem::{Problem, kinds};
 use crate::tail::{PollPosition, STALL_TIMEOUT, WakeReason};
 
-/// The default of `limit`.
 pub(super) const DEFAULT_LIMIT: usize = 1000;
 /// The bounds of a window, in bytes.
 const SMALLEST_WINDOW: usize = 64 << 10;
@@ -29,7 +28,6 @@ const CURRENT_FOR: Duration = Duration::from_secs(2);
 /// A response ends after this many windows, or after a long one, so that no request costs the whole history.
 const MAX_WINDOWS_PER_PAGE: usize = 64;
 
-/// A request for changes or events.
 pub(super) struct StreamQuery {
     pub(super) from: Option<String>,
     /// A page ends with the transaction that brings it to this many items.
@@ -42,7 +40,6 @@ pub(super) struct StreamQuery {
     pub(super) keys: Option<String>,
 }
 
-/// The parameter `account`.
 pub(super) enum AccountFilter {
     /// A name if the ledger is given by its name, and otherwise a number.
     Text(String),
@@ -69,7 +66,6 @@ pub(super) trait PageCollector: Send {
     fn count(&self) -> usize;
 }
 
-/// Where a page ends.
 pub(super) struct PageEnd {
     pub(super) cursor: ChangeCursor,
     pub(super) has_more: bool,
@@ -77,7 +73,6 @@ pub(super) struct PageEnd {
     pub(super) bytes: usize,
 }
 
-/// Reads the items of one page.
 pub(super) async fn read(
     call: &mut Call,
     query: &StreamQuery,

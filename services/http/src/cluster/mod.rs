@@ -31,7 +31,6 @@ use report::{
 
 /// The longest wait for one response. A node that takes longer is reported as absent.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of ended events in a report.
 const ENDED_EVENTS: u32 = 20;
 const PERIOD_SECONDS: u64 = PERIOD.as_millis() / 1_000;
 

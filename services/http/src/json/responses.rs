@@ -604,7 +604,6 @@ pub struct Account {
 }
 
 impl Account {
-    /// Adds its metadata.
     #[must_use]
     pub fn with_metadata(self, metadata: books::Metadata) -> Account {
         Account { metadata: Some(metadata.pairs), metadata_truncated: metadata.is_truncated.then_some(true), ..self }
@@ -716,7 +715,6 @@ pub struct Statement {
 }
 
 impl Statement {
-    /// A statement of a ledger with this calendar.
     pub fn new(statement: books::Statement, calendar: &books::Calendar) -> Statement {
         let books::Statement { dates, opening, closing, complete, page, updates, .. } = statement;
         let data = page.rows.into_iter().map(Entry::from).collect();

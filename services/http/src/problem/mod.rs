@@ -18,7 +18,6 @@ use crate::json::text::{AccountName, DateTime, TransactionId};
 /// Texts that may quote a request are cut to this many bytes.
 const QUOTE_LIMIT: usize = 512;
 
-/// A kind of problem.
 #[derive(Debug)]
 pub(crate) struct ProblemType {
     pub(crate) status: u16,
@@ -84,7 +83,6 @@ enum ProblemOutcome {
     Unknown,
 }
 
-/// An error response.
 #[derive(Serialize)]
 pub struct Problem(Box<Members>);
 
@@ -169,7 +167,6 @@ impl Problem {
         self
     }
 
-    /// Adds the name of the transaction.
     #[must_use]
     pub fn about(mut self, name: &TxnName) -> Problem {
         self.0.id = Some(TransactionId(name.clone()));

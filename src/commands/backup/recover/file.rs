@@ -24,7 +24,6 @@ use crate::cli::exit::Failure;
 
 const EXTENSION: &str = "salvage";
 
-/// The file of a node in a directory.
 pub(super) fn path(directory: &Path, node: NodeId) -> PathBuf {
     directory.join(format!("{node}.{EXTENSION}"))
 }
@@ -56,14 +55,11 @@ fn limit(offset: u64) -> u32 {
     u32::try_from(offset.saturating_add(OBJECT_LIMIT as u64)).unwrap_or(u32::MAX)
 }
 
-/// A salvage file that is being written or read.
 pub(super) struct SalvageFile {
     file: File,
     path: PathBuf,
     length: u64,
-    /// Each salvage with its blocks.
     pub(super) salvages: Vec<(Salvage, Vec<Extent>)>,
-    /// The blocks of the next salvage.
     blocks: Vec<Extent>,
 }
 
@@ -84,24 +80,20 @@ impl SalvageFile {
         Ok((offset, length, chain::hash_of(&bytes)))
     }
 
-    /// Adds a block of the next salvage.
     pub(super) fn push(&mut self, block: &SalvageBlock) -> Result<(), Failure> {
         self.append(block).map(|extent| self.blocks.push(extent))
     }
 
-    /// Adds a salvage, after its blocks.
     pub(super) fn add(&mut self, salvage: Salvage) {
         self.salvages.push((salvage, std::mem::take(&mut self.blocks)));
     }
 
-    /// Writes the footer.
     pub(super) fn seal(mut self, metadata: NodeMetadata) -> Result<(), Failure> {
         let footer = (metadata, std::mem::take(&mut self.salvages));
         let (_, length, _) = self.append(&footer)?;
         self.file.write_all_at(&length.to_be_bytes(), self.length).map_err(path_error(&self.path))
     }
 
-    /// Reads the footer of a file.
     pub(super) fn open(path: &Path) -> Result<(SalvageFile, NodeMetadata), Failure> {
         let mut file = SalvageFile::new(File::open(path).map_err(path_error(path))?, path);
         file.length = file.file.metadata().map_err(path_error(path))?.len();
@@ -115,7 +107,6 @@ impl SalvageFile {
         Ok((SalvageFile { salvages, ..file }, source))
     }
 
-    /// Reads a block of the salvage with this index.
     pub(super) fn block(&self, salvage: usize, number: u64) -> Result<SalvageBlock, Failure> {
         let extent = self.salvages.get(salvage).and_then(|(_, blocks)| blocks.get(usize::try_from(number).ok()?));
         let (offset, length, hash) =

@@ -21,7 +21,6 @@ use crate::cli::watch::StatusLine;
 
 /// The name of the result. It only exists once it is verified and confirmed.
 pub(super) const BACKUP: &str = "backup";
-/// The name of the report.
 pub(super) const REPORT: &str = "report.jsonl";
 const NO_BACKUP: &str = "NO BACKUP: if you have one, pass it with --backup. It may have payments that these disks lack";
 
@@ -158,7 +157,6 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     Ok(())
 }
 
-/// The salvage files in a directory.
 struct SalvageSet {
     files: Vec<SalvageFile>,
     /// Warnings about data that the files lack.

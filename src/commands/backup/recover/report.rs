@@ -21,7 +21,6 @@ const EXAMPLES_SHOWN: usize = 3;
 const SHARDS_SHOWN: usize = 8;
 const GROUP_COLUMNS: [&str; 7] = ["group", "state", "collected", "voters", "used", "stopped_at", "mark"];
 
-/// A report that is being written.
 pub(super) struct RecoveryReport {
     file: BufWriter<File>,
     path: PathBuf,
@@ -71,7 +70,6 @@ impl RecoveryReport {
         Ok(())
     }
 
-    /// Writes a finding.
     pub(super) fn add(&mut self, finding: &RecoveryFinding) -> Result<(), Failure> {
         let (count, examples) = self.kinds.entry(finding.kind()).or_default();
         *count += 1;
@@ -84,7 +82,6 @@ impl RecoveryReport {
         writeln!(self.file, "{line}").map_err(path_error(&self.path))
     }
 
-    /// Writes and shows the summary.
     pub(super) fn end(
         mut self,
         verified: &VerificationReport,

@@ -55,7 +55,6 @@ impl Workers {
         Ok(workers)
     }
 
-    /// Queues the rows of each group.
     pub(super) async fn add(&mut self, batch: Vec<GroupRows>) -> Result<(), Failure> {
         for (worker, rows) in self.0.iter_mut().zip(batch) {
             worker.send(Job::Add(rows)).await?;

@@ -28,20 +28,17 @@ const RESPONSE_BYTES: usize = 64 << 10;
 /// How long that may take.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Parses the address of a receiver.
 pub(super) fn parse_url(text: &str) -> Result<Url, String> {
     let url = Url::parse(text).map_err(|error| format!("{error}; write it like https://shop.example/hook"))?;
     if ["http", "https"].contains(&url.scheme()) { Ok(url) } else { Err("expected http:// or https://".to_owned()) }
 }
 
-/// The endpoint that gets the events.
 pub(super) struct Receiver {
     client: Client,
     url: Url,
     keys: Vec<hmac::Key>,
 }
 
-/// Why an attempt has failed.
 pub(super) struct DeliveryError {
     pub(super) cause: String,
     pub(super) failure: DeliveryFailure,

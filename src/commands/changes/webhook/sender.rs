@@ -25,7 +25,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// A page, and the time before which it and the earlier pages have every event.
 pub(super) type DatedPage = (EventPage, SystemTime);
 
-/// The values of the metrics.
 #[derive(Default)]
 pub(super) struct Activity {
     /// Every event before this time is delivered or set aside; `None` until the stream has answered.
