@@ -36,8 +36,7 @@ pub(crate) struct Stats {
     /// The longest time without a commit or read.
     pub(crate) longest_gap: Duration,
     last_answer: Instant,
-    /// The time of the last point, and the counts and latencies since.
-    recent: (Instant, OutcomeCounts, Histogram<u64>),
+    recent: SinceLastPoint,
     /// Responses that cannot be correct.
     pub(crate) violations: Vec<String>,
     acknowledged: Sample,
@@ -71,6 +70,19 @@ impl Sample {
     }
 }
 
+/// The operations that the next [`Point`] describes.
+struct SinceLastPoint {
+since: Instant,
+counts: OutcomeCounts,
+latencies: Histogram<u64>,
+}
+
+impl SinceLastPoint {
+fn new(since: Instant) -> SinceLastPoint {
+SinceLastPoint { since, counts: OutcomeCounts::default(), latencies: histogram() }
+}
+}
+
 impl Stats {
     /// Empty; records nothing yet.
     pub(crate) fn new(keeps_transfers: bool) -> Stats {
@@ -83,7 +95,7 @@ impl Stats {
             points: Vec::new(),
             longest_gap: Duration::ZERO,
             last_answer: now,
-            recent: (now, OutcomeCounts::default(), histogram()),
+            recent: SinceLastPoint::new(now),
             violations: Vec::new(),
             acknowledged: Sample::default(),
             transfers: keeps_transfers.then(Vec::new),
@@ -94,7 +106,7 @@ impl Stats {
         let now = Instant::now();
         self.began = Some(now);
         self.last_answer = now;
-        self.recent = (now, OutcomeCounts::default(), histogram());
+        self.recent = SinceLastPoint::new(now);
     }
 
     pub(crate) fn end(&mut self) {
@@ -126,9 +138,8 @@ impl Stats {
             return;
         }
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).clamp(1, LATENCY_LIMIT);
-        let (_, recent_counts, recent_latencies) = &mut self.recent;
-        recent_counts.add(&done.counts);
-        recent_latencies.saturating_record(micros);
+        self.recent.counts.add(&done.counts);
+        self.recent.latencies.saturating_record(micros);
         if self.began.is_none() {
             return;
         }
@@ -144,8 +155,8 @@ impl Stats {
     /// Ends the current interval, and returns its results.
     pub(crate) fn point(&mut self) -> Point {
         let now = Instant::now();
-        let (since, counts, latencies) =
-            std::mem::replace(&mut self.recent, (now, OutcomeCounts::default(), histogram()));
+        let SinceLastPoint { since, counts, latencies } =
+            std::mem::replace(&mut self.recent, SinceLastPoint::new(now));
         let quantile = |q| latencies.value_at_quantile(q);
         let p50 = quantile(0.5);
         let p99 = quantile(0.99);

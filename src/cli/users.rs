@@ -390,7 +390,8 @@ pub(crate) fn report(summary: &str, coverage: &Coverage) -> Exit {
 
 /// The text of a file, which may be an export.
 pub(crate) fn without_header(file: &AccessText) -> String {
-    split_header(file.text()).1.to_owned()
+    let (_, text) = split_header(file.text());
+text.to_owned()
 }
 
 /// Gives a placement group its first list, and says where that is in force.

@@ -79,9 +79,9 @@ async fn show_replicas(context: &Context) -> Outcome {
     let erased = erasure(&all);
     let mut headers = REPLICA_COLUMNS.to_vec();
     // Like the cursor of a page, this is in the last row, so that every line stays a replica.
-    if let (Format::Json, Some((date, except)), Some(last)) = (context.format, &erased, rows.last_mut()) {
+    if let (Format::Json, Some(Erasure { before, except }), Some(last)) = (context.format, &erased, rows.last_mut()) {
         headers.extend(["erased_before", "erased_except"]);
-        last.extend([Cell::Moment(*date), Cell::List(except.iter().map(NodeId::to_string).collect())]);
+        last.extend([Cell::Moment(*before), Cell::List(except.iter().map(NodeId::to_string).collect())]);
     }
     output::print(context.format, &headers, &rows)?;
     if context.format == Format::Table {
@@ -113,18 +113,26 @@ async fn show_replicas(context: &Context) -> Outcome {
     Ok(report_outages(&groups, &reports, context.format))
 }
 
-/// The date, in microseconds, before which replaced values of keys are erased, and the nodes that report no such date.
-/// `None` if no node reports one.
-fn erasure(nodes: &[(NodeId, Option<&NodeStatus>)]) -> Option<(u64, Vec<NodeId>)> {
-    let before = |status: &Option<&NodeStatus>| Some((*status)?.erasure.as_ref()?.before.0).filter(|date| *date > 0);
-    let date = nodes.iter().filter_map(|(_, status)| before(status)).min()?;
-    let others: Vec<_> = nodes.iter().filter(|(_, status)| before(status).is_none()).map(|(node, _)| *node).collect();
-    Some((date, others))
+/// How far the replaced values of keys are erased.
+#[derive(Debug, PartialEq)]
+struct Erasure {
+    /// In microseconds since 1970.
+before: u64,
+/// The nodes that report no such date.
+except: Vec<NodeId>,
 }
 
-fn erasure_line((date, others): (u64, Vec<NodeId>)) -> String {
-    let date = drachma_formats::date::show(date);
-    let except = if others.is_empty() { String::new() } else { format!(" except {}", output::list(others)) };
+/// `None` if no node reports a date.
+fn erasure(nodes: &[(NodeId, Option<&NodeStatus>)]) -> Option<Erasure> {
+    let before = |status: &Option<&NodeStatus>| Some((*status)?.erasure.as_ref()?.before.0).filter(|date| *date > 0);
+    let date = nodes.iter().filter_map(|(_, status)| before(status)).min()?;
+    let except = nodes.iter().filter(|(_, status)| before(status).is_none()).map(|(node, _)| *node).collect();
+    Some(Erasure { before: date, except })
+}
+
+fn erasure_line(Erasure { before, except }: Erasure) -> String {
+    let date = drachma_formats::date::show(before);
+let except = if except.is_empty() { String::new() } else { format!(" except {}", output::list(except)) };
     format!("Values of keys that were replaced before {date} are erased on all nodes{except}.")
 }
 

@@ -174,7 +174,7 @@ fn config_overrides(written: &Settings, data: &Path, args: &UpArgs) -> Result<Co
     let unmoved = ConfigOverrides { port: None, ..overrides }.apply(written.clone())?;
     let needed = |port| {
         let all = listeners(&unmoved.clone().at_port(port).ok()?, true).ok()?;
-        Some(all.iter().map(|(address, _)| split(address).1).collect())
+        Some(all.iter().map(|(address, _)| split(address)).map(|(_, port)| port).collect())
     };
     let port = ports::find(crate::id::random()? as u64, needed);
     Ok(ConfigOverrides {

@@ -82,7 +82,7 @@ pub fn is_remote(settings: &Settings, data: &Path, node: NodeId) -> bool {
 pub fn is_local(settings: &Settings, data: &Path, node: NodeId) -> bool {
     let directory = directory(data, node);
     match read_directory_info(&directory) {
-        Ok(Some((_, map))) => map.node(node).is_some(),
+        Ok(Some(info)) => info.map.node(node).is_some(),
         Ok(None) => {
             !is_remote(settings, data, node)
                 && settings.cluster_map().open_groups().any(|group| group.voters.contains(&node))
@@ -214,7 +214,7 @@ pub fn settings_from_node(settings: &Settings, data: &Path, node: NodeId) -> Res
     }
     // Starting the node says what is wrong with a directory without an identity.
     read_directory_info(&directory)?
-        .map_or_else(|| Ok(settings.clone()), |found| settings_for_directory(settings, &directory, found))
+        .map_or_else(|| Ok(settings.clone()), |found| settings_for_directory(settings, found))
 }
 
 /// The settings for the cluster to which the directories of the nodes belong; unchanged if none is formatted.
@@ -223,7 +223,7 @@ pub fn settings_from_node(settings: &Settings, data: &Path, node: NodeId) -> Res
 /// As for [`settings_from_node`], or if they belong to different clusters.
 pub fn settings_from_all(settings: &Settings, data: &Path) -> Result<Settings, LocalError> {
     let directories = inspect(settings, data)?.non_empty.into_iter().map(|node| directory(data, node));
-    let found = directories.map(|directory| Ok((read_directory_info(&directory)?, directory)));
+    let found = directories.filter_map(|directory| read_directory_info(&directory).transpose());
     settings_from_directories(settings, found.collect::<Result<_, LocalError>>()?)
 }
 
@@ -233,31 +233,30 @@ pub fn settings_from_all(settings: &Settings, data: &Path) -> Result<Settings, L
 /// As for [`settings_from_node`], or if they belong to different clusters.
 pub fn settings_from_intact(settings: &Settings, data: &Path) -> Result<Settings, LocalError> {
     let directories = inspect(settings, data)?.non_empty.into_iter().map(|node| directory(data, node));
-    settings_from_directories(
-        settings,
-        directories.filter_map(|directory| Some((read_directory_info(&directory).ok()?, directory))).collect(),
-    )
+    let found = directories.filter_map(|directory| read_directory_info(&directory).ok()?);
+settings_from_directories(settings, found.collect())
 }
 
 /// What a formatted directory says about its cluster.
-type DirectoryInfo = (DirectoryIdentity, ClusterMap);
+struct DirectoryInfo {
+path: PathBuf,
+identity: DirectoryIdentity,
+map: ClusterMap,
+}
 
 fn settings_from_directories(
     settings: &Settings,
-    found: Vec<(Option<DirectoryInfo>, PathBuf)>,
+    found: Vec<DirectoryInfo>,
 ) -> Result<Settings, LocalError> {
-    let mut found = found.into_iter().filter_map(|(found, directory)| Some((found?, directory)));
-    let Some(((first, mut map), place)) = found.next() else { return Ok(settings.clone()) };
-    for ((identity, newer), other) in found {
-        if identity.cluster != first.cluster {
-            let one = place.display();
-            let two = other.display();
+    let mut found = found.into_iter();
+    let Some(mut first) = found.next() else { return Ok(settings.clone()) };
+    for other in found { if other.identity.cluster != first.identity.cluster { let one = first.path.display(); let two = other.path.display();
             return Err(LocalError::Data(format!("{one} and {two} belong to different clusters")));
         }
-        map.merge(&newer);
-        map.access = map.access.or(newer.access);
+        first.map.merge(&other.map);
+first.map.access = first.map.access.or(other.map.access);
     }
-    settings_for_directory(settings, &place, (first, map))
+    settings_for_directory(settings, first)
 }
 
 fn read_directory_info(directory: &Path) -> Result<Option<DirectoryInfo>, LocalError> {
@@ -265,7 +264,8 @@ fn read_directory_info(directory: &Path) -> Result<Option<DirectoryInfo>, LocalE
         return Ok(None);
     }
     let with_map = |identity: DirectoryIdentity| {
-        storage::cluster_map(directory, identity.cluster, identity.node).map(|map| (identity, map))
+        let map = storage::cluster_map(directory, identity.cluster, identity.node);
+map.map(|map| DirectoryInfo { path: directory.to_owned(), identity, map })
     };
     let found = storage::identity(directory).and_then(|identity| identity.map(with_map).transpose());
     found.map_err(|error| LocalError::Data(error.to_string()))
@@ -273,15 +273,10 @@ fn read_directory_info(directory: &Path) -> Result<Option<DirectoryInfo>, LocalE
 
 fn settings_for_directory(
     settings: &Settings,
-    directory: &Path,
-    (identity, map): DirectoryInfo,
-) -> Result<Settings, LocalError> {
-    let joined = settings.clone().for_existing_cluster(
-        identity.cluster,
-        &identity.bootstrap,
-        map,
-        &directory.display().to_string(),
-    );
+    info: DirectoryInfo) -> Result<Settings, LocalError> {
+let DirectoryInfo { path, identity, map } = info;
+let place = path.display().to_string();
+let joined = settings.clone().for_existing_cluster(identity.cluster, &identity.bootstrap, map, &place);
     joined.map_err(|error| LocalError::Data(error.to_string()))
 }
 

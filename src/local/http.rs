@@ -13,7 +13,8 @@ use super::{LocalCluster, LocalError, ports};
 /// be below 1.
 pub fn http_port(settings: &Settings, node: NodeId) -> Option<u16> {
     let first = settings.nodes().first()?;
-    let base = split(&first.address).1.checked_sub(first.id.0)?;
+    let (_, port) = split(&first.address);
+let base = port.checked_sub(first.id.0)?;
     (base + 1).checked_sub(node.0).filter(|port| *port > 0)
 }
 

@@ -272,12 +272,12 @@ impl<'a> Engine<'a> {
         self.in_flight.remove(&index);
         self.stats.record_response(self.started_at.elapsed(), outcome.name, reply.is_write(), latency);
         // A write without a final outcome is counted as open, and not also as having missed its level.
-        let is_open = matches!(&reply, RowReply::SessionWrite(answer, _) if !answer.status.is_final());
+        let is_open = matches!(&reply, RowReply::SessionWrite { answer, .. } if !answer.status.is_final());
         if outcome.level_met == Some(false) && !is_open {
             self.stats.record_level_missed();
         }
         match reply {
-            RowReply::Write(answer) | RowReply::SessionWrite(answer, _) => match answer.status {
+            RowReply::Write(answer) | RowReply::SessionWrite { answer, .. } => match answer.status {
                 Status::Committed => self.committed.push(index),
                 Status::Rejected(_) | Status::Denied => self.record_failed_payment(Exit::Failed),
                 Status::IdConflict(_) => self.record_failed_payment(Exit::IdConflict),

@@ -22,8 +22,7 @@ pub(super) struct CompletedRow {
 pub(super) enum RowReply {
     Write(Answer),
     Read(ReadAnswer),
-    /// The answer, and whether the consistency level was met.
-    SessionWrite(Answer, bool),
+    SessionWrite { answer: Answer, level_met: bool },
     SessionRead(Result<ReadAtLevel, ReadError>),
     /// The level does not allow the row.
     Refused(LevelError),
@@ -53,7 +52,7 @@ impl RowRequest {
                 None => self.send_linearizable(&client).await,
             };
             let (attempts, is_final) = match &mut reply {
-                RowReply::Write(answer) | RowReply::SessionWrite(answer, _) => {
+                RowReply::Write(answer) | RowReply::SessionWrite { answer, .. } => {
                     let is_final = answer.status.is_final() || answer.status == Status::Accepted;
                     (Some(&mut answer.attempts), is_final)
                 }
@@ -85,7 +84,7 @@ impl RowRequest {
                 RowReply::SessionRead(session.query(&[Operation::Read(*account)], self.level, self.deadline).await)
             }
             RowOperation::Transfer(transfer) => match session.transfer(*transfer, self.level, self.deadline).await {
-                Ok(done) => RowReply::SessionWrite(done.answer, done.level_met),
+                Ok(done) => RowReply::SessionWrite { answer: done.answer, level_met: done.level_met },
                 Err(error) => RowReply::Refused(error),
             },
         }
@@ -109,7 +108,7 @@ impl From<&RowReply> for RowOutcome {
     fn from(reply: &RowReply) -> RowOutcome {
         match reply {
             RowReply::Write(answer) => RowOutcome::of_write(answer),
-            RowReply::SessionWrite(answer, met) => RowOutcome { level_met: Some(*met), ..RowOutcome::of_write(answer) },
+            RowReply::SessionWrite { answer, level_met } => RowOutcome { level_met: Some(*level_met), ..RowOutcome::of_write(answer) },
             RowReply::Read(answer) => {
                 RowOutcome { attempts: Some(answer.attempts), ..RowOutcome::of_read(answer.account) }
             }

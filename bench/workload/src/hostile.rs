@@ -45,6 +45,8 @@ const RULES: [Flags; 9] = [
 ];
 /// Only the accounts from this index on get huge amounts, so that the totals of the others never overflow.
 const FIRST_HUGE_ACCOUNT: usize = 5;
+/// The index of the account that is closed and reopened.
+const CLOSING_ACCOUNT: usize = 2;
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Request {
@@ -204,7 +206,7 @@ impl<'a> Hostile<'a> {
             }
             _ => {
                 // Opened more often than closed, and perhaps paid in the same transaction.
-                let account = self.accounts[2].0.id;
+                let account = self.accounts[CLOSING_ACCOUNT].0.id;
                 let leg = Operation::Transfer(self.transfer());
                 let switch = if self.once_in(3) { Operation::Close(account) } else { Operation::Open(account) };
                 vec![Request::Transaction(self.transaction(vec![switch, leg]))]

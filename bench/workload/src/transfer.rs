@@ -160,18 +160,16 @@ impl Transfers {
     /// The next transfer whose debit account belongs to group `debit` and whose credit account belongs to another group
     /// if `across`, otherwise to the same one. For building batches. Draws any transfer if there are no such accounts.
     pub fn draw_in(&mut self, debit: GroupId, across: bool) -> Transfer {
-        let mut pair = (self.account(), self.account());
-        for _ in 0..TRIES {
-            let owners = (self.map.owner_of(pair.0), self.map.owner_of(pair.1));
-            if pair.0 != pair.1 && owners.0 == Some(debit) && (owners.0 != owners.1) == across {
-                break;
-            }
-            pair = (self.account(), self.account());
-        }
-        if pair.0 == pair.1 {
-            pair.1 = self.other_than(pair.0);
-        }
-        self.between(pair.0, pair.1)
+        let mut from = self.account();
+let mut to = self.account();
+for _ in 0..TRIES {
+let owner = self.map.owner_of(from);
+if from != to && owner == Some(debit) && (owner != self.map.owner_of(to)) == across { break; }
+from = self.account();
+to = self.account();
+}
+if from == to { to = self.other_than(from); }
+self.between(from, to)
     }
 
     /// Draws an account; hot ones are more frequent.

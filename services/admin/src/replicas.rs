@@ -54,13 +54,13 @@ pub struct SurveyedReplica {
 }
 
 impl SurveyedGroup {
-    fn from_map(known: &GroupNodes, is_placement: bool) -> SurveyedGroup {
+    fn from_map(known: &GroupNodes) -> SurveyedGroup {
         let role = |node| if known.witnesses.contains(node) { Role::Witness } else { Role::Voter };
         let voters = known.nodes.iter().map(|node| (*node, role(node)));
         let roles = voters.chain(known.read_only.iter().map(|node| (*node, Role::ReadOnly)));
         let replica =
             |(node, role)| SurveyedReplica { node, state: MemberState::Member(role), status: None, leader: None };
-        SurveyedGroup { id: known.group, is_placement, members: None, replicas: roles.map(replica).collect() }
+        SurveyedGroup { id: known.group, is_placement: false, members: None, replicas: roles.map(replica).collect() }
     }
 
     /// Makes the replicas those of the newest members that one has reported. Returns the nodes that this adds.
@@ -92,12 +92,14 @@ impl SurveyedGroup {
 
     /// The number of chosen entries that a replica lacks, if the leader hears it.
     pub fn lag(&self, node: NodeId) -> Option<u64> {
-        lag(&self.leader()?.1.followers, node)
+        let (_, status) = self.leader()?;
+lag(&status.followers, node)
     }
 
     /// The progress of a replica that copies history files, if the leader hears it.
     pub fn copy(&self, node: NodeId) -> Option<CopyProgress> {
-        FollowerStatus::copy_of(&self.leader()?.1.followers, node)
+        let (_, status) = self.leader()?;
+FollowerStatus::copy_of(&status.followers, node)
     }
 
     /// Whether the other replicas follow a node, or their leader hears it.
@@ -135,34 +137,40 @@ fn lag(followers: &[FollowerStatus], node: NodeId) -> Option<u64> {
 
 /// Surveys the replicas of all data groups, by group id.
 pub async fn of_all_groups(admin: &Admin) -> Vec<SurveyedGroup> {
-    survey_until_clear(admin, false).await
+    survey_until_clear(admin, Scope::DataGroups).await
 }
 
 /// Surveys the replicas of all data groups, followed by those of the placement group.
 pub async fn with_placement_group(admin: &Admin) -> Vec<SurveyedGroup> {
-    survey_until_clear(admin, true).await
+    survey_until_clear(admin, Scope::WithPlacementGroup).await
 }
 
-async fn survey_until_clear(admin: &Admin, has_placement: bool) -> Vec<SurveyedGroup> {
+#[derive(Clone, Copy, PartialEq)]
+enum Scope {
+DataGroups,
+WithPlacementGroup,
+}
+
+async fn survey_until_clear(admin: &Admin, scope: Scope) -> Vec<SurveyedGroup> {
     /// Time for the others to notice that a node has just stopped, so that it is not called unreachable.
     const DETECTION_DELAY: Duration = Duration::from_millis(500);
-    let groups = survey(admin, has_placement).await;
+    let groups = survey(admin, scope).await;
     let is_clear =
         |replica: &SurveyedReplica| replica.status.is_some() || absence(&groups, replica.node) == Absence::Down;
     if groups.iter().flat_map(|group| &group.replicas).all(is_clear) {
         return groups;
     }
     tokio::time::sleep(DETECTION_DELAY).await;
-    survey(admin, has_placement).await
+    survey(admin, scope).await
 }
 
 /// Asks the replicas that the map names, and then those that these name.
-async fn survey(admin: &Admin, has_placement: bool) -> Vec<SurveyedGroup> {
+async fn survey(admin: &Admin, scope: Scope) -> Vec<SurveyedGroup> {
     let map = admin.client.map();
-    let mut groups: Vec<SurveyedGroup> = map.groups.iter().map(|known| SurveyedGroup::from_map(known, false)).collect();
+    let mut groups: Vec<SurveyedGroup> = map.groups.iter().map(SurveyedGroup::from_map).collect();
     groups.sort_by_key(|group| group.id);
-    if has_placement && let Some(known) = map.placement {
-        groups.push(SurveyedGroup::from_map(&known, true));
+    if scope == Scope::WithPlacementGroup && let Some(known) = map.placement {
+        groups.push(SurveyedGroup { is_placement: true, ..SurveyedGroup::from_map(&known) });
     }
     let known = groups.iter().flat_map(|group| group.replicas.iter().map(|replica| (replica.node, group.id))).collect();
     fetch_statuses(admin, &mut groups, known).await;

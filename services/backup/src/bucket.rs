@@ -176,23 +176,28 @@ async fn run_credential_process(line: &str) -> Result<(AwsCredential, Option<u64
 #[derive(Debug)]
 struct ProfileCredentials {
     variables: Settings,
-    /// With the time until which they are used, in microseconds since 1970.
-    cached: Mutex<Option<(Arc<AwsCredential>, u64)>>,
+    cached: Mutex<Option<CachedCredential>>,
+}
+
+#[derive(Debug)]
+struct CachedCredential {
+credential: Arc<AwsCredential>,
+/// In microseconds since 1970.
+refresh_at: u64,
 }
 
 impl ProfileCredentials {
     async fn valid_at(&self, now: u64) -> Result<Arc<AwsCredential>, String> {
         let mut cached = self.cached.lock().await;
-        if let Some((credential, _)) = cached.as_ref().filter(|(_, until)| now < *until) {
-            return Ok(credential.clone());
+        if let Some(cached) = cached.as_ref().filter(|cached| now < cached.refresh_at) { return Ok(cached.credential.clone());
         }
         let (credential, expiry) = match Source::from_profile(&profile(&self.variables)?)? {
             Some(Source::Keys(credential)) => (credential, None),
             Some(Source::Process(line)) => run_credential_process(line).await?,
             None => return Err("the AWS profile no longer has credentials".to_owned()),
         };
-        let until = expiry.map_or(now + REFRESH_MICROS, |expiry| now.midpoint(expiry));
-        Ok(cached.insert((Arc::new(credential), until)).0.clone())
+        let refresh_at = expiry.map_or(now + REFRESH_MICROS, |expiry| now.midpoint(expiry));
+        Ok(cached.insert(CachedCredential { credential: Arc::new(credential), refresh_at }).credential.clone())
     }
 }
 

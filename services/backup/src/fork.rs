@@ -44,8 +44,7 @@ impl Backup {
         let mut own = HistoryDigest::default();
         if before.number < self.last.number {
             let number = before.number + 1;
-            let (link, ..) =
-                self.read_link(number).await?.ok_or_else(|| Error::Missing(self.store.object_url(number)))?;
+            let link = self.require_link(number).await?.link;
             for packed in &link.parts {
                 if let BackupPart::Changes(batch) = self.store.unpack(number, packed)? {
                     own.add(&batch.rows);

@@ -28,6 +28,7 @@ impl Backup {
     }
 }
 
+/// The chart of accounts for a period.
 pub(crate) enum PeriodChart {
 /// A closing has kept it, so it no longer changes.
 Kept(Chart),
@@ -66,14 +67,14 @@ impl LedgerSettings {
         LedgerSettings { zones, latest_charts, kept_charts, lost: lost.clone() }
     }
 
-    /// The chart of a ledger's first closing since a date, or else its latest; and whether a closing has kept it.
-    pub(crate) fn chart(&self, ledger: u32, since: Date) -> Result<(Option<Chart>, bool), ExportError> {
+    /// The chart of a ledger's first closing since a date, or else its latest.
+    pub(crate) fn chart(&self, ledger: u32, since: Date) -> Result<PeriodChart, ExportError> {
         if self.lost.as_ref().is_some_and(|lost| lost.has(&Chart::key(ledger))) {
             return Err(ExportError::LostChart);
         }
         match self.kept_charts.iter().find(|(fence, _)| fence.ledger == ledger && fence.before >= since) {
-            Some((_, chart)) => Ok((Some(chart.clone()), true)),
-            None => Ok((self.latest_charts.get(&ledger).cloned(), false)),
+            Some((_, chart)) => Ok(PeriodChart::Kept(chart.clone())),
+            None => Ok(PeriodChart::Latest(self.latest_charts.get(&ledger).cloned())),
         }
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
 
 use crate::fetch::{FETCHED_BYTES, FetchedObject, ObjectFetcher, Task, WorkEstimate};
-use crate::read::ChainPosition;
+use crate::read::{ChainPosition, StoredLink};
 use crate::store::BackupStore;
 use crate::{Backup, Error};
 
@@ -110,8 +110,7 @@ impl<'a> PartReader<'a> {
         if !(1..=backup.last.number).contains(&number) {
             return Err(other_chain());
         }
-        let (link, hash, _) =
-            backup.read_link(number).await?.ok_or_else(|| Error::Missing(store.object_url(number)))?;
+        let StoredLink { link, hash, .. } = backup.require_link(number).await?;
         if hash != position.hash {
             return Err(other_chain());
         }

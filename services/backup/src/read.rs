@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use crate::Error;
 use crate::log_marks::LogMarks;
 use crate::parts::PartReader;
-use crate::store::{BackupActivity, BackupStore, machine_memory};
+use crate::store::{IfMissing, BackupActivity, BackupStore, machine_memory};
 
 /// An estimate of the memory for an account in the books.
 const ACCOUNT_BYTES: u64 = 256;
@@ -33,6 +33,13 @@ pub(crate) struct ChainPosition {
     pub(crate) tip: BackupTip,
     pub(crate) users_at: Option<UsersLocation>,
     pub(crate) marks: Vec<(GroupId, LogMark)>,
+}
+
+/// An object of the chain, with the hash and the size of its stored bytes.
+pub(crate) struct StoredLink {
+pub(crate) link: BackupLink,
+pub(crate) hash: Bytes,
+pub(crate) size: usize,
 }
 
 /// A backup, as far as it was written when it was opened.
@@ -62,7 +69,7 @@ impl Backup {
     /// # Errors
     /// Otherwise those of [`Backup::open`].
     pub async fn open_readable(url: &str, key: Option<&Path>) -> Result<(Backup, Option<Error>), Error> {
-        let store = BackupStore::open(url, key, false)?;
+        let store = BackupStore::open(url, key, IfMissing::Fail)?;
         let bootstrap = store.get(0).await?;
         let mut number = store.last_number().await?;
         let mut backup = match bootstrap {
@@ -167,15 +174,19 @@ impl Backup {
         self.store.activity.subscribe()
     }
 
-    /// An object with its hash and size, if it exists.
-    pub(crate) async fn read_link(&self, number: u64) -> Result<Option<(BackupLink, Bytes, usize)>, Error> {
+    pub(crate) async fn read_link(&self, number: u64) -> Result<Option<StoredLink>, Error> {
         let Some(bytes) = self.store.get(number).await? else { return Ok(None) };
-        Ok(Some((self.store.unseal_link(self.id(), number, &bytes)?, hash_of(&bytes), bytes.len())))
-    }
+        let link = self.store.unseal_link(self.id(), number, &bytes)?;
+Ok(Some(StoredLink { link, hash: hash_of(&bytes), size: bytes.len() }))
+}
+
+/// Reads an object that must exist.
+pub(crate) async fn require_link(&self, number: u64) -> Result<StoredLink, Error> {
+self.read_link(number).await?.ok_or_else(|| Error::Missing(self.store.object_url(number)))
+}
 
     pub(crate) async fn position_after(&self, number: u64) -> Result<ChainPosition, Error> {
-        let (link, hash, _) =
-            self.read_link(number).await?.ok_or_else(|| Error::Missing(self.store.object_url(number)))?;
+        let StoredLink { link, hash, .. } = self.require_link(number).await?;
         Ok(ChainPosition { number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks })
     }
 

@@ -5,7 +5,7 @@ use drachma_ledger::backup::chain::{BackupPart, BackupTip};
 use drachma_protocol::ids::ClusterId;
 use drachma_protocol::message::changes::StreamOrigin;
 
-use crate::store::{BackupStore, random};
+use crate::store::{IfMissing, BackupStore, random};
 use crate::{Backup, Error, KnownUsers};
 
 /// The size at which an object is stored, in bytes.
@@ -43,7 +43,7 @@ impl BackupBuilder {
     /// If the location is not empty, or cannot be written.
     pub async fn create(url: &str, origin: StreamOrigin) -> Result<BackupBuilder, Error> {
         let cluster = ClusterId(u128::from_le_bytes(random()?));
-        let backup = Backup::create_in(BackupStore::open(url, None, true)?, cluster, origin).await?;
+        let backup = Backup::create_in(BackupStore::open(url, None, IfMissing::Create)?, cluster, origin).await?;
         Ok(BackupBuilder { backup, tip: BackupTip::EMPTY, packed: Vec::new(), bytes: 0 })
     }
 

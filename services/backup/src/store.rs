@@ -136,9 +136,15 @@ fn last_in_directory(directory: &Path) -> io::Result<u64> {
     Ok(last.unwrap_or(0))
 }
 
+/// What to do if the directory of a backup does not exist. A bucket is never created.
+#[derive(PartialEq)]
+pub(crate) enum IfMissing {
+Create,
+Fail,
+}
+
 impl BackupStore {
-    /// With `creates`, a missing directory is created. A bucket never is.
-    pub(crate) fn open(url: &str, key: Option<&Path>, creates: bool) -> Result<BackupStore, Error> {
+    pub(crate) fn open(url: &str, key: Option<&Path>, if_missing: IfMissing) -> Result<BackupStore, Error> {
         let key = key.map(read_key).transpose()?.map(Arc::new);
         let unusable = |cause: &dyn std::fmt::Display| Error::Usage(format!("cannot use {url} for a backup: {cause}"));
         let (objects, directory): (Arc<dyn ObjectStore>, _) =
@@ -148,7 +154,7 @@ impl BackupStore {
                     (Arc::new(PrefixStore::new(bucket::open(bucket).map_err(|why| unusable(&why))?, prefix)), None)
                 }
                 Location::Directory(directory) => {
-                    if creates {
+                    if if_missing == IfMissing::Create {
                         files::create_directory(directory).map_err(|error| unusable(&error))?;
                     } else if !directory.is_dir() {
                         return Err(Error::Usage(format!("there is no backup in {url}: no such directory")));

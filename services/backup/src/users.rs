@@ -57,10 +57,7 @@ impl Backup {
     /// If their object is missing or damaged.
     pub async fn users(&self) -> Result<KnownUsers, Error> {
         let Some(users_at) = self.last.users_at else { return Ok(KnownUsers::default()) };
-        let (link, ..) = self
-            .read_link(users_at.object)
-            .await?
-            .ok_or_else(|| Error::Missing(self.store.object_url(users_at.object)))?;
+        let link = self.require_link(users_at.object).await?.link;
         let saved = link
             .users
             .ok_or_else(|| self.store.corrupt(users_at.object, BackupCorruption::Invalid("it lacks the users")))?;

@@ -23,8 +23,8 @@ use tokio::sync::watch;
 
 use crate::log_marks::LogMarks;
 use crate::missing_objects::MissingObjectScan;
-use crate::read::ChainPosition;
-use crate::store::{BackupStore, RETRY_PAUSE, random};
+use crate::read::{ChainPosition, StoredLink};
+use crate::store::{IfMissing, BackupStore, RETRY_PAUSE, random};
 use crate::{Backup, Error, KnownUsers};
 
 /// The size of a window's rows in memory, in bytes.
@@ -65,7 +65,7 @@ impl Backup {
     pub async fn create(client: &Client, url: &str, key: Option<&Path>) -> Result<Backup, Error> {
         client.shard_keys(PROBE, None).await?;
         let origin = client.origin(None).await?;
-        Backup::create_in(BackupStore::open(url, key, true)?, client.cluster(), origin).await
+        Backup::create_in(BackupStore::open(url, key, IfMissing::Create)?, client.cluster(), origin).await
     }
 
     pub(crate) async fn create_in(
@@ -103,7 +103,7 @@ impl Backup {
         let start = 1 + u64::from_le_bytes(random()?) % last;
         let mut bytes = 0;
         for number in (start..=last).chain(1..start).take(SAMPLE_OBJECTS) {
-            bytes += self.read_link(number).await?.ok_or_else(|| Error::Missing(self.store.object_url(number)))?.2;
+            bytes += self.require_link(number).await?.size;
             if bytes >= SAMPLE_BYTES {
                 break;
             }
@@ -212,7 +212,7 @@ impl Backup {
 
     /// Moves the end past the objects of other writers.
     async fn skip_to_end(&mut self) -> Result<(), Error> {
-        while let Some((link, hash, _)) = self.read_link(self.last.number + 1).await? {
+        while let Some(StoredLink { link, hash, .. }) = self.read_link(self.last.number + 1).await? {
             self.last =
                 ChainPosition { number: link.number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks };
         }
@@ -311,7 +311,9 @@ struct WriterRun<'a> {
     /// The timestamp of the run's first row, from which progress is measured.
     first: Option<Timestamp>,
     /// The cluster's cut at a recent time. Only leaders can tell the backup's age: a follower may be cut off.
-    recent_cut: (SystemTime, Timestamp),
+    recent_cut: Timestamp,
+    /// When the leaders were asked for that cut.
+    recent_cut_at: SystemTime,
     /// The number of timeouts since the last window.
     timeouts: u32,
     /// The number of scans of all keys that this run has begun.
@@ -338,7 +340,6 @@ impl<'a> WriterRun<'a> {
         }
         let changes = backup.stream(client, tip.end, backup.compare_end(client).await?).await?;
         let draft = Draft::default();
-        let recent_cut = (began, goal);
         let stored_users = backup.users().await?;
         Ok(WriterRun {
             backup,
@@ -350,8 +351,7 @@ impl<'a> WriterRun<'a> {
             tip,
             draft,
             goal,
-            first: None,
-            recent_cut,
+            first: None, recent_cut: goal, recent_cut_at: began,
             timeouts: 0,
             scans: 0,
         })
@@ -438,13 +438,14 @@ impl<'a> WriterRun<'a> {
         self.first = self.first.or(window.rows.first().map(|row| row.at.timestamp));
         self.draft.changes += window.rows.len() as u64;
         self.add(window.into())?;
-        if self.tip.end >= self.recent_cut.1 {
-            self.draft.current_at = Some(self.recent_cut.0);
+        if self.tip.end >= self.recent_cut {
+            self.draft.current_at = Some(self.recent_cut_at);
             let now = SystemTime::now();
-            if !now.duration_since(self.recent_cut.0).is_ok_and(|age| age < CUT_POLL_PERIOD)
+            if !now.duration_since(self.recent_cut_at).is_ok_and(|age| age < CUT_POLL_PERIOD)
                 && let Some(cut) = self.backup.leaders_result(self.client.cut(None, TIMEOUT).await).await?
             {
-                self.recent_cut = (now, cut);
+                self.recent_cut = cut;
+self.recent_cut_at = now;
             }
         }
         if self.draft.parts.is_empty() {

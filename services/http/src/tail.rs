@@ -68,11 +68,14 @@ struct Poll {
 }
 
 /// Removes a poll whose request is dropped.
-struct PollGuard<'a>(&'a Tail, u64);
+struct PollGuard<'a> {
+tail: &'a Tail,
+id: u64,
+}
 
 impl Drop for PollGuard<'_> {
     fn drop(&mut self) {
-        self.0.polls().waiting.remove(&self.1);
+        self.tail.polls().waiting.remove(&self.id);
     }
 }
 
@@ -110,19 +113,19 @@ impl Tail {
         let (wake, mut woken) = oneshot::channel();
         let waiting = {
             let mut polls = self.polls();
-            let number = polls.last_id + 1;
-            polls.waiting.insert(number, Poll { filter: filter.clone(), source: source.clone(), position, wake });
-            polls.last_id = number;
+            let id = polls.last_id + 1;
+            polls.waiting.insert(id, Poll { filter: filter.clone(), source: source.clone(), position, wake });
+            polls.last_id = id;
             polls.has_grown = true;
             if !std::mem::replace(&mut polls.is_followed, true) {
                 tokio::spawn(Arc::clone(self).follow(client.clone()));
             }
-            PollGuard(self, number)
+            PollGuard { tail: self, id }
         };
         if let Ok(Ok(woken)) = timeout_at(until, &mut woken).await {
             return woken;
         }
-        let poll = self.polls().waiting.remove(&waiting.1);
+        let poll = self.polls().waiting.remove(&waiting.id);
         // A poll that is gone was woken in this very moment.
         poll.map_or_else(
             || woken.try_recv().unwrap_or((position, WakeReason::Read)),

@@ -9,5 +9,5 @@ mod page;
 mod row;
 
 pub use description::Description;
-pub use page::{Page, escaped};
+pub use page::{Page, PageVerdict, escaped};
 pub use row::{Row, RowKind};

@@ -27,13 +27,13 @@ pub text: String,
 pub is_bad: bool,
 }
 
+/// The content of a page.
 #[derive(Clone, Debug, Default)]
 pub struct Page {
     pub title: String,
     /// Further information: names and values.
     pub facts: Vec<(&'static str, String)>,
-    /// The result in one word and in full, and whether it is bad.
-    pub verdict: (String, String, bool),
+    pub verdict: PageVerdict,
     /// A remark on missing data, if any.
     pub note: Option<String>,
     /// The rows, converted by [`Row::to_line`](crate::Row::to_line).
@@ -47,7 +47,8 @@ impl Page {
     /// If it cannot be written.
     pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
         let Page { title, facts, verdict, note, rows } = self;
-        let head = json!({ "title": title, "facts": facts, "verdict": verdict, "note": note });
+        let verdict = (&verdict.name, &verdict.text, verdict.is_bad);
+let head = json!({ "title": title, "facts": facts, "verdict": verdict, "note": note });
         // In a script, `</script>` ends it, and `<!--<script>` hides its end. Without `<` neither can occur.
         let head = head.to_string().replace('<', "\\u003c");
         let rows = base64(&compress_to_vec_zlib(rows.join("\n").as_bytes(), COMPRESSION_LEVEL));
@@ -101,7 +102,8 @@ mod tests {
 
     #[test]
     fn a_page_has_everything_and_needs_nothing_else() {
-        let verdict = ("limits".to_owned(), "</script> is no end, <!--<script> no beginning".to_owned(), true);
+        let text = "</script> is no end, <!--<script> no beginning".to_owned();
+let verdict = PageVerdict { name: "limits".to_owned(), text, is_bad: true };
         let page = Page { title: "a < b".to_owned(), verdict, rows: vec!["[1]".to_owned()], ..Page::default() };
         let mut text = Vec::new();
         page.write(&mut text).expect("memory can be written");

@@ -82,7 +82,7 @@ struct UserArgs {
 /// Exit status 2 if a file is unusable, or the CA's key is not on this machine.
 pub(crate) fn cert(args: CertArgs, globals: &Globals) -> Outcome {
     let (settings, directory) = users::directory(args.dir, globals)?;
-    let (created, advice) = match args.command {
+    let files = match args.command {
         CertCommand::Show { file: Some(file) } => return show(&[file], globals.output),
         CertCommand::Show { file: None } => return show(&pem_files(directory.path())?, globals.output),
         CertCommand::Create => create(&directory, &settings)?,
@@ -99,10 +99,10 @@ pub(crate) fn cert(args: CertArgs, globals: &Globals) -> Outcome {
             (vec![directory.join(node, &seeds, zone.as_deref())?], advice)
         }
     };
-    print((created, advice), globals)
+    print(files, globals)
 }
 
-fn print((created, advice): CreatedFiles, globals: &Globals) -> Outcome {
+fn print(CreatedFiles { created, advice }: CreatedFiles, globals: &Globals) -> Outcome {
     let rows: Vec<Vec<Cell>> = created.iter().map(|file| vec![Cell::text(file.display())]).collect();
     if !rows.is_empty() {
         output::print(globals.output, &["created"], &rows)?;
@@ -113,8 +113,11 @@ fn print((created, advice): CreatedFiles, globals: &Globals) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// The new files, and what to do next.
-type CreatedFiles = (Vec<PathBuf>, String);
+struct CreatedFiles {
+created: Vec<PathBuf>,
+/// What the user should do next.
+advice: String,
+}
 
 fn create(directory: &Directory, settings: &Settings) -> Result<CreatedFiles, FileError> {
     let nodes: Vec<NodeId> = settings.nodes().iter().map(|node| node.id).collect();
@@ -127,7 +130,7 @@ fn create(directory: &Directory, settings: &Settings) -> Result<CreatedFiles, Fi
     if settings.tls_mode() == TlsMode::Off {
         advice += &format!("\nTLS is still off: set `mode` in [tls] of {}", settings.origin());
     }
-    Ok((created, advice))
+    Ok(CreatedFiles { created, advice })
 }
 
 async fn user(directory: &Directory, args: UserArgs, globals: &Globals) -> Outcome {
@@ -139,9 +142,9 @@ async fn user(directory: &Directory, args: UserArgs, globals: &Globals) -> Outco
     let old = directory.serial(&name).ok();
     let unless = |old| format!("unless you run `drachma access cert revoke {name} --serial {old}`");
     if rights.role.is_empty() {
-        let (created, advice) = renew(directory, std::slice::from_ref(&name), Some(days), globals).await?;
+        let CreatedFiles { created, advice } = renew(directory, std::slice::from_ref(&name), Some(days), globals).await?;
         let advice = old.map_or(advice, |old| format!("The previous certificate stays valid {}", unless(old)));
-        return print((created, advice), globals);
+        return print(CreatedFiles { created, advice }, globals);
     }
     let user = rights.user(&name, directory, globals).await?.expect("it has a role");
     let users = UserStore::find(directory, globals).await?;
@@ -185,7 +188,7 @@ async fn renew(
     }
     let advice = "Replace the file that each node or program uses; none needs a restart. The previous certificates stay valid \
                   unless you revoke them with `drachma access cert revoke`";
-    Ok((created, advice.to_owned()))
+    Ok(CreatedFiles { created, advice: advice.to_owned() })
 }
 
 fn pem_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {

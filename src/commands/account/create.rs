@@ -166,10 +166,9 @@ fn ranges(map: &ShardMap) -> String {
     let Layout::Range(ranges) = &map.layout else { return "all".to_owned() };
     let mut ranges: Vec<(u128, u128)> = ranges.iter().map(|range| (range.first.0, range.last.0)).collect();
     ranges.sort_unstable();
-    ranges.dedup_by(|next, range| {
-        let is_adjacent = range.1.checked_add(1) == Some(next.0);
-        if is_adjacent {
-            range.1 = next.1;
+    ranges.dedup_by(|(next_first, next_last), (_, last)| {
+let is_adjacent = last.checked_add(1) == Some(*next_first);
+if is_adjacent { *last = *next_last;
         }
         is_adjacent
     });

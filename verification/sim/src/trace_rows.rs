@@ -1,7 +1,7 @@
 //! Events as rows of the trace viewer.
 
 use drachma_actors::role::{Message, RoleSummary};
-use drachma_trace::{Description, Page, Row, RowKind};
+use drachma_trace::{Description, Page, PageVerdict, Row, RowKind};
 
 use crate::checkers::Violation;
 use crate::plan::Plan;
@@ -97,8 +97,8 @@ impl RunOutcome {
     /// move into the page.
     pub fn page(&mut self, plan: &Plan) -> Page {
         let verdict = match self.verdict.violation() {
-            Some(Violation { checker, class, text }) => (format!("{checker} ({class})"), text.clone(), true),
-            None => (self.verdict.to_string(), String::new(), false),
+            Some(Violation { checker, class, text }) => PageVerdict { name: format!("{checker} ({class})"), text: text.clone(), is_bad: true },
+            None => PageVerdict { name: self.verdict.to_string(), text: String::new(), is_bad: false },
         };
         let note = format!(
             "The trace is larger than --trace-limit allows: the first {} rows are left out, the last {} are here.",

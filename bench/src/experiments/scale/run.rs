@@ -232,24 +232,29 @@ async fn watch(
     let throttled = caps.throttled_periods()?;
     let nodes_cpu = CpuTimes::of(nodes);
     let own_cpu = CpuTimes::of(&own);
-    // The time and the number of committed payments at the start (0), in the middle (1) and at the end (2).
-    let mut samples = vec![(Instant::now(), progress.committed.get())];
-    for _ in 0..2 {
-        sleep(duration / 2).await;
-        samples.push((Instant::now(), progress.committed.get()));
-    }
-    let seconds = |from: usize, to: usize| (samples[to].0 - samples[from].0).as_secs_f64();
-    let rate = |from: usize, to: usize| (samples[to].1 - samples[from].1) as f64 / seconds(from, to);
+    let sample = || Sample { at: Instant::now(), committed: progress.committed.get() };
+let start = sample();
+sleep(duration / 2).await;
+let middle = sample();
+sleep(duration / 2).await;
+let end = sample();
+let seconds = (end.at - start.at).as_secs_f64();
+let rate = |from: &Sample, to: &Sample| (to.committed - from.committed) as f64 / (to.at - from.at).as_secs_f64();
     let periods =
         caps.throttled_periods()?.into_iter().zip(throttled).map(|(now, before)| now - before).max().unwrap_or(0);
     Ok(ScaleMeasurement {
-        rate: rate(0, 2),
-        slower_half_rate: rate(0, 1).min(rate(1, 2)),
-        nodes_cpu_us: 1e6 * CpuTimes::of(nodes).since(&nodes_cpu) / (samples[2].1 - samples[0].1).max(1) as f64,
-        throttled: (100.0 * periods as f64 * quota.period().as_secs_f64() / seconds(0, 2)).min(100.0),
-        generator: 100.0 * CpuTimes::of(&own).since(&own_cpu) / seconds(0, 2),
+        rate: rate(&start, &end),
+        slower_half_rate: rate(&start, &middle).min(rate(&middle, &end)),
+        nodes_cpu_us: 1e6 * CpuTimes::of(nodes).since(&nodes_cpu) / (end.committed - start.committed).max(1) as f64,
+        throttled: (100.0 * periods as f64 * quota.period().as_secs_f64() / seconds).min(100.0),
+        generator: 100.0 * CpuTimes::of(&own).since(&own_cpu) / seconds,
         ..ScaleMeasurement::default()
     })
+}
+
+struct Sample {
+at: Instant,
+committed: u64,
 }
 
 /// The CPU time of each thread that is not [`EXEMPT_THREAD`]. That of a whole process comes in ticks, which are too

@@ -86,8 +86,8 @@ impl ReplicaReader {
     /// Whether in every group the replicas that respond have applied the same entries, and hold nothing in doubt.
     pub async fn is_converged(&self, groups: &[FullReplicas]) -> bool {
         let is_converged = |view: &GroupView| {
-            let mut applied = view.responding().map(|(_, totals)| (totals.applied, totals.in_doubt));
-            applied.next().is_none_or(|first| first.1 == 0 && applied.all(|other| other == first))
+            let first = view.responding().next().map(|(_, totals)| totals.applied);
+view.responding().all(|(_, totals)| Some(totals.applied) == first && totals.in_doubt == 0)
         };
         self.totals(groups).await.iter().all(is_converged)
     }

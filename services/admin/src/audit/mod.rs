@@ -37,6 +37,7 @@ mod tests;
 mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -190,6 +191,14 @@ fn fewer_postings(node: NodeId, group: GroupId, read: u64, reported: u64) -> Rep
     ReplicaError { node, group, reason: format!("it returned only {read} of its {reported} postings") }
 }
 
+/// Consecutive postings of a replica.
+#[derive(Clone, Copy)]
+struct PostingRange {
+from: u64,
+rows: u32,
+digest: u128,
+}
+
 struct Audit<'a> {
     progress: &'a AuditProgress,
     reader: ReplicaReader,
@@ -295,8 +304,8 @@ impl Audit<'_> {
             let from = self.first_difference(node, view.group, &ranges, totals, expected).await?;
             match from {
                 Some(from) if totals.applied == expected.applied => {
-                    let counts = (expected.posted, totals.posted);
-                    self.report_differences(view.group, reference, node, from, counts, findings).await?;
+                    let reference_postings = from..expected.posted;
+self.report_differences(view.group, reference, reference_postings, node, from..totals.posted, findings).await?;
                 }
                 // Postings that a lagging replica has not applied yet are not missing.
                 Some(from) => findings.report.violated(format!(
@@ -315,8 +324,8 @@ impl Audit<'_> {
         Ok(())
     }
 
-    /// The digests of the reference's postings: start, length and digest of each range.
-    async fn ranges(&self, node: NodeId, group: GroupId, total: u64) -> Result<Vec<(u64, u32, u128)>, ReplicaError> {
+    /// The digests of the reference's first `total` postings.
+    async fn ranges(&self, node: NodeId, group: GroupId, total: u64) -> Result<Vec<PostingRange>, ReplicaError> {
         let mut ranges = Vec::new();
         let mut from = 0;
         while from < total {
@@ -326,7 +335,7 @@ impl Audit<'_> {
             if rows == 0 {
                 return Err(fewer_postings(node, group, from, total));
             }
-            ranges.push((from, rows, digest.digest));
+            ranges.push(PostingRange { from, rows, digest: digest.digest });
             from += u64::from(rows);
             self.progress.add(rows);
         }
@@ -339,7 +348,7 @@ impl Audit<'_> {
         &self,
         node: NodeId,
         group: GroupId,
-        ranges: &[(u64, u32, u128)],
+        ranges: &[PostingRange],
         totals: &Totals,
         expected: &Totals,
     ) -> Result<Option<u64>, ReplicaError> {
@@ -348,7 +357,7 @@ impl Audit<'_> {
             // comparable.
             return Ok(None);
         }
-        for (from, rows, digest) in ranges.iter().copied() {
+        for PostingRange { from, rows, digest } in ranges.iter().copied() {
             let end = from + u64::from(rows);
             if totals.posted < end && totals.applied < expected.applied {
                 return Ok(None);
@@ -363,28 +372,23 @@ impl Audit<'_> {
         Ok(longer.then_some(expected.posted.min(totals.posted)))
     }
 
-    /// Reports the postings, from an index on, that only one of two replicas at the same position has. `counts` are the
-    /// numbers of postings of both.
+    /// Reports the postings in these ranges that only one of two replicas at the same position has.
     async fn report_differences(
         &self,
         group: GroupId,
-        reference: NodeId,
-        other: NodeId,
-        start: u64,
-        counts: (u64, u64),
+        reference: NodeId, mut unread: Range<u64>, other: NodeId, mut other_unread: Range<u64>,
         findings: &mut AuditFindings,
     ) -> Result<(), ReplicaError> {
         let mut comparison = Comparison::default();
-        let mut reference_from = start;
-        let mut other_from = start;
+        let start = unread.start;
         loop {
-            let (rows, next) = self.reader.posted(reference, group, reference_from..counts.0).await?;
-            let (others, other_next) = self.reader.posted(other, group, other_from..counts.1).await?;
-            if (next, other_next) == (reference_from, other_from) {
+            let (rows, next) = self.reader.posted(reference, group, unread.clone()).await?;
+            let (others, other_next) = self.reader.posted(other, group, other_unread.clone()).await?;
+            if (next, other_next) == (unread.start, other_unread.start) {
                 break;
             }
-            reference_from = next;
-            other_from = other_next;
+            unread.start = next;
+other_unread.start = other_next;
             for row in rows {
                 comparison.add_reference(row);
             }
@@ -450,9 +454,7 @@ impl Audit<'_> {
     /// Matches the postings of all groups with each other. Their totals must be of one moment without transactions in
     /// progress. Later postings are left out, because a group that is read earlier would lack their other sides.
     async fn match_groups(&self, groups: &[GroupView], findings: &mut AuditFindings) -> Result<(), ReplicaError> {
-        let references: Vec<(GroupId, NodeId, u64)> =
-            groups.iter().filter_map(|view| view.reference().map(|(node, t)| (view.group, node, t.posted))).collect();
-        let total: u64 = references.iter().map(|(_, _, posted)| posted).sum();
+        let total: u64 = groups.iter().filter_map(GroupView::reference).map(|(_, totals)| totals.posted).sum();
         let limit = if totals::sums_differ(groups) { MISMATCH_SEARCH_LIMIT } else { MATCH_LIMIT };
         if total > limit {
             findings.report.add_finding(format!(
@@ -461,10 +463,10 @@ impl Audit<'_> {
             return Ok(());
         }
         let mut matcher = PostingMatcher::default();
-        for (group, node, end) in references {
-            let read = self.each_posting(node, group, end, |row| matcher.add(group, row)).await?;
-            if read < end {
-                return Err(fewer_postings(node, group, read, end));
+        for view in groups {
+let Some((node, totals)) = view.reference() else { continue };
+let read = self.each_posting(node, view.group, totals.posted, |row| matcher.add(view.group, row)).await?;
+if read < totals.posted { return Err(fewer_postings(node, view.group, read, totals.posted));
             }
         }
         matcher.report(findings);
@@ -526,8 +528,11 @@ impl Audit<'_> {
     /// Asks for the outcomes of a batch, all replicas in parallel.
     async fn outcomes(&self, round: &Round, batch: &[Transfer]) -> Vec<ReplicaOutcomes> {
         let mut requests = JoinSet::new();
-        for (group, node, indexes) in self.outcome_requests(round, batch) {
-            let ids = indexes.iter().map(|index| TxnId::from(&batch[*index])).collect();
+        let by_group = Self::indexes_by_group(round, batch);
+let replicas = round.groups.iter().flat_map(|view| view.responding().map(|(node, _)| (view.group, node)));
+for (group, node) in replicas {
+let Some(indexes) = by_group.get(&group).cloned() else { continue };
+let ids = indexes.iter().map(|index| TxnId::from(&batch[*index])).collect();
             let reader = self.reader.clone();
             requests.spawn(async move {
                 let outcomes = reader.outcomes(node, group, ids).await;
@@ -537,9 +542,8 @@ impl Audit<'_> {
         requests.join_all().await
     }
 
-    /// The requests for a batch: for every replica that responds, the indices of the transfers that its group must
-    /// know.
-    fn outcome_requests(&self, round: &Round, batch: &[Transfer]) -> Vec<(GroupId, NodeId, Vec<usize>)> {
+    /// The positions in a batch of the transfers that each group must know.
+    fn indexes_by_group(round: &Round, batch: &[Transfer]) -> BTreeMap<GroupId, Vec<usize>> {
         let mut indexes: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
         let is_unmoved = |view: &&GroupView| view.responding().all(|(_, totals)| totals.epoch == Epoch(1));
         let unmoved: BTreeSet<GroupId> = round.groups.iter().filter(is_unmoved).map(|view| view.group).collect();
@@ -553,8 +557,7 @@ impl Audit<'_> {
                 indexes.entry(group).or_default().push(index);
             }
         }
-        let seen = round.groups.iter().flat_map(|view| view.responding().map(|(node, _)| (view.group, node)));
-        seen.filter_map(|(group, node)| Some((group, node, indexes.get(&group)?.clone()))).collect()
+        indexes
     }
 }
 

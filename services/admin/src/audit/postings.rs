@@ -10,6 +10,7 @@ use drachma_protocol::time::Date;
 use super::findings::AuditFindings;
 use super::report::name;
 
+/// An id is unique only together with its debit account.
 type Key = (TransferId, AccountId);
 
 fn key(row: &PostedTransfer) -> Key {
@@ -107,18 +108,24 @@ pub struct OpeningBalances {
 /// Account totals recomputed from postings: debits and credits beyond the opening ones, modulo 2^128.
 #[derive(Debug, Default)]
 pub(super) struct RecomputedTotals {
-    moved: BTreeMap<AccountId, (u128, u128)>,
+    moved: BTreeMap<AccountId, Turnover>,
+}
+
+#[derive(Debug, Default)]
+struct Turnover {
+debits: u128,
+credits: u128,
 }
 
 impl RecomputedTotals {
     pub(super) fn add(&mut self, row: &PostedTransfer) {
         let Transfer { debit, credit, amount, .. } = row.transfer;
         if row.sides != Sides::Credit {
-            let debits = &mut self.moved.entry(debit).or_default().0;
+            let debits = &mut self.moved.entry(debit).or_default().debits;
             *debits = debits.wrapping_add(amount);
         }
         if row.sides != Sides::Debit {
-            let credits = &mut self.moved.entry(credit).or_default().1;
+            let credits = &mut self.moved.entry(credit).or_default().credits;
             *credits = credits.wrapping_add(amount);
         }
     }
@@ -128,7 +135,7 @@ impl RecomputedTotals {
     pub(super) fn contradictions(mut self, opening: OpeningBalances, changed: &[Account]) -> Vec<String> {
         let mut contradictions = Vec::new();
         for account in changed {
-            let (debits, credits) = self.moved.remove(&account.id).unwrap_or_default();
+            let Turnover { debits, credits } = self.moved.remove(&account.id).unwrap_or_default();
             let opening_balance =
                 if (1..=u128::from(opening.accounts)).contains(&account.id.0) { opening.balance } else { 0 };
             let credits = credits.wrapping_add(opening_balance);
@@ -139,28 +146,36 @@ impl RecomputedTotals {
                 ));
             }
         }
-        contradictions.extend(self.moved.into_iter().filter(|(_, moved)| *moved != (0, 0)).map(
-            |(id, (debits, credits))| {
-                format!(
-                    "account {id}: unchanged, but its postings add {debits} to the debits and {credits} to the credits"
-                )
-            },
-        ));
+        for (id, Turnover { debits, credits }) in self.moved {
+if debits != 0 || credits != 0 {
+contradictions.push(format!(
+                    "account {id}: unchanged, but its postings add {debits} to the debits and {credits} to the credits"));
+}
+}
         contradictions
     }
 }
 
-/// How often the debit side and the credit side of a transfer were seen.
+/// How often each side of a transfer was seen, indexed by [`DEBIT`] and [`CREDIT`].
 type Counts = [u16; 2];
+const DEBIT: usize = 0;
+const CREDIT: usize = 1;
+
+/// The postings with one id that a transaction has made at one date.
+#[derive(Debug)]
+struct TxnPostings {
+txn: TxnId,
+posted_at: Date,
+counts: Counts,
+}
 
 /// Matches the postings of all groups, one replica each: nothing twice, and both sides of every transfer. After a
 /// move, one group may have the two sides as two rows. An id that a transaction derives may also be used once by a
 /// client.
 #[derive(Debug, Default)]
 pub(super) struct PostingMatcher {
-    // The separate transfers, and the postings of transactions with their dates.
     standalone: HashMap<Key, Counts>,
-    in_transactions: HashMap<Key, Vec<(TxnId, Date, Counts)>>,
+    in_transactions: HashMap<Key, Vec<TxnPostings>>,
     // The sides whose partners were not seen: the group and the posting.
     unpaired: HashMap<Key, Vec<(GroupId, PostedTransfer)>>,
     doubled: Vec<(GroupId, PostedTransfer)>,
@@ -170,11 +185,12 @@ impl PostingMatcher {
     fn counts(&mut self, row: &PostedTransfer) -> &mut Counts {
         let Some(txn) = row.transaction else { return self.standalone.entry(key(row)).or_default() };
         let all = self.in_transactions.entry(key(row)).or_insert_with(|| Vec::with_capacity(1));
-        let index = all.iter().position(|(other, at, _)| (*other, *at) == (txn, row.posted_at)).unwrap_or_else(|| {
-            all.push((txn, row.posted_at, Counts::default()));
+        let known = all.iter().position(|other| other.txn == txn && other.posted_at == row.posted_at);
+let index = known.unwrap_or_else(|| {
+            all.push(TxnPostings { txn, posted_at: row.posted_at, counts: Counts::default() });
             all.len() - 1
         });
-        &mut all[index].2
+        &mut all[index].counts
     }
 
     /// Whether a side, given as an index of [`Counts`], was seen more often than its id allows.
@@ -185,15 +201,17 @@ impl PostingMatcher {
             .get(&key)
             .into_iter()
             .flatten()
-            .map(|(txn, _, counts)| (*txn, usize::from(counts[side])));
+            .map(|postings| (postings.txn, usize::from(postings.counts[side])));
         let within = within.filter(|(_, count)| *count > 0);
         if alone + within.clone().map(|(_, count)| count).sum::<usize>() <= 1 {
             return false;
         }
         // All postings of a transaction have one date.
         let mut seen = BTreeSet::new();
-        !within.clone().all(|(txn, _)| seen.insert(txn))
-            || alone + within.map(|(txn, count)| count.saturating_sub(txn.derivations(key.0))).sum::<usize>() > 1
+        let has_two_dates = !within.clone().all(|(txn, _)| seen.insert(txn));
+        // A transaction may use an id as often as it derives it. All other uses together may be one.
+let (id, _) = key;
+has_two_dates || alone + within.map(|(txn, count)| count.saturating_sub(txn.derivations(id))).sum::<usize>() > 1
     }
 
     pub(super) fn add(&mut self, group: GroupId, row: PostedTransfer) {
@@ -201,8 +219,8 @@ impl PostingMatcher {
         let counts = self.counts(&row);
         let key = key(&row);
         let before = *counts;
-        *counts = [0, 1].map(|side| before[side].saturating_add(has[side].into()));
-        if (0..2).any(|side| has[side] && self.is_doubled(key, side)) {
+        *counts = [DEBIT, CREDIT].map(|side| before[side].saturating_add(has[side].into()));
+        if [DEBIT, CREDIT].into_iter().any(|side| has[side] && self.is_doubled(key, side)) {
             *self.counts(&row) = before;
             return self.doubled.push((group, row));
         }

@@ -173,12 +173,12 @@ fn sums(groups: &[GroupView]) -> BTreeMap<u32, (u128, u128)> {
 /// Two sums by ledger over all groups, modulo 2^128.
 fn sums_of(groups: &[GroupView], amounts_of: impl Fn(&LedgerTotals) -> (u128, u128)) -> BTreeMap<u32, (u128, u128)> {
     let mut sums: BTreeMap<u32, (u128, u128)> = BTreeMap::new();
-    for totals in groups.iter().filter_map(|group| Some(group.reference()?.1)) {
+    for (_, totals) in groups.iter().filter_map(GroupView::reference) {
         for ledger in &totals.ledgers {
             let (left, right) = sums.entry(ledger.ledger).or_default();
-            let more = amounts_of(ledger);
-            *left = left.wrapping_add(more.0);
-            *right = right.wrapping_add(more.1);
+            let (more_left, more_right) = amounts_of(ledger);
+            *left = left.wrapping_add(more_left);
+            *right = right.wrapping_add(more_right);
         }
     }
     sums

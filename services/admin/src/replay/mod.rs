@@ -109,6 +109,11 @@ impl EntryRecords<'_> {
     }
 }
 
+enum Side {
+Debit,
+Credit,
+}
+
 /// For swaps with keys in other groups: the values of those keys, by the index of the operation.
 type RemoteSwaps = BTreeMap<usize, SwappedValues>;
 
@@ -479,12 +484,12 @@ impl LogReplay {
     ) {
         let mut balances: Vec<(AccountId, Balance)> = Vec::new();
         for transfer in transfers {
-            for (account, debit) in [(transfer.debit, true), (transfer.credit, false)] {
+            for (account, side) in [(transfer.debit, Side::Debit), (transfer.credit, Side::Credit)] {
                 let is_older = self.arrived_accounts.get(&account).is_none_or(|arrived| *arrived <= begun);
                 if is_older && self.ledger.locations().shard_of(account).is_some() {
-                    let balance = self.post(account, transfer.amount, debit);
+                    let balance = self.post(account, transfer.amount, side);
                     match balances.iter_mut().find(|(known, _)| *known == account) {
-                        Some(known) => known.1 = balance,
+                        Some((_, latest)) => *latest = balance,
                         None => balances.push((account, balance)),
                     }
                 }
@@ -495,11 +500,11 @@ impl LogReplay {
         }
     }
 
-    fn post(&mut self, id: AccountId, amount: u128, debit: bool) -> Balance {
+    fn post(&mut self, id: AccountId, amount: u128, side: Side) -> Balance {
         let is_initial = (1..=u128::from(self.genesis.accounts)).contains(&id.0);
         let opening = if is_initial { self.genesis.initial_balance } else { 0 };
         let account = self.accounts.entry(id).or_insert(Account { id, credits_posted: opening, ..Account::default() });
-        let total = if debit { &mut account.debits_posted } else { &mut account.credits_posted };
+        let total = match side { Side::Debit => &mut account.debits_posted, Side::Credit => &mut account.credits_posted, };
         // Posted amounts were checked before; a wrong balance in the output is better than a panic.
         *total = total.saturating_add(amount);
         account.balance()

@@ -81,6 +81,13 @@ pub struct PlanReview {
 /// An account's group, and the account's state according to that group.
 type LocatedAccount = (GroupId, AccountLocation);
 
+/// The move between two groups that is being filled with accounts.
+struct OpenMove {
+/// Its position in [`PlanReview::moves`].
+index: usize,
+holds: usize,
+}
+
 impl PlanReview {
     /// Asks the groups about the accounts of a [checked](super::check) plan. Waits for elections, and for accounts that
     /// are being handed over, at most for the timeout.
@@ -102,8 +109,7 @@ impl PlanReview {
     fn new(plan: &[PlannedMove], map: &ShardMap, found: &BTreeMap<AccountId, LocatedAccount>) -> PlanReview {
         let mut review = PlanReview::default();
         let mut capacity = HostCapacity::new(map);
-        // For each source and target: the move that is being filled, and its holds.
-        let mut open: BTreeMap<(GroupId, GroupId), (usize, usize)> = BTreeMap::new();
+        let mut open: BTreeMap<(GroupId, GroupId), OpenMove> = BTreeMap::new();
         for planned in plan {
             let Some((group, location)) = found.get(&planned.account) else { continue };
             let from = planned.from;
@@ -114,16 +120,17 @@ impl PlanReview {
                 Err(stay) => review.stays.push((*planned, stay)),
                 Ok(None) => review.arrived += 1,
                 Ok(Some(account)) => {
-                    let (at, held) = open.entry((from, to)).or_insert((usize::MAX, 0));
+                    // No move has this index, so the first account of a pair of groups begins one.
+let OpenMove { index, holds: held } = open.entry((from, to)).or_insert(OpenMove { index: usize::MAX, holds: 0 });
                     let is_full = |goal: &AccountsGoal| {
                         goal.accounts.len() == ACCOUNTS_PER_MOVE_LIMIT || *held + holds > MOVED_HOLDS_LIMIT
                     };
-                    if review.moves.get(*at).is_none_or(is_full) {
-                        *at = review.moves.len();
+                    if review.moves.get(*index).is_none_or(is_full) {
+                        *index = review.moves.len();
                         *held = 0;
                         review.moves.push(AccountsGoal { from, to, accounts: Vec::new() });
                     }
-                    review.moves[*at].accounts.push(account);
+                    review.moves[*index].accounts.push(account);
                     *held += holds;
                 }
             }

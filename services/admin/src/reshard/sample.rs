@@ -100,7 +100,10 @@ impl Transactions {
         match row.transaction {
             None => self.transfers.push((row.posted_at, accounts)),
             // If it has a name or begins with a key, its first account is a reserved one.
-            Some(txn) => self.chains.entry(txn).or_insert_with(|| (row.posted_at, vec![txn.first])).1.extend(accounts),
+            Some(txn) => {
+let (_, known) = self.chains.entry(txn).or_insert_with(|| (row.posted_at, vec![txn.first]));
+known.extend(accounts);
+}
         }
     }
 

@@ -15,17 +15,21 @@ use crate::placement::PlacementOverview;
 use crate::shard::{StopAction, is_in_progress};
 use crate::{Admin, Error};
 
-/// The groups that have a leader: that node, and its moves of accounts in progress.
-type Sources = BTreeMap<GroupId, (NodeId, Vec<AccountMoveStatus>)>;
+struct Source {
+leader: NodeId,
+/// Only those in progress.
+moves: Vec<AccountMoveStatus>,
+}
 
-async fn sources(admin: &Admin) -> Sources {
+/// The groups that have a leader, with their moves of accounts.
+async fn sources(admin: &Admin) -> BTreeMap<GroupId, Source> {
     let replicas = admin.full_replicas(|_| true);
     let answers = admin.ask_replicas(&replicas, OperatorCall::Moves(NoArguments {})).await;
-    let mut sources = Sources::new();
+    let mut sources = BTreeMap::new();
     for ((node, group), answer) in replicas.iter().zip(answers) {
         if let Ok(OperatorAnswer::Moves(mut page)) = answer {
             page.accounts.retain(|status| is_in_progress(&status.progress));
-            sources.insert(*group, (*node, page.accounts));
+            sources.insert(*group, Source { leader: *node, moves: page.accounts });
         }
     }
     sources
@@ -66,7 +70,7 @@ pub async fn stop(
     let leaderless = admin.client.map().map.owners.into_iter().find(|group| !sources.contains_key(group));
     let mut result = leaderless.map_or(Ok(()), |group| Err(Error::NoLeader(group)));
     let action = if how == StopAction::Pause { MoveAction::Pause(Nothing {}) } else { MoveAction::Cancel(Nothing {}) };
-    for (group, (leader, moves)) in sources {
+    for (group, Source { leader, moves }) in sources {
         for status in moves.into_iter().filter(|status| status.progress.phase != MovePhase::Committed) {
             let order = AccountOrder { number: status.order, action, accounts: Vec::new() };
             match admin.ask(leader, group, OperatorCall::MoveAccounts(MoveAccountsCall { order })).await {

@@ -11,6 +11,7 @@ use drachma_protocol::time::{Date, DateBasis};
 use super::error::ExportError;
 use super::source::{AsOf, ExportSource};
 use super::tally::{AccountEntry, Cutoff, ExportRow, ExportTally};
+use crate::ledger_settings::PeriodChart;
 
 impl AsOf {
     pub fn of_report(request: &ReportRequest) -> AsOf {
@@ -78,7 +79,10 @@ impl ExportSource<'_> {
         // Group the sums of the accounts into the report's lines.
         let ledger = known.map_or_else(|| tally.ledger(ledger), Ok)?;
         let (chart, is_chart_fixed) = match chart {
-            None if request.needs_chart() => self.chart(ledger.number, request.until).await?,
+            None if request.needs_chart() => match self.chart(ledger.number, request.until).await? {
+PeriodChart::Kept(chart) => (Some(chart), true),
+PeriodChart::Latest(chart) => (chart, false),
+},
             given => (given, !request.needs_chart()),
         };
         let grouping = request.grouping(chart.as_ref())?;

@@ -7,14 +7,14 @@ use drachma_client::{ChangesError, Status};
 use drachma_formats::date;
 use drachma_ledger::backup::LatePostings;
 use drachma_protocol::message::changes::StreamOrigin;
-use drachma_protocol::model::{Change, ChangeContent, ChangeFilter, Chart};
+use drachma_protocol::model::{Change, ChangeContent, ChangeFilter};
 use drachma_protocol::stream::{ChangeCursor, ChangeWindow, CursorError, OpeningWindows};
 use drachma_protocol::time::{Date, Timestamp};
 use tokio::sync::watch;
 
 use super::error::ExportError;
 use super::tally::{Cutoff, ExportRow, ExportTally};
-use crate::ledger_settings::LedgerSettings;
+use crate::ledger_settings::{LedgerSettings, PeriodChart};
 use crate::read::Backup;
 use crate::store::BackupActivity;
 
@@ -201,18 +201,17 @@ impl<'a> ExportSource<'a> {
         Ok(Some(books.ledger(ledger, Some(timeout)).await?))
     }
 
-    /// The chart for a period with this end, and whether a closing has kept it. Otherwise it is the latest one.
-    pub(super) async fn chart(&self, ledger: u32, until: Option<Date>) -> Result<(Option<Chart>, bool), ExportError> {
+    pub(super) async fn chart(&self, ledger: u32, until: Option<Date>) -> Result<PeriodChart, ExportError> {
         let mut since = until.unwrap_or(Date(u64::MAX));
         match &self.backend {
             Backend::Cluster { books, timeout } => {
                 while let Some(closing) = books.kept_closing(ledger, since, Some(*timeout)).await? {
-                    if closing.chart.is_some() {
-                        return Ok((closing.chart, true));
+                    if let Some(chart) = closing.chart {
+return Ok(PeriodChart::Kept(chart));
                     }
                     since = closing.next_date();
                 }
-                Ok((books.chart(&LedgerRef::Number(ledger), Some(*timeout)).await?, false))
+                Ok(PeriodChart::Latest(books.chart(&LedgerRef::Number(ledger), Some(*timeout)).await?))
             }
             Backend::Backup(_) => self.settings.chart(ledger, since),
         }

@@ -59,6 +59,7 @@ pub(super) struct TxnDescription {
 /// A row that no later change alters.
 pub(super) enum ExportRow<'a> {
     Posted(&'a Transfer, Date, &'a TxnDescription),
+    /// The description is that of the transaction that began the hold.
     Hold(&'a PendingTransfer, &'a TxnDescription),
     /// An update of an account, a forced debit, or the closing of a period.
     Updated(&'a AppliedUpdate, Date, &'a TxnDescription),
@@ -74,14 +75,24 @@ pub(super) struct AccountEntry {
     is_included: bool,
 }
 
+struct DefinitionEntry {
+definition: LedgerDefinition,
+is_included: bool,
+}
+
+struct HoldEntry {
+hold: PendingTransfer,
+begun_by: TxnDescription,
+is_included: bool,
+}
+
 /// The accounts and open holds at the moment of a report.
 pub(super) struct ExportTally {
     layout: Layout,
     end: Cutoff,
     accounts: HashMap<AccountId, AccountEntry>,
-    /// Here and in `holds`, the flag says whether the report has the row.
-    definitions: BTreeMap<u32, (LedgerDefinition, bool)>,
-    holds: BTreeMap<TxnId, (PendingTransfer, TxnDescription, bool)>,
+    definitions: BTreeMap<u32, DefinitionEntry>,
+holds: BTreeMap<TxnId, HoldEntry>,
     /// The last closing date of each ledger. It is removed if a later posting falls into the closed period, whose
     /// figures are then not final. A closing follows the transfers of its period, so it counts whatever its own date
     /// is.
@@ -140,7 +151,8 @@ impl ExportTally {
                 }
                 ChangeContent::Transition(transition) => match &**transition {
                     Transition::Created((_, Some(Label::Ledger(definition)))) => {
-                        self.definitions.insert(definition.number, (definition.clone(), is_included));
+                        let entry = DefinitionEntry { definition: definition.clone(), is_included };
+self.definitions.insert(definition.number, entry);
                     }
                     Transition::Created((new, _)) if new.id.is_definition() => {}
                     Transition::Created((new, label)) => {
@@ -157,19 +169,15 @@ impl ExportTally {
                             if switch.is_closed { flags.with(Flags::CLOSED) } else { flags.without(Flags::CLOSED) };
                     }
                     Transition::Hold(hold) if hold.state == PendingState::Open => {
-                        self.holds.insert(TxnId::from(&hold.transfer), (*hold, description.clone(), is_included));
+                        let entry = HoldEntry { hold: *hold, begun_by: description.clone(), is_included };
+self.holds.insert(TxnId::from(&hold.transfer), entry);
                     }
                     Transition::Hold(hold) if is_included => {
                         let begun = self.holds.remove(&TxnId::from(&hold.transfer));
                         self.include_account(hold.transfer.debit)?;
                         self.include_account(hold.transfer.credit)?;
-                        each(
-                            self,
-                            ExportRow::Hold(
-                                hold,
-                                begun.as_ref().map_or(&description, |(_, description, _)| description),
-                            ),
-                        )?;
+                        let begun_by = begun.as_ref().map_or(&description, |entry| &entry.begun_by);
+each(self, ExportRow::Hold(hold, begun_by))?;
                     }
                     Transition::Updated(updated) if is_included && !row.is_part_of_definition(rows) => {
                         // A manager gets the author of this row, but not that of the transaction's others.
@@ -221,7 +229,7 @@ impl ExportTally {
     }
 
     pub(super) fn open_holds(&self) -> impl Iterator<Item = (&PendingTransfer, &TxnDescription)> {
-        self.holds.values().filter(|(_, _, is_included)| *is_included).map(|(hold, description, _)| (hold, description))
+        self.holds.values().filter(|entry| entry.is_included).map(|entry| (&entry.hold, &entry.begun_by))
     }
 
     /// The accounts by ledger, name and number. Reserved ones are included only if the sums need them.
@@ -240,14 +248,14 @@ impl ExportTally {
 
     /// The ledgers that have a definition or an account, by number.
     pub(super) fn ledgers(&self) -> impl Iterator<Item = Ledger> {
-        let defined = self.definitions.iter().filter(|(_, (_, is_included))| *is_included);
+        let defined = self.definitions.iter().filter(|(_, entry)| entry.is_included);
         let mut has_name: BTreeMap<_, _> = defined.map(|(number, _)| (*number, true)).collect();
         for entry in self.accounts() {
             *has_name.entry(entry.account.ledger).or_default() |=
                 entry.name.is_some() || matches!(self.end, Cutoff::Effective(..));
         }
         has_name.into_iter().map(|(number, has_name)| match self.definitions.get(&number) {
-            Some((definition, _)) if has_name => definition.clone().into(),
+            Some(entry) if has_name => entry.definition.clone().into(),
             _ => Ledger { name: None, number, scale: 0 },
         })
     }
@@ -268,10 +276,10 @@ impl ExportTally {
 
     /// Finds a ledger even if it was defined after the moment: by effective dates, its transfers can be older.
     pub(super) fn ledger(&self, ledger: &LedgerRef) -> Result<Ledger, ExportError> {
-        let definitions = || self.definitions.values().map(|(definition, _)| definition);
+        let definitions = || self.definitions.values().map(|entry| &entry.definition);
         match ledger {
             LedgerRef::Number(number) => Ok(match self.definitions.get(number) {
-                Some((definition, _)) => definition.clone().into(),
+                Some(entry) => entry.definition.clone().into(),
                 None => Ledger { name: None, number: *number, scale: 0 },
             }),
             LedgerRef::Name(name) => match definitions().find(|definition| definition.name == *name) {

@@ -30,7 +30,7 @@ use drachma_protocol::wire::codec::to_vec;
 use tempfile::TempDir;
 
 use crate::missing_objects::MissingObjectScan;
-use crate::store::{BackupStore, PAGE};
+use crate::store::{BackupStore, IfMissing, PAGE};
 use crate::{Backup, Error, KeyChoice, KnownUsers, VerifiedBooks};
 
 fn url(directory: &Path) -> &str {
@@ -47,7 +47,12 @@ fn origin() -> StreamOrigin {
 }
 
 async fn writer(directory: &TempDir) -> Result<Backup, Error> {
-    Backup::create_in(BackupStore::open(url(directory.path()), None, true)?, ClusterId::tagged(1), origin()).await
+    Backup::create_in(
+        BackupStore::open(url(directory.path()), None, IfMissing::Create)?,
+        ClusterId::tagged(1),
+        origin(),
+    )
+    .await
 }
 
 async fn append(backup: &mut Backup, part: &BackupPart) -> bool {
@@ -160,7 +165,7 @@ async fn only_a_backup_without_a_cluster_of_a_later_version_counts_as_one_of_0_3
         (vec![old, new], ClusterId(3), false),
     ] {
         let directory = tempfile::tempdir().unwrap();
-        let store = BackupStore::open(url(directory.path()), None, true).unwrap();
+        let store = BackupStore::open(url(directory.path()), None, IfMissing::Create).unwrap();
         let ancestors = ancestors.into_iter().map(|ancestor| (ancestor, Timestamp(5))).collect();
         let header = BackupHeader { id: 1, cluster, origin: StreamOrigin { ancestors, ..origin() } };
         store.create(0, &store.seal(&header).unwrap()).await.unwrap();
@@ -267,7 +272,12 @@ async fn a_forged_bootstrap_object_does_not_exhaust_the_memory() {
     let create = async |accounts, initial_balance| {
         let directory = tempfile::tempdir().unwrap();
         let origin = StreamOrigin { layout: Layout::hash(2), accounts, initial_balance, ancestors: Vec::new() };
-        Backup::create_in(BackupStore::open(url(directory.path()), None, true)?, ClusterId::tagged(1), origin).await
+        Backup::create_in(
+            BackupStore::open(url(directory.path()), None, IfMissing::Create)?,
+            ClusterId::tagged(1),
+            origin,
+        )
+        .await
     };
     for (accounts, balance) in [(u64::MAX, 0), (2, u128::MAX)] {
         assert!(matches!(

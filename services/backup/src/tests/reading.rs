@@ -23,7 +23,7 @@ fn name(number: u64) -> Name {
 async fn slow_backup(objects: u64) -> (Arc<ThrottledStore<InMemory>>, Backup) {
     let delays = ThrottleConfig { wait_get_per_call: LATENCY, wait_list_per_call: LATENCY, ..Default::default() };
     let bucket = Arc::new(ThrottledStore::new(InMemory::new(), delays));
-    let store = BackupStore::open(".", None, false).unwrap().with_bucket(bucket.clone());
+    let store = BackupStore::open(".", None, IfMissing::Fail).unwrap().with_bucket(bucket.clone());
     let mut backup = Backup::create_in(store, ClusterId::tagged(1), origin()).await.unwrap();
     for number in 1..=objects {
         assert!(append(&mut backup, &changes(10 * number + 5, vec![paid(10 * number, number.into(), 0)])).await);

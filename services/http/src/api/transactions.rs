@@ -99,8 +99,8 @@ async fn execute(call: Call, parse: impl FnOnce(&Call) -> Result<Payment, Proble
     let about = |problem: Problem| problem.about(&name);
     let payment = parse(&call).map_err(about)?;
     let result = call.books().await.map_err(about)?.pay(&name, &payment, Some(call.time_left())).await;
-    let (result, is_replay) = render(&name, result);
-    let mut response = match result {
+    let is_replay = is_replay(&result);
+let mut response = match render(&name, result) {
         Ok(transaction) => {
             let mut response = call.json(StatusCode::CREATED, &transaction).map_err(about)?;
             response.headers_mut().insert(LOCATION, location(&name));
@@ -118,14 +118,16 @@ async fn execute(call: Call, parse: impl FnOnce(&Call) -> Result<Payment, Proble
     Ok(response)
 }
 
-/// The JSON for the result of a payment, and whether that is a replay.
-fn render(name: &TxnName, result: Result<Receipt, Error>) -> (Result<Transaction, Problem>, bool) {
-    let is_replay = match &result {
+fn is_replay(result: &Result<Receipt, Error>) -> bool {
+match result {
         Ok(receipt) => receipt.replayed,
         Err(Error::Rejected(receipt)) => receipt.replayed,
         Err(_) => false,
-    };
-    (result.map(Transaction::from).map_err(|error| Problem::from(error).about(name)), is_replay)
+    }
+}
+
+fn render(name: &TxnName, result: Result<Receipt, Error>) -> Result<Transaction, Problem> {
+result.map(Transaction::from).map_err(|error| Problem::from(error).about(name))
 }
 
 /// Execute many transactions
@@ -147,7 +149,8 @@ pub(crate) async fn batch(CallWith(call, Nothing {}): CallWith<Nothing>) -> Hand
     let results = call.books().await?.pay_all(&payments, Some(call.time_left())).await;
     let mut response = BatchResponse::with_capacity(payments.len());
     for ((name, _), result) in payments.into_iter().zip(results) {
-        let (result, is_replay) = render(&name, result);
+        let is_replay = is_replay(&result);
+let result = render(&name, result);
         response.push(TransactionId(name), result, is_replay);
     }
     call.ok(&response)

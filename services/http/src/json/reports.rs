@@ -278,7 +278,7 @@ impl Report {
     pub fn new(report: books::Report, dates: books::DateBasis, calendar: &books::Calendar) -> Report {
         use books::AccountType::{Asset, Equity, Expense, Income, Liability};
         let books::Report { ledger, complete, lines, types, earnings, all } = report;
-        let total = |kind| types.iter().find(|total| total.0 == kind).map(|total| Figures::from(total.1));
+        let total = |kind| types.iter().find(|(other, _)| *other == kind).map(|(_, sums)| Figures::from(*sums));
         let [asset, liability, equity, income, expense] = [Asset, Liability, Equity, Income, Expense].map(total);
         let earnings = earnings.map(Figures::from);
         let all = all.into();

@@ -10,18 +10,20 @@ use drachma_formats::date;
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Visits a string: what is expected, and its parser.
-struct StringVisitor<T>(&'static str, fn(&str) -> Result<T, String>);
+struct StringVisitor<T> {
+expected: &'static str,
+parse: fn(&str) -> Result<T, String>,
+}
 
 impl<T> Visitor<'_> for StringVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0)
+        f.write_str(self.expected)
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
-        self.1(text).map_err(E::custom)
+        (self.parse)(text).map_err(E::custom)
     }
 }
 
@@ -34,7 +36,7 @@ macro_rules! parsed {
     ($($name:ident $expected:literal $parse:expr;)+) => {$(
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<$name, D::Error> {
-                deserializer.deserialize_str(StringVisitor($expected, $parse)).map($name)
+                deserializer.deserialize_str(StringVisitor { expected: $expected, parse: $parse }).map($name)
             }
         }
     )+};

@@ -15,7 +15,7 @@ use drachma_protocol::ids::NodeId;
 use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::time::Date;
-use drachma_protocol::wire::codec::{Decode, Encode};
+use drachma_protocol::wire::codec::{Decode, Encode, wire_struct};
 
 use bytes::Bytes;
 
@@ -39,14 +39,44 @@ pub(super) fn all(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(paths.map_err(path_error(directory))?.into_iter().filter(is_salvage).collect())
 }
 
-/// The node, when it was collected, its users, its cluster map, and a warning for each replica that was unusable.
-pub(super) type NodeMetadata = ((NodeId, Date, NodeUsers), ClusterMap, Vec<String>);
+/// The part of the footer that describes the node as a whole.
+pub(super) struct NodeMetadata {
+    pub(super) source: CollectedNode,
+    pub(super) map: ClusterMap,
+    /// One for each replica that was unusable.
+    pub(super) warnings: Vec<String>,
+}
+wire_struct!(NodeMetadata { source, map, warnings });
 
-/// A node's access list and denials.
-type NodeUsers = (Option<AccessList>, Vec<String>);
+pub(super) struct CollectedNode {
+    pub(super) node: NodeId,
+    pub(super) collected_at: Date,
+    pub(super) users: NodeUsers,
+}
+wire_struct!(CollectedNode { node, collected_at, users });
 
-/// The offset, length and SHA-256 of a block.
-type Extent = (u64, u64, Bytes);
+#[derive(Default)]
+pub(super) struct NodeUsers {
+    pub(super) list: Option<AccessList>,
+    pub(super) denials: Vec<String>,
+}
+wire_struct!(NodeUsers { list, denials });
+
+/// The position of a block in the file, in bytes, and its SHA-256.
+#[derive(Clone, PartialEq)]
+pub(super) struct Extent {
+    offset: u64,
+    length: u64,
+    hash: Bytes,
+}
+wire_struct!(Extent { offset, length, hash });
+
+#[derive(Clone, PartialEq)]
+pub(super) struct StoredSalvage {
+    pub(super) salvage: Salvage,
+    pub(super) blocks: Vec<Extent>,
+}
+wire_struct!(StoredSalvage { salvage, blocks });
 
 /// The maximum size of an encoded block or footer that begins at this offset. The footer grows with the blocks before
 /// it, so a fixed limit would cap the history. Without a limit, a small forged file could claim any amount of memory.
@@ -59,7 +89,8 @@ pub(super) struct SalvageFile {
     file: File,
     path: PathBuf,
     length: u64,
-    pub(super) salvages: Vec<(Salvage, Vec<Extent>)>,
+    pub(super) salvages: Vec<StoredSalvage>,
+    /// The blocks of the salvage that is being written.
     blocks: Vec<Extent>,
 }
 
@@ -77,20 +108,21 @@ impl SalvageFile {
         let length = bytes.len() as u64;
         self.file.write_all_at(&bytes, offset).map_err(path_error(&self.path))?;
         self.length += length;
-        Ok((offset, length, chain::hash_of(&bytes)))
+        Ok(Extent { offset, length, hash: chain::hash_of(&bytes) })
     }
 
     pub(super) fn push(&mut self, block: &SalvageBlock) -> Result<(), Failure> {
         self.append(block).map(|extent| self.blocks.push(extent))
     }
 
+    /// Ends a salvage, whose blocks must have been pushed.
     pub(super) fn add(&mut self, salvage: Salvage) {
-        self.salvages.push((salvage, std::mem::take(&mut self.blocks)));
+        self.salvages.push(StoredSalvage { salvage, blocks: std::mem::take(&mut self.blocks) });
     }
 
     pub(super) fn seal(mut self, metadata: NodeMetadata) -> Result<(), Failure> {
         let footer = (metadata, std::mem::take(&mut self.salvages));
-        let (_, length, _) = self.append(&footer)?;
+        let length = self.append(&footer)?.length;
         self.file.write_all_at(&length.to_be_bytes(), self.length).map_err(path_error(&self.path))
     }
 
@@ -102,14 +134,14 @@ impl SalvageFile {
         length.copy_from_slice(&file.read_at(end, 8)?);
         let length = u64::from_be_bytes(length);
         let offset = end.saturating_sub(length);
-        let (source, salvages): (NodeMetadata, _) = file.unseal(offset, &file.read_at(offset, length)?)?;
-        source.1.check().map_err(|reason| file.corrupt(BackupCorruption::Invalid(reason)))?;
-        Ok((SalvageFile { salvages, ..file }, source))
+        let (metadata, salvages): (NodeMetadata, _) = file.unseal(offset, &file.read_at(offset, length)?)?;
+        metadata.map.check().map_err(|reason| file.corrupt(BackupCorruption::Invalid(reason)))?;
+        Ok((SalvageFile { salvages, ..file }, metadata))
     }
 
     pub(super) fn block(&self, salvage: usize, number: u64) -> Result<SalvageBlock, Failure> {
-        let extent = self.salvages.get(salvage).and_then(|(_, blocks)| blocks.get(usize::try_from(number).ok()?));
-        let (offset, length, hash) =
+        let extent = self.salvages.get(salvage).and_then(|stored| stored.blocks.get(usize::try_from(number).ok()?));
+        let Extent { offset, length, hash } =
             extent.ok_or_else(|| self.corrupt(BackupCorruption::Invalid("a block is missing")))?;
         let bytes = self.read_at(*offset, *length)?;
         if chain::hash_of(&bytes) == *hash {
@@ -160,17 +192,16 @@ mod tests {
         // Long hashes stand in for millions of blocks. They repeat too far apart for LZ4 to shorten them.
         let noise: Bytes = (0..24 * 1024u64).flat_map(|index| xxh3_64(&index.to_be_bytes()).to_be_bytes()).collect();
         let hashes = noise.chunks(192).map(|chunk| noise.slice_ref(chunk)).cycle();
-        let blocks: Vec<Extent> = (0..360_000).zip(hashes).map(|(offset, hash)| (offset, 1, hash)).collect();
+        let blocks: Vec<Extent> = (0..360_000).zip(hashes).map(|(offset, hash)| Extent { offset, length: 1, hash }).collect();
         let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors: Vec::new() };
-        let salvages = vec![(
-            Salvage { cluster: ClusterId(1), origin, replica: None, contents: None, marks: Default::default() },
-            blocks,
-        )];
+        let salvage = Salvage { cluster: ClusterId(1), origin, replica: None, contents: None, marks: Default::default() };
+let salvages = vec![StoredSalvage { salvage, blocks }];
         let (file, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
         // The blocks are a hole in a sparse file.
         let length = OBJECT_LIMIT as u64;
         let file = SalvageFile { length, salvages: salvages.clone(), ..SalvageFile::new(file, &path) };
-        file.seal(((NodeId(1), Date(0), (None, Vec::new())), ClusterMap::default(), Vec::new())).unwrap();
+        let source = CollectedNode { node: NodeId(1), collected_at: Date(0), users: NodeUsers::default() };
+file.seal(NodeMetadata { source, map: ClusterMap::default(), warnings: Vec::new() }).unwrap();
         let (file, _) = SalvageFile::open(&path).unwrap();
         assert!(file.length > 2 * length && file.salvages == salvages);
     }

@@ -11,7 +11,7 @@ use drachma_ledger::recover::{BackupCollector, GroupRollback, KnownLogMarks, Mer
 use drachma_protocol::placement::access::AccessVersion;
 use drachma_protocol::placement::cluster::ClusterMap;
 
-use super::file::{self, SalvageFile};
+use super::file::{self, CollectedNode, NodeUsers, SalvageFile};
 use super::report::RecoveryReport;
 use super::{MergeArgs, begin_directory, commit_rename, lock_directory, path_error, unfinished_path};
 use crate::cli::confirm;
@@ -96,9 +96,9 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
 
     let locations: Vec<_> =
         files.iter().flat_map(|file| (0..file.salvages.len()).map(move |index| (file, index))).collect();
-    let salvages: Vec<_> = locations.iter().map(|(file, index)| file.salvages[*index].0.clone()).collect();
+    let salvages: Vec<_> = locations.iter().map(|(file, index)| file.salvages[*index].salvage.clone()).collect();
     salvages.iter().try_for_each(|salvage| drachma_backup::fits_memory(&salvage.origin))?;
-    let total: usize = locations.iter().map(|(file, index)| file.salvages[*index].1.len()).sum();
+    let total: usize = locations.iter().map(|(file, index)| file.salvages[*index].blocks.len()).sum();
     let draft = unfinished_path(&result);
 
     // If the merge finds that a group was rolled back, start over. That group then gets an earlier watermark, below the
@@ -119,7 +119,8 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
         let read = |salvage: usize, number| {
             blocks += 1;
             bar.advance(f64::min(blocks as f64 / total as f64, 1.0), || format!("merged {blocks} blocks"));
-            locations[salvage].0.block(locations[salvage].1, number).map_err(Interruption::Failed)
+            let (file, index) = locations[salvage];
+file.block(index, number).map_err(Interruption::Failed)
         };
         let write = |merged| {
             let written = match merged {
@@ -168,23 +169,24 @@ struct SalvageSet {
 
 fn open_all(directory: &Path) -> Result<SalvageSet, Failure> {
     let mut users = KnownUsers::default();
-    let mut named = BTreeMap::new();
+    let mut access_versions = BTreeMap::new();
     let mut lists = BTreeMap::new();
     let mut files = BTreeMap::new();
     let mut warnings = Vec::new();
     let mut map = None::<ClusterMap>;
     let mut dates = Vec::new();
     for path in file::all(directory)? {
-        let (file, ((node, date, (list, denials)), known, unusable)) = SalvageFile::open(&path)?;
+        let (file, metadata) = SalvageFile::open(&path)?;
+let CollectedNode { node, collected_at, users: NodeUsers { list, denials } } = metadata.source;
         lists.insert(node, list.clone());
         users.merge(KnownUsers { list, confirmed: None, denials: denials.into_iter().collect() });
-        named.extend(known.access.map(|version| (node, version)));
+        access_versions.extend(metadata.map.access.map(|version| (node, version)));
         if files.insert(node, file).is_some() {
             return Err(Failure::usage(format!("{} is a second file of {node}; keep the newer one", path.display())));
         }
-        map.get_or_insert_with(|| known.clone()).merge(&known);
-        warnings.extend(unusable);
-        dates.push((date, node));
+        map.get_or_insert_with(|| metadata.map.clone()).merge(&metadata.map);
+        warnings.extend(metadata.warnings);
+        dates.push((collected_at, node));
     }
     let first_collected = dates.into_iter().min();
     if let Some((date, node)) = first_collected {
@@ -211,10 +213,10 @@ fn open_all(directory: &Path) -> Result<SalvageSet, Failure> {
              forged it: read it with `drachma access export --offline DIR`",
             output::list(holders)
         ));
-    } else if 2 * voters.iter().filter(|voter| named.contains_key(voter)).count() > voters.len() {
+    } else if 2 * voters.iter().filter(|voter| access_versions.contains_key(voter)).count() > voters.len() {
         users.confirmed = first_collected.map(|(date, _)| date);
     }
-    let newest_access_version = named.into_values().max_by_key(|version| version.rank());
+    let newest_access_version = access_versions.into_values().max_by_key(|version| version.rank());
     Ok(SalvageSet { files: files.into_values().collect(), warnings, users, newest_access_version })
 }
 

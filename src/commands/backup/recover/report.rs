@@ -26,8 +26,13 @@ pub(super) struct RecoveryReport {
     path: PathBuf,
     plan: RecoveryPlan,
     warnings: Vec<String>,
-    /// For each kind of finding: their number, and the first examples.
-    kinds: BTreeMap<&'static str, (u64, Vec<String>)>,
+    kinds: BTreeMap<&'static str, FindingsOfKind>,
+}
+
+#[derive(Default)]
+struct FindingsOfKind {
+count: u64,
+examples: Vec<String>,
 }
 
 impl RecoveryReport {
@@ -71,7 +76,7 @@ impl RecoveryReport {
     }
 
     pub(super) fn add(&mut self, finding: &RecoveryFinding) -> Result<(), Failure> {
-        let (count, examples) = self.kinds.entry(finding.kind()).or_default();
+        let FindingsOfKind { count, examples } = self.kinds.entry(finding.kind()).or_default();
         *count += 1;
         if examples.len() < EXAMPLES_SHOWN {
             examples.push(subject(finding));
@@ -103,7 +108,7 @@ impl RecoveryReport {
         }
         let groups = groups.iter().map(|group| Object(GROUP_COLUMNS.into_iter().zip(group_row(group)).collect()));
         let [damaged, missing] = [damaged, missing].map(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>());
-        let counts: BTreeMap<_, _> = self.kinds.iter().map(|(kind, (count, _))| (*kind, *count)).collect();
+        let counts: BTreeMap<_, _> = self.kinds.iter().map(|(kind, found)| (*kind, found.count)).collect();
         let resend = resend_from.map(|date| date.0);
         let summary = json!({
             "kind": "summary",
@@ -126,7 +131,7 @@ impl RecoveryReport {
             let rows = self
                 .kinds
                 .iter()
-                .map(|(kind, (count, examples))| vec![Cell::text(kind), Cell::number(*count), Cell::list(examples)]);
+                .map(|(kind, found)| vec![Cell::text(kind), Cell::number(found.count), Cell::list(&found.examples)]);
             output::print(format, &["finding", "count", "first"], &rows.collect::<Vec<_>>())?;
         }
         output::line(format!(

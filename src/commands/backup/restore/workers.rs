@@ -21,7 +21,7 @@ const QUEUED_BATCHES: usize = 32;
 enum Job {
     Add(GroupRows),
     Checkpoint(Slot, oneshot::Sender<GroupCheckpoint>),
-    Finish(Box<Genesis>, Capacity, Arc<Replay>, oneshot::Sender<RestoredGroup>),
+    Finish { genesis: Box<Genesis>, capacity: Capacity, books: Arc<Replay>, reply: oneshot::Sender<RestoredGroup> },
 }
 
 /// The threads of all groups, in the order of the manifest. Dropping this waits for them to end.
@@ -74,7 +74,7 @@ impl Workers {
         capacity: Capacity,
         books: &Arc<Replay>,
     ) -> Result<Vec<RestoredGroup>, Failure> {
-        let job = |group, reply| Job::Finish(Box::new(settings.genesis(group)), capacity, Arc::clone(books), reply);
+        let job = |group, reply| Job::Finish { genesis: Box::new(settings.genesis(group)), capacity, books: Arc::clone(books), reply };
         self.ask_all(job).await
     }
 
@@ -125,7 +125,7 @@ fn work(mut group: OfflineGroup, mut queue: mpsc::Receiver<Job>) -> Result<(), R
         match job {
             Job::Add(rows) => group.add(rows)?,
             Job::Checkpoint(slot, reply) => _ = reply.send(group.checkpoint(slot)?),
-            Job::Finish(genesis, capacity, books, reply) => {
+            Job::Finish { genesis, capacity, books, reply } => {
                 _ = reply.send(group.finish(&genesis, capacity, &books)?);
                 break;
             }

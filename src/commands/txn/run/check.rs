@@ -108,9 +108,15 @@ async fn validate(context: &Context, name: &TxnName, payment: &Payment) -> Resul
 struct AccountCheck<'a> {
     seen: HashSet<AccountId>,
     /// The accounts that have yet to be looked up, each with the first row that uses it.
-    unread: Vec<(LedgerRef, AccountRef, RowPosition<'a>)>,
-    first_missing: Option<(LedgerRef, AccountRef, RowPosition<'a>)>,
-    missing: usize,
+    unread: Vec<AccountUse<'a>>,
+    first_missing: Option<AccountUse<'a>>,
+missing: usize,
+}
+
+struct AccountUse<'a> {
+ledger: LedgerRef,
+account: AccountRef,
+position: RowPosition<'a>,
 }
 
 impl<'a> AccountCheck<'a> {
@@ -128,7 +134,8 @@ impl<'a> AccountCheck<'a> {
                 if self.unread.len() == PAGE_LIMIT as usize {
                     self.read(context).await?;
                 }
-                self.unread.push((transfer.ledger.clone(), account.clone(), row.position));
+                let ledger = transfer.ledger.clone();
+self.unread.push(AccountUse { ledger, account: account.clone(), position: row.position });
             }
         }
         Ok(())
@@ -136,7 +143,7 @@ impl<'a> AccountCheck<'a> {
 
     async fn read(&mut self, context: &Context) -> Result<(), Failure> {
         let reads: Vec<Read> =
-            self.unread.iter().map(|(ledger, account, _)| Read::Account(ledger.clone(), account.clone())).collect();
+            self.unread.iter().map(|used| Read::Account(used.ledger.clone(), used.account.clone())).collect();
         let results = context.books.read(&reads, Some(context.timeout)).await?;
         for (account, found) in self.unread.drain(..).zip(results) {
             if found == ReadValue::Account(None) {
@@ -151,7 +158,7 @@ impl<'a> AccountCheck<'a> {
         if !self.unread.is_empty() {
             self.read(context).await?;
         }
-        let Some((ledger, account, position)) = self.first_missing else { return Ok(()) };
+        let Some(AccountUse { ledger, account, position }) = self.first_missing else { return Ok(()) };
         let more =
             if self.missing > 1 { format!(", and {} more are missing", self.missing - 1) } else { String::new() };
         let failure =
