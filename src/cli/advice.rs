@@ -74,7 +74,7 @@ fn message(error: &Error) -> String {
         Error::DiskNotAdmitted { end: ReplaceDiskResult::Busy, .. } => {
             "; try again when `drachma group member list` shows no change"
         }
-        Error::LeaderNotTransferred { end, .. } => match end {
+        Error::HandoverFailed { end, .. } => match end {
             LeaderTransferResult::Down => ". `drachma status` shows its state",
             LeaderTransferResult::Lagging => ". Try again when `drachma status` shows that it has caught up",
             LeaderTransferResult::NotTaken | LeaderTransferResult::Busy => ". Try again",

@@ -395,7 +395,7 @@ text.to_owned()
 }
 
 /// Gives a placement group its first list, and says where that is in force.
-pub(crate) async fn seed(admin: &Admin, directory: &Directory, text: String) -> Outcome {
+pub(crate) async fn store_first_list(admin: &Admin, directory: &Directory, text: String) -> Outcome {
     let users = Access::parse(&text, Path::new(LIST), directory.domain())?;
     require_majorities(admin, directory, users.revoked()).await?;
     let deadline = Instant::now() + 2 * admin.timeout();

@@ -1,4 +1,4 @@
-//! `drachma leader`: shows or transfers leadership.
+//! `drachma leader`: shows or hands over leadership.
 
 use std::time::Instant;
 
@@ -67,14 +67,14 @@ pub(crate) async fn leader(context: &Context) -> Outcome {
     Ok(exit)
 }
 
-/// Transfers the leadership of `group` to `node`, and waits until it serves requests. Balancing then leaves it there
+/// Hands the leadership of `group` to `node`, and waits until it serves requests. Balancing then leaves it there
 /// for `rest_for`.
 ///
 /// # Errors
 /// Exit status 2 if the group does not exist or has no replica on the node, 3 if the node does not become leader.
 pub(crate) async fn move_to(context: &Context, group: GroupId, node: NodeId) -> Outcome {
     let begun = Instant::now();
-    let done = leader::transfer(&context.admin(), group, node).await.map_err(|error| match error {
+    let done = leader::hand_over(&context.admin(), group, node).await.map_err(|error| match error {
         Error::NoSuchGroup { .. } => Failure::usage(format!("there is no group {group} in the cluster")),
         Error::NoSuchNode(_) => Failure::usage(error),
         error => advice::failure_after_retries(error),

@@ -1,4 +1,4 @@
-//! Executes a line: over the session's connection, or as a separate process.
+//! Executes a line: over the shell's connection, or as a separate process.
 
 use std::ffi::OsString;
 use std::process::{ExitStatus, Stdio};
@@ -95,7 +95,7 @@ impl Dispatcher {
         outcome.map(DispatchResult::Done)
     }
 
-    /// Uses the session's connection unless the line names another cluster. The user can interrupt it.
+    /// Uses the shell's connection unless the line names another cluster. The user can interrupt it.
     async fn run_interruptibly(
         &mut self,
         globals: &Globals,

@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Maximum number of lines kept for the next session.
+/// Maximum number of lines kept for the next start of the shell.
 pub(super) const LINES_LIMIT: usize = 1_000;
 /// Their maximum size in bytes; older ones are dropped.
 const BYTES_LIMIT: u64 = 1 << 20;

@@ -192,7 +192,7 @@ impl Terminal {
             return Ok(Line::TooLong);
         }
         if history::is_kept(&line) {
-            // The session continues without an error message, because history is only a convenience.
+            // The shell continues without an error message, because history is only a convenience.
             let _ = self.editor.add_history_entry(line.as_str());
             if let Some(Err(error)) = self.history.as_mut().map(|history| history.add(&line)) {
                 output::remark(format!("warning: cannot write the history file: {error}"));

@@ -1,7 +1,7 @@
 //! `drachma shell`: runs commands line by line.
 //!
 //! [`lines`] reads, [`words`] splits a line, the parser of the command line parses the words, and [`dispatch`] executes
-//! them: those that send requests to a cluster share one connection for the whole session.
+//! them: those that send requests to a cluster share one connection until the shell ends.
 //! `run --step` opens the same [`Shell`] after each set.
 
 mod bench;

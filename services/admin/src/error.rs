@@ -194,8 +194,8 @@ pub enum Error {
     )]
     NeverLeads { node: NodeId, group: GroupId, role: Role },
     /// `leader` leads the group instead of `node`.
-    #[error("{}", transfer_refusal(*.node, *.group, *.leader, *.end))]
-    LeaderNotTransferred { node: NodeId, group: GroupId, leader: NodeId, end: LeaderTransferResult },
+    #[error("{}", handover_refusal(*.node, *.group, *.leader, *.end))]
+    HandoverFailed { node: NodeId, group: GroupId, leader: NodeId, end: LeaderTransferResult },
     /// The new leader has not begun to serve within the timeout.
     #[error("{node} was elected leader of {group}, but does not serve yet")]
     LeaderNotServing { node: NodeId, group: GroupId },
@@ -259,7 +259,7 @@ impl Error {
             | Error::GroupIdReserved { .. }
             | Error::NoReplica { .. }
             | Error::NeverLeads { .. }
-            | Error::LeaderNotTransferred { end: LeaderTransferResult::NotMember, .. } => ErrorKind::Invalid,
+            | Error::HandoverFailed { end: LeaderTransferResult::NotMember, .. } => ErrorKind::Invalid,
             Error::AlreadyMoving { .. }
             | Error::NoClaim { .. }
             | Error::MovesLost { .. }
@@ -313,7 +313,7 @@ impl Error {
             | Error::ResumeUnconfirmed { .. }
             | Error::VotersSilent(_)
             | Error::NotBack { .. }
-            | Error::LeaderNotTransferred { .. }
+            | Error::HandoverFailed { .. }
             | Error::LeaderNotServing { .. } => ErrorKind::Unavailable,
         }
     }
@@ -329,7 +329,7 @@ fn disk_refusal(node: NodeId, group: GroupId, end: ReplaceDiskResult) -> String 
     }
 }
 
-fn transfer_refusal(node: NodeId, group: GroupId, leader: NodeId, end: LeaderTransferResult) -> String {
+fn handover_refusal(node: NodeId, group: GroupId, leader: NodeId, end: LeaderTransferResult) -> String {
     let leads = format!("{leader} leads {group}");
     match end {
         LeaderTransferResult::Moved | LeaderTransferResult::Already => {

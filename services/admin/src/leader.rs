@@ -1,4 +1,4 @@
-//! Transfers a group's leadership.
+//! Hands over a group's leadership.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::{Admin, Error, FullReplicas, Role};
 const PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, Debug)]
-pub struct CompletedTransfer {
+pub struct CompletedHandover {
     /// The previous leader; the node itself if it was the leader already.
     pub from: NodeId,
     /// The new leader's ballot.
@@ -26,17 +26,17 @@ pub struct CompletedTransfer {
 ///
 /// # Errors
 /// If the node has no full voting replica of the group, or does not serve as its leader within the timeout.
-pub async fn transfer(admin: &Admin, group: GroupId, node: NodeId) -> Result<CompletedTransfer, Error> {
+pub async fn hand_over(admin: &Admin, group: GroupId, node: NodeId) -> Result<CompletedHandover, Error> {
     check(admin, group, node)?;
     let deadline = Instant::now() + admin.timeout;
-    let (from, LeaderTransferDone { leader, end, ballot, .. }) = request_transfer(admin, group, node, deadline).await?;
+    let (from, LeaderTransferDone { leader, end, ballot, .. }) = request_handover(admin, group, node, deadline).await?;
     if leader != node || !matches!(end, LeaderTransferResult::Moved | LeaderTransferResult::Already) {
-        return Err(Error::LeaderNotTransferred { node, group, leader, end });
+        return Err(Error::HandoverFailed { node, group, leader, end });
     }
     loop {
         let answer = admin.ask(node, group, OperatorCall::LeaderStatus(NoArguments {})).await;
         if matches!(answer, Ok(OperatorAnswer::LeaderStatus(status)) if status.phase == LeaderPhase::Serving) {
-            return Ok(CompletedTransfer { from, ballot });
+            return Ok(CompletedHandover { from, ballot });
         }
         if Instant::now() >= deadline {
             return Err(Error::LeaderNotServing { node, group });
@@ -63,7 +63,7 @@ fn check(admin: &Admin, group: GroupId, node: NodeId) -> Result<(), Error> {
 }
 
 /// Sends the order to the current leader, until one reports the result. Also returns the previous leader.
-async fn request_transfer(
+async fn request_handover(
     admin: &Admin,
     group: GroupId,
     node: NodeId,

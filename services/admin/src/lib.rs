@@ -43,7 +43,7 @@
 //! | change settings; mark nodes; replace a lost placement group | [`placement`] |
 //! | list or remove nodes; see their rates and latencies | [`node`] |
 //! | read or change the access list | [`access`] |
-//! | transfer a leadership | [`leader`] |
+//! | hand over a leadership | [`leader`] |
 //! | see software and format versions; finalize an upgrade | [`upgrade`] |
 //! | restart nodes one at a time | [`restart`] |
 //! | check that replicas agree and money is conserved | [`audit`] |

@@ -22,7 +22,7 @@ use crate::node::order_all;
 use crate::placement_client::PlacementClient;
 use crate::{Admin, Error, access, checks};
 
-/// A leader transfer works without the placement group, and must not wait long for it.
+/// A handover of leadership works without the placement group, and must not wait long for it.
 const KEEP_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time within which a node learns of a change to the cluster map from its peers.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -19,7 +19,7 @@ async fn call_every_operation(
     let pace = shard::MovePace::default();
     replicas::of_all_groups(admin).await;
     health::Health::take(admin).await;
-    leader::transfer(admin, group, node).await?;
+    leader::hand_over(admin, group, node).await?;
     reader.next(admin).await?;
     audit::audit(admin.client(), None, Vec::new().into_iter(), audit::SETTLE_TIMEOUT).await;
 

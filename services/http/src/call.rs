@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 use crate::budget::Charge;
 use crate::guard::{closing_response, refuse};
 use crate::problem::{Problem, kinds};
-use crate::users::Session;
+use crate::users::TokenClient;
 use crate::{ServiceState, strict};
 
 /// Maximum size of a body in bytes.
@@ -84,7 +84,7 @@ impl FromRequest<Arc<ServiceState>> for CallWithRawParams {
 /// A request whose token is valid, and whose body has arrived.
 pub(crate) struct Call {
     pub(crate) shared: Arc<ServiceState>,
-    session: Arc<Session>,
+    token_client: Arc<TokenClient>,
     grant: Option<Grant>,
     headers: HeaderMap,
     body: Vec<u8>,
@@ -96,11 +96,11 @@ impl Call {
     /// Authenticates a request, and reads its body within the user's memory budget.
     async fn admit(request: Request, shared: &Arc<ServiceState>) -> Result<(Call, Vec<(String, String)>), Response> {
         let (mut parts, body) = request.into_parts();
-        let (session, grant) = match authorize(&parts, shared) {
+        let (token_client, grant) = match authorize(&parts, shared) {
             Ok(found) => found,
             Err(problem) => return Err(refuse(body, problem).await),
         };
-        let mut charge = Charge::new(Arc::clone(&session.share), grant.clone().unwrap_or(Grant::UNRESTRICTED));
+        let mut charge = Charge::new(Arc::clone(&token_client.share), grant.clone().unwrap_or(Grant::UNRESTRICTED));
         if !charge.resize(REQUEST_MEMORY) {
             return Err(refuse(body, kinds::OVERLOADED.problem()).await);
         }
@@ -115,7 +115,7 @@ impl Call {
         let pairs = pairs(&mut parts).await.map_err(Problem::into_response)?;
         let until = Instant::now() + wait(&parts.headers);
         Ok((
-            Call { shared: Arc::clone(shared), session, grant, headers: parts.headers, body, deadline: until, charge },
+            Call { shared: Arc::clone(shared), token_client, grant, headers: parts.headers, body, deadline: until, charge },
             pairs,
         ))
     }
@@ -134,13 +134,12 @@ impl Call {
         self.reserve(memory_of_records(count))
     }
 
-    /// The state that all requests with the caller's token share.
-    pub(crate) fn session(&self) -> Arc<Session> {
-        Arc::clone(&self.session)
+    pub(crate) fn token_client(&self) -> Arc<TokenClient> {
+        Arc::clone(&self.token_client)
     }
 
     pub(crate) async fn books(&self) -> Result<&Books, Problem> {
-        self.session.books(self.deadline).await
+        self.token_client.books(self.deadline).await
     }
 
     /// The caller's rights. They are only informative: the cluster checks every request itself.
@@ -263,7 +262,7 @@ pub(crate) fn response(status: StatusCode, media_type: &'static str, body: impl 
     response
 }
 
-fn authorize(parts: &Parts, shared: &ServiceState) -> Result<(Arc<Session>, Option<Grant>), Problem> {
+fn authorize(parts: &Parts, shared: &ServiceState) -> Result<(Arc<TokenClient>, Option<Grant>), Problem> {
     let found = shared.users.authenticate(&parts.headers)?;
     let reads = || matches!(parts.method, Method::GET | Method::HEAD) || parts.uri.path() == "/v1/reads";
     if shared.users.is_read_only() && !reads() {

@@ -20,14 +20,14 @@ use crate::problem::{Problem, kinds};
 use crate::tail::Tail;
 use crate::{Access, TokenLookup};
 
-/// How often a session is checked for a revoked token.
+/// How often a token in use is checked for revocation.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
-/// A session ends after this many checks without a request: ten minutes.
+/// A client is closed after this many checks without a request: ten minutes.
 const IDLE_CHECKS: u32 = 300;
 const CODE_LIFETIME: Duration = Duration::from_secs(300);
 
-/// The client of one token.
-pub(crate) struct Session {
+/// The state that all requests with one token share.
+pub(crate) struct TokenClient {
     options: Options,
     books: OnceCell<Books>,
     pub(crate) share: Arc<Share>,
@@ -35,9 +35,9 @@ pub(crate) struct Session {
     idle_checks: AtomicU32,
 }
 
-impl Session {
-    fn new(options: Options, share: Arc<Share>) -> Arc<Session> {
-        Arc::new(Session { options, books: OnceCell::new(), share, tail: Tail::new(), idle_checks: AtomicU32::new(0) })
+impl TokenClient {
+    fn new(options: Options, share: Arc<Share>) -> Arc<TokenClient> {
+        Arc::new(TokenClient { options, books: OnceCell::new(), share, tail: Tail::new(), idle_checks: AtomicU32::new(0) })
     }
 
     /// Connects at the first call. That needs one node and no quorum, so the console works during an outage.
@@ -55,28 +55,28 @@ impl Session {
 }
 
 /// The tokens in use. Each has its hash here, so that only its first request computes that.
-type SessionsByToken = HashMap<Token, (TokenHash, Arc<Session>)>;
-type Sessions = Mutex<SessionsByToken>;
+type ClientsByToken = HashMap<Token, (TokenHash, Arc<TokenClient>)>;
+type Clients = Mutex<ClientsByToken>;
 
-fn lock(sessions: &Sessions) -> MutexGuard<'_, SessionsByToken> {
-    sessions.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(clients: &Clients) -> MutexGuard<'_, ClientsByToken> {
+    clients.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(crate) enum Users {
-    Tokens { rights: TokenLookup, options: Options, sessions: Arc<Sessions>, budget: Arc<Budget> },
-    Console { code: [u8; 32], expires: Instant, token: OnceLock<Token>, session: Arc<Session> },
+    Tokens { rights: TokenLookup, options: Options, clients: Arc<Clients>, budget: Arc<Budget> },
+    Console { code: [u8; 32], expires: Instant, token: OnceLock<Token>, client: Arc<TokenClient> },
 }
 
 impl Users {
     pub(crate) fn new(options: Options, access: Access, memory: usize) -> Users {
         match access {
             Access::Tokens(rights) => {
-                Users::Tokens { rights, options, sessions: Arc::default(), budget: Budget::new(memory) }
+                Users::Tokens { rights, options, clients: Arc::default(), budget: Budget::new(memory) }
             }
             Access::Console { code } => {
-                let session = Session::new(options, Budget::new(BUDGET).share_of(None));
+                let client = TokenClient::new(options, Budget::new(BUDGET).share_of(None));
                 let expires = Instant::now() + CODE_LIFETIME;
-                Users::Console { code: Sha256::digest(code).into(), expires, token: OnceLock::new(), session }
+                Users::Console { code: Sha256::digest(code).into(), expires, token: OnceLock::new(), client }
             }
         }
     }
@@ -85,14 +85,14 @@ impl Users {
         matches!(self, Users::Console { .. })
     }
 
-    /// The session of a request's token, and its rights if the server knows them.
-    pub(crate) fn authenticate(&self, headers: &HeaderMap) -> Result<(Arc<Session>, Option<Grant>), Problem> {
+    /// The client of a request's token, and its rights if the server knows them.
+    pub(crate) fn authenticate(&self, headers: &HeaderMap) -> Result<(Arc<TokenClient>, Option<Grant>), Problem> {
         let token =
             bearer(headers).ok_or_else(|| kinds::UNAUTHENTICATED.because("the request has no valid bearer token"))?;
         let unknown = || kinds::UNAUTHENTICATED.because("this cluster does not know the token, or it was revoked");
         match self {
-            Users::Tokens { rights, options, sessions, budget } => {
-                let (hash, session) = lock(sessions).get(&token).cloned().unzip();
+            Users::Tokens { rights, options, clients, budget } => {
+                let (hash, client) = lock(clients).get(&token).cloned().unzip();
                 let hash = hash.unwrap_or_else(|| token.digest());
                 let grant = rights(hash).map_err(|refusal| match refusal {
                     TokenRefusal::Unknown => unknown(),
@@ -100,17 +100,21 @@ impl Users {
                     TokenRefusal::NotReady => kinds::UNAVAILABLE.because("this node waits for the access list"),
                 })?;
                 let start = |token: &Token| {
-                    tokio::spawn(expire(Arc::downgrade(sessions), token.clone(), Arc::clone(rights)));
+                    tokio::spawn(expire(Arc::downgrade(clients), token.clone(), Arc::clone(rights)));
                     let options = Options { token: Some(token.clone()), ..options.clone() };
-                    (hash, Session::new(options, budget.share_of(grant.user())))
+                    (hash, TokenClient::new(options, budget.share_of(grant.user())))
                 };
-                let session =
-                    session.unwrap_or_else(|| Arc::clone(&lock(sessions).entry(token).or_insert_with_key(start).1));
-                session.idle_checks.store(0, Relaxed);
-                Ok((session, Some(grant)))
+                // Another request with this token may have added its client meanwhile.
+let client = client.unwrap_or_else(|| {
+let mut known = lock(clients);
+let (_, client) = known.entry(token).or_insert_with_key(start);
+Arc::clone(client)
+});
+                client.idle_checks.store(0, Relaxed);
+                Ok((client, Some(grant)))
             }
-            Users::Console { token: own, session, .. } => match own.get() {
-                Some(own) if *own == token => Ok((Arc::clone(session), None)),
+            Users::Console { token: own, client, .. } => match own.get() {
+                Some(own) if *own == token => Ok((Arc::clone(client), None)),
                 _ => Err(unknown()),
             },
         }
@@ -137,14 +141,14 @@ fn bearer(headers: &HeaderMap) -> Option<Token> {
 }
 
 /// Closes a token's connections when it is revoked, expired or idle.
-async fn expire(sessions: Weak<Sessions>, token: Token, rights: TokenLookup) {
+async fn expire(clients: Weak<Clients>, token: Token, rights: TokenLookup) {
     loop {
         sleep(CHECK_EVERY).await;
-        let Some(sessions) = sessions.upgrade() else { return };
+        let Some(clients) = clients.upgrade() else { return };
         let is_valid = rights(token.digest()).is_ok();
-        let mut known = lock(&sessions);
+        let mut known = lock(&clients);
         if !is_valid
-            || known.get(&token).is_none_or(|(_, session)| session.idle_checks.fetch_add(1, Relaxed) >= IDLE_CHECKS)
+            || known.get(&token).is_none_or(|(_, client)| client.idle_checks.fetch_add(1, Relaxed) >= IDLE_CHECKS)
         {
             known.remove(&token);
             return;
@@ -161,7 +165,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_revoked_token_is_refused_at_once_although_it_has_a_session() {
+    async fn a_revoked_token_is_refused_at_once_although_it_has_a_client() {
         let token = Token::generate().unwrap();
         let is_listed = Arc::new(AtomicBool::new(true));
         let listed = token.digest();
@@ -170,17 +174,17 @@ mod tests {
             (hash == listed && is_still.load(Relaxed)).then_some(Grant::UNRESTRICTED).ok_or(TokenRefusal::Unknown)
         };
         let users = Users::new(Options::from(Vec::<String>::new()), Access::Tokens(Arc::new(rights)), 0);
-        let session = |token: &Token| {
+        let client = |token: &Token| {
             let header = HeaderValue::try_from(format!("Bearer {}", token.as_str())).unwrap();
             users
                 .authenticate(&[(AUTHORIZATION, header)].into_iter().collect::<HeaderMap>())
                 .ok()
-                .map(|(session, _)| session)
+                .map(|(client, _)| client)
         };
-        assert!(Arc::ptr_eq(&session(&token).unwrap(), &session(&token).unwrap()));
-        assert!(session(&Token::generate().unwrap()).is_none());
+        assert!(Arc::ptr_eq(&client(&token).unwrap(), &client(&token).unwrap()));
+        assert!(client(&Token::generate().unwrap()).is_none());
         is_listed.store(false, Relaxed);
-        assert!(session(&token).is_none());
+        assert!(client(&token).is_none());
     }
 
     #[test]

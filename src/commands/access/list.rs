@@ -16,7 +16,7 @@ use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::grants::warn_of_shared_names;
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::users::{self, UserStore, change_failure, seed, split_header};
+use crate::cli::users::{self, UserStore, change_failure, store_first_list, split_header};
 use crate::cli::{Context, block_on};
 
 #[derive(Clone, Debug, Subcommand)]
@@ -142,7 +142,7 @@ async fn apply(context: &Context, directory: &Directory, path: &Path, format: Fo
     };
     if survey.current().map_err(change_failure)?.is_none() {
         check_exported(survey.agreed().ok().map(|list| list.version))?;
-        return seed(&admin, directory, text.to_owned()).await;
+        return store_first_list(&admin, directory, text.to_owned()).await;
     }
     let users = UserStore::of(directory, admin, format);
     let changed = users.change(|present, version| {

@@ -218,7 +218,7 @@ async fn reset(context: &Context, is_confirmed: bool, file: Option<&Path>, globa
     }
     let Some(users) = users else { return Ok(Exit::Done) };
     context.client.refresh_map(context.timeout).await;
-    users::seed(admin, &directory, users)
+    users::store_first_list(admin, &directory, users)
         .await
         .map_err(|failure| failure.hint("finish with `drachma access export` and `drachma access apply`"))
 }

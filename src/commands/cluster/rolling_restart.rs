@@ -210,10 +210,10 @@ async fn run(
     for (done, step) in steps.iter().enumerate() {
         let begun = Instant::now();
         match restart_node(admin, step, &nodes[..done], restarter, wait, &mut report).await {
-            Ok(transferred) => rows.push(vec![
+            Ok(handed_over) => rows.push(vec![
                 Cell::text(step.node),
                 Cell::text("restarted"),
-                Cell::list(transferred),
+                Cell::list(handed_over),
                 Cell::number(begun.elapsed().as_millis() as u64),
             ]),
             Err(failure) => {
@@ -232,7 +232,7 @@ async fn run(
     outcome
 }
 
-/// Returns the groups whose leadership was transferred.
+/// Returns the groups whose leadership was handed over.
 async fn restart_node(
     admin: &Admin,
     step: &RestartStep,
@@ -243,7 +243,7 @@ async fn restart_node(
 ) -> Result<Vec<GroupId>, Failure> {
     let node = step.node;
     let on_wait = |reason: &str| report.show_waiting(&format!("{node} cannot stop yet: {reason}"));
-    let transferred = restart::prepare(admin, step, restarted, wait, on_wait).await?;
+    let handed_over = restart::prepare(admin, step, restarted, wait, on_wait).await?;
     report.print_event(&format!("restarting {node} with `{}`", restarter.describe(node)));
     if !step.downtime.is_empty() {
         report.print_event(&format!("unavailable until it is back: {}", output::list(&step.downtime)));
@@ -256,7 +256,7 @@ async fn restart_node(
         reason = restarter.wait_for_exit(node) => return Err(Error::NotBack { node, why: reason }.into()),
     }
     report.print_event(&format!("{node} is back"));
-    Ok(transferred)
+    Ok(handed_over)
 }
 
 impl Restarter {

@@ -53,7 +53,7 @@ fn select(cluster: &LocalCluster, args: &TargetArgs) -> Result<Vec<NodeId>, Fail
     Ok(nodes)
 }
 
-/// Shuts nodes down gracefully, which transfers their leaderships, and waits for the end of their processes. Nodes that
+/// Shuts nodes down gracefully, which hands over their leaderships, and waits for their processes to end. Nodes that
 /// do not stop are killed.
 ///
 /// # Errors

@@ -27,8 +27,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 const MIN_UPTIME: Duration = Duration::from_secs(1);
 /// How long the old process may still respond, because a restart command may return before it has had its effect.
 const OLD_PROCESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// Attempts to transfer a node's leaderships. Each failure may pause a group's writes for an election timeout.
-const TRANSFER_ROUNDS: u32 = 3;
+/// Attempts to hand over a node's leaderships. Each failure may pause a group's writes for an election timeout.
+const HANDOVER_ROUNDS: u32 = 3;
 
 /// The restart of one node, as planned.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -56,11 +56,11 @@ pub async fn plan(admin: &Admin, nodes: &[NodeId], allow_downtime: bool) -> Resu
 }
 
 /// Waits until every group keeps a caught-up majority without the node, except for those with planned downtime. Then
-/// transfers the node's leaderships, preferably to nodes that are already `restarted`, and returns these groups. The
+/// hands over the node's leaderships, preferably to nodes that are already `restarted`, and returns these groups. The
 /// node may stop right afterwards.
 ///
 /// # Errors
-/// If a group still needs the node after `wait`, or a leadership cannot be transferred.
+/// If a group still needs the node after `wait`, or a leadership cannot be handed over.
 pub async fn prepare(
     admin: &Admin,
     step: &RestartStep,
@@ -71,7 +71,7 @@ pub async fn prepare(
     let node = step.node;
     let started_at = Instant::now();
     let mut poller = HealthPoller::begin(admin).await;
-    let mut transferred = Vec::new();
+    let mut handed_over = Vec::new();
     let mut rounds = 0;
     loop {
         if let Some(why) = poller.view.obstacle(node, &step.downtime) {
@@ -80,18 +80,18 @@ pub async fn prepare(
             }
             on_wait(&why);
         } else {
-            let transfers = poller.view.transfers(node, &step.downtime, restarted);
-            // Return only from a survey that shows nothing to transfer, so that the check above is never older than a
-            // transfer.
-            let Some((first, _)) = transfers.first() else { return Ok(transferred) };
+            let handovers = poller.view.handovers(node, &step.downtime, restarted);
+            // Return only from a survey that shows nothing to hand over, so that the check above is never older than a
+            // handover.
+            let Some((first, _)) = handovers.first() else { return Ok(handed_over) };
             rounds += 1;
-            if rounds > TRANSFER_ROUNDS {
+            if rounds > HANDOVER_ROUNDS {
                 return Err(Error::NodeNeeded { node, why: format!("{first}: its leadership keeps returning") });
             }
-            for (group, successor) in transfers {
-                match leader::transfer(admin, group, successor).await {
-                    Ok(_) if !transferred.contains(&group) => transferred.push(group),
-                    Err(error) if rounds == TRANSFER_ROUNDS => return Err(error),
+            for (group, successor) in handovers {
+                match leader::hand_over(admin, group, successor).await {
+                    Ok(_) if !handed_over.contains(&group) => handed_over.push(group),
+                    Err(error) if rounds == HANDOVER_ROUNDS => return Err(error),
                     _ => {}
                 }
             }

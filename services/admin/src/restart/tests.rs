@@ -192,7 +192,7 @@ fn a_group_that_cannot_spare_a_node_needs_permission() {
         assert!(view.plan(&[NodeId(3)], false).is_ok());
         let step = view.plan(&[], true).unwrap().remove(0);
         assert_eq!((step.downtime, step.obstacle), (vec![G1], None));
-        assert!(view.transfers(NodeId(1), &[G1], &[]).is_empty());
+        assert!(view.handovers(NodeId(1), &[G1], &[]).is_empty());
     }
 }
 
@@ -200,7 +200,7 @@ fn a_group_that_cannot_spare_a_node_needs_permission() {
 fn a_successor_is_a_caught_up_full_voter_and_preferably_restarted() {
     let successors = |view: RestartView, restarted: &[u16]| {
         let restarted: Vec<NodeId> = restarted.iter().copied().map(NodeId).collect();
-        view.transfers(NodeId(1), &[], &restarted).iter().map(|(_, successor)| successor.0).collect::<Vec<_>>()
+        view.handovers(NodeId(1), &[], &restarted).iter().map(|(_, successor)| successor.0).collect::<Vec<_>>()
     };
     assert_eq!(successors(view(&[VOTER; 3], |_| {}), &[3]), [3]);
     assert_eq!(successors(view(&[VOTER; 5], |health| replay(health, 3)), &[3]), [2]);

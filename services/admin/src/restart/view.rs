@@ -106,18 +106,18 @@ impl RestartView {
 
     /// The successor for each group that a node leads. Nodes that are already `restarted` come first, so that the
     /// leadership need not move again; then those that lead the fewest groups.
-    pub(super) fn transfers(&self, node: NodeId, downtime: &[GroupId], restarted: &[NodeId]) -> Vec<(GroupId, NodeId)> {
-        let mut transfers: Vec<(GroupId, NodeId)> = Vec::new();
+    pub(super) fn handovers(&self, node: NodeId, downtime: &[GroupId], restarted: &[NodeId]) -> Vec<(GroupId, NodeId)> {
+        let mut handovers: Vec<(GroupId, NodeId)> = Vec::new();
         for group in self.leads(node, downtime) {
             let in_sync = self.health.reports.in_sync_voters(group);
             let is_fit = |other: &NodeId| *other != node && in_sync.contains(other) && self.keeps_up(group, *other);
             let successor = group.nodes(Role::Voter).filter(is_fit).min_by_key(|other| {
-                let planned = transfers.iter().filter(|(_, successor)| successor == other).count();
+                let planned = handovers.iter().filter(|(_, successor)| successor == other).count();
                 (!restarted.contains(other), self.leads(*other, &[]).len() + planned)
             });
-            transfers.extend(successor.map(|successor| (group.id, successor)));
+            handovers.extend(successor.map(|successor| (group.id, successor)));
         }
-        transfers
+        handovers
     }
 
     /// Why a node's replicas are not back in service; `None` if they are.

@@ -120,7 +120,7 @@ fn create_private(path: &Path) -> io::Result<File> {
 }
 
 impl ExportSource<'_> {
-    /// Writes the books to files, and returns the row of `export.json`: the moment, and the size of each file in rows.
+    /// Writes the books to files, and returns the row of `export.json`: the cutoff, and the size of each file in rows.
     /// An error, or dropping the call, removes the unfinished files.
     ///
     /// # Errors
@@ -132,7 +132,7 @@ impl ExportSource<'_> {
         let tally = self.read(ChangeFilter::LEDGER, |tally, row| files.add(tally, row).map_err(cannot_write)).await?;
         let zones = self.time_zones(&tally.ledgers().collect::<Vec<_>>()).await?;
         let mut summary = Vec::from(files.finish(&tally, zones).map_err(cannot_write)?.map(Cell::number));
-        summary.extend(match self.end {
+        summary.extend(match self.cutoff {
             Cutoff::Date(date) => [Cell::moment(date), Cell::None, Cell::text(DateBasis::Posted.name())],
             Cutoff::Cursor(cursor) => [Cell::None, Cell::text(cursor), Cell::None],
             Cutoff::Effective(date, cursor) => {

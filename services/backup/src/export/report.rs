@@ -99,9 +99,9 @@ PeriodChart::Latest(chart) => (chart, false),
             }
         }
 
-        let is_complete = match self.end {
+        let is_complete = match self.cutoff {
             Cutoff::Date(_) => is_chart_fixed,
-            Cutoff::Effective(end, _) => is_chart_fixed && Some(end) <= tally.closed_before(ledger.number),
+            Cutoff::Effective(date, _) => is_chart_fixed && Some(date) <= tally.closed_before(ledger.number),
             Cutoff::Cursor(_) => false,
         };
         Ok((Report::of(ledger, request, chart.as_ref(), lines, is_complete), tally))

@@ -1,4 +1,8 @@
 //! Reads the changes before a date or a cursor, from a cluster or a backup.
+//!
+//! The *cutoff* decides which changes count: those before a date, a cursor, or both. The *cut* is the timestamp at which
+//! reading stops at the latest. The two differ because the stream is ordered by timestamps, and dates only roughly
+//! follow them: every change that counts is below the cut, but not every change below the cut counts.
 
 use std::time::{Duration, Instant};
 
@@ -47,12 +51,12 @@ struct ImportDetector {
 }
 
 impl ImportDetector {
-    fn add(&mut self, end: Cutoff, filter: &ChangeFilter, rows: &[Change]) {
-        let Cutoff::Date(date) = end else { return };
+    fn add(&mut self, cutoff: Cutoff, filter: &ChangeFilter, rows: &[Change]) {
+        let Cutoff::Date(date) = cutoff else { return };
         // The opening balances of a generated data set do not count as history.
         for row in rows.iter().filter(|row| row.at.timestamp > Timestamp(0) && filter.selects(&row.what)) {
             match &row.what {
-                ChangeContent::Posted(_) if end.includes(row) => self.has_postings = true,
+                ChangeContent::Posted(_) if cutoff.includes(row) => self.has_postings = true,
                 ChangeContent::Posted(posting) => {
                     self.later_postings += 1;
                     self.is_imported |= posting.transfer.effective_date(row.at.date) < date;
@@ -80,35 +84,36 @@ impl Backend<'_> {
         })
     }
 
-    /// Checks that a cursor belongs to this history, whose changes are all below `cut`. Without a cursor, it finds the
-    /// last one. Also returns a timestamp above all changes before the cursor.
+    /// Checks that a cursor belongs to this history, whose changes are all below `latest_cut`. Without a cursor, it
+    /// finds the last one. Also returns the cut for that cursor.
     async fn resolve(
         &self,
         cursor: Option<ChangeCursor>,
         origin: &StreamOrigin,
-        cut: Timestamp,
-    ) -> Result<(ChangeCursor, Timestamp), ExportError> {
+        latest_cut: Timestamp,
+) -> Result<(ChangeCursor, Timestamp), ExportError> {
         let Some(cursor) = cursor else {
             let last = match self {
-                Backend::Cluster { books, timeout } => books.client().cursor_at(cut, Some(*timeout)).await?,
+                Backend::Cluster { books, timeout } => books.client().cursor_at(latest_cut, Some(*timeout)).await?,
                 Backend::Backup(backup) => backup.cursor(),
             };
-            return Ok((last, cut));
+            return Ok((last, latest_cut));
         };
         let cursor = cursor.in_stream(self.start().cluster, origin).map_err(ChangesError::Cursor)?;
-        let limit = Timestamp(cursor.timestamp.0.saturating_add(cursor.txn.is_some().into()));
+        // A cursor that names a transaction has passed some changes at its own timestamp.
+        let cut = Timestamp(cursor.timestamp.0.saturating_add(cursor.txn.is_some().into()));
         match self {
             Backend::Cluster { books, timeout } => books.client().prove(cursor, Some(*timeout)).await?,
             Backend::Backup(backup) => {
-                if limit > cut {
-                    return Err(ExportError::CursorAfterBackup(ChangeCursor::before(backup.cluster(), cut)));
+                if cut > latest_cut {
+                    return Err(ExportError::CursorAfterBackup(ChangeCursor::before(backup.cluster(), latest_cut)));
                 }
                 if !backup.proves(&cursor).await? {
                     return Err(ChangesError::Cursor(CursorError::Lost).into());
                 }
             }
         }
-        Ok((cursor, limit))
+        Ok((cursor, cut))
     }
 }
 
@@ -116,9 +121,8 @@ impl Backend<'_> {
 pub struct ExportSource<'a> {
     backend: Backend<'a>,
     origin: StreamOrigin,
-    pub(super) end: Cutoff,
-    /// Every row that the export includes has a timestamp below this one.
-    limit: Timestamp,
+    pub(super) cutoff: Cutoff,
+    cut: Timestamp,
     activity: watch::Sender<BackupActivity>,
     late_postings: Option<LatePostings>,
     /// Empty for a cluster.
@@ -134,11 +138,11 @@ impl<'a> ExportSource<'a> {
     pub async fn of_cluster(books: &'a Books, timeout: Duration, as_of: AsOf) -> Result<ExportSource<'a>, ExportError> {
         let at = as_of.checked_date()?;
         let origin = books.client().origin(Some(timeout)).await?;
-        let cut = books.client().cut(at, Some(timeout)).await.map_err(|status| match status {
+        let latest_cut = books.client().cut(at, Some(timeout)).await.map_err(|status| match status {
             Status::Denied => ExportError::Changes(ChangesError::Denied),
             _ => ExportError::NoCut,
         })?;
-        ExportSource::open(Backend::Cluster { books, timeout }, origin, cut.max(Timestamp(1)), as_of).await
+        ExportSource::open(Backend::Cluster { books, timeout }, origin, latest_cut.max(Timestamp(1)), as_of).await
     }
 
     /// Reads from a backup, after verifying all of it.
@@ -150,25 +154,24 @@ impl<'a> ExportSource<'a> {
             return Err(ExportError::DateAfterBackup { at, complete: backup.complete_before() });
         }
         let origin = backup.origin().clone();
-        let cut = backup.end();
-        ExportSource::open(Backend::Backup(Box::new(backup)), origin, cut, as_of).await
+        let latest_cut = backup.end();
+        ExportSource::open(Backend::Backup(Box::new(backup)), origin, latest_cut, as_of).await
     }
 
     async fn open(
         backend: Backend<'a>,
         origin: StreamOrigin,
-        cut: Timestamp,
-        as_of: AsOf,
+        latest_cut: Timestamp, as_of: AsOf,
     ) -> Result<ExportSource<'a>, ExportError> {
-        let (end, limit) = match as_of {
-            AsOf::Date(date) => (Cutoff::Date(date), cut),
+        let (cutoff, cut) = match as_of {
+            AsOf::Date(date) => (Cutoff::Date(date), latest_cut),
             AsOf::Cursor(cursor) => {
-                let (cursor, limit) = backend.resolve(cursor, &origin, cut).await?;
-                (Cutoff::Cursor(cursor), limit)
+                let (cursor, cut) = backend.resolve(cursor, &origin, latest_cut).await?;
+                (Cutoff::Cursor(cursor), cut)
             }
             AsOf::Effective(date, cursor) => {
-                let (cursor, limit) = backend.resolve(cursor, &origin, cut).await?;
-                (Cutoff::Effective(date, cursor), limit)
+                let (cursor, cut) = backend.resolve(cursor, &origin, latest_cut).await?;
+                (Cutoff::Effective(date, cursor), cut)
             }
         };
         let (activity, verified) = match &backend {
@@ -178,7 +181,7 @@ impl<'a> ExportSource<'a> {
         };
         let late_postings = verified.as_ref().and_then(|verified| verified.late);
         let settings = verified.map(|verified| verified.settings).unwrap_or_default();
-        Ok(ExportSource { backend, origin, end, limit, activity, late_postings, settings, is_imported_later: false })
+        Ok(ExportSource { backend, origin, cutoff, cut, activity, late_postings, settings, is_imported_later: false })
     }
 
     pub fn activity(&self) -> watch::Receiver<BackupActivity> {
@@ -201,8 +204,9 @@ impl<'a> ExportSource<'a> {
         Ok(Some(books.ledger(ledger, Some(timeout)).await?))
     }
 
-    pub(super) async fn chart(&self, ledger: u32, until: Option<Date>) -> Result<PeriodChart, ExportError> {
-        let mut since = until.unwrap_or(Date(u64::MAX));
+    /// The chart of the first closing that covers a period and has kept one, or else the latest chart.
+    pub(super) async fn chart(&self, ledger: u32, period_end: Option<Date>) -> Result<PeriodChart, ExportError> {
+        let mut since = period_end.unwrap_or(Date(u64::MAX));
         match &self.backend {
             Backend::Cluster { books, timeout } => {
                 while let Some(closing) = books.kept_closing(ledger, since, Some(*timeout)).await? {
@@ -240,15 +244,16 @@ return Ok(PeriodChart::Kept(chart));
         mut each: impl FnMut(&ExportTally, ExportRow<'_>) -> Result<(), ExportError>,
     ) -> Result<ExportTally, ExportError> {
         self.activity.send_replace(BackupActivity::default());
-        let mut tally = ExportTally::new(self.origin.layout.clone(), self.end);
+        let mut tally = ExportTally::new(self.origin.layout.clone(), self.cutoff);
         let mut imports = ImportDetector::default();
         let take = |window: &ChangeWindow| {
             for rows in window.transactions() {
                 tally.add(rows, &mut each)?;
             }
-            imports.add(self.end, &filter, &window.rows);
-            let has_all = matches!(self.end, Cutoff::Date(date) if date.0 > 0 && window.complete >= date);
-            Ok(window.until >= self.limit || (has_all && imports.is_settled()))
+            imports.add(self.cutoff, &filter, &window.rows);
+            // By dates, the reading may end before the cut, once the stream has delivered every earlier date.
+            let has_all = matches!(self.cutoff, Cutoff::Date(date) if date.0 > 0 && window.complete >= date);
+            Ok(window.until >= self.cut || (has_all && imports.is_settled()))
         };
         match &self.backend {
             Backend::Cluster { books, timeout } => self.read_cluster(books, *timeout, filter.clone(), take).await?,
@@ -268,7 +273,7 @@ return Ok(PeriodChart::Kept(chart));
             take(&window)?;
         }
         let mut windows = backup.windows(Timestamp(1));
-        windows.parts.expect_cut(if let Cutoff::Date(date) = self.end { date.into() } else { self.limit }).await?;
+        windows.parts.expect_cut(if let Cutoff::Date(date) = self.cutoff { date.into() } else { self.cut }).await?;
         while let Some(window) = windows.next().await? {
             if take(&window)? {
                 break;
@@ -286,7 +291,7 @@ return Ok(PeriodChart::Kept(chart));
         mut take: impl FnMut(&ChangeWindow) -> Result<bool, ExportError>,
     ) -> Result<(), ExportError> {
         let mut changes = books.client().changes(self.backend.start(), filter, Some(timeout)).await?.read_ahead();
-        changes.stop_at(Some(self.limit));
+        changes.stop_at(Some(self.cut));
         let mut first = None;
         let mut current_since = None;
         while let Some(window) = changes.next(Some(timeout)).await? {
@@ -303,7 +308,7 @@ return Ok(PeriodChart::Kept(chart));
             self.activity.send_modify(|activity| {
                 activity.changes += window.rows.len() as u64;
                 activity.position = window.until;
-                activity.done = since_first(window.until) as f64 / since_first(self.limit).max(1) as f64;
+                activity.done = since_first(window.until) as f64 / since_first(self.cut).max(1) as f64;
             });
         }
         Ok(())

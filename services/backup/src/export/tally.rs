@@ -35,14 +35,14 @@ pub(super) enum Cutoff {
 impl Cutoff {
     /// Whether the report has a row. The opening accounts are older than any date.
     pub(super) fn includes(&self, row: &Change) -> bool {
-        let is_before = |date: Date, end: &Date| date < *end || row.at.timestamp == Timestamp(0);
+        let is_before = |date: Date, cutoff: &Date| date < *cutoff || row.at.timestamp == Timestamp(0);
         match (self, &row.what) {
-            (Cutoff::Date(end), _) => is_before(row.at.date, end),
+            (Cutoff::Date(cutoff), _) => is_before(row.at.date, cutoff),
             (Cutoff::Cursor(cursor), _) => cursor.has_passed(row),
-            (Cutoff::Effective(end, cursor), ChangeContent::Posted(posting)) => {
-                cursor.has_passed(row) && is_before(posting.transfer.effective_date(row.at.date), end)
+            (Cutoff::Effective(cutoff, cursor), ChangeContent::Posted(posting)) => {
+                cursor.has_passed(row) && is_before(posting.transfer.effective_date(row.at.date), cutoff)
             }
-            (Cutoff::Effective(end, cursor), _) => cursor.has_passed(row) && is_before(row.at.date, end),
+            (Cutoff::Effective(cutoff, cursor), _) => cursor.has_passed(row) && is_before(row.at.date, cutoff),
         }
     }
 }
@@ -86,10 +86,10 @@ begun_by: TxnDescription,
 is_included: bool,
 }
 
-/// The accounts and open holds at the moment of a report.
+/// The accounts and open holds at the cutoff.
 pub(super) struct ExportTally {
     layout: Layout,
-    end: Cutoff,
+    cutoff: Cutoff,
     accounts: HashMap<AccountId, AccountEntry>,
     definitions: BTreeMap<u32, DefinitionEntry>,
 holds: BTreeMap<TxnId, HoldEntry>,
@@ -100,7 +100,7 @@ holds: BTreeMap<TxnId, HoldEntry>,
 }
 
 impl ExportTally {
-    pub(super) fn new(layout: Layout, end: Cutoff) -> ExportTally {
+    pub(super) fn new(layout: Layout, cutoff: Cutoff) -> ExportTally {
         // The stream creates the reserved accounts only if there are opening ones, but every cluster has them.
         let empty = Replay::new(&StreamOrigin {
             layout: layout.clone(),
@@ -112,8 +112,7 @@ impl ExportTally {
             |account| AccountEntry { account, name: None, created_at: Date(0), is_reserved: true, is_included: true };
         let accounts = empty.accounts().map(|account| (account.id, reserved(*account))).collect();
         ExportTally {
-            layout,
-            end,
+            layout, cutoff,
             accounts,
             definitions: BTreeMap::new(),
             holds: BTreeMap::new(),
@@ -140,7 +139,7 @@ impl ExportTally {
             author: first.by.clone(),
         };
         for row in rows {
-            let is_included = self.end.includes(row);
+            let is_included = self.cutoff.includes(row);
             self.follow_closings(row);
             match &row.what {
                 ChangeContent::Posted(posting) if is_included => {
@@ -252,7 +251,7 @@ each(self, ExportRow::Hold(hold, begun_by))?;
         let mut has_name: BTreeMap<_, _> = defined.map(|(number, _)| (*number, true)).collect();
         for entry in self.accounts() {
             *has_name.entry(entry.account.ledger).or_default() |=
-                entry.name.is_some() || matches!(self.end, Cutoff::Effective(..));
+                entry.name.is_some() || matches!(self.cutoff, Cutoff::Effective(..));
         }
         has_name.into_iter().map(|(number, has_name)| match self.definitions.get(&number) {
             Some(entry) if has_name => entry.definition.clone().into(),
@@ -260,7 +259,7 @@ each(self, ExportRow::Hold(hold, begun_by))?;
         })
     }
 
-    /// All accounts of a ledger that have been read, even those created after the moment.
+    /// All accounts of a ledger that have been read, even those created after the cutoff.
     pub(super) fn entries(&self, ledger: u32) -> impl Iterator<Item = &AccountEntry> {
         self.accounts.values().filter(move |entry| entry.account.ledger == ledger)
     }
@@ -274,7 +273,7 @@ each(self, ExportRow::Hold(hold, begun_by))?;
         counts
     }
 
-    /// Finds a ledger even if it was defined after the moment: by effective dates, its transfers can be older.
+    /// Finds a ledger even if it was defined after the cutoff: by effective dates, its transfers can be older.
     pub(super) fn ledger(&self, ledger: &LedgerRef) -> Result<Ledger, ExportError> {
         let definitions = || self.definitions.values().map(|entry| &entry.definition);
         match ledger {

@@ -97,7 +97,7 @@ pub(crate) async fn list_ledgers(
 ))]
 pub(crate) async fn get_trial_balance(CallWith(call, LedgerPath { ledger }): CallWith<LedgerPath>) -> HandlerResult {
     let books = call.books().await?.clone();
-    let permit = timeout_at(call.deadline, Arc::clone(&call.session().share.trial_balance).acquire_owned()).await;
+    let permit = timeout_at(call.deadline, Arc::clone(&call.token_client().share.trial_balance).acquire_owned()).await;
     let permit =
         permit.map_err(|_| kinds::OVERLOADED.because("a node computes one trial balance at a time for each user"))?;
     // The groups continue to compute after the caller has gone, so the permit is held until they have answered.

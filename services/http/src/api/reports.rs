@@ -139,9 +139,9 @@ async fn with_report_permit<T, F: Future<Output = Result<T, Error>>>(
     work: impl FnOnce(Books, Option<Duration>) -> F,
 ) -> Result<T, Problem> {
     let shared = Arc::clone(&call.shared);
-    let session = call.session();
+    let token_client = call.token_client();
     let computing = async {
-        let turn = timeout_at(call.deadline, session.share.report.acquire()).await;
+        let turn = timeout_at(call.deadline, token_client.share.report.acquire()).await;
         let _turn =
             turn.map_err(|_| kinds::OVERLOADED.because("a node computes one report at a time for each user"))?;
         let memory = timeout_at(call.deadline, call.charge.add_report()).await;

@@ -99,7 +99,7 @@ async fn follow(
 ) -> Result<PageEnd, Problem> {
     let bytes = query.bytes.clamp(SMALLEST_WINDOW, LARGEST_WINDOW);
     let books = call.books().await?.clone();
-    let session = call.session();
+    let token_client = call.token_client();
     let client = books.client();
     let filter = Box::pin(query.filter(&books, call)).await?;
     let memory = MEMORY_PER_BYTE * bytes + PAGE_BYTES * client.map().groups.len();
@@ -109,7 +109,7 @@ async fn follow(
     loop {
         let read = Box::pin(async {
             let busy = || kinds::UNAVAILABLE.because("the token's earlier requests for changes have not ended");
-            let _turn = session.tail.acquire(memory, call.deadline).await.ok_or_else(busy)?;
+            let _turn = token_client.tail.acquire(memory, call.deadline).await.ok_or_else(busy)?;
             call.reserve(memory)?;
             let from = match *reached {
                 Some(cursor) => cursor,
@@ -138,7 +138,7 @@ async fn follow(
         call.reserve(0)?;
         *reached = Some(position.cursor);
         let (PollPosition { cursor, current_at }, wake) =
-            session.tail.wait(client, &filter, source, position, call.deadline).await;
+            token_client.tail.wait(client, &filter, source, position, call.deadline).await;
         *reached = Some(cursor);
         match wake {
             WakeReason::Read => {}
