@@ -96,6 +96,7 @@ impl UsageSnapshot {
                     slots += replica.chosen.0;
                 }
             }
+            // A node on another machine reports a process id that may belong to another program here.
             let process = Some(status.process).filter(|process| is_node(*process, node));
             let used = process.and_then(|process| process_usage(&process.to_string()));
             spent

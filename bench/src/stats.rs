@@ -140,6 +140,7 @@ impl Stats {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).clamp(1, LATENCY_LIMIT);
         self.recent.counts.add(&done.counts);
         self.recent.latencies.saturating_record(micros);
+        // The warm-up shows in the progress line, but not in the results.
         if self.began.is_none() {
             return;
         }

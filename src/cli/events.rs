@@ -60,6 +60,7 @@ pub(crate) async fn run(
         if watcher.is_repeated() {
             output::remark(format!("Following event {}, which is already open", watcher.event().number));
         }
+        // A repeated command does not report the steps that had ended before it.
         let mut reported: Vec<_> = watcher.event().steps.iter().map(|step| step.stage.has_ended()).collect();
         let mut copies = vec![FirstRound::default(); reported.len()];
         watcher

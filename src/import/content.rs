@@ -21,6 +21,7 @@ pub(crate) fn of_transfer(transfer: &Transfer) -> String {
 
 /// The content of a named transaction. Files have no captures, releases or reversals, so the action is left out.
 pub(crate) fn of_payment(payment: &Payment) -> String {
+    // Every field is listed, so that a new one does not compile until it is either added here or left out on purpose.
     let Payment {
         action: _,
         force: _,

@@ -238,6 +238,7 @@ impl<'a> Engine<'a> {
         loop {
             while tasks.len() < self.plan.clients && next < barrier {
                 let row = self.plan.scenario.row(next);
+                // A row that is no request is a barrier: it runs alone, after all earlier rows have ended.
                 let Some(operation) = self.plan.row_ids.operation(&row) else {
                     barrier = next;
                     break;

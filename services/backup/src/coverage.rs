@@ -23,13 +23,14 @@ pub(crate) struct Coverage<'a> {
 }
 
 impl<'a> Coverage<'a> {
-    /// Checks all that needs no pass.
+    /// Makes the checks that need no comparison of rows.
     pub(crate) async fn begin(new: &Backup, old: &'a Backup) -> Result<Coverage<'a>, Error> {
         if new.id() == old.id() {
             return Err(Error::Usage("these are the same backup, or copies of it; name an earlier one".to_owned()));
         }
         let mut coverage = Coverage::since(old, FIRST_TIMESTAMP);
         if new.cluster() != old.cluster() {
+            // A restored cluster shares the history of its ancestor only below the cut of that restore.
             let ancestor = new.origin().ancestors.iter().find(|(cluster, _)| *cluster == old.cluster());
             let Some(&(_, cut)) = ancestor else {
                 let cause = format!("its cluster is neither cluster {} nor restored from it", old.cluster());

@@ -97,6 +97,7 @@ impl ObjectFetcher {
         while self.requests.len() < self.window
             && let Some(number) = self.unrequested.next()
         {
+            // Requests take their memory in order: each waits until its predecessor drops the sender of this channel.
             let (own_turn, end_of_turn) = oneshot::channel();
             let earlier_turn = std::mem::replace(&mut self.last_turn, end_of_turn);
             let store = self.store.clone();

@@ -160,6 +160,7 @@ impl<'a> VerifiedReader<'a> {
             }
             self.state.end = batch.until.min(self.cut);
         }
+        // The keys and checks of a part describe its end, so `finish` deals with one that reaches beyond the cut.
         if self.parts.tip.end > self.cut {
             self.crossing = Some((part.clone(), before));
         } else {
@@ -189,6 +190,7 @@ impl<'a> VerifiedReader<'a> {
     pub fn save(&mut self) -> Result<Vec<u8>, Error> {
         self.state.closings.flush(&mut self.scratch)?;
         let mut position = self.parts.position();
+        // Save the position before that part: a run with a later cut needs the rest of it.
         if let Some((_, before)) = &self.crossing {
             position.parts -= 1;
             position.tip = before.clone();
@@ -214,6 +216,8 @@ impl<'a> VerifiedReader<'a> {
         };
 
         let mut lost = None;
+        // The cut is within a gap of the keys. Drop those that may have changed in it, and add back the settings of
+        // ledgers that are certain.
         if !has_keys {
             let parts = books.lost.clone();
             books.keys.retain(|key, _| !parts.has(key));

@@ -438,6 +438,7 @@ impl<'a> WriterRun<'a> {
         self.first = self.first.or(window.rows.first().map(|row| row.at.timestamp));
         self.draft.changes += window.rows.len() as u64;
         self.add(window.into())?;
+        // Having reached that cut, the draft has all that was acknowledged before the leaders were asked for it.
         if self.tip.end >= self.recent_cut {
             self.draft.current_at = Some(self.recent_cut_at);
             let now = SystemTime::now();
@@ -469,6 +470,7 @@ self.recent_cut_at = now;
             && self.draft.parts.bytes < OBJECT_BYTES
             && let Some(page) = self.backup.stream_result(self.client.shard_keys(request, TIMEOUT).await)?
         {
+            // Only the first page of a scan finds the keys missing.
             self.scans += u32::from(matches!(self.tip.keys, KeyState::Missing(_)));
             self.add(BackupPart::Keys(page))?;
         }

@@ -166,6 +166,7 @@ impl Tail {
             let Some(window) = changes.next(Some(STALL_TIMEOUT)).await? else { return Ok(()) };
             let mut polls = self.polls();
             let after = changes.cursor();
+            // A poll that has joined since this reader began may need an earlier position or a wider filter.
             let is_served =
                 |poll: &Poll| rank(&poll.position.cursor) >= rank(&before) && union(filter, &poll.source) == *filter;
             let must_widen = std::mem::take(&mut polls.has_grown) && !polls.waiting.values().all(is_served);

@@ -231,6 +231,7 @@ fn print(
         let amount = |sum: Option<u128>| {
             sum.map_or_else(|| Cell::text("overflow"), |units| Cell::wide(Amount::of(units, scale)))
         };
+        // The verification has proved that debits and credits are equal, so one sum fills both columns.
         rows.push(vec![
             ledger,
             Cell::number(sums.accounts),

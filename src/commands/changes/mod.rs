@@ -356,6 +356,7 @@ pub(crate) async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> 
             None => windows.next().await?,
         };
         let Some(mut window) = window else { return Ok(print_end_cursor(backup.cursor(), format)) };
+        // A gap matters only if it affects the requested keys, at or after the starting position.
         let is_concerned = filter.keys.as_ref().is_some_and(|prefix| window.lost.has_prefix(prefix));
         if is_concerned && window.trimmed.is_some_and(|trimmed| trimmed >= from.timestamp) {
             let after = ChangeCursor::before(cluster, window.until);

@@ -346,6 +346,7 @@ pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, glob
     let before = calendar.resolve(*before);
     let effect = format!("{name} before {} ({}) for good", calendar.show(before), calendar.name());
 
+    // A period that is already closed needs neither a preview nor a confirmation.
     if *dry_run || (!yes && Some(before) > books.closed_before(&ledger, timeout).await?) {
         // An outage must not take the long timeout to show.
         context.client.cut(None, timeout).await.map_err(Error::from)?;
@@ -376,6 +377,7 @@ pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, glob
     }
 
     let mut closing = books.close_period(&ledger, before, timeout).await.map(|closing| closing.is_new);
+    // If every group responds, the timeout only means that the closing takes long, so wait for it.
     if matches!(closing, Err(Error::Unknown(_)))
         && globals.timeout.is_none()
         && context.client.cut(None, timeout).await.is_ok()

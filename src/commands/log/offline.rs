@@ -70,6 +70,7 @@ fn print(format: Format, group: GroupId, slot: Slot, is_chosen: bool, bytes: &[u
         Ok(entry) => vec![Description::of_entry(entry)],
         Err(error) => vec![Description::new(format!("not an entry: {error}"))],
     };
+    // A command with several parts, such as a batch, gets a line for each.
     let lines = descriptions
         .into_iter()
         .flat_map(|description| if description.parts.len() < 2 { vec![description.text] } else { description.parts });

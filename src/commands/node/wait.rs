@@ -97,6 +97,7 @@ impl JoiningNode<'_> {
                     InitCall::Order(order, _done) if self.is_founder() => founder.execute(*order)?,
                     InitCall::Order(..) => {}
                 }
+                // The order may have formatted the directory, which ends the waiting.
                 if founder.state()?.is_none() {
                     break;
                 }

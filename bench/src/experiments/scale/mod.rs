@@ -224,6 +224,7 @@ async fn compare(options: &ScaleOptions) -> Outcome {
     let parent = (options.rounds > 0).then(|| options.parent()).transpose()?;
     for (round, parent) in (1..=options.rounds).zip(parent.iter().cycle()) {
         let mut rates: BTreeMap<Setup, f64> = BTreeMap::new();
+        // Each setup is compared with a single group, which is measured before it, once in each round.
         let with_comparison = |setup: Setup| [Some(setup.with_one_group()), (setup.groups > 1).then_some(setup)];
         for setup in options.setups().into_iter().flat_map(with_comparison).flatten() {
             if rates.contains_key(&setup) {

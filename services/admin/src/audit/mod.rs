@@ -314,6 +314,7 @@ self.report_differences(view.group, reference, reference_postings, node, from..t
                 )),
                 None => {}
             }
+            // Either of the two may be wrong, so the accounts of both are recomputed.
             if from.is_some() || (totals.applied == expected.applied && !same) {
                 suspects.extend([reference, node]);
             }
@@ -368,6 +369,7 @@ self.report_differences(view.group, reference, reference_postings, node, from..t
                 return Ok(Some(from));
             }
         }
+        // The ranges cover only the postings of the reference, so the replica may still have further ones.
         let longer = totals.applied == expected.applied && totals.posted != expected.posted;
         Ok(longer.then_some(expected.posted.min(totals.posted)))
     }
@@ -420,6 +422,7 @@ other_unread.start = other_next;
         let mut recomputed = RecomputedTotals::default();
         let end = self.each_posting(node, group, u64::MAX, |row| recomputed.add(&row)).await?;
         let changed = self.reader.changed_accounts(node, group).await?;
+        // The accounts were read after the postings, so they are comparable only if no posting has been added since.
         if self.reader.digest(node, group, end, 1).await?.rows > 0 {
             findings.report.incomplete(format!("{group}: {node} kept posting, so its accounts were not recomputed"));
             return Ok(());
@@ -545,6 +548,7 @@ let ids = indexes.iter().map(|index| TxnId::from(&batch[*index])).collect();
     /// The positions in a batch of the transfers that each group must know.
     fn indexes_by_group(round: &Round, batch: &[Transfer]) -> BTreeMap<GroupId, Vec<usize>> {
         let mut indexes: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+        // The credit account's group keeps an outcome only if no move can have taken the account elsewhere.
         let is_unmoved = |view: &&GroupView| view.responding().all(|(_, totals)| totals.epoch == Epoch(1));
         let unmoved: BTreeSet<GroupId> = round.groups.iter().filter(is_unmoved).map(|view| view.group).collect();
         let groups_of = |account| round.placement.groups_of(account).iter().copied();

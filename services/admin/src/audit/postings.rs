@@ -221,6 +221,7 @@ has_two_dates || alone + within.map(|(txn, count)| count.saturating_sub(txn.deri
         let before = *counts;
         *counts = [DEBIT, CREDIT].map(|side| before[side].saturating_add(has[side].into()));
         if [DEBIT, CREDIT].into_iter().any(|side| has[side] && self.is_doubled(key, side)) {
+            // Do not count a duplicate, so that it is reported once, and not also as a side without a partner.
             *self.counts(&row) = before;
             return self.doubled.push((group, row));
         }

@@ -161,6 +161,7 @@ impl EventWatcher {
             let polled = match &mut self.source {
                 Source::Direct(direct) => Ok(direct.step(admin).await),
                 Source::Placer(placement) => {
+                    // The longer the event has not changed, the less often it is polled.
                     sleep((changed_at.elapsed() / 10).clamp(SHORTEST_POLL, LONGEST_POLL)).await;
                     fetch_page(admin, placement, number).await
                 }
@@ -175,6 +176,7 @@ impl EventWatcher {
                     self.waits = waits;
                 }
                 Ok(_) => return Err(Error::NoSuchEvent(number)),
+                // The event continues once the placement group has a leader again.
                 Err(Error::PlacementDown(_)) => {}
                 Err(error) => return Err(error),
             }

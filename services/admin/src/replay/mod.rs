@@ -375,6 +375,8 @@ impl LogReplay {
                 continue;
             }
             self.begin_unseen(txn, action.clone(), records);
+            // A batch lists neither its committed items nor its waiting ones. An unlisted item has waited if it ends
+            // later in this entry, or still has no outcome.
             let not_yet = records.late.contains(&(at, index)) || !self.is_settled(txn);
             let waits = some_wait && item.is_none() && not_yet;
             if !waits {
@@ -485,8 +487,10 @@ impl LogReplay {
         let mut balances: Vec<(AccountId, Balance)> = Vec::new();
         for transfer in transfers {
             for (account, side) in [(transfer.debit, Side::Debit), (transfer.credit, Side::Credit)] {
-                let is_older = self.arrived_accounts.get(&account).is_none_or(|arrived| *arrived <= begun);
-                if is_older && self.ledger.locations().shard_of(account).is_some() {
+                // If the account has arrived since the transaction began, its former group has already posted this
+                // side.
+                let was_here = self.arrived_accounts.get(&account).is_none_or(|arrived| *arrived <= begun);
+                if was_here && self.ledger.locations().shard_of(account).is_some() {
                     let balance = self.post(account, transfer.amount, side);
                     match balances.iter_mut().find(|(known, _)| *known == account) {
                         Some((_, latest)) => *latest = balance,

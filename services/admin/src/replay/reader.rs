@@ -85,6 +85,8 @@ impl ReplicaLogReader {
             let end = Slot(page.from.0.saturating_add(page.entries.len() as u64));
             self.is_last_page = page.entries.is_empty() || end >= page.chosen;
             self.entries = page.entries.into();
+            // The replica has replaced these entries by a snapshot. Without them, balances and values cannot be
+            // replayed, so only starts and outcomes are reported from here on.
             if page.from != from {
                 self.suffix = Some(SuffixReplay::new(self.replay.genesis.map.clone(), page.from));
                 return Ok(Some(LogItem::Gap(page.from)));
@@ -112,6 +114,7 @@ impl ReplicaLogReader {
                 suffix.records(&page, &outcomes)
             }
         };
+        // Remove the entry only now, so that a call after an error tries it again.
         self.entries.pop_front();
         Ok(Some(LogItem::Entry(records)))
     }

@@ -208,6 +208,7 @@ fn plan_account_move(
     let host = host
         .filter(|host| map.ownership(*host).is_some_and(|ownership| ownership.owner == planned.to))
         .ok_or(StayReason::Skipped(AccountSkipReason::NoHost))?;
+    // Only an account that leaves its original shard adds to the cluster's moved accounts.
     if map.shard_of(account) == Some(from) && capacity.in_cluster() == 0 {
         return Err(StayReason::ClusterFull);
     }
@@ -227,6 +228,7 @@ async fn locate_accounts(
     let present = super::locate(admin, &survey).await?;
     let mut by_group: BTreeMap<GroupId, Vec<AccountId>> = BTreeMap::new();
     for PlannedMove { account, to, .. } in plan {
+        // A target group gets an entry even without accounts, so that the loop below checks that it has a leader.
         by_group.entry(*to).or_default();
         if let Some(group) = present.group_of(*account) {
             by_group.entry(group).or_default().push(*account);

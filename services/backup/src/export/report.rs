@@ -99,6 +99,8 @@ PeriodChart::Latest(chart) => (chart, false),
             }
         }
 
+        // The figures are final only if neither the chart nor the postings of the period can change. By effective
+        // dates, only a closing rules out further postings.
         let is_complete = match self.cutoff {
             Cutoff::Date(_) => is_chart_fixed,
             Cutoff::Effective(date, _) => is_chart_fixed && Some(date) <= tally.closed_before(ledger.number),

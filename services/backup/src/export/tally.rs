@@ -139,6 +139,7 @@ impl ExportTally {
             author: first.by.clone(),
         };
         for row in rows {
+            // Creations and new holds are kept even if they are after the cutoff: a row that counts may refer to them.
             let is_included = self.cutoff.includes(row);
             self.follow_closings(row);
             match &row.what {

@@ -94,6 +94,7 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
         users.list = None;
     }
 
+    // The merge numbers the salvages of all files consecutively. These are the file and the index of each.
     let locations: Vec<_> =
         files.iter().flat_map(|file| (0..file.salvages.len()).map(move |index| (file, index))).collect();
     let salvages: Vec<_> = locations.iter().map(|(file, index)| file.salvages[*index].salvage.clone()).collect();

@@ -265,6 +265,7 @@ impl<'a> Pass<'a> {
             };
             let is_at_cut = reader.next(split).await.map_err(read_failure)?.is_none();
             let now = Instant::now();
+            // A checkpoint saves the reader's position, so the workers must first get every row before it.
             if is_at_cut || now >= checkpoint_at {
                 batches.push(splitter.take());
             }
@@ -276,6 +277,8 @@ impl<'a> Pass<'a> {
             }
             if now >= checkpoint_at {
                 self.checkpoint(reader.position(), reader.save()?).await?;
+                // Checkpoints get slower as the state grows. Space them out, so that their share of the time stays
+                // small.
                 checkpoint_at = Instant::now() + CHECKPOINT_INTERVAL.max(now.elapsed() * WORK_PER_CHECKPOINT);
             }
         }

@@ -111,6 +111,7 @@ impl Sender<'_> {
                 _ = refresh.tick() => self.set_aside.refresh()?,
             }
             self.file.store(schedule.cursor())?;
+            // Everything before the oldest open event is delivered; without one, everything that has been read.
             let oldest = schedule.oldest().map(|event| SystemTime::UNIX_EPOCH + Duration::from_micros(event.at.0));
             self.activity.send_modify(|activity| {
                 activity.delivered_until = activity.delivered_until.max(oldest.or(read_until));

@@ -42,6 +42,7 @@ pub(super) async fn check(
             );
             return Err(row.position.locate(failure));
         }
+        // A name from the file may occur twice only with the same content, because the second row is then a retry.
         if row.name.is_some() {
             let (fingerprint, first) = *own_names.entry(name.id()).or_insert((entry.fingerprint, row.position));
             if fingerprint != entry.fingerprint {

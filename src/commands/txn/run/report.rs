@@ -85,6 +85,7 @@ impl Report {
         ];
         let totals = totals.iter().filter(|(number, _)| *number > 0).map(|(number, word)| format!("{number} {word}"));
         let summary = format!("{}: {}", count(self.rows, "row"), totals.collect::<Vec<_>>().join(", "));
+        // The summary goes to standard error if standard output is for JSON, or cannot take it.
         if self.format == Format::Json || output::line(&summary).is_err() || output::is_closed() {
             output::remark(summary);
         }
