@@ -72,15 +72,15 @@ impl Sample {
 
 /// The operations that the next [`Point`] describes.
 struct SinceLastPoint {
-since: Instant,
-counts: OutcomeCounts,
-latencies: Histogram<u64>,
+    since: Instant,
+    counts: OutcomeCounts,
+    latencies: Histogram<u64>,
 }
 
 impl SinceLastPoint {
-fn new(since: Instant) -> SinceLastPoint {
-SinceLastPoint { since, counts: OutcomeCounts::default(), latencies: histogram() }
-}
+    fn new(since: Instant) -> SinceLastPoint {
+        SinceLastPoint { since, counts: OutcomeCounts::default(), latencies: histogram() }
+    }
 }
 
 impl Stats {
@@ -156,8 +156,7 @@ impl Stats {
     /// Ends the current interval, and returns its results.
     pub(crate) fn point(&mut self) -> Point {
         let now = Instant::now();
-        let SinceLastPoint { since, counts, latencies } =
-            std::mem::replace(&mut self.recent, SinceLastPoint::new(now));
+        let SinceLastPoint { since, counts, latencies } = std::mem::replace(&mut self.recent, SinceLastPoint::new(now));
         let quantile = |q| latencies.value_at_quantile(q);
         let p50 = quantile(0.5);
         let p99 = quantile(0.99);

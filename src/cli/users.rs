@@ -391,7 +391,7 @@ pub(crate) fn report(summary: &str, coverage: &Coverage) -> Exit {
 /// The text of a file, which may be an export.
 pub(crate) fn without_header(file: &AccessText) -> String {
     let (_, text) = split_header(file.text());
-text.to_owned()
+    text.to_owned()
 }
 
 /// Gives a placement group its first list, and says where that is in force.

@@ -117,9 +117,9 @@ async fn show_replicas(context: &Context) -> Outcome {
 #[derive(Debug, PartialEq)]
 struct Erasure {
     /// In microseconds since 1970.
-before: u64,
-/// The nodes that report no such date.
-except: Vec<NodeId>,
+    before: u64,
+    /// The nodes that report no such date.
+    except: Vec<NodeId>,
 }
 
 /// `None` if no node reports a date.
@@ -132,7 +132,7 @@ fn erasure(nodes: &[(NodeId, Option<&NodeStatus>)]) -> Option<Erasure> {
 
 fn erasure_line(Erasure { before, except }: Erasure) -> String {
     let date = drachma_formats::date::show(before);
-let except = if except.is_empty() { String::new() } else { format!(" except {}", output::list(except)) };
+    let except = if except.is_empty() { String::new() } else { format!(" except {}", output::list(except)) };
     format!("Values of keys that were replaced before {date} are erased on all nodes{except}.")
 }
 

@@ -151,12 +151,12 @@ fn join(mut cluster: LocalCluster, args: &UpArgs, globals: &Globals) -> Outcome 
 }
 
 /// The options of this start, together with those that the data directory keeps.
-fn config_overrides(written: &Settings, data: &Path, args: &UpArgs) -> Result<ConfigOverrides, Failure> {
-    let kept = if args.fresh { ConfigOverrides::default() } else { ConfigOverrides::load(written, data)? };
+fn config_overrides(configured: &Settings, data: &Path, args: &UpArgs) -> Result<ConfigOverrides, Failure> {
+    let kept = if args.fresh { ConfigOverrides::default() } else { ConfigOverrides::load(configured, data)? };
     // A host of a larger cluster has only one directory, so the map in it decides.
     let has_several = || -> Result<bool, Failure> {
-        Ok(!data::inspect(written, data)?.non_empty.is_empty()
-            && data::settings_from_all(written, data)?.nodes().len() > 1)
+        Ok(!data::inspect(configured, data)?.non_empty.is_empty()
+            && data::settings_from_all(configured, data)?.nodes().len() > 1)
     };
     if args.single && !args.fresh && !kept.single && has_several()? {
         return Err(Failure::usage(format!(
@@ -171,7 +171,7 @@ fn config_overrides(written: &Settings, data: &Path, args: &UpArgs) -> Result<Co
     }
 
     // `--port 0`: search for a base port at which all the cluster's ports are free.
-    let unmoved = ConfigOverrides { port: None, ..overrides }.apply(written.clone())?;
+    let unmoved = ConfigOverrides { port: None, ..overrides }.apply(configured.clone())?;
     let needed = |port| {
         let all = listeners(&unmoved.clone().at_port(port).ok()?, true).ok()?;
         Some(all.iter().map(|(address, _)| split(address)).map(|(_, port)| port).collect())
@@ -226,9 +226,10 @@ fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure
             .hint("restore into an empty directory; for an empty ledger, use a configuration without [restore]"));
     }
     let mut found = data::inspect(cluster.settings(), cluster.data())?;
-    let unused = if is_restored { OldData::Restored } else { OldData::None };
+    let new_cluster = if is_restored { OldData::Restored } else { OldData::None };
+    // An interrupted creation continues, although some directories may already be formatted.
     if !args.fresh && cluster.is_half_created() {
-        return Ok(unused);
+        return Ok(new_cluster);
     }
     if args.fresh {
         // A restore may have taken hours, so deleting one needs the same confirmation.
@@ -244,7 +245,7 @@ fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure
         if !is_restored {
             cluster.erase()?;
         }
-        return Ok(unused);
+        return Ok(new_cluster);
     }
     if args.fresh {
         if !args.yes {

@@ -241,6 +241,7 @@ impl LocalCluster {
             }
         };
         self.settings = self.settings.clone().rebootstrapped(id);
+        // The saved configuration and the client still have the previous cluster's id.
         self.is_saved = false;
         self.client = None;
         Ok(())

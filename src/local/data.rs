@@ -49,6 +49,7 @@ pub fn inspect(settings: &Settings, data: &Path) -> Result<Inventory, LocalError
             inventory.non_empty.push(node.id);
         }
     }
+    // A node keeps a second copy of its identity file, and either copy proves that the directory is a node's.
     let is_other = |node: &NodeId| {
         settings.node_address(*node).is_none()
             && ["identity", "twins/identity"].iter().any(|file| directory(data, *node).join(file).exists())
@@ -234,27 +235,27 @@ pub fn settings_from_all(settings: &Settings, data: &Path) -> Result<Settings, L
 pub fn settings_from_intact(settings: &Settings, data: &Path) -> Result<Settings, LocalError> {
     let directories = inspect(settings, data)?.non_empty.into_iter().map(|node| directory(data, node));
     let found = directories.filter_map(|directory| read_directory_info(&directory).ok()?);
-settings_from_directories(settings, found.collect())
+    settings_from_directories(settings, found.collect())
 }
 
 /// What a formatted directory says about its cluster.
 struct DirectoryInfo {
-path: PathBuf,
-identity: DirectoryIdentity,
-map: ClusterMap,
+    path: PathBuf,
+    identity: DirectoryIdentity,
+    map: ClusterMap,
 }
 
-fn settings_from_directories(
-    settings: &Settings,
-    found: Vec<DirectoryInfo>,
-) -> Result<Settings, LocalError> {
+fn settings_from_directories(settings: &Settings, found: Vec<DirectoryInfo>) -> Result<Settings, LocalError> {
     let mut found = found.into_iter();
     let Some(mut first) = found.next() else { return Ok(settings.clone()) };
-    for other in found { if other.identity.cluster != first.identity.cluster { let one = first.path.display(); let two = other.path.display();
+    for other in found {
+        if other.identity.cluster != first.identity.cluster {
+            let one = first.path.display();
+            let two = other.path.display();
             return Err(LocalError::Data(format!("{one} and {two} belong to different clusters")));
         }
         first.map.merge(&other.map);
-first.map.access = first.map.access.or(other.map.access);
+        first.map.access = first.map.access.or(other.map.access);
     }
     settings_for_directory(settings, first)
 }
@@ -265,18 +266,16 @@ fn read_directory_info(directory: &Path) -> Result<Option<DirectoryInfo>, LocalE
     }
     let with_map = |identity: DirectoryIdentity| {
         let map = storage::cluster_map(directory, identity.cluster, identity.node);
-map.map(|map| DirectoryInfo { path: directory.to_owned(), identity, map })
+        map.map(|map| DirectoryInfo { path: directory.to_owned(), identity, map })
     };
     let found = storage::identity(directory).and_then(|identity| identity.map(with_map).transpose());
     found.map_err(|error| LocalError::Data(error.to_string()))
 }
 
-fn settings_for_directory(
-    settings: &Settings,
-    info: DirectoryInfo) -> Result<Settings, LocalError> {
-let DirectoryInfo { path, identity, map } = info;
-let place = path.display().to_string();
-let joined = settings.clone().for_existing_cluster(identity.cluster, &identity.bootstrap, map, &place);
+fn settings_for_directory(settings: &Settings, info: DirectoryInfo) -> Result<Settings, LocalError> {
+    let DirectoryInfo { path, identity, map } = info;
+    let place = path.display().to_string();
+    let joined = settings.clone().for_existing_cluster(identity.cluster, &identity.bootstrap, map, &place);
     joined.map_err(|error| LocalError::Data(error.to_string()))
 }
 

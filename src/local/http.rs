@@ -14,7 +14,7 @@ use super::{LocalCluster, LocalError, ports};
 pub fn http_port(settings: &Settings, node: NodeId) -> Option<u16> {
     let first = settings.nodes().first()?;
     let (_, port) = split(&first.address);
-let base = port.checked_sub(first.id.0)?;
+    let base = port.checked_sub(first.id.0)?;
     (base + 1).checked_sub(node.0).filter(|port| *port > 0)
 }
 

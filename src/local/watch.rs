@@ -84,6 +84,7 @@ impl LocalCluster {
             if !self.has_majority(group) || !self.is_running(node) {
                 return false;
             }
+            // The target is fixed once: under load, a follower never reaches the leader's newest entry.
             if target.is_none() {
                 target = self.chosen_by_leader(group).await;
             }

@@ -250,6 +250,7 @@ impl<'a> Engine<'a> {
                 tasks.spawn(request.send(client.clone(), session.clone()));
                 next += 1;
             }
+            // Flush the report only before waiting, so that a fast run does not write each row separately.
             let completed = match tasks.try_join_next() {
                 Some(completed) => completed,
                 None => {

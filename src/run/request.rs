@@ -22,7 +22,10 @@ pub(super) struct CompletedRow {
 pub(super) enum RowReply {
     Write(Answer),
     Read(ReadAnswer),
-    SessionWrite { answer: Answer, level_met: bool },
+    SessionWrite {
+        answer: Answer,
+        level_met: bool,
+    },
     SessionRead(Result<ReadAtLevel, ReadError>),
     /// The level does not allow the row.
     Refused(LevelError),
@@ -108,7 +111,9 @@ impl From<&RowReply> for RowOutcome {
     fn from(reply: &RowReply) -> RowOutcome {
         match reply {
             RowReply::Write(answer) => RowOutcome::of_write(answer),
-            RowReply::SessionWrite { answer, level_met } => RowOutcome { level_met: Some(*level_met), ..RowOutcome::of_write(answer) },
+            RowReply::SessionWrite { answer, level_met } => {
+                RowOutcome { level_met: Some(*level_met), ..RowOutcome::of_write(answer) }
+            }
             RowReply::Read(answer) => {
                 RowOutcome { attempts: Some(answer.attempts), ..RowOutcome::of_read(answer.account) }
             }

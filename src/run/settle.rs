@@ -111,8 +111,8 @@ impl Engine<'_> {
         for group in &mut groups {
             group.nodes.retain(|node| self.cluster.is_running(*node));
         }
-        let end = Instant::now() + self.at_least(CONVERGENCE_TIMEOUT);
-        while !reader.is_converged(&groups).await && Instant::now() < end {
+        let deadline = Instant::now() + self.at_least(CONVERGENCE_TIMEOUT);
+        while !reader.is_converged(&groups).await && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
     }

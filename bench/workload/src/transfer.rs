@@ -161,15 +161,19 @@ impl Transfers {
     /// if `across`, otherwise to the same one. For building batches. Draws any transfer if there are no such accounts.
     pub fn draw_in(&mut self, debit: GroupId, across: bool) -> Transfer {
         let mut from = self.account();
-let mut to = self.account();
-for _ in 0..TRIES {
-let owner = self.map.owner_of(from);
-if from != to && owner == Some(debit) && (owner != self.map.owner_of(to)) == across { break; }
-from = self.account();
-to = self.account();
-}
-if from == to { to = self.other_than(from); }
-self.between(from, to)
+        let mut to = self.account();
+        for _ in 0..TRIES {
+            let owner = self.map.owner_of(from);
+            if from != to && owner == Some(debit) && (owner != self.map.owner_of(to)) == across {
+                break;
+            }
+            from = self.account();
+            to = self.account();
+        }
+        if from == to {
+            to = self.other_than(from);
+        }
+        self.between(from, to)
     }
 
     /// Draws an account; hot ones are more frequent.

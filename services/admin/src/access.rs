@@ -131,7 +131,7 @@ fn up_to_date(pages: &BTreeMap<NodeId, Option<AccessPage>>) -> Vec<NodeId> {
 /// If the list is refused, or the placement group does not confirm it.
 pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<AccessVersion>, Error> {
     let call = Call::Operator(OperatorCall::SetAccess(SetAccessCall { after, text: text.to_owned() }));
-    let end = Instant::now() + 2 * admin.timeout;
+    let deadline = Instant::now() + 2 * admin.timeout;
     let mut leader = None;
     let mut may_be_proposed = false;
     // Try the voters in turn: asking for the leader needs the permission `operate`, which an admin may lack.
@@ -141,7 +141,7 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
         let voters = admin.client.map().placement.ok_or(Error::NoPlacementGroup)?;
         let group = voters.group;
         let next = voters.nodes.get(turn % voters.nodes.len().max(1)).copied();
-        let Some(node) = leader.take().or(next).filter(|_| Instant::now() < end) else {
+        let Some(node) = leader.take().or(next).filter(|_| Instant::now() < deadline) else {
             return Err(if may_be_proposed { Error::PlacementUnconfirmed(group) } else { Error::PlacementDown(group) });
         };
         let request = Request { group, call: call.clone() };
@@ -199,6 +199,7 @@ pub async fn wait_in_force(admin: &Admin, version: AccessVersion) -> Coverage {
     let quick = Admin { timeout: admin.timeout.min(SILENT_NODE_TIMEOUT), ..admin.clone() };
     loop {
         let mut pages = fetch_pages(&quick, nodes, false).await;
+        // Keep only the nodes that still lack the list. The next round asks only those.
         pages.retain(|_, page| {
             !page.as_ref().and_then(|page| page.version).is_some_and(|current| current.includes(version))
         });

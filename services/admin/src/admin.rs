@@ -38,10 +38,10 @@ impl Admin {
 
     /// The group's serving leader, with its status. Waits for an election: at most for the timeout, and at most 5 s.
     pub async fn await_leader(&self, group: GroupId) -> Option<(NodeId, LeaderStatus)> {
-        let end = Instant::now() + self.timeout.min(ELECTION_TIMEOUT);
+        let deadline = Instant::now() + self.timeout.min(ELECTION_TIMEOUT);
         loop {
             let found = self.leader(group).await;
-            if found.is_some() || Instant::now() >= end {
+            if found.is_some() || Instant::now() >= deadline {
                 return found;
             }
             sleep(RETRY_PAUSE).await;

@@ -109,13 +109,13 @@ pub async fn remove(admin: &Admin, nodes: &[NodeId]) -> Result<(), Error> {
     let mut others = checks::present_nodes(&map);
     others.retain(|node| !left.contains(node));
     for node in left {
-        let end = Instant::now() + admin.timeout;
+        let deadline = Instant::now() + admin.timeout;
         loop {
             let results = order_all(admin, &others, ClusterOrder::RemoveNode(node)).await;
             match results.iter().find(|result| matches!(result, ClusterResult::Done(_))).or(results.first()) {
                 Some(ClusterResult::Done(_)) => break,
                 // The node has just left its last group, and the maps do not say so yet.
-                _ if Instant::now() < end => sleep(PAUSE).await,
+                _ if Instant::now() < deadline => sleep(PAUSE).await,
                 Some(ClusterResult::InUse(group)) => return Err(Error::NodeInUse { node, group: *group }),
                 _ => return Err(Error::NodeRemovalUnconfirmed(node)),
             }

@@ -173,14 +173,14 @@ impl ResetPlan {
     /// old group.
     async fn close(&self, admin: &Admin, lost: GroupId) -> Result<(), Error> {
         let nodes = self.up.len() + self.silent.len();
-        let end = Instant::now() + admin.timeout.max(GOSSIP_TIMEOUT);
+        let deadline = Instant::now() + admin.timeout.max(GOSSIP_TIMEOUT);
         loop {
             let results = order_all(admin, &self.up, ClusterOrder::AbandonGroup(lost)).await;
             let agreed = results.iter().filter(|result| matches!(result, ClusterResult::Done(_))).count();
             if Quorum::new(nodes).is_quorum(agreed) {
                 return Ok(());
             }
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 return Err(Error::NoMajority { group: self.successor.group, up: agreed, nodes });
             }
             sleep(RETRY_PAUSE).await;

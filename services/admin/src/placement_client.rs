@@ -27,8 +27,8 @@ impl PlacementClient {
     /// Repeats a request until a leader answers it. The first attempt may have taken effect.
     pub(crate) async fn ask(&mut self, admin: &Admin, call: OperatorCall) -> Result<OperatorAnswer, Error> {
         let group = self.group;
-        let end = Instant::now() + 2 * admin.timeout;
-        while Instant::now() < end {
+        let deadline = Instant::now() + 2 * admin.timeout;
+        while Instant::now() < deadline {
             if let Ok(answer) = admin.ask(self.leader, group, call.clone()).await {
                 return Ok(answer);
             }

@@ -93,13 +93,13 @@ impl SurveyedGroup {
     /// The number of chosen entries that a replica lacks, if the leader hears it.
     pub fn lag(&self, node: NodeId) -> Option<u64> {
         let (_, status) = self.leader()?;
-lag(&status.followers, node)
+        lag(&status.followers, node)
     }
 
     /// The progress of a replica that copies history files, if the leader hears it.
     pub fn copy(&self, node: NodeId) -> Option<CopyProgress> {
         let (_, status) = self.leader()?;
-FollowerStatus::copy_of(&status.followers, node)
+        FollowerStatus::copy_of(&status.followers, node)
     }
 
     /// Whether the other replicas follow a node, or their leader hears it.
@@ -147,8 +147,8 @@ pub async fn with_placement_group(admin: &Admin) -> Vec<SurveyedGroup> {
 
 #[derive(Clone, Copy, PartialEq)]
 enum Scope {
-DataGroups,
-WithPlacementGroup,
+    DataGroups,
+    WithPlacementGroup,
 }
 
 async fn survey_until_clear(admin: &Admin, scope: Scope) -> Vec<SurveyedGroup> {
@@ -169,7 +169,9 @@ async fn survey(admin: &Admin, scope: Scope) -> Vec<SurveyedGroup> {
     let map = admin.client.map();
     let mut groups: Vec<SurveyedGroup> = map.groups.iter().map(SurveyedGroup::from_map).collect();
     groups.sort_by_key(|group| group.id);
-    if scope == Scope::WithPlacementGroup && let Some(known) = map.placement {
+    if scope == Scope::WithPlacementGroup
+        && let Some(known) = map.placement
+    {
         groups.push(SurveyedGroup { is_placement: true, ..SurveyedGroup::from_map(&known) });
     }
     let known = groups.iter().flat_map(|group| group.replicas.iter().map(|replica| (replica.node, group.id))).collect();

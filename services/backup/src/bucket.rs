@@ -181,15 +181,16 @@ struct ProfileCredentials {
 
 #[derive(Debug)]
 struct CachedCredential {
-credential: Arc<AwsCredential>,
-/// In microseconds since 1970.
-refresh_at: u64,
+    credential: Arc<AwsCredential>,
+    /// In microseconds since 1970.
+    refresh_at: u64,
 }
 
 impl ProfileCredentials {
     async fn valid_at(&self, now: u64) -> Result<Arc<AwsCredential>, String> {
         let mut cached = self.cached.lock().await;
-        if let Some(cached) = cached.as_ref().filter(|cached| now < cached.refresh_at) { return Ok(cached.credential.clone());
+        if let Some(cached) = cached.as_ref().filter(|cached| now < cached.refresh_at) {
+            return Ok(cached.credential.clone());
         }
         let (credential, expiry) = match Source::from_profile(&profile(&self.variables)?)? {
             Some(Source::Keys(credential)) => (credential, None),

@@ -86,10 +86,7 @@ pub enum Error {
     Resume(String),
     /// The scratch file of a restore failed.
     #[error("cannot use {}: {cause}; check its disk and the free space, and run the command again", path.display())]
-    Scratch {
-        path: std::path::PathBuf,
-        cause: std::io::Error,
-    },
+    Scratch { path: std::path::PathBuf, cause: std::io::Error },
     /// A new backup cannot replace an old one.
     #[error("this backup does not cover {old}, so keep both: {cause}")]
     NotCovered {

@@ -24,6 +24,7 @@ impl HistoryDigest {
     fn add(&mut self, rows: &[Change]) {
         for row in rows.iter().filter(|row| is_permanent(row)) {
             let position = (row.at.timestamp, row.txn);
+            // A transaction has several rows, and counts once.
             if self.last.replace(position) != Some(position) {
                 (row.at.timestamp.0, row.txn.id.0, row.txn.first.0).hash(&mut self.hasher);
             }

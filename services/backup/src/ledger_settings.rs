@@ -28,12 +28,11 @@ impl Backup {
     }
 }
 
-/// The chart of accounts for a period.
 pub(crate) enum PeriodChart {
-/// A closing has kept it, so it no longer changes.
-Kept(Chart),
-/// No closing has kept a chart for the period, so the ledger's latest applies, if there is one.
-Latest(Option<Chart>),
+    /// A closing has kept it, so it no longer changes.
+    Kept(Chart),
+    /// No closing has kept a chart for the period, so the ledger's latest applies, if there is one.
+    Latest(Option<Chart>),
 }
 
 /// The settings that a verification keeps for exports, so that they need no replay of their own.

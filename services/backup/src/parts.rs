@@ -173,6 +173,7 @@ impl<'a> PartReader<'a> {
                 self.decode_batch();
                 continue;
             }
+            // Release the finished object first, or the next one might wait for its memory forever.
             self.packed.memory = None;
             if !self.steps.is_empty() && !self.fetcher.is_ready() {
                 return;

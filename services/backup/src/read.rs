@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use crate::Error;
 use crate::log_marks::LogMarks;
 use crate::parts::PartReader;
-use crate::store::{IfMissing, BackupActivity, BackupStore, machine_memory};
+use crate::store::{BackupActivity, BackupStore, IfMissing, machine_memory};
 
 /// An estimate of the memory for an account in the books.
 const ACCOUNT_BYTES: u64 = 256;
@@ -37,9 +37,9 @@ pub(crate) struct ChainPosition {
 
 /// An object of the chain, with the hash and the size of its stored bytes.
 pub(crate) struct StoredLink {
-pub(crate) link: BackupLink,
-pub(crate) hash: Bytes,
-pub(crate) size: usize,
+    pub(crate) link: BackupLink,
+    pub(crate) hash: Bytes,
+    pub(crate) size: usize,
 }
 
 /// A backup, as far as it was written when it was opened.
@@ -177,13 +177,13 @@ impl Backup {
     pub(crate) async fn read_link(&self, number: u64) -> Result<Option<StoredLink>, Error> {
         let Some(bytes) = self.store.get(number).await? else { return Ok(None) };
         let link = self.store.unseal_link(self.id(), number, &bytes)?;
-Ok(Some(StoredLink { link, hash: hash_of(&bytes), size: bytes.len() }))
-}
+        Ok(Some(StoredLink { link, hash: hash_of(&bytes), size: bytes.len() }))
+    }
 
-/// Reads an object that must exist.
-pub(crate) async fn require_link(&self, number: u64) -> Result<StoredLink, Error> {
-self.read_link(number).await?.ok_or_else(|| Error::Missing(self.store.object_url(number)))
-}
+    /// Reads an object that must exist.
+    pub(crate) async fn require_link(&self, number: u64) -> Result<StoredLink, Error> {
+        self.read_link(number).await?.ok_or_else(|| Error::Missing(self.store.object_url(number)))
+    }
 
     pub(crate) async fn position_after(&self, number: u64) -> Result<ChainPosition, Error> {
         let StoredLink { link, hash, .. } = self.require_link(number).await?;

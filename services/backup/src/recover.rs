@@ -5,7 +5,7 @@ use drachma_ledger::backup::chain::{BackupPart, BackupTip};
 use drachma_protocol::ids::ClusterId;
 use drachma_protocol::message::changes::StreamOrigin;
 
-use crate::store::{IfMissing, BackupStore, random};
+use crate::store::{BackupStore, IfMissing, random};
 use crate::{Backup, Error, KnownUsers};
 
 /// The size at which an object is stored, in bytes.

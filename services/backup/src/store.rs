@@ -139,8 +139,8 @@ fn last_in_directory(directory: &Path) -> io::Result<u64> {
 /// What to do if the directory of a backup does not exist. A bucket is never created.
 #[derive(PartialEq)]
 pub(crate) enum IfMissing {
-Create,
-Fail,
+    Create,
+    Fail,
 }
 
 impl BackupStore {
@@ -261,6 +261,7 @@ impl BackupStore {
         let mut at_least = 0;
         let mut at_most = NUMBER_LIMIT - 1;
         while at_least < at_most {
+            // Most backups are far below the limit, so grow by a factor at first, and bisect only once a page is empty.
             let is_near = at_most - at_least < PAGE;
             let after = if is_near { at_least } else { at_least.midpoint(at_most).min(at_least * 16) };
             let page = self.list_after(after, PAGE as usize).await?;

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use crate::log_marks::LogMarks;
 use crate::missing_objects::MissingObjectScan;
 use crate::read::{ChainPosition, StoredLink};
-use crate::store::{IfMissing, BackupStore, RETRY_PAUSE, random};
+use crate::store::{BackupStore, IfMissing, RETRY_PAUSE, random};
 use crate::{Backup, Error, KnownUsers};
 
 /// The size of a window's rows in memory, in bytes.
@@ -351,7 +351,9 @@ impl<'a> WriterRun<'a> {
             tip,
             draft,
             goal,
-            first: None, recent_cut: goal, recent_cut_at: began,
+            first: None,
+            recent_cut: goal,
+            recent_cut_at: began,
             timeouts: 0,
             scans: 0,
         })
@@ -433,6 +435,7 @@ impl<'a> WriterRun<'a> {
         let Some(window) = self.backup.next_window(&mut self.changes, &mut self.timeouts).await?.flatten() else {
             return Ok(false);
         };
+        // A small window means that the writer keeps up, even if a busy cluster is always slightly ahead.
         let is_small = window.rows.iter().map(Change::bytes).sum::<usize>() < WINDOW_BYTES / 4;
         let is_quiet = window.is_current || is_small;
         self.first = self.first.or(window.rows.first().map(|row| row.at.timestamp));
@@ -446,7 +449,7 @@ impl<'a> WriterRun<'a> {
                 && let Some(cut) = self.backup.leaders_result(self.client.cut(None, TIMEOUT).await).await?
             {
                 self.recent_cut = cut;
-self.recent_cut_at = now;
+                self.recent_cut_at = now;
             }
         }
         if self.draft.parts.is_empty() {

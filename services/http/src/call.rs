@@ -113,9 +113,9 @@ impl Call {
             body.clear();
         }
         let pairs = pairs(&mut parts).await.map_err(Problem::into_response)?;
-        let until = Instant::now() + wait(&parts.headers);
+        let deadline = Instant::now() + wait(&parts.headers);
         Ok((
-            Call { shared: Arc::clone(shared), token_client, grant, headers: parts.headers, body, deadline: until, charge },
+            Call { shared: Arc::clone(shared), token_client, grant, headers: parts.headers, body, deadline, charge },
             pairs,
         ))
     }

@@ -69,8 +69,8 @@ struct Poll {
 
 /// Removes a poll whose request is dropped.
 struct PollGuard<'a> {
-tail: &'a Tail,
-id: u64,
+    tail: &'a Tail,
+    id: u64,
 }
 
 impl Drop for PollGuard<'_> {

@@ -37,7 +37,13 @@ pub(crate) struct TokenClient {
 
 impl TokenClient {
     fn new(options: Options, share: Arc<Share>) -> Arc<TokenClient> {
-        Arc::new(TokenClient { options, books: OnceCell::new(), share, tail: Tail::new(), idle_checks: AtomicU32::new(0) })
+        Arc::new(TokenClient {
+            options,
+            books: OnceCell::new(),
+            share,
+            tail: Tail::new(),
+            idle_checks: AtomicU32::new(0),
+        })
     }
 
     /// Connects at the first call. That needs one node and no quorum, so the console works during an outage.
@@ -105,11 +111,11 @@ impl Users {
                     (hash, TokenClient::new(options, budget.share_of(grant.user())))
                 };
                 // Another request with this token may have added its client meanwhile.
-let client = client.unwrap_or_else(|| {
-let mut known = lock(clients);
-let (_, client) = known.entry(token).or_insert_with_key(start);
-Arc::clone(client)
-});
+                let client = client.unwrap_or_else(|| {
+                    let mut known = lock(clients);
+                    let (_, client) = known.entry(token).or_insert_with_key(start);
+                    Arc::clone(client)
+                });
                 client.idle_checks.store(0, Relaxed);
                 Ok((client, Some(grant)))
             }

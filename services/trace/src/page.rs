@@ -21,13 +21,12 @@ const COMPRESSION_LEVEL: u8 = 6;
 /// The result of the run that a page shows.
 #[derive(Clone, Debug, Default)]
 pub struct PageVerdict {
-/// The result in a word or two.
-pub name: String,
-pub text: String,
-pub is_bad: bool,
+    /// The result in a word or two.
+    pub name: String,
+    pub text: String,
+    pub is_bad: bool,
 }
 
-/// The content of a page.
 #[derive(Clone, Debug, Default)]
 pub struct Page {
     pub title: String,
@@ -48,7 +47,7 @@ impl Page {
     pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
         let Page { title, facts, verdict, note, rows } = self;
         let verdict = (&verdict.name, &verdict.text, verdict.is_bad);
-let head = json!({ "title": title, "facts": facts, "verdict": verdict, "note": note });
+        let head = json!({ "title": title, "facts": facts, "verdict": verdict, "note": note });
         // In a script, `</script>` ends it, and `<!--<script>` hides its end. Without `<` neither can occur.
         let head = head.to_string().replace('<', "\\u003c");
         let rows = base64(&compress_to_vec_zlib(rows.join("\n").as_bytes(), COMPRESSION_LEVEL));
@@ -103,7 +102,7 @@ mod tests {
     #[test]
     fn a_page_has_everything_and_needs_nothing_else() {
         let text = "</script> is no end, <!--<script> no beginning".to_owned();
-let verdict = PageVerdict { name: "limits".to_owned(), text, is_bad: true };
+        let verdict = PageVerdict { name: "limits".to_owned(), text, is_bad: true };
         let page = Page { title: "a < b".to_owned(), verdict, rows: vec!["[1]".to_owned()], ..Page::default() };
         let mut text = Vec::new();
         page.write(&mut text).expect("memory can be written");

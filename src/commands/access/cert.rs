@@ -96,7 +96,7 @@ pub(crate) fn cert(args: CertArgs, globals: &Globals) -> Outcome {
                 if globals.endpoints.is_empty() { settings.seeds(Some(node)) } else { globals.endpoints.clone() };
             let advice =
                 format!("This file contains the key of {node}: keep it secret. Use it within {JOIN_DAYS} days");
-            (vec![directory.join(node, &seeds, zone.as_deref())?], advice)
+            CreatedFiles { created: vec![directory.join(node, &seeds, zone.as_deref())?], advice }
         }
     };
     print(files, globals)
@@ -114,9 +114,9 @@ fn print(CreatedFiles { created, advice }: CreatedFiles, globals: &Globals) -> O
 }
 
 struct CreatedFiles {
-created: Vec<PathBuf>,
-/// What the user should do next.
-advice: String,
+    created: Vec<PathBuf>,
+    /// What the user should do next.
+    advice: String,
 }
 
 fn create(directory: &Directory, settings: &Settings) -> Result<CreatedFiles, FileError> {
@@ -142,7 +142,8 @@ async fn user(directory: &Directory, args: UserArgs, globals: &Globals) -> Outco
     let old = directory.serial(&name).ok();
     let unless = |old| format!("unless you run `drachma access cert revoke {name} --serial {old}`");
     if rights.role.is_empty() {
-        let CreatedFiles { created, advice } = renew(directory, std::slice::from_ref(&name), Some(days), globals).await?;
+        let CreatedFiles { created, advice } =
+            renew(directory, std::slice::from_ref(&name), Some(days), globals).await?;
         let advice = old.map_or(advice, |old| format!("The previous certificate stays valid {}", unless(old)));
         return print(CreatedFiles { created, advice }, globals);
     }
@@ -150,7 +151,7 @@ async fn user(directory: &Directory, args: UserArgs, globals: &Globals) -> Outco
     let users = UserStore::find(directory, globals).await?;
     let changed = users.change(|users, _| directory.add_user(users, &user, days)).await?;
     let advice = old.map(|old| format!("Earlier certificates of {name} are valid again {}", unless(old)));
-    print((vec![changed.result.clone()], advice.unwrap_or_default()), globals)?;
+    print(CreatedFiles { created: vec![changed.result.clone()], advice: advice.unwrap_or_default() }, globals)?;
     warn_of_shared_names(&changed.users);
     users.report_change(&format!("Added {name} to"), &changed).await
 }

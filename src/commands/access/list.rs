@@ -16,7 +16,7 @@ use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::grants::warn_of_shared_names;
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::users::{self, UserStore, change_failure, store_first_list, split_header};
+use crate::cli::users::{self, UserStore, change_failure, split_header, store_first_list};
 use crate::cli::{Context, block_on};
 
 #[derive(Clone, Debug, Subcommand)]

@@ -167,8 +167,9 @@ fn ranges(map: &ShardMap) -> String {
     let mut ranges: Vec<(u128, u128)> = ranges.iter().map(|range| (range.first.0, range.last.0)).collect();
     ranges.sort_unstable();
     ranges.dedup_by(|(next_first, next_last), (_, last)| {
-let is_adjacent = last.checked_add(1) == Some(*next_first);
-if is_adjacent { *last = *next_last;
+        let is_adjacent = last.checked_add(1) == Some(*next_first);
+        if is_adjacent {
+            *last = *next_last;
         }
         is_adjacent
     });

@@ -97,7 +97,9 @@ impl RunOutcome {
     /// move into the page.
     pub fn page(&mut self, plan: &Plan) -> Page {
         let verdict = match self.verdict.violation() {
-            Some(Violation { checker, class, text }) => PageVerdict { name: format!("{checker} ({class})"), text: text.clone(), is_bad: true },
+            Some(Violation { checker, class, text }) => {
+                PageVerdict { name: format!("{checker} ({class})"), text: text.clone(), is_bad: true }
+            }
             None => PageVerdict { name: self.verdict.to_string(), text: String::new(), is_bad: false },
         };
         let note = format!(

@@ -233,13 +233,13 @@ async fn watch(
     let nodes_cpu = CpuTimes::of(nodes);
     let own_cpu = CpuTimes::of(&own);
     let sample = || Sample { at: Instant::now(), committed: progress.committed.get() };
-let start = sample();
-sleep(duration / 2).await;
-let middle = sample();
-sleep(duration / 2).await;
-let end = sample();
-let seconds = (end.at - start.at).as_secs_f64();
-let rate = |from: &Sample, to: &Sample| (to.committed - from.committed) as f64 / (to.at - from.at).as_secs_f64();
+    let start = sample();
+    sleep(duration / 2).await;
+    let middle = sample();
+    sleep(duration / 2).await;
+    let end = sample();
+    let seconds = (end.at - start.at).as_secs_f64();
+    let rate = |from: &Sample, to: &Sample| (to.committed - from.committed) as f64 / (to.at - from.at).as_secs_f64();
     let periods =
         caps.throttled_periods()?.into_iter().zip(throttled).map(|(now, before)| now - before).max().unwrap_or(0);
     Ok(ScaleMeasurement {
@@ -253,8 +253,8 @@ let rate = |from: &Sample, to: &Sample| (to.committed - from.committed) as f64 /
 }
 
 struct Sample {
-at: Instant,
-committed: u64,
+    at: Instant,
+    committed: u64,
 }
 
 /// The CPU time of each thread that is not [`EXEMPT_THREAD`]. That of a whole process comes in ticks, which are too

@@ -87,7 +87,7 @@ impl ReplicaReader {
     pub async fn is_converged(&self, groups: &[FullReplicas]) -> bool {
         let is_converged = |view: &GroupView| {
             let first = view.responding().next().map(|(_, totals)| totals.applied);
-view.responding().all(|(_, totals)| Some(totals.applied) == first && totals.in_doubt == 0)
+            view.responding().all(|(_, totals)| Some(totals.applied) == first && totals.in_doubt == 0)
         };
         self.totals(groups).await.iter().all(is_converged)
     }

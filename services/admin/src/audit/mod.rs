@@ -194,9 +194,9 @@ fn fewer_postings(node: NodeId, group: GroupId, read: u64, reported: u64) -> Rep
 /// Consecutive postings of a replica.
 #[derive(Clone, Copy)]
 struct PostingRange {
-from: u64,
-rows: u32,
-digest: u128,
+    from: u64,
+    rows: u32,
+    digest: u128,
 }
 
 struct Audit<'a> {
@@ -266,11 +266,10 @@ impl Audit<'_> {
         None
     }
 
-    /// Requests the totals of all replicas. Waits for two equal rounds without
-    /// transactions in progress, or until there was no progress within `limit`, so a replica that is far behind has the
-    /// time it needs.
-    async fn settle(&self, limit: Duration) -> Round {
-        let mut end = Instant::now() + limit;
+    /// Requests the totals of all replicas, until two rounds are equal and no transaction is in progress. The timeout
+    /// begins again whenever the lag shrinks, so that a replica that is far behind gets the time it needs.
+    async fn settle(&self, timeout: Duration) -> Round {
+        let mut deadline = Instant::now() + timeout;
         let mut least_lag = u64::MAX;
         let mut last: Option<Vec<GroupView>> = None;
         loop {
@@ -278,11 +277,11 @@ impl Audit<'_> {
             let lag = groups.iter().map(GroupView::lag).sum();
             // The lag of a group without any response is unknown.
             if lag < least_lag && groups.iter().all(|group| group.responding().next().is_some()) {
-                end = Instant::now() + limit;
+                deadline = Instant::now() + timeout;
                 least_lag = lag;
             }
             let is_stable = last.as_ref() == Some(&groups);
-            let has_timed_out = Instant::now() >= end;
+            let has_timed_out = Instant::now() >= deadline;
             if (is_stable && totals::is_quiet(&groups)) || has_timed_out {
                 let placement = self.placement(&groups).await;
                 if placement.is_consistent() || has_timed_out {
@@ -305,7 +304,15 @@ impl Audit<'_> {
             match from {
                 Some(from) if totals.applied == expected.applied => {
                     let reference_postings = from..expected.posted;
-self.report_differences(view.group, reference, reference_postings, node, from..totals.posted, findings).await?;
+                    self.report_differences(
+                        view.group,
+                        reference,
+                        reference_postings,
+                        node,
+                        from..totals.posted,
+                        findings,
+                    )
+                    .await?;
                 }
                 // Postings that a lagging replica has not applied yet are not missing.
                 Some(from) => findings.report.violated(format!(
@@ -378,7 +385,10 @@ self.report_differences(view.group, reference, reference_postings, node, from..t
     async fn report_differences(
         &self,
         group: GroupId,
-        reference: NodeId, mut unread: Range<u64>, other: NodeId, mut other_unread: Range<u64>,
+        reference: NodeId,
+        mut unread: Range<u64>,
+        other: NodeId,
+        mut other_unread: Range<u64>,
         findings: &mut AuditFindings,
     ) -> Result<(), ReplicaError> {
         let mut comparison = Comparison::default();
@@ -390,7 +400,7 @@ self.report_differences(view.group, reference, reference_postings, node, from..t
                 break;
             }
             unread.start = next;
-other_unread.start = other_next;
+            other_unread.start = other_next;
             for row in rows {
                 comparison.add_reference(row);
             }
@@ -467,9 +477,10 @@ other_unread.start = other_next;
         }
         let mut matcher = PostingMatcher::default();
         for view in groups {
-let Some((node, totals)) = view.reference() else { continue };
-let read = self.each_posting(node, view.group, totals.posted, |row| matcher.add(view.group, row)).await?;
-if read < totals.posted { return Err(fewer_postings(node, view.group, read, totals.posted));
+            let Some((node, totals)) = view.reference() else { continue };
+            let read = self.each_posting(node, view.group, totals.posted, |row| matcher.add(view.group, row)).await?;
+            if read < totals.posted {
+                return Err(fewer_postings(node, view.group, read, totals.posted));
             }
         }
         matcher.report(findings);
@@ -532,10 +543,10 @@ if read < totals.posted { return Err(fewer_postings(node, view.group, read, tota
     async fn outcomes(&self, round: &Round, batch: &[Transfer]) -> Vec<ReplicaOutcomes> {
         let mut requests = JoinSet::new();
         let by_group = Self::indexes_by_group(round, batch);
-let replicas = round.groups.iter().flat_map(|view| view.responding().map(|(node, _)| (view.group, node)));
-for (group, node) in replicas {
-let Some(indexes) = by_group.get(&group).cloned() else { continue };
-let ids = indexes.iter().map(|index| TxnId::from(&batch[*index])).collect();
+        let replicas = round.groups.iter().flat_map(|view| view.responding().map(|(node, _)| (view.group, node)));
+        for (group, node) in replicas {
+            let Some(indexes) = by_group.get(&group).cloned() else { continue };
+            let ids = indexes.iter().map(|index| TxnId::from(&batch[*index])).collect();
             let reader = self.reader.clone();
             requests.spawn(async move {
                 let outcomes = reader.outcomes(node, group, ids).await;

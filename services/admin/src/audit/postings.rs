@@ -113,8 +113,8 @@ pub(super) struct RecomputedTotals {
 
 #[derive(Debug, Default)]
 struct Turnover {
-debits: u128,
-credits: u128,
+    debits: u128,
+    credits: u128,
 }
 
 impl RecomputedTotals {
@@ -147,11 +147,12 @@ impl RecomputedTotals {
             }
         }
         for (id, Turnover { debits, credits }) in self.moved {
-if debits != 0 || credits != 0 {
-contradictions.push(format!(
-                    "account {id}: unchanged, but its postings add {debits} to the debits and {credits} to the credits"));
-}
-}
+            if debits != 0 || credits != 0 {
+                contradictions.push(format!(
+                    "account {id}: unchanged, but its postings add {debits} to the debits and {credits} to the credits"
+                ));
+            }
+        }
         contradictions
     }
 }
@@ -164,9 +165,9 @@ const CREDIT: usize = 1;
 /// The postings with one id that a transaction has made at one date.
 #[derive(Debug)]
 struct TxnPostings {
-txn: TxnId,
-posted_at: Date,
-counts: Counts,
+    txn: TxnId,
+    posted_at: Date,
+    counts: Counts,
 }
 
 /// Matches the postings of all groups, one replica each: nothing twice, and both sides of every transfer. After a
@@ -186,7 +187,7 @@ impl PostingMatcher {
         let Some(txn) = row.transaction else { return self.standalone.entry(key(row)).or_default() };
         let all = self.in_transactions.entry(key(row)).or_insert_with(|| Vec::with_capacity(1));
         let known = all.iter().position(|other| other.txn == txn && other.posted_at == row.posted_at);
-let index = known.unwrap_or_else(|| {
+        let index = known.unwrap_or_else(|| {
             all.push(TxnPostings { txn, posted_at: row.posted_at, counts: Counts::default() });
             all.len() - 1
         });
@@ -210,8 +211,8 @@ let index = known.unwrap_or_else(|| {
         let mut seen = BTreeSet::new();
         let has_two_dates = !within.clone().all(|(txn, _)| seen.insert(txn));
         // A transaction may use an id as often as it derives it. All other uses together may be one.
-let (id, _) = key;
-has_two_dates || alone + within.map(|(txn, count)| count.saturating_sub(txn.derivations(id))).sum::<usize>() > 1
+        let (id, _) = key;
+        has_two_dates || alone + within.map(|(txn, count)| count.saturating_sub(txn.derivations(id))).sum::<usize>() > 1
     }
 
     pub(super) fn add(&mut self, group: GroupId, row: PostedTransfer) {

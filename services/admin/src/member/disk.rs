@@ -48,7 +48,7 @@ pub async fn groups(admin: &Admin, node: NodeId) -> Result<Vec<GroupId>, Error> 
 /// # Errors
 /// If a group still needs the disk after the timeout.
 pub async fn check_dispensable(admin: &Admin, node: NodeId) -> Result<(), Error> {
-    let end = Instant::now() + admin.timeout;
+    let deadline = Instant::now() + admin.timeout;
     loop {
         let survey = Health::take(admin).await;
         let needs_disk = |group: &&SurveyedGroup| {
@@ -60,7 +60,7 @@ pub async fn check_dispensable(admin: &Admin, node: NodeId) -> Result<(), Error>
         };
         match survey.groups.iter().chain(&survey.placement).find(needs_disk) {
             None => return Ok(()),
-            Some(group) if Instant::now() >= end => return Err(Error::DiskNeeded { node, group: group.id }),
+            Some(group) if Instant::now() >= deadline => return Err(Error::DiskNeeded { node, group: group.id }),
             Some(_) => sleep(PAUSE).await,
         }
     }

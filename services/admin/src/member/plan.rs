@@ -141,7 +141,7 @@ pub async fn cancel(admin: &Admin, group: GroupId) -> Result<Option<Members>, Er
     }
     // The order names the membership for which it was made, so a retry can never cancel a later change.
     let call = MembersCall { after: base.last, cancel: true, ..MembersCall::default() };
-    let end = Instant::now() + admin.timeout + ELECTION_TIMEOUT;
+    let deadline = Instant::now() + admin.timeout + ELECTION_TIMEOUT;
     loop {
         let leader = replicas::leader_view(admin, group).await?.leader;
         let error = match admin.ask(leader, group, OperatorCall::ChangeMembers(call.clone())).await {
@@ -161,7 +161,7 @@ pub async fn cancel(admin: &Admin, group: GroupId) -> Result<Option<Members>, Er
             Ok(other) => return Err(Error::unexpected(&other)),
             Err(error) => Error::MembersUnconfirmed(group, error),
         };
-        if Instant::now() >= end {
+        if Instant::now() >= deadline {
             return Err(error);
         }
         sleep(PAUSE).await;

@@ -110,8 +110,8 @@ impl EntryRecords<'_> {
 }
 
 enum Side {
-Debit,
-Credit,
+    Debit,
+    Credit,
 }
 
 /// For swaps with keys in other groups: the values of those keys, by the index of the operation.
@@ -508,7 +508,10 @@ impl LogReplay {
         let is_initial = (1..=u128::from(self.genesis.accounts)).contains(&id.0);
         let opening = if is_initial { self.genesis.initial_balance } else { 0 };
         let account = self.accounts.entry(id).or_insert(Account { id, credits_posted: opening, ..Account::default() });
-        let total = match side { Side::Debit => &mut account.debits_posted, Side::Credit => &mut account.credits_posted, };
+        let total = match side {
+            Side::Debit => &mut account.debits_posted,
+            Side::Credit => &mut account.credits_posted,
+        };
         // Posted amounts were checked before; a wrong balance in the output is better than a panic.
         *total = total.saturating_add(amount);
         account.balance()

@@ -83,9 +83,9 @@ type LocatedAccount = (GroupId, AccountLocation);
 
 /// The move between two groups that is being filled with accounts.
 struct OpenMove {
-/// Its position in [`PlanReview::moves`].
-index: usize,
-holds: usize,
+    /// Its position in [`PlanReview::moves`].
+    index: usize,
+    holds: usize,
 }
 
 impl PlanReview {
@@ -95,11 +95,12 @@ impl PlanReview {
     /// # Errors
     /// If a group that has one of the accounts, or shall get one, has no leader or does not respond.
     pub async fn take(admin: &Admin, plan: &[PlannedMove]) -> Result<PlanReview, Error> {
-        let end = Instant::now() + admin.timeout.min(ELECTION_TIMEOUT);
+        let deadline = Instant::now() + admin.timeout.min(ELECTION_TIMEOUT);
         loop {
             let found = locate_accounts(admin, plan).await;
+            // No group has an account while it is handed over, so ask again.
             let is_between = |(_, state): &LocatedAccount| state.obstacle == Some(AccountSkipReason::NotHere);
-            if found.as_ref().is_ok_and(|(_, found)| !found.values().any(is_between)) || Instant::now() >= end {
+            if found.as_ref().is_ok_and(|(_, found)| !found.values().any(is_between)) || Instant::now() >= deadline {
                 return found.map(|(map, found)| PlanReview::new(plan, &map, &found));
             }
             sleep(RETRY_PAUSE).await;
@@ -121,7 +122,8 @@ impl PlanReview {
                 Ok(None) => review.arrived += 1,
                 Ok(Some(account)) => {
                     // No move has this index, so the first account of a pair of groups begins one.
-let OpenMove { index, holds: held } = open.entry((from, to)).or_insert(OpenMove { index: usize::MAX, holds: 0 });
+                    let OpenMove { index, holds: held } =
+                        open.entry((from, to)).or_insert(OpenMove { index: usize::MAX, holds: 0 });
                     let is_full = |goal: &AccountsGoal| {
                         goal.accounts.len() == ACCOUNTS_PER_MOVE_LIMIT || *held + holds > MOVED_HOLDS_LIMIT
                     };

@@ -101,9 +101,9 @@ impl Transactions {
             None => self.transfers.push((row.posted_at, accounts)),
             // If it has a name or begins with a key, its first account is a reserved one.
             Some(txn) => {
-let (_, known) = self.chains.entry(txn).or_insert_with(|| (row.posted_at, vec![txn.first]));
-known.extend(accounts);
-}
+                let (_, known) = self.chains.entry(txn).or_insert_with(|| (row.posted_at, vec![txn.first]));
+                known.extend(accounts);
+            }
         }
     }
 

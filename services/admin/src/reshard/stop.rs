@@ -16,9 +16,9 @@ use crate::shard::{StopAction, is_in_progress};
 use crate::{Admin, Error};
 
 struct Source {
-leader: NodeId,
-/// Only those in progress.
-moves: Vec<AccountMoveStatus>,
+    leader: NodeId,
+    /// Only those in progress.
+    moves: Vec<AccountMoveStatus>,
 }
 
 /// The groups that have a leader, with their moves of accounts.

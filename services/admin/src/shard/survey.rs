@@ -95,10 +95,10 @@ impl ShardSurvey {
     /// Waits until these groups have leaders: at most for the response timeout, and no longer than an election takes.
     /// The error is a group that has none.
     pub(crate) async fn await_leaders(&mut self, admin: &Admin, groups: BTreeSet<GroupId>) -> Result<(), GroupId> {
-        let end = Instant::now() + admin.timeout.min(ELECTION_TIMEOUT);
+        let deadline = Instant::now() + admin.timeout.min(ELECTION_TIMEOUT);
         loop {
             let found = groups.iter().try_for_each(|group| self.leader(*group).map(drop).ok_or(*group));
-            if found.is_ok() || Instant::now() >= end {
+            if found.is_ok() || Instant::now() >= deadline {
                 return found;
             }
             sleep(PAUSE).await;
@@ -179,7 +179,7 @@ impl ShardSurvey {
         group: GroupId,
         order: MoveOrder,
     ) -> Result<OrderResult, Error> {
-        let end = Instant::now() + admin.timeout;
+        let deadline = Instant::now() + admin.timeout;
         loop {
             let error = match self.leader(group) {
                 Some(leader) => match admin.ask(leader, group, OperatorCall::Move(MoveCall { order })).await {
@@ -189,7 +189,7 @@ impl ShardSurvey {
                 },
                 None => Error::NoLeader(group),
             };
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 return Err(error);
             }
             sleep(PAUSE).await;

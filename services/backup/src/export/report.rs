@@ -80,9 +80,9 @@ impl ExportSource<'_> {
         let ledger = known.map_or_else(|| tally.ledger(ledger), Ok)?;
         let (chart, is_chart_fixed) = match chart {
             None if request.needs_chart() => match self.chart(ledger.number, request.until).await? {
-PeriodChart::Kept(chart) => (Some(chart), true),
-PeriodChart::Latest(chart) => (chart, false),
-},
+                PeriodChart::Kept(chart) => (Some(chart), true),
+                PeriodChart::Latest(chart) => (chart, false),
+            },
             given => (given, !request.needs_chart()),
         };
         let grouping = request.grouping(chart.as_ref())?;

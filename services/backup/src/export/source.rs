@@ -1,8 +1,8 @@
 //! Reads the changes before a date or a cursor, from a cluster or a backup.
 //!
-//! The *cutoff* decides which changes count: those before a date, a cursor, or both. The *cut* is the timestamp at which
-//! reading stops at the latest. The two differ because the stream is ordered by timestamps, and dates only roughly
-//! follow them: every change that counts is below the cut, but not every change below the cut counts.
+//! The *cutoff* decides which changes count: those before a date, a cursor, or both. The *cut* is the timestamp at
+//! which reading stops at the latest. The two differ because the stream is ordered by timestamps, which dates only
+//! roughly follow: every change that counts is below the cut, but not every change below the cut counts.
 
 use std::time::{Duration, Instant};
 
@@ -91,7 +91,7 @@ impl Backend<'_> {
         cursor: Option<ChangeCursor>,
         origin: &StreamOrigin,
         latest_cut: Timestamp,
-) -> Result<(ChangeCursor, Timestamp), ExportError> {
+    ) -> Result<(ChangeCursor, Timestamp), ExportError> {
         let Some(cursor) = cursor else {
             let last = match self {
                 Backend::Cluster { books, timeout } => books.client().cursor_at(latest_cut, Some(*timeout)).await?,
@@ -161,7 +161,8 @@ impl<'a> ExportSource<'a> {
     async fn open(
         backend: Backend<'a>,
         origin: StreamOrigin,
-        latest_cut: Timestamp, as_of: AsOf,
+        latest_cut: Timestamp,
+        as_of: AsOf,
     ) -> Result<ExportSource<'a>, ExportError> {
         let (cutoff, cut) = match as_of {
             AsOf::Date(date) => (Cutoff::Date(date), latest_cut),
@@ -211,7 +212,7 @@ impl<'a> ExportSource<'a> {
             Backend::Cluster { books, timeout } => {
                 while let Some(closing) = books.kept_closing(ledger, since, Some(*timeout)).await? {
                     if let Some(chart) = closing.chart {
-return Ok(PeriodChart::Kept(chart));
+                        return Ok(PeriodChart::Kept(chart));
                     }
                     since = closing.next_date();
                 }

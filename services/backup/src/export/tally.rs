@@ -76,14 +76,14 @@ pub(super) struct AccountEntry {
 }
 
 struct DefinitionEntry {
-definition: LedgerDefinition,
-is_included: bool,
+    definition: LedgerDefinition,
+    is_included: bool,
 }
 
 struct HoldEntry {
-hold: PendingTransfer,
-begun_by: TxnDescription,
-is_included: bool,
+    hold: PendingTransfer,
+    begun_by: TxnDescription,
+    is_included: bool,
 }
 
 /// The accounts and open holds at the cutoff.
@@ -92,7 +92,7 @@ pub(super) struct ExportTally {
     cutoff: Cutoff,
     accounts: HashMap<AccountId, AccountEntry>,
     definitions: BTreeMap<u32, DefinitionEntry>,
-holds: BTreeMap<TxnId, HoldEntry>,
+    holds: BTreeMap<TxnId, HoldEntry>,
     /// The last closing date of each ledger. It is removed if a later posting falls into the closed period, whose
     /// figures are then not final. A closing follows the transfers of its period, so it counts whatever its own date
     /// is.
@@ -112,7 +112,8 @@ impl ExportTally {
             |account| AccountEntry { account, name: None, created_at: Date(0), is_reserved: true, is_included: true };
         let accounts = empty.accounts().map(|account| (account.id, reserved(*account))).collect();
         ExportTally {
-            layout, cutoff,
+            layout,
+            cutoff,
             accounts,
             definitions: BTreeMap::new(),
             holds: BTreeMap::new(),
@@ -152,7 +153,7 @@ impl ExportTally {
                 ChangeContent::Transition(transition) => match &**transition {
                     Transition::Created((_, Some(Label::Ledger(definition)))) => {
                         let entry = DefinitionEntry { definition: definition.clone(), is_included };
-self.definitions.insert(definition.number, entry);
+                        self.definitions.insert(definition.number, entry);
                     }
                     Transition::Created((new, _)) if new.id.is_definition() => {}
                     Transition::Created((new, label)) => {
@@ -170,14 +171,14 @@ self.definitions.insert(definition.number, entry);
                     }
                     Transition::Hold(hold) if hold.state == PendingState::Open => {
                         let entry = HoldEntry { hold: *hold, begun_by: description.clone(), is_included };
-self.holds.insert(TxnId::from(&hold.transfer), entry);
+                        self.holds.insert(TxnId::from(&hold.transfer), entry);
                     }
                     Transition::Hold(hold) if is_included => {
                         let begun = self.holds.remove(&TxnId::from(&hold.transfer));
                         self.include_account(hold.transfer.debit)?;
                         self.include_account(hold.transfer.credit)?;
                         let begun_by = begun.as_ref().map_or(&description, |entry| &entry.begun_by);
-each(self, ExportRow::Hold(hold, begun_by))?;
+                        each(self, ExportRow::Hold(hold, begun_by))?;
                     }
                     Transition::Updated(updated) if is_included && !row.is_part_of_definition(rows) => {
                         // A manager gets the author of this row, but not that of the transaction's others.

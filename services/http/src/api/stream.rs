@@ -135,6 +135,7 @@ async fn follow(
             (Err(_), Some(cursor)) if call.time_left().is_zero() => return Ok(empty_page(cursor, true)),
             (Err(problem), _) => return Err(problem),
         };
+        // A waiting poll gives back the memory of its reader.
         call.reserve(0)?;
         *reached = Some(position.cursor);
         let (PollPosition { cursor, current_at }, wake) =
@@ -269,6 +270,7 @@ async fn fill_page(
             return Ok(ReadOutcome::Idle(PollPosition { cursor, current_at: window.is_current.then(Instant::now) }));
         }
         windows += 1;
+        // A page ends early only once its cursor has moved, so that a client always makes progress.
         if cursor != from && (call.time_left().is_zero() || window.is_long || windows >= MAX_WINDOWS_PER_PAGE) {
             break true;
         }

@@ -100,7 +100,7 @@ async fn execute(call: Call, parse: impl FnOnce(&Call) -> Result<Payment, Proble
     let payment = parse(&call).map_err(about)?;
     let result = call.books().await.map_err(about)?.pay(&name, &payment, Some(call.time_left())).await;
     let is_replay = is_replay(&result);
-let mut response = match render(&name, result) {
+    let mut response = match render(&name, result) {
         Ok(transaction) => {
             let mut response = call.json(StatusCode::CREATED, &transaction).map_err(about)?;
             response.headers_mut().insert(LOCATION, location(&name));
@@ -119,7 +119,7 @@ let mut response = match render(&name, result) {
 }
 
 fn is_replay(result: &Result<Receipt, Error>) -> bool {
-match result {
+    match result {
         Ok(receipt) => receipt.replayed,
         Err(Error::Rejected(receipt)) => receipt.replayed,
         Err(_) => false,
@@ -127,7 +127,7 @@ match result {
 }
 
 fn render(name: &TxnName, result: Result<Receipt, Error>) -> Result<Transaction, Problem> {
-result.map(Transaction::from).map_err(|error| Problem::from(error).about(name))
+    result.map(Transaction::from).map_err(|error| Problem::from(error).about(name))
 }
 
 /// Execute many transactions
@@ -150,7 +150,7 @@ pub(crate) async fn batch(CallWith(call, Nothing {}): CallWith<Nothing>) -> Hand
     let mut response = BatchResponse::with_capacity(payments.len());
     for ((name, _), result) in payments.into_iter().zip(results) {
         let is_replay = is_replay(&result);
-let result = render(&name, result);
+        let result = render(&name, result);
         response.push(TransactionId(name), result, is_replay);
     }
     call.ok(&response)

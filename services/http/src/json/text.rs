@@ -11,8 +11,8 @@ use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 struct StringVisitor<T> {
-expected: &'static str,
-parse: fn(&str) -> Result<T, String>,
+    expected: &'static str,
+    parse: fn(&str) -> Result<T, String>,
 }
 
 impl<T> Visitor<'_> for StringVisitor<T> {

@@ -150,7 +150,9 @@ pub(super) fn collect(
     for collected in &survivors {
         // A damaged file is replaced, but not the only copy of another cluster's data.
         let old = SalvageFile::open(&target(collected.identity.node));
-        if old.is_ok_and(|(old, _)| old.salvages.iter().any(|stored| stored.salvage.cluster != collected.identity.cluster)) {
+        if old.is_ok_and(|(old, _)| {
+            old.salvages.iter().any(|stored| stored.salvage.cluster != collected.identity.cluster)
+        }) {
             return Err(Failure::usage(format!(
                 "{} has files of another cluster; choose another directory",
                 out.display()
@@ -246,7 +248,7 @@ fn save(mut survivor: SurvivingDirectory, path: &Path) -> Result<(), Failure> {
     let now = Date(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64);
     let stored = storage::stored_access(&survivor.path).map_err(unusable)?;
     let users = NodeUsers { list: stored.list.as_deref().cloned(), denials: stored.denials };
-let source = CollectedNode { node: survivor.identity.node, collected_at: now, users };
+    let source = CollectedNode { node: survivor.identity.node, collected_at: now, users };
     file.seal(NodeMetadata { source, map: survivor.map.clone(), warnings })?;
     commit_rename(path)
 }

@@ -192,16 +192,18 @@ mod tests {
         // Long hashes stand in for millions of blocks. They repeat too far apart for LZ4 to shorten them.
         let noise: Bytes = (0..24 * 1024u64).flat_map(|index| xxh3_64(&index.to_be_bytes()).to_be_bytes()).collect();
         let hashes = noise.chunks(192).map(|chunk| noise.slice_ref(chunk)).cycle();
-        let blocks: Vec<Extent> = (0..360_000).zip(hashes).map(|(offset, hash)| Extent { offset, length: 1, hash }).collect();
+        let blocks: Vec<Extent> =
+            (0..360_000).zip(hashes).map(|(offset, hash)| Extent { offset, length: 1, hash }).collect();
         let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors: Vec::new() };
-        let salvage = Salvage { cluster: ClusterId(1), origin, replica: None, contents: None, marks: Default::default() };
-let salvages = vec![StoredSalvage { salvage, blocks }];
+        let salvage =
+            Salvage { cluster: ClusterId(1), origin, replica: None, contents: None, marks: Default::default() };
+        let salvages = vec![StoredSalvage { salvage, blocks }];
         let (file, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
         // The blocks are a hole in a sparse file.
         let length = OBJECT_LIMIT as u64;
         let file = SalvageFile { length, salvages: salvages.clone(), ..SalvageFile::new(file, &path) };
         let source = CollectedNode { node: NodeId(1), collected_at: Date(0), users: NodeUsers::default() };
-file.seal(NodeMetadata { source, map: ClusterMap::default(), warnings: Vec::new() }).unwrap();
+        file.seal(NodeMetadata { source, map: ClusterMap::default(), warnings: Vec::new() }).unwrap();
         let (file, _) = SalvageFile::open(&path).unwrap();
         assert!(file.length > 2 * length && file.salvages == salvages);
     }

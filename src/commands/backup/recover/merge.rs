@@ -121,7 +121,7 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
             blocks += 1;
             bar.advance(f64::min(blocks as f64 / total as f64, 1.0), || format!("merged {blocks} blocks"));
             let (file, index) = locations[salvage];
-file.block(index, number).map_err(Interruption::Failed)
+            file.block(index, number).map_err(Interruption::Failed)
         };
         let write = |merged| {
             let written = match merged {
@@ -178,7 +178,7 @@ fn open_all(directory: &Path) -> Result<SalvageSet, Failure> {
     let mut dates = Vec::new();
     for path in file::all(directory)? {
         let (file, metadata) = SalvageFile::open(&path)?;
-let CollectedNode { node, collected_at, users: NodeUsers { list, denials } } = metadata.source;
+        let CollectedNode { node, collected_at, users: NodeUsers { list, denials } } = metadata.source;
         lists.insert(node, list.clone());
         users.merge(KnownUsers { list, confirmed: None, denials: denials.into_iter().collect() });
         access_versions.extend(metadata.map.access.map(|version| (node, version)));

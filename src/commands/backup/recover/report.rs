@@ -31,8 +31,8 @@ pub(super) struct RecoveryReport {
 
 #[derive(Default)]
 struct FindingsOfKind {
-count: u64,
-examples: Vec<String>,
+    count: u64,
+    examples: Vec<String>,
 }
 
 impl RecoveryReport {

@@ -74,7 +74,12 @@ impl Workers {
         capacity: Capacity,
         books: &Arc<Replay>,
     ) -> Result<Vec<RestoredGroup>, Failure> {
-        let job = |group, reply| Job::Finish { genesis: Box::new(settings.genesis(group)), capacity, books: Arc::clone(books), reply };
+        let job = |group, reply| Job::Finish {
+            genesis: Box::new(settings.genesis(group)),
+            capacity,
+            books: Arc::clone(books),
+            reply,
+        };
         self.ask_all(job).await
     }
 

@@ -111,13 +111,13 @@ struct AccountCheck<'a> {
     /// The accounts that have yet to be looked up, each with the first row that uses it.
     unread: Vec<AccountUse<'a>>,
     first_missing: Option<AccountUse<'a>>,
-missing: usize,
+    missing: usize,
 }
 
 struct AccountUse<'a> {
-ledger: LedgerRef,
-account: AccountRef,
-position: RowPosition<'a>,
+    ledger: LedgerRef,
+    account: AccountRef,
+    position: RowPosition<'a>,
 }
 
 impl<'a> AccountCheck<'a> {
@@ -136,7 +136,7 @@ impl<'a> AccountCheck<'a> {
                     self.read(context).await?;
                 }
                 let ledger = transfer.ledger.clone();
-self.unread.push(AccountUse { ledger, account: account.clone(), position: row.position });
+                self.unread.push(AccountUse { ledger, account: account.clone(), position: row.position });
             }
         }
         Ok(())
