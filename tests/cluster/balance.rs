@@ -39,7 +39,6 @@ impl TestCluster {
     }
 }
 
-/// Whether a line of the output has all these words.
 pub(super) fn has_line(output: &str, words: &[&str]) -> bool {
     output.lines().any(|line| words.iter().all(|word| line.contains(word)))
 }

@@ -183,7 +183,6 @@ fn import(cluster: &TestCluster, journal: &[Entry]) {
     cluster.run_cli(0, "ledger chart USD --set chart.json");
 }
 
-/// One node with this many groups.
 fn shape(groups: usize) -> String {
     let groups: String = (1..=groups).map(|n| format!("[[group]]\nid = 'g{n}'\nnodes = ['n1']\n")).collect();
     format!("[cluster]\nname = 'journal'\n[[node]]\nid = 'n1'\n{groups}[placement]\nshards = 24\n")

@@ -24,7 +24,6 @@ const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 
-/// Replaces the faults of a node's links.
 fn inject(cluster: &TestCluster, node: NodeId, links: impl IntoIterator<Item = LinkFaults>) {
     cluster.ask(
         node,
@@ -101,7 +100,6 @@ fn a_tunnel_needs_a_certificate_and_leads_only_to_another_node() {
 /// A network namespace, in which one port is forwarded to the cluster. A test starts its cluster, and then runs itself
 /// again in the namespace, where it acts as a client outside the cluster's network.
 struct NetworkNamespace {
-    /// The test cluster's directory.
     directory: PathBuf,
     /// The forwarded port. It has n1's address, but may lead to any node.
     endpoint: String,

@@ -201,7 +201,6 @@ fn a_session_outlives_its_nodes() {
     cluster.verify(&[]);
 }
 
-/// A user at a terminal.
 struct TerminalUser {
     keys: std::fs::File,
     screen: mpsc::Receiver<Vec<u8>>,

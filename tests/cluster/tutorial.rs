@@ -77,7 +77,6 @@ fn lines_match(shown: &[String], printed: &[String]) -> bool {
     }
 }
 
-/// The examples in the lines of a block.
 pub(crate) fn examples(block: &[&str]) -> Vec<Example> {
     let mut examples: Vec<Example> = Vec::new();
     let mut lines = block.iter();

@@ -17,7 +17,6 @@ use tokio::task::JoinSet;
 
 use crate::support::{TIMEOUT, TestCluster, env_number, text};
 
-/// Clients per workload.
 const CLIENTS: u64 = 4;
 /// The accounts of the bank, beyond those of the data set.
 const BANK: AccountId = AccountId(100_000);
@@ -113,7 +112,6 @@ fn assert_cli_succeeds(cluster: &TestCluster, arguments: &[&str]) {
     assert_eq!(process.status.code(), Some(0), "{arguments:?}: {output}");
 }
 
-/// The number of operations of a client.
 #[derive(Debug, Default)]
 struct OperationCounts {
     committed: u64,

@@ -60,7 +60,6 @@ struct LoadState {
     answer_added: Condvar,
 }
 
-/// Running clients.
 pub(crate) struct Load {
     shared: Arc<LoadState>,
     thread: Option<JoinHandle<()>>,
@@ -167,7 +166,6 @@ async fn run_client(
     }
 }
 
-/// The transfers with their outcomes.
 pub(crate) fn outcomes(answers: &[TransferSample]) -> Vec<(Transfer, Status)> {
     answers.iter().map(|answered| (answered.transfer, answered.status)).collect()
 }

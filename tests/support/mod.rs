@@ -39,9 +39,7 @@ pub(crate) use skip::skip;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a response of a node that may be down.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// The binary under test.
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_drachma");
 
 /// Accounts 1 to 1000 and 100000 to 199999 belong to g1, 1001 to 2000 and 200000 to 299999 to g2. Of these, 1 to 2000
@@ -68,7 +66,6 @@ pub(crate) fn time_limit(tight: Duration) -> Duration {
     if std::env::var_os("DRACHMA_TIMED").is_some() { tight } else { TIMEOUT }
 }
 
-/// A configuration with this many nodes and these groups.
 pub(crate) fn configuration(nodes: u16, groups: &[&[u16]]) -> String {
     let mut text = "[cluster]\nname = \"bad-input\"\n".to_owned();
     for n in 1..=nodes {
@@ -175,7 +172,6 @@ impl TestCluster {
         cluster
     }
 
-    /// The cluster with these settings.
     pub(crate) fn start_with(name: &str, settings: Settings) -> TestCluster {
         TestCluster::new(Path::new(BINARY), name, settings, false)
     }
@@ -351,7 +347,6 @@ impl TestCluster {
         }
     }
 
-    /// The status of a node's replica of a group.
     pub(crate) fn replica(&self, node: NodeId, group: u16) -> ReplicaStatus {
         match self.ask(node, group, OperatorCall::ReplicaStatus(NoArguments {})) {
             OperatorAnswer::ReplicaStatus(status) => status,
@@ -380,7 +375,6 @@ impl TestCluster {
         Pid::from_raw(self.pid(node) as i32).expect("not 0")
     }
 
-    /// The value of a node's counter.
     pub(crate) fn counter(&self, node: NodeId, name: &str) -> u64 {
         counter(self.ask(node, 0, OperatorCall::NodeStatus(NoArguments {})), name)
     }

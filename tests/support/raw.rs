@@ -64,7 +64,6 @@ impl TestCluster {
         }
     }
 
-    /// All pages of an account's list.
     pub(crate) fn pages_of(&self, of: ListOf) -> Vec<ListPage> {
         let group = self.client.group_of(of.account().expect("the list of an account")).expect("an owner");
         self.block_on(self.pages_in(group, of)).unwrap()

@@ -23,7 +23,6 @@ pub(crate) fn raw_command(kind: CommandKind, count: u32, body: Vec<u8>) -> Clien
     ClientCommand { kind, deadline, epoch: Epoch(1), count, body: body.into() }
 }
 
-/// A batch of transfers as a command.
 pub(crate) fn batch(kind: CommandKind, transfers: &[Transfer]) -> Call {
     Call::Command(raw_command(kind, transfers.len() as u32, to_vec(&transfers.to_vec())))
 }
@@ -136,7 +135,6 @@ impl RawConnection {
         }
     }
 
-    /// The next frame.
     pub(crate) fn receive(&mut self) -> Received {
         let mut codec = FrameCodec::new(LIMIT_CLIENT);
         let frame = match read_blocking(&mut self.stream, &mut codec, &mut self.received) {

@@ -161,7 +161,6 @@ pub(crate) fn drachma(arguments: &[&str]) -> Output {
     command(&std::env::temp_dir(), arguments).stdin(Stdio::null()).output().expect("the binary runs")
 }
 
-/// The text of a stream.
 pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

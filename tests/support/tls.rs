@@ -41,7 +41,6 @@ impl TestCluster {
         self.local.http_url(node).expect("a cluster with HTTP")
     }
 
-    /// The owner's token.
     pub(crate) fn owner_token(&self) -> String {
         if !self.local.tls().owner_token().exists() {
             self.block_on(drachma::cli::users::ensure_owner_token(&self.local)).unwrap();
@@ -119,7 +118,6 @@ impl TestCluster {
         self.block_on(Client::connect(self.local.client_options(Some(TIMEOUT)).with_identity(identity)))
     }
 
-    /// A client of a user.
     pub(crate) fn client_as(&self, user: &str) -> Client {
         self.connect_with(&self.identity(user)).unwrap()
     }

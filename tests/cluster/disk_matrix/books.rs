@@ -8,7 +8,6 @@ use crate::http::api::{Api, Reply};
 use crate::support::{TIMEOUT, TestCluster};
 
 const ACCOUNTS: usize = 12;
-/// Payments in a batch.
 const BATCH: usize = 200;
 
 /// The payer and the payee of a payment. Its amount is its number plus one.
@@ -92,7 +91,6 @@ impl ModelClient {
         payments.iter().enumerate().map(date).collect()
     }
 
-    /// Makes new payments.
     pub(super) fn pay(&mut self, count: usize) -> Checked {
         for numbers in (self.dates.len()..self.dates.len() + count).collect::<Vec<_>>().chunks(BATCH) {
             let dates = self.send(numbers)?;

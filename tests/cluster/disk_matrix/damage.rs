@@ -110,7 +110,6 @@ fn find(base: &Baseline, (node, directory): (NodeId, &Path), damage: &NodeDamage
     (path, fs::read(older).unwrap_or_default())
 }
 
-/// Damage that was done.
 pub(super) struct InjectedDamage {
     directory: PathBuf,
     path: PathBuf,

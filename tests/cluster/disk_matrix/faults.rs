@@ -8,7 +8,6 @@ use drachma_protocol::rng::Rng;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum DamageKind {
     Flip,
-    /// A block has zeros.
     Zero,
     Truncate,
     Missing,
@@ -56,7 +55,6 @@ pub(super) enum NodeActivity {
     Cold,
 }
 
-/// The damage of one node.
 #[derive(Clone, Copy)]
 pub(super) struct NodeDamage {
     pub(super) kind: DamageKind,

@@ -16,7 +16,6 @@ const SIZE: u64 = 4 << 30;
 /// A marker begins at a multiple of its size, in its file and so in the image.
 const MARKER_BYTES: usize = size_of::<u128>();
 
-/// A mounted image.
 pub(super) struct Disk {
     scratch: ScratchDir,
     image: File,

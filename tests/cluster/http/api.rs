@@ -179,7 +179,6 @@ impl Api {
     }
 }
 
-/// How many of the replies have this status.
 pub(crate) fn count(replies: &[Reply], status: u16) -> usize {
     replies.iter().filter(|reply| reply.status == status).count()
 }

@@ -14,7 +14,6 @@ use crate::http::api::Api;
 use crate::http::schema::{assert_obeys, is_date};
 use crate::support::{TIMEOUT, TestCluster, configuration, content, text};
 
-/// The turns of the client.
 const TURNS: usize = 60;
 
 /// Sends the hostile client's requests, and returns the names that got outcomes. No request that `hostile::excess`

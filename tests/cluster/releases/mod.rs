@@ -101,7 +101,6 @@ impl Release {
         assert!(failed.is_empty(), "failed on {failed:?}");
     }
 
-    /// The path of its copy of a generated file.
     fn copy_of(&self, file: &str) -> PathBuf {
         self.0.join(Path::new(file).file_name().unwrap())
     }

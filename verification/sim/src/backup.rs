@@ -83,7 +83,6 @@ impl Backup {
     }
 }
 
-/// The rows of all parts.
 pub fn rows(parts: &[BackupPart]) -> impl Iterator<Item = &Change> {
     parts.iter().flat_map(|part| if let BackupPart::Changes(batch) = part { batch.rows.as_slice() } else { &[] })
 }

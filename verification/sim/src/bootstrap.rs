@@ -106,7 +106,6 @@ impl BootstrapSimulation {
         self.founders.values().find_map(|founder| founder.vote.as_ref())
     }
 
-    /// The number of a founder's disk.
     pub(crate) fn disk(&self, node: NodeId) -> Option<u128> {
         self.founders.get(&node).map(|founder| founder.state.binding.disk)
     }

@@ -5,7 +5,6 @@
 
 use drachma_protocol::planted;
 
-/// The consequences of a bug.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum BugImpact {
     /// A safety property is violated. An assertion may end the role, or contradicting replicas may stop.
@@ -25,7 +24,6 @@ macro_rules! bugs {
         }
 
         impl Bug {
-            /// Every bug.
             pub const ALL: &'static [Bug] = &[$(Bug::$variant),+];
 
             /// Its name on the command line.
@@ -508,7 +506,6 @@ impl Bug {
         planted::is_planted(planted::hash(self.identifier()))
     }
 
-    /// Finds a bug by its name.
     pub fn from_name(name: &str) -> Option<Bug> {
         Bug::ALL.iter().copied().find(|bug| bug.name() == name)
     }

@@ -32,10 +32,8 @@ pub struct Clock {
     corrected: Option<u64>,
 }
 
-/// The error of a wall clock.
 #[derive(Clone, Copy, Debug)]
 enum WallClockError {
-    /// Correct.
     None,
     /// Off by this many microseconds.
     Off(i64),
@@ -51,7 +49,6 @@ const STROBE: u64 = 170_000;
 /// How much the monotonic clocks of a run drift.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Drift {
-    /// No drift.
     None,
     /// Within 1 %.
     Usual,
@@ -82,7 +79,7 @@ impl Clock {
         self.reading = 0;
     }
 
-    /// The monotonic clock.
+    /// The reading of the monotonic clock at the simulated time `now`.
     pub fn now(&self, now: u64) -> Time {
         Time(self.reading + (now - self.base) * self.rate / NOMINAL)
     }
@@ -94,7 +91,6 @@ impl Clock {
         self.base.saturating_add(u64::try_from(wait).unwrap_or(u64::MAX))
     }
 
-    /// Changes the rate from now on.
     pub fn set_rate(&mut self, now: u64, rate: u64) {
         self.reading = self.now(now).0;
         self.base = now;

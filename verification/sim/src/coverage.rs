@@ -63,7 +63,6 @@ names! {
 /// What can happen to a single frame or connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Wire {
-    /// A frame was lost.
     Lost,
     /// A frame arrived twice.
     Doubled,
@@ -233,7 +232,6 @@ const DISASTERS: &[&str] = &[
     "order",
 ];
 
-/// A group of counts.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum CoverageKind {
     /// Faults with a duration.
@@ -270,7 +268,7 @@ pub enum CoverageKind {
     Response,
     /// The refusals among the responses.
     Refusal,
-    /// Results of leadership transfers.
+    /// Results of handovers of leadership.
     LeaderTransfer,
     /// Results of replacing lost disks.
     Admission,
@@ -288,7 +286,6 @@ pub enum CoverageKind {
     Close,
     /// Changes of members and groups.
     Growth,
-    /// Backups and restores.
     Backup,
     /// Disasters, and what their recoveries have found.
     Disaster,
@@ -345,7 +342,6 @@ impl CoverageKind {
         CoverageKind::Event,
     ];
 
-    /// Its title in the report.
     pub const fn title(self) -> &'static str {
         match self {
             CoverageKind::Fault => "faults",
@@ -385,7 +381,6 @@ impl CoverageKind {
         }
     }
 
-    /// The names of all counts of this kind.
     fn names(self) -> Vec<&'static str> {
         let first = |kinds: &'static [(&'static str, u64)]| kinds.iter().map(|(name, _)| *name).collect();
         match self {
@@ -527,7 +522,6 @@ impl Coverage {
         }
     }
 
-    /// The number of occurrences.
     pub fn count(&self, kind: CoverageKind, name: &str) -> u64 {
         self.counts[kind as usize].iter().find(|(other, _)| *other == name).map_or(0, |(_, count)| *count)
     }

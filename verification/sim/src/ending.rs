@@ -9,7 +9,6 @@ use drachma_protocol::ids::GroupId;
 
 use crate::checkers::{Checkers, FinalState, Violation};
 
-/// The verdict on a run.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum RunVerdict {
     /// Every check has held, including the final ones.
@@ -38,7 +37,6 @@ pub enum NotJudged {
 }
 
 impl RunVerdict {
-    /// Runs the final check of every checker.
     pub(crate) fn from_final_checks(checkers: &mut Checkers, end: &FinalState<'_>) -> RunVerdict {
         if let Err(violation) = checkers.check_each(|checker| checker.at_end(end)) {
             return RunVerdict::Failed(violation);

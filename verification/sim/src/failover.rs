@@ -27,7 +27,6 @@ pub const CLIENT_TIMEOUT: u64 = 10_000;
 /// Heartbeat interval and election timeout, as shipped.
 const TIMERS: (Span, Span) = (Span::from_millis(75), Span::from_millis(250));
 
-/// The measurements.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Failovers {
     /// Durations of failovers detected by broken connections, in microseconds, ascending.

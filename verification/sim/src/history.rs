@@ -23,7 +23,6 @@ use crate::users::Rights;
 /// One transfer as its client saw it.
 #[derive(Clone, Debug)]
 pub struct TransferRecord {
-    /// The content.
     pub transfer: Transfer,
     /// When it was first sent, in microseconds.
     pub invoked: u64,
@@ -51,13 +50,11 @@ impl TransferRecord {
 /// One linearizable read that was answered.
 #[derive(Clone, Debug)]
 pub struct ReadRecord {
-    /// Which account.
     pub account: AccountId,
     /// When the answered copy of the request was sent.
     pub invoked: u64,
     /// When the response arrived.
     pub completed: u64,
-    /// The response.
     pub found: Option<Account>,
 }
 
@@ -87,13 +84,11 @@ pub struct SessionRead {
     pub session: (u64, u64),
     /// `Session` or `Any`.
     pub level: Level,
-    /// Which account.
     pub account: AccountId,
     /// When it was first sent.
     pub invoked: u64,
     /// When the response arrived.
     pub completed: u64,
-    /// The response.
     pub found: Option<Account>,
 }
 
@@ -104,18 +99,14 @@ pub struct SessionWrite {
     pub session: (u64, u64),
     /// Since when.
     pub at: u64,
-    /// The account that it changed.
     pub account: AccountId,
-    /// The amount debited.
     pub debit: u128,
-    /// The amount credited.
     pub credit: u128,
 }
 
 /// The postings of an account, read page by page.
 #[derive(Clone, Debug)]
 pub struct ListRecord {
-    /// Which account.
     pub account: AccountId,
     /// Whether the newest come first.
     pub newest: bool,
@@ -123,23 +114,18 @@ pub struct ListRecord {
     pub pages: Vec<PageRecord>,
 }
 
-/// A page of a list.
 #[derive(Clone, Debug)]
 pub struct PageRecord {
     /// When the answered copy of the request was sent.
     pub invoked: u64,
-    /// Its transfers.
     pub rows: Vec<TxnId>,
-    /// The cursor of the next page.
     pub next: Option<drachma_protocol::model::ListCursor>,
 }
 
 /// One command to create accounts, as its client saw it.
 #[derive(Clone, Debug)]
 pub struct CreationRecord {
-    /// The group it was sent to.
     pub group: GroupId,
-    /// The requested accounts.
     pub accounts: Vec<NewAccount>,
     /// When it was first sent.
     pub invoked: u64,
@@ -150,7 +136,6 @@ pub struct CreationRecord {
 /// A lookup that was answered. Any replica answers it from its applied state.
 #[derive(Clone, Copy, Debug)]
 pub struct LookupRecord {
-    /// The id.
     pub txn: TxnId,
     /// When the answered copy of the request was sent.
     pub invoked: u64,
@@ -163,7 +148,6 @@ pub struct LookupRecord {
 /// One of several contents sent under the same id.
 #[derive(Clone, Debug)]
 pub struct RivalRecord {
-    /// The content.
     pub transfer: Transfer,
     /// When it was first sent.
     pub invoked: u64,
@@ -184,20 +168,17 @@ pub struct IdConflictRecord {
 /// One final response to a transaction.
 #[derive(Clone, Debug)]
 pub struct TransactionAnswer {
-    /// When it arrived.
+    /// When it arrived, in microseconds.
     pub at: u64,
-    /// The outcome.
     pub outcome: Outcome,
     /// The response says that the transaction had been executed before.
     pub replayed: bool,
-    /// The replies of the operations.
     pub replies: Option<Vec<Reply>>,
 }
 
 /// A transaction as its client saw it.
 #[derive(Clone, Debug)]
 pub struct TransactionRecord {
-    /// The content.
     pub transaction: Transaction,
     /// It was sent to a coordinator.
     pub coordinated: bool,
@@ -245,7 +226,6 @@ pub struct HostileRecord {
 /// Keys and accounts read together outside a transaction.
 #[derive(Clone, Debug)]
 pub struct QueryRecord {
-    /// What was read.
     pub operations: Vec<Operation>,
     /// The replies, one for each operation.
     pub replies: Vec<Reply>,
@@ -258,7 +238,6 @@ pub struct QueryRecord {
 /// A request that is malformed or was sent to the wrong group.
 #[derive(Clone, Debug)]
 pub struct InvalidRequestRecord {
-    /// What is wrong with it.
     pub defect: &'static str,
     /// Its transfers, which are sent nowhere else.
     pub transfers: Vec<Transfer>,
@@ -273,18 +252,14 @@ pub struct InvalidRequestRecord {
 pub struct AuditRecord {
     /// When its first request was sent.
     pub invoked: u64,
-    /// The ledger.
     pub ledger: u32,
-    /// The sums.
     pub balance: TrialBalance,
 }
 
 /// A window of the change stream.
 #[derive(Clone, Debug)]
 pub struct WindowRecord {
-    /// The filter of its reader.
     pub filter: ChangeFilter,
-    /// What was delivered.
     pub window: ChangeWindow,
 }
 
@@ -296,22 +271,18 @@ pub type StreamPosition = (Timestamp, TxnId);
 pub struct BooksRecord {
     /// When its first request was sent.
     pub invoked: u64,
-    /// The rights of its user.
     pub rights: Rights,
-    /// What was read.
     pub reading: BooksRead,
 }
 
 /// The content of a [`BooksRecord`].
 #[derive(Clone, Debug)]
 pub enum BooksRead {
-    /// A report.
     Report(SumsRequest, ReportSums),
     /// A page of accounts, in the order of their names.
     Accounts(SortedRequest, SortedAccounts),
     /// The first pages of a list of transactions.
     Transactions {
-        /// Its filter.
         filter: Box<TransactionFilter>,
         /// The most rows of a page.
         limit: u32,
@@ -324,11 +295,8 @@ pub enum BooksRead {
     Events(Range<Timestamp>, Vec<Event>),
     /// A report of the shop's ledger by effective dates, which may come from kept totals.
     Period {
-        /// What it asks for.
         request: ReportRequest,
-        /// The chart that it has read.
         chart: Option<Chart>,
-        /// The result.
         report: Box<Report>,
     },
 }
@@ -345,7 +313,6 @@ impl BooksRead {
     }
 }
 
-/// A page of a list of transactions.
 #[derive(Clone, Debug)]
 pub struct ListedPage {
     /// Its rows, without the definitions of their ledgers.
@@ -370,13 +337,10 @@ pub enum ShopRequest {
 /// The result of such a call.
 #[derive(Clone, Debug)]
 pub enum ShopResult {
-    /// The payment has committed.
     Paid(Box<Receipt>),
     /// The cancel has forced or found this.
     Settled(Cancellation),
-    /// The lookup has found this.
     Found(Box<Details>),
-    /// Any other result.
     Failed(Error),
 }
 
@@ -392,14 +356,12 @@ impl ShopResult {
     }
 }
 
-/// One call of the shop.
 #[derive(Clone, Debug)]
 pub struct CallRecord {
     /// The name that it concerns.
     pub name: TxnName,
-    /// What it asks for.
     pub request: ShopRequest,
-    /// When it began.
+    /// When it began, in microseconds.
     pub invoked: u64,
     /// The accounts that it has read for a sweep.
     pub read: Vec<Account>,

@@ -19,7 +19,6 @@ pub struct LeaderMover {
 }
 
 impl LeaderMover {
-    /// An operator.
     pub fn new(rng: Rng) -> LeaderMover {
         LeaderMover { rng, last_correlation: 0 }
     }

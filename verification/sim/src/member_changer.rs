@@ -15,13 +15,11 @@ const UNKNOWN: NodeId = NodeId(999);
 /// What the operator sees of a group.
 #[derive(Clone, Copy, Debug)]
 pub struct MembersView<'a> {
-    /// Its members.
     pub members: &'a Members,
     /// The nodes of its first members.
     pub founders: &'a [NodeId],
     /// Its leader, as far as known.
     pub leader: Option<NodeId>,
-    /// All nodes of the cluster.
     pub nodes: &'a [NodeId],
     /// The nodes that are down or damaged.
     pub unhealthy: &'a [NodeId],
@@ -34,7 +32,6 @@ pub struct MemberChanger {
 }
 
 impl MemberChanger {
-    /// An operator.
     pub fn new(uses_witnesses: bool, rng: Rng) -> MemberChanger {
         MemberChanger { rng, uses_witnesses }
     }

@@ -11,10 +11,8 @@ use drachma_protocol::rng::Rng;
 
 use crate::draw::{between, exponential, per_100_000, permille};
 
-/// A sender or receiver.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Endpoint {
-    /// A node of the cluster.
     Node(NodeId),
     /// A client, by its number.
     Client(u32),
@@ -98,10 +96,8 @@ impl LinkFaultRates {
 /// A directed link.
 pub type Link = (Endpoint, Endpoint);
 
-/// Damage to a frame in flight.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum FrameDamage {
-    /// Nothing.
     None,
     /// Some of its bits are changed.
     Corrupted,
@@ -116,7 +112,6 @@ pub struct Arrival {
     pub at: u64,
     /// The connection that carries it; none for duplicates and stragglers.
     pub connection: Option<u32>,
-    /// Its damage.
     pub damage: FrameDamage,
 }
 
@@ -150,7 +145,6 @@ struct LinkState {
 /// Bytes received on one direction of a connection that do not form a complete frame yet.
 #[derive(Debug, Default)]
 pub struct ReceiveBuffer {
-    /// The bytes.
     pub bytes: Vec<u8>,
     /// Some of them were changed in flight.
     pub tainted: bool,
@@ -164,7 +158,6 @@ pub struct Network {
 }
 
 impl Network {
-    /// A network without partitions.
     pub fn new(options: NetworkOptions, rng: Rng) -> Network {
         Network { options, rng, links: BTreeMap::new() }
     }
@@ -238,7 +231,6 @@ impl Network {
         bytes
     }
 
-    /// Whether a link is cut now.
     pub fn is_cut(&self, link: Link) -> bool {
         self.links.get(&link).is_some_and(|state| state.cuts > 0)
     }

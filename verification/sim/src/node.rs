@@ -72,7 +72,6 @@ pub trait SimulatedRole: Role {
         DamageStatus::default()
     }
 
-    /// A summary of its state.
     fn state_summary(&self) -> RoleSummary {
         RoleSummary::new()
     }
@@ -99,13 +98,9 @@ impl SimulatedRole for StoppedRole {}
 /// The initial data for the roles of a group on a node.
 #[derive(Clone, Debug)]
 pub struct RoleInit {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The node.
     pub node: NodeId,
-    /// The group.
     pub group: GroupId,
-    /// The node's cluster map.
     pub map: ClusterMap,
     /// What the node recovered of the group from its disk.
     pub recovered: RecoveredLog,
@@ -136,9 +131,7 @@ pub trait SimulatedRoleFactory {
 
 /// A role with its mailbox and the state that the simulator keeps for it.
 pub struct RoleSlot {
-    /// Its address.
     pub address: Address,
-    /// The role.
     pub role: Box<dyn SimulatedRole>,
     /// Inputs not processed yet.
     pub mailbox: VecDeque<Input>,
@@ -162,15 +155,12 @@ pub struct RoleSlot {
     pub posted: u64,
 }
 
-/// A node.
 pub struct Node {
-    /// Its id.
     pub id: NodeId,
     /// How often the node has started. Events that were scheduled during an earlier boot are ignored.
     pub boot: u32,
     /// The highest format version that its program knows. Changes only while it is down.
     pub supported_format: u8,
-    /// Its clocks.
     pub clocks: Clock,
     /// The latest time given to its roles, for which time must not go back.
     pub last_step_time: Time,
@@ -187,7 +177,6 @@ pub struct Node {
     pub map_sync: ClusterMapSync,
     /// The creation or deletion of a replica that the current sync completes.
     pub reconciling: Option<ReconcileAction>,
-    /// Whether the process is paused.
     pub paused: bool,
     /// Its data was damaged or wiped in this run, so chosen entries may be missing.
     pub damaged: bool,
@@ -198,19 +187,16 @@ pub struct Node {
     pub is_at_risk: bool,
     /// Its data is unusable, so it cannot start again in this run.
     pub lost: bool,
-    /// The id of its data directory.
     pub directory: DirectoryId,
     /// The id of its first data directory: for a founder, the number of the disk that `init` has bound.
     pub first_directory: DirectoryId,
     /// It has no data, and waits for its cluster or for `init`.
     pub is_waiting: bool,
-    /// Its log.
     pub disk: Disk,
     /// A good disk that was taken out of it, with the id of its directory.
     pub spare: Option<(DirectoryId, Disk)>,
     /// It runs on a disk that was put back, which its groups may have replaced meanwhile.
     pub runs_on_old_disk: bool,
-    /// An old copy of its disk.
     pub disk_copy: Option<Disk>,
     /// If the node runs on an old copy of its disk: the groups that must detect the rollback, each with the node's
     /// replica id in that copy.
@@ -219,7 +205,6 @@ pub struct Node {
     pub outdated_in_doubt: Vec<GroupId>,
     /// Its disk is down to its reserve until the faults end, if the run has faults.
     pub is_low_on_space: bool,
-    /// A sync is in progress.
     pub syncing: bool,
     /// The writes that the current sync makes durable, each with the role slot to notify.
     pub syncing_writes: Vec<(usize, PersistToken)>,
@@ -240,7 +225,6 @@ pub struct Node {
 pub struct PendingFetch {
     /// The role.
     pub role_slot: usize,
-    /// The first slot.
     pub from: Slot,
     /// The slot after the last one.
     pub until: Slot,
@@ -344,7 +328,7 @@ impl Node {
         self.disk_faults().iter().any(|(_, fault)| matches!(fault.loss, PossibleLoss::State(of, _) if of == group))
     }
 
-    /// Its own clock.
+    /// The reading of the node's monotonic clock at the simulated time `now`.
     pub fn clock(&self, now: u64) -> Time {
         self.clocks.now(now)
     }
@@ -411,7 +395,6 @@ impl Node {
         }
     }
 
-    /// Starts the roles of a new replica.
     pub fn start_group(&mut self, group: GroupId, recovered: RecoveredLog, role_factory: &dyn SimulatedRoleFactory) {
         let map = self.disk.map.clone();
         let supported_format = self.supported_format;
@@ -515,7 +498,6 @@ impl Node {
         self.syncs_completed = 0;
     }
 
-    /// The slot of a role.
     pub fn role_slot_of(&self, address: Address) -> Option<usize> {
         self.role_slots.iter().position(|role_slot| role_slot.address == address && address.group != GroupId::NONE)
     }

@@ -16,7 +16,6 @@ use crate::faults::{BitRotOptions, DamageKind, DamageSite, FaultKind, Swarm};
 /// Everything that determines a run.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Plan {
-    /// The seed of all draws.
     pub seed: u64,
     /// The values that replace drawn ones.
     pub with: Overrides,
@@ -292,12 +291,10 @@ rights=N (microseconds between two changes of the users' rights; 0 for no users)
 greedy=1 (a client that aims at every limit; 0 for none) \
 vary=N (other draws within the same run)";
 
-    /// Whether nothing is replaced.
     pub fn is_empty(&self) -> bool {
         *self == Overrides::default()
     }
 
-    /// A number that was set.
     pub fn number(&self, name: &str) -> Option<u64> {
         self.numbers.get(name).copied()
     }

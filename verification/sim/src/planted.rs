@@ -19,27 +19,20 @@ use crate::plan::{Overrides, Plan};
 use crate::run::Simulation;
 use crate::trace::TraceRetention;
 
-/// The seeds to try.
 #[derive(Clone, Copy, Debug)]
 pub struct Seeds {
-    /// The first.
     pub from: u64,
-    /// How many.
     pub count: u64,
-    /// The number of threads.
     pub threads: usize,
 }
 
-/// The result of the hunt for a bug.
 #[derive(Clone, Debug)]
 pub struct HuntResult {
-    /// The bug.
     pub bug: Bug,
     /// The first seed that showed it, with the violation.
     pub found: Option<(u64, Violation)>,
     /// The number of seeds tried, including the one that showed it.
     pub seeds: u64,
-    /// Duration of the hunt.
     pub time: Duration,
 }
 

@@ -23,7 +23,6 @@ use crate::history::{History, QueryRecord, ReadRecord, TransactionAnswer};
 pub struct InvalidLine {
     /// The line number, from 1.
     pub line: usize,
-    /// The problem.
     pub message: String,
 }
 

@@ -124,14 +124,12 @@ impl SimulatedRole for Leader {
     }
 }
 
-/// The real roles of a cluster.
 pub struct RealRoles {
     shape: ClusterShape,
     first_map: ClusterMap,
 }
 
 impl RealRoles {
-    /// The real roles of this cluster.
     pub fn new(shape: ClusterShape) -> RealRoles {
         RealRoles { first_map: shape.cluster(), shape }
     }

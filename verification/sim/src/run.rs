@@ -21,14 +21,10 @@ pub const LINES: usize = 60;
 /// The maximum length of a line in a report: long batches in hexadecimal are useless.
 const LONGEST_LINE: usize = 400;
 
-/// A run that failed.
 #[derive(Debug)]
 pub struct Failure {
-    /// The seed.
     pub seed: u64,
-    /// The plan of the run.
     pub plan: Plan,
-    /// What failed.
     pub violation: Violation,
     /// The number of events until then.
     pub events: u64,
@@ -94,13 +90,10 @@ pub struct Simulation<'a> {
 
 /// A hunt over many seeds.
 pub struct Hunt<'a> {
-    /// The first seed.
     pub from: u64,
-    /// The number of seeds.
     pub count: u64,
     /// The values that replace drawn ones.
     pub with: Overrides,
-    /// The number of threads.
     pub threads: usize,
     /// The number of trace lines in a report.
     pub lines: usize,
@@ -108,18 +101,13 @@ pub struct Hunt<'a> {
     pub shrink: Option<ShrinkLimits>,
     /// Set it to stop early.
     pub stop: &'a AtomicBool,
-    /// The progress so far.
     pub progress: &'a HuntProgress,
 }
 
-/// The progress of a hunt.
 #[derive(Debug, Default)]
 pub struct HuntProgress {
-    /// Completed seeds.
     pub seeds: AtomicU64,
-    /// Failed seeds.
     pub failed: AtomicU64,
-    /// Events so far.
     pub events: AtomicU64,
     /// Simulated microseconds so far.
     pub length: AtomicU64,
@@ -251,17 +239,12 @@ impl Simulation<'_> {
 /// The totals of many runs.
 #[derive(Debug, Default)]
 pub struct HuntSummary {
-    /// Runs that passed.
     pub passed: u64,
     /// Simulated microseconds.
     pub length: u64,
-    /// Events.
     pub events: u64,
-    /// Requested transfers.
     pub transfers: u64,
-    /// Committed transfers.
     pub committed: u64,
-    /// Reads that were answered.
     pub reads: u64,
     /// The seeds that neither passed nor failed, with the reasons.
     pub not_judged: Vec<(u64, NotJudged)>,
@@ -271,7 +254,6 @@ pub struct HuntSummary {
     pub tightest_recovery: (u64, u64),
     /// The counts of everything that happened.
     pub coverage: Coverage,
-    /// The seeds that failed, with the violations.
     pub failed: Vec<(u64, Violation)>,
 }
 
@@ -296,7 +278,6 @@ impl HuntSummary {
         }
     }
 
-    /// The number of seeds that have run.
     pub fn seeds(&self) -> u64 {
         self.passed + self.failed.len() as u64 + self.not_judged.len() as u64
     }

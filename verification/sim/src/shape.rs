@@ -119,12 +119,10 @@ impl ClusterShape {
         nodes
     }
 
-    /// The groups that have a replica on a node.
     pub fn groups_on(&self, node: NodeId) -> Vec<GroupId> {
         self.groups.iter().filter(|(_, nodes)| nodes.contains(&node)).map(|(group, _)| *group).collect()
     }
 
-    /// The nodes of a group.
     pub fn members(&self, group: GroupId) -> &[NodeId] {
         self.groups.iter().find(|(g, _)| *g == group).map_or(&[], |(_, nodes)| nodes)
     }

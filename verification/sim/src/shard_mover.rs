@@ -22,11 +22,9 @@ use accounts::Accounts;
 /// An order, the group that gets it, and the time until it is sent, in microseconds.
 #[derive(Clone, Debug)]
 pub struct ScheduledOrder {
-    /// The delay.
+    /// The delay, in microseconds.
     pub after: u64,
-    /// The group.
     pub group: GroupId,
-    /// The order.
     pub call: OperatorCall,
 }
 
@@ -64,7 +62,6 @@ impl ShardMover {
         }
     }
 
-    /// Sets the groups that shall have shards.
     pub fn set_groups(&mut self, groups: Vec<GroupId>) {
         self.former.extend(&self.groups);
         self.former.retain(|group| !groups.contains(group));
@@ -184,7 +181,6 @@ impl ShardMover {
     }
 }
 
-/// An order for a shard.
 pub fn order(Ownership { shard, generation, owner, .. }: Ownership, action: MoveAction) -> ScheduledOrder {
     ScheduledOrder {
         after: 0,
@@ -193,7 +189,6 @@ pub fn order(Ownership { shard, generation, owner, .. }: Ownership, action: Move
     }
 }
 
-/// An order for a move in progress.
 pub fn order_for_move(record: &Departure, action: MoveAction) -> ScheduledOrder {
     let MoveId { shard, generation, source: owner, order: number, .. } = record.id;
     if record.id.is_account_move() {

@@ -16,28 +16,21 @@ use crate::run::Simulation;
 use crate::trace::TraceRetention;
 use crate::world::RunOutcome;
 
-/// The limits of a search.
 #[derive(Clone, Copy, Debug)]
 pub struct ShrinkLimits {
-    /// Maximum duration.
     pub time: Duration,
-    /// Maximum number of runs.
     pub runs: u64,
 }
 
 impl Default for ShrinkLimits {
-    /// Twenty seconds.
     fn default() -> ShrinkLimits {
         ShrinkLimits { time: Duration::from_secs(20), runs: 20_000 }
     }
 }
 
-/// A shrunk failure.
 #[derive(Clone, Debug)]
 pub struct ShrunkFailure {
-    /// The plan that fails.
     pub plan: Plan,
-    /// Events of its run.
     pub events: u64,
     /// Events of the original run.
     pub before: u64,

@@ -21,14 +21,11 @@ pub struct TraceRetention {
     pub lines: usize,
     /// Maximum size in bytes, with line ends.
     pub bytes: usize,
-    /// The format.
     pub form: TraceFormat,
 }
 
-/// The format of a trace.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum TraceFormat {
-    /// Plain text.
     Text,
     /// Rows of the trace viewer, with the states of the roles.
     Rows,
@@ -54,7 +51,6 @@ impl TraceRetention {
     }
 }
 
-/// The trace of one run.
 #[derive(Debug)]
 pub struct Trace {
     hash: u64,
@@ -142,7 +138,6 @@ impl Trace {
         xxh3_64(&self.hash.to_be_bytes())
     }
 
-    /// The number of events.
     pub fn events(&self) -> u64 {
         self.events
     }

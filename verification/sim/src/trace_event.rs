@@ -46,7 +46,6 @@ impl fmt::Display for Party {
 /// A message, request or response.
 #[derive(Clone, Copy, Debug)]
 pub enum TracedContent<'a> {
-    /// A message between roles.
     Message(&'a Message),
     /// A client's request with its correlation id.
     Request(u64, &'a Request),
@@ -55,7 +54,6 @@ pub enum TracedContent<'a> {
 }
 
 impl TracedContent<'_> {
-    /// The name of its kind.
     pub fn kind(&self) -> &'static str {
         match self {
             TracedContent::Message(Message::Paxos(message)) => message.kind(),
@@ -80,13 +78,10 @@ impl fmt::Display for TracedContent<'_> {
 /// A message in transit, with its sender and receiver.
 #[derive(Clone, Copy, Debug)]
 pub struct TracedMessage<'a> {
-    /// The sender.
     pub from: Party,
-    /// The receiver.
     pub to: Party,
     /// The number of its frame, from 1; 0 within a node.
     pub number: u32,
-    /// The content.
     pub content: TracedContent<'a>,
 }
 
@@ -97,13 +92,11 @@ pub enum TraceEvent<'a> {
     Sent(TracedMessage<'a>, u64),
     /// Sent, and lost at once.
     Lost(TracedMessage<'a>),
-    /// Arrived.
     Arrived(TracedMessage<'a>),
     /// Passed from one role to another on the same node.
     Local(TracedMessage<'a>),
     /// A role makes records durable.
     Persists(Address, PersistToken, &'a [WalRecord]),
-    /// A role logs an event.
     Role(Address, &'a Trace),
     /// A role's deadline has passed.
     Timer(Address),

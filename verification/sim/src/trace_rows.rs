@@ -81,13 +81,11 @@ fn inner(message: &Message) -> String {
     }
 }
 
-/// The state of a role from now on.
 pub(crate) fn state(at: u64, who: Party, shown: &RoleSummary) -> Row {
     let fields: Vec<String> = shown.iter().map(|(name, value)| format!("{name}\t{value}")).collect();
     Row { detail: fields.join("\n\n"), ..Row::new(at, RowKind::State, who, "") }
 }
 
-/// A failed check.
 pub(crate) fn violation(at: u64, Violation { checker, class, text }: &Violation) -> Row {
     Row { words: Description::new(text), ..Row::new(at, RowKind::Violated, "", format!("{checker} ({class})")) }
 }

@@ -29,9 +29,7 @@ const COMPOSED: [&[UserRole]; 5] = {
 /// A user's entry in a file. Checkers use it instead of the [`Grant`], whose logic they test.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Rights {
-    /// The user.
     pub user: UserName,
-    /// Its roles.
     pub roles: &'static [UserRole],
     /// Its only ledger; `None` for all.
     pub ledger: Option<u32>,
@@ -60,7 +58,6 @@ impl Rights {
         Rights { roles: &[UserRole::Reader], ledger: Some(1), names: Some(PREFIXES[0]), ..Rights::all(client) }
     }
 
-    /// Whether these are all rights.
     pub fn are_all(&self) -> bool {
         self.roles == UserRole::DATA_ROLES
     }

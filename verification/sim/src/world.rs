@@ -107,18 +107,14 @@ pub struct World<'a> {
     divergence: DivergenceCheck,
 }
 
-/// The result of a run.
 #[derive(Debug)]
 pub struct RunOutcome {
-    /// The verdict.
     pub verdict: RunVerdict,
     /// The hash of the trace, which is equal for equal runs.
     pub hash: u64,
-    /// The number of events.
     pub events: u64,
     /// Its length in simulated microseconds.
     pub length: u64,
-    /// The number of faults drawn.
     pub faults: u64,
     /// The duration of the recovery after the healing, in simulated microseconds.
     pub recovery_time: u64,
@@ -250,7 +246,6 @@ impl<'a> World<'a> {
         self.runtime.bit_rot.begin(&mut self.ctx);
     }
 
-    /// The event loop.
     fn run_events(&mut self) {
         self.begin();
         while !self.ctx.verdict.has_failed() && self.ctx.trace.events() < self.ctx.max_events {

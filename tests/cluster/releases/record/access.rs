@@ -16,7 +16,6 @@ const DENIED: &str = "denied.token";
 const BOUNDED: &str = "bounded.token";
 /// This one has an expiry date, and its user has single permissions.
 const NARROW: &str = "narrow.token";
-/// The files with the tokens.
 pub(super) const TOKENS: [&str; 5] = [TOKEN, REVOKED, DENIED, BOUNDED, NARROW];
 
 /// Adds a user to the list, and writes the token to a file.

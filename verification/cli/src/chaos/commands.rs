@@ -11,7 +11,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::nodes::Nodes;
 use super::report::Verdict;
 
-/// A command for a cluster.
 pub(super) fn command(local: &LocalCluster, words: &[&str]) -> Command {
     command_with(local, &local.data().join("cluster.toml"), words)
 }

@@ -111,7 +111,6 @@ struct BackOfficeState {
     observations: Mutex<Observations>,
 }
 
-/// Running clients.
 pub(super) struct BackOffice {
     shared: Arc<BackOfficeState>,
     clients: JoinSet<Result<(), String>>,
@@ -177,11 +176,9 @@ impl BackOffice {
     }
 }
 
-/// The closed periods of a run.
 pub(super) struct ClosedPeriods(Vec<Period>);
 
 impl ClosedPeriods {
-    /// The number of periods.
     pub(super) fn count(&self) -> usize {
         self.0.len()
     }
@@ -224,7 +221,6 @@ fn update(account: &str, member: &str, value: &str) -> Value {
     json!({ "update": [{ "ledger": LEDGER, "name": account, member: value }] })
 }
 
-/// One client.
 struct Clerk {
     shared: Arc<BackOfficeState>,
     rng: Rng,

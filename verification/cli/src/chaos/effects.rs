@@ -12,7 +12,6 @@ use drachma_sim::script::{Script, ScriptStep, Trigger, Verb};
 
 use super::report::{CheckStatus, Verdict};
 
-/// Evidence that a fault has happened.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum FaultEvidence {
     /// A node was killed at the point with this name.

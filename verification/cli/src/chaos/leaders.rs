@@ -8,9 +8,7 @@ use drachma_client::Client;
 use drachma_protocol::ids::{GroupId, NodeId};
 use tokio::task::AbortHandle;
 
-/// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
-/// Timeout of a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The known leaders, shared by all clones.

@@ -8,7 +8,6 @@ use drachma_sim::verify::clients::ClientHistory;
 
 use super::report::{CheckStatus, Verdict};
 
-/// Timeout of the check.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Checks a history, real or simulated.

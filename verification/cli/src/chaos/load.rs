@@ -31,18 +31,15 @@ pub(super) struct LoadState {
     observations: Mutex<Observations>,
 }
 
-/// The observations of the clients.
 #[derive(Default)]
 pub(super) struct Observations {
     /// Every operation that has ended.
     pub(super) samples: Vec<Sample>,
     /// Every transfer, with its outcome if known.
     pub(super) transfers: Vec<(Transfer, Option<Outcome>)>,
-    /// Violated invariants.
     pub(super) violations: Vec<WorkloadError>,
 }
 
-/// Running clients.
 pub(super) struct Load {
     shared: Arc<LoadState>,
     clients: JoinSet<()>,
@@ -102,7 +99,6 @@ impl Load {
         self.shared.began
     }
 
-    /// The observations so far.
     pub(super) fn observations(&self) -> MutexGuard<'_, Observations> {
         self.shared.observations()
     }
@@ -142,7 +138,6 @@ impl LoadState {
     }
 }
 
-/// One client.
 struct LoadClient {
     shared: Arc<LoadState>,
     client: Client,

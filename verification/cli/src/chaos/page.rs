@@ -26,7 +26,6 @@ const STYLE: &str = ":root{color-scheme:light dark;font:14px/1.5 system-ui,sans-
                      0;vertical-align:top}.pass{color:#18794e}.fail{color:#c62a2f;font-weight:bold}.undecided{color:#ad5700}svg{width:100%;height:auto}svg \
                      text{font-size:11px;fill:currentColor}.grid{stroke:currentColor;stroke-opacity:.15}.fault{fill:#c62a2f;fill-opacity:.35}.shade{fill:#c62a2f;fill-opacity:.06}.rate{fill:#3b7dd8;fill-opacity:.5}.median{fill:none;stroke:#18794e;stroke-width:1.5}.most{fill:none;stroke:#ad5700}.muted{opacity:.7}";
 
-/// Renders the whole page.
 pub(super) fn render(report: &Report) -> String {
     let title = escaped(&format!("{} ({})", report.script, report.state().as_str()));
     let mut text = format!(

@@ -14,7 +14,6 @@ use toml::Spanned;
 /// An optional value, with its position in the file.
 type Value<T> = Option<Spanned<T>>;
 
-/// The longest run.
 const MAX_RUN_LENGTH: Duration = Duration::from_secs(86_400);
 
 /// A script as written in the file.

@@ -29,7 +29,6 @@ use drachma::cli::progress::Progress;
 use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
 use drachma_admin::audit::{self, OpeningBalances};
 
-/// Polling interval for the processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long nodes may take to start and to elect leaders.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -55,7 +54,6 @@ pub(super) fn run(plan: &ChaosPlan) -> Result<Report, Failure> {
     })
 }
 
-/// The state of a run.
 struct ChaosRun<'a> {
     plan: &'a ChaosPlan,
     nodes: Nodes,
@@ -230,7 +228,6 @@ impl ChaosRun<'_> {
         Ok(Verdict::of("processes", result))
     }
 
-    /// The final checks.
     async fn check_final_state(&mut self) -> Vec<Verdict> {
         let workload = self.load.check_end(&self.client).await;
         let workload = Verdict::of(

@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 use super::effects::{self, FaultEvidence};
 use drachma::cli::exit::Exit;
 
-/// How an operation ended.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum SampleOutcome {
     Committed,
@@ -25,7 +24,6 @@ pub(super) enum SampleOutcome {
 pub(super) struct Sample {
     /// The time since the beginning.
     pub(super) at: Duration,
-    /// The latency of the operation.
     pub(super) latency: Duration,
     pub(super) end: SampleOutcome,
 }
@@ -47,7 +45,6 @@ pub(super) struct Verdict {
     pub(super) text: String,
 }
 
-/// The state of a check.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum CheckStatus {
     Pass,
@@ -75,7 +72,6 @@ impl CheckStatus {
     }
 }
 
-/// The report of a run.
 #[derive(Clone, Debug)]
 pub(super) struct Report {
     pub(super) script: String,
@@ -93,7 +89,6 @@ pub(super) struct Report {
     pub(super) verdicts: Vec<Verdict>,
 }
 
-/// An interval of time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Bucket {
     /// Operations with a final response.
@@ -109,7 +104,6 @@ impl Report {
         self.verdicts.iter().map(|verdict| verdict.state).max().unwrap_or(CheckStatus::Undecided)
     }
 
-    /// The exit status.
     pub(super) fn exit(&self) -> Exit {
         match self.state() {
             CheckStatus::Pass => Exit::Done,
@@ -118,7 +112,6 @@ impl Report {
         }
     }
 
-    /// The command that repeats the run.
     pub(super) fn repeat_command(&self) -> String {
         let simulated = if self.simulated { " --sim" } else { "" };
         format!("drachma chaos run {}{simulated} --seed {}{}", self.script, self.seed, self.overrides)
@@ -205,7 +198,6 @@ impl Report {
         }
     }
 
-    /// The report as JSON.
     pub(super) fn to_json(&self) -> Value {
         let (gap, since) = self.longest_gap();
         let millis = |duration: Duration| duration.as_millis() as u64;
@@ -245,7 +237,6 @@ impl Report {
         })
     }
 
-    /// The report in one line.
     pub(super) fn summary(&self) -> String {
         let (gap, since) = self.longest_gap();
         format!(
@@ -272,7 +263,6 @@ pub(super) fn format_duration(duration: Duration) -> String {
     }
 }
 
-/// The report as text.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.summary())?;

@@ -165,7 +165,6 @@ struct ShopState {
     observations: Mutex<Observations>,
 }
 
-/// Running clients.
 pub(super) struct Shop {
     reader: Service,
     clients: JoinSet<()>,

@@ -20,10 +20,8 @@ use super::leaders::Leaders;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause before a request is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Timeout of a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The changes in progress.
 pub(super) struct TopologyChanges {
     operator: Operator,
     // Each ends when its change is in the map.

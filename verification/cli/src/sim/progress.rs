@@ -11,9 +11,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use drachma::cli::exit::Exit;
 
-/// Update interval on a terminal.
+/// Update interval if the output is a terminal.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
-/// Update interval elsewhere.
+/// Update interval if the output is a file or a pipe.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A flag that is set by SIGINT or SIGTERM. A second signal ends the process.

@@ -30,7 +30,6 @@ pub struct AccountMoves {
     generations: BTreeMap<AccountId, ShardGeneration>,
 }
 
-/// A state of a group.
 #[derive(Clone)]
 struct State {
     map: ShardMap,

@@ -75,7 +75,6 @@ fn created_by_transactions<'a>(end: &'a FinalState<'_>) -> impl Iterator<Item = 
     })
 }
 
-/// All accounts of all groups.
 fn all_accounts(end: &FinalState<'_>) -> Result<BTreeMap<AccountId, Account>, String> {
     let mut found = BTreeMap::new();
     for (group, replicas) in end.groups {

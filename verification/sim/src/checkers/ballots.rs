@@ -29,7 +29,6 @@ pub struct Ballots {
     leaders: BTreeMap<(GroupId, Ballot), (NodeId, u32)>,
 }
 
-/// The ballots of one replica.
 #[derive(Default)]
 struct ReplicaBallots {
     incarnation: Incarnation,

@@ -137,7 +137,6 @@ fn has_floor(flags: Flags) -> bool {
     flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS)
 }
 
-/// The amount that an operation names.
 fn amount_of(operation: &Operation) -> u128 {
     match operation {
         Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => transfer.amount,
@@ -146,7 +145,6 @@ fn amount_of(operation: &Operation) -> u128 {
     }
 }
 
-/// The items of a command, each as a transaction.
 pub(super) fn items_of(command: &ClientCommand) -> Vec<Transaction> {
     let alone = |id, operation| Transaction::new(id, Vec::new(), vec![operation]);
     match command.kind {

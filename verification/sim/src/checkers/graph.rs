@@ -72,7 +72,6 @@ impl fmt::Display for Cycle {
 const SEARCH_BUDGET: usize = 50_000_000;
 
 impl Graph {
-    /// Adds an operation.
     pub fn add_operation(&mut self, name: String) -> Node {
         self.add(Some(name))
     }
@@ -94,7 +93,6 @@ impl Graph {
         self.successors[before].push((after, reason));
     }
 
-    /// Adds the edges of real time.
     pub fn add_real_time_edges(&mut self, spans: &[(Node, Span)]) {
         let mut ends: Vec<u64> = spans.iter().filter_map(|(_, (_, end))| *end).collect();
         ends.sort_unstable();
@@ -231,7 +229,6 @@ impl Graph {
     }
 }
 
-/// The nodes on the path from `start` to `last`.
 fn path_between(distance: &std::collections::BTreeMap<Node, (usize, Node)>, start: Node, last: Node) -> Vec<Node> {
     let mut path = vec![last];
     let mut node = last;

@@ -153,7 +153,6 @@ struct Analysis<'a> {
     chain_key: Option<Key>,
 }
 
-/// Values read together.
 type ReadSet = BTreeMap<Key, Option<Value>>;
 
 impl<'a> Analysis<'a> {
@@ -364,7 +363,6 @@ impl<'a> Analysis<'a> {
         Ok(seen)
     }
 
-    /// The version of a key with this value.
     fn version(&self, key: &Key, value: Option<&Value>) -> Result<Option<u64>, String> {
         let last = self.final_values.get(key).map_or(&[][..], |value| value.as_bytes());
         Ok(match KeyRange::of(key) {
@@ -453,7 +451,6 @@ impl<'a> Analysis<'a> {
         Ok(())
     }
 
-    /// Checks the final values of the keys.
     fn check_final_values(&self) -> Verdict {
         let keys =
             [KeyRange::Chain, KeyRange::Broadcast].map(|key_range| self.key_ranges.everywhere(key_range)).concat();
@@ -552,7 +549,6 @@ impl<'a> Analysis<'a> {
     }
 }
 
-/// The appends of a transaction to lists.
 fn appends(transaction: &Transaction) -> impl Iterator<Item = &Put> {
     transaction.operations.iter().filter_map(|operation| match operation {
         Operation::Append(put) if KeyRange::of(&put.key) == Some(KeyRange::List) => Some(put),

@@ -77,7 +77,6 @@ impl Checker for Limits {
     }
 }
 
-/// Checks that an account satisfies its balance rules.
 pub(crate) fn check_balance_rules(account: &Account) -> Verdict {
     let debits = account.debits_posted.saturating_add(account.debits_pending);
     let credits = account.credits_posted.saturating_add(account.credits_pending);

@@ -142,14 +142,11 @@ pub enum ViolationClass {
     Crash,
 }
 
-/// A checker's finding.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Violation {
-    /// The checker that found it.
     pub checker: &'static str,
     /// The kind of property that was violated.
     pub class: ViolationClass,
-    /// A description.
     pub text: String,
 }
 
@@ -158,9 +155,7 @@ pub type Verdict = Result<(), String>;
 
 /// A replica has written to its log.
 pub struct LogWrite<'a> {
-    /// The node.
     pub node: NodeId,
-    /// The group.
     pub group: GroupId,
     /// The token, which is repeated in [`Checker::on_durable`].
     pub token: PersistToken,
@@ -170,9 +165,7 @@ pub struct LogWrite<'a> {
 
 /// A replica has started with this recovered state: with its node, or because the node has just created it.
 pub struct ReplicaStart<'a> {
-    /// The node.
     pub node: NodeId,
-    /// The group.
     pub group: GroupId,
     /// The recovered state, which is durable.
     pub recovered: &'a RecoveredLog,
@@ -182,11 +175,8 @@ pub struct ReplicaStart<'a> {
 
 /// A node begins to delete a replica.
 pub struct ReplicaDeletion {
-    /// The node.
     pub node: NodeId,
-    /// The group.
     pub group: GroupId,
-    /// The replica.
     pub incarnation: Incarnation,
     /// Whether some replica has applied the end of the group.
     pub is_closed: bool,
@@ -194,11 +184,8 @@ pub struct ReplicaDeletion {
 
 /// A role has sent a message, on the same node or to another.
 pub struct SentMessage<'a> {
-    /// The sender.
     pub from: Address,
-    /// The receiver.
     pub to: Address,
-    /// What it says.
     pub message: &'a Message,
     /// Its encoded size in bytes; zero on the same node.
     pub bytes: usize,
@@ -208,11 +195,9 @@ pub struct SentMessage<'a> {
 
 /// A role has responded to a copy of a request.
 pub struct SentReply<'a> {
-    /// The responding role.
     pub from: Address,
     /// The copy of the request.
     pub to: Origin,
-    /// The response.
     pub response: &'a Response,
     /// The applied length of the replica on that node.
     pub applied: Slot,
@@ -222,9 +207,7 @@ pub struct SentReply<'a> {
 
 /// A replica has applied more entries.
 pub struct AppliedEntries<'a> {
-    /// The node.
     pub node: NodeId,
-    /// The group.
     pub group: GroupId,
     /// The position of the first new entry.
     pub from: Slot,
@@ -243,21 +226,16 @@ pub struct AppliedEntries<'a> {
 /// A replica's state between two entries.
 #[derive(Clone, Copy)]
 pub struct AppliedState<'a> {
-    /// The totals.
     pub totals: &'a Totals,
-    /// The log time.
     pub time: LogTime,
-    /// The date.
     pub date: Date,
 }
 
 /// An entry that is applied for the first time by any replica. The entries of a group arrive in order.
 pub struct ChosenEntry<'a> {
-    /// The group.
     pub group: GroupId,
     /// Its position.
     pub slot: Slot,
-    /// The entry.
     pub entry: &'a Entry,
 }
 
@@ -290,7 +268,6 @@ impl ChosenEntry<'_> {
 
 /// The shards or moves of a group have changed, on a replica that no other one is ahead of.
 pub struct ShardsUpdate<'a> {
-    /// The group.
     pub group: GroupId,
     /// The map according to its log.
     pub map: &'a ShardMap,
@@ -308,9 +285,7 @@ pub struct ShardsUpdate<'a> {
 
 /// The accounts of a replica at some moment.
 pub struct AccountSample<'a> {
-    /// The node.
     pub node: NodeId,
-    /// The group.
     pub group: GroupId,
     /// All accounts, including reserved ones.
     pub accounts: &'a [Account],
@@ -322,7 +297,6 @@ pub struct AccountSample<'a> {
 
 /// A client has received a final answer, the last one in `record`.
 pub struct TransferAnswer<'a> {
-    /// The client.
     pub client: u32,
     /// Everything known about the transfer.
     pub record: &'a TransferRecord,
@@ -331,9 +305,7 @@ pub struct TransferAnswer<'a> {
 /// The state of a replica at the end of a run.
 #[derive(Clone, Debug)]
 pub struct ReplicaView {
-    /// The node.
     pub node: NodeId,
-    /// The totals.
     pub totals: Totals,
     /// Every posted transfer with its sides in the shards of the group, in the order of posting or copying.
     pub posted: Vec<PostedTransfer>,
@@ -454,12 +426,10 @@ pub trait Checker {
     /// Its name in reports.
     fn name(&self) -> &'static str;
 
-    /// The kind of property.
     fn class(&self) -> ViolationClass {
         ViolationClass::Safety
     }
 
-    /// The run begins.
     fn on_begin(&mut self, _swarm: &Swarm) {}
 
     /// A group is bootstrapped: one of the first ones, after [`Checker::on_begin`], or a later one.
@@ -485,7 +455,6 @@ pub trait Checker {
         Ok(())
     }
 
-    /// A role has sent a message.
     fn on_message(&mut self, _sent: &SentMessage<'_>) -> Verdict {
         Ok(())
     }
@@ -546,7 +515,6 @@ pub trait Checker {
         Ok(())
     }
 
-    /// The run is over.
     fn at_end(&mut self, _end: &FinalState<'_>) -> Verdict {
         Ok(())
     }
@@ -607,17 +575,14 @@ impl Checkers {
         checkers
     }
 
-    /// The names of all checkers.
     pub fn names(&self) -> Vec<&'static str> {
         self.checkers.iter().map(|checker| checker.name()).collect()
     }
 
-    /// An empty list.
     pub fn none() -> Checkers {
         Checkers { checkers: Vec::new(), applied: BTreeMap::new() }
     }
 
-    /// Adds a checker.
     pub fn add(&mut self, checker: Box<dyn Checker>) {
         self.checkers.push(checker);
     }

@@ -18,7 +18,6 @@ use super::owners::OwnershipHistory;
 use super::{Checker, FinalState, SentReply, ShardsUpdate, Verdict};
 use crate::faults::Swarm;
 
-/// Checks shard moves.
 #[derive(Default)]
 pub struct Moves {
     owners: Option<OwnershipHistory>,

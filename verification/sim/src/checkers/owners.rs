@@ -76,7 +76,6 @@ impl OwnershipHistory {
         self.all_periods(account).iter().any(|period| period.until.is_some())
     }
 
-    /// Whether a group has an account now.
     pub fn owns(&self, group: GroupId, account: AccountId) -> bool {
         self.periods(group, account).any(|period| period.until.is_none())
     }

@@ -30,7 +30,6 @@ pub struct Payments;
 /// A debit account, a credit account and an amount.
 type Movement = (AccountId, AccountId, u128);
 
-/// Everything about one name.
 struct NameHistory<'a> {
     calls: Vec<&'a CallRecord>,
     receipt: &'a Receipt,
@@ -41,7 +40,6 @@ struct NameHistory<'a> {
     held: Vec<&'a PendingTransfer>,
 }
 
-/// All names, by their ids.
 struct Books<'a>(BTreeMap<TransferId, NameHistory<'a>>);
 
 fn require(is_right: bool, otherwise: impl FnOnce() -> String) -> Verdict {
@@ -259,7 +257,6 @@ impl<'a> Books<'a> {
         Ok(())
     }
 
-    /// Checks the result of a call.
     fn check_call(&self, name: &NameHistory<'_>, call: &CallRecord, history: &History) -> Verdict {
         let Some((end, ended)) = &call.ended else { return Err("it has not ended".to_owned()) };
         let has_users = history.has_users;

@@ -41,14 +41,12 @@ pub struct StoredHistory {
     pub open: Vec<(AccountId, PendingTransfer)>,
     /// The lists of the updates of accounts, by account. The definitions of ledgers are left out.
     pub updates: Vec<UpdateRecord>,
-    /// Some statements.
     pub statements: Vec<Statement>,
 }
 
 /// The statement of an account from a date on, or before it.
 #[derive(Clone, Debug)]
 pub struct Statement {
-    /// The account.
     pub account: Account,
     /// Where the periods meet.
     pub date: (Date, DateBasis),
@@ -58,7 +56,6 @@ pub struct Statement {
     pub entries: [Vec<StatementEntry>; 2],
 }
 
-/// All pages of a list.
 fn pages(ledger: &Ledger, mut list: List) -> Vec<ListedRows> {
     let mut pages = Vec::new();
     while let LedgerQueryResult::Ready(mut found) = ledger.peek(&[Operation::List(list.clone())], &Grant::UNRESTRICTED)

@@ -50,7 +50,6 @@ pub struct Observation {
     pub writes: Option<TxnId>,
 }
 
-/// All observations of the clients.
 pub fn observations(history: &History) -> Vec<Observation> {
     let single = history.reads.iter().map(|read| Observation {
         name: format!("read of {} [{}, {}]", read.account, read.invoked, read.completed),
@@ -61,7 +60,6 @@ pub fn observations(history: &History) -> Vec<Observation> {
     single.chain(transactions(history)).chain(queries(history)).collect()
 }
 
-/// The accounts in the replies to operations.
 fn accounts(replies: &[Reply]) -> Vec<(AccountId, Option<Account>)> {
     let account = |reply: &Reply| match reply {
         Reply::Account(account) => Some((account.id, Some(*account))),
@@ -84,7 +82,6 @@ fn transactions(history: &History) -> impl Iterator<Item = Observation> {
     })
 }
 
-/// Accounts read by queries.
 fn queries(history: &History) -> impl Iterator<Item = Observation> {
     history.queries.iter().map(|query| Observation {
         name: format!("query [{}, {}]", query.invoked, query.completed),
@@ -94,7 +91,6 @@ fn queries(history: &History) -> impl Iterator<Item = Observation> {
     })
 }
 
-/// Builds the graph of all constraints.
 pub fn build(end: &FinalState<'_>, observations: &[Observation]) -> Graph {
     let all = end.versions();
     let mut builder = Builder { end, graph: Graph::default(), spans: Vec::new(), transfers: BTreeMap::new() };

@@ -13,15 +13,12 @@ use crate::shape::ClusterShape;
 /// A transfer, as seen by one of its accounts.
 #[derive(Clone, Copy, Debug)]
 pub struct VersionStep {
-    /// The id of the transfer.
     pub txn: TxnId,
-    /// The debited amount.
     pub debit: u128,
-    /// The credited amount.
     pub credit: u128,
     /// Whether the other account was in another group. Its client may know the outcome before it is posted.
     pub across: bool,
-    /// When it was requested.
+    /// When it was first requested, in microseconds.
     pub invoked: u64,
     /// When its client knew that it had committed.
     pub committed: Option<u64>,
@@ -94,7 +91,6 @@ impl Versions {
     }
 }
 
-/// The versions of all accounts.
 pub(super) fn versions(end: &FinalState<'_>) -> BTreeMap<AccountId, Versions> {
     let openings = openings(end.shape);
     let mut steps: BTreeMap<AccountId, Vec<VersionStep>> =

@@ -7,12 +7,10 @@ use drachma_workload::{bank, ledger};
 
 use crate::shape::ClusterShape;
 
-/// How many accounts the ledger workload has.
 const LEDGER_ACCOUNTS: u64 = 4;
 /// The first id of the transfers that fund the bank.
 const FUNDING: u128 = 0xba << 120;
 
-/// The accounts that clients may create.
 #[derive(Clone, Debug)]
 pub struct ClientAccounts {
     /// The bank, spread over all groups.
@@ -27,7 +25,6 @@ pub struct ClientAccounts {
 /// Accounts of a group with unusual rules.
 #[derive(Clone, Copy, Debug)]
 pub struct SpecialAccounts {
-    /// The group.
     pub group: GroupId,
     /// Without balance rules.
     pub source: NewAccount,
@@ -40,7 +37,6 @@ pub struct SpecialAccounts {
 }
 
 impl ClientAccounts {
-    /// The accounts for a cluster.
     pub fn of(shape: &ClusterShape) -> ClientAccounts {
         let groups: Vec<GroupId> = shape.groups.iter().map(|(group, _)| *group).collect();
         let account_id = |number: u64| shape.fresh_account(groups[number as usize % groups.len()], number);
@@ -68,7 +64,6 @@ impl ClientAccounts {
 }
 
 impl SpecialAccounts {
-    /// All four accounts.
     pub fn all(&self) -> [NewAccount; 4] {
         [self.source, self.closed, self.debtor, self.foreign]
     }

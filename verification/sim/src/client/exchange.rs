@@ -14,7 +14,6 @@ use drachma_protocol::wire::codec::to_vec;
 
 use super::levels::{BalanceChange, ReplicaRead};
 
-/// The content of a request.
 #[derive(Clone, Debug)]
 pub(super) enum RequestBody {
     Transfers {
@@ -47,7 +46,6 @@ pub(super) enum RequestBody {
         operations: Vec<Operation>,
         confirmed: bool,
     },
-    /// A read from any replica.
     ReplicaRead {
         read: ReplicaRead,
         after: Slot,
@@ -111,7 +109,6 @@ impl RequestBody {
     }
 }
 
-/// The part of a job that a request belongs to.
 #[derive(Clone, Debug)]
 pub(super) struct JobPart {
     pub(super) job: u64,

@@ -24,7 +24,6 @@ pub(crate) struct KnownGroups {
 }
 
 impl KnownGroups {
-    /// The groups of a new cluster.
     pub(crate) fn new(shape: &ClusterShape) -> KnownGroups {
         let groups = shape.cluster().data_groups().map(|fact| (fact.group, GroupNodes::from(fact))).collect();
         KnownGroups { groups, closed: BTreeSet::new(), next: 0 }

@@ -13,14 +13,12 @@ use crate::history::{CreationRecord, History, SnapshotRecord};
 /// Maximum number of attempts to read a snapshot.
 const MAX_SNAPSHOT_ROUNDS: u64 = 12;
 
-/// An operation in progress.
 #[derive(Debug)]
 pub(super) struct Job {
     /// The index of its generator in the client.
     generator: Option<usize>,
     operation: Operation,
     progress: Progress,
-    /// The number of unfinished parts.
     open_parts: usize,
     invoked: u64,
 }
@@ -43,7 +41,6 @@ struct DoubleCollect {
     failed: bool,
 }
 
-/// The result of a part.
 pub(super) enum PartResult {
     Created(Vec<CreateResult>),
     Transfers(Vec<Option<Outcome>>),
@@ -151,7 +148,6 @@ impl Client {
         }
     }
 
-    /// Ends a part of a job.
     pub(super) fn end_part(&mut self, now: u64, part: &JobPart, end: PartResult, history: &mut History) {
         let Some(job) = self.jobs.get_mut(&part.job) else { return self.end_query_part(now, part, end, history) };
         job.open_parts -= 1;

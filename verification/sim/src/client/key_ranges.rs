@@ -8,7 +8,6 @@ use crate::shape::ClusterShape;
 
 /// Size in bytes of the tokens that are appended to lists, or stored as unique values.
 pub const TOKEN_BYTES: usize = 6;
-/// The number of keys in the ring.
 pub const RING_KEYS: usize = 7;
 /// The number of keys whose values are exchanged.
 pub const SWAP_KEYS: usize = 5;
@@ -21,7 +20,6 @@ pub const UNORDERED_KEYS: u64 = 3;
 /// Maximum number of attempts to find a part that belongs to a group.
 const TRIES: u32 = 100_000;
 
-/// The purpose of a key.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum KeyRange {
     /// Only appended to.
@@ -66,7 +64,6 @@ impl KeyRange {
     }
 }
 
-/// The keys of a cluster.
 #[derive(Clone, Debug)]
 pub struct KeyRanges {
     /// The part of each group.
@@ -74,7 +71,6 @@ pub struct KeyRanges {
 }
 
 impl KeyRanges {
-    /// The keys for a cluster.
     pub fn of(shape: &ClusterShape) -> KeyRanges {
         let part = |group: &GroupId| {
             let parts = (0..TRIES).map(|number| format!("p{number}"));

@@ -320,7 +320,6 @@ impl Client {
         self.transact(now, Vec::new(), account.map(Operation::Read).into_iter().chain([operation]).collect(), history);
     }
 
-    /// A new transaction.
     fn transact(&mut self, now: u64, conditions: Vec<Condition>, operations: Vec<Operation>, history: &mut History) {
         let transaction = Transaction::new(TransferId(self.rng.next_u128()), conditions, operations);
         let transaction = maybe_named(self, transaction);
@@ -338,7 +337,6 @@ impl Client {
         batching::send(self, now, kind, transaction);
     }
 
-    /// Sends the collected transactions.
     pub(super) fn send_batches(&mut self, now: u64) {
         for ((group, across), all) in std::mem::take(&mut self.batches) {
             for batch in all.chunks(if across { batching::ACROSS_LIMIT } else { usize::MAX }) {
@@ -431,7 +429,6 @@ impl Client {
         }
     }
 
-    /// One of the client's latest transactions.
     fn recent_transaction(&mut self) -> Option<(CommandKind, Transaction)> {
         let from = (self.exchanges.len() as u64).saturating_sub(RECENT);
         for _ in 0..8 {

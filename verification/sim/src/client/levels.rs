@@ -18,10 +18,8 @@ use super::owners::by_key;
 use crate::draw::{between, pick};
 use crate::history::{History, InvalidRequestRecord, SessionRead, SessionWrite};
 
-/// Maximum number of copies of a read from replicas.
 const MAX_REPLICA_READ_COPIES: usize = 12;
 
-/// The data of a session.
 #[derive(Debug)]
 pub(super) struct ReadSession {
     /// Distinguishes it from sessions before the last restarts.
@@ -217,7 +215,6 @@ impl Client {
         }
     }
 
-    /// Handles a group's position.
     pub(super) fn on_position(&mut self, now: u64, number: usize, done: &PositionDone, history: &mut History) {
         let exchange = &self.exchanges[number];
         let RequestBody::Position { covers, then, .. } = exchange.body.clone() else { return };

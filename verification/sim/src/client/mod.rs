@@ -75,31 +75,23 @@ const MAX_FINAL_CANCELS: usize = 64;
 const BANK: usize = 0;
 const LEDGER: usize = 1;
 
-/// An action requested by a client.
 #[derive(Debug)]
 pub enum ClientAction {
-    /// Send a request.
     Send {
-        /// The target.
         node: NodeId,
         /// The correlation id, which the response repeats.
         correlation: u64,
-        /// The request.
         request: Request,
     },
-    /// Set an alarm.
     Wake {
         /// The time in microseconds.
         at: u64,
-        /// The purpose.
         alarm: Alarm,
     },
 }
 
-/// The purpose of an alarm.
 #[derive(Clone, Copy, Debug)]
 pub enum Alarm {
-    /// Begin a new operation.
     Begin,
     /// This copy of a request has had no response for too long.
     Timeout(u64),
@@ -113,7 +105,6 @@ pub enum Alarm {
     Moving(ShardId),
 }
 
-/// A client.
 pub struct Client {
     options: ClientOptions,
     shape: ClusterShape,
@@ -162,7 +153,6 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client for a cluster.
     pub fn new(options: &ClientOptions, shape: &ClusterShape, mut rng: Rng) -> Client {
         let settings = Settings {
             accounts: shape.accounts,
@@ -212,7 +202,6 @@ impl Client {
         }
     }
 
-    /// Sets the client's number.
     pub fn numbered(self, number: u32) -> Client {
         Client { number: number.into(), ..self }
     }
@@ -437,7 +426,6 @@ impl Client {
         self.wake(now + self.options.timeout, Alarm::Timeout(correlation));
     }
 
-    /// Handles an alarm.
     pub fn on_alarm(&mut self, now: u64, alarm: Alarm, history: &mut History) {
         let correlation = match alarm {
             Alarm::Begin => {

@@ -43,7 +43,6 @@ const SHOP: usize = 1;
 /// The index of the account whose available amount never falls below zero, although it has no rule.
 pub const GUARDED: usize = 2;
 
-/// The named accounts.
 pub fn accounts() -> [NewAccount; ACCOUNTS.len()] {
     std::array::from_fn(|index| account(index).0)
 }
@@ -126,7 +125,6 @@ pub(super) fn name_of(exchanges: &[Exchange], txn: TxnId) -> Option<TxnName> {
     exchanges.iter().rev().find_map(name)
 }
 
-/// A random operation with names.
 pub(super) fn operation(client: &mut Client, now: u64, history: &mut History) {
     let rng = &mut client.rng;
     let period = now / PERIOD;

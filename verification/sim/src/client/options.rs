@@ -17,7 +17,6 @@ pub struct ClientOptions {
     pub mean_pause: u64,
     /// Clients begin operations only at multiples of this time in microseconds, so that even a few operations coincide.
     pub beat: u64,
-    /// Maximum number of operations of a client.
     pub operations: u64,
     /// Maximum average number of operations per second that a client begins.
     pub pace: u64,
@@ -61,7 +60,6 @@ pub struct ClientOptions {
     pub hurried: u64,
     /// Operations per 1,000 that begin a burst.
     pub bursts: u64,
-    /// Number of operations in a burst.
     pub burst: u64,
     /// Operations per 1,000 after which the client restarts.
     pub restarts: u64,
@@ -105,7 +103,6 @@ impl ClientOptions {
         self.flurries > 0 && self.names + self.pending_accounts > 0
     }
 
-    /// Draws what clients do.
     pub fn draw(rng: &mut Rng) -> ClientOptions {
         // Drawn from a separate stream, so that existing seeds otherwise stay the same.
         let mut own = Rng::new(rng.clone().next_u64() ^ 0x0076_6175_6c74);

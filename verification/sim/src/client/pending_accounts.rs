@@ -27,7 +27,6 @@ pub const LONGEST_TIMEOUT: u64 = 2_000_000;
 /// Number of recent pending transfers that a client remembers.
 const REMEMBERED: usize = 12;
 
-/// The accounts for pending transfers.
 #[derive(Clone, Debug)]
 pub struct PendingAccounts {
     /// Per group: two accounts without limits, one whose debits must not exceed its credits, one the other way round,
@@ -48,7 +47,6 @@ pub(super) struct OwnHold {
 }
 
 impl PendingAccounts {
-    /// The accounts for pending transfers in a cluster.
     pub fn of(shape: &ClusterShape) -> PendingAccounts {
         let new = |group, number, flags| NewAccount {
             id: shape.fresh_account(group, number),
@@ -73,7 +71,6 @@ impl PendingAccounts {
         }
     }
 
-    /// All accounts.
     pub fn accounts(&self) -> impl Iterator<Item = NewAccount> {
         self.groups.iter().flat_map(|(_, accounts)| *accounts).chain(self.partners)
     }

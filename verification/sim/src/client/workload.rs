@@ -18,7 +18,6 @@ use crate::shape::ClusterShape;
 /// Pause of a client whose workload is waiting, in microseconds.
 const PAUSE: u64 = 10_000;
 
-/// A workload run by a client.
 pub(super) struct WorkloadRun {
     spec: WorkloadSpec,
     player: ClientWorkload,
@@ -115,7 +114,6 @@ impl Client {
         }
     }
 
-    /// An operation on accounts has ended.
     pub(super) fn operation_ended(&mut self, observed: &Observation, history: &mut History) {
         let Some(workload) = self.workload.as_mut().filter(|workload| workload.awaits == Awaits::Operation) else {
             return;
@@ -127,7 +125,6 @@ impl Client {
         history.mismatched_responses.extend(workload.spec.check_accounts(&observed.accounts()).err());
     }
 
-    /// A query has ended.
     pub(super) fn query_ended(&mut self, replies: &[Reply], history: &mut History) {
         if let Some(workload) = self.workload.as_mut().filter(|workload| workload.awaits == Awaits::Query) {
             history.mismatched_responses.extend(workload.spec.check_read(replies).err());
@@ -135,7 +132,6 @@ impl Client {
         }
     }
 
-    /// A transaction has its outcome.
     pub(super) fn transaction_ended(&mut self, id: TransferId, outcome: Outcome, replies: Option<&[Reply]>) {
         if let Some(workload) = self.workload.as_mut().filter(|workload| workload.awaits == Awaits::Transaction(id)) {
             workload.end(&match outcome {

@@ -35,7 +35,6 @@ struct Run {
 }
 
 impl Run {
-    /// The entry that a leader has for a slot.
     fn entry(&mut self, group: GroupId, slot: u64) -> Bytes {
         self.count += 1;
         let length = if self.rng.chance(20) { 8000 } else { 50 };

@@ -27,16 +27,12 @@ use crate::draw::{permille, pick};
 /// Page size of the cache, in bytes.
 const PAGE: usize = 4096;
 
-/// A file of a node.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum File {
-    /// A segment of the log.
     Segment(u32),
     /// The second copy of a group's promise.
     Promise(GroupId),
-    /// The summary of the log.
     Summary,
-    /// A complete snapshot.
     Snapshot(GroupId, Slot),
     /// A snapshot that is still being written.
     Unfinished(GroupId),
@@ -55,7 +51,6 @@ pub enum File {
 }
 
 impl File {
-    /// One of the two files of a snapshot.
     pub fn of_snapshot(group: GroupId, slot: Slot, side: SnapshotCopy) -> File {
         if side == SnapshotCopy::Primary { File::Snapshot(group, slot) } else { File::Mirror(group, slot) }
     }
@@ -66,7 +61,6 @@ impl File {
 pub enum DeviceError {
     /// No space for another file.
     Full,
-    /// A sync failed.
     Sync,
     /// The file does not exist.
     Missing(File),
@@ -88,7 +82,6 @@ impl From<Infallible> for DeviceError {
     }
 }
 
-/// One operation.
 #[derive(Clone, Debug)]
 enum Op {
     Create {
@@ -180,7 +173,6 @@ pub struct Device {
     pub has_unreported_damage: bool,
     /// Whether finishing a snapshot completes its operations, for a caller that reads it at once.
     pub awaits_snapshots: bool,
-    /// The scrubber's cursor.
     pub cursor: Vec<u8>,
     pending_fault: Option<DeviceFault>,
     /// It has failed; any further call is a bug.
@@ -192,7 +184,6 @@ pub struct Device {
 }
 
 impl Device {
-    /// Sets the next fault.
     pub fn arm_fault(&mut self, fault: DeviceFault) {
         self.pending_fault = Some(fault);
     }
@@ -202,7 +193,6 @@ impl Device {
         self.pending_fault = None;
     }
 
-    /// All files with their sizes.
     pub fn files(&self) -> Vec<(File, usize)> {
         self.files.iter().map(|(file, content)| (*file, content.cache.len())).collect()
     }
@@ -212,7 +202,6 @@ impl Device {
         self.files.get(&file).map_or(&[], |content| &content.cache)
     }
 
-    /// The faults of a file.
     pub fn faults_mut(&mut self, file: File) -> Option<&mut FileFaults> {
         self.was_damaged = true;
         self.files.get_mut(&file).map(|content| &mut content.faults)
@@ -388,7 +377,6 @@ impl Device {
         }
     }
 
-    /// Removes all files.
     pub fn wipe(&mut self) {
         *self = Device { history: self.history.clone(), ..Device::default() };
     }

@@ -91,7 +91,6 @@ pub enum PossibleLoss {
 /// What a fault may do to the votes of its node at the next start.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum VoteRisk {
-    /// Nothing.
     None,
     /// Its replicas may be in doubt, as after a torn write, although they have lost nothing.
     Doubt,
@@ -99,18 +98,15 @@ pub enum VoteRisk {
     Loss,
 }
 
-/// One piece of damage.
 #[derive(Clone, Debug)]
 pub struct DiskFault {
     /// Its number in the run.
     pub id: u64,
-    /// What it does.
     pub effect: FaultEffect,
     /// What it may cost.
     pub loss: PossibleLoss,
     /// What it may do to votes.
     pub risk: VoteRisk,
-    /// Whether the node has read it.
     pub is_read: bool,
 }
 
@@ -128,7 +124,6 @@ impl fmt::Display for DiskFault {
     }
 }
 
-/// The result of reading a file.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct ReadResult {
     /// The number of bytes, which is smaller than requested only at the end of the file.
@@ -195,7 +190,6 @@ impl FileFaults {
         read
     }
 
-    /// Reads the whole file.
     pub fn read_all(&mut self, written: &[u8], into: &mut Vec<u8>) -> ReadResult {
         into.resize(self.size(written.len()), 0);
         self.read(written, 0, into)

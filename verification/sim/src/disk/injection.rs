@@ -151,7 +151,6 @@ impl Disk {
         self.injected_faults.clone_from(&original.injected_faults);
     }
 
-    /// Removes an injected fault.
     pub fn remove_fault(&mut self, id: u64) {
         if let Some(place) = self.injected_faults.iter().position(|(other, _)| *other == id) {
             let (_, target) = self.injected_faults.remove(place);

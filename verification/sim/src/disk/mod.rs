@@ -81,7 +81,6 @@ pub enum DiskError {
     NotFormatted,
     /// The device failed, or returned wrong data.
     Failed(String),
-    /// The data on the disk is unusable.
     Unusable(String),
     /// The data is intact, and has a format version that the node does not know.
     NewerFormat(u8),
@@ -171,7 +170,6 @@ impl Disk {
         disk
     }
 
-    /// The cluster to which it belongs.
     pub fn cluster(&self) -> ClusterId {
         self.owner.cluster
     }
@@ -327,12 +325,10 @@ impl Disk {
         Ok(())
     }
 
-    /// The replicas on the disk.
     pub fn hosted(&self) -> &BTreeMap<GroupId, Incarnation> {
         &self.hosted
     }
 
-    /// The id of a group's replica, if there is one.
     pub fn incarnation(&self, group: GroupId) -> Option<Incarnation> {
         self.hosted.get(&group).copied()
     }
@@ -523,7 +519,6 @@ impl Disk {
         }
     }
 
-    /// The device.
     pub fn device(&self) -> &Device {
         match &self.state {
             State::Down(device) => device,
@@ -531,7 +526,6 @@ impl Disk {
         }
     }
 
-    /// The device, to damage it.
     pub fn device_mut(&mut self) -> &mut Device {
         match &mut self.state {
             State::Down(device) => device,

@@ -14,7 +14,6 @@ use drachma_protocol::rng::Rng;
 
 use super::faults::FileFaults;
 
-/// A file of the history.
 #[derive(Clone, Debug)]
 pub struct File {
     number: u64,
@@ -35,9 +34,7 @@ pub struct Content {
 /// Which rows a history file contains.
 #[derive(Clone, Debug)]
 pub struct FileDescription {
-    /// The group.
     pub group: GroupId,
-    /// The log.
     pub log: HistoryLog,
     /// The position of its first row; nothing for an index.
     pub first: Option<u64>,
@@ -49,11 +46,9 @@ pub struct FileDescription {
     pub is_rewritten: bool,
 }
 
-/// The number of rows in a page.
 pub const PAGE: u64 = 64;
 
 impl FileDescription {
-    /// Whether it has a row.
     pub fn has(&self, log: HistoryLog, position: u64) -> bool {
         self.log == log
             && self.first.is_some_and(|first| (first..first + PAGE * self.ends.len() as u64).contains(&position))
@@ -61,7 +56,6 @@ impl FileDescription {
 }
 
 impl File {
-    /// Its content.
     pub fn content(&self) -> MutexGuard<'_, Content> {
         self.content.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -106,7 +100,6 @@ struct Directory {
 }
 
 impl Files {
-    /// A device without files.
     pub fn new(seed: u64) -> Files {
         Files(Arc::new(Mutex::new(Directory { numbers: Rng::new(seed), files: BTreeMap::new() })))
     }

@@ -6,20 +6,17 @@ use drachma_protocol::rng::Rng;
 
 use crate::draw::pick;
 
-/// What is damaged.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum DamageSite {
     /// A file of history rows.
     Rows,
     /// A file of attributes, or a run of ids.
     Indexes,
-    /// A snapshot or its mirror.
     Snapshots,
     /// The log before its last summary.
     Log,
     /// The log after its last summary.
     Tail,
-    /// The summary of the log.
     Summary,
     /// The second copy of a promise.
     Promises,
@@ -44,12 +41,9 @@ impl DamageSite {
     ];
 }
 
-/// How a file is damaged.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum DamageKind {
-    /// A bit flips.
     Flip,
-    /// A block has zeros.
     Zeros,
     /// A block has bytes that belong elsewhere.
     Misdirected,
@@ -57,7 +51,6 @@ pub enum DamageKind {
     LostWrite,
     /// The end of a file is gone.
     Truncated,
-    /// A file is gone.
     Missing,
     /// Reads of a block fail.
     ReadError,
@@ -76,7 +69,6 @@ impl DamageKind {
     ];
 }
 
-/// The damage of a run.
 #[derive(Clone, Debug, Default)]
 pub struct BitRotOptions {
     /// Mean time between two rounds of damage in microseconds, if there are any. A round may hit all replicas of a

@@ -39,7 +39,6 @@ pub enum DiskDamage {
     Truncate,
     /// No space for another file, until the node has stopped because of it.
     Fill,
-    /// One of the next syncs fails.
     FailSync,
     /// The directory is emptied while the node is down.
     Wipe {
@@ -48,12 +47,10 @@ pub enum DiskDamage {
     },
 }
 
-/// One crash of a series.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LoopCrash {
     /// Time since the last start, in microseconds.
     pub up: u64,
-    /// How the node crashes.
     pub crash: Crash,
     /// Downtime in microseconds.
     pub down: u64,
@@ -97,7 +94,6 @@ pub enum FaultAction {
     LinkFaults(BTreeSet<Link>, LinkFaultRates, u64),
     /// Restart this node at once, or start it if it is down.
     Restart(NodeId),
-    /// Resume this node if it is paused.
     Resume(NodeId),
     /// An operator transfers the leadership of this group.
     LeaderTransfer(GroupId),
@@ -136,7 +132,6 @@ pub struct Injector {
 }
 
 impl Injector {
-    /// The injector of a run.
     pub fn new(swarm: &Swarm, mut streams: Rng) -> Injector {
         Injector {
             rng: streams.fork(),

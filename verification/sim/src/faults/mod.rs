@@ -39,9 +39,7 @@ pub enum FaultKind {
     Clog,
     /// All links of some nodes stall, one node after the other, and recover in another order.
     Swizzle,
-    /// A process is killed.
     Kill,
-    /// A machine loses power.
     PowerLoss,
     /// A node crashes at a chosen point of its work.
     CrashPoint,
@@ -65,7 +63,6 @@ pub enum FaultKind {
     Misdirected,
     /// A disk has no space for another file.
     DiskFull,
-    /// A sync fails.
     FailedSync,
     /// A data directory is emptied, and perhaps formatted again.
     Wipe,
@@ -78,7 +75,6 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// Every kind.
     pub const ALL: [FaultKind; 24] = [
         FaultKind::Partition,
         FaultKind::OneWay,
@@ -106,7 +102,6 @@ impl FaultKind {
         FaultKind::WallClock,
     ];
 
-    /// Its name in reports.
     pub const fn name(self) -> &'static str {
         match self {
             FaultKind::Partition => "partition",
@@ -144,19 +139,14 @@ pub enum FaultPoint {
     Append,
     /// A message leaves the node.
     Send(FailpointStep),
-    /// A decision is proposed.
     Decide,
     /// The coordinator learns that a decision has been applied.
     Decided,
-    /// A snapshot is written.
     Snapshot,
     /// A shard moves.
     Move(MoveStep),
-    /// The cluster map is saved.
     SaveMap,
-    /// A replica is created.
     CreateReplica,
-    /// A replica is deleted.
     DeleteReplica,
 }
 
@@ -314,15 +304,11 @@ impl SkippedFaults {
 /// A *turn* is a scheduled event at which a simulated client or operator acts.
 #[derive(Clone, Debug)]
 pub struct Swarm {
-    /// The cluster.
     pub shape: ClusterShape,
-    /// The network.
     pub network: NetworkOptions,
-    /// The disks.
     pub disk: DiskOptions,
     /// The damage to stored files. Only a [`Plan`](crate::plan::Plan) draws it.
     pub bit_rot: BitRotOptions,
-    /// The kinds of faults in this run.
     pub kinds: Vec<FaultKind>,
     /// The faults that are left out.
     pub skipped: SkippedFaults,
@@ -346,9 +332,7 @@ pub struct Swarm {
     pub stalls: u64,
     /// The most nodes that may be down at a time, except in a blackout.
     pub max_down: usize,
-    /// The behaviour of the clients.
     pub clients: ClientOptions,
-    /// The number of clients.
     pub client_count: u32,
     /// Duration of the safety phase, with faults and new operations, in microseconds.
     pub safety: u64,
@@ -417,7 +401,6 @@ pub struct Swarm {
 const SAFETY: u64 = 60_000_000;
 
 impl Swarm {
-    /// Draws a run.
     pub fn draw(rng: &mut Rng) -> Swarm {
         let leader_transfers = draw_leader_transfers(rng);
         let repairs = draw_repairs(rng);

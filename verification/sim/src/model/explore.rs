@@ -23,7 +23,6 @@ impl<T: Clone + fmt::Debug + PartialEq + Send + Sync + 'static> ModelAction for 
 pub(super) trait Describe:
     Model<State: ModelState, Action: ModelAction> + Send + Sync + Sized + 'static
 {
-    /// Describes a step.
     fn describe(&self, action: &Self::Action) -> String;
 
     /// What the step changed, one line each.
@@ -62,7 +61,6 @@ pub(super) fn properties<M: Describe>(model: &M, mut always: Vec<Property<M>>) -
     always
 }
 
-/// The claim of a property.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum PropertyKind {
     /// It holds in every state.
@@ -71,21 +69,16 @@ pub enum PropertyKind {
     Sometimes,
 }
 
-/// One step of a path, with its changes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PathStep {
-    /// The step.
     pub action: String,
-    /// Its changes.
     pub changes: Vec<String>,
 }
 
 /// The result for a property, with a path: a counterexample for `Always`, an example for `Sometimes`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PropertyResult {
-    /// The property.
     pub name: &'static str,
-    /// Its claim.
     pub claim: PropertyKind,
     /// A path to it, if one was found within the bounds. A counterexample is shortest if the search is breadth-first;
     /// an example needs [`Options::examples`].
@@ -95,7 +88,6 @@ pub struct PropertyResult {
 }
 
 impl PropertyResult {
-    /// Whether the property is broken.
     pub fn is_broken(&self) -> bool {
         self.claim == PropertyKind::Always && self.path.is_some()
     }
@@ -106,7 +98,6 @@ impl PropertyResult {
     }
 }
 
-/// The progress of a search.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct SearchProgress {
     /// States generated, repeated ones included.
@@ -119,18 +110,14 @@ pub struct SearchProgress {
     pub elapsed: Duration,
 }
 
-/// The results of a search.
 #[derive(Clone, Debug)]
 pub struct SearchReport {
-    /// How far it came.
     pub progress: SearchProgress,
     /// Every state within the bounds of the model was visited; otherwise a bound of the search was reached.
     pub exhausted: bool,
-    /// One verdict for every property.
     pub verdicts: Vec<PropertyResult>,
 }
 
-/// What a search has shown.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Conclusion {
     /// Every state within the bounds is correct, and everything that should happen does.
@@ -146,7 +133,6 @@ pub enum Conclusion {
 }
 
 impl SearchReport {
-    /// Whether a property is broken.
     pub fn is_broken(&self) -> bool {
         self.verdicts.iter().any(PropertyResult::is_broken)
     }
@@ -158,7 +144,6 @@ impl SearchReport {
         (reached, reached + self.verdicts.iter().filter(|verdict| verdict.is_missing()).count())
     }
 
-    /// What the search has shown.
     pub fn conclusion(&self) -> Conclusion {
         let (reached, possible) = self.reached();
         if self.is_broken() {

@@ -32,7 +32,6 @@ use std::panic;
 
 pub use explore::{Conclusion, PathStep, PropertyKind, PropertyResult, SearchProgress, SearchReport};
 
-/// The protocols that have a model.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ModelName {
     /// Multi-Paxos within a group.
@@ -48,7 +47,6 @@ pub enum ModelName {
 }
 
 impl ModelName {
-    /// Every model.
     pub const ALL: [ModelName; 5] =
         [ModelName::Paxos, ModelName::Commit, ModelName::Bundles, ModelName::Move, ModelName::Members];
 
@@ -63,7 +61,6 @@ impl ModelName {
         }
     }
 
-    /// The model of this name.
     pub fn from_name(name: &str) -> Option<ModelName> {
         ModelName::ALL.into_iter().find(|model| model.as_str() == name)
     }
@@ -87,10 +84,7 @@ pub enum Search {
     /// Depth first: uses less memory.
     Depth,
     /// Random walks, which do not end by themselves.
-    Simulation {
-        /// The seed of the walks.
-        seed: u64,
-    },
+    Simulation { seed: u64 },
 }
 
 /// The bounds of a model and of its search.
@@ -108,7 +102,7 @@ pub struct Options {
     pub across: bool,
     /// Whether the third group may be lost for good; `bundles` only.
     pub lost: bool,
-    /// Crashes.
+    /// Maximum number of crashes on a path.
     pub crashes: u8,
     /// Crashes, out of `crashes`, after which the last record of the node's log is lost although it was synced; `paxos`
     /// only.
@@ -147,7 +141,6 @@ pub struct Options {
     pub threads: usize,
     /// Also search for a shortest path to every `Sometimes` property.
     pub examples: bool,
-    /// The search order.
     pub search: Search,
 }
 

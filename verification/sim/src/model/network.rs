@@ -63,7 +63,6 @@ impl<M> Network<M> {
         }
     }
 
-    /// Removes one copy.
     pub(super) fn take(&mut self, envelope: &Hashed<Envelope<M>>) {
         if let Ok(index) = self.find(envelope) {
             self.messages[index].1 -= 1;

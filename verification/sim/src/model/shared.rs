@@ -21,7 +21,6 @@ impl fmt::Write for Sink {
     }
 }
 
-/// The digest of a value's debug text.
 pub(super) fn digest(value: &impl fmt::Debug) -> u128 {
     let mut sink = Sink(Xxh3::new());
     // Writing to the digest cannot fail.

@@ -17,13 +17,11 @@ use crate::network::{Endpoint, Link, LinkFaultRates};
 /// The visible state of a cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct DirectorView<'a> {
-    /// The open groups.
     pub groups: &'a [GroupFact],
     /// The leader of each group, as far as known.
     pub leaders: &'a BTreeMap<GroupId, NodeId>,
     /// The nodes that are up and not paused.
     pub running: &'a [NodeId],
-    /// The paused nodes.
     pub paused: &'a [NodeId],
     /// The number of `committed` responses to clients.
     pub committed: u64,
@@ -32,7 +30,6 @@ pub struct DirectorView<'a> {
 /// A step of a script that is due now, with its targets chosen.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DueStep {
-    /// A description for reports.
     pub text: String,
     /// Duration in microseconds.
     pub length: u64,
@@ -40,7 +37,6 @@ pub struct DueStep {
     pub actions: Vec<FaultAction>,
 }
 
-/// A step with its progress.
 struct StepState {
     step: ScriptStep,
     /// Not before this time; nothing if the step is finished.

@@ -31,16 +31,13 @@ use crate::faults::FaultAction;
 /// A duration in microseconds longer than any run: until something else ends the fault, or the run ends.
 pub const FOREVER: u64 = 1 << 50;
 
-/// A fault script.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Script {
     /// What it proves if it passes, for reports.
     pub proves: String,
     /// Why it only runs in the simulator; nothing if it also runs on real processes.
     pub simulator_only: Option<String>,
-    /// The workload of the clients.
     pub workload: Workload,
-    /// The number of clients.
     pub clients: u32,
     /// The maximum rate of operations per second, over all clients.
     pub rate: u64,
@@ -50,18 +47,15 @@ pub struct Script {
     pub gap: Option<u64>,
     /// Whether a continuous backup runs beside real processes, and is verified at the end.
     pub backup: bool,
-    /// The faults.
     pub steps: Vec<ScriptStep>,
 }
 
 impl Script {
-    /// All verbs of its steps.
     pub fn verbs(&self) -> impl Iterator<Item = Verb> {
         self.steps.iter().flat_map(|step| step.verbs.iter().copied())
     }
 }
 
-/// A fault to inject.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScriptStep {
     /// Earliest time in microseconds.
@@ -72,7 +66,6 @@ pub struct ScriptStep {
     pub every: Option<u64>,
     /// The kinds of fault; one of them is drawn each time.
     pub verbs: Vec<Verb>,
-    /// The nodes concerned.
     pub selector: NodeSelector,
     /// Duration in microseconds.
     pub length: u64,
@@ -80,7 +73,6 @@ pub struct ScriptStep {
     pub share: u32,
     /// Delay of frames or jump of a clock, in microseconds.
     pub by: u64,
-    /// Slowdown factor.
     pub factor: u32,
 }
 
@@ -100,7 +92,6 @@ impl ScriptStep {
 /// The condition that a step waits for.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Trigger {
-    /// A group has a new leader.
     Elected(GroupId),
     /// Clients have got this many `committed` responses.
     Committed(u64),
@@ -113,17 +104,13 @@ pub enum Trigger {
 /// The nodes concerned. If there is a choice, it is drawn each time.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum NodeSelector {
-    /// Exactly these nodes.
     Nodes(Vec<NodeId>),
-    /// All nodes.
     All,
-    /// All nodes of a group.
     Group(GroupId),
     /// The leader of this group, or of any.
     Leader(Option<GroupId>),
     /// A node that does not lead this group, or any node that is not a leader.
     Follower(Option<GroupId>),
-    /// Any one node.
     Any,
 }
 

@@ -55,7 +55,6 @@ pub enum Verb {
     Misread,
     /// The disk is full until the node has stopped because of it.
     Fill,
-    /// A sync fails.
     FailSync,
     /// The disk is lost. The node starts with an empty one, which its groups must admit.
     Wipe,
@@ -137,7 +136,6 @@ const ENTRIES: [Entry; 39] = [
 ];
 
 impl Verb {
-    /// Every verb.
     pub fn all() -> impl Iterator<Item = Verb> {
         ENTRIES.iter().map(|entry| entry.0)
     }
@@ -146,13 +144,11 @@ impl Verb {
         ENTRIES.iter().find(|entry| entry.0 == self).expect("a test checks that every verb has its entry")
     }
 
-    /// Its word in scripts.
     pub fn word(self) -> &'static str {
         let Entry(_, word, ..) = *self.entry();
         word
     }
 
-    /// The verb with this word.
     pub fn of(word: &str) -> Option<Verb> {
         Verb::all().find(|verb| verb.word() == word)
     }

@@ -59,7 +59,6 @@ impl Accounts {
 }
 
 impl ShardMover {
-    /// The new orders for accounts in a turn.
     pub(super) fn account_orders(&mut self, map: &ShardMap) -> Vec<ScheduledOrder> {
         if !self.rng.chance(self.accounts.percent) {
             return Vec::new();

@@ -81,32 +81,25 @@ const RAW: usize = usize::MAX;
 /// What the shop asks of the world.
 #[derive(Debug)]
 pub enum ShopAction {
-    /// Send a request.
     Send {
         /// The client whose connection it uses.
         client: u32,
-        /// The target.
         node: NodeId,
         /// The correlation id, which the response repeats.
         correlation: u64,
-        /// The request.
         request: Request,
     },
-    /// Set an alarm.
     Wake {
         /// The time in microseconds.
         at: u64,
-        /// The purpose.
         alarm: ShopAlarm,
     },
     /// Count one of [`COMMITS`] or [`CALL_EVENTS`].
     Count(&'static str),
 }
 
-/// The purpose of an alarm.
 #[derive(Debug)]
 pub enum ShopAlarm {
-    /// The next customer comes.
     Customer,
     /// The back office takes its next case.
     Case,
@@ -114,13 +107,11 @@ pub enum ShopAlarm {
     Import(Date),
     /// Send a request without a name.
     Raw(Action),
-    /// Begin a call.
     Begin(Box<Order>),
     /// The pause of this call is over.
     Resume(usize),
     /// The deadline of this call has passed.
     GiveUp(usize),
-    /// Repeat a request.
     Retry {
         /// The correlation id of its last copy.
         correlation: u64,
@@ -135,7 +126,6 @@ enum Machine {
     Cancel,
 }
 
-/// A call in progress.
 struct ActiveCall {
     client: u32,
     machine: Machine,
@@ -224,7 +214,6 @@ impl Shop {
         self.schedule(now, open.into_iter().map(|name| Order { after: 0, name, asked: ShopRequest::Cancel }));
     }
 
-    /// Handles an alarm.
     pub fn on_alarm(&mut self, now: u64, alarm: ShopAlarm, history: &mut History) {
         match (alarm, self.customer_interval) {
             (ShopAlarm::Customer, Some(mean)) => {
@@ -258,7 +247,6 @@ impl Shop {
         }
     }
 
-    /// Handles a node's response.
     pub fn on_response(&mut self, now: u64, from: (NodeId, u64), response: &Response, history: &mut History) {
         let Some(((call, index), result)) = self.transport.on_response(now, from, response, history) else { return };
         let Some(running) = self.calls.get_mut(&call) else { return };

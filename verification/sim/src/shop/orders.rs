@@ -33,7 +33,6 @@ pub fn ledger() -> Ledger {
     Ledger { name: Some("DRA".parse().expect("a valid name")), number: LEDGER, scale: SCALE }
 }
 
-/// The shop's accounts.
 pub fn accounts() -> Vec<NewAccount> {
     creations().iter().map(|create| create.in_ledger(LEDGER)).collect()
 }
@@ -58,7 +57,6 @@ fn leg(from: &str, to: &str, amount: impl Into<Quantity>) -> Leg {
     Leg { ledger: (&ledger()).into(), from, to, amount: amount.into(), code: CODE, force: false }
 }
 
-/// A call to make.
 #[derive(Clone, Debug)]
 pub struct Order {
     /// Its delay in microseconds.
@@ -67,7 +65,6 @@ pub struct Order {
     pub(super) asked: ShopRequest,
 }
 
-/// Draws orders.
 pub(super) struct Orders {
     rng: Rng,
     /// The first request under each name so far.
@@ -84,7 +81,6 @@ impl Orders {
         Orders { rng, issued: Vec::new(), is_open: false, drawn: Vec::new(), raw: Vec::new() }
     }
 
-    /// The orders of a new customer.
     pub(super) fn draw(&mut self) -> Vec<Order> {
         match if self.is_open { self.rng.below(100) } else { 0 } {
             0..12 => {

@@ -32,7 +32,6 @@ const MAX_COPIES: u64 = 1 << 24;
 /// Mean pause before a retry, in microseconds.
 const PAUSE: u64 = 30_000;
 
-/// The content of a request.
 #[derive(Debug)]
 pub(super) enum RequestBody {
     Transact(TxnId, Transaction),
@@ -43,7 +42,6 @@ pub(super) enum RequestBody {
     Cancel(TxnId, Option<TxnName>),
 }
 
-/// The final response to a request.
 pub(super) enum FinalResponse {
     Transacted(Outcome, TransactionDone),
     Replies(Vec<Reply>),

@@ -5,16 +5,11 @@ use std::fmt;
 /// Maximum nesting depth of values.
 const DEPTH: u32 = 64;
 
-/// A value.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Edn {
-    /// `nil`.
     Nil,
-    /// `true` or `false`.
     Bool(bool),
-    /// An integer.
     Int(i64),
-    /// A string.
     Text(String),
     /// `:name`, without the colon.
     Keyword(String),
@@ -72,12 +67,10 @@ impl fmt::Display for Edn {
     }
 }
 
-/// Invalid EDN.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct EdnError {
     /// The line number, from 1.
     pub line: usize,
-    /// The problem.
     pub message: String,
 }
 

@@ -16,7 +16,6 @@ use serde_json::Value as Json;
 
 use super::edn::{self, Edn, EdnError};
 
-/// The type of an event.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum HistoryEventKind {
     Invoke,
@@ -25,7 +24,6 @@ pub(super) enum HistoryEventKind {
     Info,
 }
 
-/// An event of a history.
 #[derive(Clone, Debug)]
 pub(super) struct Event {
     pub(super) line: usize,

@@ -52,11 +52,9 @@ impl Registers {
 /// The value of keys before the first operation.
 #[derive(Clone, Debug)]
 pub enum Initial {
-    /// The given value.
     Given(RegisterState),
     /// Unknown: this value, unless the history shows another one.
     Usual {
-        /// The value.
         state: RegisterState,
         /// For each key, the time of its first write, if any, and the values of failed writes.
         tried: BTreeMap<String, AttemptedWrites>,
@@ -79,7 +77,6 @@ pub struct SourceOperation {
     pub call: usize,
     /// The line on which it returns, if it does.
     pub returned: Option<usize>,
-    /// The process.
     pub process: String,
     /// The operation, with its result if known.
     pub what: String,
@@ -420,7 +417,6 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The text of a register's value.
     fn text(&mut self, value: &Edn, line: usize) -> Result<Arc<str>, String> {
         let plain = value.plain();
         match self.spellings.get(&plain) {
@@ -643,7 +639,6 @@ fn micro_operation(step: &Edn) -> Option<(&str, &Edn, &Edn)> {
     }
 }
 
-/// A key and its value.
 fn pair(value: &Edn) -> Option<(&Edn, &Edn)> {
     match value {
         Edn::List(pair) if pair.len() == 2 => Some((&pair[0], &pair[1])),

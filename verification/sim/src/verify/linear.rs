@@ -30,17 +30,14 @@ pub enum RegisterState {
 }
 
 impl RegisterState {
-    /// This value.
     pub fn known(text: &str) -> RegisterState {
         RegisterState::Known(text.into())
     }
 
-    /// An unknown value.
     pub fn any() -> RegisterState {
         RegisterState::EndsWith("".into())
     }
 
-    /// Whether it can be this value.
     pub(super) fn may_be(&self, value: &str) -> bool {
         match self {
             RegisterState::Known(text) => **text == *value,
@@ -92,20 +89,15 @@ impl RegisterState {
     }
 }
 
-/// The effect of an operation on a key.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum KeyEffect {
-    /// Reads this value.
     Read(Arc<str>),
-    /// Writes this value.
     Write(Arc<str>),
     /// Reads the first value and writes the second.
     Cas(Arc<str>, Arc<str>),
-    /// Appends this to the value.
     Append(Arc<str>),
     /// Adds this to a number.
     Add(i64),
-    /// Writes an unknown value.
     UnknownWrite,
 }
 
@@ -139,7 +131,6 @@ impl KeyEffect {
 pub struct Operation {
     /// The caller's name for it.
     pub name: usize,
-    /// When it was called.
     pub call: u64,
     /// When it returned; nothing if its outcome is unknown.
     pub returned: Option<u64>,
@@ -148,13 +139,11 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// An operation on one register.
     pub fn one(name: usize, call: u64, returned: Option<u64>, step: KeyEffect) -> Operation {
         Operation { name, call, returned, steps: vec![(0, step)] }
     }
 }
 
-/// The result of a check.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum SearchResult {
     /// There is a valid order.

@@ -24,7 +24,6 @@ use linear::{Budget, KeyEffect, Operation, RegisterState, SearchResult};
 /// Search steps per key in the first round; each further round has eight times as many.
 const FIRST_ROUND: u64 = 50_000;
 
-/// Whether to stop.
 pub type ShouldStop<'a> = &'a (dyn Fn() -> bool + Sync);
 
 /// The result for a history.
@@ -257,7 +256,6 @@ fn other_initial(
     ))
 }
 
-/// A value as it stands in a history.
 fn display_value(value: &str) -> String {
     match value.strip_suffix(jepsen::ELEMENT_END) {
         Some(elements) => format!("[{}]", elements.replace(jepsen::ELEMENT_END, " ")),

@@ -33,7 +33,6 @@ pub(super) struct MultiKeyOperation {
     pub(super) turnover: BTreeMap<AccountId, i128>,
 }
 
-/// A read of several accounts.
 #[derive(Debug)]
 pub(super) struct MultiAccountRead {
     /// The caller's name for it.
@@ -56,7 +55,6 @@ pub(super) struct PossibleTransfer {
     pub(super) amount: (i128, i128),
 }
 
-/// A write of a key.
 #[derive(Clone, Copy)]
 struct Write {
     node: Node,

@@ -51,7 +51,6 @@ enum Change {
     Anything,
 }
 
-/// An operation as the search sees it.
 struct SearchOperation<'a> {
     operation: &'a Operation,
     uses: BTreeMap<u32, KeyAccess>,
@@ -68,7 +67,6 @@ struct SearchOperation<'a> {
     first_step: u32,
 }
 
-/// The return of an operation.
 struct Return {
     operation: usize,
     at: u64,
@@ -494,10 +492,8 @@ fn returns(asked: &mut [SearchOperation<'_>]) -> Option<Vec<Return>> {
     Some(returns)
 }
 
-/// A node of the search.
 #[derive(Clone)]
 struct SearchNode {
-    /// The next return.
     next: usize,
     /// Keys with the numbers of their values, in order. Other keys have the initial value, or one that does not matter.
     held: KeyValues,

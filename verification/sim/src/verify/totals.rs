@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 /// A transfer that was posted, or may have been.
 #[derive(Clone, Copy, Debug)]
 pub struct PossiblePosting {
-    /// When it was requested.
     pub call: u64,
     /// When it was known to have taken effect; nothing if it never was.
     pub returned: Option<u64>,
@@ -19,16 +18,13 @@ pub struct PossiblePosting {
     pub amount: (i128, i128),
 }
 
-/// A read of a total.
 #[derive(Clone, Copy, Debug)]
 pub struct Read {
     /// The caller's name for it.
     pub name: usize,
-    /// When it was requested.
     pub call: u64,
     /// When the response arrived.
     pub returned: u64,
-    /// The total that it found.
     pub total: i128,
 }
 

@@ -258,9 +258,7 @@ impl Event {
 /// What a node learns about its connection to another one.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum LinkChange {
-    /// It can be reached.
     Up,
-    /// It cannot be reached.
     Down,
     /// The connection broke, but it will be replaced.
     Broken,

@@ -30,7 +30,6 @@ pub struct SavedWorld {
 }
 
 impl SavedWorld {
-    /// A copy to continue from.
     pub fn copy(&self) -> SavedWorld {
         let disks = self.disks.iter().map(|(node, disk)| (*node, disk.copy())).collect();
         SavedWorld {

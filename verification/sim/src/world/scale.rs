@@ -31,7 +31,6 @@ const WINDOW: u64 = 5;
 /// The measurements of one cluster.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Scale {
-    /// The number of nodes.
     pub nodes: u64,
     /// The messages that an idle node sends in a second, on average.
     pub idle: u64,

@@ -7,7 +7,6 @@ use drachma_sim::planted::{HuntResult, PlantedBugGuard, Seeds, find_seed, hunt};
 use drachma_sim::roles::REAL;
 use drachma_sim::trace::TraceRetention;
 
-/// Seeds to try for a bug.
 const SEEDS_PER_BUG: u64 = 24;
 
 fn seeds(from: u64, count: u64) -> Seeds {

@@ -50,11 +50,9 @@ impl Flip {
     }
 }
 
-/// The flips of a run.
 #[derive(Default)]
 pub(in crate::chaos) struct BitRot {
     outstanding: Vec<Flip>,
-    /// The number of all flips.
     count: usize,
     /// The number of flips that the script has asked for.
     requested: usize,

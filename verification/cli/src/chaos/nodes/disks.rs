@@ -13,7 +13,6 @@ use drachma_protocol::rng::Rng;
 
 /// Size of a moved block in bytes.
 const BLOCK: u64 = 512;
-/// Polling interval for a replica.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout of a replica's response, and for the admission of a new disk.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -4,7 +4,6 @@ use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::faults::{Failpoint, FailpointStep};
 use drachma_protocol::rng::Rng;
 
-/// A failpoint on a node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ArmedFailpoint {
     pub(super) node: NodeId,

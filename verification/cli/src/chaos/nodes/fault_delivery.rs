@@ -9,7 +9,6 @@ use drachma_protocol::message::faults::FaultsCall;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use tokio::task::JoinSet;
 
-/// Timeout of a confirmation.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The faults requested from the nodes.

@@ -44,7 +44,6 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The file size limit of a node with a full disk, in bytes.
 const FULL_DISK_FILE_LIMIT: u64 = 4096;
 
-/// A scheduled action.
 #[derive(Debug)]
 enum ScheduledAction {
     Start(NodeId),
@@ -163,7 +162,6 @@ impl Nodes {
         self.all().into_iter().filter(is_up).collect()
     }
 
-    /// The paused nodes.
     pub(super) fn paused(&self) -> Vec<NodeId> {
         self.paused.iter().copied().collect()
     }

@@ -7,7 +7,6 @@ use drachma_protocol::message::faults::{FaultsCall, LinkFaults};
 use drachma_protocol::time::Span;
 use drachma_sim::network::{Endpoint, Link, LinkFaultRates};
 
-/// A fault of a link.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum LinkFault {
     /// All frames are lost.
@@ -18,7 +17,6 @@ pub(super) enum LinkFault {
     Unreliable(LinkFaultRates),
 }
 
-/// A fault of some links.
 #[derive(Clone, Debug)]
 pub(super) struct Rule {
     pub(super) number: u64,
@@ -26,7 +24,6 @@ pub(super) struct Rule {
     pub(super) fault: LinkFault,
 }
 
-/// All links of a node with other nodes.
 pub(super) fn links_of(nodes: &[NodeId], node: NodeId) -> BTreeSet<Link> {
     let others = nodes.iter().copied().filter(|other| *other != node).map(Endpoint::Node);
     others.flat_map(|other| [(Endpoint::Node(node), other), (other, Endpoint::Node(node))]).collect()

@@ -442,7 +442,6 @@ impl<'a> Books<'a> {
         Ok(())
     }
 
-    /// The events of one transaction.
     fn expected_events(&self, rows: &[Change], rights: &Rights) -> BTreeSet<ComparableEvent> {
         let is_own = |ledger| rights.ledger.is_none_or(|own| own == ledger);
         let mut events = BTreeSet::new();

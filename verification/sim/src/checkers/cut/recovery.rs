@@ -46,7 +46,7 @@ pub struct Disaster<'a> {
     pub at: u64,
     /// What the recovery says it has used and lost.
     pub plan: &'a RecoveryPlan,
-    /// The replicas that it has used.
+    /// The surviving replicas that the recovery has read.
     pub used: Vec<UsedReplica<'a>>,
     /// The entry that is said to panic, if there is one.
     pub stop: Option<&'a PanickingEntry>,
@@ -60,7 +60,7 @@ pub struct Disaster<'a> {
     pub resend_from: Option<Date>,
     /// The origin of the result.
     pub origin: &'a StreamOrigin,
-    /// The result.
+    /// The backup that the recovery has written.
     pub parts: &'a [BackupPart],
     /// The report.
     pub findings: Vec<RecoveryFinding>,
@@ -68,7 +68,6 @@ pub struct Disaster<'a> {
 
 /// The replica whose state stands for a group.
 pub struct UsedReplica<'a> {
-    /// The group.
     pub group: GroupId,
     /// Whether it has all entries that any replica has applied, and could be elected.
     pub is_healthy: bool,
@@ -80,9 +79,7 @@ pub struct UsedReplica<'a> {
 
 /// A chosen entry that the only survivor of its group cannot apply to its end.
 pub struct PanickingEntry {
-    /// The group.
     pub group: GroupId,
-    /// The entry.
     pub slot: Slot,
     /// The rows that it has written before the panic.
     pub rows: Vec<Change>,
@@ -125,7 +122,6 @@ struct HealthyGroups {
     voted: BTreeSet<(Timestamp, TxnId)>,
 }
 
-/// The result of a recovery.
 struct RecoveryResult {
     at: u64,
     plan: RecoveryPlan,

@@ -22,7 +22,6 @@ use crate::history::{AuditRecord, History, TransactionRecord};
 #[derive(Default)]
 pub(super) struct SerialOrder(BTreeMap<(Timestamp, TxnId), (Date, Vec<ChangeContent>)>);
 
-/// Accounts and keys.
 #[derive(Clone, Default)]
 pub(super) struct ReplayState {
     pub(super) accounts: BTreeMap<AccountId, Account>,
@@ -86,7 +85,6 @@ impl SerialOrder {
         Ok(())
     }
 
-    /// All rows, in order.
     pub(super) fn changes(&self) -> Vec<Change> {
         let mut changes = Vec::new();
         for (&(timestamp, txn), (date, rows)) in &self.0 {

@@ -36,7 +36,6 @@ fn check_cursors(all: &[Change], window: &ChangeWindow) -> Verdict {
     Ok(())
 }
 
-/// The changes from a timestamp on.
 fn changes_since(all: &[Change], since: Timestamp) -> &[Change] {
     &all[all.partition_point(|row| row.at.timestamp < since)..]
 }

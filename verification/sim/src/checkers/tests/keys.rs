@@ -54,7 +54,6 @@ impl RunBuilder {
         self
     }
 
-    /// Adds a committed transaction.
     fn committed(&mut self, id: u128, from: u64, until: u64, operations: Vec<Operation>, replies: Vec<Reply>) -> TxnId {
         let txn = self.transacts(id, from, Vec::new(), operations);
         self.answered(txn, until, COMMITTED, Some(replies));

@@ -103,7 +103,6 @@ fn address(group: GroupId, node: u16, role: RoleKind) -> Address {
     Address { node: NodeId(node), group, role }
 }
 
-/// An entry with these commands.
 fn entry(time: u64, commands: Vec<Command>) -> Bytes {
     let content = EntryContent::Commands(commands);
     Bytes::from(to_vec(&Entry { format: FORMAT, time: LogTime(time), date: Date(time), content }))
@@ -201,7 +200,6 @@ impl RunBuilder {
         self
     }
 
-    /// Posts one side of a transfer in its group.
     fn posted(&mut self, transfer: Transfer, sides: Sides) -> &mut RunBuilder {
         let id = if sides == Sides::Credit { transfer.credit } else { transfer.debit };
         let group = self.swarm.shape.map.owner_of(id).unwrap();

@@ -45,7 +45,6 @@ pub(super) struct ModelLedger {
     pub(super) shard_state: ShardState,
 }
 
-/// The results of an entry.
 #[derive(Default)]
 pub(super) struct EntryResults {
     pub(super) events: Vec<TxnOutput>,
@@ -107,7 +106,6 @@ impl ModelLedger {
         }
     }
 
-    /// Applies an entry; returns its results.
     pub(super) fn apply(&self, time: LogTime, content: EntryContent, setup: Setup) -> (ModelLedger, EntryResults) {
         let mut ledger = self.ledger.clone();
         // A date of 2^60 saturates all timestamps, so the order of changes adds no states. If timestamps are checked,

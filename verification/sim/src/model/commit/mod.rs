@@ -45,7 +45,6 @@ type ApplyResult = (Hashed<ModelLedger>, Arc<EntryResults>, Option<String>);
 /// The most timers that may fire until all transactions have ended.
 const MAX_TIMER_ROUNDS: usize = 100;
 
-/// One group.
 #[derive(Clone, Debug, Hash, PartialEq)]
 struct Group {
     applied: Hashed<ModelLedger>,
@@ -104,7 +103,6 @@ struct Usage {
     answered_late: bool,
 }
 
-/// A state of the model.
 #[derive(Clone, Debug, Hash, PartialEq)]
 pub(super) struct State {
     groups: Vec<Group>,
@@ -156,7 +154,6 @@ pub(super) enum Action {
     Unlock,
 }
 
-/// The model with its bounds.
 pub(super) struct CommitModel {
     options: Options,
     setup: Setup,

@@ -24,9 +24,7 @@ use crate::model::explore::Sometimes;
 use crate::model::shared::{Hashed, digest};
 use crate::model::{Options, panic_text};
 
-/// The shard that moves.
 const SHARD: ShardId = ShardId(0);
-/// Maximum number of transfers.
 const TRANSFERS: usize = 4;
 
 /// An export after its next piece, with that piece; or the text of a panic.
@@ -244,7 +242,6 @@ impl CommitModel {
     }
 }
 
-/// What must always hold.
 pub(super) fn always() -> Vec<Property<CommitModel>> {
     vec![
         Property::always("one owner, or a complete copy after the commit", |_, state: &State| has_one_owner(state)),

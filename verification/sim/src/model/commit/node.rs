@@ -126,7 +126,6 @@ pub(super) struct Setup {
 }
 
 impl Setup {
-    /// The number of groups.
     pub(super) fn groups(self) -> usize {
         if self.general { 3 } else { 2 }
     }
@@ -190,7 +189,6 @@ impl Setup {
     }
 }
 
-/// The node id of an index.
 pub(super) fn node_id(index: usize) -> NodeId {
     NodeId(index as u16 + 1)
 }
@@ -202,7 +200,6 @@ pub(super) enum Answer {
     Rejected,
 }
 
-/// An effect of a node's step.
 #[derive(Clone)]
 pub(super) enum NodeEffect {
     Send(Packet),
@@ -213,7 +210,6 @@ pub(super) enum NodeEffect {
     Pull(PieceRequest),
 }
 
-/// An input of a node.
 #[derive(Clone, Debug)]
 pub(super) enum NodeInput {
     Packet(Packet),
@@ -229,7 +225,6 @@ pub(super) enum NodeInput {
     Timer,
 }
 
-/// One node.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     id: NodeId,

@@ -145,7 +145,6 @@ impl Disk {
         self.durable.recovered()
     }
 
-    /// Identifies the durable state.
     pub(super) fn durable_digest(&self) -> u128 {
         let RecoveredLog { promise, accepted, chosen, maybe_truncated, lost_tail, reached, remembered, .. } =
             self.recovered();
@@ -158,7 +157,6 @@ impl Disk {
         self.durable.len().0
     }
 
-    /// The log, as written.
     pub(super) fn log(&self) -> &[Entry] {
         &self.written
     }

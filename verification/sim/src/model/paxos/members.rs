@@ -23,7 +23,6 @@ pub(super) const FAULT_FREE: StepMode = StepMode { sync: true, rots: false, send
 /// How many timers of each node may fire until there is a leader.
 const MAX_TIMER_ROUNDS: usize = 40;
 
-/// Whether the members contain the exchange.
 fn is_exchanged(members: &Members) -> bool {
     members.voters.iter().any(|member| !FOUNDERS.contains(&member.node))
 }

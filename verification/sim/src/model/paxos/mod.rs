@@ -46,7 +46,6 @@ struct Usage {
     lost: bool,
 }
 
-/// A state of the model.
 #[derive(Clone, Debug, Hash, PartialEq)]
 pub(super) struct State {
     nodes: Vec<Hashed<Node>>,
@@ -80,7 +79,6 @@ pub(super) enum Action {
 
 type StepResult = (Hashed<Node>, Arc<Vec<NodeEffect>>);
 
-/// The model with its bounds.
 pub(super) struct PaxosModel {
     options: Options,
     initial: State,
@@ -139,7 +137,6 @@ impl PaxosModel {
         }
     }
 
-    /// The result of an action on a node, cached or computed.
     fn cached_step(&self, node: &Hashed<Node>, action: &Action, mode: StepMode) -> StepResult {
         let action_key = match action {
             Action::Deliver(packet) | Action::Duplicate(packet) => (1, packet.digest()),
@@ -223,7 +220,6 @@ fn index_of(packet: &Envelope<PaxosMessage>) -> usize {
 }
 
 impl State {
-    /// Applies the result of a node's step.
     fn apply_step(&mut self, index: usize, (node, outputs): &StepResult) {
         let before = std::mem::replace(&mut self.nodes[index], node.clone());
         for one in outputs.iter() {

@@ -29,20 +29,16 @@ use crate::model::shared::Hashed;
 pub(super) const GROUP: GroupId = GroupId(1);
 pub(super) const FOUNDERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-/// An effect of a node's step.
 #[derive(Clone)]
 pub(super) enum NodeEffect {
-    /// A message to another node.
     Send(Hashed<Envelope<PaxosMessage>>),
     /// The response to a command: it is committed.
     Committed(u64),
     /// Members on its disk that no longer name the removed voters.
     Released,
-    /// A violated rule.
     Violation(Rule, String),
 }
 
-/// One node with its disk.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     id: NodeId,
@@ -54,7 +50,6 @@ pub(super) struct Node {
     starts: u64,
 }
 
-/// How a node is run in one step.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StepMode {
     /// Writes are synced at once: there are no more crashes.
@@ -177,7 +172,6 @@ impl Node {
         losses.chain([self.crash(mode).0]).collect()
     }
 
-    /// A message arrives.
     pub(super) fn deliver(&mut self, mode: StepMode, envelope: &Envelope<PaxosMessage>) -> Vec<NodeEffect> {
         let message = Message::Paxos(envelope.message.clone());
         let input = Input::Message { from: envelope.from, message };
@@ -193,7 +187,6 @@ impl Node {
         }
     }
 
-    /// A client's command arrives.
     pub(super) fn submit(&mut self, mode: StepMode, command: u64) -> Vec<NodeEffect> {
         let origin = Origin { connection: 1, correlation: command };
         let input = Input::Request { origin, request: request(command), by: Grant::UNRESTRICTED };
@@ -257,7 +250,6 @@ impl Node {
         &log[..(self.replica.chosen().0 as usize).min(log.len())]
     }
 
-    /// The entries that it has applied.
     pub(super) fn applied(&self) -> &[Entry] {
         let log = self.disk.log();
         &log[..(self.replica.ledger().applied().0 as usize).min(log.len())]

@@ -39,7 +39,6 @@ fn forced(wallet: &str, to: &str, amount: impl Into<Quantity>) -> Payment {
 }
 
 impl Orders {
-    /// The orders of one case.
     pub(in crate::shop) fn draw_case(&mut self) -> Vec<Order> {
         let wallet = pick(&mut self.rng, &WALLETS);
         match self.rng.below(100) {

@@ -24,7 +24,6 @@ pub(crate) struct DivergenceCheck {
     pub(crate) corrupted: Option<CorruptedReplica>,
 }
 
-/// A corrupted state.
 #[derive(Debug)]
 pub(crate) struct CorruptedReplica {
     group: GroupId,

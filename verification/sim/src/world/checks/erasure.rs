@@ -43,7 +43,6 @@ pub(crate) struct ErasureCheck {
     pub(crate) deadline: Option<ErasureDeadline>,
 }
 
-/// The wait for the deadline.
 pub(crate) struct ErasureDeadline {
     /// When the cluster had recovered, in microseconds.
     pub(crate) recovered_at: u64,

@@ -12,7 +12,6 @@ use crate::world::events::Event;
 /// The lost node does not come back during the measurement.
 const FOREVER: u64 = 1 << 40;
 
-/// How a leader is lost.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum LeaderLoss {
     /// The process ends and its connections break: the others notice at once, as fast as the network is.

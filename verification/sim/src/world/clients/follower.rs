@@ -36,7 +36,6 @@ use crate::world::events::Event;
 pub(crate) const CLIENT: u32 = 6;
 /// Its number when it reads with the rights of [`Rights::tenant`].
 pub(crate) const TENANT: u32 = 7;
-/// The id of its backup.
 const BACKUP: u128 = 1;
 pub(crate) const DEADLINE: Span = Span::from_millis(500);
 /// How long it tries to get the answers of one step, in microseconds.
@@ -70,7 +69,6 @@ struct Process {
     groups: Vec<GroupId>,
     /// What the current step is for.
     purpose: Purpose,
-    /// Its questions.
     calls: Vec<(GroupId, Call)>,
     /// Their answers, by index.
     answers: BTreeMap<usize, Option<Response>>,
@@ -400,7 +398,6 @@ pub(crate) fn leader_call(question: CutRequest) -> Call {
     Call::Cut(CutCall { question, deadline: DEADLINE })
 }
 
-/// The calls for the questions of a reader of the stream.
 pub(crate) fn stream_calls(questions: Vec<(GroupId, StreamRequest)>) -> Vec<(GroupId, Call)> {
     let call = |question| match question {
         StreamRequest::Replica(call) => Call::Changes(call),

@@ -43,7 +43,6 @@ struct HostileClients {
     malformed: MalformedClient,
 }
 
-/// All clients of a run.
 pub(crate) struct Clients {
     /// The clients that run the workload, by number.
     ordinary: Vec<Client>,

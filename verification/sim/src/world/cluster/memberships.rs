@@ -19,7 +19,6 @@ pub(crate) struct Memberships {
     groups: BTreeMap<GroupId, Membership>,
 }
 
-/// One group.
 #[derive(Clone, Debug)]
 pub(crate) struct Membership {
     /// The record with which the group was bootstrapped.
@@ -77,7 +76,6 @@ impl Memberships {
         self.get(group)?.members.as_ref()
     }
 
-    /// The nodes of a group's current voters.
     pub(crate) fn voters(&self, group: GroupId) -> Vec<NodeId> {
         self.get(group).map_or_else(Vec::new, Membership::voters)
     }

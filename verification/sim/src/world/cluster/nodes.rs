@@ -105,13 +105,11 @@ impl Nodes {
         self.iter().any(|other| other.id == node && other.lost)
     }
 
-    /// Whether a node has saved that a group is closed.
     pub(crate) fn knows_closed(&self, node: NodeId, group: GroupId) -> bool {
         let fact = self.index_of(node).and_then(|node| self[node].disk.map.group(group));
         fact.is_some_and(|fact| fact.stage == GroupStage::Closed)
     }
 
-    /// Whether a member's replica is on the disk of its node.
     pub(crate) fn has_replica(&self, group: GroupId, member: &Member) -> bool {
         self.index_of(member.node).is_some_and(|node| self[node].disk.incarnation(group) == Some(member.incarnation))
     }

@@ -197,7 +197,6 @@ impl Transport {
         );
     }
 
-    /// Sends a client's request.
     pub(crate) fn send_request(
         &mut self,
         ctx: &mut Context<'_>,
@@ -301,7 +300,6 @@ fn node_pairs(nodes: &Nodes, links: &BTreeSet<Link>) -> Vec<(usize, NodeId)> {
     pairs.into_iter().collect()
 }
 
-/// A message in transit, for the trace.
 pub(crate) fn traced_message(number: u32, from: Address, to: Address, message: &Message) -> TracedMessage<'_> {
     TracedMessage { from: from.into(), to: to.into(), number, content: TracedContent::Message(message) }
 }

@@ -24,7 +24,6 @@ use crate::world::context::Context;
 use crate::world::events::{Event, LinkChange};
 use crate::world::operators::upgrade::Upgrader;
 
-/// The broken link, if there is one.
 pub(crate) struct BrokenLink {
     ends: Option<(NodeId, NodeId)>,
     /// Its broken directions.

@@ -16,7 +16,6 @@ use crate::world::{RunOutcome, World};
 /// Interval at which the director checks the cluster, in microseconds.
 const POLL_EVERY: u64 = 5_000;
 
-/// The actions of a script.
 #[derive(Clone, Debug, Default)]
 pub struct ScriptLog {
     /// Start and duration in microseconds, and a description.
@@ -25,7 +24,6 @@ pub struct ScriptLog {
     pub missed: Vec<usize>,
 }
 
-/// A running script.
 pub(crate) struct ScriptRunner {
     director: Director,
     /// Start and duration in microseconds, and a description.

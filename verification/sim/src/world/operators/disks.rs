@@ -215,7 +215,6 @@ pub(crate) fn unnoticed_rollback(cluster: &Cluster) -> Option<(NodeId, GroupId)>
     None
 }
 
-/// Replaces a good disk by mistake.
 fn replace_good_disk(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mut ClusterMaps, node: usize) {
     ctx.count(CoverageKind::Damage, "good disk taken out");
     cluster.crash(ctx, node, Crash::Kill, RESTART_DELAY);

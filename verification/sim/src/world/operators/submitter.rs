@@ -224,7 +224,6 @@ impl Submitter {
     }
 }
 
-/// Whether this run has a submitter.
 pub(crate) fn is_active(swarm: &Swarm) -> bool {
     swarm.shape.has_placement
         && [swarm.shard_moves, swarm.members, swarm.leader_transfers, swarm.policies].iter().any(Option::is_some)

@@ -20,7 +20,6 @@ use crate::draw::{exponential, permille};
 use crate::world::context::Context;
 use crate::world::events::Event;
 
-/// The delayed proposals.
 #[derive(Default)]
 pub(crate) struct DelayedProposals {
     last_number: u64,
@@ -86,7 +85,6 @@ impl DelayedProposals {
         self.release(ctx, |held| held.node == node && held.from.group == group, delay);
     }
 
-    /// Ends all delays.
     pub(crate) fn release_all(&mut self, ctx: &mut Context<'_>) {
         self.release(ctx, |held| !held.deposed, 0);
     }

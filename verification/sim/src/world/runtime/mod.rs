@@ -393,7 +393,6 @@ fn role_name(address: Address) -> String {
     Party::from(address).to_string()
 }
 
-/// A node has refused to start.
 pub(crate) fn on_start_refused(
     ctx: &mut Context<'_>,
     cluster: &mut Cluster,

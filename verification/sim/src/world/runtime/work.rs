@@ -23,7 +23,6 @@ const ITEM_COST: u64 = 50;
 /// Bytes copied per nanosecond.
 const BYTES_PER_NANOSECOND: u64 = 4;
 
-/// The work of one step.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct StepCost {
     /// Operations of the ledger.
@@ -39,7 +38,6 @@ pub(crate) struct StepCost {
 }
 
 impl StepCost {
-    /// Adds the work of an effect.
     pub(crate) fn add(&mut self, effect: &Effect) {
         self.messages += 1;
         match effect {

@@ -46,7 +46,6 @@ impl Browser {
         Some(browser)
     }
 
-    /// Opens a file.
     pub(crate) fn open(&mut self, path: &Path) {
         self.command("url", &json!({ "url": format!("file://{}", path.display()) }));
     }
@@ -105,7 +104,6 @@ impl Drop for Browser {
     }
 }
 
-/// Reads the driver's port from its output.
 fn port(output: &mut impl BufRead) -> u16 {
     for line in output.lines() {
         let line = line.expect("a line");

@@ -40,7 +40,6 @@ const GROUP: GroupId = GroupId(1);
 /// The log time of an entry, so that no request has to wait for a budget.
 const STEP: Span = Span::from_millis(1_000);
 
-/// A new cluster of one group.
 struct Cluster {
     ledger: Ledger,
     date: Date,

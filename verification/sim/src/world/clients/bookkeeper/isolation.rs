@@ -26,7 +26,6 @@ use crate::world::context::Context;
 /// The requests without a response, by correlation id: whether each is allowed, and what it is.
 pub(crate) type PendingProbes = BTreeMap<u64, (bool, String)>;
 
-/// Sends one request, once.
 pub(crate) fn send(ctx: &mut Context<'_>, cluster: &mut Cluster, bookkeeper: &mut Bookkeeper, rng: &mut Rng) {
     let user = pick(rng, &[OWNER, TENANT, STRANGER, STRANGER]);
     let ledger = pick(rng, &[1, 2]);

@@ -59,7 +59,6 @@ enum Task {
     Report(Date),
 }
 
-/// A task in progress.
 pub(crate) struct Period {
     work: TaskState,
     question: PeriodQuestion,

@@ -29,7 +29,6 @@ fn draw_ledger(ctx: &Context<'_>, rng: &mut Rng, is_tenant: bool) -> u32 {
     }
 }
 
-/// One of the shop's receipts.
 fn receipt<'a>(ctx: &'a Context<'_>, rng: &mut Rng) -> Option<&'a Receipt> {
     let calls = &ctx.history.calls;
     calls[rng.below(calls.len() as u64 + 1) as usize..].iter().find_map(|call| call.ended.as_ref()?.1.receipt())
@@ -85,7 +84,6 @@ pub(crate) fn report(ctx: &Context<'_>, rng: &mut Rng, is_tenant: bool, today: D
     }
 }
 
-/// A page of sorted accounts.
 pub(crate) fn accounts(ctx: &Context<'_>, rng: &mut Rng, is_tenant: bool) -> SortedRequest {
     let after = rng.chance(40).then(|| pick(rng, &["3", "bank", "till:b", "till:ben"]).parse().expect("a valid name"));
     let ledger = draw_ledger(ctx, rng, is_tenant);
@@ -93,7 +91,6 @@ pub(crate) fn accounts(ctx: &Context<'_>, rng: &mut Rng, is_tenant: bool) -> Sor
     SortedRequest { ledger, selector, after, limit: pick(rng, &[1, 2, 5, 100]) }
 }
 
-/// The filter of a list of transactions.
 pub(crate) fn filter(ctx: &Context<'_>, rng: &mut Rng, is_tenant: bool) -> TransactionFilter {
     let outcome = pick(rng, &[None, Some(Outcomes::Rejected), Some(Outcomes::Any), Some(Outcomes::Any)]);
     let ledger = rng.chance(60).then(|| LedgerRef::Number(draw_ledger(ctx, rng, is_tenant)));

@@ -243,7 +243,6 @@ fn draw_group(memberships: &Memberships, rng: &mut Rng) -> GroupId {
     changing.unwrap_or(&groups[0]).id()
 }
 
-/// The nodes that have a replica of a group.
 fn hosts(nodes: &Nodes, group: GroupId) -> Vec<usize> {
     (0..nodes.len()).filter(|node| nodes[*node].disk.incarnation(group).is_some()).collect()
 }

@@ -31,7 +31,6 @@ pub(crate) struct Scrubbers {
     unclean: BTreeMap<usize, String>,
 }
 
-/// The scrubber of one process.
 struct RunningScrubber {
     boot: u32,
     scrubber: Scrubber,
