@@ -60,7 +60,7 @@ impl TestCluster {
         }
     }
 
-    /// Transfers the leadership of g1 to a node, as soon as that has caught up.
+    /// Hands over the leadership of g1 to a node, as soon as that has caught up.
     fn await_leadership(&self, node: NodeId) {
         let end = Instant::now() + TIMEOUT;
         while !self.cli(&["leader", "move", "g1", &node.to_string()]).status.success() {

@@ -1,4 +1,4 @@
-//! Leaders that are killed under load, transfer their leadership, or are shut down gracefully.
+//! Leaders that are killed under load, hand over their leadership, or are shut down gracefully.
 
 use std::time::Duration;
 
@@ -58,9 +58,9 @@ fn a_leader_that_is_moved_under_load_fails_no_request() {
 }
 
 #[test]
-fn a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request() {
+fn a_leader_that_is_stopped_hands_over_its_leadership_first_and_fails_no_request() {
     let mut cluster =
-        TestCluster::by_range("a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request");
+        TestCluster::by_range("a_leader_that_is_stopped_hands_over_its_leadership_first_and_fails_no_request");
     let load = Load::start(&mut cluster, LoadPlan { deadline: time_limit(DEADLINE), ..LoadPlan::default() });
     let mut stopped = Vec::new();
     for group in cluster.groups() {
@@ -82,7 +82,7 @@ fn a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request(
     cluster.verify(&outcomes(&answers));
 }
 
-/// Transfers the leadership of one of the groups to the next node, with the command line.
+/// Hands over the leadership of one of the groups to the next node, with the command line.
 fn move_leader(cluster: &mut TestCluster, round: u64) -> (GroupId, NodeId, NodeId) {
     let groups = cluster.groups();
     let group = groups[round as usize % groups.len()];

@@ -107,7 +107,7 @@ fn three_groups_are_restored_into_two() {
     scratch.assert_line(0, &format!("backup restore {url}"), "are restored");
     scratch.run_line(0, &format!("backup restore {url} --prepare later.toml"));
     scratch.assert_line(2, &format!("--config later.toml backup restore {url}"), "with another configuration");
-    // Repeating the command mends a directory that has lost files.
+    // Repeating the command repairs a directory that has lost files.
     for folder in ["data/n2/snapshots", "data/n2/twins"] {
         fs::remove_dir_all(scratch.path(folder)).unwrap();
     }

@@ -121,7 +121,7 @@ fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() 
     wait_until("the history is back", is_whole);
     pay(&cluster, true);
 
-    // After so many repairs n1's disk counts as failing, and the placer replaces the node once there is a spare.
+    // After this many repairs n1's disk counts as failing, and the placer replaces the node once there is a spare.
     cluster.await_output(HEALTH, |output| has_line(output, &["disk_failing", "n1"]));
     cluster.run_cli(0, "cluster placement set report_every=200ms up_for=0s");
     cluster.await_output("status", |output| {

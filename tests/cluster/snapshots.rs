@@ -233,7 +233,7 @@ fn damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_
         group = [{ id = \"g1\", nodes = [\"n1\", \"n2\", \"n3\"] }]\n\
         data_set = { accounts = 10, initial_balance = 10 }\n\
         storage = { segment_bytes = 1048576, snapshot_every_bytes = 1048576 }\n";
-    let mut cluster = TestCluster::start("twins", text);
+    let mut cluster = TestCluster::start("mirrors", text);
     let nodes = cluster.members(G1);
     cluster.run_cli(0, "transfer 1 2 3 --id a1");
     // The leader waits longest for its snapshot.

@@ -40,8 +40,8 @@ fn a_closed_period_rejects_late_bookings_and_its_report_is_final() {
             "tenant --role manager --ledgers 392 --names all",
         ])
         .map(|token| api.as_user(&token));
-    for stranger in [&till, &tenant] {
-        stranger.post(CLOSE, before("11-01")).assert_problem(403, "denied");
+    for unauthorized in [&till, &tenant] {
+        unauthorized.post(CLOSE, before("11-01")).assert_problem(403, "denied");
     }
     till.post(CLOSE, before("11-01")).assert_contains("the permission `books`");
     api.post(CLOSE, json!({"before": "2999-01-01T00:00:00Z"}))

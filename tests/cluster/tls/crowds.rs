@@ -126,7 +126,7 @@ fn strangers_and_a_crowd_of_one_user_keep_out_neither_nodes_nor_other_users() {
     });
     cluster.raw_client_as("owner", leader);
 
-    // Strangers that say nothing, half of their first message, or all of it.
+    // Unauthenticated clients that send nothing, half of their first message, or all of it.
     let first = cluster.raw_connection(leader).sealed(&[]);
     for length in [0, 100, first.len()].repeat(100) {
         let connection = RawConnection::open(&cluster.address(leader));

@@ -534,9 +534,9 @@ impl Coverage {
 
     /// What can occur but never has.
     pub fn zeros(&self) -> Vec<(CoverageKind, &'static str)> {
-        let excused = |kind, name| UNREACHABLE.iter().any(|(k, n, _)| (*k, *n) == (kind, name));
+        let is_unreachable = |kind, name| UNREACHABLE.iter().any(|(k, n, _)| (*k, *n) == (kind, name));
         self.iter()
-            .filter(|(kind, name, count)| *count == 0 && !excused(*kind, *name))
+            .filter(|(kind, name, count)| *count == 0 && !is_unreachable(*kind, *name))
             .map(|(k, n, _)| (k, n))
             .collect()
     }
@@ -547,8 +547,8 @@ impl fmt::Display for Coverage {
         for kind in CoverageKind::ALL {
             writeln!(f, "{}", kind.title())?;
             for (name, count) in &self.counts[kind as usize] {
-                let excuse = UNREACHABLE.iter().find(|(k, n, _)| (*k, *n) == (kind, name)).map(|(.., why)| *why);
-                match excuse {
+                let reason = UNREACHABLE.iter().find(|(k, n, _)| (*k, *n) == (kind, name)).map(|(.., why)| *why);
+                match reason {
                     Some(why) if *count == 0 => writeln!(f, "{:>14}  {name}: {why}", "-")?,
                     _ => writeln!(f, "{count:>14}  {name}{}", if *count == 0 { "   <- never" } else { "" })?,
                 }
@@ -592,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_excused_exists() {
+    fn every_count_listed_as_unreachable_exists() {
         for (kind, name, _) in UNREACHABLE {
             assert!(kind.names().contains(name), "{kind:?} {name}");
         }

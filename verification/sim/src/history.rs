@@ -367,7 +367,7 @@ pub struct CallRecord {
     pub read: Vec<Account>,
     /// Whether a node has hidden a record from it.
     pub is_hidden: bool,
-    /// Whether it was told that an account is missing.
+    /// Whether a response said that an account is missing.
     pub misses_account: bool,
     /// Whether a forger has sent its note without its update.
     pub is_forged: bool,
@@ -399,7 +399,7 @@ pub struct History {
     pub transactions: BTreeMap<TxnId, TransactionRecord>,
     /// Transactions on the accounts reserved for holds, by id and first account.
     pub pending_accounts: BTreeMap<TxnId, TransactionRecord>,
-    /// For each name of the shop, the transaction that was told its outcome.
+    /// For each name of the shop, the transaction whose call received its outcome.
     pub payments: BTreeMap<TxnId, TransactionRecord>,
     /// The contents that hostile clients have sent under each id.
     pub hostile: BTreeMap<TxnId, Vec<HostileRecord>>,

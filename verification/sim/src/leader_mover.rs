@@ -1,4 +1,4 @@
-//! Simulates an operator who keeps transferring leaderships during the run: to a given node, to the most
+//! Simulates an operator who keeps handing over leaderships during the run: to a given node, to the most
 //! up-to-date one, or to one that already leads, is down, or has no replica of the group. Its responses prove nothing;
 //! the clients' responses do.
 
@@ -12,7 +12,7 @@ use drachma_protocol::rng::Rng;
 use crate::draw::{exponential, pick};
 use crate::shape::ClusterShape;
 
-/// An operator who transfers leaderships at random.
+/// An operator who hands over leaderships at random.
 pub struct LeaderMover {
     rng: Rng,
     last_correlation: u64,

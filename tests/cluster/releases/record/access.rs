@@ -10,7 +10,7 @@ use crate::support::TestCluster;
 
 /// An earlier list had this token.
 const REVOKED: &str = "revoked.token";
-/// The list still has this one, but each node was told to refuse it.
+/// The list still has this one, but each node is configured to refuse it.
 const DENIED: &str = "denied.token";
 /// This one's user has a `max_amount`.
 const BOUNDED: &str = "bounded.token";

@@ -1,4 +1,4 @@
-//! Property 11 for accounts that move.
+//! Checks the moves of single accounts.
 //!
 //! - An account is either in exactly one shard, or in one committed move.
 //! - It arrives at that move's target, at a generation above all that it has had.

@@ -1,7 +1,7 @@
-//! Property 1: one value per slot. All logs accepted under one ballot are prefixes of one sequence. What a majority has
-//! on disk under a ballot is chosen, and the logs of all later ballots contain it. No replica considers anything else
-//! chosen, acknowledges what is not on its disk, or applies what is not chosen. Beyond the prefix with which it was
-//! elected, a leader only reports entries as chosen that a majority has under its own ballot.
+//! One value is chosen for each slot. All logs accepted under one ballot are prefixes of one sequence. What a majority
+//! has on disk under a ballot is chosen, and the logs of all later ballots contain it. No replica considers anything
+//! else chosen, acknowledges what is not on its disk, or applies what is not chosen. Beyond the prefix with which it
+//! was elected, a leader only reports entries as chosen that a majority has under its own ballot.
 //!
 //! The voters of a slot are those listed by the chosen entries before it, each identified by its incarnation. An entry
 //! that changes the voters also needs a majority of the new ones.

@@ -1,4 +1,4 @@
-//! Property 9: no group commits what another one has aborted.
+//! No group commits what another one has aborted.
 //!
 //! Checked during the run, from the chosen entries and the postings:
 //!

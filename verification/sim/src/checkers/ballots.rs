@@ -1,4 +1,4 @@
-//! Checks the Paxos rules for ballots (property 1 in the table of the parent module):
+//! Checks the Paxos rules for ballots:
 //!
 //! - A replica's promise and accepted ballot on disk never decrease, even across restarts.
 //! - A replica accepts nothing below its promise.

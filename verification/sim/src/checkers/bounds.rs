@@ -1,8 +1,8 @@
-//! Property 16: memory, log and messages are bounded per operation, as far as this is visible from outside: messages
-//! and bytes of log per requested operation, entries in flight, transactions in doubt, waiting operations, and the size
-//! of a message. Periodic messages (heartbeats, elections, repeated requests) are allowed in proportion to the elapsed
-//! time. Runs without faults have strict bounds; with faults, resent messages are allowed, too. What a move sends to
-//! its target counts as requested there, and is bounded by the size and duration of the move.
+//! Memory, log and messages are bounded per operation, as far as this is visible from outside: messages and bytes of
+//! log per requested operation, entries in flight, transactions in doubt, waiting operations, and the size of a
+//! message. Periodic messages (heartbeats, elections, repeated requests) are allowed in proportion to the elapsed time.
+//! Runs without faults have strict bounds; with faults, resent messages are allowed, too. What a move sends to its
+//! target counts as requested there, and is bounded by the size and duration of the move.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ const BYTES_PER_OPERATION: u64 = 1_500;
 const COPIES: u64 = 6;
 /// Records of a log per operation and replica.
 const RECORDS_PER_OPERATION: u64 = 6;
-/// Operations without a request: elections, and the first entries of leaders. Every leadership transfer counts as a
+/// Operations without a request: elections, and the first entries of leaders. Every handover counts as a
 /// request.
 const BASE_OPERATIONS: u64 = 20;
 /// With faults, everything in progress may be resent at this interval, in microseconds.
@@ -61,7 +61,7 @@ pub struct Bounds {
     // The number of the client that aims at every limit.
     greedy: Option<u32>,
     heartbeat: u64,
-    // The mean interval between leadership transfers.
+    // The mean interval between handovers of leadership.
     leader_transfer_interval: Option<u64>,
     groups: u64,
     replicas: u64,

@@ -1,9 +1,9 @@
-//! Property 6: no money is created or lost. In each group and ledger, after every entry, debits less credits equal the
-//! amount sent to other groups less the amount received. At the end, each account has its opening balance plus its
-//! postings, the amounts sent and received match the postings with one account elsewhere, and the sum over all groups
-//! is zero if transfers posted by only one group are counted in both. A shard that moves takes the difference of its
-//! debits and credits along, so after a move only the difference of sent and received matches the postings. An
-//! account that moves alone also takes its opening balance away from the reserved account that has paid it.
+//! No money is created or lost. In each group and ledger, after every entry, debits less credits equal the amount sent
+//! to other groups less the amount received. At the end, each account has its opening balance plus its postings, the
+//! amounts sent and received match the postings with one account elsewhere, and the sum over all groups is zero if
+//! transfers posted by only one group are counted in both. A shard that moves takes the difference of its debits and
+//! credits along, so after a move only the difference of sent and received matches the postings. An account that moves
+//! alone also takes its opening balance away from the reserved account that has paid it.
 
 use std::collections::BTreeMap;
 

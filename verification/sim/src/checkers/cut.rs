@@ -1,5 +1,5 @@
-//! Property 13: the cut. Sorted by timestamp, the changes of all groups form a serial history, and no change ever
-//! appears below a group's watermark.
+//! Every timestamp is a consistent cut. Sorted by timestamp, the changes of all groups form a serial history, and no
+//! change ever appears below a group's watermark.
 //!
 //! The checker applies each group's log to a ledger of its own, so that it sees every watermark and every change of a
 //! key, however soon the replicas drop them. The submodules check:

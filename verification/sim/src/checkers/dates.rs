@@ -1,6 +1,7 @@
-//! Property 14: dates. As long as a majority of each group's wall clocks is right, no entry is dated later than the
-//! actual time, and a serving leader knows the date in periods without faults. A leader compares readings of different
-//! ages, so a clock that was corrected counts as wrong for [a few more seconds](crate::clock::Clock::was_wrong).
+//! The dates of entries are right. As long as a majority of each group's wall clocks is right, no entry is dated later
+//! than the actual time, and a serving leader knows the date in periods without faults. A leader compares readings of
+//! different ages, so a clock that was corrected counts as wrong for [a few more
+//! seconds](crate::clock::Clock::was_wrong).
 //!
 //! A transfer has one date in both groups, that of the decision. [`digests`](super::digests) checks that dates never go
 //! back, together with log time.

@@ -1,5 +1,5 @@
-//! Property 3: replicas have the same state at the same position: digest, totals and log time. Log time and date are
-//! the greatest values of all entries so far, so they never go back. A shard that arrives brings a date, too.
+//! Replicas have the same state at the same position: digest, totals and log time. Log time and date are the greatest
+//! values of all entries so far, so they never go back. A shard that arrives brings a date, too.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! Property 1: leaders are elected. Before a leader sends its first message, a majority of the voters has promised with
-//! intact logs, or every voter has promised. A promise only counts with the incarnation that the group admitted
-//! last. A leader synchronises only replicas that have promised, whether they vote or not.
+//! Every leader was elected. Before a leader sends its first message, a majority of the voters has promised with intact
+//! logs, or every voter has promised. A promise only counts with the incarnation that the group admitted last. A leader
+//! synchronises only replicas that have promised, whether they vote or not.
 
 use std::collections::{BTreeMap, BTreeSet};
 

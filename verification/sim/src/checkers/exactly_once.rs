@@ -1,6 +1,6 @@
-//! Property 8: an id takes effect at most once. A transfer with the answer `committed` took effect, one with `rejected`
-//! did not, and everything that took effect was requested with the same content. Answers never contradict earlier ones,
-//! and at most one answer reports the outcome of an id as new.
+//! An id takes effect at most once. A transfer with the answer `committed` took effect, one with `rejected` did not,
+//! and everything that took effect was requested with the same content. Answers never contradict earlier ones, and at
+//! most one answer reports the outcome of an id as new.
 
 use std::collections::{BTreeMap, BTreeSet};
 

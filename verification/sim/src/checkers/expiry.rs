@@ -1,6 +1,6 @@
-//! Property 9: no operation ends a pending transfer after it has expired. The time of the end itself proves nothing,
-//! because an attempt with a timely yes vote holds the transfer until the decision. What counts is when the debit
-//! account's group first saw the attempt that ended it, which its log shows.
+//! No operation ends a pending transfer after it has expired. The time of the end itself proves nothing, because an
+//! attempt with a timely yes vote holds the transfer until the decision. What counts is when the debit account's group
+//! first saw the attempt that ended it, which its log shows.
 
 use std::collections::{BTreeMap, BTreeSet};
 

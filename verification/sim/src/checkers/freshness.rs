@@ -1,5 +1,5 @@
-//! Property 4: a read sees everything that any replica had applied before it was sent. Clients can only detect some
-//! violations, because most reads of a deposed leader look right if the missing transfers affected other accounts.
+//! A read sees everything that any replica had applied before it was sent. Clients can only detect some violations,
+//! because most reads of a deposed leader look right if the missing transfers affected other accounts.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! Property 19: a [hostile client](drachma_workload::hostile) harms no payment. Even if a derived id is taken, each
-//! request posts exactly its own transfers, or none, as its answers say. An honest payment never gets a conflict. Below
-//! the test format version, no request with an [excess](hostile::excess) commits.
+//! A [hostile client](drachma_workload::hostile) harms no payment. Even if a derived id is taken, each request posts
+//! exactly its own transfers, or none, as its answers say. An honest payment never gets a conflict. Below the test
+//! format version, no request with an [excess](hostile::excess) commits.
 //!
 //! That the readers cope with these rows is part of [`cut`](super::cut) and [`rows`](super::rows).
 

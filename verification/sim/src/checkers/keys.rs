@@ -1,5 +1,5 @@
-//! Property 5, for keys: transactions and queries have a serial order that agrees with real time and with everything
-//! that was read, and acknowledged transactions took effect exactly once.
+//! Transactions and queries over keys have a serial order that agrees with real time and with everything that was read,
+//! and acknowledged transactions took effect exactly once.
 //!
 //! The order of writes is known for three kinds of keys (see [`KeyRange`]). A list contains its own history, because
 //! every token belongs to one append of one transaction. A counter grows by one, so its value is a position. A chain is

@@ -1,4 +1,4 @@
-//! Property 12: consistency levels. At `linearizable`, a client's reads of an account never go back, and include all
+//! Reads meet their consistency level. At `linearizable`, a client's reads of an account never go back, and include all
 //! its own transfers that were acknowledged before. Checked at each answer, using only what this client knows: totals
 //! only grow. The same applies to a session, whichever replicas it reads from, for its own transfers once it knows
 //! their positions, and for everything it has read at any level. Every answer of a replica must be a state that the

@@ -1,5 +1,5 @@
-//! Property 7: no account ever violates its balance rules, neither after a posting nor in any observed state. The
-//! shop's accounts may be below their floors, so [`cut`](super::cut) checks each of their transactions instead.
+//! No account ever violates its balance rules, neither after a posting nor in any observed state. The shop's accounts
+//! may be below their floors, so [`cut`](super::cut) checks each of their transactions instead.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Property 11: the pages of an account's list are its postings in order, without gaps or repetitions, even if its
-//! shard moves between two pages. A list includes everything that was acknowledged before its newest end was read.
+//! The pages of an account's list are its postings in order, without gaps or repetitions, even if its shard moves
+//! between two pages. A list includes everything that was acknowledged before its newest end was read.
 
 use super::versions::Versions;
 use super::{Checker, FinalState, Verdict};

@@ -1,6 +1,6 @@
-//! Property 15: once all faults are healed, everything completes within the time limit of the run: every request has a
-//! final answer, no transaction is in doubt or waiting, every move has ended and left no record or copy, and the
-//! replicas of a group have applied the same entries.
+//! Once all faults are healed, everything completes within the time limit of the run: every request has a final answer,
+//! no transaction is in doubt or waiting, every move has ended and left no record or copy, and the replicas of a group
+//! have applied the same entries.
 
 use super::{Checker, FinalState, Verdict, ViolationClass};
 

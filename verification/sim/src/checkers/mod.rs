@@ -2,54 +2,51 @@
 //! messages, the contents of the disks, and the state of each replica's ledger as an operator can query it: accounts,
 //! postings, totals and digest. It does not see the internal state of the roles.
 //!
-//! - Property 1: ballots never go back and have one leader; claims are on disk ([`ballots`])
-//! - Property 1: a leader has a majority of valid promises ([`elections`])
-//! - Property 1: one sequence per ballot, one value per slot, chosen by a majority of disks ([`agreement`])
-//! - Property 1: a group is bootstrapped once; no replica is deleted too soon; witnesses never lead, and keep what
-//!   others lack ([`members`])
-//! - Property 2: the committed prefix never changes ([`prefix`])
-//! - Property 3: equal states at equal positions; log time and date never go back ([`digests`])
-//! - Property 4: reads of an account are linearizable ([`reads`])
-//! - Property 4: a read includes everything that was applied anywhere before it was sent ([`freshness`])
-//! - Property 4: rejections are justified observations ([`rejections`])
-//! - Property 5: strict serializability across all groups ([`serializable`])
-//! - Property 5: transactions and queries over keys have a serial order, and nothing is lost or duplicated ([`keys`])
-//! - Property 6: no money is created or lost ([`conservation`])
-//! - Property 7: no account violates its balance rules at any posting ([`limits`])
-//! - Property 8: exactly once, and outcomes are final ([`exactly_once`])
-//! - Property 8: of several contents under one id, at most one has its own outcome ([`id_conflicts`])
-//! - Property 8: a name has one decision and one record, and pays once; its conditions and blame are true ([`names`])
-//! - Property 8: lookups return the same outcome as all other answers ([`lookups`])
-//! - Property 9: transactions commit in every group or in none, and leave nothing behind ([`atomicity`])
-//! - Property 9: pending transfers end once, and in the same way in both groups; chains are atomic; closed accounts
-//!   stay closed ([`pending`])
-//! - Property 9: no operation ends a pending transfer after it has expired ([`expiry`])
-//! - Property 10: every account has one owner, and only that group posts to it ([`ownership`])
-//! - Property 11: a shard has one owner at a time, and moves only as ordered and decided; it does not change while
-//!   frozen; no copy differs ([`moves`])
-//! - Property 11: an account is in one shard, or in one committed move; its generation grows; crossings cancel only if
-//!   it is seen once ([`account_moves`])
-//! - Property 11: the pages of an account's list have no gaps or repetitions, even across moves ([`lists`])
-//! - Property 12: reads of a client or session never go back, and include its own writes ([`levels`])
-//! - Property 12: reads from replicas meet their consistency level, and are not older than reported ([`replicas`])
+//! - Ballots never go back and have one leader; claims are on disk ([`ballots`])
+//! - A leader has a majority of valid promises ([`elections`])
+//! - One sequence per ballot, one value per slot, chosen by a majority of disks ([`agreement`])
+//! - A group is bootstrapped once; no replica is deleted too soon; witnesses never lead, and keep what others lack
+//!   ([`members`])
+//! - The committed prefix never changes ([`prefix`])
+//! - Replicas have equal states at equal positions; log time and date never go back ([`digests`])
+//! - Reads of an account are linearizable ([`reads`])
+//! - A read includes everything that was applied anywhere before it was sent ([`freshness`])
+//! - Rejections are justified observations ([`rejections`])
+//! - Transfers and reads are strictly serializable across all groups ([`serializable`])
+//! - Transactions and queries over keys have a serial order, and nothing is lost or duplicated ([`keys`])
+//! - No money is created or lost ([`conservation`])
+//! - No account violates its balance rules at any posting ([`limits`])
+//! - An id takes effect at most once, and outcomes are final ([`exactly_once`])
+//! - Of several contents under one id, at most one has its own outcome ([`id_conflicts`])
+//! - A name has one decision and one record, and pays once; its conditions and blame are true ([`names`])
+//! - Lookups return the same outcome as all other answers ([`lookups`])
+//! - Transactions commit in every group or in none, and leave nothing behind ([`atomicity`])
+//! - Pending transfers end once, and in the same way in both groups; chains are atomic; closed accounts stay closed
+//!   ([`pending`])
+//! - No operation ends a pending transfer after it has expired ([`expiry`])
+//! - Every account has one owner, and only that group posts to it ([`ownership`])
+//! - A shard has one owner at a time, and moves only as ordered and decided; it does not change while frozen; no copy
+//!   differs ([`moves`])
+//! - An account is in one shard, or in one committed move; its generation grows; crossings cancel only if it is seen
+//!   once ([`account_moves`])
+//! - The pages of an account's list have no gaps or repetitions, even across moves ([`lists`])
+//! - Reads of a client or session never go back, and include its own writes ([`levels`])
+//! - Reads from replicas meet their consistency level, and are not older than reported ([`replicas`])
 //! - Accounts are as they were created, and as reported ([`accounts`])
 //! - Malformed and misrouted requests are refused and change nothing ([`refusals`])
 //! - Users do and see only what their rights allow, and the history names them ([`grants`])
-//! - The invariants of the workloads ([`workloads`])
-//! - Property 13: timestamps order all changes; watermarks, trial balances and complete periods hold; no change of a
-//!   key is lost unnoticed ([`cut`])
-//! - Property 13: reports, sorted accounts, lists of transactions and events equal a replay ([`cut`])
-//! - Property 13: a recovery after a lost majority keeps its promises ([`cut::recovery`])
-//! - Property 14: dates are right, and the same in all groups ([`dates`])
-//! - Property 15: once faults are healed, everything completes ([`liveness`])
-//! - Property 15: a group that has lost nothing never stops for lost writes ([`stops`])
-//! - Property 16: memory, log and messages are bounded ([`bounds`])
-//! - Property 17: the history replays to the state; names have their records; lists and statements agree with both
-//!   ([`rows`])
-//! - Property 18: a payment has one receipt, which the ledger bears out; reversals are capped; a hold has one end
-//!   ([`payments`])
-//! - Property 19: a stolen id changes no payment; the ledger refuses duplicate postings, and dates beyond the calendar
-//!   ([`hostile`])
+//! - The invariants of the workloads hold ([`workloads`])
+//! - Timestamps order all changes; watermarks, trial balances and complete periods hold; no change of a key is lost
+//!   unnoticed ([`cut`])
+//! - Reports, sorted accounts, lists of transactions and events equal a replay ([`cut`])
+//! - A recovery after a lost majority keeps its promises ([`cut::recovery`])
+//! - Dates are right, and the same in all groups ([`dates`])
+//! - Once faults are healed, everything completes ([`liveness`])
+//! - A group that has lost nothing never stops for lost writes ([`stops`])
+//! - Memory, log and messages are bounded ([`bounds`])
+//! - The history replays to the state; names have their records; lists and statements agree with both ([`rows`])
+//! - A payment has one receipt, which the ledger bears out; reversals are capped; a hold has one end ([`payments`])
+//! - A stolen id changes no payment; the ledger refuses duplicate postings, and dates beyond the calendar ([`hostile`])
 //!
 //! [`logs`], [`owners`] and [`versions`] model the disks, the shards and the accounts for several checkers. [`graph`]
 //! finds cycles.

@@ -1,7 +1,7 @@
-//! Property 11: shards move only as ordered and decided. A shard has one owner in each generation, and never two at a
-//! time. It leaves a group only by a committed move, and arrives only at the target of that move, afterwards. A
-//! decision is final, no account of a frozen shard changes, and no copy ever differs from its shard. An order that was
-//! accepted is in the log. At the end every shard has an owner.
+//! Shards move only as ordered and decided. A shard has one owner in each generation, and never two at a time. It
+//! leaves a group only by a committed move, and arrives only at the target of that move, afterwards. A decision is
+//! final, no account of a frozen shard changes, and no copy ever differs from its shard. An order that was accepted is
+//! in the log. At the end every shard has an owner.
 //!
 //! That every move ends, and leaves no record or copy behind, is part of [`liveness`](super::liveness).
 

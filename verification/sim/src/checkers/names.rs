@@ -1,4 +1,5 @@
-//! Property 8 for named transactions. Clients may send different transactions (*contents*) under one name.
+//! A named transaction takes effect at most once, although clients may send different transactions (*contents*) under
+//! one name.
 //!
 //! - At most one content has an outcome, and only that one moves money.
 //! - Every response about the name has the same decision, and the cause of a rejection (its *blame*) is possible.
@@ -119,8 +120,8 @@ impl NameHistory {
         // commit, but a later attempt may record a rejection that is found before the conflict.
         let has_own_ids =
             |index: usize| self.contents[index].0.operations.iter().any(|operation| operation.own_id().is_some());
-        let is_excused = |winner: usize| !self.has_committed() && has_own_ids(winner);
-        match self.winner.filter(|winner| self.losers.contains(winner) && !is_excused(*winner)) {
+        let is_exempt = |winner: usize| !self.has_committed() && has_own_ids(winner);
+        match self.winner.filter(|winner| self.losers.contains(winner) && !is_exempt(*winner)) {
             Some(winner) => Err(format!("content {winner} has both an outcome and a conflict")),
             None => Ok(()),
         }

@@ -1,5 +1,5 @@
-//! Property 10: every account has exactly one owner. A group posts exactly those sides of a transfer whose accounts it
-//! owns, unless an earlier owner has posted them. It has no accounts and counts no sides of other groups.
+//! Every account has exactly one owner. A group posts exactly those sides of a transfer whose accounts it owns, unless
+//! an earlier owner has posted them. It has no accounts and counts no sides of other groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Property 18: the rules of named payments, as the [shop](crate::shop) sees them.
+//! Named payments keep their rules, as the [shop](crate::shop) sees them.
 //!
 //! - A name has one receipt, which every replay and lookup repeats. It answers one request, and the others get
 //!   conflicts.

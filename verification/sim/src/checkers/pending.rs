@@ -1,4 +1,4 @@
-//! Property 9: holds (pending transfers), chains and closed accounts.
+//! Checks holds (pending transfers), chains and closed accounts.
 //!
 //! - A hold ends at most once, and in the same way in both groups. The captured amount was posted, and does not exceed
 //!   the reserved one.

@@ -1,5 +1,5 @@
-//! Property 2: the committed prefix never changes. The entries that any replica has applied are the beginning of what
-//! every replica applies, also after restarts. A replica applies the entries of its log without gaps.
+//! The committed prefix never changes. The entries that any replica has applied are the beginning of what every replica
+//! applies, also after restarts. A replica applies the entries of its log without gaps.
 
 use std::collections::BTreeMap;
 

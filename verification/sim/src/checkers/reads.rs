@@ -1,6 +1,6 @@
-//! Property 4: a linearizable read of an account returns a state that the account had, which includes everything
-//! acknowledged before the read began, and nothing requested after its end. Consecutive reads never go back. A read of
-//! several accounts must satisfy this for each of them.
+//! A linearizable read of an account returns a state that the account had, which includes everything acknowledged
+//! before the read began, and nothing requested after its end. Consecutive reads never go back. A read of several
+//! accounts must satisfy this for each of them.
 
 use std::collections::BTreeMap;
 

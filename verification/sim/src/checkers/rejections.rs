@@ -1,8 +1,7 @@
-//! Property 4: a rejection is an observation. A rejection for insufficient funds requires a moment between its request
-//! and its answer at which the account did not allow the transfer, even if all transactions in doubt had ended
-//! favourably: with at least the debits and credits known to clients, and at most the requested ones. All
-//! other reasons concern unchangeable properties, and must be true. An id with the reason `cancelled` was cancelled by
-//! an entry of the log.
+//! A rejection is an observation. A rejection for insufficient funds requires a moment between its request and its
+//! answer at which the account did not allow the transfer, even if all transactions in doubt had ended favourably: with
+//! at least the debits and credits known to clients, and at most the requested ones. All other reasons concern
+//! unchangeable properties, and must be true. An id with the reason `cancelled` was cancelled by an entry of the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Property 12, as observed at the replicas.
+//! Reads meet their consistency level, as observed at the replicas.
 //!
 //! - A read of a session is served by a replica that has applied everything the session knows.
 //! - The age of a state counts from a read-index request of its replica, and the state includes everything that was

@@ -1,4 +1,4 @@
-//! Property 17: the history is complete, wherever shards and accounts have moved.
+//! The history is complete, wherever shards and accounts have moved.
 //!
 //! - Replaying its transitions (creations, closings, updates and holds) yields the accounts and the open holds.
 //! - Each name has a record, which agrees with its outcome and its postings.

@@ -1,4 +1,4 @@
-//! Property 5: strict serializability of transfers and reads across all groups.
+//! Transfers and reads are strictly serializable across all groups.
 //!
 //! The operations must have an order that agrees with real time, and in which each read sees exactly the transfers
 //! before it. It is known which transfers a read saw (see [`super::versions`]), so these must come before it, and all

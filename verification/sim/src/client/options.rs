@@ -87,7 +87,7 @@ pub struct ClientOptions {
     pub handed_tokens: u64,
     /// Of 1,000 transfers that a new leader commits, the number that another client learns of at once, and reads.
     pub stale_read_probes: u64,
-    /// Whether shards may move, so that valid requests may be told `Moved`.
+    /// Whether shards may move, so that valid requests may get the response `Moved`.
     pub shards_move: bool,
     /// Whether members and groups may change.
     pub members_change: bool,

@@ -1,6 +1,6 @@
 //! The simulated disk: the real code of the log, on files in memory.
 //!
-//! Only the [`device`] is simulated. A [`Disk`] opens it with the [`WalStore`] of `drachma_protocol`, which also runs
+//! Only the [`device`] is simulated. A [`Disk`] opens it with the [`WalStore`] of `drachma_ledger`, which also runs
 //! on the files of real nodes: every record is encoded, and every restart recovers from bytes. A commit is executed at
 //! once and takes its time afterwards: the device queues its operations, and a crash before the end cuts the queue.
 //!
@@ -122,7 +122,7 @@ pub struct Disk {
     /// Records appended since the last commit began.
     queued: Vec<(GroupId, WalRecord)>,
     images: BTreeMap<GroupId, ReferenceLog>,
-    /// What each group has been told is durable.
+    /// The log of each group, as far as it was acknowledged as durable.
     acknowledged: BTreeMap<GroupId, RecoveredLog>,
     maybe_truncated: bool,
     /// The size of each group's last snapshot, if known since the start.
@@ -499,7 +499,7 @@ impl Disk {
         self.images.get(&group).map_or(&[], |image| image.entries(from, until))
     }
 
-    /// What a group has been told is durable.
+    /// A group's log, as far as it was acknowledged as durable.
     pub fn acknowledged(&self, group: GroupId) -> Option<&RecoveredLog> {
         self.acknowledged.get(&group)
     }

@@ -95,7 +95,7 @@ pub enum FaultAction {
     /// Restart this node at once, or start it if it is down.
     Restart(NodeId),
     Resume(NodeId),
-    /// An operator transfers the leadership of this group.
+    /// An operator hands over the leadership of this group.
     LeaderTransfer(GroupId),
     /// An operator moves a shard from the first group to the second. The number selects the shard, modulo the first
     /// group's shard count.

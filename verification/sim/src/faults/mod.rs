@@ -350,7 +350,7 @@ pub struct Swarm {
     /// The malformed client sends requests at every size limit instead. Never drawn at random, because it puts
     /// megabytes into every log.
     pub greedy: bool,
-    /// Mean time between leadership transfers requested by an operator, in microseconds, if there are any.
+    /// Mean time between handovers of leadership requested by an operator, in microseconds, if there are any.
     pub leader_transfers: Option<u64>,
     /// Mean time between two customers of the [shop](crate::shop), in microseconds, if there is one. Only a
     /// [`Plan`](crate::plan::Plan) draws it.

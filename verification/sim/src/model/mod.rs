@@ -92,7 +92,7 @@ pub enum Search {
 pub struct Options {
     /// Elections after the first one; in the models with several groups, changes of leadership of any group.
     pub elections: u8,
-    /// Leadership transfers; `paxos` only.
+    /// Handovers of leadership; `paxos` only.
     pub moves: u8,
     /// Orders to start, pause or cancel a move; `move` only.
     pub orders: u8,

@@ -58,7 +58,7 @@ pub enum Verb {
     FailSync,
     /// The disk is lost. The node starts with an empty one, which its groups must admit.
     Wipe,
-    /// The leadership is transferred to another node.
+    /// The leadership is handed over to another node.
     Move,
     /// A shard moves to another group.
     MoveShard,

@@ -156,7 +156,7 @@ fn a_read_of_what_failed_is_found() {
 }
 
 #[test]
-fn an_unknown_write_explains_what_is_read_and_excuses_nothing_else() {
+fn an_unknown_write_explains_what_is_read_and_nothing_else() {
     let builder = planted(
         usize::MAX,
         &[

@@ -166,7 +166,7 @@ pub(crate) enum Event {
     },
     /// A client sends malformed requests.
     HostileTurn,
-    /// An operator transfers a leadership.
+    /// An operator hands over a leadership.
     LeaderTransfer,
     /// An operator decides which shards to move.
     ShardTurn,

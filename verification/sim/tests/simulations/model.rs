@@ -21,7 +21,7 @@ fn two_leaders_agree_in_every_order_of_messages() {
 }
 
 #[test]
-fn a_leadership_transfer_makes_no_two_logs_in_any_order_of_messages() {
+fn a_handover_keeps_the_logs_in_agreement_in_any_order_of_messages() {
     let bounds = Options { elections: 0, moves: 1, crashes: 0, doubts: 0, ..Options::of(ModelName::Paxos) };
     assert_good(&check(ModelName::Paxos, &Options { invariants: vec!["log-matching".to_owned()], ..bounds }));
 }

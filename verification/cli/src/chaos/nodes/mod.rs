@@ -39,7 +39,7 @@ use drachma::cli::exit::Failure;
 use drachma::cli::output::list;
 use drachma::local::{LocalCluster, data};
 
-/// Timeout of a leadership transfer, and of an order to move a shard.
+/// Timeout of a handover of leadership, and of an order to move a shard.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The file size limit of a node with a full disk, in bytes.
 const FULL_DISK_FILE_LIMIT: u64 = 4096;

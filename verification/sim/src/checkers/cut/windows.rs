@@ -59,7 +59,7 @@ pub(super) fn check_rows(all: &[Change], WindowRecord { filter, window }: &Windo
     if let Some(row) = changes_since(all, window.until).iter().find(|row| row.at.date < window.complete) {
         return Err(format!("it is complete up to {:?}, but {row:?} follows", window.complete));
     }
-    let is_excused = |row: &Change| {
+    let may_be_missing = |row: &Change| {
         let mut peers = changes_since(&window.rows, row.at.timestamp)
             .iter()
             .take_while(|peer| peer.at.timestamp == row.at.timestamp);
@@ -69,7 +69,7 @@ pub(super) fn check_rows(all: &[Change], WindowRecord { filter, window }: &Windo
     };
     let part = changes_since(all, window.since).iter().take_while(|row| row.at.timestamp < window.until);
     let mut expected =
-        ChangeWindow { rows: part.filter(|row| !is_excused(row)).cloned().collect(), ..ChangeWindow::default() };
+        ChangeWindow { rows: part.filter(|row| !may_be_missing(row)).cloned().collect(), ..ChangeWindow::default() };
     // The filter expects outcomes last.
     expected.rows.sort_by_key(|row| (row.at.timestamp, row.txn, matches!(row.what, ChangeContent::Outcome(_))));
     expected.retain(filter);

@@ -1,4 +1,4 @@
-//! Tests the checkers of properties 4, 8 and 12, which concern answers to clients.
+//! Tests the checkers of answers to clients: linearizable reads, exactly-once execution and consistency levels.
 
 use drachma_protocol::message::client::{Call, ReadCall, ReadDone};
 use drachma_protocol::message::command::Cancel;

@@ -1,4 +1,4 @@
-//! Tests the checkers of properties 1 to 3, which concern disks and applied entries.
+//! Tests the checkers of disks and applied entries: agreement, the committed prefix and equal states.
 
 use drachma_protocol::durable::{DurabilityGate, Durable};
 use drachma_protocol::format::FORMAT;

@@ -1,4 +1,4 @@
-//! Tests the checkers of properties 6, 7, 9 and 10, which concern postings and logs of groups.
+//! Tests the checkers of the groups' postings and logs: conservation, balance rules, atomicity and ownership.
 
 use drachma_protocol::ids::{Age, Attempt, Ballot, ReplicaId, ShardGeneration};
 use drachma_protocol::message::PaxosMessage;

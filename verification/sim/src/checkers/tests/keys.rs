@@ -1,4 +1,4 @@
-//! Tests property 5 for keys, with one invalid history for each rule.
+//! Tests the checker of serializability for keys, with one invalid history for each rule.
 
 use drachma_protocol::model::{
     Add, Condition, KeyCondition, Operation, Put, Reply, Scan, ScanRows, Swap, SwappedValues, Transaction,

@@ -1,4 +1,4 @@
-//! Tests property 12 at levels other than linearizable: sessions, ages, positions, and all replicas.
+//! Tests the checkers of reads at levels other than linearizable: sessions, ages, positions, and all replicas.
 
 use drachma_protocol::durable::Durable;
 use drachma_protocol::ids::Ballot;

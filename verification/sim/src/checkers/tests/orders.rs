@@ -1,4 +1,5 @@
-//! Tests property 5 with histories that have no serial order, although each read is right by itself.
+//! Tests the checker of serializability with histories that have no serial order, although each read is right by
+//! itself.
 
 use drachma_protocol::rng::test_rounds;
 

@@ -1,4 +1,4 @@
-//! Tests properties 15 and 16: the end of a run, and its cost.
+//! Tests the checkers of a whole run: that everything completes, and at a bounded cost.
 
 use drachma_protocol::ids::{Ballot, ReplicaId};
 use drachma_protocol::log::record::AcceptRecord;
@@ -39,7 +39,7 @@ fn commit() -> PaxosMessage {
 
 #[test]
 fn messages_out_of_proportion_to_the_work_are_found() {
-    let findings_with_transfers =
+    let findings_with_handovers =
         |requests: usize, messages: usize, is_calm: bool, mean_transfer_interval: Option<u64>| {
             let mut builder = RunBuilder::new();
             builder.swarm.leader_transfers = mean_transfer_interval;
@@ -52,11 +52,11 @@ fn messages_out_of_proportion_to_the_work_are_found() {
             sends(&mut builder, commit(), 10, messages, 1_000_000);
             builder.failing_checkers()
         };
-    let findings = |requests, messages, is_calm| findings_with_transfers(requests, messages, is_calm, None);
+    let findings = |requests, messages, is_calm| findings_with_handovers(requests, messages, is_calm, None);
     assert_eq!(findings(10, 1_080, true), NO_FINDINGS);
     assert_eq!(findings(10, 1_081, true), ["bounds"]);
     assert_eq!(findings(11, 1_081, true), NO_FINDINGS, "one more request");
-    assert_eq!(findings_with_transfers(10, 1_081, true, Some(1_000_000)), NO_FINDINGS, "a leader transfer");
+    assert_eq!(findings_with_handovers(10, 1_081, true, Some(1_000_000)), NO_FINDINGS, "a handover");
     assert_eq!(findings(10, 1_081, false), NO_FINDINGS, "something is sent again");
     assert_eq!(findings(10, 7_000, false), ["bounds"]);
 }

@@ -69,7 +69,7 @@ pub(super) enum Action {
     /// A crash after which the tail of the node's log is found damaged.
     Rot(usize),
     Campaign(usize),
-    /// An operator asks the first node to transfer its leadership to the second.
+    /// An operator asks the first node to hand over its leadership to the second.
     Move(usize, usize),
     Submit(usize, u64),
     Timer(usize),
@@ -437,7 +437,7 @@ fn sometimes(bounds: &Options) -> Vec<Sometimes<PaxosModel>> {
         election(Sometimes::new("two leaders serve at once", |_, state: &State| {
             state.nodes.iter().filter(|node| node.leader.is_serving()).count() > 1
         })),
-        // A leader that transfers its leadership has no unchosen entries left.
+        // A leader that hands over its leadership has no unchosen entries left.
         Sometimes::new("a value accepted under an old ballot is adopted", adopts)
             .needs("--elections 1", elections > 0)
             .needs("--commands 1", commands > 0 || elections > 1),

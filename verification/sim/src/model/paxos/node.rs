@@ -193,7 +193,7 @@ impl Node {
         self.run(mode, false, VecDeque::from([(RoleKind::Leader, input)]))
     }
 
-    /// An operator asks it to transfer its leadership.
+    /// An operator asks it to hand over its leadership.
     pub(super) fn leader_transfer(&mut self, mode: StepMode, target: NodeId) -> Vec<NodeEffect> {
         let origin = Origin { connection: 2, correlation: 0 };
         let call = Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(target) }));

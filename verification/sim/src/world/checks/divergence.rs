@@ -85,7 +85,7 @@ impl DivergenceCheck {
             ctx.fail("digests", ViolationClass::Liveness, text);
             return true;
         }
-        leadership::transfer(ctx, cluster, group);
+        leadership::hand_over(ctx, cluster, group);
         false
     }
 }

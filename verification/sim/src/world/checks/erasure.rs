@@ -138,8 +138,8 @@ fn may_be_held(cluster: &Cluster, node: &Node) -> bool {
     unhealed.flat_map(|other| other.disk.hosted().keys()).any(|group| node.disk.hosted().contains_key(group))
 }
 
-/// Whether nothing excuses a node: its disk is sound, it votes in all its groups, and as a witness it waits for no full
-/// replica.
+/// Whether a node must meet the deadline: its disk is sound, it votes in all its groups, and as a witness it waits for
+/// no full replica.
 fn must_erase(cluster: &Cluster, node: &Node) -> bool {
     let applies = |id: NodeId, group: GroupId| {
         cluster.admits(group, id) && cluster.healthy_replicas().any(|(other, _, of)| (other.id, of) == (id, group))

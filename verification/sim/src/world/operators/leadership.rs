@@ -1,4 +1,4 @@
-//! An operator who transfers leaderships.
+//! An operator who hands over leaderships.
 
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::client::{Call, Request};
@@ -11,7 +11,7 @@ use crate::world::context::Context;
 use crate::world::events::Event;
 use crate::world::runtime::placement::PlacerMonitor;
 
-/// Orders a leadership transfer, now and then in the placement group.
+/// Orders a handover, now and then in the placement group.
 pub(crate) fn on_turn(
     ctx: &mut Context<'_>,
     cluster: &mut Cluster,
@@ -21,7 +21,7 @@ pub(crate) fn on_turn(
     let Some(mean) = ctx.swarm.leader_transfers.filter(|_| !ctx.healed) else { return };
     let placement = placer_monitor.catalog(&cluster.memberships).map(|(group, _)| group);
     if let Some(group) = placement.filter(|_| ctx.rng.chance(20)) {
-        transfer(ctx, cluster, group);
+        hand_over(ctx, cluster, group);
     } else {
         let (node, correlation, request) = leader_mover.next_request(&cluster.topology, &cluster.leaders);
         cluster.transport.send_request(ctx, ctx.swarm.client_count + MAINTENANCE_CLIENT, node, correlation, &request);
@@ -30,8 +30,8 @@ pub(crate) fn on_turn(
     ctx.schedule_in(pause, Event::LeaderTransfer);
 }
 
-/// An operator asks the leader of a group to transfer its leadership.
-pub(crate) fn transfer(ctx: &mut Context<'_>, cluster: &mut Cluster, group: GroupId) {
+/// An operator asks the leader of a group to hand over its leadership.
+pub(crate) fn hand_over(ctx: &mut Context<'_>, cluster: &mut Cluster, group: GroupId) {
     let Some(leader) = cluster.leaders.get(&group).copied() else { return };
     let call = Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target: None }));
     let correlation = ctx.rng.next_u64();

@@ -357,7 +357,8 @@ impl MemberOperator {
         self.update_topology(ctx, cluster, shard_operator);
     }
 
-    /// Orders shards out of the group that is being closed. It is also told to close too early, which it must refuse.
+    /// Orders shards out of the group that is being closed. It is also ordered to close too early, which it must
+    /// refuse.
     fn continue_closing(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, shard_operator: &mut ShardOperator) {
         let Some(group) = self.closing else { return };
         let others: Vec<GroupId> =

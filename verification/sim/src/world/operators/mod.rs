@@ -12,7 +12,7 @@ pub(crate) mod moves;
 pub(crate) mod submitter;
 pub(crate) mod upgrade;
 
-/// The client number of the operators who transfer leaderships and replace disks, counted from the first after the
+/// The client number of the operators who hand over leaderships and replace disks, counted from the first after the
 /// ordinary clients.
 const MAINTENANCE_CLIENT: u32 = 1;
 /// The client number of the operator who moves shards.

@@ -2,7 +2,7 @@
 //! requests in order.
 //!
 //! Every request that had committed is sent again, whether its client knew that or not. The posted totals and the keys
-//! must then be those of the run. An account or a key is only excused once it is *disturbed*: by a request that may be
+//! must then be those of the run. An account or a key may only differ once it is *disturbed*: by a request that may be
 //! rejected now and is, by the expiry of a hold, by a kept transaction that the run has discarded, or for a key, by a
 //! line of the report.
 
@@ -232,10 +232,10 @@ pub(super) fn check(recoveries: &Recoveries, result: &RecoveryResult, truth: &St
         }
         let Outcome::Rejected(reason) = cluster.send(&request)? else { continue };
         let mut touched = transaction.subjects().filter_map(Subject::account);
-        let has_excuse = has_disturbed_key
+        let may_be_rejected = has_disturbed_key
             || request.may_fail(place, reason)
             || touched.any(|account| reordered.contains(&account) || disturbed.accounts.contains(&account));
-        if is_kept || !has_excuse {
+        if is_kept || !may_be_rejected {
             return Err(format!("{transaction:?} is rejected with {reason} when it is resent; kept: {is_kept}"));
         }
         disturbed.add(transaction);

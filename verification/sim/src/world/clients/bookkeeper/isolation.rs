@@ -15,7 +15,7 @@ use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::to_vec;
 
 use super::periods::chart;
-use super::{Bookkeeper, OWNER, STRANGER, TENANT, rights};
+use super::{Bookkeeper, OTHER_TENANT, OWNER, TENANT, rights};
 use crate::checkers::ViolationClass;
 use crate::coverage::CoverageKind;
 use crate::draw::pick;
@@ -27,7 +27,7 @@ use crate::world::context::Context;
 pub(crate) type PendingProbes = BTreeMap<u64, (bool, String)>;
 
 pub(crate) fn send(ctx: &mut Context<'_>, cluster: &mut Cluster, bookkeeper: &mut Bookkeeper, rng: &mut Rng) {
-    let user = pick(rng, &[OWNER, TENANT, STRANGER, STRANGER]);
+    let user = pick(rng, &[OWNER, TENANT, OTHER_TENANT, OTHER_TENANT]);
     let ledger = pick(rng, &[1, 2]);
     let key = Chart::key(ledger);
     let deadline = DEADLINE;
@@ -52,7 +52,7 @@ pub(crate) fn send(ctx: &mut Context<'_>, cluster: &mut Cluster, bookkeeper: &mu
             };
             let is_allowed = is_typed && is_own && user != TENANT;
             // The ids of a ledger that is not defined are closed to its own manager, too.
-            if is_allowed && user == STRANGER {
+            if is_allowed && user == OTHER_TENANT {
                 return;
             }
             let map = &cluster.shards.map;

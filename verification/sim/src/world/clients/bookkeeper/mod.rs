@@ -40,7 +40,7 @@ use periods::{Agenda, Period};
 /// manager of another ledger.
 const OWNER: u32 = 10;
 const TENANT: u32 = 11;
-const STRANGER: u32 = 12;
+const OTHER_TENANT: u32 = 12;
 /// How long it waits for the answers of one step, and before the healing for a whole job, in microseconds.
 const STEP_TIMEOUT: u64 = 1_500_000;
 const JOB_TIMEOUT: u64 = 5_000_000;
@@ -454,13 +454,13 @@ impl Job {
 
 /// The rights of a client, if it is one of the bookkeeper's.
 pub(crate) fn rights_of(ctx: &Context<'_>, client: u32) -> Option<Rights> {
-    client.checked_sub(ctx.swarm.client_count).filter(|user| (OWNER..=STRANGER).contains(user)).map(rights)
+    client.checked_sub(ctx.swarm.client_count).filter(|user| (OWNER..=OTHER_TENANT).contains(user)).map(rights)
 }
 
 fn rights(user: u32) -> Rights {
     match user {
         TENANT => Rights::tenant(user),
-        STRANGER => Rights { roles: &[UserRole::Manager], ledger: Some(2), ..Rights::all(user) },
+        OTHER_TENANT => Rights { roles: &[UserRole::Manager], ledger: Some(2), ..Rights::all(user) },
         _ => Rights::all(user),
     }
 }
