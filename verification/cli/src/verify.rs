@@ -9,7 +9,7 @@ use drachma_formats::text_file;
 use drachma_formats::units;
 use drachma_sim::verify::clients::{self, ClientHistory};
 use drachma_sim::verify::jepsen::{self, Registers, SourceOperation};
-use drachma_sim::verify::{ShouldStop, Verdict, check};
+use drachma_sim::verify::{HistorySize, ShouldStop, Verdict, check};
 use serde_json::json;
 
 use drachma::cli::exit::{Exit, Failure, Outcome};
@@ -63,8 +63,7 @@ impl History {
         clients::read(text).map(History::Clients).map_err(|error| (error.line, error.message))
     }
 
-    /// The number of operations, of keys, and of accounts.
-    fn size(&self) -> (usize, usize, usize) {
+    fn size(&self) -> HistorySize {
         match self {
             History::Jepsen(registers) => registers.size(),
             History::Clients(recorded) => recorded.size(),
@@ -106,7 +105,7 @@ pub(crate) fn verify(args: &VerifyArgs, globals: &Globals) -> Outcome {
     match globals.output {
         Format::Json => output::line(verdict_json(&verdict, &history))?,
         Format::Table => {
-            let (operations, keys, accounts) = history.size();
+            let HistorySize { operations, keys, accounts } = history.size();
             let accounts = if accounts > 0 { format!(", {}", count(accounts, "account")) } else { String::new() };
             output::line(format!("{} on {}{accounts}", count(operations, "operation"), count(keys, "key")))?;
             history
@@ -164,7 +163,7 @@ fn elide_middle(text: &str) -> String {
 }
 
 fn verdict_json(verdict: &Verdict, history: &History) -> String {
-    let (operations, keys, accounts) = history.size();
+    let HistorySize { operations, keys, accounts } = history.size();
     let source = |operation: &SourceOperation| {
         json!({
             "call_line": operation.call,

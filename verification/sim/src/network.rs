@@ -93,7 +93,7 @@ impl LinkFaultRates {
     }
 }
 
-/// A directed link.
+/// A directed link: its sender, then its receiver.
 pub type Link = (Endpoint, Endpoint);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -253,18 +253,19 @@ impl Network {
 
     /// Breaks the connection in this direction: frames in flight are lost, and for a while nothing can be sent.
     pub fn disconnect(&mut self, now: u64, link: Link) {
+        let (from, to) = link;
         let until = now + 1 + exponential(&mut self.rng, self.options.reconnect);
         let state = self.links.entry(link).or_default();
         state.connection += 1;
         state.broken_until = until;
         state.stream = ReceiveBuffer::default();
-        self.links.entry((link.1, link.0)).or_default().broken_until = until;
+        self.links.entry((to, from)).or_default().broken_until = until;
     }
 
     /// Drops the incomplete frames of an endpoint that went down.
     pub fn forget(&mut self, endpoint: Endpoint) {
-        for (link, state) in &mut self.links {
-            if link.0 == endpoint || link.1 == endpoint {
+        for ((from, to), state) in &mut self.links {
+            if *from == endpoint || *to == endpoint {
                 state.stream = ReceiveBuffer::default();
             }
         }

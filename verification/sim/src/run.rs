@@ -236,6 +236,13 @@ impl Simulation<'_> {
     }
 }
 
+/// The greatest value of some measurement, and the run that has it.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Maximum {
+    pub value: u64,
+    pub seed: u64,
+}
+
 /// The totals of many runs.
 #[derive(Debug, Default)]
 pub struct HuntSummary {
@@ -248,10 +255,10 @@ pub struct HuntSummary {
     pub reads: u64,
     /// The seeds that neither passed nor failed, with the reasons.
     pub not_judged: Vec<(u64, NotJudged)>,
-    /// The longest recovery after the healing, in simulated microseconds, and its seed.
-    pub longest_recovery: (u64, u64),
-    /// The longest recovery relative to the bound of its run, in thousandths, and its seed.
-    pub tightest_recovery: (u64, u64),
+    /// The longest recovery after the healing, in simulated microseconds.
+    pub longest_recovery: Maximum,
+    /// The longest recovery relative to the bound of its run, in thousandths.
+    pub tightest_recovery: Maximum,
     /// The counts of everything that happened.
     pub coverage: Coverage,
     pub failed: Vec<(u64, Violation)>,
@@ -269,9 +276,9 @@ impl HuntSummary {
         match &outcome.verdict {
             RunVerdict::Passed(_) => {
                 self.passed += 1;
-                self.longest_recovery = self.longest_recovery.max((outcome.recovery_time, seed));
-                self.tightest_recovery =
-                    self.tightest_recovery.max((outcome.recovery_time * 1000 / outcome.recovery_bound.max(1), seed));
+                self.longest_recovery = self.longest_recovery.max(Maximum { value: outcome.recovery_time, seed });
+                let share = outcome.recovery_time * 1000 / outcome.recovery_bound.max(1);
+                self.tightest_recovery = self.tightest_recovery.max(Maximum { value: share, seed });
             }
             RunVerdict::Failed(violation) => self.failed.push((seed, violation.clone())),
             RunVerdict::NotJudged(reason) => self.not_judged.push((seed, *reason)),
@@ -333,9 +340,9 @@ impl fmt::Display for HuntSummary {
         let [majority, destroyed] = ["seeds with a damaged majority", "seeds with a destroyed unit"]
             .map(|name| self.coverage.count(CoverageKind::BitRot, name));
         writeln!(f, "{majority} seeds damaged a majority of a group's replicas at once, {destroyed} destroyed a unit")?;
-        let (rest, seed) = self.longest_recovery;
+        let Maximum { value: rest, seed } = self.longest_recovery;
         write!(f, "longest time to come to rest: {:.3} s (seed {seed}), ", rest as f64 / 1e6)?;
-        let (share, seed) = self.tightest_recovery;
+        let Maximum { value: share, seed } = self.tightest_recovery;
         write!(f, "at most {}.{} % of a run's bound (seed {seed})", share / 10, share % 10)
     }
 }

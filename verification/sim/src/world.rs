@@ -35,7 +35,7 @@ pub mod scale;
 mod tests;
 
 pub use clients::failover::LeaderLoss;
-pub use faults::scripted::ScriptLog;
+pub use faults::scripted::{InjectedFault, ScriptLog};
 
 use drachma_actors::role::Input;
 use drachma_protocol::rng::Rng;

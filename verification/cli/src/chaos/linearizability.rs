@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Checks a history, real or simulated.
 pub(super) fn check(recorded: &ClientHistory) -> Verdict {
     let started_at = Instant::now();
-    let (operations, keys, accounts) = recorded.size();
+    let verify::HistorySize { operations, keys, accounts } = recorded.size();
     let (state, text) = match recorded.check(&|| started_at.elapsed() > TIMEOUT) {
         verify::Verdict::Good => {
             let verb = if operations == 1 { "is" } else { "are" };

@@ -98,6 +98,13 @@ pub(super) struct Bucket {
     pub(super) max: Duration,
 }
 
+/// A time during the load without any final response.
+#[derive(Debug, Default, PartialEq)]
+struct Gap {
+    since: Duration,
+    length: Duration,
+}
+
 impl Report {
     /// The worst result of a checker.
     pub(super) fn state(&self) -> CheckStatus {
@@ -121,19 +128,17 @@ impl Report {
         self.samples.iter().filter(|sample| sample.end == end).count()
     }
 
-    /// The times without a final response during the load: length and start of each.
-    fn gaps(&self) -> Vec<(Duration, Duration)> {
+    fn gaps(&self) -> Vec<Gap> {
         let answers =
             self.samples.iter().filter(|sample| sample.end != SampleOutcome::Unknown && sample.at < self.length);
         let mut times: Vec<Duration> = answers.map(|sample| sample.at).collect();
         times.extend([Duration::ZERO, self.length]);
         times.sort_unstable();
-        times.windows(2).map(|pair| (pair[1] - pair[0], pair[0])).collect()
+        times.windows(2).map(|pair| Gap { since: pair[0], length: pair[1] - pair[0] }).collect()
     }
 
-    /// The length and start of the longest gap.
-    pub(super) fn longest_gap(&self) -> (Duration, Duration) {
-        self.gaps().into_iter().max_by_key(|(gap, _)| *gap).unwrap_or_default()
+    fn longest_gap(&self) -> Gap {
+        self.gaps().into_iter().max_by_key(|gap| gap.length).unwrap_or_default()
     }
 
     /// For each action of the script, the longest time without a response until the next action; ascending.
@@ -144,8 +149,8 @@ impl Report {
         let ends = faults.iter().skip(1).copied().chain([self.length]);
         let longest = |(from, until): (&Duration, Duration)| {
             // A gap that had begun before the action counts from the action on.
-            let within = gaps.iter().filter(|(gap, since)| *since + *gap > *from && *since < until);
-            within.map(|(gap, since)| (*since + *gap).saturating_sub(*since.max(from))).max().unwrap_or_default()
+            let within = gaps.iter().filter(|gap| gap.since + gap.length > *from && gap.since < until);
+            within.map(|gap| (gap.since + gap.length).saturating_sub(gap.since.max(*from))).max().unwrap_or_default()
         };
         let mut dips: Vec<Duration> = faults.iter().zip(ends).map(longest).collect();
         dips.sort_unstable();
@@ -186,7 +191,7 @@ impl Report {
             self.verdicts.push(Verdict { checker: "load", state: CheckStatus::Undecided, text });
         }
         if let Some(limit) = script.gap.map(Duration::from_micros) {
-            let (longest, since) = self.longest_gap();
+            let Gap { since, length: longest } = self.longest_gap();
             let text = format!(
                 "longest time without a response: {} at {}; the limit is {}",
                 format_duration(longest),
@@ -199,7 +204,7 @@ impl Report {
     }
 
     pub(super) fn to_json(&self) -> Value {
-        let (gap, since) = self.longest_gap();
+        let Gap { since, length: gap } = self.longest_gap();
         let millis = |duration: Duration| duration.as_millis() as u64;
         let micros = |duration: Duration| duration.as_micros() as u64;
         let event = |event: &Event| {
@@ -238,7 +243,7 @@ impl Report {
     }
 
     pub(super) fn summary(&self) -> String {
-        let (gap, since) = self.longest_gap();
+        let Gap { since, length: gap } = self.longest_gap();
         format!(
             "{}: {} committed, {} rejected, {} read, {} unknown; latency p50 {:.1} ms, p99 {:.1} ms; longest gap {} at {}",
             count(self.samples.len(), "operation"),
@@ -317,7 +322,7 @@ pub(super) mod tests {
     #[test]
     fn the_longest_gap_is_found_and_the_worst_verdict_counts() {
         let mut report = report();
-        assert_eq!(report.longest_gap(), (Duration::from_millis(310), Duration::from_millis(490)));
+        assert_eq!(report.longest_gap(), Gap { since: Duration::from_millis(490), length: Duration::from_millis(310) });
         assert_eq!(report.dips(), [Duration::from_millis(300)], "from the fault on");
         assert_eq!(
             report.buckets(10).iter().map(|b| b.done).collect::<Vec<_>>(),
@@ -335,6 +340,6 @@ pub(super) mod tests {
     #[test]
     fn a_run_without_responses_is_one_long_gap() {
         let report = Report { samples: Vec::new(), ..report() };
-        assert_eq!(report.longest_gap(), (Duration::from_secs(1), Duration::ZERO));
+        assert_eq!(report.longest_gap(), Gap { since: Duration::ZERO, length: Duration::from_secs(1) });
     }
 }

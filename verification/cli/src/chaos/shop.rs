@@ -36,8 +36,13 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// The most legs of a payment or hold, and the payments that a client sends together.
 const SEVERAL: u64 = 4;
 
-/// A transfer: from, to and cents.
-type Leg = (u64, u64, u64);
+/// A transfer between two accounts, given by their indexes.
+#[derive(Clone, Copy)]
+struct Leg {
+    from: u64,
+    to: u64,
+    cents: u64,
+}
 
 /// The requests that end a hold.
 const HOLD_ENDINGS: [&str; 2] = ["capture", "release"];
@@ -50,7 +55,7 @@ fn related_key(key: &str, suffix: &str) -> String {
 
 /// The member `transfers` of a request.
 fn transfers(legs: &[Leg]) -> Vec<Value> {
-    let transfer = |&(from, to, cents): &Leg| {
+    let transfer = |&Leg { from, to, cents }: &Leg| {
         json!({
             "ledger": LEDGER,
             "from": account(from),
@@ -101,6 +106,15 @@ struct Observations {
     unexpected: Vec<String>,
 }
 
+/// The races that a run has provoked. Without both kinds it proves too little.
+#[derive(Debug, PartialEq)]
+struct Races {
+    /// Keys that several bodies raced for.
+    keys: usize,
+    /// Payments whose refunds were capped.
+    capped: usize,
+}
+
 impl Observations {
     fn has_committed(&self, key: &str) -> bool {
         self.answers.get(key).into_iter().flatten().any(|(_, response)| response.status == 201)
@@ -110,9 +124,8 @@ impl Observations {
         self.answers.get(key).into_iter().flatten().any(|(_, response)| response.body.contains("exceeds_reversible"))
     }
 
-    /// Checks all responses. Returns the number of keys that several bodies raced for, and of payments whose refunds
-    /// were capped.
-    fn check(&self) -> Result<(usize, usize), String> {
+    /// Checks all responses.
+    fn check(&self) -> Result<Races, String> {
         if let Some(response) = self.unexpected.first() {
             return Err(response.clone());
         }
@@ -154,7 +167,7 @@ impl Observations {
             }
             capped += usize::from(refunded > 0 && refunds.iter().any(|(key, _)| !self.has_committed(key)));
         }
-        Ok((races, capped))
+        Ok(Races { keys: races, capped })
     }
 }
 
@@ -210,7 +223,7 @@ impl Shop {
         }
         let observations = self.reader.observations();
         match observations.check() {
-            Ok((races, capped)) => Verdict {
+            Ok(Races { keys: races, capped }) => Verdict {
                 checker: "http",
                 state: if races > 0 && capped > 0 { CheckStatus::Pass } else { CheckStatus::Undecided },
                 text: format!(
@@ -247,7 +260,8 @@ impl Service {
 
     fn leg(&mut self) -> Leg {
         let from = self.rng.below(ACCOUNTS);
-        (from, (from + 1 + self.rng.below(ACCOUNTS - 1)) % ACCOUNTS, 10 + self.rng.below(5_000))
+        let to = (from + 1 + self.rng.below(ACCOUNTS - 1)) % ACCOUNTS;
+        Leg { from, to, cents: 10 + self.rng.below(5_000) }
     }
 
     fn legs(&mut self) -> Vec<Leg> {
@@ -265,7 +279,7 @@ impl Service {
         while !self.shared.stop.load(Ordering::Relaxed) {
             let first = self.leg();
             let second = self.leg();
-            let key = self.key(first.0);
+            let key = self.key(first.from);
             match self.rng.below(6) {
                 // Race under one key: the same body twice, its legs in another order, and a different payment.
                 0 => drop(tokio::join!(
@@ -277,7 +291,7 @@ impl Service {
                 1 => drop(tokio::join!(self.fork().pay(&key, vec![first]), self.fork().cancel(&key))),
                 2 if self.fork().pay(&key, vec![first]).await => {
                     // Race refunds that add up to more than the payment. Refund "a" is sent twice.
-                    let cents = |percent| first.2 * percent / 100;
+                    let cents = |percent| first.cents * percent / 100;
                     tokio::join!(
                         self.fork().refund(&key, first, "a", cents(60)),
                         self.fork().refund(&key, first, "a", cents(60)),
@@ -307,7 +321,7 @@ impl Service {
 
     /// Sends a request that posts `legs`, which may be none. Returns whether it has committed.
     async fn post(mut self, path: &str, key: &str, body: String, legs: &[Leg]) -> bool {
-        let transfer = |&(from, to, cents): &Leg| {
+        let transfer = |&Leg { from, to, cents }: &Leg| {
             let debit = account_id(from);
             let credit = account_id(to);
             let amount = cents.into();
@@ -349,7 +363,7 @@ impl Service {
         let mut payments = JoinSet::new();
         for _ in 0..SEVERAL {
             let legs = self.legs();
-            let key = self.key(legs[0].0);
+            let key = self.key(legs[0].from);
             let service = self.fork();
             payments.spawn(async move { service.pay(&key, legs).await });
         }
@@ -359,7 +373,7 @@ impl Service {
     /// Holds several legs without an expiry, and then races their capture against their release.
     async fn hold(&mut self) {
         let legs = self.legs();
-        let key = self.key(legs[0].0);
+        let key = self.key(legs[0].from);
         let body = json!({ "transfers": transfers(&legs), "hold": { "expires": false } });
         if self.fork().post("/v1/transactions", &key, body.to_string(), &[]).await {
             let [(capture_path, capture_key), (release_path, release_key)] =
@@ -372,17 +386,19 @@ impl Service {
         }
     }
 
-    async fn refund(self, of: &str, (from, to, paid): Leg, suffix: &str, cents: u64) {
-        let refund = (related_key(of, suffix), cents);
+    async fn refund(self, of: &str, paid: Leg, suffix: &str, cents: u64) {
+        let key = related_key(of, suffix);
+        let refund = (key.clone(), cents);
         {
             let mut observations = self.observations();
-            let (_, refunds) = observations.refunds.entry(of.to_owned()).or_insert((paid, Vec::new()));
+            let (_, refunds) = observations.refunds.entry(of.to_owned()).or_insert((paid.cents, Vec::new()));
             if !refunds.contains(&refund) {
-                refunds.push(refund.clone());
+                refunds.push(refund);
             }
         }
         let body = json!({ "amounts": [amount(cents)] }).to_string();
-        self.post(&format!("/v1/transactions/{of}/reverse"), &refund.0, body, &[(to, from, cents)]).await;
+        let leg = Leg { from: paid.to, to: paid.from, cents };
+        self.post(&format!("/v1/transactions/{of}/reverse"), &key, body, &[leg]).await;
     }
 
     async fn cancel(mut self, key: &str) {
@@ -438,10 +454,7 @@ mod tests {
     use super::*;
 
     /// Checks answers given as (key, request body, status, response body), after `change` has added other observations.
-    fn checked(
-        answers: &[(&str, &str, u16, &str)],
-        change: impl FnOnce(&mut Observations),
-    ) -> Result<(usize, usize), String> {
+    fn checked(answers: &[(&str, &str, u16, &str)], change: impl FnOnce(&mut Observations)) -> Result<Races, String> {
         let mut observations = Observations::default();
         for (key, request, status, body) in answers {
             let answer = ((*request).to_owned(), Response { status: *status, body: (*body).to_owned() });
@@ -454,7 +467,7 @@ mod tests {
     #[test]
     fn a_key_that_pays_twice_or_changes_its_answer_is_found() {
         let first = ("k", "a", 201, "paid");
-        assert_eq!(checked(&[first, first, ("k", "b", 422, "")], |_| {}), Ok((1, 0)));
+        assert_eq!(checked(&[first, first, ("k", "b", 422, "")], |_| {}), Ok(Races { keys: 1, capped: 0 }));
         for second in [("k", "b", 201, "paid"), ("k", "a", 201, "later"), ("k", "a", 402, ""), ("k", "a", 422, "")] {
             assert!(checked(&[first, second], |_| {}).is_err(), "{second:?}");
         }
@@ -476,7 +489,10 @@ mod tests {
         let refunds = |books: &mut Observations| {
             books.refunds.insert("k".to_owned(), (100, vec![("a".to_owned(), 60), ("b".to_owned(), 50)]));
         };
-        assert_eq!(checked(&[("a", "", 201, ""), ("b", "", 402, "exceeds_reversible")], refunds), Ok((0, 1)));
+        assert_eq!(
+            checked(&[("a", "", 201, ""), ("b", "", 402, "exceeds_reversible")], refunds),
+            Ok(Races { keys: 0, capped: 1 })
+        );
         assert!(checked(&[("a", "", 402, ""), ("b", "", 402, "exceeds_reversible")], refunds).is_err());
         assert!(checked(&[("a", "", 201, ""), ("b", "", 201, "")], refunds).is_err());
     }

@@ -11,7 +11,7 @@ use drachma_sim::roles::REAL;
 use drachma_sim::run::LINES;
 use drachma_sim::script::{self, Director};
 use drachma_sim::verify::clients;
-use drachma_sim::world::{self, ScriptLog, World};
+use drachma_sim::world::{self, InjectedFault, ScriptLog, World};
 
 use super::effects::FaultEvidence;
 use super::report::{CheckStatus, Event, Report, Sample, SampleOutcome, Verdict, format_duration};
@@ -35,7 +35,7 @@ pub(super) fn run(plan: &ChaosPlan) -> Report {
     let ChaosPlan { file, overrides, script, seed, .. } = plan;
     let (outcome, performed) = simulate(plan, 0);
     let micros = Duration::from_micros;
-    let event = |(at, length, text)| Event { at: micros(at), length: Some(micros(length)), text };
+    let event = |InjectedFault { at, length, text }| Event { at: micros(at), length: Some(micros(length)), text };
     let simulator = match &outcome.verdict {
         RunVerdict::Failed(_) => {
             // Formatting a trace takes a quarter of the time, so only a run that failed is repeated with one. Lines are

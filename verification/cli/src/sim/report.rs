@@ -79,7 +79,7 @@ pub(super) fn summary(summary: &HuntSummary, totals: &Totals, format: Format) ->
             "threads": totals.threads,
             "counts": counts(&summary.coverage),
             "never_happened": summary.coverage.zeros().iter().map(|(_, name)| *name).collect::<Vec<_>>(),
-            "longest_rest_us": summary.longest_recovery.0,
+            "longest_rest_us": summary.longest_recovery.value,
         })
         .to_string();
     }

@@ -71,8 +71,16 @@ pub struct Bounds {
     max_in_doubt_per_group: u64,
     now: u64,
     usage: Usage,
-    // For each move: when its first message was sent, and its messages and bytes so far.
-    copies: BTreeMap<MoveId, (u64, u64, u64)>,
+    moves: BTreeMap<MoveId, MoveTraffic>,
+}
+
+/// What the source of a move has sent so far.
+#[derive(Debug)]
+struct MoveTraffic {
+    // The time of the first message, in microseconds.
+    since: u64,
+    messages: u64,
+    bytes: u64,
 }
 
 /// The requested work, and its cost.
@@ -109,7 +117,8 @@ impl Bounds {
             MoveMessage::Progress(_) | MoveMessage::Ended(_) => return Ok(()),
         };
         self.usage.add_request(0, false, bytes);
-        let (since, messages, total) = self.copies.entry(id).or_insert((self.now, 0, 0));
+        let MoveTraffic { since, messages, bytes: total } =
+            self.moves.entry(id).or_insert(MoveTraffic { since: self.now, messages: 0, bytes: 0 });
         *messages += 1;
         *total += bytes;
         let took = self.now - *since;

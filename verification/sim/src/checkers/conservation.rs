@@ -12,6 +12,7 @@ use drachma_protocol::message::operator::Totals;
 use drachma_protocol::model::Sides;
 
 use super::hostile::identity;
+use super::versions::Amounts;
 use super::{AppliedEntries, Checker, FinalState, ReplicaView, Verdict};
 use crate::shape::ClusterShape;
 
@@ -39,6 +40,7 @@ impl Checker for Conservation {
             let posted = one_sided_flows(replica);
             for totals in &replica.totals.ledgers {
                 let (sent, received) = posted.get(&totals.ledger).copied().unwrap_or_default();
+                // Shards that have moved add the same unknown amount to both totals.
                 let carried = if replica.totals.epoch == Epoch(1) { 0 } else { totals.sent.wrapping_sub(sent) };
                 let opened = if totals.ledger == 1 { foreign_openings(end, group) } else { 0 };
                 if (sent.wrapping_add(carried), received.wrapping_add(carried).wrapping_add(opened))
@@ -118,25 +120,24 @@ fn add_in_flight(end: &FinalState<'_>, sums: &mut Flows) {
 
 /// Checks that each account has its opening balance plus its postings.
 fn check_balances(shape: &ClusterShape, replica: &ReplicaView) -> Verdict {
-    let mut posted: BTreeMap<AccountId, (u128, u128)> = BTreeMap::new();
+    let mut posted: BTreeMap<AccountId, Amounts> = BTreeMap::new();
     for row in &replica.posted {
         if row.sides != Sides::Credit {
-            posted.entry(row.transfer.debit).or_default().0 += row.transfer.amount;
+            posted.entry(row.transfer.debit).or_default().debits += row.transfer.amount;
         }
         if row.sides != Sides::Debit {
-            posted.entry(row.transfer.credit).or_default().1 += row.transfer.amount;
+            posted.entry(row.transfer.credit).or_default().credits += row.transfer.amount;
         }
     }
     for account in &replica.accounts {
         if shape.map.layout.is_reserved(account.id) {
             continue; // The reserved account, whose totals are checked after every entry.
         }
-        let (debits, credits) = posted.get(&account.id).copied().unwrap_or_default();
         let is_initial = (1..=u128::from(shape.accounts)).contains(&account.id.0);
         let opening = if is_initial { shape.initial_balance } else { 0 };
-        let expected = (debits, credits + opening);
-        if (account.debits_posted, account.credits_posted) != expected {
-            return Err(format!("the posted transfers make {expected:?} of account {account:?}"));
+        let expected = posted.get(&account.id).copied().unwrap_or_default().plus(0, opening);
+        if Amounts::posted(account) != expected {
+            return Err(format!("the posted transfers make {expected} of account {account:?}"));
         }
     }
     Ok(())

@@ -16,7 +16,7 @@ use drachma_protocol::model::PendingTransfer;
 use drachma_protocol::time::{Date, Span};
 
 use super::hostile::identity;
-use super::{Checker, FinalState, SentMessage, Verdict};
+use super::{Checker, FinalState, LeaderDate, SentMessage, Verdict};
 use crate::clock::EPOCH;
 use crate::faults::Swarm;
 
@@ -62,7 +62,7 @@ impl Checker for Dates {
     }
 
     fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
-        for (group, date, now) in &end.dates {
+        for LeaderDate { group, date, now } in &end.dates {
             if self.is_ahead(*date, *now) || *date + MAX_BEHIND < *now {
                 return Err(format!("{group} has the date {}, when it is {}", date.0, now.0));
             }

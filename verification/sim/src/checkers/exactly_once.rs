@@ -83,7 +83,7 @@ fn content(transfer: &Transfer) -> (AccountId, AccountId, u128) {
 fn check_no_duplicates(group: GroupId, posted: &[PostedTransfer]) -> Verdict {
     let mut seen = BTreeSet::new();
     // A move may have brought the two sides of a transfer together.
-    let mut is_new = |row: &PostedTransfer| sides_of(row).all(|side| seen.insert((identity(row), side.1)));
+    let mut is_new = |row: &PostedTransfer| sides_of(row).all(|(_, is_debit)| seen.insert((identity(row), is_debit)));
     match posted.iter().find(|row| !is_new(row) && !may_be_duplicate(row)) {
         Some(row) => Err(format!("{group} posted twice: {:?}", row.transfer)),
         None => Ok(()),

@@ -4,7 +4,7 @@
 //! moment before its start. These helper nodes keep the number of edges linear in the number of operations. Cycles are
 //! reported without them, with a reason for each edge.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
 /// The reason why an operation must come before the next one in a cycle.
@@ -43,8 +43,13 @@ impl fmt::Display for EdgeReason {
 /// An operation or a helper in the graph.
 pub type Node = usize;
 
-/// When an operation began, and when its end was known.
-pub type Span = (u64, Option<u64>);
+/// When an operation ran, in microseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Interval {
+    pub begin: u64,
+    /// `None` if its client never learned the result.
+    pub end: Option<u64>,
+}
 
 /// A precedence graph: an edge means that one operation must come before another.
 #[derive(Default)]
@@ -93,8 +98,10 @@ impl Graph {
         self.successors[before].push((after, reason));
     }
 
-    pub fn add_real_time_edges(&mut self, spans: &[(Node, Span)]) {
-        let mut ends: Vec<u64> = spans.iter().filter_map(|(_, (_, end))| *end).collect();
+    /// Orders each operation after all that had ended when it began. A chain of helpers, one for each end, keeps the
+    /// number of edges linear.
+    pub fn add_real_time_edges(&mut self, intervals: &[(Node, Interval)]) {
+        let mut ends: Vec<u64> = intervals.iter().filter_map(|(_, interval)| interval.end).collect();
         ends.sort_unstable();
         ends.dedup();
         let first = self.names.len();
@@ -104,7 +111,7 @@ impl Graph {
                 self.add_edge(moment - 1, moment, EdgeReason::RealTime);
             }
         }
-        for (operation, (begin, end)) in spans {
+        for (operation, Interval { begin, end }) in intervals {
             if let Some(end) = end {
                 self.add_edge(*operation, first + ends.partition_point(|at| at < end), EdgeReason::RealTime);
             }
@@ -189,10 +196,10 @@ impl Graph {
 
     /// The shortest path from `start` back to itself within its component, with fewer than `longest` operations.
     fn shortest(&self, start: Node, components: &[usize], longest: usize, budget: &mut usize) -> Option<Vec<Node>> {
-        let mut distance = std::collections::BTreeMap::from([(start, (1usize, start))]);
+        let mut distance = BTreeMap::from([(start, Reached { steps: 1, previous: start })]);
         let mut queue = VecDeque::from([(start, 1usize)]);
         while let Some((node, steps)) = queue.pop_front() {
-            if distance[&node].0 < steps {
+            if distance[&node].steps < steps {
                 continue; // A shorter path was found meanwhile.
             }
             for (target, _) in &self.successors[node] {
@@ -202,11 +209,11 @@ impl Graph {
                 }
                 let is_operation = self.names[*target].is_some();
                 let length = steps + usize::from(is_operation);
-                let known = distance.get(target).map_or(usize::MAX, |(known, _)| *known);
+                let known = distance.get(target).map_or(usize::MAX, |known| known.steps);
                 if components[*target] != components[start] || length >= longest.min(known) || *budget == 0 {
                     continue;
                 }
-                distance.insert(*target, (length, node));
+                distance.insert(*target, Reached { steps: length, previous: node });
                 if is_operation {
                     queue.push_back((*target, length));
                 } else {
@@ -229,11 +236,18 @@ impl Graph {
     }
 }
 
-fn path_between(distance: &std::collections::BTreeMap<Node, (usize, Node)>, start: Node, last: Node) -> Vec<Node> {
+/// The last edge of the shortest known path to a node.
+struct Reached {
+    /// The operations on the path; helpers do not count.
+    steps: usize,
+    previous: Node,
+}
+
+fn path_between(distance: &BTreeMap<Node, Reached>, start: Node, last: Node) -> Vec<Node> {
     let mut path = vec![last];
     let mut node = last;
     while node != start {
-        node = distance[&node].1;
+        node = distance[&node].previous;
         path.push(node);
     }
     path.reverse();

@@ -15,7 +15,7 @@ use drachma_protocol::ids::TxnId;
 use drachma_protocol::model::{Condition, Key, Operation, Outcome, Put, Reason, Reply, Transaction, Value};
 use drachma_protocol::wire::codec::to_vec;
 
-use super::graph::{EdgeReason, Graph, Node, Span};
+use super::graph::{EdgeReason, Graph, Interval, Node};
 use super::{Checker, FinalState, Verdict};
 use crate::client::key_ranges::{KeyRange, KeyRanges, RING_KEYS, SWAP_KEYS, TOKEN_BYTES};
 use crate::history::{History, TransactionRecord};
@@ -52,7 +52,7 @@ impl Checker for Keys {
 
         // A serial order exists if these dependencies and real time form no cycle.
         state.add_dependencies()?;
-        state.graph.add_real_time_edges(&state.spans);
+        state.graph.add_real_time_edges(&state.intervals);
         match state.graph.smallest_cycle() {
             None => Ok(()),
             Some(cycle) => Err(format!("no serial order exists: {cycle}")),
@@ -143,7 +143,7 @@ struct Analysis<'a> {
     end: &'a FinalState<'a>,
     key_ranges: KeyRanges,
     graph: Graph,
-    spans: Vec<(Node, Span)>,
+    intervals: Vec<(Node, Interval)>,
     nodes: BTreeMap<TxnId, Node>,
     // The final values of the keys.
     final_values: BTreeMap<&'a Key, &'a Value>,
@@ -163,7 +163,7 @@ impl<'a> Analysis<'a> {
             chain_key: key_ranges.everywhere(KeyRange::Chain).into_iter().next(),
             key_ranges,
             graph: Graph::default(),
-            spans: Vec::new(),
+            intervals: Vec::new(),
             nodes: BTreeMap::new(),
             final_values: end.furthest().flat_map(|(_, replica)| &replica.keys).collect(),
             versions: BTreeMap::new(),
@@ -184,7 +184,7 @@ impl<'a> Analysis<'a> {
         let end = ended.map_or_else(|| "unanswered".to_owned(), |at| at.to_string());
         let name = format!("{txn} {} [{}, {end}]", describe(&record.transaction), record.invoked);
         let node = self.graph.add_operation(name);
-        self.spans.push((node, (record.invoked, ended)));
+        self.intervals.push((node, Interval { begin: record.invoked, end: ended }));
         self.nodes.insert(txn, node);
         node
     }
@@ -277,7 +277,7 @@ impl<'a> Analysis<'a> {
                 for answer in committed {
                     let name = format!("{txn} {} [{}, {}]", describe(&record.transaction), record.invoked, answer.at);
                     let node = self.graph.add_operation(name);
-                    self.spans.push((node, (record.invoked, Some(answer.at))));
+                    self.intervals.push((node, Interval { begin: record.invoked, end: Some(answer.at) }));
                     let replies = answer.replies.as_deref().unwrap_or_default();
                     self.add_reads_of(node, &record.transaction, replies)?;
                 }
@@ -294,7 +294,7 @@ impl<'a> Analysis<'a> {
             let operations = query.operations.clone();
             let read = Transaction { operations, conditions, ..Transaction::default() };
             let node = self.graph.add_operation(format!("query {} [{begin}, {end}]", describe(&read)));
-            self.spans.push((node, (begin, Some(end))));
+            self.intervals.push((node, Interval { begin, end: Some(end) }));
             self.add_reads_of(node, &read, &query.replies)?;
         }
         Ok(())
@@ -492,7 +492,7 @@ impl<'a> Analysis<'a> {
 
     /// Checks that a condition was not met at some moment between the request and the answer that reports this.
     fn check_rejections(&self) -> Verdict {
-        let spans: BTreeMap<Node, Span> = self.spans.iter().copied().collect();
+        let intervals: BTreeMap<Node, Interval> = self.intervals.iter().copied().collect();
         for (txn, record) in self.records() {
             let Some((at, Outcome::Rejected(Reason::Condition))) = record.outcome() else { continue };
             let [Condition::Is(is)] = &record.transaction.conditions[..] else { continue };
@@ -500,13 +500,13 @@ impl<'a> Analysis<'a> {
             let is_chain = KeyRange::of(&is.key) == Some(KeyRange::Chain);
             let key = self.chain_key.as_ref().filter(|_| is_chain).unwrap_or(&is.key);
             let made = self.versions.get(key).map(|versions| &versions.writers);
-            let span = |version: u64| made.and_then(|made| made.get(&version)).and_then(|node| spans.get(node));
-            let written_before_request =
-                version == 0 || span(version).is_some_and(|span| span.1.is_some_and(|end| end < record.invoked));
+            let interval = |version: u64| made.and_then(|made| made.get(&version)).and_then(|node| intervals.get(node));
+            let written_before_request = version == 0
+                || interval(version).is_some_and(|interval| interval.end.is_some_and(|end| end < record.invoked));
             let length =
                 self.final_values.get(&is.key).map_or(0, |value| (value.as_bytes().len() / TOKEN_BYTES) as u64);
             let is_last = if is_chain { version == self.chain.len() as u64 } else { version == length };
-            let kept_until_answer = is_last || span(version + 1).is_some_and(|span| span.0 > at);
+            let kept_until_answer = is_last || interval(version + 1).is_some_and(|interval| interval.begin > at);
             let is_ordered = is_chain || KeyRange::of(&is.key) == Some(KeyRange::List);
             if is_ordered && written_before_request && kept_until_answer {
                 return Err(format!("the condition of {txn} held all the time: {record:?}"));
@@ -528,7 +528,7 @@ impl<'a> Analysis<'a> {
             }
             for (version, node) in &versions.readers {
                 if own.get(node).is_some_and(|own| version >= own) {
-                    let text = self.spans.iter().find(|(other, _)| other == node);
+                    let text = self.intervals.iter().find(|(other, _)| other == node);
                     return Err(format!(
                         "an operation has read what it wrote itself, or later: version {version}, {text:?}"
                     ));

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use drachma_protocol::ids::AccountId;
-use drachma_protocol::model::Outcome;
-
 use drachma_protocol::message::level::Level;
+use drachma_protocol::model::{Account, Outcome};
 
+use super::versions::Amounts;
 use super::{Checker, FinalState, TransferAnswer, Verdict};
 use crate::history::{ReadRecord, SessionRead};
 
@@ -20,23 +20,42 @@ pub struct Levels {
     known: BTreeMap<(u32, AccountId), KnownTotals>,
 }
 
-/// Lower bounds for the totals of an account, as (time, debits, credits): from a client's reads, and from its own
-/// transfers.
+/// Lower bounds for the totals of an account: from a client's reads, and from its own transfers.
 #[derive(Default)]
 struct KnownTotals {
-    read: Vec<(u64, u128, u128)>,
-    own: Vec<(u64, u128, u128)>,
+    read: LowerBounds,
+    own: LowerBounds,
 }
 
-impl KnownTotals {
-    fn before(list: &[(u64, u128, u128)], time: u64) -> (u128, u128) {
-        let count = list.partition_point(|(at, ..)| *at < time);
-        count.checked_sub(1).map_or((0, 0), |last| (list[last].1, list[last].2))
+/// Totals that only grow, each with the time from which it was known.
+#[derive(Default)]
+struct LowerBounds(Vec<(u64, Amounts)>);
+
+impl LowerBounds {
+    fn before(&self, time: u64) -> Amounts {
+        let count = self.0.partition_point(|(at, _)| *at < time);
+        self.0[..count].last().map(|(_, amounts)| *amounts).unwrap_or_default()
     }
 
-    fn last(list: &[(u64, u128, u128)]) -> (u128, u128) {
-        list.last().map_or((0, 0), |(_, debits, credits)| (*debits, *credits))
+    fn last(&self) -> Amounts {
+        self.0.last().map(|(_, amounts)| *amounts).unwrap_or_default()
     }
+
+    fn add_posting(&mut self, at: u64, debit: u128, credit: u128) {
+        self.0.push((at, self.last().plus(debit, credit)));
+    }
+
+    fn add_read(&mut self, at: u64, found: &Account) {
+        let Amounts { debits, credits } = self.last();
+        self.0.push((
+            at,
+            Amounts { debits: debits.max(found.debits_posted), credits: credits.max(found.credits_posted) },
+        ));
+    }
+}
+
+fn is_below(found: &Account, least: Amounts) -> bool {
+    found.debits_posted < least.debits || found.credits_posted < least.credits
 }
 
 impl Checker for Levels {
@@ -53,9 +72,7 @@ impl Checker for Levels {
         let transfer = &record.transfer;
         let amount = record.transfer.amount;
         for (account, debit, credit) in [(transfer.debit, amount, 0), (transfer.credit, 0, amount)] {
-            let own = &mut self.known.entry((answered.client, account)).or_default().own;
-            let (debits, credits) = KnownTotals::last(own);
-            own.push((at, debits + debit, credits + credit));
+            self.known.entry((answered.client, account)).or_default().own.add_posting(at, debit, credit);
         }
         Ok(())
     }
@@ -63,18 +80,15 @@ impl Checker for Levels {
     fn on_read(&mut self, client: u32, read: &ReadRecord) -> Verdict {
         let Some(found) = &read.found else { return Ok(()) };
         let known = self.known.entry((client, read.account)).or_default();
-        let debits = found.debits_posted;
-        let credits = found.credits_posted;
-        let earlier = KnownTotals::before(&known.read, read.invoked);
-        if debits < earlier.0 || credits < earlier.1 {
-            return Err(format!("client {client} read {earlier:?} before, and now {read:?}"));
+        let earlier = known.read.before(read.invoked);
+        if is_below(found, earlier) {
+            return Err(format!("client {client} read {earlier} before, and now {read:?}"));
         }
-        let own = KnownTotals::before(&known.own, read.invoked);
-        if debits < own.0 || credits < own.1 {
-            return Err(format!("client {client} was told of {own:?} of its own, and now {read:?}"));
+        let own = known.own.before(read.invoked);
+        if is_below(found, own) {
+            return Err(format!("client {client} was told of {own} of its own, and now {read:?}"));
         }
-        let most = KnownTotals::last(&known.read);
-        known.read.push((read.completed, debits.max(most.0), credits.max(most.1)));
+        known.read.add_read(read.completed, found);
         Ok(())
     }
 
@@ -82,14 +96,12 @@ impl Checker for Levels {
         let mut sessions: BTreeMap<((u64, u64), AccountId), KnownTotals> = BTreeMap::new();
         for known in &end.history.session_writes {
             let own = &mut sessions.entry((known.session, known.account)).or_default().own;
-            let (debits, credits) = KnownTotals::last(own);
-            own.push((known.at, debits + known.debit, credits + known.credit));
+            own.add_posting(known.at, known.debit, known.credit);
         }
         for read in &end.history.session_reads {
             let known = sessions.entry((read.session, read.account)).or_default();
             let Some(found) = &read.found else { continue };
-            let most = KnownTotals::last(&known.read);
-            known.read.push((read.completed, found.debits_posted.max(most.0), found.credits_posted.max(most.1)));
+            known.read.add_read(read.completed, found);
         }
         let all = end.versions();
         end.history.session_reads.iter().try_for_each(|read| {
@@ -110,12 +122,9 @@ impl Checker for Levels {
 /// Checks a read of a session against what the session knows. Reads at level `any` may go back.
 fn check_session_read(read: &SessionRead, known: &KnownTotals) -> Verdict {
     let Some(found) = read.found.filter(|_| read.level == Level::Session) else { return Ok(()) };
-    for (least, verb) in [
-        (KnownTotals::before(&known.read, read.invoked), "read"),
-        (KnownTotals::before(&known.own, read.invoked), "written"),
-    ] {
-        if found.debits_posted < least.0 || found.credits_posted < least.1 {
-            return Err(format!("a session had {verb} {least:?} before, and now {read:?}"));
+    for (least, verb) in [(known.read.before(read.invoked), "read"), (known.own.before(read.invoked), "written")] {
+        if is_below(&found, least) {
+            return Err(format!("a session had {verb} {least} before, and now {read:?}"));
         }
     }
     Ok(())

@@ -43,7 +43,14 @@ struct Log {
     incarnation: Incarnation,
     length: Slot,
     chosen: Slot,
-    pending: VecDeque<(PersistToken, Slot, Slot)>,
+    pending: VecDeque<UnsyncedWrite>,
+}
+
+/// The extent that a log has on disk once the write with this token is synced.
+struct UnsyncedWrite {
+    token: PersistToken,
+    chosen: Slot,
+    length: Slot,
 }
 
 impl Log {
@@ -174,7 +181,7 @@ impl Checker for Members {
             }
             log.write(record);
         }
-        log.pending.push_back((token, log.chosen, log.length));
+        log.pending.push_back(UnsyncedWrite { token, chosen: log.chosen, length: log.length });
         let witness = log.incarnation;
         match dropped.filter(|start| !self.may_drop(group, witness, *start)) {
             Some(start) => Err(format!(
@@ -186,9 +193,9 @@ impl Checker for Members {
 
     fn on_durable(&mut self, node: NodeId, group: GroupId, token: PersistToken) -> Verdict {
         let log = self.logs.entry((group, node)).or_default();
-        let durable = std::iter::from_fn(|| log.pending.pop_front_if(|(given, ..)| *given <= token)).last();
+        let durable = std::iter::from_fn(|| log.pending.pop_front_if(|write| write.token <= token)).last();
         let incarnation = log.incarnation;
-        if let Some((_, chosen, length)) = durable {
+        if let Some(UnsyncedWrite { chosen, length, .. }) = durable {
             self.store(group, incarnation, chosen, length);
         }
         Ok(())

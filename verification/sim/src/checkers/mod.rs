@@ -318,6 +318,14 @@ pub struct ReplicaView {
     pub stored: Option<rows::StoredHistory>,
 }
 
+/// The date of a group according to its leader.
+pub struct LeaderDate {
+    pub group: GroupId,
+    pub date: Date,
+    /// The actual date at the same moment.
+    pub now: Date,
+}
+
 /// The end of a run.
 pub struct FinalState<'a> {
     /// The configuration of the cluster, with the map from before all moves.
@@ -336,8 +344,8 @@ pub struct FinalState<'a> {
     pub facts: Vec<GroupFact>,
     /// What has not completed, long after all faults were healed.
     pub stuck: Option<&'a str>,
-    /// For each group, the date according to its leader, and the actual one.
-    pub dates: Vec<(GroupId, Date, Date)>,
+    /// One for each group that has a leader.
+    pub dates: Vec<LeaderDate>,
     // Computed when a checker first needs it.
     posted: OnceCell<PostedById>,
     versions: OnceCell<BTreeMap<AccountId, Versions>>,

@@ -20,6 +20,7 @@ use drachma_protocol::model::{
 };
 use drachma_workload::hostile;
 
+use super::versions::Amounts;
 use super::{Checker, FinalState, Verdict};
 use crate::client::names;
 use crate::client::pending_accounts::{CHAINED, CODE, PendingAccounts};
@@ -100,19 +101,19 @@ impl Checker for Pending {
 
 /// Checks that an account's pending balances equal the amounts of its open pending transfers.
 fn check_pending_balances(group: GroupId, accounts: &[Account], pending: &[PendingTransfer]) -> Verdict {
-    let mut held: BTreeMap<AccountId, (u128, u128)> = BTreeMap::new();
+    let mut held: BTreeMap<AccountId, Amounts> = BTreeMap::new();
     for row in pending.iter().filter(|row| row.state == PendingState::Open) {
         if row.sides != Sides::Credit {
-            held.entry(row.transfer.debit).or_default().0 += row.transfer.amount;
+            held.entry(row.transfer.debit).or_default().debits += row.transfer.amount;
         }
         if row.sides != Sides::Debit {
-            held.entry(row.transfer.credit).or_default().1 += row.transfer.amount;
+            held.entry(row.transfer.credit).or_default().credits += row.transfer.amount;
         }
     }
     for account in accounts {
         let expected = held.remove(&account.id).unwrap_or_default();
-        if (account.debits_pending, account.credits_pending) != expected {
-            return Err(format!("{group}: what is open holds {expected:?} of {account:?}"));
+        if account.debits_pending != expected.debits || account.credits_pending != expected.credits {
+            return Err(format!("{group}: what is open holds {expected} of {account:?}"));
         }
     }
     match held.first_key_value() {

@@ -43,7 +43,8 @@ impl Checker for Reads {
 }
 
 fn check_real_time(read: &Observation, account: AccountId, versions: &Versions, version: usize) -> Verdict {
-    let (begin, end) = read.span;
+    let begin = read.invoked;
+    let end = read.completed;
     if version < versions.min_version(begin) {
         let missed = versions.changes[version..].iter().find(|step| step.committed.is_some_and(|at| at < begin));
         return Err(format!("{} of account {account} missed what was answered before it began: {missed:?}", read.name));
@@ -58,14 +59,14 @@ fn check_real_time(read: &Observation, account: AccountId, versions: &Versions, 
 /// Checks that each read sees at least as much as any read that had ended when it began.
 fn check_monotonic(mut reads: Vec<(&Observation, usize)>) -> Verdict {
     let mut ended = reads.clone();
-    reads.sort_by_key(|(read, _)| read.span.0);
-    ended.sort_by_key(|(read, _)| read.span.1);
+    reads.sort_by_key(|(read, _)| read.invoked);
+    ended.sort_by_key(|(read, _)| read.completed);
     let mut ended = ended.into_iter().peekable();
     let mut newest: Option<(&Observation, usize)> = None;
     for (read, version) in reads {
-        while let Some(before) = ended.next_if(|(before, _)| before.span.1 < read.span.0) {
-            if newest.is_none_or(|(_, most)| before.1 > most) {
-                newest = Some(before);
+        while let Some((before, seen)) = ended.next_if(|(before, _)| before.completed < read.invoked) {
+            if newest.is_none_or(|(_, most)| seen > most) {
+                newest = Some((before, seen));
             }
         }
         if let Some((before, _)) = newest.filter(|(_, most)| version < *most) {

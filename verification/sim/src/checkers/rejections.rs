@@ -139,18 +139,17 @@ pub struct Rejection {
 
 /// All rejections for insufficient funds.
 pub fn rejections(end: &FinalState<'_>, all: &BTreeMap<AccountId, Versions>) -> Vec<Rejection> {
-    let mut indexes: BTreeMap<(AccountId, bool), Index> = BTreeMap::new();
+    let mut indexes: BTreeMap<(AccountId, Rule), Index> = BTreeMap::new();
     let mut found = Vec::new();
     for record in end.history.transfers.values() {
         let Some((answered, Outcome::Rejected(reason))) = record.answers.first().copied() else { continue };
-        let account = match reason {
-            Reason::ExceedsCredits => record.transfer.debit,
-            Reason::ExceedsDebits => record.transfer.credit,
+        let (account, rule) = match reason {
+            Reason::ExceedsCredits => (record.transfer.debit, Rule::DebitsWithinCredits),
+            Reason::ExceedsDebits => (record.transfer.credit, Rule::CreditsWithinDebits),
             _ => continue,
         };
         let Some(versions) = all.get(&account) else { continue };
-        let of_credits = reason == Reason::ExceedsCredits;
-        let index = indexes.entry((account, of_credits)).or_insert_with(|| Index::new(versions, of_credits));
+        let index = indexes.entry((account, rule)).or_insert_with(|| Index::new(versions, rule));
         let demand = Demand { amount: record.transfer.amount, invoked: record.invoked, answered };
         found.push(index.evaluate(TxnId::from(&record.transfer), &demand, versions));
     }
@@ -164,14 +163,64 @@ struct Demand {
     answered: u64,
 }
 
+/// The balance rule that a transfer was rejected for.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+enum Rule {
+    DebitsWithinCredits,
+    CreditsWithinDebits,
+}
+
+impl Rule {
+    fn funds(self, debits: u128, credits: u128) -> Funds {
+        match self {
+            Rule::DebitsWithinCredits => Funds { given: credits, taken: debits },
+            Rule::CreditsWithinDebits => Funds { given: debits, taken: credits },
+        }
+    }
+}
+
+/// Amounts as a [`Rule`] sees them: an account must not have more taken than given.
+#[derive(Clone, Copy, Default)]
+struct Funds {
+    given: u128,
+    taken: u128,
+}
+
+impl Funds {
+    fn plus(self, other: Funds) -> Funds {
+        Funds { given: self.given + other.given, taken: self.taken + other.taken }
+    }
+}
+
 /// The effect of one transfer on an account.
 #[derive(Clone, Copy)]
 struct Change {
-    gives: u128,
-    takes: u128,
+    funds: Funds,
     across: bool,
     invoked: u64,
     committed: Option<u64>,
+}
+
+/// What clients knew of an account once a transfer was acknowledged.
+#[derive(Clone, Copy, Default)]
+struct Acknowledged {
+    at: u64,
+    /// The sum of all transfers acknowledged so far.
+    funds: Funds,
+    /// The number of postings up to the last acknowledged transfer that took funds within the group. Those are posted
+    /// before they are acknowledged.
+    min_version: usize,
+}
+
+/// What clients had asked of an account once a transfer was requested.
+struct Requested {
+    at: u64,
+    /// The transfer's index in the order of posting.
+    position: usize,
+    /// The sum that all transfers requested so far take.
+    taken: u128,
+    /// The latest acknowledgement of any of them.
+    last_committed: u64,
 }
 
 /// The transfers of an account, indexed so that a rejection only examines concurrent ones: an account may have
@@ -179,88 +228,76 @@ struct Change {
 struct Index {
     // In the order of posting, with the sums before each.
     changes: Vec<Change>,
-    sums: Vec<(u128, u128)>,
-    // In the order of acknowledgement: its time, the running totals (given, taken), and the number of postings up to
-    // the last acknowledged transfer that took funds within the group. Those are posted before they are acknowledged.
-    known: Vec<(u64, (u128, u128), usize)>,
-    // In the order of the requests: its time, the transfer's position, the running total taken, and the latest
-    // acknowledgement so far.
-    asked: Vec<(u64, usize, u128, u64)>,
+    sums: Vec<Funds>,
+    // Both in the order of time.
+    acknowledged: Vec<Acknowledged>,
+    requested: Vec<Requested>,
     // The transfers without an answer.
     unanswered: Vec<usize>,
 }
 
 impl Index {
-    /// With `of_credits`, credits give funds and debits take them; otherwise the reverse.
-    fn new(versions: &Versions, of_credits: bool) -> Index {
-        let sides = |(debit, credit): (u128, u128)| if of_credits { (credit, debit) } else { (debit, credit) };
+    fn new(versions: &Versions, rule: Rule) -> Index {
         let change = |step: &VersionStep| {
-            let (gives, takes) = sides((step.debit, step.credit));
-            Change { gives, takes, across: step.across, invoked: step.invoked, committed: step.committed }
+            let funds = rule.funds(step.debit, step.credit);
+            Change { funds, across: step.across, invoked: step.invoked, committed: step.committed }
         };
         let changes: Vec<Change> = versions.changes.iter().map(change).collect();
-        let mut sums = vec![sides(versions.opening)];
+        let mut sums = vec![rule.funds(versions.opening.debits, versions.opening.credits)];
         for (position, change) in changes.iter().enumerate() {
-            let (funds, used) = sums[position];
-            sums.push((funds + change.gives, used + change.takes));
+            sums.push(sums[position].plus(change.funds));
         }
 
-        // Running totals in the order in which clients learned of the commits.
         let numbered = || changes.iter().enumerate();
-        let after =
-            |position: usize, change: &Change| if change.takes > 0 && !change.across { position + 1 } else { 0 };
-        let mut known: Vec<(u64, (u128, u128), usize)> = numbered()
-            .filter_map(|(position, change)| {
-                Some((change.committed?, (change.gives, change.takes), after(position, change)))
-            })
-            .collect();
-        known.sort_unstable();
-        let mut gave = 0;
-        let mut took = 0;
-        let mut after = 0;
-        for (_, (gives, takes), posted) in &mut known {
-            gave += *gives;
-            took += *takes;
-            after = after.max(*posted);
-            *gives = gave;
-            *takes = took;
-            *posted = after;
+        let mut commits: Vec<(u64, usize)> =
+            numbered().filter_map(|(position, change)| Some((change.committed?, position))).collect();
+        commits.sort_unstable();
+        let mut acknowledged = Vec::new();
+        let mut funds = Funds::default();
+        let mut min_version = 0;
+        for (at, position) in commits {
+            let change = changes[position];
+            funds = funds.plus(change.funds);
+            if change.funds.taken > 0 && !change.across {
+                min_version = min_version.max(position + 1);
+            }
+            acknowledged.push(Acknowledged { at, funds, min_version });
         }
 
-        // Running totals in the order of the requests.
-        let mut asked: Vec<(u64, usize, u128, u64)> = numbered()
-            .map(|(position, change)| (change.invoked, position, change.takes, change.committed.unwrap_or(0)))
-            .collect();
-        asked.sort_unstable();
-        let mut took = 0;
-        let mut latest = 0;
-        for (_, _, takes, committed) in &mut asked {
-            took += *takes;
-            latest = latest.max(*committed);
-            *takes = took;
-            *committed = latest;
+        let mut requests: Vec<(u64, usize)> = numbered().map(|(position, change)| (change.invoked, position)).collect();
+        requests.sort_unstable();
+        let mut requested = Vec::new();
+        let mut taken = 0;
+        let mut last_committed = 0;
+        for (at, position) in requests {
+            taken += changes[position].funds.taken;
+            last_committed = last_committed.max(changes[position].committed.unwrap_or(0));
+            requested.push(Requested { at, position, taken, last_committed });
         }
         let unanswered =
             numbered().filter(|(_, change)| change.committed.is_none()).map(|(position, _)| position).collect();
-        Index { changes, sums, known, asked, unanswered }
+        Index { changes, sums, acknowledged, requested, unanswered }
     }
 
     fn evaluate(&self, txn: TxnId, demand: &Demand, versions: &Versions) -> Rejection {
         let concurrent = self.concurrent_with(demand);
-        let known = self.known.partition_point(|(at, ..)| *at < demand.invoked).checked_sub(1);
-        let (known, least) = known.map_or(((0, 0), 0), |last| (self.known[last].1, self.known[last].2));
-        let most = versions.max_version(demand.answered);
-        let justified = self.is_refused(demand, least, most, known, &concurrent);
-        Rejection { txn, justified, forced: self.forced(demand, known.0, &concurrent, versions) }
+        let count = self.acknowledged.partition_point(|known| known.at < demand.invoked);
+        let known = self.acknowledged[..count].last().copied().unwrap_or_default();
+        let justified = self.is_refused(demand, known, versions.max_version(demand.answered), &concurrent);
+        Rejection { txn, justified, forced: self.forced(demand, known.funds.given, &concurrent, versions) }
+    }
+
+    fn requested_until(&self, time: u64) -> &[Requested] {
+        &self.requested[..self.requested.partition_point(|request| request.at <= time)]
     }
 
     /// The transfers that were concurrent with a rejected one: requested before its answer, and not known at its
     /// request.
     fn concurrent_with(&self, demand: &Demand) -> Vec<usize> {
-        let until = self.asked.partition_point(|(at, ..)| *at <= demand.answered);
-        let reaching = self.asked[..until].iter().rev().take_while(|(.., latest)| *latest >= demand.invoked);
+        let newest_first = self.requested_until(demand.answered).iter().rev();
+        let reaching = newest_first.take_while(|request| request.last_committed >= demand.invoked);
         let ended = |position: &usize| self.changes[*position].committed.is_some_and(|at| at >= demand.invoked);
-        let answered = reaching.map(|(_, position, ..)| *position).filter(ended);
+        let answered = reaching.map(|request| request.position).filter(ended);
         let asked = |position: &usize| self.changes[*position].invoked <= demand.answered;
         let mut concurrent: Vec<usize> = answered.chain(self.unanswered.iter().copied().filter(asked)).collect();
         concurrent.sort_unstable();
@@ -269,43 +306,33 @@ impl Index {
 
     /// Whether any possible version refuses. A transfer within a group is posted before it is acknowledged. One with
     /// another group may be acknowledged first; it is then in doubt, and counts as posted.
-    fn is_refused(
-        &self,
-        demand: &Demand,
-        least: usize,
-        most: usize,
-        (gave, took): (u128, u128),
-        concurrent: &[usize],
-    ) -> bool {
-        let unknown_before = |position: usize| {
-            let before = concurrent.iter().take_while(|other| **other < position).map(|other| &self.changes[*other]);
-            before.fold((0, 0), |(gives, takes), change| (gives + change.gives, takes + change.takes))
-        };
-        (least..=most.max(least)).take_while(|version| *version <= most).any(|version| {
-            let (funds, used) = self.sums[version];
+    fn is_refused(&self, demand: &Demand, known: Acknowledged, max_version: usize, concurrent: &[usize]) -> bool {
+        let opening = self.sums[0];
+        (known.min_version..=max_version).any(|version| {
+            let posted = self.sums[version];
+            let before = concurrent.iter().take_while(|other| **other < version);
+            let unknown = before.fold(Funds::default(), |sum, other| sum.plus(self.changes[*other].funds));
             // Add known transfers that are not posted in this version.
-            let (gives, takes) = unknown_before(version);
-            let gives_later = gave.saturating_sub(funds - self.sums[0].0 - gives);
-            let takes_later = took.saturating_sub(used - self.sums[0].1 - takes);
-            (used + takes_later).saturating_add(demand.amount) > funds + gives_later
+            let given_later = known.funds.given.saturating_sub(posted.given - opening.given - unknown.given);
+            let taken_later = known.funds.taken.saturating_sub(posted.taken - opening.taken - unknown.taken);
+            (posted.taken + taken_later).saturating_add(demand.amount) > posted.given + given_later
         })
     }
 
     /// The concurrent transfers that alone made the difference, given the least funds in any order. Transfers that were
     /// known before the request precede it anyway.
-    fn forced(&self, demand: &Demand, gave: u128, concurrent: &[usize], versions: &Versions) -> Vec<(TxnId, Side)> {
-        let until = self.asked.partition_point(|(at, ..)| *at <= demand.answered).checked_sub(1);
-        let took = until.map_or(0, |last| self.asked[last].2);
-        let funds = self.sums[0].0 + gave;
-        let used = self.sums[0].1 + took;
+    fn forced(&self, demand: &Demand, given: u128, concurrent: &[usize], versions: &Versions) -> Vec<(TxnId, Side)> {
+        let taken = self.requested_until(demand.answered).last().map_or(0, |request| request.taken);
+        let funds = self.sums[0].given + given;
+        let used = self.sums[0].taken + taken;
         let Some(missing) = used.saturating_add(demand.amount).checked_sub(funds).filter(|missing| *missing > 0) else {
             return Vec::new();
         };
         let side = |position: &usize| {
             let change = self.changes[*position];
-            let side = if change.takes >= missing {
+            let side = if change.funds.taken >= missing {
                 Side::Before
-            } else if change.gives >= missing {
+            } else if change.funds.given >= missing {
                 Side::After
             } else {
                 return None;
@@ -322,20 +349,26 @@ mod tests {
     use drachma_protocol::rng::Rng;
 
     use super::*;
+    use crate::checkers::versions::Amounts;
 
     /// The same rules in a straightforward implementation, for comparison.
-    fn evaluate_naively(demand: &Demand, versions: &Versions, of_credits: bool) -> (bool, Vec<(TxnId, Side)>) {
-        let sides = |(debit, credit): (u128, u128)| if of_credits { (credit, debit) } else { (debit, credit) };
+    fn evaluate_naively(demand: &Demand, versions: &Versions, rule: Rule) -> (bool, Vec<(TxnId, Side)>) {
+        // Independent of `Rule::funds`, so that the comparison covers that, too.
+        let sides = |debit: u128, credit: u128| match rule {
+            Rule::DebitsWithinCredits => Funds { given: credit, taken: debit },
+            Rule::CreditsWithinDebits => Funds { given: debit, taken: credit },
+        };
+        let opening = sides(versions.opening.debits, versions.opening.credits);
         let known = |step: &VersionStep| step.committed.is_some_and(|at| at < demand.invoked);
-        let gives = |step: &VersionStep| sides((step.debit, step.credit)).0;
-        let takes = |step: &VersionStep| sides((step.debit, step.credit)).1;
+        let gives = |step: &VersionStep| sides(step.debit, step.credit).given;
+        let takes = |step: &VersionStep| sides(step.debit, step.credit).taken;
         let taken = |step: &VersionStep| takes(step) > 0 && !step.across && known(step);
         let least = versions.changes.iter().rposition(taken).map_or(0, |index| index + 1);
         let late = |step: &VersionStep| if known(step) { gives(step) } else { 0 };
         let late_takes = |step: &VersionStep| if known(step) { takes(step) } else { 0 };
         let mut in_doubt: u128 = versions.changes.iter().map(late).sum();
         let mut taking: u128 = versions.changes.iter().map(late_takes).sum();
-        let (mut funds, mut used) = sides(versions.opening);
+        let Funds { given: mut funds, taken: mut used } = opening;
         let mut refused = false;
         for version in 0..=versions.max_version(demand.answered) {
             refused |= version >= least && used + taking + demand.amount > funds + in_doubt;
@@ -346,9 +379,8 @@ mod tests {
             taking -= late_takes(step);
         }
         let possible = || versions.changes.iter().filter(|step| step.invoked <= demand.answered);
-        let (funds, used) = sides(versions.opening);
-        let least_funds = funds + possible().map(late).sum::<u128>();
-        let most_used = used + possible().map(takes).sum::<u128>();
+        let least_funds = opening.given + possible().map(late).sum::<u128>();
+        let most_used = opening.taken + possible().map(takes).sum::<u128>();
         let missing = (most_used + demand.amount).saturating_sub(least_funds);
         let side = |step: &&VersionStep| match (takes(step) >= missing, gives(step) >= missing) {
             _ if missing == 0 || known(step) => None,
@@ -381,15 +413,15 @@ mod tests {
                 let mut step = step;
                 (0..rng.below(40)).map(|id| step(id, &mut rng)).collect()
             };
-            let versions = Versions::for_tests((5, 9), steps);
-            for of_credits in [true, false] {
-                let index = Index::new(&versions, of_credits);
+            let versions = Versions::new(Amounts { debits: 5, credits: 9 }, steps);
+            for rule in [Rule::DebitsWithinCredits, Rule::CreditsWithinDebits] {
+                let index = Index::new(&versions, rule);
                 for _ in 0..20 {
                     let invoked = rng.below(120);
                     let demand =
                         Demand { amount: u128::from(rng.below(20)), invoked, answered: invoked + rng.below(40) };
                     let rejection = index.evaluate(TxnId::default(), &demand, &versions);
-                    let plain = evaluate_naively(&demand, &versions, of_credits);
+                    let plain = evaluate_naively(&demand, &versions, rule);
                     assert_eq!((rejection.justified, rejection.forced), plain, "round {round}");
                 }
             }

@@ -290,7 +290,8 @@ pub(crate) fn check_statement(statement: &Statement, posted: &[PostedTransfer]) 
     let (date, dated) = statement.date;
     let wrong = |defect: &str| Err(format!("a statement has {defect}: {statement:?}"));
     // Backwards from the present totals.
-    let mut totals = (account.debits_posted, account.credits_posted);
+    let mut debits = account.debits_posted;
+    let mut credits = account.credits_posted;
     for (entries, is_newer) in entries.iter().zip([false, true]).rev() {
         let mut expected = Vec::new();
         for row in posted.iter().filter(|row| (date_of(row, dated) >= date) == is_newer) {
@@ -311,12 +312,12 @@ pub(crate) fn check_statement(statement: &Statement, posted: &[PostedTransfer]) 
             return wrong("other entries than the postings of its period");
         }
         for entry in entries.iter().rev() {
-            if (entry.debits_posted, entry.credits_posted) != totals {
+            if (entry.debits_posted, entry.credits_posted) != (debits, credits) {
                 return wrong("a wrong balance after an entry");
             }
-            *if entry.is_debit { &mut totals.0 } else { &mut totals.1 } -= entry.amount;
+            *if entry.is_debit { &mut debits } else { &mut credits } -= entry.amount;
         }
-        if is_newer && !balance.iter().map(|row| (row.debits_posted, row.credits_posted)).eq([totals]) {
+        if is_newer && !balance.iter().map(|row| (row.debits_posted, row.credits_posted)).eq([(debits, credits)]) {
             return wrong("a wrong balance at its date");
         }
     }

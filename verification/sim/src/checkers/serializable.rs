@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::model::{Account, Reply};
 
-use super::graph::{EdgeReason, Graph, Node, Span};
+use super::graph::{EdgeReason, Graph, Interval, Node};
 use super::rejections::{Side, rejections};
 use super::versions::Versions;
 use super::{Checker, FinalState, Verdict};
@@ -43,7 +43,8 @@ pub struct Observation {
     /// For reports.
     pub name: String,
     /// When it began and ended, in microseconds.
-    pub span: (u64, u64),
+    pub invoked: u64,
+    pub completed: u64,
     /// The accounts; `None` for one that does not exist.
     pub seen: Vec<(AccountId, Option<Account>)>,
     /// The transfer that is part of the same operation, if any. Its accounts are not in `seen`.
@@ -53,7 +54,8 @@ pub struct Observation {
 pub fn observations(history: &History) -> Vec<Observation> {
     let single = history.reads.iter().map(|read| Observation {
         name: format!("read of {} [{}, {}]", read.account, read.invoked, read.completed),
-        span: (read.invoked, read.completed),
+        invoked: read.invoked,
+        completed: read.completed,
         seen: vec![(read.account, read.found)],
         writes: None,
     });
@@ -77,7 +79,7 @@ fn transactions(history: &History) -> impl Iterator<Item = Observation> {
         let read = answers.filter(|(_, seen)| !seen.is_empty()).take(most);
         read.map(move |(at, seen)| {
             let name = format!("transaction {txn} [{}, {at}]", record.invoked);
-            Observation { name, span: (record.invoked, at), seen, writes: None }
+            Observation { name, invoked: record.invoked, completed: at, seen, writes: None }
         })
     })
 }
@@ -85,7 +87,8 @@ fn transactions(history: &History) -> impl Iterator<Item = Observation> {
 fn queries(history: &History) -> impl Iterator<Item = Observation> {
     history.queries.iter().map(|query| Observation {
         name: format!("query [{}, {}]", query.invoked, query.completed),
-        span: (query.invoked, query.completed),
+        invoked: query.invoked,
+        completed: query.completed,
         seen: accounts(&query.replies),
         writes: None,
     })
@@ -93,7 +96,7 @@ fn queries(history: &History) -> impl Iterator<Item = Observation> {
 
 pub fn build(end: &FinalState<'_>, observations: &[Observation]) -> Graph {
     let all = end.versions();
-    let mut builder = Builder { end, graph: Graph::default(), spans: Vec::new(), transfers: BTreeMap::new() };
+    let mut builder = Builder { end, graph: Graph::default(), intervals: Vec::new(), transfers: BTreeMap::new() };
     for step in all.values().flat_map(|versions| &versions.changes) {
         builder.transfer(step.txn);
     }
@@ -127,14 +130,14 @@ pub fn build(end: &FinalState<'_>, observations: &[Observation]) -> Graph {
             }
         }
     }
-    builder.graph.add_real_time_edges(&builder.spans);
+    builder.graph.add_real_time_edges(&builder.intervals);
     builder.graph
 }
 
 struct Builder<'a> {
     end: &'a FinalState<'a>,
     graph: Graph,
-    spans: Vec<(Node, Span)>,
+    intervals: Vec<(Node, Interval)>,
     transfers: BTreeMap<TxnId, Node>,
 }
 
@@ -154,7 +157,7 @@ impl Builder<'_> {
         let amount = transfer.amount;
         let name = format!("transfer {debit} to {credit} of {amount}{outcome} [{}, {end}]", record.invoked);
         let node = self.graph.add_operation(name);
-        self.spans.push((node, (record.invoked, ended)));
+        self.intervals.push((node, Interval { begin: record.invoked, end: ended }));
         self.transfers.insert(txn, node);
         Some(node)
     }
@@ -164,7 +167,7 @@ impl Builder<'_> {
             return node;
         }
         let node = self.graph.add_operation(observation.name.clone());
-        self.spans.push((node, (observation.span.0, Some(observation.span.1))));
+        self.intervals.push((node, Interval { begin: observation.invoked, end: Some(observation.completed) }));
         node
     }
 

@@ -2,6 +2,7 @@
 //! many of its transfers were posted.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::model::{Account, Sides};
@@ -9,6 +10,29 @@ use drachma_protocol::model::{Account, Sides};
 use super::{FinalState, sides_of};
 use crate::history::History;
 use crate::shape::ClusterShape;
+
+/// The two totals of an account, or a change of them.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Amounts {
+    pub debits: u128,
+    pub credits: u128,
+}
+
+impl Amounts {
+    pub(super) fn posted(account: &Account) -> Amounts {
+        Amounts { debits: account.debits_posted, credits: account.credits_posted }
+    }
+
+    pub(super) fn plus(self, debit: u128, credit: u128) -> Amounts {
+        Amounts { debits: self.debits + debit, credits: self.credits + credit }
+    }
+}
+
+impl fmt::Display for Amounts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "({}, {})", self.debits, self.credits)
+    }
+}
 
 /// A transfer, as seen by one of its accounts.
 #[derive(Clone, Copy, Debug)]
@@ -28,11 +52,11 @@ pub struct VersionStep {
 #[derive(Debug, Default)]
 pub struct Versions {
     /// Debits and credits before the first transfer.
-    pub opening: (u128, u128),
+    pub opening: Amounts,
     /// Its transfers, in the order of posting.
     pub changes: Vec<VersionStep>,
-    // The number of posted transfers for each (debits, credits).
-    states: BTreeMap<(u128, u128), usize>,
+    // The number of posted transfers in each state.
+    states: BTreeMap<Amounts, usize>,
     // For each time at which a transfer was known: the minimum number of posted transfers.
     known: Vec<(u64, usize)>,
     // For each time at which a transfer was requested: the first position of this and all later ones.
@@ -40,11 +64,12 @@ pub struct Versions {
 }
 
 impl Versions {
-    fn new(opening: (u128, u128), steps: Vec<VersionStep>) -> Versions {
+    /// `steps` are in the order of posting.
+    pub(super) fn new(opening: Amounts, steps: Vec<VersionStep>) -> Versions {
         let mut totals = opening;
         let mut states = BTreeMap::from([(totals, 0)]);
         for (index, step) in steps.iter().enumerate() {
-            totals = (totals.0 + step.debit, totals.1 + step.credit);
+            totals = totals.plus(step.debit, step.credit);
             states.insert(totals, index + 1);
         }
         let numbered = steps.iter().enumerate();
@@ -67,21 +92,15 @@ impl Versions {
         Versions { opening, changes: steps, states, known, requested }
     }
 
-    /// Creates the versions from these steps, in the order of posting.
-    #[cfg(test)]
-    pub(super) fn for_tests(opening: (u128, u128), steps: Vec<VersionStep>) -> Versions {
-        Versions::new(opening, steps)
-    }
-
     /// The number of transfers posted in this state; `None` if the account never had it.
     pub fn version_of(&self, account: &Account) -> Option<usize> {
-        self.states.get(&(account.debits_posted, account.credits_posted)).copied()
+        self.states.get(&Amounts::posted(account)).copied()
     }
 
     /// The minimum number of transfers seen by a read that began at `time`: all up to the last one that a client knew.
     pub fn min_version(&self, time: u64) -> usize {
         let before = self.known.partition_point(|(at, _)| *at < time);
-        before.checked_sub(1).map_or(0, |last| self.known[last].1)
+        self.known[..before].last().map_or(0, |(_, count)| *count)
     }
 
     /// The maximum number of transfers seen by a read that ended at `time`: all before the first one requested later.
@@ -110,10 +129,10 @@ pub(super) fn versions(end: &FinalState<'_>) -> BTreeMap<AccountId, Versions> {
 }
 
 /// Debits and credits of every account that exists from the beginning.
-fn openings(shape: &ClusterShape) -> BTreeMap<AccountId, (u128, u128)> {
-    let mut openings: BTreeMap<AccountId, (u128, u128)> = BTreeMap::new();
+fn openings(shape: &ClusterShape) -> BTreeMap<AccountId, Amounts> {
+    let mut openings: BTreeMap<AccountId, Amounts> = BTreeMap::new();
     for account in (1..=shape.accounts).map(|id| AccountId(u128::from(id))) {
-        openings.entry(account).or_default().1 += shape.initial_balance;
+        openings.entry(account).or_default().credits += shape.initial_balance;
     }
     openings
 }

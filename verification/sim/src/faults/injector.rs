@@ -315,7 +315,8 @@ impl Injector {
         }
         let first = if alone { 1 } else { between(&mut self.rng, 1, nodes.len().max(2) as u64 - 1) as usize };
         let (left, right) = nodes.split_at(first.min(nodes.len()));
-        let mut links = between_sides(left, right, kind != FaultKind::OneWay);
+        let direction = if kind == FaultKind::OneWay { Direction::Forward } else { Direction::Both };
+        let mut links = between_sides(left, right, direction);
         if kind == FaultKind::OneWay && self.rng.chance(50) {
             links = links.into_iter().map(|(a, b)| (b, a)).collect();
         }
@@ -342,19 +343,8 @@ impl Injector {
     }
 
     fn client_partition(&mut self) -> BTreeSet<Link> {
-        let (requests, answers) = pick(&mut self.rng, &[(true, false), (false, true), (true, true)]);
-        let mut links = BTreeSet::new();
-        for node in self.nodes.iter().map(|node| Endpoint::Node(*node)) {
-            for client in (0..self.clients).map(Endpoint::Client) {
-                if requests {
-                    links.insert((client, node));
-                }
-                if answers {
-                    links.insert((node, client));
-                }
-            }
-        }
-        links
+        let direction = pick(&mut self.rng, &[Direction::Forward, Direction::Backward, Direction::Both]);
+        client_links(self.clients, &self.nodes, direction)
     }
 
     fn clogs(&mut self, duration: u64) -> Vec<(Link, u64)> {
@@ -386,7 +376,7 @@ pub(crate) fn bridge(rng: &mut Rng, members: &[NodeId], nodes: &[NodeId]) -> BTr
     for node in nodes.iter().filter(|node| !members.contains(node)) {
         if rng.chance(50) { left.push(*node) } else { right.push(*node) }
     }
-    between_sides(&left, &right, true)
+    between_sides(&left, &right, Direction::Both)
 }
 
 /// All links of these nodes stall, one node after the other, and recover in another order: node, start, end.
@@ -400,13 +390,35 @@ pub(crate) fn swizzle(rng: &mut Rng, nodes: &[NodeId], duration: u64) -> Vec<(No
     stops.into_iter().map(|(stop, node)| (node, stop, release(node).max(stop + 1))).collect()
 }
 
-/// The links from one side to the other, and back if `both`.
-pub(crate) fn between_sides(left: &[NodeId], right: &[NodeId], both: bool) -> BTreeSet<Link> {
+/// Which links between two sides are meant. `Forward` leads from the first side to the second.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Direction {
+    Forward,
+    Backward,
+    Both,
+}
+
+pub(crate) fn between_sides(left: &[NodeId], right: &[NodeId], direction: Direction) -> BTreeSet<Link> {
+    let left: Vec<Endpoint> = left.iter().copied().map(Endpoint::Node).collect();
+    links_to_nodes(&left, right, direction)
+}
+
+/// The links between all clients and these nodes. `Forward` is the way of requests.
+pub(crate) fn client_links(clients: u32, nodes: &[NodeId], direction: Direction) -> BTreeSet<Link> {
+    let clients: Vec<Endpoint> = (0..clients).map(Endpoint::Client).collect();
+    links_to_nodes(&clients, nodes, direction)
+}
+
+fn links_to_nodes(others: &[Endpoint], nodes: &[NodeId], direction: Direction) -> BTreeSet<Link> {
     let mut links = BTreeSet::new();
-    for (a, b) in left.iter().flat_map(|a| right.iter().map(move |b| (*a, *b))) {
-        links.insert((Endpoint::Node(a), Endpoint::Node(b)));
-        if both {
-            links.insert((Endpoint::Node(b), Endpoint::Node(a)));
+    for &other in others {
+        for node in nodes.iter().copied().map(Endpoint::Node) {
+            if direction != Direction::Backward {
+                links.insert((other, node));
+            }
+            if direction != Direction::Forward {
+                links.insert((node, other));
+            }
         }
     }
     links

@@ -8,8 +8,8 @@ mod bit_rot;
 mod injector;
 
 pub use bit_rot::{BitRotOptions, DamageKind, DamageSite};
+pub(crate) use injector::{Direction, between_sides, bridge, client_links, swizzle};
 pub use injector::{DiskDamage, FaultAction, Injector, InjectorView, LoopCrash};
-pub(crate) use injector::{between_sides, bridge, swizzle};
 
 use std::collections::BTreeSet;
 
@@ -255,8 +255,10 @@ impl TrapPoint {
             TrapPoint::AfterPersisted => "after what follows a sync",
             TrapPoint::AfterRequest => "after what follows a request",
             TrapPoint::Effects(_) => "in the middle of a step",
-            TrapPoint::Before(step) => names(step).1,
-            TrapPoint::After(step) => names(step).2,
+            TrapPoint::Before(step) | TrapPoint::After(step) => {
+                let (_, before, after) = names(step);
+                if self == TrapPoint::Before(step) { before } else { after }
+            }
         }
     }
 

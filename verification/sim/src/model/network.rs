@@ -58,15 +58,19 @@ impl<M> Network<M> {
 
     pub(super) fn add(&mut self, envelope: Hashed<Envelope<M>>) {
         match self.find(&envelope) {
-            Ok(index) => self.messages[index].1 = (self.messages[index].1 + 1).min(MAX_COPIES),
+            Ok(index) => {
+                let (_, copies) = &mut self.messages[index];
+                *copies = (*copies + 1).min(MAX_COPIES);
+            }
             Err(index) => self.messages.insert(index, (envelope, 1)),
         }
     }
 
     pub(super) fn take(&mut self, envelope: &Hashed<Envelope<M>>) {
         if let Ok(index) = self.find(envelope) {
-            self.messages[index].1 -= 1;
-            if self.messages[index].1 == 0 {
+            let (_, copies) = &mut self.messages[index];
+            *copies -= 1;
+            if *copies == 0 {
                 self.messages.remove(index);
             }
         }

@@ -11,7 +11,7 @@ use super::{NodeSelector, Script, ScriptStep, Trigger, Verb};
 use crate::clock::Drift;
 use crate::disk::Crash;
 use crate::draw::pick;
-use crate::faults::{DiskDamage, FaultAction, between_sides, bridge, swizzle};
+use crate::faults::{Direction, DiskDamage, FaultAction, between_sides, bridge, client_links, swizzle};
 use crate::network::{Endpoint, Link, LinkFaultRates};
 
 /// The visible state of a cluster.
@@ -193,18 +193,18 @@ impl Director {
         let each = |action: &dyn Fn(NodeId) -> FaultAction| targets.iter().map(|node| action(*node)).collect();
         // Damage is found at the next start.
         let damage = |disk_damage| {
-            let hurt = |node: &NodeId| {
+            let damage_and_kill = |node: &NodeId| {
                 [FaultAction::Damage(*node, disk_damage, length), FaultAction::Crash(*node, Crash::Kill, length)]
             };
-            targets.iter().flat_map(hurt).collect()
+            targets.iter().flat_map(damage_and_kill).collect()
         };
         match verb {
             Verb::Lose | Verb::Duplicate | Verb::Delay | Verb::Corrupt | Verb::Break => {
                 vec![FaultAction::LinkFaults(self.links_of(targets), link_faults(step, verb), length)]
             }
-            Verb::Partition => vec![FaultAction::Cut(between_sides(targets, &others, true), length)],
-            Verb::Mute => vec![FaultAction::Cut(between_sides(targets, &others, false), length)],
-            Verb::Deafen => vec![FaultAction::Cut(between_sides(&others, targets, false), length)],
+            Verb::Partition => vec![FaultAction::Cut(between_sides(targets, &others, Direction::Both), length)],
+            Verb::Mute => vec![FaultAction::Cut(between_sides(targets, &others, Direction::Forward), length)],
+            Verb::Deafen => vec![FaultAction::Cut(between_sides(targets, &others, Direction::Backward), length)],
             Verb::Bridge => {
                 let has_target = |(_, nodes): &&(GroupId, Vec<NodeId>)| targets.iter().any(|node| nodes.contains(node));
                 let groups: Vec<&Vec<NodeId>> = self.groups.iter().filter(has_target).map(|(_, nodes)| nodes).collect();
@@ -215,9 +215,13 @@ impl Director {
                 vec![FaultAction::Clog(self.links_of(targets).into_iter().map(|link| (link, length)).collect())]
             }
             Verb::Swizzle => vec![FaultAction::Swizzle(swizzle(&mut self.rng, targets, length))],
-            Verb::CutClients => vec![FaultAction::Cut(self.clients_of(targets, true, true), length)],
-            Verb::LoseRequests => vec![FaultAction::Cut(self.clients_of(targets, true, false), length)],
-            Verb::LoseAnswers => vec![FaultAction::Cut(self.clients_of(targets, false, true), length)],
+            Verb::CutClients => vec![FaultAction::Cut(client_links(self.clients, targets, Direction::Both), length)],
+            Verb::LoseRequests => {
+                vec![FaultAction::Cut(client_links(self.clients, targets, Direction::Forward), length)]
+            }
+            Verb::LoseAnswers => {
+                vec![FaultAction::Cut(client_links(self.clients, targets, Direction::Backward), length)]
+            }
             Verb::Kill | Verb::PowerLoss => {
                 vec![FaultAction::Blackout(crash(verb), targets.iter().map(|node| (*node, length)).collect())]
             }
@@ -265,21 +269,6 @@ impl Director {
         let pairs = self.nodes.iter().flat_map(|a| self.nodes.iter().map(move |b| (*a, *b)));
         let meant = pairs.filter(|(a, b)| a != b && (targets.contains(a) || targets.contains(b)));
         meant.map(|(a, b)| (Endpoint::Node(a), Endpoint::Node(b))).collect()
-    }
-
-    fn clients_of(&self, targets: &[NodeId], requests: bool, answers: bool) -> BTreeSet<Link> {
-        let mut links = BTreeSet::new();
-        for node in targets.iter().map(|node| Endpoint::Node(*node)) {
-            for client in (0..self.clients).map(Endpoint::Client) {
-                if requests {
-                    links.insert((client, node));
-                }
-                if answers {
-                    links.insert((node, client));
-                }
-            }
-        }
-        links
     }
 }
 

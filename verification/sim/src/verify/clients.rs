@@ -19,14 +19,15 @@ use super::changes::{describe_step, steps};
 use super::jepsen::{Initial, Registers, SourceOperation};
 use super::linear::{self, KeyEffect, RegisterState};
 use super::multi_key::{self, MultiAccountRead, MultiKeyOperation, PossibleTransfer};
-use super::totals::{PossiblePosting, Read};
-use super::{ShouldStop, Verdict, check, totals};
+use super::totals::{AmountRange, PossiblePosting, Read};
+use super::{HistorySize, ShouldStop, Verdict, check, totals};
 use crate::checkers::limits::check_balance_rules;
 use crate::history::History;
 use crate::recorded::{InvalidLine, completion, each_line, invocation};
 
 /// Larger than any total that is checked. Sums of several unknown amounts still do not overflow.
 const UNKNOWN_AMOUNT_BOUND: i128 = i128::MAX / 4;
+const UNKNOWN_AMOUNT: AmountRange = AmountRange { min: 0, max: UNKNOWN_AMOUNT_BOUND };
 
 /// A history that can be checked.
 #[derive(Debug)]
@@ -74,8 +75,7 @@ struct ClientOperation {
 #[derive(Clone, Debug, Eq, PartialEq)]
 enum Completion {
     Unknown,
-    // Line and time, with the replies if known.
-    Done(usize, u64, Option<Vec<Reply>>),
+    Done { line: usize, at: u64, replies: Option<Vec<Reply>> },
     Rejected,
 }
 
@@ -106,9 +106,8 @@ pub fn read(text: &str) -> Result<ClientHistory, InvalidLine> {
 }
 
 impl ClientHistory {
-    /// The number of operations, of keys, and of accounts.
-    pub fn size(&self) -> (usize, usize, usize) {
-        (self.operations, self.registers.keys.len(), self.accounts.len())
+    pub fn size(&self) -> HistorySize {
+        HistorySize { operations: self.operations, keys: self.registers.keys.len(), accounts: self.accounts.len() }
     }
 
     /// What was left out, with the number of occurrences.
@@ -198,7 +197,7 @@ impl Reader {
     fn end(&mut self, line: usize, recorded: HistoryLine, begun: &Invocation) -> Result<(), String> {
         let (answer, at) = completion(recorded)?;
         let end = match answer.outcome {
-            RecordedOutcome::Ok | RecordedOutcome::Committed => Completion::Done(line, at, answer.replies),
+            RecordedOutcome::Ok | RecordedOutcome::Committed => Completion::Done { line, at, replies: answer.replies },
             RecordedOutcome::Rejected => Completion::Rejected,
             _ => return Ok(()),
         };
@@ -234,7 +233,7 @@ impl Reader {
         let mut names = BTreeMap::new();
         let mut ids = BTreeMap::new();
         for asked in &self.operations {
-            let (Some(name), Completion::Done(..)) = (asked.transaction.name(), &asked.end) else { continue };
+            let (Some(name), Completion::Done { .. }) = (asked.transaction.name(), &asked.end) else { continue };
             let other = names.insert(name, asked);
             if other.is_some() || self.rejected.contains(&name.id()) {
                 return Some((format!("the name {name}"), other.into_iter().chain([asked]).collect()));
@@ -262,7 +261,8 @@ impl Reader {
             joint: Vec::new(),
             sources: Vec::new(),
             initial: Initial::Given(RegisterState::any()),
-            counts: (0, 0),
+            key_count: 0,
+            account_count: 0,
             left_out: self.left_out.clone(),
         };
         let operations = self.operations.len();
@@ -303,7 +303,7 @@ impl Reader {
                 Subject::Key(key) => Some(key.clone()),
                 Subject::Account(_) | Subject::Name(_) => None,
             }));
-            if let Completion::Done(_, _, Some(replies)) = &asked.end {
+            if let Completion::Done { replies: Some(replies), .. } = &asked.end {
                 let rows = replies.iter().filter_map(|reply| match reply {
                     Reply::Rows(rows) => Some(&rows.rows),
                     _ => None,
@@ -320,7 +320,9 @@ impl ClientOperation {
     fn settle(&mut self, end: Completion) {
         match (&mut self.end, end) {
             (known @ Completion::Unknown, end) => *known = end,
-            (Completion::Done(_, _, replies @ None), Completion::Done(_, _, later)) => *replies = later,
+            (Completion::Done { replies: replies @ None, .. }, Completion::Done { replies: later, .. }) => {
+                *replies = later
+            }
             _ => {}
         }
     }
@@ -339,7 +341,7 @@ impl ClientOperation {
 
     fn replies(&self) -> &[Reply] {
         match &self.end {
-            Completion::Done(_, _, Some(replies)) => replies,
+            Completion::Done { replies: Some(replies), .. } => replies,
             _ => &[],
         }
     }
@@ -369,7 +371,7 @@ pub fn from_simulation(history: &History) -> ClientHistory {
         reader.operations.push(ClientOperation { line, client: 0, start, name, transaction, end });
     };
     let end = |answer: Option<(u64, Outcome)>, replies: Option<&Vec<Reply>>| match answer {
-        Some((at, Outcome::Committed)) => Completion::Done(0, at, replies.cloned()),
+        Some((at, Outcome::Committed)) => Completion::Done { line: 0, at, replies: replies.cloned() },
         Some((_, Outcome::Rejected(_))) => Completion::Rejected,
         None => Completion::Unknown,
     };
@@ -389,13 +391,13 @@ pub fn from_simulation(history: &History) -> ClientHistory {
             "query".to_owned(),
             query.invoked,
             transaction,
-            Completion::Done(0, query.completed, Some(query.replies.clone())),
+            Completion::Done { line: 0, at: query.completed, replies: Some(query.replies.clone()) },
         );
     }
     for read in &history.reads {
         let transaction = Transaction { operations: vec![Operation::Read(read.account)], ..Transaction::default() };
         let replies = read.found.map(|account| vec![Reply::Account(account)]);
-        add("read".to_owned(), read.invoked, transaction, Completion::Done(0, read.completed, replies));
+        add("read".to_owned(), read.invoked, transaction, Completion::Done { line: 0, at: read.completed, replies });
     }
     reader.finish()
 }
@@ -403,7 +405,7 @@ pub fn from_simulation(history: &History) -> ClientHistory {
 impl ClientHistory {
     fn add_source(&mut self, asked: &ClientOperation, what: &str) -> usize {
         let returned = match asked.end {
-            Completion::Done(line, ..) => Some(line),
+            Completion::Done { line, .. } => Some(line),
             _ => None,
         };
         let what = format!("{}: {what}", asked.name);
@@ -418,7 +420,7 @@ impl ClientHistory {
 
     fn add_operation(&mut self, asked: &ClientOperation, keys: &BTreeSet<Key>, pending: &BTreeMap<TxnId, u128>) {
         let returned = match asked.end {
-            Completion::Done(_, at, _) => Some(at),
+            Completion::Done { at, .. } => Some(at),
             _ => None,
         };
         let all = steps(&asked.transaction, asked.replies(), keys);
@@ -450,9 +452,9 @@ impl ClientHistory {
 
         // Each account is checked by the amounts posted to it, and the totals read from it.
         for operation in &asked.transaction.operations {
-            let Some((debit, credit, amount)) = movement_of(operation, pending) else { continue };
-            self.transfers.push(PossibleTransfer { call: asked.start, returned, sides: [debit, credit], amount });
-            for (side, account) in [debit, credit].into_iter().enumerate() {
+            let Some((sides, amount)) = movement_of(operation, pending) else { continue };
+            self.transfers.push(PossibleTransfer { call: asked.start, returned, sides, amount });
+            for (side, account) in sides.into_iter().enumerate() {
                 let posted = PossiblePosting { call: asked.start, returned, amount };
                 self.accounts.entry(account).or_default().0[side].posted.push(posted);
             }
@@ -491,15 +493,15 @@ impl ClientHistory {
     }
 }
 
-/// Debit account, credit account, and the minimum and maximum amount.
-fn movement_of(operation: &Operation, pending: &BTreeMap<TxnId, u128>) -> Option<(AccountId, AccountId, (i128, i128))> {
-    let exactly = |amount: u128| i128::try_from(amount).map_or((0, UNKNOWN_AMOUNT_BOUND), |amount| (amount, amount));
+/// The debit and the credit account of an operation that posts an amount, and that amount.
+fn movement_of(operation: &Operation, pending: &BTreeMap<TxnId, u128>) -> Option<([AccountId; 2], AmountRange)> {
+    let exactly = |amount: u128| i128::try_from(amount).map_or(UNKNOWN_AMOUNT, AmountRange::exactly);
     match operation {
-        Operation::Transfer(transfer) => Some((transfer.debit, transfer.credit, exactly(transfer.amount))),
+        Operation::Transfer(transfer) => Some(([transfer.debit, transfer.credit], exactly(transfer.amount))),
         Operation::Capture(capture) => {
             let reserved = pending.get(&TxnId { id: capture.pending, first: capture.debit }).copied();
-            let amount = capture.amount.or(reserved).map_or((0, UNKNOWN_AMOUNT_BOUND), exactly);
-            Some((capture.debit, capture.credit, amount))
+            let amount = capture.amount.or(reserved).map_or(UNKNOWN_AMOUNT, exactly);
+            Some(([capture.debit, capture.credit], amount))
         }
         _ => None,
     }

@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::HistorySize;
 use super::edn::{Edn, EdnError};
 use super::formats::{self, Event, Events, HistoryEventKind};
 use super::linear::{KeyEffect, Operation, RegisterState};
@@ -36,16 +37,15 @@ pub struct Registers {
     pub sources: Vec<SourceOperation>,
     /// The initial value of a key.
     pub initial: Initial,
-    /// The number of keys, and of accounts.
-    pub counts: (usize, usize),
+    pub key_count: usize,
+    pub account_count: usize,
     /// What was left out, with the number of occurrences.
     pub left_out: BTreeMap<&'static str, usize>,
 }
 
 impl Registers {
-    /// The number of operations, of keys, and of accounts.
-    pub fn size(&self) -> (usize, usize, usize) {
-        (self.sources.len(), self.counts.0, self.counts.1)
+    pub fn size(&self) -> HistorySize {
+        HistorySize { operations: self.sources.len(), keys: self.key_count, accounts: self.account_count }
     }
 }
 
@@ -103,8 +103,8 @@ pub fn read(text: &str, initial: Option<&str>) -> Result<Registers, EdnError> {
         reader.initial(initial).map_err(|what| EdnError { line: 1, message: format!("--initial: {what}") })?;
     let (keys, joint) = reader.parts(&initial);
     let count = reader.numbers.len();
-    let counts = if model == Model::Bank { (0, count) } else { (count, 0) };
-    Ok(Registers { keys, joint, sources: reader.sources, initial, counts, left_out })
+    let (key_count, account_count) = if model == Model::Bank { (0, count) } else { (count, 0) };
+    Ok(Registers { keys, joint, sources: reader.sources, initial, key_count, account_count, left_out })
 }
 
 /// The data type that the operations work on.

@@ -51,6 +51,20 @@ pub enum Verdict {
     NothingRead,
 }
 
+pub struct HistorySize {
+    pub operations: usize,
+    pub keys: usize,
+    pub accounts: usize,
+}
+
+/// A sub-history that is not linearizable.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct BadPart {
+    index: usize,
+    /// The time of the return that has no explanation.
+    at: u64,
+}
+
 /// Operations that are checked separately.
 struct SubHistory<'a> {
     about: String,
@@ -69,7 +83,7 @@ impl SubHistory<'_> {
 /// is found while others are still being searched. Stops when `should_stop` returns true; what has no result by then is
 /// undecided, never good.
 pub fn check(registers: &Registers, should_stop: ShouldStop<'_>) -> Verdict {
-    let has_accounts = registers.counts.1 > 0;
+    let has_accounts = registers.account_count > 0;
     let alone = registers.keys.iter().map(|(key, operations)| SubHistory {
         about: if key.is_empty() || has_accounts { key.clone() } else { format!("key {key}") },
         operations,
@@ -83,7 +97,9 @@ pub fn check(registers: &Registers, should_stop: ShouldStop<'_>) -> Verdict {
         // It may be wrong for any initial values.
         Err(unclear) => match check_in_rounds(&parts, &RegisterState::any(), should_stop) {
             Ok(_) => return Verdict::Unclear(unclear),
-            Err(bad) => return counterexample(registers, &parts[bad.0], &RegisterState::any(), bad.1, should_stop),
+            Err(bad) => {
+                return counterexample(registers, &parts[bad.index], &RegisterState::any(), bad.at, should_stop);
+            }
         },
     };
     match check_in_rounds(&parts, &initial, should_stop) {
@@ -92,7 +108,7 @@ pub fn check(registers: &Registers, should_stop: ShouldStop<'_>) -> Verdict {
         Ok(undecided) => {
             Verdict::Undecided { keys: undecided.into_iter().map(|index| parts[index].about.clone()).collect() }
         }
-        Err((index, at)) => {
+        Err(BadPart { index, at }) => {
             let other = if is_sure { None } else { other_initial(registers, &parts[index], &initial, should_stop) };
             match other {
                 Some(unclear) => Verdict::Unclear(unclear),
@@ -133,13 +149,12 @@ fn sources(operations: &[Operation], readers: &[usize]) -> Vec<usize> {
 }
 
 /// Checks all parts in rounds of growing length. Returns the parts that stay undecided, or the first wrong one of the
-/// first round that finds any, with the time of the return that has no explanation. So the result does not depend on
-/// the number of threads.
+/// first round that finds any. So the result does not depend on the number of threads.
 fn check_in_rounds(
     parts: &[SubHistory<'_>],
     initial: &RegisterState,
     should_stop: ShouldStop<'_>,
-) -> Result<Vec<usize>, (usize, u64)> {
+) -> Result<Vec<usize>, BadPart> {
     let mut open: Vec<usize> = (0..parts.len()).collect();
     let mut given_up: Vec<usize> = Vec::new();
     let mut steps = FIRST_ROUND;
@@ -148,7 +163,7 @@ fn check_in_rounds(
             linear::check(parts[index].operations, initial, &mut Budget::new(steps, should_stop))
         });
         let bad = results.iter().filter_map(|(index, result)| match result {
-            SearchResult::Bad(at) => Some((*index, *at)),
+            SearchResult::Bad(at) => Some(BadPart { index: *index, at: *at }),
             _ => None,
         });
         if let Some(first) = bad.min() {

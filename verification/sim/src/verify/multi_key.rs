@@ -18,8 +18,8 @@ use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::Key;
 
 use super::linear::KeyEffect;
-use super::totals::Sums;
-use crate::checkers::graph::{EdgeReason, Graph, Node};
+use super::totals::{AmountRange, Sums};
+use crate::checkers::graph::{EdgeReason, Graph, Interval, Node};
 
 /// The effects of an operation on keys, and what it read of accounts.
 #[derive(Debug)]
@@ -45,14 +45,17 @@ pub(super) struct MultiAccountRead {
     pub(super) total: i128,
 }
 
+const DEBIT: usize = 0;
+const CREDIT: usize = 1;
+
 /// A transfer that took effect, or may have.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PossibleTransfer {
     pub(super) call: u64,
     pub(super) returned: Option<u64>,
+    /// Indexed by [`DEBIT`] and [`CREDIT`].
     pub(super) sides: [AccountId; 2],
-    /// Minimum and maximum.
-    pub(super) amount: (i128, i128),
+    pub(super) amount: AmountRange,
 }
 
 #[derive(Clone, Copy)]
@@ -76,10 +79,10 @@ pub(super) fn find_cycle(joints: &[MultiKeyOperation]) -> Option<Vec<usize>> {
     let mut graph = Graph::default();
     let mut keys: BTreeMap<&Key, History> = BTreeMap::new();
     let mut accounts: BTreeMap<AccountId, BTreeMap<i128, Vec<Node>>> = BTreeMap::new();
-    let mut spans = Vec::new();
+    let mut intervals = Vec::new();
     for joint in joints {
         let node = graph.add_operation(joint.name.to_string());
-        spans.push((node, (joint.call, joint.returned)));
+        intervals.push((node, Interval { begin: joint.call, end: joint.returned }));
         for (key, step) in &joint.steps {
             keys.entry(key).or_default().add(step, Write { node, call: joint.call, returned: joint.returned });
         }
@@ -93,7 +96,7 @@ pub(super) fn find_cycle(joints: &[MultiKeyOperation]) -> Option<Vec<usize>> {
     for reads in accounts.values() {
         order_by_turnover(reads, &mut graph);
     }
-    graph.add_real_time_edges(&spans);
+    graph.add_real_time_edges(&intervals);
     let names = graph.smallest_cycle()?.0.into_iter().filter_map(|(name, _)| name.parse().ok());
     Some(names.collect())
 }
@@ -136,8 +139,8 @@ impl History {
         done.sort_by_key(|(write, _)| write.call);
         // For each index, the earliest end from there on.
         let mut ends = vec![u64::MAX; done.len() + 1];
-        for index in (0..done.len()).rev() {
-            ends[index] = ends[index + 1].min(done[index].1);
+        for (index, (_, returned)) in done.iter().enumerate().rev() {
+            ends[index] = ends[index + 1].min(*returned);
         }
         for (value, reader) in &self.reads {
             let seen = self.writes.get(value);
@@ -173,7 +176,7 @@ pub(super) fn find_fractured_read(reads: &[MultiAccountRead], moves: &[PossibleT
     repeated.find_map(|(accounts, reads)| find_contradiction(&accounts.iter().copied().collect(), &reads, &by_side))
 }
 
-/// The transfers that debit (0) or credit (1) each account, so that a set of accounts only visits its own.
+/// The transfers that debit or credit each account, so that a set of accounts only visits its own.
 type MovesBySide<'a> = BTreeMap<(AccountId, usize), Vec<&'a PossibleTransfer>>;
 
 fn find_contradiction(
@@ -185,21 +188,23 @@ fn find_contradiction(
         let own = accounts.iter().filter_map(move |account| moves.get(&(*account, side))).flatten();
         own.filter(move |moved| !accounts.contains(&moved.sides[1 - side]))
     };
-    let certain = |side| Sums::new(crossing(side).filter_map(|moved| Some((moved.returned?, moved.amount.0))));
-    let possible = |side| Sums::new(crossing(side).map(|moved| (moved.call, moved.amount.1)));
-    let out = (certain(0), possible(0));
-    let income = (certain(1), possible(1));
+    let certain = |side| Sums::new(crossing(side).filter_map(|moved| Some((moved.returned?, moved.amount.min))));
+    let possible = |side| Sums::new(crossing(side).map(|moved| (moved.call, moved.amount.max)));
+    let certain_out = certain(DEBIT);
+    let possible_out = possible(DEBIT);
+    let certain_in = certain(CREDIT);
+    let possible_in = possible(CREDIT);
     // Minimum and maximum of the initial sum, if this read is correct.
-    let before = |read: &&&MultiAccountRead| {
+    let before = |read: &MultiAccountRead| {
         let call = read.call;
         let end = read.returned.saturating_add(1);
-        let most = income.1.before(end).saturating_sub(out.0.before(call));
-        let least = income.0.before(call).saturating_sub(out.1.before(end));
-        (read.total.saturating_sub(most), read.total.saturating_sub(least), read.name)
+        let most = possible_in.before(end).saturating_sub(certain_out.before(call));
+        let least = certain_in.before(call).saturating_sub(possible_out.before(end));
+        AmountRange { min: read.total.saturating_sub(most), max: read.total.saturating_sub(least) }
     };
-    let (least, _, much) = reads.iter().map(|read| before(&read)).max_by_key(|(least, ..)| *least)?;
-    let (_, most, little) = reads.iter().map(|read| before(&read)).min_by_key(|(_, most, _)| *most)?;
-    (least > most).then(|| vec![much, little])
+    let highest = reads.iter().max_by_key(|read| before(read).min)?;
+    let lowest = reads.iter().min_by_key(|read| before(read).max)?;
+    (before(highest).min > before(lowest).max).then(|| vec![highest.name, lowest.name])
 }
 
 #[cfg(test)]
@@ -269,8 +274,12 @@ mod tests {
         let a = AccountId(1);
         let b = AccountId(2);
         let outside = AccountId(3);
-        let moved =
-            |call, sides, amount| PossibleTransfer { call, returned: Some(call + 5), sides, amount: (amount, amount) };
+        let moved = |call, sides, amount| PossibleTransfer {
+            call,
+            returned: Some(call + 5),
+            sides,
+            amount: AmountRange::exactly(amount),
+        };
         let moves = [moved(10, [a, b], 7), moved(20, [b, outside], 3)];
         let read = |name, call, total| MultiAccountRead { name, call, returned: call + 2, accounts: vec![a, b], total };
         assert_eq!(

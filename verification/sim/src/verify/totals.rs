@@ -8,14 +8,26 @@
 
 use std::collections::BTreeMap;
 
+/// An amount that the history may not give exactly. Both bounds are inclusive.
+#[derive(Clone, Copy, Debug)]
+pub struct AmountRange {
+    pub min: i128,
+    pub max: i128,
+}
+
+impl AmountRange {
+    pub fn exactly(amount: i128) -> AmountRange {
+        AmountRange { min: amount, max: amount }
+    }
+}
+
 /// A transfer that was posted, or may have been.
 #[derive(Clone, Copy, Debug)]
 pub struct PossiblePosting {
     pub call: u64,
     /// When it was known to have taken effect; nothing if it never was.
     pub returned: Option<u64>,
-    /// Minimum and maximum of the amount that it adds.
-    pub amount: (i128, i128),
+    pub amount: AmountRange,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -53,8 +65,8 @@ impl Sums {
 
 /// One or two reads without an explanation; none if all are correct.
 pub fn find_violation(posted: &[PossiblePosting], reads: &[Read]) -> Option<Vec<usize>> {
-    let certain = Sums::new(posted.iter().filter_map(|transfer| Some((transfer.returned?, transfer.amount.0))));
-    let possible = Sums::new(posted.iter().map(|transfer| (transfer.call, transfer.amount.1)));
+    let certain = Sums::new(posted.iter().filter_map(|transfer| Some((transfer.returned?, transfer.amount.min))));
+    let possible = Sums::new(posted.iter().map(|transfer| (transfer.call, transfer.amount.max)));
 
     // Each read bounds the initial total from both sides. These are the tightest bounds, each with its read.
     let least = reads
@@ -97,7 +109,7 @@ mod tests {
     use super::*;
 
     fn posted(call: u64, returned: Option<u64>, amount: i128) -> PossiblePosting {
-        PossiblePosting { call, returned, amount: (amount, amount) }
+        PossiblePosting { call, returned, amount: AmountRange::exactly(amount) }
     }
 
     fn violation(posted: &[PossiblePosting], reads: &[(u64, u64, i128)]) -> Option<Vec<usize>> {

@@ -39,16 +39,17 @@ pub(crate) fn on_frame(
     arrival: Arrival,
     bytes: &Bytes,
 ) {
+    let (sender, receiver) = link;
     let Some(connection) = arrival.connection else {
         return receive(ctx, cluster, runtime, clients, (link, number), bytes, false); // A duplicate or straggler.
     };
     if !cluster.transport.network.is_connected(link, connection) {
         ctx.record(b"reset", || {
-            TraceEvent::Broken(number, link.0, link.1, format!("is gone with a frame of {} bytes", bytes.len()))
+            TraceEvent::Broken(number, sender, receiver, format!("is gone with a frame of {} bytes", bytes.len()))
         });
         return ctx.count(CoverageKind::Wire, coverage::wire(Wire::Reset));
     }
-    if !is_listening(&cluster.nodes, link.1) {
+    if !is_listening(&cluster.nodes, receiver) {
         return trace_undelivered(ctx, link, number);
     }
     let (stream, _) = cluster.transport.network.stream(link);
@@ -102,7 +103,8 @@ fn is_listening(nodes: &Nodes, endpoint: Endpoint) -> bool {
 
 /// The receiver does not exist any more.
 fn trace_undelivered(ctx: &mut Context<'_>, link: Link, number: u32) {
-    ctx.trace.note(ctx.now, || TraceEvent::Broken(number, link.0, link.1, "comes to a node that is down".to_owned()));
+    let (sender, receiver) = link;
+    ctx.trace.note(ctx.now, || TraceEvent::Broken(number, sender, receiver, "comes to a node that is down".to_owned()));
 }
 
 /// Handles a complete frame. `number` identifies its last part in the trace; `tainted` says that the network has
@@ -116,7 +118,8 @@ fn receive(
     bytes: &[u8],
     tainted: bool,
 ) {
-    if !is_listening(&cluster.nodes, link.1) {
+    let (sender, receiver) = link;
+    if !is_listening(&cluster.nodes, receiver) {
         return trace_undelivered(ctx, link, number);
     }
     let received = match frame::decode(bytes).and_then(|frame| decode(link, frame).map_err(FrameError::Body)) {
@@ -149,7 +152,7 @@ fn receive(
             let to = Address { node, group: request.group, role: ctx.role_factory.role_for(&request) };
             ctx.record(bytes, || {
                 let content = TracedContent::Request(correlation, &request);
-                TraceEvent::Arrived(TracedMessage { from: link.0.into(), to: to.into(), number, content })
+                TraceEvent::Arrived(TracedMessage { from: sender.into(), to: to.into(), number, content })
             });
             let origin = Origin { connection: u64::from(client), correlation };
             let by = clients.grant_of(ctx, client, node, origin, &request);
@@ -158,7 +161,7 @@ fn receive(
         (Received::Response(correlation, response), (Endpoint::Node(node), Endpoint::Client(client))) => {
             ctx.record(bytes, || {
                 let content = TracedContent::Response(correlation, &response);
-                TraceEvent::Arrived(TracedMessage { from: link.0.into(), to: link.1.into(), number, content })
+                TraceEvent::Arrived(TracedMessage { from: sender.into(), to: receiver.into(), number, content })
             });
             clients.on_response(ctx, cluster, client, correlation, node, &response);
         }

@@ -17,11 +17,18 @@ pub(super) struct FaultDelivery {
     /// The confirmed faults of each node; `None` while a request is unconfirmed, because it may or may not be in
     /// effect.
     confirmed: BTreeMap<NodeId, Option<FaultsCall>>,
-    requests: JoinSet<(NodeId, u64, Option<FaultsCall>)>,
+    requests: JoinSet<EndedRequest>,
     /// The number of the request whose confirmation is awaited.
     awaited: BTreeMap<NodeId, u64>,
     last_request: u64,
     pub(super) has_confirmed_link_fault: bool,
+}
+
+struct EndedRequest {
+    node: NodeId,
+    number: u64,
+    /// The requested faults, if the node has confirmed them.
+    confirmed: Option<FaultsCall>,
 }
 
 impl FaultDelivery {
@@ -58,14 +65,14 @@ impl FaultDelivery {
             let answer =
                 client.operator(node, GroupId::NONE, OperatorCall::Faults(call.clone()), CONFIRMATION_TIMEOUT).await;
             let is_confirmed = matches!(answer, Ok(OperatorAnswer::Faults(done)) if done.allowed);
-            (node, number, is_confirmed.then_some(call))
+            EndedRequest { node, number, confirmed: is_confirmed.then_some(call) }
         });
     }
 
     /// Processes the confirmations since the last call; returns the nodes that no longer have a failpoint.
     pub(super) fn collect_confirmations(&mut self) -> Vec<NodeId> {
         let mut disarmed = Vec::new();
-        while let Some(Ok((node, number, confirmed))) = self.requests.try_join_next() {
+        while let Some(Ok(EndedRequest { node, number, confirmed })) = self.requests.try_join_next() {
             self.has_confirmed_link_fault |= confirmed
                 .as_ref()
                 .is_some_and(|call| !call.links.is_empty() || call.requests_lost || call.answers_lost);

@@ -85,7 +85,7 @@ pub(super) fn check_update(account: &Account, update: &AppliedUpdate, date: Date
 
 /// When the first call under a name began, and when the first one had its receipt.
 #[derive(Clone, Copy)]
-struct Span {
+struct CallTimes {
     invoked: u64,
     known: u64,
 }
@@ -94,43 +94,44 @@ struct Span {
 struct Stage {
     account: Account,
     /// The transaction, if it has a name of the shop.
-    span: Option<(TxnId, Span)>,
+    times: Option<(TxnId, CallTimes)>,
     is_update: bool,
 }
 
 /// The successive states of the shop's accounts.
 pub(super) struct AccountHistories<'a> {
     history: &'a History,
-    spans: BTreeMap<TransferId, Span>,
+    call_times: BTreeMap<TransferId, CallTimes>,
     /// The name, the payer and the payee of each sweep.
     sweeps: BTreeSet<(TransferId, AccountId, AccountId)>,
     stages: BTreeMap<AccountId, Vec<Stage>>,
-    records: Vec<(Record, Span)>,
+    records: Vec<(Record, CallTimes)>,
 }
 
 impl<'a> AccountHistories<'a> {
     pub(super) fn new(history: &'a History) -> AccountHistories<'a> {
-        let mut spans = BTreeMap::new();
+        let mut call_times = BTreeMap::new();
         let mut sweeps = BTreeSet::new();
         for call in &history.calls {
             // The calls are in the order in which they began.
-            let span = spans.entry(call.name.id()).or_insert(Span { invoked: call.invoked, known: u64::MAX });
+            let times =
+                call_times.entry(call.name.id()).or_insert(CallTimes { invoked: call.invoked, known: u64::MAX });
             if let Some((at, _)) = call.ended.as_ref().filter(|(_, ended)| ended.receipt().is_some()) {
-                span.known = span.known.min(*at);
+                times.known = times.known.min(*at);
             }
             let ShopRequest::Pay(payment) = &call.request else { continue };
             let legs = payment.transfers.iter().filter(|leg| leg.amount == Quantity::Sweep);
             sweeps.extend(legs.map(|leg| (call.name.id(), leg.from.id(LEDGER), leg.to.id(LEDGER))));
         }
-        AccountHistories { history, spans, sweeps, stages: BTreeMap::new(), records: Vec::new() }
+        AccountHistories { history, call_times, sweeps, stages: BTreeMap::new(), records: Vec::new() }
     }
 
     /// Records a transaction, with the accounts that it has changed.
     pub(super) fn add(&mut self, txn: TxnId, rows: &[ChangeContent], changed: &[Account]) -> Verdict {
-        let span = self.spans.get(&txn.id).copied();
+        let times = self.call_times.get(&txn.id).copied();
         for account in changed.iter().filter(|account| account.code == CODE) {
             let is_update = rows.iter().filter_map(ChangeContent::updated).any(|update| update.account == account.id);
-            let stage = Stage { account: *account, span: span.map(|span| (txn, span)), is_update };
+            let stage = Stage { account: *account, times: times.map(|times| (txn, times)), is_update };
             self.stages.entry(account.id).or_default().push(stage);
             let mut paid = rows
                 .iter()
@@ -144,23 +145,23 @@ impl<'a> AccountHistories<'a> {
         let records = rows
             .iter()
             .filter_map(|row| if let ChangeContent::Outcome(decided) = row { decided.decode_record() } else { None });
-        self.records.extend(records.zip(span));
+        self.records.extend(records.zip(times));
         Ok(())
     }
 
     /// Compares the order with what the shop knew, after the last transaction.
     pub(super) fn check(&self) -> Verdict {
         for stages in self.stages.values() {
-            let mut latest: Option<(TxnId, Span)> = None;
-            for (stage, own) in stages.iter().filter_map(|stage| Some((stage, stage.span?))) {
-                if let Some((early, _)) = latest.filter(|(_, other)| stage.is_update && own.1.known < other.invoked) {
-                    return Err(format!("{early} was sent after the update {} was known, but comes before it", own.0));
+            let mut latest: Option<(TxnId, CallTimes)> = None;
+            for (stage, (txn, own)) in stages.iter().filter_map(|stage| Some((stage, stage.times?))) {
+                if let Some((early, _)) = latest.filter(|(_, other)| stage.is_update && own.known < other.invoked) {
+                    return Err(format!("{early} was sent after the update {txn} was known, but comes before it"));
                 }
-                latest = latest.filter(|(_, other)| other.invoked > own.1.invoked).or(Some(own));
+                latest = latest.filter(|(_, other)| other.invoked > own.invoked).or(Some((txn, own)));
             }
         }
-        match self.records.iter().find(|(record, span)| !self.is_justified(record, *span)) {
-            Some((record, Span { invoked, known })) => {
+        match self.records.iter().find(|(record, times)| !self.is_justified(record, *times)) {
+            Some((record, CallTimes { invoked, known })) => {
                 Err(format!("at no time from {invoked} to {known} us is {record:?} true"))
             }
             None => Ok(()),
@@ -169,17 +170,19 @@ impl<'a> AccountHistories<'a> {
 
     /// The states of an account that a request may have seen. Only updates bound them exactly, because they lock their
     /// account.
-    fn possible_states(&self, account: AccountId, span: Span) -> impl Iterator<Item = &Account> {
+    fn possible_states(&self, account: AccountId, times: CallTimes) -> impl Iterator<Item = &Account> {
         let stages = self.stages.get(&account).map_or(&[][..], Vec::as_slice);
-        let update = |stage: &Stage| stage.span.filter(|_| stage.is_update).map(|(_, span)| span);
-        let first =
-            stages.iter().rposition(|stage| update(stage).is_some_and(|other| other.known < span.invoked)).unwrap_or(0);
-        let is_early = move |stage: &&Stage| update(stage).is_none_or(|other| other.invoked <= span.known);
+        let update = |stage: &Stage| stage.times.filter(|_| stage.is_update).map(|(_, times)| times);
+        let first = stages
+            .iter()
+            .rposition(|stage| update(stage).is_some_and(|other| other.known < times.invoked))
+            .unwrap_or(0);
+        let is_early = move |stage: &&Stage| update(stage).is_none_or(|other| other.invoked <= times.known);
         stages[first..].iter().take_while(is_early).map(|stage| &stage.account)
     }
 
     /// Whether a decision can follow from the controls and the closings.
-    fn is_justified(&self, record: &Record, span: Span) -> bool {
+    fn is_justified(&self, record: &Record, times: CallTimes) -> bool {
         let operations = || record.operations.iter().map(|(_, operation)| operation);
         let transfers = || {
             operations().filter_map(|operation| match operation {
@@ -196,10 +199,10 @@ impl<'a> AccountHistories<'a> {
         let mut closings = self.history.closings.iter().filter(|closing| is_late(closing.before));
         let (reason, id) = match (record.decision.outcome, record.decision.blame) {
             (Outcome::Committed, _) => {
-                return !closings.any(|closing| closing.closed.is_some_and(|at| at < span.invoked));
+                return !closings.any(|closing| closing.closed.is_some_and(|at| at < times.invoked));
             }
             (Outcome::Rejected(Reason::PeriodClosed), _) => {
-                return closings.any(|closing| closing.invoked <= span.known);
+                return closings.any(|closing| closing.invoked <= times.known);
             }
             (Outcome::Rejected(reason), Some(RejectionCause::Account(id))) => (reason, id),
             (Outcome::Rejected(reason), _) => return reason != Reason::Frozen,
@@ -215,7 +218,7 @@ impl<'a> AccountHistories<'a> {
             _ => false,
         });
         let moves = taken > 0 || captures || transfers().any(|transfer| transfer.credit == id);
-        let mut states = self.possible_states(id, span);
+        let mut states = self.possible_states(id, times);
         match reason {
             Reason::ExceedsCredits => {
                 taken > 0 && states.any(|account| is_below_floor(account, total_debits(account) + taken))
@@ -296,14 +299,14 @@ mod tests {
     fn a_rejection_by_controls_that_were_known_to_be_replaced_is_found() {
         let history = History::default();
         let mut histories = AccountHistories::new(&history);
-        let update = Some((TxnId::default(), Span { invoked: 10, known: 20 }));
+        let update = Some((TxnId::default(), CallTimes { invoked: 10, known: 20 }));
         let stages = vec![
-            Stage { account: wallet(0, 100, 0, Freeze::Debits), span: None, is_update: false },
-            Stage { account: wallet(0, 100, 500, Freeze::No), span: update, is_update: true },
+            Stage { account: wallet(0, 100, 0, Freeze::Debits), times: None, is_update: false },
+            Stage { account: wallet(0, 100, 500, Freeze::No), times: update, is_update: true },
         ];
         histories.stages.insert(WALLET, stages);
         let is_true = |amount, reason, invoked| {
-            histories.is_justified(&record(debit(amount), Outcome::Rejected(reason)), Span { invoked, known: 30 })
+            histories.is_justified(&record(debit(amount), Outcome::Rejected(reason)), CallTimes { invoked, known: 30 })
         };
         for reason in [Reason::ExceedsCredits, Reason::Frozen] {
             assert!(is_true(600, reason, 19) && !is_true(600, reason, 21), "{reason}");
@@ -317,7 +320,7 @@ mod tests {
         let history = History { closings, ..History::default() };
         let is_true = |effective, outcome, invoked| {
             let record = record(Transfer { effective_at: Date(effective), ..debit(1) }, outcome);
-            AccountHistories::new(&history).is_justified(&record, Span { invoked, known: invoked + 5 })
+            AccountHistories::new(&history).is_justified(&record, CallTimes { invoked, known: invoked + 5 })
         };
         let committed = Outcome::Committed;
         let late = Outcome::Rejected(Reason::PeriodClosed);

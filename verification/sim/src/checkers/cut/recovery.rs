@@ -35,6 +35,7 @@ use super::backups::verify;
 use super::replay::{decided, transition, with_sides};
 use crate::backup;
 use crate::checkers::{ChosenEntry, FinalState, Verdict};
+use crate::history::StreamPosition;
 use crate::shop::LEDGER;
 
 /// The number of a run's recoveries after which the requests are resent. That needs a restore.
@@ -84,8 +85,6 @@ pub struct PanickingEntry {
     /// The rows that it has written before the panic.
     pub rows: Vec<Change>,
 }
-
-type StreamPosition = (Timestamp, TxnId);
 
 /// A row, and the entry that has written it.
 struct WrittenRow {
@@ -227,7 +226,8 @@ impl Stream {
         for row in rows {
             for side in sides(&row.what) {
                 stream.outcomes.extend(decided(row.txn, &side));
-                stream.transactions.entry(position_of(row)).or_insert((row.at.date, Vec::new())).1.push(side);
+                let (_, sides) = stream.transactions.entry(position_of(row)).or_insert((row.at.date, Vec::new()));
+                sides.push(side);
             }
         }
         stream
@@ -563,11 +563,12 @@ impl RecoveryResult {
 
     /// Whether both the result and the run have decided a request at this place, and in the same way.
     fn matches_run(&self, place: StreamPosition, truth: &Stream) -> bool {
+        let (_, txn) = place;
         let decision = |stream: &Stream| {
             let (date, rows) = stream.transactions.get(&place)?;
             let of_transfer = || Some((Outcome::Committed, Some(rows.iter().find_map(posted)?.digest())));
             let is_expiry = rows.iter().filter_map(ChangeContent::hold).any(|hold| hold.state == PendingState::Expired);
-            let own = own_outcome(place.1, rows).filter(|_| !is_expiry);
+            let own = own_outcome(txn, rows).filter(|_| !is_expiry);
             Some((*date, own.map(|own| (own.outcome, own.digest)).or_else(of_transfer)))
         };
         decision(&self.stream).is_some_and(|own| Some(own) == decision(truth))
@@ -576,10 +577,11 @@ impl RecoveryResult {
     /// A transaction has all the postings, holds and ids that it has in the run, and no others. If the run has
     /// discarded it, a survivor had accepted it, or both groups had voted on its bundle.
     fn check_transaction(&self, place: StreamPosition, truth: &Stream) -> Verdict {
+        let (timestamp, txn) = place;
         let rows = self.stream.rows(place);
         let real = truth.rows(place);
         let is_right = if self.matches_run(place, truth) {
-            let is_nested = |row: &&ChangeContent| matches!(row, ChangeContent::Outcome(own) if own.id != place.1);
+            let is_nested = |row: &&ChangeContent| matches!(row, ChangeContent::Outcome(own) if own.id != txn);
             let is_state = |row: &&ChangeContent| transition(row).is_some() && row.hold().is_none();
             let is_kept = |row: &ChangeContent| rows.contains(row);
             let has_state = |row: &ChangeContent| {
@@ -587,12 +589,12 @@ impl RecoveryResult {
                 !matches!(transition(row), Some(Transition::Created(_)))
                     || earlier.any(|own| own.accounts() == row.accounts())
             };
-            let record = |rows| own_outcome(place.1, rows).and_then(|own| own.record.clone());
+            let record = |rows| own_outcome(txn, rows).and_then(|own| own.record.clone());
             money(rows) == money(real)
                 && record(rows) == record(real)
                 && rows.iter().filter(is_nested).count() == real.iter().filter(is_nested).count()
                 && real.iter().filter(is_nested).all(is_kept)
-                && real.iter().filter(is_state).all(|row| is_kept(row) || !self.is_exact(place.0) && has_state(row))
+                && real.iter().filter(is_state).all(|row| is_kept(row) || !self.is_exact(timestamp) && has_state(row))
         } else {
             let is_of_bundle = |row: &ChangeContent| match row {
                 ChangeContent::Posted(posting) => posting.kind != PostingKind::Within,
@@ -602,7 +604,7 @@ impl RecoveryResult {
             // Below the cut, only the tail of a healthy group may differ from the run.
             let is_of_healthy_tail = self.healthy.tails.iter().any(|row| (row.at.timestamp, row.txn) == place);
             if self.traces.contains(&place) {
-                is_of_healthy_tail || !self.is_exact(place.0)
+                is_of_healthy_tail || !self.is_exact(timestamp)
             } else {
                 rows.iter().all(is_of_bundle)
             }

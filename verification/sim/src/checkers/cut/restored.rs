@@ -112,11 +112,13 @@ fn check_running_balances(ledger: &Ledger, own: &[Change]) -> Verdict {
         postings.entry(transfer.credit).or_default().extend((sides != Sides::Debit).then_some((0, transfer.amount)));
     }
     for (id, _) in accounts(ledger).into_iter().filter(|(_, account)| account.flags.has(Flags::HISTORY)) {
-        let mut before = (0, 0);
+        let mut debits = 0;
+        let mut credits = 0;
         let mut steps = Vec::new();
         for row in rows::balances(ledger, id) {
-            steps.push((row.debits_posted.wrapping_sub(before.0), row.credits_posted.wrapping_sub(before.1)));
-            before = (row.debits_posted, row.credits_posted);
+            steps.push((row.debits_posted.wrapping_sub(debits), row.credits_posted.wrapping_sub(credits)));
+            debits = row.debits_posted;
+            credits = row.credits_posted;
         }
         let mut expected = postings.remove(&id).unwrap_or_default();
         for amounts in [&mut steps, &mut expected] {

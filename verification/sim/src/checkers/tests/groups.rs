@@ -414,7 +414,7 @@ fn dates_that_are_ahead_or_behind_or_differ_between_groups_are_found() {
     let at_end = |date: u64| {
         let builder = RunBuilder::new();
         let mut end = builder.end();
-        end.dates.push((G1, Date(EPOCH + date), Date(EPOCH + 10_000_000)));
+        end.dates.push(LeaderDate { group: G1, date: Date(EPOCH + date), now: Date(EPOCH + 10_000_000) });
         dates::Dates::default().at_end(&end)
     };
     assert!(at_end(10_000_000).is_ok() && at_end(7_499_999).is_err() && at_end(25_000_001).is_err());

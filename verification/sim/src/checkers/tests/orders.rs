@@ -6,13 +6,18 @@ use drachma_protocol::rng::test_rounds;
 use super::serializable::Observation;
 use super::*;
 
-/// An operation that ran during `span` and saw these accounts, each as (id, debits, credits).
-fn sees(name: &str, span: (u64, u64), seen: &[(u128, u128, u128)], writes: Option<&Transfer>) -> Observation {
+/// An operation that ran from `invoked` to `completed` and saw these accounts, each as (id, debits, credits).
+fn sees(
+    name: &str,
+    (invoked, completed): (u64, u64),
+    seen: &[(u128, u128, u128)],
+    writes: Option<&Transfer>,
+) -> Observation {
     let found =
         |(id, debits, credits): &(u128, u128, u128)| (AccountId(*id), Some(account(AccountId(*id), *debits, *credits)));
     let name = name.to_owned();
     let writes = writes.map(TxnId::from);
-    Observation { name, span, seen: seen.iter().map(found).collect(), writes }
+    Observation { name, invoked, completed, seen: seen.iter().map(found).collect(), writes }
 }
 
 /// T moves money from X (6) to A (1), coordinated by g2. A read of X that began before T2 sees T but not

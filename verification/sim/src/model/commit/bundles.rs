@@ -75,8 +75,7 @@ impl State {
     }
 
     fn outcome(&self, group: usize, number: usize) -> Option<Outcome> {
-        let (outcome, _) = self.groups[group].applied.sides[number];
-        outcome
+        self.groups[group].applied.sides[number].outcome
     }
 
     fn has_committed(&self, group: usize, number: usize) -> bool {
@@ -84,8 +83,7 @@ impl State {
     }
 
     fn holds(&self, group: usize, number: usize) -> bool {
-        let (_, is_held) = self.groups[group].applied.sides[number];
-        is_held
+        self.groups[group].applied.sides[number].is_held
     }
 
     fn has_reply(&self, is: fn(&TxnBundleReply) -> bool) -> bool {

@@ -19,13 +19,21 @@ use drachma_protocol::wire::codec::to_vec;
 use super::moves::ShardState;
 use super::node::{Answer, BALANCE, GROUPS, Setup, answer_of, node_id};
 
+/// What one group knows of a transfer or transaction.
+#[derive(Clone, Copy)]
+pub(super) struct Side {
+    pub(super) outcome: Option<Outcome>,
+    /// The group has voted yes, and waits for another group's decision.
+    pub(super) is_held: bool,
+}
+
 /// The applied state of a group, with what the properties need to know of it.
 #[derive(Clone)]
 pub(super) struct ModelLedger {
     pub(super) group: GroupId,
     pub(super) ledger: Ledger,
-    /// Per transfer or transaction: its outcome here, and whether it is held here after a yes to another group.
-    pub(super) sides: Vec<(Option<Outcome>, bool)>,
+    /// One for each transfer or transaction.
+    pub(super) sides: Vec<Side>,
     /// An attempt is held under an id that has an outcome.
     pub(super) holds_after_outcome: bool,
     /// An attempt is held under an id that a bundle holds, too.
@@ -80,7 +88,7 @@ impl ModelLedger {
             let txn = setup.txn(number);
             let is_held =
                 in_doubt.iter().any(|held| held.txn == txn && !held.waiting) || ledger.bundles().is_prepared(txn);
-            (ledger.view().outcome(txn), is_held)
+            Side { outcome: ledger.view().outcome(txn), is_held }
         };
         let leader = ledger.view().leader();
         let totals = ledger.view().totals();

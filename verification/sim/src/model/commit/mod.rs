@@ -359,7 +359,7 @@ impl CommitModel {
         }
         state.groups[index].deposed = (!crash).then_some(old);
         let mut sides = state.groups[index].applied.sides.iter().enumerate();
-        state.usage.failed_over_in_doubt |= sides.any(|(number, (_, is_held))| *is_held && self.home(number) != index);
+        state.usage.failed_over_in_doubt |= sides.any(|(number, side)| side.is_held && self.home(number) != index);
         // The group's other node takes over.
         self.elect(state, index, old ^ 1);
     }
@@ -687,7 +687,7 @@ fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
             has_answer(state, Answer::Rejected)
         }))),
         command(Sometimes::new("a transfer ends in both groups", |_, state: &State| {
-            state.groups.iter().all(|group| group.applied.sides.iter().any(|(outcome, _)| outcome.is_some()))
+            state.groups.iter().all(|group| group.applied.sides.iter().any(|side| side.outcome.is_some()))
         }))
         .needs("--end-at-once", may_end),
         election(command(Sometimes::new("a new coordinator decides", |_, state: &State| {
@@ -713,7 +713,7 @@ fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
                 .applied
                 .sides
                 .first()
-                .is_some_and(|(outcome, _)| *outcome == Some(Outcome::Rejected(Reason::Cancelled)))
+                .is_some_and(|side| side.outcome == Some(Outcome::Rejected(Reason::Cancelled)))
         }))),
         cancels(bundled(command(Sometimes::new("a cancellation must wait for a bundle", |_, state: &State| {
             state.usage.cancel_deferred
@@ -752,9 +752,9 @@ const VOTES_ARE_APPLIED: &str = "votes-are-applied";
 fn is_atomic(model: &CommitModel, state: &State) -> bool {
     (0..state.clients.len()).all(|number| {
         let side = |group: &usize| state.groups[*group].applied.sides[number];
-        let (decided, _) = side(&model.home(number));
-        model.setup.participants(number)[1..].iter().map(side).all(|(other, held)| match (decided, other) {
-            (Some(Outcome::Committed), None) => held,
+        let decided = side(&model.home(number)).outcome;
+        model.setup.participants(number)[1..].iter().map(side).all(|other| match (decided, other.outcome) {
+            (Some(Outcome::Committed), None) => other.is_held,
             (_, Some(Outcome::Committed)) => decided == Some(Outcome::Committed),
             (Some(decided), Some(other)) => decided == other,
             (_, None) | (None, Some(Outcome::Rejected(_))) => true,
@@ -766,7 +766,7 @@ fn is_atomic(model: &CommitModel, state: &State) -> bool {
 fn answers_are_true(model: &CommitModel, state: &State) -> bool {
     state.clients.iter().enumerate().all(|(number, client)| {
         let home_ledger = &state.groups[model.home(number)].applied;
-        let (decided, _) = home_ledger.sides[number];
+        let decided = home_ledger.sides[number].outcome;
         match client.answer {
             None => true,
             Some(_) if decided.is_none() && home_ledger.is_bundling => true,
@@ -795,7 +795,7 @@ fn ends_are_known(model: &CommitModel, state: &State) -> bool {
     (0..state.groups.len()).all(|home| {
         let target = &state.groups[1 - home].applied;
         let open = state.groups[home].applied.ledger.bundles().prepared(GROUPS[home], true);
-        target.sides.iter().any(|side| *side != (None, false))
+        target.sides.iter().any(|side| side.outcome.is_some() || side.is_held)
             || open.into_iter().all(|prepared| {
                 let Bundle { id, count, body, .. } = prepared.bundle;
                 let end = BundleEnd { id, count, at: Some(Moment::default()), refused: Default::default(), body };

@@ -124,7 +124,7 @@ impl Group {
     }
 
     fn outcome(&self, number: usize) -> Option<Answer> {
-        let (outcome, _) = self.applied.sides[number];
+        let outcome = self.applied.sides[number].outcome;
         outcome.map(|outcome| if outcome == Outcome::Committed { Answer::Committed } else { Answer::Rejected })
     }
 }
@@ -284,7 +284,7 @@ fn keeps_facts(state: &State) -> bool {
 fn is_atomic(state: &State) -> bool {
     (0..state.clients.len()).all(|number| {
         let sent = transfer(number as u8);
-        let is_held = state.groups.iter().any(|group| group.owns(sent.credit) && group.applied.sides[number].1);
+        let is_held = state.groups.iter().any(|group| group.owns(sent.credit) && group.applied.sides[number].is_held);
         match (state.facts.outcomes[number], state.facts.posted[number]) {
             (Some(Answer::Committed), [debit, credit]) => debit && (credit || is_held),
             (_, posted) => posted == [false; 2],

@@ -77,10 +77,10 @@ fn show_packet(packet: &Packet, verb: &str) -> String {
 }
 
 fn show_group(group: &Group) -> String {
-    let sides = group.applied.sides.iter().enumerate().map(|(number, (outcome, held))| {
-        let status = match outcome {
+    let sides = group.applied.sides.iter().enumerate().map(|(number, side)| {
+        let status = match side.outcome {
             Some(outcome) => format!("{outcome:?}"),
-            None if *held => "held".to_owned(),
+            None if side.is_held => "held".to_owned(),
             None => "open".to_owned(),
         };
         format!("t{} {status}", number + 1)

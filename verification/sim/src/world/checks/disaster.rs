@@ -60,8 +60,8 @@ pub(crate) struct DisasterDrills {
 #[derive(Clone)]
 struct Survivor {
     group: GroupId,
-    /// Its node, with the index.
-    node: (usize, NodeId),
+    node: NodeId,
+    node_index: usize,
     recovered: RecoveredLog,
     /// All its entries, from slot 0 on; none for a witness.
     log: Vec<Bytes>,
@@ -153,8 +153,7 @@ impl DisasterDrills {
         for survivor in surviving.survivors.iter().map(Some).chain(has_backup.then_some(None)) {
             let (contents, own) = survivor
                 .map_or_else(|| collect_backup(ctx), |survivor| surviving.collect(ctx, &cluster.nodes, survivor))?;
-            let replica =
-                survivor.map(|survivor| ReplicaLog::new(survivor.group, survivor.node.1, &survivor.recovered));
+            let replica = survivor.map(|survivor| ReplicaLog::new(survivor.group, survivor.node, &survivor.recovered));
             let mut marks = KnownLogMarks::default();
             if let Some(survivor) = survivor {
                 marks.add(survivor.group, &survivor.recovered);
@@ -195,7 +194,7 @@ impl DisasterDrills {
         let mut traces = Vec::new();
         for (survivor, blocks) in surviving.survivors.iter().zip(&blocks) {
             let is_used =
-                plan.groups.iter().any(|own| own.group == survivor.group && own.chosen == Some(survivor.node.1));
+                plan.groups.iter().any(|own| own.group == survivor.group && own.chosen == Some(survivor.node));
             for block in blocks.iter().filter(|_| is_used) {
                 if let SalvageBlock::Rows(rows) = from_slice(block)? {
                     traces.extend(rows.into_iter().map(|row| row.change));
@@ -294,11 +293,11 @@ impl Survivors {
         let voters = group.voters();
         let majority = group.voters().len() / 2 + 1;
         let (mut kept, others): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|survivor| voters.contains(&survivor.node.1));
+            all.into_iter().partition(|survivor| voters.contains(&survivor.node));
         kept.truncate(majority);
         let is_plain = |survivor: &Survivor| {
             let RecoveredLog { incarnation, maybe_truncated, tail, chosen, .. } = &survivor.recovered;
-            let voter = group.members.as_ref().and_then(|members| members.voter(survivor.node.1));
+            let voter = group.members.as_ref().and_then(|members| members.voter(survivor.node));
             voter.is_some_and(|voter| voter.is(*incarnation))
                 && !(incarnation.is_witness() || *maybe_truncated || *chosen == Slot(0))
                 && tail.iter().all(|entry| Entry::members(entry).is_none())
@@ -347,7 +346,7 @@ impl Survivors {
         nodes: &Nodes,
         survivor: &Survivor,
     ) -> Result<(Option<SalvagedState>, Vec<Vec<u8>>), Failure> {
-        let Survivor { group, node, recovered, log } = survivor;
+        let Survivor { group, node_index, recovered, log, .. } = survivor;
         let mut blocks = Vec::new();
         if recovered.incarnation.is_witness() {
             return Ok((None, blocks));
@@ -358,7 +357,7 @@ impl Survivors {
             Some((ledger, step, _)) => Collector::new(ledger.clone(), recovered.chosen, Some(*step)),
             None => {
                 let start = Some(recovered.start).filter(|start| (Slot(1)..=recovered.chosen).contains(start));
-                let loaded = start.and_then(|slot| nodes[node.0].disk.peek(slot, &genesis, parts));
+                let loaded = start.and_then(|slot| nodes[*node_index].disk.peek(slot, &genesis, parts));
                 // Undoing the disk faults does not bring back a file that was missing when it was linked, or pages that
                 // a repair lacked. A merge rightly refuses such a survivor without a backup.
                 let loaded = loaded.filter(|ledger| catch_holes(|| ledger.files().verify_sums()).is_ok());
@@ -392,7 +391,7 @@ impl Survivors {
                 return Ok(None);
             }
             let survivor =
-                self.survivors.iter().find(|other| (other.group, Some(other.node.1)) == (group, planned.chosen));
+                self.survivors.iter().find(|other| (other.group, Some(other.node)) == (group, planned.chosen));
             let log = survivor.map_or(&[][..], |survivor| &survivor.log);
             let is_right =
                 if is_healthy { log.starts_with(chosen(cluster, group)) } else { !self.sound.contains(&group) };
@@ -440,7 +439,7 @@ fn survivor(nodes: &Nodes, index: usize, group: GroupId) -> Option<Survivor> {
         // If chosen entries are missing, the replica is being recreated, and does not count.
         log = (known.len() as u64 == recovered.chosen.0).then(|| [known, &recovered.tail].concat())?;
     }
-    Some(Survivor { group, node: (index, host.id), recovered, log })
+    Some(Survivor { group, node: host.id, node_index: index, recovered, log })
 }
 
 fn store(blocks: &mut Vec<Vec<u8>>) -> impl FnMut(&SalvageBlock) -> Result<(), Failure> {

@@ -10,7 +10,7 @@ use drachma_workload::hostile;
 use drachma_workload::spec::{FinalReads, WorkloadSpec};
 
 use super::{all_keys, replica_view};
-use crate::checkers::{FinalState, ReplicaView};
+use crate::checkers::{FinalState, LeaderDate, ReplicaView};
 use crate::client::key_ranges::KeyRanges;
 use crate::clock::EPOCH;
 use crate::ending::{NotJudged, RunVerdict};
@@ -99,14 +99,14 @@ impl Watchdog {
     }
 }
 
-/// The date of each group as seen by its leader, and the correct one.
-fn leader_dates(ctx: &Context<'_>, cluster: &Cluster) -> Vec<(GroupId, Date, Date)> {
+fn leader_dates(ctx: &Context<'_>, cluster: &Cluster) -> Vec<LeaderDate> {
     let now = Date(EPOCH + ctx.now);
     let healthy = cluster.nodes.iter().filter(|node| cluster.healthy.contains(&node.id));
     let leaders =
         healthy.flat_map(|node| node.role_slots.iter().map(move |role_slot| (node.clock(ctx.now), role_slot)));
-    let date =
-        |(clock, role_slot): (Time, &RoleSlot)| Some((role_slot.address.group, role_slot.role.date(clock)?, now));
+    let date = |(clock, role_slot): (Time, &RoleSlot)| {
+        Some(LeaderDate { group: role_slot.address.group, date: role_slot.role.date(clock)?, now })
+    };
     leaders.filter_map(date).collect()
 }
 
@@ -205,7 +205,7 @@ fn final_verdict(
     // A group that need not recover often does all the same. An idle one is at rest even without a quorum, and its
     // replicas may then lack what it has acknowledged, so it must also have a leader.
     let dates = leader_dates(ctx, cluster);
-    let has_leader = |group: &Membership| dates.iter().any(|(led, ..)| *led == group.id());
+    let has_leader = |group: &Membership| dates.iter().any(|led| led.group == group.id());
     let has_recovered = stuck.is_none() && cluster.memberships.open_groups().all(has_leader);
     if cluster.is_unrecoverable && !has_recovered {
         return RunVerdict::NotJudged(NotJudged::TooManyDisksLost);

@@ -213,8 +213,9 @@ impl Transport {
         let frame =
             self.encode(|out| frame::encode(out, frame::NEWEST, frame::FrameKind::Request, correlation, request));
         let link = (Endpoint::Client(client), Endpoint::Node(node));
+        let (sender, receiver) = link;
         let content = TracedContent::Request(correlation, request);
-        self.transmit(ctx, link, frame, TracedMessage { from: link.0.into(), to: link.1.into(), number: 0, content });
+        self.transmit(ctx, link, frame, TracedMessage { from: sender.into(), to: receiver.into(), number: 0, content });
     }
 
     /// Encodes a frame into an allocation of exactly its size.
@@ -226,13 +227,14 @@ impl Transport {
 
     /// Lets the network decide whether, when and in what state a frame arrives, and schedules each arrival.
     pub(crate) fn transmit(&mut self, ctx: &mut Context<'_>, link: Link, frame: Bytes, traced: TracedMessage<'_>) {
-        let is_for_client = matches!(link.1, Endpoint::Client(_)) && !is_log_page(&traced);
+        let (sender, receiver) = link;
+        let is_for_client = matches!(receiver, Endpoint::Client(_)) && !is_log_page(&traced);
         if frame.len() > if is_for_client { LIMIT_CLIENT } else { frame_limit(link) } {
             return ctx.fail("wire", ViolationClass::Safety, format!("{link:?}: {} bytes fit no frame", frame.len()));
         }
         self.frames_sent = self.frames_sent.wrapping_add(1);
         let traced = TracedMessage { number: self.frames_sent, ..traced };
-        let delivery = self.network.send(ctx.now, link.0, link.1);
+        let delivery = self.network.send(ctx.now, sender, receiver);
         if delivery.first.is_none() {
             ctx.record(b"lost", || TraceEvent::Lost(traced));
             ctx.count(CoverageKind::Wire, coverage::wire(Wire::Lost));
@@ -276,7 +278,8 @@ impl Transport {
 
     /// Closes a connection, in this direction at once; both nodes will notice.
     pub(crate) fn close(&mut self, ctx: &mut Context<'_>, nodes: &Nodes, link: Link, why: &str) {
-        ctx.record(b"close", || TraceEvent::Broken(0, link.0, link.1, format!("breaks {why}")));
+        let (sender, receiver) = link;
+        ctx.record(b"close", || TraceEvent::Broken(0, sender, receiver, format!("breaks {why}")));
         self.network.disconnect(ctx.now, link);
         if let (Endpoint::Node(a), Endpoint::Node(b)) = link {
             for (watcher, peer) in [(a, b), (b, a)] {
@@ -311,5 +314,6 @@ fn is_log_page(traced: &TracedMessage<'_>) -> bool {
 
 /// The maximum frame size of a connection.
 pub(crate) fn frame_limit(link: Link) -> usize {
-    if matches!(link.0, Endpoint::Client(_)) { LIMIT_CLIENT } else { LIMIT_PEER }
+    let (sender, _) = link;
+    if matches!(sender, Endpoint::Client(_)) { LIMIT_CLIENT } else { LIMIT_PEER }
 }

@@ -16,18 +16,24 @@ use crate::world::{RunOutcome, World};
 /// Interval at which the director checks the cluster, in microseconds.
 const POLL_EVERY: u64 = 5_000;
 
+/// A step of a script that was carried out. Times are in microseconds.
+#[derive(Clone, Debug)]
+pub struct InjectedFault {
+    pub at: u64,
+    pub length: u64,
+    pub text: String,
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct ScriptLog {
-    /// Start and duration in microseconds, and a description.
-    pub done: Vec<(u64, u64, String)>,
+    pub done: Vec<InjectedFault>,
     /// The steps that were never due, counted from 1.
     pub missed: Vec<usize>,
 }
 
 pub(crate) struct ScriptRunner {
     director: Director,
-    /// Start and duration in microseconds, and a description.
-    done: Vec<(u64, u64, String)>,
+    done: Vec<InjectedFault>,
 }
 
 impl World<'_> {
@@ -60,8 +66,8 @@ impl ScriptRunner {
             DirectorView { groups: &groups, leaders: &cluster.leaders, running: &running, paused: &paused, committed };
 
         let cues = self.director.due(ctx.now, &view);
-        self.done.extend(cues.iter().map(|cue| (ctx.now, cue.length, cue.text.clone())));
         for cue in cues {
+            self.done.push(InjectedFault { at: ctx.now, length: cue.length, text: cue.text.clone() });
             ctx.record(b"cue", || TraceEvent::World("SCRIPT", cue.text.clone()));
             for action in cue.actions {
                 super::inject(ctx, cluster, runtime, action);

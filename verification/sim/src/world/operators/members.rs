@@ -20,7 +20,7 @@ use crate::checkers::ViolationClass;
 use crate::coverage::{self, CoverageKind};
 use crate::disk::Crash;
 use crate::draw::{exponential, pick, shuffle};
-use crate::faults::{FaultKind, Swarm, TrapPoint, between_sides};
+use crate::faults::{Direction, FaultKind, Swarm, TrapPoint, between_sides};
 use crate::member_changer::{MemberChanger, MembersView};
 use crate::node::Node;
 use crate::trace_event::TraceEvent;
@@ -525,7 +525,7 @@ pub(crate) fn isolate_founders(ctx: &mut Context<'_>, cluster: &mut Cluster, nod
         cluster.transport.cut(
             ctx,
             &cluster.nodes,
-            between_sides(&[id], &fact.voters, true),
+            between_sides(&[id], &fact.voters, Direction::Both),
             4 * ctx.swarm.shape.leader_timeout.0,
         );
     }

@@ -173,7 +173,7 @@ fn zone_violation(ctx: &Context<'_>, memberships: &Memberships, event: &ClusterE
         let before: Vec<NodeId> = members.voters.iter().map(|member| member.node).collect();
         let after = goal.result(members).into_iter().filter(|(_, role)| *role != MemberRole::ReadOnly);
         let (zone, count) = majority(&after.map(|(node, _)| node).collect::<Vec<_>>())?;
-        let is_worse = majority(&before).is_none_or(|old| old.0 != zone || old.1 < count);
+        let is_worse = majority(&before).is_none_or(|(old_zone, old_count)| old_zone != zone || old_count < count);
         is_worse.then(|| format!("event {} puts {count} voters of {} into zone {zone}", event.number, goal.group))
     })
 }

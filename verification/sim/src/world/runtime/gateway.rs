@@ -279,11 +279,12 @@ pub(crate) fn reply(ctx: &mut Context<'_>, cluster: &mut Cluster, from: Address,
         .transport
         .encode(|out| frame::encode(out, frame::NEWEST, frame::FrameKind::Response, to.correlation, response));
     let link = (Endpoint::Node(from.node), Endpoint::Client(to.connection as u32));
+    let (_, receiver) = link;
     let content = TracedContent::Response(to.correlation, response);
     cluster.transport.transmit(
         ctx,
         link,
         frame,
-        TracedMessage { from: from.into(), to: link.1.into(), number: 0, content },
+        TracedMessage { from: from.into(), to: receiver.into(), number: 0, content },
     );
 }

@@ -187,9 +187,10 @@ pub(super) fn check(recoveries: &Recoveries, result: &RecoveryResult, truth: &St
     let mut guessed = BTreeSet::new();
     for (place, (_, rows)) in result.stream.transactions.iter().filter(|(place, _)| !result.matches_run(**place, truth))
     {
-        guessed.insert(place.1);
-        disturbed.accounts.extend(rows.iter().filter_map(ChangeContent::accounts).flatten().chain([place.1.first]));
-        if let Some(transaction) = recoveries.committed(place.1, rows) {
+        let (_, txn) = *place;
+        guessed.insert(txn);
+        disturbed.accounts.extend(rows.iter().filter_map(ChangeContent::accounts).flatten().chain([txn.first]));
+        if let Some(transaction) = recoveries.committed(txn, rows) {
             disturbed.add(transaction);
         }
     }
@@ -202,6 +203,7 @@ pub(super) fn check(recoveries: &Recoveries, result: &RecoveryResult, truth: &St
         opening.accounts().map(|account| (account.id, [account.debits_posted, account.credits_posted])).collect();
     let mut values = BTreeMap::new();
     for (&place, (_, rows)) in &truth.transactions {
+        let (timestamp, txn) = place;
         let is_kept = result.matches_run(place, truth);
         if !is_kept && !applied.contains(&place) {
             continue;
@@ -220,11 +222,11 @@ pub(super) fn check(recoveries: &Recoveries, result: &RecoveryResult, truth: &St
         let has_disturbed_key = transaction.subjects().any(
             |subject| matches!(subject, Subject::Key(key) if disturbed.keys.contains(key) || result.has_lost(key)),
         );
-        if guessed.contains(&place.1) {
+        if guessed.contains(&txn) {
             disturbed.add(transaction);
             continue;
         }
-        if result.is_exact(place.0) {
+        if result.is_exact(timestamp) {
             continue;
         }
         if has_disturbed_key {
