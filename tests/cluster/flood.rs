@@ -65,7 +65,6 @@ fn start(name: &str) -> (TestCluster, NodeId, u32) {
     (cluster, leader, pid)
 }
 
-/// The observations during a flood.
 #[derive(Debug, Default)]
 struct FloodStats {
     /// The node's peak resident memory, in bytes.

@@ -25,7 +25,6 @@ use crate::support::{TestCluster, env_number};
 
 const CLIENTS: usize = 32;
 
-/// The state shared by the clients.
 struct Shared {
     keys: Vec<Key>,
     // One key per group. All of them are replaced together, on the condition of their previous values.

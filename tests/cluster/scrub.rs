@@ -45,7 +45,6 @@ pub(crate) fn history(cluster: &TestCluster, node: NodeId) -> Vec<PathBuf> {
     linked.into_iter().max_by_key(slot).map_or_else(Vec::new, |directory| entries_named(&directory, "", ".rows"))
 }
 
-/// Flips one bit of the byte at `offset`.
 pub(crate) fn flip(path: &Path, offset: u64) {
     let file = fs::File::options().read(true).write(true).open(path).unwrap();
     let mut byte = [0];

@@ -188,7 +188,6 @@ fn expect_account(reply: &Reply) -> Account {
     }
 }
 
-/// Writes the initial data of the workloads.
 async fn load_initial_data(
     client: &Client,
     rng: &mut Rng,

@@ -127,7 +127,6 @@ impl Repository {
     }
 }
 
-/// The parts of a page.
 #[derive(Default)]
 pub(crate) struct Markdown {
     headings: Vec<String>,

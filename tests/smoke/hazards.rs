@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-/// The folders that are searched for tests.
 const FOLDERS: [&str; 11] = [
     "actors",
     "bench/workload",

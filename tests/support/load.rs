@@ -15,7 +15,6 @@ use tokio::task::{JoinSet, LocalSet};
 
 use super::{TIMEOUT, TestCluster};
 
-/// The behaviour of the clients.
 #[derive(Clone, Debug)]
 pub(crate) struct LoadPlan {
     pub(crate) clients: u64,
@@ -44,7 +43,6 @@ impl Default for LoadPlan {
     }
 }
 
-/// A transfer with its response and timing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TransferSample {
     pub(crate) transfer: Transfer,
@@ -66,7 +64,6 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Starts the clients on a running cluster.
     pub(crate) fn start(cluster: &mut TestCluster, plan: LoadPlan) -> Load {
         Load::on(&cluster.local, plan, cluster.rng.next_u64())
     }

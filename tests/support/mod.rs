@@ -100,7 +100,6 @@ pub(crate) fn seed(test: &str) -> u64 {
     xxhash_rust::xxh3::xxh3_64_with_seed(test.as_bytes(), seed)
 }
 
-/// Polls until a condition holds.
 #[track_caller]
 pub(crate) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let end = Instant::now() + TIMEOUT;
@@ -155,7 +154,6 @@ impl TestCluster {
         TestCluster::start_with(name, Settings::by_range())
     }
 
-    /// The cluster that this configuration describes.
     pub(crate) fn start(name: &str, text: &str) -> TestCluster {
         TestCluster::start_as(Path::new(BINARY), name, text)
     }
@@ -449,7 +447,6 @@ impl TestCluster {
         command
     }
 
-    /// Runs a command on this cluster.
     pub(crate) fn cli(&self, arguments: &[&str]) -> Output {
         self.command(arguments).output().expect("the binary runs")
     }

@@ -49,7 +49,6 @@ pub(crate) fn update_checksum(frame: &mut [u8]) {
     frame[4..8].copy_from_slice(&checksum.to_be_bytes());
 }
 
-/// A response of the node.
 #[derive(Debug)]
 pub(crate) enum Received {
     Welcome,
@@ -126,7 +125,6 @@ impl RawConnection {
         }
     }
 
-    /// The value of a counter of the node.
     #[track_caller]
     pub(crate) fn counter(&mut self, name: &str) -> u64 {
         match self.call(0, Call::Operator(OperatorCall::NodeStatus(NoArguments {}))) {
@@ -168,7 +166,6 @@ impl RawConnection {
     }
 }
 
-/// The first message of a client.
 pub(crate) fn client_hello() -> Hello {
     Hello {
         lowest: 1,

@@ -34,7 +34,6 @@ impl ScratchDir {
         self.path(name)
     }
 
-    /// The settings in its `cluster.toml`.
     pub(crate) fn settings(&self) -> Settings {
         Settings::load(Some(&self.0.join("cluster.toml"))).expect("a valid configuration")
     }

@@ -122,7 +122,6 @@ impl TestCluster {
         self.connect_with(&self.identity(user)).unwrap()
     }
 
-    /// Runs a command as a user.
     pub(crate) fn cli_as(&self, user: &str, arguments: &[&str]) -> Output {
         self.cli(&[&["--identity", self.identity(user).to_str().unwrap()], arguments].concat())
     }

@@ -86,7 +86,6 @@ fn raw(body: Vec<u8>) -> Call {
     Call::Command(raw_command(CommandKind::Transaction, 1, body))
 }
 
-/// The bytes with one part replaced by another.
 fn replaced(bytes: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
     let at = bytes.windows(from.len()).position(|part| part == from).expect("it is there");
     [&bytes[..at], to, &bytes[at + from.len()..]].concat()

@@ -95,7 +95,6 @@ const ACCIDENTS: [(Accident, usize); 14] = [
     (Accident::Fill, 3),
 ];
 
-/// A row of the matrix.
 pub(super) struct Fault {
     /// The damage to n1, n2 and n3, in this order. Later nodes may have none.
     pub(super) damage: Vec<NodeDamage>,

@@ -82,7 +82,6 @@ fn run(command: &mut Command) {
 struct Baseline {
     scratch: ScratchDir,
     dates: Vec<String>,
-    /// An earlier snapshot of each node.
     snapshots: BTreeMap<NodeId, Vec<u8>>,
 }
 

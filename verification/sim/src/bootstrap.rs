@@ -284,6 +284,7 @@ impl BootstrapSimulation {
                 cluster
             }
         };
+        // A run may only overwrite the operator's record of another cluster if it was asked to replace that one.
         match self.records[operator].replace(cluster) {
             Some(old) if old != cluster && Some(old) != replaces => Err(violation(format!(
                 "`init` has replaced the recorded cluster {old} by {cluster} without being told to"

@@ -480,7 +480,6 @@ pub const UNREACHABLE: &[(CoverageKind, &str, &str)] = &[
     (CoverageKind::Event, "no_route", "every group has nodes"),
 ];
 
-/// The counts of a run, or of many.
 #[derive(Clone, Debug)]
 pub struct Coverage {
     counts: Vec<Vec<(&'static str, u64)>>,
@@ -513,7 +512,6 @@ impl Coverage {
         Ok(())
     }
 
-    /// Adds the counts of `other`.
     pub fn merge(&mut self, other: &Coverage) {
         for (own, others) in self.counts.iter_mut().zip(&other.counts) {
             for ((_, count), (_, more)) in own.iter_mut().zip(others) {

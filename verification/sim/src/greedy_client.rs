@@ -19,7 +19,6 @@ use crate::draw::{between, pick};
 
 /// The number of its turns in a run. Few, because each may put megabytes into every log.
 const TURNS: u64 = 10;
-/// The deadline of its requests.
 const NEVER: Span = Span(u64::MAX);
 
 /// A client whose requests are as large and as costly as the limits allow.

@@ -256,7 +256,6 @@ pub struct AuditRecord {
     pub balance: TrialBalance,
 }
 
-/// A window of the change stream.
 #[derive(Clone, Debug)]
 pub struct WindowRecord {
     pub filter: ChangeFilter,
@@ -334,7 +333,6 @@ pub enum ShopRequest {
     Lookup,
 }
 
-/// The result of such a call.
 #[derive(Clone, Debug)]
 pub enum ShopResult {
     Paid(Box<Receipt>),

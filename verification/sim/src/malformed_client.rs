@@ -28,7 +28,6 @@ pub struct MalformedClient {
 }
 
 impl MalformedClient {
-    /// A client that sends malformed requests.
     pub fn new(rng: Rng) -> MalformedClient {
         MalformedClient { rng, last_correlation: 0, accounts: Vec::new() }
     }

@@ -476,7 +476,7 @@ impl Node {
         }
     }
 
-    /// What it has to do so that its replicas match the map on its disk.
+    /// The actions that make its replicas match the map on its disk.
     pub fn reconcile_actions(&self) -> Vec<ReconcileAction> {
         self.disk
             .map

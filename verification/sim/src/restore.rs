@@ -112,6 +112,8 @@ impl RestoreJob<'_> {
                 builder.add(&mut history, rows).map_err(text)?;
             }
             if rng.chance(50) {
+                // The manifest advances only when the checkpoints of all groups are durable, so a run that stops in
+                // between resumes from the previous ones.
                 let mut checkpoints = Vec::new();
                 for (group, builder) in &mut builders {
                     checkpoints.push(builder.checkpoint(device, manifest.next_slot()).map_err(text)?);

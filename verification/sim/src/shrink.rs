@@ -186,7 +186,8 @@ impl Search<'_> {
         let (swarm, _) = self.best.draw();
         let has = |name| Overrides::value_in(&swarm, name).unwrap_or(0);
         let mut steps = vec![Reduction::Vary];
-        if self.wanted.1 == ViolationClass::Liveness && swarm.recovery_bound() > MIN_RECOVERY_TIME {
+        let (_, class) = self.wanted;
+        if class == ViolationClass::Liveness && swarm.recovery_bound() > MIN_RECOVERY_TIME {
             steps.extend([MIN_RECOVERY_TIME, swarm.recovery_bound() / 2].map(Reduction::Liveness));
         }
         let mut less = |name: &'static str, values: &[u64]| {

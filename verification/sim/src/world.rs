@@ -159,6 +159,7 @@ impl<'a> World<'a> {
         let created = creation.begin(&mut ctx, &mut cluster);
         ctx.check(created);
 
+        // Each part has its own random stream, so that its draws do not shift those of the others.
         let mut growth_rng = side_stream(&streams.base, b"growth");
         let maps_rng = growth_rng.fork();
         let changer_rng = growth_rng.fork();

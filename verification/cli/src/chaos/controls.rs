@@ -116,7 +116,6 @@ pub(super) struct BackOffice {
     clients: JoinSet<Result<(), String>>,
 }
 
-/// The task that a client repeats.
 #[derive(Clone, Copy)]
 enum BackOfficeTask {
     Pay,

@@ -16,12 +16,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 pub(super) struct Leaders(Arc<Mutex<BTreeMap<GroupId, NodeId>>>);
 
 impl Leaders {
-    /// The last known leader of each group.
     pub(super) fn known(&self) -> BTreeMap<GroupId, NodeId> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Starts polling for a group.
     pub(super) fn watch(&self, client: &Client, group: GroupId) -> AbortHandle {
         let known = self.0.clone();
         let client = client.clone();

@@ -21,7 +21,6 @@ const SHORT_DEADLINE: Duration = Duration::from_millis(500);
 /// The longest single wait of a client, for its next operation or for its workload.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// The state shared by all clients.
 pub(super) struct LoadState {
     driver: WorkloadDriver,
     began: Instant,

@@ -19,7 +19,6 @@ pub(super) enum SampleOutcome {
     Unknown,
 }
 
-/// An operation that has ended.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sample {
     /// The time since the beginning.
@@ -37,7 +36,6 @@ pub(super) struct Event {
     pub(super) text: String,
 }
 
-/// The result of a checker.
 #[derive(Clone, Debug)]
 pub(super) struct Verdict {
     pub(super) checker: &'static str,
@@ -259,7 +257,6 @@ impl Report {
     }
 }
 
-/// A duration in readable form.
 pub(super) fn format_duration(duration: Duration) -> String {
     match duration {
         _ if duration < Duration::from_secs(1) => format!("{} ms", duration.as_millis()),

@@ -171,7 +171,6 @@ impl Observations {
     }
 }
 
-/// The state shared by the clients.
 struct ShopState {
     site: HttpEndpoints,
     stop: AtomicBool,

@@ -30,7 +30,6 @@ fn simulate(plan: &ChaosPlan, lines: usize) -> (world::RunOutcome, ScriptLog) {
     World::new(&swarm, factory.as_ref(), (REAL.checkers)(), &mut rng, lines).run_script(director)
 }
 
-/// Runs a script to its end.
 pub(super) fn run(plan: &ChaosPlan) -> Report {
     let ChaosPlan { file, overrides, script, seed, .. } = plan;
     let (outcome, performed) = simulate(plan, 0);

@@ -64,7 +64,6 @@ impl TopologyChanges {
         self.operator.map().groups_on(&[node]).map(|fact| fact.group).collect()
     }
 
-    /// The number of changes that are not complete.
     pub(super) fn pending_count(&mut self) -> usize {
         while let Some(ended) = self.tasks.try_join_next() {
             self.effects.extend(ended.ok());

@@ -26,7 +26,6 @@ pub struct AccountMoves {
     frozen: BTreeMap<AccountId, MoveId>,
     /// The targets of the committed moves.
     committed: BTreeMap<MoveId, GroupId>,
-    /// The last generation of each account.
     generations: BTreeMap<AccountId, ShardGeneration>,
 }
 

@@ -11,7 +11,6 @@ use crate::faults::Swarm;
 use crate::history::CreationRecord;
 use crate::shape::ClusterShape;
 
-/// Checks the creation of accounts.
 #[derive(Default)]
 pub struct Accounts {
     owners: Option<OwnershipHistory>,

@@ -101,6 +101,7 @@ impl Atomicity {
                 self.resolve(group, resolve)?;
                 let is_home = resolve.attempt.home == group;
                 let logged = self.attempt_mut(resolve.txn, resolve.attempt);
+                // If the posting has not been seen yet, the participant owes it by the time that it applies this slot.
                 let must_post = !is_home && logged.posts && !logged.is_outsider(group);
                 if must_post
                     && resolve.verdict == Ending::Commit

@@ -86,7 +86,6 @@ fn foreign_openings(end: &FinalState<'_>, group: GroupId) -> u128 {
     opened.map(brought).fold(0, u128::wrapping_add)
 }
 
-/// The postings with only one side.
 fn one_sided_flows(replica: &ReplicaView) -> Flows {
     let mut flows = Flows::new();
     for row in &replica.posted {

@@ -361,6 +361,7 @@ impl Checker for Grants {
                 let allowed: Vec<Allowed> =
                     items.iter().map(|item| self.allowed(rights, item, map, ShardMap::owner_of)).collect();
                 for (index, item) in items.iter().enumerate() {
+                    // Compare with the case that every account has a group of its own, which moves can bring about.
                     if allowed[index] < self.allowed(rights, item, map, |_, account| account) {
                         may_separate.push((
                             index,

@@ -158,6 +158,7 @@ impl Graph {
             if order[root] != NEW {
                 continue;
             }
+            // The stack of the depth-first search: each node with the index of its next edge.
             let mut path: Vec<(Node, usize)> = vec![(root, 0)];
             while let Some((node, edge)) = path.last_mut() {
                 let node = *node;
@@ -180,6 +181,7 @@ impl Graph {
                 if let Some((parent, _)) = path.last() {
                     low[*parent] = low[*parent].min(low[node]);
                 }
+                // The node reaches no open node that was visited before it, so it is the root of a component.
                 if low[node] == order[node] {
                     while let Some(member) = open.pop() {
                         component[member] = found;
@@ -217,6 +219,7 @@ impl Graph {
                 if is_operation {
                     queue.push_back((*target, length));
                 } else {
+                    // A helper adds no length, so it goes first and the queue stays sorted.
                     queue.push_front((*target, length));
                 }
             }

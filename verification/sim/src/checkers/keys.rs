@@ -556,7 +556,6 @@ fn appends(transaction: &Transaction) -> impl Iterator<Item = &Put> {
     })
 }
 
-/// A transaction, as reports show it.
 fn describe(transaction: &Transaction) -> String {
     format!("{:?} {:?}", transaction.conditions, transaction.operations)
 }

@@ -7,7 +7,6 @@ use drachma_protocol::model::{Outcome, Reason};
 
 use super::{Checker, FinalState, Verdict};
 
-/// Checks the outcomes that lookups return.
 pub struct Lookups;
 
 impl Checker for Lookups {

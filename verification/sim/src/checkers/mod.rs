@@ -410,7 +410,6 @@ impl<'a> FinalState<'a> {
         })
     }
 
-    /// The versions of every account that exists.
     pub fn versions(&self) -> &BTreeMap<AccountId, Versions> {
         self.versions.get_or_init(|| versions::versions(self))
     }

@@ -212,6 +212,7 @@ fn check_accounts(
     let mut expected = Vec::new();
     for account in replica.accounts.iter().filter(|account| !end.map.layout.is_reserved(account.id)) {
         let created = replayed.remove(&account.id);
+        // The accounts that the cluster begins with are the only ones without a row for their creation.
         let is_opening = (1..=end.shape.accounts.into()).contains(&account.id.0);
         let is_closed = closed.get(&account.id).copied().unwrap_or(false);
         if created.as_ref().map_or(!is_opening, |(new, _)| !new.matches(account))

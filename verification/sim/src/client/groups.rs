@@ -15,7 +15,6 @@ use crate::shape::ClusterShape;
 /// Minimum time between two requests for a map, in microseconds.
 const ASK_EVERY: u64 = 50_000;
 
-/// The groups that a client knows.
 pub(crate) struct KnownGroups {
     groups: BTreeMap<GroupId, GroupNodes>,
     closed: BTreeSet<GroupId>,

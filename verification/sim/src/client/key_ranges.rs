@@ -13,9 +13,7 @@ pub const RING_KEYS: usize = 7;
 pub const SWAP_KEYS: usize = 5;
 /// The number of lists per group in use at a time.
 pub const LISTS: u64 = 3;
-/// The number of counters per group.
 pub const COUNTERS: u64 = 2;
-/// The number of unordered keys per group.
 pub const UNORDERED_KEYS: u64 = 3;
 /// Maximum number of attempts to find a part that belongs to a group.
 const TRIES: u32 = 100_000;

@@ -40,7 +40,6 @@ impl ReadSession {
     }
 }
 
-/// A read of an account from any replica.
 #[derive(Clone, Debug)]
 pub(super) struct ReplicaRead {
     pub(super) account: AccountId,

@@ -10,7 +10,6 @@ use super::jobs::PartResult;
 use crate::draw::pick;
 use crate::history::{History, ListRecord, PageRecord};
 
-/// Maximum number of pages of a list.
 const PAGES: usize = 12;
 
 impl Client {

@@ -206,7 +206,6 @@ impl Client {
         Client { number: number.into(), ..self }
     }
 
-    /// Removes and returns the requested actions.
     pub fn take_actions(&mut self) -> Vec<ClientAction> {
         std::mem::take(&mut self.actions)
     }
@@ -216,7 +215,6 @@ impl Client {
         self.stopped && self.open == 0 && self.orphans.is_empty()
     }
 
-    /// A description of what is unfinished.
     pub fn describe_open(&self) -> String {
         let open: Vec<&Exchange> = self.exchanges.iter().filter(|exchange| !exchange.is_closed).collect();
         let operations = self.open;
@@ -241,6 +239,7 @@ impl Client {
                 self.adversarial(now, history);
                 continue;
             }
+            // A feature that is off draws no random number, so it does not affect the rest of the run.
             if self.options.hostile > 0 && self.rng.chance(self.options.hostile) {
                 hostile::operation(self, now, history);
                 continue;

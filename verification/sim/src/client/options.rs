@@ -10,7 +10,6 @@ use crate::draw::{between, pick};
 /// take as long as all others. Some bugs need a high load, most do not.
 const PACE: [u64; 3] = [10, 20, 80];
 
-/// The behaviour of the clients of a run.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
     /// Mean pause between two operations, in microseconds.
@@ -28,7 +27,6 @@ pub struct ClientOptions {
     pub reads: u64,
     /// Percentage of batches to other groups.
     pub across: u64,
-    /// Maximum amount of a transfer.
     pub largest_amount: u64,
     /// The number of hot accounts.
     pub hot: u64,
@@ -98,7 +96,7 @@ pub struct ClientOptions {
 }
 
 impl ClientOptions {
-    /// Whether there are flurries, and operations for them.
+    /// A flurry consists of transactions with names or holds, so it needs one of those, too.
     pub fn has_flurries(&self) -> bool {
         self.flurries > 0 && self.names + self.pending_accounts > 0
     }

@@ -316,7 +316,6 @@ impl Client {
     }
 }
 
-/// Groups the indexes of items by a key.
 pub(super) fn by_key<T, K: Ord>(items: &[T], key: impl Fn(&T) -> K) -> BTreeMap<K, Vec<usize>> {
     let mut indexes: BTreeMap<K, Vec<usize>> = BTreeMap::new();
     for (index, item) in items.iter().enumerate() {

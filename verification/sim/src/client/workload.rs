@@ -26,7 +26,6 @@ pub(super) struct WorkloadRun {
     awaits: Awaits,
 }
 
-/// What the generator is waiting for.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Awaits {
     Nothing,

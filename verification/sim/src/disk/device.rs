@@ -153,7 +153,6 @@ impl Content {
     }
 }
 
-/// The disk of a node.
 #[derive(Clone, Debug, Default)]
 pub struct Device {
     files: BTreeMap<File, Content>,
@@ -278,7 +277,6 @@ impl Device {
         copy
     }
 
-    /// Whether a write or a sync has failed.
     pub fn has_failed(&self) -> bool {
         self.failed
     }
@@ -339,7 +337,6 @@ impl Device {
         }
     }
 
-    /// Completes the queued operations of a group's snapshot.
     pub fn complete_snapshot_ops(&mut self, group: GroupId) {
         for op in self.snapshot_ops.remove(&group).unwrap_or_default() {
             self.apply_to_disk(op, None);

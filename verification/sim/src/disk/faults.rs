@@ -103,9 +103,9 @@ pub struct DiskFault {
     /// Its number in the run.
     pub id: u64,
     pub effect: FaultEffect,
-    /// What it may cost.
+    /// The data that may be lost through it.
     pub loss: PossibleLoss,
-    /// What it may do to votes.
+    /// How it may affect the replica's votes.
     pub risk: VoteRisk,
     pub is_read: bool,
 }

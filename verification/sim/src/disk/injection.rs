@@ -140,7 +140,6 @@ impl Disk {
         };
     }
 
-    /// Injects a fault into a file.
     pub fn inject_fault(&mut self, target: FaultTarget, fault: DiskFault) {
         self.injected_faults.push((fault.id, target));
         self.with_faults(target, |faults| faults.0.push(fault));

@@ -105,7 +105,6 @@ enum State {
     Up(Box<WalStore<Device>>),
 }
 
-/// The log of one node.
 #[derive(Debug)]
 pub struct Disk {
     /// The node's cluster map, as it was last written or read.
@@ -134,7 +133,6 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// The formatted disk of a node.
     pub fn new(
         cluster: ClusterId,
         node: NodeId,

@@ -20,9 +20,7 @@ pub enum DamageSite {
     Summary,
     /// The second copy of a promise.
     Promises,
-    /// A copy of the cluster map.
     Map,
-    /// A copy of the directory's identity.
     Identity,
 }
 

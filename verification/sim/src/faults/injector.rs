@@ -108,7 +108,6 @@ pub enum FaultAction {
     RemoveGroup(GroupId),
 }
 
-/// Chooses the faults of a run.
 pub struct Injector {
     // Each fault has its own stream, so that leaving one out changes no other.
     streams: Rng,

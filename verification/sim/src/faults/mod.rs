@@ -272,7 +272,6 @@ impl TrapPoint {
     }
 }
 
-/// How slow and how faulty disks are.
 #[derive(Clone, Debug)]
 pub struct DiskOptions {
     /// Mean duration of a sync, exponentially distributed, in microseconds.
@@ -338,7 +337,6 @@ pub struct Swarm {
     pub client_count: u32,
     /// Duration of the safety phase, with faults and new operations, in microseconds.
     pub safety: u64,
-    /// Drift of the monotonic clocks.
     pub drift: Drift,
     /// The wall clocks of a majority may be wrong at the same time, so that no node can know the date.
     pub wrong_majority: bool,
@@ -347,7 +345,6 @@ pub struct Swarm {
     /// Mean time for which a single link stays broken before another one breaks, in microseconds, if any do. They only
     /// do in runs with partitions or one-way partitions.
     pub broken_links: Option<u64>,
-    /// A client sends malformed requests.
     pub malformed_client: bool,
     /// The malformed client sends requests at every size limit instead. Never drawn at random, because it puts
     /// megabytes into every log.

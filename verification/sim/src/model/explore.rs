@@ -11,7 +11,6 @@ use stateright::{Checker, CheckerBuilder, Expectation, HasDiscoveries, Model, Pa
 
 use super::{Options, Search};
 
-/// The requirements of the checker on a state.
 pub(super) trait ModelState: Clone + fmt::Debug + Hash + PartialEq + Send + Sync + 'static {}
 impl<T: Clone + fmt::Debug + Hash + PartialEq + Send + Sync + 'static> ModelState for T {}
 

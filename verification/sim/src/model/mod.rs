@@ -134,7 +134,6 @@ pub struct Options {
     pub invariants: Vec<String>,
     /// The maximum length of a path.
     pub depth: Option<usize>,
-    /// The approximate maximum number of states.
     pub states: Option<usize>,
     /// The number of threads. One thread visits states exactly by distance; several do so approximately and may miss
     /// some just below a bound of depth.

@@ -54,6 +54,7 @@ impl TopologyChanges {
     ) -> Option<(String, FaultAction)> {
         let mut nodes = nodes.to_vec();
         shuffle(rng, &mut nodes);
+        // Running nodes come first. The sort is stable, so their order stays random.
         nodes.sort_by_key(|node| !view.running.contains(node));
         let is_open = |group: GroupId| view.groups.iter().any(|fact| fact.group == group);
         match verb {
@@ -78,6 +79,7 @@ impl TopologyChanges {
                 };
                 let is_settled =
                     |fact: &&GroupFact| !fact.may_bootstrap() && fact.joining.is_empty() && fact.retired.is_empty();
+                // A change that was requested for the current version has not taken effect yet.
                 let has_no_request =
                     |fact: &&GroupFact| self.requested_versions.get(&fact.group) != Some(&fact.version);
                 let groups: Vec<&GroupFact> =

@@ -233,6 +233,7 @@ impl Transport {
         }
         let request = (exchange.client.into(), correlation);
         if let Some(result) = exchange.interpret(now, response, request, history) {
+            // Several copies of a request may get a final response, but the call gets only the first.
             return Some((self.exchanges[number].part.take()?, result));
         }
         if says_moved(response) {

@@ -37,6 +37,7 @@ pub(super) fn steps(transaction: &Transaction, replies: &[Reply], keys: &BTreeSe
                 changes.entry(key).or_default().before = Some(value_text(value.as_ref()));
             }
             (Operation::Scan(scan), Some(Reply::Rows(rows))) => {
+                // A scan also observes the keys that it does not return: they have no value.
                 let is_within = |key: &&Key| scan.covers(key) && rows.next.as_ref().is_none_or(|next| *key < next);
                 for key in keys.range(&scan.from..).take_while(|key| key.part() == scan.from.part()).filter(is_within) {
                     let found = rows.rows.binary_search_by(|(other, _)| other.cmp(key));

@@ -110,7 +110,7 @@ impl ClientHistory {
         HistorySize { operations: self.operations, keys: self.registers.keys.len(), accounts: self.accounts.len() }
     }
 
-    /// What was left out, with the number of occurrences.
+    /// The kinds of operation that are not checked, each with its count.
     pub fn left_out(&self) -> &BTreeMap<&'static str, usize> {
         &self.registers.left_out
     }

@@ -39,7 +39,7 @@ pub(super) struct Event {
 #[derive(Debug, Default)]
 pub(super) struct Events {
     pub(super) events: Vec<Event>,
-    /// What was left out, with the number of occurrences.
+    /// The kinds of operation that are not checked, each with its count.
     pub(super) left_out: BTreeMap<&'static str, usize>,
 }
 

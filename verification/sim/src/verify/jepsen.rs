@@ -39,7 +39,7 @@ pub struct Registers {
     pub initial: Initial,
     pub key_count: usize,
     pub account_count: usize,
-    /// What was left out, with the number of occurrences.
+    /// The kinds of operation that are not checked, each with its count.
     pub left_out: BTreeMap<&'static str, usize>,
 }
 

@@ -33,7 +33,7 @@ pub enum Verdict {
     Good,
     /// It has none. Comes with a small part that already has none, whatever the rest was.
     Bad {
-        /// What is concerned, such as "key x" or "account 1"; empty for a single register.
+        /// The subject, such as "key x" or "account 1"; empty for a single register.
         about: String,
         /// The operations of that part, in the order of their calls.
         part: Vec<SourceOperation>,

@@ -79,12 +79,12 @@ struct Return {
 /// The operations that read or change a key.
 #[derive(Default)]
 struct KeyHistory {
-    /// In the order of their returns; `lost_readers` are those of unknown outcome.
+    /// In the order of their returns; `unknown_readers` have no known outcome.
     readers: Vec<usize>,
-    lost_readers: Vec<usize>,
-    /// In the order of their calls, with the latest return so far; `lost_writers` are those of unknown outcome.
+    unknown_readers: Vec<usize>,
+    /// In the order of their calls, with the latest return so far; `unknown_writers` have no known outcome.
     writers: Vec<(usize, u64)>,
-    lost_writers: Vec<usize>,
+    unknown_writers: Vec<usize>,
     /// Every value read, in order, without those that are prefixes of others, and the operation that read it.
     found: Vec<(Arc<str>, usize)>,
     /// It is a number that is added to: a value read does not determine the previous ones.
@@ -125,7 +125,7 @@ impl<'a> Elements<'a> {
         asked: &'a [SearchOperation<'_>],
         initial: &RegisterState,
     ) -> Option<Elements<'a>> {
-        let writers = history.writers.iter().map(|(index, _)| index).chain(&history.lost_writers);
+        let writers = history.writers.iter().map(|(index, _)| index).chain(&history.unknown_writers);
         let texts: Option<Vec<&Arc<str>>> = writers
             .map(|index| match &asked[*index].uses[key].change {
                 Change::Appends(text) | Change::Writes(text) => Some(text),
@@ -192,12 +192,12 @@ impl<'a> SearchPlan<'a> {
                 let history = keys.entry(*key).or_default();
                 let is_known = prepared.return_index.is_some();
                 if how.reads {
-                    if is_known { &mut history.readers } else { &mut history.lost_readers }.push(index);
+                    if is_known { &mut history.readers } else { &mut history.unknown_readers }.push(index);
                 }
                 match (&how.change, prepared.operation.returned) {
                     (Change::Nothing, _) => {}
                     (_, Some(end)) => history.writers.push((index, end)),
-                    (_, None) => history.lost_writers.push(index),
+                    (_, None) => history.unknown_writers.push(index),
                 }
             }
         }
@@ -371,6 +371,7 @@ impl<'a> SearchPlan<'a> {
                 && !self.keys[key].is_sum
                 && !self.keys[key].has_found(text)
             {
+                // Values that no operation has read are all equivalent, which merges nodes of the search.
                 *value = Values::UNSEEN;
             }
             if *value == Values::UNSEEN {
@@ -398,7 +399,7 @@ impl<'a> SearchPlan<'a> {
         let history = &self.keys[&key];
         let from = history.readers.partition_point(|index| self.operations[*index].return_index < Some(next));
         let mut readers = history.readers[from..].iter().copied().filter(|index| !is_taken(*index)).peekable();
-        if readers.peek().is_none() && history.lost_readers.iter().all(|index| is_taken(*index)) {
+        if readers.peek().is_none() && history.unknown_readers.iter().all(|index| is_taken(*index)) {
             return ValueFate::Forgotten;
         }
 
@@ -411,7 +412,7 @@ impl<'a> SearchPlan<'a> {
             let writers = history.writers[from..].iter().map(|(index, _)| *index);
             let writers = writers.take_while(|index| self.operations[*index].operation.call <= end);
             let changes = writers
-                .chain(history.lost_writers.iter().copied())
+                .chain(history.unknown_writers.iter().copied())
                 .filter(|index| *index != reader && self.operations[*index].operation.call <= end && !is_taken(*index))
                 .map(|index| &self.operations[index].uses[&key].change);
             let mut appends = false;
@@ -464,11 +465,12 @@ fn uses(steps: &[(u32, KeyEffect)]) -> BTreeMap<u32, KeyAccess> {
 /// Assigns each operation a bit for the time that it is open, and lists the returns; nothing if there are not enough
 /// bits.
 fn returns(asked: &mut [SearchOperation<'_>]) -> Option<Vec<Return>> {
-    let mut events: Vec<(u64, bool, usize)> = Vec::new();
+    let mut events = Vec::new();
     for (index, SearchOperation { operation, .. }) in asked.iter().enumerate() {
         events.push((operation.call, false, index));
         events.extend(operation.returned.map(|at| (at, true, index)));
     }
+    // Calls sort before returns of the same time, so such operations count as concurrent.
     events.sort_unstable();
     let mut slots: [Option<usize>; MAX_OPEN] = [None; MAX_OPEN];
     let mut returns = Vec::new();
@@ -520,13 +522,14 @@ struct VisitedNodes {
 impl VisitedNodes {
     /// Adds a node, unless there is one that can reach everything that it can.
     fn insert(&mut self, node: &SearchNode, unknown: u128) -> bool {
-        let rivals = self.nodes.entry((node.next, node.held.clone(), node.taken & !unknown)).or_default();
+        let others = self.nodes.entry((node.next, node.held.clone(), node.taken & !unknown)).or_default();
+        // An operation of unknown outcome need never take effect, so a node that has used fewer of them dominates.
         let spent = node.taken & unknown;
-        if rivals.iter().any(|other| other & !spent == 0) {
+        if others.iter().any(|other| other & !spent == 0) {
             return false;
         }
-        rivals.retain(|other| spent & !other != 0);
-        rivals.push(spent);
+        others.retain(|other| spent & !other != 0);
+        others.push(spent);
         self.count += 1;
         true
     }

@@ -125,7 +125,9 @@ fn receive(
     let received = match frame::decode(bytes).and_then(|frame| decode(link, frame).map_err(FrameError::Body)) {
         Ok(received) => received,
         Err(error) => {
-            cluster.transport.network.stream(link).0.tainted |= tainted;
+            // Only a frame that the network has damaged may fail to decode, and `refuse` checks that.
+            let (stream, _) = cluster.transport.network.stream(link);
+            stream.tainted |= tainted;
             return cluster.transport.refuse(ctx, &cluster.nodes, link, &error);
         }
     };

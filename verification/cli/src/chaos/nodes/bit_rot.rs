@@ -35,7 +35,6 @@ struct Flip {
 }
 
 impl Flip {
-    /// The number of hard links to the file.
     fn link_count(&self) -> u64 {
         self.file.metadata().map_or(0, |metadata| metadata.nlink())
     }

@@ -156,7 +156,6 @@ impl Nodes {
         self.local.settings().nodes().iter().map(|node| node.id).collect()
     }
 
-    /// The nodes that are running and not paused.
     pub(super) fn running(&self) -> Vec<NodeId> {
         let is_up = |node: &NodeId| !self.down.contains(node) && !self.paused.contains(node);
         self.all().into_iter().filter(is_up).collect()

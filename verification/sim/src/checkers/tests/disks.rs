@@ -617,7 +617,6 @@ fn node_of(incarnation: Incarnation) -> NodeId {
     NodeId(incarnation.0 as u16 % 10)
 }
 
-/// The first entry of a group.
 fn bootstrap_entry(incarnations: &[Incarnation]) -> Entry {
     let capacity = drachma_protocol::message::command::Capacity::default();
     let start = LeaderStart { ballot: ballot(1, 1), members: Some(voters(incarnations)), capacity };

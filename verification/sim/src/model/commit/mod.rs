@@ -114,7 +114,6 @@ pub(super) struct State {
     violation: Option<RuleViolation>,
 }
 
-/// One step of the model.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Action {
     Deliver(Packet),

@@ -106,7 +106,6 @@ pub(super) struct PermanentFacts {
 }
 
 impl Group {
-    /// Handles the mover's request for a piece.
     pub(super) fn pull(&mut self, pull: PieceRequest) {
         let before =
             self.copying.as_ref().map(|copying| copying.export.clone()).filter(|export| export.stream() == pull.stream);

@@ -37,7 +37,6 @@ use crate::model::shared::Hashed;
 /// The groups; group `n` has the nodes `2n-1` and `2n`, of which one leads. Only `bundles` has the third.
 pub(super) const GROUPS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];
 
-/// The initial balance of an account.
 pub(super) const BALANCE: u128 = 10;
 
 /// Short enough that preparing ends before anything is sent again: one timer less on the way to an abort.
@@ -261,7 +260,6 @@ impl Node {
         Node { now: self.now, ..Node::new(usize::from(self.id.0) - 1, self.setup) }
     }
 
-    /// The next deadline of its roles.
     pub(super) fn deadline(&self) -> Option<Time> {
         [self.coordinator.deadline(), self.participant.deadline(), self.mover.as_ref().and_then(Mover::deadline)]
             .into_iter()

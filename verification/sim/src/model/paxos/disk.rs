@@ -12,7 +12,6 @@ use crate::model::shared::{Hashed, digest};
 /// An entry of the log with its digest.
 pub(super) type Entry = Hashed<Bytes>;
 
-/// The log of one node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
     /// The sum of the synced records, as recovery finds it.
@@ -152,7 +151,6 @@ impl Disk {
         digest(&(promise, accepted, chosen, maybe_truncated, lost_tail, reached, remembered, entries))
     }
 
-    /// The number of durable entries.
     pub(super) fn synced_len(&self) -> u64 {
         self.durable.len().0
     }

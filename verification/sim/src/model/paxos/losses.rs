@@ -15,7 +15,6 @@ use super::node::{FOUNDERS, Node};
 use super::{PaxosModel, State, node_at};
 use crate::model::shared::{Hashed, digest};
 
-/// The name of the invariant.
 pub(super) const LOST_TAILS: &str = "lost-tails";
 
 /// The logs of the leaders that some disks can elect, as digests; `None` if a role panics.

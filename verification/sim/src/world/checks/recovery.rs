@@ -36,7 +36,7 @@ pub(crate) struct Watchdog {
     pub(crate) is_recovery_optional: bool,
 }
 
-/// What is still being done after the healing, when that was last looked at.
+/// The work that was still unfinished at the last check after the healing.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Progress {
     /// The number of requests with a response, of rows in the backup, and of the bookkeeper's steps.

@@ -428,6 +428,7 @@ fn start(ctx: &mut Context<'_>, nodes: &Nodes, rng: &mut Rng) -> Result<Process,
     let cluster_id = nodes.cluster_id();
     let tip = ctx.history.backup.resume(&BackupHeader { id: BACKUP, cluster: cluster_id, origin })?;
     let windows = &ctx.history.windows;
+    // Two of three indexes are out of range, so at most a third of the processes read old windows again.
     let earlier = windows.get(rng.below(3 * windows.len() as u64 + 1) as usize).map(|record| record.window.since);
     let (since, filter, work) = match earlier.filter(|since| *since < tip.end && !is_last) {
         Some(since) if rng.chance(25) => (since, ChangeFilter::ALL, Mode::Again { end: tip.end, client: TENANT }),

@@ -135,6 +135,7 @@ impl Clients {
         from: NodeId,
         response: &Response,
     ) {
+        // Special clients are numbered after the ordinary ones.
         if client == ctx.swarm.client_count + auditor::CLIENT {
             return self.auditor.on_response(ctx, &cluster.shards, correlation, response);
         }
@@ -156,6 +157,7 @@ impl Clients {
         }
         // The malformed client ignores its responses.
         let Some(requester) = self.ordinary.get_mut(client as usize) else { return };
+        // The client appends completed reads to the history, so those beyond this length are new.
         let reads = ctx.history.reads.len();
         let settled = requester.on_response(ctx.now, from, correlation, response, &mut ctx.history);
         for (txn, outcome) in settled {

@@ -75,13 +75,16 @@ impl Submitter {
         }
         let Some((group, catalog)) = runtime.placer_monitor.catalog(&cluster.memberships) else { return };
         let open: Vec<_> = catalog.open().map(|event| (event.number, event.state)).collect();
-        let paused =
-            open.iter().filter(|(_, state)| *state == EventState::Paused).map(|event| CatalogOrder::Resume(event.0));
+        let paused = open
+            .iter()
+            .filter(|(_, state)| *state == EventState::Paused)
+            .map(|(number, _)| CatalogOrder::Resume(*number));
         let dead_after = |value| CatalogOrder::Set(vec![(Setting::DeadAfter, value)]);
         let settings = balancing::orders(ctx, cluster, catalog);
         let orders: Vec<CatalogOrder> = match (rng.below(100), open.is_empty()) {
             _ if !settings.is_empty() => settings,
             _ if ctx.healed => {
+                // After the healing every open event must end, so remove whatever keeps one waiting.
                 let waits_too_long = !open.is_empty() && catalog.policy.get(Setting::DeadAfter) > DEAD_AFTER;
                 let blocked = catalog
                     .open()
@@ -142,6 +145,7 @@ impl Submitter {
         let grows = moves && changes && ctx.swarm.new_groups > 0;
         let group = pick(rng, &data);
         let (kind, goals) = match rng.below(100) {
+            // An operator retries, so the same request may arrive twice.
             0..10 => return self.last_request.clone(),
             10..16 if grows && self.planned == 0 => {
                 (ClusterEventKind::ScaleUp, self.scale_up(cluster, member_operator, rng)?)

@@ -178,8 +178,10 @@ impl BitRot {
             }
             cluster.nodes[node].is_at_risk |= fault.risk == VoteRisk::Loss;
             *bias = bias.after(target);
-            ctx.count(CoverageKind::BitRot, DamageSite::ALL[site as usize].1);
-            ctx.count(CoverageKind::BitRot, DamageKind::ALL[kind as usize].1);
+            let (_, site_name) = DamageSite::ALL[site as usize];
+            let (_, kind_name) = DamageKind::ALL[kind as usize];
+            ctx.count(CoverageKind::BitRot, site_name);
+            ctx.count(CoverageKind::BitRot, kind_name);
             ctx.count(
                 CoverageKind::BitRot,
                 if cluster.nodes[node].is_up() { "while it runs" } else { "while it is stopped" },
