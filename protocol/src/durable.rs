@@ -19,12 +19,10 @@ pub struct PersistToken(pub u64);
 pub struct Durable<T>(T);
 
 impl<T> Durable<T> {
-    /// The message's content.
     pub fn get(&self) -> &T {
         &self.0
     }
 
-    /// The message's content.
     pub fn into_inner(self) -> T {
         self.0
     }
@@ -47,7 +45,15 @@ impl<T: Decode> Decode for Durable<T> {
 pub struct DurabilityGate<M> {
     last_issued: PersistToken,
     persisted: PersistToken,
-    held: VecDeque<(PersistToken, NodeId, M)>,
+    held: VecDeque<HeldMessage<M>>,
+}
+
+#[derive(Clone, Debug)]
+struct HeldMessage<M> {
+    /// The last write that must be on disk before the message is sent.
+    after: PersistToken,
+    to: NodeId,
+    message: M,
 }
 
 impl<M> Default for DurabilityGate<M> {
@@ -69,7 +75,7 @@ impl<M> DurabilityGate<M> {
 
     /// Holds a message for `to` until all writes that were started so far are on disk.
     pub fn hold<T>(&mut self, to: NodeId, value: T, message: impl FnOnce(Durable<T>) -> M) {
-        self.held.push_back((self.last_issued, to, message(Durable(value))));
+        self.held.push_back(HeldMessage { after: self.last_issued, to, message: message(Durable(value)) });
     }
 
     /// Records that everything up to `token` is on disk.
@@ -87,20 +93,19 @@ impl<M> DurabilityGate<M> {
     /// The next message that may be sent, in the order of [`DurabilityGate::hold`]. `early` selects messages that skip
     /// the wait, which only planted bugs do.
     pub fn release(&mut self, early: impl Fn(&M) -> bool) -> Option<(NodeId, M)> {
-        let (token, _, message) = self.held.front()?;
-        if *token > self.persisted && !early(message) {
+        let first = self.held.front()?;
+        if first.after > self.persisted && !early(&first.message) {
             return None;
         }
-        self.held.pop_front().map(|(_, to, message)| (to, message))
+        self.held.pop_front().map(|held| (held.to, held.message))
     }
 
     /// The message that [`DurabilityGate::release`] returns next, if its writes are on disk.
     pub fn ready(&self) -> Option<(NodeId, &M)> {
-        self.held.front().filter(|(token, ..)| *token <= self.persisted).map(|(_, to, message)| (*to, message))
+        self.held.front().filter(|held| held.after <= self.persisted).map(|held| (held.to, &held.message))
     }
 
-    /// All held messages.
     pub fn held(&self) -> impl Iterator<Item = (NodeId, &M)> {
-        self.held.iter().map(|(_, to, message)| (*to, message))
+        self.held.iter().map(|held| (held.to, &held.message))
     }
 }

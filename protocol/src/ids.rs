@@ -196,7 +196,7 @@ impl Incarnation {
 pub struct Ballot {
     /// Grows with each election.
     pub round: u64,
-    /// The replica that leads with this ballot.
+    /// The replica that leads with it, so that no two candidates have the same ballot.
     pub replica: ReplicaId,
 }
 wire_struct!(Ballot { round, replica });
@@ -322,7 +322,6 @@ wire_struct!(Age { counter, id });
 /// The destination of a response: a connection of the gateway, and the request on it. Only valid on its own node.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Origin {
-    /// The gateway's connection.
     pub connection: u64,
     /// The client's correlation id.
     pub correlation: u64,
@@ -331,7 +330,6 @@ pub struct Origin {
 /// The position of a command in the log.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct CommandRef {
-    /// The entry.
     pub slot: Slot,
     /// The index of the command in the entry, from 0.
     pub index: u32,

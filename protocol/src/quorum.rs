@@ -28,7 +28,6 @@ impl Quorum {
         count >= self.size()
     }
 
-    /// The number of voters.
     pub fn replicas(self) -> usize {
         self.replicas
     }

@@ -26,7 +26,6 @@ impl Rng {
         Rng { state: [next(), next(), next(), next()] }
     }
 
-    /// The next 64 bits.
     pub fn next_u64(&mut self) -> u64 {
         let [a, b, c, d] = self.state;
         let result = b.wrapping_mul(5).rotate_left(7).wrapping_mul(9);
@@ -36,7 +35,6 @@ impl Rng {
         result
     }
 
-    /// The next 128 bits.
     pub fn next_u128(&mut self) -> u128 {
         u128::from(self.next_u64()) << 64 | u128::from(self.next_u64())
     }

@@ -31,7 +31,6 @@ pub enum GivenDate {
     Local(Date),
     /// The start of today or of an earlier day.
     DayStart {
-        /// The present.
         now: Date,
         /// 0 for today, 1 for yesterday.
         days_ago: u8,
@@ -72,7 +71,6 @@ impl From<Date> for GivenDate {
 /// Selects which of a transfer's two dates a list or report uses.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum DateBasis {
-    /// The date of its posting.
     #[default]
     Posted,
     /// Its effective date; for a transfer without one, the date of its posting.
@@ -111,7 +109,6 @@ wire_newtype!(Span, LogTime, Date, Timestamp);
 strict_field!(Span, Date);
 
 impl Span {
-    /// A duration of `millis` milliseconds.
     pub const fn from_millis(millis: u64) -> Span {
         Span(millis * 1000)
     }
@@ -166,7 +163,6 @@ impl From<Date> for Timestamp {
 }
 
 impl Timestamp {
-    /// The following timestamp.
     #[must_use]
     pub fn next(self) -> Timestamp {
         Timestamp(self.0.saturating_add(1))

@@ -10,7 +10,7 @@ use unicode_normalization::UnicodeNormalization;
 
 use crate::amount::Amount;
 use crate::error::{Code, Error};
-use crate::note::{hash128, kind_parts};
+use crate::note::hash128;
 use crate::plan::check_reference;
 use crate::request::{AccountRef, LEGS_LIMIT, LedgerRef, METADATA_ENTRIES_LIMIT, METADATA_LIMIT};
 use crate::stored::VerifiedRecord;
@@ -24,22 +24,22 @@ const _: () = assert!(
     "nodes must tag the largest payment"
 );
 
-/// The outcomes that a list has.
+/// Which transactions a list has, by their outcome.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Outcomes {
-    /// Commits.
+    /// Only those that have committed.
     #[default]
     Committed,
     /// Rejections, and cancelled names.
     Rejected,
-    /// Both.
+    /// Those that have committed, and those that were rejected.
     Any,
 }
 
 /// Selects named transactions. One must match all parts that are given.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct TransactionFilter {
-    /// One of its ledgers.
+    /// Only transactions that touch this ledger.
     pub ledger: Option<LedgerRef>,
     /// An account of `ledger` that it creates, or that is on either side of one of its transfers. The account need not
     /// exist.
@@ -49,7 +49,7 @@ pub struct TransactionFilter {
     /// One of its texts as a whole, whatever the case of its letters: its name or that of the payment that it
     /// captures, releases or reverses, each with or without its home; its reference; or a value of its metadata.
     pub text: Option<String>,
-    /// Its exact reference.
+    /// Only transactions with exactly this reference.
     pub reference: Option<String>,
     /// Up to [`METADATA_FILTERS_LIMIT`] exact pairs of its metadata.
     pub metadata: BTreeMap<String, String>,
@@ -210,8 +210,8 @@ fn hashes(VerifiedRecord { record, note }: &VerifiedRecord) -> BTreeSet<u128> {
     };
     let mut all = BTreeSet::from(of_name(&record.name));
     let Some(note) = note else { return all };
-    all.extend(kind_parts(&note.kind).1.into_iter().flat_map(of_name));
+    all.extend(note.kind.earlier().into_iter().flat_map(of_name));
     all.extend(note.reference.iter().flat_map(|text| [hash_of_text(text), hash_of_reference(text)]));
-    all.extend(note.metadata.iter().flat_map(|pair| [hash_of_text(pair.1), hash_of_pair(pair)]));
+    all.extend(note.metadata.iter().flat_map(|pair @ (_, value)| [hash_of_text(value), hash_of_pair(pair)]));
     all
 }

@@ -46,11 +46,10 @@ const LONG_QUEUE: usize = 200;
 /// An event as it is sent.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Delivery {
-    /// The event's id.
+    /// The event's id, which is the same in every attempt.
     pub id: EventId,
     /// When it happened.
     pub at: Date,
-    /// The body of the request.
     pub body: Arc<[u8]>,
 }
 
@@ -103,7 +102,6 @@ pub enum DeliveryVerdict {
     },
     /// The schedule has dropped the event. Store it durably **before** you store the cursor again.
     SetAside(Delivery),
-    /// The attempt was a probe.
     Probed,
 }
 

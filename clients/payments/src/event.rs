@@ -54,7 +54,6 @@ impl FromStr for EventId {
     }
 }
 
-/// The type of an event.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum EventKind {
     /// A payment, hold, capture, release or reversal has committed.
@@ -63,7 +62,6 @@ pub enum EventKind {
     TransactionRejected,
     /// A transfer of a hold has expired.
     HoldExpired,
-    /// An account was created.
     AccountCreated,
     /// An account has got new controls or metadata, or was closed or opened again.
     AccountUpdated,
@@ -74,7 +72,7 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    /// All types.
+    /// Every type, in the order of declaration.
     pub const ALL: [EventKind; 7] = [
         EventKind::TransactionCommitted,
         EventKind::TransactionRejected,
@@ -118,18 +116,15 @@ pub struct Event {
     pub cursor: ChangeCursor,
     /// When it happened.
     pub at: Date,
-    /// What happened.
     pub what: EventContent,
 }
 
-/// The content of an [`Event`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum EventContent {
     /// A named transaction has its outcome. It appears whole, whatever the filter.
     Named(Box<Receipt>),
     /// A transaction has committed that has no name, or whose record the user may not see.
     Raw {
-        /// Its identity.
         txn: TxnId,
         /// Its transfers, as far as the filter selects them and the user may read them.
         transfers: Vec<Line>,
@@ -143,36 +138,31 @@ pub enum EventContent {
         /// The payment that held it, if that has a record that the user may see.
         title: Option<Title>,
     },
-    /// An account was created.
     Created {
-        /// Its ledger.
         ledger: Ledger,
-        /// Its name, or its number if it has none.
+        /// The account's name, or its number if it has none.
         name: AccountRef,
         /// Its number, code and flags.
         account: NewAccount,
     },
     /// An account was closed, or opened again.
     Switched {
-        /// Its ledger.
         ledger: Ledger,
-        /// Its name, or its number if it has none.
+        /// The account's name, or its number if it has none.
         name: AccountRef,
         /// Whether it is closed after the transaction.
         is_closed: bool,
     },
     /// An account has got new controls or metadata. Forcing a transfer is no such event.
     Updated {
-        /// Its ledger.
         ledger: Ledger,
-        /// Its name, or its number if it has none.
+        /// The account's name, or its number if it has none.
         name: AccountRef,
         /// What has changed, and who did it.
         change: Box<ControlsChange>,
     },
     /// A ledger's periods were closed. All their transfers come before this event.
     PeriodClosed {
-        /// The ledger.
         ledger: Ledger,
         /// The first date that stays open.
         before: Date,
@@ -181,7 +171,6 @@ pub enum EventContent {
     },
     /// A setting of a ledger was set.
     LedgerUpdated {
-        /// The ledger.
         ledger: Ledger,
         /// The setting. Its value is not part of the event.
         setting: LedgerSetting,
@@ -191,7 +180,6 @@ pub enum EventContent {
 }
 
 impl Event {
-    /// Its type.
     pub fn kind(&self) -> EventKind {
         match &self.what {
             EventContent::Named(receipt) => outcome_kind(receipt.outcome),
@@ -239,9 +227,7 @@ pub struct EventLookups {
 /// The answers to [`EventLookups`]. Whatever is missing appears as a number.
 #[derive(Default)]
 pub struct EventLookupResults {
-    /// The ledgers.
     pub ledgers: Ledgers,
-    /// The names of accounts.
     pub names: BTreeMap<AccountId, AccountRef>,
     /// The titles of the transactions whose records the user may see.
     pub titles: Titles,
@@ -260,46 +246,68 @@ impl EventLookupResults {
     }
 }
 
-/// An event before the lookups.
+/// The fields of a transfer or a new account that a filter examines.
+pub struct EventSubject {
+    pub ledger: u32,
+    /// The debit and the credit account, or the new account twice.
+    pub accounts: [AccountId; 2],
+    pub code: u16,
+}
+
+/// An event that still has numbers in place of the names that must be looked up.
+struct DraftEvent {
+    id: EventId,
+    cursor: ChangeCursor,
+    at: Date,
+    draft: Draft,
+}
+
+/// The content of a [`DraftEvent`].
 enum Draft {
     Named(Box<VerifiedRecord>),
-    /// The transaction, its transfers, and the accounts whose debits it forces.
-    Raw(TxnId, Vec<(Effect, Transfer)>, Vec<AccountId>),
+    Raw { txn: TxnId, transfers: Vec<RawTransfer>, forced_debits: Vec<AccountId> },
     Expired(Box<PendingTransfer>),
-    Created(NewAccount, AccountRef),
+    Created { account: NewAccount, name: AccountRef },
     Switched(AccountClosure),
-    Updated(Box<(UpdateRecord, Option<TxnName>)>),
-    Closed(PeriodFence, Option<UserName>),
-    LedgerUpdated(u32, LedgerSetting, Option<UserName>),
+    Updated { update: Box<UpdateRecord>, transaction: Option<TxnName> },
+    Closed { fence: PeriodFence, by: Option<UserName> },
+    LedgerUpdated { ledger: u32, setting: LedgerSetting, by: Option<UserName> },
+}
+
+struct RawTransfer {
+    effect: Effect,
+    transfer: Transfer,
 }
 
 impl Draft {
     fn kind(&self) -> EventKind {
         match self {
             Draft::Named(stored) => outcome_kind(stored.record.decision.outcome),
-            Draft::Raw(..) => EventKind::TransactionCommitted,
+            Draft::Raw { .. } => EventKind::TransactionCommitted,
             Draft::Expired(_) => EventKind::HoldExpired,
-            Draft::Created(..) => EventKind::AccountCreated,
-            Draft::Switched(_) | Draft::Updated(_) => EventKind::AccountUpdated,
-            Draft::Closed(..) => EventKind::PeriodClosed,
-            Draft::LedgerUpdated(..) => EventKind::LedgerUpdated,
+            Draft::Created { .. } => EventKind::AccountCreated,
+            Draft::Switched(_) | Draft::Updated { .. } => EventKind::AccountUpdated,
+            Draft::Closed { .. } => EventKind::PeriodClosed,
+            Draft::LedgerUpdated { .. } => EventKind::LedgerUpdated,
         }
     }
 
     fn id(&self, txn: TxnId) -> EventId {
         let (account, txn) = match self {
-            Draft::Named(_) | Draft::Raw(..) | Draft::LedgerUpdated(..) => (None, Some(txn)),
+            Draft::Named(_) | Draft::Raw { .. } | Draft::LedgerUpdated { .. } => (None, Some(txn)),
             // An expiry or a creation happens only once, but any of several transactions may cause it, so the
             // transaction's id is left out.
             Draft::Expired(hold) => (None, Some(TxnId::from(&hold.transfer))),
-            Draft::Created(new, _) => (Some(new.id), None),
+            Draft::Created { account, .. } => (Some(account.id), None),
             Draft::Switched(switch) => (Some(switch.account), Some(txn)),
             // After a restore, another transaction may close the same period.
-            Draft::Closed(PeriodFence { ledger, before }, _) => {
+            Draft::Closed { fence: PeriodFence { ledger, before }, .. } => {
                 (None, Some(TxnId { id: TransferId(before.0.into()), first: AccountId::of_ledger(*ledger) }))
             }
             // A transaction may close an account and update it, so the type alone would give both one id.
-            Draft::Updated(update) => return EventId::of("account.terms", Some(update.0.updated.account), Some(txn)),
+            Draft::Updated { update, .. } => {
+                return EventId::of("account.terms", Some(update.updated.account), Some(txn));
+            }
         };
         EventId::of(self.kind().name(), account, txn)
     }
@@ -307,23 +315,23 @@ impl Draft {
     fn finish(self, lookups: &EventLookupResults) -> EventContent {
         match self {
             Draft::Named(stored) => EventContent::Named(Box::new(stored.receipt(&lookups.ledgers, false))),
-            Draft::Raw(txn, moves, forced) => {
-                let line = |(effect, transfer): &(Effect, Transfer)| Line {
-                    forced: *effect != Effect::Released && forced.contains(&transfer.debit),
+            Draft::Raw { txn, transfers, forced_debits } => {
+                let line = |RawTransfer { effect, transfer }: &RawTransfer| Line {
+                    forced: *effect != Effect::Released && forced_debits.contains(&transfer.debit),
                     ..lookups.line(*effect, transfer)
                 };
-                EventContent::Raw { txn, transfers: moves.iter().map(line).collect() }
+                EventContent::Raw { txn, transfers: transfers.iter().map(line).collect() }
             }
-            Draft::Updated(update) => {
-                let (raw, transaction) = *update;
-                let ledger = lookups.ledgers.by_number(raw.updated.ledger);
-                let name = lookups.name(raw.updated.account);
-                EventContent::Updated { change: Box::new(ControlsChange::of(&ledger, raw, transaction)), ledger, name }
+            Draft::Updated { update, transaction } => {
+                let ledger = lookups.ledgers.by_number(update.updated.ledger);
+                let name = lookups.name(update.updated.account);
+                let change = Box::new(ControlsChange::of(&ledger, *update, transaction));
+                EventContent::Updated { ledger, name, change }
             }
-            Draft::Closed(PeriodFence { ledger, before }, by) => {
+            Draft::Closed { fence: PeriodFence { ledger, before }, by } => {
                 EventContent::PeriodClosed { ledger: lookups.ledgers.by_number(ledger), before, by }
             }
-            Draft::LedgerUpdated(ledger, setting, by) => {
+            Draft::LedgerUpdated { ledger, setting, by } => {
                 EventContent::LedgerUpdated { ledger: lookups.ledgers.by_number(ledger), setting, by }
             }
             Draft::Expired(hold) => EventContent::Expired {
@@ -331,7 +339,7 @@ impl Draft {
                 transfer: Box::new(lookups.line(Effect::Released, &hold.transfer)),
                 title: lookups.titles.get(&hold.begun_by).cloned(),
             },
-            Draft::Created(account, name) => {
+            Draft::Created { account, name } => {
                 EventContent::Created { ledger: lookups.ledgers.by_number(account.ledger), name, account }
             }
             Draft::Switched(AccountClosure { account, ledger, is_closed }) => EventContent::Switched {
@@ -348,7 +356,7 @@ pub struct EventBatch {
     grant: Grant,
     filter: ChangeFilter,
     kinds: Vec<EventKind>,
-    drafts: Vec<(EventId, ChangeCursor, Date, Draft)>,
+    drafts: Vec<DraftEvent>,
 }
 
 impl EventBatch {
@@ -375,11 +383,9 @@ impl EventBatch {
         ChangeFilter { account: None, code: None, keys: None, ..filter.clone() }
     }
 
-    /// The ledger, the accounts and the code of each transfer and creation in the event of a record. A filter that
-    /// matches one selects it.
-    pub fn subjects(record: Record) -> Vec<(u32, [AccountId; 2], u16)> {
-        let stored = VerifiedRecord::from(record);
-        stored.subjects().collect()
+    /// The transfers and creations in the event of a record. A filter that matches one selects the event.
+    pub fn subjects(record: Record) -> Vec<EventSubject> {
+        VerifiedRecord::from(record).subjects().collect()
     }
 
     /// Where to start reading for the events after a cursor. This skips the accounts that the cluster was created with:
@@ -388,12 +394,10 @@ impl EventBatch {
         if from.timestamp == Timestamp(0) { ChangeCursor::before(from.cluster, Timestamp(1)) } else { from }
     }
 
-    /// The number of its events.
     pub fn len(&self) -> usize {
         self.drafts.len()
     }
 
-    /// Whether it has no events.
     pub fn is_empty(&self) -> bool {
         self.drafts.is_empty()
     }
@@ -408,9 +412,15 @@ impl EventBatch {
         let drafts = transitions(&selected).into_iter().chain(updates).chain(own);
         let drafts = drafts.filter(|draft| self.kinds.is_empty() || self.kinds.contains(&draft.kind()));
         let count = self.drafts.len();
-        self.drafts.extend(drafts.map(|draft| (draft.id(first.txn), before, first.at.date, draft)));
-        if let Some((_, cursor, ..)) = self.drafts[count..].last_mut() {
-            *cursor = ChangeCursor::after(before.cluster, first);
+        self.drafts.extend(drafts.map(|draft| DraftEvent {
+            id: draft.id(first.txn),
+            cursor: before,
+            at: first.at.date,
+            draft,
+        }));
+        // Only the last event may point past the transaction, or a consumer that stops in between would lose the rest.
+        if let Some(last) = self.drafts[count..].last_mut() {
+            last.cursor = ChangeCursor::after(before.cluster, first);
         }
     }
 
@@ -421,13 +431,13 @@ impl EventBatch {
             let updated =
                 *row.what.updated().filter(|update| !update.only_forces() && self.filter.selects(&row.what))?;
             if let Some(setting) = updated.setting {
-                return Some(Draft::LedgerUpdated(updated.ledger, setting, row.by.clone()));
+                return Some(Draft::LedgerUpdated { ledger: updated.ledger, setting, by: row.by.clone() });
             }
             if updated.account.is_definition() {
-                return PeriodFence::of(&updated).map(|closing| Draft::Closed(closing, row.by.clone()));
+                return PeriodFence::of(&updated).map(|fence| Draft::Closed { fence, by: row.by.clone() });
             }
             let raw = UpdateRecord { updated, at: row.at.date, transaction: row.txn, by: row.by.clone() };
-            Some(Draft::Updated(Box::new((raw, name.cloned()))))
+            Some(Draft::Updated { update: Box::new(raw), transaction: name.cloned() })
         };
         rows.iter().filter(|row| !row.is_part_of_definition(rows)).filter_map(draft).collect()
     }
@@ -444,9 +454,9 @@ impl EventBatch {
                 let stored = VerifiedRecord::from(record);
                 (!selected.is_empty() || stored.matches(&self.filter)).then(|| Draft::Named(Box::new(stored)))
             }
-            None => Some(moves(selected)).filter(|moves| !moves.is_empty()).map(|moves| {
+            None => Some(raw_transfers(selected)).filter(|transfers| !transfers.is_empty()).map(|transfers| {
                 let forced = rows.iter().filter_map(|row| row.what.updated()).filter(|update| update.forced);
-                Draft::Raw(txn, moves, forced.map(|update| update.account).collect())
+                Draft::Raw { txn, transfers, forced_debits: forced.map(|update| update.account).collect() }
             }),
         }
     }
@@ -457,24 +467,24 @@ impl EventBatch {
         let mut names = BTreeSet::new();
         let mut records = BTreeSet::new();
         let mut transfers = Vec::new();
-        for (.., draft) in &self.drafts {
+        for DraftEvent { draft, .. } in &self.drafts {
             match draft {
                 Draft::Named(stored) => ledgers.extend(stored.ledgers().iter().copied()),
-                Draft::Raw(_, moves, _) => transfers.extend(moves.iter().map(|(_, transfer)| transfer)),
+                Draft::Raw { transfers: raw, .. } => transfers.extend(raw.iter().map(|raw| &raw.transfer)),
                 Draft::Expired(hold) => {
                     transfers.push(&hold.transfer);
                     records.insert(hold.begun_by);
                 }
-                Draft::Created(new, _) => _ = ledgers.insert(new.ledger),
-                Draft::Closed(closing, _) => _ = ledgers.insert(closing.ledger),
-                Draft::LedgerUpdated(ledger, ..) => _ = ledgers.insert(*ledger),
+                Draft::Created { account, .. } => _ = ledgers.insert(account.ledger),
+                Draft::Closed { fence, .. } => _ = ledgers.insert(fence.ledger),
+                Draft::LedgerUpdated { ledger, .. } => _ = ledgers.insert(*ledger),
                 Draft::Switched(switch) => {
                     ledgers.insert(switch.ledger);
                     names.insert(switch.account);
                 }
-                Draft::Updated(update) => {
-                    ledgers.insert(update.0.updated.ledger);
-                    names.insert(update.0.updated.account);
+                Draft::Updated { update, .. } => {
+                    ledgers.insert(update.updated.ledger);
+                    names.insert(update.updated.account);
                 }
             }
         }
@@ -491,7 +501,7 @@ impl EventBatch {
     pub fn finish(self, lookups: &EventLookupResults) -> Vec<Event> {
         self.drafts
             .into_iter()
-            .map(|(id, cursor, at, draft)| Event { id, cursor, at, what: draft.finish(lookups) })
+            .map(|DraftEvent { id, cursor, at, draft }| Event { id, cursor, at, what: draft.finish(lookups) })
             .collect()
     }
 }
@@ -506,7 +516,7 @@ fn transitions(rows: &[&ChangeContent]) -> Vec<Draft> {
         match &**transition {
             Transition::Created((new, _)) if new.id.is_definition() => {}
             Transition::Created((new, label)) => {
-                created.push(Draft::Created(*new, AccountRef::of(new.id, label.as_ref())))
+                created.push(Draft::Created { account: *new, name: AccountRef::of(new.id, label.as_ref()) })
             }
             // A transaction may close an account and open it again. Two events would have one id.
             Transition::Switched(switch) => _ = switched.insert(switch.account, *switch),
@@ -520,32 +530,34 @@ fn transitions(rows: &[&ChangeContent]) -> Vec<Draft> {
 }
 
 /// What a transaction has done with money, by its rows alone.
-fn moves(rows: &[&ChangeContent]) -> Vec<(Effect, Transfer)> {
+fn raw_transfers(rows: &[&ChangeContent]) -> Vec<RawTransfer> {
     let content = |transfer: &Transfer| (transfer.debit, transfer.credit, transfer.amount);
     // A capture is also a posting, which comes after it, and must not count twice.
-    let mut moves = Vec::new();
+    let mut transfers = Vec::new();
     let mut captures = BTreeMap::<_, Vec<usize>>::new();
     for row in rows {
         match row {
             ChangeContent::Transition(transition) => {
                 let Transition::Hold(hold) = &**transition else { continue };
                 match hold.state {
-                    PendingState::Open => moves.push((Effect::Held, hold.transfer)),
-                    PendingState::Voided => moves.push((Effect::Released, hold.transfer)),
+                    PendingState::Open => transfers.push(RawTransfer { effect: Effect::Held, transfer: hold.transfer }),
+                    PendingState::Voided => {
+                        transfers.push(RawTransfer { effect: Effect::Released, transfer: hold.transfer })
+                    }
                     PendingState::Expired => {}
                     PendingState::Posted => {
                         let captured = Transfer { amount: hold.posted, ..hold.transfer };
-                        captures.entry(content(&captured)).or_default().push(moves.len());
-                        moves.push((Effect::Captured, captured));
+                        captures.entry(content(&captured)).or_default().push(transfers.len());
+                        transfers.push(RawTransfer { effect: Effect::Captured, transfer: captured });
                     }
                 }
             }
             ChangeContent::Posted(posting) => match captures.get_mut(&content(&posting.transfer)).and_then(Vec::pop) {
-                Some(index) => moves[index].1 = posting.transfer,
-                None => moves.push((Effect::Posted, posting.transfer)),
+                Some(index) => transfers[index].transfer = posting.transfer,
+                None => transfers.push(RawTransfer { effect: Effect::Posted, transfer: posting.transfer }),
             },
             ChangeContent::Outcome(_) | ChangeContent::Key(_) => {}
         }
     }
-    moves
+    transfers
 }

@@ -52,7 +52,7 @@ pub use criteria::{METADATA_FILTERS_LIMIT, Outcomes, TransactionFilter};
 pub use cursor::{Cursor, CursorKind};
 pub use delivery::{Delivery, DeliveryAttempt, DeliveryFailure, DeliveryOrder, DeliverySchedule, DeliveryVerdict};
 pub use error::{Code, Error, Refusal};
-pub use event::{Event, EventBatch, EventContent, EventId, EventKind, EventLookupResults, EventLookups};
+pub use event::{Event, EventBatch, EventContent, EventId, EventKind, EventLookupResults, EventLookups, EventSubject};
 pub use lister::{ListStep, Lister, Listing};
 pub use lookup::Lookup;
 pub use note::reference_hash;
@@ -65,12 +65,12 @@ pub use plan::check_reference;
 pub use question::{DriverRequest, DriverResponse, Titles};
 pub use report::{Figures, Report, ReportLine, ReportRequest};
 pub use request::{
-    AccountRef, AccountUpdate, Action, Amounts, Bound, Check, Create, Hold, LEGS_LIMIT, LedgerRef, Leg,
+    AccountRef, AccountUpdate, Action, Amounts, Bound, Check, Create, Hold, LEGS_LIMIT, LedgerRef, LedgerUse, Leg,
     METADATA_ENTRIES_LIMIT, METADATA_KEY_LIMIT, METADATA_LIMIT, Measure, PAGE_LIMIT, Paging, Payment, Period, Quantity,
     REFERENCE_LIMIT, Read, Rule, Write, with_home,
 };
 pub use slots::REVERSALS_LIMIT;
-pub use statement::{STATEMENT_LIMIT, SortedStatement, StatementPosition};
+pub use statement::{PostedTotals, STATEMENT_LIMIT, SortedStatement, StatementPosition};
 pub use stored::{VerifiedRecord, preview, reference, title};
 pub use view::{
     Account, Cancellation, Controls, ControlsChange, CreateOutcome, Culprit, Details, Effect, Entry, HoldState, Ledger,

@@ -64,7 +64,6 @@ pub struct Lister {
     cluster: ClusterId,
     /// The ownership checksum of the whole cluster.
     ownership_checksum: u64,
-    /// The number of its shards.
     shards: usize,
     criteria: Criteria,
     limit: u32,
@@ -98,8 +97,7 @@ enum Phase {
     Cut,
     Watermarks,
     Advancing,
-    /// The groups that were asked, and the end of their search.
-    Records(Vec<GroupId>, Timestamp),
+    Records { asked: Vec<GroupId>, until: Timestamp },
 }
 
 /// The position before all transactions of a timestamp.
@@ -189,7 +187,7 @@ impl Lister {
             Phase::Cut => Ok(self.on_cut(answers)),
             Phase::Watermarks => self.on_watermarks(answers),
             Phase::Advancing => Ok(self.request_watermarks()),
-            Phase::Records(asked, until) => {
+            Phase::Records { asked, until } => {
                 asked.into_iter().zip(answers).try_for_each(|(group, answer)| self.on_page(group, until, answer))?;
                 self.rounds = self.rounds.saturating_sub(1);
                 let searched = self.groups.values().map(|group| group.searched).max().unwrap_or_default();
@@ -289,7 +287,7 @@ impl Lister {
             Some((*id, StreamRequest::Replica(ChangesCall::Records(question))))
         };
         let questions: Vec<_> = self.groups.iter().filter_map(question).collect();
-        self.phase = Phase::Records(questions.iter().map(|(group, _)| *group).collect(), until);
+        self.phase = Phase::Records { asked: questions.iter().map(|(group, _)| *group).collect(), until };
         ListStep::Ask(questions)
     }
 

@@ -43,7 +43,6 @@ enum Phase {
 }
 
 impl Lookup {
-    /// Begins a lookup.
     pub fn new(name: &TxnName) -> Lookup {
         Lookup { name: name.clone(), accounts: Vec::new(), found: None }
     }

@@ -180,14 +180,34 @@ pub(crate) struct Note {
     pub(crate) culprit: Option<u32>,
 }
 
-/// The tag of a kind, the earlier payment, and the effect of its derived steps.
-pub(crate) fn kind_parts(kind: &ReceiptKind) -> (u8, Option<&TxnName>, Option<Effect>) {
-    match kind {
-        ReceiptKind::Other => (0, None, None),
-        ReceiptKind::Payment => (1, None, None),
-        ReceiptKind::Capture(of) => (2, Some(of), Some(Effect::Captured)),
-        ReceiptKind::Release(of) => (3, Some(of), Some(Effect::Released)),
-        ReceiptKind::Reversal(of) => (4, Some(of), Some(Effect::Reversed)),
+impl ReceiptKind {
+    /// Its tag in notes and digests.
+    pub(crate) fn tag(&self) -> u8 {
+        match self {
+            ReceiptKind::Other => 0,
+            ReceiptKind::Payment => 1,
+            ReceiptKind::Capture(_) => 2,
+            ReceiptKind::Release(_) => 3,
+            ReceiptKind::Reversal(_) => 4,
+        }
+    }
+
+    /// The payment that it captures, releases or reverses.
+    pub(crate) fn earlier(&self) -> Option<&TxnName> {
+        match self {
+            ReceiptKind::Other | ReceiptKind::Payment => None,
+            ReceiptKind::Capture(of) | ReceiptKind::Release(of) | ReceiptKind::Reversal(of) => Some(of),
+        }
+    }
+
+    /// The effect of the steps that it derives from the earlier payment.
+    pub(crate) fn derived_effect(&self) -> Option<Effect> {
+        match self {
+            ReceiptKind::Other | ReceiptKind::Payment => None,
+            ReceiptKind::Capture(_) => Some(Effect::Captured),
+            ReceiptKind::Release(_) => Some(Effect::Released),
+            ReceiptKind::Reversal(_) => Some(Effect::Reversed),
+        }
     }
 }
 
@@ -219,7 +239,7 @@ impl Note {
         let effective_at = self.effective_at.unwrap_or_default();
         let transfer =
             Transfer { debit, credit, amount, ledger, code, user_data_128, effective_at, ..Transfer::default() };
-        let earlier = kind_parts(&self.kind).1;
+        let earlier = self.kind.earlier();
         let id = TransferId(0);
         Some(match step.effect {
             Effect::Captured | Effect::Released if step.slot == NOT_HELD => return None,
@@ -254,7 +274,7 @@ impl Note {
     /// Whether the steps fit the kind. Otherwise a step could claim an amount that no operation has moved.
     fn is_consistent(&self) -> bool {
         let own = self.own_steps();
-        let derived = kind_parts(&self.kind).2;
+        let derived = self.kind.derived_effect();
         let first = self.steps.len() - own.len();
         let effect = if self.hold.is_some() { Effect::Held } else { Effect::Posted };
         let is_derived = |step: &NoteStep| {
@@ -272,7 +292,8 @@ impl Note {
 impl Encode for Note {
     fn encode(&self, out: &mut Vec<u8>) {
         let Note { digest, kind, steps, hold, reference, metadata, effective_at, is_doomed, culprit } = self;
-        let (tag, of, _) = kind_parts(kind);
+        let tag = kind.tag();
+        let of = kind.earlier();
         let digest = Bin(digest);
         let hold = hold_seconds(*hold);
         Fields(&[&VERSION, &digest, &tag, &of, steps, &hold, reference, metadata, effective_at, is_doomed, culprit])

@@ -16,7 +16,7 @@ use crate::error::{Code, Error};
 use crate::note::{NOT_HELD, Note};
 use crate::plan::{self, PaymentPlan, PlanInputs};
 use crate::question::{DriverRequest, DriverResponse, UNKNOWN, required_record};
-use crate::request::{AccountRef, Bound, LedgerRef, Payment};
+use crate::request::{AccountRef, Bound, LedgerRef, LedgerUse, Payment};
 use crate::slots::{REVERSALS_LIMIT, SlotScan};
 use crate::stored::VerifiedRecord;
 use crate::view::{Ledger, Ledgers, Receipt};
@@ -42,7 +42,10 @@ struct Call<'a> {
 /// What a payer waits for. The large parts are boxed, because it is moved at every step, and with its driver's future.
 enum Stage {
     /// A ledger of the request; or, if the earlier payment's record is given, a ledger of that payment.
-    Ledger(LedgerRef, Option<Box<VerifiedRecord>>),
+    Ledger {
+        wanted: LedgerRef,
+        original: Option<Box<VerifiedRecord>>,
+    },
     /// The record of the earlier payment.
     Original(TxnName),
     /// The time zones of these ledgers, for a plain date; with the earlier payment's record.
@@ -66,7 +69,7 @@ enum Phase {
     /// The accounts of the sweeps.
     Swept,
     /// The result of this transaction.
-    Sent(Box<(Transaction, Note)>),
+    Sent(Box<PlannedTransaction>),
     /// The record under the payment's own name. If there is none, the call ends with the given refusal, or retries if
     /// no refusal is given.
     ExistingRecord(Option<Error>),
@@ -74,6 +77,12 @@ enum Phase {
     ExistingRecordLedger(LedgerRef, Box<VerifiedRecord>),
     /// The end of the backoff after a lost race.
     Pause,
+}
+
+/// A transaction with its decoded note, from which the receipt is made without reading the record back.
+struct PlannedTransaction {
+    transaction: Transaction,
+    note: Note,
 }
 
 /// What follows an answer, unless that is an error.
@@ -110,7 +119,7 @@ impl<'a> Payer<'a> {
     /// The next request for the driver. It stays the same until it is answered.
     pub fn question(&self) -> DriverRequest<'_> {
         match &self.stage {
-            Stage::Ledger(wanted, _) | Stage::Planned(_, Phase::ExistingRecordLedger(wanted, _)) => {
+            Stage::Ledger { wanted, .. } | Stage::Planned(_, Phase::ExistingRecordLedger(wanted, _)) => {
                 DriverRequest::Ledger(wanted.clone())
             }
             Stage::TimeZones(ledgers, _) => DriverRequest::TimeZones(ledgers),
@@ -118,7 +127,7 @@ impl<'a> Payer<'a> {
             Stage::Planned(_, Phase::Bound(_, account)) => DriverRequest::Accounts(vec![*account]),
             Stage::Planned(attempt, Phase::Slots(scan)) => DriverRequest::Outcomes(scan.ids(&attempt.inputs.slots)),
             Stage::Planned(attempt, Phase::Swept) => DriverRequest::Accounts(attempt.plan.sweeps().collect()),
-            Stage::Planned(_, Phase::Sent(sent)) => DriverRequest::Transact(&sent.0),
+            Stage::Planned(_, Phase::Sent(sent)) => DriverRequest::Transact(&sent.transaction),
             Stage::Planned(_, Phase::ExistingRecord(_)) => DriverRequest::ExistingRecord(&self.call.name),
             Stage::Planned(_, Phase::Pause) | Stage::Ended => DriverRequest::Pause,
         }
@@ -143,13 +152,13 @@ impl Call<'_> {
                 Next::Wait(phase) => Stage::Planned(attempt, phase),
                 Next::Paid(receipt) => return Ok(Next::Paid(receipt)),
             },
-            (Stage::Ledger(_, original), Ok(DriverResponse::Ledger(ledger))) => {
+            (Stage::Ledger { original, .. }, Ok(DriverResponse::Ledger(ledger))) => {
                 self.ledgers.0.push(ledger);
                 original.map_or_else(|| self.resolve(), |original| self.on_original(original))?
             }
-            (Stage::Ledger(wanted, None), Err(error)) => {
-                return Err(match self.payment.ledgers().find(|(ledger, ..)| **ledger == wanted) {
-                    Some((_, list, index)) => error.at(format_args!("/{list}/{index}/ledger")),
+            (Stage::Ledger { wanted, original: None }, Err(error)) => {
+                return Err(match self.payment.ledgers().find(|named| *named.ledger == wanted) {
+                    Some(LedgerUse { list, index, .. }) => error.at(format_args!("/{list}/{index}/ledger")),
                     None => error,
                 });
             }
@@ -168,8 +177,8 @@ impl Call<'_> {
 
     /// Gets the ledgers of the request, and then the record that a capture, release or reversal refers to.
     fn resolve(&self) -> Result<Stage, Error> {
-        if let Some((wanted, ..)) = self.payment.ledgers().find(|(ledger, ..)| self.ledgers.find(ledger).is_none()) {
-            return Ok(Stage::Ledger(wanted.clone(), None));
+        if let Some(named) = self.payment.ledgers().find(|named| self.ledgers.find(named.ledger).is_none()) {
+            return Ok(Stage::Ledger { wanted: named.ledger.clone(), original: None });
         }
         self.payment.action.of().map_or_else(|| self.plan(None), |of| Ok(Stage::Original(of.clone())))
     }
@@ -177,7 +186,7 @@ impl Call<'_> {
     /// Continues with the record of the earlier payment.
     fn on_original(&self, original: Box<VerifiedRecord>) -> Result<Stage, Error> {
         if let Some(wanted) = self.ledgers.missing(&original.record.ledgers) {
-            return Ok(Stage::Ledger(wanted, Some(original)));
+            return Ok(Stage::Ledger { wanted, original: Some(original) });
         }
         if self.payment.action.of() != Some(&self.name) {
             return self.plan(Some(original));
@@ -193,8 +202,8 @@ impl Call<'_> {
             return self.begin_attempt(original.as_deref(), None);
         }
         let is_dated = |ledger: &&Ledger| {
-            self.payment.transfers.iter().any(|leg| self.ledgers.number_and_scale(&leg.ledger).0 == ledger.number)
-                || original.iter().flat_map(|paid| paid.subjects()).any(|(number, ..)| number == ledger.number)
+            self.payment.transfers.iter().any(|leg| self.ledgers.number(&leg.ledger) == ledger.number)
+                || original.iter().flat_map(|paid| paid.subjects()).any(|paid| paid.ledger == ledger.number)
         };
         let ledgers = self.ledgers.0.iter().filter(is_dated).cloned().collect();
         Ok(Stage::TimeZones(ledgers, original))
@@ -241,7 +250,7 @@ impl Call<'_> {
     /// The engine compares smallest units, so it cannot tell that a raw account in a condition is in another ledger.
     fn check_ledger(&self, index: usize, ledger: Option<u32>) -> Result<(), Error> {
         match self.raw_bounds(index).next().zip(ledger) {
-            Some(((.., bound), ledger)) if ledger != self.ledgers.number_and_scale(&bound.ledger).0 => {
+            Some(((.., bound), ledger)) if ledger != self.ledgers.number(&bound.ledger) => {
                 let detail = format!("{} is not in ledger {}", bound.account, bound.ledger);
                 Err(Error::refused(Code::Invalid, detail).at(format_args!("/conditions/{index}/account")))
             }
@@ -275,7 +284,7 @@ impl Attempt {
                 self.send().unwrap_or_else(|refusal| Phase::ExistingRecord(Some(refusal)))
             }
             (Phase::Sent(sent), Ok(DriverResponse::Transacted { status, replayed, decision })) => {
-                let (transaction, note) = *sent;
+                let PlannedTransaction { transaction, note } = *sent;
                 return match decision.and_then(|decision| record_of_decision(&transaction, note, decision)) {
                     Some(stored) => finish(stored.receipt(&call.ledgers, replayed)),
                     None => phase_without_decision(status).map(Next::Wait),
@@ -326,7 +335,8 @@ impl Attempt {
     }
 
     fn send(&self) -> Result<Phase, Error> {
-        self.plan.transaction(&self.inputs).map(|sent| Phase::Sent(Box::new(sent)))
+        let (transaction, note) = self.plan.transaction(&self.inputs)?;
+        Ok(Phase::Sent(Box::new(PlannedTransaction { transaction, note })))
     }
 
     /// The name is free after a conflict, so another transaction has taken a slot.

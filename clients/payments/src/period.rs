@@ -22,17 +22,13 @@ use crate::view::Ledger;
 /// ends, and a new one may begin again. Every read must be linearizable.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum PeriodQuestion {
-    /// Read an account.
     Account(AccountId),
-    /// Read keys.
     Keys(Vec<Key>),
-    /// Scan keys.
     Scan(Scan),
     /// Pause briefly.
     Pause,
     /// Run a [`Reporter`](drachma_protocol::stream::report::Reporter).
     Sums(SumsRequest),
-    /// Send a transaction.
     Transact(Transaction),
 }
 
@@ -45,9 +41,7 @@ pub enum PeriodAnswer {
     Keys(Vec<Option<Value>>),
     /// The rows of the scan.
     Scanned(Vec<(Key, Value)>),
-    /// The pause is over.
     Paused,
-    /// The sums.
     Sums(ReportSums),
     /// The result of the transaction.
     Transacted(Status),
@@ -58,10 +52,8 @@ pub type PeriodStep<T> = ControlFlow<Result<T, Error>, PeriodQuestion>;
 
 /// A [`ClosingRequester`] or a [`ReportMachine`].
 pub trait PeriodMachine {
-    /// Its result.
     type Output;
 
-    /// The first step.
     fn begin(&mut self) -> PeriodStep<Self::Output>;
 
     /// Takes the answer to the last question.
@@ -240,11 +232,10 @@ enum ReportStage {
     /// The postings between a date with totals and one without.
     Between { known: Date, wanted: Date },
     /// The closing date, which [`Bug::ClosingReadLast`] reads after these sums.
-    Summed(Lines, bool),
+    Summed { lines: Lines, has_ended: bool },
 }
 
 impl ReportMachine {
-    /// A report on a ledger.
     pub fn new(ledger: Ledger, request: ReportRequest) -> ReportMachine {
         ReportMachine {
             ledger,
@@ -366,11 +357,12 @@ impl ReportMachine {
         self.totals.keys().copied().min_by_key(|known| known.0.abs_diff(date.0)).unwrap_or_default()
     }
 
-    /// Whether it needs no balances, and its period is shorter than the ways from the nearest totals.
+    /// Whether it needs no balances, and its period is shorter than the distances from the nearest totals.
     fn is_period_alone_cheaper(&self) -> bool {
         let Some(start) = self.start() else { return false };
-        let ways = self.boundaries().map(|date| self.nearest(date).0.abs_diff(date.0)).fold(0, u64::saturating_add);
-        !self.request.balances && self.end().0.abs_diff(start.0) < ways
+        let distances =
+            self.boundaries().map(|date| self.nearest(date).0.abs_diff(date.0)).fold(0, u64::saturating_add);
+        !self.request.balances && self.end().0.abs_diff(start.0) < distances
     }
 
     /// Requests the postings that lead to the next missing totals, or else finishes.
@@ -392,7 +384,7 @@ impl ReportMachine {
 
     fn on_lines(&mut self, lines: Lines, has_ended: bool) -> PeriodStep<Report> {
         if planted!(Bug::ClosingReadLast) {
-            self.stage = ReportStage::Summed(lines, has_ended);
+            self.stage = ReportStage::Summed { lines, has_ended };
             return read_definition(self.ledger.number);
         }
         self.finish(lines, has_ended)
@@ -410,7 +402,7 @@ impl ReportMachine {
                 self.closed = closed_before(definition);
                 self.is_final = self.closed > Date(0) && self.end() <= self.closed;
                 match stage {
-                    ReportStage::Summed(lines, has_ended) => Ok(self.finish(lines, has_ended)),
+                    ReportStage::Summed { lines, has_ended } => Ok(self.finish(lines, has_ended)),
                     _ if self.is_final => Ok(self.request_closing(self.end())),
                     _ => self.without_closing(),
                 }

@@ -22,7 +22,7 @@ use drachma_protocol::wire::codec::{Encode, encode_array_len, to_vec_with_capaci
 
 use crate::amount::Amount;
 use crate::error::{Code, Error};
-use crate::note::{Fields, NOT_HELD, Note, NoteStep, Party, hold_seconds, kind_parts, sha256};
+use crate::note::{Fields, NOT_HELD, Note, NoteStep, Party, hold_seconds, sha256};
 use crate::request::{
     Action, Amounts, Bound, Check, Hold, LEGS_LIMIT, METADATA_ENTRIES_LIMIT, METADATA_LIMIT, Measure, Payment,
     Quantity, REFERENCE_LIMIT, Write,
@@ -52,8 +52,13 @@ pub(crate) struct PlanInputs {
     pub(crate) guards_sweeps: bool,
 }
 
-/// A reason to reject, and the step that has it.
-type ClientRejection = (Reason, Option<usize>);
+/// Why the client has found a payment impossible.
+#[derive(Clone, Copy)]
+struct ClientRejection {
+    reason: Reason,
+    /// The index of the step that is to blame, if a single one is.
+    step: Option<usize>,
+}
 
 /// A valid request in smallest units.
 pub(crate) struct PaymentPlan {
@@ -246,7 +251,7 @@ impl PaymentPlan {
         amounts: Option<&[Amount]>,
         ledgers: &Ledgers,
     ) -> Result<(), Error> {
-        let effect = kind_parts(&self.note.kind).2.expect("only payments have no original");
+        let effect = self.note.kind.derived_effect().expect("only payments have no original");
         let of = &original.record.name;
         let (steps, reason) = if effect == Effect::Reversed {
             self.slots = original.reversible_steps().map(|(leg, step)| ReversalSlots::new(of, leg, step)).collect();
@@ -271,7 +276,7 @@ impl PaymentPlan {
         self.note.steps = steps;
         let count = self.note.steps.len();
         if count == 0 {
-            self.rejection = Some((reason, None));
+            self.rejection = Some(ClientRejection { reason, step: None });
             return Ok(());
         }
         let Some(amounts) = amounts else { return Ok(()) };
@@ -284,7 +289,8 @@ impl PaymentPlan {
             let scale = ledgers.by_number(step.ledger).scale;
             step.amount = amount.units(scale).map_err(bad_amount(format!("/amounts/{index}")))?;
             if step.slot == NOT_HELD && step.amount > 0 {
-                self.rejection.get_or_insert((Reason::ExceedsPendingAmount, Some(index)));
+                self.rejection
+                    .get_or_insert(ClientRejection { reason: Reason::ExceedsPendingAmount, step: Some(index) });
             }
         }
         Ok(())
@@ -326,7 +332,7 @@ impl PaymentPlan {
     fn add_accounts(&mut self, payment: &Payment, ledgers: &Ledgers) -> Result<(), Error> {
         let mut labels = BTreeSet::new();
         for (index, create) in payment.create.iter().enumerate() {
-            let new = create.in_ledger(ledgers.number_and_scale(&create.ledger).0);
+            let new = create.in_ledger(ledgers.number(&create.ledger));
             if self.creations.iter().any(|other| other.id == new.id) {
                 return Err(invalid(format_args!("/create/{index}"), format!("{} is created twice", create.account)));
             }
@@ -336,19 +342,17 @@ impl PaymentPlan {
         for (index, check) in payment.conditions.iter().enumerate() {
             self.conditions.push(condition(check, ledgers).map_err(bad_amount(format!("/conditions/{index}")))?);
             // So that a rejection can name the account.
-            labels
-                .extend(check.bound().and_then(|bound| bound.account.label(ledgers.number_and_scale(&bound.ledger).0)));
+            labels.extend(check.bound().and_then(|bound| bound.account.label(ledgers.number(&bound.ledger))));
         }
-        labels.extend(
-            payment.update.iter().filter_map(|update| update.account.label(ledgers.number_and_scale(&update.ledger).0)),
-        );
+        labels.extend(payment.update.iter().filter_map(|update| update.account.label(ledgers.number(&update.ledger))));
         self.labels = labels.into_iter().collect::<Vec<_>>();
         Ok(())
     }
 
     /// The SHA-256 of the request, with numbers instead of names, so that all spellings of it are the same.
     fn digest(&self, payment: &Payment, amounts: Option<&[Amount]>) -> [u8; 32] {
-        let (tag, of, _) = kind_parts(&self.note.kind);
+        let tag = self.note.kind.tag();
+        let of = self.note.kind.earlier();
         let amounts: Option<Vec<(u128, u8)>> =
             amounts.map(|amounts| amounts.iter().map(|amount| amount.normalized()).collect());
         let hold = hold_seconds(payment.hold);
@@ -413,7 +417,7 @@ impl PaymentPlan {
 
         // An impossible payment is still sent, so that its name gets a permanent outcome.
         let mut transaction = Transaction::default();
-        if let Some((reason, step)) = rejection {
+        if let Some(ClientRejection { reason, step }) = rejection {
             note.is_doomed = true;
             note.culprit = step.map(|step| step as u32);
             transaction.conditions.push(Condition::Never(reason));
@@ -460,14 +464,15 @@ impl PaymentPlan {
             step.slot = slots.next;
             step.amount = if self.is_full_reversal { left } else { step.amount };
             if step.amount > left {
-                rejection.get_or_insert((Reason::ExceedsReversible, Some(index)));
+                rejection.get_or_insert(ClientRejection { reason: Reason::ExceedsReversible, step: Some(index) });
             } else if step.amount > 0 && slots.count >= REVERSALS_LIMIT {
-                rejection.get_or_insert((Reason::TooLarge, Some(index)));
+                rejection.get_or_insert(ClientRejection { reason: Reason::TooLarge, step: Some(index) });
             }
         }
         // A second full refund must not look like a success.
         let is_spent = slots.iter().all(|leg| leg.reversed >= leg.cap) && slots.iter().any(|leg| leg.cap > 0);
-        rejection.or((self.is_full_reversal && is_spent).then_some((Reason::ExceedsReversible, None)))
+        let nothing_left = ClientRejection { reason: Reason::ExceedsReversible, step: None };
+        rejection.or((self.is_full_reversal && is_spent).then_some(nothing_left))
     }
 
     /// Gives each sweep its amount.
@@ -483,7 +488,7 @@ impl PaymentPlan {
             let Some(account) = account.or(new).filter(|account| account.ledger == ledger) else {
                 // The engine would not notice: a transfer of zero is not sent.
                 let reason = if account.is_some() { Reason::LedgerMismatch } else { Reason::NoSuchAccount };
-                rejection.get_or_insert((reason, Some(index)));
+                rejection.get_or_insert(ClientRejection { reason, step: Some(index) });
                 continue;
             };
             if !account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) {

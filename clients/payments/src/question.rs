@@ -46,9 +46,7 @@ pub enum DriverRequest<'a> {
 /// The answer to a [`DriverRequest`]. A list has one item for each that was asked for, in order.
 #[derive(Clone, Debug)]
 pub enum DriverResponse {
-    /// The ledger.
     Ledger(Ledger),
-    /// The names of the time zones.
     TimeZones(Vec<String>),
     /// The record, for [`DriverRequest::Record`] and [`DriverRequest::ExistingRecord`].
     Record(RecordReply),
@@ -58,11 +56,9 @@ pub enum DriverResponse {
     Outcomes(Vec<Option<IdRecord>>),
     /// The pending transfers that exist.
     Holds(Vec<Option<PendingTransfer>>),
-    /// The titles.
     Titles(Titles),
     /// The result of the transaction.
     Transacted {
-        /// The status of the transaction.
         status: Status,
         /// Whether it had its outcome before the copy that was answered.
         replayed: bool,

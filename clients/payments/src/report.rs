@@ -121,7 +121,6 @@ pub struct Figures {
     pub closing: Option<Sum>,
 }
 
-/// A line of a [`Report`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReportLine {
     /// The label in the chart or `unassigned`; the code; the name as far as the depth, or `unnamed accounts`.
@@ -130,7 +129,6 @@ pub struct ReportLine {
     pub kind: Option<AccountType>,
     /// By chart, what the line selects; by code, the code.
     pub selector: AccountSelector,
-    /// Its amounts.
     pub figures: Figures,
 }
 
@@ -138,7 +136,6 @@ pub struct ReportLine {
 /// and equity are the balance sheet, and the changes of income and expenses are the income statement.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Report {
-    /// The ledger.
     pub ledger: Ledger,
     /// Whether no posting can join the period: it has ended or, by effective dates, is closed. In either case, a
     /// closing must also have kept the chart, if the report uses one.

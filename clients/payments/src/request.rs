@@ -60,7 +60,6 @@ impl fmt::Display for LedgerRef {
 /// An account within a ledger. As text, `42` is a name, and `~42` is the account with that number.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub enum AccountRef {
-    /// A named account.
     Name(AccountName),
     /// The account with this number, if it is in the ledger.
     Raw(AccountId),
@@ -149,7 +148,6 @@ pub enum Rule {
 }
 
 impl Rule {
-    /// The rule in an account's flags.
     pub fn of(flags: Flags) -> Rule {
         let rules = [Rule::AlwaysZero, Rule::NoOverdraft, Rule::NeverPositive];
         rules.into_iter().find(|rule| flags.has(rule.flags())).unwrap_or(Rule::None)
@@ -165,7 +163,6 @@ impl Rule {
         }
     }
 
-    /// The rule as flags.
     pub fn flags(self) -> Flags {
         match self {
             Rule::NoOverdraft => Flags::DEBITS_MUST_NOT_EXCEED_CREDITS,
@@ -176,12 +173,11 @@ impl Rule {
     }
 }
 
-/// An account to create.
+/// An account to create. [`Create::new`] fills in the defaults.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Create {
-    /// Its ledger.
     pub ledger: LedgerRef,
-    /// Its name or number.
+    /// The account's name or number.
     pub account: AccountRef,
     /// The limit on its balance.
     pub rule: Rule,
@@ -208,9 +204,8 @@ impl Create {
 /// account's previous controls.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AccountUpdate {
-    /// Its ledger.
     pub ledger: LedgerRef,
-    /// Its name or number. The payment may create it.
+    /// The account's name or number. The payment may create it.
     pub account: AccountRef,
     /// Which transfers it rejects from now on; `None` keeps that.
     pub frozen: Option<Freeze>,
@@ -250,11 +245,11 @@ impl From<Amount> for Quantity {
 pub struct Leg {
     /// The ledger of both accounts.
     pub ledger: LedgerRef,
-    /// The account to debit.
+    /// The account to debit, which pays.
     pub from: AccountRef,
-    /// The account to credit.
+    /// The account to credit, which is paid.
     pub to: AccountRef,
-    /// The amount.
+    /// An exact amount, or a sweep of `from`.
     pub amount: Quantity,
     /// Your own transfer type.
     pub code: u16,
@@ -367,11 +362,9 @@ pub enum Measure {
 /// A comparison of an account's amount.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Bound {
-    /// The account's ledger.
     pub ledger: LedgerRef,
-    /// The account.
     pub account: AccountRef,
-    /// Which of its amounts.
+    /// The amount of the account that is compared.
     pub measure: Measure,
     /// The inclusive bound, which may be negative.
     pub amount: Amount,
@@ -423,7 +416,7 @@ pub struct Payment {
     pub transfers: Vec<Leg>,
     /// Accounts to create first, unless they exist with the same content.
     pub create: Vec<Create>,
-    /// Changes to accounts.
+    /// Changes to the controls and metadata of accounts. They need the permission `control`.
     pub update: Vec<AccountUpdate>,
     /// Reserves `transfers` instead of posting them.
     pub hold: Option<Hold>,
@@ -443,6 +436,14 @@ pub struct Payment {
     pub effective_at: Option<GivenDate>,
 }
 
+/// A place where a payment names a ledger, so that an error can point to it.
+pub struct LedgerUse<'a> {
+    pub ledger: &'a LedgerRef,
+    /// The name of the payment's field, such as `transfers`.
+    pub list: &'static str,
+    pub index: usize,
+}
+
 impl Payment {
     /// An ordinary payment with these transfers.
     pub fn of(transfers: impl IntoIterator<Item = Leg>) -> Payment {
@@ -459,16 +460,18 @@ impl Payment {
         self.effective_at.map(GivenDate::in_utc)
     }
 
-    /// The ledgers that it names, each with the list and the index at which it does.
-    pub fn ledgers(&self) -> impl Iterator<Item = (&LedgerRef, &'static str, usize)> {
-        let transfers = self.transfers.iter().enumerate().map(|(index, leg)| (&leg.ledger, "transfers", index));
-        let created = self.create.iter().enumerate().map(|(index, new)| (&new.ledger, "create", index));
+    /// The ledgers that it names, with repetitions.
+    pub fn ledgers(&self) -> impl Iterator<Item = LedgerUse<'_>> {
+        let named = |ledger, list, index| LedgerUse { ledger, list, index };
+        let transfers =
+            self.transfers.iter().enumerate().map(move |(index, leg)| named(&leg.ledger, "transfers", index));
+        let created = self.create.iter().enumerate().map(move |(index, new)| named(&new.ledger, "create", index));
         let bounds = self
             .conditions
             .iter()
             .enumerate()
-            .filter_map(|(index, check)| Some((&check.bound()?.ledger, "conditions", index)));
-        let updated = self.update.iter().enumerate().map(|(index, update)| (&update.ledger, "update", index));
+            .filter_map(move |(index, check)| Some(named(&check.bound()?.ledger, "conditions", index)));
+        let updated = self.update.iter().enumerate().map(move |(index, update)| named(&update.ledger, "update", index));
         transfers.chain(created).chain(updated).chain(bounds)
     }
 }
@@ -482,9 +485,7 @@ impl From<Action> for Payment {
 /// One read of a snapshot.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Read {
-    /// An account.
     Account(LedgerRef, AccountRef),
-    /// A key.
     Key(Key),
     /// A range of keys.
     Scan(Scan),

@@ -13,8 +13,13 @@ use crate::error::{Code, Error};
 /// Maximum number of entries in a statement that is read as a whole: by effective date, or for a file.
 pub const STATEMENT_LIMIT: u32 = 100_000;
 
-/// Posted debits and credits.
-type Totals = (u128, u128);
+/// What an account has posted up to some point, in smallest units.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct PostedTotals {
+    pub debits: u128,
+    pub credits: u128,
+}
+wire_struct!(PostedTotals { debits, credits });
 
 /// Where a sorted statement continues.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -23,8 +28,8 @@ pub struct StatementPosition {
     entries: u32,
     /// How many of them have been returned.
     returned: u32,
-    opening: Totals,
-    closing: Totals,
+    opening: PostedTotals,
+    closing: PostedTotals,
 }
 wire_struct!(StatementPosition { entries, returned, opening, closing });
 
@@ -43,17 +48,17 @@ pub struct SortedStatement {
 }
 
 impl SortedStatement {
-    /// Sorts entries that are in the order of posting. `opening` has the debits and the credits before their period.
-    pub fn new(opening: (u128, u128), mut entries: Vec<StatementEntry>) -> SortedStatement {
+    /// Sorts entries that are in the order of posting. `opening` has the totals before their period.
+    pub fn new(opening: PostedTotals, mut entries: Vec<StatementEntry>) -> SortedStatement {
         entries.sort_by_cached_key(|entry| if entry.effective_at == Date(0) { entry.at } else { entry.effective_at });
-        let (mut debits, mut credits) = opening;
+        let PostedTotals { mut debits, mut credits } = opening;
         for entry in &mut entries {
             let total = if entry.is_debit { &mut debits } else { &mut credits };
             *total = total.saturating_add(entry.amount);
             entry.debits_posted = debits;
             entry.credits_posted = credits;
         }
-        let closing = (debits, credits);
+        let closing = PostedTotals { debits, credits };
         let position = StatementPosition { entries: entries.len() as u32, returned: 0, opening, closing };
         SortedStatement { entries, position }
     }
@@ -74,7 +79,7 @@ impl SortedStatement {
 
     /// The opening and the closing balance.
     pub fn balances(&self) -> [Balance; 2] {
-        [self.position.opening, self.position.closing].map(|(debits, credits)| Balance::of(credits, debits))
+        [self.position.opening, self.position.closing].map(|totals| Balance::of(totals.credits, totals.debits))
     }
 
     /// Up to `limit` further entries, and the position after them if more follow.
@@ -125,7 +130,8 @@ mod tests {
         for (newest_first, expected) in [(false, ["500", "470", "-30", "-29"]), (true, ["-29", "-30", "470", "500"])] {
             for limit in 1..=5 {
                 let mut entries = posted();
-                let (mut all, mut next) = SortedStatement::new((20, 120), posted()).page(newest_first, limit);
+                let (mut all, mut next) =
+                    SortedStatement::new(PostedTotals { debits: 20, credits: 120 }, posted()).page(newest_first, limit);
                 while let Some(position) = next {
                     entries.extend([entry(20, 1, 7), entry(21, 5, 7), entry(22, 0, 7)]);
                     let statement = SortedStatement::resume(position, entries.clone()).unwrap();
@@ -141,12 +147,16 @@ mod tests {
 
     #[test]
     fn a_position_that_does_not_fit_the_entries_has_expired() {
-        let position = SortedStatement::new((0, 0), posted()).page(false, 1).1.unwrap();
+        let (_, next) = SortedStatement::new(PostedTotals { debits: 0, credits: 0 }, posted()).page(false, 1);
+        let position = next.unwrap();
         for (position, entries) in [
             (position, posted()[..3].to_vec()),
             (position, vec![entry(1, 0, 1); 4]),
             (StatementPosition { returned: u32::MAX, ..position }, posted()),
-            (StatementPosition { opening: (u128::MAX, u128::MAX), ..position }, posted()),
+            (
+                StatementPosition { opening: PostedTotals { debits: u128::MAX, credits: u128::MAX }, ..position },
+                posted(),
+            ),
         ] {
             assert_eq!(SortedStatement::resume(position, entries).err().unwrap().code(), Some(Code::CursorExpired));
         }

@@ -17,6 +17,7 @@ use drachma_protocol::model::{
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::from_slice;
 
+use crate::event::EventSubject;
 use crate::note::{Note, NoteStep};
 use crate::request::{AccountRef, AccountUpdate, Create, Rule};
 use crate::view::{Culprit, Effect, Ledgers, Line, Receipt, ReceiptKind, Title};
@@ -142,24 +143,28 @@ impl VerifiedRecord {
         Some(step.leg as usize)
     }
 
-    /// The ledger, the accounts and the code of each transfer and creation that its receipt shows.
-    pub(crate) fn subjects(&self) -> impl Iterator<Item = (u32, [AccountId; 2], u16)> {
+    /// The transfers and creations that its receipt shows.
+    pub(crate) fn subjects(&self) -> impl Iterator<Item = EventSubject> {
         let steps = self.note.iter().flat_map(|note| &note.steps);
         let operations = self.record.operations.iter().filter_map(|(_, operation)| match operation {
-            Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => {
-                Some((transfer.ledger, [transfer.debit, transfer.credit], transfer.code))
-            }
-            Operation::Create(new) => Some((new.ledger, [new.id; 2], new.code)),
+            Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => Some(EventSubject {
+                ledger: transfer.ledger,
+                accounts: [transfer.debit, transfer.credit],
+                code: transfer.code,
+            }),
+            Operation::Create(new) => Some(EventSubject { ledger: new.ledger, accounts: [new.id; 2], code: new.code }),
             _ => None,
         });
-        steps.map(|step| (step.ledger, [step.from.id, step.to.id], step.code)).chain(operations)
+        steps
+            .map(|step| EventSubject { ledger: step.ledger, accounts: [step.from.id, step.to.id], code: step.code })
+            .chain(operations)
     }
 
     /// Whether a filter selects what its receipt shows. The rows lack transfers of zero, and all transfers of a doomed
     /// payment.
     pub(crate) fn matches(&self, filter: &ChangeFilter) -> bool {
         self.record.ledgers.iter().any(|ledger| filter.has(Some(*ledger), &[], None))
-            || self.subjects().any(|(ledger, accounts, code)| filter.has(Some(ledger), &accounts, Some(code)))
+            || self.subjects().any(|subject| filter.has(Some(subject.ledger), &subject.accounts, Some(subject.code)))
     }
 
     /// Returns a function that maps account ids to the names in the record's labels. Each label is hashed only once.

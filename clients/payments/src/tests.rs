@@ -73,7 +73,7 @@ fn reverse(of: &str, text: &str) -> Payment {
 }
 
 fn try_plan(name: &str, payment: &Payment, original: Option<&VerifiedRecord>) -> Result<PaymentPlan, Error> {
-    let has_yen = payment.ledgers().any(|ledger| *ledger.0 == parse("JPY"));
+    let has_yen = payment.ledgers().any(|named| *named.ledger == parse("JPY"));
     plan::check(&parse(name), payment)?;
     PaymentPlan::new(&parse(name), payment, &ledgers(if has_yen { &["EUR", "JPY"] } else { &["EUR"] }), original)
 }

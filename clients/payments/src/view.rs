@@ -20,7 +20,7 @@ use crate::request::{AccountRef, AccountUpdate, Create, Hold, LedgerRef, Rule};
 pub struct Ledger {
     /// Its name; `None` if the number was never defined.
     pub name: Option<LedgerName>,
-    /// Its number.
+    /// The number that raw accounts and transfers carry in place of the name.
     pub number: u32,
     /// The number of digits after the point; 0 if it is not defined.
     pub scale: u8,
@@ -67,6 +67,11 @@ impl Ledgers {
         }
     }
 
+    pub(crate) fn number(&self, wanted: &LedgerRef) -> u32 {
+        let (number, _) = self.number_and_scale(wanted);
+        number
+    }
+
     /// The first of these ledgers that it lacks.
     pub fn missing(&self, numbers: &[u32]) -> Option<LedgerRef> {
         numbers.iter().map(|number| LedgerRef::Number(*number)).find(|wanted| self.find(wanted).is_none())
@@ -99,9 +104,8 @@ pub struct CreateOutcome<T> {
 /// An account with its amounts.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Account {
-    /// Its ledger.
     pub ledger: Ledger,
-    /// Its name, or its number if it has none.
+    /// The account's name, or its number if it has none.
     pub name: AccountRef,
     /// The limit on its balance.
     pub rule: Rule,
@@ -138,7 +142,7 @@ impl Account {
         Account { ledger, name, rule, balance, available, held, incoming, frozen, overdraft_limit, spendable, raw }
     }
 
-    /// Whether it is closed.
+    /// Whether it is closed, and so takes no transfers.
     pub fn is_closed(&self) -> bool {
         self.raw.flags.has(Flags::CLOSED)
     }
@@ -190,17 +194,15 @@ impl ControlsChange {
     }
 }
 
-/// The metadata of an account.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Metadata {
-    /// Its pairs.
     pub pairs: BTreeMap<String, String>,
     /// Whether the account has more pairs than one read returns. `pairs` are the first by key; deleting some reveals
     /// the next.
     pub is_truncated: bool,
 }
 
-/// What a transaction is.
+/// What a transaction does to an earlier one, if anything.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ReceiptKind {
     /// An ordinary payment, or a hold.
@@ -234,7 +236,6 @@ pub enum Effect {
 /// A transfer of a receipt.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Line {
-    /// Its ledger.
     pub ledger: Ledger,
     /// The debit account.
     pub from: AccountRef,
@@ -258,14 +259,14 @@ pub struct Culprit {
     pub field: Option<String>,
     /// The index in [`Receipt::transfers`].
     pub transfer: Option<usize>,
-    /// The account.
+    /// The account that caused the rejection.
     pub account: Option<AccountRef>,
 }
 
 /// The stored record of a named transaction. Apart from `replayed`, it is the same every time.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Receipt {
-    /// Its name.
+    /// The name that the caller gave it, which is its idempotency key.
     pub name: TxnName,
     /// Its final outcome.
     pub outcome: Outcome,
@@ -274,7 +275,6 @@ pub struct Receipt {
     /// Whether the outcome existed before the attempt that was answered. The first answer that a caller gets may be a
     /// replay.
     pub replayed: bool,
-    /// The kind of transaction.
     pub kind: ReceiptKind,
     /// The transfers that it captures, releases or reverses, then its own.
     pub transfers: Vec<Line>,
@@ -284,11 +284,11 @@ pub struct Receipt {
     pub updated: Vec<AccountUpdate>,
     /// Its hold, as requested.
     pub hold: Option<Hold>,
-    /// Its reference.
+    /// The caller's reference, by which transactions can be searched.
     pub reference: Option<String>,
-    /// Its metadata.
+    /// The caller's pairs, as they were sent.
     pub metadata: BTreeMap<String, String>,
-    /// Its effective date.
+    /// The effective date that the request gave, if it gave one.
     pub effective_at: Option<Date>,
     /// The cause of a rejection. Empty for a commit.
     pub culprit: Culprit,
@@ -344,7 +344,7 @@ impl From<Outcome> for Cancellation {
     }
 }
 
-/// A page of a list.
+/// A page of a list. Pass `next` back to get the following one.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Page<T> {
     /// The rows. There may be fewer than the limit, or none, before the end.
@@ -356,7 +356,6 @@ pub struct Page<T> {
 /// A page of a list of transactions, newest first.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Transactions {
-    /// The transactions.
     pub page: Page<Receipt>,
     /// Unless the list has ended: everything that was decided after this date has been searched.
     pub searched_to: Option<Date>,
@@ -365,11 +364,8 @@ pub struct Transactions {
 /// The parts of a named transaction that statements, holds and events show.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Title {
-    /// Its name.
     pub name: TxnName,
-    /// Its reference.
     pub reference: Option<String>,
-    /// Its metadata.
     pub metadata: BTreeMap<String, String>,
     /// The accounts whose debits it forces.
     pub forced: Vec<AccountId>,
@@ -382,11 +378,10 @@ pub struct OpenHold {
     pub transaction: Option<TxnName>,
     /// The id of the pending transfer.
     pub id: TransferId,
-    /// The transfer.
     pub transfer: Line,
     /// When it was made.
     pub at: Date,
-    /// When it expires.
+    /// When it expires; `None` if only a capture or a release ends it.
     pub expires_at: Option<Date>,
     /// The payment's reference.
     pub reference: Option<String>,
@@ -433,7 +428,6 @@ pub struct Statement {
     /// Whether the period has ended and nothing in it is in doubt, so that it never changes. By effective dates, it
     /// must be closed.
     pub complete: bool,
-    /// The entries.
     pub page: Page<Entry>,
     /// On the first page only: the updates of the account that took effect in the period. Their cursor continues the
     /// list of updates, not the statement.
@@ -456,7 +450,6 @@ pub struct Sums {
 /// The sums of a ledger at one moment.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct TrialBalance {
-    /// The ledger.
     pub ledger: Ledger,
     /// The sums for each account code, in ascending order.
     pub codes: Vec<(u16, Sums)>,

@@ -67,7 +67,7 @@ pub(crate) async fn between_moves<T, E, F: Future<Output = Result<T, E>>>(
 async fn settled_map(inner: &Inner, until: Option<Instant>) -> Result<Arc<MapDone>, Status> {
     let mut backoff = Backoff::for_moves();
     loop {
-        let (map, _) = inner.router.map();
+        let map = inner.router.map();
         if map.map.has_each_account_once() {
             return Ok(map);
         }
@@ -95,7 +95,7 @@ async fn await_arrivals(inner: &Inner, map: &ShardMap, until: Option<Instant>) -
 pub(crate) async fn refresh_from_all_leaders(inner: &Inner, until: Option<Instant>) -> Result<Epoch, Status> {
     let mut asked = BTreeSet::new();
     loop {
-        let (map, routing) = inner.router.map();
+        let (map, routing) = inner.router.versioned_map();
         let owners = map.map.owners.iter().copied();
         // An owner that is closed has passed its shards on, so keep asking until the map names their new owners.
         let next: BTreeSet<GroupId> =

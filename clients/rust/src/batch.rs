@@ -12,7 +12,7 @@ use std::sync::Arc;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
 use drachma_protocol::message::client::{Call, RefusalReason, Response, TransactionDone, TransfersDone};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
-use drachma_protocol::model::{BATCH_LIMIT, Outcome, Reason, Transfer, TransferResult};
+use drachma_protocol::model::{BATCH_LIMIT, ItemResult, Outcome, Reason, Transfer, TransferResult};
 use drachma_protocol::wire::frame::LIMIT_CLIENT;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -52,8 +52,8 @@ struct Item {
 }
 
 impl Item {
-    fn answer(&self, status: Status, replayed: bool) -> Answer {
-        Answer { status, replayed, attempts: self.attempts }
+    fn answer(&self, status: Status) -> Answer {
+        Answer { status, replayed: false, attempts: self.attempts }
     }
 }
 
@@ -112,7 +112,7 @@ impl Batchable for Transfer {
 
     fn results(response: Response, count: usize) -> Option<Vec<TransactionDone>> {
         let Response::Transfers(done) = response else { return None };
-        let to_done = |(result, replayed)| TransactionDone { result, replayed, replies: None, decision: None };
+        let to_done = |item: ItemResult| TransactionDone { replayed: item.replayed, ..item.result.into() };
         results(count, &done).map(|results| results.into_iter().map(to_done).collect())
     }
 
@@ -176,11 +176,11 @@ fn split(route: &Route, transfers: &[Transfer], items: Vec<Item>, answers: &mut 
     for mut item in items {
         let transfer = &transfers[item.index];
         if transfer.id == TransferId(0) {
-            answers[item.index] = item.answer(Status::Rejected(Reason::ZeroId), false);
+            answers[item.index] = item.answer(Status::Rejected(Reason::ZeroId));
             continue;
         }
         let Some(group) = route.owner_of(transfer.debit) else {
-            answers[item.index] = item.answer(Status::Rejected(Reason::NoSuchAccount), false);
+            answers[item.index] = item.answer(Status::Rejected(Reason::NoSuchAccount));
             continue;
         };
         item.credit = route.owner_of(transfer.credit);
@@ -254,12 +254,15 @@ async fn retry(
                         break;
                     }
                     // How soon to resend depends on why the remaining transfers have no outcome.
-                    if items.len() == before && results.iter().all(|(result, _)| *result == TransferResult::Retry) {
+                    if items.len() == before && results.iter().all(|item| item.result == TransferResult::Retry) {
                         retries.retry_after_handover();
                     } else if items.len() == before && items.iter().all(|item| item.unavailable) {
                         retries.retry_after_outage();
                     } else {
-                        retries.retry(items.len() < before);
+                        if items.len() < before {
+                            retries.record_progress();
+                        }
+                        retries.retry();
                     }
                     if items.len() < before {
                         sent = command(kind, epoch, items.iter().map(|item| &transfers[item.index]));
@@ -274,12 +277,12 @@ async fn retry(
             }
             AttemptResult::Refused(RefusalReason::Malformed) => {
                 tracing::error!(%group, ?kind, "a node rejected a command as malformed");
-                report.answers.extend(items.iter().map(|item| (item.index, item.answer(Status::Unknown, false))));
+                report.answers.extend(items.iter().map(|item| (item.index, item.answer(Status::Unknown))));
                 break;
             }
-            AttemptResult::Refused(_) => retries.retry(false),
+            AttemptResult::Refused(_) => retries.retry(),
             AttemptResult::GaveUp if retries.status() == Status::Denied => {
-                report.answers.extend(items.iter().map(|item| (item.index, item.answer(Status::Denied, false))));
+                report.answers.extend(items.iter().map(|item| (item.index, item.answer(Status::Denied))));
                 break;
             }
             AttemptResult::GaveUp => {
@@ -294,31 +297,33 @@ async fn retry(
     report
 }
 
-/// For each transfer, its result and whether that is a replay. A response omits those that have just committed. `None`
-/// if the response does not match the request.
-pub(crate) fn results(count: usize, done: &TransfersDone) -> Option<Vec<(TransferResult, bool)>> {
+/// The result of each transfer, in order, including those that a response omits because they have just committed.
+/// `None` if the response does not match the request.
+pub(crate) fn results(count: usize, done: &TransfersDone) -> Option<Vec<ItemResult>> {
     let mut listed = vec![None; count];
     for item in &done.items {
         let entry = listed.get_mut(usize::try_from(item.index).ok()?)?;
-        if entry.replace((item.result, item.replayed)).is_some() {
+        if entry.replace(*item).is_some() {
             return None;
         }
     }
-    let committed = (TransferResult::Done(Outcome::Committed), false);
-    Some(listed.into_iter().map(|result| result.unwrap_or(committed)).collect())
+    let committed = |index| ItemResult { index, result: TransferResult::Done(Outcome::Committed), replayed: false };
+    Some(listed.into_iter().zip(0..).map(|(item, index)| item.unwrap_or(committed(index))).collect())
 }
 
 /// Removes the transfers that are final or moved, and returns the others.
-fn record_results(items: Vec<Item>, results: &[(TransferResult, bool)], report: &mut ChunkResult) -> Vec<Item> {
+fn record_results(items: Vec<Item>, results: &[ItemResult], report: &mut ChunkResult) -> Vec<Item> {
     let mut rest = Vec::new();
-    for (mut item, (result, replayed)) in items.into_iter().zip(results) {
+    for (mut item, ItemResult { result, replayed, .. }) in items.into_iter().zip(results) {
         item.unavailable = *result == TransferResult::Unavailable;
         match result {
             TransferResult::Done(outcome) => {
-                report.answers.push((item.index, item.answer(Status::from(*outcome), *replayed)));
+                report
+                    .answers
+                    .push((item.index, Answer { replayed: *replayed, ..item.answer(Status::from(*outcome)) }));
             }
             TransferResult::Moved => report.moved.push(item),
-            TransferResult::Denied => report.answers.push((item.index, item.answer(Status::Denied, false))),
+            TransferResult::Denied => report.answers.push((item.index, item.answer(Status::Denied))),
             TransferResult::Retry | TransferResult::Unavailable | TransferResult::Unknown | TransferResult::Waiting => {
                 rest.push(item)
             }
@@ -327,11 +332,10 @@ fn record_results(items: Vec<Item>, results: &[(TransferResult, bool)], report: 
     rest
 }
 
-/// The answer for a transfer at the deadline.
 fn answer_at_deadline(inner: &Inner, group: GroupId, item: &Item) -> Answer {
     let groups = [Some(group), item.credit];
     let status = if item.unavailable { Status::Unavailable } else { status(&inner.router, groups.iter().flatten()) };
-    item.answer(status, false)
+    item.answer(status)
 }
 
 /// Runs several futures concurrently, and returns all their outputs, in order. Polls only those that were woken.

@@ -65,6 +65,7 @@ impl Lane {
     pub(crate) fn of(home: GroupId, groups: impl IntoIterator<Item = GroupId>) -> Option<Lane> {
         let mut others = [home; 2];
         for group in groups.into_iter().filter(|group| *group != home) {
+            // Take the first place that is still padding, or has this group already.
             *others.iter_mut().find(|other| [home, group].contains(other))? = group;
         }
         others.sort_unstable();
@@ -90,16 +91,13 @@ impl Lane {
 pub(crate) trait Batchable: Encode + Clone + PartialEq + Send + Sync + 'static {
     /// Maximum number of requests in a command.
     const LIMIT: usize;
-    /// The answer to the caller.
     type Answer: Send + 'static;
 
     /// The kind of command for a batch in this lane. The node responds without waiting for blocked requests.
     fn kind(lane: Lane) -> CommandKind;
 
-    /// The accounts of the request.
     fn accounts(&self) -> impl Iterator<Item = AccountId>;
 
-    /// The batcher for this type.
     fn batcher(inner: &Inner) -> &Batcher<Self>;
 
     /// One result for each of `count` requests; `None` if the response does not match.
@@ -108,7 +106,6 @@ pub(crate) trait Batchable: Encode + Clone + PartialEq + Send + Sync + 'static {
     /// The answer with this result; `None` if that is no outcome.
     fn answer(done: TransactionDone, attempts: u32) -> Option<Self::Answer>;
 
-    /// The answer without an outcome.
     fn without_outcome(status: Status, attempts: u32) -> Self::Answer;
 }
 
@@ -129,13 +126,12 @@ struct QueuedRequest<T: Batchable> {
     caller: oneshot::Sender<BatchedAnswer<T::Answer>>,
 }
 
-/// An answer. A denial comes with the command's other attempts, and is only final if these have no effect.
-type TentativeAnswer<A> = (A, Option<Arc<OtherAttempts>>);
-
 /// The reply to a caller.
 struct BatchedAnswer<A> {
     /// `None` if there is no outcome yet.
-    answer: Option<TentativeAnswer<A>>,
+    answer: Option<A>,
+    /// With a denial: the command's other attempts. The denial is only final if these have no effect.
+    other_attempts: Option<Arc<OtherAttempts>>,
     sent: PriorAttempts,
 }
 
@@ -160,18 +156,17 @@ impl Attempts {
     /// The reply for a request with this result. It has an answer if that is an outcome or a denial.
     fn reply<T: Batchable>(&self, done: TransactionDone) -> BatchedAnswer<T::Answer> {
         let is_in_doubt = done.result != TransferResult::Moved || !self.are_others_refused;
-        let answer = match done.result {
-            TransferResult::Denied => {
-                Some((T::without_outcome(Status::Denied, self.count), Some(Arc::clone(&self.other_attempts))))
-            }
-            _ => T::answer(done, self.count).map(|answer| (answer, None)),
-        };
-        BatchedAnswer { answer, sent: PriorAttempts { attempts: self.count, is_in_doubt } }
+        let is_denied = done.result == TransferResult::Denied;
+        let answer =
+            if is_denied { Some(T::without_outcome(Status::Denied, self.count)) } else { T::answer(done, self.count) };
+        let other_attempts = is_denied.then(|| Arc::clone(&self.other_attempts));
+        BatchedAnswer { answer, other_attempts, sent: PriorAttempts { attempts: self.count, is_in_doubt } }
     }
 
     /// The reply for a request without a result.
     fn unknown<A>(&self) -> BatchedAnswer<A> {
-        BatchedAnswer { answer: None, sent: PriorAttempts { attempts: self.count, is_in_doubt: self.count > 0 } }
+        let sent = PriorAttempts { attempts: self.count, is_in_doubt: self.count > 0 };
+        BatchedAnswer { answer: None, other_attempts: None, sent }
     }
 }
 
@@ -271,7 +266,7 @@ impl<T: Batchable> SendPermit<T> {
             accounts: waiting.iter().flat_map(|waiting| waiting.item.accounts()).collect(),
         };
         let command = command(kind, routed_at.epoch, waiting.iter().map(|waiting| &waiting.item));
-        // The latest deadline of all callers.
+        // The command runs as long as any caller waits, so no deadline counts as the latest.
         let latest_deadline =
             waiting.iter().map(|waiting| waiting.deadline).max_by_key(|deadline| (deadline.is_none(), *deadline));
         let latest_deadline = latest_deadline.flatten();
@@ -298,7 +293,7 @@ impl<T: Batchable> SendPermit<T> {
             // Of several requests, each must find out separately whether it is the malformed one.
             AttemptResult::Refused(RefusalReason::Malformed) if waiting.len() == 1 => {
                 tracing::error!(%group, ?kind, "a node rejected a command as malformed");
-                let answer = Some((T::without_outcome(Status::Unknown, attempts.count), None));
+                let answer = Some(T::without_outcome(Status::Unknown, attempts.count));
                 let _ = waiting.remove(0).caller.send(BatchedAnswer { answer, ..attempts.unknown() });
                 return;
             }
@@ -383,13 +378,14 @@ pub(crate) async fn execute_batched<T: Batchable>(
         None => {}
     }
     match within(deadline, reply).await {
-        Some(Ok(BatchedAnswer { answer: Some((denial, Some(other_attempts))), sent })) => {
+        Some(Ok(BatchedAnswer { answer: Some(denial), other_attempts: Some(other_attempts), sent })) => {
             let is_final = Box::pin(within(deadline, other_attempts.have_no_effect())).await == Some(true);
             (is_final.then_some(denial), sent)
         }
-        Some(Ok(BatchedAnswer { answer, sent })) => (answer.map(|(answer, _)| answer), sent),
+        Some(Ok(BatchedAnswer { answer, sent, .. })) => (answer, sent),
         // The task that executed its command has ended.
         Some(Err(_)) => (None, PriorAttempts { attempts: 1, is_in_doubt: true }),
+        // The deadline has passed. A request that can still be withdrawn was never sent.
         None => {
             let attempts = u32::from(!T::batcher(inner).withdraw(lane, &item));
             (

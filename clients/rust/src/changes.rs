@@ -207,9 +207,8 @@ impl Client {
         deadline: Option<Duration>,
     ) -> Result<ShardKeys, ChangesError> {
         let shard = question.shard;
-        let group = |inner: &Inner| {
-            inner.router.map().0.map.ownership(shard).map_or(GroupId::NONE, |ownership| ownership.owner)
-        };
+        let group =
+            |inner: &Inner| inner.router.map().map.ownership(shard).map_or(GroupId::NONE, |ownership| ownership.owner);
         match ask_until_deadline(&self.inner, group, &ChangesCall::Keys(question), self.until(deadline)).await? {
             ChangesAnswer::Keys(page) => Ok(page),
             _ => Err(StreamError::Protocol.into()),

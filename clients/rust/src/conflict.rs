@@ -52,7 +52,7 @@ pub(crate) async fn explain_transaction(
     until: Option<Instant>,
 ) {
     if *status == Status::IdConflict(None) && transaction.naming.is_none() {
-        let own = transaction.txn(&inner.router.map().0.map);
+        let own = transaction.txn(&inner.router.map().map);
         let mut ids = vec![own];
         ids.extend(transaction.operations.iter().filter_map(|operation| operation.own_id()));
         let found = first_with_outcome(inner, ids, until).await;

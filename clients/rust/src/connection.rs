@@ -117,8 +117,7 @@ struct InFlight {
     closed: bool,
     next_correlation: u64,
     waiting: HashMap<u64, oneshot::Sender<(Response, Option<LateResults>)>>,
-    // For each request with late results: how many are outstanding, and the channel to its caller.
-    late: HashMap<u64, (usize, mpsc::UnboundedSender<TransactionItem>)>,
+    late: HashMap<u64, LateResultSender>,
     outbox: Vec<u8>,
     // When the first request without any later response was sent.
     silent_since: Option<Instant>,
@@ -126,10 +125,15 @@ struct InFlight {
     responses: u64,
 }
 
+/// The connection's end of [`LateResults`].
+struct LateResultSender {
+    outstanding: usize,
+    sender: mpsc::UnboundedSender<TransactionItem>,
+}
+
 /// The reason why a request was not sent.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum SendError {
-    /// The connection is closed.
     Closed,
     /// The node does not read, and too much is waiting to be written.
     Congested,
@@ -245,7 +249,7 @@ impl Connection {
     }
 
     /// Whether any response has ever arrived.
-    fn has_responded(&self) -> bool {
+    pub(crate) fn has_responded(&self) -> bool {
         self.in_flight().responses > 0
     }
 
@@ -260,10 +264,10 @@ impl Connection {
             Response::Refused(_) => in_flight.end(correlation),
             _ => {}
         }
-        let late = response.waiting_indexes().len();
-        let late = (late > 0 && waiting.is_some()).then(|| {
+        let outstanding = response.waiting_indexes().len();
+        let late = (outstanding > 0 && waiting.is_some()).then(|| {
             let (sender, receiver) = mpsc::unbounded_channel();
-            in_flight.late.insert(correlation, (late, sender));
+            in_flight.late.insert(correlation, LateResultSender { outstanding, sender });
             LateResults { connection: Arc::clone(self), correlation, receiver }
         });
         if !in_flight.waiting.is_empty() || !in_flight.late.is_empty() {
@@ -290,11 +294,11 @@ impl Connection {
 impl InFlight {
     /// Passes a late result to the request. The last one ends it.
     fn forward_late_result(&mut self, correlation: u64, item: TransactionItem) {
-        let Some((left, waiting)) = self.late.get_mut(&correlation) else { return };
-        *left -= 1;
+        let Some(late) = self.late.get_mut(&correlation) else { return };
+        late.outstanding -= 1;
         // If the request was abandoned, the result is ignored.
-        let _ = waiting.send(item);
-        if *left == 0 {
+        let _ = late.sender.send(item);
+        if late.outstanding == 0 {
             self.late.remove(&correlation);
         }
     }
@@ -420,8 +424,8 @@ impl ConnectionDriver {
     }
 
     /// Runs the connection until it ends, and returns the reason. Calls `ending` before any waiting request learns of
-    /// it. The second value is whether any response has arrived.
-    pub(crate) async fn run(self, ending: impl FnOnce(&ConnectionError)) -> (ConnectionError, bool) {
+    /// it.
+    pub(crate) async fn run(self, ending: impl FnOnce(&ConnectionError)) -> ConnectionError {
         let ConnectionDriver { frames, writer, connection } = self;
         let mut writing = AbortOnDropHandle::new(tokio::spawn(write(writer, Arc::clone(&connection))));
         let reason = tokio::select! {
@@ -434,7 +438,7 @@ impl ConnectionDriver {
         };
         ending(&reason);
         connection.close();
-        (reason, connection.has_responded())
+        reason
     }
 }
 

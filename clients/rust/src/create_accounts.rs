@@ -133,7 +133,7 @@ async fn execute_chunk(
                 tracing::error!(%group, "a node rejected a command as malformed");
                 break for_all(Err(Status::Unknown));
             }
-            AttemptResult::Refused(_) => retries.retry(false),
+            AttemptResult::Refused(_) => retries.retry(),
             AttemptResult::GaveUp => break for_all(Err(retries.status())),
         }
     };

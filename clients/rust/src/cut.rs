@@ -163,7 +163,7 @@ pub(crate) async fn ask<T>(
             AttemptResult::Answer(_) => single::on_unexpected_response(&mut retries, group),
             AttemptResult::Refused(RefusalReason::Moved) => return Err(GroupError::Moved(None)),
             AttemptResult::Refused(RefusalReason::Malformed) => return Err(Status::Unknown.into()),
-            AttemptResult::Refused(_) => retries.retry(false),
+            AttemptResult::Refused(_) => retries.retry(),
             AttemptResult::GaveUp => return Err(retries.status().into()),
         }
     }

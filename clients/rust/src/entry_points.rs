@@ -30,7 +30,6 @@ impl EntryPoints {
         if has_responded { addresses.insert(0, address.to_owned()) } else { addresses.extend(known) }
     }
 
-    /// The entry points to try.
     pub(crate) fn best(&self, except: Option<&str>) -> Vec<String> {
         self.addresses().iter().filter(|address| Some(address.as_str()) != except).take(TRIES).cloned().collect()
     }

@@ -88,7 +88,6 @@ impl Client {
     }
 }
 
-/// The remaining time.
 fn time_left(until: Option<Instant>) -> Option<Duration> {
     until.map(|until| until.saturating_duration_since(Instant::now()))
 }
@@ -104,31 +103,36 @@ async fn check_other_accounts(inner: &Inner, txn: TxnId, until: Option<Instant>)
 }
 
 async fn find(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<Vec<IdRecord>, Status> {
-    let (_, before) = inner.router.map();
-    let (found, is_complete) = find_once(inner, id, until).await?;
+    let before = inner.router.version();
+    let FoundRecords { records: found, is_complete } = find_once(inner, id, until).await?;
     // An id that moves meanwhile may be missed in both groups. And a hold whose shard is still arriving looks like a
     // transaction without transfers.
-    let (map, _) = inner.router.map();
+    let map = inner.router.map();
     let is_moving = map.map.epoch != before.epoch || !map.map.has_each_account_once();
     let lacks_transfer = found.iter().any(|row| row.outcome == Outcome::Committed && row.transfer.is_none());
     if !is_complete || !(is_moving || lacks_transfer) {
         return Ok(found);
     }
     match between_moves(inner, || until, || find_once(inner, id, until)).await {
-        Ok(Ok((again, true))) => Ok(again),
+        Ok(Ok(again)) if again.is_complete => Ok(again.records),
         // An empty result would wrongly suggest that no money has moved.
         _ if found.is_empty() => Err(Status::Unknown),
         _ => Ok(found),
     }
 }
 
-/// The records of an id, and whether every group has responded.
-async fn find_once(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<(Vec<IdRecord>, bool), Status> {
+struct FoundRecords {
+    records: Vec<IdRecord>,
+    /// Whether every group has responded.
+    is_complete: bool,
+}
+
+async fn find_once(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<FoundRecords, Status> {
     let answers = loop {
-        let groups = maps::groups(&inner.router.map().0);
+        let groups = maps::groups(&inner.router.map());
         let answers = join_all(groups.iter().map(|group| find_in(inner, *group, id, until))).await;
         // The id may be in a group that this client did not know, or have left one that has closed meanwhile.
-        if maps::groups(&inner.router.map().0) == groups || answers.iter().any(Result::is_err) {
+        if maps::groups(&inner.router.map()) == groups || answers.iter().any(Result::is_err) {
             break answers;
         }
     };
@@ -140,9 +144,10 @@ async fn find_once(inner: &Inner, id: TransferId, until: Option<Instant>) -> Res
             Err(status) => failure = Some(status),
         }
     }
+    // A commit is an answer even if a group is silent. Without one, the silent group may be the one that has it.
     match failure {
         Some(status) if found.iter().all(|row| row.outcome != Outcome::Committed) => Err(status),
-        _ => Ok((merge_records(found), failure.is_none())),
+        _ => Ok(FoundRecords { records: merge_records(found), is_complete: failure.is_none() }),
     }
 }
 

@@ -13,7 +13,6 @@ use tokio::time::Instant;
 const INITIAL_DELAY: Duration = Duration::from_millis(50);
 /// The minimum delay, because a node may well pause for less.
 const MIN_DELAY: Duration = Duration::from_millis(30);
-/// The maximum delay.
 const MAX_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of additional requests at once.
 const BURST: u32 = 32;
@@ -23,9 +22,16 @@ const INTERVAL: Duration = Duration::from_millis(10);
 /// The latency of a cluster, and the budget for additional requests.
 #[derive(Debug)]
 pub(crate) struct Hedging {
-    // Mean and deviation; `None` before the first measurement.
-    latency: Option<(Duration, Duration)>,
+    // `None` before the first measurement.
+    latency: Option<Latency>,
     budget: RetryBudget,
+}
+
+/// Moving averages, with the weights that TCP uses for its round-trip time (RFC 6298).
+#[derive(Clone, Copy, Debug)]
+struct Latency {
+    mean: Duration,
+    deviation: Duration,
 }
 
 /// A budget for additional requests.
@@ -40,11 +46,10 @@ impl Hedging {
         Hedging { latency: None, budget: RetryBudget::new() }
     }
 
-    /// Records the latency of a request.
     pub(crate) fn record_latency(&mut self, latency: Duration) {
-        let (mean, deviation) = self.latency.unwrap_or((latency, latency / 2));
+        let Latency { mean, deviation } = self.latency.unwrap_or(Latency { mean: latency, deviation: latency / 2 });
         let error = latency.abs_diff(mean);
-        self.latency = Some(((mean * 7 + latency) / 8, (deviation * 3 + error) / 4));
+        self.latency = Some(Latency { mean: (mean * 7 + latency) / 8, deviation: (deviation * 3 + error) / 4 });
     }
 
     /// How long to wait for a node before another one gets the request, too.
@@ -54,7 +59,7 @@ impl Hedging {
 
     /// A duration that hardly any response exceeds.
     pub(crate) fn latency_bound(&self) -> Duration {
-        self.latency.map_or(INITIAL_DELAY, |(mean, deviation)| mean + deviation * 4)
+        self.latency.map_or(INITIAL_DELAY, |latency| latency.mean + latency.deviation * 4)
     }
 
     /// As [`RetryBudget::take`].

@@ -160,46 +160,49 @@ impl RecordedCall {
         recorder.write_line(&HistoryLine { kind, operation: None, answer: Some(answer), end, ..line });
     }
 
-    /// Records the end of a write.
     pub fn end_write(self, status: Status, replayed: bool, replies: Option<&Vec<Reply>>) {
-        let (kind, outcome, reason) = recorded_status(status);
+        let RecordedStatus { kind, outcome, reason } = status.into();
         let reason = reason.map(|reason| reason.to_string());
         self.end(kind, RecordedAnswer { outcome, replayed: Some(replayed), reason, replies: replies.cloned() });
     }
 
-    /// Records the end of a read.
     pub fn end_read(self, read: Result<&Vec<Reply>, Status>) {
         let (kind, outcome, replies) = match read {
             Ok(replies) => (LineKind::Ok, RecordedOutcome::Ok, Some(replies.clone())),
-            Err(status) => (LineKind::Info, recorded_status(status).1, None),
+            Err(status) => (LineKind::Info, RecordedStatus::from(status).outcome, None),
         };
         self.end(kind, RecordedAnswer { outcome, replayed: None, reason: None, replies });
     }
 }
 
-/// Translates a status into the history format's line type, outcome and reason.
-fn recorded_status(status: Status) -> (LineKind, RecordedOutcome, Option<Reason>) {
-    match status {
-        Status::Committed => (LineKind::Ok, RecordedOutcome::Committed, None),
-        Status::Rejected(reason) => (LineKind::Fail, RecordedOutcome::Rejected, Some(reason)),
-        // A history has a single word for everything that did not take effect.
-        Status::IdConflict(_) => (LineKind::Fail, RecordedOutcome::Rejected, Some(Reason::IdConflict)),
-        Status::Accepted => (LineKind::Info, RecordedOutcome::Accepted, None),
-        Status::Unavailable => (LineKind::Info, RecordedOutcome::Unavailable, None),
-        // An earlier attempt may have had other rights.
-        Status::Unknown | Status::Denied => (LineKind::Info, RecordedOutcome::Unknown, None),
+/// A status in the terms of the history format.
+struct RecordedStatus {
+    kind: LineKind,
+    outcome: RecordedOutcome,
+    reason: Option<Reason>,
+}
+
+impl From<Status> for RecordedStatus {
+    fn from(status: Status) -> RecordedStatus {
+        let (kind, outcome, reason) = match status {
+            Status::Committed => (LineKind::Ok, RecordedOutcome::Committed, None),
+            Status::Rejected(reason) => (LineKind::Fail, RecordedOutcome::Rejected, Some(reason)),
+            // A history has a single word for everything that did not take effect.
+            Status::IdConflict(_) => (LineKind::Fail, RecordedOutcome::Rejected, Some(Reason::IdConflict)),
+            Status::Accepted => (LineKind::Info, RecordedOutcome::Accepted, None),
+            Status::Unavailable => (LineKind::Info, RecordedOutcome::Unavailable, None),
+            // An earlier attempt may have had other rights.
+            Status::Unknown | Status::Denied => (LineKind::Info, RecordedOutcome::Unknown, None),
+        };
+        RecordedStatus { kind, outcome, reason }
     }
 }
 
 /// Records the end of an operation, if its start was recorded.
 pub(crate) trait RecordEnd {
-    /// The end of a transfer.
     fn end_transfer(self, answer: &Answer);
-    /// The end of a transaction.
     fn end_transaction(self, done: &TransactionAnswer);
-    /// The end of a read of an account.
     fn end_account_read(self, account: Result<Option<Account>, Status>);
-    /// The end of a cancel.
     fn end_cancel(self, outcome: Result<Outcome, Status>);
 }
 

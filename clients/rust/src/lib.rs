@@ -318,7 +318,7 @@ struct Inner {
     report_progress: tokio::sync::watch::Sender<Option<f64>>,
 }
 
-/// The answer to a write.
+/// The answer to a write. Check its status: the write may have been rejected, or its outcome may be unknown.
 #[derive(Clone, Copy, Debug)]
 pub struct Answer {
     /// The outcome, or the reason why there is none.
@@ -330,7 +330,7 @@ pub struct Answer {
     pub attempts: u32,
 }
 
-/// The answer to a transaction.
+/// The answer to a transaction: the fields of an [`Answer`], and the replies to its operations.
 #[derive(Clone, Debug)]
 pub struct TransactionAnswer {
     /// The outcome, or the reason why there is none.
@@ -346,7 +346,6 @@ pub struct TransactionAnswer {
     pub attempts: u32,
 }
 
-/// The answer to a read.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadAnswer {
     /// `Ok(None)`: there is no such account. `Err`: `Denied`, `Unavailable` or `Unknown`.
@@ -376,7 +375,7 @@ impl Client {
         let reason = if options.endpoints.is_empty() { "no endpoints given" } else { "timed out" };
         let mut last_error = ClientError::Unreachable(reason.to_owned());
         let found = within(until, discover(&options, &dialer, &mut last_error)).await.flatten();
-        let Some((map, cluster, responder)) = found else { return Err(last_error) };
+        let Some(router::FetchedMap { map, cluster, responder }) = found else { return Err(last_error) };
 
         // From now on, every connection must lead to the same cluster.
         dialer.hello.cluster = Some(cluster);
@@ -411,14 +410,14 @@ impl Client {
     /// client connected. Requests with a deadline then end at once as [`Status::Unavailable`]. The client recovers by
     /// itself when its file or its access is renewed.
     pub fn refusal(&self) -> Option<String> {
-        let (map, _) = self.inner.router.map();
+        let map = self.inner.router.map();
         map.groups.iter().find_map(|group| self.inner.router.refusal(group.group))
     }
 
     /// The shard map of this client. It may lack recent changes: see [`Client::current_map`] and
     /// [`Client::refresh_map`].
     pub fn map(&self) -> MapDone {
-        MapDone::clone(&self.inner.router.map().0)
+        MapDone::clone(&self.inner.router.map())
     }
 
     /// The group of an account, as far as this client knows; `None` if the id is outside all ranges. It knows that an
@@ -649,12 +648,9 @@ impl Client {
     }
 }
 
-/// The response of an endpoint: the shard map, its cluster, and the responding node.
-type Discovery = (MapDone, ClusterId, NodeId);
-
 /// Asks the endpoints for the shard map until one returns it. Returns `None` if none does and one refuses; the reason
 /// is in `last`.
-async fn discover(options: &Options, dialer: &Dialer, last: &mut ClientError) -> Option<Discovery> {
+async fn discover(options: &Options, dialer: &Dialer, last: &mut ClientError) -> Option<router::FetchedMap> {
     let link = |endpoint: &String| Link::new(endpoint.clone(), dialer.clone(), None, Box::new(|_| {}));
     let links: Vec<Link> = options.endpoints.iter().map(link).collect();
     let mut backoff = Backoff::for_requests();

@@ -45,9 +45,21 @@ struct LinkState {
     backoff: Mutex<Backoff>,
     // Whether a request has needed the node since the last attempt.
     is_wanted: AtomicBool,
-    // The earliest time for a tunnel, and the pauses after those that fail.
-    tunnels: Mutex<(Instant, Backoff)>,
+    tunnels: Mutex<TunnelSchedule>,
     on_change: OnChange,
+}
+
+struct TunnelSchedule {
+    not_before: Instant,
+    // The pauses after tunnels that fail.
+    backoff: Backoff,
+}
+
+/// When to connect again after a failure.
+#[derive(Clone, Copy, PartialEq)]
+enum Reconnect {
+    AfterBackoff,
+    Now,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -57,8 +69,8 @@ enum ConnectionPath {
 }
 
 enum ConnectionState {
-    // With the reason, if there is one. There is no new attempt before the given time.
-    Down(Option<ConnectionError>, Instant),
+    // There is no error before the first attempt.
+    Down { error: Option<ConnectionError>, retry_at: Instant },
     Connecting,
     Up(Arc<Connection>, Welcome),
 }
@@ -66,9 +78,10 @@ enum ConnectionState {
 impl Link {
     /// A link to `address`, without connecting yet.
     pub(crate) fn new(address: String, dialer: Dialer, node: Option<NodeId>, on_change: OnChange) -> Link {
-        let state = watch::Sender::new(ConnectionState::Down(None, Instant::now()));
+        let state = watch::Sender::new(ConnectionState::Down { error: None, retry_at: Instant::now() });
         let backoff = Mutex::new(Backoff::new(Duration::from_millis(10), Duration::from_millis(500)));
-        let tunnels = Mutex::new((Instant::now(), Backoff::new(Duration::from_millis(250), Duration::from_secs(2))));
+        let tunnel_backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
+        let tunnels = Mutex::new(TunnelSchedule { not_before: Instant::now(), backoff: tunnel_backoff });
         let refusal = Mutex::new(None);
         let is_wanted = AtomicBool::new(false);
         let shared = LinkState { address, dialer, refusal, node, state, backoff, is_wanted, tunnels, on_change };
@@ -83,13 +96,13 @@ impl Link {
     pub(crate) fn connection(&self) -> Option<Arc<Connection>> {
         match &*self.shared.state.borrow() {
             ConnectionState::Up(connection, _) => Some(Arc::clone(connection)),
-            ConnectionState::Down(..) | ConnectionState::Connecting => None,
+            ConnectionState::Down { .. } | ConnectionState::Connecting => None,
         }
     }
 
     /// Whether the last attempt to connect failed.
     pub(crate) fn has_failed(&self) -> bool {
-        matches!(&*self.shared.state.borrow(), ConnectionState::Down(Some(_), _))
+        matches!(&*self.shared.state.borrow(), ConnectionState::Down { error: Some(_), .. })
     }
 
     /// Why the last completed attempt to connect failed, if it was because of an identity.
@@ -98,29 +111,39 @@ impl Link {
     }
 
     /// The open connection, and the node at its other end. Connects if necessary. If that has just failed, returns the
-    /// reason at once, unless `now` requests another attempt.
-    pub(crate) async fn connect(&self, now: bool) -> Result<(Arc<Connection>, Welcome), ConnectionError> {
+    /// reason at once.
+    pub(crate) async fn connect(&self) -> Result<(Arc<Connection>, Welcome), ConnectionError> {
+        self.connect_when(Reconnect::AfterBackoff).await
+    }
+
+    /// As [`Link::connect`], but makes another attempt even if one has just failed.
+    pub(crate) async fn connect_now(&self) -> Result<(Arc<Connection>, Welcome), ConnectionError> {
+        self.connect_when(Reconnect::Now).await
+    }
+
+    async fn connect_when(&self, when: Reconnect) -> Result<(Arc<Connection>, Welcome), ConnectionError> {
         match &*self.shared.state.borrow() {
             ConnectionState::Up(connection, welcome) => return Ok((Arc::clone(connection), welcome.clone())),
-            ConnectionState::Down(Some(error), until) if !now && Instant::now() < *until => {
+            ConnectionState::Down { error: Some(error), retry_at }
+                if when == Reconnect::AfterBackoff && Instant::now() < *retry_at =>
+            {
                 self.shared.is_wanted.store(true, Ordering::Relaxed);
                 return Err(error.clone());
             }
-            ConnectionState::Down(..) | ConnectionState::Connecting => {
+            ConnectionState::Down { .. } | ConnectionState::Connecting => {
                 self.shared.is_wanted.store(true, Ordering::Relaxed)
             }
         }
-        if now && self.shared.dialer.entry_points.is_used() {
-            let (next_tunnel_at, _) = &mut *self.shared.tunnels();
-            *next_tunnel_at = Instant::now();
+        if when == Reconnect::Now && self.shared.dialer.entry_points.is_used() {
+            self.shared.tunnels().not_before = Instant::now();
         }
         let mut changes = self.shared.state.subscribe();
-        self.start(now);
+        self.start(when);
         let gone = |_| ConnectionError::Unreachable("the client is closed".to_owned());
         match &*changes.wait_for(|state| !matches!(state, ConnectionState::Connecting)).await.map_err(gone)? {
             ConnectionState::Up(connection, welcome) => Ok((Arc::clone(connection), welcome.clone())),
-            ConnectionState::Down(Some(error), _) => Err(error.clone()),
-            ConnectionState::Down(None, _) | ConnectionState::Connecting => {
+            ConnectionState::Down { error: Some(error), .. } => Err(error.clone()),
+            ConnectionState::Down { error: None, .. } | ConnectionState::Connecting => {
                 Err(ConnectionError::Unreachable("not connected".to_owned()))
             }
         }
@@ -128,12 +151,12 @@ impl Link {
 
     /// Begins to connect, unless that is in progress or has just failed.
     pub(crate) fn start_connecting(&self) {
-        self.start(false);
+        self.start(Reconnect::AfterBackoff);
     }
 
-    fn start(&self, now: bool) {
+    fn start(&self, when: Reconnect) {
         let started = self.shared.state.send_if_modified(|state| match state {
-            ConnectionState::Down(_, until) if now || Instant::now() >= *until => {
+            ConnectionState::Down { retry_at, .. } if when == Reconnect::Now || Instant::now() >= *retry_at => {
                 *state = ConnectionState::Connecting;
                 true
             }
@@ -155,26 +178,31 @@ async fn run(shared: Arc<LinkState>) {
         Err(ConnectionError::Identity(why)) => Some(why.clone()),
         _ => None,
     };
-    let (greeted, way) = match opened {
+    let (established, way) = match opened {
         Ok(opened) => opened,
-        Err(error) => return shared.set_down(error, true),
+        Err(error) => return shared.set_down(error, shared.backoff().pause()),
     };
-    tracing::debug!(address = %shared.address, node = %greeted.welcome.node, ?way, "connected");
+    tracing::debug!(address = %shared.address, node = %established.welcome.node, ?way, "connected");
     (shared.on_change)(true);
-    let welcome = greeted.welcome.clone();
-    let (connection, driver) = ConnectionDriver::new(greeted);
-    shared.state.send_replace(ConnectionState::Up(connection, welcome));
+    let welcome = established.welcome.clone();
+    let (connection, driver) = ConnectionDriver::new(established);
+    shared.state.send_replace(ConnectionState::Up(Arc::clone(&connection), welcome));
     // Waiting requests immediately look for another node, so the state must change before they are informed.
     let on_end = |error: &ConnectionError| {
         shared.dialer.disconnections.fetch_add(1, Ordering::Relaxed);
         shared.record_failure(error);
     };
-    let (error, has_responded) = driver.run(on_end).await;
+    let error = driver.run(on_end).await;
     if way == ConnectionPath::Direct {
-        let (next_tunnel_at, _) = &mut *shared.tunnels();
-        *next_tunnel_at = Instant::now() + FAILOVER_GRACE;
+        shared.tunnels().not_before = Instant::now() + FAILOVER_GRACE;
     }
-    shared.set_down(error, !has_responded);
+    // A connection that has worked is replaced at once. One that never did must not cause a busy loop.
+    if connection.has_responded() {
+        shared.backoff().reset();
+        shared.set_down(error, Duration::ZERO);
+    } else {
+        shared.set_down(error, shared.backoff().pause());
+    }
 }
 
 impl LinkState {
@@ -187,11 +215,11 @@ impl LinkState {
             Err(_) => tokio::select! {
                 biased;
                 opened = direct => opened,
-                Ok(greeted) = self.tunnel(Some(&self.address)) => return Ok((greeted, ConnectionPath::Tunnel)),
+                Ok(established) = self.tunnel(Some(&self.address)) => return Ok((established, ConnectionPath::Tunnel)),
             },
         };
         let error = match opened {
-            Ok(greeted) => return Ok((greeted, ConnectionPath::Direct)),
+            Ok(established) => return Ok((established, ConnectionPath::Direct)),
             Err(error) => error,
         };
         // Requests look for another node meanwhile.
@@ -199,24 +227,28 @@ impl LinkState {
         // A forwarded port may have the address of one node, and lead to another.
         let has_responded = matches!(error, ConnectionError::Protocol(_) | ConnectionError::Identity(_));
         match self.tunnel((!has_responded).then_some(&self.address)).await {
-            Ok(greeted) => Ok((greeted, ConnectionPath::Tunnel)),
+            Ok(established) => Ok((established, ConnectionPath::Tunnel)),
             Err(refusal) => Err(refusal.filter(|_| !has_responded).unwrap_or(error)),
         }
     }
 
-    fn tunnels(&self) -> MutexGuard<'_, (Instant, Backoff)> {
+    fn backoff(&self) -> MutexGuard<'_, Backoff> {
+        self.backoff.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn tunnels(&self) -> MutexGuard<'_, TunnelSchedule> {
         self.tunnels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// As [`Dialer::tunnel`], if an attempt is worth its cost.
     async fn tunnel(&self, except: Option<&str>) -> Result<EstablishedConnection, Option<ConnectionError>> {
         let is_wanted = self.is_wanted.load(Ordering::Relaxed) || self.dialer.entry_points.is_used();
-        let node = self.node.filter(|_| is_wanted && self.tunnels().0 <= Instant::now()).ok_or(None)?;
+        let node = self.node.filter(|_| is_wanted && self.tunnels().not_before <= Instant::now()).ok_or(None)?;
         let opened = self.dialer.tunnel(node, except).await;
-        let (next, backoff) = &mut *self.tunnels();
+        let TunnelSchedule { not_before, backoff } = &mut *self.tunnels();
         match opened {
             Ok(_) => backoff.reset(),
-            Err(_) => *next = Instant::now() + backoff.pause(),
+            Err(_) => *not_before = Instant::now() + backoff.pause(),
         }
         opened
     }
@@ -229,16 +261,8 @@ impl LinkState {
         }
     }
 
-    /// Records that the connection has ended. If it was useful, the next attempt follows at once, otherwise after a
-    /// pause.
-    fn set_down(&self, error: ConnectionError, pause: bool) {
-        let mut backoff = self.backoff.lock().unwrap_or_else(PoisonError::into_inner);
-        let until = if pause {
-            Instant::now() + backoff.pause()
-        } else {
-            backoff.reset();
-            Instant::now()
-        };
-        self.state.send_replace(ConnectionState::Down(Some(error), until));
+    /// Records that there is no connection, and that the next attempt must wait for `pause`.
+    fn set_down(&self, error: ConnectionError, pause: Duration) {
+        self.state.send_replace(ConnectionState::Down { error: Some(error), retry_at: Instant::now() + pause });
     }
 }

@@ -59,7 +59,7 @@ impl Rerouter {
         within(until, inner.router.refresh(routed, node)).await;
         // The epoch rises when data moves. The version also rises when the client learns an account's location, which
         // other requests may cause all the time. So after the first rounds, only a new epoch skips the pause.
-        let (_, current) = inner.router.map();
+        let current = inner.router.version();
         if current.epoch == routed.routed_at.epoch && (current.version == routed.routed_at.version || !is_optimistic) {
             within(until, sleep(self.backoff.pause())).await;
         }

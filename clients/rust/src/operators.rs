@@ -193,7 +193,7 @@ fn silent(node: NodeId) -> ClientError {
 
 async fn ask(link: &Link, node: NodeId, request: &Request) -> Result<Response, ClientError> {
     let lost = || ClientError::Unreachable(format!("{node}: connection lost"));
-    let (connection, _) = link.connect(true).await?;
+    let (connection, _) = link.connect_now().await?;
     let answer = match connection.send(request).await {
         Ok(answer) => answer.await,
         Err(SendError::TooLarge) => return Err(ClientError::Protocol("the request is larger than a frame".into())),

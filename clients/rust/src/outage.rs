@@ -53,7 +53,6 @@ impl Outages {
 }
 
 impl Waiter {
-    /// Records that a round has failed.
     pub(crate) fn record_failed_round(&mut self) {
         self.failed_at = Some(lock(&self.outage).answers);
     }

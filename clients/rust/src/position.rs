@@ -27,7 +27,7 @@ pub(crate) async fn leader_position(
     routed: Option<&RoutingContext>,
     until: Option<Instant>,
 ) -> Result<(PositionDone, Option<NodeId>), GroupError> {
-    let epoch = inner.router.map().1.epoch;
+    let epoch = inner.router.version().epoch;
     let call = |deadline: Span| Call::Position(PositionCall { everywhere, deadline, epoch });
     let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), until);
     if let Some(routed) = routed {
@@ -39,7 +39,7 @@ pub(crate) async fn leader_position(
             AttemptResult::Answer(_) => on_unexpected_response(&mut retries, group),
             AttemptResult::Refused(RefusalReason::Moved) => return Err(GroupError::Moved(None)),
             AttemptResult::Refused(RefusalReason::Malformed) => return Err(Status::Unknown.into()),
-            AttemptResult::Refused(_) => retries.retry(false),
+            AttemptResult::Refused(_) => retries.retry(),
             AttemptResult::GaveUp => return Err(retries.status().into()),
         }
     }

@@ -21,7 +21,6 @@ use crate::{Inner, Status};
 /// Replicas that have not responded for this long are skipped.
 const REPLICA_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The response of a replica.
 pub(crate) struct ReplicaAnswer {
     pub(crate) replies: Vec<Reply>,
     pub(crate) slot: Slot,
@@ -171,7 +170,7 @@ async fn ask(
     until: Option<Instant>,
 ) -> Option<Response> {
     let operations = operations.to_vec();
-    let epoch = inner.router.map().0.map.epoch;
+    let epoch = inner.router.map().map.epoch;
     let call = |deadline| Call::ReplicaRead(ReplicaReadCall { operations, after, settled, deadline, epoch });
     ask_node(inner, at, call, until).await
 }
@@ -189,7 +188,7 @@ pub(crate) async fn ask_node(
     let deadline = Span(u64::try_from((give_up_at - now).as_micros()).unwrap_or(u64::MAX));
     let request = Request { group, call: call(deadline) };
     let asking = timeout_at(give_up_at, async {
-        let (connection, _) = link.connect(false).await.ok()?;
+        let (connection, _) = link.connect().await.ok()?;
         connection.send(&request).await.ok()?.await
     });
     tokio::pin!(asking);

@@ -48,7 +48,7 @@ impl Client {
     /// # Errors
     /// See [`ReportFailure`].
     pub async fn report(&self, request: &SumsRequest, deadline: Option<Duration>) -> Result<ReportSums, ReportFailure> {
-        let reporter = Reporter::sums(self.inner.router.map().0.map.owners.len(), request.clone(), today());
+        let reporter = Reporter::sums(self.inner.router.map().map.owners.len(), request.clone(), today());
         match drive(&self.inner, reporter, self.until(deadline)).await? {
             ReporterStep::Summed(summed) => Ok(summed),
             _ => Err(ReportError::Protocol.into()),
@@ -71,7 +71,7 @@ impl Client {
         request: &SortedRequest,
         deadline: Option<Duration>,
     ) -> Result<SortedAccounts, ReportFailure> {
-        let reporter = Reporter::sorted(self.inner.router.map().0.map.owners.len(), request.clone());
+        let reporter = Reporter::sorted(self.inner.router.map().map.owners.len(), request.clone());
         match drive(&self.inner, reporter, self.until(deadline)).await? {
             ReporterStep::Sorted(sorted) => Ok(sorted),
             _ => Err(ReportError::Protocol.into()),
@@ -84,7 +84,6 @@ pub(crate) fn today() -> Date {
     Date(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64)
 }
 
-/// Runs a reporter until it has its result.
 async fn drive(inner: &Inner, mut reporter: Reporter, until: Option<Instant>) -> Result<ReporterStep, ReportFailure> {
     let mut backoff = Backoff::for_moves();
     let mut replicas = BTreeMap::<GroupId, NodeId>::new();

@@ -49,7 +49,6 @@ use crate::succession::next_leader;
 /// Interval at which a node that responds to other requests is asked about this one. Longer if responses usually take
 /// longer.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// The maximum interval.
 const MAX_PING_INTERVAL: Duration = Duration::from_secs(4);
 /// The remaining time that a request without a deadline announces to the node. It is retried after that.
 const NO_DEADLINE: Duration = Duration::from_secs(10);
@@ -128,6 +127,7 @@ pub(crate) struct RetryLoop<'a> {
     has_waited: bool,
     // The last successor that got the request, so that its refusal is followed by a pause like any other.
     followed: Option<NodeId>,
+    // Whether copies are so costly that other nodes are asked late: see `limit_hedging`.
     is_large: bool,
     // The approximate size of the last attempt.
     bytes: usize,
@@ -204,7 +204,6 @@ impl NodeAttempt {
         }
     }
 
-    /// The latency of the response.
     fn latency(&self) -> Duration {
         match &self.stage {
             Stage::Sending(_) => self.started_at.elapsed(),
@@ -364,7 +363,7 @@ impl<'a> RetryLoop<'a> {
                 }
                 Event::AttemptEnded(ended) => match *ended {
                     (ended, None) => {
-                        self.router.redirect(self.group, ended.node, None, false);
+                        self.router.record_lost_request(self.group, ended.node);
                         self.on_failure(ended.number, None);
                         // Waiting does not help a client whose certificate is revoked or has expired.
                         if self.deadline.is_some() && self.router.refusal(self.group).is_some() {
@@ -408,17 +407,18 @@ impl<'a> RetryLoop<'a> {
 
     /// Retries after the result `Unavailable`.
     pub(crate) fn retry_after_outage(&mut self) {
-        self.retry(false);
+        self.retry();
         self.wait_with_others();
     }
 
-    /// Retries after a response that was not final: after a short pause if there was `progress`, otherwise a longer
-    /// one.
-    pub(crate) fn retry(&mut self, progress: bool) {
-        if progress {
-            self.backoff.reset();
-            self.ping_interval = self.router.latency_bound().clamp(PING_INTERVAL, MAX_PING_INTERVAL);
-        }
+    /// Records that a part of the request has got its result, so that the next retry comes after a short pause.
+    pub(crate) fn record_progress(&mut self) {
+        self.backoff.reset();
+        self.ping_interval = self.router.latency_bound().clamp(PING_INTERVAL, MAX_PING_INTERVAL);
+    }
+
+    /// Retries after a response that was not final. The pause grows with each retry.
+    pub(crate) fn retry(&mut self) {
         let pause = self.backoff.pause();
         self.start_over(pause);
     }
@@ -563,7 +563,7 @@ impl<'a> RetryLoop<'a> {
             }
             Some(Err(error)) => {
                 log_send_error(self.group, error);
-                self.router.redirect(self.group, node, None, false);
+                self.router.record_lost_request(self.group, node);
                 return self.on_failure(self.attempts_started, None);
             }
             None => Stage::Sending(Box::pin(connect_and_send(self.group, link, request))),
@@ -685,7 +685,7 @@ impl<'a> RetryLoop<'a> {
 
 /// Sends a request once there is a connection with capacity for it; returns `None` if there is none.
 async fn connect_and_send(group: GroupId, link: Arc<Link>, request: Request) -> Option<PendingResponse> {
-    let (connection, _) = link.connect(false).await.ok()?;
+    let (connection, _) = link.connect().await.ok()?;
     connection.send(&request).await.inspect_err(|error| log_send_error(group, *error)).ok()
 }
 

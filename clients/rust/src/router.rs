@@ -55,8 +55,7 @@ struct State {
     routes: Routes,
     links: BTreeMap<NodeId, Arc<Link>>,
     operator_links: BTreeMap<NodeId, Arc<Link>>,
-    // When the leader of a group last responded, or was named as the successor of a silent node.
-    confirmed: BTreeMap<GroupId, (NodeId, Instant)>,
+    confirmed: BTreeMap<GroupId, ConfirmedLeader>,
     // Signals that `confirmed` has another node for some group.
     leader_changed: Arc<Notify>,
     // The last search for a successor in each group.
@@ -76,6 +75,12 @@ struct State {
     next_probe: Instant,
     // The node whose response has last suggested that the map is outdated.
     refresh_source: Option<NodeId>,
+}
+
+struct ConfirmedLeader {
+    node: NodeId,
+    // When it last responded, or was named as the successor of a silent node.
+    at: Instant,
 }
 
 impl State {
@@ -113,14 +118,18 @@ impl State {
     fn confirm_leader(&mut self, group: GroupId, node: NodeId) {
         self.mark_responsive(node);
         self.routes.confirm(group, node);
-        if self.confirmed.insert(group, (node, Instant::now())).is_none_or(|(before, _)| before != node) {
+        if self
+            .confirmed
+            .insert(group, ConfirmedLeader { node, at: Instant::now() })
+            .is_none_or(|before| before.node != node)
+        {
             self.leader_changed.notify_waiters();
         }
     }
 
     /// Another node than `node` that has led `group` since `sent`.
     fn successor(&self, group: GroupId, node: NodeId, sent: Instant) -> Option<NodeId> {
-        self.confirmed.get(&group).filter(|(leader, at)| *leader != node && *at >= sent).map(|(leader, _)| *leader)
+        self.confirmed.get(&group).filter(|leader| leader.node != node && leader.at >= sent).map(|leader| leader.node)
     }
 
     fn mark_responsive(&mut self, node: NodeId) {
@@ -175,8 +184,16 @@ impl Router {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The shard map, and its version.
-    pub(crate) fn map(&self) -> (Arc<MapDone>, RoutingVersion) {
+    pub(crate) fn map(&self) -> Arc<MapDone> {
+        Arc::clone(&self.state().map)
+    }
+
+    pub(crate) fn version(&self) -> RoutingVersion {
+        self.state().routing_version()
+    }
+
+    /// Reads both under one lock, so that the version is that of the map.
+    pub(crate) fn versioned_map(&self) -> (Arc<MapDone>, RoutingVersion) {
         let state = self.state();
         (Arc::clone(&state.map), state.routing_version())
     }
@@ -220,7 +237,6 @@ impl Router {
         }
     }
 
-    /// Whether a group is known to be closed.
     pub(crate) fn is_closed(&self, group: GroupId) -> bool {
         self.state().map.closed.contains(&group)
     }
@@ -331,7 +347,6 @@ impl Router {
         state.routes.nodes(group).iter().chain(read_only).copied().collect()
     }
 
-    /// The link to a node of the cluster.
     pub(crate) fn link(&self, node: NodeId) -> Option<Arc<Link>> {
         self.state().links.get(&node).cloned()
     }
@@ -380,6 +395,11 @@ impl Router {
         }
     }
 
+    /// Records that a request to `node` was not sent, or lost its connection, so that the group's next node is tried.
+    pub(crate) fn record_lost_request(&self, group: GroupId, node: NodeId) {
+        self.redirect(group, node, None, false);
+    }
+
     /// Requests a background refresh of the map, from `node` if possible, because the map seems outdated.
     pub(crate) fn request_refresh(&self, node: Option<NodeId>) {
         self.state().refresh_source = node;
@@ -406,8 +426,8 @@ impl Router {
     /// Records that `node` is overloaded for `group`, which counts as a response.
     pub(crate) fn record_overload(&self, group: GroupId, node: NodeId) {
         let mut state = self.state();
-        if let Some((_, at)) = state.confirmed.get_mut(&group).filter(|(leader, _)| *leader == node) {
-            *at = Instant::now();
+        if let Some(leader) = state.confirmed.get_mut(&group).filter(|leader| leader.node == node) {
+            leader.at = Instant::now();
         }
     }
 
@@ -420,7 +440,7 @@ impl Router {
     /// this request waits, and the node remains the group's preferred one.
     pub(crate) fn record_no_response(&self, group: GroupId, node: NodeId, sent: Instant) {
         let mut state = self.state();
-        let served = state.confirmed.get(&group).is_some_and(|(leader, at)| *leader == node && *at >= sent);
+        let served = state.confirmed.get(&group).is_some_and(|leader| leader.node == node && leader.at >= sent);
         if !served && state.routes.target(group) == Some(node) {
             state.routes.on_timeout(group);
         }
@@ -498,7 +518,7 @@ impl Router {
 
     /// All nodes, from a random one on, because any of them may have an outdated map. Silent ones come last.
     fn nodes_in_random_order(&self) -> Vec<NodeId> {
-        let mut nodes: Vec<NodeId> = self.map().0.nodes.iter().map(|known| known.node).collect();
+        let mut nodes: Vec<NodeId> = self.map().nodes.iter().map(|known| known.node).collect();
         let turn = usize::try_from(random() % nodes.len().max(1) as u64).unwrap_or(0);
         nodes.rotate_left(turn);
         self.sort_responsive_first(&mut nodes);
@@ -533,7 +553,7 @@ impl Router {
     }
 
     async fn learn_at(&self, link: &Link, accounts: &[AccountId]) -> bool {
-        let call = MapCall { epoch: self.map().1.epoch, accounts: accounts.to_vec() };
+        let call = MapCall { epoch: self.version().epoch, accounts: accounts.to_vec() };
         let fetched = ask_map(link, call, Instant::now() + MAP_TIMEOUT).await;
         let fetched = fetched.inspect_err(|trouble| tracing::debug!(?trouble, "no map"));
         fetched.map(|other| self.merge(other, accounts)).is_ok()
@@ -617,13 +637,19 @@ async fn ask_map(link: &Link, call: MapCall, until: Instant) -> Result<MapDone, 
     timeout_at(until, fetch_map(link, call))
         .await
         .unwrap_or_else(|_| Err(ConnectionError::Silent(format!("{}: no response", link.address()))))
-        .map(|(map, ..)| map)
+        .map(|fetched| fetched.map)
 }
 
-/// Gets the shard map from the node at the end of `link`, with the ids of its cluster and of the node.
-pub(crate) async fn fetch_map(link: &Link, call: MapCall) -> Result<(MapDone, ClusterId, NodeId), ConnectionError> {
+pub(crate) struct FetchedMap {
+    pub(crate) map: MapDone,
+    pub(crate) cluster: ClusterId,
+    pub(crate) responder: NodeId,
+}
+
+/// Gets the shard map from the node at the end of `link`, and checks it.
+pub(crate) async fn fetch_map(link: &Link, call: MapCall) -> Result<FetchedMap, ConnectionError> {
     let address = link.address();
-    let (connection, welcome) = link.connect(false).await?;
+    let (connection, welcome) = link.connect().await?;
     let request = Request { group: GroupId::NONE, call: Call::Map(call) };
     let lost = || ConnectionError::Unreachable(format!("{address}: connection lost"));
     let answer = connection.send(&request).await.map_err(|_| lost())?.await;
@@ -631,7 +657,7 @@ pub(crate) async fn fetch_map(link: &Link, call: MapCall) -> Result<(MapDone, Cl
         Response::Map(map) => {
             maps::check(&map)
                 .map_err(|reason| ConnectionError::Protocol(format!("{address}: invalid shard map: {reason}")))?;
-            Ok((*map, welcome.cluster, welcome.node))
+            Ok(FetchedMap { map: *map, cluster: welcome.cluster, responder: welcome.node })
         }
         Response::Refused(refused) => {
             Err(ConnectionError::Unreachable(format!("{address}: refused: {:?}", refused.why)))
@@ -680,11 +706,11 @@ mod tests {
             map
         };
         router.merge(after(0, 2), &[]);
-        let seen = router.map().1;
+        let seen = router.version();
         for map in [after(1, 1), first.clone()] {
             router.merge(map, &[]);
         }
-        assert_eq!(router.map().0.map.owners, [GroupId(2), GroupId(1)]);
+        assert_eq!(router.map().map.owners, [GroupId(2), GroupId(1)]);
         let has_lost = |group| router.has_lost(&BTreeSet::from([GroupId(group)]), seen);
         assert_eq!((has_lost(1), has_lost(2)), (false, true));
     }

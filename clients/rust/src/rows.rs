@@ -110,12 +110,13 @@ async fn read(inner: &Inner, reads: Vec<Operation>, until: Option<Instant>) -> R
         let mut found = vec![None; batch.len()];
         let mut last_error = None;
         let shares = split_by_group(&route, &batch, &mut found);
-        let answers =
-            shares.iter().map(|(group, (_, share))| read_when_settled(inner, (*group, &route.routed), share, until));
-        for ((indexes, _), answer) in shares.values().zip(join_all(answers).await) {
+        let answers = shares
+            .iter()
+            .map(|(group, share)| read_when_settled(inner, *group, &route.routed, &share.operations, until));
+        for (share, answer) in shares.values().zip(join_all(answers).await) {
             match answer {
                 Ok(answer) => {
-                    for (index, row) in indexes.iter().zip(answer) {
+                    for (index, row) in share.indexes.iter().zip(answer) {
                         found[*index] = Some(row.reply);
                     }
                 }

@@ -41,7 +41,7 @@ use crate::replicas;
 use crate::request::{AttemptResult, RetryLoop};
 use crate::route::Route;
 use crate::single::on_unexpected_response;
-use crate::transaction::{ENVELOPE_BYTES, default_replies, read_group, route, split_by_group, subjects_of};
+use crate::transaction::{ENVELOPE_BYTES, LeaderRead, default_replies, read_group, route, split_by_group, subjects_of};
 use crate::{Answer, Client, Inner, Status, TransactionAnswer};
 
 /// The reason why a level is impossible.
@@ -75,7 +75,6 @@ impl From<Status> for ReadError {
 /// An answer, and whether the consistency level was met.
 #[derive(Clone, Debug)]
 pub struct WithLevel<T> {
-    /// The answer.
     pub answer: T,
     /// At level `all`: whether every replica has the data. At other levels, false if a write is final but the
     /// session did not get the groups' positions, so that its next reads may not include the write. At every level,
@@ -83,7 +82,6 @@ pub struct WithLevel<T> {
     pub level_met: bool,
 }
 
-/// The result of a read.
 #[derive(Clone, Debug)]
 pub struct ReadAtLevel {
     /// One reply per operation; `Done` for an account that does not exist.
@@ -111,7 +109,7 @@ struct SingleGroupWrite {
 }
 
 impl Client {
-    /// A new session.
+    /// A session that has not read or written anything yet.
     pub fn session(&self) -> Session {
         let token = SessionToken::new(self.inner.router.cluster());
         Session { client: self.clone(), token: Arc::new(Mutex::new(token)) }
@@ -174,14 +172,14 @@ impl Session {
         deadline: Option<Duration>,
     ) -> Result<WithLevel<Answer>, LevelError> {
         let until = self.client.until(deadline);
-        let (map, _) = self.inner().router.map();
+        let map = self.inner().router.map();
         // The id 0 is invalid, and refused without sending the transfer.
         let is_sent = map.map.shard_of(transfer.debit).is_some() && transfer.id != TransferId(0);
         let subjects: Vec<_> =
             [transfer.debit, transfer.credit].map(Subject::Account).into_iter().filter(|_| is_sent).collect();
         let write = SingleGroupWrite { kind: CommandKind::Transfers, body: Bytes::from(to_vec(&vec![transfer])) };
         let ended = self.write(&subjects, &write, level, until).await?;
-        let Some((done, level_met)) = ended else {
+        let Some(WithLevel { answer: done, level_met }) = ended else {
             let answer = self.client.transfer_until(transfer, until).await;
             let level_met = self.observe_after_write(answer.status, &subjects, level, until).await;
             return Ok(WithLevel { answer, level_met });
@@ -219,14 +217,14 @@ impl Session {
         deadline: Option<Duration>,
     ) -> Result<WithLevel<TransactionAnswer>, LevelError> {
         let until = self.client.until(deadline);
-        let (map, _) = self.inner().router.map();
+        let map = self.inner().router.map();
         let is_sent = map.map.shard_of(transaction.txn(&map.map).first).is_some() && transaction.id != TransferId(0);
         let subjects: Vec<Subject<'_>> = transaction.subjects().filter(|_| is_sent).collect();
         let body = Bytes::from(to_vec(transaction));
         let write = SingleGroupWrite { kind: CommandKind::Transaction, body };
         let fits = write.body.len() <= LIMIT_CLIENT - ENVELOPE_BYTES;
         let ended = if fits { self.write(&subjects, &write, level, until).await? } else { None };
-        let Some((done, level_met)) = ended else {
+        let Some(WithLevel { answer: done, level_met }) = ended else {
             let answer = self.client.transact_until(transaction, until).await;
             let level_met = self.observe_after_write(answer.status, &subjects, level, until).await;
             return Ok(WithLevel { answer, level_met });
@@ -235,15 +233,14 @@ impl Session {
         Ok(WithLevel { answer: TransactionAnswer { replies, ..done }, level_met })
     }
 
-    /// Sends a write to the group of its accounts and keys, and returns the answer and whether the level was met.
-    /// Returns `None` if there are several groups, or none.
+    /// Sends a write to the group of its accounts and keys. Returns `None` if there are several groups, or none.
     async fn write(
         &self,
         subjects: &[Subject<'_>],
         write: &SingleGroupWrite,
         level: Level,
         until: Option<Instant>,
-    ) -> Result<Option<(TransactionAnswer, bool)>, LevelError> {
+    ) -> Result<Option<WithLevel<TransactionAnswer>>, LevelError> {
         let router = &self.inner().router;
         let mut rerouter = Rerouter::new();
         let mut attempts = 0;
@@ -271,8 +268,8 @@ impl Session {
             let mut retries = RetryLoop::new(router, *group, BTreeSet::from([*group]), until).routed_by(&route.routed);
             let ended = self.write_in(&mut retries, *group, shards, write, level).await;
             attempts += retries.attempts();
-            if let Some((done, level_met)) = ended {
-                return Ok(Some((TransactionAnswer { attempts, ..done }, level_met)));
+            if let Some(WithLevel { answer: done, level_met }) = ended {
+                return Ok(Some(WithLevel { answer: TransactionAnswer { attempts, ..done }, level_met }));
             }
             rerouter.await_new_route(self.inner(), &route.routed, retries.last_node(), until).await;
         }
@@ -286,26 +283,30 @@ impl Session {
         shards: &BTreeSet<ShardId>,
         write: &SingleGroupWrite,
         level: Level,
-    ) -> Option<(TransactionAnswer, bool)> {
+    ) -> Option<WithLevel<TransactionAnswer>> {
         let inner = self.inner();
-        let epoch = inner.router.map().0.map.epoch;
+        let epoch = inner.router.map().map.epoch;
         let call = |deadline| {
             let kind = write.kind;
             let body = write.body.clone();
             let command = ClientCommand { kind, deadline, epoch, count: 1, body };
             Call::Write(WriteCall { level, command })
         };
+        let failed = |status| WithLevel { answer: TransactionAnswer::without_outcome(status), level_met: false };
         let mut unavailable = false;
         loop {
             match retries.next_response(&call).await {
                 AttemptResult::Answer(Response::Written(done)) => {
                     let TransactionDone { result, replayed, replies, decision } = match done.result {
                         WriteResult::Accepted(_) if level == Level::Any => {
-                            return Some((TransactionAnswer::without_outcome(Status::Accepted), true));
+                            return Some(WithLevel {
+                                answer: TransactionAnswer::without_outcome(Status::Accepted),
+                                level_met: true,
+                            });
                         }
                         WriteResult::Transaction(answer) => answer,
                         WriteResult::Transfers(answer) => match results(1, &answer).as_deref() {
-                            Some([(result, replayed)]) => TransactionDone { replayed: *replayed, ..(*result).into() },
+                            Some([item]) => TransactionDone { replayed: item.replayed, ..item.result.into() },
                             _ => TransferResult::Unknown.into(),
                         },
                         WriteResult::Accepted(_) => TransferResult::Unknown.into(),
@@ -315,19 +316,17 @@ impl Session {
                             self.record_position(group, done.slot, shards.iter().copied());
                             let answer =
                                 TransactionAnswer { status: outcome.into(), replayed, replies, decision, attempts: 0 };
-                            return Some((answer, done.level_met || level != Level::All));
+                            return Some(WithLevel { answer, level_met: done.level_met || level != Level::All });
                         }
                         TransferResult::Moved => return None,
-                        TransferResult::Denied => {
-                            return Some((TransactionAnswer::without_outcome(Status::Denied), false));
-                        }
+                        TransferResult::Denied => return Some(failed(Status::Denied)),
                         TransferResult::Retry => {
                             unavailable = false;
                             retries.retry_after_handover();
                         }
                         result => {
                             unavailable = result == TransferResult::Unavailable;
-                            retries.retry(false);
+                            retries.retry();
                         }
                     }
                 }
@@ -335,12 +334,12 @@ impl Session {
                 AttemptResult::Refused(RefusalReason::Moved) => return None,
                 AttemptResult::Refused(why @ (RefusalReason::Malformed | RefusalReason::Level)) => {
                     tracing::error!(%group, ?why, "a node refused a write");
-                    return Some((TransactionAnswer::without_outcome(Status::Unknown), false));
+                    return Some(failed(Status::Unknown));
                 }
-                AttemptResult::Refused(_) => retries.retry(false),
+                AttemptResult::Refused(_) => retries.retry(),
                 AttemptResult::GaveUp => {
                     let status = if unavailable { Status::Unavailable } else { retries.status() };
-                    return Some((TransactionAnswer::without_outcome(status), false));
+                    return Some(failed(status));
                 }
             }
         }
@@ -486,9 +485,9 @@ impl Session {
             let route = route(self.inner(), subjects_of(operations));
             let shares = split_by_group(&route, operations, &mut vec![None; operations.len()]);
             let slots = &read.slots;
-            let requests = shares.iter().map(|(group, (_, share))| async move {
+            let requests = shares.iter().map(|(group, share)| async move {
                 let after = slots.get(group).copied().ok_or(GroupError::Moved(None))?;
-                Ok((*group, replicas::read_from_all(self.inner(), *group, share, after, until).await?))
+                Ok((*group, replicas::read_from_all(self.inner(), *group, &share.operations, after, until).await?))
             });
             let responses: Vec<_> = match join_all(requests).await.into_iter().collect() {
                 Ok(responses) => responses,
@@ -520,7 +519,7 @@ impl Session {
             let route = route(self.inner(), subjects_of(operations));
             let shares = split_by_group(&route, operations, &mut replies);
             let requests =
-                shares.iter().map(|(group, (_, share))| self.query_one(&route, *group, share, settled, until));
+                shares.iter().map(|(group, share)| self.query_one(&route, *group, &share.operations, settled, until));
             let response: Vec<_> = match join_all(requests).await.into_iter().collect() {
                 Ok(response) => response,
                 Err(error) => {
@@ -530,10 +529,10 @@ impl Session {
             };
             let mut read =
                 ReadAtLevel { replies: Vec::new(), slots: BTreeMap::new(), age: Some(Duration::ZERO), level_met: true };
-            for ((group, (indexes, _)), response) in shares.iter().zip(response) {
+            for ((group, share), response) in shares.iter().zip(response) {
                 read.slots.insert(*group, response.slot);
                 read.age = read.age.zip(response.age).map(|(oldest, age)| oldest.max(age));
-                for (index, reply) in indexes.iter().zip(response.replies) {
+                for (index, reply) in share.indexes.iter().zip(response.replies) {
                     replies[*index] = Some(reply);
                 }
             }
@@ -609,7 +608,7 @@ async fn confirm_owner(inner: &Inner, route: &Route, group: GroupId, until: Opti
     let own = route.routed.accounts.iter().filter(|account| route.owner_of(**account) == Some(group));
     let reads: Vec<Operation> = own.map(|account| Operation::Read(*account)).collect();
     for reads in reads.chunks(OPERATIONS_LIMIT) {
-        match read_group(inner, group, reads, (false, &route.routed), until).await {
+        match read_group(inner, group, reads, &route.routed, LeaderRead::Unconfirmed, until).await {
             // A user who may not read them has to rely on the account locations that the nodes report.
             Err(GroupError::Failed(Status::Denied)) => {
                 _ = within(until, inner.router.refresh(&route.routed, None)).await

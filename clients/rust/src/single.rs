@@ -65,7 +65,7 @@ pub(crate) async fn ask<T>(
                         is_in_doubt,
                     };
                 }
-                AttemptResult::Refused(_) => retries.retry(false),
+                AttemptResult::Refused(_) => retries.retry(),
                 AttemptResult::GaveUp => {
                     let status = retries.status();
                     let copies = retries.take_other_attempts();
@@ -98,7 +98,7 @@ pub(crate) async fn lookup(inner: &Inner, txn: TxnId, deadline: Option<Duration>
 /// Handles an unexpected response, as if there were none.
 pub(crate) fn on_unexpected_response(retries: &mut RetryLoop<'_>, group: GroupId) {
     tracing::error!(%group, node = ?retries.last_node(), "unexpected response");
-    retries.retry(false);
+    retries.retry();
 }
 
 /// Pauses before the next attempt, but not beyond the deadline.

@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) async fn next_leader(group: GroupId, silent: NodeId, nodes: Vec<Arc<Link>>) -> Option<NodeId> {
     let request = &Request { group, call: Call::Leader(LeaderCall { silent }) };
     let ask = |link: Arc<Link>| async move {
-        let (connection, _) = link.connect(false).await.ok()?;
+        let (connection, _) = link.connect().await.ok()?;
         let answer = connection.send(request).await.ok()?;
         match answer.await? {
             Response::Leader(done) => done.leader,

@@ -43,9 +43,12 @@ const TYPICAL_PAYMENT_BYTES: usize = 384;
 /// Maximum number of optimistic attempts before a read across groups takes locks.
 const OPTIMISTIC_READ_ATTEMPTS: u32 = 3;
 
-/// A small encoded transaction, with its accounts.
+/// A transaction that is small enough to share a command with others.
 #[derive(Clone, PartialEq)]
-pub(crate) struct SmallTransaction(Bytes, Vec<AccountId>);
+pub(crate) struct SmallTransaction {
+    encoded: Bytes,
+    accounts: Vec<AccountId>,
+}
 
 /// Maximum encoded size of a transaction that is combined with others. Such a transaction cannot exceed the limit of
 /// operations.
@@ -54,7 +57,7 @@ const _: () = assert!(SMALL_TRANSACTION_BYTES / 3 < OPERATIONS_LIMIT); // An ope
 
 impl Encode for SmallTransaction {
     fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.0);
+        out.extend_from_slice(&self.encoded);
     }
 }
 
@@ -68,7 +71,7 @@ impl Batchable for SmallTransaction {
     }
 
     fn accounts(&self) -> impl Iterator<Item = AccountId> {
-        self.1.iter().copied()
+        self.accounts.iter().copied()
     }
 
     fn batcher(inner: &Inner) -> &Batcher<SmallTransaction> {
@@ -114,7 +117,9 @@ pub(crate) async fn transact(
         && transaction.validation_error().is_none()
         && let Some((lane, RoutingContext { routed_at, accounts })) = lane_of(inner, transaction)
     {
-        match execute_batched(inner, lane, routed_at, SmallTransaction(body.clone(), accounts), deadline).await {
+        match execute_batched(inner, lane, routed_at, SmallTransaction { encoded: body.clone(), accounts }, deadline)
+            .await
+        {
             (Some(done), _) => {
                 let replies = done.replies.or_else(|| default_replies(transaction, done.status));
                 return TransactionAnswer { replies, ..done };
@@ -229,7 +234,7 @@ async fn send_until_final(
                 }
                 _ => {
                     unavailable = false;
-                    retries.retry(false);
+                    retries.retry();
                 }
             },
             AttemptResult::Answer(_) => on_unexpected_response(retries, group),
@@ -238,7 +243,7 @@ async fn send_until_final(
                 tracing::error!(%group, "a node rejected a transaction as malformed");
                 return Some(TransactionAnswer::without_outcome(Status::Unknown));
             }
-            AttemptResult::Refused(_) => retries.retry(false),
+            AttemptResult::Refused(_) => retries.retry(),
             AttemptResult::GaveUp => {
                 let status = if unavailable { Status::Unavailable } else { retries.status() };
                 return Some(TransactionAnswer::without_outcome(status));
@@ -262,8 +267,15 @@ impl TransactionAnswer {
     }
 }
 
-/// The reads of each group: the indexes of the operations, and the operations.
-pub(crate) type ReadsByGroup = BTreeMap<GroupId, (Vec<usize>, Vec<Operation>)>;
+/// The reads of a request that one group answers.
+#[derive(Default)]
+pub(crate) struct GroupReads {
+    /// The index of each operation in the request.
+    pub(crate) indexes: Vec<usize>,
+    pub(crate) operations: Vec<Operation>,
+}
+
+type ReadsByGroup = BTreeMap<GroupId, GroupReads>;
 
 /// Splits reads by owner. Accounts without an owner do not exist, and get their reply here.
 pub(crate) fn split_by_group(route: &Route, operations: &[Operation], replies: &mut [Option<Reply>]) -> ReadsByGroup {
@@ -272,9 +284,9 @@ pub(crate) fn split_by_group(route: &Route, operations: &[Operation], replies: &
         let owner = operation.subjects()[0].and_then(|subject| route.owner(subject));
         match owner {
             Some(group) => {
-                let (indexes, reads) = shares.entry(group).or_default();
-                indexes.push(index);
-                reads.push(operation.clone());
+                let share = shares.entry(group).or_default();
+                share.indexes.push(index);
+                share.operations.push(operation.clone());
             }
             None => replies[index] = Some(Reply::Done(Nothing {})),
         }
@@ -309,21 +321,21 @@ async fn read_optimistically(
     let mut replies = vec![None; operations.len()];
     let shares = split_by_group(route, operations, &mut replies);
     let routed = &route.routed;
-    let read = async |confirmed: bool| -> Result<Option<Vec<Vec<VersionedReply>>>, GroupError> {
+    let read = async |kind: LeaderRead| -> Result<Option<Vec<Vec<VersionedReply>>>, GroupError> {
         let requests =
-            shares.iter().map(|(group, (_, share))| read_group(inner, *group, share, (confirmed, routed), deadline));
+            shares.iter().map(|(group, share)| read_group(inner, *group, &share.operations, routed, kind, deadline));
         join_all(requests).await.into_iter().collect()
     };
-    let mut before = if shares.len() > 1 { read(false).await? } else { None };
+    let mut before = if shares.len() > 1 { read(LeaderRead::Unconfirmed).await? } else { None };
     for _ in 0..OPTIMISTIC_READ_ATTEMPTS {
-        let Some(found) = read(true).await? else { break };
+        let Some(found) = read(LeaderRead::Confirmed).await? else { break };
         // A single group's read is a snapshot by itself. Several groups must return the same versions twice in a row.
         if shares.len() > 1 && before.as_ref() != Some(&found) {
             before = Some(found);
             continue;
         }
-        for ((indexes, _), found) in shares.values().zip(found) {
-            for (index, found) in indexes.iter().zip(found) {
+        for (share, found) in shares.values().zip(found) {
+            for (index, found) in share.indexes.iter().zip(found) {
                 replies[*index] = Some(found.reply);
             }
         }
@@ -332,16 +344,25 @@ async fn read_optimistically(
     Ok(None)
 }
 
+/// Whether a leader confirms that it still leads before it answers, which makes the read linearizable.
+#[derive(Clone, Copy)]
+pub(crate) enum LeaderRead {
+    Confirmed,
+    Unconfirmed,
+}
+
 /// Reads the data of one group; returns `None` if some of it is in doubt.
 pub(crate) async fn read_group(
     inner: &Inner,
     group: GroupId,
     share: &[Operation],
-    (confirmed, routed): (bool, &RoutingContext),
+    routed: &RoutingContext,
+    read: LeaderRead,
     deadline: Option<Instant>,
 ) -> Result<Option<Vec<VersionedReply>>, GroupError> {
     let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(routed);
     let epoch = routed.routed_at.epoch;
+    let confirmed = matches!(read, LeaderRead::Confirmed);
     let call = |deadline| Call::Query(QueryCall { operations: share.to_vec(), confirmed, deadline, epoch });
     loop {
         match retries.next_response(&call).await {
@@ -352,7 +373,7 @@ pub(crate) async fn read_group(
             AttemptResult::Answer(_) => on_unexpected_response(&mut retries, group),
             AttemptResult::Refused(RefusalReason::Moved) => return Err(GroupError::Moved(retries.last_node())),
             AttemptResult::Refused(RefusalReason::Malformed) => return Err(Status::Unknown.into()),
-            AttemptResult::Refused(_) => retries.retry(false),
+            AttemptResult::Refused(_) => retries.retry(),
             AttemptResult::GaveUp => return Err(retries.status().into()),
         }
     }
@@ -375,7 +396,7 @@ pub(crate) async fn list(
                 None => Ok(ListPage { rows: list.of.no_rows(), next: None, by: Vec::new() }),
             };
         }
-        match list_in(inner, (group, &route.routed), list.clone(), deadline).await {
+        match list_in(inner, group, &route.routed, list.clone(), deadline).await {
             Ok(listed) => return Ok(listed),
             Err(error) => rerouter.on_error(inner, &route.routed, error, deadline).await?,
         }
@@ -384,11 +405,12 @@ pub(crate) async fn list(
 
 async fn list_in(
     inner: &Inner,
-    at: (GroupId, &RoutingContext),
+    group: GroupId,
+    routed: &RoutingContext,
     list: List,
     deadline: Option<Instant>,
 ) -> Result<ListPage, GroupError> {
-    let found = read_when_settled(inner, at, &[Operation::List(list)], deadline).await?.pop();
+    let found = read_when_settled(inner, group, routed, &[Operation::List(list)], deadline).await?.pop();
     match found.map(|found| found.reply) {
         Some(Reply::Listed(listed)) => Ok(listed),
         Some(Reply::Done(_)) => Err(Status::Rejected(Reason::NoSuchAccount).into()),
@@ -401,7 +423,8 @@ async fn list_in(
 /// reads with `Reply::Later`, except for the first.
 pub(crate) async fn read_when_settled(
     inner: &Inner,
-    (group, routed): (GroupId, &RoutingContext),
+    group: GroupId,
+    routed: &RoutingContext,
     reads: &[Operation],
     deadline: Option<Instant>,
 ) -> Result<Vec<VersionedReply>, GroupError> {
@@ -411,7 +434,7 @@ pub(crate) async fn read_when_settled(
     let fits = |found: &[VersionedReply]| found.len() == reads.len() && !matches!(found[0].reply, Reply::Later(_));
     loop {
         match retries.next_response(&call).await {
-            AttemptResult::Answer(Response::Queried(QueryDone { found: None, .. })) => retries.retry(false),
+            AttemptResult::Answer(Response::Queried(QueryDone { found: None, .. })) => retries.retry(),
             AttemptResult::Answer(Response::Queried(QueryDone { found: Some(found), .. })) if fits(&found) => {
                 return Ok(found);
             }
@@ -423,7 +446,7 @@ pub(crate) async fn read_when_settled(
                 return Err(crate::Client::BAD_CURSOR.into());
             }
             AttemptResult::Refused(RefusalReason::Malformed) => return Err(Status::Unknown.into()),
-            AttemptResult::Refused(_) => retries.retry(false),
+            AttemptResult::Refused(_) => retries.retry(),
             AttemptResult::GaveUp => return Err(retries.status().into()),
         }
     }

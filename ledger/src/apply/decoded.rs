@@ -199,7 +199,7 @@ fn memory(CachedTransaction { len, decoded, .. }: &CachedTransaction) -> usize {
 fn commands(entry: &Bytes) -> impl Iterator<Item = (Command, usize)> {
     let mut reader = Reader::sharing(entry, 0);
     let count = match entry::decode_header(&mut reader) {
-        Ok((_, _, COMMANDS_TAG)) => reader.array_len().unwrap_or(0),
+        Ok(header) if header.tag == COMMANDS_TAG => reader.array_len().unwrap_or(0),
         _ => 0,
     };
     (0..count).map_while(move |_| Some((Command::decode(&mut reader).ok()?, entry.len() - reader.remaining())))

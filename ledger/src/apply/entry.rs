@@ -141,7 +141,7 @@ impl EntryCursor {
     }
 
     fn read_head(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
-        let (time, date, content) = entry::decode_header(reader)?;
+        let entry::EntryHeader { time, date, tag: content } = entry::decode_header(reader)?;
         self.now = (time, date);
         // The tags are those of the entry's content in the wire format.
         match content {

@@ -53,7 +53,7 @@ impl EntryAges {
     pub(crate) fn record(&mut self, segment: u32, record: &WalRecord) {
         for bytes in record.entries() {
             match entry::decode_header(&mut Reader::new(bytes)) {
-                Ok((_, date, _)) if date >= UNDATED => {
+                Ok(entry::EntryHeader { date, .. }) if date >= UNDATED => {
                     self.oldest.entry(segment).and_modify(|oldest| *oldest = date.min(*oldest)).or_insert(date);
                 }
                 Ok(_) if entry::leader_ballot(bytes).is_none() => self.undated = self.undated.max(Some(segment)),

@@ -4,7 +4,6 @@ use serde::de::DeserializeOwned;
 
 use crate::text_file::position;
 
-/// An invalid document.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{line}:{column}: {message}")]
 pub struct DocumentError {

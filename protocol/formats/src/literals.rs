@@ -150,7 +150,6 @@ impl Literal for TxnName {
     }
 }
 
-/// A [`Literal`] for `serde`.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct SerdeLiteral<T>(pub T);
 

@@ -11,7 +11,6 @@ use crate::{FrameCodec, ReadError};
 /// A connection after a successful handshake.
 #[derive(Debug)]
 pub struct EstablishedConnection<R, W> {
-    /// The node's response.
     pub welcome: Welcome,
     /// The frames received from the node.
     pub frames: FramedRead<R, FrameCodec>,

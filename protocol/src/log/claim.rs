@@ -19,7 +19,6 @@ const LIMIT: usize = 64;
 /// The maximum length of the reason for a dismissal, in bytes.
 pub const REASON_LIMIT: usize = 200;
 
-/// The origin of a claim.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ClaimSource {
     /// A replica on this node, of any group.
@@ -30,7 +29,6 @@ pub enum ClaimSource {
 wire_enum!(ClaimSource { 1 => Node, 2 => Backup });
 
 impl ClaimSource {
-    /// A backup.
     pub const BACKUP: ClaimSource = ClaimSource::Backup(Nothing {});
 }
 
@@ -61,7 +59,6 @@ pub struct Dismissal {
     pub user: Option<String>,
     /// When it was decided.
     pub date: Date,
-    /// The operator's reason.
     pub reason: String,
 }
 wire_struct!(Dismissal { user, date, reason });
@@ -69,9 +66,7 @@ wire_struct!(Dismissal { user, date, reason });
 /// A statement that a group has chosen the entries up to a log mark.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Claim {
-    /// The origin of the claim.
     pub source: ClaimSource,
-    /// The entries.
     pub mark: LogMark,
     /// Whether a quorum has shown that the group lacks them. Until then, the replica that has the claim may merely lag.
     pub is_confirmed: bool,

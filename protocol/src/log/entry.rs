@@ -12,6 +12,20 @@ const FIELDS: u32 = 4;
 /// The tag of a leader's first entry.
 const LEADER_START: u64 = 1;
 
+/// The fields before an entry's content, which every format version has.
+pub(crate) struct EntryStart {
+    pub(crate) format: u8,
+    pub(crate) time: LogTime,
+    pub(crate) date: Date,
+}
+
+/// The log time and the date that the leader gave an entry, and the tag that says what kind of content follows.
+pub struct EntryHeader {
+    pub time: LogTime,
+    pub date: Date,
+    pub tag: u64,
+}
+
 /// The format version of an entry. In every version, an entry is an array that begins with it.
 pub fn format_version(bytes: &[u8]) -> Option<u8> {
     let mut reader = Reader::new(bytes);
@@ -32,21 +46,20 @@ pub(crate) fn encode_start(version: u8, time: LogTime, date: Date, out: &mut Vec
     date.encode(out);
 }
 
-/// Reads everything before the content: the format version, and the leader's log time and date.
-pub(crate) fn decode_start(reader: &mut Reader<'_>) -> Result<(u8, LogTime, Date), DecodeError> {
+/// Reads everything before the content.
+pub(crate) fn decode_start(reader: &mut Reader<'_>) -> Result<EntryStart, DecodeError> {
     reader.array_of(FIELDS)?;
-    let version = u8::decode(reader)?;
-    Ok((version, LogTime::decode(reader)?, Date::decode(reader)?))
+    Ok(EntryStart { format: u8::decode(reader)?, time: LogTime::decode(reader)?, date: Date::decode(reader)? })
 }
 
-/// Reads the leader's log time and date, and the tag of the content, which follows.
-pub fn decode_header(reader: &mut Reader<'_>) -> Result<(LogTime, Date, u64), DecodeError> {
-    let (version, time, date) = decode_start(reader)?;
-    if version > NEXT {
+/// Reads an entry up to the tag of its content. Fails if this build does not know the entry's format.
+pub fn decode_header(reader: &mut Reader<'_>) -> Result<EntryHeader, DecodeError> {
+    let EntryStart { format, time, date } = decode_start(reader)?;
+    if format > NEXT {
         return Err(DecodeError::Expected("a format version that this build knows"));
     }
     reader.array_of(2)?;
-    Ok((time, date, reader.uint()?))
+    Ok(EntryHeader { time, date, tag: reader.uint()? })
 }
 
 /// The ballot in a leader's first entry; `None` for any other entry.
@@ -57,7 +70,7 @@ pub fn leader_ballot(bytes: &[u8]) -> Option<Ballot> {
 /// As [`leader_ballot`], with the entry's date.
 pub(super) fn leader_start(bytes: &[u8]) -> Option<(Ballot, Date)> {
     let mut reader = Reader::new(bytes);
-    let (_, date, tag) = decode_header(&mut reader).ok()?;
+    let EntryHeader { date, tag, .. } = decode_header(&mut reader).ok()?;
     if tag != LEADER_START {
         return None;
     }

@@ -15,7 +15,6 @@ const LEADERSHIPS_LIMIT: usize = 64;
 /// Identifies a leader's first entry.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Leadership {
-    /// The leader's ballot.
     pub ballot: Ballot,
     /// The entry's position.
     pub slot: Slot,
@@ -52,7 +51,6 @@ wire_struct!(LogMark { leadership, length });
 pub struct LogStart {
     /// The position of the replica's first entry.
     pub start: Slot,
-    /// Its applied length.
     pub applied: Slot,
     /// The ballot of the last leader whose first entry is among the applied ones.
     pub leader: Ballot,
@@ -105,8 +103,9 @@ impl Lineage {
     /// write.
     pub fn last_write(&self, mut mark: LogMark) -> LogMark {
         for pair in self.leaderships.windows(2).rev() {
-            if pair[1] == mark.leadership && mark.length.0 <= pair[1].slot.0.saturating_add(1) {
-                mark = LogMark { leadership: pair[0], length: pair[1].slot };
+            let [earlier, later] = [pair[0], pair[1]];
+            if later == mark.leadership && mark.length.0 <= later.slot.0.saturating_add(1) {
+                mark = LogMark { leadership: earlier, length: later.slot };
             }
         }
         mark

@@ -12,10 +12,8 @@ use crate::wire::codec::{
     DEFAULT_AT_END, Decode, DecodeError, Encode, Reader, encode_array_len, wire_enum, wire_struct,
 };
 
-/// A record of one group.
 #[derive(Clone, Debug, PartialEq)]
 pub enum WalRecord {
-    /// The replica has promised this ballot.
     Promise(Ballot),
     /// The next entry, accepted under the log's ballot.
     Accept(AcceptRecord),
@@ -49,7 +47,6 @@ wire_enum!(WalRecord {
 });
 
 impl WalRecord {
-    /// The entries that it contains.
     pub fn entries(&self) -> &[Bytes] {
         match self {
             WalRecord::Accept(accept) => std::slice::from_ref(&accept.entry),
@@ -114,7 +111,6 @@ impl Decode for TruncationRecord {
 pub struct RememberedAck {
     /// The replica that acknowledged.
     pub replica: ReplicaId,
-    /// The leader's ballot.
     pub ballot: Ballot,
     /// The acknowledged length of the log.
     pub length: Slot,
@@ -140,7 +136,6 @@ pub struct AcceptRecord {
     pub slot: Slot,
     /// The chosen length when the entry was accepted.
     pub chosen: Slot,
-    /// The entry.
     pub entry: Bytes,
 }
 wire_struct!(AcceptRecord { slot, chosen, entry });
@@ -154,7 +149,6 @@ pub struct SynchroniseRecord {
     pub from: Slot,
     /// The new entries from `from` on.
     pub entries: Vec<Bytes>,
-    /// The chosen length.
     pub chosen: Slot,
 }
 wire_struct!(SynchroniseRecord { ballot, from, entries, chosen });
@@ -175,7 +169,6 @@ wire_struct!(LearnRecord { start, entries });
 pub struct BaseRecord {
     /// The id that the replica got when it was created.
     pub incarnation: Incarnation,
-    /// The highest promise.
     pub promise: Ballot,
     /// The ballot under which the log was last accepted.
     pub accepted: Ballot,
@@ -222,7 +215,6 @@ wire_struct!(BaseRecord {
     claims
 });
 
-/// The recovered state of a group.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RecoveredLog {
     /// The id that the replica got when it was created.

@@ -22,7 +22,6 @@ pub struct ActivityCall {
     pub periods: u32,
 }
 
-/// A node's recent activity.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ActivityPage {
     /// The present, by the clock that numbers the periods.
@@ -47,7 +46,6 @@ pub struct ActivityInterval {
 }
 
 impl ActivityInterval {
-    /// When it ends.
     pub fn end(&self) -> Date {
         Date(self.number.saturating_add(1).saturating_mul(PERIOD.0))
     }

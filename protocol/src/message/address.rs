@@ -29,7 +29,6 @@ impl RoleKind {
         matches!(self, RoleKind::Coordinator | RoleKind::Participant)
     }
 
-    /// Every role.
     pub const ALL: [RoleKind; 6] = [
         RoleKind::Replica,
         RoleKind::Leader,
@@ -52,10 +51,7 @@ impl RoleKind {
 /// A role of a group on a node.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Address {
-    /// The node on which it runs.
     pub node: NodeId,
-    /// Its group.
     pub group: GroupId,
-    /// The role.
     pub role: RoleKind,
 }

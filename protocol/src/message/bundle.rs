@@ -141,7 +141,6 @@ impl Command {
     }
 }
 
-/// A [`TxnBundle`] that is being filled.
 #[derive(Clone, Debug, Default)]
 pub struct TxnBundleBuilder {
     between: (GroupId, GroupId),
@@ -219,9 +218,7 @@ pub fn bundle_commands(proposals: impl IntoIterator<Item = Command>, group: Grou
 /// are sent separately.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct TxnBundleReply {
-    /// The participant's group.
     pub group: GroupId,
-    /// Its age counter.
     pub counter: u64,
     /// The latest date and the greatest timestamp of the votes. No decision on any of them is below these.
     pub at: Moment,
@@ -236,7 +233,6 @@ pub struct TxnBundleReply {
 wire_struct!(TxnBundleReply { group, counter, at, yes, resolved, waiting });
 
 impl TxnBundleReply {
-    /// The number of attempts in it.
     pub fn count(&self) -> usize {
         self.yes.len() + self.resolved.len() + self.waiting.len()
     }
@@ -263,7 +259,6 @@ impl TxnBundleReply {
         true
     }
 
-    /// Its votes.
     pub fn votes(&self) -> impl Iterator<Item = Vote> {
         let group = self.group;
         let vote = VoteKind::Yes;

@@ -18,7 +18,6 @@ pub const PAGE_BYTES: usize = 512 * 1024;
 pub enum ChangesCall {
     /// The initial state of the stream.
     Origin(Nothing),
-    /// The replica's watermark.
     Watermark(Nothing),
     /// Rows. `Moved` if the replica has a later epoch, `Lagging` if it has an earlier one or its watermark is below
     /// `until`.
@@ -36,13 +35,9 @@ wire_enum!(ChangesCall { 1 => Origin, 2 => Watermark, 3 => Rows, 4 => Keys, 5 =>
 pub enum ChangesAnswer {
     /// The initial state of the stream.
     Origin(StreamOrigin),
-    /// The replica's watermark.
     Watermark(ReplicaWatermark),
-    /// Some rows.
     Rows(RowsPage),
-    /// Some keys.
     Keys(ShardKeys),
-    /// Some records.
     Records(RecordsPage),
 }
 wire_enum!(ChangesAnswer { 1 => Origin, 2 => Watermark, 3 => Rows, 4 => Keys, 5 => Records });
@@ -118,7 +113,6 @@ pub struct RowsRequest {
     pub since: Timestamp,
     /// The first timestamp that is not wanted. It may fall from page to page.
     pub until: Timestamp,
-    /// The rows that are wanted.
     pub filter: ChangeFilter,
     /// The `position` of the group's last page, of this window or an earlier one; `None` at first. Valid on all its
     /// replicas.
@@ -152,7 +146,6 @@ pub struct RowsPage {
     pub rows: Vec<Change>,
     /// Where the next page begins; after the last page, where a later window may begin.
     pub position: ListCursor,
-    /// Whether it is the last page.
     pub is_last: bool,
     /// The greatest timestamp of a dropped change of a key, if that is not below `since`. Changes of keys are then
     /// missing. Keys that the filter does not select, or that the user may not read, do not count as far as the replica
@@ -169,7 +162,6 @@ wire_struct!(RowsPage { rows, position, is_last, trimmed, examined; lost });
 /// Asks for the present keys of a shard, in order.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct KeysRequest {
-    /// The shard.
     pub shard: ShardId,
     /// The first key; `None` for the shard's first.
     pub from: Option<Key>,
@@ -178,10 +170,8 @@ pub struct KeysRequest {
 }
 wire_struct!(KeysRequest { shard, from, watermark });
 
-/// Some keys of a shard.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ShardKeys {
-    /// The keys and their values.
     pub rows: Vec<(Key, Value)>,
     /// The key at which the next page begins; `None` after the last.
     pub next: Option<Key>,
@@ -200,7 +190,6 @@ pub struct RecordsRequest {
     pub since: Timestamp,
     /// The first timestamp that is not wanted.
     pub until: Timestamp,
-    /// The records that are wanted.
     pub filter: RecordFilter,
     /// The maximum number of records in the page.
     pub limit: u32,
@@ -225,9 +214,7 @@ wire_struct!(RecordsPage { rows, searched, position });
 /// The record of a name, with its place in the change stream.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ListedRecord {
-    /// The timestamp of its transaction.
     pub timestamp: Timestamp,
-    /// Its transaction.
     pub txn: TxnId,
     /// The encoded [`Record`](crate::model::Record).
     pub record: Bytes,

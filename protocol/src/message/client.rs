@@ -37,15 +37,12 @@ pub const LISTS_LIMIT: usize = 16;
 pub struct Request {
     /// The target group; [`GroupId::NONE`] for the node itself.
     pub group: GroupId,
-    /// The operation.
     pub call: Call,
 }
 wire_struct!(Request { group, call });
 
-/// The operation of a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Call {
-    /// A command for the log.
     Command(ClientCommand),
     /// A linearizable read of an account.
     Read(ReadCall),
@@ -154,7 +151,6 @@ pub fn only_reads(operations: &[Operation]) -> bool {
 /// Reads one account, linearizably.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReadCall {
-    /// The account.
     pub account: AccountId,
     /// The client's remaining time.
     pub deadline: Span,
@@ -184,7 +180,6 @@ pub struct PingCall {
 }
 wire_struct!(PingCall { request });
 
-/// The response to a [`PingCall`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PingDone {
     /// The correlation id from the call.
@@ -203,7 +198,6 @@ pub struct LeaderCall {
 }
 wire_struct!(LeaderCall { silent });
 
-/// The response to a [`LeaderCall`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LeaderDone {
     /// The leader's node; `None` if there was no sign of one for about a second.
@@ -211,7 +205,6 @@ pub struct LeaderDone {
 }
 wire_struct!(LeaderDone { leader });
 
-/// Requests the shard map.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct MapCall {
     /// The client's current version.
@@ -223,28 +216,19 @@ pub struct MapCall {
     pub accounts: Vec<AccountId>,
 }
 
-/// The response to a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
-    /// The results of a batch of transfers.
     Transfers(TransfersDone),
     /// The results of a batch of new accounts, one each.
     Created(CreatedDone),
-    /// The result of reading an account.
     Read(ReadDone),
-    /// The outcome of an id.
     Outcome(OutcomeDone),
-    /// The shard map.
     Map(Box<MapDone>),
     /// No result: see [`Refused`].
     Refused(Refused),
-    /// The response to an operator's request.
     Operator(OperatorAnswer),
-    /// The result of a transaction.
     Transaction(TransactionDone),
-    /// The result of a query.
     Queried(QueryDone),
-    /// The results of a batch of transactions.
     Transactions(TransactionsDone),
     /// Whether the node still works on a request.
     Ping(PingDone),
@@ -252,9 +236,7 @@ pub enum Response {
     Late(TransactionItem),
     /// The result of a command with a consistency level.
     Written(WriteDone),
-    /// The position of the group's log.
     Position(PositionDone),
-    /// The result of a read by a replica.
     ReplicaRead(ReplicaReadDone),
     /// The user of the connection, and its rights.
     Grant(Grant),
@@ -262,9 +244,7 @@ pub enum Response {
     Cut(CutAnswer),
     /// The answer to a reader of the change stream.
     Changes(ChangesAnswer),
-    /// The group's leader.
     Leader(LeaderDone),
-    /// A page of a report.
     Report(ReportAnswer),
 }
 wire_enum!(Response {
@@ -273,7 +253,6 @@ wire_enum!(Response {
     18 => ReplicaRead, 19 => Cut, 20 => Changes, 21 => Leader, 22 => Report,
 });
 
-/// The results of a batch.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct TransfersDone {
     /// Results of all transfers except those that simply committed now.
@@ -281,7 +260,6 @@ pub struct TransfersDone {
 }
 wire_struct!(TransfersDone { items });
 
-/// The result of a transaction.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct TransactionDone {
     /// The outcome, or why there is none yet.
@@ -301,7 +279,6 @@ impl From<TransferResult> for TransactionDone {
     }
 }
 
-/// The results of a batch of transactions.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct TransactionsDone {
     /// Results of all transactions except those that simply committed now, without replies and without a name.
@@ -312,9 +289,7 @@ wire_struct!(TransactionsDone { items });
 /// The result of one transaction of a batch.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct TransactionItem {
-    /// Its index in the batch.
     pub index: u32,
-    /// Its result.
     pub done: TransactionDone,
 }
 wire_struct!(TransactionItem { index, done });
@@ -347,17 +322,14 @@ pub struct CreatedDone {
 }
 wire_struct!(CreatedDone { results });
 
-/// The result of reading an account.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReadDone {
-    /// The account, if it exists.
     pub account: Option<Account>,
     /// The position in the log at which it was read.
     pub slot: Slot,
 }
 wire_struct!(ReadDone { account, slot });
 
-/// The outcome of an id.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct OutcomeDone {
     /// The outcome; `None` if a lookup found none.
@@ -416,10 +388,8 @@ impl MapDone {
     }
 }
 
-/// The nodes of a group.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct GroupNodes {
-    /// The group.
     pub group: GroupId,
     /// The nodes of its voters.
     pub nodes: Vec<NodeId>,
@@ -446,10 +416,8 @@ impl From<&GroupFact> for GroupNodes {
     }
 }
 
-/// The address of a node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct NodeAddress {
-    /// The node.
     pub node: NodeId,
     /// Host and port.
     pub address: String,
@@ -460,7 +428,6 @@ tolerant!(MapCall, MapDone);
 /// until its deadline.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Refused {
-    /// The reason.
     pub why: RefusalReason,
     /// The node that may lead the group.
     pub leader: Option<NodeId>,

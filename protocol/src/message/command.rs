@@ -34,7 +34,6 @@ pub struct Entry {
     pub time: LogTime,
     /// The date proposed by the leader. The group's date becomes the greater of this and the last applied one.
     pub date: Date,
-    /// The content.
     pub content: EntryContent,
 }
 
@@ -47,7 +46,7 @@ impl Encode for Entry {
 
 impl Decode for Entry {
     fn decode(reader: &mut Reader<'_>) -> Result<Entry, DecodeError> {
-        let (format, time, date) = entry::decode_start(reader)?;
+        let entry::EntryStart { format, time, date } = entry::decode_start(reader)?;
         Ok(Entry { format, time, date, content: EntryContent::decode(reader)? })
     }
 }
@@ -56,8 +55,7 @@ impl Entry {
     /// The new members of the group, if this entry changes them. Does not decode commands.
     pub fn members(bytes: &[u8]) -> Option<Members> {
         let mut reader = Reader::new(bytes);
-        let (_, _, tag) = entry::decode_header(&mut reader).ok()?;
-        match tag {
+        match entry::decode_header(&mut reader).ok()?.tag {
             LEADER_START_TAG => LeaderStart::decode(&mut reader).ok()?.initial_members(Entry::format_version(bytes)?),
             MEMBERS_TAG => Members::decode(&mut reader).ok(),
             _ => None,
@@ -71,7 +69,7 @@ impl Entry {
 
     /// The date proposed by the leader. Does not decode commands.
     pub fn date(bytes: &[u8]) -> Option<Date> {
-        entry::decode_header(&mut Reader::new(bytes)).ok().map(|(_, date, _)| date)
+        entry::decode_header(&mut Reader::new(bytes)).ok().map(|header| header.date)
     }
 
     /// The ballot, if this is a leader's first entry. Does not decode commands.
@@ -91,8 +89,7 @@ impl Entry {
     }
 
     fn check(reader: &mut Reader<'_>, version: u8) -> Result<(), DecodeError> {
-        let (_, _, tag) = entry::decode_header(reader)?;
-        match tag {
+        match entry::decode_header(reader)?.tag {
             LEADER_START_TAG => {
                 LeaderStart::decode(reader)?.initial_members(version).map_or(Ok(()), |members| members.check())
             }
@@ -108,12 +105,10 @@ impl Entry {
     }
 }
 
-/// The content of an entry.
 #[derive(Clone, Debug, PartialEq)]
 pub enum EntryContent {
     /// The first entry of a leader.
     LeaderStart(LeaderStart),
-    /// A batch of commands.
     Commands(Vec<Command>),
     /// The group's members and format version from here on. Nothing else is proposed until it is chosen, so that the
     /// old and the new members cannot decide independently.
@@ -124,7 +119,6 @@ wire_enum!(EntryContent { 1 => LeaderStart, 2 => Commands, 3 => Members });
 /// A leader's first entry. Records of lower ballots have no effect after it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LeaderStart {
-    /// The leader's ballot.
     pub ballot: Ballot,
     /// The members of the group; only in the group's first entry.
     pub members: Option<Vec<Member>>,
@@ -181,7 +175,6 @@ impl Default for Capacity {
     }
 }
 
-/// One command of a batch.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
     /// A client's command, as received.
@@ -347,15 +340,12 @@ wire_struct!(Submission { command, by });
 /// Begins a transaction. Has no effect after the attempt was aborted, or after the first entry of a newer leader.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Begin {
-    /// The transaction.
     pub txn: TxnId,
-    /// The attempt.
     pub attempt: Attempt,
     /// Its age, kept in retries and failovers.
     pub age: Age,
     /// All participating groups, the coordinator's first.
     pub participants: Participants,
-    /// The operations of the transaction.
     pub action: EncodedAction,
     /// The client's remaining time.
     pub deadline: Span,
@@ -367,11 +357,8 @@ wire_struct!(Begin { txn, attempt, age, participants, action, deadline, by });
 /// Prepares a transaction. Applying it yields the group's vote.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Prepare {
-    /// The transaction.
     pub txn: TxnId,
-    /// The attempt.
     pub attempt: Attempt,
-    /// Its age.
     pub age: Age,
     /// All participating groups, the coordinator's first.
     pub participants: Participants,
@@ -420,11 +407,8 @@ impl Verdict {
 /// The decision on an attempt. Only the first one applied counts.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Decide {
-    /// The transaction.
     pub txn: TxnId,
-    /// The attempt.
     pub attempt: Attempt,
-    /// The decision.
     pub verdict: Verdict,
     /// The latest date and the greatest timestamp in the votes. Those of the decision are not below them.
     pub at: Moment,
@@ -437,11 +421,8 @@ wire_struct!(Decide { txn, attempt, verdict, at, replies });
 /// Carries out the decision at a participant.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Resolve {
-    /// The transaction.
     pub txn: TxnId,
-    /// The attempt.
     pub attempt: Attempt,
-    /// The decision.
     pub verdict: Verdict,
     /// For a commit or a rejection: its date and timestamp, which are the same in all groups.
     pub at: Moment,
@@ -470,7 +451,6 @@ pub const BUNDLES_PER_TARGET: usize = 16;
 /// Plain transfers from accounts of one group to accounts of another. Neither group lets any of them wait.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Bundle {
-    /// The bundle.
     pub id: BundleId,
     /// The number of transfers, at most [`BUNDLE_LIMIT`].
     pub count: u32,
@@ -530,7 +510,6 @@ impl BundleGrants {
 /// The end of a bundle. Transfers that are not listed commit.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct BundleEnd {
-    /// The bundle.
     pub id: BundleId,
     /// The number of its transfers.
     pub count: u32,
@@ -547,14 +526,12 @@ wire_struct!(BundleEnd { id, count, at, refused, body });
 /// Reads an account once nothing there is in doubt. All waiting reads of an account share one such command.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReadCommand {
-    /// The account.
     pub account: AccountId,
     /// Maximum waiting time.
     pub deadline: Span,
 }
 wire_struct!(ReadCommand { account, deadline });
 
-/// Cancels an id.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Cancel {
     /// The id, and the account under which it is unique.

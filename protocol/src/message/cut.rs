@@ -16,7 +16,6 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, Reader, wire_enum
 /// A request to a group's leader, which responds once a quorum has confirmed its leadership.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CutCall {
-    /// The question.
     pub question: CutRequest,
     /// The client's remaining time.
     pub deadline: Span,
@@ -97,7 +96,6 @@ impl StateCheck {
 /// Asks for the sums of a ledger's accounts at a cut.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct TrialBalanceRequest {
-    /// The ledger.
     pub ledger: u32,
     /// The cut. It must be above the `last` that came with the bookmark.
     pub cut: Timestamp,
@@ -109,7 +107,6 @@ wire_struct!(TrialBalanceRequest { ledger, cut, bookmark });
 /// Asks whether an account can still get a row that is dated before `until`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct CompletenessRequest {
-    /// The account.
     pub account: AccountId,
     /// The end of the period.
     pub until: Date,
@@ -135,7 +132,6 @@ wire_enum!(CutAnswer { 1 => Now, 2 => Sums, 3 => Complete, 5 => Check });
 pub struct GroupPosition {
     /// The greatest timestamp that it has given or applied.
     pub last: Timestamp,
-    /// Its shards.
     pub shards: Vec<Ownership>,
     /// The end of its history. Valid on all its replicas.
     pub bookmark: ListCursor,
@@ -167,7 +163,6 @@ wire_struct!(TrialBalance { cut, codes });
 /// The sums over the accounts with one code.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct CodeTotals {
-    /// The code.
     pub code: u16,
     /// The number of accounts, including closed ones. Reserved accounts do not count, although their amounts do.
     pub accounts: u64,

@@ -18,7 +18,6 @@ pub struct DamageStatus {
     pub repaired: u64,
     /// The damaged files that an earlier repair had written.
     pub relapses: u64,
-    /// The number of open holes.
     pub open: u64,
     /// The first [`HOLES_LIMIT`] of them, lost ones first.
     pub holes: Vec<Hole>,
@@ -69,7 +68,6 @@ impl fmt::Display for Hole {
 }
 
 impl DamageStatus {
-    /// Adds an open hole.
     pub fn add(&mut self, hole: Hole) {
         self.open = self.open.saturating_add(1);
         self.list(hole);

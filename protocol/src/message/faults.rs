@@ -25,7 +25,6 @@ pub struct FaultsCall {
 /// Faults of the frames for one node. Rates are per 1,000 frames.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LinkFaults {
-    /// The destination.
     pub to: NodeId,
     /// Drop all frames, and refuse connections.
     pub cut: bool,
@@ -79,7 +78,6 @@ wire_tags!(FailpointStep {
 });
 strict_field!(FailpointStep);
 
-/// The response to [`FaultsCall`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct FaultsDone {
     /// Whether the node's configuration allows faults; otherwise nothing was changed.

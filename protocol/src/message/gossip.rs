@@ -22,12 +22,10 @@ pub enum MapMessage {
     News(Arc<ClusterMap>),
     /// The version of the sender's access list, with the request for a newer one.
     AccessWanted(Option<AccessVersion>),
-    /// The sender's access list.
     AccessList(Arc<AccessList>),
 }
 
 impl MapMessage {
-    /// The kind of its frame.
     pub fn kind(&self) -> FrameKind {
         match self {
             MapMessage::Map(_) => FrameKind::Cluster,

@@ -9,7 +9,6 @@ use crate::wire::tolerant::{strict_field, tolerant};
 strict_field!(Impact);
 tolerant!(ProblemsPage);
 
-/// The current problems of a node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ProblemsPage {
     /// The problems of the whole node, followed by those of each group.

@@ -6,12 +6,10 @@ use crate::ids::{ClusterId, DirectoryId, NodeId, ProcessId};
 use crate::wire::codec::wire_tags;
 use crate::wire::tolerant::{strict_field, tolerant};
 
-/// The type of a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Caller {
     /// Another node of the cluster.
     Peer,
-    /// A client of the ledger.
     Client,
     /// The command line's operator commands.
     Operator,
@@ -29,7 +27,6 @@ pub struct Hello {
     pub highest: u8,
     /// The cluster that the caller expects; `None` if a client does not know it.
     pub cluster: Option<ClusterId>,
-    /// The type of the caller.
     pub caller: Caller,
     /// The calling node, if it is a peer.
     #[serde(default)]
@@ -46,14 +43,11 @@ pub struct Hello {
     pub token: Option<String>,
 }
 
-/// The response to Hello.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Welcome {
     /// The highest version that both support, which applies from here on.
     pub version: u8,
-    /// The cluster that the node belongs to.
     pub cluster: ClusterId,
-    /// The responding node.
     pub node: NodeId,
 }
 
@@ -89,9 +83,7 @@ wire_tags!(ConnectionRefusal {
 /// A typed error, after which the connection is closed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Goodbye {
-    /// The reason.
     pub refusal: ConnectionRefusal,
-    /// A readable description.
     pub text: String,
 }
 

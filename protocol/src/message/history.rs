@@ -10,7 +10,6 @@ use crate::wire::hex;
 /// The start or the end of an operation.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct HistoryLine {
-    /// The logical client.
     pub client: u64,
     /// The operation's number, unique in the history.
     pub number: u64,
@@ -29,7 +28,6 @@ pub struct HistoryLine {
     pub end: Option<u64>,
 }
 
-/// The type of a line.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LineKind {
@@ -46,26 +44,20 @@ pub enum LineKind {
 /// A request, and its consistency level.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct RecordedOperation {
-    /// The request.
     #[serde(flatten)]
     pub request: RecordedRequest,
-    /// The level.
     pub level: Level,
 }
 
-/// The content of a request.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(tag = "f", rename_all = "lowercase")]
-#[allow(missing_docs, reason = "`id` and `content` are the same everywhere")]
 pub enum RecordedRequest {
-    /// A transfer.
     Transfer {
         #[serde(with = "text")]
         id: TransferId,
         #[serde(with = "hex")]
         content: Transfer,
     },
-    /// A transaction.
     Transact {
         #[serde(with = "text")]
         id: TransferId,
@@ -86,15 +78,12 @@ pub enum RecordedRequest {
     },
 }
 
-/// A response.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct RecordedAnswer {
-    /// The outcome.
     pub outcome: RecordedOutcome,
     /// Whether the outcome existed before; only for writes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replayed: Option<bool>,
-    /// The reason for a rejection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// One reply per operation, if the response had them.
@@ -102,10 +91,9 @@ pub struct RecordedAnswer {
     pub replies: Option<Vec<Reply>>,
 }
 
-/// An outcome as a history has it.
+/// `docs/reference/file-formats.md` explains each of them.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[allow(missing_docs, reason = "docs/reference/file-formats.md#histories explains them")]
 pub enum RecordedOutcome {
     Ok,
     Committed,

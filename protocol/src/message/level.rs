@@ -79,15 +79,12 @@ impl FromStr for Level {
 pub struct WriteCall {
     /// Determines when it is acknowledged.
     pub level: Level,
-    /// The command.
     pub command: ClientCommand,
 }
 wire_struct!(WriteCall { level, command });
 
-/// The response to [`WriteCall`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct WriteDone {
-    /// The result of the command.
     pub result: WriteResult,
     /// A position in the group's log: a replica that has applied the log up to here has applied the command. Zero at
     /// level `any`.
@@ -122,7 +119,6 @@ pub struct PositionCall {
 }
 wire_struct!(PositionCall { everywhere, deadline, epoch });
 
-/// The response to [`PositionCall`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PositionDone {
     /// The chosen length, at a moment when a quorum had confirmed the leader after the request arrived.
@@ -149,7 +145,6 @@ pub struct ReplicaReadCall {
 }
 wire_struct!(ReplicaReadCall { operations, after, settled, deadline, epoch });
 
-/// The response to [`ReplicaReadCall`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct ReplicaReadDone {
     /// The position in the log at which it was read.

@@ -47,18 +47,14 @@ impl DiskUse {
     }
 }
 
-/// A leader's report on its group.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct GroupReport {
-    /// The group.
     pub group: GroupId,
-    /// The leader's ballot.
     pub ballot: Ballot,
     /// The members that do not respond to the leader.
     pub silent: Vec<NodeId>,
     /// The time that the group's thread has worked during [`GroupLoad::span`], in percent.
     pub busy: u8,
-    /// The group's shards and operations.
     pub load: GroupLoad,
 }
 
@@ -73,8 +69,8 @@ impl GroupReport {
         host: impl Fn(AccountId) -> Option<ShardId>,
     ) -> Option<GroupReport> {
         for (at, account) in partners {
-            if let Some((pair, shard)) = load.pairs.get_mut(usize::from(at)).zip(host(account)) {
-                pair.1 = shard;
+            if let Some(((_, other), shard)) = load.pairs.get_mut(usize::from(at)).zip(host(account)) {
+                *other = shard;
             }
         }
         let silent =
@@ -119,12 +115,9 @@ pub struct GroupLoad {
     pub shards: Vec<ShardSize>,
 }
 
-/// The size of a shard.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ShardSize {
-    /// The shard.
     pub shard: ShardId,
-    /// Its generation.
     pub generation: ShardGeneration,
     /// The estimated bytes that it takes on the disk of each replica.
     pub bytes: u64,
@@ -155,18 +148,14 @@ pub struct PlacementStatus {
 /// A group that the outage of one zone would stop.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ZoneRisk {
-    /// The group.
     pub group: GroupId,
-    /// The zone.
     pub zone: String,
 }
 
 /// The load of a group, from its latest report.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct GroupLoadStatus {
-    /// The group.
     pub group: GroupId,
-    /// Its leader.
     pub leader: NodeId,
     /// How busy the leader's thread is, in percent.
     pub busy: u8,
@@ -176,7 +165,6 @@ pub struct GroupLoadStatus {
     pub of_mean: u64,
 }
 
-/// A step of balancing.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct BalanceAdvice {
     /// The commands with which an operator would take it.
@@ -188,7 +176,6 @@ pub struct BalanceAdvice {
 /// A node that needs replacing: it has been silent for `dead_after`, or its disk is failing.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct DeadNode {
-    /// The node.
     pub node: NodeId,
     /// Why it is not replaced; `None` if it is, or will be without an operator.
     pub obstacle: Option<String>,

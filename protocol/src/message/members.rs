@@ -31,7 +31,6 @@ pub struct ClaimsCall {
     /// Entries of the group that a backup has seen.
     #[serde(with = "strict")]
     pub of_backup: Option<LogMark>,
-    /// The claims to dismiss.
     pub dismiss: Claims,
     /// The reason for that.
     pub reason: String,
@@ -45,9 +44,7 @@ pub struct MembersCall {
     pub after: ReplicaId,
     /// Nodes that become voters with a full replica; they may be read-only members now.
     pub add: Vec<NodeId>,
-    /// Nodes that become witnesses.
     pub add_witnesses: Vec<NodeId>,
-    /// Nodes that become read-only members.
     pub add_read_only: Vec<NodeId>,
     /// Voters and read-only members that are removed.
     pub remove: Vec<NodeId>,
@@ -98,10 +95,8 @@ wire_tags!(MembersResult {
     9 => NoState, 10 => NoQuorum, 11 => HasHole,
 });
 
-/// The response to [`MembersCall`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct MembersDone {
-    /// The result.
     pub result: MembersResult,
     /// The present members. Boxed, so that the responses on the throughput path stay small.
     pub members: Box<Members>,
@@ -111,7 +106,6 @@ pub struct MembersDone {
 /// response comes when the change is applied.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct FinalizeUpgradeCall {
-    /// The wanted version.
     pub format_version: u8,
 }
 
@@ -134,7 +128,6 @@ wire_tags!(FinalizeUpgradeResult { 1 => Finalized, 2 => Busy, 3 => Down, 4 => Ol
 /// The response to [`FinalizeUpgradeCall`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct FinalizeUpgradeDone {
-    /// The result.
     pub result: FinalizeUpgradeResult,
     /// The group's present version.
     pub format_version: u8,
@@ -145,7 +138,6 @@ pub struct FinalizeUpgradeDone {
 /// What a leader knows about the replica on a node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct FollowerStatus {
-    /// The node.
     pub node: NodeId,
     /// Whether the replica has responded recently.
     pub is_heard: bool,
@@ -192,10 +184,8 @@ impl std::fmt::Display for CopyProgress {
     }
 }
 
-/// A node's cluster map.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ClusterPage {
-    /// The map.
     #[serde(with = "strict")]
     pub map: ClusterMap,
 }
@@ -203,7 +193,6 @@ pub struct ClusterPage {
 /// Changes a node's cluster map, from where the change spreads.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ClusterCall {
-    /// The order.
     #[serde(with = "strict")]
     pub order: ClusterOrder,
 }
@@ -211,7 +200,6 @@ pub struct ClusterCall {
 /// The response to [`ClusterCall`], once the map is on the node's disk.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ClusterDone {
-    /// The result.
     #[serde(with = "strict")]
     pub result: ClusterResult,
 }
@@ -231,6 +219,5 @@ wire_tags!(CloseResult { 1 => Closed, 2 => HasShards, 3 => Busy });
 /// The response to an order to close a group.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct CloseDone {
-    /// The result.
     pub result: CloseResult,
 }

@@ -54,7 +54,6 @@ pub struct HoldsStatus {
     pub ledger: Option<u32>,
 }
 
-/// A node's memory.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct MemoryStatus {
     /// Its budget in bytes.

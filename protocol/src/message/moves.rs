@@ -27,11 +27,9 @@ pub const REMEMBERED_ORDERS: usize = 256;
 /// An operator's order to the owner of a shard.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct MoveOrder {
-    /// The shard.
     pub shard: ShardId,
     /// Its generation, as the operator saw it. An order for an older state changes nothing.
     pub generation: ShardGeneration,
-    /// What to do.
     pub action: MoveAction,
 }
 wire_struct!(MoveOrder { shard, generation, action });
@@ -42,7 +40,6 @@ pub struct AccountOrder {
     /// Identifies the order at the source; choose it at random. A group starts one move for each number: a repeated
     /// `Start` resumes that move, and does nothing once it is committed or cancelled.
     pub number: u64,
-    /// What to do.
     pub action: MoveAction,
     /// For the first `Start`: 1 to [`ACCOUNTS_PER_MOVE_LIMIT`] different accounts. Ignored otherwise.
     pub accounts: Vec<AccountMove>,
@@ -91,9 +88,7 @@ wire_tags!(AccountSkipReason {
 /// The target's refusal of some or all accounts for a *host*: the shard that they should move into.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct HostRefusal {
-    /// The host.
     pub host: ShardId,
-    /// The reason.
     pub reason: AccountSkipReason,
     /// For [`AccountSkipReason::HostFull`]: the number of moved accounts that it still takes.
     pub capacity: u32,
@@ -208,7 +203,6 @@ wire_enum!(MoveCommand {
 /// One attempt to hand a shard over.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Handover {
-    /// The move.
     pub id: MoveId,
     /// Distinguishes the attempts of a leader. None outlives its leader.
     pub number: u64,
@@ -218,13 +212,11 @@ wire_struct!(Handover { id, number });
 /// The source's record of a move, from the order until the target has acknowledged the end.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Departure {
-    /// The move.
     pub id: MoveId,
     /// The target, and the pace.
     pub to: Destination,
     /// The accounts and bytes of keys that the shard had when the move was ordered.
     pub size: Capacity,
-    /// Its current phase.
     pub phase: DeparturePhase,
     /// Once a move of accounts is committed: the greatest generation of their former shards. Otherwise 0.
     pub generation: ShardGeneration,
@@ -287,9 +279,7 @@ wire_tags!(CancelReason {
 /// The pieces that one leader of the source sends for a move. A stream with a greater id replaces the others.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct StreamId {
-    /// The move.
     pub id: MoveId,
-    /// The leader's ballot.
     pub ballot: Ballot,
     /// Distinguishes the streams of a leader.
     pub number: u64,
@@ -343,10 +333,8 @@ impl HistoryCursor {
     }
 }
 
-/// Begins a stream.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct MoveOffer {
-    /// The stream.
     pub stream: StreamId,
     /// The capacity that the shard needs.
     pub size: Capacity,
@@ -356,7 +344,6 @@ wire_struct!(MoveOffer { stream, size });
 /// Some rows of a shard.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct MovePiece {
-    /// The stream.
     pub stream: StreamId,
     /// The position in the stream, from 0.
     pub number: u64,
@@ -377,7 +364,6 @@ pub struct MoveSeal {
     pub attempt: u64,
     /// The source's date.
     pub date: Date,
-    /// The contents of the shard.
     pub summary: ShardSummary,
     /// The source's fences, which the target takes over so that closed periods stay closed.
     pub fences: Vec<PeriodFence>,
@@ -389,7 +375,6 @@ wire_struct!(MoveSeal { attempt, date, summary; fences });
 pub struct ShardSummary {
     /// The number of account rows, including the reserved account and those that have left.
     pub accounts: u64,
-    /// The number of keys.
     pub keys: u64,
     /// The number of open pending transfers.
     pub pending: u64,
@@ -404,9 +389,7 @@ wire_struct!(ShardSummary { accounts, keys, pending, digest, differences });
 /// How far a copy is, from the target's applied state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct CopyProgress {
-    /// The stream.
     pub stream: StreamId,
-    /// The target.
     pub target: GroupId,
     /// The number of its pieces that are applied.
     pub pieces: u64,
@@ -419,7 +402,6 @@ pub struct CopyProgress {
 }
 wire_struct!(CopyProgress { stream, target, pieces, history, state, refusal });
 
-/// The state of a copy.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CopyState {
     /// More pieces are needed.
@@ -445,7 +427,6 @@ wire_tags!(CopyState {
 /// The decision on a move, from the source's applied state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct MoveEnd {
-    /// The move.
     pub id: MoveId,
     /// The moment of the commit; `None` if the move is cancelled.
     pub committed: Option<Moment>,
@@ -507,16 +488,13 @@ pub enum MoveOutput {
 /// Asks the replica for the next piece of a stream.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PieceRequest {
-    /// The stream.
     pub stream: StreamId,
     /// For its first piece: how much of the history the target has.
     pub history: HistoryCursor,
 }
 
-/// The response to a [`PieceRequest`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PieceResponse {
-    /// The piece.
     pub piece: MovePiece,
     /// The number of rows that its round has yet to examine; 0 exactly in the last piece of a round.
     pub rows_left: u64,

@@ -40,13 +40,10 @@ pub use shards::{
 /// An operator's request. Goes to a group, except where noted.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OperatorCall {
-    /// The state of the leader role.
     LeaderStatus(NoArguments),
-    /// The state of the replica.
     ReplicaStatus(NoArguments),
     /// Counters and actors of the node. To [`GroupId::NONE`].
     NodeStatus(NoArguments),
-    /// A page of accounts.
     Accounts(AccountsCall),
     /// A page of posted transfers, in the order of posting.
     Posted(PageCall),
@@ -54,17 +51,14 @@ pub enum OperatorCall {
     PostedDigest(PageCall),
     /// A page of the log, with the chosen entries.
     Log(PageCall),
-    /// The transactions in doubt.
     InDoubt(NoArguments),
-    /// The totals of a replica.
     Totals(NoArguments),
     /// The outcomes of ids, as this replica knows them.
     Outcomes(OutcomesCall),
     /// Rates and latencies since the previous such request. To [`GroupId::NONE`].
     Performance(NoArguments),
-    /// Transfer leadership to another node. Only for the leader; other nodes refuse it, as they do commands.
+    /// Hand leadership over to another node. Only for the leader; other nodes refuse it, as they do commands.
     LeaderTransfer(LeaderTransferCall),
-    /// A page of keys.
     Keys(KeysCall),
     /// Admit the new data directory of a node that has lost its old one. Only for the leader; other nodes refuse it, as
     /// they do commands.
@@ -170,84 +164,46 @@ impl OperatorCall {
     }
 }
 
-/// The response to an operator's request.
+/// Each variant answers the [`OperatorCall`] of the same name.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OperatorAnswer {
-    /// To [`OperatorCall::LeaderStatus`].
     LeaderStatus(LeaderStatus),
-    /// To [`OperatorCall::ReplicaStatus`].
     ReplicaStatus(ReplicaStatus),
-    /// To [`OperatorCall::NodeStatus`].
     NodeStatus(NodeStatus),
-    /// To [`OperatorCall::Accounts`].
     Accounts(AccountsPage),
-    /// To [`OperatorCall::Posted`].
     Posted(PostedPage),
-    /// To [`OperatorCall::PostedDigest`].
     PostedDigest(PostedDigest),
-    /// To [`OperatorCall::Log`].
     Log(LogPage),
-    /// To [`OperatorCall::InDoubt`].
     InDoubt(InDoubtPage),
-    /// To [`OperatorCall::Totals`].
     Totals(Totals),
-    /// To [`OperatorCall::Outcomes`].
     Outcomes(OutcomesPage),
-    /// To [`OperatorCall::Performance`].
     Performance(Performance),
-    /// To [`OperatorCall::LeaderTransfer`].
     LeaderTransfer(LeaderTransferDone),
-    /// To [`OperatorCall::Keys`].
     Keys(KeysPage),
-    /// To [`OperatorCall::ReplaceDisk`].
     ReplaceDisk(ReplaceDiskDone),
-    /// To [`OperatorCall::Faults`].
     Faults(FaultsDone),
-    /// To [`OperatorCall::Bootstrap`].
     Bootstrap(BootstrapInfo),
-    /// To [`OperatorCall::Shards`].
     Shards(ShardsPage),
-    /// To [`OperatorCall::Move`].
     Move(MoveDone),
-    /// To [`OperatorCall::Moves`].
     Moves(MovesPage),
-    /// To [`OperatorCall::ChangeMembers`].
     ChangeMembers(MembersDone),
-    /// To [`OperatorCall::Cluster`].
     Cluster(ClusterPage),
-    /// To [`OperatorCall::ChangeCluster`].
     ChangeCluster(ClusterDone),
-    /// To [`OperatorCall::Close`].
     Close(CloseDone),
-    /// To [`OperatorCall::Problems`].
     Problems(ProblemsPage),
-    /// To [`OperatorCall::Claims`].
     Claims(NoArguments),
-    /// To [`OperatorCall::Resume`].
     Resume(NoArguments),
-    /// To [`OperatorCall::Catalog`].
     Catalog(CatalogDone),
-    /// To [`OperatorCall::Events`].
     Events(EventsPage),
-    /// To [`OperatorCall::Event`].
     Event(EventPage),
-    /// To [`OperatorCall::Placement`].
     Placement(Box<PlacementPage>),
-    /// To [`OperatorCall::Load`].
     Load(NodeReport),
-    /// To [`OperatorCall::Measure`].
     Measure(Measurement),
-    /// To [`OperatorCall::Activity`].
     Activity(ActivityPage),
-    /// To [`OperatorCall::MoveAccounts`].
     MoveAccounts(MoveDone),
-    /// To [`OperatorCall::AccountOrder`].
     AccountOrder(AccountOrderPage),
-    /// To [`OperatorCall::MovedAccounts`].
     MovedAccounts(MovedAccountsPage),
-    /// To [`OperatorCall::LocateAccounts`].
     LocateAccounts(LocateAccountsPage),
-    /// To [`OperatorCall::FinalizeUpgrade`].
     FinalizeUpgrade(FinalizeUpgradeDone),
     /// To [`OperatorCall::Access`] and [`OperatorCall::Deny`].
     Access(AccessPage),
@@ -291,7 +247,6 @@ pub struct BootstrapInfo {
     pub access: String,
 }
 
-/// Selects a page of keys.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct KeysCall {
     /// The shard at which to continue. Pages go through the shards in ascending order.
@@ -306,7 +261,6 @@ pub struct KeysCall {
 /// A page of keys, by shard, then key. There may be a next page even if this one has fewer rows than the limit.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct KeysPage {
-    /// Keys and values.
     #[serde(with = "strict")]
     pub rows: Vec<(Key, Value)>,
     /// The start of the next page.
@@ -316,7 +270,6 @@ pub struct KeysPage {
     pub applied: Slot,
 }
 
-/// The state of the leader role.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum LeaderPhase {
     /// Follows a leader, or waits for one.
@@ -332,10 +285,8 @@ pub enum LeaderPhase {
 }
 wire_tags!(LeaderPhase { 1 => Following, 2 => PreVote, 3 => Candidate, 4 => Leading, 5 => Serving });
 
-/// The status of the leader role.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LeaderStatus {
-    /// Its state.
     pub phase: LeaderPhase,
     /// The highest known ballot.
     pub ballot: Ballot,
@@ -383,24 +334,21 @@ pub struct ClocksStatus {
 /// The wall clock of a member's node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ClockStatus {
-    /// The node.
     pub node: NodeId,
     /// How far it is ahead of the group's date, in microseconds.
     pub ahead: i64,
 }
 
-/// The status of a replica.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ReplicaStatus {
     /// Its promised ballot.
     pub promise: Ballot,
     /// The ballot under which its log was last accepted.
     pub accepted: Ballot,
-    /// The length of its log.
     pub length: Slot,
-    /// The chosen length.
+    /// The length of the prefix of its log that it knows to be chosen.
     pub chosen: Slot,
-    /// The applied length.
+    /// The length of the prefix that it has applied to its state.
     pub applied: Slot,
     /// Whether its log may be truncated; if so, it does not vote.
     pub maybe_truncated: bool,
@@ -420,7 +368,6 @@ pub struct ReplicaStatus {
     /// The position of the first entry in its log.
     #[serde(default)]
     pub start: Slot,
-    /// Whether it is a read-only member.
     #[serde(default)]
     pub read_only: bool,
     /// The bytes of disk space that it lacks to continue copying its group; 0 if it has enough, or needs no copy.
@@ -471,12 +418,10 @@ pub struct HistoryStatus {
     pub is_collecting_garbage: bool,
 }
 
-/// The status of a node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct NodeStatus {
-    /// The responding node.
     pub node: NodeId,
-    /// Its process id.
+    /// The id that the operating system has given its process.
     pub process: u32,
     /// Microseconds since it started.
     pub uptime: u64,
@@ -490,7 +435,6 @@ pub struct NodeStatus {
     /// The highest format version that it knows.
     #[serde(default)]
     pub supported_format: u8,
-    /// Its memory.
     #[serde(default)]
     pub memory: Box<MemoryStatus>,
     /// How far it has erased; `None` without `key_change_seconds`, and in its first seconds.
@@ -498,7 +442,6 @@ pub struct NodeStatus {
     pub erasure: Option<Box<ErasureStatus>>,
 }
 
-/// The status of an actor.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ActorStatus {
     /// The group; [`GroupId::NONE`] for the gateway, which belongs to the node.
@@ -511,16 +454,12 @@ pub struct ActorStatus {
     pub handled: u64,
 }
 
-/// A named counter.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Counter {
-    /// Its name.
     pub name: String,
-    /// Its value.
     pub value: u64,
 }
 
-/// Selects a page of accounts.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AccountsCall {
     /// The first position, in the order of creation, from 0.
@@ -533,10 +472,8 @@ pub struct AccountsCall {
     pub reserved: bool,
 }
 
-/// A page of accounts.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AccountsPage {
-    /// The accounts.
     #[serde(with = "strict")]
     pub accounts: Vec<Account>,
     /// The start of the next page; `None` at the end.
@@ -554,7 +491,6 @@ pub struct PageCall {
     pub limit: u32,
 }
 
-/// A page of posted transfers.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct PostedPage {
     /// The transfers in the order of posting, with their sides in the group's present shards. Rows without such a side
@@ -591,7 +527,6 @@ pub struct PostedDigest {
     pub applied: Slot,
 }
 
-/// A page of the log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LogPage {
     /// The position of the first entry.
@@ -599,14 +534,12 @@ pub struct LogPage {
     /// The chosen entries.
     #[serde(with = "strict")]
     pub entries: Vec<Bytes>,
-    /// The chosen length.
     pub chosen: Slot,
 }
 
 /// Maximum size of all actions in an [`InDoubtPage`], in bytes.
 pub const IN_DOUBT_BYTES: usize = 256 << 10;
 
-/// The transactions in doubt.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct InDoubtPage {
     /// At most 1,000 of them, the oldest first.
@@ -619,10 +552,8 @@ pub struct InDoubtPage {
     pub date: Date,
 }
 
-/// A transaction in doubt.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct InDoubtRow {
-    /// The transaction.
     pub txn: TxnId,
     /// The attempt; its home decides.
     pub attempt: Attempt,
@@ -641,7 +572,6 @@ pub struct InDoubtRow {
 /// The totals of a replica at one position of the log. All replicas have the same at the same position.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Totals {
-    /// The applied length.
     pub applied: Slot,
     /// An order-independent digest of the whole replicated state.
     #[serde(with = "strict")]
@@ -650,21 +580,17 @@ pub struct Totals {
     pub accounts: u64,
     /// The number of reserved accounts with transfers since they were opened: always 0.
     pub reserved_moved: u64,
-    /// The number of posted transfers.
     pub posted: u64,
-    /// The number of keys.
     pub keys: u64,
     /// The size of all keys and values in bytes.
     pub key_bytes: u64,
     /// How often an id was recorded, or has arrived with its account.
     pub ids: u64,
-    /// The number of transactions in doubt.
     pub in_doubt: u64,
     /// The number of coordinated transactions whose records still exist.
     pub coordinated: u64,
     /// The number of queued operations.
     pub waiting: u64,
-    /// The sums of each ledger.
     pub ledgers: Vec<LedgerTotals>,
     /// Changes whenever a shard or an account moves to or from the group.
     pub epoch: Epoch,
@@ -674,7 +600,6 @@ pub struct Totals {
 /// received.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LedgerTotals {
-    /// The ledger.
     pub ledger: u32,
     /// The sum of all debits posted, recomputed from the accounts.
     #[serde(with = "strict")]
@@ -696,14 +621,12 @@ pub struct LedgerTotals {
     pub credits_pending: u128,
 }
 
-/// Selects ids.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct OutcomesCall {
     /// At most 8,190.
     pub ids: Vec<TxnId>,
 }
 
-/// The outcomes of ids.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct OutcomesPage {
     /// One for each id, in the order of the request.
@@ -732,7 +655,6 @@ pub struct KindPerformance {
     pub kind: String,
     /// Answered requests.
     pub count: u64,
-    /// Refused requests.
     pub refused: u64,
     /// The median latency in microseconds.
     pub p50: u64,
@@ -742,7 +664,7 @@ pub struct KindPerformance {
     pub max: u64,
 }
 
-/// Transfers leadership of a group.
+/// Hands the leadership of a group over to another node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LeaderTransferCall {
     /// The new leader; `None` for the most up-to-date follower.
@@ -750,7 +672,7 @@ pub struct LeaderTransferCall {
     pub target: Option<NodeId>,
 }
 
-/// The result of a leadership transfer. Except for `Moved`, the previous leader continues, unless a newer one was
+/// The result of a leader's handover. Except for `Moved`, the previous leader continues, unless a newer one was
 /// elected.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum LeaderTransferResult {
@@ -766,21 +688,18 @@ pub enum LeaderTransferResult {
     Lagging,
     /// The target was up to date and started its election, but did not win in time.
     NotTaken,
-    /// Another transfer is in progress.
+    /// Another handover is in progress.
     Busy,
 }
 wire_tags!(LeaderTransferResult {
     1 => Moved, 2 => Already, 3 => NotMember, 4 => Down, 5 => Lagging, 6 => NotTaken, 7 => Busy,
 });
 
-/// The response to [`LeaderTransferCall`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LeaderTransferDone {
-    /// The result.
     pub end: LeaderTransferResult,
     /// The current leader, as far as the responding node knows.
     pub leader: NodeId,
-    /// Its ballot.
     pub ballot: Ballot,
 }
 
@@ -792,7 +711,6 @@ pub struct ReplaceDiskCall {
     pub node: NodeId,
 }
 
-/// The result of replacing a disk.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum ReplaceDiskResult {
     /// The node's directory is now a member, and enough replicas know that for the group to survive the loss of another
@@ -818,15 +736,11 @@ impl ReplaceDiskResult {
     }
 }
 
-/// The response to [`ReplaceDiskCall`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ReplaceDiskDone {
-    /// The result.
     pub end: ReplaceDiskResult,
     /// The id of the node's replica, if it is a member.
     pub replica: Option<ReplicaId>,
-    /// The current leader.
     pub leader: NodeId,
-    /// Its ballot.
     pub ballot: Ballot,
 }

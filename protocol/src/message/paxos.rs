@@ -19,7 +19,6 @@ wire_newtype!(Time);
 pub enum PaxosMessage {
     /// Leader role to all others: have you lost the leader, too?
     PreVoteRequest(PreVoteRequest),
-    /// The response to [`PreVoteRequest`].
     PreVoteReply(PreVoteReply),
     /// Candidate to replicas: phase 1.
     Prepare(Prepare),
@@ -35,7 +34,6 @@ pub enum PaxosMessage {
     Commit(Commit),
     /// Leader to replicas: the leader is alive.
     Heartbeat(Heartbeat),
-    /// The response to [`Heartbeat`].
     HeartbeatAck(HeartbeatAck),
     /// Replica to leader: refused, because of a higher promise or a missing one.
     Refused(Refused),
@@ -43,7 +41,6 @@ pub enum PaxosMessage {
     Missing(Missing),
     /// Replica to replica: requests chosen entries.
     FetchChosen(FetchChosen),
-    /// The response to [`FetchChosen`].
     ChosenEntries(ChosenEntries),
     /// Leader to the leader role of another node: take over leadership.
     StartElection(StartElection),
@@ -60,13 +57,11 @@ pub enum PaxosMessage {
     LogStart(LogStart),
     /// Replica to replica: requests rows of the history that the sender cannot read.
     FetchRows(FetchRows),
-    /// The response to [`FetchRows`].
     HistoryRows(HistoryRows),
     /// Between replicas and leader roles: entries that the group is said to have chosen.
     Claims(ClaimsUpdate),
     /// Replica to replica: requests a piece of a history file, or of their list.
     FetchFile(FetchFile),
-    /// The response to [`FetchFile`].
     FilePiece(FilePiece),
 }
 wire_enum!(PaxosMessage {
@@ -132,7 +127,6 @@ pub struct PreVoteRequest {
 }
 wire_struct!(PreVoteRequest { round, ballot });
 
-/// The response to [`PreVoteRequest`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PreVoteReply {
     /// The request's round.
@@ -169,7 +163,6 @@ wire_struct!(Prepare { ballot, accepted, length, chosen, incarnation, reached, r
 /// The response to [`Prepare`], with the end of the replica's log, possibly in parts.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Promise {
-    /// The candidate's ballot.
     pub ballot: Ballot,
     /// The ballot under which this replica's log was last accepted.
     pub accepted: Ballot,
@@ -182,7 +175,6 @@ pub struct Promise {
     /// The entries from `start`. All parts together contain those from the greater of both chosen lengths to `length`;
     /// none if the candidate's log is at least as good.
     pub entries: Vec<Bytes>,
-    /// Whether this is the last part.
     pub last: bool,
     /// Whether this replica's log may be truncated. If so, the promise counts only together with those of all other
     /// replicas.
@@ -254,7 +246,6 @@ wire_struct!(ClaimsUpdate { claims, satisfied });
 /// Replaces the replica's log from its chosen length on. Sent in parts, but takes effect atomically.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Synchronise {
-    /// The leader's ballot.
     pub ballot: Ballot,
     /// The start of the whole synchronisation; everything before it is chosen.
     pub from: Slot,
@@ -262,7 +253,6 @@ pub struct Synchronise {
     pub start: Slot,
     /// The entries from `start`.
     pub entries: Vec<Bytes>,
-    /// Whether this is the last part.
     pub last: bool,
     /// The leader's chosen length.
     pub chosen: Slot,
@@ -275,9 +265,7 @@ wire_struct!(Synchronise { ballot, from, start, entries, last, chosen, process_n
 /// The entry at `slot`, which directly follows the previous one.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Accept {
-    /// The leader's ballot.
     pub ballot: Ballot,
-    /// The entry's position.
     pub slot: Slot,
     /// The leader's chosen length.
     pub chosen: Slot,
@@ -291,7 +279,6 @@ wire_struct!(Accept { ballot, slot, chosen, entry });
 pub struct Accepted {
     /// The leader's ballot, which is the log's accepted ballot.
     pub ballot: Ballot,
-    /// The length of the log.
     pub length: Slot,
     /// Random number that identifies the replica's process.
     pub process_nonce: u64,
@@ -302,9 +289,8 @@ wire_struct!(Accepted { ballot, length, process_nonce });
 /// entries at these slots.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Commit {
-    /// The leader's ballot.
     pub ballot: Ballot,
-    /// The chosen length.
+    /// The length of the prefix of the log that is chosen.
     pub chosen: Slot,
 }
 wire_struct!(Commit { ballot, chosen });
@@ -312,7 +298,6 @@ wire_struct!(Commit { ballot, chosen });
 /// Shows that the leader is alive.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Heartbeat {
-    /// The leader's ballot.
     pub ballot: Ballot,
     /// The number of the leader's round. A read is confirmed by a round that began after it arrived.
     pub round: u64,
@@ -333,10 +318,8 @@ wire_struct!(Heartbeat {
     ballot, round, length, chosen, succession, acknowledged, chosen_on_all_disks; excuses_exhausted
 });
 
-/// See [`Heartbeat::acknowledged`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Acknowledged {
-    /// The replica.
     pub replica: ReplicaId,
     /// The length of its log under the leader's ballot.
     pub length: Slot,
@@ -346,9 +329,7 @@ wire_struct!(Acknowledged { replica, length });
 /// The response to a heartbeat: this replica has promised no higher ballot.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct HeartbeatAck {
-    /// The leader's ballot.
     pub ballot: Ballot,
-    /// The round of the heartbeat.
     pub round: u64,
     /// The chosen length on this replica's disk.
     pub chosen: Slot,
@@ -395,7 +376,6 @@ wire_struct!(StateDigest { slot, digest });
 pub struct Refused {
     /// The refused ballot.
     pub ballot: Ballot,
-    /// The ballot that this replica has promised.
     pub promised: Ballot,
     /// The id of this replica.
     pub incarnation: Incarnation,
@@ -409,7 +389,6 @@ wire_struct!(Refused { ballot, promised, incarnation, accepted, reached });
 /// Reports what a replica still needs from its leader.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Missing {
-    /// The leader's ballot.
     pub ballot: Ballot,
     /// Whether the replica is synchronised under this ballot. If so, it needs the entries from `from` on, otherwise a
     /// synchronisation from there.
@@ -436,7 +415,6 @@ wire_struct!(FetchChosen { from, mark });
 pub struct ChosenEntries {
     /// The position of the first entry.
     pub start: Slot,
-    /// The entries.
     pub entries: Vec<Bytes>,
     /// The sender's chosen length.
     pub chosen: Slot,
@@ -453,7 +431,6 @@ pub struct StartElection {
 }
 wire_struct!(StartElection { ballot });
 
-/// Requests a piece of a snapshot.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct FetchSnapshot {
     /// The snapshot's slot: the number of entries applied in it.
@@ -465,12 +442,10 @@ pub struct FetchSnapshot {
 }
 wire_struct!(FetchSnapshot { slot, offset, version });
 
-/// A piece of a snapshot.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SnapshotPiece {
-    /// The snapshot's slot.
     pub slot: Slot,
-    /// The offset of the piece.
+    /// The offset of the piece, in bytes.
     pub offset: u64,
     /// The piece with its head. Empty to announce that this snapshot exists.
     pub piece: Bytes,
@@ -489,9 +464,9 @@ wire_struct!(SnapshotPiece { slot, offset, piece, size, version; has_files });
 pub struct FetchFile {
     /// The file's number; `None` for the list of the files.
     pub file: Option<u64>,
-    /// The offset of the piece.
+    /// The offset of the piece, in bytes.
     pub offset: u64,
-    /// Its length in bytes.
+    /// The length of the piece, in bytes.
     pub length: u64,
     /// Whether the file has arrived damaged. The receiver then verifies it instead of sending a piece.
     pub is_suspect: bool,
@@ -526,7 +501,6 @@ pub struct FetchRows {
 }
 wire_struct!(FetchRows { log, first, mark, snapshot });
 
-/// A chunk of the history.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct HistoryRows {
     /// The request's log.
@@ -554,7 +528,6 @@ wire_struct!(ReadIndex { nonce, sent_at });
 /// Confirms that at some moment after the request, this leader led the group and `chosen` was the chosen length.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ReadIndexReply {
-    /// The request.
     pub request: ReadIndex,
     /// The chosen length. It includes everything that was acknowledged to anyone before the request.
     pub chosen: Slot,

@@ -27,27 +27,22 @@ tolerant!(CatalogCall, CatalogDone, EventsCall, EventsPage, EventCall, EventPage
 /// Submits or controls an event, or changes settings or marks. The response comes when the change is in the log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct CatalogCall {
-    /// The order.
     #[serde(with = "strict")]
     pub order: CatalogOrder,
 }
 
-/// The response to [`CatalogCall`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct CatalogDone {
-    /// The result.
     #[serde(with = "strict")]
     pub result: CatalogResult,
 }
 
-/// Lists events.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct EventsCall {
     /// Maximum number of ended events. All open ones are listed.
     pub ended: u32,
 }
 
-/// The response to [`EventsCall`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct EventsPage {
     /// The newest first.
@@ -56,30 +51,21 @@ pub struct EventsPage {
     pub date: Date,
 }
 
-/// An event without its steps.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct EventSummary {
-    /// Its number.
     pub number: u64,
-    /// The purpose of the event.
     pub kind: ClusterEventKind,
-    /// Its state.
     pub state: EventState,
-    /// Who submitted it.
     pub by: EventAuthor,
     /// The subject of the event, such as `n3 with n10`.
     pub subject: String,
-    /// Why it was submitted.
     pub reason: String,
-    /// The number of its steps.
     pub steps: u32,
     /// The number of steps that have reached their goals.
     pub done: u32,
-    /// The number of skipped steps.
     pub skipped: u32,
     /// What it waits for, or why it has skipped steps.
     pub detail: String,
-    /// When it was submitted.
     pub submitted: Date,
     /// When its state or one of its steps last changed.
     pub changed: Date,
@@ -94,14 +80,11 @@ impl EventSummary {
     }
 }
 
-/// Asks for one event.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct EventCall {
-    /// Its number.
     pub number: u64,
 }
 
-/// An event with its steps.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct EventPage {
     /// The event; `None` if it is not kept.
@@ -111,10 +94,8 @@ pub struct EventPage {
     pub waits: Vec<StepWait>,
 }
 
-/// What an open step waits for.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct StepWait {
-    /// The index of the step.
     pub step: u32,
     /// The explanation, such as `g2 has no leader`.
     pub text: String,
@@ -129,10 +110,8 @@ pub struct PlacementCall {
     pub number: Option<u64>,
 }
 
-/// The response to [`PlacementCall`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct PlacementPage {
-    /// The settings.
     #[serde(with = "strict")]
     pub policy: Policy,
     /// The marks of nodes, sorted.
@@ -153,7 +132,6 @@ pub struct PlacementPage {
 /// node handles it like a client's.
 #[derive(Clone, Debug, PartialEq)]
 pub struct InternalCall {
-    /// The sender's group.
     pub group: GroupId,
     /// Identifies the request at the sender.
     pub number: u64,
@@ -193,14 +171,11 @@ impl Decode for InternalCall {
     }
 }
 
-/// The response to an [`InternalCall`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct InternalAnswer {
     /// The group of the request.
     pub group: GroupId,
-    /// Its number.
     pub number: u64,
-    /// The response.
     pub response: Response,
 }
 wire_struct!(InternalAnswer { group, number, response });

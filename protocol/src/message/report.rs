@@ -22,7 +22,6 @@ pub enum ReportCall {
 wire_enum!(ReportCall { 1 => Names, 2 => Page });
 
 impl ReportCall {
-    /// The ledger that it reads.
     pub fn ledger(&self) -> u32 {
         match self {
             ReportCall::Names(ledger) => *ledger,
@@ -45,13 +44,11 @@ impl ReportCall {
 /// Asks for the next page of a pass over a group.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReportPageRequest {
-    /// The ledger.
     pub ledger: u32,
     /// The cut. It must be above the `last` that came with the bookmark.
     pub cut: Timestamp,
     /// From this group's [`GroupPosition`](super::cut::GroupPosition).
     pub bookmark: ListCursor,
-    /// What is read.
     pub pass: ReportPass,
     /// 0 at first, then `next` of the last page. Valid on all replicas of the group.
     pub from: u64,
@@ -75,7 +72,7 @@ wire_enum!(ReportPass { 1 => Accounts, 2 => Beyond, 3 => Postings, 4 => Sorted }
 /// Selects the postings by which the pages of [`ReportPass::Accounts`] were ahead of the cut.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct BeyondPass {
-    /// The lines.
+    /// How accounts are combined into lines.
     pub grouping: Grouping,
     /// For each of those pages, in order: its `from`, and its [`posted`](LinesPage::posted).
     pub readings: Vec<(u64, u64)>,
@@ -85,7 +82,7 @@ wire_struct!(BeyondPass { grouping, readings });
 /// Selects the postings of a period.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PostingsPass {
-    /// The lines.
+    /// How accounts are combined into lines.
     pub grouping: Grouping,
     /// Which date of a posting counts.
     pub dated: DateBasis,
@@ -114,16 +111,13 @@ pub struct SortedPass {
 }
 wire_struct!(SortedPass { selector, after, before, limit });
 
-/// The answer to a [`ReportCall`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ReportAnswer {
     /// The replica has all names of the ledger.
     Loaded(Nothing),
     /// It has loaded some names, and done nothing else. Repeat the call.
     Loading(Nothing),
-    /// Sums.
     Lines(LinesPage),
-    /// Accounts.
     Sorted(SortedPage),
     /// Its node lacks the memory to load the names. Another replica may have enough.
     NoMemory(Nothing),
@@ -147,7 +141,6 @@ wire_struct!(LinesPage { lines, next, posted });
 /// The sums of one line within a page.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PageLine {
-    /// The line.
     pub key: LineKey,
     /// The sum of everything that the page has read.
     pub all: Turnover,
@@ -159,7 +152,6 @@ wire_struct!(PageLine { key, all, during });
 /// The first accounts by name among those that a page has examined. Pages may overlap.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SortedPage {
-    /// The accounts, in order.
     pub accounts: Vec<(AccountName, Account)>,
     /// Where the next page begins; `None` after the last.
     pub next: Option<u64>,

@@ -29,7 +29,6 @@ pub struct SessionToken {
     shards: BTreeSet<(ShardId, GroupId)>,
 }
 
-/// The encoded form of a token.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct TokenBody {
     /// The cluster; the token is not valid in others.
@@ -42,10 +41,8 @@ pub struct TokenBody {
 }
 tolerant!(TokenBody);
 
-/// A position in a group's log.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct GroupSlot {
-    /// The group.
     pub group: GroupId,
     /// A replica that has applied the log up to here has everything that the session has seen.
     pub slot: Slot,
@@ -57,12 +54,10 @@ pub struct GroupSlot {
 pub struct InvalidSessionToken;
 
 impl SessionToken {
-    /// The token of a new session.
     pub fn new(cluster: ClusterId) -> SessionToken {
         SessionToken { cluster, slots: BTreeMap::new(), shards: BTreeSet::new() }
     }
 
-    /// The cluster that the token belongs to.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }

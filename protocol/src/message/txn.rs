@@ -113,9 +113,7 @@ impl TxnMessage {
 /// Tests the path to a node. The response returns on the same path.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Ping {
-    /// The sending group.
     pub group: GroupId,
-    /// Whether this is the response.
     pub is_response: bool,
 }
 wire_struct!(Ping { group, is_response });
@@ -133,7 +131,6 @@ pub struct Relay {
 wire_struct!(Relay { from, to, message });
 
 impl Relay {
-    /// Wraps a message.
     pub fn new(from: Address, to: Address, message: &TxnMessage) -> Relay {
         Relay { from, to, message: to_vec(message).into() }
     }
@@ -147,7 +144,6 @@ impl Relay {
 /// The applied entries of a group, by which others notice if it has gone back in time.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct LogPosition {
-    /// The group.
     pub group: GroupId,
     /// The last leaders among these entries.
     pub lineage: Lineage,
@@ -165,7 +161,6 @@ wire_struct!(LogPosition { group, lineage, applied, date, last; dismissed });
 /// Reminds a replica of entries that its group has chosen.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Reminder {
-    /// The sending group.
     pub group: GroupId,
     /// The entries; `None` if the sender knows of none.
     pub mark: Option<LogMark>,
@@ -180,14 +175,12 @@ pub const REQUESTED_LISTS_LIMIT: usize = 16;
 /// Asks a node of their owner for the moved accounts of some shards.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct MovedAccountsRequest {
-    /// The group that asks.
     pub group: GroupId,
     /// The shards, each with the minimum generation that the sender needs.
     pub shards: Vec<(ShardId, ShardGeneration)>,
 }
 wire_struct!(MovedAccountsRequest { group, shards });
 
-/// A vote on a `Prepare`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum VoteKind {
     /// Prepared: the group holds what the transaction needs until the coordinator's group decides, however long that
@@ -207,16 +200,11 @@ pub enum VoteKind {
     Denied,
 }
 
-/// The vote of a participant.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Vote {
-    /// The transaction.
     pub txn: TxnId,
-    /// The attempt.
     pub attempt: Attempt,
-    /// The voting group.
     pub group: GroupId,
-    /// The vote.
     pub vote: VoteKind,
     /// The participant's age counter. The coordinator raises its own to it.
     pub counter: u64,
@@ -230,9 +218,7 @@ wire_struct!(Vote { txn, attempt, group, vote, counter, at, values });
 /// Acknowledges a `Resolve`, from applied state.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Resolved {
-    /// The transaction.
     pub txn: TxnId,
-    /// The attempt.
     pub attempt: Attempt,
     /// The acknowledging group.
     pub group: GroupId,
@@ -242,11 +228,8 @@ wire_struct!(Resolved { txn, attempt, group });
 /// Asks for the decision on an attempt in doubt.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Inquire {
-    /// The transaction.
     pub txn: TxnId,
-    /// The attempt.
     pub attempt: Attempt,
-    /// The group that asks.
     pub group: GroupId,
 }
 wire_struct!(Inquire { txn, attempt, group });
@@ -254,7 +237,6 @@ wire_struct!(Inquire { txn, attempt, group });
 /// Says that this node does not lead the target group.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Redirect {
-    /// The target group.
     pub group: GroupId,
     /// The node that may lead it.
     pub leader: Option<NodeId>,
@@ -286,7 +268,6 @@ pub type BundleRefusals = Vec<(u32, BundleRefusal)>;
 /// The votes of a group on a bundle.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct BundleVote {
-    /// The bundle.
     pub id: BundleId,
     /// When the votes were given.
     pub at: Moment,
@@ -298,7 +279,6 @@ wire_struct!(BundleVote { id, at, refused });
 /// Acknowledges the end of a bundle, from applied state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct BundleEnded {
-    /// The bundle.
     pub id: BundleId,
 }
 wire_struct!(BundleEnded { id });
@@ -311,7 +291,6 @@ pub const PROBE_LIMIT: usize = 512;
 /// work.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Probe {
-    /// The group that asks.
     pub group: GroupId,
     /// Attempts for which a `Prepare` was sent, and no vote has arrived.
     pub undecided: Vec<(TxnId, Attempt)>,
@@ -326,7 +305,6 @@ wire_struct!(Probe { group, undecided, decided, bundles });
 /// The response to a [`Probe`]. All other attempts are in progress, or their votes are sent again.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct ProbeReply {
-    /// The responding group.
     pub group: GroupId,
     /// The attempts whose message is missing.
     pub missing: Vec<(TxnId, Attempt)>,

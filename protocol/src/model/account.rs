@@ -19,7 +19,6 @@ pub const OPENING: (u32, u16) = (1, 1);
 pub struct Flags(u8);
 
 impl Flags {
-    /// No rule.
     pub const NONE: Flags = Flags(0);
     /// No debit takes the balance below its *floor*: zero, less the [overdraft
     /// limit](AccountControls::overdraft_limit).
@@ -43,7 +42,6 @@ impl Flags {
         Flags(self.0 & !other.0)
     }
 
-    /// Whether all flags in `other` are set.
     pub const fn has(self, other: Flags) -> bool {
         self.0 & other.0 == other.0
     }
@@ -97,9 +95,9 @@ pub struct NewAccount {
     pub flags: Flags,
     /// Arbitrary user data, such as a customer number.
     pub user_data_128: u128,
-    /// Arbitrary user data.
+    /// As `user_data_128`.
     pub user_data_64: u64,
-    /// Arbitrary user data.
+    /// As `user_data_128`.
     pub user_data_32: u32,
 }
 wire_struct!(NewAccount { id, ledger, code, flags, user_data_128, user_data_64, user_data_32 });
@@ -137,19 +135,17 @@ pub struct Account {
     pub code: u16,
     /// The rules.
     pub flags: Flags,
-    /// Arbitrary user data.
+    /// The caller's own data, as given when the account was created.
     pub user_data_128: u128,
-    /// Arbitrary user data.
+    /// As `user_data_128`.
     pub user_data_64: u64,
-    /// Arbitrary user data.
+    /// As `user_data_128`.
     pub user_data_32: u32,
     /// Reserved by pending transfers out of the account.
     pub debits_pending: u128,
-    /// The sum of all posted debits.
     pub debits_posted: u128,
     /// Reserved by pending transfers into the account.
     pub credits_pending: u128,
-    /// The sum of all posted credits.
     pub credits_posted: u128,
     /// Its overdraft limit and its freeze.
     pub controls: AccountControls,
@@ -179,9 +175,7 @@ impl From<NewAccount> for Account {
 /// A signed amount. Credits less debits may need 129 bits.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Balance {
-    /// Whether it is below zero.
     pub negative: bool,
-    /// The absolute value.
     pub magnitude: u128,
 }
 wire_struct!(Balance { negative, magnitude });
@@ -259,7 +253,6 @@ impl Account {
 /// The totals of an account after a change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct BalancesAt {
-    /// The account.
     pub account: AccountId,
     /// The transfer that was posted, reserved or released.
     pub transfer: TransferId,
@@ -282,10 +275,8 @@ impl BalancesAt {
 }
 wire_struct!(BalancesAt { account, transfer, at, debits_pending, debits_posted, credits_pending, credits_posted });
 
-/// The result of creating an account.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CreateResult {
-    /// It was created.
     Created,
     /// It already exists with the same content, perhaps because an earlier copy of the request created it.
     Exists,

@@ -26,7 +26,6 @@ pub enum Action {
 wire_enum!(Action { 1 => Transfer, 2 => Transaction, 3 => Expire });
 
 impl Action {
-    /// A digest of the whole content.
     pub fn digest(&self) -> ContentDigest {
         match self {
             Action::Transfer(transfer) => transfer.digest(),
@@ -83,7 +82,6 @@ impl EncodedAction {
         }
     }
 
-    /// Whether it claims to be an [`Action::Transaction`].
     #[inline]
     pub fn is_transaction(&self) -> bool {
         self.kind == ActionKind::Transaction

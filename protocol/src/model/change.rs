@@ -27,12 +27,10 @@ pub struct Change {
     /// The user who asked for it, [if the reader may know](super::Grant::sees_authors_of_changes). An update has [its
     /// own rule](AppliedUpdate::shows_author_to).
     pub by: Option<UserName>,
-    /// The content of the row.
     pub what: ChangeContent,
 }
 wire_struct!(Change { at, txn, by, what });
 
-/// The content of a [`Change`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ChangeContent {
     /// A transfer was posted.
@@ -46,10 +44,8 @@ pub enum ChangeContent {
 }
 wire_enum!(ChangeContent { 1 => Posted, 2 => Outcome, 3 => Transition, 4 => Key });
 
-/// A posted transfer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Posting {
-    /// The transfer.
     pub transfer: Transfer,
     /// Its sides in the group that has returned the row. A reader joins them, so its consumers only see `Both`.
     pub sides: Sides,
@@ -181,7 +177,6 @@ pub struct ChangeFilter {
 wire_struct!(ChangeFilter { of_ledger, ledger, account, code, keys });
 
 impl ChangeFilter {
-    /// Every row.
     pub const ALL: ChangeFilter =
         ChangeFilter { of_ledger: true, ledger: None, account: None, code: None, keys: Some(Bytes::new()) };
 
@@ -189,7 +184,6 @@ impl ChangeFilter {
     pub const LEDGER: ChangeFilter =
         ChangeFilter { of_ledger: true, ledger: None, account: None, code: None, keys: None };
 
-    /// No row.
     pub const NONE: ChangeFilter =
         ChangeFilter { of_ledger: false, ledger: None, account: None, code: None, keys: None };
 

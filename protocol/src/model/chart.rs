@@ -48,7 +48,6 @@ impl Pattern {
         self.star.map(|star| &self.text[star + 1..])
     }
 
-    /// Whether an account with this name matches.
     pub fn matches(&self, name: &str) -> bool {
         name.strip_prefix(self.prefix())
             .is_some_and(|rest| self.suffix().map_or(rest.is_empty(), |suffix| rest.ends_with(suffix)))
@@ -153,12 +152,10 @@ impl AccountType {
     }
 }
 
-/// A line of a [`Chart`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ChartLine {
     /// Its title in reports: 1 to [`LABEL_LIMIT`] bytes without control characters, unique in the chart.
     pub label: String,
-    /// Its type.
     pub kind: AccountType,
     /// Its accounts, apart from those of earlier lines.
     pub selector: AccountSelector,
@@ -205,7 +202,6 @@ pub struct Chart {
     closing_code: Option<u16>,
 }
 
-/// The encoding of a [`Chart`].
 struct StoredChart {
     version: u8,
     lines: Vec<ChartLine>,
@@ -265,7 +261,6 @@ impl Chart {
         self.closing_code
     }
 
-    /// Its lines, in order.
     pub fn lines(&self) -> &[ChartLine] {
         &self.lines
     }
@@ -296,7 +291,6 @@ impl Chart {
 pub enum GroupBy {
     /// The lines of the ledger's chart.
     Chart,
-    /// The codes of accounts.
     Code,
     /// The names of accounts, cut after this many segments: 1 makes `customer` of `customer:alice`. It is at least 1,
     /// and 255 cuts no name.

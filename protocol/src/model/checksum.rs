@@ -26,7 +26,6 @@ pub struct Checksums {
 }
 wire_struct!(Checksums { accounts, holds, outcomes });
 
-/// The mutable fields of an account.
 #[derive(Clone, Copy)]
 enum AccountField {
     DebitsPosted,
@@ -60,14 +59,12 @@ fn of_controls(
 }
 
 impl Checksums {
-    /// Adds other digests.
     pub(crate) fn add(&mut self, other: Checksums) {
         self.accounts = self.accounts.wrapping_add(other.accounts);
         self.holds = self.holds.wrapping_add(other.holds);
         self.outcomes = self.outcomes.wrapping_add(other.outcomes);
     }
 
-    /// Adds an account.
     pub fn add_account(&mut self, account: &Account) {
         let Account { id, ledger, code, flags, user_data_128, user_data_64, user_data_32, .. } = *account;
         let fixed = ((id, ledger, code), flags.without(Flags::CLOSED), (user_data_128, user_data_64, user_data_32));
@@ -95,7 +92,7 @@ impl Checksums {
     pub fn undo(&mut self, row: &Change) {
         let mut effect = Checksums::default();
         let mut is_undone = false;
-        let mut parts = [AccountField::DebitsPosted, AccountField::CreditsPosted];
+        let mut fields = [AccountField::DebitsPosted, AccountField::CreditsPosted];
         match &row.what {
             ChangeContent::Posted(_) | ChangeContent::Key(_) => {}
             ChangeContent::Outcome(decided) => effect.outcomes = of_outcome(row.at, row.txn, decided),
@@ -111,15 +108,18 @@ impl Checksums {
                 }
                 Transition::Hold(hold) => {
                     effect.add_hold(hold);
-                    parts = [AccountField::DebitsPending, AccountField::CreditsPending];
+                    fields = [AccountField::DebitsPending, AccountField::CreditsPending];
                     is_undone = hold.state != PendingState::Open;
                 }
             },
         }
         if let Some((transfer, sides)) = row.what.transfer_and_sides() {
-            let amount = |other| if sides == other { 0 } else { transfer.amount };
-            let debit = weighted(transfer.debit, parts[0], amount(Sides::Credit));
-            effect.accounts = debit.wrapping_add(weighted(transfer.credit, parts[1], amount(Sides::Debit)));
+            // A row with only one side has not changed the other account.
+            let [debit_field, credit_field] = fields;
+            let debited = if sides == Sides::Credit { 0 } else { transfer.amount };
+            let credited = if sides == Sides::Debit { 0 } else { transfer.amount };
+            let debit = weighted(transfer.debit, debit_field, debited);
+            effect.accounts = debit.wrapping_add(weighted(transfer.credit, credit_field, credited));
         }
 
         // Reopening an account or ending a hold has subtracted from the digests, so undoing it adds.
@@ -144,7 +144,6 @@ pub fn of_record(record: &[u8]) -> u128 {
     xxh3_128(record)
 }
 
-/// The digest of a key with its value.
 pub fn of_key(key: &Key, value: &Value) -> u128 {
     let mut hash = Xxh3::new();
     hash.update(b"k");

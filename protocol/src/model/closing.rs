@@ -13,7 +13,6 @@ use crate::wire::codec::{from_slice, to_vec, wire_struct};
 /// A closing that is accepted, but not finished. A ledger has at most one.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ClosingRequest {
-    /// The ledger and the date.
     pub fence: PeriodFence,
     /// The user who has sent it; `None` without authentication.
     pub by: Option<UserName>,

@@ -61,7 +61,6 @@ pub struct AccountControls {
     /// [allow it](super::Flags::allows_limit). The debt may be greater: after a forced posting, or after the limit was
     /// lowered.
     pub overdraft_limit: u128,
-    /// The freeze.
     pub frozen: Freeze,
     /// Only in the [definition of a ledger](AccountId::of_ledger): its periods before this date are closed. 0 for none.
     pub closed_before: Date,
@@ -76,7 +75,6 @@ wire_struct!(AccountControls { overdraft_limit, frozen, closed_before });
 pub struct Update {
     /// The account. It may be closed, or created by the same transaction.
     pub account: AccountId,
-    /// Its ledger.
     pub ledger: u32,
     /// The new limit; `None` keeps it. Rejected with `NoFloor` unless the account's rules [allow
     /// one](super::Flags::allows_limit).
@@ -136,7 +134,6 @@ impl Update {
 /// The effect of an [`Update`]. It is recorded for each one that commits, even if the controls stay the same.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct AppliedUpdate {
-    /// The account.
     pub account: AccountId,
     /// Its ledger, which decides who may see the change.
     pub ledger: u32,
@@ -178,7 +175,6 @@ impl AppliedUpdate {
 /// A row in the list of an account's updates.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct UpdateRecord {
-    /// The change.
     pub updated: AppliedUpdate,
     /// Its date, which is also that of the transaction's postings.
     pub at: Date,

@@ -15,7 +15,6 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_bin, to_vec
 pub struct ContentDigest([u8; 32]);
 
 impl ContentDigest {
-    /// The digest of a value.
     pub(crate) fn of(content: &impl Encode) -> ContentDigest {
         ContentDigest::of_encoded(&to_vec(content))
     }

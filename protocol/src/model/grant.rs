@@ -34,7 +34,6 @@ const FREEZE_SHARE_DIVISOR: usize = 2048;
 pub struct UserName(Arc<str>);
 
 impl UserName {
-    /// The name.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -74,12 +73,11 @@ impl Decode for UserName {
     }
 }
 
-/// The rights of an authenticated user.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Rights {
     user: UserName,
     roles: Roles,
-    /// `None` for all.
+    /// The ledgers that the user may use; `None` for all.
     ledgers: Option<Vec<u32>>,
     /// Parts of keys; `None` for all.
     keys: Option<Vec<String>>,
@@ -262,7 +260,6 @@ impl Grant {
         self.0.as_ref().map(|rights| &rights.user)
     }
 
-    /// The user's permissions.
     #[inline]
     pub fn permissions(&self) -> Permissions {
         self.0.as_ref().map_or(Permissions::ALL, |rights| rights.roles.permissions)
@@ -299,7 +296,6 @@ impl Grant {
         self.0.as_deref().filter(|_| permission != Permission::Read || !self.has(Permission::Operate))
     }
 
-    /// Whether the user has this permission in a ledger.
     pub fn has_in_ledger(&self, permission: Permission, ledger: u32) -> bool {
         let ledgers = self.bounds(permission).and_then(|rights| rights.ledgers.as_ref());
         self.has(permission) && ledgers.is_none_or(|ledgers| ledgers.contains(&ledger))
@@ -312,7 +308,6 @@ impl Grant {
         account.is_from_name() && !self.has_in_ledger(Permission::Read, ledger)
     }
 
-    /// Whether the user has this permission in all ledgers.
     pub fn has_in_all_ledgers(&self, permission: Permission) -> bool {
         self.has(permission) && self.bounds(permission).is_none_or(|rights| rights.ledgers.is_none())
     }
@@ -358,7 +353,6 @@ impl Grant {
         }
     }
 
-    /// Whether the user has this permission for the part of a key.
     fn has_for_part(&self, permission: Permission, key: &Key) -> bool {
         let parts = self.bounds(permission).and_then(|rights| rights.keys.as_ref());
         self.has(permission) && parts.is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))

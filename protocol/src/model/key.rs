@@ -62,7 +62,6 @@ impl Key {
         (1..=KEY_LIMIT).contains(&bytes.len()).then_some(Key(bytes))
     }
 
-    /// The bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -122,7 +121,6 @@ impl Decode for Key {
 pub struct KeyParts(Vec<Key>); // Each part with its `/`, in order.
 
 impl KeyParts {
-    /// The maximum number of parts.
     pub const LIMIT: usize = 1024;
 
     /// The family of the keys that belong to no ledger.
@@ -233,7 +231,6 @@ impl Value {
         (bytes.len() <= VALUE_LIMIT).then_some(Value(bytes))
     }
 
-    /// The bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }

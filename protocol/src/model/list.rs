@@ -24,7 +24,6 @@ use super::transfer::{PostedTransfer, Transfer};
 /// The maximum number of rows in one page of a list.
 pub const LIST_LIMIT: u32 = 1024;
 
-/// The contents of a list.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ListOf {
     /// Transfers posted to or from an account.
@@ -156,7 +155,6 @@ impl ListCursor {
         (1..=ListCursor::LIMIT).contains(&bytes.len()).then(|| ListCursor(Bytes::copy_from_slice(bytes)))
     }
 
-    /// Its bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -191,7 +189,6 @@ impl Decode for ListCursor {
 /// Requests a page of a list.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct List {
-    /// The contents of the list.
     pub of: ListOf,
     /// Whether to return the newest rows first instead of the oldest.
     pub newest: bool,
@@ -207,7 +204,6 @@ pub struct List {
 }
 wire_struct!(List { of, newest, since, until, from, limit });
 
-/// A page of a list.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ListPage {
     /// The rows, in the requested order.
@@ -221,24 +217,16 @@ pub struct ListPage {
 }
 wire_struct!(ListPage { rows, next, by });
 
-/// The rows of a list.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ListedRows {
-    /// Posted transfers.
     Posted(Vec<PostedTransfer>),
-    /// Pending transfers.
     Pending(Vec<PendingTransfer>),
-    /// Balances.
     Balances(Vec<BalancesAt>),
-    /// Records of an id.
     Recorded(Vec<IdRecord>),
-    /// The entries of a statement.
     Entries(Vec<StatementEntry>),
     /// Accounts, each with its label if it has one.
     Accounts(Vec<(Account, Option<Label>)>),
-    /// Definitions of ledgers.
     Ledgers(Vec<LedgerDefinition>),
-    /// Updates of an account.
     Updates(Vec<UpdateRecord>),
 }
 wire_enum!(ListedRows {
@@ -248,7 +236,6 @@ wire_enum!(ListedRows {
 /// A posting in the statement of an account.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct StatementEntry {
-    /// The date of the posting.
     pub at: Date,
     /// The transfer's effective date; 0 for none.
     pub effective_at: Date,
@@ -260,9 +247,7 @@ pub struct StatementEntry {
     pub other: AccountId,
     /// Whether the statement's account was debited.
     pub is_debit: bool,
-    /// The posted amount.
     pub amount: u128,
-    /// The transfer's code.
     pub code: u16,
     /// The debits before the period, and in it up to this entry.
     pub debits_posted: u128,
@@ -294,7 +279,6 @@ impl StatementEntry {
 pub struct IdRecord {
     /// The id, and the account under which it was used.
     pub txn: TxnId,
-    /// The outcome of the id.
     pub outcome: Outcome,
     /// The date of the outcome.
     pub at: Date,
@@ -311,7 +295,6 @@ pub struct IdRecord {
 wire_struct!(IdRecord { txn, outcome, at, transfer, state; blame, transaction });
 
 impl ListedRows {
-    /// The number of rows.
     #[expect(clippy::len_without_is_empty, reason = "pages are counted, and an empty one is not the last")]
     pub fn len(&self) -> usize {
         match self {

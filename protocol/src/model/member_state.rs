@@ -6,7 +6,6 @@ use super::Members;
 use crate::ids::NodeId;
 use crate::wire::codec::wire_tags;
 
-/// The kind of a member.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum MemberRole {
     /// It has the state, votes, and may lead.

@@ -21,7 +21,6 @@ pub const RETIRED_LIMIT: usize = 2 * REPLICAS_LIMIT;
 pub struct Member {
     /// The replica's id, used in ballots.
     pub replica: ReplicaId,
-    /// The node on which it runs.
     pub node: NodeId,
     /// The replica that was admitted. Another replica on this node lacks its promises, and so must not vote in its
     /// place.
@@ -41,7 +40,6 @@ impl Member {
 pub struct MemberChange {
     /// Nodes that become voters with a full replica. Until then they are learners.
     pub add: Vec<NodeId>,
-    /// Nodes that become witnesses.
     pub add_witnesses: Vec<NodeId>,
     /// Voters that are removed in the same entry. Adding first would enlarge the quorum, so that one more failure could
     /// stop the group.
@@ -50,7 +48,6 @@ pub struct MemberChange {
 wire_struct!(MemberChange { add, add_witnesses, remove });
 
 impl MemberChange {
-    /// Whether it changes nothing.
     pub fn is_empty(&self) -> bool {
         *self == MemberChange::default()
     }
@@ -101,7 +98,6 @@ impl Members {
         witnesses <= 1 && voters > witnesses
     }
 
-    /// The voter on a node.
     pub fn voter(&self, node: NodeId) -> Option<&Member> {
         self.voters.iter().find(|member| member.node == node)
     }

@@ -240,7 +240,6 @@ fn check(text: &str, of: &'static str, alphabet: &Alphabet) -> Result<(), NameEr
 macro_rules! names {
     ($($name:ident $respell:ident $expected:literal),+) => {$(
         impl $name {
-            /// The name.
             pub fn as_str(&self) -> &str {
                 &self.text
             }
@@ -455,7 +454,6 @@ impl LedgerName {
 /// The name and scale of a ledger. A name and a number each get at most one definition, which never changes.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct LedgerDefinition {
-    /// The name.
     pub name: LedgerName,
     /// The number that accounts and transfers contain.
     pub number: u32,
@@ -490,11 +488,8 @@ impl LedgerDefinition {
 /// The name behind an account number. The number is derived from the label, so a label cannot be false.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum Label {
-    /// A named account.
     Account {
-        /// Its ledger.
         ledger: u32,
-        /// Its name.
         name: AccountName,
     },
     /// The two accounts that define a ledger.

@@ -57,20 +57,16 @@ wire_enum!(Condition {
     8 => HeldAtMost, 9 => NoHolds, 10 => Committed, 11 => Never, 12 => PendingDebitsAtLeast, 13 => PendingDebitsAtMost,
 });
 
-/// Compares a key's value.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct KeyCondition {
-    /// The key.
     pub key: Key,
     /// The value to compare with; `None` means that the key does not exist.
     pub value: Option<Value>,
 }
 wire_struct!(KeyCondition { key, value });
 
-/// Compares an account's balance.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct BalanceCondition {
-    /// The account.
     pub account: AccountId,
     /// The balance to compare with.
     pub balance: Balance,
@@ -80,14 +76,12 @@ wire_struct!(BalanceCondition { account, balance });
 /// Compares an account's held amount.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct HeldCondition {
-    /// The account.
     pub account: AccountId,
     /// The amount to compare with.
     pub amount: u128,
 }
 wire_struct!(HeldCondition { account, amount });
 
-/// An operation of a transaction.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Operation {
     /// Moves money. An id other than 0 gets an outcome like that of a separate transfer.
@@ -145,17 +139,13 @@ wire_enum!(Operation {
 /// Sets or extends the value of a key.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Put {
-    /// The key.
     pub key: Key,
-    /// The value.
     pub value: Value,
 }
 wire_struct!(Put { key, value });
 
-/// Adds to a counter.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Add {
-    /// The key.
     pub key: Key,
     /// The amount to add, which may be negative.
     pub delta: i64,
@@ -165,9 +155,7 @@ wire_struct!(Add { key, delta });
 /// Exchanges the values of two keys.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Swap {
-    /// The first key.
     pub left: Key,
-    /// The second key.
     pub right: Key,
 }
 wire_struct!(Swap { left, right });
@@ -194,11 +182,8 @@ impl Scan {
 /// The target of an operation or condition.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Subject<'a> {
-    /// An account.
     Account(AccountId),
-    /// A key.
     Key(&'a Key),
-    /// The name of a transaction.
     Name(&'a TxnName),
 }
 

@@ -4,7 +4,6 @@ use std::fmt;
 
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_tags};
 
-/// The reason for a rejection.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum Reason {
     /// The debit account has insufficient funds: its debits would exceed its credits.

@@ -18,9 +18,7 @@ pub enum PendingState {
     Open,
     /// It was captured, fully or partially.
     Posted,
-    /// It was released.
     Voided,
-    /// It expired.
     Expired,
 }
 wire_tags!(PendingState { 1 => Open, 2 => Posted, 3 => Voided, 4 => Expired });
@@ -62,7 +60,6 @@ pub struct PendingTransfer {
     /// When it expires, by the date of the debit account's group, which alone decides this. `None` if it never expires,
     /// or another group has the debit account.
     pub expires_at: Option<Date>,
-    /// Its current state.
     pub state: PendingState,
     /// When it ended; `None` while it is open.
     pub ended_at: Option<Date>,

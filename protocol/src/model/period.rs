@@ -11,7 +11,6 @@ use crate::wire::codec::wire_struct;
 /// The end of a ledger's closed periods. A group that has it rejects transfers with an earlier effective date.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PeriodFence {
-    /// The ledger.
     pub ledger: u32,
     /// The first date that stays open.
     pub before: Date,

@@ -54,7 +54,6 @@ pub enum Permission {
 }
 
 impl Permission {
-    /// All permissions.
     pub const ALL: [Permission; 14] =
         [Read, Write, Pay, Refund, Issue, Backdate, Force, Open, Control, Books, Authors, Operate, Backup, Admin];
 
@@ -85,17 +84,13 @@ impl fmt::Display for Permission {
     }
 }
 
-/// A set of permissions.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Permissions(u16);
 
 impl Permissions {
-    /// The empty set.
     pub const NONE: Permissions = Permissions(0);
-    /// All permissions.
     pub const ALL: Permissions = Permissions((1 << Permission::ALL.len()) - 1);
 
-    /// The set of these permissions.
     #[inline]
     pub fn of<const N: usize>(all: [Permission; N]) -> Permissions {
         all.into_iter().fold(Permissions::NONE, Permissions::with)
@@ -113,7 +108,6 @@ impl Permissions {
         Permissions(self.0 | other.0)
     }
 
-    /// Whether it contains a permission.
     #[inline]
     pub fn has(self, permission: Permission) -> bool {
         self.0 & 1 << permission as u16 != 0
@@ -125,7 +119,6 @@ impl Permissions {
         self.0 & other.0 == other.0
     }
 
-    /// Its permissions, in order.
     pub fn iter(self) -> impl Iterator<Item = Permission> {
         Permission::ALL.into_iter().filter(move |permission| self.has(*permission))
     }

@@ -38,10 +38,8 @@ pub enum RejectionCause {
 }
 wire_enum!(RejectionCause { 1 => Account, 2 => Condition, 3 => Operation });
 
-/// The reason for a rejection, with its cause.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub struct Rejection {
-    /// The reason.
     pub reason: Reason,
     /// The cause; `None` if it has no single one, as with a limit of the group.
     pub blame: Option<RejectionCause>,
@@ -122,7 +120,6 @@ impl Decision {
 /// What a named transaction has besides its conditions and operations.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Naming {
-    /// The name.
     pub name: TxnName,
     /// Its ledgers, besides those that its operations and labels name: those of the holds that it ends, and of the
     /// accounts that it closes or opens. With such an operation, it must not be empty. Only readers of all its ledgers
@@ -144,9 +141,7 @@ impl From<TxnName> for Naming {
 /// What the home of a name stores permanently, for commits and rejections alike. Keys and values are never part of it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Record {
-    /// The name.
     pub name: TxnName,
-    /// The outcome.
     pub decision: Decision,
     /// All ledgers of the transaction, sorted, each once.
     pub ledgers: Vec<u32>,
@@ -233,7 +228,6 @@ impl Record {
     }
 }
 
-/// The result of reading a record.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum RecordReply {
     /// The name has no outcome yet, or the user may not use it.

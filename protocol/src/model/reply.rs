@@ -18,16 +18,13 @@ pub const REQUESTERS_LIMIT: usize = 16;
 /// Bytes counted for each row of a scan in addition to its key and value, because rows cost time, too.
 pub const ROW_BYTES: usize = 256;
 
-/// The reply to an operation.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Reply {
     /// Success without further data.
     Done(Nothing),
     /// The value of a key; `None` if the key does not exist.
     Value(Option<Value>),
-    /// An account.
     Account(Account),
-    /// The result of a scan.
     Rows(ScanRows),
     /// The new number in a counter.
     Number(i64),
@@ -35,7 +32,6 @@ pub enum Reply {
     Length(u64),
     /// The previous values of two swapped keys.
     Swapped(SwappedValues),
-    /// A page of a list.
     Listed(ListPage),
     /// The record of a name.
     Record(RecordReply),
@@ -67,7 +63,6 @@ impl Reply {
     }
 }
 
-/// The result of a scan.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct ScanRows {
     /// Keys and values, in the order of the keys.

@@ -115,7 +115,6 @@ impl MetadataPair {
 }
 
 impl Operation {
-    /// Whether it changes a reserved key.
     #[inline]
     pub fn writes_reserved_key(&self) -> bool {
         match self {

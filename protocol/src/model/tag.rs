@@ -49,7 +49,6 @@ impl Tag {
         Tag(text.as_bytes()[..end].chunks(64).fold(1, add) as u32)
     }
 
-    /// The tag of an account.
     pub fn of_account(account: AccountId) -> Tag {
         Tag(xxh3_64_with_seed(&account.0.to_be_bytes(), 2) as u32)
     }
@@ -75,7 +74,6 @@ impl RecordIndexKeys {
     /// The corresponding limit on the number of metadata entries.
     pub const METADATA_LIMIT: usize = 128;
 
-    /// Derives the index keys of a record.
     pub fn of(record: &Record) -> RecordIndexKeys {
         RecordIndexKeys::with_note(record, &Note::read(&record.note).unwrap_or_default())
     }
@@ -252,7 +250,6 @@ pub struct RecordFilter {
 wire_struct!(RecordFilter { ledger, tags, is_committed, since, until, dated, amounts });
 
 impl RecordFilter {
-    /// The maximum number of tags.
     pub const TAGS_LIMIT: usize = 16;
 
     /// Whether a record with these dates is in the period.

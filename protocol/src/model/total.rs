@@ -17,7 +17,6 @@ pub struct Total {
 wire_struct!(Total { low; carries });
 
 impl Total {
-    /// Nothing.
     pub const ZERO: Total = Total { carries: 0, low: 0 };
 
     /// The sum, if it fits 128 bits.

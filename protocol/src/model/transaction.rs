@@ -67,7 +67,6 @@ pub struct Transaction {
     pub id: TransferId,
     /// Conditions, all of which must hold.
     pub conditions: Vec<Condition>,
-    /// The operations.
     pub operations: Vec<Operation>,
     /// The names of accounts. Each account that it creates needs its label here, if its number is derived from a name.
     pub labels: Vec<Label>,
@@ -193,7 +192,6 @@ impl Transaction {
         Transaction { labels: vec![Label::Ledger(definition)], ..Transaction::new(id, Vec::new(), operations) }
     }
 
-    /// Its name, if it has one.
     pub fn name(&self) -> Option<&TxnName> {
         self.naming.as_ref().map(|naming| &naming.name)
     }
@@ -246,7 +244,6 @@ impl Transaction {
         conditions.chain(self.operations.iter().flat_map(|operation| operation.subjects().into_iter().flatten()))
     }
 
-    /// Its transfers.
     pub fn transfers(&self) -> impl Iterator<Item = &Transfer> {
         self.operations.iter().filter_map(|operation| match operation {
             Operation::Transfer(transfer) => Some(transfer),
@@ -254,7 +251,6 @@ impl Transaction {
         })
     }
 
-    /// The accounts that it creates.
     pub fn creations(&self) -> impl Iterator<Item = &NewAccount> {
         self.operations.iter().filter_map(|operation| match operation {
             Operation::Create(new) => Some(new),
@@ -262,7 +258,6 @@ impl Transaction {
         })
     }
 
-    /// Its updates of accounts.
     pub fn updates(&self) -> impl Iterator<Item = &Update> {
         self.operations.iter().filter_map(|operation| match operation {
             Operation::Update(update) => Some(update),
@@ -515,23 +510,21 @@ impl Transaction {
             }
         }
 
-        // Sorting makes duplicates adjacent.
         swapped.sort_unstable();
         written.sort_unstable();
         ids.sort_unstable();
         pending.sort_unstable();
         switched.sort_unstable();
-        let twice = swapped.windows(2).any(|pair| pair[0] == pair[1]);
-        if twice || swapped.iter().any(|key| written.binary_search(key).is_ok()) {
+        if has_duplicates(&swapped) || swapped.iter().any(|key| written.binary_search(key).is_ok()) {
             return Some("a key that is swapped and not written otherwise in the same transaction");
         }
-        if ids.windows(2).any(|pair| pair[0] == pair[1]) {
+        if has_duplicates(&ids) {
             return Some("transfers with different ids, or with id 0 for none, in one transaction");
         }
-        if pending.windows(2).any(|pair| pair[0] == pair[1]) {
+        if has_duplicates(&pending) {
             return Some("each pending transfer once in one transaction");
         }
-        if switched.windows(2).any(|pair| pair[0] == pair[1]) {
+        if has_duplicates(&switched) {
             return Some("each account created, closed or opened once in one transaction");
         }
         if has_updates { self.update_error() } else { None }
@@ -545,4 +538,8 @@ impl Transaction {
             operation.pending().is_some() && operation.own_id().is_some_and(|named| named.id == self.id)
         })
     }
+}
+
+fn has_duplicates<T: PartialEq>(sorted: &[T]) -> bool {
+    sorted.windows(2).any(|pair| pair[0] == pair[1])
 }

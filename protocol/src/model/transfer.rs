@@ -19,9 +19,9 @@ pub struct Transfer {
     /// Permanently unique per debit account, among the ids that clients choose. A [derived one](TxnId::posting_id) may
     /// repeat.
     pub id: TransferId,
-    /// The account to debit.
+    /// The account that pays.
     pub debit: AccountId,
-    /// The account to credit.
+    /// The account that is paid.
     pub credit: AccountId,
     /// The amount, in the ledger's smallest unit; not zero.
     pub amount: u128,
@@ -29,11 +29,11 @@ pub struct Transfer {
     pub ledger: u32,
     /// The client's own classification.
     pub code: u16,
-    /// Arbitrary user data.
+    /// The caller's own data, which is stored with the transfer.
     pub user_data_128: u128,
-    /// Arbitrary user data.
+    /// As `user_data_128`.
     pub user_data_64: u64,
-    /// Arbitrary user data.
+    /// As `user_data_128`.
     pub user_data_32: u32,
     /// The date on which it counts for the business, if that is not the date of its posting; 0 for none. Only importers
     /// may set it, up to [`Date::LAST`]. Limits follow the order of posting.
@@ -76,7 +76,6 @@ impl Transfer {
 /// A posted transfer, as a group has recorded it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PostedTransfer {
-    /// The transfer.
     pub transfer: Transfer,
     /// The accounts of the transfer that this group owns.
     pub sides: Sides,
@@ -91,11 +90,8 @@ wire_struct!(PostedTransfer { transfer, sides, posted_at, transaction });
 /// The accounts of a transfer that a group owns.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Sides {
-    /// The debit account only.
     Debit,
-    /// The credit account only.
     Credit,
-    /// Both.
     Both,
 }
 wire_tags!(Sides { 1 => Debit, 2 => Credit, 3 => Both });
@@ -118,10 +114,8 @@ impl Sides {
     }
 }
 
-/// The result of one transfer of a batch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum TransferResult {
-    /// The final outcome.
     Done(Outcome),
     /// No result: the queue was full, or the transfer waited until its deadline. Retry with the same id.
     Retry,
@@ -180,12 +174,9 @@ impl Decode for TransferResult {
     }
 }
 
-/// The result of one transfer of a batch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ItemResult {
-    /// Its index in the batch.
     pub index: u32,
-    /// The result.
     pub result: TransferResult,
     /// Whether it had its outcome before this request.
     pub replayed: bool,

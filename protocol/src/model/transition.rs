@@ -25,7 +25,6 @@ wire_enum!(Transition { 1 => Created, 2 => Switched, 3 => Hold, 4 => Updated });
 /// The closing or reopening of an account.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct AccountClosure {
-    /// The account.
     pub account: AccountId,
     /// Its ledger, which decides who may see the change.
     pub ledger: u32,
@@ -45,7 +44,6 @@ impl Transition {
         }
     }
 
-    /// Its ledger.
     pub fn ledger(&self) -> u32 {
         match self {
             Transition::Created((NewAccount { ledger, .. }, _))

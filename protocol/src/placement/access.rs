@@ -52,7 +52,6 @@ impl fmt::Display for AccessVersion {
 /// The users of a cluster. `Debug` omits the text.
 #[derive(Clone, Eq, PartialEq)]
 pub struct AccessList {
-    /// Its version.
     pub version: AccessVersion,
     /// Its text, in the format of `access.toml`; at most [`ACCESS_LIMIT`] bytes.
     pub text: String,

@@ -59,9 +59,8 @@ impl AccountLocator for BTreeMap<AccountId, ShardId> {
 /// The host of a moved account, as of one of that shard's generations.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Location {
-    /// The account.
     pub account: AccountId,
-    /// Its host.
+    /// The shard that hosts the account now.
     pub shard: ShardId,
     /// The host's generation.
     pub generation: ShardGeneration,
@@ -71,7 +70,6 @@ wire_struct!(Location { account, shard, generation });
 /// One account of an order to move accounts.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct AccountMove {
-    /// The account.
     pub account: AccountId,
     /// Its present shard, as the operator saw it.
     pub from: ShardId,

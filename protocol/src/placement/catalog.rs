@@ -35,7 +35,6 @@ pub enum CatalogOrder {
     Pause(u64),
     /// Resume it, including moves that were paused one by one.
     Resume(u64),
-    /// Cancel it.
     Cancel(u64),
     /// Change settings: all of them, or none.
     Set(Vec<(Setting, u64)>),
@@ -66,7 +65,6 @@ impl CatalogOrder {
 /// New stages for some steps of an event.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct EventAdvance {
-    /// The event.
     pub event: u64,
     /// The [`ClusterEvent::version`] for which the stages were decided. They have no effect on any other version.
     pub version: u64,
@@ -89,7 +87,6 @@ pub enum CatalogCommand {
 }
 wire_enum!(CatalogCommand { 1 => Order, 2 => Advance, 3 => Configure, 4 => Access });
 
-/// The result of a command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CatalogResult {
     /// It has taken effect.

@@ -40,7 +40,6 @@ pub fn is_zone_name(name: &str) -> bool {
 /// A node's entry in the cluster map.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct NodeFact {
-    /// The node.
     pub node: NodeId,
     /// Whether it has left the cluster for good. Its id is never used again.
     pub is_removed: bool,
@@ -66,7 +65,6 @@ pub enum GroupKind {
 }
 wire_tags!(GroupKind { 1 => Data, 2 => Placement });
 
-/// The stage in the life of a group.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum GroupStage {
     /// An operator has asked for its id. It has no replicas yet.
@@ -81,9 +79,7 @@ wire_tags!(GroupStage { 1 => Reserved, 2 => Open, 3 => Closed });
 /// A group's entry in the cluster map.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GroupFact {
-    /// The group.
     pub group: GroupId,
-    /// Its stage.
     pub stage: GroupStage,
     /// [`Members::last`]; 0 until the group has chosen its first entry.
     pub version: ReplicaId,
@@ -230,10 +226,8 @@ pub struct ClusterMap {
 }
 wire_struct!(ClusterMap { nodes, groups, owners; access });
 
-/// The result of a merge.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct MergeResult {
-    /// Whether the map has changed.
     pub is_new: bool,
     /// Descriptions of facts that were refused, because they concern another node or group of the same name.
     pub conflicts: Vec<String>,
@@ -243,12 +237,7 @@ pub struct MergeResult {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ReconcileAction {
     /// Create an empty replica with a new incarnation.
-    CreateReplica {
-        /// The group.
-        group: GroupId,
-        /// Whether it is a witness.
-        is_witness: bool,
-    },
+    CreateReplica { group: GroupId, is_witness: bool },
     /// Stop the replica of this group, move it aside, and take it out of the log.
     DeleteReplica(GroupId),
 }
@@ -294,7 +283,6 @@ pub enum ClusterResult {
 wire_enum!(ClusterResult { 1 => Done, 2 => IdTaken, 3 => AddressTaken, 4 => NoSuchNode, 5 => InUse, 6 => Invalid });
 
 impl ClusterMap {
-    /// The map of a new cluster.
     pub fn bootstrap(
         nodes: impl IntoIterator<Item = (NodeId, String)>,
         groups: impl IntoIterator<Item = GroupFact>,
@@ -369,7 +357,6 @@ impl ClusterMap {
         self.data_groups().chain(self.placement_group()).filter(|fact| fact.nodes().any(|node| nodes.contains(&node)))
     }
 
-    /// Whether a group is, or was, a placement group.
     pub fn is_placement(&self, group: GroupId) -> bool {
         self.group(group).is_some_and(|fact| !fact.is_data())
     }
@@ -379,7 +366,6 @@ impl ClusterMap {
         GroupFact { kind: self.group(report.group).map_or(report.kind, |known| known.kind), ..report }
     }
 
-    /// The zone of a node.
     pub fn zone(&self, node: NodeId) -> Option<&str> {
         self.node(node)?.zone.as_deref()
     }

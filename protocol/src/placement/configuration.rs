@@ -52,7 +52,6 @@ impl Configuration {
         (!is_empty).then(|| Configuration { number: self.number + 1, date: Date(0), groups, owners })
     }
 
-    /// The owner of a shard.
     pub fn owner(&self, shard: ShardId) -> Option<&Ownership> {
         self.owners.binary_search_by_key(&shard, |owner| owner.shard).ok().map(|at| &self.owners[at])
     }
@@ -81,7 +80,6 @@ fn upsert<T: Clone, K: Ord>(rows: &mut Vec<T>, new: &[T], key: fn(&T) -> K) {
     }
 }
 
-/// The newest configurations.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Configurations {
     /// The oldest one in full, and then the differences.
@@ -93,7 +91,6 @@ pub struct Configurations {
 }
 
 impl Configurations {
-    /// The newest configuration.
     pub fn newest(&self) -> &Configuration {
         &self.newest
     }

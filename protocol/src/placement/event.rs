@@ -63,7 +63,6 @@ impl fmt::Display for ClusterEventKind {
     }
 }
 
-/// The state of an event.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum EventState {
     /// Another event goes first. No step begins, and if that event is a repair, moves pause.
@@ -111,11 +110,9 @@ wire_enum!(EventAuthor { 1 => User, 2 => Placer });
 /// A shard and the group that shall own it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct MoveGoal {
-    /// The shard.
     pub shard: ShardId,
     /// Its owner when the event was planned. If it has moved since, it is fetched from where it is.
     pub from: GroupId,
-    /// The target.
     pub to: GroupId,
 }
 wire_struct!(MoveGoal { shard, from, to });
@@ -135,7 +132,6 @@ wire_struct!(AccountsGoal { from, to, accounts });
 /// The roles that some nodes shall have in a group. Other members stay as they are.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct MembersGoal {
-    /// The group.
     pub group: GroupId,
     /// Each node once, with its role; `None` for no replica.
     pub roles: Vec<(NodeId, Option<MemberRole>)>,
@@ -264,12 +260,10 @@ pub struct MovePace {
 }
 wire_struct!(MovePace { bytes_per_second, longest_pause });
 
-/// An event as it is submitted.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct EventRequest {
     /// Chosen at random by the submitter. A retry with the same id finds the same event, as long as that is kept.
     pub id: u128,
-    /// The purpose of the event.
     pub kind: ClusterEventKind,
     /// What it concerns, such as `n3 with n10`. Except for `Move`, a request with the kind and the subject of an
     /// open event repeats that event, even if it was planned differently.
@@ -315,7 +309,6 @@ impl EventRequest {
 pub enum OrderKind {
     /// Begin or resume the step. For a new group: reserve its id.
     Start,
-    /// Pause the move.
     Pause,
     /// Bootstrap the group, whose id a majority of the nodes has reserved.
     Bootstrap,
@@ -325,7 +318,6 @@ wire_tags!(OrderKind { 1 => Start, 2 => Pause, 3 => Bootstrap });
 /// A logged order. With the step's goal it determines the call to the group, so every placer sends the same one.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct StepOrder {
-    /// The requested action.
     pub verb: OrderKind,
     /// The group that gets it.
     pub group: GroupId,
@@ -335,7 +327,6 @@ pub struct StepOrder {
 }
 wire_struct!(StepOrder { verb, group, version });
 
-/// Why a step was skipped.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum SkipCause {
     /// The event was cancelled, or an earlier step was skipped, before this one began.
@@ -349,10 +340,8 @@ pub enum SkipCause {
 }
 wire_tags!(SkipCause { 1 => NotStarted, 2 => Cancelled, 3 => Refused, 4 => Silent });
 
-/// The record of a skipped step.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct StepSkip {
-    /// Its class.
     pub cause: SkipCause,
     /// The explanation for operators.
     pub text: String,
@@ -369,7 +358,6 @@ impl StepSkip {
 /// The statistics of a completed move, as its source last reported them. All 0 for other steps.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct MoveStats {
-    /// The bytes copied.
     pub bytes: u64,
     /// The number of handover attempts.
     pub attempts: u64,
@@ -397,10 +385,8 @@ pub enum StepStage {
 wire_enum!(StepStage { 1 => Planned, 2 => Sending, 3 => Running, 4 => Cancelling, 5 => Done, 6 => Skipped });
 
 impl StepStage {
-    /// The first stage.
     pub const PLANNED: StepStage = StepStage::Planned(Nothing {});
 
-    /// Whether it is final.
     pub fn has_ended(&self) -> bool {
         matches!(self, StepStage::Done(_) | StepStage::Skipped(_))
     }
@@ -434,9 +420,7 @@ pub struct ClusterEvent {
     pub number: u64,
     /// What was submitted, with the pace of the latest repetition.
     pub request: EventRequest,
-    /// Who submitted it.
     pub by: EventAuthor,
-    /// Its state.
     pub state: EventState,
     /// While it is `Waiting`: the event that goes first.
     pub waits_for: Option<u64>,
@@ -444,7 +428,6 @@ pub struct ClusterEvent {
     pub version: u64,
     /// One for each goal.
     pub steps: Vec<EventStep>,
-    /// When it was submitted.
     pub submitted: Date,
     /// When it last changed.
     pub changed: Date,

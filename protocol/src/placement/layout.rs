@@ -26,17 +26,15 @@ wire_enum!(Layout { 1 => Range, 2 => Hash });
 /// An inclusive range of account ids.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct AccountRange {
-    /// The first id.
+    /// The lowest id in the range.
     pub first: AccountId,
-    /// The last id.
+    /// The highest id in the range, which includes it.
     pub last: AccountId,
 }
 wire_struct!(AccountRange { first, last });
 
-/// See [`Layout::Hash`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct HashLayout {
-    /// The number of shards.
     pub shards: u16,
     /// Accounts whose ids differ only in this many of the lowest bits are in the same shard.
     pub locality_bits: u8,
@@ -49,7 +47,6 @@ impl Layout {
         Layout::Hash(HashLayout { shards, locality_bits: 0 })
     }
 
-    /// The number of shards.
     pub fn shards(&self) -> usize {
         match self {
             Layout::Range(ranges) => ranges.len(),

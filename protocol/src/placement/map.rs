@@ -9,9 +9,7 @@ use crate::wire::codec::wire_struct;
 /// The owner of a shard in one generation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Ownership {
-    /// The shard.
     pub shard: ShardId,
-    /// The generation.
     pub generation: ShardGeneration,
     /// The group that owns it in this generation.
     pub owner: GroupId,
@@ -132,18 +130,15 @@ impl ShardMap {
         self.layout.shard_of(account)
     }
 
-    /// The shard of a key.
     pub fn shard_of_key(&self, key: &Key) -> ShardId {
         self.layout.shard_of_key(key)
     }
 
-    /// The group that owns a shard.
     #[inline]
     pub fn owner(&self, shard: ShardId) -> GroupId {
         self.owners[usize::from(shard.0)]
     }
 
-    /// The group that owns a key.
     pub fn owner_of_key(&self, key: &Key) -> GroupId {
         self.owner(self.shard_of_key(key))
     }
@@ -162,7 +157,6 @@ impl ShardMap {
         shards
     }
 
-    /// The shards that a group owns.
     pub fn shards_of(&self, group: GroupId) -> Vec<ShardId> {
         (0..self.owners.len()).filter(|index| self.owners[*index] == group).map(|index| ShardId(index as u16)).collect()
     }

@@ -14,7 +14,6 @@ use super::map::ShardMap;
 /// A group that takes part in a transaction.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Participant {
-    /// The group.
     pub group: GroupId,
     /// The shards for which it is responsible, sorted.
     pub shards: SmallVec<[ShardId; 8]>,
@@ -39,7 +38,6 @@ pub struct Participants {
 /// The part of an attempt that one group carries out.
 #[derive(Clone, Copy, Debug)]
 pub struct ParticipantShare<'a> {
-    /// The shards that are listed for it.
     pub shards: &'a [ShardId],
     /// The moved accounts of the attempt, in any group.
     pub relocated: &'a [(AccountId, ShardId)],
@@ -121,7 +119,6 @@ impl Participants {
         Participants { relocated, ..all.into() }
     }
 
-    /// The groups with their shards.
     #[inline]
     fn iter(&self) -> impl Iterator<Item = (GroupId, &[ShardId])> {
         let mut from = 0;
@@ -203,7 +200,6 @@ impl From<Vec<Participant>> for Participants {
 }
 
 impl Subject<'_> {
-    /// The account, if it is one.
     pub fn account(self) -> Option<AccountId> {
         if let Subject::Account(account) = self { Some(account) } else { None }
     }
@@ -286,7 +282,6 @@ impl Transaction {
 }
 
 impl Action {
-    /// The transaction's identity.
     pub fn txn(&self, map: &ShardMap) -> TxnId {
         match self {
             Action::Transfer(transfer) => TxnId::from(&**transfer),

@@ -12,7 +12,6 @@ pub const PLAN_LIMIT: usize = MOVED_PER_CLUSTER_LIMIT;
 /// One line of a plan.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PlannedMove {
-    /// The account.
     pub account: AccountId,
     /// The group that it is expected in.
     pub from: GroupId,
@@ -25,7 +24,6 @@ pub struct PlannedMove {
 /// Where accounts are now.
 #[derive(Clone, Debug)]
 pub struct CurrentPlacement {
-    /// The owners of the shards.
     pub map: ShardMap,
     /// The shard of each account that is not in its birth shard.
     pub hosts: BTreeMap<AccountId, ShardId>,

@@ -22,20 +22,18 @@ pub enum BalanceMode {
     On,
 }
 
-/// The kind of a setting's value.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum SettingUnit {
     /// The index of one of these words.
     Choice(&'static [&'static str]),
-    /// Microseconds, from the first number to the second.
-    Duration(u64, u64),
-    /// A percentage, from the first number to the second.
-    Percent(u64, u64),
+    /// Microseconds. Both bounds are allowed.
+    Duration { least: u64, most: u64 },
+    /// A percentage. Both bounds are allowed.
+    Percent { least: u64, most: u64 },
 }
 
 macro_rules! settings {
     ($($(#[doc = $doc:literal])+ $tag:literal $variant:ident $field:ident: $unit:expr, $default:expr;)+) => {
-        /// The name of a setting.
         #[derive(Clone, Copy, Debug, Eq, PartialEq)]
         pub enum Setting {
             $($(#[doc = $doc])+ $variant,)+
@@ -91,23 +89,23 @@ settings! {
     /// Whether a dead node is replaced from the spares.
     2 Repair repair: SettingUnit::Choice(&["off", "on"]), 1;
     /// The interval between a node's load reports.
-    3 ReportEvery report_every: SettingUnit::Duration(SECOND / 20, 60 * SECOND), 5 * SECOND;
+    3 ReportEvery report_every: SettingUnit::Duration { least: SECOND / 20, most: 60 * SECOND }, 5 * SECOND;
     /// The period: how long a group must be overloaded before its shards move.
-    4 SkewFor skew_for: SettingUnit::Duration(SECOND / 10, DAY), 60 * SECOND;
+    4 SkewFor skew_for: SettingUnit::Duration { least: SECOND / 10, most: DAY }, 60 * SECOND;
     /// A group is overloaded if its thread is at least this busy, and its load is above `skew_above`.
-    5 BusyAbove busy_above: SettingUnit::Percent(0, 100), 50;
+    5 BusyAbove busy_above: SettingUnit::Percent { least: 0, most: 100 }, 50;
     /// The load, relative to the mean of all groups, above which a busy group is overloaded.
-    6 SkewAbove skew_above: SettingUnit::Percent(100, 1000), 125;
+    6 SkewAbove skew_above: SettingUnit::Percent { least: 100, most: 1000 }, 125;
     /// How long a node must have been up before balancing involves its groups.
-    7 UpFor up_for: SettingUnit::Duration(0, DAY), 300 * SECOND;
+    7 UpFor up_for: SettingUnit::Duration { least: 0, most: DAY }, 300 * SECOND;
     /// How long balancing leaves a moved shard or leader alone; see [`Cooldown`].
-    8 RestFor rest_for: SettingUnit::Duration(SECOND / 10, 30 * DAY), 3600 * SECOND;
+    8 RestFor rest_for: SettingUnit::Duration { least: SECOND / 10, most: 30 * DAY }, 3600 * SECOND;
     /// The silence after which a node is dead.
-    9 DeadAfter dead_after: SettingUnit::Duration(SECOND / 2, 30 * DAY), 600 * SECOND;
+    9 DeadAfter dead_after: SettingUnit::Duration { least: SECOND / 2, most: 30 * DAY }, 600 * SECOND;
     /// No copy begins that would fill a disk beyond this.
-    10 DiskLimit disk_limit: SettingUnit::Percent(0, 100), 80;
+    10 DiskLimit disk_limit: SettingUnit::Percent { least: 0, most: 100 }, 80;
     /// A copy is cancelled once a disk is filled beyond this, or beyond `disk_limit` if that is higher.
-    11 DiskCancel disk_cancel: SettingUnit::Percent(0, 100), 90;
+    11 DiskCancel disk_cancel: SettingUnit::Percent { least: 0, most: 100 }, 90;
 }
 
 impl SettingUnit {
@@ -115,7 +113,9 @@ impl SettingUnit {
     pub fn allows(self, value: u64) -> bool {
         match self {
             SettingUnit::Choice(words) => value < words.len() as u64,
-            SettingUnit::Duration(least, most) | SettingUnit::Percent(least, most) => (least..=most).contains(&value),
+            SettingUnit::Duration { least, most } | SettingUnit::Percent { least, most } => {
+                (least..=most).contains(&value)
+            }
         }
     }
 }

@@ -27,7 +27,6 @@ struct Route {
 }
 
 impl Routes {
-    /// Routes for the given groups and their nodes.
     pub fn new(groups: impl IntoIterator<Item = (GroupId, Vec<NodeId>)>) -> Routes {
         let route = |nodes| Route { nodes, ..Route::default() };
         let groups = groups.into_iter().map(|(group, nodes)| (group, route(nodes))).collect();
@@ -45,7 +44,6 @@ impl Routes {
         route.current = kept.or(route.nodes.iter().position(|node| !self.down.contains(node))).unwrap_or(0);
     }
 
-    /// Removes a group that is closed.
     pub fn remove(&mut self, group: GroupId) {
         self.groups.remove(&group);
     }
@@ -56,7 +54,6 @@ impl Routes {
         route.nodes.get(route.current).copied()
     }
 
-    /// All groups.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> + use<'_> {
         self.groups.keys().copied()
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::report::SumsRequest;
 use crate::model::{Chart, GroupBy, Grouping, Key, LineKey, LineSums, PeriodFence, Put, Scan, Turnover, Value};
 use crate::time::{Date, DateBasis};
-use crate::wire::codec::{from_slice, to_vec};
+use crate::wire::codec::{from_slice, to_vec, wire_struct};
 
 /// The maximum number of account codes whose totals a closing keeps. With it, the largest closing fits one value.
 pub const KEPT_CODES_LIMIT: usize = 1_000;
@@ -24,18 +24,24 @@ pub const KINDS: [(GroupBy, DateBasis); 4] = [
     (GroupBy::Chart, DateBasis::Posted),
 ];
 
-/// For each line in order: all its postings, and the closing entries among them.
-type StoredTotals = Vec<(LineKey, Turnover, Turnover)>;
+#[derive(Clone, Debug, Eq, PartialEq)]
+struct StoredLine {
+    key: LineKey,
+    /// All postings up to the closing date.
+    during: Turnover,
+    /// The closing entries among them.
+    closing_entries: Turnover,
+}
+wire_struct!(StoredLine { key, during, closing_entries });
 
 /// A closing with its chart and its totals. Any kind of totals may be absent; reports then read postings.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct KeptClosing {
-    /// The ledger and the date.
     pub fence: PeriodFence,
     /// The chart that the ledger had.
     pub chart: Option<Chart>,
     /// One entry for each of the [`KINDS`].
-    totals: Vec<Option<StoredTotals>>,
+    totals: Vec<Option<Vec<StoredLine>>>,
 }
 
 impl KeptClosing {
@@ -76,7 +82,11 @@ impl KeptClosing {
         if let Some(index) = self.kind_of(request)
             && lines.len() <= KEPT_CODES_LIMIT
         {
-            let stored = lines.iter().map(|(key, sums)| (key.clone(), sums.during, sums.closing_entries));
+            let stored = lines.iter().map(|(key, sums)| StoredLine {
+                key: key.clone(),
+                during: sums.during,
+                closing_entries: sums.closing_entries,
+            });
             self.totals[index] = Some(stored.collect());
         }
     }
@@ -86,7 +96,7 @@ impl KeptClosing {
     pub fn totals(&self, request: &SumsRequest) -> Option<BTreeMap<LineKey, LineSums>> {
         let stored = self.totals[self.kind_of(request)?].clone()?;
         let before = Turnover::default();
-        let line = |(key, during, closing_entries)| (key, LineSums { before, during, closing_entries });
+        let line = |StoredLine { key, during, closing_entries }| (key, LineSums { before, during, closing_entries });
         Some(stored.into_iter().map(line).collect())
     }
 

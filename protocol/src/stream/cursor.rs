@@ -20,7 +20,6 @@ use crate::time::Timestamp;
 /// Its text has hexadecimal digits and hyphens, and at most 115 characters.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ChangeCursor {
-    /// The cluster.
     pub cluster: ClusterId,
     /// All changes below this timestamp are before the cursor.
     pub timestamp: Timestamp,

@@ -12,5 +12,4 @@ mod window;
 
 pub use cursor::{ChangeCursor, CursorError};
 pub use reader::{ReaderStep, StreamError, StreamReader, StreamRequest};
-pub use window::rank;
-pub use window::{ChangeWindow, OpeningWindows};
+pub use window::{ChangeWindow, OpeningWindows, RowKind, rank};

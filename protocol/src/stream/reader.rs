@@ -29,7 +29,6 @@ const MAX_WINDOW_GROWTH: u64 = 16;
 /// would make the first window as long as the history.
 const PAGES_PER_WINDOW: usize = 32;
 
-/// A reader's request to a group.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum StreamRequest {
     /// Ask any replica with a state. After any refusal but `Moved`, try another.
@@ -73,19 +72,28 @@ pub struct StreamReader {
     keeps_commits: bool,
     needs_all_rights: bool,
     window_bytes: usize,
+    /// The first timestamp of the next window.
     since: Timestamp,
     /// The last transaction that the consumer does not want, so that its rows need no partners.
     skipped: Option<(Timestamp, TxnId)>,
     /// The greatest timestamp that a leader is known to have applied.
     expected: Timestamp,
+    /// The first timestamp that the consumer does not want.
     end: Option<Timestamp>,
     /// The timestamps that the next window may span.
     width: u64,
     groups: BTreeMap<GroupId, GroupProgress>,
+    /// Every change that is dated before this has been delivered.
     complete: Date,
-    /// A date that is complete once the stream has passed the timestamp.
-    completing: Option<(Date, Timestamp)>,
+    completing: Option<Completing>,
     phase: Phase,
+}
+
+/// A date that is complete once the stream has passed `newest`.
+#[derive(Clone, Copy, Debug)]
+struct Completing {
+    date: Date,
+    newest: Timestamp,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -137,7 +145,6 @@ impl StreamReader {
         }
     }
 
-    /// Changes the size of windows.
     pub fn set_window_bytes(&mut self, bytes: usize) {
         self.window_bytes = bytes;
     }
@@ -168,8 +175,8 @@ impl StreamReader {
         self.expected = self.expected.max(Timestamp(cut.0.saturating_sub(1)));
     }
 
-    /// Forgets all watermarks and bookmarks, which do not hold for a cluster that has restarted on older disks. Call
-    /// [`StreamReader::begin`] next.
+    /// Forgets all watermarks and cursors in the groups' histories, which do not hold for a cluster that has
+    /// restarted on older disks. Call [`StreamReader::begin`] next.
     pub fn reset_progress(&mut self) {
         self.groups = BTreeMap::new();
         self.expected = Timestamp(0);
@@ -180,7 +187,6 @@ impl StreamReader {
         self.since
     }
 
-    /// Whether it has reached its end.
     pub fn has_ended(&self) -> bool {
         self.end.is_some_and(|end| end <= self.since)
     }
@@ -197,7 +203,7 @@ impl StreamReader {
     pub fn ahead(&self, since: Timestamp) -> Option<(StreamReader, Timestamp)> {
         let until = Timestamp(since.0.checked_add(self.width)?);
         let reached = self.watermarks().map(|(_, latest)| latest.watermark.timestamp).min()?.min(self.newest());
-        // Bookmarks only hold from the own position on.
+        // The groups' cursors only hold from this reader's position on.
         let is_known = self.since <= since && until <= self.end.map_or(reached, |end| end.min(reached));
         is_known.then(|| {
             let filter = self.filter.clone();
@@ -286,7 +292,7 @@ impl StreamReader {
         }
         let Some(lowest) = lowest else { return Ok(ReaderStep::Remap) };
         let newest = self.newest();
-        self.advance_complete(Some((lowest.date, newest)));
+        self.advance_complete(Some(Completing { date: lowest.date, newest }));
 
         // Everything below the lowest watermark is final, and can be fetched.
         let until = lowest.timestamp.min(Timestamp(self.since.0.saturating_add(self.width)));
@@ -312,12 +318,12 @@ impl StreamReader {
     /// Advances the date before which the stream is complete. All rows that are dated before the watermarks were
     /// applied when those were read, so the date is complete once the stream has passed the newest timestamp of that
     /// time.
-    fn advance_complete(&mut self, new: Option<(Date, Timestamp)>) {
-        for (date, newest) in [self.completing.take(), new].into_iter().flatten() {
-            if newest < self.since {
-                self.complete = self.complete.max(date);
+    fn advance_complete(&mut self, new: Option<Completing>) {
+        for completing in [self.completing.take(), new].into_iter().flatten() {
+            if completing.newest < self.since {
+                self.complete = self.complete.max(completing.date);
             } else {
-                self.completing.get_or_insert((date, newest));
+                self.completing.get_or_insert(completing);
             }
         }
     }
@@ -447,7 +453,8 @@ fn halve(window: &mut ChangeWindow) -> bool {
     let mut timestamps: Vec<_> = window.rows.iter().map(|row| row.at.timestamp).collect();
     let count = timestamps.len();
     let Some(first) = timestamps.iter().min().copied() else { return false };
-    window.until = first.next().max(*timestamps.select_nth_unstable(count / 2).1);
+    let (_, median, _) = timestamps.select_nth_unstable(count / 2);
+    window.until = first.next().max(*median);
     window.rows.retain(|row| row.at.timestamp < window.until);
     window.rows.len() < count
 }

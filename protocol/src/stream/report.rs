@@ -34,9 +34,8 @@ const UNFINISHED_LINES_LIMIT: usize = 4 * LINES_LIMIT;
 /// Asks for the sums of a ledger's accounts, by line. The opening accounts of `[data_set]` count at the date 0.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SumsRequest {
-    /// The ledger.
     pub ledger: u32,
-    /// The lines.
+    /// How accounts are combined into lines.
     pub grouping: Grouping,
     /// The start of the period, inclusive.
     pub since: Option<Date>,
@@ -89,7 +88,6 @@ impl SumsRequest {
     }
 }
 
-/// The sums of a report.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReportSums {
     /// The report includes exactly the postings below this timestamp.
@@ -103,9 +101,7 @@ pub struct ReportSums {
 /// Asks for a ledger's named accounts, in the order of the bytes of their names.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SortedRequest {
-    /// The ledger.
     pub ledger: u32,
-    /// The accounts.
     pub selector: AccountSelector,
     /// The last name of the page before.
     pub after: Option<AccountName>,
@@ -120,18 +116,15 @@ impl SortedRequest {
     }
 }
 
-/// A page of accounts.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SortedAccounts {
     /// It lacks no account that was created below this timestamp, and its balances are no older. They are no snapshot.
     pub cut: Timestamp,
     /// The accounts, in order.
     pub accounts: Vec<(AccountName, Account)>,
-    /// Whether more follow.
     pub has_more: bool,
 }
 
-/// A reporter's request to a group.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ReporterRequest {
     /// Ask any replica with a state, and another one after any refusal but `Moved`. Prefer the same one, because each
@@ -203,7 +196,10 @@ enum Job {
         goes_forward: bool,
         lines: BTreeMap<LineKey, LineSums>,
     },
-    Sorted(SortedRequest, BTreeMap<AccountName, Account>),
+    Sorted {
+        request: SortedRequest,
+        accounts: BTreeMap<AccountName, Account>,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -235,7 +231,7 @@ impl Reporter {
 
     /// A sorted page of accounts.
     pub fn sorted(shards: usize, request: SortedRequest) -> Reporter {
-        Reporter::new(shards, Job::Sorted(request, BTreeMap::new()))
+        Reporter::new(shards, Job::Sorted { request, accounts: BTreeMap::new() })
     }
 
     fn new(shards: usize, job: Job) -> Reporter {
@@ -264,7 +260,7 @@ impl Reporter {
                 lines.clear();
                 request.grouping.needs_names()
             }
-            Job::Sorted(_, accounts) => {
+            Job::Sorted { accounts, .. } => {
                 accounts.clear();
                 true
             }
@@ -375,9 +371,8 @@ fn replica_answer(group: GroupId, answer: Response) -> Result<ReportAnswer, Repo
 impl Job {
     fn ledger(&self) -> u32 {
         match self {
-            Job::Sums { request: SumsRequest { ledger, .. }, .. } | Job::Sorted(SortedRequest { ledger, .. }, _) => {
-                *ledger
-            }
+            Job::Sums { request, .. } => request.ledger,
+            Job::Sorted { request, .. } => request.ledger,
         }
     }
 
@@ -388,7 +383,7 @@ impl Job {
                 Some(postings) if !request.needs_accounts() => postings,
                 _ => ReportPass::Accounts(request.grouping.clone()),
             },
-            Job::Sorted(request, _) => {
+            Job::Sorted { request, .. } => {
                 let selector = request.selector.clone();
                 let after = request.after.clone();
                 ReportPass::Sorted(SortedPass { selector, after, before: None, limit: request.wanted() })
@@ -440,6 +435,7 @@ impl Job {
                         }
                     }
                 }
+                // Postings arrive between the pages of accounts, so remember how many each page has included.
                 if is_of_accounts && scan.readings.last().is_none_or(|(_, last)| *last != posted) {
                     scan.readings.push((scan.from, posted));
                 }
@@ -463,12 +459,13 @@ impl Job {
                 let bookmark = scan.bookmark;
                 Ok(pass.map(|pass| GroupScan { group, bookmark, pass, from: 0, readings: Vec::new() }))
             }
-            (Job::Sorted(request, accounts), ReportAnswer::Sorted(page)) => {
+            (Job::Sorted { request, accounts }, ReportAnswer::Sorted(page)) => {
                 let wanted = request.wanted() as usize;
                 accounts.extend(page.accounts);
                 while accounts.len() > wanted {
                     accounts.pop_last();
                 }
+                // Once the page is full, only names before its last one can still get into it.
                 if let ReportPass::Sorted(pass) = &mut scan.pass {
                     pass.before = accounts.keys().next_back().filter(|_| accounts.len() == wanted).cloned();
                 }
@@ -488,7 +485,7 @@ impl Job {
                     lines: finish_lines(request, std::mem::take(lines))?,
                 }))
             }
-            Job::Sorted(request, accounts) => {
+            Job::Sorted { request, accounts } => {
                 let mut accounts: Vec<_> = std::mem::take(accounts).into_iter().collect();
                 let has_more = accounts.len() == request.wanted() as usize;
                 accounts.truncate(request.wanted() as usize - 1);

@@ -22,7 +22,7 @@ const OPENING_BYTES: usize = 2 * size_of::<Change>() + size_of::<Transition>();
 /// All selected changes with `since <= timestamp < until`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct ChangeWindow {
-    /// The lowest timestamp.
+    /// The lowest timestamp that it includes.
     pub since: Timestamp,
     /// The first timestamp of the next window.
     pub until: Timestamp,
@@ -83,21 +83,37 @@ impl ChangeWindow {
     }
 }
 
+/// The kinds of rows, in their order within a transaction.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum RowKind {
+    Created,
+    HoldBegun,
+    HoldEnded,
+    Switched,
+    Posted,
+    /// After the postings, because those are checked against the previous controls.
+    Updated,
+    Key,
+    Outcome,
+}
+
 /// The sort key of a row within its transaction, apart from its key and sides. It does not depend on where the accounts
 /// are. In format version 1, several postings may have the same one.
-pub fn rank(row: &ChangeContent) -> (u8, TxnId) {
+pub fn rank(row: &ChangeContent) -> (RowKind, TxnId) {
     let of = |first| TxnId { id: TransferId(0), first };
     match row {
         ChangeContent::Transition(transition) => match &**transition {
-            Transition::Created((new, _)) => (0, of(new.id)),
-            Transition::Hold(hold) => (1 + u8::from(hold.state != PendingState::Open), TxnId::from(&hold.transfer)),
-            Transition::Switched(switch) => (3, of(switch.account)),
-            // After the postings, because those are checked against the previous controls.
-            Transition::Updated(updated) => (5, of(updated.account)),
+            Transition::Created((new, _)) => (RowKind::Created, of(new.id)),
+            Transition::Hold(hold) if hold.state == PendingState::Open => {
+                (RowKind::HoldBegun, TxnId::from(&hold.transfer))
+            }
+            Transition::Hold(hold) => (RowKind::HoldEnded, TxnId::from(&hold.transfer)),
+            Transition::Switched(switch) => (RowKind::Switched, of(switch.account)),
+            Transition::Updated(updated) => (RowKind::Updated, of(updated.account)),
         },
-        ChangeContent::Posted(posting) => (4, TxnId::from(&posting.transfer)),
-        ChangeContent::Key(_) => (6, TxnId::default()),
-        ChangeContent::Outcome(decided) => (7, decided.id),
+        ChangeContent::Posted(posting) => (RowKind::Posted, TxnId::from(&posting.transfer)),
+        ChangeContent::Key(_) => (RowKind::Key, TxnId::default()),
+        ChangeContent::Outcome(decided) => (RowKind::Outcome, decided.id),
     }
 }
 
@@ -106,9 +122,10 @@ fn order(one: &Change, other: &Change) -> Ordering {
     match (&one.what, &other.what) {
         (ChangeContent::Key((one, _)), ChangeContent::Key((other, _))) => one.cmp(other),
         (one, other) => {
-            let transfers = || [one, other].map(|row| row.transfer_and_sides().map(|(transfer, _)| transfer));
-            let by_content =
-                || planted!(Bug::TwinRowsUnpaired => Ordering::Equal, else transfers()[0].cmp(&transfers()[1]));
+            let by_content = || {
+                let [one, other] = [one, other].map(|row| row.transfer_and_sides().map(|(transfer, _)| transfer));
+                planted!(Bug::TwinRowsUnpaired => Ordering::Equal, else one.cmp(&other))
+            };
             rank(one).cmp(&rank(other)).then_with(by_content)
         }
     }

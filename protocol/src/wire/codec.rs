@@ -32,7 +32,6 @@ pub enum DecodeError {
     Length {
         /// The length that the type has.
         expected: u32,
-        /// The actual length.
         found: u32,
     },
     /// The tag is unknown to this version.
@@ -52,7 +51,6 @@ pub enum DecodeError {
 /// The error for a trailing field that should have been omitted.
 pub const DEFAULT_AT_END: DecodeError = DecodeError::Expected("no default value in the last, optional field");
 
-/// A value that can be encoded.
 pub trait Encode {
     /// Appends the value to `out`.
     fn encode(&self, out: &mut Vec<u8>);
@@ -66,7 +64,6 @@ pub trait Encode {
     }
 }
 
-/// A value that can be decoded.
 pub trait Decode: Sized {
     /// Decodes the value.
     ///
@@ -88,7 +85,6 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// A reader at the start of `bytes`.
     #[inline]
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { bytes, shared: None, array_memory: ARRAY_MEMORY }
@@ -359,7 +355,6 @@ pub(super) enum AnyValue<'a> {
 /// Most encoded values fit this many bytes.
 const INITIAL_CAPACITY: usize = 128;
 
-/// Encodes one value.
 pub fn to_vec<T: Encode + ?Sized>(value: &T) -> Vec<u8> {
     to_vec_with_capacity(value, INITIAL_CAPACITY)
 }
@@ -953,7 +948,6 @@ macro_rules! wire_enum {
             /// The name of every variant with its tag.
             pub const KINDS: &'static [(&'static str, u64)] = &[$((stringify!($variant), $tag)),+];
 
-            /// The variant's name.
             pub fn kind(&self) -> &'static str {
                 match self { $($name::$variant(_) => stringify!($variant)),+ }
             }

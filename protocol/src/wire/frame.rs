@@ -38,21 +38,17 @@ pub const LIMIT_CLIENT: usize = 4 * 1024 * 1024;
 /// The maximum size of a frame between nodes. It must fit a client's frame wrapped in an entry and an accept.
 pub const LIMIT_PEER: usize = LIMIT_CLIENT + 64 * 1024;
 
-/// The type of a frame's body.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 #[repr(u16)]
 pub enum FrameKind {
     /// The first frame of a connection, sent by the node or client that opened it.
     Hello = 1,
-    /// The response to Hello.
     Welcome = 2,
     /// A typed error, after which the connection is closed.
     Goodbye = 3,
     /// The state of a node without data, or an order of `cluster init` to it.
     Bootstrap = 4,
-    /// A client's request.
     Request = 16,
-    /// The response to a request.
     Response = 17,
     /// A client asks for a tunnel to the node in the body, or has got it. The rest of the connection belongs to that
     /// node.
@@ -73,12 +69,10 @@ pub enum FrameKind {
     News = 42,
     /// The version of the sender's access list, with the request for a newer one.
     AccessWanted = 43,
-    /// An access list.
     AccessList = 44,
 }
 
 impl FrameKind {
-    /// Every kind.
     pub const ALL: [FrameKind; 16] = [
         FrameKind::Hello,
         FrameKind::Welcome,
@@ -139,13 +133,11 @@ pub enum FrameError {
 /// A frame in a read buffer, with its body not decoded yet.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Frame<'a> {
-    /// The type of the body.
     pub kind: FrameKind,
     /// The version of the protocol in which it is written.
     pub version: u8,
     /// The correlation id of the request.
     pub correlation: u64,
-    /// The encoded body.
     pub body: &'a [u8],
 }
 

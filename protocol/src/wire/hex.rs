@@ -5,7 +5,6 @@ use serde::{Deserialize, Deserializer, Serializer};
 
 use super::codec::{Decode, Encode, from_slice, to_vec};
 
-/// The digits of a value's encoding.
 pub fn to_hex(value: &(impl Encode + ?Sized)) -> String {
     let digit = |digit: u8| char::from(b"0123456789abcdef"[usize::from(digit)]);
     to_vec(value).iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()

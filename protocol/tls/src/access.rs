@@ -20,7 +20,6 @@ use crate::token::{Expiry, Token, TokenHash};
 /// The owner of a certificate.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Principal {
-    /// A node.
     Node(NodeId),
     /// A user, with the current rights.
     User(Grant),
@@ -32,8 +31,7 @@ pub struct Access {
     domain: Domain,
     // By the name in the certificate.
     grants: BTreeMap<String, Grant>,
-    // For each user: where in the text to insert another token, and another revoked serial number.
-    users: BTreeMap<UserName, [InsertionPoint; 2]>,
+    users: BTreeMap<UserName, UserLists>,
     // The users with `rescue = true`, whom a node admits by its own file even if the cluster's list does not.
     rescuers: BTreeSet<UserName>,
     // For each token: its user's rights, and its position in the text.
@@ -46,6 +44,13 @@ pub struct Access {
     // The users that have a `max_amount`, even if it is `unlimited`.
     bounded: BTreeSet<UserName>,
     ledger_numbers: BTreeMap<String, u32>,
+}
+
+/// Where in a user's entry to insert another token, or another revoked serial number.
+#[derive(Clone, Debug)]
+struct UserLists {
+    tokens: InsertionPoint,
+    revoked: InsertionPoint,
 }
 
 /// Where another item of a user's list goes in the text, and what goes before and after it.
@@ -75,7 +80,6 @@ impl InsertionPoint {
 pub struct Serial(pub(crate) String);
 
 impl Serial {
-    /// The digits.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -242,11 +246,11 @@ impl Access {
         if user.rescue {
             self.rescuers.insert(name.clone());
         }
-        let insertion_points = [
-            InsertionPoint::new(text, user, "tokens", user.tokens.as_ref()),
-            InsertionPoint::new(text, user, "revoked", user.revoked.as_ref()),
-        ];
-        if self.users.insert(name.clone(), insertion_points).is_some() {
+        let lists = UserLists {
+            tokens: InsertionPoint::new(text, user, "tokens", user.tokens.as_ref()),
+            revoked: InsertionPoint::new(text, user, "revoked", user.revoked.as_ref()),
+        };
+        if self.users.insert(name.clone(), lists).is_some() {
             return Err(wrong(format!("{name} is defined twice")));
         }
 
@@ -311,7 +315,6 @@ impl Access {
         users.chain(tokens).chain(certificates).collect()
     }
 
-    /// Whether a user is listed.
     pub fn has(&self, user: &UserName) -> bool {
         self.users.contains_key(user)
     }
@@ -370,12 +373,10 @@ impl Access {
         self.expiries.get(&token).copied()
     }
 
-    /// The tokens that have expired.
     pub fn expired_tokens(&self) -> Vec<TokenHash> {
         self.expiries.iter().filter(|(_, expiry)| expiry.has_passed()).map(|(hash, _)| *hash).collect()
     }
 
-    /// All tokens, by user.
     pub fn tokens(&self) -> impl Iterator<Item = (UserName, TokenHash)> {
         let all = self.tokens.iter().filter_map(|(hash, (grant, _))| Some((grant.user()?.clone(), *hash)));
         all.collect::<BTreeSet<_>>().into_iter()
@@ -389,7 +390,7 @@ impl Access {
         token: TokenHash,
         expiry: Option<Expiry>,
     ) -> Option<String> {
-        let [tokens, _] = self.users.get(user)?;
+        let tokens = &self.users.get(user)?.tokens;
         let item = match expiry {
             Some(expiry) => format!(r#"{{ hash = "{token}", expires = "{expiry}" }}"#),
             None => format!(r#""{token}""#),
@@ -402,7 +403,7 @@ impl Access {
     pub(crate) fn with_revoked(&self, text: &str, owner: &UserName, serial: &Serial) -> Option<String> {
         match owner.as_str().parse::<NodeId>() {
             Ok(node) => Some(format!("{text}\n[[node]]\nid = \"{node}\"\nrevoked = [\"{serial}\"]\n")),
-            Err(_) => self.users.get(owner).map(|[_, revoked]| revoked.insert(text, &format!("\"{serial}\""))),
+            Err(_) => self.users.get(owner).map(|lists| lists.revoked.insert(text, &format!("\"{serial}\""))),
         }
     }
 
@@ -523,7 +524,6 @@ fn serial(written: &Text) -> Result<String, SpannedError> {
 /// The keys that a user may access.
 #[derive(Clone, Debug)]
 pub enum AllowedKeys {
-    /// All keys.
     All,
     /// Keys with one of these parts before the first `/`.
     Parts(Vec<String>),
@@ -559,13 +559,10 @@ impl fmt::Display for MaxAmount {
 /// A new entry for the access list.
 #[derive(Clone, Debug)]
 pub struct NewUser {
-    /// The user's name.
     pub name: UserName,
-    /// The user's roles.
     pub roles: Vec<UserRole>,
     /// The numbers of the user's ledgers, each with any name to write instead; `None` for all.
     pub ledgers: Option<Vec<(u32, Option<String>)>>,
-    /// The user's keys.
     pub keys: AllowedKeys,
     /// The prefixes of the user's transaction names; `None` for all names.
     pub names: Option<Vec<String>>,

@@ -14,7 +14,6 @@ use crate::names::Domain;
 /// Validity of a CA in days: 20 years.
 const CA_DAYS: u16 = 7305;
 
-/// A CA with its key.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificates: String,

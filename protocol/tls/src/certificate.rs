@@ -25,7 +25,6 @@ pub fn expiry_warning(left: u64) -> String {
     }
 }
 
-/// A parsed certificate.
 #[derive(Clone, Debug)]
 pub struct Certificate {
     /// Its DNS names, in lower case. The common name never counts.

@@ -120,7 +120,6 @@ impl Credentials {
         &self.domain
     }
 
-    /// The owner's certificate.
     pub fn certificate(&self) -> &Certificate {
         &self.chain[0]
     }

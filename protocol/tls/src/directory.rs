@@ -41,12 +41,10 @@ impl Directory {
         Directory { path, domain }
     }
 
-    /// Its path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The cluster's domain.
     pub fn domain(&self) -> &Domain {
         &self.domain
     }
@@ -102,7 +100,6 @@ impl Directory {
         }
     }
 
-    /// The path of the CA's key.
     pub fn authority_key(&self) -> PathBuf {
         self.path.join("ca.key")
     }

@@ -5,18 +5,15 @@ use std::{fmt, io};
 
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
-/// An unusable file.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{place}: {message}")]
 pub struct FileError {
     /// The file, with the line if there is one: `access.toml:3`.
     pub place: String,
-    /// What is wrong, and what to do.
     pub message: String,
 }
 
 impl FileError {
-    /// An error of a whole file.
     pub fn new(path: &Path, message: impl fmt::Display) -> FileError {
         FileError { place: path.display().to_string(), message: message.to_string() }
     }

@@ -10,12 +10,10 @@ use drachma_protocol::model::UserName;
 pub struct Domain(String);
 
 impl Domain {
-    /// The domain with this name.
     pub fn new(name: &str) -> Domain {
         Domain(name.to_ascii_lowercase())
     }
 
-    /// The name of a node.
     pub fn node(&self, node: NodeId) -> String {
         format!("{node}.node.{self}")
     }
@@ -25,12 +23,10 @@ impl Domain {
         format!("node.{self}")
     }
 
-    /// The name of a user.
     pub fn user(&self, user: &UserName) -> String {
         format!("{user}.user.{self}")
     }
 
-    /// The node with this name.
     pub(crate) fn node_of(&self, name: &str) -> Option<NodeId> {
         name.strip_suffix(&self.0)?.strip_suffix(".node.")?.parse().ok()
     }

@@ -100,7 +100,6 @@ impl RecordLayer {
     }
 }
 
-/// A reader that never has data.
 struct WouldBlockReader;
 
 impl Read for WouldBlockReader {

@@ -63,7 +63,6 @@ pub struct AccessRules {
     /// The cluster's access list. Without it the node admits only rescue users, because its file may list users who
     /// have since been revoked.
     pub list: Option<Arc<AccessText>>,
-    /// The node's denials.
     pub denials: Arc<BTreeSet<Denial>>,
 }
 

@@ -40,7 +40,6 @@ impl AccessText {
         &self.place
     }
 
-    /// Its contents.
     pub fn access(&self) -> &Access {
         &self.access
     }

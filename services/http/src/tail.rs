@@ -283,10 +283,11 @@ impl<'a> WindowIndex<'a> {
                         for ledger in record.ledgers.iter().copied() {
                             add_topic(Topic::Ledger(ledger));
                         }
-                        for (_, [from, to], code) in EventBatch::subjects(record) {
+                        for subject in EventBatch::subjects(record) {
+                            let [from, to] = subject.accounts;
                             add_topic(Topic::Account(from));
                             add_topic(Topic::Account(to));
-                            add_topic(Topic::Code(code));
+                            add_topic(Topic::Code(subject.code));
                         }
                     }
                 }

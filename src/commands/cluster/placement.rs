@@ -233,8 +233,8 @@ fn format_value(name: Setting, policy: &Policy) -> String {
         SettingUnit::Choice(words) => {
             words.get(value as usize).map_or_else(|| value.to_string(), |word| (*word).to_owned())
         }
-        SettingUnit::Duration(..) => units::show_span(Span(value)),
-        SettingUnit::Percent(..) => format!("{value}%"),
+        SettingUnit::Duration { .. } => units::show_span(Span(value)),
+        SettingUnit::Percent { .. } => format!("{value}%"),
     }
 }
 
@@ -247,14 +247,14 @@ fn parse_setting(text: &str) -> Result<(Setting, u64), String> {
         SettingUnit::Choice(words) => {
             (words.iter().position(|word| *word == text).map(|at| at as u64), format!("one of {}", output::list(words)))
         }
-        SettingUnit::Duration(least, most) => {
+        SettingUnit::Duration { least, most } => {
             let [least, most] = [least, most].map(|micros| units::show_span(Span(micros)));
             (
                 units::parse(text).ok().map(|duration| units::span(duration).0),
                 format!("a duration with a unit, from {least} to {most}"),
             )
         }
-        SettingUnit::Percent(least, most) => {
+        SettingUnit::Percent { least, most } => {
             (text.strip_suffix('%').unwrap_or(text).parse().ok(), format!("a percentage from {least} to {most}"))
         }
     };

@@ -18,7 +18,6 @@ use crate::criteria::{Criteria, caseless};
 const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 const NOW: Timestamp = Timestamp(1000);
 
-/// Adds a reference and metadata to a payment.
 fn noted(payment: Payment, reference: &str, metadata: &[(&str, &str)]) -> Payment {
     let metadata = metadata.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
     Payment { reference: Some(reference.to_owned()), metadata, ..payment }

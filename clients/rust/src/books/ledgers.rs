@@ -13,7 +13,9 @@ use drachma_protocol::model::{
 use tokio::time::Instant;
 
 use super::calendars::{setting_error, zone_value};
-use super::{Books, Calendar, CallDeadline, Code, CreateOutcome, Error, Ledger, LedgerRef, Receipt, TrialBalance};
+use super::{
+    Books, CachedLedger, Calendar, CallDeadline, Code, CreateOutcome, Error, Ledger, LedgerRef, Receipt, TrialBalance,
+};
 use crate::batch::join_all;
 use crate::{Status, new_id};
 
@@ -186,10 +188,8 @@ impl Books {
 
     pub(super) fn cached(&self, wanted: &LedgerRef) -> Option<Ledger> {
         let cache = self.ledgers.lock().unwrap_or_else(PoisonError::into_inner);
-        cache
-            .get(wanted)
-            .filter(|(_, end)| end.is_none_or(|end| Instant::now() < end))
-            .map(|(ledger, _)| ledger.clone())
+        let cached = cache.get(wanted)?;
+        cached.expires_at.is_none_or(|end| Instant::now() < end).then(|| cached.ledger.clone())
     }
 
     async fn look_up(&self, wanted: &LedgerRef, until: CallDeadline) -> Result<Ledger, Error> {
@@ -257,8 +257,10 @@ impl Books {
         if cache.len() + 2 > CACHE_CAPACITY {
             cache.clear();
         }
-        let end = ledger.name.is_none().then(|| Instant::now() + UNDEFINED_LEDGER_TTL);
-        cache.extend([LedgerRef::Number(ledger.number), ledger.into()].map(|key| (key, (ledger.clone(), end))));
+        let expires_at = ledger.name.is_none().then(|| Instant::now() + UNDEFINED_LEDGER_TTL);
+        for key in [LedgerRef::Number(ledger.number), ledger.into()] {
+            cache.insert(key, CachedLedger { ledger: ledger.clone(), expires_at });
+        }
     }
 
     /// The receipt of a record, in the scales of its ledgers.

@@ -8,7 +8,7 @@ use drachma_payments::{CursorKind, Lister, Listing, VerifiedRecord, check_refere
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, TransferId, TxnId};
 use drachma_protocol::model::{self, LIST_LIMIT, LedgerName, List, ListOf, ListedRows, RecordReply, Sides};
 use drachma_protocol::time::Date;
-use drachma_protocol::wire::codec::{Decode, Encode, Nothing};
+use drachma_protocol::wire::codec::{Decode, Encode, Nothing, wire_struct};
 
 use super::pay::RECORDS_AT_ONCE;
 use super::{
@@ -20,10 +20,39 @@ use crate::{ChangesError, Client, SortedAccounts, SortedRequest, Status, changes
 /// Maximum number of requests for one page. A node returns an empty page when its budget for a request is spent.
 const MAX_REQUESTS_PER_PAGE: usize = 64;
 
-/// A position in the lists of all groups: the map's epoch, the group and the index of its list, and that list's cursor.
-type WalkPosition = (Epoch, (GroupId, u8), Option<model::ListCursor>);
-/// The filter of a list of entries or updates: the account, `since` and `until`, and `newest`.
-type HistoryFilter = (AccountId, (Option<Date>, Option<Date>), bool);
+/// A position in the lists of all groups. It only holds while the shard map has this epoch.
+#[derive(Clone)]
+struct WalkPosition {
+    epoch: Epoch,
+    list: GroupList,
+    cursor: Option<model::ListCursor>,
+}
+wire_struct!(WalkPosition { epoch, list, cursor });
+
+/// One of the lists that a walk reads from each group.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+struct GroupList {
+    group: GroupId,
+    index: u8,
+}
+wire_struct!(GroupList { group, index });
+
+/// The filter in the cursor of an account's updates.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct HistoryFilter {
+    pub(super) account: AccountId,
+    pub(super) range: DateRange,
+    pub(super) newest: bool,
+}
+wire_struct!(HistoryFilter { account, range, newest });
+
+/// The dates from `since` on, and before `until`.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct DateRange {
+    pub(super) since: Option<Date>,
+    pub(super) until: Option<Date>,
+}
+wire_struct!(DateRange { since, until });
 
 fn cursor_mismatch() -> Error {
     Error::refused(Code::Invalid, "the cursor belongs to another list or filter")
@@ -59,13 +88,14 @@ pub(super) fn history_filter(
     given: Period,
     of_cursor: Option<HistoryFilter>,
 ) -> Result<HistoryFilter, Error> {
-    let filter = of_cursor.unwrap_or((account, (given.since, given.until), given.newest == Some(true)));
-    let (id, (start, end), newest) = filter;
-    if id != account || !agrees(given.newest, Some(newest)) || !agrees(given.since, start) || !agrees(given.until, end)
-    {
+    let range = DateRange { since: given.since, until: given.until };
+    let filter = of_cursor.unwrap_or(HistoryFilter { account, range, newest: given.newest == Some(true) });
+    let DateRange { since, until } = filter.range;
+    let has_same_dates = agrees(given.since, since) && agrees(given.until, until);
+    if filter.account != account || !agrees(given.newest, Some(filter.newest)) || !has_same_dates {
         return Err(cursor_mismatch());
     }
-    if start.zip(end).is_some_and(|(start, end)| start > end) {
+    if since.zip(until).is_some_and(|(since, until)| since > until) {
         return Err(Error::refused(Code::Invalid, "the period ends before it begins"));
     }
     Ok(filter)
@@ -89,18 +119,19 @@ impl Books {
         until: CallDeadline,
     ) -> Result<(Vec<ListedRows>, Option<WalkPosition>), Error> {
         let once = || async {
-            let (map, _) = self.client.inner.router.map();
+            let map = self.client.inner.router.map();
             let epoch = map.map.epoch;
             let groups: BTreeSet<_> = map.map.owners.iter().copied().collect();
-            let (cursor_epoch, start, mut cursor) = from.clone().unwrap_or((epoch, (GroupId(0), 0), None));
+            let first = WalkPosition { epoch, list: GroupList { group: GroupId(0), index: 0 }, cursor: None };
+            let WalkPosition { epoch: cursor_epoch, list: start, mut cursor } = from.clone().unwrap_or(first);
             // This is not an error yet: if this client's map is the outdated one, the walk is repeated with a newer
             // map.
             if cursor_epoch != epoch {
                 return Ok(None);
             }
-            let remaining: Vec<(GroupId, u8)> = groups
+            let remaining: Vec<GroupList> = groups
                 .iter()
-                .flat_map(|group| (0..lists.len() as u8).map(|list| (*group, list)))
+                .flat_map(|group| (0..lists.len() as u8).map(|index| GroupList { group: *group, index }))
                 .filter(|position| *position >= start)
                 .collect();
             let mut remaining = &remaining[..];
@@ -108,9 +139,9 @@ impl Books {
             let mut left = limit;
             while left > 0
                 && pages.len() < MAX_REQUESTS_PER_PAGE
-                && let Some(&(group, list)) = remaining.first()
+                && let Some(&GroupList { group, index }) = remaining.first()
             {
-                let list = List { from: cursor, limit: left, ..first_page(lists[usize::from(list)]) };
+                let list = List { from: cursor, limit: left, ..first_page(lists[usize::from(index)]) };
                 let listed = self.client.list(group, list, until.left()).await?;
                 left = left.saturating_sub(listed.rows.len() as u32);
                 cursor = listed.next;
@@ -119,7 +150,7 @@ impl Books {
                     remaining = &remaining[1..];
                 }
             }
-            Ok::<_, Status>(Some((pages, remaining.first().map(|place| (epoch, *place, cursor)))))
+            Ok::<_, Status>(Some((pages, remaining.first().map(|&list| WalkPosition { epoch, list, cursor }))))
         };
         let found =
             crate::all_groups::between_moves(&self.client.inner, || until.0, once).await?.map_err(list_error)?;
@@ -346,7 +377,7 @@ impl Books {
         let until = self.until(deadline);
         let ledger = self.resolve(ledger, until).await?;
         let definition = AccountId::of_ledger(ledger.number);
-        let filter: HistoryFilter = (definition, (None, None), true);
+        let filter = HistoryFilter { account: definition, range: DateRange { since: None, until: None }, newest: true };
         let (given, from) = decode_paging(paging, CursorKind::Updates)?;
         if given.unwrap_or(filter) != filter {
             return Err(cursor_mismatch());
@@ -360,12 +391,12 @@ impl Books {
 
     async fn read_updates(
         &self,
-        (id, (since, end), newest): HistoryFilter,
+        HistoryFilter { account, range, newest }: HistoryFilter,
         from: Option<model::ListCursor>,
         limit: u32,
         until: CallDeadline,
     ) -> Result<(Vec<model::UpdateRecord>, Option<model::ListCursor>), Error> {
-        let list = List { of: ListOf::Updates(id), newest, since, until: end, from, limit };
+        let list = List { of: ListOf::Updates(account), newest, since: range.since, until: range.until, from, limit };
         let (pages, next) = self.read_account_list(list, until).await?;
         let mut found = Vec::new();
         for rows in pages {
@@ -411,7 +442,7 @@ impl Books {
             Some(ledger) => Some(self.resolve(ledger, until).await?),
             None => None,
         };
-        let (map, _) = self.client.inner.router.map();
+        let map = self.client.inner.router.map();
         let mut lister = Lister::new(self.client.cluster(), &map.map.layout, filter, ledger.as_ref(), paging)?;
         let listed = Box::pin(changes::list(&self.client, &mut lister, until.0)).await;
         let Listing { rows: found, next, searched_to, .. } = listed.map_err(|error| match error {

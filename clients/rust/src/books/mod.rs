@@ -93,15 +93,18 @@ pub use statements::WholeStatement;
 
 use crate::Client;
 
-/// Each ledger with the time until which it may be used; `None` for a definition, which never changes.
-type Cache = HashMap<LedgerRef, (Ledger, Option<Instant>)>;
+struct CachedLedger {
+    ledger: Ledger,
+    /// `None` for a defined ledger, which never changes.
+    expires_at: Option<Instant>,
+}
 
 /// The named calls of a [`Client`]. Cheap to clone; clones share a cache of ledger definitions, so keep one for each
 /// client.
 #[derive(Clone)]
 pub struct Books {
     client: Client,
-    ledgers: Arc<Mutex<Cache>>,
+    ledgers: Arc<Mutex<HashMap<LedgerRef, CachedLedger>>>,
     /// The time zones of ledgers that have one. A ledger without one may get it at any time.
     time_zones: Arc<Mutex<HashMap<u32, String>>>,
     /// Limits the records that are read at once after conflicts: a small request may conflict with a large one.

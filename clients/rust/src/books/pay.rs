@@ -116,7 +116,7 @@ impl Books {
             let ledgers: HashSet<&LedgerRef> = chunk
                 .iter()
                 .flat_map(|(_, payment)| payment.ledgers())
-                .map(|ledger| ledger.0)
+                .map(|named| named.ledger)
                 .take(MAX_CONCURRENT_PAYMENTS)
                 .collect();
             let lookups: Vec<_> = ledgers.into_iter().map(|ledger| self.resolve(ledger, until)).collect();
@@ -173,7 +173,7 @@ impl Books {
 
     /// The identity of the transaction with this name, as it appears in raw lists and logs.
     pub fn txn(&self, name: &TxnName) -> TxnId {
-        name.txn(&self.client.inner.router.map().0.map)
+        name.txn(&self.client.inner.router.map().map)
     }
 
     /// The name, the reference and the metadata of each of these transactions that has a name and a record that the

@@ -2,21 +2,42 @@
 
 use std::time::Duration;
 
-use drachma_payments::{SortedStatement, StatementPosition};
+use drachma_payments::{PostedTotals, SortedStatement, StatementPosition};
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::model::{Balance, LIST_LIMIT, List, ListCursor, ListOf, ListedRows, StatementEntry};
 use drachma_protocol::time::{Date, DateBasis};
+use drachma_protocol::wire::codec::wire_struct;
 
-use super::lists::{decode_paging, first_page, history_filter, page, unexpected_response};
+use super::lists::{DateRange, HistoryFilter, decode_paging, first_page, history_filter, page, unexpected_response};
 use super::pay::RECORDS_AT_ONCE;
 use super::{
     Account, AccountRef, Amount, Books, CallDeadline, Code, CursorKind, Entry, Error, Ledger, LedgerRef, Page, Paging,
     Period, STATEMENT_LIMIT, Statement,
 };
 
-/// The filter in a statement's cursor: the account, `since` and `until`, `newest`, and whether its first page was
-/// complete.
-type StatementFilter = (AccountId, (Option<Date>, Option<Date>), (bool, bool));
+/// The filter in a statement's cursor.
+#[derive(Clone, Copy)]
+struct StatementFilter {
+    account: AccountId,
+    range: DateRange,
+    flags: StatementFlags,
+}
+wire_struct!(StatementFilter { account, range, flags });
+
+#[derive(Clone, Copy)]
+struct StatementFlags {
+    newest: bool,
+    /// Whether the first page was complete.
+    complete: bool,
+}
+wire_struct!(StatementFlags { newest, complete });
+
+/// A page of entries without their names and texts, and the balances at both ends of the whole period.
+struct RawPage {
+    page: Page<StatementEntry>,
+    opening: Balance,
+    closing: Balance,
+}
 
 /// How long a statement by effective dates waits for the ledger's closing date. Without that, it is not complete.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,20 +47,21 @@ const CLOSING_TIMEOUT: Duration = Duration::from_secs(1);
 struct Selection {
     account: AccountId,
     dates: DateBasis,
-    since: Option<Date>,
-    until: Option<Date>,
+    range: DateRange,
     newest: bool,
     complete: bool,
 }
 
 impl Selection {
     fn filter(self) -> StatementFilter {
-        (self.account, (self.since, self.until), (self.newest, self.complete))
+        let flags = StatementFlags { newest: self.newest, complete: self.complete };
+        StatementFilter { account: self.account, range: self.range, flags }
     }
 
     /// Its entries in the order of posting.
     fn list(self) -> List {
-        List { since: self.since, until: self.until, ..first_page(ListOf::Entries((self.account, self.dates))) }
+        let DateRange { since, until } = self.range;
+        List { since, until, ..first_page(ListOf::Entries((self.account, self.dates))) }
     }
 }
 
@@ -87,7 +109,7 @@ impl Books {
         let until = self.until(deadline);
         let account = self.find_account(ledger, account, until).await?;
         let dates = period.dates(paging.cursor.as_ref());
-        let (selection, (raw, balances)) = match dates {
+        let (selection, raw) = match dates {
             DateBasis::Posted => {
                 let (filter, from) = decode_paging(paging, CursorKind::Statement)?;
                 let selection = self.select_entries(&account, period, dates, filter, until).await?;
@@ -104,12 +126,13 @@ impl Books {
             if paging.cursor.is_some() {
                 return Ok(Page { rows: Vec::new(), next: None });
             }
-            let filter = (selection.account, (selection.since, selection.until), selection.newest);
+            let filter = HistoryFilter { account: selection.account, range: selection.range, newest: selection.newest };
             self.updates_page(&ledger, filter, None, paging.limit, until).await
         };
-        let (rows, updates) = tokio::try_join!(self.entries(&ledger, selection.account, &raw.rows, until), updates)?;
-        let [opening, closing] = balances.map(|balance| Amount::signed(balance, ledger.scale));
-        let page = Page { rows, next: raw.next };
+        let (rows, updates) =
+            tokio::try_join!(self.entries(&ledger, selection.account, &raw.page.rows, until), updates)?;
+        let [opening, closing] = [raw.opening, raw.closing].map(|balance| Amount::signed(balance, ledger.scale));
+        let page = Page { rows, next: raw.page.next };
         Ok(Statement { ledger, dates, opening, closing, complete: selection.complete, page, updates })
     }
 
@@ -129,7 +152,7 @@ impl Books {
         let selection = self.select_entries(&account, period, period.dates(None), None, until).await?;
         let rows = match selection.dates {
             DateBasis::Posted => self.all_entries(List { newest: selection.newest, ..selection.list() }, until).await?,
-            DateBasis::Effective => self.sorted_page(selection, None, STATEMENT_LIMIT, until).await?.0.rows,
+            DateBasis::Effective => self.sorted_page(selection, None, STATEMENT_LIMIT, until).await?.page.rows,
         };
         Ok(WholeStatement {
             complete: selection.complete,
@@ -149,12 +172,16 @@ impl Books {
         filter: Option<StatementFilter>,
         until: CallDeadline,
     ) -> Result<Selection, Error> {
-        let of_cursor = filter.map(|(id, dates, (newest, _))| (id, dates, newest));
-        let (id, (since, end), newest) = history_filter(account.raw.id, period, of_cursor)?;
-        let was_complete = filter.is_some_and(|(.., (_, complete))| complete);
+        let of_cursor = filter.map(|StatementFilter { account, range, flags }| HistoryFilter {
+            account,
+            range,
+            newest: flags.newest,
+        });
+        let HistoryFilter { account: id, range, newest } = history_filter(account.raw.id, period, of_cursor)?;
+        let was_complete = filter.is_some_and(|filter| filter.flags.complete);
         // Check completeness before reading, so that a period that is reported as complete has all its entries. Later
         // pages reuse the first page's result, because the pages that were already returned may lack entries.
-        let complete = match end {
+        let complete = match range.until {
             _ if filter.is_some() => was_complete,
             // The ledger's definition may be in a group that is down, which must not fail the statement.
             Some(end) if dates == DateBasis::Effective => {
@@ -164,24 +191,24 @@ impl Books {
             Some(end) => self.client.is_complete(id, end, until.left()).await?,
             None => false,
         };
-        Ok(Selection { account: id, dates, since, until: end, newest, complete })
+        Ok(Selection { account: id, dates, range, newest, complete })
     }
 
-    /// A page in the order of posting, with the period's opening and closing balance.
+    /// A page in the order of posting.
     async fn posted_page(
         &self,
         selection: Selection,
         from: Option<ListCursor>,
         limit: u32,
         until: CallDeadline,
-    ) -> Result<(Page<StatementEntry>, [Balance; 2]), Error> {
+    ) -> Result<RawPage, Error> {
         let is_first = from.is_none();
         let mut rows = Vec::new();
         let list = List { newest: selection.newest, from, limit, ..selection.list() };
         let next = self.append_entries(&mut rows, list, until).await?;
         let totals = |date| self.client.balance_at(selection.account, date, selection.dates, until.left());
         let (opening, closing) =
-            tokio::try_join!(totals(Some(selection.since.unwrap_or_default())), totals(selection.until))?;
+            tokio::try_join!(totals(Some(selection.range.since.unwrap_or_default())), totals(selection.range.until))?;
         // A payment may have arrived since the entries were read. So if this page has the period's newest entry, take
         // the closing balance from that.
         let newest = match selection.newest {
@@ -189,29 +216,33 @@ impl Books {
             false if next.is_none() => rows.last(),
             _ => None,
         };
-        let balances = [opening.balance(), newest.map_or(closing.balance(), StatementEntry::balance)];
-        Ok((page(rows, CursorKind::Statement, &selection.filter(), next), balances))
+        let closing = newest.map_or(closing.balance(), StatementEntry::balance);
+        let page = page(rows, CursorKind::Statement, &selection.filter(), next);
+        Ok(RawPage { page, opening: opening.balance(), closing })
     }
 
-    /// A page in the order of effective dates, with the period's opening and closing balance.
+    /// A page in the order of effective dates.
     async fn sorted_page(
         &self,
         selection: Selection,
         from: Option<StatementPosition>,
         limit: u32,
         until: CallDeadline,
-    ) -> Result<(Page<StatementEntry>, [Balance; 2]), Error> {
+    ) -> Result<RawPage, Error> {
         let statement = if let Some(position) = from {
             SortedStatement::resume(position, self.first_entries(selection.list(), position.entries(), until).await?)?
         } else {
             let entries = self.all_entries(selection.list(), until).await?;
-            let start = Some(selection.since.unwrap_or_default());
+            let start = Some(selection.range.since.unwrap_or_default());
             let opening = self.client.balance_at(selection.account, start, selection.dates, until.left()).await?;
-            SortedStatement::new((opening.debits_posted, opening.credits_posted), entries)
+            SortedStatement::new(
+                PostedTotals { debits: opening.debits_posted, credits: opening.credits_posted },
+                entries,
+            )
         };
-        let balances = statement.balances();
+        let [opening, closing] = statement.balances();
         let (rows, next) = statement.page(selection.newest, limit);
-        Ok((page(rows, CursorKind::SortedStatement, &selection.filter(), next), balances))
+        Ok(RawPage { page: page(rows, CursorKind::SortedStatement, &selection.filter(), next), opening, closing })
     }
 
     async fn all_entries(&self, list: List, until: CallDeadline) -> Result<Vec<StatementEntry>, Error> {

@@ -42,7 +42,13 @@ const SEARCH_GROWTH: u64 = 16;
 
 /// The leaders' last cut, and when they were asked for it. The readers of a client share it, so a thousand cost as much
 /// as one.
-pub(crate) type CachedCut = tokio::sync::Mutex<Option<(Instant, Timestamp)>>;
+pub(crate) type CachedCut = tokio::sync::Mutex<Option<RequestedCut>>;
+
+#[derive(Clone, Copy)]
+pub(crate) struct RequestedCut {
+    requested_at: Instant,
+    cut: Timestamp,
+}
 
 /// A reader between two windows.
 pub(super) struct ReaderState {
@@ -226,7 +232,7 @@ impl Fetcher {
         self.awaited = data_groups(&client.inner);
         loop {
             let mut cached = client.inner.cached_cut.lock().await;
-            if let Some((_, cut)) = cached.filter(|(requested_at, _)| *requested_at >= oldest) {
+            if let Some(RequestedCut { cut, .. }) = cached.filter(|cached| cached.requested_at >= oldest) {
                 self.awaited.clear();
                 return Ok(cut);
             }
@@ -236,8 +242,8 @@ impl Fetcher {
                 data_groups(&client.inner).into_iter().map(|group| (group, request.clone())).collect();
             let now = |answer| if let Some(Response::Cut(CutAnswer::Now(now))) = answer { Some(now) } else { None };
             let positions: Vec<_> = self.ask_all(&requests, true).await?.into_iter().filter_map(now).collect();
-            if let Some(cut) = cut_after(positions.iter(), client.inner.router.map().0.map.owners.len()) {
-                *cached = Some((requested_at, cut));
+            if let Some(cut) = cut_after(positions.iter(), client.inner.router.map().map.owners.len()) {
+                *cached = Some(RequestedCut { requested_at, cut });
                 return Ok(cut);
             }
             drop(cached);
@@ -248,7 +254,7 @@ impl Fetcher {
 
     fn search(&self, part: Range<Timestamp>, filter: ChangeFilter) -> ReaderState {
         let mut reader =
-            StreamReader::new(&self.client.inner.router.map().0.map.layout, part.start, filter, SEARCH_BYTES);
+            StreamReader::new(&self.client.inner.router.map().map.layout, part.start, filter, SEARCH_BYTES);
         reader.stop_at(Some(part.end));
         ReaderState::new(reader, None)
     }
@@ -325,7 +331,7 @@ async fn report_unreadable_row(client: &Client, error: StreamError) -> ChangesEr
 
 /// The groups that own shards. If the map is outdated, their watermarks do not cover all shards.
 pub(super) fn data_groups(inner: &Inner) -> Vec<GroupId> {
-    inner.router.map().0.map.owners.iter().copied().collect::<BTreeSet<_>>().into_iter().collect()
+    inner.router.map().map.owners.iter().copied().collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Asks one group; `None` if something has moved, or it does not respond.

@@ -16,7 +16,6 @@ use crate::date;
 /// A value in a row.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Cell {
-    /// Text.
     Text(String),
     /// A number in decimal digits that every JSON parser reads exactly.
     Number(String),
@@ -29,7 +28,6 @@ pub enum Cell {
     /// A time in microseconds since 1970. Shown in RFC 3339; JSON also has the number, under the header with the suffix
     /// `_us`.
     Moment(u64),
-    /// A list of texts.
     List(Vec<String>),
     /// Texts under their names: an object in JSON.
     Pairs(Vec<(String, String)>),
@@ -40,7 +38,6 @@ pub enum Cell {
 }
 
 impl Cell {
-    /// Text.
     pub fn text(value: impl Display) -> Cell {
         Cell::Text(value.to_string())
     }
@@ -55,7 +52,6 @@ impl Cell {
         Cell::Wide(value.to_string())
     }
 
-    /// A time.
     pub fn moment(date: Date) -> Cell {
         Cell::Moment(date.0)
     }

@@ -10,7 +10,6 @@ use super::{Cell, Object};
 /// A table column, which is also a key in JSON.
 #[derive(Clone, Copy, Debug)]
 pub struct Column {
-    /// Its header.
     pub name: &'static str,
     /// The name of the [`Optional`] field that it belongs to.
     pub optional: Option<&'static str>,

@@ -6,7 +6,6 @@ use std::str::FromStr;
 use super::action::has_verb;
 use super::csv::ParseError;
 
-/// The content of a column.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Column {
     Debit,
@@ -144,7 +143,6 @@ impl FromStr for Mapping {
     }
 }
 
-/// The layout of a file's rows.
 #[derive(Clone, Debug)]
 pub(super) struct Layout {
     /// The character between two cells.
@@ -259,12 +257,10 @@ impl Layout {
         self.index_of(Column::Amount).is_some()
     }
 
-    /// The index of a column.
     pub(super) fn index_of(&self, column: Column) -> Option<usize> {
         self.columns.iter().position(|known| *known == Some(column))
     }
 
-    /// The content of the column with this index.
     pub(super) fn column(&self, index: usize) -> Option<Column> {
         self.columns.get(index).copied().flatten()
     }

@@ -18,7 +18,6 @@ pub(super) struct ParseError {
     pub(super) at: usize,
     /// What is allowed there.
     pub(super) expected: String,
-    /// The actual text.
     pub(super) found: String,
 }
 

@@ -27,7 +27,6 @@ pub use payments::{PaymentFile, PaymentOptions, PaymentRow};
 
 use crate::text_file::position;
 
-/// The action of a row.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Action {
     /// Sends a transfer. Its id is 0 unless the file has one.
@@ -54,7 +53,6 @@ impl Action {
         }
     }
 
-    /// The accounts that it names.
     pub fn accounts(&self) -> Vec<AccountId> {
         match self {
             Action::Transfer(transfer) => vec![transfer.debit, transfer.credit],
@@ -79,11 +77,9 @@ impl Action {
 pub struct Row<'a> {
     /// Its number over all files, from 0.
     pub index: usize,
-    /// The number of its set.
     pub set: u64,
     /// Its part of the file as written, trimmed.
     pub text: &'a str,
-    /// Its action.
     pub action: Action,
     /// The level; linearizable if the file has none.
     pub level: Level,
@@ -122,13 +118,12 @@ pub struct Set {
 pub struct FileError {
     /// The file's name as it was given.
     pub file: String,
-    /// From 1.
+    /// The line, counted from 1.
     pub line: usize,
     /// In characters, from 1.
     pub column: usize,
     /// What is allowed there.
     pub expected: String,
-    /// The actual text.
     pub found: String,
 }
 
@@ -182,7 +177,6 @@ impl Scenario {
         reader::read(self, name, text)
     }
 
-    /// The number of rows.
     pub fn len(&self) -> usize {
         self.row_spans.len()
     }
@@ -234,7 +228,7 @@ impl Scenario {
     /// # Panics
     /// If there is no such row.
     pub fn has_plain_date(&self, index: usize) -> bool {
-        let layout = &self.set_of(index).1.layout;
+        let layout = &self.source_of(index).layout;
         action::effective_date(self.row(index).text, layout).is_some_and(|date| date.instant().is_none())
     }
 
@@ -243,7 +237,7 @@ impl Scenario {
     /// # Panics
     /// If there is no such row.
     pub fn location(&self, index: usize) -> String {
-        let source = self.set_of(index).1;
+        let source = self.source_of(index);
         let (line, column) = position(&source.text, self.row_spans[index].start as usize);
         format!("{}:{line}:{column}", source.name)
     }
@@ -259,6 +253,11 @@ impl Scenario {
             *position = part.start as usize;
             *line
         })
+    }
+
+    fn source_of(&self, index: usize) -> &Source {
+        let (_, source) = self.set_of(index);
+        source
     }
 
     fn set_of(&self, index: usize) -> (&Set, &Source) {

@@ -29,21 +29,17 @@ pub struct PaymentRow {
     pub line: usize,
     /// Its name, if the file has a column for it.
     pub name: Option<TxnName>,
-    /// Its ledger.
     pub ledger: LedgerName,
     /// The account to debit.
     pub from: String,
     /// The account to credit.
     pub to: String,
-    /// The amount.
     pub amount: String,
     /// The transfer type.
     pub code: u16,
-    /// Its reference.
     pub reference: Option<String>,
     /// Its metadata, without empty cells.
     pub metadata: BTreeMap<String, String>,
-    /// Its effective date.
     pub effective_at: Option<GivenDate>,
 }
 

@@ -36,7 +36,6 @@ fn actions(scenario: &Scenario) -> Vec<Action> {
     (0..scenario.len()).map(|index| scenario.row(index).action).collect()
 }
 
-/// The first error in a text.
 fn error(text: &str) -> FileError {
     let error = try_read(text).expect_err("unreadable");
     assert_eq!(error.file, "f.csv");

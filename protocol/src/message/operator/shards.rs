@@ -9,7 +9,6 @@ use crate::placement::map::{Ownership, ShardMap};
 use crate::wire::codec::wire_tags;
 use crate::wire::tolerant::strict;
 
-/// The shards of a group.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ShardsPage {
     /// The shard map according to the group's log: exact for its own shards, with the epoch of
@@ -22,16 +21,12 @@ pub struct ShardsPage {
     pub applied: Slot,
 }
 
-/// The size of a shard.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ShardStatus {
-    /// The shard.
     pub shard: ShardId,
-    /// Its generation.
     pub generation: ShardGeneration,
     /// The number of accounts, without the reserved one.
     pub accounts: u64,
-    /// The number of keys.
     pub keys: u64,
     /// The size of all keys and values in bytes.
     pub key_bytes: u64,
@@ -47,14 +42,11 @@ pub struct ShardStatus {
 /// Starts, pauses or cancels the move of a shard. May be repeated.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct MoveCall {
-    /// The order.
     pub order: MoveOrder,
 }
 
-/// The response to [`MoveCall`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct MoveDone {
-    /// The result.
     pub result: OrderResult,
 }
 
@@ -78,10 +70,8 @@ pub struct MovesPage {
     pub running_closings: Vec<RunningClosing>,
 }
 
-/// The progress of a closing.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct RunningClosing {
-    /// The ledger.
     pub ledger: u32,
     /// The completed part of the current pass over the postings, in millionths.
     pub millionths: u32,
@@ -92,16 +82,13 @@ pub struct RunningClosing {
 /// An accepted closing that is held up.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct StuckClosing {
-    /// The ledger.
     pub ledger: u32,
     /// The cause, such as `it waits for g2 to stop late transfers`.
     pub reason: String,
 }
 
-/// The progress of a move of accounts.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AccountMoveStatus {
-    /// The number of its order.
     pub order: u64,
     /// The number of its accounts, without those that were skipped.
     pub accounts: u64,
@@ -112,19 +99,16 @@ pub struct AccountMoveStatus {
 /// Starts, pauses or cancels a move of accounts. May be repeated.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct MoveAccountsCall {
-    /// The order.
     #[serde(with = "strict")]
     pub order: AccountOrder,
 }
 
-/// Selects an order for accounts.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AccountOrderCall {
     /// See [`AccountOrder::number`].
     pub number: u64,
 }
 
-/// The response to [`AccountOrderCall`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AccountOrderPage {
     /// `None` if the replica has not applied the order, or [many others](crate::message::moves::REMEMBERED_ORDERS) have
@@ -135,7 +119,6 @@ pub struct AccountOrderPage {
 /// The state of an order for accounts. It is replicated, so it survives a failover.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AccountOrderStatus {
-    /// The group that gets the accounts.
     pub target: GroupId,
     /// The phase of its move; never `Waiting` or `DatesDiffer`, which only the leader knows.
     pub phase: MovePhase,
@@ -148,7 +131,6 @@ pub struct AccountOrderStatus {
     pub skipped: Vec<(AccountId, AccountSkipReason)>,
 }
 
-/// Selects a page of moved accounts.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct MovedAccountsCall {
     /// The first shard.
@@ -167,14 +149,12 @@ pub struct MovedAccountsPage {
     pub epoch: Epoch,
 }
 
-/// Selects accounts.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LocateAccountsCall {
     /// At most [`ACCOUNTS_PER_MOVE_LIMIT`](crate::message::moves::ACCOUNTS_PER_MOVE_LIMIT).
     pub accounts: Vec<AccountId>,
 }
 
-/// The response to [`LocateAccountsCall`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LocateAccountsPage {
     /// One for each account, in the order of the request.
@@ -196,13 +176,10 @@ pub struct AccountLocation {
 /// The progress of a move. The counts begin anew with each leader of the source.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct MoveStatus {
-    /// The shard.
     pub shard: ShardId,
     /// Its generation before the move.
     pub generation: ShardGeneration,
-    /// The group that gets it.
     pub target: GroupId,
-    /// What the move does now.
     pub phase: MovePhase,
     /// The bytes that the target has acknowledged.
     pub bytes: u64,

@@ -25,7 +25,7 @@ pub(super) fn all(groups: &BTreeMap<GroupId, GroupView>, writer: &mut MetricsWri
     let mode = |page: &PlacementPage| {
         let word = |setting: Setting| match setting.unit() {
             SettingUnit::Choice(words) => label(setting.name(), words.get(page.policy.get(setting) as usize)),
-            SettingUnit::Duration(..) | SettingUnit::Percent(..) => (setting.name(), None),
+            SettingUnit::Duration { .. } | SettingUnit::Percent { .. } => (setting.name(), None),
         };
         (vec![word(Setting::Balance), word(Setting::Repair)], 1.0)
     };
