@@ -12,7 +12,6 @@ pub const RESTORED_SLOT: Slot = Slot(1);
 /// The initial state of a group. Derived from the cluster's configuration, and the same on every replica.
 #[derive(Clone, Debug)]
 pub struct Genesis {
-    /// The group.
     pub group: GroupId,
     /// The assignment of shards to groups.
     pub map: ShardMap,

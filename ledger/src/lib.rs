@@ -171,7 +171,6 @@ pub fn decode_ahead<'a>(
     ledger.lookahead.free(applied).or_else(|| ledger.lookahead.decode(applied.plus(begun), min_bytes, entry_at))
 }
 
-/// The number of rows in the history.
 pub fn history_rows(ledger: &Ledger) -> u64 {
     ledger.state.history.len()
 }

@@ -52,7 +52,6 @@ impl LoadMeter {
         LoadMeter { left: u64::MAX, counted: u64::MAX, gap: 1, samples: Vec::new(), since: None, rng: Rng::new(seed) }
     }
 
-    /// Counts an operation.
     #[inline]
     pub(crate) fn count(&mut self, sample: impl FnOnce() -> LoadSample) {
         self.left -= 1;

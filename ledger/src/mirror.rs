@@ -48,7 +48,6 @@ pub enum CopyError {
 pub struct NewestCopy<'a> {
     /// The replacement counter; 0 for a file that has never had a mirror.
     pub counter: u64,
-    /// The contents.
     pub contents: &'a [u8],
     /// For each copy, whether it must be written again: it is damaged, missing or older.
     pub needs_rewrite: [bool; 2],

@@ -45,7 +45,6 @@ pub(crate) enum ShardRow {
     Outcome((TxnId, OutcomeRow, Option<Bytes>)),
     /// The balances of an account after a change.
     Balances(BalanceRow),
-    /// The stored replies of a transaction.
     Replies(StoredReplies),
     /// An account, a key or a pending transfer.
     Table(TableRow),
@@ -61,7 +60,6 @@ pub(crate) struct Arrival {
     /// Its size when it was offered. This capacity is not available to later offers.
     pub(crate) size: Capacity,
     pub(crate) copy: ShardCopy,
-    /// When the copy was begun.
     pub(crate) begun: Date,
 }
 
@@ -74,7 +72,6 @@ pub(crate) struct ArrivalHead {
 }
 wire_struct!(ArrivalHead { progress, size, period; begun });
 
-/// A record in a snapshot.
 pub(crate) enum MoveRecord {
     Departure(Departure),
     Arrival(ArrivalHead),

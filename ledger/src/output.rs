@@ -31,16 +31,12 @@ pub enum ApplyOutput {
 /// The result of a client's command.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClientOutput {
-    /// The command.
     pub command: CommandRef,
-    /// The result.
     pub result: CommandResult,
 }
 
-/// The result of a client's command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CommandResult {
-    /// The results of a batch of transfers.
     Transfers {
         /// The results that exist already, except for transfers that simply committed now. If the command is to be
         /// answered at once, also the transfers that wait.
@@ -68,33 +64,15 @@ pub enum CommandResult {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum TxnOutput {
     /// A `Begin` took effect. The vote of this group follows as `Voted`.
-    Begun {
-        /// The transaction.
-        txn: TxnId,
-        /// The attempt.
-        attempt: Attempt,
-    },
+    Begun { txn: TxnId, attempt: Attempt },
     /// A `Begin` had no effect: it is stale, or another attempt of the transaction is in progress.
-    Void {
-        /// The transaction.
-        txn: TxnId,
-        /// The attempt.
-        attempt: Attempt,
-    },
+    Void { txn: TxnId, attempt: Attempt },
     /// A `Begin` had no effect, because its user may not do this.
-    Denied {
-        /// The transaction.
-        txn: TxnId,
-        /// The attempt.
-        attempt: Attempt,
-    },
+    Denied { txn: TxnId, attempt: Attempt },
     /// A `Begin` found an existing outcome of the id (or a conflict with other content), and began nothing.
     Known {
-        /// The transaction.
         txn: TxnId,
-        /// The attempt.
         attempt: Attempt,
-        /// The outcome.
         outcome: Outcome,
         /// Whether the id had this outcome before this `Begin`. False for a conflict, which is not an outcome of the
         /// id.
@@ -106,13 +84,10 @@ pub enum TxnOutput {
     },
     /// The vote of this group, as coordinator or participant. Repeated when the `Prepare` is repeated.
     Voted {
-        /// The transaction.
         txn: TxnId,
-        /// The attempt.
         attempt: Attempt,
-        /// The vote.
         vote: VoteKind,
-        /// The group's age counter.
+        /// The group's Lamport clock for the ages of transactions.
         counter: u64,
         /// When the vote was given.
         at: Moment,
@@ -120,19 +95,11 @@ pub enum TxnOutput {
         values: Vec<OperationReply>,
     },
     /// This group's part waits for an account or a lock, as coordinator or participant. The vote follows later.
-    Queued {
-        /// The transaction.
-        txn: TxnId,
-        /// The attempt.
-        attempt: Attempt,
-    },
+    Queued { txn: TxnId, attempt: Attempt },
     /// The decision of this group as coordinator. Only the first decision yields this output.
     Decided {
-        /// The transaction.
         txn: TxnId,
-        /// The attempt.
         attempt: Attempt,
-        /// The decision.
         verdict: Verdict,
         /// The leader that proposed the decision. Only this one may report the outcome as new to the client.
         leader: Ballot,
@@ -144,12 +111,7 @@ pub enum TxnOutput {
     /// A pending transfer between two groups has expired and must be ended in both. Repeated until that has happened.
     Due(Expire),
     /// A `Resolve` is applied here, now or earlier, and must be acknowledged.
-    Resolved {
-        /// The transaction.
-        txn: TxnId,
-        /// The attempt.
-        attempt: Attempt,
-    },
+    Resolved { txn: TxnId, attempt: Attempt },
     /// The votes of this group on a bundle. Repeated when the `Bundle` is repeated.
     BundleVoted(BundleVote),
     /// The end of a bundle is applied here, now or earlier. Contains the transfers, for a target that has no record of
@@ -162,9 +124,7 @@ pub enum TxnOutput {
 /// A bundle that is prepared here and has not ended.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PreparedBundle {
-    /// The bundle.
     pub bundle: Bundle,
-    /// The votes of this group.
     pub vote: BundleVote,
 }
 
@@ -172,11 +132,8 @@ pub struct PreparedBundle {
 /// decision.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CoordinatedTxn {
-    /// The transaction.
     pub txn: TxnId,
-    /// The attempt.
     pub attempt: Attempt,
-    /// Its age.
     pub age: Age,
     /// All participating groups, this one first.
     pub participants: Participants,
@@ -216,9 +173,7 @@ wire_struct!(CoordinatedTxn {
 /// however long that takes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct InDoubt {
-    /// The transaction.
     pub txn: TxnId,
-    /// The attempt.
     pub attempt: Attempt,
     /// The moment of its yes vote; while it waits, that of its arrival.
     pub since: Moment,

@@ -15,7 +15,6 @@ use crate::section::{InvalidRow, SectionRows};
 /// Maximum number of stored bytes; the oldest replies are removed first.
 const LIMIT: usize = 16 * 1024 * 1024;
 
-/// A transaction and its replies.
 #[derive(Clone)]
 pub(crate) struct StoredReplies {
     pub(crate) txn: TxnId,
@@ -174,7 +173,6 @@ impl ReplyCache {
     }
 }
 
-/// The replies in a snapshot.
 pub(crate) struct RepliesSnapshot(Fifo<StoredReplies>);
 
 impl SectionRows for RepliesSnapshot {

@@ -156,11 +156,11 @@ fn committed(record: &CoordinatedTxn) -> SalvagedAttempt {
 pub struct LostRows {
     /// The kind of rows, such as `postings`.
     pub what: String,
-    /// Their number.
+    /// The number of rows.
     pub count: u64,
     /// The lowest timestamp that they may have.
     pub from: Timestamp,
-    /// The greatest one.
+    /// The greatest timestamp that they may have.
     pub to: Timestamp,
 }
 wire_struct!(LostRows { what, count, from, to });
@@ -172,7 +172,6 @@ pub(crate) struct KeyTable {
     /// copies.
     pub(crate) version: (Timestamp, u64),
     pub(crate) rows: Vec<(Key, Value)>,
-    /// Their recent changes.
     pub(crate) changes: Vec<Change>,
     /// For each queue of these: the greatest timestamp that it has dropped, and the keys that those changes may have
     /// had.

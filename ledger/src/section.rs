@@ -12,15 +12,12 @@ pub(crate) type InvalidRow = &'static str;
 
 /// The rows of a section.
 pub(crate) trait SectionRows: Send + Sync {
-    /// The number of parts.
     fn parts(&self) -> usize {
         1
     }
 
-    /// The number of rows in a part.
     fn len(&self, part: usize) -> usize;
 
-    /// Appends an encoded row.
     fn encode(&self, part: usize, row: usize, out: &mut Vec<u8>);
 
     /// Adds a row to the digest of the state. Not needed if the table maintains the sum itself.

@@ -154,7 +154,6 @@ impl LedgerState {
         LedgerState::new(seed, genesis.limits, Shards::new(seed, genesis, parts), parts)
     }
 
-    /// Read access to the state.
     pub fn view(&self) -> LedgerView<'_> {
         LedgerView { state: self }
     }
@@ -189,12 +188,10 @@ impl LedgerState {
         self.clock.applied
     }
 
-    /// The replicated log time.
     pub fn time(&self) -> LogTime {
         self.clock.time
     }
 
-    /// The replicated date.
     pub fn date(&self) -> Date {
         self.clock.date
     }

@@ -86,22 +86,18 @@ impl Users {
         number
     }
 
-    /// The author of a command with this grant.
     pub(crate) fn author(&mut self, grant: Grant) -> Author {
         Author { number: self.number(grant.user()), grant }
     }
 
-    /// The user with this number.
     pub(crate) fn name(&self, UserNumber(number): UserNumber) -> Option<&UserName> {
         self.names.get((number as usize).checked_sub(1)?)
     }
 
-    /// The rows of a snapshot.
     pub(crate) fn snapshot(&self) -> Vec<(UserNumber, UserName)> {
         (1..).map(UserNumber).zip(self.names.iter().cloned()).collect()
     }
 
-    /// Adds all users to a digest.
     pub(crate) fn digest(&self, sum: &mut DigestSum) {
         for row in &self.snapshot() {
             row.digest(sum);

@@ -31,7 +31,6 @@ pub(crate) struct EntryBudget {
 }
 
 impl EntryBudget {
-    /// Whether a user has steps left.
     pub(crate) fn has_steps_for(&self, user: UserNumber) -> bool {
         planted!(Bug::BudgetWithoutEnd => return true, else {});
         self.total < STEPS_PER_USER || self.users.get(&user).is_none_or(|steps| *steps < STEPS_PER_USER)
@@ -46,7 +45,6 @@ impl EntryBudget {
         is_admitted
     }
 
-    /// Counts a user's work.
     pub(crate) fn charge(&mut self, user: UserNumber, steps: usize) {
         if steps > 0 {
             *self.users.or_insert(user, 0) += steps;

@@ -41,7 +41,6 @@ const NO_OVERFLOW: &str = "a granted effect cannot overflow the in-doubt sums";
 /// What a waiting operation needs from an account.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitingClaim {
-    /// Its age.
     pub(crate) txn_age: TxnAge,
     /// The headroom that it needs for debits.
     pub(crate) debit: u128,
@@ -115,11 +114,11 @@ struct OtherOperations {
     prepared: SmallMap<TxnAge, ()>,
     /// The number of prepared transactions that change the account.
     writers: usize,
-    /// The number that read it.
+    /// The number of in-doubt transactions that read the account.
     readers: usize,
     /// The number that close, open or update it.
     reconfigurations: usize,
-    /// The number that update it.
+    /// The number of in-doubt transactions that update the account.
     updates: usize,
     /// The operations waiting here, in queue order.
     claims: BTreeMap<QueuePosition, WaitingClaim>,
@@ -138,7 +137,6 @@ impl AccountInDoubt {
         self.others.as_deref().is_some_and(predicate)
     }
 
-    /// All amounts in doubt.
     fn sums(&self) -> InDoubtSums {
         let PlainSums { debits, credits } = self.plain_sums;
         let nets = |takes, grants| NetChange { takes, frees: 0, grants };
@@ -147,7 +145,6 @@ impl AccountInDoubt {
         self.others.as_ref().map_or(plain, |others| plain.checked_add(others.sums).expect(NO_OVERFLOW))
     }
 
-    /// Adds a plain effect that was granted.
     fn add_plain(&mut self, effect: &AccountEffect) {
         let PlainSums { debits, credits } = self.plain_sums;
         self.plain_sums.debits = debits.checked_add(effect.debit.grows).expect(NO_OVERFLOW);

@@ -14,7 +14,6 @@ use crate::shards::{AccountRef, Shards};
 /// in-doubt operations fit 128 bits, because they were checked for overflow; `frees` and `grants` together need not.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) struct NetChange {
-    /// The headroom that it takes.
     pub(super) takes: u128,
     /// The headroom that it adds by releasing amounts on the limited side.
     pub(super) frees: u128,
@@ -57,15 +56,11 @@ impl NetChange {
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct AccountEffect {
     pub(crate) place: AccountRef,
-    /// The change of its debits.
     pub(crate) debit: SideChange,
-    /// The change of its credits.
     pub(crate) credit: SideChange,
-    /// Whether the account is read.
     pub(crate) read: bool,
     /// Whether the account is closed, opened or updated, which requires that nothing else is in doubt.
     pub(crate) reconfigured: bool,
-    /// Whether it is updated.
     pub(crate) updated: bool,
     /// Whether that update forces its debits.
     pub(crate) forced: bool,
@@ -93,7 +88,6 @@ impl AccountEffect {
         }
     }
 
-    /// Whether it changes the account.
     pub(crate) fn writes(&self) -> bool {
         self.reconfigured || !self.debit.is_none() || !self.credit.is_none()
     }
@@ -197,7 +191,6 @@ pub(crate) enum WaitPoint {
 /// Everything that an operation needs in this group before it can proceed.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct LockSet {
-    /// Its effects on accounts.
     pub(crate) effects: AccountEffects,
     /// Its locks, one for each key or range; none for transfers.
     locks: Vec<Lock>,
@@ -234,7 +227,6 @@ impl LockSet {
         accounts.into_iter().chain(parts.into_iter().map(WaitPoint::Part))
     }
 
-    /// Whether it needs nothing.
     pub(crate) fn is_empty(&self) -> bool {
         self.effects.as_slice().is_empty() && self.locks.is_empty()
     }

@@ -32,13 +32,11 @@ const WAITING_LIMIT: usize = 4096;
 pub(crate) enum Lock {
     /// Reads a key. Others may read it, too.
     Shared(Key),
-    /// Writes a key.
     Exclusive(Key),
     /// Reads all keys in a range.
     Range(Scan),
     /// Begins or ends a pending transfer.
     Pending(TxnId),
-    /// Creates an account.
     Account(AccountId),
 }
 
@@ -48,7 +46,6 @@ pub(crate) enum Lock {
 pub(crate) struct PartId(u64);
 
 impl PartId {
-    /// The part of a key.
     pub(crate) fn of(key: &Key) -> PartId {
         PartId(key.part_hash())
     }
@@ -194,7 +191,6 @@ impl<O: Copy + Ord> LockIndex<O> {
     }
 }
 
-/// The locks of one part.
 #[derive(Clone, Default)]
 struct PartLocks {
     held: LockIndex<TxnAge>,
@@ -220,7 +216,6 @@ impl PartLocks {
     }
 }
 
-/// The locks of a group.
 #[derive(Clone)]
 pub(crate) struct Locks {
     parts: Table<PartId, Box<PartLocks>>,
@@ -282,7 +277,6 @@ impl Locks {
         }
     }
 
-    /// Releases the locks of a transaction.
     pub(crate) fn release(&mut self, locks: &[Lock], txn_age: TxnAge) {
         planted!(Bug::LocksNotHeld => return, else {});
         for lock in locks {

@@ -19,7 +19,6 @@ wire_struct!(TxnAge { age, txn });
 pub(crate) enum PriorityClass {
     /// A read, which waits until nothing in its account is in doubt.
     Read,
-    /// A prepare.
     Prepare,
     /// An operation within this group.
     Local,
@@ -42,10 +41,8 @@ impl Decode for PriorityClass {
     }
 }
 
-/// A position in the queue.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(crate) struct QueuePosition {
-    /// The priority.
     pub(crate) class: PriorityClass,
     /// A sequence number, in the order of arrival.
     pub(crate) arrival: u64,

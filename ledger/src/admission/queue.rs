@@ -31,7 +31,6 @@ const BYTES_LIMIT: usize = 32 * 1024 * 1024;
 /// The recipient of a result.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Requester {
-    /// The client's command.
     pub(crate) command: CommandRef,
     /// The index in its batch.
     pub(crate) index: u32,
@@ -108,12 +107,10 @@ impl Decode for QueuedKind {
     }
 }
 
-/// A waiting operation.
 #[derive(Clone, Debug)]
 pub(crate) struct QueuedOperation {
     pub(crate) kind: QueuedKind,
     pub(crate) txn_age: TxnAge,
-    /// When it expires.
     pub(crate) deadline: LogTime,
     /// The accounts and locks that it waits for.
     pub(crate) blockers: LockSet,
@@ -123,7 +120,6 @@ pub(crate) struct QueuedOperation {
 wire_struct!(QueuedOperation { kind, txn_age, deadline, blockers, requesters });
 
 impl QueuedOperation {
-    /// Adds the operation to a digest.
     pub(crate) fn digest(&self, position: QueuePosition, sum: &mut DigestSum) {
         // The blockers are derived from the rest of the state.
         let QueuedOperation { kind, txn_age, deadline, blockers: _, requesters } = self;
@@ -212,7 +208,6 @@ impl WaitQueue {
         self.waiters.len()
     }
 
-    /// The number of waiting prepares.
     pub(crate) fn prepares_len(&self) -> usize {
         self.waiters.len() - self.by_id.len() - self.reads.len()
     }
@@ -225,13 +220,11 @@ impl WaitQueue {
         assert!(self.bytes == 0 || !self.waiters.is_empty(), "only waiting transactions take memory");
     }
 
-    /// The position of the next operation with this priority.
     pub(crate) fn next_position(&mut self, class: PriorityClass) -> QueuePosition {
         self.arrivals += 1;
         QueuePosition { class, arrival: self.arrivals }
     }
 
-    /// Adds an operation at its position.
     pub(crate) fn insert(&mut self, position: QueuePosition, waiter: QueuedOperation) {
         assert!(!self.is_exhausted(), "the queue is not full");
         let before = match &waiter.kind {
@@ -252,7 +245,6 @@ impl WaitQueue {
         assert!(before.is_none(), "each waiting operation has its own position");
     }
 
-    /// Removes the operation at a position.
     pub(crate) fn remove(&mut self, position: QueuePosition) -> Option<QueuedOperation> {
         let waiter = Arc::unwrap_or_clone(self.waiters.remove(&position)?);
         assert!(self.expiry.remove(&(waiter.deadline, position)), "every waiting operation expires");
@@ -277,7 +269,6 @@ impl WaitQueue {
         Some(waiter)
     }
 
-    /// The operation at a position.
     pub(crate) fn get(&self, position: QueuePosition) -> Option<&QueuedOperation> {
         self.waiters.get(&position).map(|waiter| &**waiter)
     }
@@ -326,7 +317,6 @@ impl WaitQueue {
         }
     }
 
-    /// The earliest deadline.
     pub(crate) fn next_expiry(&self) -> Option<LogTime> {
         self.expiry.first().map(|(deadline, _)| *deadline)
     }
@@ -359,7 +349,6 @@ impl WaitQueue {
         waiters.iter().map(|(position, waiter)| (*position, Arc::clone(waiter))).collect()
     }
 
-    /// All waiting prepares.
     pub(crate) fn prepares(&self) -> impl Iterator<Item = (QueuePosition, TxnId)> {
         self.waiters.iter().filter_map(|(position, waiter)| match &waiter.kind {
             QueuedKind::Prepare(txn) => Some((*position, *txn)),

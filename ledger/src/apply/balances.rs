@@ -67,7 +67,6 @@ impl BalanceLegs {
         self.add_at(shards, (*debit, *credit), transfer, [0, 0, transfer.amount]);
     }
 
-    /// Adds a reservation.
     pub(super) fn reserve(&mut self, scope: ShardScope<'_>, transfer: &Transfer) {
         self.add(scope, transfer, [transfer.amount, 0, 0]);
     }

@@ -34,7 +34,6 @@ pub(crate) struct BatchBuffers {
     places: Vec<[AccountLookup; 2]>,
 }
 
-/// The transfers of one command.
 #[derive(Clone)]
 pub(crate) struct TransferBatch {
     command: CommandRef,
@@ -83,7 +82,6 @@ impl TransferBatch {
 /// response for one more transaction's replies of any size.
 const REPLY_BYTES_LIMIT: usize = 512 * 1024;
 
-/// The transactions of one command.
 #[derive(Clone)]
 pub(crate) struct TransactionBatch {
     command: CommandRef,
@@ -137,7 +135,6 @@ impl TransactionBatch {
     }
 }
 
-/// The new accounts of one command.
 #[derive(Clone)]
 pub(crate) struct AccountBatch {
     command: CommandRef,

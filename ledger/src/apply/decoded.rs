@@ -42,7 +42,6 @@ const COMMANDS_TAG: u64 = 2;
 #[derive(Clone)]
 pub(crate) struct DecodedTransaction {
     pub(super) transaction: Arc<Transaction>,
-    /// The digest of its content.
     pub(super) digest: ContentDigest,
     /// If it was decoded ahead at its home: its record, for the case that it commits at the date of its entry.
     pub(crate) record: Option<Arc<EncodedRecord>>,
@@ -61,7 +60,6 @@ impl DecodedTransaction {
 #[derive(Clone)]
 pub(crate) struct DecodedAction {
     pub(super) action: Action,
-    /// The digest of its content.
     pub(super) digest: ContentDigest,
     /// See [`DecodedTransaction::record`].
     pub(super) record: Option<Arc<EncodedRecord>>,
@@ -72,7 +70,7 @@ struct CachedTransaction {
     /// The end offset of its command, minus the bytes from this transaction to the end of the body. A `Begin` or
     /// `Prepare` counts from its last byte. So a key lies within its command, and keys are unique and ascending.
     key: usize,
-    /// Its size in the entry.
+    /// Its size in the entry, in bytes.
     len: usize,
     decoded: DecodedTransaction,
 }

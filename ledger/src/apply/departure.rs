@@ -37,7 +37,6 @@ use crate::state::LedgerState;
 const COPYING: DeparturePhase = DeparturePhase::Copying(Nothing {});
 const ALL_SKIPPED: DeparturePhase = DeparturePhase::Cancelled(CancelReason::AllSkipped);
 
-/// An output for the mover.
 pub(super) fn mover_output(output: MoveOutput) -> ApplyOutput {
     ApplyOutput::Txn(TxnOutput::Move(output))
 }

@@ -61,7 +61,6 @@ pub(crate) struct EntryCursor {
     buffers: BatchBuffers,
 }
 
-/// A decoded command.
 #[derive(Clone)]
 struct DecodedCommand {
     command_ref: CommandRef,
@@ -153,7 +152,6 @@ impl EntryCursor {
         if self.remaining == 0 { reader.finish() } else { Ok(()) }
     }
 
-    /// The buffers, for the next entry.
     pub(crate) fn into_buffers(self) -> BatchBuffers {
         self.buffers
     }
@@ -195,7 +193,6 @@ impl EntryCursor {
     }
 }
 
-/// An output for the client that sent `command`.
 pub(crate) fn client_output(command: CommandRef, result: CommandResult) -> ApplyOutput {
     ApplyOutput::Client(ClientOutput { command, result })
 }
@@ -271,7 +268,6 @@ impl LedgerState {
         }
     }
 
-    /// Completes an entry.
     pub(crate) fn end_entry(&mut self) {
         self.admission.check();
         self.admission.budget = EntryBudget::default();

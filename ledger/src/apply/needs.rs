@@ -42,7 +42,6 @@ pub(super) struct LockSetBuilder<'a> {
 
 const OVERFLOW: OperationError = OperationError::Rejected(Rejection::new(Reason::Overflow));
 
-/// A rejection that this account causes.
 fn rejected_by(reason: Reason, account: AccountId) -> OperationError {
     OperationError::Rejected(Rejection::new(reason).or(RejectionCause::Account(account)))
 }

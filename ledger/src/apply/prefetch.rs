@@ -138,7 +138,6 @@ pub(super) struct CacheWarmer<'a> {
 }
 
 impl<'a> CacheWarmer<'a> {
-    /// For `count` transactions.
     pub(super) fn new(state: &'a LedgerState, count: usize) -> CacheWarmer<'a> {
         let ids = Vec::with_capacity(count);
         CacheWarmer { state, ids, new: Vec::with_capacity(count), ending: Vec::new(), deciding: Vec::new() }

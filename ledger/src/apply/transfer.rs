@@ -30,7 +30,6 @@ use crate::shards::scope::visible_to;
 use crate::state::LedgerState;
 use crate::users::{Author, Stamp, UserNumber};
 
-/// The result of submitting a transfer.
 pub(crate) enum SubmitResult {
     /// The transfer has just committed.
     Committed,
@@ -64,7 +63,6 @@ pub(crate) enum OperationError {
 }
 
 impl OperationError {
-    /// Changes the rejection, if it is one.
     pub(super) fn map(self, change: impl FnOnce(Rejection) -> Rejection) -> OperationError {
         if let OperationError::Rejected(rejection) = self { OperationError::Rejected(change(rejection)) } else { self }
     }

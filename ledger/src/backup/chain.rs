@@ -45,7 +45,6 @@ pub enum BackupCorruption {
     /// Reading it needs a machine with at least this many GiB of memory.
     #[error("is too large for this machine: reading it needs at least {0} GiB of memory")]
     TooLarge(u64),
-    /// It has the id of another backup.
     #[error("belongs to another backup")]
     Foreign,
     /// It has another number, or another predecessor.
@@ -62,11 +61,8 @@ pub enum BackupCorruption {
 /// The framing of every object. Its layout is the same in every format version.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Envelope {
-    /// The format version of the content.
     pub format_version: u8,
-    /// Whether the content is encrypted.
     pub is_encrypted: bool,
-    /// The content.
     pub content: Bytes,
 }
 
@@ -146,7 +142,6 @@ pub fn unpack<T: Decode>(bytes: &[u8], limit: u32) -> Result<T, BackupCorruption
 pub struct BackupHeader {
     /// Random, so that objects of two backups of one cluster cannot be mixed.
     pub id: u128,
-    /// The cluster.
     pub cluster: ClusterId,
     /// The state before its first change.
     pub origin: StreamOrigin,
@@ -198,7 +193,6 @@ wire_struct!(UsersLocation { object, confirmed });
 /// A unit of a backup's content.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum BackupPart {
-    /// The next changes.
     Changes(ChangeBatch),
     /// The answer to [`BackupTip::next_scan`]. It is at least as new as the changes before it, and later changes
     /// replace its values.
@@ -319,7 +313,6 @@ pub struct PackedParts {
     parts: Vec<Bytes>,
     /// The latest batch without rows since the last part. It covers the earlier empty batches, too.
     idle: Option<BackupPart>,
-    /// The size of the parts in bytes.
     pub bytes: usize,
 }
 
@@ -391,7 +384,6 @@ pub struct BackupTip {
     pub newest: Timestamp,
     /// Its `end` at the last check; 0 before the first.
     pub checked: Timestamp,
-    /// The state of its keys.
     pub keys: KeyState,
 }
 wire_struct!(BackupTip { end, complete, newest, checked, keys });

@@ -25,19 +25,16 @@ pub enum ReplayError {
     /// A transaction cannot follow those before it.
     #[error("transaction {txn} at timestamp {}: {fault}", at.0)]
     Impossible {
-        /// Its timestamp.
         at: Timestamp,
-        /// Its id.
         txn: TxnId,
-        /// The rule that it breaks.
+        /// The rule that the transaction breaks.
         fault: String,
     },
     /// The changes lead to another state than the cluster had.
     #[error("the changes below timestamp {} do not lead to the {what} that the cluster had then", cut.0)]
     Differs {
-        /// The cut of the check.
         cut: Timestamp,
-        /// The part of the state.
+        /// The part of the state that differs.
         what: &'static str,
     },
 }
@@ -48,9 +45,9 @@ pub enum ReplayError {
 pub struct LatePostings {
     /// The number of their transactions.
     pub transactions: u64,
-    /// The first of these.
+    /// The first of these transactions.
     pub first: TxnId,
-    /// The timestamp of the last.
+    /// The timestamp of the last of them.
     pub last_at: Timestamp,
 }
 wire_struct!(LatePostings { transactions, first, last_at });
@@ -239,7 +236,6 @@ impl Replay {
             && transaction.first().is_none_or(|first| !self.is_late(rows(), first.at.date))
     }
 
-    /// An account.
     pub fn account(&self, id: AccountId) -> Option<&Account> {
         self.account_indexes.get(&id).map(|index| &self.accounts[*index].0)
     }
@@ -264,7 +260,6 @@ impl Replay {
         self.holds.values().map(|(hold, by)| (hold, by.as_ref()))
     }
 
-    /// An open hold, by its id.
     pub fn open_hold(&self, id: TxnId) -> Option<&PendingTransfer> {
         self.holds.get(&id).map(|(hold, _)| hold)
     }

@@ -14,12 +14,10 @@ use super::chain::{BackupPart, BackupTip, FIRST_TIMESTAMP, KeyState};
 
 /// Replays the parts of a backup. Its memory grows with the accounts, open holds and keys, but not with the history.
 pub struct Verifier {
-    /// The books so far.
     pub books: Replay,
     layout: Layout,
     /// The first and last cut of each period with valid keys. The ledger alone can be restored at every cut.
     pub periods: Vec<(Timestamp, Timestamp)>,
-    /// The number of transactions.
     pub transactions: u64,
     /// The number of checks that have matched.
     pub checks: u64,
@@ -30,7 +28,6 @@ wire_struct!(Verifier { books, layout, periods, transactions, checks });
 /// amounts do.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct LedgerSums {
-    /// The number of accounts.
     pub accounts: u64,
     /// The posted debits, which equal the posted credits; `None` beyond 128 bits.
     pub posted: Option<u128>,

@@ -35,7 +35,6 @@ const ENDED_BYTES: usize = 8 << 20;
 const DONE: CatalogResult = CatalogResult::Done(Nothing {});
 const INVALID: CatalogResult = CatalogResult::Invalid(Nothing {});
 
-/// A row of the catalog in a snapshot.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum CatalogRow {
     /// The settings, unless they are the defaults.
@@ -46,11 +45,9 @@ pub enum CatalogRow {
     Rest((ShardId, Cooldown)),
     /// The oldest configuration, or the next difference.
     Configuration(Arc<Configuration>),
-    /// An event.
     Event(Arc<ClusterEvent>),
     /// The last deliberate transfer of a group's leadership.
     LeaderMove((GroupId, Date)),
-    /// The access list.
     Access(Arc<AccessList>),
 }
 wire_enum!(CatalogRow {
@@ -62,11 +59,9 @@ wire_enum!(CatalogRow {
 pub struct Catalog {
     /// The settings.
     pub policy: Policy,
-    /// The marks of nodes.
     pub marks: BTreeMap<NodeId, NodeMarker>,
     /// When each group's leadership was last moved on purpose, by an operator or an event.
     pub leader_moves: BTreeMap<GroupId, Date>,
-    /// The newest configurations.
     pub configurations: Configurations,
     /// The access list, once an admin has submitted one to this group. The cluster's first list is in no log.
     pub access: Option<Arc<AccessList>>,
@@ -79,7 +74,6 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// An event, if it is kept.
     pub fn event(&self, number: u64) -> Option<&Arc<ClusterEvent>> {
         self.open.get(&number).or_else(|| self.ended.get(&number))
     }

@@ -20,7 +20,6 @@ fn shard(shard: u16, from: u16, to: u16) -> Goal {
     Goal::Move(MoveGoal { shard: ShardId(shard), from: GroupId(from), to: GroupId(to) })
 }
 
-/// The goal of changing a group's members.
 fn members(group: u16) -> Goal {
     Goal::Members(MembersGoal { group: GroupId(group), roles: vec![(NodeId(1), None)], even: false })
 }

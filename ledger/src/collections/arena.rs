@@ -112,7 +112,6 @@ impl<T, const CHUNK: usize> FrozenArena<T, CHUNK> {
         ((first + shared) * CHUNK).clamp(position, self.len)
     }
 
-    /// The chunks, in order.
     pub(crate) fn into_chunks(self) -> impl Iterator<Item = Arc<Vec<T>>> {
         self.chunks.into_iter()
     }

@@ -15,7 +15,6 @@ pub(crate) enum Chunk<T> {
 }
 
 impl<T: Clone> Chunk<T> {
-    /// An empty chunk with capacity for `rows` rows.
     pub(crate) fn with_capacity(rows: usize) -> Chunk<T> {
         Chunk::Owned(Vec::with_capacity(rows))
     }

@@ -31,7 +31,6 @@ impl<T> Fifo<T> {
         Fifo { segments: VecDeque::new(), numbers: number..number, last_bytes: 0 }
     }
 
-    /// The numbers of its rows.
     pub(crate) fn numbers(&self) -> Range<u64> {
         self.numbers.clone()
     }
@@ -60,7 +59,6 @@ impl<T: Clone> Fifo<T> {
         rows.make_mut().get_mut((number - *first) as usize)
     }
 
-    /// The oldest row.
     pub(crate) fn front(&self) -> Option<&T> {
         let (first, rows) = self.segments.front()?;
         rows.rows().get((self.numbers.start - first) as usize)

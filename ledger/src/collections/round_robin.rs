@@ -69,7 +69,6 @@ impl<K: Clone + Ord, Q: Queue> RoundRobin<K, Q> {
         self.order.iter().position(may_take).map(|skipped| self.order.rotate_left(skipped)).is_some()
     }
 
-    /// All queues.
     pub fn into_queues(self) -> impl Iterator<Item = Q> {
         self.queues.into_values()
     }

@@ -29,7 +29,6 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// The value of a key.
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
         match self {
             SmallMap::Few(few) => few.iter().find(|(other, _)| other == key).map(|(_, value)| value),
@@ -65,7 +64,6 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// Sets the value of a key.
     pub(crate) fn insert(&mut self, key: K, value: V)
     where
         V: Default,
@@ -73,7 +71,6 @@ impl<K: Ord, V> SmallMap<K, V> {
         *self.or_insert(key, V::default()) = value;
     }
 
-    /// Removes a key and returns its value.
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
         match self {
             SmallMap::Few(few) => few.iter().position(|(other, _)| other == key).map(|index| few.remove(index).1),

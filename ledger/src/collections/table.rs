@@ -30,7 +30,6 @@ impl<K: Eq + Hash, V> Table<K, V> {
         Table { hasher: FixedState::with_seed(seed), parts: (0..parts).map(|_| HashTable::new()).collect(), len: 0 }
     }
 
-    /// The number of rows.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -40,7 +39,6 @@ impl<K: Eq + Hash, V> Table<K, V> {
         self.len == 0
     }
 
-    /// The value of `key`.
     #[inline]
     pub fn get(&self, key: &K) -> Option<&V> {
         // The tables of locks and waiting transactions are mostly empty, and every transfer asks them.
@@ -87,7 +85,6 @@ impl<K: Eq + Hash, V> Table<K, V> {
         &mut entry.or_insert_with(new).into_mut().1
     }
 
-    /// Removes `key` and returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
         let hash = self.hasher.hash_one(key);
         let part = self.part(hash);

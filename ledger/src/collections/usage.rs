@@ -43,7 +43,6 @@ impl<U: Clone + Ord> UsageByUser<U> {
         }
     }
 
-    /// The total amount in use.
     pub(crate) fn total(&self) -> usize {
         self.all
     }
@@ -53,7 +52,6 @@ impl<U: Clone + Ord> UsageByUser<U> {
         self.users.iter().map(|(user, amount)| (user, *amount)).filter(|(_, amount)| *amount > 0)
     }
 
-    /// Adds all amounts of `other`.
     pub(crate) fn add_all(&mut self, other: &UsageByUser<U>) {
         let all = self.all + other.all;
         for (user, amount) in other.owners() {

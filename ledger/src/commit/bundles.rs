@@ -32,11 +32,9 @@ use crate::output::PreparedBundle;
 use crate::section::{InvalidRow, SectionRow};
 use crate::shards::AccountRef;
 
-/// A transfer of a bundle.
 #[derive(Clone, Debug)]
 pub(crate) struct BundledTransfer {
     pub(crate) transfer: Transfer,
-    /// The transfer's checksum.
     pub(crate) checksum: u128,
     /// This group's account, on which the amount is reserved. `None` unless the vote is yes.
     pub(crate) place: Option<AccountRef>,
@@ -102,7 +100,6 @@ impl SectionRow for BundleId {
     }
 }
 
-/// All bundles of a group.
 #[derive(Clone)]
 pub struct Bundles {
     open: BTreeMap<BundleId, Arc<OpenBundle>>,
@@ -256,7 +253,6 @@ impl Bundles {
         self.ended.values().map(|end| BundleEnd::clone(end)).collect()
     }
 
-    /// Adds all bundles to a digest.
     pub(crate) fn digest(&self, sum: &mut DigestSum) {
         for open in self.open.values() {
             BundleRecord(Arc::clone(open)).digest(sum);
@@ -274,7 +270,6 @@ impl Bundles {
         self.transfers().any(|(_, _, bundled)| TxnId::from(&bundled.transfer) == txn)
     }
 
-    /// The rows of a snapshot.
     pub(crate) fn snapshot(&self) -> (Vec<BundleRecord>, Vec<Arc<BundleEnd>>, Vec<BundleId>) {
         // The ids and the count are derived from the rows.
         let Bundles { open, ended, last, ids: _, held: _ } = self;
@@ -344,7 +339,6 @@ pub(crate) fn is_recorded(refusal: BundleRefusal) -> bool {
     matches!(refusal, BundleRefusal::No(reason) if ![Reason::IdConflict, Reason::ZeroId].contains(&reason))
 }
 
-/// The effect of a transfer on its account in this group.
 pub(crate) fn effect(id: BundleId, is_home: bool, transfer: &Transfer, place: AccountRef) -> AccountEffect {
     assert!(id.home != id.target, "a bundle is between two groups");
     if is_home { AccountEffect::debit(place, transfer.amount) } else { AccountEffect::credit(place, transfer.amount) }

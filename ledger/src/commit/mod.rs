@@ -317,7 +317,6 @@ impl CommitRecords {
         self.coordinated.len()
     }
 
-    /// The record of a coordinated transaction.
     pub(crate) fn record(&self, txn: TxnId) -> Option<&CoordinatedTxn> {
         self.coordination(txn).map(|coordination| &coordination.record)
     }
@@ -526,7 +525,6 @@ impl CommitRecords {
         prepared.flat_map(|held| held.needs.effects.as_slice().iter().map(|effect| (held.txn, *effect)))
     }
 
-    /// Adds all records to a digest.
     pub(crate) fn digest(&self, sum: &mut DigestSum) {
         for held in self.participations.unsorted() {
             held.digest(sum);

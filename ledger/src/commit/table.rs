@@ -244,7 +244,6 @@ macro_rules! labels {
         pub enum Row { $($($label),+),+ }
 
         impl Row {
-            /// Every row.
             pub const ALL: &'static [Row] = &[$($(Row::$label),+),+];
 
             /// The row's name, such as `prepare-10`.
@@ -254,7 +253,6 @@ macro_rules! labels {
         }
 
         $(impl $row {
-            /// The row of the tables.
             pub fn row(&self) -> Row {
                 match self { $($row::$variant $(($field))? => Row::$label),+ }
             }
@@ -319,7 +317,6 @@ impl Default for RowCounts {
 }
 
 impl RowCounts {
-    /// Counts the use of a row.
     pub fn add(&mut self, row: Row) {
         self.0[row as usize] += 1;
     }

@@ -6,7 +6,6 @@ use drachma_protocol::time::Date;
 
 use crate::lsm::attribute_index::{IndexKey, Indexed};
 
-/// An attribute of rows.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Attribute {
     /// Selects the postings, pending transfers or balances of an account.

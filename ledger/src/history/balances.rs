@@ -11,7 +11,6 @@ use super::row_owners::RowOrigin;
 use super::{History, count_row_of};
 use crate::lsm::attribute_index::Indexed;
 
-/// The four totals of an account.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct AccountTotals {
     debits_pending: u128,
@@ -109,7 +108,6 @@ impl AccountTotals {
         AccountTotals { debits_pending, debits_posted, credits_pending, credits_posted }
     }
 
-    /// Only posted amounts.
     pub(crate) fn posted(debits_posted: u128, credits_posted: u128) -> AccountTotals {
         AccountTotals { debits_posted, credits_posted, ..AccountTotals::default() }
     }
@@ -120,7 +118,6 @@ impl AccountTotals {
         BalancesAt { debits_pending, debits_posted, credits_pending, credits_posted, ..row }
     }
 
-    /// The totals after a change.
     pub(crate) fn with(mut self, change: &BalanceChange) -> AccountTotals {
         let (pending, posted) = self.side(change);
         *pending = pending.saturating_sub(change.released).saturating_add(change.reserved);
@@ -128,7 +125,6 @@ impl AccountTotals {
         self
     }
 
-    /// The totals before a change.
     pub(crate) fn without(mut self, change: &BalanceChange) -> AccountTotals {
         let (pending, posted) = self.side(change);
         *pending = pending.saturating_sub(change.reserved).saturating_add(change.released);

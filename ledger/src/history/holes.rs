@@ -27,7 +27,6 @@ impl HistoryFileSet<'_> {
         log.len_in(self.0)
     }
 
-    /// The number of files.
     pub fn count(self) -> u64 {
         HistoryLog::ALL.into_iter().map(|log| in_log!(self.0, log, rows => rows.file_count())).sum()
     }
@@ -50,7 +49,6 @@ impl HistoryFileSet<'_> {
         HistoryLog::ALL.into_iter().flat_map(holes_in).collect()
     }
 
-    /// All files, with their pages.
     pub fn layout(self) -> Vec<(HistoryLog, FileLayout)> {
         let files_in = |log| in_log!(self.0, log, rows => rows.layout()).into_iter().map(move |file| (log, file));
         HistoryLog::ALL.into_iter().flat_map(files_in).collect()

@@ -44,7 +44,6 @@ impl LendableFiles {
         self.logs.iter().flat_map(SnapshotRowFiles::iter)
     }
 
-    /// The file with this number.
     pub fn file(&self, number: u64) -> Option<&dyn RowFile> {
         let files = self.by_number.get_or_init(|| self.files().map(|file| (file.number(), file.clone())).collect());
         Some(&**files.get(&number)?)

@@ -43,7 +43,6 @@ impl HistoryLog {
         ["postings", "outcomes", "balances", "transitions", "records"][self as usize]
     }
 
-    /// The number of its rows.
     pub(crate) fn len_in(self, history: &History) -> u64 {
         in_log!(history, self, rows => rows.len())
     }
@@ -114,10 +113,8 @@ fn load<T: LoadableRow>(log: &mut RowLog<T>, row: RowOrGap<T>) -> Result<(), Inv
     Ok(())
 }
 
-/// The position of a row.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct HistoryPosition {
-    /// In which log.
     pub log: HistoryLog,
     /// The number of rows before it.
     pub position: u64,
@@ -197,7 +194,6 @@ impl SectionRows for LinkedHistory {
     }
 }
 
-/// The history in a snapshot.
 pub(crate) struct HistorySnapshot {
     pub(crate) linked: LinkedHistory,
     logs: [RowsSnapshot; LOGS],

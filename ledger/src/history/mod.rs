@@ -56,7 +56,6 @@ use transitions::TransitionRow;
 /// The bytes that a row takes in files, with its index entries.
 pub(crate) const ROW_DISK_BYTES: u64 = 120;
 
-/// The history of a group.
 #[derive(Clone)]
 pub(crate) struct History {
     posted: RowLog<PostedRow>,
@@ -121,12 +120,11 @@ impl History {
         self.rows_by_shard[usize::from(shard.0)]
     }
 
-    /// Replaces that estimate.
+    /// Replaces the estimate of a shard's rows.
     pub(crate) fn set_rows_of(&mut self, shard: ShardId, rows: u64) {
         self.rows_by_shard[usize::from(shard.0)] = rows;
     }
 
-    /// Counts a new row of a shard.
     pub(crate) fn count_row(&mut self, shard: ShardId) {
         let rows = &mut self.rows_by_shard[usize::from(shard.0)];
         *rows = rows.saturating_add(1);
@@ -143,7 +141,6 @@ impl History {
         HistoryLog::ALL.map(|log| in_log!(self, log, rows => rows.stored()))
     }
 
-    /// The posted transfers.
     pub(crate) fn posted(&self) -> &RowLog<PostedRow> {
         &self.posted
     }
@@ -153,7 +150,6 @@ impl History {
         &self.outcomes
     }
 
-    /// The records of names.
     pub(crate) fn records(&self) -> &RowLog<Fragment> {
         &self.records
     }

@@ -56,15 +56,12 @@ impl PriorOutcome {
     }
 }
 
-/// The outcome of an id.
 #[derive(Clone, Debug)]
 pub(crate) struct OutcomeRow {
-    /// The digest of the content.
     pub(crate) digest: ContentDigest,
     /// Whether the outcome applies to any content, because the content is unknown or irrelevant.
     pub(crate) matches_any: bool,
     pub(crate) outcome: Outcome,
-    /// When it was decided.
     pub(crate) at: Moment,
     /// For an operation with its own id: the enclosing transaction, so that no cut separates the two.
     pub(crate) within: Option<TxnId>,
@@ -93,7 +90,6 @@ impl OutcomeRow {
         RowOrigin { log: HistoryLog::Ids, position, period: self.period }
     }
 
-    /// The row as the change stream has it.
     pub(crate) fn to_change(&self, id: TxnId, record: Option<Bytes>) -> OutcomeChange {
         OutcomeChange {
             id,
@@ -110,7 +106,6 @@ impl OutcomeRow {
     }
 }
 
-/// An id with its outcome.
 pub(crate) type OutcomeWithId = (TxnId, OutcomeRow);
 
 impl Indexed for OutcomeWithId {
@@ -162,7 +157,6 @@ impl History {
         self.outcome_by(txn).map(|(outcome, _)| outcome)
     }
 
-    /// The outcome of an id, and its user.
     pub(crate) fn outcome_by(&self, txn: TxnId) -> Option<(Outcome, UserNumber)> {
         Some(match self.find(txn)? {
             StoredOutcome::Row(row) => (row.outcome, row.by),

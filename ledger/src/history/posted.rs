@@ -17,7 +17,6 @@ use crate::history::attribute::Attribute;
 use crate::lsm::attribute_index::Indexed;
 use crate::users::UserNumber;
 
-/// A posted transfer.
 #[derive(Clone, Copy)]
 pub(crate) struct PostedRow {
     pub(crate) posted: PostedTransfer,

@@ -44,7 +44,6 @@ const REFUNDED_ROWS: u64 = 160;
 /// A part of an encoded record.
 #[derive(Clone)]
 pub(crate) struct Fragment {
-    /// The home of the name.
     pub(super) home: AccountId,
     /// The position and the ownership period of the outcome's row.
     outcome: (u64, u64),

@@ -72,13 +72,10 @@ pub(crate) trait Indexed {
     /// A value by which rows are indexed.
     type Attribute: IndexKey;
 
-    /// The row's attributes.
     fn attributes(&self) -> impl Iterator<Item = Self::Attribute>;
 
-    /// The row's date.
     fn date(&self) -> Date;
 
-    /// The row's effective date.
     fn effective(&self) -> Date {
         self.date()
     }
@@ -127,10 +124,8 @@ pub(crate) struct AttributeIndex {
     dates: DateTree,
 }
 
-/// A search for rows.
 #[derive(Clone, Debug)]
 pub(crate) struct RowQuery<A> {
-    /// The attribute that the rows must have.
     pub(crate) attribute: A,
     /// The ledgers of the rows; `None` for all.
     pub(crate) ledgers: Option<Vec<u32>>,
@@ -140,11 +135,9 @@ pub(crate) struct RowQuery<A> {
     pub(crate) dated: DateBasis,
     /// Whether to return the newest rows first instead of the oldest.
     pub(crate) newest_first: bool,
-    /// Maximum number of rows.
     pub(crate) limit: usize,
 }
 
-/// A page of rows.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) struct RowMatches<T> {
     /// In the requested order.
@@ -240,7 +233,6 @@ impl AttributeIndex {
         self.runs.drain(..CHUNKS_PER_BATCH);
     }
 
-    /// Replaces the file of a batch.
     pub(super) fn replace_flushed(&mut self, batch: usize, attributes: Arc<FlushedAttributes>) {
         self.dates.replace_flushed(batch, attributes.dates.clone());
         self.flushed.replace(batch, attributes);

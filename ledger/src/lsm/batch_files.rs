@@ -28,7 +28,7 @@ impl<T: AsRef<PagedFile>> BatchFiles<T> {
         self.len == 0
     }
 
-    /// The size of all files.
+    /// The size of all files, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -46,7 +46,6 @@ impl<T: AsRef<PagedFile>> BatchFiles<T> {
         self.range(0..self.len)
     }
 
-    /// The numbers of the files.
     pub(super) fn numbers(&self) -> impl Iterator<Item = u64> {
         self.parts.iter().flat_map(|part| part.iter().map(|(number, _)| *number))
     }

@@ -18,7 +18,6 @@ pub(super) struct Probe {
 }
 
 impl Probe {
-    /// The probe for the id with this hash.
     #[inline]
     pub(super) fn new(hash: u64) -> Probe {
         Probe { hash, bits: bits(hash) }
@@ -51,7 +50,6 @@ impl BloomFilter {
         })
     }
 
-    /// Encodes the filter.
     pub(super) fn to_bytes(&self) -> Bytes {
         let blocks: Vec<_> = self.blocks.iter().map(|block| block.0.map(u64::to_be_bytes)).collect();
         blocks.into_flattened().into_flattened().into()

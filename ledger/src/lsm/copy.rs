@@ -48,7 +48,6 @@ pub trait CopyStore {
     /// Removes a file, if it exists.
     fn remove(&mut self, name: CopyName) -> Result<()>;
 
-    /// Removes all files.
     fn clear(&mut self) -> Result<()>;
 }
 

@@ -197,7 +197,6 @@ impl DateTree {
         DateTree { rows_per_run: rows_per_run as u64, flushed: Vec::new(), recent: Vec::new(), summaries: Vec::new() }
     }
 
-    /// The bounds of the newest run, which has this number.
     #[inline]
     pub(super) fn newest_run(&mut self, run: usize) -> &mut DateBounds {
         let index = run - self.flushed.len() * FANOUT;

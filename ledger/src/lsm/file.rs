@@ -124,12 +124,9 @@ impl MemoryDevice {
     }
 }
 
-/// A file in memory.
 #[derive(Clone, Debug)]
 pub struct MemoryFile {
-    /// The file's number.
     pub number: u64,
-    /// The content.
     pub bytes: Vec<u8>,
 }
 
@@ -168,7 +165,6 @@ impl RowFile for MemoryFile {
 const VERSION: u16 = 3;
 /// Bytes collected before a write.
 const WRITE_BUFFER_BYTES: usize = 256 * 1024;
-/// The size of a checksum in bytes.
 const CHECKSUM_BYTES: usize = 8;
 /// The size of the checksum and the version with which an index begins.
 const INDEX_HEAD: usize = CHECKSUM_BYTES + size_of::<u16>();
@@ -233,7 +229,6 @@ impl std::ops::Deref for Page {
     }
 }
 
-/// The pages of a file.
 pub(crate) struct PagedFile {
     /// Empty if the file or its index cannot be read.
     ends: Box<[u64]>,
@@ -330,7 +325,7 @@ impl PagedFile {
         &self.file
     }
 
-    /// The size of the file.
+    /// In bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -344,7 +339,6 @@ impl PagedFile {
         self.is_compressed
     }
 
-    /// Whether a repair has written the file.
     pub(super) fn is_repair(&self) -> bool {
         self.is_repair
     }
@@ -548,7 +542,6 @@ fn checksum(file: &dyn RowFile, page: usize, content: &[u8]) -> [u8; CHECKSUM_BY
     xxh3_64_with_seed(content, seed(file.number(), page)).to_be_bytes()
 }
 
-/// Writes a file of pages.
 pub(super) struct PageWriter<'a, D: RowDevice> {
     device: &'a mut D,
     file: D::File,
@@ -560,7 +553,6 @@ pub(super) struct PageWriter<'a, D: RowDevice> {
 }
 
 impl<'a, D: RowDevice> PageWriter<'a, D> {
-    /// Creates the file.
     pub(super) fn new(device: &'a mut D, is_compressed: bool) -> Result<PageWriter<'a, D>, D::Error> {
         let file = device.create()?;
         Ok(PageWriter {
@@ -585,7 +577,6 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
         self.ends.push(self.written + self.buffer.len() as u64);
     }
 
-    /// Appends a page.
     pub(super) fn push(&mut self, content: &[u8]) -> Result<(), D::Error> {
         let compressed = self.is_compressed.then(|| lz4_flex::block::compress_prepend_size(content));
         let content = compressed.as_deref().unwrap_or(content);

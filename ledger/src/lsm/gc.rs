@@ -65,7 +65,6 @@ pub enum GcStep {
     Ended(GcCost),
 }
 
-/// The rows of a batch.
 #[derive(Clone)]
 enum Batch {
     Files(Arc<PagedFile>, Arc<FlushedAttributes>),

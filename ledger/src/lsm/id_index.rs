@@ -169,7 +169,6 @@ impl IdRun {
         self.entries_from(page).skip_while(move |entry| entry.0.id < id).take_while(move |entry| entry.0.id == id)
     }
 
-    /// All entries from a page on, read page by page.
     fn entries_from(&self, page: usize) -> impl Iterator<Item = IdEntry> {
         self.pages_from(page).flatten()
     }
@@ -286,7 +285,6 @@ pub(super) struct IdIndex {
     jobs: [Option<Arc<Job<Compaction>>>; 2],
     /// Whether there is a new run since the last search for runs to merge.
     may_merge: bool,
-    /// Whether the next new run is compressed.
     compresses_next: bool,
 }
 
@@ -350,7 +348,6 @@ impl IdIndex {
         self.absent.resize(NEGATIVE_CACHE_SIZE, None);
     }
 
-    /// The number of rows per table.
     pub(super) fn rows_per_table(&self) -> usize {
         self.rows_per_table
     }
@@ -367,7 +364,6 @@ impl IdIndex {
         self.tables_in_runs * self.batches + unfinished_table.take_while(|ids| ids.is_empty()).count()
     }
 
-    /// The runs.
     pub(super) fn runs(&self) -> &[Arc<IdRun>] {
         &self.runs
     }

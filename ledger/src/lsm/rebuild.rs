@@ -32,13 +32,10 @@ pub enum FileContent {
 /// Where a file has its pages, for tools that aim faults at them.
 #[derive(Clone, Debug)]
 pub struct FileLayout {
-    /// Its content.
     pub part: FileContent,
-    /// Its number.
     pub number: u64,
     /// The positions of its batch; empty for a run. A file of rows has 64 in each page.
     pub rows: Range<u64>,
-    /// Whether its pages are compressed.
     pub is_compressed: bool,
     /// The offset after each page; the index follows. Empty if the file could not be opened.
     pub ends: Vec<u64>,
@@ -47,7 +44,6 @@ pub struct FileLayout {
 /// A damaged file, or a range of unreadable rows in it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RowFileDamage {
-    /// The file's content.
     pub part: FileContent,
     /// The unreadable rows; empty if there are none, and for an index.
     pub rows: Range<u64>,
@@ -157,7 +153,6 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         self.file(part).map(|pages| (pages.file().number(), pages.is_repair()))
     }
 
-    /// The positions of a part's batch.
     fn positions(&self, part: FileContent) -> Range<u64> {
         let rows = (self.stored.rows_per_chunk * CHUNKS_PER_BATCH) as u64;
         match part {
@@ -212,7 +207,6 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         self.damage.parts.iter().filter_map(|part| Some((*part, self.file(*part)?))).filter(is_damaged).collect()
     }
 
-    /// The known damage.
     pub(crate) fn findings(&self) -> Vec<RowFileDamage> {
         let mut all = Vec::new();
         for (part, pages) in self.damaged_files() {

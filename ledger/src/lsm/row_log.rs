@@ -202,7 +202,6 @@ impl StoredRows {
         (self.flushed.len() * CHUNKS_PER_BATCH + self.full.len()) * self.rows_per_chunk + self.last.ends.len()
     }
 
-    /// The position of the first row in memory.
     pub(crate) fn first_in_memory(&self) -> u64 {
         (self.flushed.len() * CHUNKS_PER_BATCH * self.rows_per_chunk) as u64
     }
@@ -265,7 +264,6 @@ impl<'a, T: Clone + Decode> RowScanner<'a, T> {
     }
 }
 
-/// Rows to flush.
 pub(super) struct FlushBatch {
     first: u64,
     chunks: Vec<Arc<RowBlock>>,
@@ -283,7 +281,6 @@ pub(super) struct FlushBatch {
 pub(super) struct FlushedRows {
     rows: Arc<PagedFile>,
     attributes: Arc<FlushedAttributes>,
-    /// The ids of its rows, sorted.
     ids: Arc<PackedIds>,
     compresses_ids: bool,
 }
@@ -318,7 +315,6 @@ impl Runnable for FlushBatch {
     }
 }
 
-/// Sums over rows.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct RowSums {
     /// An order-independent digest of the rows and their positions.
@@ -346,18 +342,15 @@ pub(crate) struct LinkedFiles {
     batches: Vec<(u64, u64)>,
     /// The file numbers of the runs of ids.
     runs: Vec<u64>,
-    /// The sums over these rows.
     sums: RowSums,
 }
 wire_struct!(LinkedFiles { seed, batch, batches, runs, sums });
 
 impl LinkedFiles {
-    /// The numbers of all files.
     pub(crate) fn numbers(&self) -> impl Iterator<Item = u64> {
         self.batches.iter().flat_map(|(rows, attributes)| [*rows, *attributes]).chain(self.runs.iter().copied())
     }
 
-    /// The number of rows in the files.
     pub(crate) fn rows(&self) -> u64 {
         self.batch.saturating_mul(self.batches.len() as u64)
     }
@@ -538,13 +531,11 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         &self.stored
     }
 
-    /// The size of its files.
     pub(crate) fn file_bytes(&self) -> u64 {
         let runs: u64 = self.ids.runs().iter().map(|run| run.pages().bytes()).sum();
         self.stored.flushed.bytes() + self.index.flushed().bytes() + runs
     }
 
-    /// The number of its files.
     pub(crate) fn file_count(&self) -> u64 {
         (self.stored.flushed.len() + self.index.flushed().len() + self.ids.runs().len()) as u64
     }
@@ -729,7 +720,6 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         self.gc = None;
     }
 
-    /// Skips a row of a snapshot.
     pub(crate) fn skip_row(&self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
         RowOrGap::<T>::decode(reader).map(drop)
     }
@@ -829,7 +819,6 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     }
 }
 
-/// The rows of a log in a snapshot.
 pub(crate) struct RowsSnapshot {
     stored: StoredRows,
     /// Links that replace the first rows.

@@ -28,12 +28,10 @@ pub(super) struct PackedIds<B = Vec<u8>> {
 }
 
 impl PackedIds {
-    /// Packs entries that are sorted already.
     pub(super) fn from_sorted(entries: &[IdEntry]) -> PackedIds {
         PackedIds::pack(entries, 0..entries.len())
     }
 
-    /// Sorts and packs entries.
     pub(super) fn from_unsorted(entries: &[IdEntry]) -> PackedIds {
         let Some((first, _)) = entries.first() else { return PackedIds::default() };
 
@@ -51,7 +49,6 @@ impl PackedIds {
         PackedIds::pack(entries, keys.iter().map(index_of))
     }
 
-    /// Packs the entries in the `order` of their indexes.
     fn pack(entries: &[IdEntry], order: impl Iterator<Item = usize>) -> PackedIds {
         let mut used_bits = [1u128; 3];
         for entry in entries {

@@ -207,7 +207,6 @@ impl StorageTask {
         true
     }
 
-    /// How urgent it is.
     pub fn priority(&self) -> TaskPriority {
         match &self.0 {
             TaskKind::Read(_) => TaskPriority::Urgent,

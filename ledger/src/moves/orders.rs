@@ -9,7 +9,6 @@ use drachma_protocol::ids::{AccountId, GroupId, MoveId, ShardId};
 use drachma_protocol::message::moves::{AccountMove, AccountSkipReason, DeparturePhase, REMEMBERED_ORDERS};
 use drachma_protocol::wire::codec::wire_struct;
 
-/// An order for accounts.
 #[derive(Clone)]
 pub(crate) struct AccountOrderRecord {
     pub(crate) id: MoveId,
@@ -47,7 +46,6 @@ impl AccountOrderRecords {
         self.0.iter()
     }
 
-    /// The order with this number.
     pub(crate) fn get(&self, number: u64) -> Option<&AccountOrderRecord> {
         self.0.iter().rfind(|order| order.id.order == number)
     }
@@ -78,7 +76,6 @@ impl AccountOrderRecords {
         }
     }
 
-    /// Records the end of a move.
     pub(crate) fn end(&mut self, id: MoveId, end: DeparturePhase) {
         let order = self.0.iter().position(|order| order.id == id).and_then(|at| self.0.remove(at));
         self.push(AccountOrderRecord { end: Some(end), ..order.expect("a move of accounts has its order") });

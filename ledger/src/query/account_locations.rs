@@ -63,7 +63,6 @@ impl<'a> LocationView<'a> {
         page
     }
 
-    /// The state of an order for accounts.
     pub fn account_order(self, call: AccountOrderCall) -> AccountOrderPage {
         let moves = &self.state.moves;
         let order = moves.orders.get(call.number).and_then(|order| {

@@ -17,7 +17,6 @@ use crate::history::row_owners::OwnershipPeriod;
 use crate::lsm::attribute_index::{AttributeIndex, Indexed, RowQuery};
 use crate::users::UserNumber;
 
-/// A row with its position.
 pub(super) struct Positioned<T> {
     pub(super) position: u64,
     pub(super) row: T,
@@ -50,7 +49,6 @@ pub(super) type PageWithUsers = (ListedRows, Option<ListCursor>, Vec<UserNumber>
 #[derive(Clone, Copy)]
 pub(super) struct ListedAccount {
     pub(super) account: AccountId,
-    /// The generation of its shard.
     pub(super) generation: ShardGeneration,
     pub(super) period: OwnershipPeriod,
 }
@@ -74,7 +72,6 @@ pub(super) fn decode_cursor<C: Decode>(list: &List) -> Result<Option<C>, Foreign
 /// A cursor of another kind of list, or one that no node has issued.
 pub(super) struct ForeignCursor;
 
-/// The cursor with this content.
 pub(super) fn encode_cursor(content: &impl Encode) -> ListCursor {
     ListCursor::new(&to_vec(content)).expect("the largest cursor, a statement's, has 113 bytes")
 }

@@ -95,7 +95,6 @@ impl MoveExport {
         }
     }
 
-    /// Its stream.
     pub fn stream(&self) -> StreamId {
         self.stream
     }

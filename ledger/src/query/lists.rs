@@ -47,7 +47,6 @@ fn belongs(list: &List, transfer: &Transfer) -> bool {
     if let ListOf::Matching(filter) | ListOf::Effective(filter) = &list.of { filter.matches(transfer) } else { true }
 }
 
-/// A page of the postings of an account.
 fn account_postings(
     state: &LedgerState,
     list: &List,

@@ -52,14 +52,12 @@ impl NameChunk {
         &self.text[usize::from(start)..usize::from(self.entries[at].1)]
     }
 
-    /// Its names, each with its account.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, AccountId)> {
         let all = self.entries.iter().enumerate().map(|(at, (hash, _))| (self.name(at), AccountId::named(*hash)));
         all.filter(|(name, _)| !name.is_empty())
     }
 }
 
-/// The names of one ledger.
 #[derive(Clone)]
 pub struct AccountNameCache {
     ledger: u32,

@@ -92,7 +92,6 @@ impl LedgerView<'_> {
         ShardsPage { map, shards, applied: self.state.clock.applied }
     }
 
-    /// The outcomes of ids, with their users.
     pub fn outcomes_page(self, ids: &[TxnId]) -> OutcomesPage {
         let state = self.state;
         let found = ids.iter().map(|txn| {

@@ -26,7 +26,6 @@ use crate::state::{LedgerState, LedgerView};
 /// Comparisons with locks that take as long as examining a row.
 const COMPARISONS_PER_ROW: usize = 32;
 
-/// The result of reading an account.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AccountReadResult {
     /// The account, with nothing in doubt; `None` if it does not exist.
@@ -53,7 +52,6 @@ pub enum LedgerQueryResult {
 }
 
 impl LedgerView<'_> {
-    /// Reads an account.
     pub fn read(self, account: AccountId) -> AccountReadResult {
         match self.state.shards.lookup(account) {
             AccountLookup::Local(place) if self.state.is_in_doubt(place) => {
@@ -177,7 +175,6 @@ impl LedgerView<'_> {
         self.state.commits.in_doubt().filter(|row| row.attempt.home != self.state.shards.group()).collect()
     }
 
-    /// One attempt that this group coordinates.
     pub fn coordinated_attempt(self, txn: TxnId, attempt: Attempt) -> Option<CoordinatedTxn> {
         self.state.commits.record(txn).filter(|record| record.attempt == attempt).cloned()
     }
@@ -189,7 +186,6 @@ impl LedgerState {
         self.admission.is_in_doubt(&self.shards, place)
     }
 
-    /// The bundles in progress.
     pub fn bundles(&self) -> &Bundles {
         &self.commits.bundles
     }

@@ -16,7 +16,6 @@ use crate::lsm::attribute_index::{Indexed, SEARCH_BUDGET, within_budget};
 use crate::lsm::row_log::RowLog;
 use crate::state::LedgerView;
 
-/// A page being built.
 struct Page<'a> {
     id: TransferId,
     limit: usize,

@@ -126,7 +126,6 @@ struct Page<'a> {
     needs_codes: bool,
     /// All sums of each line, and those of the period.
     lines: BTreeMap<LineKey<&'a str>, (Turnover, Turnover)>,
-    /// The steps that are left.
     steps: usize,
 }
 
@@ -160,7 +159,6 @@ impl<'a> Page<'a> {
         if let AccountLookup::Local(place) = self.state.shards.lookup(account) { Ok(place) } else { Err(account) }
     }
 
-    /// Adds sums to the line of an account.
     fn add(&mut self, account: AccountId, code: u16, sums: Turnover, is_during: bool) -> Result<(), AccountId> {
         let name =
             self.names.filter(|_| account.is_named()).map(|names| names.get(account).ok_or(account)).transpose()?;

@@ -48,7 +48,6 @@ enum StatementPhase {
 }
 wire_tags!(StatementPhase { 1 => FindFirst, 2 => AddLate, 3 => FindLast, 4 => List, 5 => TakeLater });
 
-/// The cursor of a statement.
 #[derive(Clone, Copy)]
 struct StatementCursor {
     step: StatementPhase,

@@ -29,7 +29,6 @@ use crate::state::LedgerState;
 /// A closing that a group has to finish.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct UnfinishedClosing {
-    /// Its request.
     pub request: ClosingRequest,
     /// The key and value of an earlier closing of its ledger, if that is nearer to its date than the present is.
     pub earlier: Option<(Key, Value)>,
@@ -133,7 +132,6 @@ impl<'a> Timeline<'a> {
         keys::closing_dates(&self.state.shards)
     }
 
-    /// Their requests.
     pub fn closings(self) -> Vec<ClosingRequest> {
         let keys = self.closing_dates().keys().map(|ledger| ClosingRequest::key(*ledger));
         keys.filter_map(|key| ClosingRequest::from_entry(&key, self.state.shards.value(&key)?)).collect()

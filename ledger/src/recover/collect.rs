@@ -37,7 +37,6 @@ use crate::salvage::{KeyTable, LostRows, SalvagedRow, StateSalvager, StateSummar
 /// [`SalvageBlock`]s.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Salvage {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The state before its first change.
     pub origin: StreamOrigin,
@@ -80,11 +79,8 @@ impl Salvage {
 /// What an election would learn about a replica.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ReplicaLog {
-    /// Its group.
     pub group: GroupId,
-    /// Its node.
     pub node: NodeId,
-    /// Its id.
     pub incarnation: Incarnation,
     /// The ballot under which its log was last accepted.
     pub accepted: Ballot,
@@ -278,7 +274,6 @@ impl BlockWriter {
 /// A step of applying a log. The same ledger and entries always lead to the same steps.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct ApplyStep {
-    /// The entry.
     pub slot: Slot,
     /// The number of its steps before this one.
     pub done: u64,

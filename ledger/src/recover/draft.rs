@@ -47,7 +47,6 @@ pub(super) struct RowCopy {
     pub(super) row: SalvagedRow,
 }
 
-/// The new value of a key.
 pub(super) struct KeyWrite {
     pub(super) value: Option<Value>,
     /// Where the write was found. Empty if it was derived from the transaction's operations.
@@ -209,7 +208,6 @@ impl DraftTransaction {
         self.rows.iter().map(change).collect()
     }
 
-    /// Adds a row, unless it is there.
     fn add(&mut self, row: ChangeContent) {
         if let Err(index) = self.rows.binary_search_by_key(&rank(&row), rank) {
             self.rows.insert(index, row);

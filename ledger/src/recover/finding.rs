@@ -7,7 +7,6 @@ use drachma_protocol::time::Moment;
 /// An account, with its name if it has one and that has survived.
 pub type NamedAccount = (AccountId, Option<AccountName>);
 
-/// A line of the report.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum RecoveryFinding {
     /// A transaction has left a trace, but has no effect in the result.
@@ -25,7 +24,6 @@ pub enum RecoveryFinding {
 }
 
 impl RecoveryFinding {
-    /// Its kind in the report.
     pub fn kind(&self) -> &'static str {
         match self {
             RecoveryFinding::LeftOut(_) => "left_out",
@@ -40,7 +38,6 @@ impl RecoveryFinding {
 pub struct OmittedTransaction {
     /// When it took effect, or was prepared.
     pub at: Moment,
-    /// Its id.
     pub txn: TxnId,
     /// Its name, if it has one and that has survived.
     pub name: Option<TxnName>,
@@ -68,7 +65,6 @@ pub enum OmissionCause {
 }
 
 impl OmissionCause {
-    /// Its name in the report.
     pub fn name(self) -> &'static str {
         match self {
             OmissionCause::Undecided => "undecided",

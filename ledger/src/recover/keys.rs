@@ -28,7 +28,6 @@ use super::plan::{SalvageSource, SourceOwners};
 use crate::history::footprint::{LocalEffects, part_hash};
 use crate::salvage::SalvagedAttempt;
 
-/// A copy of a shard's keys.
 #[derive(Clone, Copy)]
 pub(super) struct BaseCopy<'a> {
     pub(super) source: usize,

@@ -40,7 +40,6 @@ const PART_BYTES: usize = 4 << 20;
 /// Why salvages cannot be merged.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum MergeError {
-    /// There is no salvage with a state.
     #[error("nothing to merge: no collected replica has a state; collect a full replica, or add a backup")]
     Empty,
     /// The salvages come from different clusters.
@@ -58,17 +57,13 @@ pub enum MergeError {
     /// The rows below the cut contradict each other.
     #[error("the collected data contradicts itself: {0}")]
     Books(#[from] ReplayError),
-    /// The merged history does not lead to an account of a healthy group.
     #[error("the merged history does not lead to the totals that account {0} has in its healthy group")]
     TotalsDiffer(AccountId),
 }
 
-/// An output of a merge.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MergeOutput {
-    /// The next part of the backup.
     Part(BackupPart),
-    /// A line of the report.
     Finding(RecoveryFinding),
 }
 
@@ -105,7 +100,6 @@ struct MergeProgress {
     undecided: BTreeMap<TxnId, OmittedTransaction>,
     /// The earliest date of a decided transaction that is left out.
     first_left_out: Option<Date>,
-    /// The accounts of the transactions that are left out.
     left_out_accounts: BTreeSet<AccountId>,
     /// The accounts of kept transactions that their groups still had in doubt.
     completed_accounts: BTreeSet<AccountId>,
@@ -499,7 +493,6 @@ impl<'a> Merge<'a> {
         self.owners.of_subject(subject).is_none()
     }
 
-    /// Adds a transaction to the result.
     fn keep(&mut self, draft: &DraftTransaction) -> Result<(), MergeError> {
         let at = draft.at.timestamp;
         assert!(

@@ -44,7 +44,6 @@ pub struct RecoveryPlan {
 /// The surviving replicas of a group, and the one that represents it.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct GroupPlan {
-    /// The group.
     pub group: GroupId,
     /// The nodes whose replicas were collected.
     pub nodes: Vec<NodeId>,
@@ -70,9 +69,8 @@ pub struct GroupPlan {
 /// A group that lacks its part of a committed transaction, although its log seems complete up to there.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct GroupRollback {
-    /// The group.
     pub group: GroupId,
-    /// The moment of that transaction.
+    /// The moment of the transaction that the group lacks.
     pub lacks: Moment,
 }
 

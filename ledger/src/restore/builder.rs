@@ -48,7 +48,6 @@ pub struct GroupBuilder {
 /// A group whose snapshot is written and checked.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct RestoredGroup {
-    /// The group.
     pub group: GroupId,
     /// The digest of its state, including its history. It is the same on every machine.
     pub digest: u128,

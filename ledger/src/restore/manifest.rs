@@ -116,7 +116,6 @@ impl RestoreManifest {
         bytes
     }
 
-    /// The restore's target.
     pub fn target(&self) -> &RestoreTarget {
         &self.target
     }

@@ -69,10 +69,8 @@ pub enum RestoreFault {
     /// A snapshot cannot be loaded.
     #[error("the restored snapshot of {0} is unreadable ({1}); check the disk, and {START_OVER}")]
     DamagedSnapshot(GroupId, SnapshotError),
-    /// A snapshot is not the one that the manifest names.
     #[error("the snapshot of {0} does not belong to the manifest of this restore; {START_OVER}")]
     OtherSnapshot(GroupId),
-    /// A file of the history is damaged or missing.
     #[error("a restored history file of {0} is damaged or missing; check the disk, and {START_OVER}")]
     DamagedHistory(GroupId),
     /// The backup has an id with two outcomes, or with an impossible one.
@@ -84,14 +82,12 @@ pub enum RestoreFault {
     /// A group would exceed its capacity.
     #[error("{group} needs [limits] {setting} = {needed} or more; raise that limit, or restore into more groups")]
     OverCapacity {
-        /// The group.
         group: GroupId,
-        /// The name of the limit.
+        /// The name of the limit in the configuration.
         setting: &'static str,
         /// Its lowest sufficient value.
         needed: u64,
     },
-    /// A group would have too many ledgers.
     #[error("{0} would have more than {LEDGERS_LIMIT} ledgers; restore into more groups")]
     TooManyLedgers(GroupId),
     /// The result is not the state that the backup describes. The text names the part.

@@ -39,7 +39,6 @@ pub struct RowSplitter {
 }
 
 impl RowSplitter {
-    /// A splitter for the target's groups.
     pub fn new(target: &RestoreTarget) -> RowSplitter {
         let indexes = target.map.owners.iter().map(|owner| target.groups.iter().position(|group| group == owner));
         RowSplitter {

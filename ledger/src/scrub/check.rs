@@ -17,10 +17,8 @@ use crate::wal::summary::SegmentSummary;
 /// The bytes of a step, unless a single page, record or chunk is larger.
 const STEP_BYTES: usize = 1 << 20;
 
-/// A damaged file.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ScrubFinding {
-    /// The file.
     pub file: DataFile,
     /// The damage that was found.
     pub corruption: FileCorruption,
@@ -80,11 +78,10 @@ impl fmt::Display for FileCorruption {
     }
 }
 
-/// The result of a step.
 pub(super) struct CheckProgress {
-    /// The bytes that it has read.
+    /// In bytes.
     pub(super) read: u64,
-    /// The size of the file.
+    /// The size of the whole file, in bytes.
     pub(super) size: u64,
     /// After the last step: the corruption, if there is any.
     pub(super) end: Option<Option<FileCorruption>>,

@@ -11,7 +11,6 @@ use crate::wal::segment::LogOwner;
 use crate::wal::state::GroupLog;
 use crate::wal::store::{LogOutline, ReadOnlyStore, WalStore};
 
-/// A file of a data directory.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum DataFile {
     /// A small metadata file that the device checks itself, identified by its path. For example, `twins/map` is the
@@ -19,9 +18,7 @@ pub enum DataFile {
     Metadata(&'static str),
     /// The second copy of a group's promise.
     Promise(GroupId),
-    /// The summary of the log.
     Summary,
-    /// A segment of the log.
     Segment(u32),
     /// One of the files of a group's snapshot at a slot. The check of the first one covers both.
     Snapshot(GroupId, Slot, SnapshotCopy),
@@ -39,7 +36,6 @@ impl DataFile {
 /// The files that a node needs at one moment.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct FileInventory {
-    /// The owner of the directory.
     pub owner: LogOwner,
     /// See [`DataFile::Metadata`].
     pub metadata_files: Vec<&'static str>,

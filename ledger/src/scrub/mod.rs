@@ -60,7 +60,6 @@ pub struct ScrubCursor {
 wire_struct!(ScrubCursor { begun, verified, after });
 
 impl ScrubCursor {
-    /// The contents of its file.
     pub fn to_bytes(&self) -> Vec<u8> {
         CURSOR.encode(0, &to_vec(self))
     }
@@ -149,7 +148,6 @@ impl Scrubber {
         is_running.then(|| fraction(listed.saturating_sub(queue.len()) as u64, *listed as u64))
     }
 
-    /// Its progress.
     pub fn status(&self, now: Date) -> ScrubStatus {
         let [log, history] = [&self.log, &self.history].map(|passes| PassStatus {
             age: now.since(passes.cursor.verified),
@@ -195,7 +193,6 @@ enum PassKind {
     History,
 }
 
-/// The state of one kind of pass.
 #[derive(Clone, Debug)]
 struct PassState {
     kind: PassKind,

@@ -69,7 +69,6 @@ impl SideChange {
     }
 }
 
-/// The balances of an account.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Balances {
     pub(crate) debits_pending: u128,
@@ -346,7 +345,6 @@ impl Shards {
         }
     }
 
-    /// Whether an id is the reserved account of a shard.
     pub(crate) fn is_reserved(&self, account: AccountId) -> bool {
         self.map.layout.is_reserved(account)
     }
@@ -444,7 +442,6 @@ impl Shard {
 
 const SHARD_IS_LOCAL: &str = "a shard does not leave while anything refers to its accounts";
 
-/// Whether an account exists in a shard.
 fn has_id(shards: &Shards, shard: ShardId, account: AccountId) -> bool {
     if shards.is_reserved(account) {
         shards.own.get(shard).is_some_and(|shard| shard.has_reserved_account)
@@ -494,7 +491,6 @@ pub(crate) fn set_opening(shards: &mut Shards, genesis: &Genesis) {
     shards.accounts.initial_balance = genesis.initial_balance;
 }
 
-/// Creates the opening accounts.
 pub(super) fn create_opening_accounts(shards: &mut Shards, genesis: &Genesis) {
     set_opening(shards, genesis);
     let flags = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;

@@ -42,7 +42,6 @@ use crate::users::UserNumber;
 /// Shared chunks that are skipped in one step.
 const CHUNKS_SKIPPED_PER_STEP: usize = 64;
 
-/// The new state of a row.
 #[derive(Clone)]
 pub(crate) enum TableRow {
     /// The position of an account, the account, and its status.
@@ -392,7 +391,6 @@ pub(crate) struct ShardView<'a> {
 }
 
 impl<'a> ShardView<'a> {
-    /// The shards of this group.
     pub(crate) fn own(shards: &'a Shards) -> impl Iterator<Item = ShardView<'a>> {
         shards.own.iter().map(|(id, shard)| ShardView { id, moved_in: shard.moved.moved_in.to_vec(), shard })
     }
@@ -467,7 +465,6 @@ impl ShardCopy {
         copy
     }
 
-    /// Its tables.
     pub(crate) fn view(&self) -> ShardView<'_> {
         ShardView {
             id: self.id,
@@ -610,7 +607,6 @@ impl ShardCopy {
         self.shard.size()
     }
 
-    /// The ledgers of its accounts.
     pub(crate) fn ledgers(&self) -> impl Iterator<Item = u32> {
         self.sums.differences.keys().copied()
     }

@@ -18,7 +18,6 @@ use super::controls::ControlsTable;
 use crate::digest::DigestSum;
 use crate::section::SectionRows;
 
-/// The bytes of a word.
 const WORD: usize = size_of::<u128>();
 
 /// A chunk of a frozen copy.

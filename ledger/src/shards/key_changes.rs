@@ -37,7 +37,6 @@ const DROPPED_PER_STEP: usize = 16;
 /// The parts that a queue remembers: the 64 that a user's rights can list, and two families for each of its 64 ledgers.
 const LOST_PARTS: usize = 3 * 64;
 
-/// The new value of a key.
 #[derive(Clone)]
 pub(crate) struct KeyChange {
     pub(crate) stamp: Stamp,
@@ -84,7 +83,6 @@ pub(crate) enum KeyChangeRow {
 wire_enum!(KeyChangeRow { 1 => Dropped, 2 => Change, 3 => DroppedBy, 4 => ChangeBy });
 
 impl KeyChangeRow {
-    /// The user that it names.
     pub(super) fn user_mut(&mut self) -> Option<&mut UserNumber> {
         match self {
             KeyChangeRow::Dropped(_) => None,
@@ -119,7 +117,6 @@ pub(crate) struct ChangeQueue {
 }
 
 impl ChangeQueue {
-    /// The numbers of the changes that are kept.
     pub(crate) fn numbers(&self) -> Range<u64> {
         self.rows.numbers()
     }
@@ -385,7 +382,6 @@ fn update<R>(
     result
 }
 
-/// Records a change of a key in its shard.
 pub(super) fn record(shards: &mut Shards, id: ShardId, change: KeyChange) {
     let user = change.stamp.by;
     update(shards, id, user, |queue, _| queue.push(change));

@@ -64,7 +64,6 @@ fn index_closing(closings: &mut BTreeMap<u32, Date>, key: &Key, value: Option<&V
 /// Sums over the keys of a shard or a group.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct KeySums {
-    /// The number of keys.
     pub(crate) len: u64,
     /// The size of all keys and values in bytes.
     pub(crate) bytes: u64,
@@ -272,7 +271,6 @@ impl KeysSnapshot {
     }
 }
 
-/// Loads the next row of a snapshot.
 pub(crate) fn load(shards: &mut Shards, (shard, key, (value, by)): SnapshotRow) -> Result<(), InvalidRow> {
     if shards.map.shard_of_key(&key) != shard || !shard_keys(shards, &key).is_some_and(|rows| rows.ends_before(&key)) {
         return Err("a key in another shard than its own, or out of order");

@@ -57,7 +57,6 @@ use versions::Versions;
 /// A reference to an account of this group: the place of its row. Variables of this type are called `place`.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(crate) struct AccountRef {
-    /// Its shard.
     pub(crate) shard: ShardId,
     /// Its position in the shard, in the order of creation or arrival. It never changes.
     pub(crate) position: u32,
@@ -78,13 +77,11 @@ impl AccountRef {
     }
 }
 
-/// The data of a shard.
 #[derive(Clone)]
 struct Shard {
     accounts: Arena<AccountRow, CHUNK>,
     controls: ControlsTable,
     frozen_copies: FrozenCopies,
-    /// Whether it has its reserved account.
     has_reserved_account: bool,
     /// The number of accounts that clients can use, by ledger.
     ledger_accounts: UsageByUser<u32>,
@@ -244,12 +241,10 @@ impl Shards {
         &self.map
     }
 
-    /// The versions of the keys.
     pub(crate) fn versions(&self) -> &Versions {
         &self.versions
     }
 
-    /// The shards of this group.
     pub(crate) fn own(&self) -> &OwnShards {
         &self.own
     }

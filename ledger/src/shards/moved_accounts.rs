@@ -43,7 +43,6 @@ impl MovedAccounts {
         self.moved_in.is_empty() && self.moved_out.is_empty()
     }
 
-    /// Counts a row of the shard `id`.
     pub(super) fn add(&mut self, map: &ShardMap, id: ShardId, row: &AccountRow) {
         match row.residence {
             Residence::Native => {}
@@ -78,7 +77,6 @@ pub(super) struct AccountPeriods {
     pub(super) sum: u128,
 }
 
-/// A row of a snapshot.
 pub(crate) type PeriodRow = (AccountId, ShardId, OwnershipPeriod);
 
 /// [`Shards::sum`] covers the rows.
@@ -100,7 +98,6 @@ impl AccountPeriods {
         self.sum = self.sum.wrapping_sub(hash(old)).wrapping_add(hash(new));
     }
 
-    /// Removes the accounts of a shard that leaves.
     pub(super) fn remove_shard(&mut self, shard: ShardId) {
         let gone = self.all.iter().filter(|(_, (of, _))| *of == shard).map(|(account, _)| *account);
         for account in gone.collect::<Vec<_>>() {

@@ -14,7 +14,6 @@ use crate::section::{InvalidRow, SectionRow};
 pub(crate) struct OwnShards(pub(super) Vec<Option<Shard>>);
 
 impl OwnShards {
-    /// Whether a shard is in this group.
     pub(crate) fn has(&self, shard: ShardId) -> bool {
         self.get(shard).is_some()
     }
@@ -45,7 +44,6 @@ impl OwnShards {
         self.iter().map(|(id, shard)| (id, shard.outcomes)).filter(|(_, sum)| *sum != 0)
     }
 
-    /// The pending transfers of each shard.
     pub(crate) fn pending(&self) -> impl Iterator<Item = &PendingTransfers> {
         self.iter().map(|(_, shard)| &shard.pending)
     }

@@ -60,7 +60,6 @@ wire_struct!(PendingRow { pending, due_at, by });
 /// The sort key of an account's holds: oldest first, and the same in every group.
 pub(crate) type HoldRank = (Date, TxnId);
 
-/// Every rank.
 pub(crate) const ALL_RANKS: RangeInclusive<HoldRank> = (Date(0), TxnId { id: TransferId(0), first: AccountId(0) })
     ..=(Date(u64::MAX), TxnId { id: TransferId(u128::MAX), first: AccountId(u128::MAX) });
 
@@ -253,7 +252,6 @@ pub(crate) struct HeldTotals {
     pub(crate) debits: u128,
     /// The amounts of the credit sides, modulo 2^128.
     pub(crate) credits: u128,
-    /// The number of sides.
     pub(crate) sides: u64,
 }
 
@@ -392,7 +390,6 @@ impl PendingTransfers {
         }
     }
 
-    /// All rows, by position.
     pub(crate) fn iter(&self) -> impl Iterator<Item = PendingRow> {
         self.rows.from(0).flatten().map(StoredRow::row)
     }
@@ -406,12 +403,10 @@ impl PendingTransfers {
         self.by_id.len() as u64
     }
 
-    /// The number of sides that a user has reserved.
     pub(super) fn sides_of(&self, user: UserNumber) -> usize {
         self.user_sides.used_by(user.owner())
     }
 
-    /// The number of rows.
     pub(crate) fn len(&self) -> u64 {
         (self.rows.len() - self.vacant.len) as u64
     }
@@ -437,7 +432,6 @@ impl PendingTransfers {
         (time <= now).then(|| (time, position, self.at(position).pending))
     }
 
-    /// The date of the next expiry.
     pub(crate) fn next_due(&self) -> Option<Date> {
         self.due.first().map(|position| due_key(&self.rows, position).0)
     }
@@ -446,7 +440,6 @@ impl PendingTransfers {
         self.set(self.vacant.first().unwrap_or(self.positions()), Some(row));
     }
 
-    /// Removes and returns the row with this side.
     pub(super) fn remove(&mut self, txn: TxnId, side: HoldSide) -> PendingRow {
         let position = self.position(txn, side).expect("a pending transfer ends only once");
         let row = self.set(position, None).expect("the indexes only have the positions of rows");
@@ -555,7 +548,6 @@ impl PendingTransfers {
     }
 }
 
-/// The pending transfers in a snapshot.
 #[derive(Clone)]
 pub(crate) struct PendingSnapshot(Vec<(ShardId, FrozenRows)>);
 

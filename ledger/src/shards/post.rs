@@ -13,7 +13,6 @@ use crate::users::Stamp;
 /// A transfer to be posted, with references to this group's accounts.
 pub(crate) struct LocalPosting {
     pub(crate) transfer: Transfer,
-    /// The transfer's checksum.
     pub(crate) checksum: u128,
     pub(crate) debit: Option<AccountRef>,
     pub(crate) credit: Option<AccountRef>,
@@ -45,7 +44,6 @@ impl LocalPosting {
         debit.into_iter().chain(credit.filter(|_| credit != debit))
     }
 
-    /// The accounts of this group.
     pub(crate) fn places(&self) -> impl Iterator<Item = AccountRef> + use<> {
         [self.debit, self.credit].into_iter().flatten()
     }

@@ -180,7 +180,6 @@ pub(crate) fn busiest_ledger(shards: &Shards) -> Option<u32> {
 
 /// A pending transfer whose expiry has to be handled.
 pub(crate) struct DueHold {
-    /// The date at which it became due.
     pub(crate) date: Date,
     /// Its row in the shard of the debit account.
     pub(crate) pending: PendingTransfer,
@@ -188,7 +187,6 @@ pub(crate) struct DueHold {
     position: u32,
 }
 
-/// The date of the next expiry.
 pub(crate) fn next_due(shards: &Shards) -> Option<Date> {
     first_due(shards).map(|(date, _)| date)
 }
@@ -308,7 +306,6 @@ fn check_ending(
     }
 }
 
-/// Loads the next row of a snapshot.
 pub(crate) fn load(shards: &mut Shards, (shard, row): SnapshotRow) -> Result<(), InvalidRow> {
     let fits = |row: &PendingRow| {
         let is_its =

@@ -155,13 +155,11 @@ impl<'a> ShardScope<'a> {
         }
     }
 
-    /// Whether a key is here.
     pub(crate) fn owns(self, key: &Key) -> bool {
         let shard = self.shards.map.shard_of_key(key);
         self.shards.own().has(shard) && self.has(shard)
     }
 
-    /// The value of a key that is here.
     pub(crate) fn value(self, key: &Key) -> Option<&'a Value> {
         self.shards.value(key)
     }

@@ -22,7 +22,6 @@ use crate::users::UserNumber;
 /// Maximum number of rows in a piece.
 pub(super) const PIECE: usize = 64;
 
-/// A key with its value.
 #[derive(Clone)]
 pub(crate) struct Row {
     hash: u64,
@@ -101,7 +100,6 @@ macro_rules! ordered {
 }
 ordered!(dyn SortKey + '_, LowerBound);
 
-/// The keys of a shard.
 #[derive(Clone, Default)]
 pub(crate) struct SortedKeys {
     // Indexed by the lower bound of each piece's keys. A key below all bounds starts a piece with the empty bound.
@@ -109,7 +107,6 @@ pub(crate) struct SortedKeys {
 }
 
 impl SortedKeys {
-    /// The value of a key.
     pub(crate) fn get(&self, key: &Key) -> Option<&Value> {
         self.row(key).map(|row| &row.value)
     }

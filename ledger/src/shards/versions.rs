@@ -13,7 +13,6 @@ use drachma_protocol::planted::planted;
 /// Buckets per part of the large tables.
 const BUCKETS_PER_PART: usize = 64;
 
-/// The versions of keys.
 #[derive(Clone)]
 pub(crate) struct Versions {
     keys: Box<[Slot]>,
@@ -37,7 +36,6 @@ impl Versions {
         self.parts[part] = slot.next();
     }
 
-    /// The version of a key.
     pub(crate) fn of_key(&self, key: &Key) -> Slot {
         self.keys[hash(key.as_bytes(), self.keys.len())]
     }

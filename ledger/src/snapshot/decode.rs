@@ -32,7 +32,6 @@ use crate::{Genesis, HistoryFileSet, Ledger};
 /// The reason why chunks are not a valid snapshot of this group's ledger.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum SnapshotDecodeError {
-    /// The chunk is malformed.
     #[error("not a chunk of a snapshot: {0}")]
     Chunk(DecodeError),
     /// The chunk is not the next one.
@@ -43,13 +42,10 @@ pub enum SnapshotDecodeError {
         /// The number of the received chunk.
         found: u32,
     },
-    /// The chunk is damaged, or belongs to another snapshot.
     #[error("chunk {0} of the snapshot is damaged, or of another snapshot than those before")]
     Checksum(u32),
-    /// A row is malformed.
     #[error("a row of the snapshot is malformed: {0}")]
     Row(DecodeError),
-    /// The rows contradict each other.
     #[error("the rows of the snapshot contradict each other: {0}")]
     Inconsistent(&'static str),
     /// The snapshot has a format version that the node does not support.
@@ -57,34 +53,22 @@ pub enum SnapshotDecodeError {
     NewerFormat(u8),
     /// The snapshot belongs to another group.
     #[error("a snapshot of group {found}, expected {expected}")]
-    Group {
-        /// This group.
-        expected: GroupId,
-        /// The snapshot's group.
-        found: GroupId,
-    },
+    Group { expected: GroupId, found: GroupId },
     /// The snapshot is from a cluster with a different configuration.
     #[error("a snapshot from a cluster with other {0}")]
     ConfigMismatch(&'static str),
     /// The last chunk is missing.
     #[error("the snapshot is not complete")]
     Incomplete,
-    /// The digest of the loaded state is wrong.
     #[error("the state loaded has the digest {found:032x}, the snapshot {expected:032x}")]
     Digest {
-        /// The digest in the snapshot.
         expected: u128,
         /// The digest of the loaded rows.
         found: u128,
     },
     /// A file of the history is intact, but of another version of the format.
     #[error("file {file:016x} of the history has the format {found}, which this build cannot read")]
-    HistoryVersion {
-        /// The file's number.
-        file: u64,
-        /// Its version.
-        found: u16,
-    },
+    HistoryVersion { file: u64, found: u16 },
     /// An earlier chunk was refused after some of its rows were loaded.
     #[error("an earlier chunk of the snapshot was refused")]
     Refused,
@@ -115,12 +99,10 @@ impl KnownRows {
         move |list, files| list.open(seed, parts, &owners, files).map(KnownRows)
     }
 
-    /// The number of rows.
     pub fn len(&self) -> u64 {
         self.0.len()
     }
 
-    /// Whether there are no rows.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -162,7 +144,6 @@ impl LinkedRows {
         from_slice(description).map(LinkedRows)
     }
 
-    /// The numbers of all files.
     pub fn numbers(&self) -> impl Iterator<Item = u64> {
         HistoryLog::ALL.into_iter().flat_map(|log| self.0.of(log).numbers())
     }
@@ -540,7 +521,6 @@ fn update_history(state: &mut LedgerState, linked: Option<&LinkedHistory>) {
     state.history.set_row_owners(state.moves.row_owners(&state.shards), state.clock.applied);
 }
 
-/// The log that a section belongs to.
 fn log_of(section: Section) -> Option<HistoryLog> {
     match section {
         Section::Posted => Some(HistoryLog::Posted),

@@ -114,11 +114,9 @@ pub(super) fn is_forgotten(section: Section) -> bool {
     section == Section::Held && planted!(Bug::SnapshotForgetsDoubt => true, else false)
 }
 
-/// A chunk of a snapshot.
 pub(super) struct SnapshotChunk<'a> {
     /// Its number, from 0.
     pub(super) number: u32,
-    /// The section of its rows.
     pub(super) section: Section,
     /// The checksum of this chunk and all before it.
     pub(super) checksum: u64,

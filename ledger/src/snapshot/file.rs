@@ -44,7 +44,6 @@ use crate::{Genesis, HistoryFileSet, Ledger};
 /// Storage for snapshots, used at another pace than the log. Errors are final, as for
 /// [`Device`](crate::wal::device::Device).
 pub trait SnapshotDevice {
-    /// The reason for a failure.
     type Error;
 
     /// Begins a snapshot, and removes any unfinished one of the same group. It is written to two files.
@@ -102,9 +101,7 @@ pub trait SnapshotDevice {
     }
 }
 
-/// The size of the header in bytes.
 pub const HEADER_BYTES: u64 = 64;
-/// The size of a chunk's head in bytes.
 pub const CHUNK_HEAD_BYTES: usize = 24;
 
 /// Offsets from here on refer to rows of the history.
@@ -132,12 +129,9 @@ pub fn is_in_file(offset: u64) -> bool {
     offset < MAX_FILE_OFFSET
 }
 
-/// Identifies a snapshot.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct SnapshotName {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The group.
     pub group: GroupId,
     /// The number of entries applied in the state.
     pub slot: Slot,
@@ -149,13 +143,12 @@ pub enum SnapshotError {
     /// The header is intact, but of another version of the format.
     #[error("the snapshot has the format {0}, which this build cannot read")]
     Version(u16),
-    /// The header is damaged, or of another snapshot.
+    /// The header is damaged, or belongs to another snapshot.
     #[error("the snapshot's header is damaged, or another's")]
     Header,
     /// A chunk is damaged, missing or misplaced.
     #[error("offset {0}: a chunk of the snapshot is damaged")]
     Chunk(u64),
-    /// The chunks are not a valid state.
     #[error("the snapshot is not a valid state: {0}")]
     Snapshot(#[from] SnapshotDecodeError),
 }
@@ -285,12 +278,10 @@ fn encode_chunk(offset: u64, stamp: u32, compressed: &[u8], length: usize) -> Ve
     out
 }
 
-/// The content of a chunk.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ChunkContent {
     /// A decompressed chunk of the snapshot.
     Snapshot(Vec<u8>),
-    /// The end of the snapshot.
     End,
 }
 
@@ -424,10 +415,8 @@ fn sources<D: SnapshotDevice>(
 /// The reason why a snapshot cannot be loaded.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum LoadError<E> {
-    /// The device failed.
     #[error("{0}")]
     Device(E),
-    /// The snapshot is damaged.
     #[error("{0}")]
     Snapshot(#[from] SnapshotError),
 }
@@ -546,7 +535,6 @@ impl SnapshotReader {
         Ok(self.loader.iter_mut().try_for_each(|loader| loader.open_linked(open))?)
     }
 
-    /// The snapshot's slot.
     pub fn slot(&self) -> Slot {
         self.slot
     }

@@ -22,14 +22,12 @@ const VERSION: u16 = 2;
 /// One of the two files of a snapshot.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum SnapshotCopy {
-    /// The first file.
     Primary,
     /// Its copy in another directory.
     Mirror,
 }
 
 impl SnapshotCopy {
-    /// Both, in order.
     pub const BOTH: [SnapshotCopy; 2] = [SnapshotCopy::Primary, SnapshotCopy::Mirror];
 }
 
@@ -181,7 +179,7 @@ pub struct SnapshotHealth {
 }
 
 impl SnapshotHealth {
-    /// Whether a new snapshot is needed.
+    /// Whether either file is bad, so that a new snapshot is needed.
     pub fn is_damaged(&self) -> bool {
         self.is_bad != [false; 2]
     }
@@ -202,7 +200,6 @@ impl SnapshotChecker {
         SnapshotChecker { name, source: None, offset: HEADER_BYTES, verdict: SnapshotHealth::default() }
     }
 
-    /// The snapshot.
     pub fn name(&self) -> SnapshotName {
         self.name
     }

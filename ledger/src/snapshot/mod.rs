@@ -207,7 +207,6 @@ struct End {
 wire_struct!(End { digest });
 
 impl Counts {
-    /// The counts of a state.
     fn of(state: &LedgerState) -> Counts {
         Counts {
             accounts: state.shards.accounts() as u64,
@@ -223,7 +222,6 @@ impl Counts {
 }
 
 impl Head {
-    /// The head of a state.
     fn of(state: &LedgerState) -> Head {
         Head {
             group: state.shards.group(),
@@ -325,7 +323,6 @@ impl Snapshot {
         self.0.head.clock.format_version()
     }
 
-    /// The replicated log time.
     pub fn time(&self) -> LogTime {
         self.0.head.clock.time
     }
@@ -335,7 +332,6 @@ impl Snapshot {
         self.0.head.clock.leader
     }
 
-    /// The members of the group.
     pub fn members(&self) -> Option<&Members> {
         self.0.head.clock.members.as_ref()
     }
@@ -365,7 +361,6 @@ impl Snapshot {
         sum.total()
     }
 
-    /// Converts the snapshot to an encoder.
     pub fn encoder(self) -> SnapshotEncoder {
         SnapshotEncoder::new(self.0)
     }

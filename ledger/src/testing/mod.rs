@@ -225,7 +225,6 @@ pub fn client<T: Encode>(kind: CommandKind, items: &[T]) -> Command {
     Command::client(ClientCommand { kind, deadline: LONG, epoch: Epoch(1), count, body }, Grant::UNRESTRICTED)
 }
 
-/// The same command from this user.
 pub fn sent_by(user: &Grant, mut command: Command) -> Command {
     match &mut command {
         Command::Client(Submission { by, .. })
@@ -256,7 +255,6 @@ pub fn attempt_at(home: GroupId, number: u64) -> Attempt {
     Attempt { generation: ShardGeneration(1), home, ballot: Ballot { round: 1, replica: ReplicaId(1) }, number }
 }
 
-/// The group that coordinates a transfer.
 fn home(transfer: Transfer) -> GroupId {
     genesis(G1, LedgerLimits::default()).map.owner_of(transfer.debit).unwrap_or(G1)
 }

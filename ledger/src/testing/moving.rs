@@ -48,7 +48,6 @@ impl LedgerFixture {
     }
 }
 
-/// The outputs for the mover.
 pub fn moves(outputs: Vec<ApplyOutput>) -> Vec<MoveOutput> {
     let of_move = |output| match output {
         ApplyOutput::Txn(TxnOutput::Move(output)) => Some(output),
@@ -65,7 +64,6 @@ pub fn progress(outputs: Vec<ApplyOutput>) -> Option<CopyProgress> {
     }
 }
 
-/// A move in progress.
 pub struct MoveDriver {
     pub id: MoveId,
     pub offer: MoveOffer,
@@ -136,7 +134,6 @@ impl MoveDriver {
         Handover { id: self.id, number }
     }
 
-    /// The phase at the source.
     pub fn phase(&self, from: &LedgerFixture) -> DeparturePhase {
         from.ledger.moves.departures[&self.id].phase
     }

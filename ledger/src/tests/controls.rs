@@ -38,7 +38,6 @@ pub(super) fn force(account: u128) -> Operation {
     Operation::Update(Update { forced: true, ..update(account) })
 }
 
-/// The only operation of a transaction.
 fn only(transaction: Transaction) -> Operation {
     transaction.operations[0].clone()
 }

@@ -22,7 +22,6 @@ fn payment(number: usize, conditions: &[Condition], operations: &[Operation]) ->
     named(&format!("payment-{number}@~1").parse().unwrap(), conditions, operations)
 }
 
-/// Payments that all commit.
 fn payments(numbers: std::ops::Range<usize>) -> Vec<Transaction> {
     numbers.map(|number| payment(number, &[], &[if number % 2 == 0 { pay(1, 2, 1) } else { pay(2, 1, 1) }])).collect()
 }

@@ -57,14 +57,12 @@ pub(crate) fn transaction_of(id: u128, operations: &[Operation]) -> Transaction 
     when(id, &[], operations)
 }
 
-/// A valid transaction with conditions.
 pub(super) fn when(id: u128, conditions: &[Condition], operations: &[Operation]) -> Transaction {
     let transaction = Transaction::new(TransferId(id), conditions.to_vec(), operations.to_vec());
     assert_eq!(transaction.validation_error(), None);
     transaction
 }
 
-/// A command with several transactions.
 pub(super) fn at_once(batch: &[Transaction]) -> Command {
     let Command::Client(one) = command(&batch[0]) else { unreachable!("it is a client's") };
     let kind = CommandKind::TransactionsAtOnce;
@@ -124,7 +122,6 @@ pub(crate) struct CrossGroupTxn {
     pub(super) txn: TxnId,
     pub(super) participants: Participants,
     pub(super) action: Action,
-    /// The attempt number.
     pub(super) number: u64,
     /// The age counter. A lower one is older.
     pub(super) counter: u64,

@@ -39,7 +39,6 @@ fn result(fixture: &mut LedgerFixture, transaction: &Transaction) -> (TransferRe
     fixture.transact(transaction).map(|done| (done.result, done.replayed)).expect("it does not wait")
 }
 
-/// The amounts in the records of an id.
 fn amounts(fixture: &LedgerFixture, id: u128) -> Vec<Option<u128>> {
     let page = listed(fixture, List { of: ListOf::Id(TransferId(id)), ..ALL }).expect("it is a valid list");
     let ListedRows::Recorded(rows) = page.rows else { panic!("{:?}", page.rows) };

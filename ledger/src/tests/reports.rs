@@ -35,7 +35,6 @@ struct Bank {
     names: [AccountNameCache; 2],
     /// The accounts that were born in each group, with their names and codes.
     accounts: [Vec<(AccountId, AccountName, u16)>; 2],
-    /// The last id used.
     ids: u128,
     /// The number of pages requested so far.
     pages: usize,
@@ -46,7 +45,6 @@ struct Bank {
 }
 
 impl Bank {
-    /// A bank with this many customers.
     fn opened(fixtures: [LedgerFixture; 2], customers: usize) -> Bank {
         let names = [1, 2].map(|seed| AccountNameCache::new(LEDGER, seed));
         let mut bank =

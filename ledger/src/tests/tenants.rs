@@ -21,7 +21,6 @@ fn tenant(name: &str, key: &Key) -> Grant {
     Grant::new(name.parse().unwrap(), &[UserRole::Manager], Some(vec![1]), Some(vec![part])).unwrap()
 }
 
-/// A key of a tenant, in a shard of g1.
 fn key(tenant: &str, shard: u16, name: &str) -> Key {
     let map = map();
     let keys = (0..).filter_map(|part| Key::new(format!("{tenant}{part}/{name}")));

@@ -20,7 +20,6 @@ fn moments(fixture: &LedgerFixture, txn: TxnId) -> Vec<Moment> {
     changes.iter().filter(|change| change.txn == txn).map(|change| change.at).collect()
 }
 
-/// The moment of a yes vote.
 fn voted_at(outputs: &[ApplyOutput]) -> Moment {
     let at = |output: &ApplyOutput| match output {
         ApplyOutput::Txn(TxnOutput::Voted { vote: VoteKind::Yes, at, .. }) => Some(*at),

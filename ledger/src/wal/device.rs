@@ -21,7 +21,6 @@ pub fn fill_unreadable(block: &mut [u8]) {
 /// Lost contents are no error: an unreadable block is returned as [`fill_unreadable`] leaves it, and a missing file is
 /// empty.
 pub trait Device {
-    /// The reason for a failure.
     type Error;
 
     /// The numbers of the existing segments, in ascending order.

@@ -85,7 +85,6 @@ impl EntryAges {
         }
     }
 
-    /// The date of the oldest entry.
     pub(crate) fn oldest(&self) -> Option<Date> {
         self.oldest.values().copied().chain(self.undated_since).min()
     }

@@ -236,7 +236,6 @@ impl Floors {
         self.groups.iter_mut().filter_map(mark).collect()
     }
 
-    /// The state of each group.
     pub(super) fn into_logs(self) -> BTreeMap<GroupId, GroupLog> {
         self.groups.into_iter().filter_map(|(id, group)| Some((id, group.log?))).collect()
     }

@@ -4,10 +4,8 @@ use std::collections::VecDeque;
 
 use drachma_protocol::ids::Slot;
 
-/// The position of a record in the log.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct RecordPosition {
-    /// The segment's number.
     pub segment: u32,
     /// Bytes from the start of the segment.
     pub offset: u32,

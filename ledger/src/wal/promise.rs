@@ -18,11 +18,9 @@
 
 use drachma_protocol::ids::{Ballot, GroupId, Incarnation, ReplicaId};
 
-/// The size of a slot in bytes.
 pub const SLOT_BYTES: usize = 512;
 /// Offset of the second slot: on any disk in a different sector from the first, so that no write touches both.
 pub const SECOND_SLOT_OFFSET: usize = 4096;
-/// The size of the file in bytes.
 pub const FILE_BYTES: usize = SECOND_SLOT_OFFSET + SLOT_BYTES;
 
 const MAGIC: [u8; 8] = *b"DRACHPRO";
@@ -80,7 +78,6 @@ impl PromiseSlots {
         }
     }
 
-    /// The highest promise in the slots.
     pub fn promise(&self) -> Option<Ballot> {
         self.slots.iter().flatten().map(|(_, ballot)| *ballot).max()
     }

@@ -314,7 +314,6 @@ impl World {
         self.note_record(at);
     }
 
-    /// The position of the record that was pushed last.
     fn last_position(&self) -> RecordPosition {
         let pending = self.appender.pending();
         let segment = pending.position.segment;

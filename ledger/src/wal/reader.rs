@@ -26,7 +26,6 @@ pub(super) struct WalReader {
     damaged: BTreeSet<RecordPosition>,
 }
 
-/// The result of a read.
 #[derive(Debug, Default)]
 pub(super) struct LogReadResult {
     pub(super) entries: Vec<Bytes>,

@@ -33,7 +33,6 @@ use super::writer::{Appender, SegmentState};
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("segment {segment}, offset {offset}: {corruption}")]
 pub struct WalDamage {
-    /// The segment.
     pub segment: u32,
     /// Offset in the segment, in bytes.
     pub offset: u64,
@@ -41,7 +40,6 @@ pub struct WalDamage {
     pub corruption: Corruption,
 }
 
-/// The kind of damage.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum Corruption {
     /// The segment is missing, though others prove that it existed.
@@ -50,9 +48,8 @@ pub enum Corruption {
     /// The size differs from the one in the header.
     #[error("{found} bytes where the segment was made with {expected}")]
     Size {
-        /// The size in the header.
+        /// The size in the header, in bytes.
         expected: u64,
-        /// The actual size.
         found: u64,
     },
     /// The header does not match its checksum.
@@ -82,7 +79,6 @@ pub enum Corruption {
     /// The checksum of a record is right, but its content is invalid.
     #[error("a record does not decode: {0}")]
     Decode(#[from] DecodeError),
-    /// An unknown kind of record.
     #[error("unknown kind {0} of record")]
     Kind(u8),
     /// A group that the node does not have.
@@ -115,7 +111,6 @@ enum SegmentEnd {
 pub struct SpareSegment {
     /// Its number: the one after the last used segment.
     pub segment: u32,
-    /// The size in bytes.
     pub size: u64,
     /// Whether it contains only zeros and can be used.
     pub blank: bool,
@@ -178,7 +173,6 @@ pub struct Recoverer {
     floors: Floors,
     /// Whether the log has the second format.
     is_v2: bool,
-    /// Whether the summary is intact.
     has_summary: bool,
     /// The summary, until its position is reached.
     summary: Option<SegmentSummary>,

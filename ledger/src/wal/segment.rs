@@ -3,9 +3,7 @@
 use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, NodeId};
 use drachma_protocol::planted::planted;
 
-/// The size of a segment's header in bytes.
 pub const SEGMENT_HEADER_BYTES: u32 = 4096;
-/// The size of a record's head in bytes.
 pub const RECORD_HEAD_BYTES: u32 = 40;
 /// The largest record in bytes, head included.
 pub const MAX_RECORD: u32 = 1 << 30;
@@ -14,14 +12,10 @@ pub const MAX_SEGMENT: u32 = MAX_RECORD + SEGMENT_HEADER_BYTES + RECORD_HEAD_BYT
 
 const MAGIC: [u8; 8] = *b"DRACHLOG";
 
-/// The owner of a log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LogOwner {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The node.
     pub node: NodeId,
-    /// The data directory.
     pub directory: DirectoryId,
 }
 
@@ -55,16 +49,13 @@ impl ChecksumSeed {
         }
     }
 
-    /// The version of the format.
     pub fn version(self) -> u8 {
         self.version
     }
 }
 
-/// The header of a segment.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct SegmentHeader {
-    /// Who the log belongs to.
     pub owner: LogOwner,
     /// The segment's number, from 1.
     pub segment: u32,
@@ -94,12 +85,10 @@ pub enum HeaderError {
 }
 
 impl SegmentHeader {
-    /// The seed of the segment's records.
     pub fn seed(&self) -> ChecksumSeed {
         if self.is_seeded { ChecksumSeed::for_owner(self.owner) } else { ChecksumSeed::NONE }
     }
 
-    /// Encodes the header.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(SEGMENT_HEADER_BYTES as usize);
         out.extend_from_slice(&MAGIC);
@@ -155,7 +144,6 @@ impl SegmentHeader {
     }
 }
 
-/// The kind of a record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[repr(u8)]
 pub enum RecordKind {
@@ -173,15 +161,12 @@ pub enum RecordKind {
 }
 
 impl RecordKind {
-    /// All kinds.
     pub(crate) const ALL: [RecordKind; 5] =
         [RecordKind::Data, RecordKind::Closed, RecordKind::Continued, RecordKind::Enter, RecordKind::Leave];
 }
 
-/// The head of a record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct RecordHead {
-    /// The checksum of the record.
     pub checksum: u32,
     /// The length of the whole record in bytes.
     pub length: u32,
@@ -193,7 +178,6 @@ pub struct RecordHead {
     pub synced: u64,
     /// The record's group; [`GroupId::NONE`] for [`RecordKind::Closed`] and [`RecordKind::Continued`].
     pub group: GroupId,
-    /// The version of the format.
     pub version: u8,
     /// A [`RecordKind`].
     pub kind: u8,
@@ -291,7 +275,6 @@ pub(super) fn search(
     starts.filter_map(move |start| Some((start as u32, decode(&bytes[start..], seed, segment, start as u32)?.0)))
 }
 
-/// Whether all bytes are zero.
 pub fn is_blank(bytes: &[u8]) -> bool {
     // In large steps, because a test per byte takes longer than reading the segment.
     bytes.chunks(4096).all(|chunk| chunk.iter().fold(0, |all, byte| all | byte) == 0)

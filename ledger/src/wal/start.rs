@@ -25,7 +25,6 @@ pub struct LogProblems {
     pub maybe_truncated: Option<RecordPosition>,
     /// Groups with a damaged promise slot.
     pub torn_promises: Vec<GroupId>,
-    /// The damage in segments.
     pub damage: Vec<WalDamage>,
     /// Whether the summary is damaged or missing.
     pub is_summary_damaged: bool,

@@ -237,17 +237,15 @@ impl GroupLog {
         self.maybe_truncated
     }
 
-    /// The id of the replica.
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// The length of the log.
+    /// The number of entries, which is the slot of the next one.
     pub fn len(&self) -> Slot {
         self.chosen.plus(self.tail.len())
     }
 
-    /// Whether the log is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == Slot(0)
     }
@@ -257,7 +255,6 @@ impl GroupLog {
         self.promise
     }
 
-    /// The position of a slot's entry.
     pub fn locate(&self, slot: Slot) -> Option<RecordPosition> {
         self.runs().rev().find_map(|run| run.get(slot))
     }

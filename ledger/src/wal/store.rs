@@ -45,7 +45,6 @@ const READ_BATCH_BYTES: usize = 1 << 20;
 /// The reason why the store cannot be used.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum StoreError<E> {
-    /// The device failed.
     #[error("{0}")]
     Device(E),
     /// Data that was on the device is missing or damaged.
@@ -57,7 +56,6 @@ pub enum StoreError<E> {
     /// The promise file of this group has another version of the format.
     #[error("the promises of {0} have the format {1}, which this build cannot read")]
     PromiseVersion(GroupId, u16),
-    /// The summary has another version of the format.
     #[error("the summary of the log has the format {0}, which this build cannot read")]
     SummaryVersion(u16),
 }
@@ -103,16 +101,13 @@ pub fn format<D: Device>(
 pub enum DamagedFile {
     /// A segment, from this position on.
     Segment(RecordPosition),
-    /// A group's promise file.
     Promises(GroupId),
-    /// The summary.
     Summary,
 }
 
 /// The information that is needed to check a log's files, beyond their contents.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct LogOutline {
-    /// Whether the log has a summary.
     pub has_summary: bool,
     /// Where the records of each earlier segment end, unless it is known to be damaged. A torn write may follow them.
     pub ends: BTreeMap<u32, u32>,
@@ -128,7 +123,6 @@ impl LogOutline {
     }
 }
 
-/// An open log.
 #[derive(Debug)]
 pub struct WalStore<D> {
     device: D,
@@ -141,7 +135,6 @@ pub struct WalStore<D> {
     segment_bytes: u32,
     /// The first segment that may exist.
     first: u32,
-    /// The existing snapshots.
     snapshots: BTreeSet<(GroupId, Slot)>,
     /// The group last reported as overdue, and the current segment at that time.
     overdue: Option<(GroupId, u32)>,
@@ -598,7 +591,6 @@ impl<D: Device> WalStore<D> {
         self.appender.groups()
     }
 
-    /// The position of the next record.
     pub fn position(&self) -> RecordPosition {
         self.appender.position()
     }
@@ -676,7 +668,6 @@ impl<D: Device> WalStore<D> {
             .collect())
     }
 
-    /// The device.
     pub fn device(&self) -> &D {
         &self.device
     }
@@ -756,7 +747,6 @@ impl<D: Device> ReadOnlyStore<D> {
         Ok(ReadOnlyStore { device, appender, reader: WalReader::new(), problems })
     }
 
-    /// The state of each group.
     pub fn groups(&self) -> &BTreeMap<GroupId, GroupLog> {
         self.appender.groups()
     }

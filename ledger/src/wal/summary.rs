@@ -24,13 +24,11 @@ const VERSION: u16 = 1;
 /// The state of a log after some records, all of which are synced.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SegmentSummary {
-    /// The directory of the log.
     pub directory: DirectoryId,
-    /// The position of the next record.
     pub position: RecordPosition,
     /// The sequence number of the last record.
     pub sequence: u64,
-    /// Its checksum.
+    /// The checksum of the last record, which the next one must repeat.
     pub chain: u32,
     /// Whether the node has stopped gracefully, so that no record follows.
     pub is_closed: bool,
@@ -41,7 +39,6 @@ wire_struct!(SegmentSummary { directory, position, sequence, chain, is_closed, b
 wire_struct!(RecordPosition { segment, offset });
 
 impl SegmentSummary {
-    /// The contents of the file.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = [&MAGIC[..], &[0; 4], &VERSION.to_be_bytes()].concat();
         self.encode(&mut out);

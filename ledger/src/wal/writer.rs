@@ -22,12 +22,9 @@ pub struct SegmentFull {
     pub size: u32,
 }
 
-/// Bytes to write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PendingWrite<'a> {
-    /// Their position in the log.
     pub position: RecordPosition,
-    /// The encoded records.
     pub bytes: &'a [u8],
 }
 
@@ -336,7 +333,6 @@ impl Appender {
         &self.groups
     }
 
-    /// The position of the next record.
     pub fn position(&self) -> RecordPosition {
         RecordPosition { segment: self.segment, offset: self.offset }
     }

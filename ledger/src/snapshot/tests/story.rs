@@ -168,7 +168,6 @@ impl RandomHistory {
         }
     }
 
-    /// The last applied entry.
     pub(super) fn last_entry(&self) -> &[u8] {
         self.fixture.log.last().expect("there is an entry")
     }
