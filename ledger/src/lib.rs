@@ -36,6 +36,24 @@
 //!
 //! **Invalid input.** A leader encodes the envelope of an entry, so an undecodable entry is a broken invariant and
 //! panics. A client's command stays opaque until it is applied here; whatever it contains, it produces an output.
+//!
+//! # Besides the state machine
+//!
+//! No module opens a file. Those that store data use a device, which is a real disk in a node and a simulated one in
+//! tests.
+//!
+//! | module | what it has |
+//! |---|---|
+//! | [`wal`] | the write-ahead log that a node's replicas share, and its recovery after a crash |
+//! | [`lsm`] | the LSM tree that stores the history |
+//! | [`mirror`] | the format of small files that a node stores twice |
+//! | [`scrub`] | the scrubber, which reads a node's files in the background to find damage |
+//! | [`backup`] | the format of backups, and the checks of their contents |
+//! | [`restore`] | the construction of a new cluster's groups from a backup |
+//! | [`recover`] | disaster recovery, which makes a backup from what is left of a cluster |
+//! | [`catalog`] | the replicated state of the placement group |
+//! | [`output`] | what an applied entry tells clients and the other roles |
+//! | [`collections`] | the in-memory tables, some of which the roles use too |
 
 mod access;
 mod admission;
@@ -46,7 +64,7 @@ pub mod collections;
 pub mod commit;
 mod digest;
 mod genesis;
-pub(crate) mod history;
+mod history;
 pub mod lsm;
 mod meter;
 pub mod mirror;
@@ -56,7 +74,7 @@ mod query;
 pub mod recover;
 mod replies;
 pub mod restore;
-pub(crate) mod salvage;
+mod salvage;
 pub mod scrub;
 mod section;
 mod shards;
@@ -68,7 +86,7 @@ mod users;
 pub mod wal;
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 
 use std::fmt;
 use std::ops::Deref;
@@ -102,16 +120,11 @@ pub use history::lending::{LendableFiles, LentList};
 pub use history::outcomes::PriorOutcome;
 pub use query::account_locations::LocationView;
 pub use query::check::ChecksumScan;
-pub use query::export::MoveExport;
-pub use query::export::PieceNotReady;
-pub use query::holds_status;
+pub use query::export::{MoveExport, PieceNotReady};
 pub use query::names::AccountNameCache;
 pub use query::read::{AccountReadResult, LedgerQueryResult};
-pub use query::report::answer_report;
-pub use query::retention::next_erasure;
-pub use query::retention::retained_since;
 pub use query::shared_scan::SharedScan;
-pub use query::sums::{TrialBalanceScan, since_bookmark};
+pub use query::sums::TrialBalanceScan;
 pub use query::timeline::{KeyQueue, Timeline, UnfinishedClosing};
 pub use query::totals::TotalsScan;
 pub use shards::evaluate::{merge_replies, swap_replies};
@@ -147,37 +160,6 @@ impl From<LedgerState> for Ledger {
         let (lookahead, buffers) = Default::default();
         Ledger { state, entry: None, lookahead, buffers, last_work: 0, recent_cost: 0 }
     }
-}
-
-/// Pauses applying while more than `bytes` of the history are queued behind a flush. `None` removes the limit. This
-/// affects only timing, never results.
-pub fn limit_backlog(ledger: &mut Ledger, bytes: Option<u64>) {
-    ledger.state.history.backlog_limit = bytes.unwrap_or(u64::MAX);
-    ledger.state.history.is_backlog_unlimited = bytes.is_none();
-}
-
-/// Returns the next background task that decodes an upcoming entry or frees a decoded one. Call it until it returns
-/// `None`.
-///
-/// `entry_at` returns the entry in a slot, whether it is chosen or not. Entries below `min_bytes` are decoded when they
-/// are applied. The tasks only fill a cache, so results do not depend on whether or when they run.
-pub fn decode_ahead<'a>(
-    ledger: &mut Ledger,
-    min_bytes: usize,
-    entry_at: impl Fn(Slot) -> Option<&'a Bytes>,
-) -> Option<StorageTask> {
-    let applied = ledger.applied();
-    let begun = usize::from(ledger.is_busy());
-    ledger.lookahead.free(applied).or_else(|| ledger.lookahead.decode(applied.plus(begun), min_bytes, entry_at))
-}
-
-pub fn history_rows(ledger: &Ledger) -> u64 {
-    ledger.state.history.len()
-}
-
-/// Compresses one chunk of the history in memory; returns whether there was one. No result depends on it.
-pub fn compress_history(ledger: &mut Ledger) -> bool {
-    history::compress_chunk(&mut ledger.state.history)
 }
 
 impl Ledger {
@@ -282,6 +264,32 @@ impl Ledger {
     /// Whether an entry is partly applied.
     pub fn is_busy(&self) -> bool {
         self.entry.is_some()
+    }
+
+    /// Pauses applying while more than `bytes` of the history are queued behind a flush. `None` removes the limit. This
+    /// affects only timing, never results.
+    pub fn limit_backlog(&mut self, bytes: Option<u64>) {
+        self.state.history.backlog_limit = bytes.unwrap_or(u64::MAX);
+        self.state.history.is_backlog_unlimited = bytes.is_none();
+    }
+
+    /// The next background task that decodes an upcoming entry or frees a decoded one. Call it until it returns `None`.
+    ///
+    /// `entry_at` returns the entry in a slot, whether it is chosen or not. Entries below `min_bytes` are decoded when
+    /// they are applied. The tasks only fill a cache, so results do not depend on whether or when they run.
+    pub fn decode_ahead<'a>(
+        &mut self,
+        min_bytes: usize,
+        entry_at: impl Fn(Slot) -> Option<&'a Bytes>,
+    ) -> Option<StorageTask> {
+        let applied = self.applied();
+        let begun = usize::from(self.is_busy());
+        self.lookahead.free(applied).or_else(|| self.lookahead.decode(applied.plus(begun), min_bytes, entry_at))
+    }
+
+    /// Compresses one chunk of the history in memory; returns whether there was one. No result depends on it.
+    pub fn compress_history(&mut self) -> bool {
+        history::compress_chunk(&mut self.state.history)
     }
 
     /// The next background task for the history: rows to flush, files to merge, pages to read or indexes to rebuild; or
@@ -420,17 +428,17 @@ impl Ledger {
         self.state.corrupt_balance();
     }
 
+    /// Changes the result of the last entry, like a build that ignores the group's format version.
+    #[cfg(any(feature = "planted", debug_assertions))]
+    pub fn end_entry_differently(&mut self) {
+        // Any replicated value would do. This counter is part of the state's digest, and moves no money.
+        self.state.clock.ages = self.state.clock.ages.saturating_add(1);
+    }
+
     /// The last leaders whose first entries are applied.
     pub fn lineage(&self) -> &Lineage {
         &self.state.clock.lineage
     }
-}
-
-/// Changes the result of the last entry, like a build that ignores the group's format version.
-#[cfg(any(feature = "planted", debug_assertions))]
-pub fn end_entry_differently(ledger: &mut Ledger) {
-    // Any replicated value would do. This counter is part of the state's digest, and moves no money.
-    ledger.state.clock.ages = ledger.state.clock.ages.saturating_add(1);
 }
 
 /// Shows what distinguishes two states, not their rows, which the digest covers.

@@ -1,4 +1,4 @@
-//! Records of outgoing and incoming shards and accounts. [`txn::mover`](drachma_actors::mover) explains the protocol.
+//! Records of outgoing and incoming shards and accounts. `actors/src/mover/mod.rs` explains the protocol.
 //!
 //! History rows are immutable, so they are copied instead of moved: the target appends them to its own logs, and the
 //! source [garbage-collects](crate::history::gc) them later. [`RowOwners`] decides which copy of a row counts.

@@ -12,8 +12,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use drachma_ledger::Ledger;
 use drachma_ledger::output::{ApplyOutput, ClientOutput, TxnOutput};
-use drachma_ledger::{Ledger, decode_ahead, next_erasure};
 use drachma_protocol::ids::{Ballot, Epoch, GroupId, ShardId, Slot};
 use drachma_protocol::log::lineage::Leadership;
 use drachma_protocol::message::address::RoleKind;
@@ -325,7 +325,7 @@ impl Executor {
         let backlog = &self.backlog;
         let first = self.ledger.applied().plus(usize::from(self.ledger.is_busy()));
         let entry_at = |slot: Slot| backlog.get(slot.distance_from(first)).or_else(|| acceptor.log().get(slot));
-        run_tasks(|| decode_ahead(&mut self.ledger, parts * DECODED_FROM, entry_at), effects);
+        run_tasks(|| self.ledger.decode_ahead(parts * DECODED_FROM, entry_at), effects);
     }
 
     /// Frees the entries that are no longer needed in memory. A serving leader keeps those that it has yet to apply,
@@ -415,7 +415,7 @@ impl Executor {
             return;
         }
         let backlog = chosen.distance_from(self.ledger.applied());
-        let erasure = planted!(Bug::IdleGroupKeepsValues => None, else next_erasure(self.ledger.view()));
+        let erasure = planted!(Bug::IdleGroupKeepsValues => None, else self.ledger.view().next_erasure());
         let applied = ApplyProgress {
             applied: self.ledger.applied(),
             chosen,

@@ -37,7 +37,7 @@ mod snapshots;
 mod space;
 mod witness;
 
-use drachma_ledger::{Ledger, compress_history};
+use drachma_ledger::Ledger;
 use drachma_protocol::ids::{Ballot, NodeId, Origin, Slot};
 use drachma_protocol::log::lineage::LogStart;
 use drachma_protocol::log::record::RecoveredLog;
@@ -186,7 +186,7 @@ impl Replica {
                 .is_some_and(|members| members.read_only.contains(&self.common.config.node)),
             capacity: ledger.view().capacity().into(),
             used: ledger.view().used().into(),
-            holds: drachma_ledger::holds_status(ledger.view()).into(),
+            holds: ledger.view().holds_status().into(),
             announced: self.common.leader.map(|leader| leader.chosen),
             claims: self.rollback.claims().clone().into(),
             lineage: ledger.lineage().clone().into(),
@@ -572,7 +572,7 @@ impl Replica {
             if is_done {
                 planted!(
                     Bug::ApplyFollowsBuild => if self.common.config.supported_format > self.ledger().format_version() {
-                        drachma_ledger::end_entry_differently(self.executor.ledger_mut());
+                        self.executor.ledger_mut().end_entry_differently();
                     },
                     else {}
                 );
@@ -717,7 +717,7 @@ impl Role for Replica {
 
     fn finish_start(&mut self) -> u64 {
         // Compress during the replay, too, because the allocator cannot return all memory after a peak.
-        while compress_history(self.executor.ledger_mut()) {}
+        while self.executor.ledger_mut().compress_history() {}
         self.chosen().0.saturating_sub(self.ledger().applied().0)
     }
 

@@ -1,7 +1,7 @@
 //! Answers operators' questions about the applied state, and describes the replica to them.
 
+use drachma_ledger::Ledger;
 use drachma_ledger::lsm::catch_holes;
-use drachma_ledger::{Ledger, retained_since};
 use drachma_protocol::message::client::{RefusalReason, Response};
 use drachma_protocol::message::erasure::RetentionStatus;
 use drachma_protocol::message::moves::ACCOUNTS_PER_MOVE_LIMIT;
@@ -50,7 +50,7 @@ fn read_history(read: impl FnOnce() -> OperatorAnswer) -> Response {
 pub(super) fn retention(ledger: &Ledger, in_snapshot: Option<Date>) -> RetentionStatus {
     let stored = in_snapshot.map(|date| (date, "its snapshot"));
     // If the dates are equal, the live state is reported.
-    let oldest = retained_since(ledger.view()).into_iter().chain(stored).min_by_key(|(date, _)| *date);
+    let oldest = ledger.view().retained_since().into_iter().chain(stored).min_by_key(|(date, _)| *date);
     let (since, cause) = oldest.unzip();
     let period = ledger.view().capacity().retention();
     RetentionStatus { period, date: ledger.date(), since, cause: cause.unwrap_or_default().to_owned() }

@@ -5,7 +5,7 @@
 //! its leader says that the group can do without it. Ignoring entries is always safe, because the network may lose
 //! them, too.
 
-use drachma_ledger::{Ledger, compress_history, history_rows, limit_backlog};
+use drachma_ledger::Ledger;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::memory::Pressure;
@@ -40,12 +40,12 @@ impl MemoryWatch {
         self.is_full = memory.is_full;
         // Reads wait for applying, so it must not wait for a flush that has no space, as long as memory holds the rows.
         let waits_for_flushes = memory.is_low || !disk.pressure().is_full();
-        limit_backlog(ledger, waits_for_flushes.then_some(memory.backlog));
-        let rows = history_rows(ledger);
+        ledger.limit_backlog(waits_for_flushes.then_some(memory.backlog));
+        let rows = ledger.files().rows();
         self.idle_reports = if rows == self.history_rows { self.idle_reports.saturating_add(1) } else { 0 };
         self.history_rows = rows;
         if self.idle_reports >= IDLE_REPORTS {
-            compress_history(ledger);
+            ledger.compress_history();
         }
     }
 }

@@ -13,7 +13,7 @@ pub(crate) struct CacheLine(pub(crate) [u64; 8]);
 /// An index from keys to rows that are stored elsewhere. Each entry is one word: the row's number in the lower `BITS`
 /// bits (plus one, so that 0 means free), and as much of the key's hash as fits above them.
 #[derive(Clone)]
-pub struct HashIndex<const BITS: u32> {
+pub(crate) struct HashIndex<const BITS: u32> {
     hasher: FixedState,
     parts: Vec<Partition<BITS>>,
 }
@@ -59,7 +59,7 @@ impl<const BITS: u32> HashIndex<BITS> {
     ///
     /// # Panics
     /// If `parts` is not a power of two.
-    pub fn new(seed: u64, parts: usize) -> HashIndex<BITS> {
+    pub(crate) fn new(seed: u64, parts: usize) -> HashIndex<BITS> {
         const { assert!(BITS >= 32 && BITS <= 48, "an entry has room for bits of the hash") };
         assert!(parts.is_power_of_two(), "the number of parts must be a power of two");
         HashIndex { hasher: FixedState::with_seed(seed), parts: vec![Partition::default(); parts] }
@@ -72,7 +72,7 @@ impl<const BITS: u32> HashIndex<BITS> {
 
     /// Reads a word of the line that may contain `key`. Calling this for many keys in a tight loop prefetches all their
     /// lines in parallel.
-    pub fn peek<K: Hash>(&self, key: &K) -> u64 {
+    pub(crate) fn peek<K: Hash>(&self, key: &K) -> u64 {
         self.peek_hash(self.hasher.hash_one(key))
     }
 
@@ -84,7 +84,7 @@ impl<const BITS: u32> HashIndex<BITS> {
     }
 
     /// The row number of `key`. `has_key` checks whether the row with a given number has that key.
-    pub fn find<K: Hash>(&self, key: &K, has_key: impl FnMut(u64) -> bool) -> Option<u64> {
+    pub(crate) fn find<K: Hash>(&self, key: &K, has_key: impl FnMut(u64) -> bool) -> Option<u64> {
         self.find_hash(self.hasher.hash_one(key), has_key)
     }
 
@@ -119,7 +119,7 @@ impl<const BITS: u32> HashIndex<BITS> {
     ///
     /// # Panics
     /// If `number` does not fit `BITS` bits, or is the greatest such number.
-    pub fn insert<K: Hash>(&mut self, key: &K, number: u64) {
+    pub(crate) fn insert<K: Hash>(&mut self, key: &K, number: u64) {
         self.insert_hash(self.hasher.hash_one(key), number);
     }
 

@@ -3,7 +3,7 @@
 pub(crate) mod arena;
 pub(crate) mod chunk;
 pub(crate) mod fifo;
-pub mod index;
+pub(crate) mod index;
 pub(crate) mod ordered;
 pub mod round_robin;
 pub(crate) mod small_map;

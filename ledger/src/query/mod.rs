@@ -20,8 +20,8 @@ mod planted;
 pub(crate) mod read;
 mod recorded;
 mod records;
-pub(crate) mod report;
-pub(crate) mod retention;
+mod report;
+mod retention;
 mod rows;
 pub(crate) mod shared_scan;
 mod statement;
@@ -70,6 +70,15 @@ impl<'a> LedgerView<'a> {
         }
     }
 
+    /// The group's open holds, for operators.
+    pub fn holds_status(self) -> HoldsStatus {
+        let open = reserve::open_sides(&self.state.shards).div_ceil(2);
+        let limit = self.state.capacity.holds;
+        let ledger =
+            (limit > 0 && is_near_limit(open, limit)).then(|| reserve::busiest_ledger(&self.state.shards)).flatten();
+        HoldsStatus { open, limit, ledger }
+    }
+
     /// The shard map according to the log: exact for the shards of this group. Its epoch changes whenever the group
     /// gets or loses a shard or an account.
     pub fn map(self) -> &'a ShardMap {
@@ -110,12 +119,4 @@ impl<'a> LedgerView<'a> {
     pub fn age_counter(self) -> u64 {
         self.state.clock.ages
     }
-}
-
-/// A group's open holds, for operators.
-pub fn holds_status(LedgerView { state }: LedgerView<'_>) -> HoldsStatus {
-    let open = reserve::open_sides(&state.shards).div_ceil(2);
-    let limit = state.capacity.holds;
-    let ledger = (limit > 0 && is_near_limit(open, limit)).then(|| reserve::busiest_ledger(&state.shards)).flatten();
-    HoldsStatus { open, limit, ledger }
 }

@@ -43,59 +43,61 @@ const SEARCH_STEPS: usize = 8 * STEPS_PER_ROW;
 /// Lines of a chart that can be tried in one step.
 const SELECTORS_PER_STEP: usize = 4;
 
-/// Answers a call after about as much work as reading `rows` rows. `names` must be those of the call's ledger, if it
-/// needs any. The user's rights must be checked before.
-///
-/// # Errors
-/// See [`ReportCall`].
-///
-/// # Panics
-/// If an entry is partly applied.
-pub fn answer_report(
-    ledger: &Ledger,
-    call: &ReportCall,
-    mut names: Option<&mut AccountNameCache>,
-    rows: usize,
-) -> Result<ReportAnswer, RefusalReason> {
-    assert!(!ledger.is_busy(), "a watermark is only valid between two entries");
-    let state = &ledger.state;
-    let request = if let ReportCall::Page(request) = call { Some((request, end_at(ledger, request)?)) } else { None };
-    if let Some(names) = &mut names
-        && !names.load(state, rows)?
-    {
-        return Ok(ReportAnswer::Loading(Nothing {}));
-    }
-    let Some((request, bookmark)) = request else { return Ok(ReportAnswer::Loaded(Nothing {})) };
+impl Ledger {
+    /// Answers a call after about as much work as reading `rows` rows. `names` must be those of the call's ledger, if it
+    /// needs any. The user's rights must be checked before.
+    ///
+    /// # Errors
+    /// See [`ReportCall`].
+    ///
+    /// # Panics
+    /// If an entry is partly applied.
+    pub fn answer_report(
+        &self,
+        call: &ReportCall,
+        mut names: Option<&mut AccountNameCache>,
+        rows: usize,
+    ) -> Result<ReportAnswer, RefusalReason> {
+        assert!(!self.is_busy(), "a watermark is only valid between two entries");
+        let state = &self.state;
+        let request = if let ReportCall::Page(request) = call { Some((request, end_at(self, request)?)) } else { None };
+        if let Some(names) = &mut names
+            && !names.load(state, rows)?
+        {
+            return Ok(ReportAnswer::Loading(Nothing {}));
+        }
+        let Some((request, bookmark)) = request else { return Ok(ReportAnswer::Loaded(Nothing {})) };
 
-    let names = names.as_deref();
-    let steps = rows.saturating_mul(STEPS_PER_ROW);
-    let page = |grouping| Page::new(state, request, names, grouping, steps);
-    let (page, next) = match &request.pass {
-        ReportPass::Sorted(pass) => {
-            return Ok(sorted_page(state, names.ok_or(RefusalReason::Malformed)?, pass, request.from, steps));
-        }
-        ReportPass::Accounts(grouping) => {
-            let mut page = page(grouping);
-            let next = page.accounts();
-            (page, next)
-        }
-        ReportPass::Beyond(pass) => {
-            let end = pass.readings.iter().map(|(_, posted)| *posted).max().unwrap_or(0);
-            if end > state.history.posted().len() {
-                return Err(RefusalReason::Lagging);
+        let names = names.as_deref();
+        let steps = rows.saturating_mul(STEPS_PER_ROW);
+        let page = |grouping| Page::new(state, request, names, grouping, steps);
+        let (page, next) = match &request.pass {
+            ReportPass::Sorted(pass) => {
+                return Ok(sorted_page(state, names.ok_or(RefusalReason::Malformed)?, pass, request.from, steps));
             }
-            let mut page = page(&pass.grouping);
-            let next = page.beyond(pass, request.from.max(bookmark.posted)..end);
-            (page, next)
-        }
-        ReportPass::Postings(pass) => {
-            let mut page = page(&pass.grouping);
-            let next = page.postings(pass);
-            (page, next)
-        }
-    };
-    effort::spend((steps - page.steps) * effort::ROW / STEPS_PER_ROW);
-    Ok(next.map_or_else(ReportAnswer::Missing, |next| page.end(next)))
+            ReportPass::Accounts(grouping) => {
+                let mut page = page(grouping);
+                let next = page.accounts();
+                (page, next)
+            }
+            ReportPass::Beyond(pass) => {
+                let end = pass.readings.iter().map(|(_, posted)| *posted).max().unwrap_or(0);
+                if end > state.history.posted().len() {
+                    return Err(RefusalReason::Lagging);
+                }
+                let mut page = page(&pass.grouping);
+                let next = page.beyond(pass, request.from.max(bookmark.posted)..end);
+                (page, next)
+            }
+            ReportPass::Postings(pass) => {
+                let mut page = page(&pass.grouping);
+                let next = page.postings(pass);
+                (page, next)
+            }
+        };
+        effort::spend((steps - page.steps) * effort::ROW / STEPS_PER_ROW);
+        Ok(next.map_or_else(ReportAnswer::Missing, |next| page.end(next)))
+    }
 }
 
 /// Where the history ended at the bookmark, if this replica has the same shards and accounts, and all their rows below

@@ -45,16 +45,18 @@ pub struct TrialBalanceScan {
     codes: BTreeMap<u16, Sum>,
 }
 
-/// Where the history ended at a bookmark.
-///
-/// # Errors
-/// If the bookmark is not one, the group has got or lost data since, or more than `rows` would have to be read. A
-/// client can make up a bookmark, so only this limit bounds the work.
-pub fn since_bookmark(ledger: &Ledger, bookmark: &ListCursor, rows: u64) -> Result<HistoryCursor, RefusalReason> {
-    let (epoch, from): (Epoch, HistoryCursor) =
-        from_slice(bookmark.as_bytes()).map_err(|_| RefusalReason::Malformed)?;
-    let behind = HistoryCursor { balances: u64::MAX, ..from }.rows_until(ledger.timeline().end());
-    if epoch == ledger.view().map().epoch && behind <= rows { Ok(from) } else { Err(RefusalReason::Moved) }
+impl Ledger {
+    /// Where the history ended at a bookmark.
+    ///
+    /// # Errors
+    /// If the bookmark is not one, the group has got or lost data since, or more than `rows` would have to be read. A
+    /// client can make up a bookmark, so only this limit bounds the work.
+    pub fn since_bookmark(&self, bookmark: &ListCursor, rows: u64) -> Result<HistoryCursor, RefusalReason> {
+        let (epoch, from): (Epoch, HistoryCursor) =
+            from_slice(bookmark.as_bytes()).map_err(|_| RefusalReason::Malformed)?;
+        let behind = HistoryCursor { balances: u64::MAX, ..from }.rows_until(self.timeline().end());
+        if epoch == self.view().map().epoch && behind <= rows { Ok(from) } else { Err(RefusalReason::Moved) }
+    }
 }
 
 impl TrialBalanceScan {

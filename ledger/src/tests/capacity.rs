@@ -11,7 +11,6 @@ use super::moving::{MoveDriver, progress, reloaded};
 use super::phases::{capture_hold, create_hold, release_hold};
 use super::*;
 use crate::shards::keys::KEY_OVERHEAD;
-use crate::{holds_status, limit_backlog};
 
 const ACCOUNTS_LIMIT: TransferResult = rejected(Reason::AccountsLimit);
 const HOLDS_LIMIT: TransferResult = rejected(Reason::HoldsLimit);
@@ -99,7 +98,7 @@ fn a_full_group_rejects_new_holds_and_ends_old_ones() {
     fixture.lead_with(2, with_holds(3));
     let results = [1, 2, 3, 4].map(|id| result(&mut fixture, &create_hold(id, id, 9, 2, None)));
     assert_eq!(results, [COMMITTED, COMMITTED, COMMITTED, HOLDS_LIMIT]);
-    assert_eq!(holds_status(fixture.ledger.view()), HoldsStatus { open: 3, limit: 3, ledger: Some(1) });
+    assert_eq!(fixture.ledger.view().holds_status(), HoldsStatus { open: 3, limit: 3, ledger: Some(1) });
 
     // Even above the limit, transactions commit unless they increase the number of holds.
     fixture.lead_with(3, with_holds(1));
@@ -125,7 +124,7 @@ fn a_hold_counts_from_its_vote_on_whatever_memory_a_replica_has() {
     let (_, mut g2) = pair();
     g2.lead_with(2, with_holds(1));
     let mut other = LedgerFixture { ledger: reloaded(&mut g2), time: 0, log: Vec::new() };
-    limit_backlog(&mut other.ledger, Some(0));
+    other.ledger.limit_backlog(Some(0));
     let holds = [1, 2, 3, 4].map(|id| CrossGroupTxn::new(create_hold(id.into(), 1, 10 + u128::from(id), 1, None), id));
     let full = VoteKind::No(Reason::HoldsLimit.into());
     for fixture in [&mut g2, &mut other] {

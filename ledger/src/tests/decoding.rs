@@ -14,7 +14,6 @@ use super::keys::{CrossGroupTxn, all_done, at_once, command, key_of, pay, put, t
 use super::names::{name_in, named};
 use super::*;
 use crate::admission::budget::STEPS_PER_USER;
-use crate::decode_ahead;
 use crate::history::records::EncodedRecord;
 use crate::lsm::{MemoryDevice, StorageTask};
 
@@ -59,7 +58,7 @@ fn mixed() -> Vec<Command> {
 /// The task that decodes an entry for the next slot.
 fn task_for(ledger: &mut Ledger, entry: &Bytes) -> StorageTask {
     let next = ledger.applied();
-    decode_ahead(ledger, 0, |slot| (slot == next).then_some(entry)).expect("it has transactions")
+    ledger.decode_ahead(0, |slot| (slot == next).then_some(entry)).expect("it has transactions")
 }
 
 fn carry_out(task: &StorageTask) {
@@ -128,7 +127,7 @@ fn applying_uses_what_is_decoded_in_time_and_the_task_skips_what_applying_has_ta
     for decoded in found {
         assert!(matches!(decoded.record.unwrap().with_decision(decision), Some(Cow::Borrowed(_))));
     }
-    assert!(decode_ahead(&mut ledger, 0, |_| None).is_some() && ledger.lookahead.cached().0.is_empty(), "it is freed");
+    assert!(ledger.decode_ahead(0, |_| None).is_some() && ledger.lookahead.cached().0.is_empty(), "it is freed");
 
     let mut ledger = bootstrapped();
     let task = task_for(&mut ledger, &entry);
@@ -249,7 +248,7 @@ fn decoding_ahead_takes_limited_memory_and_leaves_the_limit_of_steps_alone() {
 fn only_a_few_large_entries_with_transactions_are_decoded_ahead() {
     let tasks = |least, entry: Bytes| {
         let mut ledger = bootstrapped();
-        std::iter::from_fn(|| decode_ahead(&mut ledger, least, |slot| (slot < Slot(100)).then_some(&entry))).count()
+        std::iter::from_fn(|| ledger.decode_ahead(least, |slot| (slot < Slot(100)).then_some(&entry))).count()
     };
     let small = encoded(60, vec![at_once(&payments(0..2))]);
     assert_eq!([small.len(), small.len() + 1].map(|least| tasks(least, small.clone())), [16, 0]);

@@ -5,7 +5,6 @@ use drachma_protocol::model::{Key, Operation, Transaction};
 use super::keys::{CrossGroupTxn, key_of, put, transaction_of};
 use super::moving::{MoveDriver, S0, move_shard, reloaded};
 use super::*;
-use crate::{next_erasure, retained_since};
 
 const SECOND: u64 = 1_000_000;
 const CAPACITY: Capacity =
@@ -50,16 +49,16 @@ fn kept(fixture: &mut LedgerFixture, transaction: &Transaction) -> (bool, bool) 
 fn an_old_value_schedules_its_erasure_and_is_not_dropped_early() {
     let mut fixture = group(G1);
     let key = key_of(G1, 0);
-    assert_eq!(next_erasure(fixture.ledger.view()), None);
+    assert_eq!(fixture.ledger.view().next_erasure(), None);
     fixture.time += 1;
     fixture.committed(&write(1, &key));
-    assert_eq!(next_erasure(fixture.ledger.view()), Some(Date(111 * SECOND)));
-    assert_eq!(next_erasure(reloaded(&mut fixture).view()), Some(Date(111 * SECOND)));
+    assert_eq!(fixture.ledger.view().next_erasure(), Some(Date(111 * SECOND)));
+    assert_eq!(reloaded(&mut fixture).view().next_erasure(), Some(Date(111 * SECOND)));
     wait_until(&mut fixture, 110 * SECOND);
     assert_eq!(kept(&mut fixture, &write(1, &key)), (true, true));
     wait_until(&mut fixture, 110 * SECOND + 1);
     assert_eq!(kept(&mut fixture, &write(1, &key)), (false, false));
-    assert_eq!((next_erasure(fixture.ledger.view()), retained_since(fixture.ledger.view())), (None, None));
+    assert_eq!((fixture.ledger.view().next_erasure(), fixture.ledger.view().retained_since()), (None, None));
     assert_eq!(
         fixture.committed(&transaction_of(2, &[Operation::Get(key.clone())])),
         fixture.committed(&write(3, &key))[1..],
@@ -79,13 +78,13 @@ fn a_move_keeps_the_dates_of_replies_and_expires_no_newer_ones() {
     g2.committed(&new);
     move_shard(S0, &mut g1, &mut g2);
     assert_eq!(kept(&mut g2, &old), (true, true));
-    assert_eq!(next_erasure(g2.ledger.view()), Some(Date(110 * SECOND)));
+    assert_eq!(g2.ledger.view().next_erasure(), Some(Date(110 * SECOND)));
     wait_until(&mut g2, 110 * SECOND);
     assert_eq!([kept(&mut g2, &old).1, kept(&mut g2, &new).1], [false, true]);
-    assert_eq!(retained_since(reloaded(&mut g2).view()), Some((Date(105 * SECOND), "a change of a key")));
+    assert_eq!(reloaded(&mut g2).view().retained_since(), Some((Date(105 * SECOND), "a change of a key")));
     // The source has a copy of the reply, too.
     wait_until(&mut g1, 110 * SECOND);
-    assert_eq!(retained_since(g1.ledger.view()), None);
+    assert_eq!(g1.ledger.view().retained_since(), None);
 }
 
 #[test]
@@ -95,13 +94,13 @@ fn unfinished_transactions_and_moves_count_as_retained() {
     let cross_txn = CrossGroupTxn::new(transaction_of(1, &[put(&key_of(G1, 0), "a"), put(&key_of(G2, 0), "b")]), 1);
     cross_txn.prepare_both(&mut g1, &mut g2);
     wait_until(&mut g2, 200 * SECOND);
-    assert_eq!(retained_since(g2.ledger.view()), Some((Date(100 * SECOND), "an unfinished transaction")));
+    assert_eq!(g2.ledger.view().retained_since(), Some((Date(100 * SECOND), "an unfinished transaction")));
 
     let mut g1 = group(G1);
     let mut g2 = group(G2);
     MoveDriver::start(S0, &mut g1, &mut g2).round(&mut g1, &mut g2);
     wait_until(&mut g2, 200 * SECOND);
-    assert_eq!(retained_since(reloaded(&mut g2).view()), Some((Date(90 * SECOND), "the copy of an unfinished move")));
+    assert_eq!(reloaded(&mut g2).view().retained_since(), Some((Date(90 * SECOND), "the copy of an unfinished move")));
 }
 
 #[test]
@@ -110,5 +109,5 @@ fn nothing_is_dropped_by_age_without_the_setting() {
     let transaction = write(1, &key_of(G1, 0));
     fixture.committed(&transaction);
     wait_until(&mut fixture, 1_000_000 * SECOND);
-    assert_eq!((kept(&mut fixture, &transaction), next_erasure(fixture.ledger.view())), ((true, true), None));
+    assert_eq!((kept(&mut fixture, &transaction), fixture.ledger.view().next_erasure()), ((true, true), None));
 }

@@ -21,8 +21,8 @@ use super::account_moves::move_accounts;
 use super::keys::{CrossGroupTxn, transaction_of};
 use super::moving::{S0, move_quickly, reloaded};
 use super::*;
+use crate::AccountNameCache;
 use crate::users::{Stamp, UserNumber};
-use crate::{AccountNameCache, answer_report};
 
 const LEDGER: u32 = 2;
 const CLOSING_CODE: u16 = 99;
@@ -126,7 +126,7 @@ impl Bank {
         match question {
             ReporterRequest::Replica(call) => {
                 self.pages += usize::from(matches!(call, ReportCall::Page(_)));
-                let answer = answer_report(&fixture.ledger, &call, call.needs_names().then_some(names), 1);
+                let answer = fixture.ledger.answer_report(&call, call.needs_names().then_some(names), 1);
                 let mut answer = answer.inspect_err(|why| assert_eq!(*why, RefusalReason::Moved)).ok()?;
                 (self.alter)(&mut answer);
                 if let (ReportCall::Page(asked), ReportAnswer::Lines(page)) = (&call, &mut answer)

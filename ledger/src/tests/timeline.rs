@@ -12,7 +12,7 @@ use super::account_moves::move_accounts;
 use super::keys::{CrossGroupTxn, key_of, pair, pay, put, transaction_of};
 use super::moving::{S0, move_shard, reloaded};
 use super::*;
-use crate::{TrialBalanceScan, since_bookmark};
+use crate::TrialBalanceScan;
 
 /// The moments of a transaction's rows.
 fn moments(fixture: &LedgerFixture, txn: TxnId) -> Vec<Moment> {
@@ -125,7 +125,7 @@ fn question(fixture: &LedgerFixture) -> TrialBalanceRequest {
 }
 
 fn sums(fixture: &mut LedgerFixture, question: &TrialBalanceRequest) -> CodeTotals {
-    let from = since_bookmark(&fixture.ledger, &question.bookmark, 100).unwrap();
+    let from = fixture.ledger.since_bookmark(&question.bookmark, 100).unwrap();
     let mut summing = TrialBalanceScan::begin(&mut fixture.ledger, question, from);
     (0..1_000).find_map(|_| summing.step(&fixture.ledger, 1).unwrap()).expect("it ends").total()
 }
@@ -145,7 +145,7 @@ fn sums_leave_out_the_rows_beyond_the_cut_and_need_a_recent_bookmark() {
         (accounts, debits.low, credits.low),
         (before.accounts + 1, before.debits.low + 5, before.credits.low + 5)
     );
-    assert_eq!(since_bookmark(&g1.ledger, &early.bookmark, 1), Err(RefusalReason::Moved));
+    assert_eq!(g1.ledger.since_bookmark(&early.bookmark, 1), Err(RefusalReason::Moved));
     move_shard(S0, &mut g1, &mut g2);
-    assert_eq!(since_bookmark(&g1.ledger, &late.bookmark, 100), Err(RefusalReason::Moved));
+    assert_eq!(g1.ledger.since_bookmark(&late.bookmark, 100), Err(RefusalReason::Moved));
 }

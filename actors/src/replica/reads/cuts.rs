@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use drachma_ledger::lsm::effort;
-use drachma_ledger::{ChecksumScan, Ledger, TrialBalanceScan, since_bookmark};
+use drachma_ledger::{ChecksumScan, Ledger, TrialBalanceScan};
 use drachma_protocol::ids::Origin;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{RefusalReason, Refused, Response};
@@ -192,7 +192,7 @@ impl WaitingQuestion {
         let watermark = watermark.timestamp;
         let watermark = planted!(Bug::MarkFromLeadersClock => watermark.max(self.today(now).into()), else watermark);
         let from =
-            since_bookmark(ledger, bookmark, BOOKMARK_ROWS_LIMIT).map_err(|why| QuestionState::Answer(Err(why)))?;
+            ledger.since_bookmark(bookmark, BOOKMARK_ROWS_LIMIT).map_err(|why| QuestionState::Answer(Err(why)))?;
         if watermark >= cut && has_capacity {
             Ok(from)
         } else {

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_ledger::lsm::effort;
-use drachma_ledger::{AccountNameCache, Ledger, answer_report};
+use drachma_ledger::{AccountNameCache, Ledger};
 use drachma_protocol::message::client::{RefusalReason, Response};
 use drachma_protocol::message::report::{ReportAnswer, ReportCall};
 use drachma_protocol::model::Permission;
@@ -65,7 +65,7 @@ impl Reports {
                 Err(RefusalReason::Lagging) // The disk may take long.
             } else {
                 let names = call.needs_names().then(|| self.names_of(call.ledger(), config, now));
-                or_lagging(|| answer_report(ledger, &call, names, config.parts.max(MIN_ROWS)))
+                or_lagging(|| ledger.answer_report(&call, names, config.parts.max(MIN_ROWS)))
             }
         });
         self.next_page = now + PAGE_INTERVAL;

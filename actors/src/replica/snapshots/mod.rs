@@ -27,7 +27,7 @@ use crate::role::{Effect, Effects, Event};
 use drachma_ledger::lsm::StorageTask;
 use drachma_ledger::output::{ApplyOutput, TxnOutput};
 use drachma_ledger::snapshot::file;
-use drachma_ledger::{Ledger, LendableFiles, retained_since};
+use drachma_ledger::{Ledger, LendableFiles};
 use drachma_protocol::ids::{NodeId, Slot};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::damage::{DamageStatus, Hole};
@@ -76,7 +76,7 @@ impl SnapshotInfo {
         SnapshotInfo {
             files,
             format_version: ledger.format_version(),
-            retained_since: retained_since(ledger.view()).map(|(date, _)| date),
+            retained_since: ledger.view().retained_since().map(|(date, _)| date),
         }
     }
 }
@@ -94,7 +94,7 @@ impl Snapshots {
         self.taking.is_none() && self.download.is_idle()
     }
 
-    /// [`retained_since`] for the snapshot at which the log begins.
+    /// [`retained_since`](drachma_ledger::LedgerView::retained_since) for the snapshot at which the log begins.
     pub(super) fn retained_since(&self) -> Option<Date> {
         self.stored.retained_since
     }

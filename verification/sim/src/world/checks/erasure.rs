@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use drachma_ledger::Ledger;
 use drachma_ledger::wal::erasure::grace;
-use drachma_ledger::{Ledger, retained_since};
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::time::{Date, Span};
@@ -176,7 +176,7 @@ fn unerased_data(ctx: &Context<'_>, node: &Node, markers: &BTreeSet<Vec<u8>>, du
                 let ledger = node.disk.peek(slot, &shape.genesis(group), shape.parts)?;
                 // The network can delay a request until after the recovery. What it writes has a later deadline. This
                 // hides nothing from before, because the date is that of the oldest data.
-                let oldest = retained_since(ledger.view());
+                let oldest = ledger.view().retained_since();
                 if oldest.is_some_and(|(date, _)| date > due_until) {
                     return None;
                 }
