@@ -115,7 +115,7 @@ use snapshot::Snapshot;
 
 pub use commit::bundles::Bundles;
 pub use genesis::{Genesis, LedgerLimits, RESTORED_SLOT};
-pub use history::holes::{HistoryFileSet, HistoryRepairs};
+pub use history::holes::{HistoryFile, HistoryFileSet, HistoryRepairs};
 pub use history::lending::{LendableFiles, LentList};
 pub use history::outcomes::PriorOutcome;
 pub use query::account_locations::LocationView;

@@ -108,12 +108,15 @@ impl MirrorFormat {
             | [Err(error), Err(_)] => {
                 return Err(error);
             }
-            [Ok(first), Ok(mirror)] if mirror.0 > first.0 => mirror,
+            [Ok((first_counter, _)), Ok(mirror @ (mirror_counter, _))] if mirror_counter > first_counter => mirror,
             [Ok(only), _] | [_, Ok(only)] => only,
         };
         let (counter, contents) = newest;
         let needs_rewrite = decoded.map(|copy| counter > 0 && copy != Ok(newest));
-        let mirror_counter = if copies[1].is_none() { Some(0) } else { decoded[1].ok().map(|mirror| mirror.0) };
+        // The mirror is written second, so a crash between the two writes leaves it exactly one behind.
+        let [_, mirror] = copies;
+        let [_, decoded_mirror] = decoded;
+        let mirror_counter = if mirror.is_none() { Some(0) } else { decoded_mirror.ok().map(|(counter, _)| counter) };
         Ok(NewestCopy {
             counter,
             contents,

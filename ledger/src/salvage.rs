@@ -19,6 +19,7 @@ use crate::history::footprint::Footprint;
 use crate::history::linked::HistoryLog;
 use crate::lsm::attribute_index::Indexed;
 use crate::lsm::catch_holes;
+use crate::lsm::dates::TimestampRange;
 use crate::lsm::row_log::{RowLog, RowScanner};
 use crate::output::CoordinatedTxn;
 use crate::query::changes::{change_of_key, change_of_outcome, change_of_posting, change_of_transition};
@@ -303,12 +304,16 @@ fn salvage_log<T: Clone + Decode + Encode + Indexed, E>(
         let mut known = None;
         let read = catch_holes(|| convert(position, scan.once(position).inspect(|row| known = row.timestamp())?));
         if let Ok(change) = read {
+            // A row of a later ownership period has arrived with a move, so it is older than the tail.
             change.map_or(Ok(()), |(change, period)| each(change, period, period == 0 && position >= from))?;
             continue;
         }
 
         // The row is unreadable. Bound its timestamp, and merge it with an adjacent lost range.
-        let (from, to) = known.map_or_else(|| log.index().dates().timestamps_of(position), |at| (at, at));
+        let TimestampRange { first: from, last: to } = match known {
+            Some(at) => TimestampRange { first: at, last: at },
+            None => log.index().dates().timestamps_of(position),
+        };
         let follows = last_lost.replace(position).is_some_and(|last| last + 1 == position);
         match holes.last_mut() {
             Some(last) if follows => {

@@ -16,8 +16,7 @@ pub(super) fn close(state: &mut LedgerState) -> CloseResult {
     }
     let LedgerState { commits, admission, moves, .. } = state;
     let holds = commits.held_len() > 0 || commits.bundles.has_votes() || admission.queue().len() > 0;
-    let (_, bundle_ends) = commits.bundles.counts();
-    let has_records = commits.records_len() > 0 || bundle_ends > 0 || !moves.departures.is_empty();
+    let has_records = commits.records_len() > 0 || commits.bundles.ends_len() > 0 || !moves.departures.is_empty();
     if holds || planted!(Bug::ClosedWithRecord => false, else has_records) {
         return CloseResult::Busy;
     }

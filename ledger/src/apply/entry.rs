@@ -41,8 +41,9 @@ const ENTRY_IS_VALID: &str = "a chosen entry is made by a leader and protected b
 /// The progress of applying an entry.
 #[derive(Clone)]
 pub(crate) struct EntryCursor {
-    // The leader's log time and date.
-    now: (LogTime, Date),
+    // The leader's clocks when it made the entry.
+    time: LogTime,
+    date: Date,
     entry: Bytes,
     // The beginning of the next command.
     position: CommandEnd,
@@ -119,7 +120,8 @@ impl EntryCursor {
         buffers: BatchBuffers,
     ) -> EntryCursor {
         let mut cursor = EntryCursor {
-            now: (LogTime(0), Date(0)),
+            time: LogTime(0),
+            date: Date(0),
             entry: Bytes::new(),
             position: CommandEnd { offset: 0, entry: decoded },
             remaining: 0,
@@ -141,7 +143,8 @@ impl EntryCursor {
 
     fn read_head(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
         let entry::EntryHeader { time, date, tag: content } = entry::decode_header(reader)?;
-        self.now = (time, date);
+        self.time = time;
+        self.date = date;
         // The tags are those of the entry's content in the wire format.
         match content {
             1 => self.start = Some(LeaderStart::decode(reader)?),
@@ -158,12 +161,12 @@ impl EntryCursor {
 
     /// The leader's log time.
     pub(crate) fn time(&self) -> LogTime {
-        self.now.0
+        self.time
     }
 
     /// The date proposed by the leader.
     pub(crate) fn date(&self) -> Date {
-        self.now.1
+        self.date
     }
 
     fn next_command(&mut self) -> Option<DecodedCommand> {

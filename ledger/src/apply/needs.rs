@@ -30,14 +30,19 @@ pub(super) struct LockSetBuilder<'a> {
     effects: AccountEffects,
     // The positions of all effects except the first few.
     positions: BTreeMap<AccountRef, usize>,
-    // One element per use, with whether the use is a write.
-    keys: SmallVec<[(Key, bool); 4]>,
+    keys: SmallVec<[KeyUse; 4]>,
     // Locks on ranges of keys, pending transfers, and ids of accounts.
     others: Vec<Lock>,
     // The accounts that the transaction creates here, and its effects on them. No other operation can use them before.
     created: BTreeMap<AccountId, (NewAccount, AccountEffect)>,
     // Whether some of the transaction's data is outside the scope.
     elsewhere: bool,
+}
+
+/// One use of a key by an operation. A transaction may use a key several times.
+struct KeyUse {
+    key: Key,
+    written: bool,
 }
 
 const OVERFLOW: OperationError = OperationError::Rejected(Rejection::new(Reason::Overflow));
@@ -103,9 +108,9 @@ impl<'a> LockSetBuilder<'a> {
     /// Adds one lock for each key.
     fn lock_keys(&mut self) {
         // Sort the strongest use of each key first, so that it is the one kept.
-        self.keys.sort_unstable_by(|left, right| left.0.cmp(&right.0).then(right.1.cmp(&left.1)));
-        self.keys.dedup_by(|next, first| next.0 == first.0);
-        let lock = |(key, written)| if written { Lock::Exclusive(key) } else { Lock::Shared(key) };
+        self.keys.sort_unstable_by(|left, right| left.key.cmp(&right.key).then(right.written.cmp(&left.written)));
+        self.keys.dedup_by(|next, first| next.key == first.key);
+        let lock = |KeyUse { key, written }| if written { Lock::Exclusive(key) } else { Lock::Shared(key) };
         self.others.extend(self.keys.drain(..).map(lock));
     }
 
@@ -268,7 +273,7 @@ impl<'a> LockSetBuilder<'a> {
 
     fn key(&mut self, key: &Key, written: bool) {
         if self.scope.owns(key) {
-            self.keys.push((key.clone(), written));
+            self.keys.push(KeyUse { key: key.clone(), written });
         } else {
             self.elsewhere = true;
         }

@@ -114,8 +114,9 @@ impl LedgerState {
             return SubmitResult::now(TransferResult::Retry);
         }
 
-        let credit = visible_to(&self.shards, Some(&author.grant), transfer.credit, accounts[1]);
-        let effects = match needs::single_group_effects(self, transfer, [accounts[0], credit]) {
+        let [debit, credit] = accounts;
+        let credit = visible_to(&self.shards, Some(&author.grant), transfer.credit, credit);
+        let effects = match needs::single_group_effects(self, transfer, [debit, credit]) {
             Ok(effects) => effects,
             Err(OperationError::Moved) => return SubmitResult::now(TransferResult::Moved),
             Err(OperationError::Busy) => return SubmitResult::now(TransferResult::Retry),
@@ -416,7 +417,8 @@ fn early_refusal(
     if transfer.id == TransferId(0) {
         return Some(TransferResult::Done(Outcome::Rejected(Reason::ZeroId)));
     }
-    if accounts[0] == AccountLookup::Remote {
+    let [debit, _] = accounts;
+    if debit == AccountLookup::Remote {
         return Some(TransferResult::Moved);
     }
     if let Err(error) = AccessCheck::single_group(state, &by.grant).transfer(transfer, accounts) {

@@ -75,15 +75,15 @@ impl UnchangedAccounts {
         }
     }
 
-    fn digest_of_all(&self, accounts: &[(Account, bool)]) -> u128 {
+    fn digest_of_all(&self, accounts: &[BookedAccount]) -> u128 {
         let mut sums = Checksums { accounts: self.digest, ..Checksums::default() };
         for index in self.changed.iter().copied().chain(self.is_included.len()..accounts.len()) {
-            sums.add_account(&accounts[index].0);
+            sums.add_account(&accounts[index].account);
         }
         sums.accounts
     }
 
-    fn include_all(&mut self, accounts: &[(Account, bool)]) {
+    fn include_all(&mut self, accounts: &[BookedAccount]) {
         self.digest = self.digest_of_all(accounts);
         for index in self.changed.drain(..) {
             self.is_included[index] = true;
@@ -92,14 +92,21 @@ impl UnchangedAccounts {
     }
 }
 
+#[derive(Clone)]
+struct BookedAccount {
+    account: Account,
+    has_posted: bool,
+}
+wire_struct!(BookedAccount { account, has_posted });
+
 /// The number of parts of the table of accounts.
 const TABLE_PARTS: usize = 64;
 
 /// The accounts, open holds and keys after some changes. It does not remember ids.
 #[derive(Clone)]
 pub struct Replay {
-    /// In the order of creation, each with whether it has a posting.
-    accounts: Vec<(Account, bool)>,
+    /// In the order of creation.
+    accounts: Vec<BookedAccount>,
     account_indexes: Table<AccountId, usize>,
     unchanged: UnchangedAccounts,
     holds: BTreeMap<TxnId, (PendingTransfer, Option<UserName>)>,
@@ -143,9 +150,9 @@ impl Encode for Replay {
 
 impl Decode for Replay {
     fn decode(reader: &mut Reader<'_>) -> Result<Replay, DecodeError> {
-        let accounts = Vec::<(Account, bool)>::decode(reader)?;
+        let accounts = Vec::<BookedAccount>::decode(reader)?;
         let mut account_indexes = Table::new(0, TABLE_PARTS);
-        for (index, (account, _)) in accounts.iter().enumerate() {
+        for (index, BookedAccount { account, .. }) in accounts.iter().enumerate() {
             account_indexes.insert(account.id, index);
         }
         Ok(Replay {
@@ -211,7 +218,7 @@ impl Replay {
         let accounts: BTreeSet<AccountId> = rows().filter_map(ChangeContent::accounts).flatten().collect();
         for account in accounts.into_iter().filter_map(|id| self.account(id)) {
             trial.account_indexes.insert(account.id, trial.accounts.len());
-            trial.accounts.push((*account, false));
+            trial.accounts.push(BookedAccount { account: *account, has_posted: false });
         }
         for id in rows().filter_map(ChangeContent::hold).map(|hold| TxnId::from(&hold.transfer)) {
             trial.holds.extend(self.open_hold(id).map(|open| (id, (*open, None))));
@@ -237,7 +244,7 @@ impl Replay {
     }
 
     pub fn account(&self, id: AccountId) -> Option<&Account> {
-        self.account_indexes.get(&id).map(|index| &self.accounts[*index].0)
+        self.account_indexes.get(&id).map(|index| &self.accounts[*index].account)
     }
 
     /// The place of an account in the order of creation.
@@ -247,12 +254,12 @@ impl Replay {
 
     /// Whether a transfer was posted to an account. Opening balances do not count.
     pub fn has_posted(&self, id: AccountId) -> bool {
-        self.account_indexes.get(&id).is_some_and(|index| self.accounts[*index].1)
+        self.account_indexes.get(&id).is_some_and(|index| self.accounts[*index].has_posted)
     }
 
     /// All accounts, including the reserved ones, in the order of creation.
     pub fn accounts(&self) -> impl Iterator<Item = &Account> {
-        self.accounts.iter().map(|(account, _)| account)
+        self.accounts.iter().map(|booked| &booked.account)
     }
 
     /// The open holds, each with its user.
@@ -455,10 +462,10 @@ impl Replay {
                     if self.account_indexes.insert(new.id, self.accounts.len()).is_some() {
                         return Err(format!("account {} exists already", new.id));
                     }
-                    self.accounts.push(((*new).into(), false));
+                    self.accounts.push(BookedAccount { account: (*new).into(), has_posted: false });
                 }
                 Transition::Switched(switch) => {
-                    let (Account { flags, .. }, _) = self.in_ledger(switch.account, switch.ledger)?;
+                    let flags = &mut self.in_ledger(switch.account, switch.ledger)?.account.flags;
                     if flags.has(Flags::CLOSED) == switch.is_closed {
                         return Err(format!("account {} is closed or opened twice", switch.account));
                     }
@@ -474,10 +481,10 @@ impl Replay {
         Ok(())
     }
 
-    fn in_ledger(&mut self, id: AccountId, ledger: u32) -> Result<&mut (Account, bool), String> {
+    fn in_ledger(&mut self, id: AccountId, ledger: u32) -> Result<&mut BookedAccount, String> {
         match self.account_index(id) {
-            Some(index) if self.accounts[index].0.ledger == ledger => {
-                self.unchanged.exclude(index, &self.accounts[index].0);
+            Some(index) if self.accounts[index].account.ledger == ledger => {
+                self.unchanged.exclude(index, &self.accounts[index].account);
                 Ok(&mut self.accounts[index])
             }
             _ => Err(format!("ledger {ledger} has no account {id}")),
@@ -488,7 +495,7 @@ impl Replay {
         &mut self,
         &AppliedUpdate { account: id, ledger, before, after, metadata, setting, .. }: &AppliedUpdate,
     ) -> Result<(), String> {
-        let (account, _) = self.in_ledger(id, ledger)?;
+        let BookedAccount { account, .. } = self.in_ledger(id, ledger)?;
         if account.controls != before {
             return Err(format!("account {id} does not have the controls that its update replaces"));
         }
@@ -508,7 +515,7 @@ impl Replay {
 
     fn post(&mut self, transfer: &Transfer, transaction: &[Change]) -> Result<(), String> {
         for id in [transfer.debit, transfer.credit] {
-            let (account, has_posted) = self.in_ledger(id, transfer.ledger)?;
+            let BookedAccount { account, has_posted } = self.in_ledger(id, transfer.ledger)?;
             let switches = |row: &Change| match &row.what {
                 ChangeContent::Transition(inner) => {
                     matches!(**inner, Transition::Switched(switch) if switch.account == id)
@@ -538,7 +545,7 @@ impl Replay {
             return Err(format!("hold {txn} begins twice, or does not end as it has begun"));
         }
         for id in [transfer.debit, transfer.credit] {
-            let (account, _) = self.in_ledger(id, transfer.ledger)?;
+            let BookedAccount { account, .. } = self.in_ledger(id, transfer.ledger)?;
             let total = if id == transfer.debit { &mut account.debits_pending } else { &mut account.credits_pending };
             let changed = if begins { total.checked_add(transfer.amount) } else { total.checked_sub(transfer.amount) };
             *total = changed.ok_or_else(|| format!("a total of account {id} overflows"))?;

@@ -115,6 +115,13 @@ pub struct Bundles {
     held: BTreeMap<(GroupId, GroupId), usize>,
 }
 
+pub(crate) struct BundlesSnapshot {
+    pub(crate) open: Vec<BundleRecord>,
+    pub(crate) ends: Vec<Arc<BundleEnd>>,
+    /// The last bundle of each other group.
+    pub(crate) last: Vec<BundleId>,
+}
+
 fn short_hash(txn: TxnId) -> u64 {
     let id = txn.id.0;
     let first = txn.first.0;
@@ -216,9 +223,14 @@ impl Bundles {
         self.held.get(&(home, target)).copied().unwrap_or(0)
     }
 
-    /// The number of transfers held, and the number of ends whose acknowledgement is missing.
-    pub(crate) fn counts(&self) -> (usize, usize) {
-        (self.held.values().sum(), self.ended.len())
+    /// The number of transfers that are held in all bundles.
+    pub(crate) fn held_len(&self) -> usize {
+        self.held.values().sum()
+    }
+
+    /// The number of ends whose acknowledgement is missing.
+    pub(crate) fn ends_len(&self) -> usize {
+        self.ended.len()
     }
 
     /// All prepared transfers, each with its bundle and the date of the vote.
@@ -244,8 +256,8 @@ impl Bundles {
 
     /// The open bundles whose home is `group` (if `own`), or another group (if not).
     pub fn prepared(&self, group: GroupId, own: bool) -> Vec<PreparedBundle> {
-        let own = self.open.values().filter(|open| own == (open.bundle.id.home == group));
-        own.map(|open| PreparedBundle { bundle: open.bundle.clone(), vote: open.vote.clone() }).collect()
+        let wanted = self.open.values().filter(|open| own == (open.bundle.id.home == group));
+        wanted.map(|open| PreparedBundle { bundle: open.bundle.clone(), vote: open.vote.clone() }).collect()
     }
 
     /// The bundles of this group that have ended, and whose targets have not acknowledged it.
@@ -270,11 +282,15 @@ impl Bundles {
         self.transfers().any(|(_, _, bundled)| TxnId::from(&bundled.transfer) == txn)
     }
 
-    pub(crate) fn snapshot(&self) -> (Vec<BundleRecord>, Vec<Arc<BundleEnd>>, Vec<BundleId>) {
+    pub(crate) fn snapshot(&self) -> BundlesSnapshot {
         // The ids and the count are derived from the rows.
         let Bundles { open, ended, last, ids: _, held: _ } = self;
         let open = open.values().map(|open| BundleRecord(Arc::clone(open)));
-        (open.collect(), ended.values().cloned().collect(), last.values().copied().collect())
+        BundlesSnapshot {
+            open: open.collect(),
+            ends: ended.values().cloned().collect(),
+            last: last.values().copied().collect(),
+        }
     }
 
     /// Loads the last bundle of a home from a snapshot.

@@ -9,7 +9,7 @@ use super::linked::{HistoryLog, HistoryPosition, LoadableRow};
 use super::{History, ROW_DISK_BYTES};
 use crate::lsm::repair::{FileRepair, PendingFileRepair};
 use crate::lsm::row_log::{RowLog, RowOrGap, RowSums};
-use crate::lsm::{FileContent, FileLayout, RowFileDamage, ScanResult, StorageTask};
+use crate::lsm::{FileContent, FileLayout, FileOrigin, RowFileDamage, ScanResult, StorageTask};
 
 /// Read access to the files of a history.
 #[derive(Clone, Copy)]
@@ -33,13 +33,16 @@ impl HistoryFileSet<'_> {
 
     /// The bytes that the history takes on a disk: its files, and an estimate for the rows in memory.
     pub fn disk_bytes(self) -> u64 {
-        let (files, rows) = self.size();
-        files + rows * ROW_DISK_BYTES
+        self.file_bytes() + self.rows_in_memory() * ROW_DISK_BYTES
     }
 
-    /// The bytes of the files, and the number of rows that are not in files.
-    pub fn size(self) -> (u64, u64) {
-        self.0.size()
+    pub fn file_bytes(self) -> u64 {
+        self.0.file_bytes()
+    }
+
+    /// The number of rows that are not in files yet.
+    pub fn rows_in_memory(self) -> u64 {
+        self.0.rows_in_memory()
     }
 
     /// The known damage, whether found by reads or [reported](HistoryRepairs::record_damage).
@@ -49,8 +52,10 @@ impl HistoryFileSet<'_> {
         HistoryLog::ALL.into_iter().flat_map(holes_in).collect()
     }
 
-    pub fn layout(self) -> Vec<(HistoryLog, FileLayout)> {
-        let files_in = |log| in_log!(self.0, log, rows => rows.layout()).into_iter().map(move |file| (log, file));
+    pub fn layout(self) -> Vec<HistoryFile> {
+        let files_in = |log| {
+            in_log!(self.0, log, rows => rows.layout()).into_iter().map(move |layout| HistoryFile { log, layout })
+        };
         HistoryLog::ALL.into_iter().flat_map(files_in).collect()
     }
 
@@ -81,8 +86,8 @@ impl HistoryFileSet<'_> {
         HistoryLog::ALL.into_iter().any(|log| in_log!(self.0, log, rows => rows.has_unlinked_holes()))
     }
 
-    /// The number of a part's file, and whether a repair has written it.
-    pub fn origin_of(self, log: HistoryLog, part: FileContent) -> Option<(u64, bool)> {
+    /// `None` if the log has no file with this content.
+    pub fn origin_of(self, log: HistoryLog, part: FileContent) -> Option<FileOrigin> {
         in_log!(self.0, log, rows => rows.origin_of(part))
     }
 
@@ -106,6 +111,12 @@ impl HistoryFileSet<'_> {
     pub fn begin_repair(self, log: HistoryLog, batch: usize) -> (StorageTask, ScanResult<FileRepair>) {
         in_log!(self.0, log, rows => rows.begin_repair(batch))
     }
+}
+
+/// A file of the history, for tools that damage or inspect it.
+pub struct HistoryFile {
+    pub log: HistoryLog,
+    pub layout: FileLayout,
 }
 
 fn adds_up<T: LoadableRow>(log: &RowLog<T>) -> bool {

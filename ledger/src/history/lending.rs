@@ -127,7 +127,7 @@ impl LentList {
         if holes.is_empty() {
             return Ok(history);
         }
-        Err(holes.iter().filter_map(|(log, hole)| Some(files.origin_of(*log, hole.part)?.0)).collect())
+        Err(holes.iter().filter_map(|(log, hole)| Some(files.origin_of(*log, hole.part)?.number)).collect())
     }
 }
 

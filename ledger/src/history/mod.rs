@@ -130,10 +130,12 @@ impl History {
         *rows = rows.saturating_add(1);
     }
 
-    /// The size of its files, and the number of rows that are not in files.
-    pub(crate) fn size(&self) -> (u64, u64) {
-        let files = HistoryLog::ALL.map(|log| in_log!(self, log, rows => rows.file_bytes()));
-        (files.iter().sum(), self.len() - self.stored().map(StoredRows::first_in_memory).iter().sum::<u64>())
+    pub(crate) fn file_bytes(&self) -> u64 {
+        HistoryLog::ALL.map(|log| in_log!(self, log, rows => rows.file_bytes())).iter().sum()
+    }
+
+    pub(crate) fn rows_in_memory(&self) -> u64 {
+        self.len() - self.stored().map(StoredRows::first_in_memory).iter().sum::<u64>()
     }
 
     /// The encoded rows of all logs, in the order of [`HistoryLog::ALL`].

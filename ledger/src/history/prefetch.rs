@@ -209,14 +209,20 @@ pub(crate) fn refunded(history: &mut History, txn: TxnId) {
     prepare(history, HistoryLookup::Refunded(txn));
 }
 
-/// The number of lookups and pinned pages so far.
-pub(crate) fn savepoint(history: &History) -> (usize, usize) {
-    (history.prefetch.lookups.len(), history.prefetch.pins.len())
+/// The number of lookups and pinned pages at some point.
+#[derive(Clone, Copy)]
+pub(crate) struct Savepoint {
+    lookups: usize,
+    pins: usize,
+}
+
+pub(crate) fn savepoint(history: &History) -> Savepoint {
+    Savepoint { lookups: history.prefetch.lookups.len(), pins: history.prefetch.pins.len() }
 }
 
 /// Releases the lookups and pinned pages since a [`savepoint`].
 #[inline]
-pub(crate) fn release(history: &mut History, (lookups, pins): (usize, usize)) {
+pub(crate) fn release(history: &mut History, Savepoint { lookups, pins }: Savepoint) {
     history.prefetch.lookups.truncate(lookups);
     history.prefetch.pins.truncate(pins);
 }

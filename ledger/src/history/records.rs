@@ -45,14 +45,21 @@ const REFUNDED_ROWS: u64 = 160;
 #[derive(Clone)]
 pub(crate) struct Fragment {
     pub(super) home: AccountId,
-    /// The position and the ownership period of the outcome's row.
-    outcome: (u64, u64),
+    outcome: OutcomeLink,
     /// Empty in a row that only has tags.
     bytes: Bytes,
     is_last: bool,
     tagging: Option<FragmentTags>,
 }
 wire_struct!(Fragment { home, outcome, bytes, is_last; tagging });
+
+/// The position and the ownership period of an outcome's row.
+#[derive(Clone)]
+struct OutcomeLink {
+    position: u64,
+    period: u64,
+}
+wire_struct!(OutcomeLink { position, period });
 
 /// The indexed fields of a fragment.
 #[derive(Clone, PartialEq)]
@@ -108,7 +115,7 @@ impl Indexed for Fragment {
 impl Fragment {
     /// The origin of its outcome's row, which decides whether the fragment counts.
     pub(super) fn origin(&self) -> RowOrigin {
-        RowOrigin { log: HistoryLog::Ids, position: self.outcome.0, period: self.outcome.1 }
+        RowOrigin { log: HistoryLog::Ids, position: self.outcome.position, period: self.outcome.period }
     }
 
     pub(super) fn digest(&self, position: u64) -> u128 {
@@ -133,7 +140,7 @@ impl Fragment {
 
     /// The position of its outcome, and its tagging, if it has one.
     pub(crate) fn into_tagging(self) -> Option<(u64, FragmentTags)> {
-        Some((self.outcome.0, self.tagging?))
+        Some((self.outcome.position, self.tagging?))
     }
 }
 
@@ -217,7 +224,7 @@ pub(crate) fn reassemble(
 ) -> Option<Vec<u8>> {
     let mut record = Vec::new();
     for next in outcome.records..len {
-        let fragment = at(next).filter(|fragment| fragment.outcome.0 == position)?;
+        let fragment = at(next).filter(|fragment| fragment.outcome.position == position)?;
         record.extend_from_slice(&fragment.bytes);
         if fragment.is_last {
             return Some(record);
@@ -248,7 +255,7 @@ pub(crate) fn ledgers_of(history: &History, txn: TxnId) -> Option<Vec<u32>> {
     let (position, row) = outcome_at_home(history, txn)?;
     let mut head = Vec::new();
     for next in row.records..history.records.len().min(row.records.saturating_add(HEAD_ROWS)) {
-        let fragment = history.records.at(next).filter(|fragment| fragment.outcome.0 == position)?;
+        let fragment = history.records.at(next).filter(|fragment| fragment.outcome.position == position)?;
         head.extend_from_slice(&fragment.bytes);
         if fragment.is_last {
             break;
@@ -344,7 +351,13 @@ fn push(
             is_first,
             is_spread,
         });
-        let row = Fragment { home: txn.first, outcome: (position, outcome.period), bytes, is_last, tagging };
+        let row = Fragment {
+            home: txn.first,
+            outcome: OutcomeLink { position, period: outcome.period },
+            bytes,
+            is_last,
+            tagging,
+        };
         // The count is for estimates of disk space.
         for _ in 0..(row.bytes.len() as u64).div_ceil(ROW_DISK_BYTES) {
             count_row_of(history, txn.first, row.origin());
@@ -362,7 +375,13 @@ mod tests {
     #[test]
     fn the_digest_of_a_row_covers_a_letter_its_position_and_its_encoding() {
         let bytes = Bytes::from_static(b"record");
-        let row = Fragment { home: AccountId(7), outcome: (300, 1), bytes, is_last: true, tagging: None };
+        let row = Fragment {
+            home: AccountId(7),
+            outcome: OutcomeLink { position: 300, period: 1 },
+            bytes,
+            is_last: true,
+            tagging: None,
+        };
         for position in [0, 127, 128, 1 << 40] {
             let digest = xxhash_rust::xxh3::xxh3_128(&to_vec(&(b'r', position, &row)));
             assert_eq!(row.hashed(position, &mut Vec::new()), (digest, &to_vec(&row)[..]));

@@ -55,8 +55,12 @@ impl OwnershipPeriod {
 /// with its shard and ownership period. All other accounts have the period of their birth shard.
 pub(crate) type ArrivedAccounts = BTreeMap<AccountId, (ShardId, OwnershipPeriod)>;
 
-/// The ownership period of a shard, and the accounts that were born in it and have left.
-pub(crate) type OwnedShard = (OwnershipPeriod, Arc<BTreeSet<AccountId>>);
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct OwnedShard {
+    pub(crate) period: OwnershipPeriod,
+    /// The accounts that were born in the shard and have left.
+    pub(crate) moved_out: Arc<BTreeSet<AccountId>>,
+}
 
 /// The shards and accounts whose rows a group needs: those that it has, and those that are arriving. Derived from the
 /// replicated state.
@@ -76,7 +80,7 @@ impl RowOwners {
         let anchor = account.anchor();
         let (shard, period) = self.arrived.get(&anchor).copied().or_else(|| {
             let shard = self.layout.shard_of(account)?;
-            let (period, moved_out) = self.shards[usize::from(shard.0)].as_ref()?;
+            let OwnedShard { period, moved_out } = self.shards[usize::from(shard.0)].as_ref()?;
             (!moved_out.contains(&anchor)).then_some((shard, *period))
         })?;
         period.has(at).then_some(shard)
@@ -98,13 +102,18 @@ impl RowOwners {
     /// Whether changing to `newer` may make some rows obsolete.
     pub(crate) fn loses_rows_to(&self, newer: &RowOwners) -> bool {
         let has_lost = |(old, new): (&Option<OwnedShard>, &Option<OwnedShard>)| match (old, new) {
-            (Some(old), Some(new)) => old.0 != new.0 || (!Arc::ptr_eq(&old.1, &new.1) && !new.1.is_subset(&old.1)),
+            (Some(old), Some(new)) => {
+                let has_new_departures =
+                    || !Arc::ptr_eq(&old.moved_out, &new.moved_out) && !new.moved_out.is_subset(&old.moved_out);
+                old.period != new.period || has_new_departures()
+            }
             (old, _) => old.is_some(),
         };
         let has_left =
             |(account, period): (&AccountId, &(ShardId, OwnershipPeriod))| newer.arrived.get(account) != Some(period);
         let periods = || {
-            newer.shards.iter().flatten().map(|shard| shard.0).chain(newer.arrived.values().map(|account| account.1))
+            let of_shards = newer.shards.iter().flatten().map(|shard| shard.period);
+            of_shards.chain(newer.arrived.values().map(|(_, period)| *period))
         };
         let is_dropped =
             |number: &u64| !newer.copies.contains_key(number) && periods().all(|period| period.number != *number);

@@ -22,26 +22,37 @@ const SAMPLES: u64 = 32;
 /// The runs and summaries after which the choice of a window opens no further summary.
 const WINDOW_WORK: usize = 8192;
 
+/// An inclusive range of timestamps.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct TimestampRange {
+    pub(crate) first: Timestamp,
+    pub(crate) last: Timestamp,
+}
+wire_struct!(TimestampRange { first, last });
+
+impl TimestampRange {
+    const UNUSED: TimestampRange = TimestampRange { first: Timestamp(0), last: Timestamp(0) };
+}
+
 /// The timestamps of a run of rows, as a few inclusive ranges. With only one, a run that has both new rows and the old
 /// ones of a move would overlap every window of the change stream.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct TimestampRanges {
     /// In ascending order, with space for one more while the nearest two are merged.
-    all: [(Timestamp, Timestamp); TimestampRanges::LIMIT + 1],
+    all: [TimestampRange; TimestampRanges::LIMIT + 1],
     len: usize,
 }
 
 impl TimestampRanges {
     const LIMIT: usize = 8;
-    const NONE: TimestampRanges =
-        TimestampRanges { all: [(Timestamp(0), Timestamp(0)); TimestampRanges::LIMIT + 1], len: 0 };
+    const NONE: TimestampRanges = TimestampRanges { all: [TimestampRange::UNUSED; TimestampRanges::LIMIT + 1], len: 0 };
     /// A timestamp that is at most this many nanoseconds after the last range extends it.
     const NEAR: u64 = 10_000_000;
 
     #[inline]
     fn add(&mut self, timestamp: Timestamp) {
         match self.all[..self.len].last_mut() {
-            Some((first, last))
+            Some(TimestampRange { first, last })
                 if *first <= timestamp && timestamp.0.saturating_sub(last.0) <= TimestampRanges::NEAR =>
             {
                 *last = timestamp.max(*last);
@@ -51,22 +62,22 @@ impl TimestampRanges {
     }
 
     fn insert(&mut self, timestamp: Timestamp) {
-        let at = self.all[..self.len].partition_point(|(_, last)| *last < timestamp);
-        if at < self.len && self.all[at].0 <= timestamp {
+        let at = self.all[..self.len].partition_point(|range| range.last < timestamp);
+        if at < self.len && self.all[at].first <= timestamp {
             return;
         }
         self.all.copy_within(at..self.len, at + 1);
-        self.all[at] = (timestamp, timestamp);
+        self.all[at] = TimestampRange { first: timestamp, last: timestamp };
         self.len += 1;
         self.shrink();
     }
 
     /// Adds a range that begins no earlier than any other.
-    fn append(&mut self, (first, last): (Timestamp, Timestamp)) {
+    fn append(&mut self, range: TimestampRange) {
         match self.all[..self.len].last_mut() {
-            Some((_, end)) if first <= *end => *end = last.max(*end),
+            Some(newest) if range.first <= newest.last => newest.last = range.last.max(newest.last),
             _ => {
-                self.all[self.len] = (first, last);
+                self.all[self.len] = range;
                 self.len += 1;
                 self.shrink();
             }
@@ -75,21 +86,21 @@ impl TimestampRanges {
 
     /// Beyond the limit, merges the two ranges with the smallest gap.
     fn shrink(&mut self) {
-        let gap = |at: &usize| self.all[*at].0.0.saturating_sub(self.all[*at - 1].1.0);
+        let gap = |at: &usize| self.all[*at].first.0.saturating_sub(self.all[*at - 1].last.0);
         if self.len > TimestampRanges::LIMIT
             && let Some(at) = (1..self.len).min_by_key(gap)
         {
-            self.all[at - 1].1 = self.all[at].1;
+            self.all[at - 1].last = self.all[at].last;
             self.all.copy_within(at + 1.., at);
             self.len -= 1;
-            self.all[self.len] = TimestampRanges::NONE.all[0];
+            self.all[self.len] = TimestampRange::UNUSED;
         }
     }
 
     /// The greatest timestamp below `until` that a row of the run may have.
     fn newest_below(&self, until: Timestamp) -> Option<Timestamp> {
-        let (_, last) = self.all[..self.len].iter().rfind(|(first, _)| *first < until)?;
-        Some(Timestamp(last.0.min(until.0 - 1)))
+        let range = self.all[..self.len].iter().rfind(|range| range.first < until)?;
+        Some(Timestamp(range.last.0.min(until.0 - 1)))
     }
 }
 
@@ -101,45 +112,56 @@ impl Encode for TimestampRanges {
 
 impl Decode for TimestampRanges {
     fn decode(reader: &mut Reader<'_>) -> Result<TimestampRanges, DecodeError> {
-        let found = Vec::<(Timestamp, Timestamp)>::decode(reader)?;
-        let mut spans = TimestampRanges { len: found.len(), ..TimestampRanges::NONE };
-        spans.all[..TimestampRanges::LIMIT].get_mut(..found.len()).ok_or(DecodeError::Number)?.copy_from_slice(&found);
-        Ok(spans)
+        let found = Vec::<TimestampRange>::decode(reader)?;
+        let mut ranges = TimestampRanges { len: found.len(), ..TimestampRanges::NONE };
+        ranges.all[..TimestampRanges::LIMIT].get_mut(..found.len()).ok_or(DecodeError::Number)?.copy_from_slice(&found);
+        Ok(ranges)
+    }
+}
+
+/// An inclusive range of dates.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+struct DateRange {
+    first: Date,
+    last: Date,
+}
+wire_struct!(DateRange { first, last });
+
+impl DateRange {
+    const EMPTY: DateRange = DateRange { first: Date(u64::MAX), last: Date(0) };
+    const ALL: DateRange = DateRange { first: Date(0), last: Date(u64::MAX) };
+
+    #[inline]
+    fn widen(self, other: DateRange) -> DateRange {
+        DateRange { first: self.first.min(other.first), last: self.last.max(other.last) }
     }
 }
 
 /// The earliest and latest dates of one or more runs of rows.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct DateBounds {
-    posted: (Date, Date),
-    effective: (Date, Date),
+    posted: DateRange,
+    effective: DateRange,
     timestamps: TimestampRanges,
 }
 wire_struct!(DateBounds { posted, effective, timestamps });
 
-fn widen(one: (Date, Date), other: (Date, Date)) -> (Date, Date) {
-    (one.0.min(other.0), one.1.max(other.1))
-}
-
 impl DateBounds {
     /// No rows yet.
-    const NONE: DateBounds = DateBounds {
-        posted: (Date(u64::MAX), Date(0)),
-        effective: (Date(u64::MAX), Date(0)),
-        timestamps: TimestampRanges::NONE,
-    };
+    const NONE: DateBounds =
+        DateBounds { posted: DateRange::EMPTY, effective: DateRange::EMPTY, timestamps: TimestampRanges::NONE };
 
     /// The bounds for rows whose index cannot be read. They match every period, so that a search runs into the hole
     /// instead of silently skipping these rows.
     pub(super) fn unknown() -> DateBounds {
         let mut timestamps = TimestampRanges { len: 1, ..TimestampRanges::NONE };
-        timestamps.all[0] = (Timestamp(0), Timestamp(u64::MAX));
-        let all = DateBounds { posted: (Date(0), Date(u64::MAX)), effective: (Date(0), Date(u64::MAX)), timestamps };
+        timestamps.all[0] = TimestampRange { first: Timestamp(0), last: Timestamp(u64::MAX) };
+        let all = DateBounds { posted: DateRange::ALL, effective: DateRange::ALL, timestamps };
         planted!(Bug::UnknownDatesEmpty => DateBounds::NONE, else all)
     }
 
     pub(super) fn add(&mut self, row: &impl Indexed) {
-        let with = |(first, last): (Date, Date), date| (first.min(date), last.max(date));
+        let with = |range: DateRange, date| range.widen(DateRange { first: date, last: date });
         self.posted = with(self.posted, row.date());
         self.effective = with(self.effective, row.effective());
         if let Some(timestamp) = row.timestamp() {
@@ -152,8 +174,8 @@ impl DateBounds {
         let mut all = DateBounds::NONE;
         let mut ranges = Vec::new();
         for part in planted!(Bug::SummaryOfLastRun => &parts[FANOUT - 1..], else parts) {
-            all.posted = widen(all.posted, part.posted);
-            all.effective = widen(all.effective, part.effective);
+            all.posted = all.posted.widen(part.posted);
+            all.effective = all.effective.widen(part.effective);
             ranges.extend_from_slice(&part.timestamps.all[..part.timestamps.len]);
         }
         ranges.sort_unstable();
@@ -163,20 +185,20 @@ impl DateBounds {
         all
     }
 
-    fn dates(&self, dated: DateBasis) -> (Date, Date) {
+    fn dates(&self, dated: DateBasis) -> DateRange {
         if dated == DateBasis::Posted { self.posted } else { self.effective }
     }
 
     /// Whether a row may have one of these dates.
     pub(crate) fn has_dates(&self, wanted: &RangeInclusive<Date>, dated: DateBasis) -> bool {
-        let (first, last) = self.dates(dated);
+        let DateRange { first, last } = self.dates(dated);
         first <= *wanted.end() && *wanted.start() <= last
     }
 
     /// Whether a row may have one of these timestamps.
     pub(crate) fn has_timestamps(&self, wanted: &Range<Timestamp>) -> bool {
         let TimestampRanges { all, len } = &self.timestamps;
-        all[..*len].iter().any(|(first, last)| *first < wanted.end && wanted.start <= *last)
+        all[..*len].iter().any(|range| range.first < wanted.end && wanted.start <= range.last)
     }
 }
 
@@ -302,7 +324,7 @@ impl DateTree {
     pub(crate) fn has_fewer_before(&self, positions: &Range<u64>, date: Date, dated: DateBasis) -> bool {
         let step = positions.end.saturating_sub(positions.start) / SAMPLES + 1;
         let samples = positions.clone().step_by(step as usize).map(|position| self.bounds_at(position).dates(dated));
-        samples.clone().filter(|(first, _)| *first < date).count() < samples.filter(|(_, last)| *last >= date).count()
+        samples.clone().filter(|dates| dates.first < date).count() < samples.filter(|dates| dates.last >= date).count()
     }
 
     /// Where a window of timestamps that ends at `until` begins, if it is to cover the wanted runs that reach its end,
@@ -342,14 +364,15 @@ impl DateTree {
     /// The dates that flushed rows at these positions may have.
     pub(super) fn dates_of(&self, positions: &Range<u64>) -> RangeInclusive<Date> {
         let runs = positions.start / self.rows_per_run..positions.end.div_ceil(self.rows_per_run);
-        let (first, last) = runs.map(|run| self.bounds(0, run as usize).posted).fold(DateBounds::NONE.posted, widen);
+        let DateRange { first, last } =
+            runs.map(|run| self.bounds(0, run as usize).posted).fold(DateRange::EMPTY, DateRange::widen);
         first..=last
     }
 
     /// The lowest and the greatest timestamp that a flushed row may have.
-    pub(crate) fn timestamps_of(&self, position: u64) -> (Timestamp, Timestamp) {
+    pub(crate) fn timestamps_of(&self, position: u64) -> TimestampRange {
         let TimestampRanges { all, len } = &self.bounds_at(position).timestamps;
-        (all[0].0, all[len.saturating_sub(1)].1)
+        TimestampRange { first: all[0].first, last: all[len.saturating_sub(1)].last }
     }
 }
 

@@ -217,15 +217,19 @@ pub(crate) fn reads() -> usize {
     READS.get()
 }
 
-/// A page's content, shared: a buffer, and where the content begins in it.
+/// A page's content. Clones share it.
 #[derive(Clone)]
-pub(super) struct Page(Arc<Vec<u8>>, usize);
+pub(super) struct Page {
+    buffer: Arc<Vec<u8>>,
+    /// The content begins after the checksum, unless it was decompressed into a buffer of its own.
+    start: usize,
+}
 
 impl std::ops::Deref for Page {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        &self.0[self.1..]
+        &self.buffer[self.start..]
     }
 }
 
@@ -263,11 +267,13 @@ struct PageCache {
 impl PageCache {
     fn get(&self, number: usize) -> Option<Page> {
         let last = self.last.as_ref().filter(|(of, _)| *of == number).map(|(_, page)| page.clone());
-        last.or_else(|| self.pinned.get(&number).and_then(|(bytes, start)| Some(Page(bytes.upgrade()?, *start))))
+        last.or_else(|| {
+            self.pinned.get(&number).and_then(|(bytes, start)| Some(Page { buffer: bytes.upgrade()?, start: *start }))
+        })
     }
 
     fn pin(&mut self, number: usize, page: &Page) {
-        let is_new = self.pinned.insert(number, (Arc::downgrade(&page.0), page.1)).is_none();
+        let is_new = self.pinned.insert(number, (Arc::downgrade(&page.buffer), page.start)).is_none();
         if is_new && self.pinned.len().is_multiple_of(32) {
             self.forget_released();
         }
@@ -276,6 +282,13 @@ impl PageCache {
     fn forget_released(&mut self) {
         self.pinned.retain(|_, (bytes, _)| bytes.strong_count() > 0);
     }
+}
+
+/// A page that cannot be read.
+pub(super) struct Hole {
+    pub(super) page: usize,
+    /// Whether no replica has it either.
+    pub(super) is_lost: bool,
 }
 
 /// Why a page is not available at once.
@@ -358,10 +371,11 @@ impl PagedFile {
         self.is_damaged() && !self.cache().lost.is_empty()
     }
 
-    /// The known holes among the first `count` pages, each with whether it is lost.
-    pub(super) fn holes(&self, count: usize) -> Vec<(usize, bool)> {
+    /// The known holes among the first `count` pages.
+    pub(super) fn holes(&self, count: usize) -> Vec<Hole> {
         let cache = self.cache();
-        (0..count).filter(|page| self.is_hole(&cache, *page)).map(|page| (page, cache.lost.contains(&page))).collect()
+        let pages = (0..count).filter(|page| self.is_hole(&cache, *page));
+        pages.map(|page| Hole { page, is_lost: cache.lost.contains(&page) }).collect()
     }
 
     fn is_hole(&self, cache: &PageCache, number: usize) -> bool {
@@ -488,9 +502,9 @@ impl PagedFile {
             return None;
         }
         if self.is_compressed {
-            Some(Page(Arc::new(lz4_flex::block::decompress_size_prepended(content).ok()?), 0))
+            Some(Page { buffer: Arc::new(lz4_flex::block::decompress_size_prepended(content).ok()?), start: 0 })
         } else {
-            Some(Page(Arc::new(bytes), CHECKSUM_BYTES))
+            Some(Page { buffer: Arc::new(bytes), start: CHECKSUM_BYTES })
         }
     }
 }
@@ -756,7 +770,7 @@ mod tests {
         let mut rotten = pages;
         rotten.file = Arc::new(MemoryFile { number, bytes: vec![0; bytes.len()] });
         assert_eq!(catch_holes(|| rotten.page(1).is_some()), Err(Unreadable));
-        assert_eq!(rotten.holes(2), [(1, false)]);
+        assert!(matches!(rotten.holes(2)[..], [Hole { page: 1, is_lost: false }]));
         let read = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| rotten.page(0).is_some()));
         assert!(read.is_err(), "a reader that expects no hole gets no result");
     }

@@ -176,8 +176,13 @@ impl Runnable for GcBatch {
 #[derive(Clone)]
 enum RunningJob {
     Batch(Arc<Job<GcBatch>>),
-    /// With the number and size of the run's file.
-    Purge(Arc<Job<Compaction>>, u64, u64),
+    Purge {
+        job: Arc<Job<Compaction>>,
+        /// The number of the run's old file.
+        number: u64,
+        /// The size of that file.
+        bytes: u64,
+    },
 }
 
 /// A garbage collection pass in progress.
@@ -278,7 +283,7 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
         let number = run.pages().file().number();
         let bytes = run.pages().bytes();
         let job = self.ids.purge(run, pass.stale.clone());
-        pass.running = Some(RunningJob::Purge(job.clone(), number, bytes));
+        pass.running = Some(RunningJob::Purge { job: job.clone(), number, bytes });
         Some(GcStep::Run(StorageTask(TaskKind::Compaction(job))))
     }
 
@@ -286,7 +291,7 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
     fn end_step(&mut self, pass: &mut GcPass, running: &RunningJob) -> Option<GcCost> {
         let (old, new) = match running {
             RunningJob::Batch(job) if job.result()?.is_err() => (0, None),
-            RunningJob::Purge(job, ..) if job.result()?.is_err() => (0, None),
+            RunningJob::Purge { job, .. } if job.result()?.is_err() => (0, None),
             RunningJob::Batch(job) => {
                 let result = job.result()?.ok()?;
                 if self.replace_batch(pass.batch, result.batch.as_ref()) {
@@ -299,7 +304,7 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
                 }
                 (job.work.batch.bytes(), result.batch.as_ref().map(Batch::bytes))
             }
-            RunningJob::Purge(job, number, bytes) => {
+            RunningJob::Purge { job, number, bytes } => {
                 let new = job.result()?.ok()?.as_ref().map(|run| (run.pages().file().number(), run.pages().bytes()));
                 pass.purged.extend(new.map(|(number, _)| number));
                 let is_same = new.is_some_and(|(new, _)| new == *number);

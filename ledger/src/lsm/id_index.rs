@@ -278,14 +278,23 @@ pub(super) struct IdIndex {
     runs: Vec<Arc<IdRun>>,
     /// The greatest id in the runs.
     last: TxnId,
-    /// Cache of ids known to be in no run, and whether they are in no table either, indexed by hash, because a new id
-    /// is looked up more than once. Empty until a table is full.
-    absent: Vec<Option<(TxnId, bool)>>,
-    /// The new run being written, and the merge in progress.
-    jobs: [Option<Arc<Job<Compaction>>>; 2],
+    /// A cache indexed by hash, because a new id is looked up more than once. Empty until a table is full.
+    absent: Vec<Option<AbsentId>>,
+    /// The job that writes a new run from flushed batches.
+    writing: Option<Arc<Job<Compaction>>>,
+    /// The job that replaces runs: a merge or a purge.
+    merging: Option<Arc<Job<Compaction>>>,
     /// Whether there is a new run since the last search for runs to merge.
     may_merge: bool,
     compresses_next: bool,
+}
+
+/// An id that is known to be in no run.
+#[derive(Clone, Copy)]
+struct AbsentId {
+    txn: TxnId,
+    /// Whether it is in no table either.
+    is_nowhere: bool,
 }
 
 impl IdIndex {
@@ -305,7 +314,8 @@ impl IdIndex {
             runs: Vec::new(),
             last: TxnId::default(),
             absent: Vec::new(),
-            jobs: [None, None],
+            writing: None,
+            merging: None,
             may_merge: false,
             compresses_next: false,
         }
@@ -324,7 +334,7 @@ impl IdIndex {
         self.last = runs.iter().map(|run| run.last).max().unwrap_or_default();
         self.runs = runs;
         self.may_merge = true;
-        self.jobs[1] = None;
+        self.merging = None;
         self.forget_absent();
     }
 
@@ -376,9 +386,11 @@ impl IdIndex {
             return None;
         }
         let hash = self.hasher.hash_one(txn);
-        let absent =
-            self.absent.get(hash as usize % NEGATIVE_CACHE_SIZE).and_then(|cached| cached.filter(|(id, _)| *id == txn));
-        if matches!(absent, Some((_, true))) {
+        let absent = self
+            .absent
+            .get(hash as usize % NEGATIVE_CACHE_SIZE)
+            .and_then(|cached| cached.filter(|absent| absent.txn == txn));
+        if absent.is_some_and(|absent| absent.is_nowhere) {
             return None;
         }
         let mut in_tables = Candidates::new();
@@ -472,10 +484,11 @@ impl IdIndex {
                 find_in_page(txn, pins.add(&run.pages, page)?, found);
             }
         }
+        // If no run has added a candidate, the lookup that follows need not search the runs again.
         if let Some(cached) =
             self.absent.get_mut(hash as usize % NEGATIVE_CACHE_SIZE).filter(|_| found.len() == in_tables)
         {
-            *cached = Some((txn, in_tables == 0));
+            *cached = Some(AbsentId { txn, is_nowhere: in_tables == 0 });
         }
         Ok(())
     }
@@ -495,6 +508,7 @@ impl IdIndex {
     pub(super) fn insert(&mut self, txn: TxnId, position: u64) {
         let table = position as usize / self.rows_per_table;
         let row = position as usize % self.rows_per_table;
+        // Rows without ids may have filled whole tables, which then stay empty.
         while self.tables_in_runs + self.tables.len() < table {
             let full = self.open.take().unwrap_or_else(|| self::table(self.seed, self.rows_per_table));
             self.tables.push_back(Arc::new(full));
@@ -502,7 +516,7 @@ impl IdIndex {
         }
         let hash = self.hasher.hash_one(txn);
         if let Some(cached) = self.absent.get_mut(hash as usize % NEGATIVE_CACHE_SIZE) {
-            cached.take_if(|(absent, _)| *absent == txn);
+            cached.take_if(|absent| absent.txn == txn);
         }
         let open = self.open.get_or_insert_with(|| self::table(self.seed, self.rows_per_table));
         open.insert_hash(hash, row as u64);
@@ -517,13 +531,12 @@ impl IdIndex {
     /// Starts writing a new run, or merging runs, unless one is in progress. Nothing is merged while a run is
     /// `damaged`, but it is copied if all of its pages can be read.
     pub(super) fn next_merge(&mut self, damaged: Option<u64>) -> Option<StorageTask> {
-        let [new, merged] = &self.jobs;
-        let (batches, runs) = if new.is_none() && self.flushed.len() >= self.batches {
+        let (batches, runs) = if self.writing.is_none() && self.flushed.len() >= self.batches {
             (self.flushed.iter().take(self.batches).cloned().collect(), Vec::new())
         } else if let Some(number) = damaged {
-            let run = self.runs.iter().find(|run| run.pages.file().number() == number && merged.is_none())?;
+            let run = self.runs.iter().find(|run| run.pages.file().number() == number && self.merging.is_none())?;
             (Vec::new(), vec![Some(run).filter(|run| !run.pages.has_holes())?.clone()])
-        } else if merged.is_none() && std::mem::take(&mut self.may_merge) {
+        } else if self.merging.is_none() && std::mem::take(&mut self.may_merge) {
             (Vec::new(), self.runs_to_merge()?)
         } else {
             return None;
@@ -535,13 +548,14 @@ impl IdIndex {
         };
         let filters = if runs.is_empty() { self.filters_for_new_run() } else { self.filters.clone() };
         let job = Job::new(Compaction { filters, batches, runs, stale: None, is_compressed });
-        self.jobs[usize::from(job.work.rewrites_runs())] = Some(job.clone());
+        let running = if job.work.rewrites_runs() { &mut self.merging } else { &mut self.writing };
+        *running = Some(job.clone());
         Some(StorageTask(TaskKind::Compaction(job)))
     }
 
     /// Whether runs are being merged or purged.
     pub(super) fn is_merging(&self) -> bool {
-        self.jobs[1].is_some()
+        self.merging.is_some()
     }
 
     /// Starts writing a run again, without the entries of some rows.
@@ -550,7 +564,7 @@ impl IdIndex {
         let filters = self.filters.clone();
         let stale = Some(stale);
         let job = Job::new(Compaction { filters, batches: Vec::new(), runs: vec![run], stale, is_compressed: true });
-        self.jobs[1].insert(job).clone()
+        self.merging.insert(job).clone()
     }
 
     /// Runs to merge: enough of the newest run's size class that overlap with it, up to [`MAX_RUN_BATCHES`]. Runs of
@@ -573,9 +587,12 @@ impl IdIndex {
 
     /// Adds finished runs, and removes what they replace. Returns whether there were any.
     pub(super) fn take_merged(&mut self) -> bool {
+        if self.writing.is_none() && self.merging.is_none() {
+            return false;
+        }
         let mut has_changed = false;
-        for at in 0..self.jobs.len() {
-            let Some(job) = self.jobs[at].take_if(|job| job.is_done()) else { continue };
+        let finished = [&mut self.writing, &mut self.merging].map(|running| running.take_if(|job| job.is_done()));
+        for job in finished.into_iter().flatten() {
             let Some(Ok(run)) = job.result().map(|result| result.cloned()) else { continue };
             has_changed = true;
             if !job.work.rewrites_runs() {
@@ -679,7 +696,9 @@ mod tests {
             let found = find(&self.index);
             let mut pins = PinnedPages::default();
             let mut read = Vec::new();
-            while let Err(PageRef(pages, page, _)) = self.index.prefetch(txn, &mut pins, &mut Candidates::new()) {
+            while let Err(PageRef { pages, number: page, .. }) =
+                self.index.prefetch(txn, &mut pins, &mut Candidates::new())
+            {
                 read.push(pages.read_ahead(page).unwrap());
             }
             assert_eq!(find(&self.index), found, "{txn:?} was prefetched");

@@ -31,7 +31,7 @@ mod task;
 
 pub use file::{MemoryDevice, MemoryFile, RowDevice, RowFile, Unreadable, catch_holes};
 pub(crate) use job::{Job, Runnable};
-pub use rebuild::{FileContent, FileLayout, RowFileDamage};
+pub use rebuild::{FileContent, FileLayout, FileOrigin, RowFileDamage};
 use task::TaskKind;
 pub use task::{CopyResult, PageReads, PageRef, PinnedPages, ScanResult};
 pub use task::{StorageTask, TaskPriority};

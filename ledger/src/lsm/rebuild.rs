@@ -12,7 +12,7 @@ use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::{Decode, Encode};
 
 use super::attribute_index::{AttributeIndex, FlushedAttributes, Indexed};
-use super::file::{PageWriter, PagedFile, RowDevice, damaged_file_count};
+use super::file::{Hole, PageWriter, PagedFile, RowDevice, damaged_file_count};
 use super::id_index::{FilterParams, IdRun};
 use super::row_log::{ROWS_PER_PAGE, RowLog, RowOrGap, read_rows};
 use super::sorted_ids::IdEntry;
@@ -39,6 +39,14 @@ pub struct FileLayout {
     pub is_compressed: bool,
     /// The offset after each page; the index follows. Empty if the file could not be opened.
     pub ends: Vec<u64>,
+}
+
+/// Which file has some content, and what has written it.
+#[derive(Clone, Copy, Default)]
+pub struct FileOrigin {
+    pub number: u64,
+    /// Whether a repair has written the file. New damage in such a file suggests a failing disk.
+    pub is_repair: bool,
 }
 
 /// A damaged file, or a range of unreadable rows in it.
@@ -148,9 +156,8 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         }
     }
 
-    /// The number of a part's file, and whether a repair has written it.
-    pub(crate) fn origin_of(&self, part: FileContent) -> Option<(u64, bool)> {
-        self.file(part).map(|pages| (pages.file().number(), pages.is_repair()))
+    pub(crate) fn origin_of(&self, part: FileContent) -> Option<FileOrigin> {
+        self.file(part).map(|pages| FileOrigin { number: pages.file().number(), is_repair: pages.is_repair() })
     }
 
     fn positions(&self, part: FileContent) -> Range<u64> {
@@ -212,6 +219,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         for (part, pages) in self.damaged_files() {
             let batch = self.positions(part);
             let is_unreadable = pages.has_holes();
+            // Only a file of rows has pages that correspond to positions. An index is reported as a whole.
             let count = if matches!(part, FileContent::Rows(_)) {
                 self.stored.rows_per_chunk * CHUNKS_PER_BATCH / ROWS_PER_PAGE
             } else {
@@ -221,9 +229,9 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             if holes.is_empty() {
                 all.push(RowFileDamage { part, rows: 0..0, dates: Date(0)..=Date(0), is_unreadable, is_lost: false });
             }
-            for adjacent in holes.chunk_by(|one, next| (one.0 + 1, one.1) == *next) {
-                let first = batch.start + (adjacent[0].0 * ROWS_PER_PAGE) as u64;
-                let is_lost = adjacent[0].1;
+            for adjacent in holes.chunk_by(|one, next| one.page + 1 == next.page && one.is_lost == next.is_lost) {
+                let Hole { page, is_lost } = adjacent[0];
+                let first = batch.start + (page * ROWS_PER_PAGE) as u64;
                 let rows = first..first + (adjacent.len() * ROWS_PER_PAGE) as u64;
                 all.push(RowFileDamage {
                     part,

@@ -14,14 +14,18 @@ use super::rebuild::{RebuildAttributes, RebuildRun};
 use super::repair::FileRepair;
 use super::row_log::FlushBatch;
 
-/// A page to read before it is needed: its file, its number, and why it is not available yet.
+/// A page to read before it is needed.
 #[derive(Clone)]
-pub struct PageRef(pub(super) Arc<PagedFile>, pub(super) usize, pub(super) PageMiss);
+pub struct PageRef {
+    pub(super) pages: Arc<PagedFile>,
+    pub(super) number: usize,
+    pub(super) miss: PageMiss,
+}
 
 impl PageRef {
     /// The number of its file, if the page is known to be a hole.
     pub(crate) fn hole(&self) -> Option<u64> {
-        (self.2 == PageMiss::Hole).then(|| self.0.file().number())
+        (self.miss == PageMiss::Hole).then(|| self.pages.file().number())
     }
 }
 
@@ -32,7 +36,7 @@ pub struct PinnedPages(Vec<Page>);
 impl PinnedPages {
     /// Adds a page, unless it must be waited for.
     pub(super) fn add(&mut self, pages: &Arc<PagedFile>, number: usize) -> Result<&Page, PageRef> {
-        self.0.push(pages.pin(number).map_err(|why| PageRef(pages.clone(), number, why))?);
+        self.0.push(pages.pin(number).map_err(|miss| PageRef { pages: pages.clone(), number, miss })?);
         Ok(&self.0[self.0.len() - 1])
     }
 
@@ -59,7 +63,7 @@ impl Runnable for PageReads {
     type Output = PinnedPages;
 
     fn run<D: RowDevice>(&self, _device: &mut D) -> Result<PinnedPages, D::Error> {
-        Ok(PinnedPages(self.0.iter().filter_map(|PageRef(pages, page, _)| pages.read_ahead(*page)).collect()))
+        Ok(PinnedPages(self.0.iter().filter_map(|page| page.pages.read_ahead(page.number)).collect()))
     }
 }
 

@@ -58,14 +58,21 @@ pub(super) struct ChangeScan {
 pub(super) struct ScanBudget {
     steps: usize,
     bytes: usize,
-    /// The greatest timestamp of all examined rows, and of those that are in the stream.
-    examined: (Timestamp, Timestamp),
+    /// The greatest timestamp of all examined rows.
+    newest_examined: Timestamp,
+    /// The greatest timestamp of the examined rows that are in the stream.
+    newest_in_stream: Timestamp,
 }
 
 impl ScanBudget {
     /// Enough to examine this many rows.
     pub(super) fn for_rows(rows: usize) -> ScanBudget {
-        ScanBudget { steps: rows.saturating_mul(RUNS_PER_ROW), bytes: PAGE_BYTES, examined: Default::default() }
+        ScanBudget {
+            steps: rows.saturating_mul(RUNS_PER_ROW),
+            bytes: PAGE_BYTES,
+            newest_examined: Timestamp(0),
+            newest_in_stream: Timestamp(0),
+        }
     }
 
     fn is_spent(&self) -> bool {
@@ -167,8 +174,11 @@ fn scan_log<T: Clone + Decode + Encode + Indexed>(
             *bookmark += u64::from(*bookmark == *next && is_passed);
             let timestamp = timestamp.filter(|timestamp| wanted.contains(timestamp));
             let found = row.filter(|_| timestamp.is_some()).and_then(|row| convert(*next, row));
-            let [any, counted] = [timestamp, timestamp.filter(|_| found.is_some())].map(Option::unwrap_or_default);
-            budget.examined = (budget.examined.0.max(any), budget.examined.1.max(counted));
+            let timestamp = timestamp.unwrap_or_default();
+            budget.newest_examined = budget.newest_examined.max(timestamp);
+            if found.is_some() {
+                budget.newest_in_stream = budget.newest_in_stream.max(timestamp);
+            }
             budget.spend(RUNS_PER_ROW, found.as_ref().map_or(0, Change::bytes));
             rows.extend(found);
             *next += 1;
@@ -331,14 +341,16 @@ fn page(
         }
     }
 
-    let (next, queue) = if is_last { (None, 0) } else { (Some((scan.next, queue_id.0, number)), queue_id.1.0) };
+    let (shard, UserNumber(user)) = queue_id;
+    let next = (!is_last).then_some((scan.next, shard, number));
+    let queue = if is_last { 0 } else { user };
     let position = encode_cursor(&Position { bookmark: scan.bookmark, next, queue });
     let trimmed = planted!(Bug::TrimNotPassedOn => None, else trimmed);
     // A reader anchors its cursor at this timestamp, so the row must survive moves and restores. But an old cursor may
     // be anchored at any row, such as a rejection outside all ranges, and the request that verifies it must find that
     // row.
     let is_proof = *filter == ChangeFilter::NONE && wanted.end == wanted.start.next();
-    let examined = if is_proof { budget.examined.0 } else { budget.examined.1 };
+    let examined = if is_proof { budget.newest_examined } else { budget.newest_in_stream };
     Ok(RowsPage { rows, position, is_last, trimmed, examined, lost: lost.unwrap_or_default() })
 }
 

@@ -42,8 +42,19 @@ impl<T: Indexed> Indexed for Positioned<T> {
     }
 }
 
-/// The rows of a page, the cursor of the next one, and the user of each row if the list has users.
-pub(super) type PageWithUsers = (ListedRows, Option<ListCursor>, Vec<UserNumber>);
+/// A page of a list, before the numbers of its users are turned into names.
+pub(super) struct PageWithUsers {
+    pub(super) rows: ListedRows,
+    pub(super) next: Option<ListCursor>,
+    /// The user of each row; empty if the list has no users.
+    pub(super) users: Vec<UserNumber>,
+}
+
+impl PageWithUsers {
+    pub(super) fn anonymous(rows: ListedRows, next: Option<ListCursor>) -> PageWithUsers {
+        PageWithUsers { rows, next, users: Vec::new() }
+    }
+}
 
 /// An account of this group whose rows are listed.
 #[derive(Clone, Copy)]

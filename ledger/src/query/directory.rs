@@ -65,10 +65,9 @@ pub(super) fn accounts(
                 match found.filter(|found| found.is_none() || rows.len() < limit as usize) {
                     Some(found) => rows.extend(found.map(|account| (account, None))),
                     None => {
-                        return Ok((
+                        return Ok(PageWithUsers::anonymous(
                             ListedRows::Accounts(rows),
                             Some(encode_cursor(&DirectoryCursor::Opening(id))),
-                            Vec::new(),
                         ));
                     }
                 }
@@ -82,10 +81,9 @@ pub(super) fn accounts(
     let attribute = code.map_or(Attribute::Creation, Attribute::Code);
     let found = creations(state, attribute, Some(vec![ledger]), &rest, from, row_budget);
     rows.extend(found.rows.into_iter().filter_map(|(new, label)| Some((local_account(state, new.id)?, label))));
-    Ok((
+    Ok(PageWithUsers::anonymous(
         ListedRows::Accounts(rows),
         found.next.map(|position| encode_cursor(&DirectoryCursor::Row(position))),
-        Vec::new(),
     ))
 }
 
@@ -99,5 +97,5 @@ pub(super) fn ledgers(
     let found = creations(state, Attribute::Definition, readable_ledgers(by), list, decode_cursor(list)?, row_budget);
     let defined = |(_, label)| if let Some(Label::Ledger(definition)) = label { Some(definition) } else { None };
     let rows = found.rows.into_iter().filter_map(defined).collect();
-    Ok((ListedRows::Ledgers(rows), found.next.as_ref().map(encode_cursor), Vec::new()))
+    Ok(PageWithUsers::anonymous(ListedRows::Ledgers(rows), found.next.as_ref().map(encode_cursor)))
 }

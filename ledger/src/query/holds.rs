@@ -73,7 +73,7 @@ fn hold_created_at(state: &LedgerState, position: u64, is_wanted: impl Fn(Accoun
 
 fn page(rows: impl Iterator<Item = ListedHold>, next: Option<ListCursor>) -> PageWithUsers {
     let (rows, users) = rows.map(|ListedHold(hold, by)| (hold, by)).unzip();
-    (ListedRows::Pending(rows), next, users)
+    PageWithUsers { rows: ListedRows::Pending(rows), next, users }
 }
 
 /// A page of all pending transfers of an account, in the order of their beginnings.

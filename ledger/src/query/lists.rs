@@ -64,7 +64,7 @@ fn account_postings(
     let all = AccountRows { index: log.index(), all, row, attribute: of, generation: owner.generation, fingerprint };
     let (rows, next) = all.page(list, decode_cursor(list)?, |row| belongs(list, &row.posted.transfer), row_budget);
     let (rows, users) = rows.iter().map(|row| (row.posted, row.by)).unzip();
-    Ok((ListedRows::Posted(rows), next.as_ref().map(encode_cursor), users))
+    Ok(PageWithUsers { rows: ListedRows::Posted(rows), next: next.as_ref().map(encode_cursor), users })
 }
 
 /// A page of the transfers with an attribute that are posted in the shards of this group, and that the user may see.
@@ -88,7 +88,7 @@ fn group_postings(
     let counted =
         |at: &Positioned<PostedRow>| Some((at.row.counted(at.position, state.history.row_owners())?, at.row.by));
     let (rows, users) = found.rows.iter().filter_map(counted).unzip();
-    Ok((ListedRows::Posted(rows), found.next.as_ref().map(encode_cursor), users))
+    Ok(PageWithUsers { rows: ListedRows::Posted(rows), next: found.next.as_ref().map(encode_cursor), users })
 }
 
 /// A page of any list but that of an id.
@@ -105,7 +105,7 @@ fn page(state: &LedgerState, list: &List, by: &Grant, row_budget: &mut usize) ->
         Some(ListedAccount { account, generation: moves::generation_of(&state.shards, shard)?, period })
     };
     let Some(owner) = moved_accounts::period_of(&state.shards, account).and_then(here) else {
-        return Ok((list.of.no_rows(), None, Vec::new()));
+        return Ok(PageWithUsers::anonymous(list.of.no_rows(), None));
     };
     match list.of {
         ListOf::Pending(_) => holds::all(state, list, owner, row_budget),
@@ -172,7 +172,7 @@ impl LedgerView<'_> {
         if let ListOf::Id(id) = list.of {
             return Some(super::recorded::all(self, id, list.limit, decode_cursor(list).ok()?, by, row_budget));
         }
-        let (rows, next, users) = page(self.state, list, by, row_budget).ok()?;
+        let PageWithUsers { rows, next, users } = page(self.state, list, by, row_budget).ok()?;
         let is_shown = by.has(Permission::Authors) && users.iter().any(|user| *user != UserNumber::NONE);
         let names = users.into_iter().map(|user| self.state.users.name(user).cloned());
         Some(ListPage { rows, next, by: if is_shown { names.collect() } else { Vec::new() } })

@@ -42,18 +42,25 @@ pub(super) struct NameChunk {
     /// The position of the first one's row.
     pub(super) first: u64,
     text: String,
-    /// Each account, and the end of its name in the text.
-    entries: Vec<(Hash, u16)>,
+    entries: Vec<NameEntry>,
+}
+
+#[derive(Clone)]
+struct NameEntry {
+    /// Identifies the account.
+    hash: Hash,
+    /// The end of its name in the chunk's text.
+    end: u16,
 }
 
 impl NameChunk {
     fn name(&self, at: usize) -> &str {
-        let start = at.checked_sub(1).map_or(0, |before| self.entries[before].1);
-        &self.text[usize::from(start)..usize::from(self.entries[at].1)]
+        let start = at.checked_sub(1).map_or(0, |before| self.entries[before].end);
+        &self.text[usize::from(start)..usize::from(self.entries[at].end)]
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, AccountId)> {
-        let all = self.entries.iter().enumerate().map(|(at, (hash, _))| (self.name(at), AccountId::named(*hash)));
+        let all = self.entries.iter().enumerate().map(|(at, entry)| (self.name(at), AccountId::named(entry.hash)));
         all.filter(|(name, _)| !name.is_empty())
     }
 }
@@ -118,7 +125,7 @@ impl AccountNameCache {
         let chunk = &mut self.chunks[last];
         self.index.insert(&hash, (last * CHUNK + chunk.entries.len()) as u64);
         chunk.text.push_str(name);
-        chunk.entries.push((hash, chunk.text.len() as u16));
+        chunk.entries.push(NameEntry { hash, end: chunk.text.len() as u16 });
         if chunk.entries.len() == CHUNK {
             chunk.text.shrink_to_fit();
         }
@@ -132,7 +139,7 @@ impl AccountNameCache {
         let place = |number: u64| (&self.chunks[number as usize / CHUNK], number as usize % CHUNK);
         let is_match = |number| {
             let (chunk, at) = place(number);
-            chunk.entries[at].0 == hash
+            chunk.entries[at].hash == hash
         };
         let (chunk, at) = place(self.index.find(&hash, is_match)?);
         Some(chunk.name(at))

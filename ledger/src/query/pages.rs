@@ -175,7 +175,7 @@ impl LedgerView<'_> {
 
         InDoubtPage {
             rows,
-            total: (self.state.commits.held_len() + bundles.counts().0) as u64,
+            total: (self.state.commits.held_len() + bundles.held_len()) as u64,
             waiting: self.state.admission.queue().len() as u64,
             date: self.state.clock.date,
         }
@@ -187,7 +187,7 @@ impl LedgerView<'_> {
             ("applied", self.state.clock.applied.to_string()),
             ("date", format!("{} us since 1970", self.state.clock.date.0)),
             ("in doubt", self.state.commits.prepared_len().to_string()),
-            ("in bundles", self.state.commits.bundles.counts().0.to_string()),
+            ("in bundles", self.state.commits.bundles.held_len().to_string()),
             ("coordinated", self.state.commits.records_len().to_string()),
             ("waiting", self.state.admission.queue().len().to_string()),
         ]

@@ -95,12 +95,16 @@ pub struct ExportBacklog {
     selection: RowSelection,
     /// The position up to which the history has been read for the export.
     read: HistoryCursor,
-    /// How far its current round needs the history, and whether writes wait for that round; `None` before the first.
-    goal: Option<(HistoryCursor, bool)>,
+    /// How far its current round needs the history; `None` before the first.
+    goal: Option<HistoryCursor>,
+    /// Whether writes wait for that round.
+    blocks_writes: bool,
     segments: VecDeque<Segment>,
     bytes: usize,
-    /// The bytes of a full backlog, and of a full segment.
-    limits: (usize, usize),
+    /// The size of a full backlog, in bytes.
+    max_bytes: usize,
+    /// The size of a full segment.
+    segment_bytes: usize,
     is_full: bool,
     /// When the scan first found it full.
     full_since: Option<Time>,
@@ -116,9 +120,11 @@ impl ExportBacklog {
             selection,
             read: HistoryCursor::default(),
             goal: None,
+            blocks_writes: false,
             segments: VecDeque::new(),
             bytes: 0,
-            limits: (BACKLOG_BYTES * parts / PARTS, piece_bytes / 8),
+            max_bytes: BACKLOG_BYTES * parts / PARTS,
+            segment_bytes: piece_bytes / 8,
             is_full: false,
             full_since: None,
             is_stalled: false,
@@ -126,9 +132,10 @@ impl ExportBacklog {
     }
 
     /// Begins a round that needs the rows from `from` up to `goal`.
-    pub(super) fn begin_round(&mut self, from: HistoryCursor, goal: HistoryCursor, is_urgent: bool) {
+    pub(super) fn begin_round(&mut self, from: HistoryCursor, goal: HistoryCursor, blocks_writes: bool) {
         self.read = self.read.latest(from);
-        self.goal = Some((goal, is_urgent));
+        self.goal = Some(goal);
+        self.blocks_writes = blocks_writes;
     }
 
     /// Selects the accounts of its move, which its stream does not name.
@@ -139,7 +146,7 @@ impl ExportBacklog {
     pub(super) fn pop(&mut self) -> Option<Segment> {
         let segment = self.segments.pop_front()?;
         self.bytes -= segment.rows.len();
-        if self.bytes <= self.limits.0 / 2 {
+        if self.bytes <= self.max_bytes / 2 {
             self.is_full = false;
             self.full_since = None;
         }
@@ -151,11 +158,11 @@ impl ExportBacklog {
     }
 
     fn lacks_rows(&self) -> bool {
-        self.has_space() && self.goal.is_some_and(|(goal, _)| self.read.rows_until(goal) > 0)
+        self.has_space() && self.goal.is_some_and(|goal| self.read.rows_until(goal) > 0)
     }
 
     fn is_urgent(&self) -> bool {
-        self.lacks_rows() && self.goal.is_some_and(|(_, is_urgent)| is_urgent)
+        self.lacks_rows() && self.blocks_writes
     }
 
     /// Whether the thread that applies entries reads its rows.
@@ -170,7 +177,7 @@ impl ExportBacklog {
         let stream = self.stream;
         let selection = self.selection.clone();
         let from = self.read;
-        let segment_bytes = self.limits.1;
+        let segment_bytes = self.segment_bytes;
         SliceShare { stream, selection, from, segment_bytes, open: Segment::default(), segments: Vec::new() }
     }
 
@@ -191,7 +198,7 @@ impl ExportBacklog {
                 }
             }
         }
-        self.is_full |= self.bytes >= self.limits.0;
+        self.is_full |= self.bytes >= self.max_bytes;
     }
 
     /// Reads about `rows` rows for this backlog alone, on this thread, if it lacks any.

@@ -101,7 +101,7 @@ pub(super) fn page(
 ) -> Result<PageWithUsers, ForeignCursor> {
     let ListedAccount { account, generation, period } = owner;
     let AccountLookup::Local(place) = state.shards.lookup(account) else {
-        return Ok((list.of.no_rows(), None, Vec::new()));
+        return Ok(PageWithUsers::anonymous(list.of.no_rows(), None));
     };
 
     // Read the stored balances if the account has them, and otherwise derive rows from its postings.
@@ -124,7 +124,7 @@ pub(super) fn page(
     if matches!(list.of, ListOf::Balances(_)) && list.since.is_none() && list.until.is_none() {
         let (rows, next) = rows.page(list, decode_cursor(list)?, |_| true, row_budget);
         let rows = rows.iter().map(|row| row.after).collect();
-        return Ok((ListedRows::Balances(rows), next.as_ref().map(encode_cursor), Vec::new()));
+        return Ok(PageWithUsers::anonymous(ListedRows::Balances(rows), next.as_ref().map(encode_cursor)));
     }
 
     let newest = rows.all.end.saturating_sub(1);
@@ -167,7 +167,7 @@ pub(super) fn page(
         }
         _ => list_period(&rows, list, from.unwrap_or(start), row_budget),
     };
-    Ok((rows, next.as_ref().map(encode_cursor), Vec::new()))
+    Ok(PageWithUsers::anonymous(rows, next.as_ref().map(encode_cursor)))
 }
 
 /// The next rows of the period, each with the totals after it, and where to continue.

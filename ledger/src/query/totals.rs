@@ -53,7 +53,8 @@ impl RunningTotals {
             let sums = held.entry(*ledger).or_default();
             *sums = (sums.0.wrapping_add(*debits), sums.1.wrapping_add(*credits));
         }
-        let (bundled, ends) = view.state.commits.bundles.counts();
+        let bundled = view.state.commits.bundles.held_len();
+        let ends = view.state.commits.bundles.ends_len();
         let totals = Totals {
             applied: view.state.clock.applied,
             digest: 0,

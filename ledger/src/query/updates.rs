@@ -33,9 +33,8 @@ pub(super) fn page(
         let by = state.users.name(stamp.by).filter(|_| updated.shows_author_to(by)).cloned();
         Some(UpdateRecord { updated, at: stamp.date, transaction: stamp.txn, by })
     };
-    Ok((
+    Ok(PageWithUsers::anonymous(
         ListedRows::Updates(rows.into_iter().filter_map(shown).collect()),
         next.as_ref().map(encode_cursor),
-        Vec::new(),
     ))
 }

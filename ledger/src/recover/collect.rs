@@ -31,6 +31,7 @@ use crate::Ledger;
 use crate::backup::chain::{BackupPart, BackupTip};
 use crate::backup::{Replay, ReplayError};
 use crate::lsm::RowDevice;
+use crate::lsm::dates::TimestampRange;
 use crate::salvage::{KeyTable, LostRows, SalvagedRow, StateSalvager, StateSummary};
 
 /// The data collected from one replica or backup. Its rows, keys and accounts are stored separately, in numbered
@@ -141,8 +142,7 @@ wire_struct!(SalvagedState {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct RowBlock {
     pub(super) number: u64,
-    /// The lowest and the greatest timestamp.
-    pub(super) span: (Timestamp, Timestamp),
+    pub(super) span: TimestampRange,
     /// Whether the tail has written its rows.
     pub(super) is_tail: bool,
 }
@@ -194,15 +194,34 @@ pub(super) fn pages(rows: impl IntoIterator<Item = (Key, Value)>) -> Vec<Vec<(Ke
 struct BlockWriter {
     contents: SalvagedState,
     blocks: u64,
-    /// The unfinished blocks for rows before the tail and for rows of the tail, each with its size in bytes.
-    open: [(Vec<SalvagedRow>, usize); 2],
-    /// The timestamp, transaction and ownership period of the last posting.
-    run: (Timestamp, TxnId, u64),
-    /// How often each posting has been repeated within `run`.
+    before_tail: OpenBlock,
+    tail: OpenBlock,
+    /// The transaction of the last posting.
+    current: PostingTransaction,
+    /// How often each posting has been repeated within `current`.
     postings: BTreeMap<(Transfer, Sides), u32>,
 }
 
+/// Rows that do not fill a block yet.
+#[derive(Default)]
+struct OpenBlock {
+    rows: Vec<SalvagedRow>,
+    bytes: usize,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+struct PostingTransaction {
+    at: Timestamp,
+    txn: TxnId,
+    /// The ownership period. A move may bring the same rows to a group again, and those are copies.
+    period: u64,
+}
+
 impl BlockWriter {
+    fn open_block(&mut self, is_tail: bool) -> &mut OpenBlock {
+        if is_tail { &mut self.tail } else { &mut self.before_tail }
+    }
+
     fn write_block<E>(
         &mut self,
         block: &SalvageBlock,
@@ -217,8 +236,8 @@ impl BlockWriter {
     /// them for copies of one posting.
     fn count_repeats(&mut self, row: &Change, period: u64) -> u32 {
         let ChangeContent::Posted(Posting { transfer, sides, kind: PostingKind::Within }) = row.what else { return 0 };
-        let run = (row.at.timestamp, row.txn, period);
-        if std::mem::replace(&mut self.run, run) != run {
+        let current = PostingTransaction { at: row.at.timestamp, txn: row.txn, period };
+        if std::mem::replace(&mut self.current, current) != current {
             self.postings.clear();
         }
         *self.postings.entry((transfer, sides)).and_modify(|count| *count += 1).or_default()
@@ -232,16 +251,17 @@ impl BlockWriter {
         emit: &mut impl FnMut(&SalvageBlock) -> Result<(), E>,
     ) -> Result<(), E> {
         row.repeat = self.count_repeats(&row.change, period);
-        let (rows, bytes) = &mut self.open[usize::from(is_tail)];
+        let OpenBlock { rows, bytes } = self.open_block(is_tail);
         *bytes += row.change.bytes();
         rows.push(row);
         if *bytes >= PAGE_BYTES { self.flush(is_tail, emit) } else { Ok(()) }
     }
 
     fn flush<E>(&mut self, is_tail: bool, emit: &mut impl FnMut(&SalvageBlock) -> Result<(), E>) -> Result<(), E> {
-        let (rows, _) = std::mem::take(&mut self.open[usize::from(is_tail)]);
+        let rows = std::mem::take(self.open_block(is_tail)).rows;
         let timestamps = rows.iter().map(|row| row.change.at.timestamp);
-        let Some(span) = timestamps.clone().min().zip(timestamps.max()) else { return Ok(()) };
+        let Some((first, last)) = timestamps.clone().min().zip(timestamps.max()) else { return Ok(()) };
+        let span = TimestampRange { first, last };
         let number = self.write_block(&SalvageBlock::Rows(rows), emit)?;
         self.contents.rows.push(RowBlock { number, span, is_tail });
         Ok(())
@@ -305,8 +325,9 @@ pub struct Collector {
     files_end: Timestamp,
     before: Option<BeforeTail>,
     elections: Vec<(Slot, Moment)>,
-    /// The changes of keys in the tail, and for each shard and queue the number of its next one.
+    /// The changes of keys in the tail.
     key_changes: Vec<Change>,
+    /// For each shard and each user's queue, the number of the next change to collect.
     seen: BTreeMap<ShardId, BTreeMap<Option<UserName>, u64>>,
 }
 
@@ -448,11 +469,10 @@ impl Collector {
     /// # Errors
     /// Those of `emit`.
     pub fn finish<E>(self, mut emit: impl FnMut(&SalvageBlock) -> Result<(), E>) -> Result<SalvagedState, E> {
-        let BeforeTail { summary: stage, end, keys } =
-            self.before.unwrap_or_else(|| BeforeTail::from_ledger(&self.ledger));
+        let BeforeTail { summary, end, keys } = self.before.unwrap_or_else(|| BeforeTail::from_ledger(&self.ledger));
         let salvager = StateSalvager::of(&self.ledger);
         let mut writer = BlockWriter::default();
-        writer.contents.chosen = stage;
+        writer.contents.chosen = summary;
         writer.contents.accepted = salvager.summary();
         writer.contents.stopped = self.has_stopped.then_some(self.step.slot);
 
@@ -528,6 +548,7 @@ impl BackupCollector {
         self.writer.contents.chosen = StateSummary { watermark, next: watermark, ..StateSummary::default() };
         self.writer.contents.accepted = self.writer.contents.chosen.clone();
         let last = Timestamp(watermark.timestamp.0.saturating_sub(1));
+        // A backup has the values of keys but none of their changes, so each table has one gap that covers all time.
         let empty = |shard| KeyTable {
             shard: ShardId(shard),
             version: (last, u64::MAX),

@@ -63,13 +63,20 @@ struct Vote {
 /// The votes and conflicting rows that can refute an unproven transaction.
 #[derive(Default)]
 pub(super) struct Evidence<'a> {
-    /// The attempts that the sources have prepared or just committed, each with the index of its source.
-    attempts: BTreeMap<TxnId, Vec<(usize, &'a SalvagedAttempt)>>,
+    /// The attempts that the sources have prepared or just committed.
+    attempts: BTreeMap<TxnId, Vec<FoundAttempt<'a>>>,
     votes: BTreeMap<TxnId, Vec<Vote>>,
     /// The exclusive actions of unproven rows, each with whether a proven row performs it too.
     contested: BTreeMap<ExclusiveAction, bool>,
     /// The sources whose tails have turned out not to be chosen.
     refuted_tails: BTreeSet<usize>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct FoundAttempt<'a> {
+    /// The index of the source that has it.
+    pub(super) source: usize,
+    pub(super) attempt: &'a SalvagedAttempt,
 }
 
 impl<'a> Evidence<'a> {
@@ -78,7 +85,7 @@ impl<'a> Evidence<'a> {
         for (source, salvaged) in sources.iter().enumerate() {
             for summary in salvaged.summaries() {
                 for attempt in &summary.attempts {
-                    evidence.attempts.entry(attempt.txn).or_default().push((source, attempt));
+                    evidence.attempts.entry(attempt.txn).or_default().push(FoundAttempt { source, attempt });
                     let vote = attempt.since.map(|since| Vote { source, at: since.timestamp, digest: attempt.digest });
                     evidence.votes.entry(attempt.txn).or_default().extend(vote);
                 }
@@ -93,11 +100,11 @@ impl<'a> Evidence<'a> {
         evidence
     }
 
-    /// The prepared attempts that match a committed transaction, each with its source.
-    pub(super) fn attempts_of(&self, draft: &DraftTransaction) -> Vec<(usize, &'a SalvagedAttempt)> {
+    /// The prepared attempts that match a committed transaction.
+    pub(super) fn attempts_of(&self, draft: &DraftTransaction) -> Vec<FoundAttempt<'a>> {
         let mut attempts = self.attempts.get(&draft.txn).cloned().unwrap_or_default();
         // A participant may vote without knowing that the home has committed the id long ago.
-        attempts.retain(|(_, attempt)| {
+        attempts.retain(|FoundAttempt { attempt, .. }| {
             attempt.since.is_none_or(|since| since.timestamp <= draft.at.timestamp)
                 && draft.verdict() == Some((Outcome::Committed, Some(attempt.digest)))
         });
@@ -107,7 +114,7 @@ impl<'a> Evidence<'a> {
     /// The records that the attempts under an id would leave with a commit, apart from their dates.
     pub(super) fn prepared_records(&self, id: TxnId) -> impl Iterator<Item = Record> {
         let attempts = self.attempts.get(&id).into_iter().flatten();
-        attempts.filter_map(|(_, attempt)| Record::of(attempt.transaction.as_ref()?, Decision::of(None, Date(0))))
+        attempts.filter_map(|found| Record::of(found.attempt.transaction.as_ref()?, Decision::of(None, Date(0))))
     }
 
     /// Whether a source still waits for the decision on a transaction. A later vote is for another attempt.

@@ -23,10 +23,10 @@ use drachma_protocol::time::Timestamp;
 
 use super::collect::{KeyCopy, pages};
 use super::draft::{DraftTransaction, KeyWrite, RowProof};
+use super::evidence::FoundAttempt;
 use super::finding::RecoveryFinding;
 use super::plan::{SalvageSource, SourceOwners};
 use crate::history::footprint::{LocalEffects, part_hash};
-use crate::salvage::SalvagedAttempt;
 
 #[derive(Clone, Copy)]
 pub(super) struct BaseCopy<'a> {
@@ -36,6 +36,13 @@ pub(super) struct BaseCopy<'a> {
     is_current: bool,
     /// The keys whose values it does not know.
     unknown: Option<&'a KeyParts>,
+}
+
+/// The writes of one transaction that a source's keys reflect, but whose changes it no longer has.
+struct HiddenWrites<'a> {
+    source: usize,
+    local: &'a LocalEffects,
+    count: usize,
 }
 
 impl BaseCopy<'_> {
@@ -191,14 +198,14 @@ impl<'a> KeyRecovery<'a> {
         writes.left_out.max(self.hidden_until(key)) > writes.kept
     }
 
-    /// The sources that have hidden writes of a transaction, each with their number.
-    fn hidden_writes<'d>(&self, draft: &'d DraftTransaction) -> Vec<(usize, &'d LocalEffects, usize)> {
+    /// The hidden writes of a transaction, for each source that has some.
+    fn hidden_writes<'d>(&self, draft: &'d DraftTransaction) -> Vec<HiddenWrites<'d>> {
         let mut hidden = Vec::new();
         for (source, shards) in self.unmoved.iter().filter(|(source, _)| draft.is_from(**source)) {
             let Some(local) = self.sources[*source].group.and_then(|group| draft.local.get(&group)) else { continue };
             let known = draft.writes.keys().filter(|key| shards.contains(&self.layout.shard_of_key(key))).count();
             if known < local.keys as usize {
-                hidden.push((*source, local, local.keys as usize - known));
+                hidden.push(HiddenWrites { source: *source, local, count: local.keys as usize - known });
             }
         }
         hidden
@@ -206,7 +213,7 @@ impl<'a> KeyRecovery<'a> {
 
     /// The number of a transaction's writes that survive.
     pub(super) fn surviving_writes(&self, draft: &DraftTransaction) -> usize {
-        draft.writes.len() + self.hidden_writes(draft).iter().map(|(.., count)| count).sum::<usize>()
+        draft.writes.len() + self.hidden_writes(draft).iter().map(|hidden| hidden.count).sum::<usize>()
     }
 
     /// Whether the transaction may have read a value that the kept transactions do not produce, in one of the keys that
@@ -222,7 +229,7 @@ impl<'a> KeyRecovery<'a> {
             None => !self.left_out_parts.is_empty(),
         };
         draft.writes.iter().any(|(key, write)| self.is_tainted(key) || is_of_other_branch(key, write))
-            || self.hidden_writes(draft).into_iter().flat_map(|(_, local, _)| parts_of(local)).any(is_left_out)
+            || self.hidden_writes(draft).into_iter().flat_map(|hidden| parts_of(hidden.local)).any(is_left_out)
     }
 
     /// Whether a key still has the value with which a source has voted. A stale survivor may hold an earlier attempt.
@@ -236,13 +243,13 @@ impl<'a> KeyRecovery<'a> {
         &self,
         draft: &mut DraftTransaction,
         transaction: &Transaction,
-        attempts: &[(usize, &SalvagedAttempt)],
+        attempts: &[FoundAttempt<'_>],
     ) {
         // Collect the values that the participants computed, read and locked when they voted.
         let mut derived = BTreeMap::new();
         let mut before = BTreeMap::new();
         let mut locked = BTreeMap::new();
-        for (source, attempt) in attempts {
+        for FoundAttempt { source, attempt } in attempts {
             let is_valid =
                 |key: &Key| attempt.since.is_none_or(|since| self.is_as_voted(key, *source, since.timestamp));
             derived.extend(attempt.writes.iter().filter(|(key, _)| is_valid(key)).cloned());
@@ -316,7 +323,7 @@ impl<'a> KeyRecovery<'a> {
                 self.writes_mut(key).left_out_in_base = draft.at.timestamp;
             }
         }
-        for (source, local, _) in self.hidden_writes(draft) {
+        for HiddenWrites { source, local, .. } in self.hidden_writes(draft) {
             for part in parts_of(local) {
                 self.left_out_parts.insert(part);
                 self.hidden.insert((source, part), draft.at.timestamp);

@@ -25,14 +25,13 @@ use drachma_protocol::time::{Date, Moment, Timestamp};
 
 use super::collect::{RowBlock, Salvage, SalvageBlock};
 use super::draft::{DraftTransaction, RowCopy, RowProof, RowSource, transition_of, verdict};
-use super::evidence::{Evidence, decided_bundle_rows, transfers_of};
+use super::evidence::{Evidence, FoundAttempt, decided_bundle_rows, transfers_of};
 use super::finding::{NamedAccount, OmissionCause, OmittedTransaction, RecoveryFinding};
 use super::keys::{BaseCopy, KeyRecovery, scan};
 use super::plan::{GroupRollback, RecoveryPlan, SalvageSource, SourceOwners, plan};
 use crate::backup::chain::{BackupPart, ChangeBatch, FIRST_TIMESTAMP};
 use crate::backup::{Replay, ReplayError};
 use crate::history::footprint::name_hash;
-use crate::salvage::SalvagedAttempt;
 
 /// The size of a part's rows in memory, in bytes.
 const PART_BYTES: usize = 4 << 20;
@@ -163,6 +162,7 @@ impl<'a> Merge<'a> {
         }
 
         let (plan, sources) = plan(origin, salvages, rollbacks);
+        // Unreadable rows are only tolerable if a backup reaches beyond the newest of them.
         let lost = plan.groups.iter().flat_map(|group| group.lost.iter().map(|rows| (rows.to, group.group)));
         if let Some((to, group)) = lost.max().filter(|(to, _)| *to >= end_of_backup(&sources)) {
             return Err(MergeError::LostRows(group, to));
@@ -233,21 +233,22 @@ impl<'a> Merge<'a> {
         // Each source knew the rows below its watermark when it wrote its tail, so those rows conflict with nothing.
         let floor = self.sources.iter().map(|source| source.watermark.timestamp).fold(self.cut, Timestamp::min);
         blocks.sort_by_key(|(source, block)| self.proof(*source, block) == RowProof::Chosen);
-        for (source, block) in blocks.iter().filter(|(_, block)| block.span.1 >= floor) {
+        for (source, block) in blocks.iter().filter(|(_, block)| block.span.last >= floor) {
             let found = self.read_rows(*source, block, &mut read)?;
             self.look_ahead(&found);
         }
 
         // Second pass: decide the transactions in timestamp order. Blocks are read in the order of their lowest
         // timestamps, so a transaction that is older than the next block has all of its surviving rows.
-        blocks.sort_by_key(|(_, block)| block.span.0);
+        blocks.sort_by_key(|(_, block)| block.span.first);
         let mut waiting = BTreeMap::<(Timestamp, TxnId), Vec<RowCopy>>::new();
         for next in blocks.iter().map(Some).chain([None]) {
             for found in rows {
                 waiting.entry((found.row.change.at.timestamp, found.row.change.txn)).or_default().push(found);
             }
             while let Some(first) = waiting.first_entry()
-                && next.is_none_or(|(_, block)| first.key().0 < block.span.0)
+                && let (timestamp, _) = *first.key()
+                && next.is_none_or(|(_, block)| timestamp < block.span.first)
             {
                 self.decide(first.remove())?;
                 self.output.ready.drain(..).try_for_each(&mut out)?;
@@ -275,7 +276,7 @@ impl<'a> Merge<'a> {
         read: &mut impl FnMut(usize, u64) -> Result<SalvageBlock, E>,
     ) -> Result<Vec<RowCopy>, E> {
         let salvage = self.sources[source].salvage;
-        let span = block.span.0.max(FIRST_TIMESTAMP)..=block.span.1;
+        let span = block.span.first.max(FIRST_TIMESTAMP)..=block.span.last;
         let proof = self.proof(source, block);
         let origin = RowSource { source, is_tail: block.is_tail };
         match read(salvage, block.number)? {
@@ -320,7 +321,7 @@ impl<'a> Merge<'a> {
 
         let Some(mut draft) = DraftTransaction::join(copies) else { return Ok(()) };
         let attempts = self.evidence.attempts_of(&draft);
-        if planted!(Bug::RecoverPresumesAbort) && attempts.iter().any(|(_, attempt)| attempt.since.is_some()) {
+        if planted!(Bug::RecoverPresumesAbort) && attempts.iter().any(|found| found.attempt.since.is_some()) {
             return Ok(());
         }
         for row in &draft.rows {
@@ -333,7 +334,7 @@ impl<'a> Merge<'a> {
         if draft.proof == RowProof::Chosen {
             self.check_owners(&draft)?;
         }
-        let transaction = attempts.iter().find_map(|(_, attempt)| attempt.transaction.as_ref());
+        let transaction = attempts.iter().find_map(|found| found.attempt.transaction.as_ref());
         if self.is_refuted(&draft, transaction) {
             self.evidence.refute_tails(&draft);
             self.leave_out(&draft, OmissionCause::Undecided);
@@ -361,6 +362,7 @@ impl<'a> Merge<'a> {
     /// log shows.
     fn check_owners(&self, draft: &DraftTransaction) -> Result<(), MergeError> {
         for account in draft.accounts().chain(draft.decided_ids().map(|id| id.first)) {
+            // An owner that was rolled back still vouches for everything below its watermark.
             let rolled_back = self.rolled_back_owners.of_subject(Subject::Account(account));
             let rolled_back = rolled_back.filter(|owner| draft.at.timestamp < self.sources[*owner].watermark.timestamp);
             if let Some(owner) = self.owners.of_subject(Subject::Account(account)).or(rolled_back)
@@ -396,9 +398,10 @@ impl<'a> Merge<'a> {
         &self,
         draft: &mut DraftTransaction,
         transaction: Option<&Transaction>,
-        attempts: &[(usize, &SalvagedAttempt)],
+        attempts: &[FoundAttempt<'_>],
     ) -> Result<(), OmissionCause> {
         let may_lack_effects = draft.at.timestamp >= self.cut && !draft.is_single_row();
+        // The operations come from a prepared attempt if one survives, and otherwise from the record of a name.
         let mut has_operations = true;
         if let Some(transaction) = transaction {
             draft.add_record(transaction);

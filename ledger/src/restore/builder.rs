@@ -19,10 +19,10 @@ use crate::history::balances::{self, BalanceRow};
 use crate::history::holes::HistoryFileSet;
 use crate::history::outcomes::{self, OutcomeRow};
 use crate::history::posted::{self, PostedRow};
-use crate::history::row_owners::RowOwners;
+use crate::history::row_owners::{OwnedShard, RowOwners};
 use crate::history::transitions::{self, TransitionRow};
 use crate::lsm::{RowDevice, catch_holes};
-use crate::snapshot::file::{self, LoadError, SnapshotDevice, SnapshotName};
+use crate::snapshot::file::{self, LedgerSetup, LoadError, SnapshotDevice, SnapshotName};
 use crate::state::LedgerState;
 use crate::users::Stamp;
 use crate::{Genesis, Ledger, LedgerLimits, RESTORED_SLOT};
@@ -79,7 +79,7 @@ impl GroupBuilder {
         let shards = target.map.shards_of(state.shards.group());
         let mut row_owners = RowOwners::clone(state.history.row_owners());
         for shard in &shards {
-            row_owners.shards[usize::from(shard.0)] = Some((PERIOD, Arc::default()));
+            row_owners.shards[usize::from(shard.0)] = Some(OwnedShard { period: PERIOD, moved_out: Arc::default() });
         }
         state.history.set_row_owners(row_owners, Slot(0));
         GroupBuilder { state, shards, undone: Checksums::default(), seed, parts: target.parts }
@@ -100,7 +100,12 @@ impl GroupBuilder {
         let target = manifest.target();
         let Some(slot) = manifest.slot() else { return Ok(GroupBuilder::new(target, group, seed)) };
         let checkpoint = manifest.checkpoint_of(group).ok_or(RestoreFault::DamagedManifest)?;
-        let mut ledger = load(snapshots, files, slot, (seed, &checkpoint_genesis(target, group), target.parts))?;
+        let mut ledger = load(
+            snapshots,
+            files,
+            slot,
+            LedgerSetup { seed, genesis: &checkpoint_genesis(target, group), parts: target.parts },
+        )?;
         if ledger.snapshot().digest() != checkpoint.digest {
             return Err(RestoreFault::OtherSnapshot(group).into());
         }
@@ -228,7 +233,7 @@ impl GroupBuilder {
         // The machine may have memory for only one copy.
         drop(built);
 
-        let mut loaded = load(snapshots, files, RESTORED_SLOT, (seed, genesis, parts))?;
+        let mut loaded = load(snapshots, files, RESTORED_SLOT, LedgerSetup { seed, genesis, parts })?;
         check_files(&loaded)?;
         tables::compare(&mut loaded, genesis, books, undone)?;
         let outcomes = undone.outcomes.wrapping_neg();
@@ -264,11 +269,11 @@ fn load<D: SnapshotDevice<Error: From<H::Error>>, H: RowDevice>(
     snapshots: &mut D,
     files: &mut H,
     slot: Slot,
-    tables: (u64, &Genesis, usize),
+    setup: LedgerSetup<'_>,
 ) -> Result<Ledger, RestoreError<D::Error>> {
-    let group = tables.1.group;
+    let group = setup.genesis.group;
     let name = SnapshotName { cluster: UNFOUNDED, group, slot };
-    file::load(snapshots, files, name, tables, FORMAT).map_err(|error| match error {
+    file::load(snapshots, files, name, setup, FORMAT).map_err(|error| match error {
         LoadError::Device(error) => RestoreError::Device(error),
         LoadError::Snapshot(error) => RestoreFault::DamagedSnapshot(group, error).into(),
     })

@@ -124,8 +124,15 @@ pub(super) fn restricted_to(change: &Change, is_own: impl Fn(AccountId) -> bool)
     Some(Change { at: change.at, txn: change.txn, by: change.by.clone(), what })
 }
 
-/// A transaction's effects on balances: each transfer with the amounts that it has reserved, released and posted.
-fn movements(transaction: &[Change]) -> Vec<(&Transfer, [u128; 3])> {
+/// The effect of a transfer on the balances of both its accounts.
+struct Movement<'a> {
+    transfer: &'a Transfer,
+    reserved: u128,
+    released: u128,
+    posted: u128,
+}
+
+fn movements(transaction: &[Change]) -> Vec<Movement<'_>> {
     let mut all = Vec::new();
     // The capture of a hold and its posting are one change of the balances.
     let mut released = BTreeMap::<_, Vec<u128>>::new();
@@ -136,21 +143,32 @@ fn movements(transaction: &[Change]) -> Vec<(&Transfer, [u128; 3])> {
                     continue;
                 };
                 match state {
-                    PendingState::Open => all.push((transfer, [transfer.amount, 0, 0])),
+                    PendingState::Open => {
+                        all.push(Movement { transfer, reserved: transfer.amount, released: 0, posted: 0 })
+                    }
                     PendingState::Posted => {
                         released.entry((transfer.debit, transfer.credit, *posted)).or_default().push(transfer.amount)
                     }
-                    PendingState::Voided | PendingState::Expired => all.push((transfer, [0, transfer.amount, 0])),
+                    PendingState::Voided | PendingState::Expired => {
+                        all.push(Movement { transfer, reserved: 0, released: transfer.amount, posted: 0 })
+                    }
                 }
             }
             ChangeContent::Posted(Posting { transfer, .. }) => {
                 let released = released.get_mut(&(transfer.debit, transfer.credit, transfer.amount)).and_then(Vec::pop);
-                all.push((transfer, [0, released.unwrap_or(0), transfer.amount]));
+                all.push(Movement { transfer, reserved: 0, released: released.unwrap_or(0), posted: transfer.amount });
             }
             ChangeContent::Outcome(_) | ChangeContent::Key(_) => {}
         }
     }
     all
+}
+
+/// The effect of a transfer on one of its two accounts.
+struct Leg<'a> {
+    account: &'a Account,
+    transfer: &'a Transfer,
+    change: BalanceChange,
 }
 
 /// The running balances of the accounts that store them, in the order of `apply::balances`.
@@ -160,15 +178,15 @@ fn balance_rows(transaction: &[Change], books: &Replay) -> Vec<BalanceRow> {
         |change: &Change| matches!(&change.what, ChangeContent::Posted(posting) if posting.kind != PostingKind::Within);
     let mut legs = Vec::new();
     let within = if transaction.iter().any(is_separate) { None } else { Some(first.txn) };
-    for (transfer, [reserved, released, posted]) in movements(transaction) {
+    for Movement { transfer, reserved, released, posted } in movements(transaction) {
         for (account, is_debit) in [(transfer.debit, true), (transfer.credit, false)] {
             let Some(account) = books.account(account).filter(|account| account.flags.has(Flags::HISTORY)) else {
                 continue;
             };
-            legs.push((account, transfer, BalanceChange { is_debit, reserved, released, posted }));
+            legs.push(Leg { account, transfer, change: BalanceChange { is_debit, reserved, released, posted } });
         }
     }
-    legs.sort_by_key(|(account, _, change)| {
+    legs.sort_by_key(|Leg { account, change, .. }| {
         let is_limited = change.is_debit != account.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS);
         (account.id, is_limited, change.released == 0)
     });
@@ -177,13 +195,14 @@ fn balance_rows(transaction: &[Change], books: &Replay) -> Vec<BalanceRow> {
     let mut rows = Vec::new();
     let at = first.at.date;
     let lead = first.at.lead();
-    for legs in legs.chunk_by(|one, other| one.0.id == other.0.id) {
-        let Account { id: account, debits_pending, debits_posted, credits_pending, credits_posted, .. } = *legs[0].0;
+    for legs in legs.chunk_by(|one, other| one.account.id == other.account.id) {
+        let Account { id: account, debits_pending, debits_posted, credits_pending, credits_posted, .. } =
+            *legs[0].account;
         let transfer = TransferId(0);
         let last = BalancesAt { account, transfer, at, debits_pending, debits_posted, credits_pending, credits_posted };
-        let before = legs.iter().rfold(AccountTotals::of(&last), |totals, leg| totals.without(&leg.2));
+        let before = legs.iter().rfold(AccountTotals::of(&last), |totals, leg| totals.without(&leg.change));
         let mut totals = planted!(Bug::BalancesCopied => AccountTotals::of(&last), else before);
-        for (_, transfer, change) in legs {
+        for Leg { transfer, change, .. } in legs {
             totals = totals.with(change);
             let after = totals.in_row(BalancesAt { transfer: transfer.id, ..last });
             let cause = BalanceCause::of(transfer, change.is_debit, within);

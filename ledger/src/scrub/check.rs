@@ -162,8 +162,10 @@ pub(super) struct FileCheck {
     file: DataFile,
     /// Everything before this offset is checked.
     offset: u64,
-    /// For a segment: the sequence number and the chain that the next record must have.
-    link: (u64, u32),
+    /// For a segment: the sequence number that the next record must have.
+    sequence: u64,
+    /// For a segment: the checksum of the last record, which the next one must repeat.
+    chain: u32,
     seed: ChecksumSeed,
     /// For a segment: whether its records are checked, and only zeros may follow.
     is_past_records: bool,
@@ -178,7 +180,8 @@ impl FileCheck {
         FileCheck {
             file,
             offset: 0,
-            link: (0, 0),
+            sequence: 0,
+            chain: 0,
             seed: ChecksumSeed::NONE,
             is_past_records: false,
             ends: None,
@@ -237,7 +240,8 @@ impl FileCheck {
                 return Err(corrupt_at(reader.size.min(header.size.into())));
             }
             self.offset = segment::SEGMENT_HEADER_BYTES.into();
-            self.link = (header.sequence, header.chain);
+            self.sequence = header.sequence;
+            self.chain = header.chain;
             self.seed = header.seed();
         }
         if self.is_past_records {
@@ -259,12 +263,13 @@ impl FileCheck {
         while self.offset < until {
             let rest = &reader.bytes[(self.offset - start) as usize..];
             let record = segment::decode(rest, self.seed, number, self.offset as u32).map(|(head, _)| head);
-            let Some(head) = record.filter(|head| (head.sequence, head.chain) == self.link) else {
+            let Some(head) = record.filter(|head| head.sequence == self.sequence && head.chain == self.chain) else {
                 // It may only be cut off by the end of this step.
                 return if self.offset > start { Ok(()) } else { Err(self.end_of_records(number, end, reader)) };
             };
             self.offset += u64::from(head.length);
-            self.link = (head.sequence + 1, head.checksum);
+            self.sequence = head.sequence + 1;
+            self.chain = head.checksum;
             if head.kind == RecordKind::Continued as u8 {
                 return Err(CheckEnd::Intact);
             }
@@ -282,7 +287,9 @@ impl FileCheck {
             .map(SegmentHeader::decode)
         {
             Err(CheckEnd::Busy) => CheckEnd::Busy,
-            Ok(Ok(next)) if number < end.segment && (next.sequence, next.chain) == self.link => CheckEnd::Intact,
+            Ok(Ok(next)) if number < end.segment && next.sequence == self.sequence && next.chain == self.chain => {
+                CheckEnd::Intact
+            }
             _ => corrupt_at(self.offset),
         }
     }

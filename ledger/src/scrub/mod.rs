@@ -95,7 +95,9 @@ pub struct PassStatus {
 pub struct Scrubber {
     log: PassState,
     history: PassState,
-    saved: (Date, ScrubCursor),
+    /// The cursor that was last written to disk.
+    saved: ScrubCursor,
+    saved_at: Date,
 }
 
 impl Scrubber {
@@ -104,7 +106,8 @@ impl Scrubber {
         let history = PassState::new(PassKind::History, every, now, cursor);
         Scrubber {
             log: PassState::new(PassKind::Log, every.min(HOUR), now, None),
-            saved: (now, history.cursor),
+            saved: history.cursor,
+            saved_at: now,
             history,
         }
     }
@@ -125,11 +128,12 @@ impl Scrubber {
             None
         });
         let cursor = self.history.cursor;
-        let (at, saved) = self.saved;
-        let is_due = cursor.after.is_none() || now.since(at) >= SAVE_EVERY.min(Span(self.history.period.0 / 16));
-        if cursor != saved && is_due {
+        let is_due =
+            cursor.after.is_none() || now.since(self.saved_at) >= SAVE_EVERY.min(Span(self.history.period.0 / 16));
+        if cursor != self.saved && is_due {
             device.save_cursor(&cursor.to_bytes());
-            self.saved = (now, cursor);
+            self.saved = cursor;
+            self.saved_at = now;
         }
         finding
     }
@@ -212,9 +216,16 @@ struct PassState {
     listed: usize,
     /// The files that the pass has yet to finish.
     queue: VecDeque<DataFile>,
-    /// The check of the first queued file, and whether it is a second read that confirms corruption.
-    check: Option<(FileCheck, bool)>,
+    /// The check of the first queued file.
+    check: Option<RunningCheck>,
     bytes: u64,
+}
+
+#[derive(Clone, Debug)]
+struct RunningCheck {
+    check: FileCheck,
+    /// Whether the file is read a second time, to confirm that it is corrupt.
+    is_second: bool,
 }
 
 impl PassState {
@@ -265,7 +276,8 @@ impl PassState {
             return Ok(None);
         };
 
-        let (check, is_second) = self.check.get_or_insert_with(|| (FileCheck::new(file), false));
+        let RunningCheck { check, is_second } =
+            self.check.get_or_insert_with(|| RunningCheck { check: FileCheck::new(file), is_second: false });
         let is_second = *is_second;
         let CheckProgress { read, size, end } = check.step(inventory, device)?;
         self.bytes += read;
@@ -289,7 +301,7 @@ impl PassState {
             return Ok(None);
         }
         if !is_second {
-            self.check = Some((FileCheck::new(file), true));
+            self.check = Some(RunningCheck { check: FileCheck::new(file), is_second: true });
             self.next = now + self.retry();
             // A snapshot of the same slot may have replaced the one that was listed. A run of missing files lists only
             // once.
@@ -319,7 +331,10 @@ impl PassState {
         files.retain(|file| self.cursor.after.is_none() || file.history_key() > self.cursor.after);
         // A large file may outlast several snapshots.
         let first = files.first().copied();
-        self.check = self.check.take().and_then(|(check, is_second)| Some((check.renamed(first?)?, is_second)));
+        self.check = self
+            .check
+            .take()
+            .and_then(|running| Some(RunningCheck { check: running.check.renamed(first?)?, ..running }));
         self.queue = files.into();
         self.inventory = Some(inventory);
         Ok(())

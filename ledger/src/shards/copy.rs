@@ -241,7 +241,8 @@ pub(crate) struct ShardDiff {
     // How far this round has come in each table. The keys have one cursor for each image: old, then new.
     accounts: usize,
     pending: usize,
-    keys: [KeyCursor; 2],
+    old_keys: KeyCursor,
+    new_keys: KeyCursor,
     key_changes: Range<usize>,
     sums: CopySums,
 }
@@ -275,7 +276,8 @@ impl ShardDiff {
         self.manifest = manifest;
         self.accounts = 0;
         self.pending = 0;
-        self.keys = Default::default();
+        self.old_keys = KeyCursor::default();
+        self.new_keys = KeyCursor::default();
         self.key_changes =
             0..planted!(Bug::KeyChangesStay => 0, else self.new.key_changes.rows_after(&self.old.key_changes));
         is_needed.then(|| TableRow::Manifest(self.manifest.clone()))
@@ -283,7 +285,7 @@ impl ShardDiff {
 
     /// An estimate of the rows that this round has yet to examine; 0 exactly at its end.
     pub(crate) fn rows_left(&self) -> u64 {
-        let pieces = (self.old.keys.len() - self.keys[0].piece).max(self.new.keys.len() - self.keys[1].piece);
+        let pieces = (self.old.keys.len() - self.old_keys.piece).max(self.new.keys.len() - self.new_keys.piece);
         let rows = self.new.accounts.len() - self.accounts + self.pending_end() - self.pending;
         (rows + self.key_changes.len() + usize::from(self.old.outcomes != self.new.outcomes) + pieces * sorted::PIECE)
             as u64
@@ -308,8 +310,7 @@ impl ShardDiff {
         if std::mem::replace(&mut self.old.outcomes, self.new.outcomes) != self.new.outcomes {
             return Some(TableRow::Outcomes(self.new.outcomes));
         }
-        let [at_old, at_new] = &mut self.keys;
-        match sorted::next_pair(&self.old.keys, at_old, &self.new.keys, at_new)? {
+        match sorted::next_pair(&self.old.keys, &mut self.old_keys, &self.new.keys, &mut self.new_keys)? {
             [Some(old), Some(new)] if old.value == new.value && old.by == new.by => None,
             [_, Some(new)] => Some(TableRow::key(&new.key, Some(&new.value), new.by)),
             [old, None] => {

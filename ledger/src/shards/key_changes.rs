@@ -112,8 +112,9 @@ pub(crate) struct ChangeQueue {
     dropped: Timestamp,
     lost: KeyParts,
     bytes: u64,
-    /// The sum of the hashes, and that of their products with the users' numbers.
-    sums: (u128, u128),
+    hash_sum: u128,
+    /// The sum of the products of each hash with its user's number.
+    user_sum: u128,
 }
 
 impl ChangeQueue {
@@ -158,7 +159,8 @@ impl ChangeQueue {
         let hash = change.hash(self.numbers().end);
         let bytes = change.bytes();
         let with_user = hash.wrapping_mul(change.stamp.by.0.into());
-        self.sums = (self.sums.0.wrapping_add(hash), self.sums.1.wrapping_add(with_user));
+        self.hash_sum = self.hash_sum.wrapping_add(hash);
+        self.user_sum = self.user_sum.wrapping_add(with_user);
         self.bytes += bytes;
         self.newest = self.newest.max(change.stamp.timestamp);
         self.rows.push((change, hash, self.newest), bytes as usize);
@@ -168,7 +170,8 @@ impl ChangeQueue {
     fn drop_oldest(&mut self, user: UserNumber) {
         let (change, hash, _) = self.rows.front().expect("only a change that is there is dropped");
         let with_user = hash.wrapping_mul(change.stamp.by.0.into());
-        self.sums = (self.sums.0.wrapping_sub(*hash), self.sums.1.wrapping_sub(with_user));
+        self.hash_sum = self.hash_sum.wrapping_sub(*hash);
+        self.user_sum = self.user_sum.wrapping_sub(with_user);
         self.bytes -= change.bytes();
         planted!(Bug::DropNotReported => {}, else self.dropped = self.dropped.max(change.stamp.timestamp));
         if user != UserNumber::NONE && self.rows.numbers().start == 0 {
@@ -259,9 +262,9 @@ impl KeyChanges {
                 continue;
             }
             if user == UserNumber::NONE {
-                sum.row(b'K', &[&start, &end, &queue.dropped, &queue.sums.0]);
+                sum.row(b'K', &[&start, &end, &queue.dropped, &queue.hash_sum]);
             } else {
-                sum.row(b'K', &[&start, &end, &queue.dropped, &queue.sums.0, &queue.lost]);
+                sum.row(b'K', &[&start, &end, &queue.dropped, &queue.hash_sum, &queue.lost]);
             }
         }
     }
@@ -270,7 +273,7 @@ impl KeyChanges {
     pub(super) fn digest(&self, sum: &mut DigestSum) {
         self.summarise(sum);
         for (user, queue) in self.queues() {
-            sum.add(queue.sums.1);
+            sum.add(queue.user_sum);
             if user != UserNumber::NONE && queue.numbers().end > 0 {
                 sum.row(b'K', &[&user, &queue.numbers().end]);
             }

@@ -23,7 +23,7 @@ use super::moves::{self, MovePayload};
 use super::pending::{ALL_RANKS, PendingRow};
 use super::{Shard, Shards, reserve};
 use crate::digest::DigestSum;
-use crate::history::row_owners::{ArrivedAccounts, OwnershipPeriod, RowOwners};
+use crate::history::row_owners::{ArrivedAccounts, OwnedShard, OwnershipPeriod, RowOwners};
 use crate::section::{InvalidRow, SectionRow};
 
 /// The accounts that have moved into or out of a shard. Derived from its rows.
@@ -130,8 +130,8 @@ pub(crate) fn period_of(shards: &Shards, account: AccountId) -> Option<(ShardId,
 
 /// The shards and accounts of this group, and these [copies](RowOwners::copies). Shares the large parts.
 pub(crate) fn row_owners(shards: &Shards, copies: BTreeMap<u64, Option<ShardId>>) -> RowOwners {
-    let own =
-        shards.own.0.iter().map(|shard| shard.as_ref().map(|shard| (shard.period, shard.moved.moved_out.clone())));
+    let owned = |shard: &Shard| OwnedShard { period: shard.period, moved_out: shard.moved.moved_out.clone() };
+    let own = shards.own.0.iter().map(|shard| shard.as_ref().map(owned));
     RowOwners { layout: shards.map.layout.clone(), shards: own.collect(), arrived: shards.periods.all.clone(), copies }
 }
 

@@ -122,8 +122,10 @@ pub(crate) struct StoredRow {
     amount: u128,
     ledger: u32,
     code: u16,
-    /// The expiry and `due_at`, which only the debit side has; 0 for each that it lacks.
-    expiry: [u64; 2],
+    /// 0 if the hold never expires.
+    expires_at: u64,
+    /// Only the debit side has this date; 0 if there is none.
+    due_at: u64,
     /// A bit each for having a timeout, an expiry and `due_at`.
     present: u8,
     sides: Sides,
@@ -168,12 +170,12 @@ impl StoredRow {
         } = transfer;
         let optional = [timeout.map(|span| span.0), expires_at.map(|date| date.0), due_at.map(|date| date.0)];
         let present = (0..3).map(|index| u8::from(optional[index].is_some()) << index).sum();
-        let [timeout, expiry @ ..] = optional.map(Option::unwrap_or_default);
+        let [timeout, expires_at, due_at] = optional.map(Option::unwrap_or_default);
         let user_data = UserData(user_data_128, user_data_64, user_data_32);
         let own = SharedHoldFields { debit, user_data, begun_by, effective_at, made_at, timeout, by: *by };
         let shared = last.take().filter(|last| **last == own).unwrap_or_else(|| Arc::new(own));
         *last = Some(Arc::clone(&shared));
-        StoredRow { id, credit, amount, ledger, code, expiry, present, sides, shared }
+        StoredRow { id, credit, amount, ledger, code, expires_at, due_at, present, sides, shared }
     }
 
     fn txn(&self) -> TxnId {
@@ -181,10 +183,10 @@ impl StoredRow {
     }
 
     pub(crate) fn row(&self) -> PendingRow {
-        let StoredRow { id, credit, amount, ledger, code, expiry, present, sides, ref shared } = *self;
+        let StoredRow { id, credit, amount, ledger, code, expires_at, due_at, present, sides, ref shared } = *self;
         let SharedHoldFields { debit, user_data, begun_by, effective_at, made_at, timeout, by } = **shared;
         let UserData(user_data_128, user_data_64, user_data_32) = user_data;
-        let optional = [timeout, expiry[0], expiry[1]];
+        let optional = [timeout, expires_at, due_at];
         let [timeout, expires_at, due_at] =
             [0, 1, 2].map(|index| (present >> index & 1 == 1).then_some(optional[index]));
         let transfer = Transfer {
@@ -242,7 +244,7 @@ fn account_key(rows: &StoredRows, entry: u32) -> (AccountId, HoldRank) {
 
 /// The sort key of a row in the index of expiries.
 fn due_key(rows: &StoredRows, position: u32) -> (Date, u32) {
-    (Date(stored(rows, position).expiry[1]), position)
+    (Date(stored(rows, position).due_at), position)
 }
 
 /// The amounts on hold in a ledger.

@@ -395,12 +395,13 @@ fn read_chunk<D: SnapshotDevice>(
     offset: u64,
 ) -> Result<Option<Bytes>, D::Error> {
     let Ok(sources) = sources(device, None, group, slot)? else { return Ok(None) };
-    let chunk = sources[0].chunk(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into), offset)?;
+    let chunk = sources[0].chunk(&mut |copy, at, into| device.read_snapshot((group, slot, copy), at, into), offset)?;
+    // A single source means that the header of the other file is damaged or missing.
     let lacks_header = sources.len() == 1 && sources[0].header.edition > 0;
-    if chunk.as_ref().is_some_and(|(_, is_from_other_file)| *is_from_other_file || lacks_header) {
+    if chunk.as_ref().is_some_and(|chunk| chunk.is_from_other_file || lacks_header) {
         device.record_damaged(group, slot);
     }
-    Ok(chunk.map(|(bytes, _)| bytes))
+    Ok(chunk.map(|chunk| chunk.bytes))
 }
 
 fn sources<D: SnapshotDevice>(
@@ -409,7 +410,7 @@ fn sources<D: SnapshotDevice>(
     group: GroupId,
     slot: Slot,
 ) -> Result<Result<Vec<SnapshotSource>, SnapshotError>, D::Error> {
-    mirror::sources(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into), cluster, group, slot)
+    mirror::sources(&mut |copy, at, into| device.read_snapshot((group, slot, copy), at, into), cluster, group, slot)
 }
 
 /// The reason why a snapshot cannot be loaded.
@@ -421,8 +422,17 @@ pub enum LoadError<E> {
     Snapshot(#[from] SnapshotError),
 }
 
-/// Loads a complete snapshot into a ledger. `tables` has the arguments of [`Ledger::with_parts`]: the seed, the genesis
-/// and the number of parts. The ledger's history is flushed to `history` while loading.
+/// What a ledger needs besides its snapshot: the arguments of [`Ledger::with_parts`].
+#[derive(Clone, Copy)]
+pub struct LedgerSetup<'a> {
+    /// For the hash tables; it may differ between replicas.
+    pub seed: u64,
+    pub genesis: &'a Genesis,
+    /// The number of parts of the large tables, which must be the one that the snapshot was written with.
+    pub parts: usize,
+}
+
+/// Loads a complete snapshot into a ledger. The ledger's history is flushed to `history` while loading.
 ///
 /// # Errors
 /// If it is damaged, its format is newer than `supported_version`, or the device fails.
@@ -430,15 +440,15 @@ pub fn load<D: SnapshotDevice<Error: From<H::Error>>, H: RowDevice>(
     device: &mut D,
     history: &mut H,
     name: SnapshotName,
-    tables: (u64, &Genesis, usize),
+    setup: LedgerSetup<'_>,
     supported_version: u8,
 ) -> Result<Ledger, LoadError<D::Error>> {
     let sources = sources(device, Some(name.cluster), name.group, name.slot).map_err(LoadError::Device)??;
-    let loaded = load_from(device, history, sources[0], tables, supported_version);
+    let loaded = load_from(device, history, sources[0], setup, supported_version);
     match (&loaded, sources.get(1)) {
         // The two files may be different editions. Both hold the state at this slot, so either will do.
         (Err(LoadError::Snapshot(_)), Some(other)) => {
-            load_from(device, history, *other, tables, supported_version).or(loaded)
+            load_from(device, history, *other, setup, supported_version).or(loaded)
         }
         _ => loaded,
     }
@@ -448,7 +458,7 @@ fn load_from<D: SnapshotDevice<Error: From<H::Error>>, H: RowDevice>(
     device: &mut D,
     history: &mut H,
     source: SnapshotSource,
-    (seed, genesis, parts): (u64, &Genesis, usize),
+    LedgerSetup { seed, genesis, parts }: LedgerSetup<'_>,
     supported_version: u8,
 ) -> Result<Ledger, LoadError<D::Error>> {
     let name = source.header.name;
@@ -477,8 +487,8 @@ fn read_at<D: SnapshotDevice>(
     offset: u64,
 ) -> Result<Bytes, LoadError<D::Error>> {
     let SnapshotName { group, slot, .. } = source.header.name;
-    let chunk = source.chunk(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into), offset);
-    Ok(chunk.map_err(LoadError::Device)?.ok_or(SnapshotError::Chunk(offset))?.0)
+    let chunk = source.chunk(&mut |copy, at, into| device.read_snapshot((group, slot, copy), at, into), offset);
+    Ok(chunk.map_err(LoadError::Device)?.ok_or(SnapshotError::Chunk(offset))?.bytes)
 }
 
 /// Builds a ledger from the chunks of a snapshot file, in order.

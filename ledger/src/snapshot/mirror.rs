@@ -83,7 +83,7 @@ impl Header {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct SnapshotSource {
     pub(super) header: Header,
-    side: SnapshotCopy,
+    copy: SnapshotCopy,
 }
 
 /// The sources that the intact headers offer, the newest edition first. There is at least one. Without a `cluster`, any
@@ -95,14 +95,14 @@ pub(super) fn sources<E>(
     slot: Slot,
 ) -> Result<Result<Vec<SnapshotSource>, SnapshotError>, E> {
     let mut found = Vec::new();
-    for side in SnapshotCopy::BOTH {
+    for copy in SnapshotCopy::BOTH {
         let mut bytes = [0; HEADER_BYTES as usize];
-        if read(side, 0, &mut bytes)? < bytes.len() {
+        if read(copy, 0, &mut bytes)? < bytes.len() {
             continue;
         }
         match Header::decode(&bytes, group, slot) {
             Ok(header) if cluster.is_none_or(|expected| expected == header.name.cluster) => {
-                found.push(SnapshotSource { header, side })
+                found.push(SnapshotSource { header, copy })
             }
             Err(error @ SnapshotError::Version(_)) => return Ok(Err(error)),
             _ => {}
@@ -112,19 +112,26 @@ pub(super) fn sources<E>(
     Ok(if found.is_empty() { Err(SnapshotError::Header) } else { Ok(found) })
 }
 
+/// An intact chunk with its head.
+pub(super) struct FoundChunk {
+    pub(super) bytes: Bytes,
+    /// Whether the source's own file is damaged there.
+    pub(super) is_from_other_file: bool,
+}
+
 impl SnapshotSource {
-    /// Reads the chunk at `offset` with its head, and says whether the other file had to provide it.
-    pub(super) fn chunk<E>(&self, read: ReadAt<'_, E>, offset: u64) -> Result<Option<(Bytes, bool)>, E> {
-        if let Some(chunk) = self.chunk_of(read, self.side, offset)? {
-            return Ok(Some((chunk, false)));
+    /// Reads the chunk at `offset`; `None` if it is in neither file.
+    pub(super) fn chunk<E>(&self, read: ReadAt<'_, E>, offset: u64) -> Result<Option<FoundChunk>, E> {
+        if let Some(bytes) = self.chunk_of(read, self.copy, offset)? {
+            return Ok(Some(FoundChunk { bytes, is_from_other_file: false }));
         }
-        let other = if self.side == SnapshotCopy::Primary { SnapshotCopy::Mirror } else { SnapshotCopy::Primary };
-        Ok(self.chunk_of(read, other, offset)?.map(|chunk| (chunk, true)))
+        let other = if self.copy == SnapshotCopy::Primary { SnapshotCopy::Mirror } else { SnapshotCopy::Primary };
+        Ok(self.chunk_of(read, other, offset)?.map(|bytes| FoundChunk { bytes, is_from_other_file: true }))
     }
 
-    fn chunk_of<E>(&self, read: ReadAt<'_, E>, side: SnapshotCopy, offset: u64) -> Result<Option<Bytes>, E> {
+    fn chunk_of<E>(&self, read: ReadAt<'_, E>, copy: SnapshotCopy, offset: u64) -> Result<Option<Bytes>, E> {
         let mut bytes = vec![0; CHUNK_HEAD_BYTES];
-        if read(side, offset, &mut bytes)? < CHUNK_HEAD_BYTES {
+        if read(copy, offset, &mut bytes)? < CHUNK_HEAD_BYTES {
             return Ok(None);
         }
         let is_same_edition = u32_at(&bytes, 12) == Some(self.header.stamp());
@@ -133,7 +140,7 @@ impl SnapshotSource {
         }
         let Some(length) = declared_length(&bytes) else { return Ok(None) };
         bytes.resize(length, 0);
-        let count = read(side, offset + CHUNK_HEAD_BYTES as u64, &mut bytes[CHUNK_HEAD_BYTES..])?;
+        let count = read(copy, offset + CHUNK_HEAD_BYTES as u64, &mut bytes[CHUNK_HEAD_BYTES..])?;
         Ok((count == length - CHUNK_HEAD_BYTES && is_intact_chunk(offset, &bytes)).then(|| bytes.into()))
     }
 }
@@ -154,12 +161,14 @@ pub fn restamp<E>(
     write(&header.encode())?;
     let mut offset = HEADER_BYTES;
     let mut hash = 0;
-    while let Some((chunk, _)) = sources[0].chunk(read, offset)? {
-        let mut chunk = Vec::from(chunk);
+    while let Some(found) = sources[0].chunk(read, offset)? {
+        // A head begins with the checksum of all that follows it, which includes the stamp.
+        let mut chunk = Vec::from(found.bytes);
         chunk[12..16].copy_from_slice(&header.stamp().to_be_bytes());
         let checksum = wire::checksum(&chunk[4..]);
         chunk[..4].copy_from_slice(&checksum.to_be_bytes());
         write(&chunk)?;
+        // An empty chunk ends the snapshot.
         if chunk.len() == CHUNK_HEAD_BYTES {
             return Ok(Some(hash));
         }
@@ -211,12 +220,13 @@ impl SnapshotChecker {
     /// If `read` fails.
     pub fn step<E>(&mut self, read: ReadAt<'_, E>) -> Result<Option<SnapshotHealth>, E> {
         let Some(source) = self.source else { return self.begin(read) };
-        let first = source.chunk_of(read, SnapshotCopy::Primary, self.offset)?;
+        let primary = source.chunk_of(read, SnapshotCopy::Primary, self.offset)?;
         let mirror = source.chunk_of(read, SnapshotCopy::Mirror, self.offset)?;
-        self.verdict.is_bad[0] |= first.is_none();
+        self.verdict.is_bad[SnapshotCopy::Primary as usize] |= primary.is_none();
         // If two intact chunks differ, either may be wrong. Marking the mirror is enough to get a new snapshot.
-        self.verdict.is_bad[1] |= mirror.is_none() || first.is_some() && first != mirror;
-        let Some(chunk) = first.or(mirror) else { return Ok(Some(SnapshotHealth { is_lost: true, ..self.verdict })) };
+        self.verdict.is_bad[SnapshotCopy::Mirror as usize] |=
+            mirror.is_none() || (primary.is_some() && primary != mirror);
+        let Some(chunk) = primary.or(mirror) else { return Ok(Some(SnapshotHealth { is_lost: true, ..self.verdict })) };
         self.offset += chunk.len() as u64;
         Ok((chunk.len() == CHUNK_HEAD_BYTES).then_some(self.verdict))
     }
@@ -240,7 +250,7 @@ impl SnapshotChecker {
             Err(_) => return Ok(Some(SnapshotHealth { is_bad: [true; 2], is_lost: true })),
         };
         let header = sources[0].header;
-        let lacks = |side| !sources.contains(&SnapshotSource { header, side });
+        let lacks = |copy| !sources.contains(&SnapshotSource { header, copy });
         self.verdict.is_bad = SnapshotCopy::BOTH.map(lacks);
         self.source = Some(sources[0]);
         Ok(None)
@@ -255,7 +265,7 @@ pub fn linked_files<E>(read: ReadAt<'_, E>, name: SnapshotName) -> Result<Option
     let Ok(sources) = sources(read, Some(name.cluster), name.group, name.slot)? else { return Ok(None) };
     let mut offset = HEADER_BYTES;
     let mut list = Vec::new();
-    while let Some((bytes, _)) = sources[0].chunk(read, offset)?
+    while let Some(FoundChunk { bytes, .. }) = sources[0].chunk(read, offset)?
         && let Ok(ChunkContent::Snapshot(chunk)) = decode(offset, &bytes)
         && LinkedRows::gather(&chunk, &mut list)
     {

@@ -32,8 +32,8 @@ pub(crate) mod tests;
 use std::fmt;
 use std::sync::Arc;
 
-use drachma_protocol::ids::{Ballot, BundleId, GroupId, ShardId, Slot};
-use drachma_protocol::message::command::{BundleEnd, Capacity};
+use drachma_protocol::ids::{Ballot, GroupId, ShardId, Slot};
+use drachma_protocol::message::command::Capacity;
 use drachma_protocol::model::{Members, PeriodFence, UserName};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::LogTime;
@@ -42,7 +42,7 @@ use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader, encode_
 use crate::admission::order::QueuePosition;
 use crate::admission::queue::QueuedOperation;
 use crate::catalog::CatalogRow;
-use crate::commit::bundles::BundleRecord;
+use crate::commit::bundles::BundlesSnapshot;
 use crate::commit::{CoordinatorRecord, Participation};
 use crate::digest::DigestSum;
 use crate::genesis::LedgerLimits;
@@ -263,15 +263,16 @@ struct SnapshotParts {
     users: Vec<(UserNumber, UserName)>,
     shards: ShardsSnapshot,
     history: HistorySnapshot,
-    /// The records of the coordinator, and the attempts that are held.
-    commits: (Vec<Arc<CoordinatorRecord>>, Vec<Arc<Participation>>),
-    /// The open bundles, the ends, and the last bundle of each other group.
-    bundles: (Vec<BundleRecord>, Vec<Arc<BundleEnd>>, Vec<BundleId>),
-    /// The waiting operations, and the fences.
-    admission: (Vec<(QueuePosition, Arc<QueuedOperation>)>, Vec<PeriodFence>),
+    coordinated: Vec<Arc<CoordinatorRecord>>,
+    /// The attempts that the group holds as a participant.
+    held: Vec<Arc<Participation>>,
+    bundles: BundlesSnapshot,
+    queue: Vec<(QueuePosition, Arc<QueuedOperation>)>,
+    fences: Vec<PeriodFence>,
     replies: RepliesSnapshot,
-    /// The records of moves, and the rows of the copies.
-    moves: (Vec<MoveRecord>, CopiesSnapshot),
+    moves: Vec<MoveRecord>,
+    /// The rows of the shards and accounts that are arriving.
+    copies: CopiesSnapshot,
     catalog: Vec<CatalogRow>,
     /// The sum of the digests that the tables maintain.
     maintained_digest: u128,
@@ -296,16 +297,16 @@ impl SnapshotParts {
             Section::Transitions => self.history.rows(HistoryLog::Transitions),
             Section::NameRecords => self.history.rows(HistoryLog::Records),
             Section::Flows => &self.shards.flows,
-            Section::Fences => &self.admission.1,
-            Section::Records => &self.commits.0,
-            Section::Held => &self.commits.1,
-            Section::Bundles => &self.bundles.0,
-            Section::BundleEnds => &self.bundles.1,
-            Section::LastBundles => &self.bundles.2,
-            Section::Queue => &self.admission.0,
+            Section::Fences => &self.fences,
+            Section::Records => &self.coordinated,
+            Section::Held => &self.held,
+            Section::Bundles => &self.bundles.open,
+            Section::BundleEnds => &self.bundles.ends,
+            Section::LastBundles => &self.bundles.last,
+            Section::Queue => &self.queue,
             Section::Replies => &self.replies,
-            Section::Moves => &self.moves.0,
-            Section::Copies => &self.moves.1,
+            Section::Moves => &self.moves,
+            Section::Copies => &self.copies,
             Section::Catalog => &self.catalog,
             Section::End => return None,
         })
@@ -391,17 +392,22 @@ impl LedgerState {
             catalog,
         } = self;
         let sums = [history.sum(), shards.sum(), replies.sum(), moves.sum(), catalog.digest()];
+        let (coordinated, held) = commits.snapshot();
+        let (moves, copies) = moves.snapshot();
 
         Snapshot(Arc::new(SnapshotParts {
             head,
             users: users.snapshot(),
             shards: shards.snapshot(),
             history: history.snapshot(),
-            commits: commits.snapshot(),
+            coordinated,
+            held,
             bundles: commits.bundles.snapshot(),
-            admission: (admission.snapshot(), admission.fences.all()),
+            queue: admission.snapshot(),
+            fences: admission.fences.all(),
             replies: replies.snapshot(),
-            moves: moves.snapshot(),
+            moves,
+            copies,
             catalog: catalog.rows(),
             maintained_digest: sums.into_iter().fold(0, u128::wrapping_add),
         }))

@@ -62,7 +62,7 @@ impl Pair {
     }
 
     fn file_bytes(&self) -> u64 {
-        self.collected.ledger.files().size().0
+        self.collected.ledger.files().file_bytes()
     }
 
     /// Compares the histories of both replicas, and that of a copy of the collecting one.

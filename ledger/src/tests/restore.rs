@@ -28,7 +28,7 @@ use crate::restore::{
     GroupBuilder, RestoreError, RestoreFault, RestoreManifest, RestoreTarget, RestoredGroup, RowSplitter, UNFOUNDED,
     check_outcomes,
 };
-use crate::snapshot::file::{self, SnapshotDevice, SnapshotName};
+use crate::snapshot::file::{self, LedgerSetup, SnapshotDevice, SnapshotName};
 use crate::snapshot::mirror::SnapshotCopy;
 
 const CUT: Timestamp = Timestamp(50_000);
@@ -192,7 +192,14 @@ impl Machine {
         [G1, G2].map(|group| {
             let genesis = self.genesis(group);
             let name = SnapshotName { cluster: UNFOUNDED, group, slot: RESTORED_SLOT };
-            let ledger = file::load(&mut self.disk, &mut self.files, name, (5, &genesis, PARTS), FORMAT).unwrap();
+            let ledger = file::load(
+                &mut self.disk,
+                &mut self.files,
+                name,
+                LedgerSetup { seed: 5, genesis: &genesis, parts: PARTS },
+                FORMAT,
+            )
+            .unwrap();
             (LedgerFixture::bootstrap(FORMAT, ledger), genesis)
         })
     }

@@ -176,13 +176,12 @@ pub struct Recoverer {
     has_summary: bool,
     /// The summary, until its position is reached.
     summary: Option<SegmentSummary>,
-    /// If no record follows the summary: whether the one before it is missing, and whether the node has stopped there.
-    at_summary: Option<(bool, bool)>,
+    /// `None` once a record follows the summary.
+    at_summary: Option<AtSummary>,
     /// Everything up to this sequence number was provably synced.
     proven: u64,
     damage: Vec<WalDamage>,
-    /// Invalid bytes, each after a sequence number. They are damage if they were synced, and otherwise a torn write.
-    suspects: Vec<(u64, WalDamage)>,
+    suspects: Vec<Suspect>,
     /// The last segment that is missing before a later one. It may have been deleted, because no group needs it.
     gap: Option<u32>,
     /// Whether a complete list of the groups was found.
@@ -193,6 +192,23 @@ pub struct Recoverer {
     base_segments: BTreeSet<u32>,
     ends: BTreeMap<u32, u32>,
     ages: EntryAges,
+}
+
+/// What the summary says about a log that ends at its position.
+#[derive(Clone, Copy, Debug)]
+struct AtSummary {
+    /// Whether the record before the summary is missing.
+    is_beyond: bool,
+    /// Whether the node has stopped gracefully there.
+    is_closed: bool,
+}
+
+/// Invalid bytes. They are damage if they were synced, and otherwise a torn write.
+#[derive(Debug)]
+struct Suspect {
+    /// The sequence number of the record before them.
+    after: u64,
+    damage: WalDamage,
 }
 
 impl Recoverer {
@@ -454,7 +470,7 @@ impl Recoverer {
         self.floors.apply_summary(&bases);
         self.proven = self.proven.max(sequence);
         self.knows_groups = true;
-        self.at_summary = Some((is_beyond, is_closed));
+        self.at_summary = Some(AtSummary { is_beyond, is_closed });
         Ok(())
     }
 
@@ -492,7 +508,7 @@ impl Recoverer {
             return self.take_summary(until).map(|()| true);
         }
         let Some((next, head)) = next else { return Ok(false) };
-        self.suspects.push((sequence, damage(segment, offset, Corruption::Record)));
+        self.suspects.push(Suspect { after: sequence, damage: damage(segment, offset, Corruption::Record) });
         planted!(
             Bug::DamagedRecordSkipped => self.suspects.clear(),
             Bug::DamageOfOneGroup => {
@@ -565,7 +581,7 @@ impl Recoverer {
             let proof = seed == ChecksumSeed::NONE && segment::search(bytes, seed, segment, offset).any(is_proof);
             return SegmentEnd::Bad { offset, proof };
         }
-        let is_beyond = self.at_summary.is_some_and(|(is_beyond, _)| is_beyond);
+        let is_beyond = self.at_summary.is_some_and(|summary| summary.is_beyond);
         if is_beyond || bytes.len() < size as usize { SegmentEnd::Unknown } else { SegmentEnd::Zeros }
     }
 
@@ -584,7 +600,7 @@ impl Recoverer {
     /// Decides for the end of the records, and for all breaks so far, whether synced data is lost. Returns the groups
     /// that may have lost records after their floor. `has_next` says whether the next segment exists.
     fn assess_breaks(&mut self, has_next: bool) -> Vec<GroupId> {
-        let is_closed = self.at_summary.is_some_and(|(_, is_closed)| is_closed);
+        let is_closed = self.at_summary.is_some_and(|summary| summary.is_closed);
         // Without a summary, nothing limits how many records a cut has removed.
         let is_lost = !self.has_summary && self.is_cut_short();
         match self.cursor.end {
@@ -601,7 +617,7 @@ impl Recoverer {
                 if is_closed {
                     self.damage.push(found)
                 } else {
-                    self.suspects.push((self.cursor.sequence, found))
+                    self.suspects.push(Suspect { after: self.cursor.sequence, damage: found })
                 }
                 planted!(Bug::TruncatedTailCut => if proof { self.record_break(true) }, else self.record_break(proof));
             }
@@ -609,7 +625,8 @@ impl Recoverer {
 
         // A crash can only tear what was not synced, so invalid bytes before that point are damage.
         let proven = self.proven;
-        self.damage.extend(self.suspects.drain(..).filter(|(after, _)| *after < proven).map(|(_, damage)| damage));
+        let synced = self.suspects.drain(..).filter(|suspect| suspect.after < proven);
+        self.damage.extend(synced.map(|suspect| suspect.damage));
         self.floors.mark_broken_groups(proven)
     }
 

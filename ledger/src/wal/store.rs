@@ -775,9 +775,10 @@ impl<D: Device> ReadOnlyStore<D> {
     pub fn entries(&mut self, group: GroupId, range: (Slot, Slot)) -> Result<Vec<Bytes>, StoreError<D::Error>> {
         let read = self.reader.entries(&mut self.device, &self.appender, group, range, READ_BATCH_BYTES);
         let mut entries = read.map_err(StoreError::Device)?.entries;
-        if entries.is_empty() && range.0 < range.1 {
+        let (from, until) = range;
+        if entries.is_empty() && from < until {
             // Only the summary may have it.
-            entries.extend(self.groups().get(&group).and_then(|log| log.unchosen(range.0)).cloned());
+            entries.extend(self.groups().get(&group).and_then(|log| log.unchosen(from)).cloned());
         }
         Ok(entries)
     }

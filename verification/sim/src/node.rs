@@ -304,7 +304,7 @@ impl Node {
         let files = self.disk.history();
         let ledgers = self.ledgers().filter(|(owner, _)| *owner == group);
         let used =
-            ledgers.flat_map(|(_, ledger)| ledger.files().layout()).filter_map(|(_, file)| files.get(file.number));
+            ledgers.flat_map(|(_, ledger)| ledger.files().layout()).filter_map(|file| files.get(file.layout.number));
         let start = self.disk.acknowledged(group).map_or(Slot(0), |state| state.start);
         let links = self.disk.device().links(group).filter(|(slot, _)| *slot >= start);
         let all = used.chain(links.map(|(_, file)| file.clone()));

@@ -10,7 +10,7 @@ use drachma_ledger::backup::chain::BackupPart;
 use drachma_ledger::restore::{
     GroupBuilder, GroupRows, RestoreManifest, RestoreTarget, RowSplitter, UNFOUNDED, check_outcomes,
 };
-use drachma_ledger::snapshot::file::{self, SnapshotName};
+use drachma_ledger::snapshot::file::{self, LedgerSetup, SnapshotName};
 use drachma_ledger::wal::device::Device as _;
 use drachma_ledger::{Genesis, Ledger, RESTORED_SLOT};
 use drachma_protocol::format::FORMAT;
@@ -84,7 +84,14 @@ impl RestoreJob<'_> {
         let name = SnapshotName { cluster: UNFOUNDED, group, slot: RESTORED_SLOT };
         let genesis = Genesis { group, ..self.genesis.clone() };
         let mut history = machine.device.history.clone();
-        file::load(&mut machine.device, &mut history, name, (0, &genesis, self.table_parts), FORMAT).map_err(text)
+        file::load(
+            &mut machine.device,
+            &mut history,
+            name,
+            LedgerSetup { seed: 0, genesis: &genesis, parts: self.table_parts },
+            FORMAT,
+        )
+        .map_err(text)
     }
 
     /// One run of the command, which ends at each step with a chance of `stops` percent.

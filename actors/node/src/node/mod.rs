@@ -26,7 +26,7 @@ use actix::{Addr, AsyncContext, Context};
 use actix_rt::{Arbiter, System};
 use drachma_actors::role::Input;
 use drachma_config::{NodeConfig, NodeLimits, sharing_groups};
-use drachma_ledger::snapshot::file::SnapshotName;
+use drachma_ledger::snapshot::file::{LedgerSetup, SnapshotName};
 use drachma_ledger::{Genesis, Ledger};
 use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ProcessId, Slot};
 use drachma_protocol::log::record::RecoveredLog;
@@ -156,12 +156,8 @@ fn load_snapshots(
         let genesis = &Genesis { group, ..config.genesis.clone() };
         let name = SnapshotName { cluster: config.cluster, group, slot };
         let is_only_copy = !map.group(group).is_some_and(has_copy);
-        match storage::load(
-            &config.data,
-            name,
-            (random_u64(), genesis, config.table_parts),
-            config.storage.supported_format,
-        ) {
+        let setup = LedgerSetup { seed: random_u64(), genesis, parts: config.table_parts };
+        match storage::load(&config.data, name, setup, config.storage.supported_format) {
             Ok(ledger) => {
                 tracing::info!(%group, %slot, millis = begun.elapsed().as_millis() as u64, "snapshot loaded");
                 Ok(Some((group, Box::new(ledger))))

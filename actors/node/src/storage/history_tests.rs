@@ -6,7 +6,7 @@ use std::path::Path;
 
 use drachma_ledger::Ledger;
 use drachma_ledger::lsm::{StorageTask, Unreadable, catch_holes};
-use drachma_ledger::snapshot::file::{self, SnapshotName, SnapshotReader};
+use drachma_ledger::snapshot::file::{self, LedgerSetup, SnapshotName, SnapshotReader};
 use drachma_protocol::ids::{AccountId, Slot, TransferId, TxnId};
 use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT};
 use drachma_protocol::model::{Grant, Outcome, Transfer};
@@ -136,7 +136,7 @@ fn startup_removes_the_history_files_of_the_previous_process() {
 
 pub(super) fn load(directory: &Directory) -> Result<Ledger, StorageError> {
     let name = SnapshotName { cluster: CLUSTER, group: G1, slot: Slot(1) };
-    super::load(&directory.0, name, (9, &genesis(ACCOUNTS), 1), FORMAT)
+    super::load(&directory.0, name, LedgerSetup { seed: 9, genesis: &genesis(ACCOUNTS), parts: 1 }, FORMAT)
 }
 
 /// A node with a snapshot of G1 whose history is in files.
@@ -224,11 +224,11 @@ fn damaged_missing_and_unreadable_files_become_holes_and_are_linked_as_they_are(
     for (case, fault) in faults.into_iter().enumerate() {
         let directory = Directory::formatted();
         let (log, ledger) = with_snapshot(&directory);
-        let layout = ledger.files().layout();
+        let files = ledger.files().layout();
         drop(ledger);
         log.handle.crash();
         let mut log = Log::start(directory.open().unwrap());
-        fault(&directory.0.join("snapshots/g1-1.history").join(rows_file(layout[0].1.number)));
+        fault(&directory.0.join("snapshots/g1-1.history").join(rows_file(files[0].layout.number)));
         let mut files = SnapshotFiles::new(DataLayout::new(&directory.0));
         assert_eq!(file::read(&mut files, G1, Slot(1), 1 << 63).unwrap(), None, "case {case}: a peer gets no rows");
         // The second round loads the snapshot that the first one wrote with the hole in it.

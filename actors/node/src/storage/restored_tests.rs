@@ -7,7 +7,7 @@ use drachma_actors::bootstrap::{ClusterSpec, DiskBinding, RestoredDisk};
 use drachma_ledger::RESTORED_SLOT;
 use drachma_ledger::collections::table::PARTS;
 use drachma_ledger::restore::UNFOUNDED;
-use drachma_ledger::snapshot::file::{self, SnapshotName};
+use drachma_ledger::snapshot::file::{self, LedgerSetup, SnapshotName};
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{NodeId, Slot};
 
@@ -70,7 +70,7 @@ fn a_founder_begins_at_its_restored_snapshot_even_after_a_crash() {
     assert_eq!(open(&data.0, CLUSTER, NODE, CONFIG).unwrap().groups[&G1].start, RESTORED_SLOT);
     assert_eq!(fs::read(data.0.join(SNAPSHOT)).unwrap(), fs::read(data.0.join(MIRROR)).unwrap());
     let name = SnapshotName { cluster: CLUSTER, group: G1, slot: RESTORED_SLOT };
-    let loaded = load(&data.0, name, (11, &genesis(10), PARTS), FORMAT).unwrap();
+    let loaded = load(&data.0, name, LedgerSetup { seed: 11, genesis: &genesis(10), parts: PARTS }, FORMAT).unwrap();
     assert_eq!(loaded.view().totals(), ledger(10, 1).view().totals());
     assert!(data.0.join(ROWS).exists());
     assert!(matches!(install(&data, &work, 1), Err(StorageError::NotEmpty { .. })), "it has served");

@@ -10,11 +10,11 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use drachma_ledger::Ledger;
 use drachma_ledger::lsm::RowFile;
-use drachma_ledger::snapshot::file::{self, LoadError, SnapshotDevice, SnapshotError, SnapshotName};
+use drachma_ledger::snapshot::file::{self, LedgerSetup, LoadError, SnapshotDevice, SnapshotError, SnapshotName};
 use drachma_ledger::snapshot::mirror::SnapshotCopy;
 use drachma_ledger::snapshot::{LinkedRows, SnapshotDecodeError};
-use drachma_ledger::{Genesis, Ledger};
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::progress::fraction;
 
@@ -291,14 +291,14 @@ impl SnapshotDevice for SnapshotFiles {
     }
 }
 
-/// Loads a snapshot of a data directory. `tables` has the seed of the hash tables, and their number of parts.
+/// Loads a snapshot of a data directory.
 ///
 /// # Errors
 /// If it is damaged (with file and offset), belongs to another cluster, is above `supported_format`, or cannot be read.
 pub(crate) fn load(
     data: &Path,
     name: SnapshotName,
-    tables: (u64, &Genesis, usize),
+    setup: LedgerSetup<'_>,
     supported_format: u8,
 ) -> Result<Ledger, StorageError> {
     let layout = DataLayout::new(data);
@@ -308,7 +308,7 @@ pub(crate) fn load(
     let mut history = HistoryFiles::new(layout.clone());
     history.group = group;
     let snapshots = || SnapshotFiles::for_loading(layout.clone(), group, name.slot);
-    let load = || match file::load(&mut snapshots(), &mut history, name, tables, supported_format) {
+    let load = || match file::load(&mut snapshots(), &mut history, name, setup, supported_format) {
         Err(LoadError::Device(error)) => {
             history.is_full = error.is_disk_full();
             Err(error)

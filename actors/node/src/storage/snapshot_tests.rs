@@ -8,7 +8,7 @@ use std::time::Instant;
 use drachma_config::StorageConfig;
 use drachma_ledger::collections::table::PARTS;
 use drachma_ledger::snapshot::file::{
-    self, HEADER_BYTES, SnapshotDevice, SnapshotName, SnapshotReader, SnapshotWriter,
+    self, HEADER_BYTES, LedgerSetup, SnapshotDevice, SnapshotName, SnapshotReader, SnapshotWriter,
 };
 use drachma_ledger::snapshot::mirror::{SnapshotChecker, SnapshotCopy, SnapshotHealth};
 use drachma_ledger::{Genesis, Ledger, LedgerLimits};
@@ -70,7 +70,7 @@ impl Directory {
     }
 
     fn load(&self, accounts: u64, slot: u64) -> Result<Ledger, StorageError> {
-        load(&self.0, name(slot), (11, &genesis(accounts), PARTS), FORMAT)
+        load(&self.0, name(slot), LedgerSetup { seed: 11, genesis: &genesis(accounts), parts: PARTS }, FORMAT)
     }
 }
 
@@ -273,7 +273,8 @@ fn a_damaged_or_missing_snapshot_is_refused_with_file_and_offset() {
     fs::write(&path, &good).unwrap();
     assert!(directory.load(20_000, 20).is_ok());
     let other = Genesis { limits: LedgerLimits { waiting: 5, ..LedgerLimits::default() }, ..genesis(20_000) };
-    let error = load(&directory.0, name(20), (11, &other, PARTS), FORMAT).expect_err("of another cluster");
+    let error = load(&directory.0, name(20), LedgerSetup { seed: 11, genesis: &other, parts: PARTS }, FORMAT)
+        .expect_err("of another cluster");
     assert!(matches!(error, StorageError::SnapshotUnusable { .. }), "{error}");
     fs::remove_file(&path).unwrap();
     let error = directory.load(20_000, 20).expect_err("it is missing");

@@ -8,7 +8,7 @@ use drachma_ledger::Ledger;
 use drachma_ledger::collections::table::PARTS;
 use drachma_ledger::recover::{Collector, KnownLogMarks, ReplicaLog};
 use drachma_ledger::snapshot::SnapshotDecodeError;
-use drachma_ledger::snapshot::file::SnapshotName;
+use drachma_ledger::snapshot::file::{LedgerSetup, SnapshotName};
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::placement::cluster::ClusterMap;
@@ -164,7 +164,14 @@ impl SurvivingDirectory {
     fn load(&self, group: GroupId, slot: Slot) -> Result<Ledger, StorageError> {
         let genesis = self.bootstrap_settings.genesis(group);
         let name = SnapshotName { cluster: self.identity.cluster, group, slot };
-        let load = |parts| super::load(&self.path, name, (random_u64(), &genesis, parts), self.supported_format);
+        let load = |parts| {
+            super::load(
+                &self.path,
+                name,
+                LedgerSetup { seed: random_u64(), genesis: &genesis, parts },
+                self.supported_format,
+            )
+        };
         if slot == Slot(0) {
             return Ok(Ledger::with_parts(random_u64(), &genesis, PARTS));
         }

@@ -42,7 +42,7 @@ fn complete_copies(group: &Group) -> Vec<CopyName> {
 }
 
 fn files_of(group: &Group, node: usize) -> Vec<u64> {
-    group.ledger(node).files().layout().iter().map(|(_, file)| file.number).collect()
+    group.ledger(node).files().layout().iter().map(|file| file.layout.number).collect()
 }
 
 /// Asserts that the new replica has exactly the files of a peer, has met no damage, and recognises every retry.

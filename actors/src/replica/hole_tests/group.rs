@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use drachma_ledger::lsm::copy::{CopyStore, MemoryCopies};
 use drachma_ledger::lsm::{FileContent, FileLayout, RowDevice, RowFile, StorageTask};
 use drachma_ledger::snapshot::HistoryLog;
-use drachma_ledger::snapshot::file::{self, SnapshotDevice, SnapshotName};
+use drachma_ledger::snapshot::file::{self, LedgerSetup, SnapshotDevice, SnapshotName};
 use drachma_ledger::snapshot::mirror::SnapshotCopy;
 use drachma_protocol::ids::{ClusterId, Incarnation, NodeId, Origin};
 use drachma_protocol::log::record::RecoveredLog;
@@ -305,10 +305,10 @@ impl Group {
         let node = &mut self.nodes[at];
         let config = config(at);
         let name = SnapshotName { cluster: CLUSTER, group: G1, slot: node.disk.snapshot.0 };
-        let tables = (9, &config.genesis, PARTS);
+        let setup = LedgerSetup { seed: 9, genesis: &config.genesis, parts: PARTS };
         let ledger = match name.slot {
             Slot(0) => Ledger::with_parts(9, &config.genesis, PARTS),
-            _ => file::load(&mut node.disk.clone(), &mut node.disk, name, tables, FORMAT).unwrap(),
+            _ => file::load(&mut node.disk.clone(), &mut node.disk, name, setup, FORMAT).unwrap(),
         };
         let recovered = RecoveredLog { start: name.slot, chosen: node.replica.chosen(), ..RecoveredLog::default() };
         node.replica = Replica::with_ledger(config, recovered, ledger);
@@ -321,8 +321,8 @@ impl Group {
     }
 
     fn file_in(&self, of: HistoryLog, node: usize, is_wanted: impl Fn(FileContent) -> bool) -> FileLayout {
-        let mut layout = self.ledger(node).files().layout().into_iter();
-        layout.find(|(log, file)| *log == of && is_wanted(file.part)).expect("there is such a file").1
+        let mut files = self.ledger(node).files().layout().into_iter();
+        files.find(|file| file.log == of && is_wanted(file.layout.part)).expect("there is such a file").layout
     }
 
     /// Flips a bit in a page. Returns the file's number.

@@ -379,8 +379,8 @@ fn a_collector_rebuilds_runs_on_its_callers_device_and_reports_a_full_one() {
             .files()
             .layout()
             .into_iter()
-            .filter(|file| is_run(file.1.part))
-            .map(|file| file.1.number)
+            .filter(|file| is_run(file.layout.part))
+            .map(|file| file.layout.number)
             .collect::<Vec<_>>()
     };
     let old = runs(&ledger);
@@ -513,7 +513,7 @@ fn a_move_reads_a_slice_with_a_hole_again_and_sends_every_row() {
     ))));
     let mut alone = MoveDriver::offered(S0, &fixture, Default::default());
     let expected: Vec<u8> = alone.pieces(&mut fixture).iter().flat_map(|piece| piece.rows.to_vec()).collect();
-    let number = fixture.ledger.files().layout()[3].1.number;
+    let number = fixture.ledger.files().layout()[3].layout.number;
     let good = std::mem::take(&mut *disk.files[&number].1.lock().unwrap());
     let mut export = MoveExport::new(PieceRequest { stream: alone.offer.stream, history: Default::default() }, 1);
     let ledger = &mut fixture.ledger;

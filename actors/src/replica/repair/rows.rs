@@ -14,7 +14,7 @@ use std::fmt;
 use bytes::Bytes;
 use drachma_ledger::Ledger;
 use drachma_ledger::lsm::repair::{CopyOutcome, FileRepair, PendingFileRepair};
-use drachma_ledger::lsm::{FileContent, ScanResult};
+use drachma_ledger::lsm::{FileContent, FileOrigin, ScanResult};
 use drachma_ledger::snapshot::{HistoryLog, HistoryPosition};
 use drachma_protocol::ids::{NodeId, Slot};
 use drachma_protocol::message::PaxosMessage;
@@ -194,7 +194,7 @@ impl RowRepair {
                 continue;
             }
             self.open.insert((log, part), FileAttempts { since: now, ..FileAttempts::default() });
-            let (number, is_repair) = ledger.files().origin_of(log, part).unwrap_or_default();
+            let FileOrigin { number, is_repair } = ledger.files().origin_of(log, part).unwrap_or_default();
             self.counts.found += 1;
             self.counts.relapses += u64::from(is_repair);
             cx.effects.notice(Event::HistoryDamaged, format!("{number:016x}, with {}", describe(log, part)));
@@ -206,7 +206,7 @@ impl RowRepair {
     fn begin(&mut self, ledger: &Ledger, cx: &mut Context<'_>) {
         let now = cx.common.now;
         let files = ledger.files();
-        let is_awaited = |(log, part)| files.origin_of(log, part).map(|(number, _)| number) == files.awaited_file();
+        let is_awaited = |(log, part)| files.origin_of(log, part).map(|file| file.number) == files.awaited_file();
         let rows = self.open.iter().filter(|((_, part), _)| matches!(part, FileContent::Rows(_)));
         let next = rows.min_by_key(|(file, progress)| (progress.next.max(now), !is_awaited(**file), progress.next));
         let Some((&(log, FileContent::Rows(batch)), progress)) = next else { return };

@@ -154,8 +154,8 @@ impl SnapshotDownload {
         // Only the copy knows how much an earlier one has left. But nothing is left once space was lacking.
         let lacks_space = self.space.was_refused() && common.shortfall(offer.size) > 0;
         let has_fetched_files =
-            self.known.as_ref().is_some_and(|known| known.slot <= offer.slot && known.rows.files().size().0 > 0);
-        if !may_copy || lacks_space || has_fetched_files || own.files().size().0 > 0 {
+            self.known.as_ref().is_some_and(|known| known.slot <= offer.slot && known.rows.files().file_bytes() > 0);
+        if !may_copy || lacks_space || has_fetched_files || own.files().file_bytes() > 0 {
             return false;
         }
         self.known = None;
@@ -173,7 +173,7 @@ impl SnapshotDownload {
         // Only rows that `accept` keeps count, and only their files: rows in memory still need space.
         let kept = fetched.filter(|(at, files)| !self.was_invalid && *at <= slot && files.rows() > own.files().rows());
         // The fetched rows begin with this node's ones, so a sum would count those twice.
-        kept.map_or(0, |(_, files)| files.size().0).max(own.files().disk_bytes())
+        kept.map_or(0, |(_, files)| files.file_bytes()).max(own.files().disk_bytes())
     }
 
     /// Whether the disk can hold a piece, or the snapshot of an offer. If not, the download is discarded.
@@ -437,7 +437,8 @@ mod tests {
                 loader.collect_finished();
             }
         }
-        let (written, in_memory) = loader.files().unwrap().size();
+        let files = loader.files().unwrap();
+        let (written, in_memory) = (files.file_bytes(), files.rows_in_memory());
         assert!(written > 0 && in_memory > 0);
         let state = Stage::Fetching(Box::new(SnapshotFetch { loader, version: 0, tries: 0 }));
         let fetching = SnapshotDownload { state, ..SnapshotDownload::default() };
@@ -457,7 +458,7 @@ mod tests {
             let offer = SnapshotPiece { slot, offset: 0, piece, size, version: 1, has_files: false };
             replica.on_snapshot_piece(source, &offer, effects);
             replica.snapshots.interrupt_download();
-            let kept = replica.snapshots.download.known.as_ref().map_or(0, |known| known.rows.files().size().0);
+            let kept = replica.snapshots.download.known.as_ref().map_or(0, |known| known.rows.files().file_bytes());
             (replica.snapshots.lacks_space(&replica.common), kept)
         };
         for download in [&fetching, &abandoned] {

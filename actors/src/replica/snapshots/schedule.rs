@@ -146,7 +146,7 @@ impl Schedule {
     /// group could otherwise rot on all replicas, until a snapshot links them and releases the entries from which a
     /// start would rebuild them.
     pub(super) fn on_time(&mut self, before: Time, now: Time, ledger: &Ledger, effects: &mut Effects) {
-        if is_another_day(before, now) && ledger.files().size().0 > 0 {
+        if is_another_day(before, now) && ledger.files().file_bytes() > 0 {
             self.make_due(effects);
             effects.push(Effect::Continue);
         }
@@ -191,10 +191,11 @@ impl Schedule {
 
     /// The bytes of the history, of the snapshot at `start` and of the applied entries after it.
     pub(super) fn disk_bytes(&self, start: Slot, ledger: &Ledger) -> u64 {
-        let (files, rows) = ledger.files().size();
+        let files = ledger.files();
         let is_unknown = self.size == 0 && start > Slot(0);
-        let snapshot = if is_unknown { ledger.view().used().disk_bytes() + rows * ROW_BYTES } else { self.size };
-        files + snapshot + self.covered_bytes + self.applied_bytes
+        let snapshot =
+            if is_unknown { ledger.view().used().disk_bytes() + files.rows_in_memory() * ROW_BYTES } else { self.size };
+        files.file_bytes() + snapshot + self.covered_bytes + self.applied_bytes
     }
 
     /// Whether a snapshot was asked for since the last call.

@@ -30,7 +30,7 @@ use bytes::Bytes;
 use drachma_ledger::lsm::copy::CopyName;
 use drachma_ledger::lsm::{MemoryDevice, StorageTask};
 use drachma_ledger::mirror::needs_mirrors;
-use drachma_ledger::snapshot::file::{self, LoadError, SnapshotDevice, SnapshotError, SnapshotName};
+use drachma_ledger::snapshot::file::{self, LedgerSetup, LoadError, SnapshotDevice, SnapshotError, SnapshotName};
 use drachma_ledger::snapshot::mirror::{self, SnapshotChecker};
 use drachma_ledger::wal::recover::{Corruption, WalDamage};
 use drachma_ledger::wal::segment::LogOwner;
@@ -374,7 +374,8 @@ impl Disk {
         let name = SnapshotName { cluster: self.owner.cluster, group: genesis.group, slot };
         let mut history = self.history();
         let supported_format = self.supported_format;
-        let loaded = file::load(self.device_mut(), &mut history, name, (seed, genesis, parts), supported_format);
+        let loaded =
+            file::load(self.device_mut(), &mut history, name, LedgerSetup { seed, genesis, parts }, supported_format);
         loaded.map_err(|error| match error {
             LoadError::Device(error) => DiskError::Failed(error.to_string()),
             LoadError::Snapshot(SnapshotError::Snapshot(ledger::SnapshotDecodeError::NewerFormat(version))) => {
@@ -390,7 +391,7 @@ impl Disk {
         let name = SnapshotName { cluster: self.owner.cluster, group: genesis.group, slot };
         let mut device = self.device().without_faults();
         let mut history = MemoryDevice::default();
-        file::load(&mut device, &mut history, name, (0, genesis, parts), NEXT).ok()
+        file::load(&mut device, &mut history, name, LedgerSetup { seed: 0, genesis, parts }, NEXT).ok()
     }
 
     /// The device for the history of its groups. The main device only has the files that snapshots link to.

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use drachma_ledger::HistoryFile;
 use drachma_ledger::Ledger;
 use drachma_ledger::lsm::{FileContent, FileLayout};
 use drachma_ledger::snapshot::{HistoryLog, file};
@@ -218,7 +219,8 @@ fn label_files(host: &Node, group: GroupId, ledger: &Ledger) -> Vec<(u64, Possib
     let mut kept = Vec::new();
     // The files are visited last to first. A new file that precedes a labelled file of the same log must be a rewrite.
     let mut labelled = Vec::new();
-    for (log, FileLayout { part, number, rows, ends, .. }) in ledger.files().layout().into_iter().rev() {
+    for HistoryFile { log, layout } in ledger.files().layout().into_iter().rev() {
+        let FileLayout { part, number, rows, ends, .. } = layout;
         let Some(file) = files.get(number) else { continue };
         let first = matches!(part, FileContent::Rows(_)).then_some(rows.start);
         if file.content().label.is_some() {
