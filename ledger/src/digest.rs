@@ -39,12 +39,10 @@ pub(crate) struct DigestSum {
 }
 
 impl DigestSum {
-    /// Adds a sum computed elsewhere.
     pub(crate) fn add(&mut self, sum: u128) {
         self.total = self.total.wrapping_add(sum);
     }
 
-    /// Adds a row of the given kind.
     pub(crate) fn row(&mut self, kind: u8, fields: &[&dyn Encode]) {
         self.row.clear();
         self.row.push(kind);

@@ -19,7 +19,6 @@ pub struct Genesis {
     pub accounts: u64,
     /// The initial balance of each of them. The shard's reserved account has the opposite balance.
     pub initial_balance: u128,
-    /// The limits that apply uses.
     pub limits: LedgerLimits,
     /// For a restored cluster: the clusters from which it descends, each with its cut; that of the backup is the last.
     pub ancestors: Vec<(ClusterId, Timestamp)>,

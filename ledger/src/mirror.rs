@@ -20,7 +20,6 @@ pub fn needs_mirrors(map: &ClusterMap) -> bool {
     map.access.is_some() || map.open_groups().any(|fact| !fact.may_bootstrap())
 }
 
-/// The format of a kind of file.
 #[derive(Clone, Copy, Debug)]
 pub struct MirrorFormat {
     /// The magic bytes at the start of each copy.

@@ -226,7 +226,6 @@ impl Moves {
         (self.records(), copies)
     }
 
-    /// Loads the next record of a snapshot.
     pub(crate) fn load(&mut self, shards: &mut Shards, record: MoveRecord) -> Result<(), InvalidRow> {
         if self.is_closed {
             return Err("a record of a move in a closed group");

@@ -13,10 +13,8 @@ use drachma_protocol::placement::catalog::CatalogResult;
 use drachma_protocol::time::{LogTime, Moment};
 use drachma_protocol::wire::codec::wire_struct;
 
-/// One output of an applied entry.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ApplyOutput {
-    /// The result of a client's command.
     Client(ClientOutput),
     /// An event for the coordinator, the participant or the mover.
     Txn(TxnOutput),
@@ -51,9 +49,7 @@ pub enum CommandResult {
     /// The results of a batch of transactions, except for those that simply committed now without replies. Each that
     /// waits produces a `Late` output later.
     Transactions(Vec<TransactionItem>),
-    /// The results of a batch of new accounts.
     Created(Vec<CreateResult>),
-    /// The outcome of a cancelled id.
     Outcome(Outcome),
     /// A cancel found a transaction that is queued or in doubt. A later output has its outcome; this one is not a
     /// response.
@@ -137,7 +133,6 @@ pub struct CoordinatedTxn {
     pub age: Age,
     /// All participating groups, this one first.
     pub participants: Participants,
-    /// The operations of the transaction.
     pub action: Action,
     /// When preparing must end, in this group's log time.
     pub deadline: LogTime,
@@ -145,7 +140,6 @@ pub struct CoordinatedTxn {
     pub vote: Option<VoteKind>,
     /// After a yes vote: the replies to operations on this group's data. Not stored, but computed on request.
     pub values: Vec<OperationReply>,
-    /// The decision, if there is one.
     pub verdict: Option<Verdict>,
     /// For a decision: its date and timestamp in all groups.
     pub at: Moment,

@@ -163,7 +163,6 @@ impl ReplyCache {
         RepliesSnapshot(rows.freeze())
     }
 
-    /// Loads the next row of a snapshot.
     pub(crate) fn load(&mut self, row: StoredReplies) -> Result<(), InvalidRow> {
         if self.index.get(&row.txn).is_some() {
             return Err("the replies to a transaction twice");

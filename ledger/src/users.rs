@@ -104,7 +104,6 @@ impl Users {
         }
     }
 
-    /// Loads the next row of a snapshot.
     pub(crate) fn load(&mut self, (number, name): (UserNumber, UserName)) -> Result<(), InvalidRow> {
         if self.numbers.contains_key(&name) || self.number(Some(&name)) != number {
             return Err("a user twice, or out of order");

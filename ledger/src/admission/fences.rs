@@ -48,7 +48,6 @@ impl Fences {
         self.0.iter().map(|(&ledger, &before)| PeriodFence { ledger, before }).collect()
     }
 
-    /// Loads the next row of a snapshot.
     pub(crate) fn load(&mut self, PeriodFence { ledger, before }: PeriodFence) -> Result<(), InvalidRow> {
         self.0.insert(ledger, before).map_or(Ok(()), |_| Err("the fence of a ledger twice"))
     }

@@ -186,7 +186,6 @@ impl AccountInDoubt {
         });
     }
 
-    /// Removes the effect of a transaction.
     fn release(&mut self, effect: &AccountEffect, txn_age: TxnAge) {
         if self.payment.as_deref() == Some(&txn_age) {
             self.payment = None;
@@ -550,7 +549,6 @@ impl InDoubtEffects {
         }
     }
 
-    /// Removes the effects of a transaction.
     pub(crate) fn release(&mut self, shards: &mut Shards, effects: &AccountEffects, txn_age: TxnAge) {
         for effect in effects.as_slice() {
             let busy = self.busy.get_mut(&effect.place).expect(WAS_HELD);

@@ -137,7 +137,6 @@ impl AccountEffects {
     /// Scanning this many effects is cheaper than a lookup in an index.
     pub(crate) const FEW: usize = 4;
 
-    /// Adds an effect on another account.
     pub(crate) fn push(&mut self, effect: AccountEffect) {
         self.0.push(effect);
     }

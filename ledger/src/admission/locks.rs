@@ -109,7 +109,6 @@ struct LockIndex<O> {
     /// The locks on pending transfers and accounts. They differ only if their hashes collide.
     ids: SmallMap<(O, TxnId), ()>,
     len: usize,
-    /// The number of locks on ranges.
     scans: usize,
 }
 

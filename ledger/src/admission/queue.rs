@@ -147,7 +147,6 @@ impl SectionRow for (QueuePosition, Arc<QueuedOperation>) {
     }
 }
 
-/// The waiting operations of a group.
 #[derive(Clone)]
 pub(crate) struct WaitQueue {
     limit: usize,
@@ -161,7 +160,6 @@ pub(crate) struct WaitQueue {
     /// The memory of the waiting transactions in bytes, in total and by user.
     bytes: usize,
     bytes_of: BTreeMap<UserNumber, usize>,
-    /// The number of requesters of each user's operations.
     requesters_by_user: UsageByUser<UserNumber>,
 }
 
@@ -287,7 +285,6 @@ impl WaitQueue {
         if self.by_id.is_empty() { None } else { self.by_id.get(&txn).copied() }
     }
 
-    /// The waiting read of an account, if any.
     pub(crate) fn read(&self, account: AccountId) -> Option<QueuePosition> {
         self.reads.get(&account).copied()
     }
@@ -361,7 +358,6 @@ impl WaitQueue {
         self.arrivals = arrivals;
     }
 
-    /// Loads the next operation of a snapshot.
     pub(crate) fn load(&mut self, position: QueuePosition, waiter: QueuedOperation) -> Result<(), InvalidRow> {
         let attached = match &waiter.kind {
             QueuedKind::Transfer(_) | QueuedKind::Transaction(_) => waiter.requesters.len().checked_sub(1),

@@ -50,7 +50,6 @@ pub(super) struct BundlePreparation {
     may_have_ended: bool,
 }
 
-/// A bundle that is being ended.
 #[derive(Clone)]
 pub(super) struct BundleResolution {
     end: BundleEnd,

@@ -35,7 +35,6 @@ const PIECE_BYTES: usize = 2048;
 /// How many commands at the start of an entry are searched for transactions. Searching all of them would slow down raw
 /// transfers.
 const FIRST_COMMANDS: usize = 8;
-/// The tag of an entry that consists of commands.
 const COMMANDS_TAG: u64 = 2;
 
 /// A client's transaction, with the values derived from its bytes.

@@ -38,7 +38,6 @@ use crate::users::Author;
 
 const ENTRY_IS_VALID: &str = "a chosen entry is made by a leader and protected by checksums";
 
-/// The progress of applying an entry.
 #[derive(Clone)]
 pub(crate) struct EntryCursor {
     // The leader's clocks when it made the entry.

@@ -105,7 +105,6 @@ impl<'a> LockSetBuilder<'a> {
         LockSet::new(self.effects, self.others)
     }
 
-    /// Adds one lock for each key.
     fn lock_keys(&mut self) {
         // Sort the strongest use of each key first, so that it is the one kept.
         self.keys.sort_unstable_by(|left, right| left.key.cmp(&right.key).then(right.written.cmp(&left.written)));
@@ -114,7 +113,6 @@ impl<'a> LockSetBuilder<'a> {
         self.others.extend(self.keys.drain(..).map(lock));
     }
 
-    /// The needs of an action in a scope.
     pub(super) fn of_action(
         state: &'a LedgerState,
         action: &Action,

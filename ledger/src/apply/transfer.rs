@@ -31,7 +31,6 @@ use crate::state::LedgerState;
 use crate::users::{Author, Stamp, UserNumber};
 
 pub(crate) enum SubmitResult {
-    /// The transfer has just committed.
     Committed,
     /// The transfer is queued, or has joined an operation in progress under its id.
     Waiting,

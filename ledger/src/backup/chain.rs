@@ -190,7 +190,6 @@ pub struct UsersLocation {
 }
 wire_struct!(UsersLocation { object, confirmed });
 
-/// A unit of a backup's content.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum BackupPart {
     Changes(ChangeBatch),
@@ -219,7 +218,6 @@ pub struct ChangeBatch {
 wire_struct!(ChangeBatch { until, complete, trimmed, rows; lost });
 
 impl ChangeBatch {
-    /// The rows of each transaction.
     pub fn transactions(&self) -> impl Iterator<Item = &[Change]> {
         self.rows.chunk_by(|a, b| (a.at.timestamp, a.txn) == (b.at.timestamp, b.txn))
     }

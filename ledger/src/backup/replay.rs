@@ -99,7 +99,6 @@ struct BookedAccount {
 }
 wire_struct!(BookedAccount { account, has_posted });
 
-/// The number of parts of the table of accounts.
 const TABLE_PARTS: usize = 64;
 
 /// The accounts, open holds and keys after some changes. It does not remember ids.

@@ -59,7 +59,6 @@ impl Verifier {
         self.end_part(part, tip)
     }
 
-    /// The id that gets its outcome by a row.
     pub fn decided_id(row: &Change) -> Option<TxnId> {
         match &row.what {
             ChangeContent::Posted(posting) if posting.kind == PostingKind::Alone => {

@@ -24,7 +24,6 @@ impl<T: Clone, const CHUNK: usize> Arena<T, CHUNK> {
         self.len
     }
 
-    /// Appends a row and returns its position.
     pub(crate) fn push(&mut self, row: T) -> usize {
         if self.len.is_multiple_of(CHUNK) {
             self.chunks.push(Chunk::with_capacity(CHUNK));

@@ -29,12 +29,10 @@ impl<K, Q> Default for RoundRobin<K, Q> {
 }
 
 impl<K: Clone + Ord, Q: Queue> RoundRobin<K, Q> {
-    /// The number of items in all queues.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// The queue of a key, if it has items.
     pub fn get(&self, key: &K) -> Option<&Q> {
         self.queues.get(key)
     }

@@ -36,7 +36,6 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// The value of a key, for changing it.
     pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         match self {
             SmallMap::Few(few) => few.iter_mut().find(|(other, _)| other == key).map(|(_, value)| value),

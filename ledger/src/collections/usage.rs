@@ -18,7 +18,6 @@ impl<U> Default for UsageByUser<U> {
 }
 
 impl<U: Clone + Ord> UsageByUser<U> {
-    /// The amount that a user holds.
     pub(crate) fn used_by(&self, user: Option<&U>) -> usize {
         user.and_then(|user| self.users.get(user)).copied().unwrap_or(0)
     }

@@ -64,7 +64,6 @@ impl OpenBundle {
             && (end.at.is_none() || refused.all(|(index, refusal)| was_committed(*refusal) || is_refused(*index)))
     }
 
-    /// The number of transfers that are held.
     fn held(&self) -> usize {
         self.transfers.len() - self.vote.refused.len()
     }
@@ -182,7 +181,6 @@ impl Bundles {
         assert!(self.ids.remove(&short_hash(txn)).is_some(), "an id that ends was in progress");
     }
 
-    /// Adds a bundle with its votes.
     pub(crate) fn insert(&mut self, open: OpenBundle) {
         if open.held() > 0 {
             *self.held.entry((open.bundle.id.home, open.bundle.id.target)).or_default() += open.held();
@@ -223,7 +221,6 @@ impl Bundles {
         self.held.get(&(home, target)).copied().unwrap_or(0)
     }
 
-    /// The number of transfers that are held in all bundles.
     pub(crate) fn held_len(&self) -> usize {
         self.held.values().sum()
     }
@@ -293,12 +290,10 @@ impl Bundles {
         }
     }
 
-    /// Loads the last bundle of a home from a snapshot.
     pub(crate) fn load_last(&mut self, id: BundleId) -> Result<(), InvalidRow> {
         self.last.insert(id.home, id).map_or(Ok(()), |_| Err("the last bundle of a group twice"))
     }
 
-    /// Loads the next end of a snapshot.
     pub(crate) fn load_end(&mut self, end: BundleEnd) -> Result<(), InvalidRow> {
         if self.ended.contains_key(&end.id) {
             return Err("the end of a bundle twice");

@@ -180,7 +180,6 @@ pub(crate) struct CommitRecords {
     // In `Arc`s, because snapshots share them.
     /// Attempts that are prepared here or wait to be prepared.
     participations: Table<TxnId, Arc<Participation>>,
-    /// Transactions that this group coordinates.
     coordinated: Table<TxnId, Arc<CoordinatorRecord>>,
     /// The number of attempts prepared here, by home. Limits apply per group, so an unreachable group cannot use up the
     /// capacity for the others.
@@ -226,7 +225,6 @@ impl CommitRecords {
         }
     }
 
-    /// All transactions that this group coordinates.
     pub(crate) fn all_coordinated(&self) -> impl Iterator<Item = &CoordinatedTxn> {
         self.coordinated.sorted().map(|coordination| &coordination.record)
     }
@@ -387,7 +385,6 @@ impl CommitRecords {
         &self.row_counts
     }
 
-    /// Counts one use of a row of the decision tables.
     pub(crate) fn count_row(&mut self, row: table::Row) {
         self.row_counts.add(row);
     }
@@ -407,7 +404,6 @@ impl CommitRecords {
         participants.groups().any(|peer| self.unacknowledged.get(&peer).copied().unwrap_or(0) >= limit)
     }
 
-    /// Adds a prepare that waits.
     pub(crate) fn insert_waiting(&mut self, held: Participation) {
         assert!(held.waiting.is_some(), "a waiting prepare has a position in the queue");
         self.insert_held(held);
@@ -602,7 +598,6 @@ impl CommitRecords {
         (coordinated.sorted().cloned().collect(), participations.sorted().cloned().collect())
     }
 
-    /// Loads the next coordinator's record of a snapshot.
     pub(crate) fn load_record(&mut self, coordination: CoordinatorRecord, group: GroupId) -> Result<(), InvalidRow> {
         let CoordinatorRecord { record, requesters, .. } = &coordination;
         let decided = record.verdict.is_some();

@@ -11,7 +11,6 @@ use crate::lsm::repair::{FileRepair, PendingFileRepair};
 use crate::lsm::row_log::{RowLog, RowOrGap, RowSums};
 use crate::lsm::{FileContent, FileLayout, FileOrigin, RowFileDamage, ScanResult, StorageTask};
 
-/// Read access to the files of a history.
 #[derive(Clone, Copy)]
 pub struct HistoryFileSet<'a>(pub(crate) &'a History);
 
@@ -133,7 +132,6 @@ fn adds_up<T: LoadableRow>(log: &RowLog<T>) -> bool {
     all == log.sums()
 }
 
-/// Changes the files of a history.
 pub struct HistoryRepairs<'a>(pub(crate) &'a mut History);
 
 impl HistoryRepairs<'_> {
@@ -157,7 +155,6 @@ impl HistoryRepairs<'_> {
         HistoryLog::ALL.into_iter().find_map(|log| in_log!(&mut *self.0, log, rows => rows.next_rebuild()))
     }
 
-    /// Uses a repaired file of rows.
     pub fn end_repair(self, log: HistoryLog, repair: PendingFileRepair) {
         in_log!(&mut *self.0, log, rows => rows.end_repair(repair));
         self.0.prefetch.on_files_changed();

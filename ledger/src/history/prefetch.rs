@@ -63,7 +63,6 @@ impl Prefetch {
         self.hole.filter(|_| !self.is_stale)
     }
 
-    /// Whether required pages are missing.
     pub(super) fn lacks_pages(&self) -> bool {
         !self.wanted.is_empty() || self.reading.is_some() || self.hole.is_some()
     }
@@ -117,7 +116,6 @@ impl History {
         self.prefetch.is_reading()
     }
 
-    /// Whether required pages are missing.
     pub(crate) fn lacks_pages(&self) -> bool {
         self.prefetch.lacks_pages()
     }

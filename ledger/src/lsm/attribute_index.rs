@@ -25,7 +25,6 @@ use super::dates::{DateBounds, DateTree};
 use super::effort;
 use super::file::{PageWriter, PagedFile, RowDevice, RowFile, reads};
 
-/// Maximum number of rows in a run.
 pub(crate) const MAX_RUN_ROWS: usize = 4096;
 /// The bits of an index entry with the row's number in its run.
 const ROW_MASK: u64 = MAX_RUN_ROWS as u64 - 1;
@@ -69,7 +68,6 @@ pub(crate) trait Indexed {
     /// Bits per id in the filters of runs; 12 give 0.3 % false positives, 6 give 10 %.
     const FILTER_BITS: usize = 12;
 
-    /// A value by which rows are indexed.
     type Attribute: IndexKey;
 
     fn attributes(&self) -> impl Iterator<Item = Self::Attribute>;

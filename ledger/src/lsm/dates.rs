@@ -22,7 +22,6 @@ const SAMPLES: u64 = 32;
 /// The runs and summaries after which the choice of a window opens no further summary.
 const WINDOW_WORK: usize = 8192;
 
-/// An inclusive range of timestamps.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct TimestampRange {
     pub(crate) first: Timestamp,
@@ -119,7 +118,6 @@ impl Decode for TimestampRanges {
     }
 }
 
-/// An inclusive range of dates.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct DateRange {
     first: Date,

@@ -163,7 +163,6 @@ impl RowFile for MemoryFile {
 
 /// The version of this format, including that of the rows and the hashes in the indexes.
 const VERSION: u16 = 3;
-/// Bytes collected before a write.
 const WRITE_BUFFER_BYTES: usize = 256 * 1024;
 const CHECKSUM_BYTES: usize = 8;
 /// The size of the checksum and the version with which an index begins.

@@ -93,7 +93,6 @@ pub(super) struct GcBatch {
     filter: RowFilter,
 }
 
-/// The result of collecting a batch.
 #[derive(Default)]
 pub(super) struct GcResult {
     /// `None` if the batch stays as it is.

@@ -61,7 +61,6 @@ pub(super) struct IdRun {
     filter: BloomFilter,
 }
 
-/// The parameters of the filters of runs.
 #[derive(Clone)]
 pub(super) struct FilterParams {
     seed: u64,
@@ -266,7 +265,6 @@ pub(super) struct IdIndex {
     rows_per_table: usize,
     /// Number of flushed batches with that many rows.
     batches: usize,
-    /// Number of tables whose ids are in runs.
     tables_in_runs: usize,
     /// The other full tables. They map ids to row numbers, counted from the table's first row. A clone shares them.
     tables: VecDeque<Arc<Table>>,
@@ -362,7 +360,6 @@ impl IdIndex {
         self.rows_per_table
     }
 
-    /// The number of tables whose ids are in runs.
     pub(super) fn tables_in_runs(&self) -> usize {
         self.tables_in_runs
     }
@@ -677,7 +674,6 @@ mod tests {
         ids: Vec<TxnId>,
         /// Number of rows per batch.
         rows: usize,
-        /// Number of flushed batches.
         flushed: usize,
         merged: usize,
     }

@@ -76,7 +76,6 @@ pub(super) struct RebuildState {
 }
 
 impl RebuildState {
-    /// The number of a damaged run.
     pub(super) fn run(&self) -> Option<u64> {
         self.parts.last().and_then(|part| if let FileContent::Run(number) = part { Some(*number) } else { None })
     }

@@ -850,7 +850,6 @@ impl RowsSnapshot {
         self.stored.len() - self.links.rows() as usize
     }
 
-    /// Appends one of these rows, encoded.
     pub(crate) fn encode(&self, row: usize, out: &mut Vec<u8>) {
         self.stored.read(self.links.rows() as usize + row, |bytes| out.extend_from_slice(bytes));
     }

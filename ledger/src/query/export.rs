@@ -41,7 +41,6 @@ const LONG_IN_DOUBT: Span = Span::from_millis(1_000);
 #[derive(Clone)]
 pub struct MoveExport {
     stream: StreamId,
-    /// The number of the next piece.
     number: u64,
     piece_bytes: usize,
     /// The position up to which the history has been put into pieces.

@@ -58,7 +58,6 @@ impl<'a> LedgerView<'a> {
         reserve::next_due(&self.state.shards)
     }
 
-    /// The used part of the group's capacity.
     pub fn used(self) -> Capacity {
         let shards = &self.state.shards;
         Capacity {

@@ -75,7 +75,6 @@ impl LedgerView<'_> {
         PostedPage { rows, by, total: log.len(), applied: state.clock.applied, next, epoch: self.map().epoch }
     }
 
-    /// The shards of this group, with their sizes.
     pub fn shards_page(self) -> ShardsPage {
         let shards = &self.state.shards;
         let map = self.map().clone();

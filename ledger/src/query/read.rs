@@ -36,7 +36,6 @@ pub enum AccountReadResult {
     Moved,
 }
 
-/// The result of several reads.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LedgerQueryResult {
     /// The results, with nothing in doubt.

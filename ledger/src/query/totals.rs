@@ -30,7 +30,6 @@ const ACCOUNTS_PER_ENTRY: u64 = 4;
 const COMPARE_AFTER: Span = Span::from_millis(1_000);
 const MICROS_PER_ACCOUNT: u64 = 10;
 
-/// Totals that are being computed.
 #[derive(Clone)]
 struct RunningTotals {
     /// Everything that does not require a scan of the accounts.

@@ -87,7 +87,6 @@ pub struct ReplicaLog {
     pub accepted: Ballot,
     /// The number of entries that it knows to be chosen.
     pub chosen: Slot,
-    /// The number of its entries.
     pub length: Slot,
     /// Whether it may have acknowledged more than that.
     pub maybe_truncated: bool,
@@ -174,7 +173,6 @@ pub enum SalvageBlock {
 }
 wire_enum!(SalvageBlock { 1 => Rows, 2 => Keys, 3 => Accounts });
 
-/// Divides sorted keys into pages.
 pub(super) fn pages(rows: impl IntoIterator<Item = (Key, Value)>) -> Vec<Vec<(Key, Value)>> {
     let mut pages = Vec::<Vec<_>>::new();
     let mut bytes_left = 0usize;

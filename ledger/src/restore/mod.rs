@@ -79,7 +79,6 @@ pub enum RestoreFault {
     /// The backup has a row that a shard cannot accept.
     #[error("the backup cannot be restored: shard {0} would have {1}")]
     InvalidRow(ShardId, &'static str),
-    /// A group would exceed its capacity.
     #[error("{group} needs [limits] {setting} = {needed} or more; raise that limit, or restore into more groups")]
     OverCapacity {
         group: GroupId,

@@ -80,7 +80,6 @@ impl RowSplitter {
         }
     }
 
-    /// Whether it is time to take the rows.
     pub fn is_full(&self) -> bool {
         self.bytes >= BATCH_BYTES
     }

@@ -20,7 +20,6 @@ const STEP_BYTES: usize = 1 << 20;
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ScrubFinding {
     pub file: DataFile,
-    /// The damage that was found.
     pub corruption: FileCorruption,
 }
 
@@ -42,7 +41,6 @@ impl ScrubFinding {
     }
 }
 
-/// What is wrong with a file.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum FileCorruption {
     /// The file does not exist.
@@ -146,7 +144,6 @@ impl<'a, D: ScrubDevice> Reader<'a, D> {
         Ok(bytes.len())
     }
 
-    /// Another file of the same device.
     fn other(&mut self, file: DataFile) -> Reader<'_, D> {
         Reader::new(self.device, file)
     }

@@ -79,7 +79,6 @@ pub struct ScrubStatus {
     pub history: PassStatus,
 }
 
-/// The progress of one kind of pass.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PassStatus {
     /// The time since the last complete pass began; before the first one, since the scrubber first ran.
@@ -210,7 +209,6 @@ struct PassState {
     fast_passes: u8,
     /// The node's inventory at the time when the files were listed; `None` if they must be listed.
     inventory: Option<FileInventory>,
-    /// Whether the previous file was missing.
     was_missing: bool,
     /// The number of files in the last list, including the finished ones.
     listed: usize,

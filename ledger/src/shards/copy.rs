@@ -55,7 +55,6 @@ pub(crate) enum TableRow {
     Manifest(MoveManifest),
     /// A recent change of a key, or how many were dropped.
     KeyChange(KeyChangeRow),
-    /// The checksum of the shard's outcomes.
     Outcomes(u128),
 }
 wire_enum!(TableRow { 1 => Account, 2 => Key, 3 => Pending, 4 => Manifest, 8 => KeyChange, 9 => Outcomes });
@@ -624,7 +623,6 @@ impl ShardCopy {
         )
     }
 
-    /// Adds all its rows to a digest.
     pub(crate) fn digest(&self, sum: &mut DigestSum) {
         sum.row(b'C', &[&self.id, &self.summary(), &self.shard.pending.sum()]);
         self.shard.key_changes.digest(sum);
@@ -646,7 +644,6 @@ enum CopyTable {
 }
 
 impl CopiesSnapshot {
-    /// Adds the current rows of a copy.
     pub(crate) fn add(&mut self, copy: &mut ShardCopy) {
         let ShardImage { accounts, controls, pending, open: _, keys, key_sums: _, key_changes, outcomes } =
             ShardImage::of(&mut copy.shard);

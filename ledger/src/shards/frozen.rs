@@ -131,7 +131,6 @@ impl FrozenShard {
 pub(crate) struct AccountsSnapshot(Vec<FrozenShard>);
 
 impl AccountsSnapshot {
-    /// Captures the current accounts.
     pub(super) fn new(shards: &mut [Option<Shard>]) -> AccountsSnapshot {
         let parts =
             shards.iter_mut().zip(0..).filter_map(|(shard, id)| Some(FrozenShard::of(ShardId(id), shard.as_mut()?)));

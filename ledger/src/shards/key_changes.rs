@@ -91,7 +91,6 @@ impl KeyChangeRow {
         }
     }
 
-    /// The user whose queue it belongs to.
     fn queue(&self) -> UserNumber {
         match self {
             KeyChangeRow::Dropped(_) | KeyChangeRow::Change(_) => UserNumber::NONE,
@@ -249,7 +248,6 @@ impl KeyChanges {
         (newest.unwrap_or_default(), self.0.values().fold(0, |sum, queue| queue.numbers().end.saturating_add(sum)))
     }
 
-    /// The memory of all queues, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.0.values().map(|queue| queue.bytes).sum()
     }
@@ -435,7 +433,6 @@ pub(crate) fn expire_one(shards: &mut Shards, until: Date) -> bool {
 pub(crate) struct KeyChangesSnapshot(Vec<(ShardId, KeyChanges)>);
 
 impl KeyChangesSnapshot {
-    /// Captures the current changes.
     pub(super) fn new(shards: &mut [Option<Shard>]) -> KeyChangesSnapshot {
         let shards = shards.iter_mut().zip(0..).filter_map(|(shard, id)| Some((ShardId(id), shard.as_mut()?)));
         KeyChangesSnapshot(shards.map(|(id, shard)| (id, shard.key_changes.freeze())).collect())

@@ -263,7 +263,6 @@ impl SectionRows for KeysSnapshot {
 }
 
 impl KeysSnapshot {
-    /// Captures the current keys.
     pub(super) fn new(shards: &mut [Option<Shard>]) -> KeysSnapshot {
         let shards = shards.iter_mut().zip(0..).filter_map(|(shard, id)| Some((ShardId(id), shard.as_mut()?)));
         let pieces = shards.flat_map(|(id, shard)| shard.keys.freeze().map(move |piece| (id, piece)));

@@ -176,7 +176,6 @@ struct AccountCounts {
     hold_sides: u64,
 }
 
-/// The data of a group in a snapshot.
 pub(crate) struct ShardsSnapshot {
     pub(crate) accounts: AccountsSnapshot,
     pub(crate) periods: Vec<PeriodRow>,
@@ -306,7 +305,6 @@ impl Shards {
         }
     }
 
-    /// Captures the current accounts.
     pub(crate) fn accounts_snapshot(&mut self) -> AccountsSnapshot {
         AccountsSnapshot::new(&mut self.own.0)
     }

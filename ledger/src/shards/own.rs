@@ -18,7 +18,6 @@ impl OwnShards {
         self.get(shard).is_some()
     }
 
-    /// Whether this group has no shard.
     pub(crate) fn is_empty(&self) -> bool {
         self.iter().next().is_none()
     }
@@ -56,7 +55,6 @@ impl OwnShards {
         self.0.get_mut(usize::from(shard.0))?.as_mut()
     }
 
-    /// All of them, sorted by id.
     pub(super) fn iter(&self) -> impl Iterator<Item = (ShardId, &Shard)> {
         let shards = self.0.iter().enumerate();
         shards.filter_map(|(id, shard)| Some((ShardId(id as u16), shard.as_ref()?)))

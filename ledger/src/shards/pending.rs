@@ -308,7 +308,6 @@ impl Vacancies {
     }
 }
 
-/// The open pending transfers of a shard.
 #[derive(Clone)]
 pub(crate) struct PendingTransfers {
     /// Vacant positions at the end make no difference, so replicas and copies may differ in them.

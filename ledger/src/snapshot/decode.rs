@@ -34,7 +34,6 @@ use crate::{Genesis, HistoryFileSet, Ledger};
 pub enum SnapshotDecodeError {
     #[error("not a chunk of a snapshot: {0}")]
     Chunk(DecodeError),
-    /// The chunk is not the next one.
     #[error("chunk {found} of a snapshot, expected chunk {expected}")]
     Order {
         /// The number of the next chunk.
@@ -51,7 +50,6 @@ pub enum SnapshotDecodeError {
     /// The snapshot has a format version that the node does not support.
     #[error("written by a newer version, at format version {0}")]
     NewerFormat(u8),
-    /// The snapshot belongs to another group.
     #[error("a snapshot of group {found}, expected {expected}")]
     Group { expected: GroupId, found: GroupId },
     /// The snapshot is from a cluster with a different configuration.
@@ -229,7 +227,6 @@ impl SnapshotDecoder {
         self
     }
 
-    /// The number of the next chunk.
     pub fn next(&self) -> u32 {
         self.chain.next
     }
@@ -547,7 +544,6 @@ fn state_of(LoadOptions { seed, parts, .. }: LoadOptions, head: &Head) -> Ledger
     state
 }
 
-/// Adds the next row of a log.
 fn load_row(log: HistoryLog, history: &mut History, reader: &mut Reader<'_>) -> Result<(), SnapshotDecodeError> {
     log.load(history, reader).map_err(SnapshotDecodeError::Row)?.map_err(SnapshotDecodeError::Inconsistent)
 }

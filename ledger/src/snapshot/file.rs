@@ -143,7 +143,6 @@ pub enum SnapshotError {
     /// The header is intact, but of another version of the format.
     #[error("the snapshot has the format {0}, which this build cannot read")]
     Version(u16),
-    /// The header is damaged, or belongs to another snapshot.
     #[error("the snapshot's header is damaged, or another's")]
     Header,
     /// A chunk is damaged, missing or misplaced.

@@ -19,7 +19,6 @@ use super::file::{
 const MAGIC: [u8; 8] = *b"DRACHSNP";
 const VERSION: u16 = 2;
 
-/// One of the two files of a snapshot.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum SnapshotCopy {
     Primary,
@@ -35,7 +34,6 @@ impl SnapshotCopy {
 /// does.
 pub type ReadAt<'a, E> = &'a mut dyn FnMut(SnapshotCopy, u64, &mut [u8]) -> Result<usize, E>;
 
-/// The header of a snapshot file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Header {
     pub(super) name: SnapshotName,
@@ -178,7 +176,6 @@ pub fn restamp<E>(
     Ok(None)
 }
 
-/// The state of a snapshot's files.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct SnapshotHealth {
     /// For each of [`SnapshotCopy::BOTH`], whether it is damaged, missing, or of an older edition.

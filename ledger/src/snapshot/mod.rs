@@ -374,7 +374,6 @@ impl fmt::Debug for Snapshot {
 }
 
 impl LedgerState {
-    /// Captures the current state.
     pub(crate) fn snapshot(&mut self) -> Snapshot {
         let head = Head::of(self);
         // The clock, the limits and the capacity are in the head.

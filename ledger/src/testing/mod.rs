@@ -120,7 +120,6 @@ impl LedgerFixture {
         self.entry(EntryContent::Commands(commands.into()))
     }
 
-    /// Applies one entry with one command.
     pub fn run_one(&mut self, command: Command) -> Vec<ApplyOutput> {
         self.run([command])
     }

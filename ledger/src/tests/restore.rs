@@ -115,7 +115,6 @@ impl SnapshotDevice for Disk {
 
 type Attempted<T> = Result<T, RestoreError<DiskFull>>;
 
-/// A machine on which the restore runs.
 #[derive(Clone)]
 struct Machine {
     target: RestoreTarget,

@@ -49,7 +49,6 @@ pub(crate) struct EntryAges {
 }
 
 impl EntryAges {
-    /// Notes the entries of a record in a segment.
     pub(crate) fn record(&mut self, segment: u32, record: &WalRecord) {
         for bytes in record.entries() {
             match entry::decode_header(&mut Reader::new(bytes)) {

@@ -211,7 +211,6 @@ impl Floors {
         self.is_complete = true;
     }
 
-    /// Marks all logs as possibly truncated.
     pub(super) fn mark_truncated(&mut self) {
         for log in self.groups.values_mut().filter_map(|group| group.log.as_mut()) {
             log.mark_maybe_truncated();

@@ -36,7 +36,6 @@ pub struct WalDamage {
     pub segment: u32,
     /// Offset in the segment, in bytes.
     pub offset: u64,
-    /// The kind of damage at that position.
     pub corruption: Corruption,
 }
 
@@ -45,7 +44,6 @@ pub enum Corruption {
     /// The segment is missing, though others prove that it existed.
     #[error("the segment is missing")]
     Missing,
-    /// The size differs from the one in the header.
     #[error("{found} bytes where the segment was made with {expected}")]
     Size {
         /// The size in the header, in bytes.
@@ -147,7 +145,6 @@ pub struct Recovery {
 #[derive(Debug)]
 struct Cursor {
     segment: u32,
-    /// The offset of the next record.
     offset: u32,
     /// The segment's size according to its header, and its seed.
     size: u32,

@@ -64,7 +64,6 @@ pub struct GroupLog {
 }
 
 impl GroupLog {
-    /// The empty log of a new replica.
     pub fn new(incarnation: Incarnation) -> GroupLog {
         GroupLog { incarnation, ..GroupLog::default() }
     }
@@ -232,7 +231,6 @@ impl GroupLog {
         self.mark_truncated(true);
     }
 
-    /// Whether the log may be truncated.
     pub fn is_maybe_truncated(&self) -> bool {
         self.maybe_truncated
     }

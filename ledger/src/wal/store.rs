@@ -751,7 +751,6 @@ impl<D: Device> ReadOnlyStore<D> {
         self.appender.groups()
     }
 
-    /// The position after the last record.
     pub fn position(&self) -> RecordPosition {
         self.appender.position()
     }

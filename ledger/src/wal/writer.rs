@@ -46,7 +46,6 @@ pub(crate) enum SegmentState {
 #[derive(Debug)]
 pub struct Appender {
     pub(crate) owner: LogOwner,
-    /// The seed of the current segment.
     pub(crate) seed: ChecksumSeed,
     /// Whether the log has the second format: new segments are seeded, and it has a summary.
     pub(crate) is_v2: bool,
